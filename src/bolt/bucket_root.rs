@@ -56,7 +56,7 @@ impl<'tx> BucketRoot<'tx> {
     }
 
     /// Returns the only leaf that can contain a key.
-    pub(super) fn leaf_for(&self, pages: &Pages<'tx>, key: &[u8]) -> Result<Page<'tx>, BoltError> {
+    fn leaf_for(&self, pages: &Pages<'tx>, key: &[u8]) -> Result<Page<'tx>, BoltError> {
         let mut page = self.page(pages)?;
         for _ in 0..DEPTH_LEVELS_MAX {
             if page.is_leaf {

@@ -7,6 +7,7 @@
 //!
 //! This module does not interpret keys: it knows nothing of revisions or leases.
 
+mod batch;
 mod bucket_root;
 mod check;
 mod commit;
@@ -46,11 +47,12 @@ use map::Map;
 use meta::{Meta, NO_FREELIST};
 use page::{Pages, Run};
 
+pub use batch::BATCH_KEYS;
 pub use check::{CheckedPair, Damage, DamagedRange};
 pub use cursor::{Cursor, Pair};
 pub use error::BoltError;
 pub use inspect::{BucketUse, PageUse};
-pub use read::{Bucket, Lookups, ReadTx};
+pub use read::{Bucket, ReadTx};
 pub use reclaim::{Reclaim, ReclaimLimits, ReclaimProgress, ReclaimStep};
 pub use write::WriteTx;
 

@@ -4,7 +4,7 @@
 //! the keys and values they point to. A page with `overflow` n spans n + 1 pages of the file. All offsets and lengths
 //! are checked against the size of the page, so a damaged page causes an error, never a panic or an out-of-bounds read.
 
-use std::{cmp::Ordering, path::Path};
+use std::{cmp::Ordering, hint::black_box, path::Path};
 
 use super::{
     error::{BoltError, escaped},
@@ -74,6 +74,15 @@ impl<'a> Pages<'a> {
                 Err(self.damaged(id, format!("has {overflow} overflow pages, more than there are after it")))
             }
             overflow => self.map.bytes(id * page_bytes, (overflow + 1) * page_bytes).ok_or_else(missing),
+        }
+    }
+
+    /// Starts to load the header and the first elements of a page into the processor's cache.
+    pub(super) fn prefetch(&self, id: u64) {
+        if (FIRST_DATA_PAGE..self.high_water).contains(&id)
+            && let Some(start) = self.map.bytes(id * u64::from(self.page_bytes), 192)
+        {
+            black_box(start[0] ^ start[64] ^ start[128]);
         }
     }
 
@@ -217,6 +226,13 @@ impl<'a> Page<'a> {
     /// Returns the key of an element in a branch or leaf page.
     pub(super) fn key(&self, index: usize) -> Result<&'a [u8], BoltError> {
         if self.is_leaf { Ok(self.leaf(index)?.key()) } else { self.branch_key(index) }
+    }
+
+    /// Returns the `N` bytes at the start of an element's key. Checks only that they are inside the page.
+    pub(super) fn key_prefix<const N: usize>(&self, index: usize) -> Option<&'a [u8; N]> {
+        let element = self.bytes.get(HEADER_BYTES + index * ELEMENT_BYTES..)?;
+        let pos = u32_at(element.first_chunk::<ELEMENT_BYTES>()?, if self.is_leaf { 4 } else { 0 });
+        element.get(pos as usize..)?.first_chunk()
     }
 
     /// Returns the index of the branch's child whose range contains `key`.

@@ -5,11 +5,11 @@ use std::{fmt, path::Path, sync::Arc};
 use crate::disk::File;
 
 use super::{
-    Cursor, Inner, Readers,
+    Cursor, Inner, Readers, batch,
     bucket_root::BucketRoot,
     error::BoltError,
     meta::Meta,
-    page::{DEPTH_LEVELS_MAX, Page, Pages},
+    page::{DEPTH_LEVELS_MAX, Pages},
 };
 
 /// A read transaction: a consistent view of the file at one commit.
@@ -89,9 +89,13 @@ impl<'tx> Bucket<'tx> {
         Ok(found.filter(|(_, element)| !element.is_bucket()).map(|(_, element)| element.value()))
     }
 
-    /// Returns an object that looks up many keys.
-    pub fn lookups(&self) -> Lookups<'tx> {
-        Lookups { bucket: *self, leaf: None }
+    /// Returns the values of keys in the same order, up to the first key that does not exist. Faster than a call of
+    /// [`get`](Self::get) for each key. All keys have the same length of 16 to 24 bytes.
+    pub fn get_batch<const N: usize>(&self, keys: &[[u8; N]]) -> Result<Vec<&'tx [u8]>, BoltError> {
+        match batch::find_all(&self.pages, self.root.page(&self.pages)?, keys) {
+            Some(values) => Ok(values),
+            None => keys.iter().map_while(|key| self.get(key).transpose()).collect(),
+        }
     }
 
     /// Returns the nested bucket with this name, if it exists.
@@ -131,25 +135,5 @@ impl<'tx> Bucket<'tx> {
             level = elements().map(|(page, index)| self.pages.child(page, index)).collect::<Result<_, _>>()?;
         }
         Err(self.pages.too_deep(root.id))
-    }
-}
-
-/// Looks up many keys of a bucket. Searches the leaf of the previous key first, because neighbouring keys are often
-/// requested one after the other.
-#[derive(Debug)]
-pub struct Lookups<'tx> {
-    bucket: Bucket<'tx>,
-    leaf: Option<Page<'tx>>,
-}
-
-impl<'tx> Lookups<'tx> {
-    /// Returns the same as [`Bucket::get`].
-    pub fn get(&mut self, key: &[u8]) -> Result<Option<&'tx [u8]>, BoltError> {
-        let in_previous = self.leaf.map(|leaf| leaf.find(key)).transpose()?.flatten();
-        let found = match in_previous {
-            Some(element) => Some(element),
-            None => self.leaf.insert(self.bucket.root.leaf_for(&self.bucket.pages, key)?).find(key)?,
-        };
-        Ok(found.filter(|element| !element.is_bucket()).map(|element| element.value()))
     }
 }

@@ -212,6 +212,11 @@ impl Consensus {
         self.inner.member.read_indexes.wait().await
     }
 
+    /// Returns the current term. Unlike [`status`](Self::status), it takes no lock.
+    pub fn term(&self) -> u64 {
+        self.inner.member.status.term()
+    }
+
     /// Returns the Raft state of this member.
     pub fn status(&self) -> Status {
         let server = self.inner.member.raft.server_metrics();

@@ -44,24 +44,34 @@ impl<'tx> KeyBucket<'tx> {
         locations: &[Location],
         visit: &mut dyn FnMut(KeyValueRef<'_>) -> ControlFlow<()>,
     ) -> Result<usize, MvccError> {
-        let mut lookups = self.0.lookups();
-        for (number, location) in (1..).zip(locations) {
-            let kv = match location {
-                Location::Memory(change) => KeyValueRef::from(&change.kv),
-                Location::File(revision) => {
-                    let missing = || MvccError::damaged(*revision, "missing in the file");
-                    decode(*revision, lookups.get(&revision.encode())?.ok_or_else(missing)?)?
+        let mut visited = 0;
+        let mut names = Vec::with_capacity(bolt::BATCH_KEYS);
+        for batch in locations.chunks(bolt::BATCH_KEYS) {
+            names.clear();
+            names.extend(batch.iter().filter_map(|location| match location {
+                Location::File(revision) => Some(revision.encode()),
+                Location::Memory(_) | Location::Index(..) => None,
+            }));
+            let mut values = self.0.get_batch(&names)?.into_iter();
+            for location in batch {
+                let kv = match location {
+                    Location::Memory(change) => KeyValueRef::from(&change.kv),
+                    Location::File(revision) => {
+                        let missing = || MvccError::damaged(*revision, "missing in the file");
+                        decode(*revision, values.next().ok_or_else(missing)?)?
+                    }
+                    Location::Index(key, state) => {
+                        let KeyMeta { create_revision, mod_revision, version } = state.meta();
+                        KeyValueRef { key, create_revision, mod_revision, version, value: &[], lease: 0 }
+                    }
+                };
+                visited += 1;
+                if visit(kv).is_break() {
+                    return Ok(visited);
                 }
-                Location::Index(key, state) => {
-                    let KeyMeta { create_revision, mod_revision, version } = state.meta();
-                    KeyValueRef { key, create_revision, mod_revision, version, value: &[], lease: 0 }
-                }
-            };
-            if visit(kv).is_break() {
-                return Ok(number);
             }
         }
-        Ok(locations.len())
+        Ok(visited)
     }
 }
 

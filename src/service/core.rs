@@ -59,7 +59,7 @@ impl Core {
             cluster_id: self.state.members.cluster_id(),
             member_id: self.state.members.local_id(),
             revision,
-            raft_term: self.consensus.status().term,
+            raft_term: self.consensus.term(),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Tests of the tree on real files.
 #![allow(clippy::unwrap_used, reason = "a test that fails panics")]
 
+mod batch;
 mod crash;
 mod damage;
 mod failures;
