@@ -11,7 +11,7 @@ use prost_reflect::{
 use protox::Compiler;
 
 const INCLUDE_DIRS: [&str; 2] = ["src/proto/etcd", "src/proto"];
-const PROTO_FILES: [&str; 8] = [
+const PROTO_FILES: [&str; 9] = [
     "kv.proto",
     "auth.proto",
     "lease.proto",
@@ -20,6 +20,7 @@ const PROTO_FILES: [&str; 8] = [
     "election.proto",
     "health.proto",
     "raft.proto",
+    "revgate/peer.proto",
 ];
 /// Messages with a password, a hash or a token. `src/proto/secrets.rs` implements their `Debug` without these fields.
 const SECRETS: [&str; 6] = [
@@ -61,7 +62,9 @@ fn rpcs(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     let mut table =
         String::from("/// Adds every RPC of the .proto files.\npub(crate) fn add_all(table: &mut Table) {\n");
     let mut implementations = BTreeSet::new();
-    for method in pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()) {
+    // Clients must not reach the services for other members.
+    let services = pool.services().filter(|service| service.package_name() != "peerpb");
+    for method in services.flat_map(|service| service.methods().collect::<Vec<_>>()) {
         let options = method.options();
         let paths = options.get_extension(&http).as_message().map(http_paths).unwrap_or_default();
         let waits = options.get_extension(&waits).as_bool().unwrap_or_default();

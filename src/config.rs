@@ -77,7 +77,7 @@ pub enum TlsVersion {
     Tls13,
 }
 
-/// Certificate files of the client listeners. All files are PEM.
+/// Certificate files of the listeners for clients or for peers. All files are PEM.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
     /// The member's certificate, followed by its chain.
@@ -88,6 +88,22 @@ pub struct TlsFiles {
     pub trusted_ca: Option<PathBuf>,
     /// Lowest TLS version that the server accepts.
     pub min_version: TlsVersion,
+}
+
+/// Peer URLs of the members of a new cluster, by name.
+pub type InitialCluster = std::collections::BTreeMap<String, Vec<String>>;
+
+/// Settings for the connections between members. A cluster with a single voter does not use them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PeerConfig {
+    /// Addresses to listen on.
+    pub listen_urls: Vec<ListenUrl>,
+    /// Certificates for both incoming and outgoing connections.
+    pub tls: Option<TlsFiles>,
+    /// Common names that the certificate of a peer may have. An empty list allows all.
+    pub allowed_names: Vec<String>,
+    /// The certificate of a peer must be valid for one of these hosts. An empty list allows all.
+    pub allowed_hosts: Vec<String>,
 }
 
 /// List of allowed values: page origins (CORS), or host names of requests.
@@ -176,8 +192,10 @@ pub struct Config {
     pub transport: Transport,
     /// Client URLs that the member advertises in the member list.
     pub advertise_client_urls: Vec<String>,
-    /// Peer URLs that the member advertises.
-    pub initial_advertise_peer_urls: Vec<String>,
+    /// Connections between members.
+    pub peers: PeerConfig,
+    /// Members of a new cluster, including this one.
+    pub initial_cluster: InitialCluster,
     /// Token that distinguishes clusters with equal URLs. Member and cluster ids depend on it.
     pub initial_cluster_token: String,
     /// Applied entries between two purges of the log.

@@ -234,8 +234,8 @@ pub enum ApiError {
     /// Too few of the remaining voters have ever been started, so they could not form a majority.
     #[error("etcdserver: re-configuration failed due to not enough started members")]
     NotEnoughStartedMembers,
-    #[error("etcdserver: a cluster of several voting members is not supported yet: add a learner")]
-    SeveralVotersUnsupported,
+    #[error("etcdserver: voting members cannot be added or removed yet: restore a snapshot into a new cluster")]
+    VoterChangeUnsupported,
     #[error("etcdserver: bad leader transferee")]
     BadLeaderTransferee,
     #[error("etcdserver: wrong downgrade target version format")]
@@ -355,7 +355,7 @@ impl ApiError {
             | ApiError::TooManyLearners
             | ApiError::MemberNotLearner
             | ApiError::LearnerNotReady
-            | ApiError::SeveralVotersUnsupported
+            | ApiError::VoterChangeUnsupported
             | ApiError::BadLeaderTransferee
             | ApiError::DowngradeInProgress
             | ApiError::NotEnoughStartedMembers

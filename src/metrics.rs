@@ -56,6 +56,10 @@ metrics! {
     is_leader: IntGauge = gauge("etcd_server_is_leader", "1 if this member is the leader.");
     is_learner: IntGauge = gauge("etcd_server_is_learner", "1 if this member is a learner.");
     leader_changes_seen: IntCounter = counter("etcd_server_leader_changes_seen_total", "Number of leader changes.");
+    snapshots_installed: IntCounter =
+        counter("revgate_snapshots_installed_total", "Snapshots of the leader that this member has installed.");
+    replication_lag_entries: IntGauge =
+        gauge("revgate_replication_lag_entries", "Committed log entries that this member has not received yet.");
     proposals_committed: IntGauge =
         gauge("etcd_server_proposals_committed_total", "Index of the last committed log entry.");
     proposals_applied: IntGauge = gauge("etcd_server_proposals_applied_total", "Index of the last applied log entry.");
@@ -163,6 +167,12 @@ metrics! {
         "1 for each member of the cluster, including this one.", &["Local", "Remote"]
     );
     // A single member has no peers, so the other peer metrics have no series.
+    active_peers: IntGaugeVec =
+        gauge_vec("etcd_network_active_peers", "1 if the last call to the peer succeeded.", &["Local", "Remote"]);
+    snapshots_sent: IntCounterVec =
+        counter_vec("etcd_network_snapshot_send_success", "Snapshots that a peer has installed.", &["To"]);
+    snapshots_failed: IntCounterVec =
+        counter_vec("etcd_network_snapshot_send_failures", "Snapshots that could not be sent to a peer.", &["To"]);
     peer_received_bytes: IntCounterVec =
         counter_vec("etcd_network_peer_received_bytes_total", "Bytes received from peers.", &["From"]);
     peer_sent_bytes: IntCounterVec = counter_vec("etcd_network_peer_sent_bytes_total", "Bytes sent to peers.", &["To"]);

@@ -26,9 +26,9 @@ else
     ln -s "$(realpath "$REVGATE")" "$WORK/bin/revgate"
 fi
 
-# Patterns of the tests and subtests to skip. Subtests with TLS between members start several members.
+# Patterns of the tests and subtests to skip.
 LEFT_OUT=$(sed -nE 's/^(Test[^ ]*) .*/^\1/p' tests/etcd/left-out)
-SKIP=$(paste -sd '|' <<<"$LEFT_OUT")'|/^PeerTLS|//^PeerTLS|///^PeerTLS|////^PeerTLS'
+SKIP=$(paste -sd '|' <<<"$LEFT_OUT")
 
 # Runs one test in its own process. In a shared process, etcd's tests skip everything after the first failure.
 # run_test PACKAGE/TEST

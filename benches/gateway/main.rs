@@ -10,6 +10,7 @@
 #![allow(clippy::unwrap_used, missing_docs, reason = "a benchmark stops at the first error")]
 
 mod baselines;
+mod cluster;
 mod figures;
 mod fill;
 mod list;

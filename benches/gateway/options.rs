@@ -51,6 +51,10 @@ pub(crate) enum Row {
     Stalled,
     /// Not in the report: latency of a live watcher while other watchers replay history
     Replays,
+    /// Not in the report: puts, failover and handover in a cluster of three members
+    Cluster,
+    /// Not in the report: latency of puts while a follower receives a snapshot of 1.1 kB per key (--keys)
+    ClusterSnapshot,
 }
 
 /// Rows of the report.

@@ -63,8 +63,11 @@ impl Target {
     /// Starts the server, and waits until `/health` reports that it is healthy. Returns the time that this took.
     pub(crate) fn start(&self, data_dir: &Path) -> (Running, Duration) {
         let started = Instant::now();
-        let (child, address) = match self.side {
-            Side::Etcd => self.start_etcd(data_dir),
+        let mut running = match self.side {
+            Side::Etcd => {
+                let [client, peer] = free_addresses();
+                self.start_member(data_dir, client, (0, &[peer]), &[])
+            }
             Side::Revgate => {
                 let mut command = Command::new(&self.binary);
                 command.args(["serve", "--listen-client-urls", "http://127.0.0.1:0", "--data-dir"]).arg(data_dir);
@@ -76,9 +79,8 @@ impl Target {
                 self.start_and_read_address(command, data_dir)
             }
         };
-        let mut running = Running { child, address };
         loop {
-            if is_healthy(address) {
+            if is_healthy(running.address) {
                 return (running, started.elapsed());
             }
             if let Some(status) = running.child.try_wait().unwrap() {
@@ -89,24 +91,34 @@ impl Target {
         }
     }
 
-    fn start_etcd(&self, data_dir: &Path) -> (Child, SocketAddr) {
-        let [client, peer] = free_addresses();
-        let (client_url, peer_url) = (format!("http://{client}"), format!("http://{peer}"));
+    /// Starts one member of a cluster, and returns at once. `peers` has the peer addresses of all members.
+    pub(crate) fn start_member(
+        &self,
+        data_dir: &Path,
+        address: SocketAddr,
+        (number, peers): (usize, &[SocketAddr]),
+        flags: &[&str],
+    ) -> Running {
+        let (client_url, peer_url) = (format!("http://{address}"), format!("http://{}", peers[number]));
+        let members: Vec<_> =
+            peers.iter().enumerate().map(|(number, peer)| format!("m{number}=http://{peer}")).collect();
         let child = Command::new(&self.binary)
+            .args((self.side == Side::Revgate).then_some("serve"))
             .args(["--log-level", "error", "--data-dir"])
             .arg(data_dir)
             .args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url])
             .args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url])
-            .args(["--initial-cluster", &format!("default={peer_url}")])
+            .args(["--name", &format!("m{number}"), "--initial-cluster", &members.join(",")])
+            .args(flags)
             .stdout(log_file(data_dir))
             .stderr(log_file(data_dir))
             .spawn()
             .unwrap();
-        (child, client)
+        Running { child, address }
     }
 
     /// Starts a program that prints its address.
-    fn start_and_read_address(&self, mut command: Command, data_dir: &Path) -> (Child, SocketAddr) {
+    fn start_and_read_address(&self, mut command: Command, data_dir: &Path) -> Running {
         let mut child = command.stdout(Stdio::piped()).stderr(log_file(data_dir)).spawn().unwrap();
         let mut output = BufReader::new(child.stdout.take().unwrap());
         let address = loop {
@@ -122,7 +134,7 @@ impl Target {
         // Read all output, because a full pipe would block the server.
         let mut log = log_file(data_dir);
         thread::spawn(move || std::io::copy(&mut output, &mut log));
-        (child, address)
+        Running { child, address }
     }
 }
 
@@ -142,13 +154,13 @@ fn log_file(data_dir: &Path) -> File {
     File::options().create(true).append(true).open(log_path(data_dir)).unwrap()
 }
 
-/// Returns two unused addresses.
-fn free_addresses() -> [SocketAddr; 2] {
-    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+/// Returns unused addresses.
+pub(crate) fn free_addresses<const N: usize>() -> [SocketAddr; N] {
+    let listeners = [(); N].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     listeners.map(|listener| listener.local_addr().unwrap())
 }
 
-fn is_healthy(address: SocketAddr) -> bool {
+pub(crate) fn is_healthy(address: SocketAddr) -> bool {
     let Ok(mut stream) = TcpStream::connect(address) else { return false };
     let request = format!("GET /health HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     let mut answer = String::new();

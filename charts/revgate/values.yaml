@@ -25,7 +25,7 @@ toolsImage:
   pullPolicy: IfNotPresent
 
 # -- Members ---------------------------------------------------------------------------------------------------------
-# revgate currently supports one voting member. With experimental.cluster, the chart also renders a future cluster with 3 or
+# The chart currently supports one voting member. With experimental.cluster, the chart also renders a future cluster with 3 or
 # 5 members. Do not install it.
 replicaCount: 1
 experimental:

@@ -20,7 +20,7 @@ use futures_util::future::Either;
 use hyper::{
     Method, StatusCode, Uri, Version,
     body::Incoming,
-    header::{HeaderValue, LOCATION},
+    header::{HeaderMap, HeaderValue, LOCATION, SEC_WEBSOCKET_VERSION},
 };
 use tower::Service as _;
 
@@ -33,6 +33,7 @@ use super::{
     },
     operator, plain,
     request::access::refuse_host_headers,
+    request::credentials,
     request::path::{self, Target},
     server::{connections::Connection, listener::Serves},
     telemetry::meter::Arrival,
@@ -57,6 +58,7 @@ pub(crate) fn respond(
     let permit = (request.version() == Version::HTTP_2)
         .then(|| Arc::clone(&connection.api().http2_requests).try_acquire_owned())
         .transpose();
+    let unknown_token = unknown_token(&connection, request.headers()).filter(|_| permit.is_ok());
     let (mut routed, is_api, permit) = match permit {
         Ok(permit) => {
             let is_api = API_PREFIXES.iter().any(|prefix| request.uri().path().starts_with(prefix));
@@ -68,10 +70,26 @@ pub(crate) fn respond(
         Err(_) => (Routed::refused(ApiError::TooManyRequests.into_response(), None), false, None),
     };
     async move {
+        // The handler does not start before its future is polled.
+        if let Some(token) = &unknown_token {
+            Box::pin(connection.api().services.auth.look_up(token)).await;
+        }
         let (mut head, body) = routed.response(&connection).await.into_parts();
         let body = ResponseBody::new(body, &mut head.extensions, is_api, (connection, permit));
         Ok(hyper::Response::from_parts(head, body))
     }
+}
+
+/// Returns the token of a request if only other members can tell whether it is valid.
+fn unknown_token(connection: &Connection, headers: &HeaderMap) -> Option<String> {
+    let services = &connection.api().services;
+    if !services.has_peers() {
+        return None;
+    }
+    let is_socket = headers.contains_key(SEC_WEBSOCKET_VERSION);
+    let caller = if is_socket { credentials::of_socket(headers, None) } else { credentials::of_request(headers, None) };
+    let token = caller.token.or_else(|| credentials::of_grpc(headers, None).token)?;
+    (!token.starts_with("Basic ") && services.auth.needs_lookup(&token)).then_some(token)
 }
 
 /// A request that was passed to its route or refused.

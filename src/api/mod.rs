@@ -20,6 +20,7 @@ pub mod instructions;
 mod json;
 mod messages;
 mod operator;
+mod peer;
 mod plain;
 mod range;
 mod request;
@@ -37,6 +38,16 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+pub use self::{
+    peer::PeerServer,
+    server::{
+        client_tls::ClientTls,
+        listener::{ListenSocket, Protocols, Serves},
+        tls::{Tls, TlsError},
+        workers::Workers,
+    },
+    telemetry::trace::{Tracing, TracingError},
+};
 use self::{
     server::{
         accept::{Listener, accept},
@@ -46,15 +57,6 @@ use self::{
     },
     state::Api,
     telemetry::record::CallLog,
-};
-pub use self::{
-    server::{
-        client_tls::ClientTls,
-        listener::{ListenSocket, Protocols, Serves},
-        tls::{Tls, TlsError},
-        workers::Workers,
-    },
-    telemetry::trace::{Tracing, TracingError},
 };
 use crate::{
     config::{SlowRequestLog, Transport},
@@ -153,7 +155,10 @@ impl HttpServer {
         });
         let metrics_routers = workers.pool().for_each_thread(|| router::for_metrics(&api));
         let wanted = ConnectionLimits { clients: options.connections_max, metrics: METRICS_CONNECTIONS_MAX };
-        let limits = ConnectionLimits::within_process_limit(wanted);
+        let limits = ConnectionLimits::within_process_limit(
+            wanted,
+            if api.services.has_peers() { peer::DESCRIPTORS } else { 0 },
+        );
         let of_clients = Arc::new(Connections::new(limits.clients));
         let of_metrics = Arc::new(Connections::new(limits.metrics));
         for (socket, accepts, serves) in bound {

@@ -19,6 +19,7 @@ use super::{
     permissions::authorize_command,
     quota::growth_bytes,
     reservation::{Reservation, ReservedBytes},
+    snapshot::SnapshotRecords,
     txn::{Execution, deletable_range},
     validate,
 };
@@ -27,7 +28,7 @@ use crate::{
     config::Config,
     error::ApiError,
     metrics::{Metrics, Time},
-    mvcc::{Callback, ChangeSet, KeyRange, LogPosition},
+    mvcc::{Callback, ChangeSet, KeyRange, LogPosition, Replacement},
     proto::{
         etcdserverpb::{
             AlarmResponse, AlarmType, CompactionRequest, CompactionResponse, DeleteRangeRequest, LeaseGrantRequest,
@@ -76,6 +77,21 @@ impl Applier {
         std::mem::take(&mut self.notify_time)
     }
 
+    /// Replaces the whole state with a snapshot. The caller must apply no entry until `done` is called.
+    ///
+    /// # Errors
+    /// Fails if a record is damaged. The state is then incomplete, and the member must stop.
+    pub fn install(&mut self, file: Replacement, records: SnapshotRecords, done: Callback) -> Result<(), String> {
+        // The permissions come first, so that no client reads new data with old permissions.
+        records.restore(&self.state)?;
+        self.metrics.set_auth_revision(&self.state);
+        self.position = file.position();
+        let (hub, revision) = (self.state.hub.clone(), file.revision());
+        let notify = move |result: Result<_, _>| done(result.inspect(move |_| hub.skip_to(revision)));
+        self.state.store.replace(file, Box::new(notify));
+        Ok(())
+    }
+
     /// Applies the commands of one log entry in order, and returns one outcome per command. Returns no outcomes for an
     /// entry at or below [`Applier::position`], because it is already applied. A refused command is an outcome, not an
     /// error. If `is_awaited` is false, no client waits for the outcomes, and they contain no keys or values.
@@ -110,6 +126,10 @@ impl Applier {
         // A former leader has proposed the command.
         if ![0, position.term].contains(&command.required_term) {
             return Err(ApiError::LeaderChanged.into());
+        }
+        // The proposing member checked the credentials at an older auth revision. They may have been revoked since.
+        if command.required_auth_revision != 0 && command.required_auth_revision != self.state.auth.revision() {
+            return Err(ApiError::AuthOldRevision.into());
         }
         match request {
             // An operator needs these commands to log in and disarm the alarm.

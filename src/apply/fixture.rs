@@ -8,7 +8,7 @@ use super::{Alarms, Applied, Applier, ApplyFatal, ReplicatedState};
 use crate::{
     auth::{AuthStore, SimpleTokens, Tokens},
     bolt,
-    clock::SystemClock,
+    clock::{Clock, SystemClock},
     config::{AUTH_TOKEN_TTL_DEFAULT, AuthTokens, AutoCompaction, Config},
     disk::Disk,
     error::ApiError,
@@ -33,11 +33,19 @@ pub(crate) fn open_state(disk: Arc<dyn Disk>, dir: &Path, metrics: &Metrics) -> 
 
 /// Opens the state on a disk that may fail.
 pub(crate) fn try_open_state(disk: Arc<dyn Disk>, dir: &Path, metrics: &Metrics) -> Result<ReplicatedState, MvccError> {
+    open_state_with_clock(disk, dir, Arc::new(SystemClock::new()), metrics)
+}
+
+pub(crate) fn open_state_with_clock(
+    disk: Arc<dyn Disk>,
+    dir: &Path,
+    clock: Arc<dyn Clock>,
+    metrics: &Metrics,
+) -> Result<ReplicatedState, MvccError> {
     let options = bolt::Options { map_bytes_max: 1 << 30 };
     let db = bolt::Db::open(disk, &dir.join("db"), &options)?;
     let options = StoreOptions { commit_interval: Duration::from_secs(3600), ..StoreOptions::default() };
     let (store, restored) = Store::open(db, options, metrics)?;
-    let clock = Arc::new(SystemClock::new());
     let lessor = Arc::new(Lessor::new(clock.clone()));
     lessor.restore(&store.bucket_pairs(buckets::LEASE)?, restored.lease_attachments).unwrap();
     let alarms = Arc::new(Alarms::new());
@@ -59,7 +67,7 @@ pub(crate) fn try_open_state(disk: Arc<dyn Disk>, dir: &Path, metrics: &Metrics)
     let auth = Arc::new(AuthStore::new(Tokens::Simple(SimpleTokens::new(clock.clone(), AUTH_TOKEN_TTL_DEFAULT))));
     let pairs = |bucket| store.bucket_pairs(bucket);
     auth.restore(&pairs(buckets::AUTH)?, &pairs(buckets::AUTH_USERS)?, &pairs(buckets::AUTH_ROLES)?).unwrap();
-    let hub = Hub::start(store.clone(), options, clock, metrics);
+    let hub = Hub::start(store.clone(), options, Arc::new(SystemClock::new()), metrics);
     Ok(ReplicatedState { store, lessor, members, alarms, auth, hub })
 }
 
@@ -72,7 +80,8 @@ pub(crate) fn config(quota_backend_bytes: i64) -> Config {
         listen_metrics_urls: Vec::new(),
         transport: Default::default(),
         advertise_client_urls: Vec::new(),
-        initial_advertise_peer_urls: Vec::new(),
+        peers: Default::default(),
+        initial_cluster: [("default".into(), Vec::new())].into(),
         initial_cluster_token: "etcd-cluster".into(),
         snapshot_count: 10_000,
         snapshot_catchup_entries: 5_000,

@@ -19,6 +19,7 @@ mod metrics;
 mod permissions;
 mod quota;
 mod reservation;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 mod txn;
@@ -37,6 +38,7 @@ pub use self::{
     permissions::{authorize_command, authorize_lease_read, authorize_lease_write, authorize_range, authorize_txn},
     quota::growth_bytes,
     reservation::{Reservation, ReservedBytes},
+    snapshot::SnapshotRecords,
     txn::evaluate_read_only,
     view::range_query,
 };

@@ -34,7 +34,7 @@ pub use self::{
     limits::{NAME_BYTES_MAX, check_permission, check_role_name, check_user_name},
     password::{PASSWORD_BYTES_MAX, check_password, hash_password},
     permissions::KeyPermissions,
-    simple_tokens::{SimpleTokens, new_token_prefix},
+    simple_tokens::{SimpleTokens, new_token_prefix, token_index},
     tables::check_record,
 };
 use crate::{
@@ -97,7 +97,8 @@ impl AuthStore {
         AuthStore { tables: RwLock::new(Tables::default()), tokens, generation: AtomicU64::new(0) }
     }
 
-    /// Replaces the contents with those of the buckets `auth`, `authUsers` and `authRoles`.
+    /// Replaces the contents with those of the buckets `auth`, `authUsers` and `authRoles`. Users whose password is
+    /// unchanged keep their watches and signed tokens.
     ///
     /// # Errors
     /// Fails if a record cannot be read. The error names the record, and the store is unchanged.
@@ -107,7 +108,21 @@ impl AuthStore {
         users: &[(Bytes, Bytes)],
         roles: &[(Bytes, Bytes)],
     ) -> Result<(), String> {
-        *self.tables.write() = Tables::restore(auth, users, roles)?;
+        let mut restored = Tables::restore(auth, users, roles)?;
+        let mut tables = self.tables.write();
+        // Each password hash has a random salt, so an equal hash proves that the user was not replaced.
+        for (name, user) in restored.users.iter_mut().filter(|(_, user)| !user.record.password.is_empty()) {
+            if let Some(before) = tables.users.get(name).filter(|before| before.record.password == user.record.password)
+            {
+                user.credentials_revision = before.credentials_revision;
+            }
+        }
+        if let Tokens::Simple(tokens) = &self.tokens
+            && restored.revision != tables.revision
+        {
+            tokens.drop_all();
+        }
+        *tables = restored;
         self.bump_generation();
         Ok(())
     }

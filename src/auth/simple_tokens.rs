@@ -51,6 +51,11 @@ pub fn new_token_prefix() -> Result<String, ApiError> {
     Ok(prefix)
 }
 
+/// Returns the log index at which a random token was assigned, or `None` if the text is no such token.
+pub fn token_index(token: &str) -> Option<u64> {
+    token.get(PREFIX_LETTERS..)?.strip_prefix('.')?.parse().ok()
+}
+
 impl SimpleTokens {
     /// Creates a store without tokens. A token expires `ttl` after its last use.
     pub fn new(clock: Arc<dyn Clock>, ttl: Duration) -> SimpleTokens {

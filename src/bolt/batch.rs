@@ -3,8 +3,8 @@
 //! A single lookup mostly waits for memory, because each step of its binary search depends on the previous one. Here,
 //! all searches take each step together, so the processor loads their cache lines in parallel.
 //!
-//! The searches skip the checks for damaged pages. Only the elements that they find are checked. The caller repeats a
-//! search that finds nothing as a normal lookup, which reports any damage.
+//! For speed, a batch validates only the elements that it finds. If any key is not found, the caller falls back to
+//! normal lookups, which report damaged pages.
 
 use std::hint::{black_box, select_unpredictable};
 
@@ -13,7 +13,7 @@ use super::page::{DEPTH_LEVELS_MAX, Page, Pages};
 /// Number of keys that one batch should have. The pages of a larger batch do not stay in the processor's cache.
 pub const BATCH_KEYS: usize = 32;
 const CACHE_LINE_BYTES: usize = 64;
-/// Number of bytes that are loaded into the cache at the start of each value.
+/// Maximum number of bytes to prefetch from the start of each value.
 const PREFETCH_BYTES_MAX: usize = 512;
 
 /// A binary search in one page. The result is one of the `remaining` elements from `index` on.
@@ -24,7 +24,7 @@ struct Search<'tx> {
     remaining: usize,
 }
 
-/// Returns the values of the keys in the same order, or `None` unless it finds all of them.
+/// Returns the values in the order of `keys`, or `None` if any key is not found.
 pub(super) fn find_all<'tx, const N: usize>(
     pages: &Pages<'tx>,
     root: Page<'tx>,

@@ -188,6 +188,19 @@ impl Db {
         open::open_read_only(&**disk, path)
     }
 
+    /// Opens a replacement file with the same options. Later errors report the current file's path, because the caller
+    /// will rename the replacement to that path.
+    pub fn open_replacement(&self, disk: &dyn Disk, path: &Path) -> Result<Db, BoltError> {
+        let mut db = open::open(disk, path, &Options { map_bytes_max: self.inner.map_bytes_max })?;
+        Arc::get_mut(&mut db.inner).expect("a new handle has no clones").path = self.inner.path.clone();
+        Ok(db)
+    }
+
+    /// Returns the path of the file.
+    pub fn path(&self) -> &Path {
+        &self.inner.path
+    }
+
     /// Begins a read transaction at the last commit. Never blocks on the writer's I/O.
     pub fn read(&self) -> Result<ReadTx, BoltError> {
         Ok(ReadTx::open(Arc::clone(&self.inner)))

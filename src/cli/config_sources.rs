@@ -238,7 +238,7 @@ fn from_file<'a>(
     let mut assignments = Vec::new();
     let mut first_lines: HashMap<&str, usize> = HashMap::new();
     for Entry { key, value, line } in yaml::read(path).map_err(|error| failed(error.line, &error.problem))? {
-        if format!("{key}/") == etcd_flags::CLIENT_TLS_SECTION {
+        if etcd_flags::TLS_SECTIONS.contains(&key.as_str()) {
             continue;
         }
         let origin = Origin::File { path: path.to_owned(), line };
@@ -287,11 +287,7 @@ fn variable_name(flag: &str) -> String {
 
 /// Returns the flag of `serve` for a key of the file, by its name or an alias.
 fn find_flag<'a>(command: &'a Command, key: &str) -> Option<&'a Arg> {
-    let name = match key.strip_prefix(etcd_flags::CLIENT_TLS_SECTION) {
-        Some(name) if etcd_flags::CLIENT_TLS_KEYS.contains(&name) => name,
-        Some(_) => return None,
-        None => key,
-    };
+    let name = &*etcd_flags::flag_name(key);
     settings_flags(command)
         .find(|flag| long_name(flag) == name || flag.get_all_aliases().unwrap_or_default().contains(&name))
 }

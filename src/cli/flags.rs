@@ -91,11 +91,11 @@ pub(super) struct ServeFlags {
     #[arg(long, value_name = "DIR", default_value = "./revgate.data")]
     pub(super) data_dir: PathBuf,
 
-    /// Number of applied entries between two purges of the log.
+    /// Number of applied entries between two purges of the log. A cluster purges by size instead.
     #[arg(long, value_name = "ENTRIES", default_value_t = 10_000)]
     pub(super) snapshot_count: u64,
 
-    /// Number of purged entries that are kept for followers that are behind.
+    /// Number of applied entries that a restarted member can still send to followers.
     #[arg(long, alias = "experimental-snapshot-catchup-entries", value_name = "ENTRIES", default_value_t = 5_000)]
     pub(super) snapshot_catchup_entries: u64,
 
@@ -282,8 +282,7 @@ pub(super) struct ServeFlags {
     pub(super) bcrypt_cost: u32,
 
     // Cluster.
-    /// Initial members, as NAME=URL pairs separated by commas. Only one member is supported for now. Default: this
-    /// member.
+    /// Initial members, as NAME=URL pairs separated by commas. Default: only this member.
     #[arg(long, value_name = "NAME=URL,…")]
     pub(super) initial_cluster: Option<String>,
 
@@ -295,13 +294,40 @@ pub(super) struct ServeFlags {
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     pub(super) initial_cluster_token: String,
 
-    /// URLs to listen on for peers. Accepted but not used, because a single member has no peers.
+    /// URLs to listen on for peers. A cluster of one member does not open them.
     #[arg(long, value_name = "URLS", default_value = "http://localhost:2380")]
     pub(super) listen_peer_urls: String,
 
     /// Peer URLs that this member advertises. Its id depends on them.
     #[arg(long, value_name = "URLS", default_value = "http://localhost:2380")]
     pub(super) initial_advertise_peer_urls: String,
+
+    /// Certificate for connections from and to peers (PEM). Reloaded when the file changes.
+    #[arg(long, value_name = "FILE")]
+    pub(super) peer_cert_file: Option<PathBuf>,
+
+    /// Private key of --peer-cert-file (PEM).
+    #[arg(long, value_name = "FILE")]
+    pub(super) peer_key_file: Option<PathBuf>,
+
+    /// CAs that sign the certificates of the members (PEM).
+    #[arg(long, value_name = "FILE")]
+    pub(super) peer_trusted_ca_file: Option<PathBuf>,
+
+    /// Require a certificate from each peer. Implied by --peer-trusted-ca-file.
+    #[arg(
+        long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
+        default_value_t = false, default_missing_value = "true"
+    )]
+    pub(super) peer_client_cert_auth: bool,
+
+    /// Accept only peers whose certificate has one of these common names, separated by commas.
+    #[arg(long, value_name = "NAMES")]
+    pub(super) peer_cert_allowed_cn: Option<String>,
+
+    /// Accept only peers whose certificate is valid for one of these hosts, separated by commas.
+    #[arg(long, value_name = "HOSTS")]
+    pub(super) peer_cert_allowed_hostname: Option<String>,
 
     /// Time between heartbeats of the leader, in milliseconds.
     #[arg(long, value_name = "MS", default_value_t = 100)]

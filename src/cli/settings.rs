@@ -39,12 +39,9 @@ pub(super) fn config(flags: &ServeFlags) -> Result<Config, FlagError> {
     let flag = |flag| move |problem| FlagError { flag, problem };
     check_name(&flags.name).map_err(flag("name"))?;
     check_elections(flags)?;
-    // The URL is checked, but not used: a single member has no peers.
-    urls::url_list(&flags.listen_peer_urls).map_err(flag("listen-peer-urls"))?;
     let peer_urls = urls::url_list(&flags.initial_advertise_peer_urls).map_err(flag("initial-advertise-peer-urls"))?;
-    if let Some(members) = &flags.initial_cluster {
-        urls::check_initial_cluster(members, &flags.name, &peer_urls).map_err(flag("initial-cluster"))?;
-    }
+    let initial_cluster = urls::initial_cluster(flags.initial_cluster.as_deref(), &flags.name, peer_urls)
+        .map_err(flag("initial-cluster"))?;
     let advertise_client_urls = flags.advertise_client_urls.as_deref().map(urls::url_list).transpose();
     let listen_client_urls = urls::listen_urls(&flags.listen_client_urls).map_err(flag("listen-client-urls"))?;
     // As in etcd, an empty flag means that there are no such listeners.
@@ -59,7 +56,8 @@ pub(super) fn config(flags: &ServeFlags) -> Result<Config, FlagError> {
         listen_client_urls,
         listen_metrics_urls,
         advertise_client_urls: advertise_client_urls.map_err(flag("advertise-client-urls"))?.unwrap_or_default(),
-        initial_advertise_peer_urls: peer_urls,
+        peers: transport::peers(flags)?,
+        initial_cluster,
         initial_cluster_token: flags.initial_cluster_token.clone(),
         snapshot_count: within("snapshot-count", flags.snapshot_count, 1..=1_000_000_000)?,
         snapshot_catchup_entries: within(

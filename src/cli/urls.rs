@@ -2,10 +2,12 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use crate::config::{ListenAddress, ListenUrl};
+use crate::config::{InitialCluster, ListenAddress, ListenUrl};
 
 /// Maximum number of URLs in one flag.
 const URLS_MAX: usize = 64;
+/// Maximum number of members in a new cluster.
+const MEMBERS_MAX: usize = 9;
 
 /// Splits a comma-separated list and checks that each item is a URL with a supported scheme.
 pub(super) fn url_list(text: &str) -> Result<Vec<String>, String> {
@@ -64,29 +66,35 @@ pub(super) fn authority(url: &str) -> Result<&str, String> {
     Ok(authority)
 }
 
-/// Checks that `members`, a comma-separated list of NAME=URL pairs, contains only the member `name` with exactly these
-/// peer URLs. A name occurs once for each of its URLs.
-pub(super) fn check_initial_cluster(members: &str, name: &str, peer_urls: &[String]) -> Result<(), String> {
-    let mut urls = Vec::new();
+/// Parses `members`, a comma-separated list of NAME=URL pairs in which a name occurs once for each of its URLs. The
+/// list must contain the member `name` with exactly these peer URLs. Without a list, the cluster has only this member.
+pub(super) fn initial_cluster(
+    members: Option<&str>,
+    name: &str,
+    mut peer_urls: Vec<String>,
+) -> Result<InitialCluster, String> {
+    peer_urls.sort_unstable();
+    let Some(members) = members else { return Ok([(name.to_owned(), peer_urls)].into()) };
+    let mut cluster = InitialCluster::new();
     for pair in members.split(',').map(str::trim) {
         let member = pair.split_once('=').filter(|(member, _)| !member.is_empty());
         let (member, url) =
             member.ok_or_else(|| format!("{pair}: expected NAME=URL, such as default=http://localhost:2380"))?;
         authority(url)?;
-        if member != name {
-            return Err(format!(
-                "{member}: expected only this member, {name} (--name); several members are not supported yet"
-            ));
+        if cluster.values().flatten().any(|other| other == url) {
+            return Err(format!("{url} is listed twice"));
         }
-        urls.push(url);
+        cluster.entry(member.to_owned()).or_default().push(url.to_owned());
     }
-    let mut expected: Vec<&str> = peer_urls.iter().map(String::as_str).collect();
-    urls.sort_unstable();
-    expected.sort_unstable();
-    if urls != expected {
-        return Err("the URLs differ from those of --initial-advertise-peer-urls".to_owned());
+    cluster.values_mut().for_each(|urls| urls.sort_unstable());
+    match cluster.get(name) {
+        _ if cluster.len() > MEMBERS_MAX => Err(format!("at most {MEMBERS_MAX} members are allowed")),
+        None => Err(format!("this member, {name} (--name), is not listed")),
+        Some(urls) if *urls != peer_urls => {
+            Err("the URLs differ from those of --initial-advertise-peer-urls".to_owned())
+        }
+        Some(_) => Ok(cluster),
     }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -133,17 +141,20 @@ mod tests {
     }
 
     #[test]
-    fn the_initial_cluster_contains_only_this_member() {
+    fn the_initial_cluster_must_contain_this_member() {
         let peer_urls = ["http://h:1".to_owned(), "http://h:2".to_owned()];
-        assert_eq!(check_initial_cluster("a=http://h:2, a=http://h:1", "a", &peer_urls), Ok(()));
+        let parse = |members| initial_cluster(Some(members), "a", peer_urls.to_vec());
+        let expected = [("a".into(), peer_urls.to_vec()), ("b".into(), vec!["http://h:3".into()])];
+        assert_eq!(parse("a=http://h:2,b=http://h:3, a=http://h:1"), Ok(expected.into()));
         for (members, expected) in [
             ("http://h:1", "expected NAME=URL"),
             ("=http://h:1", "expected NAME=URL"),
             ("a=h:1", "expected a URL"),
             ("a=http://h:1", "the URLs differ"),
-            ("a=http://h:1,b=http://h:2", "b: expected only this member, a (--name)"),
+            ("a=http://h:1,b=http://h:1", "http://h:1 is listed twice"),
+            ("b=http://h:2", "this member, a (--name), is not listed"),
         ] {
-            let error = check_initial_cluster(members, "a", &peer_urls).expect_err(members);
+            let error = parse(members).expect_err(members);
             assert!(error.contains(expected), "{members}: {error}");
         }
     }

@@ -1,68 +1,79 @@
 //! Batches that this member has sent to the leader. A client gets its response after this member has applied the batch,
 //! so that it can read its own writes here.
+//!
+//! Each batch is tagged with a term, and the leader appends it only in that term. If this member applies an entry from
+//! a later term while the batch is still pending, the batch can never be committed, so it is safe to resend.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::types::ProposalBatch;
-use crate::error::ApiError;
 
-/// Failure to forward a batch to the leader.
-#[derive(Debug)]
-pub(super) enum ForwardError {
-    /// The leader has refused the batch, which is certainly in no log.
-    Refused(ApiError),
-    /// The outcome is unknown: the batch may be in a log.
-    #[cfg_attr(not(test), expect(dead_code, reason = "only tests run several members so far"))]
-    Unknown,
+/// Outcome of an attempt to propose a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Attempt {
+    Applied,
+    /// The attempt can never be committed.
+    Lost,
 }
 
 /// The batches that are not applied yet, by id. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ForwardedBatches(Arc<Mutex<HashMap<u64, Forwarded>>>);
+pub(super) struct ForwardedBatches(Arc<Mutex<BTreeMap<u64, Forwarded>>>);
 
-/// A batch that waits until this member applies it.
 #[derive(Debug)]
-pub(super) struct Forwarded {
-    pub(super) batch: ProposalBatch,
-    /// Dropped when the clients have their responses.
-    _applied: oneshot::Sender<()>,
+struct Forwarded {
+    batch: ProposalBatch,
+    term: u64,
+    outcome: oneshot::Sender<Attempt>,
 }
 
 /// Waits for a forwarded batch. Dropping it ends the wait.
 pub(super) struct ForwardedWait<'a> {
     batches: &'a ForwardedBatches,
     id: u64,
-    applied: oneshot::Receiver<()>,
+    outcome: oneshot::Receiver<Attempt>,
 }
 
 impl ForwardedBatches {
-    /// Adds a batch. Must be called before the batch is sent.
-    pub(super) fn add(&self, batch: ProposalBatch) -> ForwardedWait<'_> {
-        let (sender, applied) = oneshot::channel();
+    /// Adds a batch. Must be called before the batch is sent to the leader of `term`.
+    pub(super) fn add(&self, batch: ProposalBatch, term: u64) -> ForwardedWait<'_> {
+        let (sender, outcome) = oneshot::channel();
         let id = batch.id();
-        self.0.lock().insert(id, Forwarded { batch, _applied: sender });
-        ForwardedWait { batches: self, id, applied }
+        self.0.lock().insert(id, Forwarded { batch, term, outcome: sender });
+        ForwardedWait { batches: self, id, outcome }
     }
 
-    /// Removes the batch with this id, if a client of this member waits for it.
-    pub(super) fn take(&self, id: u64) -> Option<Forwarded> {
-        self.0.lock().remove(&id)
+    /// Records that an entry of `term` is being applied. `id` is the id of its batch, if it has one. Returns the batch
+    /// with the waiting clients if this member has forwarded it.
+    pub(super) fn applying(&self, term: u64, id: Option<u64>) -> Option<ProposalBatch> {
+        let mut batches = self.0.lock();
+        let own = id.and_then(|id| batches.remove(&id));
+        let lost: Vec<u64> = batches.iter().filter(|(_, other)| other.term < term).map(|(id, _)| *id).collect();
+        // Sending cannot fail, because a dropped receiver removes its batch.
+        lost.iter().filter_map(|id| batches.remove(id)).for_each(|lost| _ = lost.outcome.send(Attempt::Lost));
+        let Forwarded { batch, outcome, .. } = own?;
+        let _ = outcome.send(Attempt::Applied);
+        Some(batch)
+    }
+
+    /// Ends all waits with an unknown outcome, because a snapshot may contain the batches.
+    pub(super) fn clear(&self) {
+        self.0.lock().clear();
     }
 }
 
 impl ForwardedWait<'_> {
-    /// Waits until this member has applied the batch.
-    pub(super) async fn applied(mut self) {
-        // The sender is never used, only dropped.
-        let _ = (&mut self.applied).await;
+    /// Waits for the outcome. Returns `None` if it cannot be determined.
+    pub(super) async fn outcome(mut self) -> Option<Attempt> {
+        (&mut self.outcome).await.ok()
     }
 }
 
 impl Drop for ForwardedWait<'_> {
     fn drop(&mut self) {
-        self.batches.take(self.id);
+        self.batches.0.lock().remove(&self.id);
     }
 }

@@ -3,16 +3,18 @@
 use std::{future::ready, sync::Arc, time::Duration};
 
 use futures_util::future::Either;
-use openraft::{async_runtime::watch::WatchReceiver, metrics::RaftServerMetrics, type_config::alias::WatchReceiverOf};
 use prost::Message;
-use tokio::sync::{Mutex, oneshot, watch};
+use tokio::{
+    sync::{Mutex, oneshot, watch},
+    time::{Instant, timeout},
+};
 
 use super::{
     error::ConsensusError,
-    network::{Network, NoPeers},
+    leadership::Follower,
     proposer::ProposalCost,
-    raft_thread::{self, ConsensusOptions, Member},
-    types::TypeConfig,
+    raft_thread::{self, ConsensusOptions, Member, Parts},
+    transport::{NoPeers, Transport},
 };
 use crate::{
     apply::{Applied, Applier, growth_bytes, validate},
@@ -20,10 +22,11 @@ use crate::{
     error::ApiError,
     metrics::{Metrics, StageTimes},
     mvcc::Store,
-    proto::revgatepb::{InternalRaftRequest, internal_raft_request},
+    proto::{
+        peerpb::{control_request, control_response},
+        revgatepb::{InternalRaftRequest, internal_raft_request},
+    },
 };
-
-type ServerMetrics = WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
 
 /// Maximum number of entries that are committed and not yet applied. Above it, requests are refused.
 const APPLY_LAG_ENTRIES_MAX: u64 = 5_000;
@@ -31,13 +34,13 @@ const APPLY_LAG_ENTRIES_MAX: u64 = 5_000;
 /// space.
 const APPLY_LAG_PRIORITY_ENTRIES_MAX: u64 = 10_000;
 /// Maximum size of applied data that is not yet in the backend file, in bytes. Above it, requests are refused.
-const UNWRITTEN_BYTES_MAX: u64 = 256 * 1024 * 1024;
+pub(super) const UNWRITTEN_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// Free disk space required per byte of a write. Each write goes to the log and to the backend file.
 const DISK_BYTES_PER_BYTE: u64 = 2;
 
 /// Space that commands must leave free in the log while the disk is full, in bytes. Votes and purges need it.
-const LOG_KEPT_BYTES: u64 = 64 * 1024;
+pub(super) const LOG_KEPT_BYTES: u64 = 64 * 1024;
 
 /// Raft state of this member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,7 +51,9 @@ pub struct Status {
     pub term: u64,
     /// Index of the last entry in the log.
     pub last_log_index: u64,
-    /// Index of the last committed entry.
+    /// Index of the last entry that the cluster has committed. This member may not have the entry yet.
+    pub cluster_committed: u64,
+    /// Index of the last committed entry in the log of this member.
     pub committed: u64,
     /// Index of the last applied entry.
     pub applied: u64,
@@ -66,10 +71,10 @@ pub struct Consensus {
 
 pub(super) struct Inner {
     pub(super) member: Member,
-    store: Store,
-    request_bytes_max: usize,
+    pub(super) store: Store,
+    pub(super) request_bytes_max: usize,
     /// Result of the Raft thread; `None` after a call to [`Consensus::shutdown`].
-    stopped: Mutex<Option<oneshot::Receiver<Result<(), ConsensusError>>>>,
+    pub(super) stopped: Mutex<Option<oneshot::Receiver<Result<(), ConsensusError>>>>,
 }
 
 impl std::fmt::Debug for Consensus {
@@ -89,13 +94,13 @@ impl Consensus {
         applier: Applier,
         metrics: &Metrics,
     ) -> Result<Consensus, ConsensusError> {
-        Consensus::start_in(NoPeers, options, disk, store, applier, metrics).await
+        Consensus::start_with_peers(Arc::new(NoPeers), options, disk, store, applier, metrics).await
     }
 
     /// Like [`start`](Self::start), with a network to other members. If there are other voters, returns before the
     /// cluster has a leader.
-    pub(super) async fn start_in(
-        network: impl Network,
+    pub async fn start_with_peers(
+        transport: Arc<dyn Transport>,
         options: ConsensusOptions,
         disk: Arc<dyn Disk>,
         store: Store,
@@ -103,8 +108,8 @@ impl Consensus {
         metrics: &Metrics,
     ) -> Result<Consensus, ConsensusError> {
         let request_bytes_max = options.request_bytes_max;
-        let (member, stopped) =
-            raft_thread::start(options, network, disk, store.clone(), applier, metrics.clone()).await?;
+        let parts = Parts { options, transport, disk, store: store.clone(), metrics: metrics.clone() };
+        let (member, stopped) = raft_thread::start(parts, applier).await?;
         let stopped = Mutex::new(Some(stopped));
         Ok(Consensus { inner: Arc::new(Inner { member, store, request_bytes_max, stopped }) })
     }
@@ -219,43 +224,73 @@ impl Consensus {
 
     /// Returns the Raft state of this member.
     pub fn status(&self) -> Status {
-        let server = self.inner.member.raft.server_metrics();
-        let server = server.borrow_watched();
         let status = &self.inner.member.status;
         Status {
-            leader: server.current_leader.unwrap_or(0),
+            leader: self.inner.member.leadership.leader.borrow().unwrap_or(0),
             term: status.term(),
             last_log_index: status.last_log(),
+            cluster_committed: status.cluster_committed(),
             committed: status.committed(),
             applied: status.applied(),
-            is_leader: self.inner.member.leadership.borrow().is_some(),
+            is_leader: self.inner.member.led_term.borrow().is_some(),
         }
     }
 
     /// Waits until there has been no leader for `limit` without interruption.
     pub async fn leaderless(&self, limit: Duration) {
-        let mut metrics = self.inner.member.raft.server_metrics();
-        let has_leader = |metrics: &ServerMetrics| metrics.borrow_watched().current_leader.is_some();
-        loop {
-            // A stopped library counts as having no leader, whatever its last metrics report.
-            while has_leader(&metrics) && metrics.changed().await.is_ok() {}
-            let elected = async {
-                while metrics.changed().await.is_ok() {
-                    if has_leader(&metrics) {
-                        return;
-                    }
-                }
-                std::future::pending().await
-            };
-            if tokio::time::timeout(limit, elected).await.is_err() {
+        let mut leader = self.inner.member.leadership.leader.subscribe();
+        while leader.wait_for(Option::is_none).await.is_ok() {
+            if timeout(limit, leader.wait_for(Option::is_some)).await.is_err() {
                 return;
             }
         }
     }
 
+    /// Returns the current term if this member was elected in it, even if it has lost its quorum since.
+    pub fn elected_term(&self) -> Option<u64> {
+        self.inner.member.status.elected_term()
+    }
+
+    /// Returns the followers of this member. The list is empty unless this member was elected.
+    pub fn followers(&self) -> Vec<Follower> {
+        self.inner.member.leadership.followers()
+    }
+
+    /// Sends a request to another member. Returns `None` if the call fails.
+    pub async fn ask(&self, member_id: u64, request: control_request::Request) -> Option<control_response::Response> {
+        self.inner.member.leadership.peers.get(member_id).call(request).await.ok()
+    }
+
+    /// Sends a request to the leader. Returns `None` if the call fails, or if no other member is the leader.
+    pub async fn ask_leader(&self, request: control_request::Request) -> Option<control_response::Response> {
+        self.inner.member.leadership.ask_leader(request).await
+    }
+
+    /// Waits until a request that no leader has accepted should be tried again. Fails if the deadline is too close.
+    pub async fn wait_for_retry(&self, deadline: Instant) -> Result<(), ApiError> {
+        self.inner.member.leadership.wait_for_retry(deadline).await
+    }
+
+    /// Makes another voter the leader, and waits until it is elected.
+    ///
+    /// # Errors
+    /// Fails with [`ApiError::BadLeaderTransferee`] if the target is behind, unreachable, stopping or out of disk
+    /// space.
+    pub async fn transfer_leadership(&self, target: u64) -> Result<(), ApiError> {
+        self.inner.member.leadership.transfer(target).await
+    }
+
+    /// Prepares a shutdown: transfers the leadership if possible, and stands for no further election.
+    pub async fn retire(&self) {
+        let member = &self.inner.member;
+        member.status.retire();
+        member.raft.runtime_config().elect(false);
+        member.leadership.resign(0, "the member is stopping").await;
+    }
+
     /// Returns a receiver of the term in which this member is the leader; `None` while it is not.
     pub fn leadership(&self) -> watch::Receiver<Option<u64>> {
-        self.inner.member.leadership.clone()
+        self.inner.member.led_term.clone()
     }
 
     /// Waits for a fatal failure, such as a failed sync or a damaged record, and returns the reason. The member must

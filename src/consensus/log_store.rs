@@ -7,11 +7,13 @@
 //! other voters, older entries stay on the disk for a while, so that a follower that was away can catch up.
 
 use std::{
-    collections::VecDeque,
     fmt::Debug,
     io,
     ops::{Bound, Range, RangeBounds},
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use openraft::{
@@ -22,12 +24,13 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::{
-    disk_reader::DiskReader,
+    disk_thread::DiskThread,
     durable_log::DurableLog,
+    entry_cache::{CACHE_BYTES_MAX, EntryCache, purged_position},
     error::ConsensusError,
     member_status::MemberStatus,
     types::{
-        Entry, LogId, Payload, TypeConfig, Vote, decode_entry, decode_vote, encode_entry, encode_vote, log_id_of,
+        Entry, LogId, Payload, TypeConfig, Vote, decode_entry, decode_hard_state, encode_entry, encode_hard_state,
         memory_bytes, position_of,
     },
 };
@@ -37,10 +40,10 @@ use crate::{
     wal::{EntryReader, LogRecord, OnDurable, Recovered, Reserve, Wal, WalError, WriteTimes},
 };
 
-/// Maximum size of the entries in memory, in bytes. Above it, the oldest ones are removed until half of it is free.
-const CACHE_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Maximum size of the entries that are kept on the disk for followers, in bytes. Above it, half of them are purged.
+/// Maximum size of the entries that are kept on the disk for followers, in bytes.
 const DISK_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+/// A follower refuses more entries while this many bytes wait for the disk, or twice as many wait to be applied.
+const BACKLOG_BYTES_MAX: usize = 24 * 1024 * 1024;
 /// Maximum size of the entries that one read for a follower returns, in bytes. The first entry is always returned.
 const READ_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum size of the entries that the Raft thread itself writes to the log, in bytes.
@@ -49,6 +52,14 @@ const READ_BYTES_MAX: usize = 1024 * 1024;
 /// because the thread then has no other work. The log's thread writes larger entries. Meanwhile, the Raft thread
 /// batches new requests and applies earlier entries.
 const APPEND_INLINE_BYTES_MAX: usize = 64 * 1024;
+
+/// Settings that only matter if there are other voters.
+#[derive(Debug, Default)]
+pub(super) struct ReplicationOptions {
+    pub(super) disk_thread: DiskThread,
+    /// Size of a log segment, in bytes. A purge keeps at least two segments for followers.
+    pub(super) segment_bytes: u64,
+}
 
 /// Log storage. Cheap to clone. All clones share one log.
 #[derive(Clone, Debug)]
@@ -63,82 +74,16 @@ struct Shared {
     wal: Mutex<Option<Wal>>,
     durable: Arc<DurableLog>,
     entries: EntryReader,
-    /// Reads entries for followers. Started when it is first needed; `None` if it failed to start.
-    disk_reader: OnceLock<Option<DiskReader>>,
+    replication: ReplicationOptions,
+    /// Size of the appended entries that are not durable yet, in bytes.
+    unsynced_bytes: Arc<AtomicU64>,
     reserve: Arc<Reserve>,
     purge_requested: Notify,
+    /// In simulations, all writes go to this queue instead of the write-ahead log.
+    #[cfg(test)]
+    intercepted: std::sync::OnceLock<tokio::sync::mpsc::UnboundedSender<(Vec<LogRecord>, OnDurable)>>,
     status: Arc<MemberStatus>,
     metrics: Metrics,
-}
-
-/// The newest entries, and the vote.
-#[derive(Debug, Default)]
-struct EntryCache {
-    entries: VecDeque<Entry>,
-    /// Memory of the entries, in bytes.
-    bytes: usize,
-    purged: Option<LogId>,
-    /// Library index of the oldest entry that was removed from memory and left on the disk.
-    evicted_from: Option<u64>,
-    vote: Option<Vote>,
-}
-
-impl EntryCache {
-    fn last_log_id(&self) -> Option<LogId> {
-        self.entries.back().map(|entry| entry.log_id).or(self.purged)
-    }
-
-    fn push(&mut self, entry: Entry) {
-        self.bytes += memory_bytes(&entry);
-        self.entries.push_back(entry);
-    }
-
-    /// Removes the entries at these offsets.
-    fn remove(&mut self, offsets: impl RangeBounds<usize>) {
-        self.bytes -= self.entries.drain(offsets).map(|entry| memory_bytes(&entry)).sum::<usize>();
-    }
-
-    /// Removes the oldest entries from memory, up to the library's index `last`, until half of the cache is free. Keeps
-    /// the newest entry.
-    fn evict(&mut self, last: u64) {
-        while self.bytes > CACHE_BYTES_MAX / 2
-            && self.entries.len() > 1
-            && let Some(oldest) = self.entries.front().map(|entry| entry.log_id.index).filter(|oldest| *oldest <= last)
-        {
-            self.evicted_from.get_or_insert(oldest);
-            self.remove(..1);
-        }
-    }
-
-    /// Returns the part of `start..end` whose entries are only on the disk. All indexes are those of the library.
-    fn on_disk(&self, start: u64, end: u64) -> Option<Range<u64>> {
-        let first = self.purged.map_or(0, |purged| purged.index + 1).max(self.evicted_from?).max(start);
-        let end = self.entries.front()?.log_id.index.min(end);
-        (first < end).then_some(first..end)
-    }
-
-    /// Returns the offset of the first entry whose library index is at least `index`.
-    fn offset(&self, index: u64) -> usize {
-        let first = self.entries.front().map_or(index, |entry| entry.log_id.index);
-        usize::try_from(index.saturating_sub(first)).unwrap_or(usize::MAX).min(self.entries.len())
-    }
-
-    /// Returns the entries in memory whose library indexes are in `start..end`.
-    fn slice(&self, start: u64, end: u64) -> impl Iterator<Item = &Entry> {
-        self.entries.range(self.offset(start)..self.offset(end.max(start)))
-    }
-
-    /// Returns the entries in memory whose library indexes are in `start..end`. Fails if the first entry is purged,
-    /// because a follower that gets only the later entries would have a gap in its log.
-    fn read(&self, start: u64, end: u64) -> io::Result<impl Iterator<Item = &Entry>> {
-        match self.purged {
-            Some(purged) if start <= purged.index && start < end => {
-                let message = format!("log entry {} is purged, up to entry {}", start + 1, purged.index + 1);
-                Err(io::Error::new(io::ErrorKind::NotFound, message))
-            }
-            _ => Ok(self.slice(start, end)),
-        }
-    }
 }
 
 impl LogStore {
@@ -152,7 +97,7 @@ impl LogStore {
         recovered: Recovered,
         applied: LogPosition,
         durable: DurableLog,
-        member_id: u64,
+        replication: ReplicationOptions,
         status: Arc<MemberStatus>,
         metrics: Metrics,
     ) -> Result<LogStore, ConsensusError> {
@@ -161,12 +106,22 @@ impl LogStore {
         for entry in recovered.entries {
             cache.push(decode_entry(entry).map_err(damaged)?);
         }
-        cache.purged = purged_position(&mut cache, recovered.purged, applied).map_err(ConsensusError::Apart)?;
-        cache.vote = recovered.hard_state.as_deref().map(decode_vote).transpose().map_err(damaged)?;
+        if let Some(encoded) = &recovered.hard_state {
+            let (vote, snapshot) = decode_hard_state(encoded).map_err(damaged)?;
+            (cache.vote, cache.snapshot) = (Some(vote), snapshot);
+        }
+        // A crash can occur after a snapshot has replaced the backend file, and before the log is purged.
+        let is_interrupted =
+            cache.snapshot == Some(applied) && recovered.purged.is_none_or(|(index, _)| index < applied.index);
+        if is_interrupted {
+            cache.remove(..cache.offset(applied.index));
+        }
+        let purged = if is_interrupted { Some((applied.index, applied.term)) } else { recovered.purged };
+        cache.purged = purged_position(&mut cache, purged, applied).map_err(ConsensusError::Apart)?;
         let is_new = cache.entries.is_empty() && recovered.purged.is_none() && applied == LogPosition::RESTORED;
-        if is_new {
+        if applied == LogPosition::RESTORED {
             // Later terms must be higher than the term in the backend file.
-            cache.vote = Some(Vote::new(applied.term, member_id));
+            cache.vote.get_or_insert(Vote::new(applied.term, status.member_id));
         }
         if let Some(vote) = &cache.vote {
             // A restart ends the leadership.
@@ -182,17 +137,20 @@ impl LogStore {
             cache: Mutex::new(cache),
             durable: Arc::new(durable),
             entries: wal.entry_reader(),
-            disk_reader: OnceLock::new(),
+            replication,
+            unsynced_bytes: Arc::default(),
             reserve: wal.reserve(),
             wal: Mutex::new(Some(wal)),
             purge_requested: Notify::new(),
+            #[cfg(test)]
+            intercepted: Default::default(),
             status,
             metrics,
         };
         let log = LogStore { shared: Arc::new(shared) };
         log.update_last_index(&log.shared.cache.lock());
-        if is_new {
-            // The log begins after the restored data.
+        if is_new || is_interrupted {
+            // The log begins after the data in the backend file.
             let purge = LogRecord::Purge { index: applied.index, term: applied.term };
             log.write(Wal::append, vec![purge], drop).map_err(damaged)?;
         }
@@ -213,11 +171,11 @@ impl LogStore {
 
     /// Removes entries from memory, or requests a purge, if the entries are too large.
     pub(super) fn limit_size(&self) {
-        let Shared { cache, status, durable, entries, .. } = &*self.shared;
+        let Shared { cache, status, durable, .. } = &*self.shared;
         let is_sole_voter = status.is_sole_voter();
         let mut cache = cache.lock();
         if cache.bytes > CACHE_BYTES_MAX {
-            if is_sole_voter || self.disk_reader().is_none() {
+            if is_sole_voter {
                 return self.request_purge();
             }
             // The library's index of an entry is one less than that of the log.
@@ -225,25 +183,72 @@ impl LogStore {
                 cache.evict(last);
             }
         }
-        if !is_sole_voter && entries.bytes() > DISK_BYTES_MAX {
-            self.request_purge();
-        }
     }
 
-    fn disk_reader(&self) -> Option<&DiskReader> {
-        let start = || {
-            DiskReader::start(self.shared.entries.clone())
-                .inspect_err(|error| tracing::warn!(%error, "keeping only the newest log entries for other members"))
-                .ok()
+    /// Returns the size of the entries that a purge keeps for followers, in bytes. A follower that misses more than the
+    /// size of the stored data catches up faster with a snapshot.
+    fn kept_bytes(&self, store_bytes: u64) -> u64 {
+        store_bytes.max(2 * self.shared.replication.segment_bytes).min(DISK_BYTES_MAX / 2)
+    }
+
+    /// Returns the index of the last entry before the newest `segment_bytes` bytes of the log, or 0 if there is none.
+    pub(super) fn last_before_newest_segment(&self) -> u64 {
+        self.shared.entries.first_within(self.shared.replication.segment_bytes).map_or(0, |first| first - 1)
+    }
+
+    pub(super) fn status(&self) -> Arc<MemberStatus> {
+        Arc::clone(&self.shared.status)
+    }
+
+    pub(super) fn disk_thread(&self) -> &DiskThread {
+        &self.shared.replication.disk_thread
+    }
+
+    /// Returns the index of the last durable entry.
+    pub(super) fn durable_index(&self) -> u64 {
+        self.shared.durable.index()
+    }
+
+    /// Returns the size of the appended entries that are not durable yet, in bytes.
+    pub(super) fn unsynced_bytes(&self) -> u64 {
+        self.shared.unsynced_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if too many entries wait for the disk or for apply.
+    pub(super) fn has_backlog(&self) -> bool {
+        let Shared { cache, status, .. } = &*self.shared;
+        let is_applying = status.committed() > status.applied();
+        self.unsynced_bytes() > BACKLOG_BYTES_MAX as u64 || (is_applying && cache.lock().bytes > 2 * BACKLOG_BYTES_MAX)
+    }
+
+    /// Durably records that a snapshot will replace the backend file. The next start then accepts a file at this
+    /// position, although it is ahead of the log.
+    pub(super) async fn announce_snapshot(&self, position: LogPosition) -> io::Result<()> {
+        self.save_hard_state(|cache| cache.snapshot = Some(position)).await
+    }
+
+    /// Changes the vote or the position of the snapshot, and waits until both are durable.
+    async fn save_hard_state(&self, change: impl FnOnce(&mut EntryCache)) -> io::Result<()> {
+        let record = {
+            let mut cache = self.shared.cache.lock();
+            change(&mut cache);
+            let vote =
+                cache.vote.ok_or_else(|| io::Error::other("cannot install the snapshot: no vote is stored yet"))?;
+            LogRecord::HardState(encode_hard_state(&vote, cache.snapshot))
         };
-        self.shared.disk_reader.get_or_init(start).as_ref()
+        let (sender, durable) = oneshot::channel();
+        // Sending fails only if the library has stopped.
+        self.write(Wal::append, vec![record], move |result| drop(sender.send(result.map(drop))))?;
+        durable.await.map_err(io::Error::other)?.map_err(io::Error::other)
     }
 
     /// Reads entries that are no longer in memory. `range` contains library indexes. Returns at least the first entry.
     async fn read_disk(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
-        let Some(reader) = self.disk_reader() else { return Err(io::Error::other("there is no thread for reading")) };
         // The log counts entries from 1.
-        let entries = reader.read(range.start + 1..range.end + 1, bytes_max).await?;
+        let (reader, indexes) = (self.shared.entries.clone(), range.start + 1..range.end + 1);
+        let read =
+            move || reader.read(indexes, bytes_max).map_err(io::Error::other)?.into_iter().map(decode_entry).collect();
+        let entries: Vec<Entry> = self.disk_thread().run(read).await?;
         if entries.is_empty() {
             let message = format!("log entry {} is no longer on the disk", range.start + 1);
             return Err(io::Error::new(io::ErrorKind::NotFound, message));
@@ -260,12 +265,14 @@ impl LogStore {
         self.shared.purge_requested.notified().await;
     }
 
-    /// Returns the library's index of the last entry to purge, or `None` if the entries are small enough.
-    pub(super) fn purge_point(&self, is_disk_full: bool) -> Option<u64> {
+    /// Returns the library's index of the last entry to purge, or `None` if the entries are small enough. `previous`
+    /// is the result of the previous call, and `store_bytes` the size of the stored data.
+    pub(super) fn purge_point(&self, is_disk_full: bool, previous: u64, store_bytes: u64) -> Option<u64> {
         let Shared { cache, status, entries, .. } = &*self.shared;
         let cache = cache.lock();
         if !is_disk_full && !status.is_sole_voter() {
-            let last = entries.first_within(DISK_BYTES_MAX / 2)?.checked_sub(2)?;
+            entries.first_within(2 * self.kept_bytes(store_bytes)).filter(|first| *first > previous + 2)?;
+            let last = entries.first_within(self.kept_bytes(store_bytes))?.checked_sub(2)?;
             return cache.purged.is_none_or(|purged| purged.index < last).then_some(last);
         }
         let bytes_max = if is_disk_full { 0 } else { CACHE_BYTES_MAX / 2 };
@@ -302,6 +309,10 @@ impl LogStore {
             }
             on_durable(result);
         };
+        #[cfg(test)]
+        if let Some(queue) = self.shared.intercepted.get() {
+            return queue.send((records, Box::new(report))).map_err(|_| io::Error::other("the member has crashed"));
+        }
         let wal = self.shared.wal.lock();
         append(wal.as_ref().ok_or_else(|| io::Error::other("the log is closed"))?, records, Box::new(report));
         Ok(())
@@ -327,45 +338,22 @@ impl LogStore {
     }
 }
 
-/// Returns the position of the last purged entry.
-///
-/// If its term is not known, the first entry of the cache counts as purged too, and is removed.
-fn purged_position(
-    cache: &mut EntryCache,
-    purged: Option<(u64, u64)>,
-    applied: LogPosition,
-) -> Result<Option<LogId>, String> {
-    let purged = purged.map_or_else(LogPosition::default, |(index, term)| LogPosition { term, index });
-    let positions = cache.entries.front().zip(cache.entries.back());
-    let positions = positions.map(|(first, last)| (position_of(&first.log_id), position_of(&last.log_id)));
-    // Entries are purged only after the backend file holds them durably. A gap therefore means that the backend file is
-    // an older copy, or belongs to another log.
-    let first_index = positions.map_or(purged.index + 1, |(first, _)| first.index);
-    if first_index > applied.index + 1 {
-        let applied = applied.index;
-        return Err(format!(
-            "the log begins at entry {first_index}, but the backend file holds entries only up to {applied}"
-        ));
+#[cfg(test)]
+impl LogStore {
+    /// Returns a queue that receives all further writes.
+    pub(super) fn intercept(&self) -> tokio::sync::mpsc::UnboundedReceiver<(Vec<LogRecord>, OnDurable)> {
+        let (sender, writes) = tokio::sync::mpsc::unbounded_channel();
+        self.shared.intercepted.get_or_init(|| sender);
+        writes
     }
-    let Some((first, last)) = positions else {
-        if purged.index < applied.index && applied != LogPosition::RESTORED {
-            return Err(format!("the log is empty, but the backend file holds entries up to {}", applied.index));
-        }
-        return Ok(log_id_of(applied));
-    };
-    if last.index < applied.index {
-        let (last, applied) = (last.index, applied.index);
-        return Err(format!("the log ends at entry {last}, but the backend file holds entries up to {applied}"));
+
+    /// Writes intercepted records, and blocks until they are durable.
+    pub(super) fn write_intercepted(&self, records: Vec<LogRecord>) {
+        let (sender, result) = std::sync::mpsc::channel();
+        let on_durable = Box::new(move |result| drop(sender.send(result)));
+        self.shared.wal.lock().as_ref().expect("the log is open").append_inline(records, on_durable);
+        result.recv().expect("the log calls every callback").expect("the disk works");
     }
-    if first.index == 1 {
-        return Ok(None);
-    }
-    if let Some(before) = [applied, purged].into_iter().find(|position| position.index + 1 == first.index) {
-        return Ok(log_id_of(before));
-    }
-    // The backend file already holds the first entry. Only its term is needed here.
-    cache.remove(..1);
-    Ok(log_id_of(first))
 }
 
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
@@ -442,13 +430,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         // Update the status before the vote takes effect. Otherwise, a former leader could still serve local reads.
         self.shared.status.voted(vote);
-        let (sender, durable) = oneshot::channel();
-        // Sending fails only if the library's core task has ended.
-        let on_durable = move |result: Result<_, _>| drop(sender.send(result.map(drop)));
-        self.write(Wal::append, vec![LogRecord::HardState(encode_vote(vote))], on_durable)?;
-        durable.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
-        self.shared.cache.lock().vote = Some(*vote);
-        Ok(())
+        self.save_hard_state(|cache| cache.vote = Some(*vote)).await
     }
 
     // The position is kept only in memory. After a restart, reads wait until the entries in the log are committed again
@@ -496,7 +478,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let append = if is_idle && bytes <= APPEND_INLINE_BYTES_MAX { Wal::append_inline } else { Wal::append };
         let durable = Arc::clone(&self.shared.durable);
         let truncations = durable.truncations();
+        let unsynced_bytes = Arc::clone(&self.shared.unsynced_bytes);
+        unsynced_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.write(append, records, move |result| {
+            unsynced_bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
             if let Ok(written) = &result {
                 durable.synced(last_index, truncations);
                 for batch in &batches {

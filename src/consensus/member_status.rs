@@ -6,28 +6,38 @@
 //! The log storage updates this state itself, because the metrics of the Raft library change too late. Local reads must
 //! stop before an added voter or a new leader takes effect.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::{
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
 use super::types::{Membership, Vote, is_sole_voter};
 
 #[derive(Debug, Default)]
 pub(super) struct MemberStatus {
-    member_id: u64,
+    pub(super) member_id: u64,
     /// State that determines `ready`. Changing `ready` requires this lock, reading it does not.
-    leadership: Mutex<Leadership>,
+    role: Mutex<Role>,
     ready: AtomicBool,
     term: AtomicU64,
     committed: AtomicU64,
     applied: AtomicU64,
     last_log: AtomicU64,
+    /// Arrival time of the last request of a leader.
+    heard_at: Mutex<Option<Instant>>,
+    /// Highest commit index that a leader has sent.
+    leader_committed: AtomicU64,
+    /// Index up to which the log must be purged, even if a follower still needs the entries.
+    overdue: AtomicU64,
+    is_retiring: AtomicBool,
     failure: watch::Sender<Option<String>>,
 }
 
 #[derive(Debug, Default)]
-struct Leadership {
+struct Role {
     sole_voter: bool,
     /// Index of the newest membership in the log.
     membership_index: u64,
@@ -48,17 +58,57 @@ impl MemberStatus {
 
     /// Returns true if this member is the only voter.
     pub(super) fn is_sole_voter(&self) -> bool {
-        self.leadership.lock().sole_voter
+        self.role.lock().sole_voter
+    }
+
+    /// Returns the current term if this member was elected in it, even if it has lost its quorum since.
+    pub(super) fn elected_term(&self) -> Option<u64> {
+        Some(self.role.lock().led_term).filter(|term| *term != 0)
+    }
+
+    /// Records a request of the leader of `term`, and the commit index in it.
+    pub(super) fn heard_from_leader(&self, term: u64, committed: u64) {
+        if term >= self.term() {
+            *self.heard_at.lock() = Some(Instant::now());
+            self.leader_committed.fetch_max(committed, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn has_heard_within(&self, limit: Duration) -> bool {
+        self.heard_at.lock().is_some_and(|at| at.elapsed() < limit)
+    }
+
+    /// Returns the index of the last entry that the cluster has committed. This member may not have the entry yet.
+    pub(super) fn cluster_committed(&self) -> u64 {
+        self.leader_committed.load(Ordering::Relaxed).max(self.committed())
+    }
+
+    pub(super) fn set_overdue(&self, index: u64) {
+        self.overdue.store(index, Ordering::Relaxed);
+    }
+
+    /// Returns true if a follower whose log ends at `matched` must continue with a snapshot.
+    pub(super) fn is_overdue(&self, matched: u64) -> bool {
+        matched < self.overdue.load(Ordering::Relaxed)
+    }
+
+    /// Records that the member will stop soon, and must not become the leader.
+    pub(super) fn retire(&self) {
+        self.is_retiring.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_retiring(&self) -> bool {
+        self.is_retiring.load(Ordering::Relaxed)
     }
 
     /// Records a vote. Must be called before the vote becomes durable.
     pub(super) fn voted(&self, vote: &Vote) {
         self.term.store(vote.leader_id.term, Ordering::Release);
-        let mut leadership = self.leadership.lock();
+        let mut role = self.role.lock();
         let leads = vote.committed && vote.leader_id.voted_for == self.member_id;
         let led_term = if leads { vote.leader_id.term } else { 0 };
-        if leadership.led_term != led_term {
-            leadership.led_term = led_term;
+        if role.led_term != led_term {
+            role.led_term = led_term;
             self.ready.store(false, Ordering::Release);
         }
     }
@@ -66,20 +116,20 @@ impl MemberStatus {
     /// Records a membership. Must be called before its entry is appended, because the membership takes effect with the
     /// append.
     pub(super) fn membership_appended(&self, index: u64, membership: &Membership) {
-        let mut leadership = self.leadership.lock();
-        leadership.membership_index = index;
+        let mut role = self.role.lock();
+        role.membership_index = index;
         if !is_sole_voter(membership, self.member_id) {
-            leadership.sole_voter = false;
+            role.sole_voter = false;
             self.ready.store(false, Ordering::Release);
         }
     }
 
     /// Records that a committed membership was applied.
     pub(super) fn membership_applied(&self, index: u64, membership: &Membership) {
-        let mut leadership = self.leadership.lock();
+        let mut role = self.role.lock();
         // A newer membership in the log takes precedence.
-        if index >= leadership.membership_index {
-            leadership.sole_voter = is_sole_voter(membership, self.member_id);
+        if index >= role.membership_index {
+            role.sole_voter = is_sole_voter(membership, self.member_id);
         }
     }
 
@@ -87,8 +137,8 @@ impl MemberStatus {
     pub(super) fn entry_applied(&self, term: u64, index: u64) {
         self.applied.store(index, Ordering::Release);
         if !self.is_ready() {
-            let leadership = self.leadership.lock();
-            if leadership.sole_voter && leadership.led_term == term && term != 0 && !leadership.stopped {
+            let role = self.role.lock();
+            if role.sole_voter && role.led_term == term && term != 0 && !role.stopped {
                 self.ready.store(true, Ordering::Release);
             }
         }
@@ -96,8 +146,8 @@ impl MemberStatus {
 
     /// Marks the member as stopped. It is never ready again.
     pub(super) fn stopped(&self) {
-        let mut leadership = self.leadership.lock();
-        leadership.stopped = true;
+        let mut role = self.role.lock();
+        role.stopped = true;
         self.ready.store(false, Ordering::Release);
     }
 

@@ -3,30 +3,39 @@
 //! This module wraps the `openraft` library and exposes none of its types. It does not interpret commands, and does not
 //! depend on the formats of the log and of the backend file.
 
-mod disk_reader;
+mod disk_thread;
 mod durable_log;
+mod entry_cache;
 mod entry_times;
 mod error;
 mod forwarding;
 mod handle;
-// Only tests run several members so far, because there is no transport between processes yet.
-#[cfg(test)]
 mod incoming;
+mod leadership;
 mod log_store;
 mod member_status;
 mod network;
+mod peers;
 mod proposer;
 mod raft_thread;
 mod read_index;
+#[cfg(test)]
+pub(crate) mod sim;
+mod snapshot;
 mod state_machine;
 #[cfg(test)]
 mod tests;
+mod transport;
 mod types;
+mod wire;
 
 pub use self::{
     error::ConsensusError,
     handle::{Consensus, Status},
+    leadership::Follower,
     proposer::ProposalCost,
     raft_thread::{ConsensusOptions, Identity},
-    types::sole_voter,
+    transport::{PeerCall, PeerError, Transport},
+    types::restored_voters,
+    wire::refusal,
 };

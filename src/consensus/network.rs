@@ -1,102 +1,166 @@
-//! Interface to the other members. Outside tests, the only implementation is [`NoPeers`], which refuses every call:
-//! there is no transport between processes yet, and a second voter cannot be added.
+//! Network interface of the Raft library.
 
-use std::future::Future;
+use std::{future::ready, iter, sync::Arc, time::Duration};
 
-use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, future::BoxFuture, stream::BoxStream};
 use openraft::{
-    EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2, Snapshot,
+    EmptyNode, RaftNetworkFactory,
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
-    network::{NetSnapshot, RPCOption},
-    raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse},
+    network::{Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption},
+    raft::{
+        AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse,
+        VoteRequest, VoteResponse,
+    },
 };
 
 use super::{
-    forwarding::ForwardError,
-    types::{CommittedLeaderId, TypeConfig, Vote},
+    disk_thread::DiskThread,
+    member_status::MemberStatus,
+    peers::{Peer, Peers, unexpected},
+    snapshot::{self, Snapshot, SnapshotData},
+    types::{TypeConfig, Vote, position_of},
+    wire,
 };
-use crate::error::ApiError;
+use crate::proto::peerpb::{self as pb, control_request::Request, control_response::Response};
 
-/// Transport to the other members. Carries Raft messages, and client requests that only the leader can serve.
-pub(super) trait Network:
-    RaftNetworkFactory<TypeConfig, Network: NetSnapshot<TypeConfig, SnapshotData = ()>> + Clone
-{
-    /// Proposes an encoded batch on the leader. Returns when the leader has applied it.
-    fn forward(&self, leader: u64, batch: Bytes) -> impl Future<Output = Result<(), ForwardError>> + Send;
+type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
-    /// Returns a read index of the leader: the index of an entry that this member must apply before a read.
-    fn read_index(&self, leader: u64) -> impl Future<Output = Result<u64, ApiError>> + Send;
+/// Creates the clients that the library uses.
+pub(super) struct Network {
+    pub(super) peers: Peers,
+    pub(super) status: Arc<MemberStatus>,
+    pub(super) disk_thread: DiskThread,
+    pub(super) heartbeat_interval: Duration,
 }
 
-impl Network for NoPeers {
-    async fn forward(&self, _leader: u64, _batch: Bytes) -> Result<(), ForwardError> {
-        Err(ForwardError::Refused(ApiError::NotLeader))
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = RaftClient;
+
+    async fn new_client(&mut self, target: u64, _: &EmptyNode) -> RaftClient {
+        let (peer, disk_thread) = (self.peers.get(target), self.disk_thread.clone());
+        RaftClient {
+            peer,
+            status: Arc::clone(&self.status),
+            disk_thread,
+            retry_interval: self.heartbeat_interval,
+            sends_heartbeats: false,
+        }
     }
 
-    async fn read_index(&self, _leader: u64) -> Result<u64, ApiError> {
-        Err(ApiError::NotLeader)
+    async fn new_heartbeat_client(&mut self, target: u64, node: &EmptyNode) -> RaftClient {
+        RaftClient { sends_heartbeats: true, ..self.new_client(target, node).await }
     }
-}
 
-/// A factory that creates an [`UnreachablePeer`] for every target.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct NoPeers;
-
-/// A peer that cannot be reached.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct UnreachablePeer {
-    target: u64,
-}
-
-impl UnreachablePeer {
-    fn error(self) -> Unreachable<TypeConfig> {
-        Unreachable::from_string(format!("member {:x} cannot be reached: there is no peer transport", self.target))
+    async fn new_snapshot_client(&mut self, target: u64, node: &EmptyNode) -> RaftClient {
+        let client = self.new_client(target, node).await;
+        RaftClient { retry_interval: client.peer.election_timeout, ..client }
     }
 }
 
-impl RaftNetworkFactory<TypeConfig> for NoPeers {
-    type Network = UnreachablePeer;
+/// Sends the requests of the library to one member.
+pub(super) struct RaftClient {
+    peer: Arc<Peer>,
+    status: Arc<MemberStatus>,
+    disk_thread: DiskThread,
+    retry_interval: Duration,
+    sends_heartbeats: bool,
+}
 
-    async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> UnreachablePeer {
-        UnreachablePeer { target }
+/// Returns the error after which the library pauses before it tries again.
+fn unreachable(error: impl ToString) -> Unreachable<TypeConfig> {
+    Unreachable::from_string(error.to_string())
+}
+
+impl RaftClient {
+    async fn request_vote(&self, request: Request) -> RpcResult<VoteResponse<TypeConfig>> {
+        match self.peer.call(request).await.map_err(unreachable)? {
+            Response::Vote(response) => Ok(wire::read_vote_response(response)),
+            _ => Err(unreachable(unexpected()).into()),
+        }
     }
 }
 
-impl RaftNetworkV2<TypeConfig> for UnreachablePeer {
-    type SnapshotData = ();
+impl NetBackoff<TypeConfig> for RaftClient {
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(iter::repeat(self.retry_interval)))
+    }
+}
 
-    async fn append_entries(
+impl NetStreamAppend<TypeConfig> for RaftClient {
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        _: RPCOption,
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+    {
+        let (client, requests) = (&*self, requests.map(|request| wire::write_append(&request)));
+        let responses = if client.sends_heartbeats {
+            requests.then(|request| client.peer.heartbeat(request)).boxed()
+        } else {
+            Arc::clone(&client.peer).append(requests.boxed()).boxed()
+        };
+        let results = responses.map(|response| {
+            let result = response.and_then(|response| wire::read_append_result(response).ok_or_else(unexpected));
+            match result.map_err(unreachable)? {
+                // After an error, the library purges the log and sends a snapshot.
+                Ok(Some(matched))
+                    if !client.sends_heartbeats && client.status.is_overdue(position_of(&matched).index) =>
+                {
+                    Err(unreachable("the follower is too far behind").into())
+                }
+                result => Ok(result),
+            }
+        });
+        Box::pin(ready(Ok(results.boxed())))
+    }
+}
+
+impl NetVote<TypeConfig> for RaftClient {
+    async fn vote(&mut self, rpc: VoteRequest<TypeConfig>, _: RPCOption) -> RpcResult<VoteResponse<TypeConfig>> {
+        self.request_vote(Request::Vote(wire::write_vote_request(&rpc))).await
+    }
+
+    async fn pre_vote(&mut self, rpc: VoteRequest<TypeConfig>, _: RPCOption) -> RpcResult<VoteResponse<TypeConfig>> {
+        self.request_vote(Request::PreVote(wire::write_vote_request(&rpc))).await
+    }
+}
+
+impl NetTransferLeader<TypeConfig> for RaftClient {
+    async fn transfer_leader(
         &mut self,
-        _rpc: AppendEntriesRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        Err(self.error().into())
+        rpc: TransferLeaderRequest<TypeConfig>,
+        _: RPCOption,
+    ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
+        let request = pb::TransferRequest {
+            vote: Some(wire::write_vote(*rpc.from_leader())),
+            target: *rpc.to_node_id(),
+            last: rpc.last_log_id().copied().map(wire::write_position),
+        };
+        match self.peer.call(Request::Transfer(request)).await.map_err(unreachable)? {
+            Response::Refusal(refusal) => Err(unreachable(refusal.detail).into()),
+            _ => Ok(Ok(())),
+        }
     }
+}
 
-    async fn vote(
-        &mut self,
-        _rpc: VoteRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        Err(self.error().into())
-    }
-
-    // Replaces the library's default implementation, which grants the vote.
-    async fn pre_vote(
-        &mut self,
-        _rpc: VoteRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        Err(self.error().into())
-    }
+impl NetSnapshot<TypeConfig> for RaftClient {
+    type SnapshotData = SnapshotData;
 
     async fn full_snapshot(
         &mut self,
-        _vote: Vote,
-        _snapshot: Snapshot<CommittedLeaderId, u64, EmptyNode, ()>,
-        _cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        _option: RPCOption,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        Err(self.error().into())
+        tokio::select! {
+            biased;
+            closed = cancel => Err(closed.into()),
+            sent = snapshot::send(&self.peer, &self.disk_thread, vote, snapshot) => {
+                Ok(SnapshotResponse::new(sent.map_err(unreachable)?))
+            }
+        }
     }
 }

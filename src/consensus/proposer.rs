@@ -15,21 +15,29 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream::FuturesOrdered};
-use openraft::{async_runtime::watch::WatchReceiver, errors::ClientWriteError, impls::OneshotResponder};
+use openraft::{errors::ClientWriteError, impls::OneshotResponder};
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio::{
     sync::{OwnedSemaphorePermit, mpsc, oneshot},
-    time::{Instant, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 
 use super::{
-    forwarding::{ForwardError, ForwardedBatches},
-    network::Network,
-    state_machine::RaftHandle,
+    forwarding::{Attempt, ForwardedBatches},
+    leadership::Leadership,
+    transport::PeerError,
     types::{ProposalBatch, Response, TypeConfig, Waiter},
+    wire::read_refusal,
 };
-use crate::{error::ApiError, metrics::Metrics, proto::revgatepb::InternalRaftRequest};
+use crate::{
+    error::ApiError,
+    metrics::Metrics,
+    proto::{
+        peerpb::{ForwardRequest, control_request, control_response},
+        revgatepb::InternalRaftRequest,
+    },
+};
 
 /// Maximum number of requests in one entry.
 const BATCH_REQUESTS_MAX: usize = 1024;
@@ -44,8 +52,9 @@ const QUEUE_REQUESTS_MAX: usize = 65_536;
 const QUEUE_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// A request that has no response this long after its deadline fails with a timeout.
 pub(super) const RESPONSE_GRACE: Duration = Duration::from_millis(20);
-/// Maximum time between two attempts while no leader accepts requests.
-const RETRY_INTERVAL_MAX: Duration = Duration::from_millis(10);
+/// Time to wait for a forwarded batch after the connection to the leader fails, in election timeouts. This is long
+/// enough for two elections. The batch then fails with a timeout, so that it no longer delays other batches.
+const FAILOVER_ELECTION_TIMEOUTS: u32 = 3;
 
 /// Resources that a command takes in addition to its encoded size.
 #[derive(Debug, Default)]
@@ -169,7 +178,7 @@ impl ProposalQueue {
 
 impl Proposer {
     /// Proposes requests until the task is dropped. Requests that are still pending then get no response.
-    pub(super) async fn run(mut self, raft: &RaftHandle, network: &impl Network, forwarded: &ForwardedBatches) {
+    pub(super) async fn run(mut self, leadership: &Leadership, forwarded: &ForwardedBatches) {
         let failed = self.queue.metrics.proposals_failed.clone();
         let mut in_flight = FuturesOrdered::new();
         loop {
@@ -184,7 +193,7 @@ impl Proposer {
                     let (submitted_at, deadline) = (first.waiter.submitted_at, first.deadline);
                     if let Some(batch) = self.pack(first) {
                         self.queue.in_flight_since.lock().push_back(submitted_at);
-                        in_flight.push_back(propose((raft, network, forwarded), batch, deadline, &failed));
+                        in_flight.push_back(propose(leadership, forwarded, batch, deadline, &failed));
                     }
                 }
             }
@@ -227,12 +236,13 @@ async fn next_request(carried: &mut Option<Request>, queue: &mut mpsc::Receiver<
 
 /// Proposes a batch and waits until this member has applied it. If that fails, sends the error to the clients.
 async fn propose(
-    (raft, network, forwarded): (&RaftHandle, &impl Network, &ForwardedBatches),
+    leadership: &Leadership,
+    forwarded: &ForwardedBatches,
     batch: ProposalBatch,
     deadline: Instant,
     failed: &IntCounter,
 ) {
-    let Err(error) = propose_until(raft, network, forwarded, &batch, deadline).await else { return };
+    let Err(error) = propose_until(leadership, forwarded, &batch, deadline).await else { return };
     for waiter in batch.take_waiters() {
         if waiter.sender.send((Err(error.clone()), None)).is_ok() {
             failed.inc();
@@ -240,57 +250,64 @@ async fn propose(
     }
 }
 
-/// Proposes a batch, and waits until this member has applied it or the deadline has passed. Retries only if the batch
-/// is certainly not in any log.
+/// Proposes a batch, and waits until this member has applied it or the deadline has passed. Retries only if the
+/// previous attempt can never be committed.
 async fn propose_until(
-    raft: &RaftHandle,
-    network: &impl Network,
+    leadership: &Leadership,
     forwarded: &ForwardedBatches,
     batch: &ProposalBatch,
     deadline: Instant,
 ) -> Result<(), ApiError> {
     loop {
-        let (responder, response) = OneshotResponder::<TypeConfig, _>::new_pair();
-        raft.client_write_ff(batch.clone(), Some(responder)).await.map_err(|_| ApiError::Stopped)?;
-        match timeout_at(deadline, response).await {
-            Ok(Ok(Ok(_applied))) => return Ok(()),
-            // The batch was not appended. A newly elected leader refuses proposals until a quorum has responded to it.
-            Ok(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => {
-                let refusal = match forward.leader_id {
-                    None => ApiError::NoLeader,
-                    Some(leader) if leader == *raft.node_id() => ApiError::Timeout,
-                    Some(leader) => {
-                        let applied = forwarded.add(batch.clone());
-                        let sent = network.forward(leader, batch.encoded().clone());
-                        match timeout_at(deadline, sent).await {
-                            Ok(Err(ForwardError::Refused(ApiError::NotLeader))) => ApiError::Timeout,
-                            Ok(Err(ForwardError::Refused(error))) => return Err(error),
-                            // The batch may be in a log. If it is committed, this member will apply it too.
-                            Ok(Ok(()) | Err(ForwardError::Unknown)) | Err(_) => {
-                                return timeout_at(deadline, applied.applied()).await.map_err(|_| ApiError::Timeout);
-                            }
-                        }
-                    }
-                };
-                wait_for_change(raft, deadline).await.map_err(|()| refusal)?;
-            }
-            // The batch was in this member's log, and another leader may still commit it.
-            Ok(Ok(Err(_))) => return Err(ApiError::LeaderChanged),
-            Ok(Err(_)) => return Err(ApiError::Stopped),
-            Err(_) => return Err(ApiError::Timeout),
+        let leader = leadership.leader.borrow().filter(|leader| leader != leadership.raft.node_id());
+        let attempt = match leader {
+            Some(leader) => timeout_at(deadline, forward(leadership, leader, forwarded, batch)).await,
+            None => timeout_at(deadline, append(leadership, batch)).await,
+        };
+        match attempt.map_err(|_| ApiError::Timeout)?? {
+            Attempt::Applied => return Ok(()),
+            Attempt::Lost => leadership.wait_for_retry(deadline).await?,
         }
     }
 }
 
-/// Waits until the library reports a change of the cluster, for at most `RETRY_INTERVAL_MAX`. Fails once the deadline
-/// has passed.
-pub(super) async fn wait_for_change(raft: &RaftHandle, deadline: Instant) -> Result<(), ()> {
-    let now = Instant::now();
-    if now >= deadline {
-        return Err(());
+/// Appends a batch to the log if this member is the leader.
+async fn append(leadership: &Leadership, batch: &ProposalBatch) -> Result<Attempt, ApiError> {
+    let (responder, response) = OneshotResponder::<TypeConfig, _>::new_pair();
+    leadership.raft.client_write_ff(batch.clone(), Some(responder)).await.map_err(|_| ApiError::Stopped)?;
+    match response.await.map_err(|_| ApiError::Stopped)? {
+        Ok(_) => Ok(Attempt::Applied),
+        // A newly elected leader also refuses proposals, until a quorum has responded to it.
+        Err(ClientWriteError::ForwardToLeader(_)) => Ok(Attempt::Lost),
+        // The batch was in this member's log, and another leader may still commit it.
+        Err(_) => Err(ApiError::LeaderChanged),
     }
-    let mut changes = raft.metrics();
-    // Some conditions, such as a leader lease, end without a reported change. The time limit then ends the wait.
-    let _ = timeout_at(deadline.min(now + RETRY_INTERVAL_MAX), changes.changed()).await;
-    Ok(())
+}
+
+/// Sends a batch to the leader.
+async fn forward(
+    leadership: &Leadership,
+    leader: u64,
+    forwarded: &ForwardedBatches,
+    batch: &ProposalBatch,
+) -> Result<Attempt, ApiError> {
+    let term = leadership.status.term();
+    let wait = forwarded.add(batch.clone(), term);
+    let request = control_request::Request::Forward(ForwardRequest { term, batch: batch.encoded().clone() });
+    let failed = async {
+        match leadership.peers.get(leader).call_within(Duration::MAX, request).await {
+            Ok(control_response::Response::Refusal(refusal)) => read_refusal(&refusal),
+            Ok(_) => std::future::pending().await,
+            Err(PeerError::NotSent(_)) => ApiError::NotLeader,
+            Err(PeerError::Unknown(_)) => {
+                sleep(FAILOVER_ELECTION_TIMEOUTS * leadership.election_timeout).await;
+                ApiError::Timeout
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        outcome = wait.outcome() => outcome.ok_or(ApiError::Timeout),
+        error = failed => if error == ApiError::NotLeader { Ok(Attempt::Lost) } else { Err(error) },
+    }
 }

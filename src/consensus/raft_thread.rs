@@ -10,25 +10,27 @@ use std::{
     time::Duration,
 };
 
-use openraft::{
-    Config, EmptyNode, Instant as _, RaftState, ServerState, SnapshotPolicy, async_runtime::watch::WatchReceiver,
-};
+use openraft::{Config, EmptyNode, RaftState, SnapshotPolicy, async_runtime::watch::WatchReceiver};
 use tokio::{
     runtime::Builder,
-    sync::{oneshot, watch},
-    time::timeout,
+    sync::{Mutex, oneshot, watch},
 };
 
 use super::{
+    disk_thread::DiskThread,
     durable_log::DurableLog,
     error::ConsensusError,
     forwarding::ForwardedBatches,
-    log_store::LogStore,
+    leadership::Leadership,
+    log_store::{LogStore, ReplicationOptions},
     member_status::MemberStatus,
     network::Network,
+    peers::Peers,
     proposer::{ProposalQueue, proposal_queue},
     read_index::{self, ReadIndexQueue},
+    snapshot::{IncomingName, SnapshotReceiver},
     state_machine::{RaftHandle, StateMachine},
+    transport::Transport,
     types::{TypeConfig, is_sole_voter},
 };
 use crate::{
@@ -42,11 +44,9 @@ use crate::{
 /// Maximum size of the entries queued for the log, in bytes. Far larger than the entries in flight, so that an append
 /// never blocks the library's core task.
 const WAL_QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Maximum time for a peer to install a snapshot, in milliseconds.
-const SNAPSHOT_TIMEOUT_MS: u64 = 10 * 60 * 1000;
 /// Minimum number of entries per purge. Each purge writes a record to the log.
 const PURGE_BATCH_ENTRIES: u64 = 64;
-/// Interval between two checks for a full disk.
+/// Interval between two checks of the free disk space and of the size of the log.
 const DISK_FULL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Settings of the Raft member.
@@ -56,7 +56,7 @@ pub struct ConsensusOptions {
     pub member_id: u64,
     /// Id of the cluster. Opening the log of another cluster fails.
     pub cluster_id: u64,
-    /// Ids of the voters of a new cluster. Ignored if the member already belongs to a cluster.
+    /// Ids of the voters with which the cluster was created.
     pub initial_voters: BTreeSet<u64>,
     /// Directory of the write-ahead log.
     pub wal_dir: PathBuf,
@@ -66,9 +66,9 @@ pub struct ConsensusOptions {
     pub election_timeout: Duration,
     /// Time after which a request fails with a timeout.
     pub request_timeout: Duration,
-    /// Number of entries between two purges of the log.
+    /// Number of entries between two purges of the log, if this member is the only voter.
     pub snapshot_count: u64,
-    /// Number of entries that a purge keeps, so that slow followers can catch up.
+    /// Number of already applied entries to load from the log at startup, so that followers can catch up.
     pub snapshot_catchup_entries: u64,
     /// Size of a log segment, in bytes.
     pub wal_segment_bytes: u64,
@@ -78,6 +78,12 @@ pub struct ConsensusOptions {
     pub request_bytes_max: usize,
 }
 
+impl ConsensusOptions {
+    fn has_peers(&self) -> bool {
+        self.initial_voters.len() > 1
+    }
+}
+
 /// Interfaces of the running thread. The thread stops when `stop` is sent or dropped.
 pub(super) struct Member {
     pub(super) raft: RaftHandle,
@@ -85,27 +91,33 @@ pub(super) struct Member {
     pub(super) read_indexes: ReadIndexQueue,
     pub(super) status: Arc<MemberStatus>,
     pub(super) reserve: Arc<wal::Reserve>,
-    pub(super) leadership: watch::Receiver<Option<u64>>,
+    pub(super) log: LogStore,
+    pub(super) snapshots: Arc<Mutex<SnapshotReceiver>>,
+    pub(super) leadership: Arc<Leadership>,
+    /// Term in which this member is the leader and has a quorum.
+    pub(super) led_term: watch::Receiver<Option<u64>>,
     pub(super) stop: watch::Sender<()>,
+}
+
+/// The parts from which a member is assembled.
+pub(super) struct Parts {
+    pub(super) options: ConsensusOptions,
+    pub(super) transport: Arc<dyn Transport>,
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) store: Store,
+    pub(super) metrics: Metrics,
 }
 
 /// Starts the thread. If the member is the only voter, waits until it is ready. The returned receiver resolves when the
 /// thread has ended.
-pub(super) async fn start<N: Network>(
-    options: ConsensusOptions,
-    network: N,
-    disk: Arc<dyn Disk>,
-    store: Store,
+pub(super) async fn start(
+    parts: Parts,
     applier: Applier,
-    metrics: Metrics,
 ) -> Result<(Member, oneshot::Receiver<Result<(), ConsensusError>>), ConsensusError> {
     let (started_sender, started) = oneshot::channel();
     let (stopped_sender, stopped) = oneshot::channel();
-    let run = move || {
-        let result = run_thread(&options, network, disk, store, applier, metrics, started_sender);
-        // The receiver is gone if the last handle was dropped without a shutdown.
-        let _ = stopped_sender.send(result);
-    };
+    // Sending fails if the last handle was dropped without a shutdown.
+    let run = move || drop(stopped_sender.send(run_thread(parts, applier, started_sender)));
     std::thread::Builder::new().name("revgate-raft".into()).spawn(run).map_err(ConsensusError::Thread)?;
     match started.await {
         Ok(member) => Ok((member, stopped)),
@@ -116,42 +128,57 @@ pub(super) async fn start<N: Network>(
     }
 }
 
-fn run_thread<N: Network>(
-    options: &ConsensusOptions,
-    network: N,
-    disk: Arc<dyn Disk>,
-    store: Store,
-    applier: Applier,
-    metrics: Metrics,
-    started: oneshot::Sender<Member>,
-) -> Result<(), ConsensusError> {
-    let status = Arc::new(MemberStatus::new(options.member_id));
-    let on_fatal = Arc::clone(&status);
-    store.on_fatal(Box::new(move |error| on_fatal.fail(format!("backend file: {error}"))));
-    let log = open_log(options, disk, &store, &status, &metrics)?;
-    let forwarded = ForwardedBatches::default();
-    let state_machine = StateMachine::open(
-        applier,
-        store.clone(),
-        log.clone(),
-        Arc::clone(&status),
-        forwarded.clone(),
-        metrics.clone(),
-    )
-    .map_err(ConsensusError::Raft)?;
+fn run_thread(parts: Parts, applier: Applier, started: oneshot::Sender<Member>) -> Result<(), ConsensusError> {
+    let disk_thread = parts.options.has_peers().then(DiskThread::start).transpose().map_err(ConsensusError::Thread)?;
+    let log = open_log(&parts, disk_thread.unwrap_or_default())?;
     let runtime = Builder::new_current_thread().enable_time().build().map_err(ConsensusError::Thread)?;
-    let result = runtime.block_on(async {
-        let config = Arc::new(raft_config(options)?);
-        let raft = RaftHandle::new(options.member_id, config, network.clone(), log.clone(), state_machine)
-            .await
-            .map_err(raft_error)?;
-        Tasks { raft, log: log.clone(), store, status, metrics, network, forwarded }.run(options, started).await
-    });
+    let result = runtime.block_on(run(parts, applier, log.clone(), started));
     // Ends all remaining tasks, including the apply loop, before the log is closed.
     drop(runtime);
     let closed = log.close();
     result?;
     Ok(closed?)
+}
+
+/// Runs the Raft library on the current runtime until the member is stopped.
+pub(super) async fn run(
+    parts: Parts,
+    applier: Applier,
+    log: LogStore,
+    started: oneshot::Sender<Member>,
+) -> Result<(), ConsensusError> {
+    let Parts { options, transport, disk, store, metrics } = parts;
+    let ConsensusOptions { member_id, heartbeat_interval, election_timeout, .. } = options;
+    let (status, forwarded) = (log.status(), ForwardedBatches::default());
+    let on_fatal = Arc::clone(&status);
+    store.on_fatal(Box::new(move |error| on_fatal.fail(format!("backend file: {error}"))));
+    if options.has_peers() {
+        let removed = IncomingName::remove_all(&*disk, &store.path().map_err(raft_error)?);
+        removed.map_err(|error| raft_error(format!("failed to remove an incomplete snapshot: {error}")))?;
+    }
+    let state_machine =
+        StateMachine::open(applier, store.clone(), log.clone(), log.status(), forwarded.clone(), metrics.clone())
+            .map_err(raft_error)?;
+    let peers = Peers::new(member_id, transport, election_timeout, &metrics);
+    let network = Network {
+        peers: peers.clone(),
+        status: log.status(),
+        disk_thread: log.disk_thread().clone(),
+        heartbeat_interval,
+    };
+    let config = Arc::new(raft_config(&options)?);
+    let raft = RaftHandle::new(member_id, config, network, log.clone(), state_machine).await.map_err(raft_error)?;
+    let leader = watch::Sender::new(None);
+    let leadership = Arc::new(Leadership {
+        raft: raft.clone(),
+        status: log.status(),
+        peers,
+        heartbeat_interval,
+        election_timeout,
+        leader,
+    });
+    let snapshots = Arc::new(Mutex::new(SnapshotReceiver::new(disk, store.clone())));
+    Tasks { raft, log, snapshots, store, status, metrics, leadership, forwarded }.run(&options, started).await
 }
 
 /// Ids of a member and its cluster. They are stored in the log, because a follower replaces its backend file with a
@@ -180,13 +207,9 @@ impl Identity {
     }
 }
 
-fn open_log(
-    options: &ConsensusOptions,
-    disk: Arc<dyn Disk>,
-    store: &Store,
-    status: &Arc<MemberStatus>,
-    metrics: &Metrics,
-) -> Result<LogStore, ConsensusError> {
+pub(super) fn open_log(parts: &Parts, disk_thread: DiskThread) -> Result<LogStore, ConsensusError> {
+    let Parts { options, store, metrics, .. } = parts;
+    let disk = Arc::clone(&parts.disk);
     let applied = store.durable_position();
     // If the backend file holds applied entries, their log must exist. A new log would lose acknowledged writes and
     // votes.
@@ -215,7 +238,9 @@ fn open_log(
     }
     let store = store.clone();
     let durable = DurableLog::new(Box::new(move |index| store.set_durable_log_index(index)));
-    LogStore::new(wal, recovered, applied, durable, options.member_id, Arc::clone(status), metrics.clone())
+    let replication = ReplicationOptions { disk_thread, segment_bytes: options.wal_segment_bytes };
+    let status = Arc::new(MemberStatus::new(options.member_id));
+    LogStore::new(wal, recovered, applied, durable, replication, status, metrics.clone())
 }
 
 fn raft_error(error: impl std::fmt::Display) -> ConsensusError {
@@ -229,14 +254,22 @@ fn raft_config(options: &ConsensusOptions) -> Result<Config, ConsensusError> {
         cluster_name: format!("{:x}", options.cluster_id),
         heartbeat_interval: millis(options.heartbeat_interval),
         // After the last heartbeat, a follower waits for `election_timeout_max`, and then for a random time between
-        // `election_timeout_min` and `election_timeout_max`: 1.25 to 1.5 election timeouts in total.
-        election_timeout_min: election_timeout_ms / 2,
-        election_timeout_max: election_timeout_ms.saturating_mul(3) / 4,
+        // `election_timeout_min` and `election_timeout_max`: 1.1 to 1.3 election timeouts in total.
+        election_timeout_min: election_timeout_ms.saturating_mul(9) / 20,
+        election_timeout_max: election_timeout_ms.saturating_mul(13) / 20,
         // Without this setting, a leader that reaches only a minority prevents the election of another leader.
         quorum_loss_probe_interval: Some(election_timeout_ms.saturating_mul(2)),
-        install_snapshot_timeout: SNAPSHOT_TIMEOUT_MS,
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_count),
-        max_in_snapshot_log_to_keep: options.snapshot_catchup_entries,
+        // With other voters, only `purge_log` purges the log, and it decides by the size of the entries.
+        snapshot_policy: if options.has_peers() {
+            SnapshotPolicy::Never
+        } else {
+            SnapshotPolicy::LogsSinceLast(options.snapshot_count)
+        },
+        max_in_snapshot_log_to_keep: if options.has_peers() { u64::MAX } else { options.snapshot_catchup_entries },
+        // Sends entries to the followers during the leader's own sync.
+        broadcast_submitted_on_append: Some(options.has_peers()),
+        // Without this setting, the leader panics if a follower returns with an older copy of its data dir.
+        allow_log_reversion: Some(true),
         purge_batch_size: PURGE_BATCH_ENTRIES,
         enable_pre_vote: Some(true),
         // Each start begins a new term, as in etcd. The first entry of the term commits all earlier entries of the log.
@@ -248,26 +281,27 @@ fn raft_config(options: &ConsensusOptions) -> Result<Config, ConsensusError> {
 }
 
 /// The Raft library, and the tasks that support it.
-struct Tasks<N> {
+struct Tasks {
     raft: RaftHandle,
     log: LogStore,
     store: Store,
     status: Arc<MemberStatus>,
     metrics: Metrics,
-    network: N,
+    snapshots: Arc<Mutex<SnapshotReceiver>>,
+    leadership: Arc<Leadership>,
     forwarded: ForwardedBatches,
 }
 
-impl<N: Network> Tasks<N> {
+impl Tasks {
     /// Runs until the member is stopped. Sends `started` when the member is ready.
     async fn run(self, options: &ConsensusOptions, started: oneshot::Sender<Member>) -> Result<(), ConsensusError> {
         let (proposals, proposer) = proposal_queue(options.request_timeout, &self.metrics);
         let (read_indexes, readers) = ReadIndexQueue::new(options.request_timeout);
-        let (leadership_sender, leadership) = watch::channel(None);
+        let (led_term_sender, led_term) = watch::channel(None);
         let (stop, mut stop_requested) = watch::channel(());
         let lead = async {
             if self.join(options).await? {
-                self.wait_until_ready(leadership.clone()).await?;
+                self.wait_until_ready(led_term.clone()).await?;
             }
             // Fails only if the caller no longer waits. `stop` is then dropped, which ends the thread.
             let _ = started.send(Member {
@@ -276,7 +310,10 @@ impl<N: Network> Tasks<N> {
                 read_indexes,
                 status: Arc::clone(&self.status),
                 reserve: self.log.reserve(),
-                leadership,
+                log: self.log.clone(),
+                snapshots: Arc::clone(&self.snapshots),
+                leadership: Arc::clone(&self.leadership),
+                led_term,
                 stop,
             });
             // Resolves when `stop` is sent or dropped.
@@ -285,9 +322,14 @@ impl<N: Network> Tasks<N> {
         };
         let serve = async {
             tokio::join!(
-                proposer.run(&self.raft, &self.network, &self.forwarded),
-                read_index::serve(readers, &self.raft, &self.network, options.request_timeout, &self.metrics),
-                self.publish_leadership(options, leadership_sender),
+                proposer.run(&self.leadership, &self.forwarded),
+                read_index::serve(readers, &self.leadership, options.request_timeout, &self.metrics),
+                self.leadership.publish(led_term_sender, &self.metrics),
+                async {
+                    if options.has_peers() {
+                        self.leadership.resign_on_disk_faults(&self.log, || self.is_disk_full()).await;
+                    }
+                },
                 self.purge_log(),
                 self.free_space()
             )
@@ -297,6 +339,7 @@ impl<N: Network> Tasks<N> {
             result = lead => result,
         };
         self.status.stopped();
+        self.leadership.leader.send_replace(None);
         self.raft.shutdown().await.map_err(raft_error)?;
         result
     }
@@ -327,7 +370,7 @@ impl<N: Network> Tasks<N> {
         let is_ready = async {
             while !self.status.is_ready() {
                 if changes.changed().await.is_err() {
-                    // The library has stopped. `publish_leadership` reports the failure.
+                    // The library has stopped. `Leadership::publish` reports the failure.
                     std::future::pending::<()>().await;
                 }
             }
@@ -341,52 +384,12 @@ impl<N: Network> Tasks<N> {
         }
     }
 
-    /// Publishes leadership changes, and reports a failure when the library stops.
-    async fn publish_leadership(&self, options: &ConsensusOptions, leadership: watch::Sender<Option<u64>>) {
-        let mut server = self.raft.server_metrics();
-        let mut leader = None;
-        loop {
-            let needs_quorum;
-            {
-                let now = server.borrow_and_update();
-                let is_sole = is_sole_voter(now.membership_config.membership(), options.member_id);
-                needs_quorum = now.state == ServerState::Leader && !is_sole;
-                let leads = now.state == ServerState::Leader && (is_sole || self.has_quorum(options));
-                let led_term = leads.then_some(now.vote.leader_id.term);
-                self.metrics.has_leader.set(i64::from(now.current_leader.is_some()));
-                self.metrics.is_leader.set(i64::from(led_term.is_some()));
-                if now.current_leader.is_some() && now.current_leader != leader {
-                    self.metrics.leader_changes_seen.inc();
-                }
-                leader = now.current_leader;
-                leadership.send_if_modified(|current| std::mem::replace(current, led_term) != led_term);
-            }
-            // The library reports no change when the leader loses its quorum.
-            let check_after = if needs_quorum { options.heartbeat_interval } else { Duration::MAX };
-            if let Ok(Err(_)) = timeout(check_after, server.changed()).await {
-                break;
-            }
-        }
-        leadership.send_replace(None);
-        self.metrics.has_leader.set(0);
-        self.metrics.is_leader.set(0);
-        let state = self.raft.metrics().borrow_watched().running_state.clone();
-        let reason = state.err().map_or_else(|| "stopped".to_owned(), |fatal| fatal.to_string());
-        self.status.fail(format!("raft: {reason}"));
-    }
-
-    /// Returns true if a quorum has answered this leader recently. Otherwise there may already be another leader.
-    fn has_quorum(&self, options: &ConsensusOptions) -> bool {
-        let answered = self.raft.metrics().borrow_watched().last_quorum_acked;
-        answered.is_some_and(|answered| answered.elapsed() < options.election_timeout * 3 / 4)
-    }
-
     fn is_disk_full(&self) -> bool {
         self.log.reserve().disk_full_reason().is_some() || self.store.shortage().is_some()
     }
 
     /// Keeps the log as small as possible while the log or the backend file cannot grow. A smaller log also helps the
-    /// backend file, because both are usually on the same disk.
+    /// backend file, because both are usually on the same disk. With other voters, also starts the regular purges.
     async fn free_space(&self) {
         let mut checks = tokio::time::interval(DISK_FULL_CHECK_INTERVAL);
         loop {
@@ -394,16 +397,38 @@ impl<N: Network> Tasks<N> {
             if self.is_disk_full() {
                 self.log.request_purge();
                 self.log.free_space();
+            } else if !self.status.is_sole_voter() && self.leadership.peers.snapshot_transfers.is_empty() {
+                // A follower that is receiving a snapshot will need all entries after it.
+                self.log.request_purge();
+            }
+            if let Some(transfer) = self.snapshots.try_lock().ok().and_then(|mut receiver| receiver.take_abandoned()) {
+                let remove = move || {
+                    drop(transfer);
+                    Ok(())
+                };
+                // The job cannot fail: it logs an error of the disk itself.
+                drop(self.log.disk_thread().run(remove).await);
             }
         }
+    }
+
+    /// Returns the library's index of the last entry to purge. `previous` is the result for the previous purge.
+    fn purge_point(&self, previous: u64) -> Option<u64> {
+        let wanted = self.log.purge_point(self.is_disk_full(), previous, self.store.used_bytes())?;
+        // Keep the newest entries even if the disk is full, because followers may have no space for a snapshot.
+        let slowest = self.leadership.followers().iter().map(|follower| follower.matched).min();
+        let unneeded = slowest.map_or(u64::MAX, |matched| matched.max(self.log.last_before_newest_segment()));
+        // The library counts entries from 0, the log from 1.
+        Some(wanted.min(unneeded.min(self.status.applied()).checked_sub(1)?))
     }
 
     /// Purges the oldest entries when the log is too large. While the disk is full, purges all entries that the backend
     /// file holds.
     async fn purge_log(&self) {
+        let mut previous = 0;
         loop {
             self.log.purge_requested().await;
-            let Some(upto) = self.log.purge_point(self.is_disk_full()) else { continue };
+            let Some(upto) = self.purge_point(previous) else { continue };
             let before = self.raft.metrics().borrow_watched().snapshot;
             if self.raft.trigger().snapshot().await.is_err() {
                 return;
@@ -416,6 +441,9 @@ impl<N: Network> Tasks<N> {
             {
                 return;
             }
+            // The library postpones a purge while a follower still reads the entries. A follower that is still blocking
+            // the previous purge must now switch to a snapshot.
+            self.status.set_overdue(std::mem::replace(&mut previous, upto));
         }
     }
 }

@@ -3,22 +3,18 @@
 
 use std::time::Duration;
 
-use openraft::{
-    ReadPolicy,
-    errors::{LinearizableReadError, RaftError},
-    metrics::WaitError,
-};
+use openraft::{ReadPolicy, errors::RaftError, metrics::WaitError};
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, timeout_at},
 };
 
-use super::{
-    network::Network,
-    proposer::{RESPONSE_GRACE, wait_for_change},
-    state_machine::RaftHandle,
+use super::{leadership::Leadership, proposer::RESPONSE_GRACE, state_machine::RaftHandle, types::position_of};
+use crate::{
+    error::ApiError,
+    metrics::Metrics,
+    proto::peerpb::{Empty, control_request::Request, control_response::Response},
 };
-use crate::{error::ApiError, metrics::Metrics};
 
 /// Maximum number of reads that wait for a read index.
 const QUEUE_READERS_MAX: usize = 65_536;
@@ -59,15 +55,14 @@ impl ReadIndexQueue {
 /// Serves waiting reads until every [`ReadIndexQueue`] or the task is dropped.
 pub(super) async fn serve(
     mut queue: mpsc::Receiver<Reader>,
-    raft: &RaftHandle,
-    network: &impl Network,
+    leadership: &Leadership,
     request_timeout: Duration,
     metrics: &Metrics,
 ) {
     let mut readers = Vec::new();
     while queue.recv_many(&mut readers, QUEUE_READERS_MAX).await > 0 {
         let started = Instant::now();
-        let result = read_index(raft, network, started + request_timeout).await;
+        let result = read_index(leadership, started + request_timeout).await;
         if started.elapsed() > SLOW_READ_INDEX_MIN {
             metrics.slow_read_indexes.inc();
         }
@@ -82,31 +77,28 @@ pub(super) async fn serve(
 }
 
 /// Requests the commit index from a confirmed leader, and waits until this member has applied it.
-async fn read_index(raft: &RaftHandle, network: &impl Network, deadline: Instant) -> Result<(), ApiError> {
+async fn read_index(leadership: &Leadership, deadline: Instant) -> Result<(), ApiError> {
     loop {
-        let requested = timeout_at(deadline, raft.get_read_linearizer(ReadPolicy::ReadIndex)).await;
-        let refusal = match requested.map_err(|_| ApiError::Timeout)? {
-            Ok(linearizer) => {
-                let applied = timeout_at(deadline, linearizer.await_ready(raft)).await;
-                return match applied {
-                    Ok(Ok(_)) => Ok(()),
-                    Ok(Err(_)) => Err(ApiError::Stopped),
-                    Err(_) => Err(ApiError::TimeoutWaitApplied),
-                };
+        let attempt = async {
+            match leadership.ask_leader(Request::ReadIndex(Empty {})).await {
+                Some(Response::ReadIndex(index)) => Ok(index),
+                _ => confirm(&leadership.raft).await,
             }
-            Err(RaftError::Fatal(_)) => return Err(ApiError::Stopped),
-            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => match forward.leader_id {
-                None => ApiError::NoLeader,
-                Some(leader) if leader == *raft.node_id() => ApiError::NotLeader,
-                Some(leader) => match timeout_at(deadline, network.read_index(leader)).await {
-                    Ok(Ok(index)) => return wait_until_applied(raft, index, deadline).await,
-                    Ok(Err(refusal)) => refusal,
-                    Err(_) => ApiError::Timeout,
-                },
-            },
-            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => ApiError::Timeout,
         };
-        wait_for_change(raft, deadline).await.map_err(|()| refusal)?;
+        match timeout_at(deadline, attempt).await.map_err(|_| leadership.timeout_error())? {
+            Ok(index) => return wait_until_applied(&leadership.raft, index, deadline).await,
+            Err(ApiError::NotLeader) => leadership.wait_for_retry(deadline).await?,
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// Returns a read index after a quorum has confirmed that this member is the leader.
+pub(super) async fn confirm(raft: &RaftHandle) -> Result<u64, ApiError> {
+    match raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+        Ok(linearizer) => Ok(position_of(linearizer.read_log_id().log_id()).index),
+        Err(RaftError::Fatal(_)) => Err(ApiError::Stopped),
+        Err(RaftError::APIError(_)) => Err(ApiError::NotLeader),
     }
 }
 

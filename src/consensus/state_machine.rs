@@ -1,37 +1,31 @@
 //! State machine of the Raft library. It passes committed entries to the applier, and their outcomes to the waiting
 //! requests.
 //!
-//! A snapshot consists of a position and a membership only, because the backend file itself is the state. A snapshot is
-//! complete as soon as the file durably holds all entries up to that position. Sending the file to a peer is not
-//! implemented yet.
+//! The backend file itself is the snapshot. Building a snapshot only waits until the file holds all applied entries.
 
-use std::{
-    io,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{io, sync::Arc, time::Duration};
 
 use futures_util::{Stream, StreamExt};
 use openraft::{
-    EmptyNode, OptionalSend, Raft, RaftSnapshotBuilder, Snapshot,
+    OptionalSend, Raft, RaftSnapshotBuilder,
     storage::{EntryResponder, RaftStateMachine},
 };
-use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::Instant};
 
 use super::{
     forwarding::ForwardedBatches,
     log_store::LogStore,
     member_status::MemberStatus,
+    snapshot::{self, ReceivedSnapshot, Snapshot, SnapshotData},
     types::{
-        CommittedLeaderId, Entry, LogId, MEMBERSHIP_KEY, Membership, Payload, ProposalBatch, SnapshotMeta,
-        StoredMembership, TypeConfig, decode_stored_membership, log_id_of, membership_write, position_of,
+        Entry, LogId, Membership, Payload, ProposalBatch, SnapshotMeta, StoredMembership, TypeConfig, log_id_of,
+        membership_write, position_of,
     },
 };
 use crate::{
     apply::{Applier, ApplyFatal},
     metrics::{Metrics, Stage, StageTimes},
-    mvcc::{LogPosition, Store, buckets},
+    mvcc::{Callback, Store},
 };
 
 /// Once the apply loop has run for this time, it yields to other tasks.
@@ -48,8 +42,6 @@ pub(super) struct StateMachine {
     metrics: Metrics,
     membership: StoredMembership,
     forwarded: ForwardedBatches,
-    /// Newest state that is known to be durable in the backend file.
-    snapshot: Arc<Mutex<SnapshotMeta>>,
 }
 
 impl StateMachine {
@@ -61,17 +53,18 @@ impl StateMachine {
         status: Arc<MemberStatus>,
         forwarded: ForwardedBatches,
         metrics: Metrics,
-    ) -> Result<StateMachine, String> {
-        let applied = applier.position();
-        let membership = read_membership(&store, applied)?;
-        status.set_applied(applied.index);
-        status.membership_applied(
-            membership.log_id().as_ref().map_or(0, |id| position_of(id).index),
-            membership.membership(),
-        );
-        let snapshot = SnapshotMeta { last_log_id: log_id_of(applied), last_membership: membership.clone() };
-        let snapshot = Arc::new(Mutex::new(snapshot));
-        Ok(StateMachine { applier, store, log, status, metrics, membership, forwarded, snapshot })
+    ) -> io::Result<StateMachine> {
+        let membership = snapshot::open(&store)?.meta.last_membership;
+        let state_machine = StateMachine { applier, store, log, status, metrics, membership, forwarded };
+        state_machine.publish_restored();
+        Ok(state_machine)
+    }
+
+    /// Publishes the position and the membership of a newly opened backend file.
+    fn publish_restored(&self) {
+        self.status.set_applied(self.applier.position().index);
+        let index = self.membership.log_id().as_ref().map_or(0, |id| position_of(id).index);
+        self.status.membership_applied(index, self.membership.membership());
     }
 
     fn apply_entry(&mut self, entry: &Entry) -> Result<(), ApplyFatal> {
@@ -79,8 +72,8 @@ impl StateMachine {
         // The original batch holds the waiting requests. If this member forwarded the batch to the leader, the entry
         // contains only a copy without them.
         let batch = batch_of(entry);
-        let forwarded = batch.and_then(|batch| self.forwarded.take(batch.id()));
-        let waiting = forwarded.as_ref().map(|forwarded| &forwarded.batch).or(batch);
+        let forwarded = self.forwarded.applying(position.term, batch.map(ProposalBatch::id));
+        let waiting = forwarded.as_ref().or(batch);
         let has_waiters = waiting.is_some_and(ProposalBatch::has_waiters);
         let commands = match &entry.payload {
             Payload::Normal(batch) => batch.commands(),
@@ -169,18 +162,16 @@ fn batch_of(entry: &Entry) -> Option<&ProposalBatch> {
     }
 }
 
-fn read_membership(store: &Store, applied: LogPosition) -> Result<StoredMembership, String> {
-    let pairs = store.bucket_pairs(buckets::META).map_err(|error| error.to_string())?;
-    let stored = pairs.iter().find(|(key, _)| key.as_ref() == MEMBERSHIP_KEY);
-    match stored {
-        Some((_, encoded)) => decode_stored_membership(encoded, applied)
-            .map_err(|what| format!("meta/confState in the backend file is damaged: {what}")),
-        None => Ok(StoredMembership::default()),
-    }
+/// Returns a callback for the store, and a future that waits for its result.
+fn callback() -> (Callback, impl Future<Output = io::Result<()>>) {
+    let (sender, result) = oneshot::channel();
+    let wait = async { result.await.map_err(io::Error::other)? };
+    // Sending fails only if the library has stopped.
+    (Box::new(move |result| drop(sender.send(result.map(drop).map_err(io::Error::other)))), wait)
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
-    type SnapshotData = ();
+    type SnapshotData = SnapshotData;
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
@@ -212,54 +203,57 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder {
-            store: self.store.clone(),
-            meta: SnapshotMeta {
-                last_log_id: log_id_of(self.applier.position()),
-                last_membership: self.membership.clone(),
-            },
-            current: Arc::clone(&self.snapshot),
-        }
+        let meta =
+            SnapshotMeta { last_log_id: log_id_of(self.applier.position()), last_membership: self.membership.clone() };
+        SnapshotBuilder { store: self.store.clone(), meta }
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, (): ()) -> io::Result<()> {
-        Err(io::Error::new(io::ErrorKind::Unsupported, format!("snapshots of peers are not supported: {meta}")))
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: SnapshotData) -> io::Result<()> {
+        let SnapshotData::Received(received) = data else { return Err(io::Error::other("not a received snapshot")) };
+        let ReceivedSnapshot { name, file, records } = *received;
+        let (position, started) = (file.position(), Instant::now());
+        self.log.announce_snapshot(position).await?;
+        self.log.disk_thread().run(|| name.rename()).await?;
+        let (done, installed) = callback();
+        self.applier.install(file, records, done).map_err(io::Error::other)?;
+        installed.await?;
+        self.forwarded.clear();
+        self.membership = meta.last_membership.clone();
+        self.publish_restored();
+        self.update_metrics();
+        self.metrics.snapshots_installed.inc();
+        let (index, revision) = (position.index, self.store.revision());
+        tracing::info!(index, revision, took = ?started.elapsed(), "installed a snapshot");
+        Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot<CommittedLeaderId, u64, EmptyNode, ()>>> {
-        let meta = self.snapshot.lock().clone();
-        Ok(meta.last_log_id.is_some().then_some(Snapshot { meta, snapshot: () }))
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        Ok(Some(snapshot::open(&self.store)?).filter(|snapshot| snapshot.meta.last_log_id.is_some()))
     }
 }
 
-/// Builds a snapshot: waits until the backend file holds all entries that were applied when the builder was created.
+/// Builds a snapshot: waits until the backend file holds all applied entries.
 pub(super) struct SnapshotBuilder {
     store: Store,
+    /// Position and membership when the builder was created. The library may not know of later entries yet.
     meta: SnapshotMeta,
-    current: Arc<Mutex<SnapshotMeta>>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
-    type SnapshotData = ();
+    type SnapshotData = SnapshotData;
 
-    async fn build_snapshot(&mut self) -> io::Result<Snapshot<CommittedLeaderId, u64, EmptyNode, ()>> {
-        let (sender, durable) = oneshot::channel();
-        self.store.flush(Box::new(move |result| {
-            // Fails only if the library's core task has ended.
-            let _ = sender.send(result);
-        }));
-        let durable = durable.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
-        let wanted = self.meta.last_log_id.as_ref().map_or_else(LogPosition::default, position_of);
-        if durable < wanted {
+    // The library uses only the position of the result. It sends the snapshot from `get_current_snapshot` to followers.
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        let (done, flushed) = callback();
+        self.store.flush(done);
+        flushed.await?;
+        let Snapshot { meta, snapshot } = snapshot::open(&self.store)?;
+        if meta.last_log_id < self.meta.last_log_id {
             return Err(io::Error::other(format!(
-                "the backend file holds entries up to {} after a flush at {}",
-                durable.index, wanted.index
+                "the backend file is at {meta} after a flush, expected at least {}",
+                self.meta
             )));
         }
-        let mut current = self.current.lock();
-        if current.last_log_id < self.meta.last_log_id {
-            *current = self.meta.clone();
-        }
-        Ok(Snapshot { meta: self.meta.clone(), snapshot: () })
+        Ok(Snapshot { meta: self.meta.clone(), snapshot })
     }
 }

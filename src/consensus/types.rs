@@ -48,7 +48,10 @@ impl RaftTypeConfig for TypeConfig {
     type Vote = Vote;
     type Payload = Payload;
     type Entry = Entry;
+    #[cfg(not(all(test, simulation)))]
     type AsyncRuntime = openraft::TokioRuntime;
+    #[cfg(all(test, simulation))]
+    type AsyncRuntime = openraft_rt::deterministic_rng::DeterministicRng<openraft::TokioRuntime>;
     type Responder<T>
         = impls::OneshotResponder<Self, T>
     where
@@ -273,10 +276,20 @@ pub(super) fn decode_stored_membership(encoded: &[u8], applied: LogPosition) -> 
     Ok(StoredMembership::new(log_id_of(position), state.membership()))
 }
 
-/// Returns the write that makes a member the only voter. A restored backend file needs this write, because its new log
-/// contains no membership yet.
-pub fn sole_voter(member_id: u64) -> BucketWrite {
-    let membership = Membership::new_with_defaults(vec![BTreeSet::from([member_id])], []);
+/// Returns the position and the membership of a backend file. `pairs` is the content of its bucket `meta`.
+pub(super) fn snapshot_meta(pairs: &[(Bytes, Bytes)], position: LogPosition) -> io::Result<SnapshotMeta> {
+    let stored = pairs.iter().find(|(key, _)| key.as_ref() == MEMBERSHIP_KEY);
+    let membership = stored.map(|(_, encoded)| decode_stored_membership(encoded, position)).transpose();
+    let damaged = |what| io::Error::other(format!("meta/confState in the backend file is damaged: {what}"));
+    Ok(SnapshotMeta {
+        last_log_id: log_id_of(position),
+        last_membership: membership.map_err(damaged)?.unwrap_or_default(),
+    })
+}
+
+/// Returns the write that sets the voters of a restored backend file, whose new log contains no membership yet.
+pub fn restored_voters(voters: BTreeSet<u64>) -> BucketWrite {
+    let membership = Membership::new_with_defaults(vec![voters], []);
     let log_id = log_id_of(LogPosition::RESTORED);
     membership_write(&StoredMembership::new(log_id, membership))
 }
@@ -324,4 +337,21 @@ pub(super) fn decode_vote(encoded: &[u8]) -> io::Result<Vote> {
         return Err(damaged());
     }
     Ok(Vote { leader_id: LeaderId { term: number(term), voted_for: number(candidate) }, committed: *committed == 1 })
+}
+
+/// Encodes a state record: the vote, and then the position of the last received snapshot if there is one (term and
+/// index, 8 bytes each, big endian).
+pub(super) fn encode_hard_state(vote: &Vote, snapshot: Option<LogPosition>) -> Bytes {
+    let position = snapshot.into_iter().flat_map(|position| [position.term, position.index]);
+    encode_vote(vote).into_iter().chain(position.flat_map(u64::to_be_bytes)).collect()
+}
+
+pub(super) fn decode_hard_state(encoded: &[u8]) -> io::Result<(Vote, Option<LogPosition>)> {
+    match encoded.get(VOTE_BYTES..).unwrap_or_default().as_chunks() {
+        ([term, index], []) => {
+            let position = LogPosition { term: u64::from_be_bytes(*term), index: u64::from_be_bytes(*index) };
+            Ok((decode_vote(&encoded[..VOTE_BYTES])?, Some(position)))
+        }
+        _ => Ok((decode_vote(encoded)?, None)),
+    }
 }

@@ -39,13 +39,23 @@ pub const LEASES_MAX: usize = if cfg!(test) { 10_000 } else { 1_000_000 };
 /// their remaining time.
 pub struct Lessor {
     clock: Arc<dyn Clock>,
+    pauses: Mutex<Pauses>,
     table: Mutex<LeaseTable>,
+}
+
+/// Time during which leases do not count down.
+#[derive(Default)]
+struct Pauses {
+    /// Start of the current pause.
+    since: Option<Duration>,
+    /// Total length of the earlier pauses.
+    total: Duration,
 }
 
 impl Lessor {
     /// Creates a lessor without leases that is not the primary.
     pub fn new(clock: Arc<dyn Clock>) -> Lessor {
-        Lessor { clock, table: Mutex::new(LeaseTable::default()) }
+        Lessor { clock, pauses: Mutex::default(), table: Mutex::new(LeaseTable::default()) }
     }
 
     /// Replaces all leases with those in `stored`, and attaches the keys in `attachments`. `stored` holds the pairs of
@@ -91,7 +101,7 @@ impl Lessor {
             )));
         }
         let ttl_secs = ttl_secs.max(TTL_MIN_SECS);
-        let expiry = if table.primary { self.clock.monotonic() + secs(ttl_secs) } else { Duration::MAX };
+        let expiry = if table.primary { self.now() + secs(ttl_secs) } else { Duration::MAX };
         table.insert(id, ttl_secs, expiry);
         Ok((ttl_secs, BucketWrite { bucket: buckets::LEASE, key: bucket_key(id), value: Some(encode(id, ttl_secs)) }))
     }
@@ -128,7 +138,7 @@ impl Lessor {
     pub fn expire(&self, id: i64) {
         let mut table = self.table.lock();
         if table.primary {
-            table.set_expiry(id, self.clock.monotonic());
+            table.set_expiry(id, self.now());
         }
     }
 
@@ -165,7 +175,7 @@ impl Lessor {
     /// the lease does not exist or has expired.
     pub fn renew(&self, id: i64) -> Result<i64, ApiError> {
         let mut table = self.table.lock();
-        let now = self.clock.monotonic();
+        let now = self.now();
         let ttl_secs = table.live(id, now)?.ttl_secs;
         table.set_expiry(id, now + secs(ttl_secs));
         Ok(ttl_secs)
@@ -179,7 +189,7 @@ impl Lessor {
     /// the lease does not exist or has expired.
     pub fn time_to_live(&self, id: i64, with_keys: bool) -> Result<LeaseTimeToLiveResponse, ApiError> {
         let table = self.table.lock();
-        let now = self.clock.monotonic();
+        let now = self.now();
         let lease = table.live(id, now)?;
         Ok(LeaseTimeToLiveResponse {
             header: None,
@@ -203,7 +213,7 @@ impl Lessor {
     /// returned again. The result is empty if this member is not the primary. The call reads only the leases that it
     /// returns.
     pub fn expired(&self, max: usize, retry_after: Duration) -> Vec<i64> {
-        let now = self.clock.monotonic();
+        let now = self.now();
         self.table.lock().take_due(max, now, now + retry_after)
     }
 
@@ -212,9 +222,26 @@ impl Lessor {
     pub fn promote(&self, extend: Duration) {
         let mut table = self.table.lock();
         // The time is read under the lock. Otherwise a lease granted in between could expire before an older one.
-        let now = self.clock.monotonic();
+        let now = self.now();
         table.primary = true;
         table.restart_all(|ttl_secs| now + secs(ttl_secs) + extend);
+    }
+
+    /// Stops or continues all countdowns. Expired leases stay expired.
+    pub fn set_paused(&self, is_paused: bool) {
+        let mut pauses = self.pauses.lock();
+        let now = self.clock.monotonic();
+        if is_paused {
+            pauses.since.get_or_insert(now);
+        } else if let Some(since) = pauses.since.take() {
+            pauses.total += now - since;
+        }
+    }
+
+    /// Returns the time of the monotonic clock without the pauses.
+    fn now(&self) -> Duration {
+        let pauses = self.pauses.lock();
+        pauses.since.unwrap_or_else(|| self.clock.monotonic()) - pauses.total
     }
 
     /// Ends the role of this member as the primary. No lease expires here any more.

@@ -17,7 +17,7 @@ impl Members {
     pub fn add(&self, member: Member) -> Result<BucketWrite, ApiError> {
         checked_peer_urls(&member.peer_urls)?;
         if !member.is_learner {
-            return Err(ApiError::SeveralVotersUnsupported);
+            return Err(ApiError::VoterChangeUnsupported);
         }
         if self.removed.read().contains(&member.id) {
             return Err(ApiError::MemberNotFound);
@@ -50,6 +50,10 @@ impl Members {
     /// Removes a member. Its id can never be used again.
     pub fn remove(&self, id: u64) -> Result<Vec<BucketWrite>, ApiError> {
         self.check_removable(id)?;
+        // The member would still vote, because Raft does not learn of changes of this list.
+        if self.voters().contains(&id) {
+            return Err(ApiError::VoterChangeUnsupported);
+        }
         self.by_id.write().remove(&id).ok_or(ApiError::MemberNotFound)?;
         self.removed.write().insert(id);
         let key = Bytes::from(bucket_key(id));

@@ -133,6 +133,11 @@ impl Members {
         self.by_id.read().values().cloned().collect()
     }
 
+    /// Returns the ids of all members that are not learners.
+    pub fn voters(&self) -> BTreeSet<u64> {
+        self.by_id.read().values().filter(|member| !member.is_learner).map(|member| member.id).collect()
+    }
+
     /// Returns the member with this id.
     pub fn get(&self, id: u64) -> Option<Member> {
         self.by_id.read().get(&id).cloned()

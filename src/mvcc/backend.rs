@@ -2,13 +2,16 @@
 //!
 //! No function in this module waits for the disk.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Instant,
+};
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use prometheus::IntGauge;
 
 use super::{
-    BucketWrite, Callback, LogPosition, MvccError, StoreOptions,
+    BucketWrite, Callback, LogPosition, MvccError, Replacement, StoreOptions,
     commit_queue::{CommitQueue, CompactionRequest, PendingWrites},
 };
 
@@ -19,7 +22,7 @@ const DEFRAGMENTS_WAITING_MAX: usize = 64;
 pub(super) struct Backend {
     pub(super) pending: Mutex<Pending>,
     /// Wakes the backend thread.
-    pub(super) wake: Condvar,
+    wake: Condvar,
     has_failed: AtomicBool,
     unwritten_bytes: IntGauge,
     commit_ops_max: usize,
@@ -46,8 +49,12 @@ pub(super) struct Pending {
     pub(super) is_postponed: bool,
     /// Callers that wait for a defragmentation.
     pub(super) defragments: Vec<Callback>,
+    pub(super) replacement: Option<(Box<Replacement>, Callback)>,
     pub(super) stop: Option<Stop>,
     failure: Option<MvccError>,
+    /// True while the backend thread has work. `None` unless callers wait for the thread, as in simulations.
+    #[cfg(test)]
+    pub(super) is_working: Option<bool>,
 }
 
 /// A caller waiting until the file contains the log entry at `position`.
@@ -77,14 +84,23 @@ impl Pending {
             resume: None,
             is_postponed: false,
             defragments: Vec::new(),
+            replacement: None,
             stop: None,
             failure: None,
+            #[cfg(test)]
+            is_working: None,
         }
     }
 
     /// Removes the entries that the write-ahead log does not hold durably. Returns their compactions.
     pub(super) fn discard_undurable(&mut self) -> impl Iterator<Item = CompactionRequest> {
         self.queue.discard_after(self.durable_log_index)
+    }
+
+    /// Discards all entries, because a new file contains the entries up to `position`. Returns their compactions.
+    pub(super) fn skip_to(&mut self, position: LogPosition) -> Vec<CompactionRequest> {
+        (self.last_position, self.durable, self.is_postponed) = (position, position, false);
+        std::mem::take(&mut self.queue).take_compactions().collect()
     }
 
     /// Returns the error for new requests if the thread has failed or is stopping.
@@ -102,6 +118,34 @@ impl Backend {
             unwritten_bytes,
             commit_ops_max: options.commit_ops_max,
             commit_bytes_max: options.commit_bytes_max,
+        }
+    }
+
+    /// Wakes the backend thread.
+    fn wake(&self, pending: MutexGuard<'_, Pending>) {
+        #[cfg(test)]
+        if pending.is_working.is_some() {
+            let mut pending = pending;
+            pending.is_working = Some(true);
+            self.wake.notify_all();
+            return self
+                .wake
+                .wait_while(&mut pending, |pending| pending.is_working == Some(true) && pending.refusal().is_none());
+        }
+        drop(pending);
+        self.wake.notify_all();
+    }
+
+    /// Blocks the backend thread until it is woken, or until the deadline.
+    pub(super) fn sleep(&self, pending: &mut MutexGuard<'_, Pending>, deadline: Option<Instant>) {
+        #[cfg(test)]
+        if let Some(is_working) = &mut pending.is_working {
+            *is_working = false;
+            self.wake.notify_all();
+        }
+        match deadline {
+            Some(deadline) => _ = self.wake.wait_until(pending, deadline),
+            None => self.wake.wait(pending),
         }
     }
 
@@ -148,8 +192,7 @@ impl Backend {
         // The thread sleeps until the commit interval is over. Wake it only if a new interval starts or the commit
         // became urgent.
         if before != (true, self.is_urgent(&pending)) {
-            drop(pending);
-            self.wake.notify_all();
+            self.wake(pending);
         }
     }
 
@@ -176,8 +219,7 @@ impl Backend {
             return false;
         }
         pending.resume = Some(resume);
-        drop(pending);
-        self.wake.notify_all();
+        self.wake(pending);
         true
     }
 
@@ -189,8 +231,7 @@ impl Backend {
         }
         let position = pending.last_position;
         pending.flushes.push(Flush { position, done });
-        drop(pending);
-        self.wake.notify_all();
+        self.wake(pending);
     }
 
     pub(super) fn defragment(&self, done: Callback) {
@@ -201,8 +242,17 @@ impl Backend {
             return done(Err(error));
         }
         pending.defragments.push(done);
-        drop(pending);
-        self.wake.notify_all();
+        self.wake(pending);
+    }
+
+    pub(super) fn replace(&self, replacement: Replacement, done: Callback) {
+        let mut pending = self.pending.lock();
+        if let Some(error) = pending.refusal() {
+            drop(pending);
+            return done(Err(error));
+        }
+        pending.replacement = Some((Box::new(replacement), done));
+        self.wake(pending);
     }
 
     /// Sets the index of the last log entry that the write-ahead log holds durably.
@@ -210,7 +260,7 @@ impl Backend {
         let mut pending = self.pending.lock();
         pending.durable_log_index = index;
         if pending.awaits_log {
-            self.wake.notify_all();
+            self.wake(pending);
         }
     }
 
@@ -219,7 +269,7 @@ impl Backend {
         let mut pending = self.pending.lock();
         pending.awaits_log = true;
         while pending.durable_log_index < index && pending.stop.is_none() {
-            self.wake.wait(&mut pending);
+            self.sleep(&mut pending, None);
         }
         pending.awaits_log = false;
         pending.durable_log_index >= index
@@ -238,5 +288,6 @@ impl Backend {
     pub(super) fn fail(&self, error: MvccError) {
         self.pending.lock().failure = Some(error);
         self.has_failed.store(true, Ordering::Release);
+        self.wake.notify_all();
     }
 }

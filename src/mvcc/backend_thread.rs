@@ -16,14 +16,14 @@ use std::{
 };
 
 use super::{
-    Callback, KeyChange, MvccError,
+    Callback, KeyChange, MvccError, Replacement,
     backend::{Flush, Pending, Stop},
     buckets,
     commit_queue::{CompactionRequest, EntryGroup},
     compaction::Compaction,
     disk_reserve::{DiskReserve, is_disk_full},
     reclaim::Reclaimer,
-    shared::Shared,
+    shared::{Revisions, Shared},
 };
 use crate::{background::BackgroundThread, bolt};
 
@@ -54,6 +54,7 @@ enum Work {
     AllocateReserve,
     Reclaim,
     StartDefragment,
+    Replace(Box<Replacement>, Callback),
     Stop(Stop),
 }
 
@@ -103,6 +104,7 @@ impl BackendThread {
                 Work::AllocateReserve => self.allocate_reserve()?,
                 Work::Reclaim => self.reclaim()?,
                 Work::StartDefragment => self.reclaimer.start_requested(&self.shared, &self.db),
+                Work::Replace(replacement, done) => self.replace(*replacement, done),
                 Work::Stop(Stop::Immediately) => return Ok(()),
                 Work::Stop(Stop::AfterCommit) => return self.close(),
             }
@@ -118,6 +120,9 @@ impl BackendThread {
             if let Some(stop) = pending.stop {
                 return Work::Stop(stop);
             }
+            if let Some((replacement, done)) = pending.replacement.take() {
+                return Work::Replace(replacement, done);
+            }
             if !pending.defragments.is_empty() && !self.reclaimer.is_requested() {
                 return Work::StartDefragment;
             }
@@ -129,8 +134,7 @@ impl BackendThread {
             ];
             match due.into_iter().filter_map(|(at, work)| Some((at?, work))).min_by_key(|(at, _)| *at) {
                 Some((at, work)) if at <= Instant::now() => return work,
-                Some((at, _)) => _ = backend.wake.wait_until(&mut pending, at),
-                None => backend.wake.wait(&mut pending),
+                later => backend.sleep(&mut pending, later.map(|(at, _)| at)),
             }
         }
     }
@@ -290,6 +294,37 @@ impl BackendThread {
         tx.commit()
     }
 
+    /// Switches to another file.
+    fn replace(&mut self, Replacement { db, contents }: Replacement, done: Callback) {
+        let Shared { revisions, backend, metrics, .. } = &*self.shared;
+        let (position, revision) = (contents.restored.position, contents.current_revision);
+        // Freeing the old index and the old file takes long, so this happens after the call of `done`.
+        let _old = {
+            let mut revisions = revisions.write();
+            let old_db = self.shared.db.write().replace(db.clone());
+            self.shared.flushed_revision.store(revision, Ordering::Release);
+            let new = Revisions::of_file(contents.index, revision, contents.compact_revision, metrics);
+            (std::mem::replace(&mut *revisions, new), old_db)
+        };
+        let mut pending = backend.pending.lock();
+        let mut requests = pending.skip_to(position);
+        backend.publish_unwritten(&pending);
+        drop(pending);
+        requests.extend(self.compaction.take().map(|compaction| compaction.request));
+        requests.extend(contents.unfinished_compaction.map(|revision| CompactionRequest::new(revision, None)));
+        requests.into_iter().for_each(|request| CompactionRequest::merge(&mut self.next_compaction, request));
+        if let Some(request) = &mut self.next_compaction {
+            request.revision = contents.compact_revision;
+        }
+        self.shared.publish_file_metrics(&db);
+        *self.shared.reclaim.lock() = None;
+        (self.reclaimer, self.postponed, self.reserve_at) = (Reclaimer::new(&db), None, Some(Instant::now()));
+        self.db = db;
+        self.after_commit();
+        self.answer_flushes();
+        done(Ok(position));
+    }
+
     /// Does one short step of the compaction.
     fn compact(&mut self) -> Result<(), MvccError> {
         let Some(compaction) = &mut self.compaction else { return Ok(()) };
@@ -412,6 +447,7 @@ impl BackendThread {
         let resume = pending.resume.take();
         let mut callbacks: Vec<Callback> = pending.flushes.drain(..).map(|flush| flush.done).collect();
         callbacks.append(&mut pending.defragments);
+        callbacks.extend(pending.replacement.take().map(|(_, done)| done));
         let in_progress = self.compaction.take().map(|compaction| compaction.request);
         let requests = iter::once(in_progress).chain([self.next_compaction.take(), pending.open.compaction.take()]);
         callbacks.extend(requests.flatten().chain(pending.queue.take_compactions()).flat_map(|r| r.callbacks));

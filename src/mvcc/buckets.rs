@@ -22,8 +22,7 @@ pub const AUTH_USERS: &[u8] = b"authUsers";
 pub const AUTH_ROLES: &[u8] = b"authRoles";
 
 /// All buckets. Opening a file creates the missing ones.
-pub(super) const ALL: [&[u8]; 10] =
-    [KEY, META, LEASE, ALARM, CLUSTER, MEMBERS, MEMBERS_REMOVED, AUTH, AUTH_USERS, AUTH_ROLES];
+pub const ALL: [&[u8]; 10] = [KEY, META, LEASE, ALARM, CLUSTER, MEMBERS, MEMBERS_REMOVED, AUTH, AUTH_USERS, AUTH_ROLES];
 
 /// Fill factor of the pages of bucket `key`, which only grows at its end. The value is etcd's.
 pub(super) const KEY_FILL: f64 = 0.9;

@@ -10,9 +10,10 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::MvccError;
+use super::{LogPosition, MvccError, restore};
 use crate::{bolt, metrics::Time};
 
 /// Kind of an open read, by the data that the read protects from deletion.
@@ -174,8 +175,22 @@ impl FileSnapshot {
     ///
     /// Returns [`MvccError::SnapshotEnded`] if the store ended the snapshot.
     pub fn read(&self, offset: u64, buf: &mut [u8]) -> Result<usize, MvccError> {
+        self.with_tx(|tx| Ok(tx.read_snapshot(offset, buf)?))
+    }
+
+    /// Returns the position of the last log entry in the snapshot.
+    pub fn position(&self) -> Result<LogPosition, MvccError> {
+        self.with_tx(restore::position)
+    }
+
+    /// Returns all pairs of a small bucket.
+    pub fn bucket_pairs(&self, bucket: &[u8]) -> Result<Vec<(Bytes, Bytes)>, MvccError> {
+        self.with_tx(|tx| restore::bucket_pairs(tx, bucket))
+    }
+
+    fn with_tx<T>(&self, read: impl FnOnce(&bolt::ReadTx) -> Result<T, MvccError>) -> Result<T, MvccError> {
         match &*self.state.lock() {
-            SnapshotState::Open(tx) => Ok(tx.read_snapshot(offset, buf)?),
+            SnapshotState::Open(tx) => read(tx),
             SnapshotState::Ended { kept_bytes } => Err(MvccError::SnapshotEnded { kept_bytes: *kept_bytes }),
         }
     }

@@ -139,7 +139,7 @@ pub(super) fn read(db: &bolt::Db) -> Result<Contents, MvccError> {
     let tx = db.read()?;
     let finished = compaction_mark(&tx, buckets::FINISHED_COMPACTION)?;
     let scheduled = compaction_mark(&tx, buckets::SCHEDULED_COMPACTION)?;
-    let position = LogPosition { term: number(&tx, buckets::TERM)?, index: number(&tx, buckets::CONSISTENT_INDEX)? };
+    let position = position(&tx)?;
     let started = Instant::now();
     let current_revision = newest_revision(&tx)?;
     if current_revision > REVISION_MAX {
@@ -158,6 +158,26 @@ pub(super) fn read(db: &bolt::Db) -> Result<Contents, MvccError> {
         unfinished_compaction: scheduled.filter(|scheduled| Some(*scheduled) > finished),
         index,
     })
+}
+
+/// Returns the position of the last log entry in the file.
+pub(super) fn position(tx: &bolt::ReadTx) -> Result<LogPosition, MvccError> {
+    Ok(LogPosition { term: number(tx, buckets::TERM)?, index: number(tx, buckets::CONSISTENT_INDEX)? })
+}
+
+/// Returns all pairs of a small bucket.
+pub(super) fn bucket_pairs(tx: &bolt::ReadTx, bucket: &[u8]) -> Result<Vec<(Bytes, Bytes)>, MvccError> {
+    let mut pairs = Vec::new();
+    let Some(bucket) = tx.bucket(bucket)? else { return Ok(pairs) };
+    let mut cursor = bucket.cursor();
+    while let Some((key, value)) = cursor.next()? {
+        if cursor.is_bucket() {
+            let what = format!("{} is a bucket inside a bucket", key.escape_ascii());
+            return Err(MvccError::damaged(Revision::default(), what).in_page(cursor.page()));
+        }
+        pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+    }
+    Ok(pairs)
 }
 
 pub(super) fn meta<'tx>(tx: &'tx bolt::ReadTx, name: &[u8]) -> Result<Option<&'tx [u8]>, MvccError> {

@@ -48,6 +48,14 @@ pub(super) struct Revisions {
 }
 
 impl Revisions {
+    /// Creates the state of a file that was just opened, and sets its metrics.
+    pub(super) fn of_file(index: Index, current: i64, compacted: i64, metrics: &Metrics) -> Revisions {
+        metrics.current_revision.set(current);
+        metrics.compact_revision.set(compacted);
+        metrics.keys_total.set(index.len() as i64);
+        Revisions { index, recent: RecentChanges::new(current), current, compacted, deleted_below: compacted }
+    }
+
     /// Returns the revision for a new read; `requested` is 0 or less for the current one.
     pub(super) fn readable(&self, requested: i64) -> Result<i64, MvccError> {
         match requested {

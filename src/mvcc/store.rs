@@ -1,6 +1,7 @@
 //! The handle of the store: opening, closing, and all calls of the apply loop and of readers.
 
 use std::{
+    path::{Path, PathBuf},
     sync::{
         Arc,
         atomic::{AtomicI64, Ordering},
@@ -14,19 +15,18 @@ use parking_lot::{Mutex, RwLock};
 
 use super::{
     BucketWrite, Callback, ChangeSet, CompactionProgress, FileSnapshot, KeyHistory, KeyRange, KeysHash, LogPosition,
-    MvccError, OpenReads, RangeCursor, RangeQuery, ReadKind, ReclaimStatus, Restored, Revision, StoreOptions, WriteTxn,
+    MvccError, OpenReads, RangeCursor, RangeQuery, ReadKind, ReclaimStatus, Replacement, Restored, StoreOptions,
+    WriteTxn,
     backend::{Backend, Stop},
     backend_thread::BackendThread,
     change_history, compaction,
     disk_reserve::DiskReserve,
     hash,
     open_reads::ReadRegistry,
-    read_view,
-    recent_changes::RecentChanges,
-    restore,
+    read_view, restore,
     shared::{FatalCallback, Revisions, Shared},
 };
-use crate::{background::BackgroundThread, bolt, metrics::Metrics, proto::mvccpb};
+use crate::{background::BackgroundThread, bolt, disk::Disk, metrics::Metrics, proto::mvccpb};
 
 /// The multi-version key-value store. Clones are cheap and refer to the same store.
 ///
@@ -50,18 +50,14 @@ impl Store {
     pub fn open(db: bolt::Db, options: StoreOptions, metrics: &Metrics) -> Result<(Store, Restored), MvccError> {
         restore::prepare(&db)?;
         let contents = restore::read(&db)?;
-        metrics.current_revision.set(contents.current_revision);
-        metrics.compact_revision.set(contents.compact_revision);
-        metrics.keys_total.set(contents.index.len() as i64);
         let position = contents.restored.position;
         let shared = Arc::new(Shared {
-            revisions: RwLock::new(Revisions {
-                index: contents.index,
-                recent: RecentChanges::new(contents.current_revision),
-                current: contents.current_revision,
-                compacted: contents.compact_revision,
-                deleted_below: contents.compact_revision,
-            }),
+            revisions: RwLock::new(Revisions::of_file(
+                contents.index,
+                contents.current_revision,
+                contents.compact_revision,
+                metrics,
+            )),
             flushed_revision: AtomicI64::new(contents.current_revision),
             db: RwLock::new(Some(db.clone())),
             backend: Backend::new(position, &options, metrics.unwritten_bytes.clone()),
@@ -264,18 +260,23 @@ impl Store {
     /// Returns all pairs of a bucket as of the last commit. Only suitable for small buckets, such as leases, alarms and
     /// members.
     pub fn bucket_pairs(&self, bucket: &[u8]) -> Result<Vec<(Bytes, Bytes)>, MvccError> {
-        let tx = self.shared().read_file()?;
-        let mut pairs = Vec::new();
-        let Some(bucket) = tx.bucket(bucket)? else { return Ok(pairs) };
-        let mut cursor = bucket.cursor();
-        while let Some((key, value)) = cursor.next()? {
-            if cursor.is_bucket() {
-                let what = format!("{} is a bucket inside a bucket", key.escape_ascii());
-                return Err(MvccError::damaged(Revision::default(), what).in_page(cursor.page()));
-            }
-            pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-        }
-        Ok(pairs)
+        restore::bucket_pairs(&self.shared().read_file()?, bucket)
+    }
+
+    /// Returns the path of the file.
+    pub fn path(&self) -> Result<PathBuf, MvccError> {
+        Ok(self.shared().db()?.path().to_owned())
+    }
+
+    /// Opens a file for [`replace`](Self::replace). Takes time proportional to the size of the file.
+    pub fn open_replacement(&self, disk: &dyn Disk, path: &Path) -> Result<Replacement, MvccError> {
+        Replacement::load(self.shared().db()?.open_replacement(disk, path)?)
+    }
+
+    /// Asks the backend thread to switch to another file, and to discard all unwritten changes. Only the apply loop may
+    /// call this method, and it must apply no entry until `done` is called.
+    pub fn replace(&self, replacement: Replacement, done: Callback) {
+        self.shared().backend.replace(replacement, done);
     }
 
     /// Returns the space used by the store, in bytes: the bytes in use in the file after the last step of the backend
@@ -346,6 +347,18 @@ impl Store {
     /// Commits all pending changes, stops the backend thread and closes the file.
     pub fn close(&self) -> Result<(), MvccError> {
         self.handle.shut(Stop::AfterCommit)
+    }
+
+    /// Makes each call wait until the backend thread has done the requested work, so that simulations are repeatable.
+    #[cfg(test)]
+    pub(crate) fn run_in_lockstep(&self) {
+        self.shared().backend.pending.lock().is_working = Some(false);
+    }
+
+    /// Closes the file without a commit.
+    #[cfg(test)]
+    pub(crate) fn crash(&self) -> Result<(), MvccError> {
+        self.handle.shut(Stop::Immediately)
     }
 
     pub(super) fn shared(&self) -> &Arc<Shared> {

@@ -8,7 +8,7 @@
 mod secrets;
 
 // One module for each package: `mvccpb`, `authpb`, `leasepb`, `etcdserverpb`, `v3lockpb`, `v3electionpb`, `revgatepb`,
-// `grpc::health::v1`.
+// `peerpb`, `grpc::health::v1`.
 include!(concat!(env!("OUT_DIR"), "/packages.rs"));
 
 /// Descriptors of all .proto files, for reflection.

@@ -39,9 +39,34 @@ pub enum ServerError {
     /// The keys of signed tokens could not be read or are invalid.
     #[error("--auth-token: {0}")]
     AuthTokens(String),
-    /// The data belongs to a cluster of more than one member.
-    #[error("the data dir belongs to a cluster of {count} members: several members are not supported yet")]
+    /// The data file lists several members, and there is no log that identifies this one.
+    #[error(
+        "the data file belongs to a cluster of {count} members, and the log is missing: set --name to the name of \
+         the member that wrote the file, or create a new data dir with revgate snapshot restore"
+    )]
     SeveralMembers { count: usize },
+    /// The flags describe another cluster than the data dir.
+    #[error(
+        "the data dir was created with different values of --initial-cluster or --initial-cluster-token: use those \
+         values, or another data dir"
+    )]
+    OtherCluster,
+    /// Another member has seen this member with another data dir.
+    #[error(
+        "member {witness} has recorded a different data dir for this member. A member that has lost its data cannot \
+         rejoin, because acknowledged writes could be lost: correct --data-dir, or see \"Replace a member\" in \
+         docs/cluster.md"
+    )]
+    DataLost { witness: String },
+    /// The members of a new cluster have different data.
+    #[error(
+        "member {other} has different initial data from this member: start all members with empty data dirs and the \
+         same --initial-cluster, or restore the same snapshot on all of them"
+    )]
+    DataDiffers { other: String },
+    /// The server for peers could not start.
+    #[error("failed to set up the connections between members: {0}")]
+    Peers(#[source] io::Error),
     /// etcd wrote the files, and its log has a different format.
     #[error(
         "the data dir {0} belongs to etcd: leave it unchanged, copy its data with revgate snapshot restore \

@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use crate::{
     bolt::{BoltError, Db, ReadTx},
-    config::Config,
-    consensus::{Consensus, Identity, sole_voter},
+    config::{Config, InitialCluster},
+    consensus::{Consensus, Identity, restored_voters},
     error::ApiError,
     members::{self, Member, Members},
     mvcc::{BucketWrite, buckets, reset_log_position},
@@ -20,7 +20,7 @@ use super::error::ServerError;
 
 const CLUSTER_ID_KEY: &[u8] = b"revgateClusterID";
 
-/// Returns the stored members. Adds this member if the file is new. `in_log` is the identity that the log contains, or
+/// Returns the stored members. Stores the initial members if the file is new. `in_log` is the identity in the log, or
 /// `None` before the first start.
 pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config) -> Result<Members, ServerError> {
     let read = db.read()?;
@@ -28,29 +28,36 @@ pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config)
     let damaged = |what| ServerError::damaged_bucket(buckets::MEMBERS, what);
     stored.restore(&pairs(&read, buckets::MEMBERS)?).map_err(damaged)?;
     let stored_cluster_id = stored_cluster_id(&read)?;
+    let configured = new_cluster(&config.name, &config.initial_cluster, &config.initial_cluster_token);
     let (local_id, cluster_id) = match (in_log, &stored.list()[..]) {
         (Some(Identity { member_id, cluster_id }), _) => (member_id, cluster_id),
-        (None, []) => new_ids(&config.initial_advertise_peer_urls, &config.initial_cluster_token),
+        (None, []) => (configured.local_id(), configured.cluster_id()),
         // The file was restored, or etcd wrote it.
         (None, [only]) => (only.id, stored_cluster_id.unwrap_or_else(|| members::cluster_id(&[only.id]))),
-        (None, several) => return Err(ServerError::SeveralMembers { count: several.len() }),
+        (None, several) => {
+            let local = several.iter().find(|member| member.name == config.name).map(|member| member.id);
+            local.zip(stored_cluster_id).ok_or(ServerError::SeveralMembers { count: several.len() })?
+        }
     };
+    if config.initial_cluster.len() > 1 && cluster_id != configured.cluster_id() {
+        if in_log.is_none() {
+            return Err(ServerError::OtherCluster);
+        }
+        tracing::warn!(
+            "ignoring --initial-cluster: the data dir belongs to a cluster that was created with different flags"
+        );
+    }
 
-    let all = Members::new(cluster_id, local_id, stored.list());
+    let is_new = stored.list().is_empty();
+    if is_new && cluster_id != configured.cluster_id() {
+        return Err(ServerError::OtherCluster);
+    }
+    let all = Members::new(cluster_id, local_id, if is_new { configured.list() } else { stored.list() });
     restore_cluster(&all, &read)?;
     let is_of_etcd = is_of_etcd(&read)?;
     drop(read);
-    let local = all.get(local_id);
-    if local.is_none() || stored_cluster_id.is_none() {
-        let new = || Member {
-            id: local_id,
-            name: config.name.clone(),
-            peer_urls: config.initial_advertise_peer_urls.clone(),
-            // The client URLs are set through the log after the start.
-            client_urls: Vec::new(),
-            is_learner: false,
-        };
-        write(db, (local_id, cluster_id), all.set(local.unwrap_or_else(new)), is_of_etcd)?;
+    if is_new || stored_cluster_id.is_none() {
+        write(db, &all, is_of_etcd)?;
     }
     Ok(all)
 }
@@ -90,26 +97,31 @@ pub(super) fn check_records(db: &Db) -> Result<(), ServerError> {
     restore_cluster(&Members::new(0, 0, Vec::new()), &db.read()?)
 }
 
-/// Stores a new single-member cluster in the file. Returns the ids of the member and the cluster. Existing members must
-/// already be removed.
-pub(super) fn create(db: &Db, name: &str, peer_urls: &[String], cluster_token: &str) -> Result<(u64, u64), BoltError> {
-    let (local_id, cluster_id) = new_ids(peer_urls, cluster_token);
-    let member = Member {
-        id: local_id,
-        name: name.to_owned(),
-        peer_urls: peer_urls.to_vec(),
-        // The client URLs are set when the member starts.
+/// Stores a new cluster in a restored file. Returns the ids of the member `name` and of the cluster. Existing members
+/// must already be removed.
+pub(super) fn create(
+    db: &Db,
+    name: &str,
+    initial: &InitialCluster,
+    cluster_token: &str,
+) -> Result<(u64, u64), BoltError> {
+    let members = new_cluster(name, initial, cluster_token);
+    write(db, &members, true)?;
+    Ok((members.local_id(), members.cluster_id()))
+}
+
+/// Returns the members of a new cluster. Each member sets its client URLs through the log after its start.
+fn new_cluster(local_name: &str, initial: &InitialCluster, cluster_token: &str) -> Members {
+    let member = |(name, peer_urls): (&String, &Vec<String>)| Member {
+        id: members::member_id(peer_urls, cluster_token),
+        name: name.clone(),
+        peer_urls: peer_urls.clone(),
         client_urls: Vec::new(),
         is_learner: false,
     };
-    write(db, (local_id, cluster_id), Members::new(cluster_id, local_id, Vec::new()).set(member), true)?;
-    Ok((local_id, cluster_id))
-}
-
-/// Returns the ids of the member and the cluster for a new single-member cluster.
-fn new_ids(peer_urls: &[String], cluster_token: &str) -> (u64, u64) {
-    let local_id = members::member_id(peer_urls, cluster_token);
-    (local_id, members::cluster_id(&[local_id]))
+    let all: Vec<Member> = initial.iter().map(member).collect();
+    let local_id = all.iter().find(|member| member.name == local_name).map_or(0, |member| member.id);
+    Members::new(members::cluster_id(&all.iter().map(|member| member.id).collect::<Vec<_>>()), local_id, all)
 }
 
 fn pairs(read: &ReadTx, bucket: &[u8]) -> Result<Vec<(Bytes, Bytes)>, BoltError> {
@@ -131,15 +143,14 @@ fn stored_cluster_id(read: &ReadTx) -> Result<Option<u64>, ServerError> {
     id.map(Some).ok_or_else(damaged)
 }
 
-/// Stores the id of the cluster and the record of this member. If `is_restored`, also prepares the file for a new log,
+/// Stores the id of the cluster and the records of its members. If `is_restored`, also prepares the file for a new log,
 /// which begins after the data in the file.
-fn write(db: &Db, (local_id, cluster_id): (u64, u64), member: BucketWrite, is_restored: bool) -> Result<(), BoltError> {
+fn write(db: &Db, members: &Members, is_restored: bool) -> Result<(), BoltError> {
     let mut txn = db.write()?;
     txn.create_bucket_if_missing(buckets::CLUSTER)?;
-    txn.put(buckets::CLUSTER, CLUSTER_ID_KEY, format!("{cluster_id:x}").as_bytes())?;
-    for BucketWrite { bucket, key, value } in
-        [Some(member), is_restored.then(|| sole_voter(local_id))].into_iter().flatten()
-    {
+    txn.put(buckets::CLUSTER, CLUSTER_ID_KEY, format!("{:x}", members.cluster_id()).as_bytes())?;
+    let records = members.list().into_iter().map(|member| members.set(member));
+    for BucketWrite { bucket, key, value } in records.chain(is_restored.then(|| restored_voters(members.voters()))) {
         txn.create_bucket_if_missing(bucket)?;
         txn.put(bucket, &key, &value.unwrap_or_default())?;
     }

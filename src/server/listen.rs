@@ -1,4 +1,4 @@
-//! Binds the listeners for clients and for metrics.
+//! Binds the listeners for clients, for metrics and for peers.
 //!
 //! URLs with the same address share a socket, so that `http` and `https` can be served on one port. Each URL with port
 //! 0 gets its own port.

@@ -3,6 +3,7 @@
 //! [`Server`] starts the layers from the bottom up and stops them from the top down, so that each layer can rely on
 //! those below it. The listeners are bound first, so that an address in use is reported before any file is changed.
 
+mod bootstrap;
 mod data_dir;
 mod error;
 mod identity;
@@ -15,7 +16,6 @@ mod tests;
 mod token_provider;
 
 use std::{
-    collections::BTreeSet,
     future::Future,
     net::SocketAddr,
     path::Path,
@@ -23,8 +23,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
 use crate::{
-    api::{HttpListener, HttpOptions, HttpServer, Serves, Tls, Tracing},
+    api::{HttpListener, HttpOptions, HttpServer, PeerServer, Serves, Tls, Tracing},
     apply::{Applier, ReplicatedState},
     auth::AuthStore,
     bolt::{self, Db},
@@ -32,6 +35,7 @@ use crate::{
     config::{Config, QUOTA_DEFAULT_BYTES},
     consensus::{Consensus, ConsensusError, ConsensusOptions, Identity},
     disk::{Disk, RealDisk},
+    error::ApiError,
     lease::Lessor,
     metrics::{Detail, Metrics, Time},
     mvcc::{ReclaimOptions, Store, StoreOptions},
@@ -57,6 +61,8 @@ const WATCH_STREAM_BYTES_MAX: usize = 512 << 10;
 const CATCH_UP_REVISIONS_MAX: usize = 256;
 /// Maximum number of bytes that a watch reads per step while it catches up.
 const CATCH_UP_BYTES_MAX: usize = 64 << 10;
+/// Maximum time that a starting member waits to catch up before it serves clients, in election timeouts.
+const CATCH_UP_ELECTION_TIMEOUTS: u32 = 3;
 
 /// A running member.
 #[derive(Debug)]
@@ -65,6 +71,8 @@ pub struct Server {
     urls: Vec<String>,
     metrics_urls: Vec<String>,
     _socket_files: Vec<SocketFile>,
+    peers: Option<PeerServer>,
+    _announcing: AbortOnDropHandle<()>,
     tasks: BackgroundTasks,
     consensus: Consensus,
     state: ReplicatedState,
@@ -94,16 +102,16 @@ impl Server {
             run_blocking(move || open_files(&disk, &config, &metrics)).await?
         };
 
-        let options = consensus_options(&config, &state, &data_dir);
-        let consensus = Consensus::start(options, disk.clone(), state.store.clone(), applier, &metrics)
-            .await
-            .map_err(|error| consensus_error(error, &*disk, &data_dir, &state.store))?;
-        let client_urls = listen::advertised_urls(&config, &urls);
-        if let Err(error) = identity::publish_attributes(&state.members, &consensus, &config, client_urls).await {
-            tracing::warn!(%error, "failed to publish the name and the client URLs of this member");
-        }
+        let (consensus, peers) = start_consensus(&disk, &config, (&data_dir, &state, applier), &metrics).await?;
         let services = Services::new(&config, state.clone(), consensus.clone(), &metrics);
+        peers.iter().for_each(|peers| peers.serve(services.peer.clone()));
         let tasks = BackgroundTasks::start(&config, &services);
+        let announce =
+            announce(state.clone(), consensus.clone(), config.clone(), listen::advertised_urls(&config, &urls));
+        let mut announcing = AbortOnDropHandle::new(tokio::spawn(announce));
+        if timeout(CATCH_UP_ELECTION_TIMEOUTS * config.election_timeout, &mut announcing).await.is_err() {
+            tracing::warn!("member has not caught up with a leader yet, serializable reads may return old data");
+        }
         let tracing =
             config.tracing.as_ref().map(|tracing| Tracing::start(tracing, state.members.local_id())).transpose()?;
         let clients = listeners.into_iter().map(|listener| listener.into_http(Serves::Everything));
@@ -127,6 +135,8 @@ impl Server {
             urls,
             metrics_urls,
             _socket_files: socket_files.into_iter().flatten().collect(),
+            peers,
+            _announcing: announcing,
             tasks,
             consensus,
             state,
@@ -165,17 +175,66 @@ impl Server {
         async move { consensus.failed().await }
     }
 
-    /// Stops accepting requests, waits for clients up to the drain timeout, and closes all layers in order.
+    /// Transfers the leadership, waits for clients up to the drain timeout, and closes all layers in order.
     pub async fn stop(self) -> Result<(), ServerError> {
+        self.consensus.retire().await;
         let threads = self.http.drain(self.drain_timeout).await;
         // The worker threads must run until the keys of clients that waited for a lock or an election are deleted.
         self.tasks.stop().await;
         drop(threads);
         self.consensus.shutdown().await?;
+        drop(self.peers);
         self.state.hub.close();
         let store = self.state.store.clone();
         run_blocking(move || Ok(store.close()?)).await?;
         self.data_dir.release()
+    }
+}
+
+/// Starts Raft and, if there are other voters, the server for peers.
+async fn start_consensus(
+    disk: &Arc<dyn Disk>,
+    config: &Config,
+    (data_dir, state, applier): (&DataDir, &ReplicatedState, Applier),
+    metrics: &Metrics,
+) -> Result<(Consensus, Option<PeerServer>), ServerError> {
+    let (options, store) = (consensus_options(config, state, data_dir), state.store.clone());
+    let failed = |error| consensus_error(error, &**disk, data_dir, &state.store);
+    if options.initial_voters.len() == 1 {
+        return Ok((Consensus::start(options, disk.clone(), store, applier, metrics).await.map_err(failed)?, None));
+    }
+    let listeners = listen::bind(&config.peers.listen_urls, "--listen-peer-urls")?;
+    let listeners = listeners.into_iter().map(|listener| listener.into_http(Serves::Everything).0);
+    let listeners = listeners.map(|listener| (listener.socket, listener.protocols)).collect();
+    let peers =
+        PeerServer::start(listeners, config, Arc::clone(&state.members), metrics).map_err(ServerError::Peers)?;
+    bootstrap::run(disk, &data_dir.wal_dir(), state, &peers).await?;
+    let started = Consensus::start_with_peers(peers.transport(), options, disk.clone(), store, applier, metrics).await;
+    Ok((started.map_err(failed)?, Some(peers)))
+}
+
+/// Waits until this member has caught up with the cluster, and publishes its name and its client URLs.
+async fn announce(state: ReplicatedState, consensus: Consensus, config: Config, client_urls: Vec<String>) {
+    loop {
+        let attempt = async {
+            consensus.ensure_linearizable().await?;
+            identity::publish_attributes(&state.members, &consensus, &config, client_urls.clone()).await
+        };
+        match attempt.await {
+            Ok(()) => return,
+            Err(
+                ApiError::NoLeader
+                | ApiError::LeaderChanged
+                | ApiError::Timeout
+                | ApiError::TimeoutWaitApplied
+                | ApiError::TooManyRequests,
+            ) => {
+                sleep(config.heartbeat_interval).await;
+            }
+            Err(error) => {
+                return tracing::warn!(%error, "failed to publish the name and the client URLs of this member");
+            }
+        }
     }
 }
 
@@ -278,7 +337,7 @@ fn consensus_options(config: &Config, state: &ReplicatedState, data_dir: &DataDi
     ConsensusOptions {
         member_id: state.members.local_id(),
         cluster_id: state.members.cluster_id(),
-        initial_voters: BTreeSet::from([state.members.local_id()]),
+        initial_voters: state.members.voters(),
         wal_dir: data_dir.wal_dir(),
         heartbeat_interval: config.heartbeat_interval,
         election_timeout: config.election_timeout,

@@ -13,6 +13,8 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use zeroize::Zeroizing;
 
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+
 use self::passwords::{Passwords, UNKNOWN_USER};
 use super::{
     caller::Caller,
@@ -24,6 +26,7 @@ use crate::{
     error::ApiError,
     proto::{
         etcdserverpb as pb,
+        peerpb::{control_request, control_response},
         revgatepb::{InternalAuthenticateRequest, internal_raft_request::Request},
     },
 };
@@ -87,6 +90,33 @@ impl AuthService {
     /// Returns true if the token of the caller is valid.
     pub fn is_known(&self, caller: &Caller) -> bool {
         self.core.identify(caller).is_ok()
+    }
+
+    /// Returns true if another member may have issued the token, and this member cannot check it yet.
+    pub fn needs_lookup(&self, token: &str) -> bool {
+        let is_ahead = auth::token_index(token).is_some_and(|index| index > self.core.consensus.status().applied);
+        is_ahead || self.core.state.auth.identify(Some(token), None).is_err()
+    }
+
+    /// Waits until this member has applied all logins. If the token is still unknown, for example after a restart, asks
+    /// the other members for it. If that fails, the token stays invalid.
+    pub async fn look_up(&self, token: &str) {
+        let Core { consensus, state, .. } = &self.core;
+        let has_caught_up = consensus.status().leader != 0 && consensus.ensure_linearizable().await.is_ok();
+        if !has_caught_up || auth::token_index(token).is_none() || state.auth.identify(Some(token), None).is_ok() {
+            return;
+        }
+        let others = state.members.voters().into_iter().filter(|id| *id != state.members.local_id());
+        let mut responses: FuturesUnordered<_> =
+            others.map(|id| consensus.ask(id, control_request::Request::Token(token.to_owned()))).collect();
+        while let Some(response) = responses.next().await {
+            // The token is assigned only if both members have the same auth revision.
+            if let Some(control_response::Response::Token(found)) = response
+                && state.auth.assign_token(&found.user, token, found.auth_revision).is_ok()
+            {
+                return;
+            }
+        }
     }
 
     /// Issues a token for a user name and a password. Clears the password from memory after the check. The transport

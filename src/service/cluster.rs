@@ -1,7 +1,7 @@
 //! The cluster service: lists and changes the members.
 //!
-//! A cluster has one voting member, because members cannot communicate with each other yet. Learners can be added,
-//! changed and removed. They receive no data, so none of them can be promoted.
+//! The voters are fixed when the cluster is created. Learners can be added, changed and removed. They receive no data,
+//! so none of them can be promoted.
 
 use super::{
     caller::Caller,
@@ -48,7 +48,7 @@ impl ClusterService {
         // As in etcd, peer URLs are sorted when a member is added, but not when they are changed.
         peer_urls.sort_unstable();
         if !request.is_learner {
-            return Err(ApiError::SeveralVotersUnsupported);
+            return Err(ApiError::VoterChangeUnsupported);
         }
         let id = members::member_id(&peer_urls, &SystemClock::new().unix_time().as_secs().to_string());
         let member = pb::Member { id, peer_ur_ls: peer_urls, is_learner: true, ..Default::default() };

@@ -2,9 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::Either;
 use tokio::{
     sync::{Mutex, OwnedSemaphorePermit, Semaphore, oneshot},
-    time::timeout,
+    time::{Instant, timeout},
 };
 
 use super::{caller::Caller, quota::Quota, response::UnaryResponse};
@@ -33,6 +34,8 @@ pub(super) struct Core {
     pub(super) quota: Quota,
     pub(super) metrics: Arc<Metrics>,
     pub(super) request_timeout: Duration,
+    /// True if the cluster has other voters.
+    pub(super) has_peers: bool,
     /// Held while this member raises its NOSPACE alarm.
     pub(super) raising_alarm: Arc<Mutex<()>>,
     /// Permit for commands that read many keys. Only one of them is in the log at a time, so that small commands are
@@ -43,6 +46,7 @@ pub(super) struct Core {
 impl Core {
     pub(super) fn new(config: &Config, state: ReplicatedState, consensus: Consensus, metrics: &Metrics) -> Core {
         Core {
+            has_peers: state.members.voters().len() > 1,
             state,
             consensus,
             quota: Quota::new(config, metrics),
@@ -120,8 +124,33 @@ impl Core {
     }
 
     /// Proposes a command of a client and waits until this member has applied it.
-    pub(super) async fn propose(&self, caller: &Caller, request: Request) -> Result<UnaryResponse<Applied>, ApiError> {
+    pub(super) fn propose(
+        &self,
+        caller: &Caller,
+        request: Request,
+    ) -> impl Future<Output = Result<UnaryResponse<Applied>, ApiError>> {
+        if !self.has_peers || (caller.token.is_none() && caller.certificate_name.is_none()) {
+            return Either::Left(self.propose_once(caller, request));
+        }
+        Either::Right(Box::pin(async move {
+            let deadline = Instant::now() + self.request_timeout;
+            loop {
+                let generation = self.state.auth.generation();
+                match self.propose_once(caller, request.clone()).await {
+                    // The credentials were checked against outdated users or roles, so the command had no effect. This
+                    // member has since applied the change, so retry.
+                    Err(ApiError::AuthOldRevision | ApiError::CredentialsMissing)
+                        if generation != self.state.auth.generation() && Instant::now() < deadline => {}
+                    outcome => return outcome,
+                }
+            }
+        }))
+    }
+
+    async fn propose_once(&self, caller: &Caller, request: Request) -> Result<UnaryResponse<Applied>, ApiError> {
+        let checked_at = if self.has_peers { self.state.auth.revision() } else { 0 };
         let identity = self.identify(caller)?;
+        let required_auth_revision = if identity.user.is_empty() { 0 } else { checked_at };
         // Apply would refuse a command without a known user as well. Refusing it here keeps it out of the log.
         self.state.auth.check_user(&identity.user)?;
         let Work { keys, kept_bytes, .. } = self.check_work(&request)?;
@@ -131,10 +160,11 @@ impl Core {
             _ => Some(Box::pin(self.wait_for_heavy_commands()).await?),
         };
         let _admitted = self.admit(&identity, &request, kept_bytes).await?;
-        let (outcome, stages) = self
-            .consensus
-            .propose_timed(command(Some(identity), request), ProposalCost { rewritten_bytes: kept_bytes, permit })
-            .await;
+        let proposal = {
+            let command = InternalRaftRequest { required_auth_revision, ..command(Some(identity), request) };
+            self.consensus.propose_timed(command, ProposalCost { rewritten_bytes: kept_bytes, permit })
+        };
+        let (outcome, stages) = proposal.await;
         Ok(UnaryResponse { stages, ..outcome?.into() })
     }
 

@@ -121,6 +121,8 @@ pub fn diagnose(report: &PipelineReport) -> Vec<Finding> {
     findings.extend(stuck);
     let others = [
         commit_slow(report),
+        follower_unreachable(report),
+        replication_behind(report),
         apply_behind(report),
         file_behind(report),
         quota(report),
@@ -301,6 +303,36 @@ fn cpu_busy(report: &PipelineReport) -> Option<Finding> {
             "The CPU is busy: steps of a write that need no disk took long in the last minute.",
             evidence,
             "Give the member more CPU time, or reduce its load: large ranges, compression, many watches of the same keys.",
+        )
+    })
+}
+
+fn follower_unreachable(report: &PipelineReport) -> Option<Finding> {
+    let unreachable = report.followers.iter().filter(|follower| !follower.is_reachable);
+    let ids: Vec<String> = unreachable.map(|follower| format!("{:x}", follower.id)).collect();
+    (!ids.is_empty()).then(|| {
+        warning(
+            "follower_unreachable",
+            format!("The leader gets no response from {} of its {} followers.", ids.len(), report.followers.len()),
+            [format!("no response from {}", ids.join(", "))],
+            "Check that these members run, that their disks work, and that their peer URLs can be reached. Do not stop \
+             another member in the meantime.",
+        )
+    })
+}
+
+fn replication_behind(report: &PipelineReport) -> Option<Finding> {
+    let reachable = report.followers.iter().filter(|follower| follower.is_reachable);
+    let lags = reachable.map(|follower| {
+        (report.indexes.committed.saturating_sub(follower.matched), format!("member {:x}", follower.id))
+    });
+    let (lag, member) = lags.chain([(report.missing_entries, "this member".to_owned())]).max()?;
+    (lag >= APPLY_LAG_ENTRIES_MIN).then(|| {
+        warning(
+            "replication_behind",
+            format!("Replication is behind: {member} has not received {lag} committed log entries."),
+            [indexes(report)],
+            "After a restart, wait until the member has caught up. Otherwise, check its disk and its network.",
         )
     })
 }

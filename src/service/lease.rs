@@ -3,9 +3,12 @@
 //! Renewing a lease does not write to the log. Only the leader knows the remaining TTLs, so a new leader restarts every
 //! lease with its full TTL.
 
-use std::{ops::RangeInclusive, time::Duration};
+use std::ops::RangeInclusive;
 
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
 
 use super::{
     caller::Caller,
@@ -15,14 +18,16 @@ use crate::{
     apply::{self, Applied},
     error::ApiError,
     mvcc::KeyRange,
-    proto::{etcdserverpb as pb, revgatepb::internal_raft_request::Request},
+    proto::{
+        etcdserverpb as pb,
+        peerpb::{LeaseRequest, LeaseResponse, control_request, control_response},
+        revgatepb::internal_raft_request::Request,
+    },
 };
 
 /// Range of generated IDs. They are positive, so that clients can treat them as signed or unsigned numbers.
 const CHOSEN_IDS: RangeInclusive<i64> = 1..=i64::MAX;
 const GRANT_ATTEMPTS_MAX: usize = 16;
-/// Longest time that a request waits until all committed entries are applied, in milliseconds.
-const APPLIED_WAIT_MAX_MILLIS: u64 = 1000;
 
 /// The service for leases. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -99,26 +104,15 @@ impl LeaseService {
         request: pb::LeaseKeepAliveRequest,
     ) -> Result<pb::LeaseKeepAliveResponse, ApiError> {
         self.core.require_user(caller)?;
-        self.wait_primary().await?;
+        // The permission check needs the current keys of the lease.
+        self.core.consensus.ensure_linearizable().await?;
         let permissions = self.core.permissions(caller)?;
         let lessor = &self.core.state.lessor;
         apply::authorize_lease_write(&permissions, lessor, request.id)?;
         // Read the header before the renewal, so that a client that watches from the revision in the header sees the
         // deletions when the lease ends.
         let header = self.core.current_header();
-        let mut renewed = lessor.renew(request.id);
-        // If another member granted the lease, the grant may be committed but not applied here yet.
-        if renewed == Err(ApiError::LeaseNotFound) && self.wait_applied().await? {
-            renewed = lessor.renew(request.id);
-        }
-        let ttl = match renewed {
-            Ok(ttl) => {
-                self.core.metrics.lease_renewed.inc();
-                ttl
-            }
-            Err(ApiError::LeaseNotFound) => 0,
-            Err(error) => return Err(error),
-        };
+        let ttl = self.ask_leader(LeaseRequest { id: request.id, renew: true }).await?.remaining_secs;
         Ok(pb::LeaseKeepAliveResponse { header, id: request.id, ttl })
     }
 
@@ -129,21 +123,24 @@ impl LeaseService {
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, ApiError> {
         self.core.require_user(caller)?;
-        self.wait_primary().await?;
-        self.wait_applied().await?;
+        self.core.consensus.ensure_linearizable().await?;
+        let found = self.ask_leader(LeaseRequest { id: request.id, renew: false }).await?;
         let permissions = self.core.permissions(caller)?;
         let header = self.core.current_header();
-        match self.core.state.lessor.time_to_live(request.id, request.keys) {
-            Ok(found) => {
-                found.keys.iter().try_for_each(|key| permissions.check_read(&KeyRange::Single(key.clone())))?;
-                self.core.check_unchanged(&permissions)?;
-                Ok(pb::LeaseTimeToLiveResponse { header, ..found })
-            }
-            Err(ApiError::LeaseNotFound) => {
-                Ok(pb::LeaseTimeToLiveResponse { header, id: request.id, ttl: -1, ..Default::default() })
-            }
-            Err(error) => Err(error),
-        }
+        let keys_max = if request.keys { usize::MAX } else { 0 };
+        let (true, Ok((keys, _))) = (found.found, self.core.state.lessor.first_keys(request.id, keys_max, usize::MAX))
+        else {
+            return Ok(pb::LeaseTimeToLiveResponse { header, id: request.id, ttl: -1, ..Default::default() });
+        };
+        keys.iter().try_for_each(|key| permissions.check_read(&KeyRange::Single(key.clone())))?;
+        self.core.check_unchanged(&permissions)?;
+        Ok(pb::LeaseTimeToLiveResponse {
+            header,
+            id: request.id,
+            ttl: found.remaining_secs,
+            granted_ttl: found.granted_secs,
+            keys,
+        })
     }
 
     /// Returns all leases. Fails if the caller may not read all keys of these leases, as in etcd.
@@ -152,7 +149,7 @@ impl LeaseService {
         caller: &Caller,
         _request: pb::LeaseLeasesRequest,
     ) -> Result<pb::LeaseLeasesResponse, ApiError> {
-        self.wait_applied().await?;
+        self.core.consensus.ensure_linearizable().await?;
         let permissions = self.core.permissions(caller)?;
         let header = self.core.current_header();
         let lessor = &self.core.state.lessor;
@@ -163,28 +160,41 @@ impl LeaseService {
         Ok(pb::LeaseLeasesResponse { header, leases })
     }
 
-    /// Waits until this member is responsible for expiring leases. Fails after the request timeout.
-    async fn wait_primary(&self) -> Result<(), ApiError> {
-        if self.primary.borrow().is_some() {
-            return Ok(());
-        }
-        let mut primary = self.primary.subscribe();
-        match timeout(self.core.request_timeout, primary.wait_for(Option::is_some)).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(ApiError::Stopped),
-            Err(_) if self.core.consensus.status().leader == 0 => Err(ApiError::NoLeader),
-            Err(_) => Err(ApiError::NotLeader),
+    /// Executes a request on the leader, which may be this member. Retries until the request timeout.
+    async fn ask_leader(&self, request: LeaseRequest) -> Result<LeaseResponse, ApiError> {
+        let (consensus, deadline) = (&self.core.consensus, Instant::now() + self.core.request_timeout);
+        loop {
+            match timeout_at(deadline, self.serve_as_leader(request)).await.map_err(|_| ApiError::Timeout)? {
+                Err(ApiError::NotLeader) => {}
+                result => return result,
+            }
+            // Boxed to keep the future of a stream of renewals small.
+            match Box::pin(consensus.ask_leader(control_request::Request::Lease(request))).await {
+                Some(control_response::Response::Lease(response)) => return Ok(response),
+                _ => consensus.wait_for_retry(deadline).await?,
+            }
         }
     }
 
-    /// Waits until all entries that are committed now are applied. Returns false if they already were.
-    async fn wait_applied(&self) -> Result<bool, ApiError> {
-        let status = self.core.consensus.status();
-        if status.applied >= status.committed {
-            return Ok(false);
+    /// Executes a request, or fails with [`ApiError::NotLeader`].
+    pub(super) async fn serve_as_leader(&self, request: LeaseRequest) -> Result<LeaseResponse, ApiError> {
+        let Core { consensus, state, metrics, .. } = &self.core;
+        let term = self.primary.borrow().ok_or(ApiError::NotLeader)?;
+        // A new leader must first apply the grants and revocations of earlier terms. A replaced leader must not confirm
+        // a renewal, because its successor would not know of it.
+        consensus.ensure_linearizable().await?;
+        if consensus.elected_term() != Some(term) {
+            return Err(ApiError::NotLeader);
         }
-        let limit = Duration::from_millis(APPLIED_WAIT_MAX_MILLIS);
-        timeout(limit, self.core.consensus.ensure_linearizable()).await.map_err(|_| ApiError::TimeoutWaitApplied)??;
-        Ok(true)
+        let ttls = if request.renew {
+            state.lessor.renew(request.id).inspect(|_| metrics.lease_renewed.inc()).map(|ttl| (ttl, ttl))
+        } else {
+            state.lessor.time_to_live(request.id, false).map(|lease| (lease.ttl, lease.granted_ttl))
+        };
+        match ttls {
+            Ok((remaining_secs, granted_secs)) => Ok(LeaseResponse { found: true, remaining_secs, granted_secs }),
+            Err(ApiError::LeaseNotFound) => Ok(LeaseResponse::default()),
+            Err(error) => Err(error),
+        }
     }
 }

@@ -23,18 +23,20 @@ const REVOKES_IN_FLIGHT_MAX: usize = 16;
 /// Time after which a failed revocation is retried, in seconds.
 const REVOKE_RETRY_SECS: u64 = 3;
 
-/// Promotes and demotes the lessor when the leadership changes, until consensus shuts down. A promotion extends every
-/// lease by `extend`, because clients could not renew their leases while there was no leader.
+/// Lets the leases count down while this member is the leader, until consensus shuts down. In each new term, every
+/// lease restarts with its full TTL plus `extend`, because another leader may have renewed it.
+///
+/// If the leader loses and regains its quorum within a term, the countdowns only pause. Resetting them would let
+/// clients renew leases whose revocation is already in the log.
 pub(super) async fn follow_leadership(core: Core, primary: watch::Sender<Option<u64>>, extend: Duration) {
     let mut leadership = core.consensus.leadership();
+    let mut promoted_in = None;
     loop {
         let led_term = *leadership.borrow_and_update();
-        if led_term.is_some() {
-            // The promotion is needed even if this member lost and regained the leadership since the last check,
-            // because another leader may have renewed leases.
+        core.state.lessor.set_paused(led_term.is_none());
+        if led_term > promoted_in {
             core.state.lessor.promote(extend);
-        } else {
-            core.state.lessor.demote();
+            promoted_in = led_term;
         }
         primary.send_replace(led_term);
         if leadership.changed().await.is_err() {

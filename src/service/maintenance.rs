@@ -128,20 +128,25 @@ impl MaintenanceService {
         Ok(pb::HashKvResponse { header, hash, compact_revision, hash_revision: revision })
     }
 
-    /// Returns a copy of the backend file that contains all writes acknowledged before the call.
+    /// Returns a copy of the backend file. It contains all writes acknowledged before the call, unless this member
+    /// has no leader: operators must be able to save the data of a cluster that has lost its quorum.
     pub async fn snapshot(
         &self,
         caller: &Caller,
         _request: pb::SnapshotRequest,
     ) -> Result<ResponseStream<pb::SnapshotResponse>, ApiError> {
         self.core.require_admin(caller)?;
+        if self.core.consensus.status().leader != 0 {
+            self.core.consensus.ensure_linearizable().await?;
+        }
         self.flush().await?;
         let file = self.core.state.store.snapshot().map_err(read_error)?;
+        // The permission may have been revoked in the entries that were applied in the meantime.
+        self.core.require_admin(caller)?;
         Ok(snapshot::responses(file, self.core.metrics.backend_snapshot_duration.clone()))
     }
 
-    /// Transfers the leadership to another member. The only valid target is the leader itself, because there are no
-    /// other voting members.
+    /// Transfers the leadership to another voter. Only the leader accepts this request.
     pub async fn move_leader(
         &self,
         caller: &Caller,
@@ -151,8 +156,12 @@ impl MaintenanceService {
         if !self.core.consensus.status().is_leader {
             return Err(ApiError::NotLeader);
         }
-        if request.target_id != self.core.state.members.local_id() {
+        let members = &self.core.state.members;
+        if !members.voters().contains(&request.target_id) {
             return Err(ApiError::BadLeaderTransferee);
+        }
+        if request.target_id != members.local_id() {
+            self.core.consensus.transfer_leadership(request.target_id).await?;
         }
         // etcd leaves the header out.
         Ok(pb::MoveLeaderResponse::default())

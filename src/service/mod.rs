@@ -23,12 +23,15 @@ mod lock;
 mod maintenance;
 mod nospace_alarm;
 mod page_token;
+mod peer;
 mod pipeline;
 mod quota;
 mod response;
 mod response_memory;
 mod simple_lock;
 mod system_memory;
+#[cfg(test)]
+mod tests;
 mod waiters;
 mod watch;
 
@@ -46,6 +49,7 @@ pub use self::{
     lock::LockService,
     maintenance::{MaintenanceService, SERVER_VERSION, Versions},
     page_token::PageTokenEncoder,
+    peer::PeerService,
     pipeline::{Indexes, PipelineReport, PipelineService, StorageUsage},
     response::{ResponseStream, UnaryResponse},
     simple_lock::{HeldLock, HoldRequest},
@@ -84,6 +88,8 @@ pub struct Services {
     pub health: HealthService,
     /// Reports on the progress of writes, and on what delays them.
     pub pipeline: PipelineService,
+    /// Requests of other members.
+    pub peer: PeerService,
     core: Core,
 }
 
@@ -106,6 +112,7 @@ impl Services {
             requests: TaskTracker::new(),
         };
         Services {
+            peer: PeerService { core: core.clone(), lease: lease.clone() },
             kv,
             watch,
             lease,
@@ -118,6 +125,11 @@ impl Services {
             pipeline: PipelineService { core: core.clone() },
             core,
         }
+    }
+
+    /// Returns true if the cluster has other voters.
+    pub fn has_peers(&self) -> bool {
+        self.core.has_peers
     }
 
     /// Returns true if this member knows a leader.

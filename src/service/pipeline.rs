@@ -15,6 +15,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::{caller::Caller, core::Core};
 use crate::{
+    consensus::Follower,
     error::ApiError,
     metrics::{Recent, Stage},
     mvcc::{CompactionProgress, OpenReads, ReclaimStatus},
@@ -69,6 +70,10 @@ pub struct PipelineReport {
     pub term: u64,
     /// Progress in the log.
     pub indexes: Indexes,
+    /// Number of committed entries that this member has not received yet.
+    pub missing_entries: u64,
+    /// The followers, if this member is the leader.
+    pub followers: Vec<Follower>,
     /// Number of writes that wait for their outcome.
     pub pending: u64,
     /// Age of the oldest write that is in a log entry and still waits for its outcome.
@@ -127,6 +132,8 @@ impl PipelineService {
                 applied: status.applied,
                 written: state.store.durable_position().index,
             },
+            missing_entries: status.cluster_committed.saturating_sub(status.committed),
+            followers: consensus.followers(),
             pending: u64::try_from(metrics.proposals_pending.get()).unwrap_or(0),
             oldest_write: consensus.oldest_write_age(),
             stages: stages.to_vec(),
@@ -165,6 +172,8 @@ pub(super) async fn update_ages(core: Core) {
         for (timed, gauge) in &steps {
             set_age(gauge, timed.recent().running);
         }
+        let status = core.consensus.status();
+        metrics.replication_lag_entries.set(status.cluster_committed.saturating_sub(status.committed) as i64);
         set_age(&metrics.oldest_write_age, core.consensus.oldest_write_age());
         let oldest_read = core.state.store.open_reads(1).oldest.first().map(|read| read.age);
         set_age(&metrics.oldest_read_age, oldest_read);

@@ -52,11 +52,6 @@ impl EntryReader {
         Ok(entries)
     }
 
-    /// Returns the size of the entries that can be read, in bytes.
-    pub fn bytes(&self) -> u64 {
-        self.extents.lock().bytes()
-    }
-
     /// Returns the index of the first entry to keep if the readable entries are limited to `bytes_max` bytes. Returns
     /// `None` if all of them fit.
     pub fn first_within(&self, bytes_max: u64) -> Option<u64> {

@@ -115,11 +115,6 @@ impl Extents {
         Some((self.extents[number], next_index))
     }
 
-    /// Returns the size of all extents, in bytes.
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
     /// Returns the index of the first entry to keep if the extents are limited to `bytes_max` bytes. Returns `None` if
     /// all extents fit.
     pub(super) fn first_within(&self, bytes_max: u64) -> Option<u64> {
@@ -166,12 +161,12 @@ mod tests {
         assert_eq!(find(&extents, 3), Some((3, 120_000, 200_000)));
         assert_eq!(find(&extents, 5), Some((5, 100, 200)));
         assert_eq!((find(&extents, 0), find(&extents, 6)), (None, None));
-        assert_eq!((extents.bytes(), extents.first_within(80_100)), (160_100, Some(3)));
+        assert_eq!((extents.bytes, extents.first_within(80_100)), (160_100, Some(3)));
         assert_eq!((extents.first_within(99), extents.first_within(160_100)), (Some(6), None));
 
         extents.remove_segments(SegmentName { sequence: 0, first_index: 0 });
         assert_eq!((find(&extents, 4), find(&extents, 5)), (None, Some((5, 100, 200))));
-        assert_eq!(extents.bytes(), 100);
+        assert_eq!(extents.bytes, 100);
     }
 
     #[test]

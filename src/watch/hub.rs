@@ -84,6 +84,12 @@ impl Hub {
         self.threads.shared.inbox.push_changes(changes);
     }
 
+    /// Reports that the store has reached `revision` without calls of [`notify`](Self::notify), because a snapshot has
+    /// replaced its file. Watches read the skipped changes from history.
+    pub fn skip_to(&self, revision: i64) {
+        self.threads.shared.inbox.skip_to(revision);
+    }
+
     /// Opens a stream, which has no watches yet.
     pub fn open_stream(&self, client: StreamClient) -> WatchStream {
         WatchStream::open(&self.threads.shared, client)

@@ -119,6 +119,15 @@ impl Inbox {
         self.arrived.notify_one();
     }
 
+    /// Drops all change sets. The hub reads the changes up to `revision` from history instead.
+    pub(super) fn skip_to(&self, revision: i64) {
+        let mut state = self.state.lock();
+        state.dropped_through = revision;
+        state.changes.clear();
+        state.changes_bytes = 0;
+        self.arrived.notify_one();
+    }
+
     /// Adds a command. Returns `false` if the hub is closed.
     pub(super) fn push_command(&self, command: Command) -> bool {
         let mut state = self.state.lock();
@@ -178,7 +187,8 @@ impl Inbox {
         let mut state = self.state.lock();
         state.idle = idle;
         let is_empty = |state: &mut InboxState| {
-            state.commands.is_empty() && state.changes.is_empty() && state.history.is_none() && !state.closed
+            let has_changes = !state.changes.is_empty() || (!idle && state.dropped_through != 0);
+            state.commands.is_empty() && !has_changes && state.history.is_none() && !state.closed
         };
         match timeout {
             Some(timeout) => {

@@ -2,6 +2,9 @@
 //!
 //! A notification contains the distributed revision. Synced watchers have received everything up to it. The
 //! notification is sent only if the stream has not already sent a header with a higher revision.
+//!
+//! A watch that starts at a future revision gets no notification, as in etcd. Its client may come from a member that is
+//! ahead of this one, and would resume at the older revision of the notification.
 
 use std::time::Duration;
 
@@ -71,13 +74,24 @@ impl Engine {
                 for slot in state.watchers.values() {
                     let watcher = &mut self.watchers[*slot];
                     let was_idle = std::mem::replace(&mut watcher.is_idle, true);
-                    let is_due = watcher.progress_notify && was_idle && watcher.phase == Phase::Synced;
+                    let is_due = watcher.progress_notify
+                        && was_idle
+                        && watcher.phase == Phase::Synced
+                        && watcher.next - 1 <= through;
                     if is_due && !queue.canceled.contains(&watcher.key.serial) {
                         // If the stream is full, the notification is skipped until the next tick: the client has enough
                         // to read.
                         queue.push_progress(watcher.key.id, through, &mut self.wakes);
                     }
                 }
+            }
+        }
+        if state.requests > 0 && state.unsynced == 0 && through >= state.request_target {
+            let seen = state.watchers.values().map(|slot| self.watchers[*slot].next - 1).max().unwrap_or(0);
+            if seen > through && seen > (self.shared.history.revision)() {
+                state.requests = 0;
+            } else {
+                state.request_target = state.request_target.max(seen);
             }
         }
         while state.requests > 0

@@ -34,8 +34,8 @@ def client(**values):
     ({"backup": {"schedule": "daily"}}, "at '/backup/schedule': 'daily' does not match pattern"),
     ({"image": {"digest": "latest"}}, "at '/image/digest': 'latest' does not match pattern"),
     # Invalid combinations.
-    ({"replicaCount": 3}, "replicaCount is 3: revgate has one voting member for now"),
-    ({"replicaCount": 5}, "replicaCount is 5: revgate has one voting member for now"),
+    ({"replicaCount": 3}, "replicaCount is 3: the chart supports one voting member for now"),
+    ({"replicaCount": 5}, "replicaCount is 5: the chart supports one voting member for now"),
     ({"config": {"drainTimeoutSeconds": 60}}, "a member would be killed while it waits for its clients. Make the first longer."),
     (client(enabled=True), "set tls.client.existingSecret, or tls.client.certManager.enabled"),
     (client(enabled=True, certManager={"enabled": True}), "needs tls.client.certManager.issuerRef.name"),

@@ -157,10 +157,10 @@ fn a_file_size_limit_counts_as_a_full_disk() {
 }
 
 /// A small file system in memory. It is unmounted on drop.
-struct SmallDisk(PathBuf);
+pub(crate) struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    fn mount(dir: &Path, bytes: u64) -> SmallDisk {
+    pub(crate) fn mount(dir: &Path, bytes: u64) -> SmallDisk {
         fs::create_dir_all(dir).unwrap();
         let size = format!("size={bytes}");
         let status = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "none"]).arg(dir).status().unwrap();
@@ -168,12 +168,12 @@ impl SmallDisk {
         SmallDisk(dir.to_owned())
     }
 
-    fn ballast(&self) -> PathBuf {
+    pub(crate) fn ballast(&self) -> PathBuf {
         self.0.join("ballast")
     }
 
     /// Fills the file system completely.
-    fn fill(&self) {
+    pub(crate) fn fill(&self) {
         let mut file = File::options().create(true).append(true).open(self.ballast()).unwrap();
         for bytes in [1 << 16, 1 << 12] {
             loop {

@@ -22,18 +22,18 @@ use crate::{
 };
 
 /// A certificate and its key.
-struct Identity {
+pub(crate) struct Identity {
     certificate: rcgen::Certificate,
     key: KeyPair,
 }
 
-fn authority() -> CertifiedIssuer<'static, KeyPair> {
+pub(crate) fn authority() -> CertifiedIssuer<'static, KeyPair> {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
 }
 
-fn sign(authority: &CertifiedIssuer<'static, KeyPair>, name: &str) -> Identity {
+pub(crate) fn sign(authority: &CertifiedIssuer<'static, KeyPair>, name: &str) -> Identity {
     let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
     let key = KeyPair::generate().unwrap();
@@ -42,7 +42,7 @@ fn sign(authority: &CertifiedIssuer<'static, KeyPair>, name: &str) -> Identity {
 
 impl Identity {
     /// Writes both files. Each is replaced atomically by a rename, as in a certificate rotation.
-    fn write(&self, dir: &Path) {
+    pub(crate) fn write(&self, dir: &Path) {
         for (name, text) in [("cert.pem", self.certificate.pem()), ("key.pem", self.key.serialize_pem())] {
             fs::write(dir.join("new"), text).unwrap();
             fs::rename(dir.join("new"), dir.join(name)).unwrap();

@@ -9,6 +9,7 @@ mod requests;
 pub(crate) mod single_requests;
 
 use crate::{
+    cluster,
     figures::{Figures, Side},
     list,
     load::Load,
@@ -43,7 +44,9 @@ pub(crate) fn run(options: &Options, targets: &[Target], figures: &mut Figures) 
     if options.measures(Row::Defragment) {
         defragment::run(options, targets, figures);
     }
-    let details: [(Row, Detail); 4] = [
+    let details: [(Row, Detail); 6] = [
+        (Row::Cluster, cluster::run),
+        (Row::ClusterSnapshot, cluster::run_snapshot),
         (Row::Lists, list::run),
         (Row::Idle, watch::idle::run),
         (Row::Stalled, watch::stalled::run),

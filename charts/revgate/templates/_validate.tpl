@@ -2,7 +2,7 @@
 {{- define "revgate.validate" -}}
 {{- $client := .Values.tls.client -}}
 {{- if and (gt (int .Values.replicaCount) 1) (not .Values.experimental.cluster) -}}
-{{- fail (printf "replicaCount is %d: revgate has one voting member for now, so each member would have separate data. Set replicaCount to 1. (experimental.cluster=true renders the objects of a future cluster. Do not install them.)" (int .Values.replicaCount)) -}}
+{{- fail (printf "replicaCount is %d: the chart supports one voting member for now. Set replicaCount to 1. (experimental.cluster=true renders the objects of a future cluster. Do not install them.)" (int .Values.replicaCount)) -}}
 {{- end -}}
 {{- if le (int .Values.terminationGracePeriodSeconds) (int .Values.config.drainTimeoutSeconds) -}}
 {{- fail (printf "terminationGracePeriodSeconds is %d, but config.drainTimeoutSeconds is %d: a member would be killed while it waits for its clients. Make the first longer." (int .Values.terminationGracePeriodSeconds) (int .Values.config.drainTimeoutSeconds)) -}}

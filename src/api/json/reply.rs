@@ -265,10 +265,10 @@ pub(crate) mod tests {
                 "etcdserver: re-configuration failed due to not enough started members",
             ),
             (
-                ApiError::SeveralVotersUnsupported,
+                ApiError::VoterChangeUnsupported,
                 9,
                 400,
-                "etcdserver: a cluster of several voting members is not supported yet: add a learner",
+                "etcdserver: voting members cannot be added or removed yet: restore a snapshot into a new cluster",
             ),
             (ApiError::BadLeaderTransferee, 9, 400, "etcdserver: bad leader transferee"),
             (ApiError::DowngradeVersionFormat, 3, 400, "etcdserver: wrong downgrade target version format"),

@@ -59,6 +59,8 @@ struct Pipeline<'a> {
     committed_index: u64,
     applied_index: u64,
     written_index: u64,
+    missing_entries: u64,
+    followers: Vec<FollowerJson>,
     uncommitted_entries: u64,
     unapplied_entries: u64,
     unwritten_entries: u64,
@@ -72,6 +74,13 @@ struct Pipeline<'a> {
     open_reads: ReadsJson,
     compaction: Option<CompactionJson>,
     reclaim: Option<ReclaimJson>,
+}
+
+#[derive(Serialize)]
+struct FollowerJson {
+    id: String,
+    matched_index: u64,
+    is_reachable: bool,
 }
 
 #[derive(Serialize)]
@@ -160,6 +169,11 @@ impl Pipeline<'_> {
             advice: finding.advice,
         });
         let durations = named_durations(report).into_iter().map(|(name, recent)| (name, recent.into()));
+        let followers = report.followers.iter().map(|follower| FollowerJson {
+            id: follower.id.to_string(),
+            matched_index: follower.matched,
+            is_reachable: follower.is_reachable,
+        });
         Pipeline {
             verdict: verdict(findings),
             findings: findings_json.collect(),
@@ -170,6 +184,8 @@ impl Pipeline<'_> {
             committed_index: report.indexes.committed,
             applied_index: report.indexes.applied,
             written_index: report.indexes.written,
+            missing_entries: report.missing_entries,
+            followers: followers.collect(),
             uncommitted_entries,
             unapplied_entries,
             unwritten_entries,
@@ -280,6 +296,14 @@ fn phase(phase: CompactionPhase) -> &'static str {
     }
 }
 
+fn replication_text(report: &PipelineReport) -> String {
+    let followers = report.followers.iter().map(|follower| {
+        let state = if follower.is_reachable { "" } else { ", unreachable" };
+        format!("; {:x} is {} behind{state}", follower.id, report.indexes.committed.saturating_sub(follower.matched))
+    });
+    format!("this member is {} behind{}", report.missing_entries, followers.collect::<String>())
+}
+
 fn text(report: &PipelineReport, findings: &[Finding]) -> String {
     let mut text = format!("{}\n", verdict(findings));
     for finding in findings {
@@ -298,6 +322,7 @@ fn text(report: &PipelineReport, findings: &[Finding]) -> String {
     let facts = [
         ("leader", format!("{leader}, in term {}", report.term)),
         ("log", format!("proposed {}, committed {} ({uncommitted} behind)", at.proposed, at.committed)),
+        ("replication", replication_text(report)),
         ("applied", format!("{} ({unapplied} behind), in the file {} ({unwritten} behind)", at.applied, at.written)),
         ("writes waiting", format!("{}, the oldest in the log for: {oldest}", report.pending)),
         ("revision", format!("{}, compacted to {}", report.revision, report.compact_revision)),

@@ -34,6 +34,10 @@ pub(super) struct Changes {
     pub(super) began_at: i64,
     connection: Arc<Connection>,
     session: WatchSession,
+    /// Revision that the client has already seen, possibly on a member that is ahead of this one.
+    since: i64,
+    /// True if the next delivery repeats `since` as the progress. The session reports none below that revision.
+    is_progress_due: bool,
 }
 
 /// An item that a watch delivers.
@@ -72,7 +76,7 @@ impl WatchedKeys {
             ..Default::default()
         };
         session.handle(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
-        let mut changes = Changes { began_at: 0, connection, session };
+        let mut changes = Changes { began_at: 0, since: revision, is_progress_due: false, connection, session };
         match changes.output().await? {
             WatchOutput::Control(WatchResponse { canceled: true, cancel_reason, .. }) => {
                 Err(ApiError::WatchRefused(cancel_reason))
@@ -89,12 +93,19 @@ impl WatchedKeys {
 impl Changes {
     /// Requests a [`Delivery::Progress`], which follows all changes up to the current revision.
     pub(super) fn request_progress(&mut self) {
+        if self.since > self.connection.api().services.kv.revision() {
+            self.is_progress_due = true;
+            return;
+        }
         let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
         self.session.handle(WatchRequest { request_union: Some(request) });
     }
 
     /// Waits for the next delivery.
     pub(super) async fn next(&mut self) -> Result<Delivery, ApiError> {
+        if std::mem::take(&mut self.is_progress_due) {
+            return Ok(Delivery::Progress(self.since));
+        }
         let output = self.output().await?;
         observe(&self.connection.api().metrics, &output);
         match output {

@@ -63,7 +63,7 @@ const TCP_KEEPALIVE_MAX: Duration = Duration::from_secs(32_767);
 const TCP_USER_TIMEOUT_MAX_MILLIS: u32 = i32::MAX.unsigned_abs();
 /// Pause after the first failed accept, for example when no file descriptor is free. Each further failure doubles it,
 /// up to `ACCEPT_PAUSE_MAX`.
-const ACCEPT_PAUSE_MIN: Duration = Duration::from_millis(5);
+pub(crate) const ACCEPT_PAUSE_MIN: Duration = Duration::from_millis(5);
 const ACCEPT_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// A socket that accepts connections, and the routes that it serves.
@@ -112,7 +112,8 @@ pub(crate) async fn accept(
     }
 }
 
-async fn next(listener: &Acceptor, pause: &mut Duration) -> (Stream, SocketAddr) {
+/// Waits for the next connection. `pause` is the time to wait after the next failure.
+pub(crate) async fn next(listener: &Acceptor, pause: &mut Duration) -> (Stream, SocketAddr) {
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {

@@ -1,4 +1,5 @@
-//! TLS for outgoing connections: from the command-line client to a member, and from a member to its trace collector.
+//! TLS for outgoing connections: from the command-line client to a member, and from a member to its peers and to its
+//! trace collector.
 //!
 //! Trusted certificate authorities always come from a file. Those of the operating system are not used, because they
 //! seldom sign a member's certificate.
@@ -42,6 +43,13 @@ impl ClientTls {
         };
         config.alpn_protocols = vec![PROTOCOL.to_vec()];
         Ok(ClientTls { connector: TlsConnector::from(Arc::new(config)) })
+    }
+
+    /// Selects HTTP/2 as the protocol inside TLS.
+    pub(crate) fn with_http2(self) -> ClientTls {
+        let mut config = ClientConfig::clone(self.connector.config());
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        ClientTls { connector: TlsConnector::from(Arc::new(config)) }
     }
 
     /// Completes the TLS handshake on a stream. The server's certificate must be valid for `host`, a name or an IP

@@ -25,11 +25,11 @@ pub(crate) struct ConnectionLimits {
 
 impl ConnectionLimits {
     /// Lowers `wanted` to the number of connections that the free descriptors allow. Call this after all other files
-    /// are open.
-    pub(crate) fn within_process_limit(wanted: ConnectionLimits) -> ConnectionLimits {
+    /// are open. `for_peers` descriptors stay free for the connections between members.
+    pub(crate) fn within_process_limit(wanted: ConnectionLimits, for_peers: usize) -> ConnectionLimits {
         let Some(limit) = process_limit() else { return wanted };
         let open = fs::read_dir("/proc/self/fd").map_or(OPEN_ASSUMED, Iterator::count);
-        let allowed = wanted.within(limit.saturating_sub(open));
+        let allowed = wanted.within(limit.saturating_sub(open + for_peers));
         if allowed.clients < wanted.clients {
             tracing::info!(
                 connections_max = allowed.clients,

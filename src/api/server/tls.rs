@@ -25,9 +25,10 @@ use tokio_rustls::{
     TlsAcceptor,
     rustls::{
         RootCertStore, ServerConfig, SupportedProtocolVersion,
+        client::verify_server_name,
         crypto::{CryptoProvider, ring},
-        pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-        server::WebPkiClientVerifier,
+        pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
+        server::{ParsedCertificate, WebPkiClientVerifier},
         version::{TLS12, TLS13},
     },
     server::TlsStream,
@@ -282,4 +283,13 @@ pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let name = parsed.subject().iter_common_name().last()?.as_str().ok()?;
     (!name.is_empty()).then(|| name.to_owned())
+}
+
+/// Returns true if the client's certificate is valid for a host name or an IP address.
+pub(crate) fn is_client_valid_for<Io>(stream: &TlsStream<Io>, host: &str) -> bool {
+    let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+    let certificate = certificate.and_then(|certificate| ParsedCertificate::try_from(certificate).ok());
+    certificate
+        .zip(ServerName::try_from(host).ok())
+        .is_some_and(|(certificate, host)| verify_server_name(&certificate, &host).is_ok())
 }

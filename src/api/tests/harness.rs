@@ -77,7 +77,8 @@ fn config(dir: &std::path::Path) -> Config {
         listen_metrics_urls: Vec::new(),
         transport: Default::default(),
         advertise_client_urls: vec!["http://127.0.0.1:2379".into()],
-        initial_advertise_peer_urls: vec!["http://127.0.0.1:2380".into()],
+        peers: Default::default(),
+        initial_cluster: [("default".into(), vec!["http://127.0.0.1:2380".into()])].into(),
         initial_cluster_token: "etcd-cluster".into(),
         snapshot_count: 10_000,
         snapshot_catchup_entries: 5_000,
@@ -244,7 +245,7 @@ fn peer(config: &Config) -> Peer {
     Peer {
         id: 11,
         name: config.name.clone(),
-        peer_urls: config.initial_advertise_peer_urls.clone(),
+        peer_urls: config.initial_cluster["default"].clone(),
         client_urls: config.advertise_client_urls.clone(),
         is_learner: false,
     }

@@ -12,17 +12,29 @@ pub(super) const NANOSECONDS: [&str; 5] = [
     "warning-unary-request-duration",
 ];
 
-/// Section of etcd's configuration file with the TLS settings for clients.
-pub(super) const CLIENT_TLS_SECTION: &str = "client-transport-security/";
-/// Keys of [`CLIENT_TLS_SECTION`] that are flags of revgate.
-pub(super) const CLIENT_TLS_KEYS: [&str; 4] = ["cert-file", "key-file", "trusted-ca-file", "client-cert-auth"];
+/// Sections of etcd's configuration file with TLS settings.
+pub(super) const TLS_SECTIONS: [&str; 2] = ["client-transport-security", "peer-transport-security"];
+
+/// Returns the name of the flag that a key of the configuration file stands for.
+pub(super) fn flag_name(key: &str) -> String {
+    let is_tls = |name: &str| {
+        name.ends_with("-file") || ["client-cert-auth", "auto-tls", "allowed-cn", "allowed-hostname"].contains(&name)
+    };
+    match key.split_once('/') {
+        Some((section, name)) if section == TLS_SECTIONS[0] && is_tls(name) => name.to_owned(),
+        Some((section, name)) if section == TLS_SECTIONS[1] => {
+            format!("peer-{}", name.replace("allowed-", "cert-allowed-"))
+        }
+        _ => key.to_owned(),
+    }
+}
 
 /// Pairs of a reason and the flags that have no effect for this reason, separated by spaces. A name that ends in `*` is
 /// a prefix.
 const ETCD_ONLY: [(&str, &str); 17] = [
     ("only --data-dir sets where data is stored", "wal-dir"),
     ("every write is synced before it is acknowledged", "unsafe-no-fsync"),
-    ("revgate has no such setting", "memory-mlock max-snapshots backend-bbolt-freelist-type"),
+    ("revgate has no such setting", "local-address memory-mlock max-snapshots backend-bbolt-freelist-type"),
     ("the data file has no such buffer", "txn-mode-write-with-shared-buffer"),
     ("free space is reclaimed automatically (--reclaim-free-percent)", "bootstrap-defrag-threshold-megabytes"),
     ("revgate snapshot restore creates a new cluster from existing data", "force-new-cluster"),
@@ -40,7 +52,10 @@ const ETCD_ONLY: [(&str, &str); 17] = [
         "client-crl-file client-cert-allowed-hostname client-cert-file client-key-file auto-tls \
          self-signed-cert-validity cipher-suites tls-max-version allowed-cn allowed-hostname",
     ),
-    ("there are no peers yet", "peer-* local-address"),
+    (
+        "peer TLS is configured only by --peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
+        "peer-auto-tls peer-client-cert-file peer-client-key-file peer-crl-file peer-skip-client-san-verification",
+    ),
     ("members are named by --initial-cluster, not discovered", "discovery*"),
     (
         "logs are set by --log-level, --log-format and --log-outputs",
@@ -58,7 +73,7 @@ const ETCD_ONLY: [(&str, &str); 17] = [
 
 /// Returns the reason why revgate ignores an etcd-only key, or `None` for any other key.
 pub(super) fn reason_for_no_effect(key: &str) -> Option<&'static str> {
-    let key = key.strip_prefix(CLIENT_TLS_SECTION).unwrap_or(key);
+    let key = flag_name(key);
     let key = key.split('/').next().unwrap_or_default();
     let key = key.strip_prefix("experimental-").unwrap_or(key);
     let is_key = |name: &str| name.strip_suffix('*').map_or(name == key, |prefix| key.starts_with(prefix));
@@ -75,8 +90,7 @@ mod tests {
             "wal-dir",
             "enable-pprof",
             "experimental-initial-corrupt-check",
-            "peer-transport-security",
-            "peer-transport-security/cert-file",
+            "peer-transport-security/auto-tls",
             "client-transport-security/auto-tls",
             "discovery",
             "socket-reuse-port",

@@ -67,11 +67,12 @@ fn accepts_a_configuration_file_of_etcd() {
                 discovery-fallback: 'proxy'\nstrict-reconfig-check: false\nenable-pprof: true\n\
                 backend-batch-interval: 200000000\n\
                 client-transport-security:\n  cert-file: c.pem\n  key-file: k.pem\n  auto-tls: false\n\
-                peer-transport-security:\n  cert-file:\n  auto-tls: false\n\
+                peer-transport-security:\n  cert-file: p.pem\n  key-file: q.pem\n  auto-tls: false\n\
                 log-level: debug\nauto-compaction-mode: periodic\nauto-compaction-retention: \"1\"\n";
     let merged = read_file(text).expect("settings");
     assert_eq!(setting(&merged, "data-dir"), (Some("/var/lib/x"), "FILE:2".to_owned()));
     assert_eq!(setting(&merged, "cert-file"), (Some("c.pem"), "FILE:15".to_owned()));
+    assert_eq!(setting(&merged, "peer-key-file").0, Some("q.pem"));
     assert_eq!(setting(&merged, "cors"), (None, "default".to_owned()));
     let config = config_of(&merged).expect("a member's settings");
     assert_eq!(config.backend_batch_interval.as_millis(), 200);
@@ -83,7 +84,6 @@ fn accepts_a_configuration_file_of_etcd() {
         "strict-reconfig-check",
         "enable-pprof",
         "client-transport-security/auto-tls",
-        "peer-transport-security",
         "peer-transport-security/auto-tls",
     ];
     assert_eq!(without_effect, expected, "{:?}", merged.warnings);

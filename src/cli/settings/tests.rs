@@ -25,7 +25,7 @@ fn defaults_are_those_of_etcd() {
     assert_eq!(config.name, "default");
     assert_eq!(config.data_dir.to_str(), Some("./revgate.data"));
     assert_eq!(config.listen_client_urls[0].url, "http://127.0.0.1:2379");
-    assert_eq!(config.initial_advertise_peer_urls, ["http://localhost:2380"]);
+    assert_eq!(config.initial_cluster["default"], ["http://localhost:2380"]);
     assert_eq!(config.initial_cluster_token, "etcd-cluster");
     assert_eq!((config.snapshot_count, config.snapshot_catchup_entries, config.wals_max), (10_000, 5_000, 5));
     assert_eq!(config.wal_segment_bytes, 64_000_000);
@@ -83,7 +83,7 @@ fn parses_the_retention_of_automatic_compaction() {
 
 #[test]
 fn errors_name_the_flag_and_the_allowed_values() {
-    let table: [(&[&str], &str); 29] = [
+    let table: [(&[&str], &str); 31] = [
         (&["--nospace-low-water-percent", "100"], "--nospace-low-water-percent: 100 is not between 1 and 99"),
         (
             &["--listen-client-urls", "https://127.0.0.1:1"],
@@ -102,10 +102,12 @@ fn errors_name_the_flag_and_the_allowed_values() {
         (&["--initial-advertise-peer-urls", "h"], "--initial-advertise-peer-urls: h: expected a URL"),
         (&["--initial-cluster", "default"], "--initial-cluster: default: expected NAME=URL"),
         (
-            &["--initial-cluster", "default=http://localhost:2380,b=http://h:2"],
-            "--initial-cluster: b: expected only this member, default (--name)",
+            &["--initial-cluster", "default=http://localhost:2380,b=http://localhost:2380"],
+            "--initial-cluster: http://localhost:2380 is listed twice",
         ),
-        (&["--initial-cluster", "b=http://localhost:2380"], "--initial-cluster: b: expected only this member"),
+        (&["--initial-cluster", "b=http://localhost:2380"], "--initial-cluster: this member, default (--name), is not"),
+        (&["--peer-cert-file", "c"], "--peer-cert-file: needs --peer-key-file"),
+        (&["--peer-cert-allowed-cn", "a"], "--peer-cert-allowed-cn: needs --peer-trusted-ca-file"),
         (&["--initial-cluster", "default=http://h:1"], "--initial-cluster: the URLs differ from those of"),
         (&["--name", "a=b"], "--name: must not be empty"),
         (&["--heartbeat-interval", "0"], "--heartbeat-interval: 0 is not between 1 and 10000"),

@@ -1,12 +1,15 @@
-//! Settings for client connections: TLS, allowed origins and host names. Inconsistent flags are rejected before any
+//! Settings for connections: TLS, allowed origins and host names. Inconsistent flags are rejected before any
 //! file or port is opened.
 
 use std::time::Duration;
 
-use crate::config::{Allowed, ListenUrl, TlsFiles, TlsVersion, Transport};
+use crate::config::{Allowed, ListenUrl, PeerConfig, TlsFiles, TlsVersion, Transport};
 
 use super::{FlagError, at_least, invalid};
-use crate::cli::flags::{ServeFlags, TlsMinVersion};
+use crate::cli::{
+    flags::{ServeFlags, TlsMinVersion},
+    urls,
+};
 
 /// Maximum number of origins or host names in one flag.
 const ALLOWED_MAX: usize = 1024;
@@ -64,10 +67,7 @@ fn tls_files(flags: &ServeFlags) -> Result<Option<TlsFiles>, FlagError> {
             cert: cert.clone(),
             key: key.clone(),
             trusted_ca: flags.trusted_ca_file.clone(),
-            min_version: match flags.tls_min_version {
-                TlsMinVersion::Tls12 => TlsVersion::Tls12,
-                TlsMinVersion::Tls13 => TlsVersion::Tls13,
-            },
+            min_version: min_version(flags),
         })),
         (Some(_), None) => invalid("cert-file", "needs --key-file"),
         (None, Some(_)) => invalid("key-file", "needs --cert-file"),
@@ -76,6 +76,48 @@ fn tls_files(flags: &ServeFlags) -> Result<Option<TlsFiles>, FlagError> {
         }
         (None, None) => Ok(None),
     }
+}
+
+fn min_version(flags: &ServeFlags) -> TlsVersion {
+    match flags.tls_min_version {
+        TlsMinVersion::Tls12 => TlsVersion::Tls12,
+        TlsMinVersion::Tls13 => TlsVersion::Tls13,
+    }
+}
+
+/// Validates the flags for the connections between members.
+pub(super) fn peers(flags: &ServeFlags) -> Result<PeerConfig, FlagError> {
+    let list = |text: &Option<String>| -> Vec<String> {
+        text.iter()
+            .flat_map(|text| text.split(','))
+            .map(str::trim)
+            .filter(|item| !item.is_empty())
+            .map(Into::into)
+            .collect()
+    };
+    let (allowed_names, allowed_hosts) = (list(&flags.peer_cert_allowed_cn), list(&flags.peer_cert_allowed_hostname));
+    let trusted_ca = flags.peer_trusted_ca_file.clone();
+    for (flag, is_set) in [
+        ("peer-client-cert-auth", flags.peer_client_cert_auth),
+        ("peer-cert-allowed-cn", !allowed_names.is_empty()),
+        ("peer-cert-allowed-hostname", !allowed_hosts.is_empty()),
+    ] {
+        if is_set && trusted_ca.is_none() {
+            return invalid(flag, "needs --peer-trusted-ca-file with the CAs of the members");
+        }
+    }
+    let tls = match (flags.peer_cert_file.clone(), flags.peer_key_file.clone()) {
+        (Some(cert), Some(key)) => Some(TlsFiles { cert, key, trusted_ca, min_version: min_version(flags) }),
+        (Some(_), None) => return invalid("peer-cert-file", "needs --peer-key-file"),
+        (None, Some(_)) => return invalid("peer-key-file", "needs --peer-cert-file"),
+        (None, None) if trusted_ca.is_some() => {
+            return invalid("peer-trusted-ca-file", "needs --peer-cert-file and --peer-key-file");
+        }
+        (None, None) => None,
+    };
+    let listen_urls =
+        urls::listen_urls(&flags.listen_peer_urls).or_else(|problem| invalid("listen-peer-urls", problem))?;
+    Ok(PeerConfig { listen_urls, tls, allowed_names, allowed_hosts })
 }
 
 /// Parses a comma-separated list. An empty list allows every value, like `*`.

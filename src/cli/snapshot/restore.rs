@@ -31,8 +31,7 @@ pub(in crate::cli) struct RestoreFlags {
     #[arg(long, value_name = "URLS", default_value = "http://localhost:2380")]
     initial_advertise_peer_urls: String,
 
-    /// Members of the cluster as NAME=URL, separated by commas. Only this member is allowed. Default: its name and peer
-    /// URLs.
+    /// Members of the cluster as NAME=URL, separated by commas. Default: only this member.
     #[arg(long, value_name = "MEMBERS")]
     initial_cluster: Option<String>,
 
@@ -74,15 +73,14 @@ fn options(flags: &RestoreFlags) -> Result<RestoreOptions, String> {
     settings::check_name(&flags.name).map_err(invalid("name"))?;
     let peer_urls =
         urls::url_list(&flags.initial_advertise_peer_urls).map_err(invalid("initial-advertise-peer-urls"))?;
-    if let Some(members) = &flags.initial_cluster {
-        urls::check_initial_cluster(members, &flags.name, &peer_urls).map_err(invalid("initial-cluster"))?;
-    }
+    let members = urls::initial_cluster(flags.initial_cluster.as_deref(), &flags.name, peer_urls)
+        .map_err(invalid("initial-cluster"))?;
     Ok(RestoreOptions {
         file: flags.file.clone(),
         // The parent directory must be synced, but a relative path such as `data` does not contain it.
         data_dir: std::path::absolute(&flags.data_dir).map_err(|error| format!("--data-dir: {error}"))?,
         name: flags.name.clone(),
-        peer_urls,
+        members,
         cluster_token: flags.initial_cluster_token.clone(),
         bump: flags.bump_revision,
         skip_hash_check: flags.skip_hash_check,

@@ -92,9 +92,16 @@ impl StoreBuilder<TypeConfig, LogStore, Positions, TempDir> for TempLogs {
         let options = Options { segment_bytes: 64 * 1024, ..Options::default() };
         let (wal, recovered) = Wal::open(Arc::new(RealDisk), dir.path(), b"suite", 1, options, &metrics).unwrap();
         let durable = DurableLog::new(Box::new(drop));
-        let log =
-            LogStore::new(wal, recovered, LogPosition::default(), durable, 0, Arc::new(MemberStatus::new(0)), metrics)
-                .unwrap();
+        let log = LogStore::new(
+            wal,
+            recovered,
+            LogPosition::default(),
+            durable,
+            Default::default(),
+            Arc::new(MemberStatus::new(0)),
+            metrics,
+        )
+        .unwrap();
         Ok((dir, log, Positions::default()))
     }
 }

@@ -30,13 +30,24 @@ fn revision(outcome: Result<Applied, ApiError>) -> i64 {
 async fn a_new_member_becomes_leader_during_start() {
     let member = Member::start().await;
     // The log holds the membership and the first entry of the term.
-    let first = Status { leader: MEMBER_ID, term: 1, last_log_index: 2, committed: 2, applied: 2, is_leader: true };
+    let first = Status {
+        leader: MEMBER_ID,
+        term: 1,
+        last_log_index: 2,
+        cluster_committed: 2,
+        committed: 2,
+        applied: 2,
+        is_leader: true,
+    };
     assert_eq!(*member.consensus.leadership().borrow(), Some(1));
     assert_eq!(member.consensus.status(), first);
     member.consensus.ensure_linearizable().await.unwrap();
     assert_eq!(revision(member.propose(put("a", "1")).await), 2);
     assert_eq!(member.value("a").as_deref(), Some("1"));
-    assert_eq!(member.consensus.status(), Status { last_log_index: 3, committed: 3, applied: 3, ..first });
+    assert_eq!(
+        member.consensus.status(),
+        Status { last_log_index: 3, cluster_committed: 3, committed: 3, applied: 3, ..first }
+    );
     assert_eq!((member.metrics.has_leader.get(), member.metrics.is_leader.get()), (1, 1));
     assert_eq!(member.metrics.leader_changes_seen.get(), 1);
     assert_eq!(member.metrics.proposals_pending.get(), 0);

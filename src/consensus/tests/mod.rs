@@ -1,6 +1,5 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-mod cluster;
 mod crash;
 mod fixture;
 mod log_suite;

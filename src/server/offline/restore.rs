@@ -13,7 +13,7 @@ use crate::{
     auth::{AuthStore, SimpleTokens, Tokens},
     bolt::{self, Db},
     clock::{Clock, SystemClock},
-    config::AUTH_TOKEN_TTL_DEFAULT,
+    config::{AUTH_TOKEN_TTL_DEFAULT, InitialCluster},
     disk::{Disk, OpenMode, create_dir_durably},
     lease::Lessor,
     metrics::Metrics,
@@ -35,7 +35,8 @@ pub(crate) struct RestoreOptions {
     /// The data dir to create.
     pub(crate) data_dir: PathBuf,
     pub(crate) name: String,
-    pub(crate) peer_urls: Vec<String>,
+    /// All members of the new cluster, including the one with this name.
+    pub(crate) members: InitialCluster,
     pub(crate) cluster_token: String,
     /// Number of revisions to skip, if any.
     pub(crate) bump: Option<i64>,
@@ -130,7 +131,7 @@ fn prepare(
 ) -> Result<RestoreReport, OfflineError> {
     let db = Db::open(Arc::clone(disk), db_path, &bolt::Options { map_bytes_max: MAP_BYTES_MIN })?;
     let revisions = mvcc::prepare_new_member(&db, options.bump)?;
-    let (member_id, cluster_id) = identity::create(&db, &options.name, &options.peer_urls, &options.cluster_token)?;
+    let (member_id, cluster_id) = identity::create(&db, &options.name, &options.members, &options.cluster_token)?;
     let tx = db.read()?;
     let mut alarms = 0;
     if let Some(bucket) = tx.bucket(buckets::ALARM)? {

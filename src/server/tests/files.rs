@@ -44,7 +44,7 @@ fn the_first_start_determines_the_identity() {
     assert_eq!(fresh.list().len(), 1);
 
     config.name = "renamed".into();
-    config.initial_advertise_peer_urls = vec!["http://elsewhere:1".into()];
+    config.initial_cluster = [("renamed".into(), vec!["http://elsewhere:1".into()])].into();
     let again = load_or_create(dir.path(), None, &config).expect("its data dir");
     assert_eq!((again.local_id(), again.cluster_id()), (fresh.local_id(), fresh.cluster_id()));
     assert_eq!(again.list(), fresh.list());

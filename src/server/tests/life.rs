@@ -249,7 +249,7 @@ async fn errors_of_a_damaged_log_contain_the_restore_command() {
         file: db,
         data_dir: restored.clone(),
         name: "default".into(),
-        peer_urls: vec!["http://localhost:2380".into()],
+        members: [("default".into(), vec!["http://localhost:2380".into()])].into(),
         cluster_token: "etcd-cluster".into(),
         bump: None,
         skip_hash_check: false,

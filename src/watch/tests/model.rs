@@ -82,11 +82,21 @@ struct Client {
     header: i64,
     asked: usize,
     answered: usize,
+    /// True if a watch started at a future revision. Requests for progress then may get no response.
+    was_ahead: bool,
 }
 
 impl Client {
     fn new(stream: WatchStream) -> Client {
-        Client { stream, watches: BTreeMap::new(), specs: VecDeque::new(), header: 0, asked: 0, answered: 0 }
+        Client {
+            stream,
+            watches: BTreeMap::new(),
+            specs: VecDeque::new(),
+            header: 0,
+            asked: 0,
+            answered: 0,
+            was_ahead: false,
+        }
     }
 }
 
@@ -246,6 +256,7 @@ fn run(ops: Vec<Op>) -> Result<(), TestCaseError> {
                     ..spec(range(which), start_revision.max(0))
                 };
                 let id = clients[stream].stream.create(spec.clone()).unwrap().id;
+                clients[stream].was_ahead |= start_revision > rig.world.revision() + 1;
                 clients[stream].specs.push_back((id, spec));
             }
             Op::Cancel { stream, which } => {
@@ -293,7 +304,7 @@ fn finish(rig: &mut Rig, mut clients: Vec<Client>) -> Result<(), TestCaseError> 
     let sets = rig.world.sets();
     let mut live = 0;
     for client in &clients {
-        prop_assert_eq!(client.answered, client.asked);
+        prop_assert!(client.answered == client.asked || (client.was_ahead && client.answered < client.asked));
         prop_assert!(client.specs.is_empty());
         for seen in client.watches.values() {
             prop_assert_eq!(seen.canceled == Some(0), seen.cancel_asked);

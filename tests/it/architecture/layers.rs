@@ -48,8 +48,8 @@ pub(super) const ASYNC_LAYER_MIN: u32 = 6;
 pub(super) const LIBRARIES: [(&str, &[&str]); 15] = [
     ("openraft", &["consensus/"]),
     ("axum", &["api/"]),
-    ("tonic", &["api/grpc/"]),
-    ("tonic_prost", &["api/grpc/"]),
+    ("tonic", &["api/grpc/", "api/peer/"]),
+    ("tonic_prost", &["api/grpc/", "api/peer/"]),
     ("tokio_tungstenite", &["api/websocket/"]),
     ("memmap2", &["bolt/map.rs"]),
     ("prost", &["proto/"]),

@@ -84,10 +84,15 @@ impl Client {
     }
 
     /// Sends a POST request whose response is a stream of lines. Consumes the connection.
-    pub(crate) fn open_lines(mut self, path: &str, body: &str) -> Lines {
-        let answer = self.send("POST", path, body.as_bytes()).unwrap();
-        assert_eq!(answer.status, 200, "{path} {body}");
-        Lines(BufReader::new(answer))
+    pub(crate) fn open_lines(self, path: &str, body: &str) -> Lines {
+        self.try_open_lines(path, body).unwrap_or_else(|error| panic!("{path} {body}: {error}"))
+    }
+
+    pub(crate) fn try_open_lines(mut self, path: &str, body: &str) -> io::Result<Lines> {
+        match self.send("POST", path, body.as_bytes())? {
+            answer if answer.status == 200 => Ok(Lines(BufReader::new(answer))),
+            answer => Err(invalid(format!("status {}", answer.status))),
+        }
     }
 
     /// Sends a request and reads the head of its response. The connection can be reused only after the body was read.

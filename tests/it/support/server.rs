@@ -110,6 +110,23 @@ impl Server {
         server
     }
 
+    /// Starts a server that will listen on `address`, and returns at once.
+    pub(crate) fn spawn_at(
+        data_dir: &Path,
+        address: SocketAddr,
+        flags: &[&str],
+        variables: &[(&str, &Path)],
+    ) -> Server {
+        let mut command = Command::new(binary());
+        command.envs(variables.iter().copied());
+        let (child, output) = run(command, data_dir, &[&[LISTEN_FLAG, &format!("http://{address}")], flags].concat());
+        Server { child, output, address }
+    }
+
+    pub(crate) fn process_id(&self) -> u32 {
+        self.child.id()
+    }
+
     /// Starts a server that will be killed before it is ready.
     pub(crate) fn start_and_kill_after(data_dir: &Path, flags: &[&str], delay: Duration) {
         let (mut child, output) = spawn(data_dir, flags);

@@ -8,7 +8,7 @@ fn options(file: &Path, data_dir: &Path) -> RestoreOptions {
         file: file.to_owned(),
         data_dir: data_dir.to_owned(),
         name: "restored".into(),
-        peer_urls: vec!["http://b:1".into()],
+        members: [("restored".into(), vec!["http://b:1".into()])].into(),
         cluster_token: "token".into(),
         bump: None,
         skip_hash_check: false,

@@ -1,0 +1,108 @@
+//! Accepts the connections of other members.
+
+use std::{io, sync::Arc, time::Duration};
+
+use axum::Router;
+use hyper::{server::conn::http2, service::service_fn};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    sync::Semaphore,
+    time::timeout,
+};
+use tokio_util::either::Either;
+use tower::ServiceExt as _;
+
+use super::routes::Identified;
+use crate::{
+    api::server::{
+        accept::{ACCEPT_PAUSE_MIN, next},
+        listener::{Acceptor, Stream},
+        tls::{Tls, is_client_valid_for},
+    },
+    config::{Config, PeerConfig},
+};
+
+/// Maximum number of incoming connections. Each other member opens three.
+pub(super) const CONNECTIONS_MAX: usize = 64;
+/// Time limit for the first valid call on a new connection. The connection is closed if none arrives.
+const FIRST_CALL_WAIT_MAX: Duration = Duration::from_secs(5);
+const CALLS_MAX: u32 = 1024;
+/// Flow-control window of a call. It allows 1 Gbit/s at a round-trip time of 33 ms.
+const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+
+pub(super) struct PeerListener {
+    routes: Router,
+    tls: Option<Arc<Tls>>,
+    config: PeerConfig,
+    ping_interval: Duration,
+    connections: Arc<Semaphore>,
+}
+
+impl PeerListener {
+    pub(super) fn new(routes: Router, tls: Option<Arc<Tls>>, config: &Config) -> PeerListener {
+        let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        PeerListener {
+            routes,
+            tls,
+            config: config.peers.clone(),
+            ping_interval: 5 * config.election_timeout,
+            connections,
+        }
+    }
+
+    pub(super) async fn accept(self: Arc<Self>, socket: Acceptor) {
+        let mut pause = ACCEPT_PAUSE_MIN;
+        while let Ok(permit) = Arc::clone(&self.connections).acquire_owned().await {
+            let (stream, address) = next(&socket, &mut pause).await;
+            let listener = Arc::clone(&self);
+            tokio::spawn(async move {
+                let identified = Identified::default();
+                let result = tokio::select! {
+                    result = listener.handshake(stream, &identified) => result,
+                    Err(elapsed) = timeout(FIRST_CALL_WAIT_MAX, identified.0.notified()) => Err(elapsed.into()),
+                };
+                if let Err(error) = result {
+                    tracing::debug!(%address, %error, "connection of a peer ended with an error");
+                }
+                drop(permit);
+            });
+        }
+    }
+
+    async fn handshake(&self, stream: Stream, identified: &Identified) -> io::Result<()> {
+        if let Either::Left(stream) = &stream {
+            stream.set_nodelay(true)?;
+        }
+        let Some(tls) = &self.tls else { return self.serve(stream, identified).await };
+        let (stream, name) = tls.handshake(stream).await?;
+        let PeerConfig { allowed_names, allowed_hosts, .. } = &self.config;
+        let has_name = allowed_names.is_empty() || name.as_ref().is_some_and(|name| allowed_names.contains(name));
+        let has_host = allowed_hosts.is_empty() || allowed_hosts.iter().any(|host| is_client_valid_for(&stream, host));
+        if !(has_name && has_host) {
+            tracing::warn!(name, "refused a peer because of --peer-cert-allowed-cn or --peer-cert-allowed-hostname");
+            return Ok(());
+        }
+        self.serve(stream, identified).await
+    }
+
+    async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Unpin, identified: &Identified) -> io::Result<()> {
+        let calls = service_fn(|mut request| {
+            request.extensions_mut().insert(identified.clone());
+            self.routes.clone().oneshot(request)
+        });
+        http2::Builder::new(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .max_concurrent_streams(CALLS_MAX)
+            // Each heartbeat that times out resets its stream. The default limits would close the connection.
+            .max_pending_accept_reset_streams(CALLS_MAX as usize)
+            .max_local_error_reset_streams(None)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(2 * STREAM_WINDOW_BYTES)
+            .keep_alive_interval(self.ping_interval)
+            .keep_alive_timeout(self.ping_interval)
+            .serve_connection(TokioIo::new(stream), calls)
+            .await
+            .map_err(io::Error::other)
+    }
+}

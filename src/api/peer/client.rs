@@ -1,0 +1,160 @@
+//! Calls other members. Each of the three services of a member has its own connection, which is opened on demand.
+
+use std::{collections::HashMap, error::Error, io, iter, sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream::BoxStream};
+use hyper::{Uri, http::uri::PathAndQuery};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+    runtime::Handle,
+    time::{Instant, timeout},
+};
+use tokio_util::either::Either;
+use tonic::{
+    ConnectError, Request, Status,
+    client::Grpc,
+    transport::{Channel, Endpoint},
+};
+use tonic_prost::ProstCodec;
+use tower::service_fn;
+
+use super::protocol::{self, CONTROL_PATH, LOG_PATH, SNAPSHOT_PATH};
+use crate::{
+    api::server::client_tls::ClientTls,
+    config::{Config, TlsFiles},
+    consensus::{PeerCall, PeerError, Transport},
+    members::Members,
+    proto::peerpb as pb,
+    service::spawn_blocking,
+};
+
+/// Minimum time between two attempts to open a connection. Calls fail at once in between.
+const CONNECT_PAUSE: Duration = Duration::from_millis(50);
+
+#[derive(Debug)]
+pub(super) struct GrpcTransport {
+    members: Arc<Members>,
+    tls: Option<TlsFiles>,
+    election_timeout: Duration,
+    runtime: Handle,
+    /// Channels by member id and path.
+    channels: Mutex<HashMap<(u64, &'static str), Channel>>,
+}
+
+impl GrpcTransport {
+    pub(super) fn new(members: Arc<Members>, config: &Config, runtime: Handle) -> GrpcTransport {
+        let (tls, election_timeout) = (config.peers.tls.clone(), config.election_timeout);
+        GrpcTransport { members, tls, election_timeout, runtime, channels: Mutex::default() }
+    }
+
+    fn new_channel(&self, id: u64) -> Channel {
+        let (members, tls, limit) = (Arc::clone(&self.members), self.tls.clone(), self.election_timeout);
+        let connector = Arc::new(Connector { members, id, tls, limit, last_failure: Mutex::default() });
+        let _context = self.runtime.enter();
+        // The connector ignores this URL, because the URLs of a member can change.
+        Endpoint::from_static("http://peer")
+            .http2_keep_alive_interval(limit)
+            .keep_alive_timeout(limit)
+            .keep_alive_while_idle(true)
+            .connect_with_connector_lazy(service_fn(move |_| Arc::clone(&connector).connect().map_ok(TokioIo::new)))
+    }
+
+    fn prepare<T>(&self, to: u64, path: &'static str, message: T) -> (Grpc<Channel>, Request<T>, PathAndQuery) {
+        let channel = self.channels.lock().entry((to, path)).or_insert_with(|| self.new_channel(to)).clone();
+        let mut request = Request::new(message);
+        protocol::identify(request.metadata_mut(), &self.members, to);
+        (Grpc::new(channel), request, PathAndQuery::from_static(path))
+    }
+
+    fn unary<R: Message + Default + 'static>(
+        &self,
+        to: u64,
+        path: &'static str,
+        message: impl Message + 'static,
+    ) -> PeerCall<R> {
+        let (mut client, request, path) = self.prepare(to, path, message);
+        Box::pin(async move {
+            client.ready().await.map_err(|error| PeerError::NotSent(error.to_string()))?;
+            Ok(client.unary(request, path, ProstCodec::default()).await.map_err(peer_error)?.into_inner())
+        })
+    }
+}
+
+impl Transport for GrpcTransport {
+    fn control(&self, to: u64, request: pb::ControlRequest) -> PeerCall<pb::ControlResponse> {
+        self.unary(to, CONTROL_PATH, request)
+    }
+
+    fn append(
+        &self,
+        to: u64,
+        mut requests: BoxStream<'static, pb::AppendRequest>,
+    ) -> BoxStream<'static, Result<pb::AppendResponse, PeerError>> {
+        // Without this wrapper, the compiler cannot prove that the future is `Send`.
+        let requests = futures_util::stream::poll_fn(move |context| requests.poll_next_unpin(context));
+        let (mut client, request, path) = self.prepare(to, LOG_PATH, requests);
+        let responses = async move {
+            client.ready().await.map_err(|error| PeerError::NotSent(error.to_string()))?;
+            let responses = client.streaming(request, path, ProstCodec::default()).await.map_err(peer_error)?;
+            Ok(responses.into_inner().map_err(peer_error))
+        };
+        responses.try_flatten_stream().boxed()
+    }
+
+    fn snapshot(&self, to: u64, chunk: pb::SnapshotChunk) -> PeerCall<pb::SnapshotResponse> {
+        self.unary(to, SNAPSHOT_PATH, chunk)
+    }
+}
+
+fn peer_error(status: Status) -> PeerError {
+    let causes = || iter::successors(status.source(), |&error| error.source());
+    let text = causes().last().map_or_else(|| status.message().to_owned(), ToString::to_string);
+    if causes().any(|error| error.is::<ConnectError>()) { PeerError::NotSent(text) } else { PeerError::Unknown(text) }
+}
+
+/// Opens connections to one member. Each attempt resolves its names and reads the certificates again.
+struct Connector {
+    members: Arc<Members>,
+    id: u64,
+    tls: Option<TlsFiles>,
+    /// Time limit for each URL of the member.
+    limit: Duration,
+    last_failure: Mutex<Option<(Instant, String)>>,
+}
+
+impl Connector {
+    async fn connect(self: Arc<Self>) -> io::Result<impl AsyncRead + AsyncWrite + Unpin> {
+        if let Some((_, error)) = self.last_failure.lock().as_ref().filter(|(at, _)| at.elapsed() < CONNECT_PAUSE) {
+            return Err(io::Error::other(error.clone()));
+        }
+        let mut errors = Vec::new();
+        for url in self.members.get(self.id).into_iter().flat_map(|member| member.peer_urls) {
+            match timeout(self.limit, self.connect_to(&url)).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                Ok(stream) => return Ok(stream),
+                Err(error) => errors.push(format!("{url}: {error}")),
+            }
+        }
+        let error = format!("cannot connect to {}", errors.join("; "));
+        *self.last_failure.lock() = Some((Instant::now(), error.clone()));
+        Err(io::Error::other(error))
+    }
+
+    async fn connect_to(&self, url: &str) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + use<>> {
+        let uri: Uri = url.parse().map_err(io::Error::other)?;
+        let authority = uri.authority().ok_or_else(|| io::Error::other("the URL has no host"))?;
+        let stream = TcpStream::connect(authority.as_str()).await?;
+        stream.set_nodelay(true)?;
+        match (uri.scheme_str(), self.tls.clone()) {
+            (Some("http"), None) => Ok(Either::Left(stream)),
+            (Some("https"), Some(TlsFiles { cert, key, trusted_ca: Some(ca), .. })) => {
+                let tls = spawn_blocking(move || ClientTls::load(&ca, Some((&cert, &key)))).await?;
+                Ok(Either::Right(tls.map_err(io::Error::other)?.with_http2().connect(authority.host(), stream).await?))
+            }
+            _ => Err(io::Error::other("the URL must use https if --peer-cert-file is set, and http otherwise")),
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! gRPC between the members of a cluster, as defined in `peer.proto`.
+//!
+//! One thread runs all incoming and outgoing connections, so clients cannot delay them. Each call names the cluster,
+//! the sender and the intended receiver. This detects wrong addresses; only TLS keeps attackers out.
+
+mod accept;
+mod client;
+mod protocol;
+mod routes;
+
+use std::{io, sync::Arc, thread};
+
+use tokio::{runtime::Builder, sync::oneshot};
+
+use self::{accept::PeerListener, client::GrpcTransport, routes::Handlers};
+use super::server::{
+    listener::{Acceptor, ListenSocket, Protocols},
+    tls::Tls,
+};
+use crate::{
+    config::Config, consensus::Transport, members::Members, metrics::Metrics, proto::peerpb::BootstrapRecord,
+    service::PeerService,
+};
+
+/// File descriptors for the incoming and the outgoing connections.
+pub(super) const DESCRIPTORS: usize = 2 * accept::CONNECTIONS_MAX;
+
+/// The connections to and from the other members. Dropping this closes them.
+#[derive(Debug)]
+pub struct PeerServer {
+    handlers: Arc<Handlers>,
+    transport: Arc<GrpcTransport>,
+    _stop: oneshot::Sender<()>,
+}
+
+impl PeerServer {
+    /// Starts to accept connections. Calls fail until [`serve`](Self::serve) is called.
+    ///
+    /// # Errors
+    /// Fails if the certificates are missing or invalid, or if the thread cannot be started.
+    pub fn start(
+        sockets: Vec<(ListenSocket, Protocols)>,
+        config: &Config,
+        members: Arc<Members>,
+        metrics: &Metrics,
+    ) -> io::Result<PeerServer> {
+        sockets.iter().try_for_each(|(socket, protocols)| check_listener(socket, *protocols, config))?;
+        let tls = config.peers.tls.clone().map(Tls::load).transpose().map_err(io::Error::other)?.map(Arc::new);
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let (handle, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
+        thread::Builder::new().name("revgate-peer".into()).spawn(move || runtime.block_on(stopped))?;
+
+        let handlers = Arc::new(Handlers::new(Arc::clone(&members), metrics));
+        let listener = Arc::new(PeerListener::new(routes::router(&handlers), tls, config));
+        let _context = handle.enter();
+        for (socket, _) in sockets {
+            handle.spawn(Arc::clone(&listener).accept(Acceptor::new(socket)?));
+        }
+        let transport = Arc::new(GrpcTransport::new(members, config, handle.clone()));
+        Ok(PeerServer { handlers, transport, _stop: stop })
+    }
+
+    /// Returns the transport for calls to other members.
+    pub fn transport(&self) -> Arc<dyn Transport> {
+        self.transport.clone()
+    }
+
+    /// Sets the record that other members request at their first start.
+    pub fn set_bootstrap_record(&self, record: BootstrapRecord) {
+        *self.handlers.bootstrap.lock() = Some(record);
+    }
+
+    /// Passes all further calls to the service.
+    pub fn serve(&self, service: PeerService) {
+        self.handlers.service.get_or_init(|| service);
+    }
+}
+
+/// Checks that a listener uses TLS if and only if certificates are configured. A plaintext listener would bypass them.
+fn check_listener(socket: &ListenSocket, protocols: Protocols, config: &Config) -> io::Result<()> {
+    let has_authority = config.peers.tls.as_ref().map(|files| files.trusted_ca.is_some());
+    let problem = match (socket, protocols, has_authority) {
+        (ListenSocket::Unix(_), ..) => "Unix sockets are not supported",
+        (_, Protocols::Plain, None) | (_, Protocols::Tls, Some(true)) => return Ok(()),
+        (_, Protocols::Plain | Protocols::Both, Some(_)) => "all URLs must use https, because --peer-cert-file is set",
+        _ => "https needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
+    };
+    Err(io::Error::other(format!("--listen-peer-urls: {problem}")))
+}

@@ -1,0 +1,124 @@
+//! Routes of the port for peers.
+
+use std::{
+    future::ready,
+    sync::{Arc, OnceLock},
+};
+
+use axum::{
+    Extension, Router,
+    extract::{FromRequestParts, Request, State},
+    http::request::Parts,
+    response::{IntoResponse, Response},
+    routing::post,
+};
+use futures_util::StreamExt as _;
+use parking_lot::Mutex;
+use prometheus::{IntCounter, IntCounterVec};
+use prost::Message;
+use tokio::sync::Notify;
+use tonic::{Status, Streaming, server::Grpc};
+use tonic_prost::ProstCodec;
+use tower::service_fn;
+
+use super::protocol::{self, CONTROL_PATH, LOG_PATH, SNAPSHOT_PATH};
+use crate::{
+    members::Members,
+    metrics::Metrics,
+    proto::peerpb::{self as pb, control_request, control_response},
+    service::PeerService,
+};
+
+/// Maximum size of a message with log entries, in bytes. It allows the highest value of `--max-request-bytes`, because
+/// a follower must accept every entry of its leader.
+const ENTRIES_BYTES_MAX: usize = 257 << 20;
+
+#[derive(Debug)]
+pub(super) struct Handlers {
+    pub(super) service: OnceLock<PeerService>,
+    pub(super) bootstrap: Mutex<Option<pb::BootstrapRecord>>,
+    members: Arc<Members>,
+    received_bytes: IntCounterVec,
+}
+
+impl Handlers {
+    pub(super) fn new(members: Arc<Members>, metrics: &Metrics) -> Handlers {
+        let received_bytes = metrics.peer_received_bytes.clone();
+        Handlers { service: OnceLock::new(), bootstrap: Mutex::default(), members, received_bytes }
+    }
+
+    fn service(&self) -> Result<&PeerService, Status> {
+        self.service.get().ok_or_else(|| Status::unavailable("the member is starting"))
+    }
+
+    async fn control(&self, request: pb::ControlRequest) -> Result<pb::ControlResponse, Status> {
+        if let Some(control_request::Request::Bootstrap(_)) = request.request {
+            let record = self.bootstrap.lock().clone();
+            let record = record.ok_or_else(|| Status::unavailable("the member has no file member/wal/bootstrap"))?;
+            return Ok(pb::ControlResponse { response: Some(control_response::Response::Bootstrap(record)) });
+        }
+        Ok(self.service()?.control(request).await)
+    }
+}
+
+/// A signal that a valid call from a member has arrived on the connection. Stored in the extensions of every request.
+#[derive(Clone, Default)]
+pub(super) struct Identified(pub(super) Arc<Notify>);
+
+/// The member that has sent a call. The extractor refuses calls with wrong metadata.
+#[derive(Clone)]
+struct Sender {
+    received_bytes: IntCounter,
+}
+
+impl Sender {
+    fn count<M: Message>(&self, message: M) -> M {
+        self.received_bytes.inc_by(message.encoded_len() as u64);
+        message
+    }
+}
+
+impl FromRequestParts<Arc<Handlers>> for Sender {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, handlers: &Arc<Handlers>) -> Result<Sender, Response> {
+        let id = protocol::check(&parts.headers, &handlers.members).map_err(Status::into_http)?;
+        let Extension(Identified(identified)) =
+            Extension::from_request_parts(parts, handlers).await.map_err(IntoResponse::into_response)?;
+        identified.notify_one();
+        Ok(Sender { received_bytes: handlers.received_bytes.with_label_values(&[format!("{id:x}")]) })
+    }
+}
+
+pub(super) fn router(handlers: &Arc<Handlers>) -> Router {
+    let routes = Router::new().route(CONTROL_PATH, post(control)).route(LOG_PATH, post(append));
+    routes.route(SNAPSHOT_PATH, post(snapshot)).with_state(Arc::clone(handlers))
+}
+
+async fn control(State(handlers): State<Arc<Handlers>>, sender: Sender, request: Request) -> impl IntoResponse {
+    let method = service_fn(move |request: tonic::Request<_>| {
+        let (handlers, request) = (Arc::clone(&handlers), sender.count(request.into_inner()));
+        async move { handlers.control(request).await.map(tonic::Response::new) }
+    });
+    Grpc::new(ProstCodec::default()).max_decoding_message_size(ENTRIES_BYTES_MAX).unary(method, request).await
+}
+
+async fn append(State(handlers): State<Arc<Handlers>>, sender: Sender, request: Request) -> impl IntoResponse {
+    let method = service_fn(move |request: tonic::Request<Streaming<pb::AppendRequest>>| {
+        let requests = request
+            .into_inner()
+            .scan(sender.clone(), |sender, request| ready(request.ok().map(|request| sender.count(request))));
+        ready(handlers.service().map(|service| tonic::Response::new(service.append(requests).map(Ok::<_, Status>))))
+    });
+    Grpc::new(ProstCodec::default()).max_decoding_message_size(ENTRIES_BYTES_MAX).streaming(method, request).await
+}
+
+async fn snapshot(State(handlers): State<Arc<Handlers>>, sender: Sender, request: Request) -> impl IntoResponse {
+    let method = service_fn(move |request: tonic::Request<_>| {
+        let (service, chunk) = (handlers.service().cloned(), sender.count(request.into_inner()));
+        // A separate task completes the installation even if the connection fails.
+        let task = tokio::spawn(async move { Ok(tonic::Response::new(service?.snapshot(chunk).await)) });
+        async { task.await.map_err(|error| Status::internal(error.to_string()))? }
+    });
+    Grpc::new(ProstCodec::default()).unary(method, request).await
+}

@@ -1,0 +1,34 @@
+//! A thread that reads old log entries, and reads and writes snapshots. A slow disk must not delay heartbeats.
+
+use std::{io, sync::mpsc, thread};
+
+use tokio::sync::oneshot;
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// A handle of the thread, which ends when the last clone is dropped. The default value has no thread, and runs each
+/// job on the caller's thread.
+#[derive(Clone, Debug, Default)]
+pub(super) struct DiskThread {
+    jobs: Option<mpsc::Sender<Job>>,
+}
+
+impl DiskThread {
+    pub(super) fn start() -> io::Result<DiskThread> {
+        let (jobs, received) = mpsc::channel::<Job>();
+        thread::Builder::new().name("raft-disk".into()).spawn(|| received.into_iter().for_each(|job| job()))?;
+        Ok(DiskThread { jobs: Some(jobs) })
+    }
+
+    /// Runs a job after all earlier ones. Dropping the future does not cancel the job.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let Some(jobs) = &self.jobs else { return job() };
+        let (sender, result) = oneshot::channel();
+        let ended = || io::Error::other("the thread `raft-disk` has ended");
+        jobs.send(Box::new(move || drop(sender.send(job())))).map_err(|_| ended())?;
+        result.await.map_err(|_| ended())?
+    }
+}

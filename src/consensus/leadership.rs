@@ -1,0 +1,198 @@
+//! Determines the current leader, and transfers the leadership.
+//!
+//! The Raft library keeps reporting the last known leader, even if that leader lost its quorum long ago. This module
+//! reports a leader only while that leader is in contact with the other members.
+
+use std::{cmp::Reverse, sync::Arc, time::Duration};
+
+use openraft::{Instant as _, ServerState, async_runtime::watch::WatchReceiver as _};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout, timeout_at},
+};
+
+use super::{
+    log_store::LogStore,
+    member_status::MemberStatus,
+    peers::Peers,
+    state_machine::RaftHandle,
+    types::{is_sole_voter, position_of},
+};
+use crate::{
+    error::ApiError,
+    metrics::Metrics,
+    proto::peerpb::{Empty, control_request::Request, control_response::Response},
+};
+
+/// Maximum time between two attempts while no leader accepts requests.
+const RETRY_INTERVAL_MAX: Duration = Duration::from_millis(10);
+
+/// State of a follower, as the leader sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Follower {
+    /// Id of the member.
+    pub id: u64,
+    /// Index of the last entry that the follower has stored durably.
+    pub matched: u64,
+    /// True if the follower has responded within the election timeout.
+    pub is_reachable: bool,
+}
+
+pub(super) struct Leadership {
+    pub(super) raft: RaftHandle,
+    pub(super) status: Arc<MemberStatus>,
+    pub(super) peers: Peers,
+    pub(super) heartbeat_interval: Duration,
+    pub(super) election_timeout: Duration,
+    /// Id of the leader; `None` if there is none.
+    pub(super) leader: watch::Sender<Option<u64>>,
+}
+
+impl Leadership {
+    /// Publishes the leader, and the term in which this member is the leader, until the library stops.
+    pub(super) async fn publish(&self, led_term: watch::Sender<Option<u64>>, metrics: &Metrics) {
+        let (mut server, local_id) = (self.raft.server_metrics(), *self.raft.node_id());
+        let mut last_leader = None;
+        loop {
+            let now = server.borrow_and_update().clone();
+            let (term, is_elected) = (now.vote.leader_id.term, now.state == ServerState::Leader);
+            let is_sole = is_sole_voter(now.membership_config.membership(), local_id);
+            let leads = is_elected && (is_sole || self.has_quorum());
+            let has_contact = self.status.has_heard_within(self.election_timeout);
+            let leader = now.current_leader.filter(|leader| if *leader == local_id { leads } else { has_contact });
+            metrics.has_leader.set(i64::from(leader.is_some()));
+            metrics.is_leader.set(i64::from(leads));
+            if leader.is_some() && std::mem::replace(&mut last_leader, leader) != leader {
+                metrics.leader_changes_seen.inc();
+            }
+            if replace(&self.leader, leader) && !is_sole {
+                match leader {
+                    Some(leader) => tracing::info!(leader = format!("{leader:x}"), term, "cluster has a leader"),
+                    None => tracing::warn!(term, "member has no leader"),
+                }
+            }
+            replace(&led_term, leads.then_some(term));
+            // The library reports no change when a member gains or loses contact.
+            let check_after = match () {
+                () if is_sole => Duration::MAX,
+                () if is_elected && !leads => RETRY_INTERVAL_MAX,
+                () => self.heartbeat_interval,
+            };
+            if let Ok(Err(_)) = timeout(check_after, server.changed()).await {
+                break;
+            }
+        }
+        led_term.send_replace(None);
+        self.leader.send_replace(None);
+        metrics.has_leader.set(0);
+        metrics.is_leader.set(0);
+        let state = self.raft.metrics().borrow_watched().running_state.clone();
+        let reason = state.err().map_or_else(|| "stopped".to_owned(), |fatal| fatal.to_string());
+        self.status.fail(format!("raft: {reason}"));
+    }
+
+    /// Returns true if a quorum has responded to this leader recently. Otherwise there may already be another leader.
+    fn has_quorum(&self) -> bool {
+        let answered = self.raft.metrics().borrow_watched().last_quorum_acked;
+        answered.is_some_and(|answered| answered.elapsed() < self.election_timeout * 3 / 4)
+    }
+
+    /// Returns the error for a request that no leader has accepted before its deadline.
+    pub(super) fn timeout_error(&self) -> ApiError {
+        if self.leader.borrow().is_none() { ApiError::NoLeader } else { ApiError::Timeout }
+    }
+
+    /// Waits until a request that no leader has accepted should be tried again. Fails if the deadline is too close.
+    pub(super) async fn wait_for_retry(&self, deadline: Instant) -> Result<(), ApiError> {
+        let retry_at = Instant::now() + RETRY_INTERVAL_MAX;
+        if retry_at >= deadline {
+            return Err(self.timeout_error());
+        }
+        // The timeout covers the case where the same leader starts to accept requests, which sends no notification.
+        let _ = timeout_at(retry_at, self.leader.subscribe().changed()).await;
+        Ok(())
+    }
+
+    /// Sends a request to the leader. Returns `None` if there is no other member that is the leader, if the call fails,
+    /// or if the leader changes in the meantime.
+    pub(super) async fn ask_leader(&self, request: Request) -> Option<Response> {
+        let mut changes = self.leader.subscribe();
+        let leader = changes.borrow_and_update().filter(|leader| leader != self.raft.node_id())?;
+        let leader = self.peers.get(leader);
+        tokio::select! {
+            biased;
+            response = leader.call(request) => response.ok(),
+            _ = changes.changed() => None,
+        }
+    }
+
+    /// Returns the followers of this member. The list is empty unless this member was elected.
+    pub(super) fn followers(&self) -> Vec<Follower> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let others = metrics.replication.iter().flatten().filter(|(id, _)| *id != self.raft.node_id());
+        let answered = |id| *metrics.heartbeat.as_ref()?.get(id)?;
+        let followers = others.map(|(id, matched)| Follower {
+            id: *id,
+            matched: matched.map_or(0, |matched| position_of(&matched).index),
+            is_reachable: answered(id).is_some_and(|answered| answered.elapsed() < self.election_timeout),
+        });
+        followers.collect()
+    }
+
+    /// Makes another voter the leader, and waits until it is elected.
+    ///
+    /// A transfer cannot be canceled, and no member accepts writes until it ends. It therefore starts only after the
+    /// target has caught up and has agreed.
+    pub(super) async fn transfer(&self, target: u64) -> Result<(), ApiError> {
+        let committed = self.status.committed();
+        let has_caught_up = |metrics: &openraft::RaftMetrics<_>| {
+            let matched = metrics.replication.as_ref().and_then(|all| *all.get(&target)?);
+            matched.is_some_and(|matched| position_of(&matched).index >= committed)
+        };
+        let wait = self.raft.wait(Some(self.election_timeout / 2));
+        wait.metrics(has_caught_up, "the target has caught up").await.map_err(|_| ApiError::BadLeaderTransferee)?;
+        let Ok(Response::Done(_)) = self.peers.get(target).call(Request::CanLead(Empty {})).await else {
+            return Err(ApiError::BadLeaderTransferee);
+        };
+        self.raft.trigger().transfer_leader(target).await.map_err(|_| ApiError::Stopped)?;
+        let mut leader = self.leader.subscribe();
+        let elected = timeout(2 * self.election_timeout, leader.wait_for(|leader| *leader == Some(target))).await;
+        elected.map(drop).map_err(|_| ApiError::Timeout)
+    }
+
+    /// Transfers the leadership to a follower that has the entry at `index_min`. Prefers the one with the longest log.
+    pub(super) async fn resign(&self, index_min: u64, reason: &str) {
+        let mut followers = self.followers();
+        followers.retain(|follower| follower.is_reachable && follower.matched >= index_min);
+        followers.sort_by_key(|follower| Reverse(follower.matched));
+        for Follower { id, .. } in followers {
+            match self.transfer(id).await {
+                Ok(()) => return tracing::info!(to = format!("{id:x}"), reason, "transferred the leadership"),
+                Err(ApiError::BadLeaderTransferee) => {}
+                Err(error) => return tracing::warn!(%error, reason, "failed to transfer the leadership"),
+            }
+        }
+    }
+
+    /// Transfers the leadership whenever the disk of this member is full or hangs, unless all disks have that problem.
+    pub(super) async fn resign_on_disk_faults(&self, log: &LogStore, is_disk_full: impl Fn() -> bool) {
+        let (mut durable, mut since) = (0, Instant::now());
+        loop {
+            sleep(self.heartbeat_interval).await;
+            if log.durable_index() != durable || durable >= self.status.last_log() {
+                (durable, since) = (log.durable_index(), Instant::now());
+            }
+            if since.elapsed() >= self.election_timeout / 2 {
+                self.resign(durable + 1, "a WAL sync is taking too long").await;
+            } else if is_disk_full() {
+                self.resign(0, "the disk is full").await;
+            }
+        }
+    }
+}
+
+/// Sets the value of a channel. Notifies the receivers and returns true if the value has changed.
+fn replace(sender: &watch::Sender<Option<u64>>, value: Option<u64>) -> bool {
+    sender.send_if_modified(|current| std::mem::replace(current, value) != value)
+}

@@ -1,0 +1,93 @@
+//! Runs a member as tasks of the caller's runtime, with a log whose syncs take simulated time.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::{sync::Arc, time::Duration};
+
+use openraft::TokioRuntime;
+use openraft_rt::deterministic_rng::DeterministicRng;
+use tokio::{
+    sync::{mpsc::UnboundedReceiver, oneshot, watch},
+    task::JoinHandle,
+    time::sleep,
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    disk_thread::DiskThread,
+    handle::{Consensus, Inner},
+    log_store::LogStore,
+    raft_thread::{self, ConsensusOptions, Parts},
+    transport::Transport,
+};
+use crate::{
+    apply::Applier,
+    disk::Disk,
+    metrics::Metrics,
+    mvcc::Store,
+    wal::{LogRecord, OnDurable, WriteTimes},
+};
+
+/// Spawns a task in which the Raft library derives its random numbers from the generator of this thread.
+pub(crate) fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+    tokio::spawn(DeterministicRng::<TokioRuntime>::scope(fastrand::u64(..), task))
+}
+
+/// The disk of a log.
+pub(crate) struct LogDisk {
+    /// Time that a sync takes. A change ends the sync in progress.
+    pub(crate) sync_time: watch::Receiver<Duration>,
+    /// Selects records that are reported as durable before they are. Used to test the checks of the simulation.
+    pub(crate) skips_sync: fn(&LogRecord) -> bool,
+    /// Canceled when the power fails. A random number of the unsynced records survives.
+    pub(crate) power: CancellationToken,
+}
+
+impl LogDisk {
+    async fn run(mut self, log: LogStore, mut queue: UnboundedReceiver<(Vec<LogRecord>, OnDurable)>) {
+        let (mut writes, mut unsynced) = (Vec::new(), Vec::new());
+        let sync = async {
+            while queue.recv_many(&mut writes, usize::MAX).await > 0 {
+                unsynced.extend(writes.iter_mut().flat_map(|(records, _)| records.drain(..)));
+                if !unsynced.iter().all(self.skips_sync) {
+                    let time = *self.sync_time.borrow_and_update();
+                    tokio::select! { () = sleep(time) => {}, _ = self.sync_time.changed() => {} }
+                    log.write_intercepted(std::mem::take(&mut unsynced));
+                }
+                writes.drain(..).for_each(|(_, on_durable)| on_durable(Ok(WriteTimes::default())));
+            }
+        };
+        tokio::select! { biased; () = self.power.cancelled() => {}, () = sync => {} }
+        unsynced.truncate(fastrand::usize(..=unsynced.len()));
+        log.write_intercepted(unsynced);
+        log.close().unwrap();
+    }
+}
+
+impl Consensus {
+    pub(crate) async fn start_simulated(
+        options: ConsensusOptions,
+        transport: Arc<dyn Transport>,
+        (disk, log_disk): (Arc<dyn Disk>, LogDisk),
+        (store, applier): (Store, Applier),
+        metrics: Metrics,
+    ) -> Consensus {
+        store.run_in_lockstep();
+        let request_bytes_max = options.request_bytes_max;
+        let parts = Parts { options, transport, disk, store: store.clone(), metrics };
+        let log = raft_thread::open_log(&parts, DiskThread::default()).expect("I4: the log matches the backend file");
+        spawn(log_disk.run(log.clone(), log.intercept()));
+        let ((started, member), (stop, stopped)) = (oneshot::channel(), oneshot::channel());
+        spawn(async { drop(stop.send(Box::pin(raft_thread::run(parts, applier, log, started)).await)) });
+        let Ok(member) = member.await else { panic!("the member does not start: {:?}", stopped.await) };
+        Consensus { inner: Arc::new(Inner { member, store, request_bytes_max, stopped: Some(stopped).into() }) }
+    }
+
+    /// Purges all applied entries, so that followers that are behind need a snapshot.
+    pub(crate) async fn purge_log(&self) -> Option<()> {
+        let (raft, last) = (&self.inner.member.raft, self.status().applied.checked_sub(1)?);
+        raft.trigger().snapshot().await.ok()?;
+        raft.wait(None).metrics(|metrics| metrics.snapshot.is_some_and(|id| id.index >= last), "flushed").await.ok()?;
+        raft.trigger().purge_log(last).await.ok()
+    }
+}

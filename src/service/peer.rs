@@ -1,0 +1,46 @@
+//! The service for the other members of the cluster.
+
+use futures_util::{Stream, stream::BoxStream};
+
+use super::{core::Core, lease::LeaseService};
+use crate::{
+    consensus::refusal,
+    error::ApiError,
+    proto::peerpb::{self as pb, control_request::Request, control_response::Response},
+};
+
+/// Executes the requests of other members. The transport must authenticate them. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct PeerService {
+    pub(super) core: Core,
+    pub(super) lease: LeaseService,
+}
+
+impl PeerService {
+    /// Executes a control request.
+    pub async fn control(&self, request: pb::ControlRequest) -> pb::ControlResponse {
+        let result = match request.request {
+            Some(Request::Lease(request)) => self.lease.serve_as_leader(request).await.map(Response::Lease),
+            Some(Request::Token(token)) => {
+                let identity = self.core.state.auth.identify(Some(&token), None).unwrap_or_default();
+                Ok(Response::Token(pb::TokenResponse { user: identity.user, auth_revision: identity.revision }))
+            }
+            Some(request) => self.core.consensus.receive_control(request).await,
+            None => Err(ApiError::UnknownMethod),
+        };
+        pb::ControlResponse { response: Some(result.unwrap_or_else(refusal)) }
+    }
+
+    /// Appends log entries of the leader.
+    pub fn append(
+        &self,
+        requests: impl Stream<Item = pb::AppendRequest> + Send + 'static,
+    ) -> BoxStream<'static, pb::AppendResponse> {
+        self.core.consensus.receive_entries(requests)
+    }
+
+    /// Stores a part of a snapshot.
+    pub async fn snapshot(&self, chunk: pb::SnapshotChunk) -> pb::SnapshotResponse {
+        self.core.consensus.receive_snapshot(chunk).await
+    }
+}

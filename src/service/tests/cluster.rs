@@ -1,0 +1,353 @@
+//! The simulated members, and the checks of their state.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
+
+use futures_util::FutureExt as _;
+use parking_lot::Mutex;
+use tempfile::TempDir;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    history::History,
+    network::{Endpoint, Network},
+};
+use crate::{
+    apply::{Applier, ReplicatedState, fixture},
+    clock::Clock,
+    consensus::{
+        Consensus, ConsensusOptions,
+        sim::{LogDisk, spawn},
+    },
+    disk::{Disk, sim::SimDisk},
+    error::ApiError,
+    members::{self, Members},
+    metrics::Metrics,
+    mvcc::KeyChange,
+    proto::etcdserverpb::{self as pb, watch_request::RequestUnion},
+    service::{BackgroundTasks, Caller, Services, WatchOutput, WatchSession},
+    wal::LogRecord,
+};
+
+pub(super) const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const SYNC_TIME: Duration = Duration::from_millis(2);
+
+/// A deliberate defect that the checks must detect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Defect {
+    EntriesNotSynced,
+    VotesNotSynced,
+    ReadsWithoutReadIndex,
+    UnknownOutcomesRepeated,
+    LeasesByWallClock,
+}
+
+/// Returns the seeds that `REVGATE_SEEDS` selects, for example `7` or `1..1000`.
+pub(super) fn seeds() -> std::ops::RangeInclusive<u64> {
+    let text = std::env::var("REVGATE_SEEDS").unwrap_or_else(|_| "1".into());
+    let (first, last) = text.split_once("..").unwrap_or((&text, &text));
+    first.parse().unwrap()..=last.parse().unwrap()
+}
+
+/// Runs a test in simulated time.
+pub(super) fn simulate<T: Send + 'static>(seed: u64, test: impl Future<Output = T> + Send + 'static) -> T {
+    fastrand::seed(seed);
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    #[cfg(simulation)]
+    runtime.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
+    let result = runtime.enable_time().start_paused(true).build().unwrap().block_on(async { spawn(test).await });
+    result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+}
+
+pub(super) struct SimulatedClock {
+    start: Instant,
+    /// Time by which the wall clock was set forward.
+    pub(super) step: Mutex<Duration>,
+    follows_wall_clock: bool,
+}
+
+impl Clock for SimulatedClock {
+    fn monotonic(&self) -> Duration {
+        if self.follows_wall_clock { self.unix_time() } else { self.start.elapsed() }
+    }
+
+    fn unix_time(&self) -> Duration {
+        self.start.elapsed() + *self.step.lock()
+    }
+}
+
+/// A member from its start to its crash.
+pub(super) struct Member {
+    pub(super) id: u64,
+    pub(super) services: Services,
+    pub(super) consensus: Consensus,
+    pub(super) state: ReplicatedState,
+    pub(super) metrics: Metrics,
+    pub(super) sync_time: watch::Sender<Duration>,
+    power: CancellationToken,
+    /// Revision up to which the changes are recorded in the history.
+    observed: Mutex<i64>,
+    /// A watch of all keys, its first revision, and the background tasks.
+    running: Mutex<Option<(WatchSession, i64, BackgroundTasks)>>,
+}
+
+impl Member {
+    /// Waits for a response, unless the member crashes first.
+    pub(super) async fn call<T>(&self, call: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
+        let result = self.power.run_until_cancelled(Box::pin(call)).await;
+        result.filter(|_| !self.power.is_cancelled()).unwrap_or(Err(ApiError::Stopped))
+    }
+}
+
+pub(super) fn watch_all(services: &Services, start_revision: i64) -> WatchSession {
+    let mut session = services.watch.open(Caller::default(), false, None);
+    let create =
+        pb::WatchCreateRequest { key: "\0".into(), range_end: "\0".into(), start_revision, ..Default::default() };
+    session.handle(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+    session
+}
+
+/// Ends a watch, and returns all its responses. Blocks the simulation, because the watch hub has its own threads.
+pub(super) fn drain(mut session: WatchSession) -> Vec<WatchOutput> {
+    session.finish();
+    let (mut outputs, started) = (Vec::new(), std::time::Instant::now());
+    loop {
+        match session.poll_next(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(Some(output)) => outputs.push(output),
+            Poll::Ready(None) => return outputs,
+            Poll::Pending => std::thread::yield_now(),
+        }
+        assert!(started.elapsed() < Duration::from_secs(120), "the watch does not catch up");
+    }
+}
+
+fn key_and_value(change: &KeyChange) -> (String, String) {
+    [&change.kv.key, &change.kv.value].map(|bytes| String::from_utf8_lossy(bytes).into_owned()).into()
+}
+
+pub(super) struct Cluster {
+    /// The members have the ids from 1 to this number.
+    pub(super) size: u64,
+    pub(super) defect: Option<Defect>,
+    pub(super) network: Arc<Mutex<Network>>,
+    pub(super) clock: Arc<SimulatedClock>,
+    pub(super) history: Mutex<History>,
+    /// Time at which the deletion of each key was first seen.
+    pub(super) deletions: Mutex<BTreeMap<String, Instant>>,
+    members: Mutex<BTreeMap<u64, Arc<Member>>>,
+    dir: TempDir,
+}
+
+impl Cluster {
+    pub(super) async fn start(size: u64, defect: Option<Defect>) -> Arc<Cluster> {
+        let follows_wall_clock = defect == Some(Defect::LeasesByWallClock);
+        let cluster = Arc::new(Cluster {
+            size,
+            defect,
+            network: Arc::default(),
+            clock: Arc::new(SimulatedClock { start: Instant::now(), step: Mutex::default(), follows_wall_clock }),
+            history: Mutex::default(),
+            deletions: Mutex::default(),
+            members: Mutex::default(),
+            dir: tempfile::tempdir().unwrap(),
+        });
+        cluster.network.lock().hides_unknown_outcomes = defect == Some(Defect::UnknownOutcomesRepeated);
+        cluster.repair().await;
+        cluster
+    }
+
+    pub(super) fn member(&self, id: u64) -> Option<Arc<Member>> {
+        self.members.lock().get(&id).cloned()
+    }
+
+    pub(super) fn members(&self) -> Vec<Arc<Member>> {
+        self.members.lock().values().cloned().collect()
+    }
+
+    pub(super) fn leader(&self) -> Option<Arc<Member>> {
+        self.members().into_iter().find(|member| member.consensus.status().is_leader)
+    }
+
+    fn options(&self, member_id: u64) -> ConsensusOptions {
+        ConsensusOptions {
+            member_id,
+            cluster_id: fixture::CLUSTER_ID,
+            initial_voters: (1..=self.size).collect(),
+            wal_dir: self.dir.path().join(format!("{member_id}/wal")),
+            heartbeat_interval: ELECTION_TIMEOUT / 10,
+            election_timeout: ELECTION_TIMEOUT,
+            request_timeout: 4 * ELECTION_TIMEOUT,
+            snapshot_count: 10_000,
+            snapshot_catchup_entries: fastrand::u64(..20),
+            wal_segment_bytes: 128 << 10,
+            wals_max: 1,
+            request_bytes_max: 2 << 20,
+        }
+    }
+
+    /// Starts a member unless it is running.
+    pub(super) async fn restart(&self, id: u64) {
+        if self.member(id).is_some() {
+            return;
+        }
+        let (dir, metrics, config) = (self.dir.path().join(id.to_string()), Metrics::new(), fixture::config(-1));
+        let disk: Arc<dyn Disk> = Arc::new(SimDisk::default());
+        disk.create_dir_all(&dir).unwrap();
+        let mut state = fixture::open_state_with_clock(disk.clone(), &dir, self.clock.clone(), &metrics).unwrap();
+        let records = (1..=self.size).map(|id| members::Member { id, ..state.members.list().remove(0) });
+        state.members = Arc::new(Members::new(fixture::CLUSTER_ID, id, records.collect()));
+        let (power, sync_time, revision) =
+            (CancellationToken::new(), watch::Sender::new(SYNC_TIME), state.store.revision());
+        let skips_sync: fn(&LogRecord) -> bool = match self.defect {
+            Some(Defect::EntriesNotSynced) => |record| matches!(record, LogRecord::Entry(_)),
+            Some(Defect::VotesNotSynced) => |record| matches!(record, LogRecord::HardState(_)),
+            _ => |_| false,
+        };
+        let disks = (disk, LogDisk { sync_time: sync_time.subscribe(), skips_sync, power: power.clone() });
+        let transport = Arc::new(Endpoint { id, network: Arc::clone(&self.network), power: power.clone() });
+        let engine = (state.store.clone(), Applier::new(state.clone(), &config, &metrics));
+        let consensus = Consensus::start_simulated(self.options(id), transport, disks, engine, metrics.clone()).await;
+        let services = Services::new(&config, state.clone(), consensus.clone(), &metrics);
+
+        let mut network = self.network.lock();
+        let later_votes = network.votes.range((id, consensus.term() + 1)..(id + 1, 0));
+        assert_eq!(later_votes.count(), 0, "I5: member {id} has lost a vote");
+        network.members.insert(id, (services.peer.clone(), power.clone()));
+        let running =
+            Some((watch_all(&services, revision + 1), revision + 1, BackgroundTasks::start(&config, &services))).into();
+        let member =
+            Member { id, services, consensus, state, metrics, sync_time, power, observed: revision.into(), running };
+        self.members.lock().insert(id, Arc::new(member));
+    }
+
+    /// Cuts the power of a member, and checks the events that its watch has received.
+    pub(super) async fn crash(&self, id: u64) {
+        self.check();
+        let Some(member) = self.members.lock().remove(&id) else { return };
+        self.network.lock().members.remove(&id);
+        let (session, mut next, _) = member.running.lock().take().unwrap();
+        let mut is_compacted = false;
+        for output in drain(session) {
+            match output {
+                WatchOutput::Control(response) => is_compacted |= response.compact_revision > next,
+                WatchOutput::Events { events, .. } => events.iter().for_each(|event| {
+                    assert_eq!(event.record.revision.main, next, "the watch of member {id} is out of order");
+                    self.history.lock().observe(next, key_and_value(&event.record));
+                    next += 1;
+                }),
+            }
+        }
+        assert!(is_compacted || next > member.state.store.revision(), "the watch of member {id} has missed {next}");
+        member.power.cancel();
+        member.state.hub.close();
+        member.state.store.crash().unwrap();
+        // The result does not matter, because the disk has failed.
+        drop(member.consensus.shutdown().await);
+        // Simulated time advances only after the remaining tasks of the member have released its files.
+        sleep(Duration::from_millis(1)).await;
+    }
+
+    /// Drops all messages from and to a member.
+    pub(super) fn isolate(&self, id: u64) {
+        self.network.lock().cut.extend((1..=self.size).flat_map(|other| [(id, other), (other, id)]));
+    }
+
+    /// Ends all faults, and starts all members.
+    pub(super) async fn repair(&self) {
+        {
+            let mut network = self.network.lock();
+            (network.cut, network.delays, network.loss_percent) = Default::default();
+        }
+        self.members().iter().for_each(|member| _ = member.sync_time.send_replace(SYNC_TIME));
+        for id in 1..=self.size {
+            Box::pin(self.restart(id)).await;
+        }
+    }
+
+    /// Records the new changes of all members, and checks the invariants.
+    fn check(&self) {
+        assert_eq!(self.network.lock().violations, [""; 0]);
+        for member in self.members() {
+            assert_eq!(member.consensus.failed().now_or_never(), None, "member {} has failed", member.id);
+            let (store, mut observed) = (&member.state.store, member.observed.lock());
+            assert!(store.revision() >= *observed, "I8: the revision of member {} has decreased", member.id);
+            while *observed < store.revision() {
+                let from = store.compact_revision().max(*observed + 1);
+                for set in store.changes_since(from, usize::MAX, usize::MAX).unwrap() {
+                    let (key, value) = key_and_value(&set.changes[0]);
+                    if set.changes[0].tombstone {
+                        self.deletions.lock().entry(key.clone()).or_insert_with(Instant::now);
+                    }
+                    self.history.lock().observe(set.revision, (key, value));
+                    *observed = set.revision;
+                }
+            }
+        }
+    }
+
+    /// Lets the cluster run, and checks the invariants in short intervals.
+    pub(super) async fn run_for(&self, time: Duration) {
+        let end = Instant::now() + time;
+        while Instant::now() < end {
+            sleep((end - Instant::now()).min(Duration::from_millis(50))).await;
+            self.check();
+        }
+    }
+
+    /// Lets the cluster run until `find` returns a value. Panics after ten election timeouts.
+    pub(super) async fn run_until<T>(&self, what: &str, find: impl Fn() -> Option<T>) -> T {
+        let deadline = Instant::now() + 10 * ELECTION_TIMEOUT;
+        loop {
+            if let Some(found) = find() {
+                return found;
+            }
+            let statuses = || self.members().iter().map(|member| member.consensus.status()).collect::<Vec<_>>();
+            assert!(Instant::now() < deadline, "timed out waiting until {what}: {:#?}", statuses());
+            self.run_for(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// Waits until all running members follow the same leader and have applied its log. Returns the leader.
+    pub(super) async fn settle(&self) -> Arc<Member> {
+        let is_followed = |leader: &Arc<Member>| {
+            let wanted = (leader.id, leader.consensus.status().last_log_index);
+            self.members()
+                .iter()
+                .map(|member| member.consensus.status())
+                .all(|status| (status.leader, status.applied) == wanted)
+        };
+        self.run_until("all members have caught up", || self.leader().filter(is_followed)).await
+    }
+
+    /// Ends all faults, checks that the members have the same data, and stops them.
+    pub(super) async fn finish(&self) {
+        self.repair().await;
+        let leader = self.settle().await;
+        let content = |member: &Member| {
+            let mut leases = member.state.lessor.ids();
+            leases.sort_unstable();
+            (member.state.store.hash_keys(0).unwrap(), leases)
+        };
+        self.members().iter().for_each(|member| assert_eq!(content(member), content(&leader), "I3: different data"));
+        for id in 1..=self.size {
+            self.crash(id).await;
+        }
+        self.history.lock().check();
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        // The members and the network refer to each other.
+        let members = std::mem::take(&mut self.network.lock().members);
+        drop(members);
+    }
+}

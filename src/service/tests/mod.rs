@@ -1,0 +1,14 @@
+//! Simulation of clusters. All members run their services in one thread, with simulated time, network and log disks.
+//!
+//! The files are real. The simulation blocks while a thread of the storage engine works for it, so these threads do not
+//! change the order of events. `.ci/run simulation` also seeds Tokio and the Raft library; only then does a seed repeat
+//! a run exactly.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+mod clients;
+mod cluster;
+mod history;
+mod network;
+mod random;
+mod scenarios;

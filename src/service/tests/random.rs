@@ -1,0 +1,130 @@
+//! Runs with random faults.
+
+use std::{
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    panic::{catch_unwind, resume_unwind},
+    time::{Duration, Instant},
+};
+
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    clients::{hold_leases, use_key},
+    cluster::{Cluster, Defect, seeds, simulate},
+};
+use crate::{consensus::sim::spawn, proto::etcdserverpb::CompactionRequest, service::Caller};
+
+const EVENTS_PER_RUN: usize = 16;
+
+/// Injects faults while clients work, then repairs everything. Returns a hash of the history.
+async fn run(defect: Option<Defect>) -> u64 {
+    let (cluster, stop) =
+        (Cluster::start(if fastrand::bool() { 3 } else { 5 }, defect).await, CancellationToken::new());
+    cluster.settle().await;
+    let clients = ["a", "a", "a", "b"].map(|key| spawn(use_key(cluster.clone(), key, stop.clone())));
+    let leases = spawn(hold_leases(cluster.clone(), stop.clone()));
+    for _ in 0..EVENTS_PER_RUN {
+        // Short intervals let a fault interrupt the reaction to the previous one.
+        let millis_max = if fastrand::u8(..3) == 0 { 30 } else { 1_200 };
+        cluster.run_for(Duration::from_millis(fastrand::u64(..millis_max))).await;
+        inject(&cluster).await;
+    }
+    cluster.repair().await;
+    stop.cancel();
+    let are_finished = || clients.iter().all(|client| client.is_finished()) && leases.is_finished();
+    cluster.run_until("all clients have a response", || are_finished().then_some(())).await;
+    for client in clients {
+        client.await.unwrap();
+    }
+    let promises = leases.await.unwrap_or_else(|error| resume_unwind(error.into_panic()));
+    for member in cluster.members() {
+        // A delayed message can still cause one election.
+        let mut attempt = 0;
+        while let Err(error) = member.put("last", &format!("{}.{attempt}", member.id)).await {
+            attempt += 1;
+            assert!(attempt < 3, "member {} accepts no write after the repair: {error}", member.id);
+        }
+    }
+    cluster.finish().await;
+    for (key, deleted) in &*cluster.deletions.lock() {
+        assert!(promises.get(key).is_none_or(|promised| promised <= deleted), "I7: a lease was revoked early");
+    }
+    let mut hasher = DefaultHasher::new();
+    cluster.history.lock().hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Injects one fault or maintenance operation. Half of them affect the leader.
+async fn inject(cluster: &Cluster) {
+    let random_id = || fastrand::u64(1..=cluster.size);
+    let id = cluster.leader().filter(|_| fastrand::bool()).map_or_else(random_id, |leader| leader.id);
+    let Some(member) = cluster.member(id) else { return Box::pin(cluster.restart(id)).await };
+    let (event, other, millis) = (fastrand::u8(..21), random_id(), |max| Duration::from_millis(fastrand::u64(1..max)));
+    if std::env::var_os("REVGATE_SHOW_EVENTS").is_some() {
+        println!("event {event} on member {id}, other member {other}: {:?}", member.consensus.status());
+    }
+    match event {
+        0 | 1 => cluster.crash(id).await,
+        2 if fastrand::bool() => {
+            for id in 1..=cluster.size {
+                cluster.crash(id).await;
+            }
+            cluster.repair().await;
+        }
+        3 | 4 => cluster.isolate(id),
+        5 => cluster.network.lock().cut.extend((0..cluster.size).map(|_| (random_id(), random_id()))),
+        6 => cluster.network.lock().cut.extend((1..=cluster.size).map(|other| (other, id))),
+        7 => _ = cluster.network.lock().delays.insert(id, millis(2_000)),
+        8 => cluster.network.lock().loss_percent = fastrand::u32(..20),
+        9 => _ = member.sync_time.send_replace(millis(300)),
+        10 => _ = member.sync_time.send_replace(millis(60_000)),
+        11 => *cluster.clock.step.lock() += millis(3_600_000),
+        12 => member.state.store.flush(Box::new(drop)),
+        13 | 14 => {
+            for member in cluster.members() {
+                spawn(async move { member.consensus.purge_log().await });
+            }
+        }
+        15 if other != id => _ = spawn(async move { member.consensus.transfer_leadership(other).await }),
+        16 => {
+            let request = CompactionRequest { revision: cluster.history.lock().revision(), physical: false };
+            spawn(async move { member.services.kv.compact(&Caller::default(), request).await.map(drop) });
+        }
+        _ => cluster.repair().await,
+    }
+}
+
+#[test]
+fn clusters_stay_consistent_and_recover() {
+    let started = Instant::now();
+    let fails = |seed: &u64| catch_unwind(|| simulate(*seed, run(None))).is_err();
+    let failed: Vec<u64> = seeds().filter(fails).take(5).collect();
+    assert!(failed.is_empty(), "seeds {failed:?} have failed; run one with REVGATE_SEEDS=SEED .ci/run simulation");
+    println!("simulation: {} seeds in {:?}", seeds().count(), started.elapsed());
+}
+
+#[cfg(simulation)]
+#[test]
+fn a_seed_repeats_a_run() {
+    (1..=200).for_each(|seed| assert_eq!(simulate(seed, run(None)), simulate(seed, run(None)), "seed {seed}"));
+}
+
+#[test]
+#[ignore = "needs many seeds: .ci/run simulation"]
+fn the_checks_detect_deliberate_defects() {
+    for (defect, symptom) in [
+        (Defect::EntriesNotSynced, "I2"),
+        (Defect::VotesNotSynced, "I5"),
+        (Defect::ReadsWithoutReadIndex, "stale read"),
+        (Defect::UnknownOutcomesRepeated, "written twice"),
+        (Defect::LeasesByWallClock, "I7"),
+    ] {
+        let detects = |seed: &u64| {
+            let Err(panic) = catch_unwind(|| simulate(*seed, run(Some(defect)))) else { return false };
+            let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
+            text.is_some_and(|text| text.contains(symptom))
+        };
+        let seed = (1..5_000).find(detects).unwrap_or_else(|| panic!("{defect:?} was not detected"));
+        println!("simulation: detected {defect:?} after {seed} seeds ({symptom})");
+    }
+}

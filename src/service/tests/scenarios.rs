@@ -1,0 +1,317 @@
+//! Specific faults that have broken other Raft systems.
+
+use std::{sync::Arc, time::Duration};
+
+use prost::Message as _;
+use tokio::time::Instant;
+
+use super::cluster::{Cluster, ELECTION_TIMEOUT, Member, drain, seeds, simulate, watch_all};
+use crate::{
+    consensus::sim::spawn,
+    error::ApiError,
+    mvcc::{KeyRange, RangeQuery},
+    proto::{
+        etcdserverpb::{self as pb, watch_request::RequestUnion},
+        peerpb::{self, control_request::Request},
+        revgatepb::CommandBatch,
+    },
+    service::{Caller, WatchOutput},
+};
+
+/// Runs a test with a cluster, its leader and its followers. Afterwards, all members must converge.
+fn scenario<F>(size: u64, test: impl FnOnce(Arc<Cluster>, Arc<Member>, Vec<Arc<Member>>) -> F + Copy + Send + 'static)
+where
+    F: Future<Output = ()> + Send,
+{
+    for seed in seeds() {
+        simulate(seed, async move {
+            let cluster = Cluster::start(size, None).await;
+            cluster.settle().await.put("key", "old").await.unwrap();
+            let leader = cluster.settle().await;
+            let followers = cluster.members().into_iter().filter(|member| member.id != leader.id).collect();
+            test(Arc::clone(&cluster), leader, followers).await;
+            cluster.finish().await;
+        });
+    }
+}
+
+async fn successor(cluster: &Cluster, former: &Member) -> Arc<Member> {
+    cluster.run_until("another member leads", || cluster.leader().filter(|leader| leader.id != former.id)).await
+}
+
+async fn put_megabytes(member: &Member, count: usize) {
+    for number in 0..count {
+        member.put("large", &format!("{number:010}").repeat(100_000)).await.unwrap();
+    }
+}
+
+#[test]
+fn an_isolated_leader_accepts_no_writes_and_serves_no_old_data() {
+    scenario(3, async |cluster, leader, _| {
+        cluster.isolate(leader.id);
+        cluster.run_for(ELECTION_TIMEOUT).await;
+        assert_eq!((leader.consensus.status().is_leader, leader.services.has_leader()), (false, false));
+        successor(&cluster, &leader).await.put("key", "new").await.unwrap();
+        assert_eq!(leader.get("key", false).await, Err(ApiError::NoLeader));
+        assert_eq!(leader.put("key", "lost").await, Err(ApiError::NoLeader));
+        assert_eq!(leader.get("key", true).await.unwrap().1, "old");
+    });
+}
+
+#[test]
+fn a_member_that_returns_causes_no_election() {
+    scenario(3, async |cluster, leader, followers| {
+        let term = leader.consensus.term();
+        cluster.isolate(followers[0].id);
+        cluster.run_for(10 * ELECTION_TIMEOUT).await;
+        assert!(!followers[0].services.has_leader());
+        cluster.repair().await;
+        cluster.run_for(3 * ELECTION_TIMEOUT).await;
+        assert_eq!(cluster.settle().await.consensus.term(), term);
+    });
+}
+
+#[test]
+fn a_leader_with_a_minority_does_not_prevent_an_election() {
+    scenario(5, async |cluster, leader, followers| {
+        cluster.crash(followers[0].id).await;
+        let links = followers[2..].iter().flat_map(|other| [(leader.id, other.id), (other.id, leader.id)]);
+        cluster.network.lock().cut.extend(links);
+        successor(&cluster, &leader).await.put("key", "new").await.unwrap();
+    });
+}
+
+#[test]
+fn a_leader_that_gets_no_responses_is_replaced() {
+    scenario(3, async |cluster, leader, followers| {
+        cluster.network.lock().cut.extend(followers.iter().map(|follower| (follower.id, leader.id)));
+        successor(&cluster, &leader).await.put("key", "new").await.unwrap();
+    });
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_is_replaced() {
+    scenario(3, async |cluster, leader, followers| {
+        leader.sync_time.send_replace(Duration::from_secs(3600));
+        followers[0].put("key", "during").await.unwrap();
+        successor(&cluster, &leader).await.put("key", "after").await.unwrap();
+    });
+}
+
+#[test]
+fn writes_continue_if_the_target_of_a_transfer_crashes() {
+    for millis in [0, 3, 6, 9, 12] {
+        scenario(3, async move |cluster, leader, followers| {
+            let target = followers[0].id;
+            spawn(async move { leader.consensus.transfer_leadership(target).await });
+            cluster.run_for(Duration::from_millis(millis)).await;
+            cluster.crash(target).await;
+            cluster.run_for(ELECTION_TIMEOUT).await;
+            cluster.settle().await.put("key", "new").await.unwrap();
+        });
+    }
+}
+
+#[test]
+fn a_planned_handover_delays_a_write_by_less_than_100_ms() {
+    scenario(3, async |_, leader, followers| {
+        let handover = spawn(async move { leader.consensus.retire().await });
+        for number in 0..20 {
+            let began = Instant::now();
+            followers[number % 2].put("key", &number.to_string()).await.unwrap();
+            assert!(began.elapsed() < Duration::from_millis(100), "{:?}", began.elapsed());
+        }
+        assert!(handover.is_finished() && followers.iter().any(|member| member.consensus.status().is_leader));
+    });
+}
+
+#[test]
+fn a_replaced_leader_revokes_no_renewed_lease() {
+    scenario(3, async |cluster, leader, followers| {
+        let lease = leader.grant().await.unwrap();
+        cluster.isolate(leader.id);
+        successor(&cluster, &leader).await;
+        for second in 0..10 {
+            if second == 5 {
+                cluster.repair().await;
+            }
+            assert_eq!(followers[second % 2].renew(lease).await, Ok(true));
+            cluster.run_for(Duration::from_secs(1)).await;
+        }
+        cluster.run_until("the lease has expired", || (!leader.state.lessor.contains(lease)).then_some(())).await;
+        // A client that was paused can no longer write with its key as the condition.
+        let key = lease.to_string();
+        assert!(!leader.put_if(&key, "late", Some(&key), 0).await.unwrap().succeeded);
+    });
+}
+
+#[test]
+fn watches_leases_and_open_reads_survive_snapshots() {
+    scenario(3, async |cluster, leader, followers| {
+        let away = &followers[0];
+        let request = pb::RangeRequest { key: "key".into(), ..Default::default() };
+        let query = RangeQuery { range: KeyRange::From("k".into()), ..crate::apply::range_query(&request) };
+        let mut cursor = away.state.store.range(&query).unwrap();
+        for round in 1..=2 {
+            cluster.isolate(away.id);
+            leader.put("key", &round.to_string()).await.unwrap();
+            let lease = pb::LeaseGrantRequest { id: round, ttl: 600 };
+            leader.services.lease.grant(&Caller::default(), lease).await.unwrap();
+            leader.consensus.purge_log().await.unwrap();
+            cluster.run_for(5 * ELECTION_TIMEOUT).await;
+            cluster.repair().await;
+            cluster.settle().await;
+            assert_eq!(
+                (away.metrics.snapshots_installed.get(), away.state.lessor.contains(round)),
+                (round as u64, true)
+            );
+        }
+        let mut values = Vec::new();
+        cursor.next_chunk(10, &mut |kv| values.push(kv.value.to_vec())).unwrap();
+        assert_eq!(values, [b"old"]);
+    });
+}
+
+#[test]
+fn a_member_restarts_after_a_crash_at_the_end_of_an_installation() {
+    scenario(3, async |cluster, leader, followers| {
+        let away = &followers[0];
+        cluster.isolate(away.id);
+        let revision = leader.put("key", "new").await.unwrap();
+        leader.consensus.purge_log().await.unwrap();
+        cluster.run_for(5 * ELECTION_TIMEOUT).await;
+        cluster.repair().await;
+        away.sync_time.send_replace(Duration::from_millis(50));
+        cluster.run_until("the file is replaced", || (away.metrics.snapshots_installed.get() == 1).then_some(())).await;
+        // With this seed, no unsynced record survives the crash.
+        fastrand::seed((0..).find(|seed| fastrand::Rng::with_seed(*seed).usize(..=1) == 0).unwrap());
+        cluster.crash(away.id).await;
+        Box::pin(cluster.restart(away.id)).await;
+        assert_eq!(cluster.member(away.id).unwrap().state.store.revision(), revision);
+        leader.put("key", "newer").await.unwrap();
+    });
+}
+
+#[test]
+fn an_interrupted_snapshot_resumes_and_the_log_covers_the_writes_in_between() {
+    scenario(3, async |cluster, leader, followers| {
+        let away = &followers[0];
+        cluster.isolate(away.id);
+        put_megabytes(&leader, 4).await;
+        leader.consensus.purge_log().await.unwrap();
+        cluster.run_for(5 * ELECTION_TIMEOUT).await;
+        cluster.repair().await;
+        cluster.network.lock().delays.insert(away.id, Duration::from_millis(30));
+        cluster.run_until("two chunks have arrived", || cluster.network.lock().chunk_offsets.get(1).copied()).await;
+        cluster.isolate(away.id);
+        for number in 0..100 {
+            leader.put("key", &number.to_string()).await.unwrap();
+        }
+        cluster.repair().await;
+        cluster.settle().await;
+        assert!(cluster.network.lock().chunk_offsets.is_sorted());
+        assert_eq!(away.metrics.snapshots_installed.get(), 1);
+    });
+}
+
+#[test]
+#[ignore = "takes several seconds: .ci/run long_tests"]
+fn a_follower_with_a_hung_disk_limits_its_backlog_and_catches_up_from_the_log() {
+    scenario(3, async |cluster, leader, followers| {
+        followers[0].sync_time.send_replace(Duration::from_secs(3600));
+        let began = Instant::now();
+        put_megabytes(&leader, 50).await;
+        assert!(began.elapsed() < ELECTION_TIMEOUT, "the follower has slowed down the leader");
+        cluster.run_for(20 * ELECTION_TIMEOUT).await;
+        assert!(followers[0].consensus.status().last_log_index < 35, "{:?}", followers[0].consensus.status());
+        cluster.repair().await;
+        cluster.settle().await;
+        assert_eq!(followers[0].metrics.snapshots_installed.get(), 0);
+    });
+}
+
+#[test]
+fn a_watch_on_a_member_that_is_behind_reports_nothing_before_its_start() {
+    scenario(3, async |cluster, leader, followers| {
+        cluster.isolate(followers[0].id);
+        leader.put("key", "skipped").await.unwrap();
+        let start = leader.put("key", "also skipped").await.unwrap() + 1;
+        let mut session = watch_all(&followers[0].services, start);
+        session.handle(pb::WatchRequest { request_union: Some(RequestUnion::ProgressRequest(Default::default())) });
+        cluster.repair().await;
+        leader.put("key", "wanted").await.unwrap();
+        cluster.settle().await;
+        let mut revisions = Vec::new();
+        for output in drain(session) {
+            match output {
+                WatchOutput::Events { events, .. } => {
+                    revisions.extend(events.iter().map(|event| event.record.revision.main))
+                }
+                WatchOutput::Control(response) => {
+                    assert!(response.created || response.header.unwrap().revision >= start - 1)
+                }
+            }
+        }
+        assert_eq!(revisions, [start]);
+    });
+}
+
+#[test]
+fn the_leader_refuses_an_unknown_command() {
+    scenario(3, async |_, leader, _| {
+        let batch = CommandBatch { commands: vec![Default::default()], id: 1 }.encode_to_vec().into();
+        let request = Request::Forward(peerpb::ForwardRequest { term: leader.consensus.term(), batch });
+        assert_eq!(leader.consensus.receive_control(request).await, Err(ApiError::UnknownMethod));
+    });
+}
+
+#[test]
+fn a_follower_refuses_a_damaged_snapshot() {
+    scenario(3, async |_, leader, followers| {
+        use sha2::{Digest as _, Sha256};
+        let (term, data) = (leader.consensus.term(), vec![7; 20_000]);
+        for (sha256, symptom) in [(vec![0; 32], "SHA-256"), (Sha256::digest(&data).to_vec(), "incoming-")] {
+            let chunk = peerpb::SnapshotChunk {
+                vote: Some(peerpb::Vote { term, candidate: leader.id, committed: true }),
+                position: Some(peerpb::Position { term, index: 99 }),
+                data: data.clone().into(),
+                sha256: sha256.into(),
+                ..Default::default()
+            };
+            let response = format!("{:?}", followers[0].services.peer.snapshot(chunk).await);
+            assert!(response.contains("Failed") && response.contains(symptom), "{response}");
+        }
+    });
+}
+
+#[test]
+fn a_member_that_is_behind_does_not_let_a_revoked_token_change_users() {
+    use crate::proto::revgatepb::internal_raft_request::Request as Command;
+    scenario(3, async |cluster, leader, followers| {
+        let (root, hashed_password) = (|| "root".to_owned(), || "aGFzaA==".to_owned());
+        for command in [
+            Command::AuthUserAdd(pb::AuthUserAddRequest {
+                name: root(),
+                hashed_password: hashed_password(),
+                ..Default::default()
+            }),
+            Command::AuthUserGrantRole(pb::AuthUserGrantRoleRequest { user: root(), role: root() }),
+            Command::AuthEnable(Default::default()),
+        ] {
+            leader.services.core.propose_own(command).await.unwrap();
+        }
+        cluster.settle().await;
+        let (behind, caller) = (&followers[0], Caller::new(Some("token".into()), None));
+        behind.state.auth.assign_token("root", "token", behind.state.auth.revision()).unwrap();
+        cluster.network.lock().delays.insert(behind.id, Duration::from_millis(200));
+        let change = pb::AuthUserChangePasswordRequest {
+            name: root(),
+            hashed_password: hashed_password(),
+            ..Default::default()
+        };
+        leader.services.core.propose_own(Command::AuthUserChangePassword(change)).await.unwrap();
+        assert!(behind.services.auth.is_known(&caller));
+        assert_eq!(behind.services.auth.disable(&caller, Default::default()).await, Err(ApiError::InvalidAuthToken));
+        leader.services.core.propose_own(Command::AuthDisable(Default::default())).await.unwrap();
+    });
+}

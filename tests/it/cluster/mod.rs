@@ -1,0 +1,215 @@
+//! Tests of clusters of real processes.
+
+mod faults;
+mod harness;
+#[path = "../../../src/service/tests/history.rs"]
+#[allow(dead_code, reason = "shared with the simulation")]
+mod history;
+mod load;
+mod network;
+
+use std::{fs, thread};
+
+use serde_json::json;
+
+use self::harness::{Cluster, WAIT_MAX, number, try_call};
+use crate::{
+    files::revgate,
+    support::{base64, wait_until},
+    tls::{authority, sign},
+};
+
+#[test]
+fn every_member_serves_clients_and_any_one_may_die() {
+    let mut cluster = Cluster::start(3, &[]);
+    for round in 0..9 {
+        cluster.put(round % 3, "key", &round.to_string());
+        assert_eq!(cluster.get((round + 1) % 3, "key"), round.to_string());
+    }
+    let leader = cluster.leader();
+    let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
+    let lease = cluster.call(first, "/v3/lease/grant", &json!({"TTL": 600}))["ID"].clone();
+    let lock = cluster.call(second, "/v3/lock/lock", &json!({"name": base64("lock"), "lease": lease}));
+    cluster.kill(leader);
+    cluster.put(first, "key", "after");
+    for member in [first, second] {
+        assert_eq!(cluster.call(member, "/v3/lease/keepalive", &json!({"ID": lease}))["result"]["TTL"], "600");
+        assert_eq!(
+            cluster.call(member, "/v3/lease/timetolive", &json!({"ID": lease, "keys": true}))["keys"][0],
+            lock["key"]
+        );
+    }
+    wait_until("a finding", WAIT_MAX, || {
+        cluster.client(cluster.leader()).get("/debug/pipeline").unwrap().text().find("follower_unreachable")
+    });
+    cluster.start_all();
+    assert_eq!(cluster.get(leader, "key"), "after");
+    cluster.assert_equal();
+}
+
+#[test]
+#[ignore = "takes several seconds: .ci/run cluster"]
+fn a_member_without_a_quorum_starts_and_serves_serializable_reads() {
+    let mut cluster = Cluster::start(3, &[]);
+    cluster.put(0, "key", "value");
+    let id = cluster.status(1)["header"]["member_id"].clone();
+    let refusal = cluster.client(0).post("/v3/cluster/member/remove", json!({"ID": id}).to_string()).unwrap();
+    assert!(refusal.text().contains("cannot be added or removed"), "{}", refusal.text());
+    // An empty label makes the name invalid, so it fails without a DNS server.
+    cluster.call(0, "/v3/cluster/member/update", &json!({"ID": id, "peerURLs": ["http://no..name.invalid:1"]}));
+    (0..3).for_each(|member| cluster.stop(member));
+    cluster.spawn(0);
+    assert_eq!(cluster.call(0, "/v3/kv/range", &json!({"key": base64("key"), "serializable": true}))["count"], "1");
+    assert!(cluster.client(0).get("/health").unwrap().text().contains("RAFT NO LEADER"));
+    cluster.spawn(2);
+    cluster.put(0, "key", "next");
+}
+
+#[test]
+#[ignore = "takes several seconds: .ci/run cluster"]
+fn a_token_works_on_every_member_and_after_a_restart() {
+    // The long election timeout keeps the leader on a busy machine, because these requests cannot be repeated.
+    let mut cluster = Cluster::start(3, &["--bcrypt-cost=4", "--election-timeout=4000"]);
+    let login = json!({"name": "root", "password": "secret"});
+    cluster.call(0, "/v3/auth/user/add", &login);
+    cluster.call(1, "/v3/auth/user/grant", &json!({"user": "root", "role": "root"}));
+    cluster.call(2, "/v3/auth/enable", &json!({}));
+    let put = |cluster: &Cluster, member, token: &str| {
+        let mut client = cluster.client(member);
+        client.set_token(Some(token.into()));
+        client.post("/v3/kv/put", json!({"key": base64("key")}).to_string()).unwrap().status
+    };
+    let mut token = String::new();
+    for round in 0..30 {
+        token = cluster.call(round % 3, "/v3/auth/authenticate", &login)["token"].as_str().unwrap().into();
+        assert_eq!(put(&cluster, (round + 1) % 3, &token), 200);
+    }
+    cluster.stop(0);
+    cluster.start_all();
+    assert_eq!([put(&cluster, 0, &token), put(&cluster, 0, "abcdefghijklmnop.5")], [200, 401]);
+}
+
+#[test]
+#[ignore = "takes several seconds: .ci/run cluster"]
+fn a_member_catches_up_by_snapshot_and_keeps_its_identity() {
+    let mut cluster = Cluster::start(3, &[]);
+    let (writer, away) = (cluster.leader(), (cluster.leader() + 1) % 3);
+    let id = cluster.status(away)["header"]["member_id"].clone();
+    let create = json!({"create_request": {"key": base64("key")}});
+    let mut watch = cluster.client(away).open_lines("/v3/watch", &create.to_string());
+    assert_eq!(watch.next_json()["result"]["created"], true);
+    cluster.isolate(away);
+    let revision = cluster.put(writer, "key", "missed");
+    // These transactions fill the log, but not the data file.
+    let filler = json!({"failure": [{"request_put": {"key": base64("unused"), "value": base64([0; 100_000])}}]});
+    for member in (0..3).filter(|member| *member != away) {
+        let dir = cluster.data_dir(member).join("member/wal");
+        let first = fs::read_dir(dir)
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+            .filter(|path| path.extension().is_some_and(|end| end == "wal"))
+            .min()
+            .unwrap();
+        wait_until("a purge", WAIT_MAX, || {
+            try_call(&mut cluster.client(writer), "/v3/kv/txn", &filler).filter(|_| !first.exists())
+        });
+    }
+    cluster.reconnect();
+    cluster.wait_for_output(away, "installed a snapshot");
+    assert!(number(&watch.next_json()["result"]["events"][0]["kv"]["mod_revision"]) <= revision);
+    cluster.put(away, "key", "after");
+    cluster.kill(away);
+    cluster.start_all();
+    assert_eq!(cluster.status(away)["header"]["member_id"], id);
+    cluster.assert_equal();
+}
+
+#[test]
+#[ignore = "takes several seconds: .ci/run cluster"]
+fn members_that_have_lost_their_data_neither_rejoin_nor_create_a_second_cluster() {
+    let mut cluster = Cluster::start(3, &[]);
+    (0..3).for_each(|member| cluster.kill(member));
+    for member in [1, 2] {
+        fs::remove_dir_all(cluster.data_dir(member)).unwrap();
+        cluster.spawn(member);
+        cluster.wait_for_output(member, "the first start needs all members");
+    }
+    cluster.spawn(0);
+    for member in [1, 2] {
+        cluster.wait_for_output(member, "member m0 has recorded a different data dir for this member");
+        assert_eq!(cluster.members.remove(&member).unwrap().wait().code(), Some(1));
+    }
+}
+
+#[test]
+#[ignore = "takes several seconds: .ci/run cluster"]
+fn a_snapshot_is_restored_into_a_new_cluster() {
+    let old = Cluster::start(3, &[]);
+    old.put(0, "key", "saved");
+    old.assert_equal();
+    let file = old.dir.path().join("backup").display().to_string();
+    assert!(revgate(&["snapshot", "save", &file, &format!("--endpoint=http://{}", old.addresses[1])]).0 == 0);
+    let restore = |cluster: &Cluster, member| {
+        let mut flags = cluster.identity_flags(member);
+        flags.push(format!("--data-dir={}", cluster.data_dir(member).display()));
+        let arguments: Vec<&str> =
+            ["snapshot", "restore", &file].into_iter().chain(flags.iter().map(String::as_str)).collect();
+        assert!(revgate(&arguments).0 == 0);
+    };
+    let mut new = Cluster::new(3, &[]);
+    (0..3).for_each(|member| restore(&new, member));
+    new.start_all();
+    new.put(1, "other", "value");
+    assert_eq!(new.get(2, "key"), "saved");
+    new.assert_equal();
+
+    let mut mixed = Cluster::new(2, &[]);
+    restore(&mixed, 0);
+    (0..2).for_each(|member| mixed.spawn(member));
+    wait_until("a refusal", WAIT_MAX, || {
+        mixed.members.values().find_map(|member| member.output().find("has different initial data"))
+    });
+}
+
+#[test]
+#[ignore = "takes several seconds: .ci/run cluster"]
+fn peers_need_an_allowed_certificate_and_load_new_ones() {
+    let (mut cluster, ca) =
+        (Cluster::new(3, &["--peer-cert-allowed-cn=peer", "--peer-cert-allowed-hostname=localhost"]), authority());
+    let dir = cluster.dir.path().to_owned();
+    cluster.peer_urls.iter_mut().for_each(|url| *url = url.replace("http", "https"));
+    let files = [("cert", "m{}/cert.pem"), ("key", "m{}/key.pem"), ("trusted-ca", "ca.pem")];
+    cluster.flags.extend(files.map(|(flag, file)| format!("--peer-{flag}-file={}", dir.join(file).display())));
+    fs::write(dir.join("ca.pem"), ca.pem()).unwrap();
+    for (member, identity) in [sign(&ca, "peer"), sign(&ca, "client"), sign(&authority(), "peer")].iter().enumerate() {
+        fs::create_dir(cluster.data_dir(member)).unwrap();
+        identity.write(&cluster.data_dir(member));
+        cluster.spawn(member);
+    }
+    cluster.wait_for_output(0, "refused a peer because of --peer-cert-allowed-cn");
+    cluster.wait_for_output(0, "invalid peer certificate");
+    (1..3).for_each(|member| sign(&ca, "peer").write(&cluster.data_dir(member)));
+    cluster.start_all();
+    cluster.put(2, "key", "value");
+    cluster.assert_equal();
+}
+
+#[test]
+#[ignore = "takes several seconds: .ci/run cluster"]
+fn defragmenting_all_members_at_once_causes_no_election() {
+    let cluster = Cluster::start(3, &["--reclaim-free-percent=0", "--election-timeout=4000"]);
+    let revision = (0..40).map(|_| cluster.put(0, "key", &"x".repeat(500_000))).max();
+    cluster.call(0, "/v3/kv/compaction", &json!({"revision": revision, "physical": true}));
+    let (before, cluster) = (cluster.status(0), &cluster);
+    thread::scope(|scope| {
+        let runs =
+            [0, 1, 2].map(|member| scope.spawn(move || cluster.call(member, "/v3/maintenance/defragment", &json!({}))));
+        while !runs.iter().all(|run| run.is_finished()) {
+            cluster.put(1, "other", "value");
+        }
+    });
+    let after = cluster.status(0);
+    assert!(number(&after["dbSize"]) < number(&before["dbSize"]), "{before} {after}");
+    assert_eq!(after["raftTerm"], before["raftTerm"]);
+    cluster.assert_equal();
+}

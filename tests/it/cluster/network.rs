@@ -1,0 +1,68 @@
+//! TCP proxies between the members, which can hold back the data of one direction.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+};
+
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{
+        TcpListener, TcpStream,
+        tcp::{ReadHalf, WriteHalf},
+    },
+    sync::watch,
+};
+
+#[derive(Default)]
+pub(super) struct Network {
+    /// Pairs of a sender and a receiver between which no data arrives.
+    pub(super) cut: watch::Sender<BTreeSet<(usize, usize)>>,
+    /// Process ids by member.
+    pub(super) processes: Mutex<BTreeMap<usize, u32>>,
+}
+
+impl Network {
+    /// Forwards all connections to the member `to`, which listens on `target`.
+    pub(super) async fn forward(self: Arc<Self>, listener: TcpListener, to: usize, target: SocketAddr) {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(Arc::clone(&self).connect(stream, to, target));
+        }
+    }
+
+    async fn connect(self: Arc<Self>, mut incoming: TcpStream, to: usize, target: SocketAddr) -> io::Result<()> {
+        let mut outgoing = TcpStream::connect(target).await?;
+        let from = self.owner(incoming.peer_addr()?, incoming.local_addr()?).ok_or(io::ErrorKind::NotFound)?;
+        [&incoming, &outgoing].iter().try_for_each(|stream| stream.set_nodelay(true))?;
+        let ((requests, to_caller), (responses, to_target)) = (incoming.split(), outgoing.split());
+        tokio::select! {
+            result = self.copy(requests, to_target, (from, to)) => result,
+            result = self.copy(responses, to_caller, (to, from)) => result,
+        }
+    }
+
+    async fn copy(&self, mut source: ReadHalf<'_>, mut sink: WriteHalf<'_>, link: (usize, usize)) -> io::Result<()> {
+        let (mut buffer, mut cut) = (vec![0; 64 << 10], self.cut.subscribe());
+        while let read @ 1.. = source.read(&mut buffer).await? {
+            drop(cut.wait_for(|cut| !cut.contains(&link)).await);
+            sink.write_all(&buffer[..read]).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the member whose process has opened a connection.
+    fn owner(&self, from: SocketAddr, to: SocketAddr) -> Option<usize> {
+        let has_port = |address: &str, wanted: SocketAddr| address.ends_with(&format!(":{:04X}", wanted.port()));
+        let sockets = fs::read_to_string("/proc/net/tcp").unwrap();
+        let mut rows = sockets.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+        let socket = format!("socket:[{}]", rows.find(|row| has_port(row[1], from) && has_port(row[2], to))?[9]);
+        let owns = |process: u32| {
+            let mut descriptors = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
+            descriptors
+                .any(|descriptor| fs::read_link(descriptor.path()).is_ok_and(|link| link.as_os_str() == &*socket))
+        };
+        self.processes.lock().unwrap().iter().find(|(_, process)| owns(**process)).map(|(member, _)| *member)
+    }
+}
