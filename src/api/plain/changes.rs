@@ -36,7 +36,8 @@ pub(super) struct Changes {
     session: WatchSession,
     /// Revision that the client has already seen, possibly on a member that is ahead of this one.
     since: i64,
-    /// True if the next delivery repeats `since` as the progress. The session reports none below that revision.
+    /// True if the next delivery must report `since` as its progress. The watch session reports no progress until this
+    /// member reaches that revision.
     is_progress_due: bool,
 }
 

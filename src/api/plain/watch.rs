@@ -6,7 +6,7 @@ use axum::{body::Body, response::Response};
 use bytes::Bytes;
 use futures_util::stream;
 use hyper::{
-    StatusCode,
+    StatusCode, Version,
     header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue},
 };
 use tokio::time::{Instant, timeout};
@@ -103,7 +103,11 @@ pub(super) async fn watch(
         (CACHE_CONTROL, HeaderValue::from_static("no-cache")),
         (BUFFERING, HeaderValue::from_static("no")),
     ]);
-    Ok(response)
+    Ok(if context.head.version == Version::HTTP_11 {
+        context.connection.body_slot().detach(response)
+    } else {
+        response
+    })
 }
 
 /// Stands for the current revision in [`WatchedKeys::changes_after`].
@@ -159,10 +163,11 @@ impl WatchStream {
         }
         while text.is_empty() {
             match &mut self.phase {
-                Phase::Reset => self.reset(&mut text).await?,
+                // The rare phases are boxed, because every idle watch holds this future.
+                Phase::Reset => Box::pin(self.reset(&mut text)).await?,
                 Phase::Initial { revision, next_key } => {
                     let (revision, next_key) = (*revision, next_key.clone());
-                    self.send_initial(&mut text, revision, next_key).await?;
+                    Box::pin(self.send_initial(&mut text, revision, next_key)).await?;
                 }
                 Phase::Changes(changes) => match timeout(PROGRESS_INTERVAL, changes.next()).await {
                     Err(_) => changes.request_progress(),

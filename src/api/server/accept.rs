@@ -20,6 +20,7 @@ use tokio_util::{either::Either, sync::CancellationToken};
 
 use super::{
     connections::{self, Admission, Connection, Connections, Security},
+    detach::Detachable,
     listener::{Acceptor, Accepts, Detached, Serves, Stream, attach, detach, speaks_tls},
     workers::WorkerPool,
     write_collector::WriteCollector,
@@ -202,7 +203,13 @@ async fn serve(
     let api = connection.api();
     let head_read_max = head_read_max(connection.serves());
     let (stalled, control) = (connection.stalled().clone(), connection.control().clone());
-    let stream = WriteCollector::new(WriteTimeout::new(stream, api.stall_timeout, stalled, control));
+    let socket = Some(WriteTimeout::new(stream, api.stall_timeout, stalled, control.clone()));
+    let stream = WriteCollector::new(Detachable {
+        socket,
+        slot: connection.body_slot().clone(),
+        control,
+        tasks: api.tasks.clone(),
+    });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()

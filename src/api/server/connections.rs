@@ -20,7 +20,9 @@ use tokio::{
     time::timeout,
 };
 
-use super::{budget::Account, control::ConnectionControl, listener::Serves, workers, write_timeout::Stalled};
+use super::{
+    budget::Account, control::ConnectionControl, detach::BodySlot, listener::Serves, workers, write_timeout::Stalled,
+};
 use crate::{api::state::Api, error::ApiError, service::ClientKey};
 
 /// Reserves `1 / SHORT_REQUESTS_SHARE` of the connections for short requests.
@@ -67,6 +69,7 @@ pub(crate) struct Connection {
     admission: Admission,
     security: Security,
     stalled: Stalled,
+    body_slot: BodySlot,
     id: u64,
     opened_at: Instant,
     /// Start of the last request, in milliseconds after the connection was opened; 0 before the first.
@@ -94,6 +97,7 @@ impl Connection {
             control,
             stream_permit: OnceLock::new(),
             stalled: Stalled::default(),
+            body_slot: BodySlot::default(),
             api,
             admission,
             security,
@@ -161,6 +165,10 @@ impl Connection {
     /// Returns the flag that is set if the connection failed because its client did not read.
     pub(crate) fn stalled(&self) -> &Stalled {
         &self.stalled
+    }
+
+    pub(crate) fn body_slot(&self) -> &BodySlot {
+        &self.body_slot
     }
 
     pub(crate) fn is_tls(&self) -> bool {

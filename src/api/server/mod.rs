@@ -7,6 +7,7 @@ pub(crate) mod client_tls;
 pub(crate) mod connections;
 pub(crate) mod control;
 pub(crate) mod descriptors;
+pub(crate) mod detach;
 pub(crate) mod disconnect;
 pub(crate) mod listener;
 pub(crate) mod tls;

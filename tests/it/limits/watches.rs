@@ -51,3 +51,28 @@ fn slow_watchers_share_the_memory_of_a_large_event() {
     assert_eq!(told["result"]["events"][0]["kv"]["value"], value);
     assert!(server.is_alive());
 }
+
+#[test]
+fn a_client_of_server_sent_events_takes_less_than_10_kib() {
+    use std::io::{BufRead as _, BufReader, Write as _};
+
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path());
+    let wait_for =
+        |stream: &mut BufReader<_>, start| assert!(stream.lines().any(|line| line.unwrap().starts_with(start)));
+    let open = |_| {
+        let mut stream = BufReader::new(std::net::TcpStream::connect(server.address()).unwrap());
+        stream.get_mut().write_all(b"GET /kv/app/ HTTP/1.1\r\nHost: x\r\nAccept: text/event-stream\r\n\r\n").unwrap();
+        wait_for(&mut stream, "id:");
+        stream
+    };
+    // The first clients also pay for stacks and buffers that all clients share.
+    let mut streams: Vec<_> = (0..100).map(open).collect();
+    let before = server.anonymous_bytes();
+    streams.extend((0..WATCHERS).map(open));
+    let each = server.anonymous_bytes().saturating_sub(before) / WATCHERS as u64;
+    println!("{each} bytes per client");
+    assert!(each < 10 << 10);
+    server.client().request("PUT", "/kv/app/key", b"value").unwrap();
+    streams.iter_mut().for_each(|stream| wait_for(stream, "data:"));
+}

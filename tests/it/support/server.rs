@@ -207,8 +207,17 @@ impl Server {
     /// Returns the size of the private writable memory that the process has mapped, in bytes. Returns 0 once the
     /// process has ended.
     pub(crate) fn data_bytes(&self) -> u64 {
+        self.status_bytes("VmData:")
+    }
+
+    /// Returns the resident memory of the process without mapped files, in bytes.
+    pub(crate) fn anonymous_bytes(&self) -> u64 {
+        self.status_bytes("RssAnon:")
+    }
+
+    fn status_bytes(&self, field: &str) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
-        let Some(line) = status.lines().find_map(|line| line.strip_prefix("VmData:")) else { return 0 };
+        let Some(line) = status.lines().find_map(|line| line.strip_prefix(field)) else { return 0 };
         line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
     }
 
