@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::{
@@ -56,7 +57,7 @@ pub(crate) enum TextRpc {
 }
 
 /// Handles a request in JSON, and returns one response.
-pub(crate) type TextCall = dyn for<'a, 'r> Fn(CallContext<'a, 'r>, &'a [u8]) -> BoxFuture<'a, Result<UnaryResponse<EncodedResponse>, ApiError>>
+pub(crate) type TextCall = dyn for<'a, 'r> Fn(CallContext<'a, 'r>, Bytes) -> BoxFuture<'a, Result<UnaryResponse<EncodedResponse>, ApiError>>
     + Send
     + Sync;
 

@@ -78,8 +78,7 @@ struct Incoming {
 
 impl Incoming {
     /// Reads the whole body.
-    async fn read(body: Body, headers: &HeaderMap, api: &Api, memory: &mut Memory<'_>) -> Result<Bytes, ApiError> {
-        let waits_for_continue = headers.contains_key(EXPECT);
+    async fn read(body: Body, waits_for_continue: bool, api: &Api, memory: &mut Memory<'_>) -> Result<Bytes, ApiError> {
         let text = api.limits.read_body(body, waits_for_continue, memory).await?;
         api.metrics.client_received_bytes.inc_by(text.len() as u64);
         Ok(text)
@@ -102,11 +101,15 @@ fn unary(
         record.join_trace(&headers);
         let mut memory = Memory::new(connection.account());
         let is_strict = api.access.strict_json || options::prefers_strict(&headers);
+        let (waits_for_continue, encoding) = (headers.contains_key(EXPECT), Encoding::accepted(&headers));
+        // The headers and the body share the read buffer of the connection. hyper allocates a new buffer unless both
+        // are dropped before the call waits.
+        drop(headers);
         let mut unknown_field = None;
         let answer = {
             let answer = pin!(async {
                 // Boxed to keep the future of the call below 1 KiB, because glibc allocates such small blocks faster.
-                let text = Box::pin(Incoming::read(body, &headers, api, &mut memory)).await?;
+                let text = Box::pin(Incoming::read(body, waits_for_continue, api, &mut memory)).await?;
                 record.body_received(text.len());
                 let _call = api.begin_call()?;
                 if waits_for_clients {
@@ -120,7 +123,7 @@ fn unary(
                     is_strict,
                     unknown_field: &mut unknown_field,
                 };
-                let answer = method(context, &text);
+                let answer = method(context, text);
                 if waits_for_clients {
                     api.shutting_down.run_until_cancelled(answer).await.unwrap_or(Err(ApiError::Stopped))
                 } else {
@@ -147,7 +150,6 @@ fn unary(
             EncodedResponse::Partial(first, rest) => {
                 call.count_response(StatusCode::OK);
                 let remaining = timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
-                let encoding = Encoding::accepted(&headers);
                 reply::streamed(stream_range(
                     (first, rest),
                     (encoding, remaining),
@@ -220,7 +222,7 @@ async fn server_stream(method: Arc<TextStream>, incoming: Incoming, mut call: Ca
     let api = connection.api();
     let responses = async {
         let mut memory = Memory::new(connection.account());
-        let text = Incoming::read(body, &headers, api, &mut memory).await?;
+        let text = Incoming::read(body, headers.contains_key(EXPECT), api, &mut memory).await?;
         method(api, &caller, &text).await
     };
     let limits = StreamLimits::new(api.shutting_down.clone(), options.timeout, &api.line_streams);

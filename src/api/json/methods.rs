@@ -55,9 +55,10 @@ pub(crate) fn unary<Req: Request + JsonMessage, Res: Response + JsonMessage>(
 ) -> TextRpc {
     TextRpc::Unary(Arc::new(move |mut context, text| {
         Box::pin(async move {
-            let request: Req = context.read(text)?;
+            let request: Req = context.read(&text)?;
             let CallContext { api, caller, record, memory, .. } = context;
-            api.limits.check_message(text, &request)?;
+            api.limits.check_message(&text, &request)?;
+            drop(text);
             record.request_parsed();
             request.describe(record);
             let response_bytes = request.response_memory(&api.services.kv);
@@ -91,9 +92,10 @@ async fn encode<Res: Response + JsonMessage>(response: Res) -> Result<Vec<u8>, A
 pub(crate) fn range() -> TextRpc {
     TextRpc::Unary(Arc::new(|mut context, text| {
         Box::pin(async move {
-            let request = context.read(text)?;
+            let request = context.read(&text)?;
             let CallContext { api, caller, record, memory, .. } = context;
-            api.limits.check_message(text, &request)?;
+            api.limits.check_message(&text, &request)?;
+            drop(text);
             record.request_parsed();
             record.range(&request);
             let response =

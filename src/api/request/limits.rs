@@ -123,6 +123,9 @@ where
     B: Body<Data = Bytes, Error: Display> + Unpin,
 {
     loop {
+        if body.is_end_stream() {
+            return Ok(None);
+        }
         // Most bodies have already arrived, so they need no timer.
         let received = match body.frame().now_or_never() {
             Some(frame) => Ok(frame),

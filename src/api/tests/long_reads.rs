@@ -62,7 +62,7 @@ fn long_reads_do_not_delay_short_ones() {
                     unknown_field: &mut None,
                 };
                 let TextRpc::Unary(call) = rpc else { panic!("not a unary RPC") };
-                call(context, body.as_bytes()).await.map(drop)
+                call(context, body.to_string().into()).await.map(drop)
             })
         };
         let long = [

@@ -274,7 +274,7 @@ async fn unary(
         }
     };
     let response = tokio::select! {
-        response = method(context, &text) => response,
+        response = method(context, text) => response,
         end = gone => return Err(end),
     };
     // A frame begins with its length, so the response must be complete.
