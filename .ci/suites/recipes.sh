@@ -115,6 +115,15 @@ opa_requests() {
     grep -q '^HTTP/1.1 304' "$WORK/bundle" && grep -qix "$type" "$WORK/bundle"
 }
 
+# The job runs only while no other machine holds the lock. Here, the first job starts the second one.
+cron_recipe() (
+    local job
+    job=$(recipe cron crontab | cut -d ' ' -f 6- | sed 's/ -- .*/ --/')
+    export PATH="$(dirname "$REVGATE"):$PATH" REVGATE_ENDPOINT="http://127.0.0.1:$PORT"
+    sh -c "$job sh -c 'echo first; $job echo concurrent'; $job echo later" >"$WORK/cron.log"
+    [ "$(paste -sd ' ' "$WORK/cron.log")" = "first later" ]
+)
+
 # The script of the pod creates the file, replaces it after a change, and continues after a restart of the server.
 contains() { [ "$(cat "$WORK/settings/nginx.conf" 2>/dev/null)" = "$1" ]; }
 pod_recipe() {
@@ -154,8 +163,11 @@ check "External Secrets can read secrets" secrets_recipe
 if [ -n "$OPA" ]; then
     check "Open Policy Agent loads new bundles" opa_recipe
     stop_program
+else
+    skipped "Open Policy Agent is not available here"
 fi
 check "Open Policy Agent gets the responses that it expects" opa_requests
+check "a cron job runs on one machine at a time" cron_recipe
 check "a configuration file in a pod follows the store" pod_recipe
 PROGRAM_PID=
 check "revgate stops without an error" stop_revgate
