@@ -107,6 +107,10 @@ fn to_text(options: &RestoreOptions, report: &RestoreReport) -> String {
     if report.alarms > 0 {
         text += &format!("alarms that are still raised: {}; see /v3/maintenance/alarm\n", report.alarms);
     }
+    if options.members.len() > 1 {
+        return text
+            + "next, restore the same file for the other members, and start all members as in docs/cluster.md\n";
+    }
     let name = if options.name == "default" { String::new() } else { format!(" --name {}", options.name) };
     text + &format!("next, run: revgate serve --data-dir {data_dir}{name}\n")
 }
