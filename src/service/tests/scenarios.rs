@@ -59,6 +59,28 @@ fn an_isolated_leader_accepts_no_writes_and_serves_no_old_data() {
 }
 
 #[test]
+fn a_txn_that_races_with_a_compaction_has_one_outcome_on_all_members() {
+    scenario(3, async |cluster, leader, followers| {
+        use pb::request_op::Request::{RequestPut, RequestRange};
+        let txn = |value: &'static str| {
+            let read = |revision| RequestRange(pb::RangeRequest { key: "key".into(), revision, ..Default::default() });
+            let put = RequestPut(pb::PutRequest { key: "key".into(), value: value.into(), ..Default::default() });
+            let success = [read(0), put, read(0), read(2)].map(|request| pb::RequestOp { request: Some(request) });
+            pb::TxnRequest { success: success.into(), ..Default::default() }
+        };
+        // This member applies all of the following commands at once, after its restart.
+        cluster.crash(followers[1].id).await;
+        let (kv, caller) = (&followers[0].services.kv, &Caller::default());
+        kv.txn(caller, txn("before")).await.unwrap();
+        let compaction = leader.services.kv.compact(caller, pb::CompactionRequest { revision: 3, physical: false });
+        let (during, compacted) = tokio::join!(kv.txn(caller, txn("during")), compaction);
+        compacted.unwrap();
+        assert!(kv.txn(caller, txn("after")).await.is_err());
+        assert_eq!(leader.get("key", false).await.unwrap().1, if during.is_ok() { "during" } else { "before" });
+    });
+}
+
+#[test]
 fn a_member_that_returns_causes_no_election() {
     scenario(3, async |cluster, leader, followers| {
         let term = leader.consensus.term();

@@ -87,6 +87,12 @@ fn a_token_works_on_every_member_and_after_a_restart() {
     cluster.stop(0);
     cluster.start_all();
     assert_eq!([put(&cluster, 0, &token), put(&cluster, 0, "abcdefghijklmnop.5")], [200, 401]);
+    let versions = [0, 1, 2].map(|member| {
+        let mut client = cluster.client(member);
+        client.set_token(Some(token.clone()));
+        number(&try_call(&mut client, "/v3/kv/range", &json!({"key": base64("key")})).unwrap()["kvs"][0]["version"])
+    });
+    assert_eq!(versions, [31; 3]);
 }
 
 #[test]
