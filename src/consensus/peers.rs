@@ -178,14 +178,20 @@ impl Peer {
 
 type AppendResponses = BoxStream<'static, Result<pb::AppendResponse, PeerError>>;
 
+/// An append request that waits for its response.
+struct SentRequest {
+    bytes: usize,
+    /// Index of the first entry, or of the previous entry if the request has none.
+    first_index: u64,
+}
+
 struct AppendStream {
     peer: Arc<Peer>,
     requests: stream::Fuse<BoxStream<'static, pb::AppendRequest>>,
     /// The streaming call. It is opened only when the first request is ready, so that the Raft library's backoff after
     /// an error also delays the call.
     call: Option<(mpsc::UnboundedSender<pb::AppendRequest>, AppendResponses)>,
-    /// Size of each request that waits for its response, in bytes.
-    unanswered: VecDeque<usize>,
+    unanswered: VecDeque<SentRequest>,
     waiting_since: Instant,
 }
 
@@ -195,14 +201,17 @@ impl AppendStream {
         let limit = 2 * self.peer.election_timeout;
         while !(self.requests.is_done() && self.unanswered.is_empty()) {
             let has_capacity = self.unanswered.len() < UNANSWERED_REQUESTS_MAX
-                && self.unanswered.iter().sum::<usize>() < UNANSWERED_BYTES_MAX;
+                && self.unanswered.iter().map(|request| request.bytes).sum::<usize>() < UNANSWERED_BYTES_MAX;
             let is_open = self.call.is_some();
             tokio::select! {
                 biased;
                 response = async { self.call.as_mut()?.1.next().await }, if is_open => {
                     self.unanswered.pop_front();
                     self.waiting_since = Instant::now();
-                    return response.or_else(|| Some(Err(PeerError::Unknown("the member is busy".into()))));
+                    let response = response.unwrap_or_else(|| Err(PeerError::Unknown("the member is busy".into())));
+                    if !response.as_ref().is_ok_and(|response| self.also_matches_next_request(response)) {
+                        return Some(response);
+                    }
                 }
                 request = self.requests.next(), if has_capacity && !self.requests.is_done() => {
                     request.into_iter().for_each(|request| self.send(request));
@@ -215,6 +224,16 @@ impl AppendStream {
         None
     }
 
+    /// Returns true if the library would also count a response as the response to the next request.
+    ///
+    /// openraft 0.10.0-alpha.37 assigns responses to requests by log position. If the next request has no new entries,
+    /// the library concludes that the follower still accepted this leader when that request was sent. A replaced
+    /// leader could then serve stale reads. The response is therefore skipped: the next one has the same position.
+    fn also_matches_next_request(&self, response: &pb::AppendResponse) -> bool {
+        let Some(pb::append_response::Outcome::Matched(matched)) = response.outcome else { return false };
+        self.unanswered.front().is_some_and(|next| next.first_index <= matched.index)
+    }
+
     fn send(&mut self, request: pb::AppendRequest) {
         let (sender, _) = self.call.get_or_insert_with(|| {
             let (sender, mut receiver) = mpsc::unbounded_channel();
@@ -225,7 +244,8 @@ impl AppendStream {
             self.waiting_since = Instant::now();
         }
         let bytes = request.encoded_len();
-        self.unanswered.push_back(bytes);
+        let first_index = request.previous.unwrap_or_default().index + u64::from(!request.entries.is_empty());
+        self.unanswered.push_back(SentRequest { bytes, first_index });
         self.peer.sent_bytes.inc_by(bytes as u64);
         // If the call has ended, the stream of responses returns the reason.
         let _ = sender.send(request);

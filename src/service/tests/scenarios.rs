@@ -59,6 +59,26 @@ fn an_isolated_leader_accepts_no_writes_and_serves_no_old_data() {
 }
 
 #[test]
+fn responses_that_were_sent_before_a_read_do_not_confirm_the_leader() {
+    scenario(3, async |cluster, leader, _| {
+        let set_delay = |millis| cluster.network.lock().delays.insert(leader.id, Duration::from_millis(millis));
+        // Two entries arrive quickly, but their responses are slow. After the first response, the leader sends the new
+        // commit index in a request without entries.
+        for value in ["first", "second"] {
+            set_delay(30);
+            let leader = Arc::clone(&leader);
+            spawn(async move { leader.put("key", value).await });
+            cluster.run_for(Duration::from_millis(20)).await;
+            set_delay(300);
+            cluster.run_for(Duration::from_millis(50)).await;
+        }
+        cluster.isolate(leader.id);
+        let read_index = leader.consensus.receive_control(Request::ReadIndex(peerpb::Empty {})).await;
+        assert_eq!(read_index, Err(ApiError::NotLeader));
+    });
+}
+
+#[test]
 fn a_txn_that_races_with_a_compaction_has_one_outcome_on_all_members() {
     scenario(3, async |cluster, leader, followers| {
         use pb::request_op::Request::{RequestPut, RequestRange};
