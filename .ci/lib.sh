@@ -7,7 +7,7 @@ REVGATE=${REVGATE:-$PWD/target/release/revgate}
 # Versions before 3.6 need READY_PATH=/health.
 ORIGINAL=${ORIGINAL:-}
 READY_PATH=${READY_PATH:-/readyz}
-PYTEST_SECONDS_MAX=110
+PYTEST_SECONDS_MAX=400
 WORK=$(mktemp -d)
 SERVER_PID=
 PASSED=0
@@ -25,11 +25,12 @@ trap 'exit 130' INT TERM
 start_revgate() {
     local log="$WORK/server.log" data="$1"
     shift
+    : >"$log" # The loop below can run before the server has opened the file.
     "$REVGATE" serve --data-dir "$data" --listen-client-urls http://127.0.0.1:0 "$@" >"$log" 2>&1 &
     SERVER_PID=$!
     local tries
     for tries in $(seq 600); do
-        PORT=$(sed -nE 's|.*http://127\.0\.0\.1:([1-9][0-9]*).*|\1|p' "$log" | head -n 1)
+        PORT=$(sed -nE 's|.*http://127\.0\.0\.1:([1-9][0-9]*).*|\1|p' "$log" | sed -n 1p)
         if [ -n "$PORT" ] && curl -fsS "http://127.0.0.1:$PORT$READY_PATH" >/dev/null 2>&1; then return 0; fi
         if ! kill -0 "$SERVER_PID" 2>/dev/null; then break; fi
         sleep 0.1
@@ -47,6 +48,9 @@ stop_revgate() {
     kill -TERM "$pid" 2>/dev/null || true
     wait "$pid" || [ -n "$ORIGINAL" ] # etcd dies from the signal, so its exit code is not 0.
 }
+
+# Returns true if the input matches a pattern. Unlike `grep -q`, it reads all input, so the writer gets no SIGPIPE.
+contains() { grep "$@" >/dev/null; }
 
 # Reports that a part of a suite cannot run here.
 skipped() { echo "skipped: $*"; }

@@ -46,7 +46,7 @@ trap 'stop_prometheus; clean_up' EXIT
 # Starts Prometheus with the rules, and waits for the first scrape. Sets PROMETHEUS.
 start_prometheus() {
     local port tries
-    port=$(python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])')
+    port=$(tests/free-port)
     PROMETHEUS="http://127.0.0.1:$port"
     cat >"$WORK/prometheus.yml" <<YAML
 global: {scrape_interval: 1s, evaluation_interval: 1s}
@@ -57,7 +57,7 @@ YAML
         --web.listen-address="127.0.0.1:$port" >"$WORK/prometheus.log" 2>&1 &
     PROMETHEUS_PID=$!
     for tries in $(seq 300); do
-        if curl -sS "$PROMETHEUS/api/v1/query?query=up" 2>/dev/null | grep -q '"1"\]'; then return; fi
+        if curl -sS "$PROMETHEUS/api/v1/query?query=up" 2>/dev/null | contains '"1"\]'; then return; fi
         sleep 0.1
     done
     echo "Prometheus has not scraped the server after $tries tries:"

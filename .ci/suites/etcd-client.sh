@@ -24,7 +24,7 @@ edition = "2024"
 etcd-client = "=$VERSION"
 TOML
 manifest=$(cargo metadata --quiet --format-version 1 --manifest-path "$BUILD/package/Cargo.toml" |
-    grep -o "[^\"]*/etcd-client-$VERSION/Cargo.toml" | head -n 1) || skip "the crate is not available here"
+    grep -o "[^\"]*/etcd-client-$VERSION/Cargo.toml" | sed -n 1p) || skip "the crate is not available here"
 cargo_test=(env CARGO_PROFILE_DEV_DEBUG=0 nice cargo test --quiet --locked --manifest-path "$manifest"
     --target-dir "$BUILD" --test client --test namespace)
 if [ -z "${ISOLATED:-}" ]; then

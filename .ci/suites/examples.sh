@@ -51,7 +51,7 @@ lock_shared() {
 }
 # True if two clients hold the lock `job` or wait for it. The range is `job/` to `job0`.
 two_wait() {
-    curl -fsS -d '{"key":"am9iLw==","range_end":"am9iMA==","count_only":true}' "$REVGATE_ENDPOINT/v3/kv/range" | grep -q '"count":"2"'
+    curl -fsS -d '{"key":"am9iLw==","range_end":"am9iMA==","count_only":true}' "$REVGATE_ENDPOINT/v3/kv/range" | contains '"count":"2"'
 }
 check "lock.sh runs one job at a time" lock_shared
 check "lock.sh returns the exit code of the command" test "$(examples/lock.sh job sh -c 'exit 7' || echo $?)" = 7

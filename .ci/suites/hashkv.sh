@@ -14,18 +14,16 @@ trap 'stop_etcd; clean_up' EXIT
 
 have curl curl && have python3 python3 && ETCD=$(.ci/fetch-etcd) || skip "curl, python3 or etcd is not available here"
 
-free_port() { python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])'; }
-
 start_etcd() {
-    ETCD_PORT=$(free_port)
+    ETCD_PORT=$(tests/free-port)
     local peer tries
-    peer="http://127.0.0.1:$(free_port)"
+    peer="http://127.0.0.1:$(tests/free-port)"
     "$ETCD" --data-dir "$WORK/etcd" --listen-client-urls "http://127.0.0.1:$ETCD_PORT" \
         --advertise-client-urls "http://127.0.0.1:$ETCD_PORT" --listen-peer-urls "$peer" \
         --initial-advertise-peer-urls "$peer" --initial-cluster "default=$peer" >"$WORK/etcd.log" 2>&1 &
     ETCD_PID=$!
     for tries in $(seq 300); do
-        if curl -fsS "http://127.0.0.1:$ETCD_PORT/health" 2>/dev/null | grep -q '"true"'; then return 0; fi
+        if curl -fsS "http://127.0.0.1:$ETCD_PORT/health" 2>/dev/null | contains '"true"'; then return 0; fi
         if ! kill -0 "$ETCD_PID" 2>/dev/null; then break; fi
         sleep 0.1
     done

@@ -45,10 +45,11 @@ start_image() {
     local command log="$WORK/server.log" tries
     read -ra command <<<"$(words "$(instruction ENTRYPOINT)") $(words "$(instruction CMD)")"
     command=("${command[@]/0.0.0.0:2379/127.0.0.1:0}")
+    : >"$log"
     env -i "$(command -v chroot)" --userspec="$(instruction USER)" "$TREE" "${command[@]}" >"$log" 2>&1 &
     SERVER_PID=$!
     for tries in $(seq 600); do
-        PORT=$(sed -nE 's|.*http://127\.0\.0\.1:([1-9][0-9]*).*|\1|p' "$log" | head -n 1)
+        PORT=$(sed -nE 's|.*http://127\.0\.0\.1:([1-9][0-9]*).*|\1|p' "$log" | sed -n 1p)
         if [ -n "$PORT" ] && curl -fsS "http://127.0.0.1:$PORT/readyz" >/dev/null 2>&1; then return 0; fi
         kill -0 "$SERVER_PID" 2>/dev/null || break
         sleep 0.1
@@ -58,7 +59,7 @@ start_image() {
 }
 write_and_read() {
     curl -fsS "http://127.0.0.1:$PORT/v3/kv/put" -d '{"key":"Zm9v","value":"YmFy"}' >/dev/null &&
-        curl -fsS "http://127.0.0.1:$PORT/v3/kv/range" -d '{"key":"Zm9v"}' | grep -q '"value":"YmFy"'
+        curl -fsS "http://127.0.0.1:$PORT/v3/kv/range" -d '{"key":"Zm9v"}' | contains '"value":"YmFy"'
 }
 
 # The backup job connects to a host name. A static binary must resolve it without system libraries.

@@ -36,6 +36,7 @@ cut -d ' ' -f 1 "$WORK/left-out" >"$WORK/left-out-names"
 
 cargo test --quiet --lib --no-run
 mkfifo "$WORK/stdin"
+: >"$WORK/server.log"
 cargo test --quiet --lib -- --ignored --exact --nocapture api::tests::interop::serve_until_stdin_closes \
     <"$WORK/stdin" >"$WORK/server.log" 2>&1 &
 SERVER_PID=$!

@@ -29,7 +29,7 @@ request() { curl -fsS --max-time 5 "$@"; }
 returns() { [ "$(request "$2")" = "$1" ]; }
 
 # Prometheus finds a target that registers itself.
-finds_target() { request "http://127.0.0.1:$PROMETHEUS_PORT/api/v1/targets" 2>/dev/null | grep -q '"__address__":"10.0.0.7:9100"'; }
+finds_target() { request "http://127.0.0.1:$PROMETHEUS_PORT/api/v1/targets" 2>/dev/null | contains '"__address__":"10.0.0.7:9100"'; }
 prometheus_recipe() {
     bash -euc "$(recipe Prometheus sh)" || return 1
     recipe Prometheus yaml | sed 's/^    http_sd_configs:/&\n    # The first refresh is immediate./' >"$WORK/prometheus.yml"
@@ -43,7 +43,7 @@ prometheus_recipe() {
 collector_recipe() {
     local put url
     printf 'receivers:\n  otlp:\n' >"$WORK/collector.yaml"
-    put=$(recipe OpenTelemetry sh | head -n 1)
+    put=$(recipe OpenTelemetry sh | sed -n 1p)
     url=$(recipe OpenTelemetry sh | sed -n 's/^otelcol --config=//p')
     (cd "$WORK" && bash -euc "$put") && [ -n "$url" ] && request "$url" | cmp - "$WORK/collector.yaml"
 }
@@ -59,14 +59,14 @@ terraform_recipe() {
     (
         cd "$WORK/terraform"
         terraform init -no-color && terraform apply -no-color -auto-approve &&
-            request "http://127.0.0.1:$PORT/kv/terraform/app" | grep -q '"input": *{' || exit 1
+            request "http://127.0.0.1:$PORT/kv/terraform/app" | contains '"input": *{' || exit 1
         request -X PUT -d '{"ID":"1234","Who":"another run","Created":"2026-01-01T00:00:00Z"}' "$lock" || exit 1
         sed -i s/one/two/ main.tf
         if terraform apply -no-color -auto-approve >locked.log 2>&1; then exit 1; fi
         cat locked.log
-        request "${lock/lock/kv}/?as=values" | grep -q '"Who":"another run"' || exit 1
+        request "${lock/lock/kv}/?as=values" | contains '"Who":"another run"' || exit 1
         grep -q 'already locked: ID=1234' locked.log && terraform force-unlock -no-color -force 1234 &&
-            terraform apply -no-color -auto-approve && terraform state pull | grep -q '"two"'
+            terraform apply -no-color -auto-approve && terraform state pull | contains '"two"'
     )
 }
 
@@ -89,7 +89,7 @@ PY
 
 # Open Policy Agent requests a bundle with `If-None-Match`, and waits for the next version. It requires the header
 # `Content-Type` even in a 304 response.
-decides() { request "http://127.0.0.1:$OPA_PORT/v1/data/app/version" 2>/dev/null | grep -q "\"result\":$1"; }
+decides() { request "http://127.0.0.1:$OPA_PORT/v1/data/app/version" 2>/dev/null | contains "\"result\":$1"; }
 publish_bundle() {
     local commands
     commands=$(recipe "Open Policy Agent" sh)
@@ -125,7 +125,7 @@ cron_recipe() (
 )
 
 # The script of the pod creates the file, replaces it after a change, and continues after a restart of the server.
-contains() { [ "$(cat "$WORK/settings/nginx.conf" 2>/dev/null)" = "$1" ]; }
+file_is() { [ "$(cat "$WORK/settings/nginx.conf" 2>/dev/null)" = "$1" ]; }
 pod_recipe() {
     local url="http://127.0.0.1:$PORT/kv/app/nginx.conf"
     recipe "Kubernetes" yaml >"$WORK/pod.yaml"
@@ -134,17 +134,16 @@ pod_recipe() {
     mkdir "$WORK/settings"
     (cd "$WORK/settings" && exec setsid sh "$WORK/follow.sh") &
     PROGRAM_PID=$!
-    request -X PUT -d one "$url" && eventually contains one && request -X PUT -d two "$url" && eventually contains two &&
+    request -X PUT -d one "$url" && eventually file_is one && request -X PUT -d two "$url" && eventually file_is two &&
         stop_revgate && start_revgate "$WORK/data" --listen-client-urls "http://127.0.0.1:$PORT" &&
-        request -X PUT -d three "$url" && eventually contains three
+        request -X PUT -d three "$url" && eventually file_is three
     local status=$?
     kill -- "-$PROGRAM_PID"
     return "$status"
 }
 
-free_port() { python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])'; }
-PROMETHEUS_PORT=$(free_port)
-OPA_PORT=$(free_port)
+PROMETHEUS_PORT=$(tests/free-port)
+OPA_PORT=$(tests/free-port)
 OPA=${OPA:-$(command -v opa || true)}
 start_revgate "$WORK/data"
 if have prometheus prometheus; then

@@ -50,10 +50,10 @@ watch_without_deadline() {
 alarm_raised_and_cleared() {
     local member
     member=$(ask /v3/maintenance/status '{}' | sed -nE 's/.*"member_id":"([0-9]+)".*/\1/p')
-    ask /v3/maintenance/alarm "{\"action\":\"ACTIVATE\",\"memberID\":\"$member\",\"alarm\":\"NOSPACE\"}" | grep -q NOSPACE &&
-    ask /v3/kv/put '{"key":"c2NoZW1h"}' | grep -q '"code":8' &&
-    ask /v3/maintenance/alarm "{\"action\":\"DEACTIVATE\",\"memberID\":\"$member\",\"alarm\":\"NOSPACE\"}" | grep -q header &&
-    ask /v3/kv/put '{"key":"c2NoZW1h"}' | grep -q '"revision"'
+    ask /v3/maintenance/alarm "{\"action\":\"ACTIVATE\",\"memberID\":\"$member\",\"alarm\":\"NOSPACE\"}" | contains NOSPACE &&
+    ask /v3/kv/put '{"key":"c2NoZW1h"}' | contains '"code":8' &&
+    ask /v3/maintenance/alarm "{\"action\":\"DEACTIVATE\",\"memberID\":\"$member\",\"alarm\":\"NOSPACE\"}" | contains header &&
+    ask /v3/kv/put '{"key":"c2NoZW1h"}' | contains '"revision"'
 }
 check "a watch without a timeout stays open" watch_without_deadline
 check "an alarm can be raised and disarmed" alarm_raised_and_cleared

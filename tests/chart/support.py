@@ -106,9 +106,7 @@ def containers(pod):
 
 
 def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
+    return int(subprocess.check_output(pathlib.Path(__file__).resolve().parents[1] / "free-port"))
 
 
 def environment(container, pod_name, secrets=None):

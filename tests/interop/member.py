@@ -2,7 +2,7 @@
 import base64
 import http.client
 import json
-import socket
+import pathlib
 import subprocess
 import time
 
@@ -24,9 +24,7 @@ def b64(text):
 
 
 def free_port():
-    with socket.socket() as holder:
-        holder.bind(("127.0.0.1", 0))
-        return holder.getsockname()[1]
+    return int(subprocess.check_output(pathlib.Path(__file__).resolve().parents[1] / "free-port"))
 
 
 def everything(member, revision):

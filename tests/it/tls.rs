@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::{Read, Write},
-    net::{SocketAddr, TcpListener, TcpStream},
+    net::{SocketAddr, TcpStream},
     os::unix::net::UnixStream,
     path::Path,
     sync::Arc,
@@ -170,7 +170,11 @@ fn http_and_https_share_a_port_and_a_unix_socket_serves_the_same_member() {
     sign(&authority, "member").write(dir.path());
     let (cert, key, socket) = (path("cert.pem"), path("key.pem"), path("socket"));
     // With port 0, each URL would get a different port. So the test lets the system choose a port first.
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    // The bound socket reserves the port. The server can still bind it, because this socket does not listen.
+    let reserved = tokio::net::TcpSocket::new_v4().unwrap();
+    reserved.set_reuseaddr(true).unwrap();
+    reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let port = reserved.local_addr().unwrap().port();
     let urls = format!("http://127.0.0.1:{port},https://127.0.0.1:{port},unix://{socket}");
     let flags = ["--listen-client-urls", &urls, "--cert-file", &cert, "--key-file", &key];
     let server = Server::start_with(&dir.path().join("data"), &flags);
