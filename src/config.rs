@@ -93,7 +93,22 @@ pub struct TlsFiles {
 /// Peer URLs of the members of a new cluster, by name.
 pub type InitialCluster = std::collections::BTreeMap<String, Vec<String>>;
 
-/// Settings for the connections between members. A cluster with a single voter does not use them.
+/// Maximum number of voters in a cluster.
+pub const VOTERS_MAX: usize = 9;
+
+/// Behavior of a member with an empty data dir.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum FirstStart {
+    /// Join if one of the initial members has a cluster, and create a cluster if all of them are empty.
+    #[default]
+    CreateOrJoin,
+    /// Only create a cluster.
+    Create,
+    /// Only join a cluster.
+    Join,
+}
+
+/// Settings for the membership, and for the connections between members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerConfig {
     /// Addresses to listen on.
@@ -104,6 +119,16 @@ pub struct PeerConfig {
     pub allowed_names: Vec<String>,
     /// The certificate of a peer must be valid for one of these hosts. An empty list allows all.
     pub allowed_hosts: Vec<String>,
+    /// Behavior with an empty data dir.
+    pub first_start: FirstStart,
+    /// True if the peer URLs of this member are configured, and not the default.
+    pub has_advertised_urls: bool,
+    /// True to join as a new member if this member was removed before its start.
+    pub rejoin: bool,
+    /// True to remove all other members at the start.
+    pub force_new_cluster: bool,
+    /// Maximum number of learners that are not promoted automatically.
+    pub learners_max: usize,
 }
 
 /// List of allowed values: page origins (CORS), or host names of requests.

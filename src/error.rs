@@ -234,8 +234,12 @@ pub enum ApiError {
     /// Too few of the remaining voters have ever been started, so they could not form a majority.
     #[error("etcdserver: re-configuration failed due to not enough started members")]
     NotEnoughStartedMembers,
-    #[error("etcdserver: voting members cannot be added or removed yet: restore a snapshot into a new cluster")]
-    VoterChangeUnsupported,
+    /// After the change of the membership, the reachable voters would not form a majority.
+    #[error("etcdserver: unhealthy cluster")]
+    UnhealthyCluster,
+    /// A change of the membership is not possible in the current state. The text says what to do.
+    #[error("{0}")]
+    MembershipRefused(String),
     #[error("etcdserver: bad leader transferee")]
     BadLeaderTransferee,
     #[error("etcdserver: wrong downgrade target version format")]
@@ -355,7 +359,7 @@ impl ApiError {
             | ApiError::TooManyLearners
             | ApiError::MemberNotLearner
             | ApiError::LearnerNotReady
-            | ApiError::VoterChangeUnsupported
+            | ApiError::MembershipRefused(_)
             | ApiError::BadLeaderTransferee
             | ApiError::DowngradeInProgress
             | ApiError::NotEnoughStartedMembers
@@ -381,6 +385,7 @@ impl ApiError {
             // A full disk is temporary, and other members may have space: clients should retry, possibly elsewhere.
             | ApiError::DiskFull(_)
             | ApiError::AnswerDropped { .. }
+            | ApiError::UnhealthyCluster
             | ApiError::Stopped
             | ApiError::Timeout
             | ApiError::TimeoutWaitApplied => Code::Unavailable,

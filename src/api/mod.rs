@@ -155,10 +155,7 @@ impl HttpServer {
         });
         let metrics_routers = workers.pool().for_each_thread(|| router::for_metrics(&api));
         let wanted = ConnectionLimits { clients: options.connections_max, metrics: METRICS_CONNECTIONS_MAX };
-        let limits = ConnectionLimits::within_process_limit(
-            wanted,
-            if api.services.has_peers() { peer::DESCRIPTORS } else { 0 },
-        );
+        let limits = ConnectionLimits::within_process_limit(wanted, peer::DESCRIPTORS, api.services.has_peers());
         let of_clients = Arc::new(Connections::new(limits.clients));
         let of_metrics = Arc::new(Connections::new(limits.metrics));
         for (socket, accepts, serves) in bound {

@@ -3,7 +3,11 @@
 //! Every command passes the same checks in the same order: validation, limits, permissions, the NOSPACE alarm. A client
 //! without permission therefore gets a permission error even if the quota is exceeded.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use tokio::sync::oneshot;
 
@@ -27,6 +31,7 @@ use crate::{
     auth::Identity,
     config::Config,
     error::ApiError,
+    members::{FEATURE_LEVEL, Members, NewMember},
     metrics::{Metrics, Time},
     mvcc::{Callback, ChangeSet, KeyRange, LogPosition, Replacement},
     proto::{
@@ -72,6 +77,17 @@ impl Applier {
         self.position
     }
 
+    /// Returns the member list.
+    pub fn members(&self) -> &Arc<Members> {
+        &self.state.members
+    }
+
+    /// Sets the member list to the Raft membership of the entry that is applied next.
+    pub fn set_membership(&mut self, all: &BTreeMap<u64, NewMember>, voters: &BTreeSet<u64>) {
+        self.state.store.stage(self.state.members.set_membership(all, voters));
+        self.metrics.set_members(&self.state);
+    }
+
     /// Returns the time spent on passing changes to the watch hub since the last call.
     pub fn take_notify_time(&mut self) -> Duration {
         std::mem::take(&mut self.notify_time)
@@ -85,6 +101,7 @@ impl Applier {
         // The permissions come first, so that no client reads new data with old permissions.
         records.restore(&self.state)?;
         self.metrics.set_auth_revision(&self.state);
+        self.metrics.set_members(&self.state);
         self.position = file.position();
         let (hub, revision) = (self.state.hub.clone(), file.revision());
         let notify = move |result: Result<_, _>| done(result.inspect(move |_| hub.skip_to(revision)));
@@ -178,6 +195,11 @@ impl Applier {
             Request::PageKeySet(request) => Ok(cluster::set_page_key(state, request)?),
             Request::ClusterMemberAttrSet(request) => Ok(cluster::set_attributes(state, request)?),
             Request::DowngradeInfoSet(request) => Ok(cluster::set_downgrade(state, request)?),
+            Request::FeatureLevelSet(level @ ..=FEATURE_LEVEL) => {
+                state.store.stage(vec![state.members.raise_feature_level(*level)]);
+                Ok(Applied::FeatureLevel)
+            }
+            Request::FeatureLevelSet(_) => Err(Failure::Fatal(FatalCause::UnknownCommand)),
             // Queries do not go through the log, and checkpoints do not exist yet.
             Request::Range(_) | Request::LeaseCheckpoint(_) => Err(Failure::Fatal(FatalCause::UnknownCommand)),
             _ => {

@@ -18,7 +18,7 @@ pub(super) fn add_member(state: &ReplicatedState, member: &pb::Member) -> Result
         client_urls: member.client_ur_ls.clone(),
         is_learner: member.is_learner,
     };
-    state.store.stage(vec![state.members.add(member)?]);
+    state.store.stage(vec![state.members.add_legacy_learner(member)?]);
     Ok(Applied::Members(state.members.list()))
 }
 
@@ -28,7 +28,7 @@ pub(super) fn update_member(state: &ReplicatedState, request: &MemberUpdateReque
 }
 
 pub(super) fn remove_member(state: &ReplicatedState, request: MemberRemoveRequest) -> Result<Applied, ApiError> {
-    state.store.stage(state.members.remove(request.id)?);
+    state.store.stage(state.members.remove_legacy_learner(request.id)?);
     Ok(Applied::Members(state.members.list()))
 }
 

@@ -37,7 +37,7 @@ pub(super) struct ApplyMetrics {
     txns: IntCounter,
     auth_revision: IntGauge,
     known_peers: IntGaugeVec,
-    local_id: String,
+    is_learner: IntGauge,
 }
 
 impl ApplyMetrics {
@@ -53,10 +53,10 @@ impl ApplyMetrics {
             txns: metrics.txn_total.clone(),
             auth_revision: metrics.auth_revision.clone(),
             known_peers: metrics.known_peers.clone(),
-            local_id: format!("{:x}", state.members.local_id()),
+            is_learner: metrics.is_learner.clone(),
         };
         apply_metrics.set_auth_revision(state);
-        state.members.list().iter().for_each(|member| apply_metrics.add_peer(member.id));
+        apply_metrics.set_members(state);
         apply_metrics
     }
 
@@ -64,15 +64,6 @@ impl ApplyMetrics {
     pub(super) fn observe(&self, command: &InternalRaftRequest, took: Duration, success: bool) {
         let operation = operation(command);
         self.durations[operation][usize::from(success)].observe(took.as_secs_f64());
-        match &command.request {
-            Some(Request::MemberAdd(member)) if success => self.add_peer(member.id),
-            Some(Request::MemberRemove(request)) if success => {
-                // Removes the series of the removed member, so that the number of series stays bounded. Fails if there
-                // is none.
-                let _ = self.known_peers.remove_label_values(&[&self.local_id, &format!("{:x}", request.id)]);
-            }
-            _ => {}
-        }
         if took > self.slow_min {
             self.slow.inc();
             tracing::warn!(
@@ -97,8 +88,13 @@ impl ApplyMetrics {
         self.auth_revision.set(i64::try_from(state.auth.revision()).unwrap_or(i64::MAX));
     }
 
-    fn add_peer(&self, id: u64) {
-        self.known_peers.with_label_values(&[&self.local_id, &format!("{id:x}")]).set(1);
+    pub(super) fn set_members(&self, state: &ReplicatedState) {
+        let local_id = state.members.local_id();
+        self.known_peers.reset();
+        for member in state.members.list() {
+            self.known_peers.with_label_values(&[format!("{local_id:x}"), format!("{:x}", member.id)]).set(1);
+        }
+        self.is_learner.set(i64::from(!state.members.voters().contains(&local_id)));
     }
 }
 
@@ -117,6 +113,7 @@ fn operation(command: &InternalRaftRequest) -> usize {
         Some(
             Request::MemberAdd(_)
             | Request::MemberUpdate(_)
+            | Request::FeatureLevelSet(_)
             | Request::MemberRemove(_)
             | Request::ClusterMemberAttrSet(_),
         ) => 10,

@@ -87,6 +87,8 @@ pub enum Applied {
     Members(Vec<Member>),
     /// A downgrade that was started or canceled.
     Downgrade,
+    /// The feature level of the cluster was raised.
+    FeatureLevel,
     /// The key for page tokens was set, or it already existed.
     PageKey,
     /// An authenticated user, with its new token.

@@ -8,12 +8,17 @@ use crate::config::AUTH_TOKEN_TTL_DEFAULT;
 
 use super::units::{parse_bytes, parse_duration};
 
+/// Default URL for peers, as in etcd.
+pub(super) const PEER_URL_DEFAULT: &str = "http://localhost:2380";
+
 /// Initial state of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum ClusterState {
-    /// Start a new cluster with this member, or continue with existing data.
+    /// Join if a member of --initial-cluster has a cluster. Create one if all of them are empty.
+    Auto,
+    /// Only create a cluster.
     New,
-    /// Continue with existing data, which is required.
+    /// Only join a cluster.
     Existing,
 }
 
@@ -286,20 +291,38 @@ pub(super) struct ServeFlags {
     #[arg(long, value_name = "NAME=URL,…")]
     pub(super) initial_cluster: Option<String>,
 
-    /// Start a new cluster if there is no data, or require existing data.
-    #[arg(long, value_name = "STATE", value_enum, default_value_t = ClusterState::New)]
+    /// Create or join a cluster if the data dir is empty.
+    #[arg(long, value_name = "STATE", value_enum, default_value_t = ClusterState::Auto)]
     pub(super) initial_cluster_state: ClusterState,
 
     /// Token that distinguishes clusters with equal URLs. Member and cluster ids depend on it.
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     pub(super) initial_cluster_token: String,
 
-    /// URLs to listen on for peers. A cluster of one member does not open them.
-    #[arg(long, value_name = "URLS", default_value = "http://localhost:2380")]
+    /// If this member was removed, set its data aside at the next start and join as a new member.
+    #[arg(
+        long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
+        default_value_t = false, default_missing_value = "true"
+    )]
+    pub(super) rejoin: bool,
+
+    /// Remove all other members, to recover from a lost quorum. A NAME limits this to that member.
+    #[arg(
+        long, value_name = "BOOL|NAME", num_args = 0..=1, require_equals = true,
+        default_value = "false", default_missing_value = "true"
+    )]
+    pub(super) force_new_cluster: String,
+
+    /// Maximum number of learners that are not promoted automatically.
+    #[arg(long, value_name = "COUNT", default_value_t = 1)]
+    pub(super) max_learners: usize,
+
+    /// URLs to listen on for peers. Closed while there are neither other members nor peer TLS.
+    #[arg(long, value_name = "URLS", default_value = PEER_URL_DEFAULT)]
     pub(super) listen_peer_urls: String,
 
     /// Peer URLs that this member advertises. Its id depends on them.
-    #[arg(long, value_name = "URLS", default_value = "http://localhost:2380")]
+    #[arg(long, value_name = "URLS", default_value = PEER_URL_DEFAULT)]
     pub(super) initial_advertise_peer_urls: String,
 
     /// Certificate for connections from and to peers (PEM). Reloaded when the file changes.

@@ -61,6 +61,11 @@ fn to_text(inspected: &Inspected) -> String {
         size(pages.longest_free_run_pages),
         size(pages.free_tail_pages),
     );
+    match &inspected.last_entry {
+        Some(Ok((term, index))) => text += &format!("last log entry: term {term}, index {index}\n\n"),
+        Some(Err(error)) => text += &format!("last log entry: unknown, {error}\n\n"),
+        None => {}
+    }
     let page_types = [
         ("meta", pages.meta_pages),
         ("branch", pages.branch_pages),
@@ -138,7 +143,9 @@ fn to_json(inspected: &Inspected) -> Value {
             "newestValueBytes": size.newest_value_bytes,
         })
     };
+    let last_entry = inspected.last_entry.clone().and_then(Result::ok);
     json!({
+        "lastLogEntry": last_entry.map(|(term, index)| json!({ "term": term, "index": index })),
         "fileBytes": pages.file_bytes,
         "pageBytes": pages.page_bytes,
         "pages": {

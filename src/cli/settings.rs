@@ -136,12 +136,13 @@ fn check_elections(flags: &ServeFlags) -> Result<(), FlagError> {
     Ok(())
 }
 
-/// Checks that data exists if the cluster state is `existing`, so that a wrong data directory does not start a new,
-/// empty cluster.
+/// Checks that a member with the cluster state `existing` has data or other members. A wrong data directory must not
+/// start a new, empty cluster.
 pub(super) fn check_existing(flags: &ServeFlags) -> Result<(), FlagError> {
-    if flags.initial_cluster_state == ClusterState::Existing && !flags.data_dir.join("member").exists() {
+    let is_alone = config(flags)?.initial_cluster.len() == 1;
+    if flags.initial_cluster_state == ClusterState::Existing && is_alone && !flags.data_dir.join("member").exists() {
         let problem = format!(
-            "\"existing\", but there is no data in {}; joining a running cluster is not supported yet: use \"new\", or \
+            "\"existing\", but there is no data in {}: list the members to join in --initial-cluster, or \
              correct --data-dir",
             flags.data_dir.display()
         );

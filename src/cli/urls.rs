@@ -2,12 +2,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use crate::config::{InitialCluster, ListenAddress, ListenUrl};
+use crate::config::{InitialCluster, ListenAddress, ListenUrl, VOTERS_MAX};
 
 /// Maximum number of URLs in one flag.
 const URLS_MAX: usize = 64;
-/// Maximum number of members in a new cluster.
-const MEMBERS_MAX: usize = 9;
 
 /// Splits a comma-separated list and checks that each item is a URL with a supported scheme.
 pub(super) fn url_list(text: &str) -> Result<Vec<String>, String> {
@@ -88,7 +86,7 @@ pub(super) fn initial_cluster(
     }
     cluster.values_mut().for_each(|urls| urls.sort_unstable());
     match cluster.get(name) {
-        _ if cluster.len() > MEMBERS_MAX => Err(format!("at most {MEMBERS_MAX} members are allowed")),
+        _ if cluster.len() > VOTERS_MAX => Err(format!("at most {VOTERS_MAX} members are allowed")),
         None => Err(format!("this member, {name} (--name), is not listed")),
         Some(urls) if *urls != peer_urls => {
             Err("the URLs differ from those of --initial-advertise-peer-urls".to_owned())

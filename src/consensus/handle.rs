@@ -14,7 +14,7 @@ use super::{
     leadership::Follower,
     proposer::ProposalCost,
     raft_thread::{self, ConsensusOptions, Member, Parts},
-    transport::{NoPeers, Transport},
+    transport::{NoPeers, PeerError, Transport},
 };
 use crate::{
     apply::{Applied, Applier, growth_bytes, validate},
@@ -169,7 +169,7 @@ impl Consensus {
     ///
     /// While the disk is full, only commands that free space are accepted, and only while the log's reserve lasts. A
     /// record that does not fit would block itself and all later records.
-    fn check_disk_space(&self, command: &InternalRaftRequest, bytes: u64) -> Result<(), ApiError> {
+    pub(super) fn check_disk_space(&self, command: &InternalRaftRequest, bytes: u64) -> Result<(), ApiError> {
         let Some(reason) = self.disk_full_reason().or_else(|| self.predict_disk_full(bytes)) else { return Ok(()) };
         let grows = command.request.as_ref().is_some_and(|request| growth_bytes(request) > 0);
         let reserve = &self.inner.member.reserve;
@@ -264,6 +264,31 @@ impl Consensus {
     /// Sends a request to the leader. Returns `None` if the call fails, or if no other member is the leader.
     pub async fn ask_leader(&self, request: control_request::Request) -> Option<control_response::Response> {
         self.inner.member.leadership.ask_leader(request).await
+    }
+
+    /// Sends a request that must not be executed twice to the leader, which must be another member.
+    ///
+    /// # Errors
+    /// Fails with [`ApiError::NotLeader`] if the request was not sent, and with [`ApiError::Timeout`] if its outcome is
+    /// unknown.
+    pub async fn forward(
+        &self,
+        request: control_request::Request,
+        limit: Duration,
+    ) -> Result<control_response::Response, ApiError> {
+        let Member { leadership, status, .. } = &self.inner.member;
+        let leader = leadership.leader.borrow().filter(|leader| *leader != status.member_id);
+        leadership.peers.get(leader.ok_or(ApiError::NotLeader)?).call_within(limit, request).await.map_err(|error| {
+            match error {
+                PeerError::NotSent(_) => ApiError::NotLeader,
+                PeerError::Unknown(_) => ApiError::Timeout,
+            }
+        })
+    }
+
+    /// Transfers the leadership to the voter with the longest log, if possible. `reason` is for the log message.
+    pub async fn resign(&self, reason: &str) {
+        self.inner.member.leadership.resign(0, reason).await;
     }
 
     /// Waits until a request that no leader has accepted should be tried again. Fails if the deadline is too close.

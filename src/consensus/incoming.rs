@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     error::ApiError,
+    members::FEATURE_LEVEL,
     proto::peerpb::{self as pb, control_request::Request, control_response::Response, snapshot_response::Outcome},
 };
 
@@ -49,8 +50,13 @@ impl Consensus {
             Request::ReadIndex(_) => read_index::confirm(&member.raft).await.map(Response::ReadIndex),
             Request::CanLead(_) if member.status.is_retiring() => Err(ApiError::Stopped),
             Request::CanLead(_) => self.disk_full_reason().map_or(Ok(DONE), |reason| Err(ApiError::DiskFull(reason))),
+            Request::FeatureLevel(_) => Ok(Response::FeatureLevel(FEATURE_LEVEL)),
             // The layers above handle these requests.
-            Request::Lease(_) | Request::Token(_) | Request::Bootstrap(_) => Err(ApiError::UnknownMethod),
+            Request::Lease(_)
+            | Request::Token(_)
+            | Request::Bootstrap(_)
+            | Request::Membership(_)
+            | Request::Removed(_) => Err(ApiError::UnknownMethod),
         }
     }
 
@@ -92,6 +98,10 @@ impl Consensus {
     fn admit(&self, request: pb::AppendRequest) -> Option<AppendEntriesRequest<TypeConfig>> {
         let member = &self.inner.member;
         member.status.heard_from_leader(request.vote?.term, request.committed.unwrap_or_default().index);
+        // Initial members write the first entry themselves. A member that joins later must wait for a snapshot.
+        if member.status.last_log() == 0 && request.previous.is_none() && !request.entries.is_empty() {
+            return None;
+        }
         let bytes: u64 = request.entries.iter().map(|entry| entry.data.len() as u64).sum();
         // A follower needs less free disk space to accept an entry than the leader needs to propose it. Replication
         // therefore continues when all disks are nearly full.

@@ -7,7 +7,7 @@ use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use openraft::{Instant as _, ServerState, async_runtime::watch::WatchReceiver as _};
 use tokio::{
-    sync::watch,
+    sync::{Mutex, watch},
     time::{Instant, sleep, timeout, timeout_at},
 };
 
@@ -36,6 +36,8 @@ pub struct Follower {
     pub matched: u64,
     /// True if the follower has responded within the election timeout.
     pub is_reachable: bool,
+    /// True unless the follower is a learner.
+    pub is_voter: bool,
 }
 
 pub(super) struct Leadership {
@@ -46,6 +48,9 @@ pub(super) struct Leadership {
     pub(super) election_timeout: Duration,
     /// Id of the leader; `None` if there is none.
     pub(super) leader: watch::Sender<Option<u64>>,
+    /// Held while a transfer starts, and while the membership changes. A transfer to a member that has just been
+    /// removed would never end.
+    pub(super) reconfiguring: Mutex<()>,
 }
 
 impl Leadership {
@@ -57,6 +62,7 @@ impl Leadership {
             let now = server.borrow_and_update().clone();
             let (term, is_elected) = (now.vote.leader_id.term, now.state == ServerState::Leader);
             let is_sole = is_sole_voter(now.membership_config.membership(), local_id);
+            self.peers.retain(|id| now.membership_config.membership().get_node(&id).is_some());
             let leads = is_elected && (is_sole || self.has_quorum());
             let has_contact = self.status.has_heard_within(self.election_timeout);
             let leader = now.current_leader.filter(|leader| if *leader == local_id { leads } else { has_contact });
@@ -134,6 +140,7 @@ impl Leadership {
         let answered = |id| *metrics.heartbeat.as_ref()?.get(id)?;
         let followers = others.map(|(id, matched)| Follower {
             id: *id,
+            is_voter: metrics.membership_config.voter_ids().any(|voter| voter == *id),
             matched: matched.map_or(0, |matched| position_of(&matched).index),
             is_reachable: answered(id).is_some_and(|answered| answered.elapsed() < self.election_timeout),
         });
@@ -155,7 +162,16 @@ impl Leadership {
         let Ok(Response::Done(_)) = self.peers.get(target).call(Request::CanLead(Empty {})).await else {
             return Err(ApiError::BadLeaderTransferee);
         };
-        self.raft.trigger().transfer_leader(target).await.map_err(|_| ApiError::Stopped)?;
+        {
+            let _reconfiguring = self.reconfiguring.lock().await;
+            let is_voter = self
+                .raft
+                .with_raft_state(move |state| state.membership_state.effective().voter_ids().any(|id| id == target));
+            if !is_voter.await.map_err(|_| ApiError::Stopped)? {
+                return Err(ApiError::BadLeaderTransferee);
+            }
+            self.raft.trigger().transfer_leader(target).await.map_err(|_| ApiError::Stopped)?;
+        }
         let mut leader = self.leader.subscribe();
         let elected = timeout(2 * self.election_timeout, leader.wait_for(|leader| *leader == Some(target))).await;
         elected.map(drop).map_err(|_| ApiError::Timeout)
@@ -164,7 +180,7 @@ impl Leadership {
     /// Transfers the leadership to a follower that has the entry at `index_min`. Prefers the one with the longest log.
     pub(super) async fn resign(&self, index_min: u64, reason: &str) {
         let mut followers = self.followers();
-        followers.retain(|follower| follower.is_reachable && follower.matched >= index_min);
+        followers.retain(|follower| follower.is_voter && follower.is_reachable && follower.matched >= index_min);
         followers.sort_by_key(|follower| Reverse(follower.matched));
         for Follower { id, .. } in followers {
             match self.transfer(id).await {

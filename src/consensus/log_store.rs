@@ -3,8 +3,8 @@
 //! An entry is readable as soon as `append` returns, and durable when its callback runs. The write-ahead log has a
 //! single queue, which keeps all records in order.
 //!
-//! The newest entries are also in memory. If this member is the only voter, all older entries are purged. If there are
-//! other voters, older entries stay on the disk for a while, so that a follower that was away can catch up.
+//! The newest entries are also in memory. If this is the only member, all older entries are purged. If there are
+//! other members, older entries stay on the disk for a while, so that a follower that was away can catch up.
 
 use std::{
     fmt::Debug,
@@ -53,12 +53,14 @@ const READ_BYTES_MAX: usize = 1024 * 1024;
 /// batches new requests and applies earlier entries.
 const APPEND_INLINE_BYTES_MAX: usize = 64 * 1024;
 
-/// Settings that only matter if there are other voters.
+/// Settings for reading and purging old entries.
 #[derive(Debug, Default)]
 pub(super) struct ReplicationOptions {
     pub(super) disk_thread: DiskThread,
     /// Size of a log segment, in bytes. A purge keeps at least two segments for followers.
     pub(super) segment_bytes: u64,
+    /// Without other members, a log with more entries than the end of this range is purged down to its start.
+    pub(super) kept_entries: Option<Range<u64>>,
 }
 
 /// Log storage. Cheap to clone. All clones share one log.
@@ -172,10 +174,10 @@ impl LogStore {
     /// Removes entries from memory, or requests a purge, if the entries are too large.
     pub(super) fn limit_size(&self) {
         let Shared { cache, status, durable, .. } = &*self.shared;
-        let is_sole_voter = status.is_sole_voter();
+        let is_only_member = status.is_only_member();
         let mut cache = cache.lock();
-        if cache.bytes > CACHE_BYTES_MAX {
-            if is_sole_voter {
+        if cache.bytes > CACHE_BYTES_MAX || (is_only_member && self.purge_point_by_count(&cache).is_some()) {
+            if is_only_member {
                 return self.request_purge();
             }
             // The library's index of an entry is one less than that of the log.
@@ -183,6 +185,13 @@ impl LogStore {
                 cache.evict(last);
             }
         }
+    }
+
+    /// Returns the library's index of the last entry to purge if the log has too many entries.
+    fn purge_point_by_count(&self, cache: &EntryCache) -> Option<u64> {
+        let kept =
+            self.shared.replication.kept_entries.as_ref().filter(|kept| cache.entries.len() as u64 > kept.end)?;
+        cache.last_log_id()?.index.checked_sub(kept.start)
     }
 
     /// Returns the size of the entries that a purge keeps for followers, in bytes. A follower that misses more than the
@@ -202,6 +211,11 @@ impl LogStore {
 
     pub(super) fn disk_thread(&self) -> &DiskThread {
         &self.shared.replication.disk_thread
+    }
+
+    /// Returns the position of the last entry.
+    pub(super) fn last_position(&self) -> LogPosition {
+        self.shared.cache.lock().last_log_id().as_ref().map(position_of).unwrap_or_default()
     }
 
     /// Returns the index of the last durable entry.
@@ -270,17 +284,25 @@ impl LogStore {
     pub(super) fn purge_point(&self, is_disk_full: bool, previous: u64, store_bytes: u64) -> Option<u64> {
         let Shared { cache, status, entries, .. } = &*self.shared;
         let cache = cache.lock();
-        if !is_disk_full && !status.is_sole_voter() {
+        if !is_disk_full && !status.is_only_member() {
+            // The log lacks the records of the initial members, so a new member must start from a snapshot.
+            if cache.purged.is_none() && status.has_learners() {
+                return Some(0);
+            }
             entries.first_within(2 * self.kept_bytes(store_bytes)).filter(|first| *first > previous + 2)?;
             let last = entries.first_within(self.kept_bytes(store_bytes))?.checked_sub(2)?;
             return cache.purged.is_none_or(|purged| purged.index < last).then_some(last);
         }
         let bytes_max = if is_disk_full { 0 } else { CACHE_BYTES_MAX / 2 };
-        let mut excess = cache.bytes.checked_sub(bytes_max).filter(|excess| *excess > 0)?;
+        let by_count = self.purge_point_by_count(&cache);
+        let mut excess = cache.bytes.saturating_sub(bytes_max);
+        if excess == 0 {
+            return by_count;
+        }
         for entry in &cache.entries {
             let bytes = memory_bytes(entry);
             if bytes >= excess {
-                return Some(entry.log_id.index);
+                return Some(entry.log_id.index).max(by_count);
             }
             excess -= bytes;
         }

@@ -39,6 +39,7 @@ pub(super) struct MemberStatus {
 #[derive(Debug, Default)]
 struct Role {
     sole_voter: bool,
+    has_learners: bool,
     /// Index of the newest membership in the log.
     membership_index: u64,
     /// Term in which this member is the leader, or 0 if it is not.
@@ -56,9 +57,14 @@ impl MemberStatus {
         self.ready.load(Ordering::Acquire)
     }
 
-    /// Returns true if this member is the only voter.
-    pub(super) fn is_sole_voter(&self) -> bool {
-        self.role.lock().sole_voter
+    /// Returns true if the cluster has no other voter and no learner.
+    pub(super) fn is_only_member(&self) -> bool {
+        let role = self.role.lock();
+        role.sole_voter && !role.has_learners
+    }
+
+    pub(super) fn has_learners(&self) -> bool {
+        self.role.lock().has_learners
     }
 
     /// Returns the current term if this member was elected in it, even if it has lost its quorum since.
@@ -127,6 +133,7 @@ impl MemberStatus {
     /// Records that a committed membership was applied.
     pub(super) fn membership_applied(&self, index: u64, membership: &Membership) {
         let mut role = self.role.lock();
+        role.has_learners = membership.learner_ids().next().is_some();
         // A newer membership in the log takes precedence.
         if index >= role.membership_index {
             role.sole_voter = is_sole_voter(membership, self.member_id);

@@ -14,11 +14,15 @@ mod incoming;
 mod leadership;
 mod log_store;
 mod member_status;
+mod membership;
 mod network;
+#[cfg(test)]
+pub(crate) mod pause;
 mod peers;
 mod proposer;
 mod raft_thread;
 mod read_index;
+mod recovery;
 #[cfg(test)]
 pub(crate) mod sim;
 mod snapshot;
@@ -33,9 +37,10 @@ pub use self::{
     error::ConsensusError,
     handle::{Consensus, Status},
     leadership::Follower,
+    membership::MembershipDraft,
     proposer::ProposalCost,
     raft_thread::{ConsensusOptions, Identity},
     transport::{PeerCall, PeerError, Transport},
     types::restored_voters,
-    wire::refusal,
+    wire::{read_refusal, refusal},
 };

@@ -4,7 +4,7 @@ use std::{future::ready, iter, sync::Arc, time::Duration};
 
 use futures_util::{Stream, StreamExt as _, future::BoxFuture, stream::BoxStream};
 use openraft::{
-    EmptyNode, RaftNetworkFactory,
+    RaftNetworkFactory,
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption},
     raft::{
@@ -21,13 +21,17 @@ use super::{
     types::{TypeConfig, Vote, position_of},
     wire,
 };
-use crate::proto::peerpb::{self as pb, control_request::Request, control_response::Response};
+use crate::{
+    members::{Members, NewMember},
+    proto::peerpb::{self as pb, control_request::Request, control_response::Response},
+};
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
 /// Creates the clients that the library uses.
 pub(super) struct Network {
     pub(super) peers: Peers,
+    pub(super) members: Arc<Members>,
     pub(super) status: Arc<MemberStatus>,
     pub(super) disk_thread: DiskThread,
     pub(super) heartbeat_interval: Duration,
@@ -36,7 +40,8 @@ pub(super) struct Network {
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = RaftClient;
 
-    async fn new_client(&mut self, target: u64, _: &EmptyNode) -> RaftClient {
+    async fn new_client(&mut self, target: u64, node: &NewMember) -> RaftClient {
+        self.members.set_appended_urls(target, &node.peer_urls);
         let (peer, disk_thread) = (self.peers.get(target), self.disk_thread.clone());
         RaftClient {
             peer,
@@ -47,11 +52,11 @@ impl RaftNetworkFactory<TypeConfig> for Network {
         }
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, node: &EmptyNode) -> RaftClient {
+    async fn new_heartbeat_client(&mut self, target: u64, node: &NewMember) -> RaftClient {
         RaftClient { sends_heartbeats: true, ..self.new_client(target, node).await }
     }
 
-    async fn new_snapshot_client(&mut self, target: u64, node: &EmptyNode) -> RaftClient {
+    async fn new_snapshot_client(&mut self, target: u64, node: &NewMember) -> RaftClient {
         let client = self.new_client(target, node).await;
         RaftClient { retry_interval: client.peer.election_timeout, ..client }
     }

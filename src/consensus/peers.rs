@@ -62,6 +62,24 @@ impl Peers {
         }
     }
 
+    /// Drops the state and the metrics of all members for which `is_member` is false.
+    pub(super) fn retain(&self, is_member: impl Fn(u64) -> bool) {
+        self.by_id.lock().retain(|id, peer| {
+            // The library may still use the peer, for example while it replicates the entry that removes it.
+            if is_member(*id) || Arc::strong_count(peer) > 1 {
+                return true;
+            }
+            // A removal fails only if the series does not exist.
+            let (metrics, name) = (&self.metrics, [&peer.name]);
+            let _ = metrics.active_peers.remove_label_values(&[&format!("{:x}", self.local_id), &peer.name]);
+            let _ = metrics.peer_round_trip_time.remove_label_values(&name);
+            let bytes = [&metrics.peer_sent_bytes, &metrics.peer_received_bytes];
+            let counts = [&metrics.peer_sent_failures, &metrics.snapshots_sent, &metrics.snapshots_failed];
+            bytes.iter().chain(&counts).for_each(|counters| _ = counters.remove_label_values(&name));
+            false
+        });
+    }
+
     pub(super) fn get(&self, id: u64) -> Arc<Peer> {
         let new = || {
             let (name, metrics) = (format!("{id:x}"), &self.metrics);

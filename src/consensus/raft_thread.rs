@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use openraft::{Config, EmptyNode, RaftState, SnapshotPolicy, async_runtime::watch::WatchReceiver};
+use openraft::{Config, RaftState, SnapshotPolicy, async_runtime::watch::WatchReceiver};
 use tokio::{
     runtime::Builder,
     sync::{Mutex, oneshot, watch},
@@ -28,6 +28,7 @@ use super::{
     peers::Peers,
     proposer::{ProposalQueue, proposal_queue},
     read_index::{self, ReadIndexQueue},
+    recovery,
     snapshot::{IncomingName, SnapshotReceiver},
     state_machine::{RaftHandle, StateMachine},
     transport::Transport,
@@ -36,6 +37,7 @@ use super::{
 use crate::{
     apply::Applier,
     disk::Disk,
+    members::{Members, NewMember},
     metrics::Metrics,
     mvcc::{LogPosition, Store},
     wal::{self, Wal, WalError},
@@ -56,8 +58,10 @@ pub struct ConsensusOptions {
     pub member_id: u64,
     /// Id of the cluster. Opening the log of another cluster fails.
     pub cluster_id: u64,
-    /// Ids of the voters with which the cluster was created.
+    /// Ids of the voters of a new cluster. Empty if this member joins a running cluster.
     pub initial_voters: BTreeSet<u64>,
+    /// True to remove all other members at the start, without asking them.
+    pub force_new_cluster: bool,
     /// Directory of the write-ahead log.
     pub wal_dir: PathBuf,
     /// Interval between heartbeats of the leader.
@@ -66,7 +70,7 @@ pub struct ConsensusOptions {
     pub election_timeout: Duration,
     /// Time after which a request fails with a timeout.
     pub request_timeout: Duration,
-    /// Number of entries between two purges of the log, if this member is the only voter.
+    /// Number of entries between two purges of the log, if this is the only member.
     pub snapshot_count: u64,
     /// Number of already applied entries to load from the log at startup, so that followers can catch up.
     pub snapshot_catchup_entries: u64,
@@ -76,12 +80,6 @@ pub struct ConsensusOptions {
     pub wals_max: usize,
     /// Maximum size of an encoded command, in bytes.
     pub request_bytes_max: usize,
-}
-
-impl ConsensusOptions {
-    fn has_peers(&self) -> bool {
-        self.initial_voters.len() > 1
-    }
 }
 
 /// Interfaces of the running thread. The thread stops when `stop` is sent or dropped.
@@ -129,8 +127,7 @@ pub(super) async fn start(
 }
 
 fn run_thread(parts: Parts, applier: Applier, started: oneshot::Sender<Member>) -> Result<(), ConsensusError> {
-    let disk_thread = parts.options.has_peers().then(DiskThread::start).transpose().map_err(ConsensusError::Thread)?;
-    let log = open_log(&parts, disk_thread.unwrap_or_default())?;
+    let log = open_log(&parts, DiskThread::start().map_err(ConsensusError::Thread)?)?;
     let runtime = Builder::new_current_thread().enable_time().build().map_err(ConsensusError::Thread)?;
     let result = runtime.block_on(run(parts, applier, log.clone(), started));
     // Ends all remaining tasks, including the apply loop, before the log is closed.
@@ -152,7 +149,13 @@ pub(super) async fn run(
     let (status, forwarded) = (log.status(), ForwardedBatches::default());
     let on_fatal = Arc::clone(&status);
     store.on_fatal(Box::new(move |error| on_fatal.fail(format!("backend file: {error}"))));
-    if options.has_peers() {
+    let members = Arc::clone(applier.members());
+    let last = log.last_position();
+    tracing::info!(last_term = last.term, last_index = last.index, "opened the log");
+    if options.force_new_cluster {
+        recovery::force_single_voter(log.clone(), member_id).await.map_err(raft_error)?;
+    }
+    if members.has_peers() {
         let removed = IncomingName::remove_all(&*disk, &store.path().map_err(raft_error)?);
         removed.map_err(|error| raft_error(format!("failed to remove an incomplete snapshot: {error}")))?;
     }
@@ -162,6 +165,7 @@ pub(super) async fn run(
     let peers = Peers::new(member_id, transport, election_timeout, &metrics);
     let network = Network {
         peers: peers.clone(),
+        members: Arc::clone(&members),
         status: log.status(),
         disk_thread: log.disk_thread().clone(),
         heartbeat_interval,
@@ -176,9 +180,10 @@ pub(super) async fn run(
         heartbeat_interval,
         election_timeout,
         leader,
+        reconfiguring: Mutex::default(),
     });
     let snapshots = Arc::new(Mutex::new(SnapshotReceiver::new(disk, store.clone())));
-    Tasks { raft, log, snapshots, store, status, metrics, leadership, forwarded }.run(&options, started).await
+    Tasks { members, raft, log, snapshots, store, status, metrics, leadership, forwarded }.run(&options, started).await
 }
 
 /// Ids of a member and its cluster. They are stored in the log, because a follower replaces its backend file with a
@@ -216,6 +221,10 @@ pub(super) fn open_log(parts: &Parts, disk_thread: DiskThread) -> Result<LogStor
     if ![LogPosition::default(), LogPosition::RESTORED].contains(&applied) && !Wal::exists(&*disk, &options.wal_dir)? {
         return Err(WalError::Missing { dir: options.wal_dir.clone() }.into());
     }
+    // Must not create a log: the next start would then skip the checks for an empty data dir.
+    if options.force_new_cluster && applied == LogPosition::default() && !Wal::exists(&*disk, &options.wal_dir)? {
+        return Err(raft_error(recovery::NO_DATA));
+    }
     let from_index = applied.index.saturating_sub(options.snapshot_catchup_entries).max(1);
     let metadata = Identity { member_id: options.member_id, cluster_id: options.cluster_id }.encode();
     let wal_options = wal::Options {
@@ -238,7 +247,9 @@ pub(super) fn open_log(parts: &Parts, disk_thread: DiskThread) -> Result<LogStor
     }
     let store = store.clone();
     let durable = DurableLog::new(Box::new(move |index| store.set_durable_log_index(index)));
-    let replication = ReplicationOptions { disk_thread, segment_bytes: options.wal_segment_bytes };
+    let kept = options.snapshot_catchup_entries;
+    let kept_entries = Some(kept..kept + options.snapshot_count.max(PURGE_BATCH_ENTRIES));
+    let replication = ReplicationOptions { disk_thread, kept_entries, segment_bytes: options.wal_segment_bytes };
     let status = Arc::new(MemberStatus::new(options.member_id));
     LogStore::new(wal, recovered, applied, durable, replication, status, metrics.clone())
 }
@@ -254,23 +265,18 @@ fn raft_config(options: &ConsensusOptions) -> Result<Config, ConsensusError> {
         cluster_name: format!("{:x}", options.cluster_id),
         heartbeat_interval: millis(options.heartbeat_interval),
         // After the last heartbeat, a follower waits for `election_timeout_max`, and then for a random time between
-        // `election_timeout_min` and `election_timeout_max`: 1.1 to 1.3 election timeouts in total.
-        election_timeout_min: election_timeout_ms.saturating_mul(9) / 20,
-        election_timeout_max: election_timeout_ms.saturating_mul(13) / 20,
+        // `election_timeout_min` and `election_timeout_max`: 1.0 to 1.2 election timeouts in total.
+        election_timeout_min: election_timeout_ms.saturating_mul(2) / 5,
+        election_timeout_max: election_timeout_ms.saturating_mul(3) / 5,
         // Without this setting, a leader that reaches only a minority prevents the election of another leader.
         quorum_loss_probe_interval: Some(election_timeout_ms.saturating_mul(2)),
-        // With other voters, only `purge_log` purges the log, and it decides by the size of the entries.
-        snapshot_policy: if options.has_peers() {
-            SnapshotPolicy::Never
-        } else {
-            SnapshotPolicy::LogsSinceLast(options.snapshot_count)
-        },
-        max_in_snapshot_log_to_keep: if options.has_peers() { u64::MAX } else { options.snapshot_catchup_entries },
+        // Only `purge_log` purges the log.
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
         // Sends entries to the followers during the leader's own sync.
-        broadcast_submitted_on_append: Some(options.has_peers()),
+        broadcast_submitted_on_append: Some(true),
         // Without this setting, the leader panics if a follower returns with an older copy of its data dir.
         allow_log_reversion: Some(true),
-        purge_batch_size: PURGE_BATCH_ENTRIES,
         enable_pre_vote: Some(true),
         // Each start begins a new term, as in etcd. The first entry of the term commits all earlier entries of the log.
         enable_leader_restore: Some(false),
@@ -282,6 +288,7 @@ fn raft_config(options: &ConsensusOptions) -> Result<Config, ConsensusError> {
 
 /// The Raft library, and the tasks that support it.
 struct Tasks {
+    members: Arc<Members>,
     raft: RaftHandle,
     log: LogStore,
     store: Store,
@@ -326,9 +333,8 @@ impl Tasks {
                 read_index::serve(readers, &self.leadership, options.request_timeout, &self.metrics),
                 self.leadership.publish(led_term_sender, &self.metrics),
                 async {
-                    if options.has_peers() {
-                        self.leadership.resign_on_disk_faults(&self.log, || self.is_disk_full()).await;
-                    }
+                    self.members.first_peer().wait().await;
+                    self.leadership.resign_on_disk_faults(&self.log, || self.is_disk_full()).await;
                 },
                 self.purge_log(),
                 self.free_space()
@@ -346,9 +352,9 @@ impl Tasks {
 
     /// Creates the cluster if the member is new. If the member is the only voter, starts an election and returns true.
     async fn join(&self, options: &ConsensusOptions) -> Result<bool, ConsensusError> {
-        if !self.raft.is_initialized().await.map_err(raft_error)? {
+        if !options.initial_voters.is_empty() && !self.raft.is_initialized().await.map_err(raft_error)? {
             // All members of a new cluster write the same first entry. `initialize` also starts an election.
-            let voters: BTreeMap<_, _> = options.initial_voters.iter().map(|id| (*id, EmptyNode::new())).collect();
+            let voters: BTreeMap<_, _> = options.initial_voters.iter().map(|id| (*id, NewMember::default())).collect();
             self.raft.initialize(voters).await.map_err(raft_error)?;
             return Ok(options.initial_voters.len() == 1);
         }
@@ -389,7 +395,7 @@ impl Tasks {
     }
 
     /// Keeps the log as small as possible while the log or the backend file cannot grow. A smaller log also helps the
-    /// backend file, because both are usually on the same disk. With other voters, also starts the regular purges.
+    /// backend file, because both are usually on the same disk. With other members, also starts the regular purges.
     async fn free_space(&self) {
         let mut checks = tokio::time::interval(DISK_FULL_CHECK_INTERVAL);
         loop {
@@ -397,7 +403,7 @@ impl Tasks {
             if self.is_disk_full() {
                 self.log.request_purge();
                 self.log.free_space();
-            } else if !self.status.is_sole_voter() && self.leadership.peers.snapshot_transfers.is_empty() {
+            } else if !self.status.is_only_member() && self.leadership.peers.snapshot_transfers.is_empty() {
                 // A follower that is receiving a snapshot will need all entries after it.
                 self.log.request_purge();
             }
@@ -416,8 +422,9 @@ impl Tasks {
     fn purge_point(&self, previous: u64) -> Option<u64> {
         let wanted = self.log.purge_point(self.is_disk_full(), previous, self.store.used_bytes())?;
         // Keep the newest entries even if the disk is full, because followers may have no space for a snapshot.
+        // No follower needs the first entry.
         let slowest = self.leadership.followers().iter().map(|follower| follower.matched).min();
-        let unneeded = slowest.map_or(u64::MAX, |matched| matched.max(self.log.last_before_newest_segment()));
+        let unneeded = slowest.map_or(u64::MAX, |matched| matched.max(self.log.last_before_newest_segment()).max(1));
         // The library counts entries from 0, the log from 1.
         Some(wanted.min(unneeded.min(self.status.applied()).checked_sub(1)?))
     }

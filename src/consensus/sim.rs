@@ -17,6 +17,7 @@ use super::{
     disk_thread::DiskThread,
     handle::{Consensus, Inner},
     log_store::LogStore,
+    pause::Pause,
     raft_thread::{self, ConsensusOptions, Parts},
     transport::Transport,
 };
@@ -71,6 +72,7 @@ impl Consensus {
         (disk, log_disk): (Arc<dyn Disk>, LogDisk),
         (store, applier): (Store, Applier),
         metrics: Metrics,
+        pause: &Pause,
     ) -> Consensus {
         store.run_in_lockstep();
         let request_bytes_max = options.request_bytes_max;
@@ -78,9 +80,20 @@ impl Consensus {
         let log = raft_thread::open_log(&parts, DiskThread::default()).expect("I4: the log matches the backend file");
         spawn(log_disk.run(log.clone(), log.intercept()));
         let ((started, member), (stop, stopped)) = (oneshot::channel(), oneshot::channel());
-        spawn(async { drop(stop.send(Box::pin(raft_thread::run(parts, applier, log, started)).await)) });
+        let run = pause.control(raft_thread::run(parts, applier, log, started));
+        spawn(async { drop(stop.send(run.await)) });
         let Ok(member) = member.await else { panic!("the member does not start: {:?}", stopped.await) };
         Consensus { inner: Arc::new(Inner { member, store, request_bytes_max, stopped: Some(stopped).into() }) }
+    }
+
+    /// Reports a full disk with this many bytes left in the log. `None` ends the fault.
+    pub(crate) fn set_disk_full(&self, free_bytes: Option<u64>) {
+        *self.inner.member.reserve.simulated.lock() = free_bytes;
+    }
+
+    /// Returns the size of the entries that wait for the disk, in bytes.
+    pub(crate) fn unsynced_bytes(&self) -> u64 {
+        self.inner.member.log.unsynced_bytes()
     }
 
     /// Purges all applied entries, so that followers that are behind need a snapshot.

@@ -12,7 +12,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use openraft::EmptyNode;
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep};
 
@@ -25,6 +24,7 @@ use super::{
 use crate::{
     apply::SnapshotRecords,
     disk::{self, Disk, File, OpenMode},
+    members::NewMember,
     mvcc::{FileSnapshot, Replacement, Store, buckets},
     proto::peerpb::{SnapshotChunk, snapshot_response::Outcome},
 };
@@ -36,7 +36,7 @@ const CHUNK_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Time that the follower may take to check and install the file.
 const INSTALL_WAIT_MAX: Duration = Duration::from_secs(600);
 
-pub(super) type Snapshot = openraft::Snapshot<CommittedLeaderId, u64, EmptyNode, SnapshotData>;
+pub(super) type Snapshot = openraft::Snapshot<CommittedLeaderId, u64, NewMember, SnapshotData>;
 
 pub(super) enum SnapshotData {
     /// One commit of this member's backend file.

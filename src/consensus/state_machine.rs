@@ -130,6 +130,11 @@ impl StateMachine {
         self.membership = StoredMembership::new(Some(log_id), membership.clone());
         if position_of(&log_id).index > self.applier.position().index {
             self.store.stage(vec![membership_write(&self.membership)]);
+            // The backend file already lists the members of the first entry.
+            if log_id.index > 0 {
+                let all = membership.nodes().map(|(id, node)| (*id, node.clone())).collect();
+                self.applier.set_membership(&all, &membership.voter_ids().collect());
+            }
         }
     }
 

@@ -3,10 +3,15 @@
 //! The library numbers entries from 0, the log and etcd number them from 1. [`position_of`] and [`log_id_of`] convert
 //! between the two. Outside the `consensus` module, every index is an index of the log.
 
-use std::{collections::BTreeSet, fmt, io, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt, io,
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
-use openraft::{EmptyNode, RaftTypeConfig, impls, vote::RaftLeaderId};
+use openraft::{RaftTypeConfig, impls, vote::RaftLeaderId};
 use parking_lot::Mutex;
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -16,6 +21,7 @@ use super::entry_times::EntryTimes;
 use crate::{
     apply::Applied,
     error::ApiError,
+    members::NewMember,
     metrics::StageTimes,
     mvcc::{BucketWrite, LogPosition, buckets},
     proto::revgatepb::{CommandBatch, InternalRaftRequest},
@@ -31,18 +37,18 @@ pub(super) type LeaderId = impls::leader_id_std::LeaderId<u64, u64>;
 pub(super) type CommittedLeaderId = <LeaderId as RaftLeaderId>::Committed;
 pub(super) type Vote = openraft::Vote<LeaderId>;
 pub(super) type LogId = openraft::LogId<CommittedLeaderId>;
-pub(super) type Payload = openraft::EntryPayload<ProposalBatch, u64, EmptyNode>;
+pub(super) type Payload = openraft::EntryPayload<ProposalBatch, u64, NewMember>;
 pub(super) type Entry = openraft::Entry<CommittedLeaderId, Payload>;
-pub(super) type Membership = openraft::Membership<u64, EmptyNode>;
-pub(super) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, EmptyNode>;
-pub(super) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, EmptyNode>;
+pub(super) type Membership = openraft::Membership<u64, NewMember>;
+pub(super) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, NewMember>;
+pub(super) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, NewMember>;
 
 impl RaftTypeConfig for TypeConfig {
     type D = ProposalBatch;
     // The state machine sends outcomes directly to the waiting requests. The library only signals completion.
     type R = ();
     type NodeId = u64;
-    type Node = EmptyNode;
+    type Node = NewMember;
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
@@ -51,7 +57,7 @@ impl RaftTypeConfig for TypeConfig {
     #[cfg(not(all(test, simulation)))]
     type AsyncRuntime = openraft::TokioRuntime;
     #[cfg(all(test, simulation))]
-    type AsyncRuntime = openraft_rt::deterministic_rng::DeterministicRng<openraft::TokioRuntime>;
+    type AsyncRuntime = openraft_rt::deterministic_rng::DeterministicRng<super::pause::PausableRuntime>;
     type Responder<T>
         = impls::OneshotResponder<Self, T>
     where
@@ -217,7 +223,7 @@ pub(super) fn memory_bytes(entry: &Entry) -> usize {
 }
 
 /// A membership in etcd's JSON format of `meta/confState` (`raftpb.ConfState`). etcd and revgate can read each other's
-/// records. The field `revgate_position` is an addition that etcd ignores.
+/// records. etcd ignores the fields that begin with `revgate_`.
 #[derive(Serialize, Deserialize)]
 struct ConfState {
     #[serde(default)]
@@ -230,23 +236,30 @@ struct ConfState {
     auto_leave: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     revgate_position: Option<(u64, u64)>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    revgate_added: BTreeMap<u64, NewMember>,
 }
 
 impl ConfState {
     fn new(membership: &Membership, position: Option<LogPosition>) -> ConfState {
         let mut configs = membership.get_joint_config().iter().rev();
+        let added = membership.nodes().filter(|(_, node)| **node != NewMember::default());
         ConfState {
             voters: configs.next().cloned().unwrap_or_default(),
             voters_outgoing: configs.next().cloned().unwrap_or_default(),
             learners: membership.learner_ids().collect(),
             auto_leave: false,
+            revgate_added: added.map(|(id, node)| (*id, node.clone())).collect(),
             revgate_position: position.map(|position| (position.term, position.index)),
         }
     }
 
-    fn membership(self) -> Membership {
+    fn membership(self) -> Result<Membership, String> {
+        let ids = self.voters.iter().chain(&self.voters_outgoing).chain(&self.learners);
+        let nodes: BTreeMap<_, _> =
+            ids.map(|id| (*id, self.revgate_added.get(id).cloned().unwrap_or_default())).collect();
         let configs = [self.voters_outgoing, self.voters].into_iter().filter(|voters| !voters.is_empty()).collect();
-        Membership::new_with_defaults(configs, self.learners)
+        Membership::new(configs, nodes).map_err(|error| error.to_string())
     }
 }
 
@@ -256,7 +269,7 @@ fn encode_membership(membership: &Membership) -> Vec<u8> {
 
 fn decode_membership(encoded: &[u8]) -> Result<Membership, String> {
     let state: ConfState = serde_json::from_slice(encoded).map_err(|error| error.to_string())?;
-    Ok(state.membership())
+    state.membership()
 }
 
 /// Encodes the current membership for the backend file.
@@ -273,7 +286,7 @@ pub(super) fn decode_stored_membership(encoded: &[u8], applied: LogPosition) -> 
         Some((term, index)) => LogPosition { term, index },
         None => applied,
     };
-    Ok(StoredMembership::new(log_id_of(position), state.membership()))
+    Ok(StoredMembership::new(log_id_of(position), state.membership()?))
 }
 
 /// Returns the position and the membership of a backend file. `pairs` is the content of its bucket `meta`.

@@ -108,7 +108,8 @@ pub fn refusal(error: ApiError) -> Response {
     Response::Refusal(pb::Refusal { reason: reason.into(), detail })
 }
 
-pub(super) fn read_refusal(refusal: &pb::Refusal) -> ApiError {
+/// Returns the error for a request that the leader has refused.
+pub fn read_refusal(refusal: &pb::Refusal) -> ApiError {
     match refusal.reason() {
         Reason::NotLeader => ApiError::NotLeader,
         Reason::TooManyRequests => ApiError::TooManyRequests,

@@ -1,6 +1,9 @@
 //! Changes of the membership. Each change returns the writes to store. A refused change has no effect.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::{Member, Members, bucket_key, peer_urls::checked_peer_urls};
 use crate::{
@@ -8,16 +11,36 @@ use crate::{
     mvcc::{BucketWrite, buckets},
 };
 
-const LEARNERS_MAX: usize = 1;
 /// Value of every key in the bucket `members_removed`, as in etcd.
 const REMOVED: &[u8] = b"removed";
 
+/// Settings with which a member was added. They are part of the Raft membership, and empty for an initial member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewMember {
+    /// Initial URLs for peers.
+    pub peer_urls: Vec<String>,
+    /// True if the leader promotes the learner when it has caught up.
+    pub is_auto_promoted: bool,
+}
+
 impl Members {
-    /// Adds a member.
-    pub fn add(&self, member: Member) -> Result<BucketWrite, ApiError> {
+    /// Adds, promotes and removes members so that the list equals a Raft membership. Cannot fail, because the
+    /// membership is already in effect.
+    pub fn set_membership(&self, all: &BTreeMap<u64, NewMember>, voters: &BTreeSet<u64>) -> Vec<BucketWrite> {
+        let removed = self.list().into_iter().filter(|member| !all.contains_key(&member.id));
+        let mut writes: Vec<_> = removed.flat_map(|member| self.remove(member.id)).collect();
+        for (&id, added) in all {
+            let new = || Member { id, peer_urls: added.peer_urls.clone(), ..Member::default() };
+            writes.push(self.set(Member { is_learner: !voters.contains(&id), ..self.get(id).unwrap_or_else(new) }));
+        }
+        writes
+    }
+
+    /// Adds a learner that Raft does not know. Only logs of feature level 1 contain this change.
+    pub fn add_legacy_learner(&self, member: Member) -> Result<BucketWrite, ApiError> {
         checked_peer_urls(&member.peer_urls)?;
         if !member.is_learner {
-            return Err(ApiError::VoterChangeUnsupported);
+            return Err(ApiError::MemberNotLearner);
         }
         if self.removed.read().contains(&member.id) {
             return Err(ApiError::MemberNotFound);
@@ -26,8 +49,7 @@ impl Members {
             return Err(ApiError::MemberExists);
         }
         self.check_urls_free(member.id, &member.peer_urls)?;
-        let learners = self.by_id.read().values().filter(|other| other.is_learner).count();
-        if learners >= LEARNERS_MAX {
+        if self.by_id.read().values().any(|other| other.is_learner) {
             return Err(ApiError::TooManyLearners);
         }
         Ok(self.set(member))
@@ -47,35 +69,26 @@ impl Members {
         Ok(self.set(Member { name, client_urls, ..member }))
     }
 
+    /// Removes a learner that Raft does not know. Only logs of feature level 1 contain this change.
+    pub fn remove_legacy_learner(&self, id: u64) -> Result<Vec<BucketWrite>, ApiError> {
+        let member = self.get(id).ok_or(ApiError::MemberNotFound)?;
+        if member.is_learner { Ok(self.remove(id).into()) } else { Err(ApiError::MemberNotLearner) }
+    }
+
     /// Removes a member. Its id can never be used again.
-    pub fn remove(&self, id: u64) -> Result<Vec<BucketWrite>, ApiError> {
-        self.check_removable(id)?;
-        // The member would still vote, because Raft does not learn of changes of this list.
-        if self.voters().contains(&id) {
-            return Err(ApiError::VoterChangeUnsupported);
-        }
-        self.by_id.write().remove(&id).ok_or(ApiError::MemberNotFound)?;
+    fn remove(&self, id: u64) -> [BucketWrite; 2] {
+        self.by_id.write().remove(&id);
+        self.appended_urls.write().remove(&id);
         self.removed.write().insert(id);
         let key = Bytes::from(bucket_key(id));
-        Ok(vec![
+        [
             BucketWrite { bucket: buckets::MEMBERS, key: key.clone(), value: None },
             BucketWrite { bucket: buckets::MEMBERS_REMOVED, key, value: Some(Bytes::from_static(REMOVED)) },
-        ])
+        ]
     }
 
-    /// Checks that the cluster keeps a working majority without this member: more than half of the remaining voters
-    /// must have started once. A member has a name once it has started.
-    pub fn check_removable(&self, id: u64) -> Result<(), ApiError> {
-        let members = self.by_id.read();
-        if members.get(&id).is_some_and(|member| member.is_learner) {
-            return Ok(());
-        }
-        let left = || members.values().filter(|member| !member.is_learner && member.id != id);
-        let started = left().filter(|member| !member.name.is_empty()).count();
-        if started <= left().count() / 2 { Err(ApiError::NotEnoughStartedMembers) } else { Ok(()) }
-    }
-
-    fn check_urls_free(&self, id: u64, peer_urls: &[String]) -> Result<(), ApiError> {
+    /// Checks that no member except `id` has one of these URLs.
+    pub fn check_urls_free(&self, id: u64, peer_urls: &[String]) -> Result<(), ApiError> {
         let members = self.by_id.read();
         let mut others = members.values().filter(|member| member.id != id);
         if others.any(|member| member.peer_urls.iter().any(|url| peer_urls.contains(url))) {

@@ -1,5 +1,5 @@
-//! Records of the bucket `cluster`: the downgrade in progress, and the secret key for page tokens. etcd ignores the key
-//! for page tokens.
+//! Records of the bucket `cluster`: the downgrade in progress, the feature level, and the secret key for page tokens.
+//! etcd ignores the last two.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -9,6 +9,13 @@ use crate::mvcc::{BucketWrite, buckets};
 
 /// Length of the secret key for page tokens, in bytes.
 pub const PAGE_KEY_BYTES: usize = 32;
+
+/// Highest feature level of this version. A cluster uses a level only after all members support it. Increase it for
+/// each log entry or peer message that an older version would misinterpret.
+///
+/// 1. Replication between fixed voters.
+/// 2. Changes of the membership.
+pub const FEATURE_LEVEL: u64 = 2;
 
 const DOWNGRADE: &[u8] = b"downgrade";
 const PAGE_KEY: &[u8] = b"revgatePageKey";
@@ -25,6 +32,18 @@ pub struct Downgrade {
 }
 
 impl Members {
+    /// Returns the feature level of the cluster.
+    pub fn feature_level(&self) -> u64 {
+        *self.feature_level.read()
+    }
+
+    /// Raises the feature level, unless it is already higher. Returns the write that stores it.
+    pub fn raise_feature_level(&self, level: u64) -> BucketWrite {
+        let mut current = self.feature_level.write();
+        *current = level.max(*current);
+        write(buckets::FEATURE_LEVEL, current.to_string().into())
+    }
+
     /// Returns the state of the downgrade.
     pub fn downgrade(&self) -> Downgrade {
         self.downgrade.read().clone()
@@ -58,6 +77,10 @@ impl Members {
                 DOWNGRADE => {
                     let downgrade = serde_json::from_slice(value);
                     *self.downgrade.write() = downgrade.map_err(|error| format!("record of the downgrade: {error}"))?;
+                }
+                buckets::FEATURE_LEVEL => {
+                    let level = serde_json::from_slice(value);
+                    *self.feature_level.write() = level.map_err(|error| format!("feature level: {error}"))?;
                 }
                 PAGE_KEY => {
                     let secret = value.as_ref().try_into().map_err(|_| {

@@ -15,17 +15,19 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use serde::{Deserialize, Deserializer, Serialize};
 use sha1::{Digest, Sha1};
+use tokio::sync::SetOnce;
 
 use crate::mvcc::{BucketWrite, buckets};
 
 pub use self::{
-    cluster::{Downgrade, PAGE_KEY_BYTES},
+    change::NewMember,
+    cluster::{Downgrade, FEATURE_LEVEL, PAGE_KEY_BYTES},
     peer_urls::checked_peer_urls,
 };
 
 /// A member as the `members` bucket stores it (JSON with etcd's field names: id, peerURLs, isLearner, name,
 /// clientURLs).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// Id of the member; see [`member_id`].
     pub id: u64,
@@ -48,10 +50,8 @@ pub struct Member {
     pub client_urls: Vec<String>,
 }
 
-/// Returns the id of a member: the first 8 bytes, big-endian, of SHA-1(concatenated sorted peer URLs + cluster token).
-///
-/// For a member that is added to a running cluster, the cluster token is the time of the addition (seconds since 1970,
-/// in decimal). This allows a new member to reuse the address of a removed one.
+/// Returns the id of an initial member: the first 8 bytes, big-endian, of SHA-1(concatenated sorted peer URLs + cluster
+/// token). Members that are added later get random ids.
 pub fn member_id(peer_urls: &[String], cluster_token: &str) -> u64 {
     let mut sorted = peer_urls.to_vec();
     sorted.sort_unstable();
@@ -80,20 +80,79 @@ pub struct Members {
     removed: RwLock<BTreeSet<u64>>,
     downgrade: RwLock<Downgrade>,
     page_key: RwLock<Option<[u8; PAGE_KEY_BYTES]>>,
+    feature_level: RwLock<u64>,
+    /// Peer URLs from log entries that may not be applied yet. Raft uses a membership as soon as it is in the log.
+    appended_urls: RwLock<BTreeMap<u64, Vec<String>>>,
+    has_peers: SetOnce<()>,
+    is_local_removed: SetOnce<()>,
 }
 
 impl Members {
     /// Creates the list of members from the configuration.
     pub fn new(cluster_id: u64, local_id: u64, initial: Vec<Member>) -> Members {
         let by_id = RwLock::new(initial.into_iter().map(|m| (m.id, m)).collect());
-        Members {
+        let members = Members {
             cluster_id,
             local_id,
             by_id,
             removed: RwLock::default(),
             downgrade: RwLock::default(),
             page_key: RwLock::default(),
+            feature_level: RwLock::new(1),
+            appended_urls: RwLock::default(),
+            has_peers: SetOnce::new(),
+            is_local_removed: SetOnce::new(),
+        };
+        members.notify();
+        members
+    }
+
+    /// Wakes the tasks that wait for a peer, or for the removal of this member.
+    fn notify(&self) {
+        let has_others = self.by_id.read().values().any(|member| member.id != self.local_id || member.is_learner);
+        if has_others || !self.appended_urls.read().is_empty() {
+            let _ = self.has_peers.set(());
         }
+        if self.is_removed(self.local_id) {
+            self.set_local_removed();
+        }
+    }
+
+    /// Returns true if the cluster has had another member at any time since this member started.
+    pub fn has_peers(&self) -> bool {
+        self.has_peers.initialized()
+    }
+
+    /// Returns a signal that is set when [`has_peers`](Self::has_peers) becomes true.
+    pub fn first_peer(&self) -> &SetOnce<()> {
+        &self.has_peers
+    }
+
+    /// Returns true if the member with this id was removed.
+    pub fn is_removed(&self, id: u64) -> bool {
+        self.removed.read().contains(&id)
+    }
+
+    /// Records that this member was removed. It usually learns this from a peer, because it gets no more log entries.
+    pub fn set_local_removed(&self) {
+        let _ = self.is_local_removed.set(());
+    }
+
+    /// Returns a signal that is set when this member is known to be removed.
+    pub fn local_removal(&self) -> &SetOnce<()> {
+        &self.is_local_removed
+    }
+
+    /// Records the peer URLs that a log entry contains for a member.
+    pub fn set_appended_urls(&self, id: u64, peer_urls: &[String]) {
+        self.appended_urls.write().insert(id, peer_urls.to_vec());
+        self.notify();
+    }
+
+    /// Returns the peer URLs of a member, even if the entry that adds it is not applied yet.
+    pub fn peer_urls(&self, id: u64) -> Vec<String> {
+        let applied = self.get(id).map(|member| member.peer_urls);
+        applied.or_else(|| self.appended_urls.read().get(&id).cloned()).unwrap_or_default()
     }
 
     /// Replaces the members with those stored in the bucket `members`, unless the bucket is empty.
@@ -105,6 +164,7 @@ impl Members {
         if !members.is_empty() {
             *self.by_id.write() = members.into_iter().map(|m| (m.id, m)).collect();
         }
+        self.notify();
         Ok(())
     }
 
@@ -115,6 +175,7 @@ impl Members {
             id(key).ok_or_else(|| format!("members_removed bucket: {} is not an id", key.escape_ascii()))
         });
         *self.removed.write() = ids.collect::<Result<_, _>>()?;
+        self.notify();
         Ok(())
     }
 
@@ -148,6 +209,7 @@ impl Members {
         let json = serde_json::to_vec(&member).expect("numbers, strings and lists of them always have a JSON form");
         let key = bucket_key(member.id);
         self.by_id.write().insert(member.id, member);
+        self.notify();
         BucketWrite { bucket: buckets::MEMBERS, key: key.into(), value: Some(json.into()) }
     }
 }

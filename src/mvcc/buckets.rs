@@ -37,3 +37,6 @@ pub(super) const STORAGE_VERSION_KEY: &[u8] = b"storageVersion";
 /// Storage version that bucket `meta` contains: the etcd version with the same file format. The format did not change
 /// between 3.6 and 3.7.
 pub const STORAGE_VERSION: &str = "3.7.0";
+
+/// Key of the feature level in the bucket `cluster`.
+pub const FEATURE_LEVEL: &[u8] = b"revgateFeatureLevel";

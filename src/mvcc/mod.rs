@@ -56,7 +56,7 @@ pub use query::{Filter, RangeQuery, SortOrder, SortTarget};
 pub use range_cursor::{LevelEntry, RangeCursor};
 pub use read_view::KeyHistory;
 pub use replacement::Replacement;
-pub use restore::{Restored, misnamed_bucket};
+pub use restore::{Restored, misnamed_bucket, position as stored_position};
 pub use revision::{KeyRange, REVISION_BYTES, Revision, TOMBSTONE_BYTES, prefix_end};
 pub use store::Store;
 pub use write_txn::{DeleteOutcome, PutOutcome, WriteTxn};

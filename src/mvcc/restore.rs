@@ -161,7 +161,7 @@ pub(super) fn read(db: &bolt::Db) -> Result<Contents, MvccError> {
 }
 
 /// Returns the position of the last log entry in the file.
-pub(super) fn position(tx: &bolt::ReadTx) -> Result<LogPosition, MvccError> {
+pub fn position(tx: &bolt::ReadTx) -> Result<LogPosition, MvccError> {
     Ok(LogPosition { term: number(tx, buckets::TERM)?, index: number(tx, buckets::CONSISTENT_INDEX)? })
 }
 

@@ -1,9 +1,9 @@
-//! The first start of a cluster with several members.
+//! The first start of a member that has peers: it creates a cluster with them, or joins theirs.
 //!
-//! A member's id depends only on its flags, so a member that has lost its disk could rejoin under the same id, without
+//! The id of an initial member depends only on its flags. After losing its disk, it could return with that id, without
 //! its votes and log entries. To detect this, each data dir gets a random number, called its incarnation. Before a
-//! member creates its log, it fetches and stores the incarnations of all peers. The member refuses to start if a peer
-//! has recorded a different incarnation for it.
+//! member creates its log, it fetches and stores the incarnations of all peers. If a peer has recorded a different
+//! incarnation for the member, or already belongs to a cluster with other members, the member asks it for a new id.
 
 use std::{
     io,
@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::try_join_all;
+use futures_util::{TryStreamExt as _, stream::FuturesUnordered};
 use prost::Message as _;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -20,37 +20,45 @@ use super::error::ServerError;
 use crate::{
     api::PeerServer,
     apply::ReplicatedState,
-    consensus::{ConsensusError, Transport},
+    config::{Config, FirstStart},
+    consensus::{ConsensusError, Identity, PeerCall},
     disk::{self, Disk, OpenMode},
     members::Member,
     mvcc::LogPosition,
     proto::peerpb::{
-        BootstrapRecord, ControlRequest, ControlResponse, Empty, control_request::Request, control_response::Response,
+        BootstrapRecord, ControlRequest, ControlResponse, Empty, JoinRequest, control_request::Request,
+        control_response::Response,
     },
     wal::Wal,
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Time limit of one attempt, and interval between the log messages about a member that does not respond.
-const ATTEMPT_MAX: Duration = Duration::from_secs(5);
+/// Interval between the log messages about a member that does not respond.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 const RECORD_BYTES_MAX: u64 = 64 << 10;
 
-/// Passes the record of this member to the peer server. At the first start, waits until all members have responded.
+/// Passes the record of this member to the peer server. At the first start, waits until all members have responded,
+/// or until a running cluster has accepted this member. In the second case, returns the ids that the member must use.
 pub(super) async fn run(
     disk: &Arc<dyn Disk>,
     wal_dir: &Path,
     state: &ReplicatedState,
     peers: &PeerServer,
-) -> Result<(), ServerError> {
+    config: &Config,
+) -> Result<Option<Identity>, ServerError> {
     // The record is in the directory of the log, so that it is lost together with the log.
     let file = RecordFile { disk: &**disk, path: wal_dir.join("bootstrap") };
     let failed =
         |source| ServerError::DataDir { path: wal_dir.to_owned(), action: "use the file `bootstrap` in", source };
     let stored = file.read().map_err(failed)?;
     let is_unused = [LogPosition::default(), LogPosition::RESTORED].contains(&state.store.durable_position());
-    if !is_unused || Wal::exists(&**disk, wal_dir).map_err(ConsensusError::Wal)? {
+    if !is_unused
+        || !state.members.has_peers()
+        || config.peers.force_new_cluster
+        || Wal::exists(&**disk, wal_dir).map_err(ConsensusError::Wal)?
+    {
         stored.into_iter().for_each(|record| peers.set_bootstrap_record(record));
-        return Ok(());
+        return Ok(None);
     }
     let local_id = state.members.local_id();
     let own =
@@ -58,39 +66,107 @@ pub(super) async fn run(
     let mut record =
         BootstrapRecord { incarnations: [(local_id, own)].into(), data_hash: state.store.hash_keys(0)?.hash };
     file.write(&record).map_err(failed)?;
-    peers.set_bootstrap_record(record.clone());
+    // A member that joins would lose its restored data.
+    let is_restored = state.store.durable_position() == LogPosition::RESTORED;
+    let mode = if is_restored { FirstStart::Create } else { config.peers.first_start };
+    if mode != FirstStart::Join {
+        peers.set_bootstrap_record(record.clone());
+    }
 
-    let (transport, data_hash) = (peers.transport(), record.data_hash);
+    let discovery = Discovery { peers, config, mode, local_id, incarnation: own, data_hash: record.data_hash };
     let others = state.members.list().into_iter().filter(|member| member.id != local_id);
-    let check = async |member: Member| {
-        let other = wait_for_record(&*transport, &member).await;
-        match other.incarnations.get(&local_id) {
-            Some(known) if *known != own => Err(ServerError::DataLost { witness: member.name }),
-            _ if other.data_hash != data_hash => Err(ServerError::DataDiffers { other: member.name }),
-            _ => Ok((member.id, other.incarnations.get(&member.id).copied().unwrap_or_default())),
-        }
-    };
-    record.incarnations.extend(try_join_all(others.map(&check)).await?);
+    let mut outcomes: FuturesUnordered<_> = others.map(|member| discovery.wait_for(member)).collect();
+    while let Some(outcome) = outcomes.try_next().await? {
+        match outcome {
+            Outcome::Initial { id, incarnation } => record.incarnations.insert(id, incarnation),
+            Outcome::Joined(identity) => return Ok(Some(identity)),
+        };
+    }
     file.write(&record).map_err(failed)?;
     peers.set_bootstrap_record(record);
-    Ok(())
+    Ok(None)
 }
 
-async fn wait_for_record(transport: &dyn Transport, member: &Member) -> BootstrapRecord {
-    let mut report_at = Instant::now();
-    loop {
-        let request = ControlRequest { request: Some(Request::Bootstrap(Empty {})) };
-        let error = match timeout(ATTEMPT_MAX, transport.control(member.id, request)).await {
-            Ok(Ok(ControlResponse { response: Some(Response::Bootstrap(record)) })) => return record,
-            Ok(Ok(_)) => "unexpected response".to_owned(),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "no response".to_owned(),
-        };
-        if Instant::now() >= report_at {
-            tracing::warn!(member = member.name, error, "waiting for a member: the first start needs all members");
-            report_at = Instant::now() + ATTEMPT_MAX;
+/// Result of asking one peer.
+enum Outcome {
+    /// The peer accepts this member as an initial member.
+    Initial { id: u64, incarnation: u64 },
+    /// The cluster of the peer has added this member as a learner.
+    Joined(Identity),
+}
+
+struct Discovery<'a> {
+    peers: &'a PeerServer,
+    config: &'a Config,
+    mode: FirstStart,
+    local_id: u64,
+    incarnation: u64,
+    data_hash: u32,
+}
+
+impl Discovery<'_> {
+    async fn wait_for(&self, member: Member) -> Result<Outcome, ServerError> {
+        let mut report_at = Instant::now();
+        loop {
+            let error = match self.ask(&member).await? {
+                Ok(outcome) => return Ok(outcome),
+                Err(error) => error,
+            };
+            if Instant::now() >= report_at {
+                tracing::warn!(
+                    member = member.name,
+                    error,
+                    "waiting for a member: the first start needs all members, or a cluster with a leader"
+                );
+                report_at = Instant::now() + REPORT_INTERVAL;
+            }
+            sleep(RETRY_INTERVAL).await;
         }
-        sleep(RETRY_INTERVAL).await;
+    }
+
+    /// Makes one attempt. The inner error is temporary.
+    async fn ask(&self, member: &Member) -> Result<Result<Outcome, String>, ServerError> {
+        if self.mode == FirstStart::Join {
+            return Ok(self.join(member).await);
+        }
+        let request = ControlRequest { request: Some(Request::Bootstrap(Empty {})) };
+        let is_own = |known: &u64| *known == self.incarnation;
+        match self.call(self.peers.transport().control(member.id, request)).await {
+            Ok(Response::Bootstrap(other)) if other.incarnations.get(&self.local_id).is_none_or(is_own) => {
+                if other.data_hash != self.data_hash {
+                    return Err(ServerError::DataDiffers { other: member.name.clone() });
+                }
+                let incarnation = other.incarnations.get(&member.id).copied().unwrap_or_default();
+                Ok(Ok(Outcome::Initial { id: member.id, incarnation }))
+            }
+            Ok(_) if self.mode == FirstStart::Create => Err(ServerError::DataLost { witness: member.name.clone() }),
+            Err(error) if self.mode == FirstStart::Create => Ok(Err(error)),
+            Ok(_) => Ok(self.join(member).await),
+            Err(first) => Ok(self.join(member).await.map_err(|error| {
+                if error == first { error } else { format!("cannot join: {error}; cannot create a cluster: {first}") }
+            })),
+        }
+    }
+
+    async fn join(&self, via: &Member) -> Result<Outcome, String> {
+        let Config { name, initial_cluster, initial_cluster_token, .. } = self.config;
+        let peer_urls = initial_cluster.get(name).cloned().unwrap_or_default();
+        let request = JoinRequest { name: name.clone(), peer_urls, cluster_token: initial_cluster_token.clone() };
+        match self.call(self.peers.join(via.id, request)).await? {
+            Response::Membership(ids) => {
+                Ok(Outcome::Joined(Identity { member_id: ids.member_id, cluster_id: ids.cluster_id }))
+            }
+            _ => Err("unexpected response".into()),
+        }
+    }
+
+    async fn call(&self, call: PeerCall<ControlResponse>) -> Result<Response, String> {
+        let limit = self.config.request_timeout() + self.config.election_timeout;
+        let response = timeout(limit, call).await.map_err(|_| "no response")?.map_err(|error| error.to_string())?;
+        match response.response.ok_or("empty response")? {
+            Response::Refusal(refusal) => Err(refusal.detail),
+            response => Ok(response),
+        }
     }
 }
 

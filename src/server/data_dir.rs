@@ -53,6 +53,17 @@ impl DataDir {
         self.path.join("member/snap/db")
     }
 
+    /// Renames the directory of a removed member, so that the next start finds no data. Returns the new path.
+    pub(super) fn set_aside(self, disk: &dyn Disk, member_id: u64) -> Result<PathBuf, ServerError> {
+        let aside = self.path.join(format!("{MEMBER_DIR}.removed-{member_id:x}"));
+        let renamed = disk.rename(&self.path.join(MEMBER_DIR), &aside).and_then(|()| disk.sync_dir(&self.path));
+        renamed.map(|()| aside).map_err(|source| ServerError::DataDir {
+            path: self.path,
+            action: "rename `member` in",
+            source,
+        })
+    }
+
     /// Releases the data dir, and removes the process id from the lock file.
     pub(super) fn release(self) -> Result<(), ServerError> {
         let failed = |source| ServerError::DataDir { path: self.path.clone(), action: "release", source };

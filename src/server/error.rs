@@ -53,11 +53,23 @@ pub enum ServerError {
     OtherCluster,
     /// Another member has seen this member with another data dir.
     #[error(
-        "member {witness} has recorded a different data dir for this member. A member that has lost its data cannot \
-         rejoin, because acknowledged writes could be lost: correct --data-dir, or see \"Replace a member\" in \
-         docs/cluster.md"
+        "member {witness} has recorded a different data dir for this member. A member that has lost its data needs \
+         a new id: correct --data-dir, or start with an empty data dir and --initial-cluster-state auto"
     )]
     DataLost { witness: String },
+    /// The member was removed before this start.
+    #[error(
+        "member was removed from the cluster (id {id:x}): to add it again, start it with --rejoin and with the current \
+         members in --initial-cluster"
+    )]
+    Removed { id: u64 },
+    /// The cluster uses features that this version lacks.
+    #[error(
+        "the cluster uses feature level {level}, and this version supports only {}: install the newer version again, \
+         or see \"Downgrade\" in docs/cluster.md",
+        crate::members::FEATURE_LEVEL
+    )]
+    NewerCluster { level: u64 },
     /// The members of a new cluster have different data.
     #[error(
         "member {other} has different initial data from this member: start all members with empty data dirs and the \

@@ -1,19 +1,21 @@
 //! Identity of the member: its id, the id of its cluster, and its record in the member list.
 //!
-//! The flags of the first start determine the ids. Later starts read the ids from the log. The data file contains only
-//! data that is the same on all members: the id of the cluster, and the records of all members in the bucket `members`,
-//! as in etcd.
+//! The flags of the first start determine the ids, unless the member joins a running cluster. Later starts read the ids
+//! from the log.
+//!
+//! The data file contains only data that is the same on all members: the id of the cluster, and the records of all
+//! members in the bucket `members`, as in etcd.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
 use crate::{
     bolt::{BoltError, Db, ReadTx},
     config::{Config, InitialCluster},
-    consensus::{Consensus, Identity, restored_voters},
-    error::ApiError,
-    members::{self, Member, Members},
-    mvcc::{BucketWrite, buckets, reset_log_position},
-    proto::revgatepb::{Attributes, ClusterMemberAttrSetRequest, InternalRaftRequest, internal_raft_request::Request},
+    consensus::{Identity, restored_voters},
+    members::{self, FEATURE_LEVEL, Member, Members},
+    mvcc::{BucketWrite, LogPosition, buckets, reset_log_position, stored_position},
 };
 
 use super::error::ServerError;
@@ -24,11 +26,19 @@ const CLUSTER_ID_KEY: &[u8] = b"revgateClusterID";
 /// `None` before the first start.
 pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config) -> Result<Members, ServerError> {
     let read = db.read()?;
-    let stored = Members::new(0, 0, Vec::new());
+    let mut stored = Members::new(0, 0, Vec::new());
     let damaged = |what| ServerError::damaged_bucket(buckets::MEMBERS, what);
     stored.restore(&pairs(&read, buckets::MEMBERS)?).map_err(damaged)?;
     let stored_cluster_id = stored_cluster_id(&read)?;
     let configured = new_cluster(&config.name, &config.initial_cluster, &config.initial_cluster_token);
+    // Until the first entry or snapshot arrives, the file lists the members from the flags of an earlier start.
+    if stored.list().len() > 1 && stored_cluster_id.is_some() && stored_position(&read)? == LogPosition::default() {
+        match in_log {
+            Some(identity) if stored.get(identity.member_id).is_none() => return Ok(joined(identity)),
+            None if config.initial_cluster.len() > 1 => stored = Members::new(0, 0, Vec::new()),
+            _ => {}
+        }
+    }
     let (local_id, cluster_id) = match (in_log, &stored.list()[..]) {
         (Some(Identity { member_id, cluster_id }), _) => (member_id, cluster_id),
         (None, []) => (configured.local_id(), configured.cluster_id()),
@@ -40,12 +50,18 @@ pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config)
         }
     };
     if config.initial_cluster.len() > 1 && cluster_id != configured.cluster_id() {
-        if in_log.is_none() {
+        // The first listed member may be restored alone, and the others then join it. If every member could do that,
+        // each might create its own cluster.
+        let first = config.initial_cluster.first_key_value().filter(|(name, _)| **name == config.name);
+        let is_seed = matches!(&stored.list()[..], [only] if first == Some((&only.name, &only.peer_urls)));
+        if in_log.is_none() && !is_seed {
             return Err(ServerError::OtherCluster);
         }
-        tracing::warn!(
-            "ignoring --initial-cluster: the data dir belongs to a cluster that was created with different flags"
-        );
+        let urls =
+            |members: &Members| members.list().into_iter().flat_map(|member| member.peer_urls).collect::<BTreeSet<_>>();
+        if urls(&stored) != urls(&configured) {
+            tracing::warn!("ignoring --initial-cluster: the data dir lists other members");
+        }
     }
 
     let is_new = stored.list().is_empty();
@@ -54,6 +70,9 @@ pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config)
     }
     let all = Members::new(cluster_id, local_id, if is_new { configured.list() } else { stored.list() });
     restore_cluster(&all, &read)?;
+    if all.feature_level() > FEATURE_LEVEL {
+        return Err(ServerError::NewerCluster { level: all.feature_level() });
+    }
     let is_of_etcd = is_of_etcd(&read)?;
     drop(read);
     if is_new || stored_cluster_id.is_none() {
@@ -62,22 +81,9 @@ pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config)
     Ok(all)
 }
 
-/// Sets the name and the client URLs of this member, if they have changed since its last start.
-pub(super) async fn publish_attributes(
-    members: &Members,
-    consensus: &Consensus,
-    config: &Config,
-    client_urls: Vec<String>,
-) -> Result<(), ApiError> {
-    let id = members.local_id();
-    let is_current = |member: Member| member.name == config.name && member.client_urls == client_urls;
-    if members.get(id).is_some_and(is_current) {
-        return Ok(());
-    }
-    let attributes = Attributes { name: config.name.clone(), client_urls };
-    let request = ClusterMemberAttrSetRequest { member_id: id, member_attributes: Some(attributes) };
-    let request = Some(Request::ClusterMemberAttrSet(request));
-    consensus.propose(InternalRaftRequest { request, ..InternalRaftRequest::default() }).await.map(drop)
+/// Returns the member list of a member that has joined a cluster, and still waits for its first snapshot.
+pub(super) fn joined(Identity { member_id, cluster_id }: Identity) -> Members {
+    Members::new(cluster_id, member_id, vec![Member { id: member_id, is_learner: true, ..Member::default() }])
 }
 
 /// Returns true if the file contains data, but no member of revgate has used it.
@@ -146,7 +152,11 @@ fn stored_cluster_id(read: &ReadTx) -> Result<Option<u64>, ServerError> {
 /// Stores the id of the cluster and the records of its members. If `is_restored`, also prepares the file for a new log,
 /// which begins after the data in the file.
 fn write(db: &Db, members: &Members, is_restored: bool) -> Result<(), BoltError> {
+    let former = pairs(&db.read()?, buckets::MEMBERS)?;
     let mut txn = db.write()?;
+    for (key, _) in former {
+        txn.delete(buckets::MEMBERS, &key)?;
+    }
     txn.create_bucket_if_missing(buckets::CLUSTER)?;
     txn.put(buckets::CLUSTER, CLUSTER_ID_KEY, format!("{:x}", members.cluster_id()).as_bytes())?;
     let records = members.list().into_iter().map(|member| members.set(member));

@@ -9,6 +9,7 @@ mod error;
 mod identity;
 mod listen;
 pub(crate) mod offline;
+mod peers;
 pub mod process;
 mod stored_state;
 #[cfg(test)]
@@ -23,19 +24,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    api::{HttpListener, HttpOptions, HttpServer, PeerServer, Serves, Tls, Tracing},
+    api::{HttpListener, HttpOptions, HttpServer, Serves, Tls, Tracing},
     apply::{Applier, ReplicatedState},
     auth::AuthStore,
     bolt::{self, Db},
     clock::{Clock, SystemClock},
-    config::{Config, QUOTA_DEFAULT_BYTES},
+    config::{Config, FirstStart, QUOTA_DEFAULT_BYTES},
     consensus::{Consensus, ConsensusError, ConsensusOptions, Identity},
     disk::{Disk, RealDisk},
-    error::ApiError,
     lease::Lessor,
     metrics::{Detail, Metrics, Time},
     mvcc::{ReclaimOptions, Store, StoreOptions},
@@ -45,7 +44,7 @@ use crate::{
 };
 
 pub use self::error::{DamagedLog, ServerError};
-use self::{data_dir::DataDir, listen::SocketFile, stored_state::StoredState};
+use self::{data_dir::DataDir, listen::SocketFile, peers::PeerPort, stored_state::StoredState};
 
 /// Address space reserved for the data file if it has no quota, in bytes.
 const MAP_BYTES_UNLIMITED: u64 = 1 << 40;
@@ -61,8 +60,6 @@ const WATCH_STREAM_BYTES_MAX: usize = 512 << 10;
 const CATCH_UP_REVISIONS_MAX: usize = 256;
 /// Maximum number of bytes that a watch reads per step while it catches up.
 const CATCH_UP_BYTES_MAX: usize = 64 << 10;
-/// Maximum time that a starting member waits to catch up before it serves clients, in election timeouts.
-const CATCH_UP_ELECTION_TIMEOUTS: u32 = 3;
 
 /// A running member.
 #[derive(Debug)]
@@ -71,13 +68,19 @@ pub struct Server {
     urls: Vec<String>,
     metrics_urls: Vec<String>,
     _socket_files: Vec<SocketFile>,
-    peers: Option<PeerServer>,
-    _announcing: AbortOnDropHandle<()>,
+    engine: Engine,
+    drain_timeout: Duration,
+}
+
+/// The layers below the server for clients.
+#[derive(Debug)]
+struct Engine {
+    peers: PeerPort,
+    announcing: AbortOnDropHandle<()>,
     tasks: BackgroundTasks,
     consensus: Consensus,
     state: ReplicatedState,
     data_dir: DataDir,
-    drain_timeout: Duration,
 }
 
 impl Server {
@@ -88,7 +91,19 @@ impl Server {
     }
 
     /// Starts a member on the given disk, which may inject failures.
-    pub async fn start_on(disk: Arc<dyn Disk>, config: Config) -> Result<Server, ServerError> {
+    pub async fn start_on(disk: Arc<dyn Disk>, mut config: Config) -> Result<Server, ServerError> {
+        match Box::pin(Server::start_once(&disk, &config)).await {
+            Err(ServerError::Removed { id }) if config.peers.rejoin && config.initial_cluster.len() > 1 => {
+                let path = DataDir::open(&*disk, &config.data_dir)?.set_aside(&*disk, id)?;
+                tracing::warn!(former_data = %path.display(), "member was removed from the cluster, joining again");
+                config.peers.first_start = FirstStart::Join;
+                Box::pin(Server::start_once(&disk, &config)).await
+            }
+            started => started,
+        }
+    }
+
+    async fn start_once(disk: &Arc<dyn Disk>, config: &Config) -> Result<Server, ServerError> {
         let begun = Instant::now();
         start_blocking_threads().map_err(|error| ServerError::Worker(error.to_string()))?;
         let tls = config.transport.tls.clone().map(Tls::load).transpose()?;
@@ -97,27 +112,14 @@ impl Server {
         let (urls, metrics_urls) = (listen::urls(&listeners)?, listen::urls(&metrics_listeners)?);
         let detail = if config.extensive_metrics { Detail::Extensive } else { Detail::Basic };
         let metrics = Metrics::with(Time::system(), detail);
-        let (data_dir, state, applier) = {
-            let (disk, config, metrics) = (disk.clone(), config.clone(), metrics.clone());
-            run_blocking(move || open_files(&disk, &config, &metrics)).await?
-        };
-
-        let (consensus, peers) = start_consensus(&disk, &config, (&data_dir, &state, applier), &metrics).await?;
-        let services = Services::new(&config, state.clone(), consensus.clone(), &metrics);
-        peers.iter().for_each(|peers| peers.serve(services.peer.clone()));
-        let tasks = BackgroundTasks::start(&config, &services);
-        let announce =
-            announce(state.clone(), consensus.clone(), config.clone(), listen::advertised_urls(&config, &urls));
-        let mut announcing = AbortOnDropHandle::new(tokio::spawn(announce));
-        if timeout(CATCH_UP_ELECTION_TIMEOUTS * config.election_timeout, &mut announcing).await.is_err() {
-            tracing::warn!("member has not caught up with a leader yet, serializable reads may return old data");
-        }
+        let (engine, services) = Engine::start(disk, config, listen::advertised_urls(config, &urls), &metrics).await?;
+        let state = &engine.state;
         let tracing =
             config.tracing.as_ref().map(|tracing| Tracing::start(tracing, state.members.local_id())).transpose()?;
         let clients = listeners.into_iter().map(|listener| listener.into_http(Serves::Everything));
         let metrics_only = metrics_listeners.into_iter().map(|listener| listener.into_http(Serves::Metrics));
         let (listeners, socket_files): (Vec<_>, Vec<_>) = clients.chain(metrics_only).unzip();
-        let http = start_http(&config, listeners, (tls, tracing), services.clone(), &metrics)?;
+        let http = start_http(config, listeners, (tls, tracing), services.clone(), &metrics)?;
 
         metrics.version.with_label_values(&[&services.maintenance.versions().server]).set(1);
         metrics.cluster_version.with_label_values(&[&services.maintenance.cluster_version()]).set(1);
@@ -135,12 +137,7 @@ impl Server {
             urls,
             metrics_urls,
             _socket_files: socket_files.into_iter().flatten().collect(),
-            peers,
-            _announcing: announcing,
-            tasks,
-            consensus,
-            state,
-            data_dir,
+            engine,
             drain_timeout: config.drain_timeout,
         })
     }
@@ -163,7 +160,7 @@ impl Server {
 
     /// Returns the path of the data dir.
     pub fn data_dir(&self) -> &Path {
-        self.data_dir.path()
+        self.engine.data_dir.path()
     }
 
     /// Resolves with the reason if a fatal error occurs, such as a failed sync or a damaged record.
@@ -171,70 +168,71 @@ impl Server {
     /// The process must then exit immediately. Do not call [`Server::stop`], because it would write to the files after
     /// a failed write.
     pub fn failure(&self) -> impl Future<Output = String> + use<> {
-        let consensus = self.consensus.clone();
+        let consensus = self.engine.consensus.clone();
         async move { consensus.failed().await }
+    }
+
+    /// Waits until this member is removed from its cluster. It must then be stopped.
+    pub async fn removed(&self) {
+        self.engine.state.members.local_removal().wait().await;
     }
 
     /// Transfers the leadership, waits for clients up to the drain timeout, and closes all layers in order.
     pub async fn stop(self) -> Result<(), ServerError> {
-        self.consensus.retire().await;
+        self.engine.consensus.retire().await;
+        if self.engine.state.members.local_removal().initialized() {
+            // Fails the waiting requests, because this member gets no more entries.
+            self.engine.consensus.shutdown().await?;
+        }
         let threads = self.http.drain(self.drain_timeout).await;
+        self.engine.stop(threads).await
+    }
+}
+
+impl Engine {
+    /// Opens the files, starts Raft and the services, and waits until the member may serve clients.
+    async fn start(
+        disk: &Arc<dyn Disk>,
+        config: &Config,
+        client_urls: Vec<String>,
+        metrics: &Metrics,
+    ) -> Result<(Engine, Services), ServerError> {
+        let (data_dir, mut state) = {
+            let (disk, config, metrics) = (disk.clone(), config.clone(), metrics.clone());
+            run_blocking(move || open_files(&disk, &config, &metrics)).await?
+        };
+        let peers = PeerPort::connect(disk, &data_dir.wal_dir(), &mut state, config, metrics).await?;
+        let (options, store) = (consensus_options(config, &state, &data_dir), state.store.clone());
+        let applier = Applier::new(state.clone(), config, metrics);
+        let started =
+            Consensus::start_with_peers(peers.server.transport(), options, disk.clone(), store, applier, metrics).await;
+        let consensus = started.map_err(|error| consensus_error(error, &**disk, &data_dir, &state.store))?;
+        let services = Services::new(config, state.clone(), consensus.clone(), metrics);
+        peers.server.serve(services.peer.clone());
+        let tasks = BackgroundTasks::start(config, &services);
+        let announce = peers::announce(services.cluster.clone(), config.clone(), client_urls);
+        let (announcing, members) = (AbortOnDropHandle::new(tokio::spawn(announce)), Arc::clone(&state.members));
+        let mut engine = Engine { peers, announcing, tasks, consensus, state, data_dir };
+        tokio::select! {
+            biased;
+            reason = engine.consensus.failed() => Err(ConsensusError::Raft(reason).into()),
+            _ = members.local_removal().wait() => engine.stop(()).await.and(Err(ServerError::Removed { id: members.local_id() })),
+            () = peers::catch_up(&mut engine.announcing, &members, config) => Ok((engine, services)),
+        }
+    }
+
+    /// Closes all layers in order. Dropping `threads` must stop the threads that have served clients.
+    async fn stop(self, threads: impl Sized) -> Result<(), ServerError> {
+        drop(self.announcing);
         // The worker threads must run until the keys of clients that waited for a lock or an election are deleted.
         self.tasks.stop().await;
         drop(threads);
         self.consensus.shutdown().await?;
-        drop(self.peers);
+        self.peers.server.close().await;
         self.state.hub.close();
         let store = self.state.store.clone();
         run_blocking(move || Ok(store.close()?)).await?;
         self.data_dir.release()
-    }
-}
-
-/// Starts Raft and, if there are other voters, the server for peers.
-async fn start_consensus(
-    disk: &Arc<dyn Disk>,
-    config: &Config,
-    (data_dir, state, applier): (&DataDir, &ReplicatedState, Applier),
-    metrics: &Metrics,
-) -> Result<(Consensus, Option<PeerServer>), ServerError> {
-    let (options, store) = (consensus_options(config, state, data_dir), state.store.clone());
-    let failed = |error| consensus_error(error, &**disk, data_dir, &state.store);
-    if options.initial_voters.len() == 1 {
-        return Ok((Consensus::start(options, disk.clone(), store, applier, metrics).await.map_err(failed)?, None));
-    }
-    let listeners = listen::bind(&config.peers.listen_urls, "--listen-peer-urls")?;
-    let listeners = listeners.into_iter().map(|listener| listener.into_http(Serves::Everything).0);
-    let listeners = listeners.map(|listener| (listener.socket, listener.protocols)).collect();
-    let peers =
-        PeerServer::start(listeners, config, Arc::clone(&state.members), metrics).map_err(ServerError::Peers)?;
-    bootstrap::run(disk, &data_dir.wal_dir(), state, &peers).await?;
-    let started = Consensus::start_with_peers(peers.transport(), options, disk.clone(), store, applier, metrics).await;
-    Ok((started.map_err(failed)?, Some(peers)))
-}
-
-/// Waits until this member has caught up with the cluster, and publishes its name and its client URLs.
-async fn announce(state: ReplicatedState, consensus: Consensus, config: Config, client_urls: Vec<String>) {
-    loop {
-        let attempt = async {
-            consensus.ensure_linearizable().await?;
-            identity::publish_attributes(&state.members, &consensus, &config, client_urls.clone()).await
-        };
-        match attempt.await {
-            Ok(()) => return,
-            Err(
-                ApiError::NoLeader
-                | ApiError::LeaderChanged
-                | ApiError::Timeout
-                | ApiError::TimeoutWaitApplied
-                | ApiError::TooManyRequests,
-            ) => {
-                sleep(config.heartbeat_interval).await;
-            }
-            Err(error) => {
-                return tracing::warn!(%error, "failed to publish the name and the client URLs of this member");
-            }
-        }
     }
 }
 
@@ -250,7 +248,7 @@ fn open_files(
     disk: &Arc<dyn Disk>,
     config: &Config,
     metrics: &Metrics,
-) -> Result<(DataDir, ReplicatedState, Applier), ServerError> {
+) -> Result<(DataDir, ReplicatedState), ServerError> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let tokens = token_provider::token_provider(&config.auth_tokens, clock.clone())?;
     let data_dir = DataDir::open(&**disk, &config.data_dir)?;
@@ -264,9 +262,7 @@ fn open_files(
         StoredState::load(db, lessor, AuthStore::new(tokens), store_options(config), metrics)?;
     let hub = Hub::start(store.clone(), hub_options(config), clock, metrics);
 
-    let state = ReplicatedState { store, lessor, members, alarms, auth, hub };
-    let applier = Applier::new(state.clone(), config, metrics);
-    Ok((data_dir, state, applier))
+    Ok((data_dir, ReplicatedState { store, lessor, members, alarms, auth, hub }))
 }
 
 /// Fails if etcd wrote the data file and the log. Must run before the data file is changed.
@@ -338,6 +334,7 @@ fn consensus_options(config: &Config, state: &ReplicatedState, data_dir: &DataDi
         member_id: state.members.local_id(),
         cluster_id: state.members.cluster_id(),
         initial_voters: state.members.voters(),
+        force_new_cluster: config.peers.force_new_cluster,
         wal_dir: data_dir.wal_dir(),
         heartbeat_interval: config.heartbeat_interval,
         election_timeout: config.election_timeout,

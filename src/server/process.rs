@@ -72,6 +72,7 @@ async fn serve(config: Config) -> u8 {
     tokio::pin!(failed);
     tokio::select! {
         code = &mut failed => return code,
+        () = server.removed() => tracing::warn!("member was removed from the cluster, stopping"),
         _ = signals.next() => tracing::info!("stopping, a second signal exits immediately"),
     }
     tokio::select! {

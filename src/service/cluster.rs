@@ -1,24 +1,26 @@
 //! The cluster service: lists and changes the members.
-//!
-//! The voters are fixed when the cluster is created. Learners can be added, changed and removed. They receive no data,
-//! so none of them can be promoted.
 
 use super::{
     caller::Caller,
     core::{Core, wrong_outcome},
+    membership::Membership,
 };
 use crate::{
     apply::Applied,
-    clock::{Clock, SystemClock},
     error::ApiError,
     members::{self, Member},
-    proto::{etcdserverpb as pb, revgatepb::internal_raft_request::Request},
+    proto::{
+        etcdserverpb as pb,
+        peerpb::membership_request::{Add, Change},
+        revgatepb::{Attributes, ClusterMemberAttrSetRequest, internal_raft_request::Request},
+    },
 };
 
 /// The service for cluster membership. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ClusterService {
     pub(super) core: Core,
+    pub(super) membership: Membership,
 }
 
 impl ClusterService {
@@ -37,7 +39,7 @@ impl ClusterService {
         Ok(pb::MemberListResponse { header: self.header(), members })
     }
 
-    /// Adds a learner. Its ID is derived from its peer URLs and the time.
+    /// Adds a learner. Unless the request asks for a learner, it becomes a voter when it has caught up.
     pub async fn member_add(
         &self,
         caller: &Caller,
@@ -47,12 +49,9 @@ impl ClusterService {
         let mut peer_urls = members::checked_peer_urls(&request.peer_ur_ls)?;
         // As in etcd, peer URLs are sorted when a member is added, but not when they are changed.
         peer_urls.sort_unstable();
-        if !request.is_learner {
-            return Err(ApiError::VoterChangeUnsupported);
-        }
-        let id = members::member_id(&peer_urls, &SystemClock::new().unix_time().as_secs().to_string());
+        let add = Add { peer_urls: peer_urls.clone(), is_auto_promoted: !request.is_learner };
+        let (id, members) = self.change(caller, Change::Add(add)).await?;
         let member = pb::Member { id, peer_ur_ls: peer_urls, is_learner: true, ..Default::default() };
-        let members = self.change(caller, Request::MemberAdd(member.clone())).await?;
         Ok(pb::MemberAddResponse { header: self.header(), member: Some(member), members })
     }
 
@@ -65,7 +64,9 @@ impl ClusterService {
         self.core.require_admin(caller)?;
         // etcd does not validate the URLs here, and some invalid URLs prevent it from restarting.
         request.peer_ur_ls = members::checked_peer_urls(&request.peer_ur_ls)?;
-        let members = self.change(caller, Request::MemberUpdate(request)).await?;
+        let applied = self.core.propose(caller, Request::MemberUpdate(request)).await?.response;
+        let Applied::Members(members) = applied else { return Err(wrong_outcome("member update")) };
+        let members = members.into_iter().map(wire_member).collect();
         Ok(pb::MemberUpdateResponse { header: self.header(), members })
     }
 
@@ -76,30 +77,59 @@ impl ClusterService {
         request: pb::MemberRemoveRequest,
     ) -> Result<pb::MemberRemoveResponse, ApiError> {
         self.core.require_admin(caller)?;
-        self.core.state.members.check_removable(request.id)?;
-        let members = self.change(caller, Request::MemberRemove(request)).await?;
+        let (_, members) = self.change(caller, Change::Remove(request.id)).await?;
         Ok(pb::MemberRemoveResponse { header: self.header(), members })
     }
 
-    /// Promotes a learner to a voting member. Always fails, because no learner can be in sync with the leader.
+    /// Promotes a learner that has caught up to a voter.
     pub async fn member_promote(
         &self,
         caller: &Caller,
         request: pb::MemberPromoteRequest,
     ) -> Result<pb::MemberPromoteResponse, ApiError> {
         self.core.require_admin(caller)?;
-        self.core.consensus.ensure_linearizable().await?;
-        Err(match self.core.state.members.get(request.id) {
-            None => ApiError::MemberNotFound,
-            Some(member) if member.is_learner => ApiError::LearnerNotReady,
-            Some(_) => ApiError::MemberNotLearner,
-        })
+        let (_, members) = self.change(caller, Change::Promote(request.id)).await?;
+        Ok(pb::MemberPromoteResponse { header: self.header(), members })
     }
 
-    async fn change(&self, caller: &Caller, change: Request) -> Result<Vec<pb::Member>, ApiError> {
-        let applied = self.core.propose(caller, change).await?.response;
-        let Applied::Members(members) = applied else { return Err(wrong_outcome("membership change")) };
-        Ok(members.into_iter().map(wire_member).collect())
+    /// Waits until this member has caught up, and publishes its name and its client URLs if they have changed.
+    ///
+    /// The only member of a cluster also publishes `peer_urls`, so that members that are added later can reach it.
+    pub async fn publish(
+        &self,
+        name: &str,
+        client_urls: &[String],
+        peer_urls: Option<&[String]>,
+    ) -> Result<(), ApiError> {
+        self.core.consensus.ensure_linearizable().await?;
+        let members = &self.core.state.members;
+        let local = members.get(members.local_id()).ok_or(ApiError::MemberNotFound)?;
+        if let Some(urls) = peer_urls.filter(|urls| *urls != local.peer_urls && members.list().len() == 1) {
+            let request = pb::MemberUpdateRequest { id: local.id, peer_ur_ls: urls.to_vec() };
+            self.core.propose_own(Request::MemberUpdate(request)).await?;
+        }
+        if local.name != name || local.client_urls != client_urls {
+            let member_attributes = Some(Attributes { name: name.to_owned(), client_urls: client_urls.to_vec() });
+            let request = ClusterMemberAttrSetRequest { member_id: local.id, member_attributes };
+            self.core.propose_own(Request::ClusterMemberAttrSet(request)).await?;
+        }
+        Ok(())
+    }
+
+    /// Executes a change. Returns the ID of the changed member, and all members afterwards.
+    async fn change(&self, caller: &Caller, change: Change) -> Result<(u64, Vec<pb::Member>), ApiError> {
+        let Core { consensus, state, .. } = &self.core;
+        // Apply cannot refuse a membership, so the permissions must be up to date here.
+        consensus.ensure_linearizable().await?;
+        self.core.require_admin(caller)?;
+        let removes_local = change == Change::Remove(state.members.local_id());
+        let id = self.membership.change(change).await?;
+        // A removed member may never receive the entry.
+        if !removes_local {
+            consensus.ensure_linearizable().await.map_err(|_| ApiError::Timeout)?;
+        }
+        let members = state.members.list().into_iter().filter(|member| !(removes_local && member.id == id));
+        Ok((id, members.map(wire_member).collect()))
     }
 
     /// Returns a header without a revision, as etcd does for membership requests.

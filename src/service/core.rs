@@ -34,8 +34,6 @@ pub(super) struct Core {
     pub(super) quota: Quota,
     pub(super) metrics: Arc<Metrics>,
     pub(super) request_timeout: Duration,
-    /// True if the cluster has other voters.
-    pub(super) has_peers: bool,
     /// Held while this member raises its NOSPACE alarm.
     pub(super) raising_alarm: Arc<Mutex<()>>,
     /// Permit for commands that read many keys. Only one of them is in the log at a time, so that small commands are
@@ -46,7 +44,6 @@ pub(super) struct Core {
 impl Core {
     pub(super) fn new(config: &Config, state: ReplicatedState, consensus: Consensus, metrics: &Metrics) -> Core {
         Core {
-            has_peers: state.members.voters().len() > 1,
             state,
             consensus,
             quota: Quota::new(config, metrics),
@@ -129,7 +126,7 @@ impl Core {
         caller: &Caller,
         request: Request,
     ) -> impl Future<Output = Result<UnaryResponse<Applied>, ApiError>> {
-        if !self.has_peers || (caller.token.is_none() && caller.certificate_name.is_none()) {
+        if !self.state.members.has_peers() || (caller.token.is_none() && caller.certificate_name.is_none()) {
             return Either::Left(self.propose_once(caller, request));
         }
         Either::Right(Box::pin(async move {
@@ -148,7 +145,7 @@ impl Core {
     }
 
     async fn propose_once(&self, caller: &Caller, request: Request) -> Result<UnaryResponse<Applied>, ApiError> {
-        let checked_at = if self.has_peers { self.state.auth.revision() } else { 0 };
+        let checked_at = if self.state.members.has_peers() { self.state.auth.revision() } else { 0 };
         let identity = self.identify(caller)?;
         let required_auth_revision = if identity.user.is_empty() { 0 } else { checked_at };
         // Apply would refuse a command without a known user as well. Refusing it here keeps it out of the log.

@@ -21,6 +21,8 @@ mod lease;
 mod lease_expiry;
 mod lock;
 mod maintenance;
+mod membership;
+mod membership_tasks;
 mod nospace_alarm;
 mod page_token;
 mod peer;
@@ -59,7 +61,7 @@ pub use self::{
 use tokio::task::JoinSet;
 use tokio_util::task::TaskTracker;
 
-use self::{core::Core, waiters::Waiters};
+use self::{core::Core, membership::Membership, waiters::Waiters};
 use crate::{apply::ReplicatedState, config::Config, consensus::Consensus, metrics::Metrics};
 
 /// If the client of a watch stream requires a leader, the stream ends after this many election timeouts without one.
@@ -111,14 +113,15 @@ impl Services {
             watch: watch.clone(),
             requests: TaskTracker::new(),
         };
+        let membership = Membership::new(core.clone(), config);
         Services {
-            peer: PeerService { core: core.clone(), lease: lease.clone() },
+            peer: PeerService { membership: membership.clone(), core: core.clone(), lease: lease.clone() },
             kv,
             watch,
             lease,
             lock: LockService { waiters: waiters.clone() },
             election: ElectionService { waiters },
-            cluster: ClusterService { core: core.clone() },
+            cluster: ClusterService { core: core.clone(), membership },
             maintenance: MaintenanceService::new(core.clone(), config.quota_backend_bytes),
             auth: AuthService::new(core.clone(), config.bcrypt_cost),
             health: HealthService::new(core.clone()),
@@ -127,9 +130,9 @@ impl Services {
         }
     }
 
-    /// Returns true if the cluster has other voters.
+    /// Returns true if the cluster has had other members since this member started.
     pub fn has_peers(&self) -> bool {
-        self.core.has_peers
+        self.core.state.members.has_peers()
     }
 
     /// Returns true if this member knows a leader.
@@ -152,6 +155,7 @@ impl BackgroundTasks {
         let mut tasks = JoinSet::new();
         tasks.spawn(lease_expiry::revoke_expired(core.clone(), primary.subscribe()));
         tasks.spawn(lease_expiry::follow_leadership(core.clone(), primary, config.election_timeout));
+        tasks.spawn(membership_tasks::run(services.cluster.membership.clone(), config.election_timeout));
         tasks.spawn(nospace_alarm::maintain(core.clone()));
         tasks.spawn(pipeline::update_ages(core.clone()));
         tasks.spawn(auto_compaction::run(core.clone(), config.auto_compaction));

@@ -2,11 +2,11 @@
 
 use futures_util::{Stream, stream::BoxStream};
 
-use super::{core::Core, lease::LeaseService};
+use super::{core::Core, lease::LeaseService, membership::Membership};
 use crate::{
     consensus::refusal,
     error::ApiError,
-    proto::peerpb::{self as pb, control_request::Request, control_response::Response},
+    proto::peerpb::{self as pb, control_request::Request, control_response::Response, membership_request::Change},
 };
 
 /// Executes the requests of other members. The transport must authenticate them. Cheap to clone.
@@ -14,6 +14,7 @@ use crate::{
 pub struct PeerService {
     pub(super) core: Core,
     pub(super) lease: LeaseService,
+    pub(super) membership: Membership,
 }
 
 impl PeerService {
@@ -25,10 +26,27 @@ impl PeerService {
                 let identity = self.core.state.auth.identify(Some(&token), None).unwrap_or_default();
                 Ok(Response::Token(pb::TokenResponse { user: identity.user, auth_revision: identity.revision }))
             }
+            Some(Request::Membership(pb::MembershipRequest { change: Some(change) })) => {
+                Box::pin(self.membership.change_as_leader(change)).await.map(|id| self.changed(id))
+            }
+            Some(Request::Removed(done)) => {
+                self.core.state.members.set_local_removed();
+                Ok(Response::Done(done))
+            }
             Some(request) => self.core.consensus.receive_control(request).await,
             None => Err(ApiError::UnknownMethod),
         };
         pb::ControlResponse { response: Some(result.unwrap_or_else(refusal)) }
+    }
+
+    /// Assigns a member id to a process with an empty data dir.
+    pub async fn join(&self, request: pb::JoinRequest) -> pb::ControlResponse {
+        let result = self.membership.change(Change::Join(request)).await;
+        pb::ControlResponse { response: Some(result.map_or_else(refusal, |id| self.changed(id))) }
+    }
+
+    fn changed(&self, member_id: u64) -> Response {
+        Response::Membership(pb::MembershipResponse { cluster_id: self.core.state.members.cluster_id(), member_id })
     }
 
     /// Appends log entries of the leader.

@@ -99,6 +99,16 @@ impl Wal {
         reader::last_entry(disk, dir, &segments).ok().flatten()
     }
 
+    /// Returns the term and the index of the last entry of the log in `dir`, or `None` if it has no entry from
+    /// `from_index` on. Changes no file.
+    pub fn last_position(disk: &dyn Disk, dir: &Path, from_index: u64) -> Result<Option<(u64, u64)>, WalError> {
+        if !Wal::exists(disk, dir)? {
+            return Ok(None);
+        }
+        let Replay { entries, .. } = replay(disk, dir, &segment::list(disk, dir)?, from_index)?;
+        Ok(entries.back().map(|entry| (entry.term, entry.index)))
+    }
+
     /// Opens the log in `dir`, or creates one with `metadata` if there is none. Skips segments that hold only entries
     /// below `from_index`, or only entries that were purged before the last segment was created.
     ///

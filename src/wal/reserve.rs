@@ -17,20 +17,37 @@ pub struct Reserve {
     free_bytes: AtomicU64,
     disk_full_reason: Mutex<Option<String>>,
     disk_full_gauge: IntGauge,
+    /// Free space of a simulated full disk, in bytes. Replaces the real state.
+    #[cfg(test)]
+    pub(crate) simulated: Mutex<Option<u64>>,
 }
 
 impl Reserve {
     pub(super) fn new(disk_full_gauge: IntGauge, free_bytes: u64) -> Reserve {
-        Reserve { free_bytes: AtomicU64::new(free_bytes), disk_full_reason: Mutex::default(), disk_full_gauge }
+        Reserve {
+            free_bytes: AtomicU64::new(free_bytes),
+            disk_full_reason: Mutex::default(),
+            disk_full_gauge,
+            #[cfg(test)]
+            simulated: Mutex::default(),
+        }
     }
 
     /// Returns the error from reserving the next segment if the disk is full, else `None`.
     pub fn disk_full_reason(&self) -> Option<String> {
+        #[cfg(test)]
+        if self.simulated.lock().is_some() {
+            return Some("simulated".into());
+        }
         self.disk_full_reason.lock().clone()
     }
 
     /// Returns the free space in the current segment, in bytes.
     pub fn free_bytes(&self) -> u64 {
+        #[cfg(test)]
+        if let Some(bytes) = *self.simulated.lock() {
+            return bytes;
+        }
         self.free_bytes.load(Ordering::Relaxed)
     }
 

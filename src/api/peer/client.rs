@@ -64,22 +64,31 @@ impl GrpcTransport {
     }
 
     fn prepare<T>(&self, to: u64, path: &'static str, message: T) -> (Grpc<Channel>, Request<T>, PathAndQuery) {
-        let channel = self.channels.lock().entry((to, path)).or_insert_with(|| self.new_channel(to)).clone();
+        let mut channels = self.channels.lock();
+        if !channels.contains_key(&(to, path)) {
+            channels.retain(|(id, _), _| !self.members.is_removed(*id));
+        }
+        let channel = channels.entry((to, path)).or_insert_with(|| self.new_channel(to)).clone();
         let mut request = Request::new(message);
         protocol::identify(request.metadata_mut(), &self.members, to);
         (Grpc::new(channel), request, PathAndQuery::from_static(path))
     }
 
-    fn unary<R: Message + Default + 'static>(
+    pub(super) fn unary<R: Message + Default + 'static>(
         &self,
         to: u64,
         path: &'static str,
         message: impl Message + 'static,
     ) -> PeerCall<R> {
         let (mut client, request, path) = self.prepare(to, path, message);
+        let members = Arc::clone(&self.members);
         Box::pin(async move {
             client.ready().await.map_err(|error| PeerError::NotSent(error.to_string()))?;
-            Ok(client.unary(request, path, ProstCodec::default()).await.map_err(peer_error)?.into_inner())
+            let result = client.unary(request, path, ProstCodec::default()).await;
+            if result.as_ref().is_err_and(|status| status.message() == protocol::REMOVED) {
+                members.set_local_removed();
+            }
+            Ok(result.map_err(peer_error)?.into_inner())
         })
     }
 }
@@ -132,7 +141,7 @@ impl Connector {
             return Err(io::Error::other(error.clone()));
         }
         let mut errors = Vec::new();
-        for url in self.members.get(self.id).into_iter().flat_map(|member| member.peer_urls) {
+        for url in self.members.peer_urls(self.id) {
             match timeout(self.limit, self.connect_to(&url)).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
                 Ok(stream) => return Ok(stream),
                 Err(error) => errors.push(format!("{url}: {error}")),

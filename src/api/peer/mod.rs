@@ -10,7 +10,8 @@ mod routes;
 
 use std::{io, sync::Arc, thread};
 
-use tokio::{runtime::Builder, sync::oneshot};
+use tokio::runtime::{Builder, Handle};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::{accept::PeerListener, client::GrpcTransport, routes::Handlers};
 use super::server::{
@@ -18,7 +19,11 @@ use super::server::{
     tls::Tls,
 };
 use crate::{
-    config::Config, consensus::Transport, members::Members, metrics::Metrics, proto::peerpb::BootstrapRecord,
+    config::Config,
+    consensus::{PeerCall, Transport},
+    members::Members,
+    metrics::Metrics,
+    proto::peerpb::{BootstrapRecord, ControlResponse, JoinRequest},
     service::PeerService,
 };
 
@@ -30,34 +35,52 @@ pub(super) const DESCRIPTORS: usize = 2 * accept::CONNECTIONS_MAX;
 pub struct PeerServer {
     handlers: Arc<Handlers>,
     transport: Arc<GrpcTransport>,
-    _stop: oneshot::Sender<()>,
+    runtime: Handle,
+    stop: DropGuard,
+    stopped: CancellationToken,
 }
 
 impl PeerServer {
-    /// Starts to accept connections. Calls fail until [`serve`](Self::serve) is called.
+    /// Starts the thread. Incoming calls also need [`listen`](Self::listen) and [`serve`](Self::serve).
+    pub fn start(config: &Config, members: Arc<Members>, metrics: &Metrics) -> io::Result<PeerServer> {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let (handle, stop, stopped) = (runtime.handle().clone(), CancellationToken::new(), CancellationToken::new());
+        let (stop_requested, ends) = (stop.clone().cancelled_owned(), stopped.clone().drop_guard());
+        thread::Builder::new().name("revgate-peer".into()).spawn(move || {
+            runtime.block_on(stop_requested);
+            // Does not wait for name lookups.
+            runtime.shutdown_background();
+            drop(ends);
+        })?;
+        let handlers = Arc::new(Handlers::new(Arc::clone(&members), metrics));
+        let transport = Arc::new(GrpcTransport::new(members, config, handle.clone()));
+        Ok(PeerServer { handlers, transport, runtime: handle, stop: stop.drop_guard(), stopped })
+    }
+
+    /// Starts to accept connections.
     ///
     /// # Errors
-    /// Fails if the certificates are missing or invalid, or if the thread cannot be started.
-    pub fn start(
-        sockets: Vec<(ListenSocket, Protocols)>,
-        config: &Config,
-        members: Arc<Members>,
-        metrics: &Metrics,
-    ) -> io::Result<PeerServer> {
+    /// Fails if the certificates are missing or invalid.
+    pub fn listen(&self, sockets: Vec<(ListenSocket, Protocols)>, config: &Config) -> io::Result<()> {
         sockets.iter().try_for_each(|(socket, protocols)| check_listener(socket, *protocols, config))?;
         let tls = config.peers.tls.clone().map(Tls::load).transpose().map_err(io::Error::other)?.map(Arc::new);
-        let runtime = Builder::new_current_thread().enable_all().build()?;
-        let (handle, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
-        thread::Builder::new().name("revgate-peer".into()).spawn(move || runtime.block_on(stopped))?;
-
-        let handlers = Arc::new(Handlers::new(Arc::clone(&members), metrics));
-        let listener = Arc::new(PeerListener::new(routes::router(&handlers), tls, config));
-        let _context = handle.enter();
+        let listener = Arc::new(PeerListener::new(routes::router(&self.handlers), tls, config));
+        let _context = self.runtime.enter();
         for (socket, _) in sockets {
-            handle.spawn(Arc::clone(&listener).accept(Acceptor::new(socket)?));
+            self.runtime.spawn(Arc::clone(&listener).accept(Acceptor::new(socket)?));
         }
-        let transport = Arc::new(GrpcTransport::new(members, config, handle.clone()));
-        Ok(PeerServer { handlers, transport, _stop: stop })
+        Ok(())
+    }
+
+    /// Closes all sockets, and waits until their addresses are free.
+    pub async fn close(&self) {
+        self.stop.token().cancel();
+        self.stopped.cancelled().await;
+    }
+
+    /// Asks for a member id at the address of the member `via`.
+    pub fn join(&self, via: u64, request: JoinRequest) -> PeerCall<ControlResponse> {
+        self.transport.unary(via, protocol::JOIN_PATH, request)
     }
 
     /// Returns the transport for calls to other members.

@@ -3,39 +3,61 @@
 use hyper::HeaderMap;
 use tonic::{Status, metadata::MetadataMap};
 
-use crate::members::Members;
+use crate::members::{FEATURE_LEVEL, Members};
 
 pub(super) const CONTROL_PATH: &str = "/peerpb.PeerControl/Call";
+pub(super) const JOIN_PATH: &str = "/peerpb.PeerControl/Join";
 pub(super) const LOG_PATH: &str = "/peerpb.PeerLog/Append";
 pub(super) const SNAPSHOT_PATH: &str = "/peerpb.PeerSnapshot/Send";
 
-/// Version of the protocol. Increase it if an older member would misinterpret a message.
-const VERSION: u64 = 1;
 /// Names of the metadata. All values are decimal numbers.
-const NAMES: [&str; 4] = ["revgate-protocol", "revgate-cluster", "revgate-from", "revgate-to"];
+const USED_LEVEL: &str = "revgate-protocol";
+const SUPPORTED_LEVEL: &str = "revgate-protocol-max";
+const IDS: [&str; 3] = ["revgate-cluster", "revgate-from", "revgate-to"];
+
+/// Message of the status that tells a member to stop.
+pub(super) const REMOVED: &str = "the sender was removed from the cluster";
 
 /// Adds the metadata for a call to the member with the id `to`.
 pub(super) fn identify(metadata: &mut MetadataMap, members: &Members, to: u64) {
-    for (name, value) in NAMES.into_iter().zip([VERSION, members.cluster_id(), members.local_id(), to]) {
+    metadata.insert(USED_LEVEL, members.feature_level().into());
+    metadata.insert(SUPPORTED_LEVEL, FEATURE_LEVEL.into());
+    for (name, value) in IDS.into_iter().zip([members.cluster_id(), members.local_id(), to]) {
         metadata.insert(name, value.into());
     }
 }
 
-/// Checks the metadata of a call, and returns the id of the sender.
+fn number(headers: &HeaderMap, name: &str) -> Option<u64> {
+    headers.get(name)?.to_str().ok()?.parse().ok()
+}
+
+/// Checks that the sender and the receiver both support the feature level of the cluster.
+pub(super) fn check_feature_level(headers: &HeaderMap, members: &Members) -> Result<(), Status> {
+    let used = number(headers, USED_LEVEL).unwrap_or(1).max(members.feature_level());
+    let supported = number(headers, SUPPORTED_LEVEL).unwrap_or(1);
+    if used <= supported.min(FEATURE_LEVEL) {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(format!(
+        "the cluster uses feature level {used}, the sender supports {supported} and the receiver {FEATURE_LEVEL}: \
+         upgrade the older member"
+    )))
+}
+
+/// Checks the metadata of a call, and returns the id of the sender. Accepts unknown senders, because the receiver may
+/// not have the entry that added the current leader.
 pub(super) fn check(headers: &HeaderMap, members: &Members) -> Result<u64, Status> {
-    let number = |name| headers.get(name)?.to_str().ok()?.parse::<u64>().ok();
-    let [version, cluster_id, from, to] = NAMES.map(|name| number(name).unwrap_or(0));
-    let problem = if version != VERSION {
-        format!("the receiver uses version {VERSION} of the protocol, the sender version {version}")
-    } else if cluster_id != members.cluster_id() {
+    check_feature_level(headers, members)?;
+    let [cluster_id, from, to] = IDS.map(|name| number(headers, name).unwrap_or(0));
+    let problem = if cluster_id != members.cluster_id() {
         format!(
             "the receiver belongs to cluster {:x}, not {cluster_id:x}: compare --initial-cluster and --initial-cluster-token",
             members.cluster_id()
         )
+    } else if members.is_removed(from) {
+        REMOVED.to_owned()
     } else if to != members.local_id() {
         format!("the address belongs to member {:x}, not {to:x}", members.local_id())
-    } else if members.get(from).is_none() {
-        format!("the sender {from:x} is not a member of the cluster")
     } else {
         return Ok(from);
     };
@@ -45,12 +67,25 @@ pub(super) fn check(headers: &HeaderMap, members: &Members) -> Result<u64, Statu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::members::Member;
 
     #[test]
-    fn accepts_only_calls_of_known_members_for_this_member() {
-        let known = Member { id: 2, name: String::new(), peer_urls: vec![], client_urls: vec![], is_learner: false };
-        let receiver = Members::new(7, 1, vec![known]);
+    fn refuses_a_call_if_either_member_is_too_old() {
+        let accepts = |used: u64, receiver: &Members| {
+            let mut headers = HeaderMap::new();
+            headers.insert(USED_LEVEL, used.into());
+            headers.insert(SUPPORTED_LEVEL, used.into());
+            check_feature_level(&headers, receiver).is_ok()
+        };
+        let (receiver, levels) = (Members::new(7, 1, vec![]), [1, FEATURE_LEVEL, FEATURE_LEVEL + 1]);
+        assert_eq!(levels.map(|level| accepts(level, &receiver)), [true, true, false]);
+        receiver.raise_feature_level(FEATURE_LEVEL);
+        assert_eq!(levels.map(|level| accepts(level, &receiver)), [false, true, false]);
+    }
+
+    #[test]
+    fn refuses_other_clusters_removed_senders_and_wrong_receivers() {
+        let receiver = Members::new(7, 1, vec![]);
+        assert_eq!(receiver.restore_removed(&[("3".into(), "removed".into())]), Ok(()));
         let call = |cluster_id, from, to| {
             let mut metadata = MetadataMap::new();
             identify(&mut metadata, &Members::new(cluster_id, from, vec![]), to);

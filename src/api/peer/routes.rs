@@ -21,7 +21,7 @@ use tonic::{Status, Streaming, server::Grpc};
 use tonic_prost::ProstCodec;
 use tower::service_fn;
 
-use super::protocol::{self, CONTROL_PATH, LOG_PATH, SNAPSHOT_PATH};
+use super::protocol::{self, CONTROL_PATH, JOIN_PATH, LOG_PATH, SNAPSHOT_PATH};
 use crate::{
     members::Members,
     metrics::Metrics,
@@ -32,6 +32,7 @@ use crate::{
 /// Maximum size of a message with log entries, in bytes. It allows the highest value of `--max-request-bytes`, because
 /// a follower must accept every entry of its leader.
 const ENTRIES_BYTES_MAX: usize = 257 << 20;
+const JOIN_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Debug)]
 pub(super) struct Handlers {
@@ -86,13 +87,15 @@ impl FromRequestParts<Arc<Handlers>> for Sender {
         let Extension(Identified(identified)) =
             Extension::from_request_parts(parts, handlers).await.map_err(IntoResponse::into_response)?;
         identified.notify_one();
-        Ok(Sender { received_bytes: handlers.received_bytes.with_label_values(&[format!("{id:x}")]) })
+        // Unknown senders share one series, so that the number of series is bounded.
+        let label = handlers.members.get(id).map_or(0, |member| member.id);
+        Ok(Sender { received_bytes: handlers.received_bytes.with_label_values(&[format!("{label:x}")]) })
     }
 }
 
 pub(super) fn router(handlers: &Arc<Handlers>) -> Router {
     let routes = Router::new().route(CONTROL_PATH, post(control)).route(LOG_PATH, post(append));
-    routes.route(SNAPSHOT_PATH, post(snapshot)).with_state(Arc::clone(handlers))
+    routes.route(JOIN_PATH, post(join)).route(SNAPSHOT_PATH, post(snapshot)).with_state(Arc::clone(handlers))
 }
 
 async fn control(State(handlers): State<Arc<Handlers>>, sender: Sender, request: Request) -> impl IntoResponse {
@@ -101,6 +104,22 @@ async fn control(State(handlers): State<Arc<Handlers>>, sender: Sender, request:
         async move { handlers.control(request).await.map(tonic::Response::new) }
     });
     Grpc::new(ProstCodec::default()).max_decoding_message_size(ENTRIES_BYTES_MAX).unary(method, request).await
+}
+
+async fn join(
+    State(handlers): State<Arc<Handlers>>,
+    Extension(identified): Extension<Identified>,
+    request: Request,
+) -> impl IntoResponse {
+    let method = service_fn(move |request: tonic::Request<_>| {
+        identified.0.notify_one();
+        let (handlers, (metadata, _, request)) = (Arc::clone(&handlers), request.into_parts());
+        async move {
+            protocol::check_feature_level(&metadata.into_headers(), &handlers.members)?;
+            Ok(tonic::Response::new(handlers.service()?.join(request).await))
+        }
+    });
+    Grpc::new(ProstCodec::default()).max_decoding_message_size(JOIN_BYTES_MAX).unary(method, request).await
 }
 
 async fn append(State(handlers): State<Arc<Handlers>>, sender: Sender, request: Request) -> impl IntoResponse {

@@ -15,6 +15,8 @@ const OPEN_ASSUMED: usize = 64;
 const PER_WORKER_MIN: usize = 32;
 /// Metrics listeners may use at most `1 / METRICS_SHARE` of the free descriptors.
 const METRICS_SHARE: usize = 8;
+/// A single member keeps at most `1 / PEERS_SHARE` of its descriptors free for future peers.
+const PEERS_SHARE: usize = 8;
 
 /// Largest number of open connections, by kind of listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,9 +28,15 @@ pub(crate) struct ConnectionLimits {
 impl ConnectionLimits {
     /// Lowers `wanted` to the number of connections that the free descriptors allow. Call this after all other files
     /// are open. `for_peers` descriptors stay free for the connections between members.
-    pub(crate) fn within_process_limit(wanted: ConnectionLimits, for_peers: usize) -> ConnectionLimits {
+    pub(crate) fn within_process_limit(
+        wanted: ConnectionLimits,
+        for_peers: usize,
+        has_peers: bool,
+    ) -> ConnectionLimits {
         let Some(limit) = process_limit() else { return wanted };
         let open = fs::read_dir("/proc/self/fd").map_or(OPEN_ASSUMED, Iterator::count);
+        // A single member may get peers later. It keeps descriptors for them only if it has plenty.
+        let for_peers = if has_peers || limit >= PEERS_SHARE * for_peers { for_peers } else { 0 };
         let allowed = wanted.within(limit.saturating_sub(open + for_peers));
         if allowed.clients < wanted.clients {
             tracing::info!(

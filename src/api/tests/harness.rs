@@ -255,6 +255,7 @@ fn consensus_options(config: &Config) -> ConsensusOptions {
     ConsensusOptions {
         member_id: 11,
         cluster_id: 22,
+        force_new_cluster: false,
         initial_voters: [11].into(),
         wal_dir: config.data_dir.join("wal"),
         heartbeat_interval: config.heartbeat_interval,

@@ -77,7 +77,7 @@ fn repeats_the_validation_of_membership_changes() {
     };
     let update = |urls| Request::MemberUpdate(pb::MemberUpdateRequest { id: MEMBER_ID, peer_ur_ls: urls });
     let downgrade = |ver: &str| Request::DowngradeInfoSet(DowngradeInfoSetRequest { enabled: true, ver: ver.into() });
-    assert_eq!(fixture.apply(add("http://b:1", false)).unwrap_err(), ApiError::VoterChangeUnsupported);
+    assert_eq!(fixture.apply(add("http://b:1", false)).unwrap_err(), ApiError::MemberNotLearner);
     assert_eq!(fixture.apply(add("b", true)).unwrap_err(), ApiError::MemberUrlsInvalid);
     assert_eq!(fixture.apply(update(vec![])).unwrap_err(), ApiError::MemberUrlsInvalid);
     let many = (0..10_000).map(|port| format!("http://b:{port}")).collect();

@@ -9,6 +9,8 @@ use crate::cli::{
     keys::{columns, write, write_json},
 };
 
+const REMOVE_PATH: &str = "/v3/cluster/member/remove";
+
 #[derive(Clone, Debug, Subcommand)]
 pub(in crate::cli) enum MemberAction {
     /// List members.
@@ -17,19 +19,32 @@ pub(in crate::cli) enum MemberAction {
     Add {
         #[arg(required = true, value_name = "URL")]
         peer_urls: Vec<String>,
-        /// Add the member as a learner, which has no vote until it is promoted.
+        /// Keep the member a learner. By default, it becomes a voter when it has caught up.
         #[arg(long)]
         learner: bool,
     },
     /// Remove a member.
     Del {
-        #[arg(value_parser = parse_member_id)]
-        id: u64,
+        /// ID, name or peer URL.
+        member: String,
     },
-    /// Give a vote to a learner.
+    /// Make a learner a voter.
     Promote {
-        #[arg(value_parser = parse_member_id)]
-        id: u64,
+        /// ID, name or peer URL.
+        member: String,
+    },
+    /// Change the peer URLs of a member.
+    Update {
+        /// ID, name or peer URL.
+        member: String,
+        #[arg(required = true, value_name = "URL")]
+        peer_urls: Vec<String>,
+    },
+    /// Remove all members except these, one at a time.
+    Retain {
+        /// IDs, names or peer URLs.
+        #[arg(required = true, value_name = "MEMBER")]
+        members: Vec<String>,
     },
 }
 
@@ -55,7 +70,15 @@ pub(in crate::cli) enum Alarm {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
+struct Header {
+    #[serde(deserialize_with = "number")]
+    member_id: u64,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct Members {
+    header: Header,
     member: Option<Member>,
     members: Vec<Member>,
 }
@@ -98,9 +121,51 @@ impl Alarm {
     }
 }
 
-/// Parses the ID of a member, which is hexadecimal in logs and lists.
-fn parse_member_id(text: &str) -> Result<u64, String> {
-    u64::from_str_radix(text, 16).map_err(|_| "expected an ID from `revgate member ls`".to_owned())
+impl Member {
+    /// Returns true if the text is the hexadecimal ID, the name or a peer URL of this member.
+    fn matches(&self, text: &String) -> bool {
+        u64::from_str_radix(text, 16) == Ok(self.id)
+            || (!text.is_empty() && self.name == *text)
+            || self.peer_urls.contains(text)
+    }
+}
+
+/// Returns the current members, and the ID of the member that has responded.
+async fn current_members(client: &Client) -> Result<(Vec<Member>, u64), CommandError> {
+    let response: Members = client.call("/v3/cluster/member/list", &json!({ "linearizable": true })).await?;
+    Ok((response.members, response.header.member_id))
+}
+
+/// Returns the ID of the only member that matches the text.
+async fn find_member(client: &Client, text: &String) -> Result<u64, CommandError> {
+    let (mut members, _) = current_members(client).await?;
+    members.retain(|member| member.matches(text));
+    match &members[..] {
+        [member] => Ok(member.id),
+        [] => Err(CommandError::No(format!("member not found: {text}; `revgate member ls` lists the members"))),
+        _ => Err(CommandError::No(format!("several members have the name {text}; use an ID from `revgate member ls`"))),
+    }
+}
+
+/// Removes all members that match none of the texts, and prints their IDs.
+async fn retain_members(client: &Client, kept: &[String]) -> Result<(), CommandError> {
+    let (members, endpoint) = current_members(client).await?;
+    let (kept, mut others): (Vec<_>, Vec<_>) =
+        members.into_iter().partition(|member| kept.iter().any(|text| member.matches(text)));
+    if kept.iter().all(|member| member.is_learner) {
+        return Err(CommandError::No("none of these members is a voter; `revgate member ls` lists the members".into()));
+    }
+    others.sort_by_key(|member| member.id == endpoint);
+    // The cluster may refuse to remove a running member until a stopped one is removed.
+    let mut next = 0;
+    while let Some(Member { id, .. }) = others.get(next) {
+        match change_member(client, REMOVE_PATH, *id).await {
+            Ok(()) => write(format!("{:x}\n", others.remove(std::mem::take(&mut next)).id).as_bytes())?,
+            Err(error) if next + 1 == others.len() => return Err(error),
+            Err(_) => next += 1,
+        }
+    }
+    Ok(())
 }
 
 pub(super) async fn run_member(client: &Client, action: MemberAction, is_json: bool) -> Result<(), CommandError> {
@@ -115,8 +180,16 @@ pub(super) async fn run_member(client: &Client, action: MemberAction, is_json: b
             let id = response.member.unwrap_or_default().id;
             Ok(write(format!("{id:x}\n").as_bytes())?)
         }
-        MemberAction::Del { id } => change_member(client, "/v3/cluster/member/remove", id).await,
-        MemberAction::Promote { id } => change_member(client, "/v3/cluster/member/promote", id).await,
+        MemberAction::Del { member } => change_member(client, REMOVE_PATH, find_member(client, &member).await?).await,
+        MemberAction::Promote { member } => {
+            change_member(client, "/v3/cluster/member/promote", find_member(client, &member).await?).await
+        }
+        MemberAction::Update { member, peer_urls } => {
+            let body = json!({ "ID": find_member(client, &member).await?.to_string(), "peerURLs": peer_urls });
+            let Empty {} = client.call("/v3/cluster/member/update", &body).await?;
+            Ok(())
+        }
+        MemberAction::Retain { members } => retain_members(client, &members).await,
     }
 }
 

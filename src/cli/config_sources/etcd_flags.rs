@@ -31,17 +31,16 @@ pub(super) fn flag_name(key: &str) -> String {
 
 /// Pairs of a reason and the flags that have no effect for this reason, separated by spaces. A name that ends in `*` is
 /// a prefix.
-const ETCD_ONLY: [(&str, &str); 17] = [
+const ETCD_ONLY: [(&str, &str); 16] = [
     ("only --data-dir sets where data is stored", "wal-dir"),
     ("every write is synced before it is acknowledged", "unsafe-no-fsync"),
     ("revgate has no such setting", "local-address memory-mlock max-snapshots backend-bbolt-freelist-type"),
     ("the data file has no such buffer", "txn-mode-write-with-shared-buffer"),
     ("free space is reclaimed automatically (--reclaim-free-percent)", "bootstrap-defrag-threshold-megabytes"),
-    ("revgate snapshot restore creates a new cluster from existing data", "force-new-cluster"),
     (
         "elections use etcd's defaults",
         "initial-election-tick-advance pre-vote strict-reconfig-check raft-read-timeout raft-write-timeout \
-         wait-cluster-ready-timeout set-member-localaddr max-learners downgrade-check-time feature-gates memory-limit",
+         wait-cluster-ready-timeout set-member-localaddr downgrade-check-time feature-gates memory-limit",
     ),
     (
         "--client-ping-interval and --client-stall-timeout set how clients are monitored, over gRPC as well",

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use crate::config::{Allowed, ListenUrl, PeerConfig, TlsFiles, TlsVersion, Transport};
+use crate::cli::flags::{ClusterState, PEER_URL_DEFAULT};
+use crate::config::{Allowed, FirstStart, ListenUrl, PeerConfig, TlsFiles, TlsVersion, Transport};
 
 use super::{FlagError, at_least, invalid};
 use crate::cli::{
@@ -117,7 +118,21 @@ pub(super) fn peers(flags: &ServeFlags) -> Result<PeerConfig, FlagError> {
     };
     let listen_urls =
         urls::listen_urls(&flags.listen_peer_urls).or_else(|problem| invalid("listen-peer-urls", problem))?;
-    Ok(PeerConfig { listen_urls, tls, allowed_names, allowed_hosts })
+    Ok(PeerConfig {
+        listen_urls,
+        tls,
+        allowed_names,
+        allowed_hosts,
+        first_start: match flags.initial_cluster_state {
+            ClusterState::Auto => FirstStart::CreateOrJoin,
+            ClusterState::New => FirstStart::Create,
+            ClusterState::Existing => FirstStart::Join,
+        },
+        has_advertised_urls: flags.initial_advertise_peer_urls != PEER_URL_DEFAULT,
+        rejoin: flags.rejoin,
+        force_new_cluster: flags.force_new_cluster.parse().unwrap_or(flags.force_new_cluster == flags.name),
+        learners_max: super::within("max-learners", flags.max_learners, 0..=7)?,
+    })
 }
 
 /// Parses a comma-separated list. An empty list allows every value, like `*`.

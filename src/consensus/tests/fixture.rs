@@ -20,6 +20,7 @@ pub(super) fn options(dir: &Path) -> ConsensusOptions {
     ConsensusOptions {
         member_id: MEMBER_ID,
         cluster_id: CLUSTER_ID,
+        force_new_cluster: false,
         initial_voters: BTreeSet::from([MEMBER_ID]),
         wal_dir: dir.join("wal"),
         heartbeat_interval: Duration::from_millis(100),

@@ -4,7 +4,7 @@ use std::{io, sync::Arc};
 
 use futures_util::{Stream, StreamExt};
 use openraft::{
-    EmptyNode, OptionalSend, RaftLogReader as _, RaftSnapshotBuilder, Snapshot, StorageError,
+    OptionalSend, RaftLogReader as _, RaftSnapshotBuilder, Snapshot, StorageError,
     storage::{EntryResponder, RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine},
     testing::log::{StoreBuilder, Suite},
 };
@@ -20,6 +20,7 @@ use super::super::{
 };
 use crate::{
     disk::RealDisk,
+    members::NewMember,
     metrics::Metrics,
     mvcc::LogPosition,
     wal::{Options, Wal},
@@ -33,7 +34,7 @@ struct Positions {
     snapshot: Arc<parking_lot::Mutex<Option<SnapshotMeta>>>,
 }
 
-type SnapshotOfPositions = Snapshot<CommittedLeaderId, u64, EmptyNode, ()>;
+type SnapshotOfPositions = Snapshot<CommittedLeaderId, u64, NewMember, ()>;
 
 impl RaftStateMachine<TypeConfig> for Positions {
     type SnapshotData = ();

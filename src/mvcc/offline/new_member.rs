@@ -42,6 +42,7 @@ pub fn prepare_new_member(db: &bolt::Db, bump: Option<i64>) -> Result<RevisionBu
     for key in [buckets::CONSISTENT_INDEX, buckets::TERM, CONF_STATE] {
         tx.delete(buckets::META, key)?;
     }
+    tx.delete(buckets::CLUSTER, buckets::FEATURE_LEVEL)?;
     for (bucket, key) in &members {
         tx.delete(bucket, key)?;
     }

@@ -6,7 +6,8 @@ use super::{error::OfflineError, input_file::InputFile};
 use crate::{
     bolt::PageUse,
     disk::Disk,
-    mvcc::{KeyUsage, SpaceUsage, buckets},
+    mvcc::{KeyUsage, SpaceUsage, buckets, stored_position},
+    wal::Wal,
 };
 
 /// Space usage of a file.
@@ -22,6 +23,8 @@ pub(crate) struct Inspected {
     pub(crate) prefixes: Vec<KeyUsage>,
     /// Size of the largest key or prefix that was dropped to limit memory, in bytes; 0 if the lists are exact.
     pub(crate) dropped_bytes: u64,
+    /// Term and index of the last log entry, or the reason why the log is unreadable. `None` except for a data dir.
+    pub(crate) last_entry: Option<Result<(u64, u64), String>>,
 }
 
 /// Reads a whole file and returns its `count_max` largest keys and prefixes. A prefix ends at the `prefix_depth`th `/`
@@ -44,7 +47,13 @@ pub(crate) fn inspect_file(
             usage.add(name, value)?;
         }
     }
+    let (applied, wal_dir) = (stored_position(&input.tx)?, path.join("member/wal"));
+    let last_entry = matches!(disk.exists(&wal_dir), Ok(true)).then(|| {
+        let in_log = Wal::last_position(&**disk, &wal_dir, applied.index + 1).map_err(|error| error.to_string())?;
+        Ok(in_log.unwrap_or_default().max((applied.term, applied.index)))
+    });
     Ok(Inspected {
+        last_entry,
         pages,
         keys: usage.keys(),
         newest: usage.newest_values(),

@@ -57,6 +57,7 @@ impl Rig {
         let options = ConsensusOptions {
             member_id: MEMBER_ID,
             cluster_id: CLUSTER_ID,
+            force_new_cluster: false,
             initial_voters: [MEMBER_ID].into(),
             wal_dir: dir.path().join("wal"),
             heartbeat_interval: config.heartbeat_interval,

@@ -72,7 +72,7 @@ impl Member {
 async fn next_member(cluster: &Cluster, millis_max: u64, stop: &CancellationToken) -> Option<Arc<Member>> {
     loop {
         stop.run_until_cancelled(sleep(Duration::from_millis(fastrand::u64(1..millis_max)))).await?;
-        if let Some(member) = cluster.member(fastrand::u64(1..=cluster.size)) {
+        if let Some(member) = cluster.member(cluster.random_id()) {
             return Some(member);
         }
     }

@@ -1,7 +1,7 @@
 //! The simulated members, and the checks of their state.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     task::{Context, Poll, Waker},
     time::Duration,
@@ -25,13 +25,14 @@ use crate::{
     clock::Clock,
     consensus::{
         Consensus, ConsensusOptions,
+        pause::Pause,
         sim::{LogDisk, spawn},
     },
     disk::{Disk, sim::SimDisk},
     error::ApiError,
     members::{self, Members},
     metrics::Metrics,
-    mvcc::KeyChange,
+    mvcc::{KeyChange, buckets},
     proto::etcdserverpb::{self as pb, watch_request::RequestUnion},
     service::{BackgroundTasks, Caller, Services, WatchOutput, WatchSession},
     wal::LogRecord,
@@ -39,6 +40,8 @@ use crate::{
 
 pub(super) const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const SYNC_TIME: Duration = Duration::from_millis(2);
+/// Limit of the entries that wait for the disk of a member, in bytes: the backlog of a follower, and a few requests.
+const UNSYNCED_BYTES_MAX: u64 = 35 << 20;
 
 /// A deliberate defect that the checks must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,6 +95,7 @@ pub(super) struct Member {
     pub(super) state: ReplicatedState,
     pub(super) metrics: Metrics,
     pub(super) sync_time: watch::Sender<Duration>,
+    pub(super) pause: Pause,
     power: CancellationToken,
     /// Revision up to which the changes are recorded in the history.
     observed: Mutex<i64>,
@@ -100,6 +104,14 @@ pub(super) struct Member {
 }
 
 impl Member {
+    /// Publishes the name of this member, which a learner needs for its promotion.
+    async fn announce(&self) {
+        let name = self.id.to_string();
+        while self.call(self.services.cluster.publish(&name, &[], None)).await.is_err() && !self.power.is_cancelled() {
+            self.power.run_until_cancelled(sleep(ELECTION_TIMEOUT / 4)).await;
+        }
+    }
+
     /// Waits for a response, unless the member crashes first.
     pub(super) async fn call<T>(&self, call: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
         let result = self.power.run_until_cancelled(Box::pin(call)).await;
@@ -134,8 +146,14 @@ fn key_and_value(change: &KeyChange) -> (String, String) {
 }
 
 pub(super) struct Cluster {
-    /// The members have the ids from 1 to this number.
+    /// The initial members have the ids from 1 to this number.
     pub(super) size: u64,
+    /// Members that have a disk. Removed members keep running, and the network does not refuse them.
+    pub(super) machines: Mutex<BTreeSet<u64>>,
+    /// Removed members, each with the term of the first member that applied the removal.
+    removed: Mutex<BTreeMap<u64, u64>>,
+    /// Member whose next start uses `force_new_cluster`.
+    pub(super) forced: Mutex<Option<u64>>,
     pub(super) defect: Option<Defect>,
     pub(super) network: Arc<Mutex<Network>>,
     pub(super) clock: Arc<SimulatedClock>,
@@ -151,6 +169,9 @@ impl Cluster {
         let follows_wall_clock = defect == Some(Defect::LeasesByWallClock);
         let cluster = Arc::new(Cluster {
             size,
+            machines: Mutex::new((1..=size).collect()),
+            removed: Mutex::default(),
+            forced: Mutex::default(),
             defect,
             network: Arc::default(),
             clock: Arc::new(SimulatedClock { start: Instant::now(), step: Mutex::default(), follows_wall_clock }),
@@ -162,6 +183,14 @@ impl Cluster {
         cluster.network.lock().hides_unknown_outcomes = defect == Some(Defect::UnknownOutcomesRepeated);
         cluster.repair().await;
         cluster
+    }
+
+    pub(super) fn ids(&self) -> Vec<u64> {
+        self.machines.lock().iter().copied().collect()
+    }
+
+    pub(super) fn random_id(&self) -> u64 {
+        fastrand::choice(self.ids()).unwrap()
     }
 
     pub(super) fn member(&self, id: u64) -> Option<Arc<Member>> {
@@ -180,7 +209,8 @@ impl Cluster {
         ConsensusOptions {
             member_id,
             cluster_id: fixture::CLUSTER_ID,
-            initial_voters: (1..=self.size).collect(),
+            force_new_cluster: self.forced.lock().take_if(|id| *id == member_id).is_some(),
+            initial_voters: (1..=self.size).filter(|_| member_id <= self.size).collect(),
             wal_dir: self.dir.path().join(format!("{member_id}/wal")),
             heartbeat_interval: ELECTION_TIMEOUT / 10,
             election_timeout: ELECTION_TIMEOUT,
@@ -193,17 +223,33 @@ impl Cluster {
         }
     }
 
+    fn stored_members(&self, local_id: u64, state: &ReplicatedState) -> Members {
+        let initial = (1..=self.size).map(|id| members::Member {
+            id,
+            name: id.to_string(),
+            peer_urls: vec![format!("http://m{id}:1")],
+            ..Default::default()
+        });
+        let members = Members::new(fixture::CLUSTER_ID, local_id, initial.collect());
+        let pairs = |bucket| state.store.bucket_pairs(bucket).unwrap();
+        members.restore(&pairs(buckets::MEMBERS)).unwrap();
+        members.restore_removed(&pairs(buckets::MEMBERS_REMOVED)).unwrap();
+        members.restore_cluster(&pairs(buckets::CLUSTER)).unwrap();
+        members
+    }
+
     /// Starts a member unless it is running.
     pub(super) async fn restart(&self, id: u64) {
         if self.member(id).is_some() {
             return;
         }
-        let (dir, metrics, config) = (self.dir.path().join(id.to_string()), Metrics::new(), fixture::config(-1));
+        let (dir, metrics, mut config) = (self.dir.path().join(id.to_string()), Metrics::new(), fixture::config(-1));
+        config.peers.learners_max = 1;
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::default());
         disk.create_dir_all(&dir).unwrap();
         let mut state = fixture::open_state_with_clock(disk.clone(), &dir, self.clock.clone(), &metrics).unwrap();
-        let records = (1..=self.size).map(|id| members::Member { id, ..state.members.list().remove(0) });
-        state.members = Arc::new(Members::new(fixture::CLUSTER_ID, id, records.collect()));
+        state.members = Arc::new(self.stored_members(id, &state));
+        let pause = Pause::default();
         let (power, sync_time, revision) =
             (CancellationToken::new(), watch::Sender::new(SYNC_TIME), state.store.revision());
         let skips_sync: fn(&LogRecord) -> bool = match self.defect {
@@ -214,7 +260,8 @@ impl Cluster {
         let disks = (disk, LogDisk { sync_time: sync_time.subscribe(), skips_sync, power: power.clone() });
         let transport = Arc::new(Endpoint { id, network: Arc::clone(&self.network), power: power.clone() });
         let engine = (state.store.clone(), Applier::new(state.clone(), &config, &metrics));
-        let consensus = Consensus::start_simulated(self.options(id), transport, disks, engine, metrics.clone()).await;
+        let consensus =
+            Consensus::start_simulated(self.options(id), transport, disks, engine, metrics.clone(), &pause).await;
         let services = Services::new(&config, state.clone(), consensus.clone(), &metrics);
 
         let mut network = self.network.lock();
@@ -223,9 +270,23 @@ impl Cluster {
         network.members.insert(id, (services.peer.clone(), power.clone()));
         let running =
             Some((watch_all(&services, revision + 1), revision + 1, BackgroundTasks::start(&config, &services))).into();
-        let member =
-            Member { id, services, consensus, state, metrics, sync_time, power, observed: revision.into(), running };
-        self.members.lock().insert(id, Arc::new(member));
+        let member = Member {
+            id,
+            services,
+            consensus,
+            state,
+            metrics,
+            sync_time,
+            pause,
+            power,
+            observed: revision.into(),
+            running,
+        };
+        let member = Arc::new(member);
+        self.members.lock().insert(id, Arc::clone(&member));
+        if id > self.size {
+            spawn(async move { member.announce().await });
+        }
     }
 
     /// Cuts the power of a member, and checks the events that its watch has received.
@@ -247,6 +308,7 @@ impl Cluster {
         }
         assert!(is_compacted || next > member.state.store.revision(), "the watch of member {id} has missed {next}");
         member.power.cancel();
+        member.pause.end();
         member.state.hub.close();
         member.state.store.crash().unwrap();
         // The result does not matter, because the disk has failed.
@@ -255,9 +317,15 @@ impl Cluster {
         sleep(Duration::from_millis(1)).await;
     }
 
+    /// Stops a member, and never starts it again.
+    pub(super) async fn destroy(&self, id: u64) {
+        self.crash(id).await;
+        self.machines.lock().remove(&id);
+    }
+
     /// Drops all messages from and to a member.
     pub(super) fn isolate(&self, id: u64) {
-        self.network.lock().cut.extend((1..=self.size).flat_map(|other| [(id, other), (other, id)]));
+        self.network.lock().cut.extend(self.ids().into_iter().flat_map(|other| [(id, other), (other, id)]));
     }
 
     /// Ends all faults, and starts all members.
@@ -266,8 +334,12 @@ impl Cluster {
             let mut network = self.network.lock();
             (network.cut, network.delays, network.loss_percent) = Default::default();
         }
-        self.members().iter().for_each(|member| _ = member.sync_time.send_replace(SYNC_TIME));
-        for id in 1..=self.size {
+        for member in self.members() {
+            member.sync_time.send_replace(SYNC_TIME);
+            member.consensus.set_disk_full(None);
+            member.pause.end();
+        }
+        for id in self.ids() {
             Box::pin(self.restart(id)).await;
         }
     }
@@ -277,6 +349,12 @@ impl Cluster {
         assert_eq!(self.network.lock().violations, [""; 0]);
         for member in self.members() {
             assert_eq!(member.consensus.failed().now_or_never(), None, "member {} has failed", member.id);
+            assert!(
+                member.consensus.unsynced_bytes() <= UNSYNCED_BYTES_MAX,
+                "I9: the backlog of member {} is too large",
+                member.id
+            );
+            self.check_removals(&member);
             let (store, mut observed) = (&member.state.store, member.observed.lock());
             assert!(store.revision() >= *observed, "I8: the revision of member {} has decreased", member.id);
             while *observed < store.revision() {
@@ -291,6 +369,22 @@ impl Cluster {
                 }
             }
         }
+    }
+
+    fn check_removals(&self, member: &Member) {
+        let mut removed = self.removed.lock();
+        for id in self.machines.lock().iter().filter(|id| member.state.members.is_removed(**id)) {
+            removed.entry(*id).or_insert(member.consensus.term());
+        }
+        let is_elected_later =
+            removed.get(&member.id).is_some_and(|term| member.consensus.elected_term() > Some(*term));
+        assert!(!is_elected_later, "I6: member {} was elected after its removal", member.id);
+    }
+
+    /// Returns the running members that are not removed.
+    pub(super) fn current_members(&self) -> Vec<Arc<Member>> {
+        self.members().iter().for_each(|member| self.check_removals(member));
+        self.members().into_iter().filter(|member| !self.removed.lock().contains_key(&member.id)).collect()
     }
 
     /// Lets the cluster run, and checks the invariants in short intervals.
@@ -319,7 +413,7 @@ impl Cluster {
     pub(super) async fn settle(&self) -> Arc<Member> {
         let is_followed = |leader: &Arc<Member>| {
             let wanted = (leader.id, leader.consensus.status().last_log_index);
-            self.members()
+            self.current_members()
                 .iter()
                 .map(|member| member.consensus.status())
                 .all(|status| (status.leader, status.applied) == wanted)
@@ -334,10 +428,15 @@ impl Cluster {
         let content = |member: &Member| {
             let mut leases = member.state.lessor.ids();
             leases.sort_unstable();
-            (member.state.store.hash_keys(0).unwrap(), leases)
+            let (list, raft) = (member.state.members.list(), member.consensus.membership().unwrap());
+            assert!(list.iter().map(|member| &member.id).eq(raft.members.keys()), "{list:?} differs from {raft:?}");
+            assert_eq!(member.state.members.voters(), raft.voters);
+            (member.state.store.hash_keys(0).unwrap(), leases, list)
         };
-        self.members().iter().for_each(|member| assert_eq!(content(member), content(&leader), "I3: different data"));
-        for id in 1..=self.size {
+        self.current_members()
+            .iter()
+            .for_each(|member| assert_eq!(content(member), content(&leader), "I3: different data"));
+        for id in self.ids() {
             self.crash(id).await;
         }
         self.history.lock().check();

@@ -9,6 +9,7 @@
 mod clients;
 mod cluster;
 mod history;
+mod membership;
 mod network;
 mod random;
 mod scenarios;

@@ -29,6 +29,8 @@ pub(super) struct Network {
     /// Additional delay of the messages from and to a member.
     pub(super) delays: BTreeMap<u64, Duration>,
     pub(super) loss_percent: u32,
+    /// Members that respond like a version with feature level 1.
+    pub(super) old_members: BTreeSet<u64>,
     /// True to report lost responses as requests that were not sent. Used to test the checks of the simulation.
     pub(super) hides_unknown_outcomes: bool,
     /// Candidates by voter and term.
@@ -105,7 +107,10 @@ impl Endpoint {
 }
 
 impl Transport for Endpoint {
-    fn control(&self, to: u64, request: pb::ControlRequest) -> PeerCall<pb::ControlResponse> {
+    fn control(&self, to: u64, mut request: pb::ControlRequest) -> PeerCall<pb::ControlResponse> {
+        if self.network.lock().old_members.contains(&to) {
+            request.request.take_if(|request| matches!(request, Request::FeatureLevel(_)));
+        }
         let (from, network) = (self.id, Arc::clone(&self.network));
         self.call(to, async move |service| {
             let response = service.control(request.clone()).await;

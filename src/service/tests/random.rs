@@ -6,11 +6,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::FutureExt as _;
 use tokio_util::sync::CancellationToken;
 
 use super::{
     clients::{hold_leases, use_key},
     cluster::{Cluster, Defect, seeds, simulate},
+    membership::Operator,
 };
 use crate::{consensus::sim::spawn, proto::etcdserverpb::CompactionRequest, service::Caller};
 
@@ -23,11 +25,15 @@ async fn run(defect: Option<Defect>) -> u64 {
     cluster.settle().await;
     let clients = ["a", "a", "a", "b"].map(|key| spawn(use_key(cluster.clone(), key, stop.clone())));
     let leases = spawn(hold_leases(cluster.clone(), stop.clone()));
+    let mut operator = (fastrand::u8(..4) == 0).then(Operator::default);
     for _ in 0..EVENTS_PER_RUN {
         // Short intervals let a fault interrupt the reaction to the previous one.
         let millis_max = if fastrand::u8(..3) == 0 { 30 } else { 1_200 };
         cluster.run_for(Duration::from_millis(fastrand::u64(..millis_max))).await;
         inject(&cluster).await;
+        if let Some(operator) = &mut operator {
+            operator.step(&cluster).await;
+        }
     }
     cluster.repair().await;
     stop.cancel();
@@ -37,13 +43,19 @@ async fn run(defect: Option<Defect>) -> u64 {
         client.await.unwrap();
     }
     let promises = leases.await.unwrap_or_else(|error| resume_unwind(error.into_panic()));
-    for member in cluster.members() {
+    for member in cluster.current_members() {
         // A delayed message can still cause one election.
         let mut attempt = 0;
         while let Err(error) = member.put("last", &format!("{}.{attempt}", member.id)).await {
+            if cluster.current_members().iter().all(|other| other.id != member.id) {
+                break;
+            }
             attempt += 1;
             assert!(attempt < 3, "member {} accepts no write after the repair: {error}", member.id);
         }
+    }
+    if std::env::var_os("REVGATE_SHOW_EVENTS").is_some() {
+        println!("voters at the end: {:?}", cluster.leader().map(|leader| leader.state.members.voters()));
     }
     cluster.finish().await;
     for (key, deleted) in &*cluster.deletions.lock() {
@@ -56,24 +68,24 @@ async fn run(defect: Option<Defect>) -> u64 {
 
 /// Injects one fault or maintenance operation. Half of them affect the leader.
 async fn inject(cluster: &Cluster) {
-    let random_id = || fastrand::u64(1..=cluster.size);
+    let random_id = || cluster.random_id();
     let id = cluster.leader().filter(|_| fastrand::bool()).map_or_else(random_id, |leader| leader.id);
     let Some(member) = cluster.member(id) else { return Box::pin(cluster.restart(id)).await };
-    let (event, other, millis) = (fastrand::u8(..21), random_id(), |max| Duration::from_millis(fastrand::u64(1..max)));
+    let (event, other, millis) = (fastrand::u8(..24), random_id(), |max| Duration::from_millis(fastrand::u64(1..max)));
     if std::env::var_os("REVGATE_SHOW_EVENTS").is_some() {
         println!("event {event} on member {id}, other member {other}: {:?}", member.consensus.status());
     }
     match event {
         0 | 1 => cluster.crash(id).await,
         2 if fastrand::bool() => {
-            for id in 1..=cluster.size {
+            for id in cluster.ids() {
                 cluster.crash(id).await;
             }
             cluster.repair().await;
         }
         3 | 4 => cluster.isolate(id),
         5 => cluster.network.lock().cut.extend((0..cluster.size).map(|_| (random_id(), random_id()))),
-        6 => cluster.network.lock().cut.extend((1..=cluster.size).map(|other| (other, id))),
+        6 => cluster.network.lock().cut.extend(cluster.ids().into_iter().map(|other| (other, id))),
         7 => _ = cluster.network.lock().delays.insert(id, millis(2_000)),
         8 => cluster.network.lock().loss_percent = fastrand::u32(..20),
         9 => _ = member.sync_time.send_replace(millis(300)),
@@ -89,6 +101,12 @@ async fn inject(cluster: &Cluster) {
         16 => {
             let request = CompactionRequest { revision: cluster.history.lock().revision(), physical: false };
             spawn(async move { member.services.kv.compact(&Caller::default(), request).await.map(drop) });
+        }
+        17 => member.consensus.set_disk_full(Some(fastrand::u64(..128 << 10))),
+        18 => {
+            member.pause.begin();
+            let (pause, length) = (member.pause.clone(), millis(4_000));
+            spawn(tokio::time::sleep(length).map(move |()| pause.end()));
         }
         _ => cluster.repair().await,
     }

@@ -19,8 +19,10 @@ use crate::{
 };
 
 /// Runs a test with a cluster, its leader and its followers. Afterwards, all members must converge.
-fn scenario<F>(size: u64, test: impl FnOnce(Arc<Cluster>, Arc<Member>, Vec<Arc<Member>>) -> F + Copy + Send + 'static)
-where
+pub(super) fn scenario<F>(
+    size: u64,
+    test: impl FnOnce(Arc<Cluster>, Arc<Member>, Vec<Arc<Member>>) -> F + Copy + Send + 'static,
+) where
     F: Future<Output = ()> + Send,
 {
     for seed in seeds() {

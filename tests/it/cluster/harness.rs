@@ -1,6 +1,6 @@
 //! A cluster of real processes.
 
-use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ffi::OsString, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -22,6 +22,10 @@ pub(super) struct Cluster {
     /// Additional flags. `{}` stands for the number of the member.
     pub(super) flags: Vec<String>,
     pub(super) dir: TempDir,
+    /// Number of members in `--initial-cluster`.
+    pub(super) size: usize,
+    /// Program for further starts, instead of the current build.
+    pub(super) program: Option<OsString>,
     _proxies: Runtime,
 }
 
@@ -59,7 +63,17 @@ impl Cluster {
         };
         let peer_urls = (0..size).map(start_proxy).collect();
         let (flags, dir) = (flags.iter().map(ToString::to_string).collect(), tempfile::tempdir().unwrap());
-        Cluster { members: BTreeMap::new(), addresses, peer_urls, network, flags, dir, _proxies: proxies }
+        Cluster {
+            members: BTreeMap::new(),
+            addresses,
+            peer_urls,
+            network,
+            flags,
+            dir,
+            size,
+            program: None,
+            _proxies: proxies,
+        }
     }
 
     pub(super) fn start(size: usize, flags: &[&str]) -> Cluster {
@@ -70,8 +84,8 @@ impl Cluster {
 
     /// Starts the members that are not running, and waits until all are ready.
     pub(super) fn start_all(&mut self) {
-        (0..self.addresses.len()).for_each(|member| self.spawn(member));
-        (0..self.addresses.len()).for_each(|member| self.wait_for_probe(member, "/readyz"));
+        (0..self.size).for_each(|member| self.spawn(member));
+        (0..self.size).for_each(|member| self.wait_for_probe(member, "/readyz"));
     }
 
     pub(super) fn wait_for_probe(&mut self, member: usize, path: &str) {
@@ -91,7 +105,8 @@ impl Cluster {
 
     /// Returns the flags that determine the ids of a member and its cluster.
     pub(super) fn identity_flags(&self, member: usize) -> Vec<String> {
-        let all: Vec<_> = self.peer_urls.iter().enumerate().map(|(member, url)| format!("m{member}={url}")).collect();
+        let all: Vec<_> =
+            self.peer_urls[..self.size].iter().enumerate().map(|(member, url)| format!("m{member}={url}")).collect();
         vec![
             format!("--name=m{member}"),
             format!("--initial-cluster={}", all.join(",")),
@@ -113,8 +128,13 @@ impl Cluster {
         flags.extend(self.flags.iter().map(|flag| flag.replace("{}", &member.to_string())));
         let (library, delay) = (self.dir.path().join("slow_disk.so"), data_dir.with_extension("delay"));
         let variables = if library.exists() { vec![("LD_PRELOAD", &*library), ("SLOW_DISK", &*delay)] } else { vec![] };
-        let server =
-            Server::spawn_at(&data_dir, address, &flags.iter().map(String::as_str).collect::<Vec<_>>(), &variables);
+        let server = Server::spawn_at(
+            self.program.clone(),
+            &data_dir,
+            address,
+            &flags.iter().map(String::as_str).collect::<Vec<_>>(),
+            &variables,
+        );
         self.network.processes.lock().unwrap().insert(member, server.process_id());
         self.members.insert(member, server);
     }

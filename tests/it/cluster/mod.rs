@@ -6,6 +6,7 @@ mod harness;
 #[allow(dead_code, reason = "shared with the simulation")]
 mod history;
 mod load;
+mod membership;
 mod network;
 
 use std::{fs, thread};
@@ -53,8 +54,6 @@ fn a_member_without_a_quorum_starts_and_serves_serializable_reads() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.put(0, "key", "value");
     let id = cluster.status(1)["header"]["member_id"].clone();
-    let refusal = cluster.client(0).post("/v3/cluster/member/remove", json!({"ID": id}).to_string()).unwrap();
-    assert!(refusal.text().contains("cannot be added or removed"), "{}", refusal.text());
     // An empty label makes the name invalid, so it fails without a DNS server.
     cluster.call(0, "/v3/cluster/member/update", &json!({"ID": id, "peerURLs": ["http://no..name.invalid:1"]}));
     (0..3).for_each(|member| cluster.stop(member));
@@ -141,10 +140,12 @@ fn members_that_have_lost_their_data_neither_rejoin_nor_create_a_second_cluster(
         cluster.wait_for_output(member, "the first start needs all members");
     }
     cluster.spawn(0);
-    for member in [1, 2] {
-        cluster.wait_for_output(member, "member m0 has recorded a different data dir for this member");
-        assert_eq!(cluster.members.remove(&member).unwrap().wait().code(), Some(1));
-    }
+    (1..3).for_each(|member| cluster.wait_for_output(member, "etcdserver: no leader"));
+    cluster.kill(1);
+    cluster.flags.push("--initial-cluster-state=new".into());
+    cluster.spawn(1);
+    cluster.wait_for_output(1, "member m0 has recorded a different data dir for this member");
+    assert_eq!(cluster.members.remove(&1).unwrap().wait().code(), Some(1));
 }
 
 #[test]

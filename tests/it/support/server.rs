@@ -112,12 +112,13 @@ impl Server {
 
     /// Starts a server that will listen on `address`, and returns at once.
     pub(crate) fn spawn_at(
+        program: Option<OsString>,
         data_dir: &Path,
         address: SocketAddr,
         flags: &[&str],
         variables: &[(&str, &Path)],
     ) -> Server {
-        let mut command = Command::new(binary());
+        let mut command = Command::new(program.unwrap_or_else(binary));
         command.envs(variables.iter().copied());
         let (child, output) = run(command, data_dir, &[&[LISTEN_FLAG, &format!("http://{address}")], flags].concat());
         Server { child, output, address }

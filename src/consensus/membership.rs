@@ -1,0 +1,67 @@
+//! Changes of the Raft membership. Each change is one log entry that adds, promotes or removes one member.
+//!
+//! Apply derives the member list from these entries, so the list and the Raft membership cannot diverge. `service`
+//! decides if a change is advisable.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use openraft::{
+    async_runtime::watch::WatchReceiver as _,
+    errors::{ClientWriteError, RaftError},
+    raft::Precondition,
+};
+
+use super::{
+    handle::Consensus,
+    types::{LogId, Membership, Payload, position_of},
+};
+use crate::{error::ApiError, members::NewMember, proto::revgatepb::InternalRaftRequest};
+
+/// Upper bound of the size of a membership entry per member, without its URLs, in bytes.
+const MEMBER_BYTES_MAX: usize = 128;
+
+/// A copy of the membership that can be edited and proposed.
+#[derive(Clone, Debug)]
+pub struct MembershipDraft {
+    /// All voters and learners, by id.
+    pub members: BTreeMap<u64, NewMember>,
+    /// Ids of the voters. One proposal may change at most one of them.
+    pub voters: BTreeSet<u64>,
+    /// Entry from which the copy was made.
+    base: Option<LogId>,
+}
+
+impl Consensus {
+    /// Returns the newest membership, or `None` while this member has not applied it.
+    pub fn membership(&self) -> Option<MembershipDraft> {
+        let member = &self.inner.member;
+        let newest = member.raft.metrics().borrow_watched().membership_config.clone();
+        let base = *newest.log_id();
+        (position_of(&base?).index <= member.status.applied()).then(|| MembershipDraft {
+            members: newest.nodes().map(|(id, node)| (*id, node.clone())).collect(),
+            voters: newest.voter_ids().collect(),
+            base,
+        })
+    }
+
+    /// Commits a membership, and waits without a time limit until this member has applied it.
+    ///
+    /// # Errors
+    /// Fails with [`ApiError::NotLeader`] if this member cannot lead, or if the membership has changed since the draft
+    /// was made. The caller may then start again. After [`ApiError::LeaderChanged`], the outcome is unknown.
+    pub async fn propose_membership(&self, draft: MembershipDraft) -> Result<(), ApiError> {
+        let MembershipDraft { members, voters, base } = draft;
+        let bytes: usize = members.values().map(|member| MEMBER_BYTES_MAX + member.peer_urls.concat().len()).sum();
+        self.check_disk_space(&InternalRaftRequest::default(), bytes as u64)?;
+        let membership =
+            Membership::new(vec![voters], members).map_err(|error| ApiError::Internal(error.to_string()))?;
+        let is_unchanged = Precondition::LastMembershipLogId { last_membership_log_id: base };
+        let _reconfiguring = self.inner.member.leadership.reconfiguring.lock().await;
+        match self.inner.member.raft.append_membership(membership, Payload::Blank, [is_unchanged]).await {
+            Ok(_) => Ok(()),
+            Err(RaftError::Fatal(_)) => Err(ApiError::Stopped),
+            Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => Err(ApiError::LeaderChanged),
+            Err(RaftError::APIError(_)) => Err(ApiError::NotLeader),
+        }
+    }
+}

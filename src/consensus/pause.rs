@@ -1,0 +1,109 @@
+//! Pauses all Raft tasks of a simulated member, as SIGSTOP pauses a process. Their timers expire during the pause.
+
+use std::{
+    future::poll_fn,
+    sync::Arc,
+    task::{Poll, Waker},
+};
+
+use parking_lot::Mutex;
+
+tokio::task_local!(static CURRENT: Pause);
+
+/// The switch of one member. While it is paused, holds the tasks that are ready to run.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Pause(Arc<Mutex<Option<Vec<Waker>>>>);
+
+impl Pause {
+    pub(crate) fn begin(&self) {
+        self.0.lock().get_or_insert_default();
+    }
+
+    /// Resumes the tasks in random order.
+    pub(crate) fn end(&self) {
+        let mut tasks = self.0.lock().take().unwrap_or_default();
+        fastrand::shuffle(&mut tasks);
+        tasks.into_iter().for_each(Waker::wake);
+    }
+
+    /// Makes a future pausable, together with the tasks that the Raft library spawns from it.
+    pub(crate) fn control<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
+        let (pause, mut future) = (self.clone(), Box::pin(CURRENT.scope(self.clone(), future)));
+        poll_fn(move |context| {
+            if let Some(tasks) = pause.0.lock().as_mut() {
+                tasks.push(context.waker().clone());
+                return Poll::Pending;
+            }
+            future.as_mut().poll(context)
+        })
+    }
+}
+
+#[cfg(simulation)]
+pub(super) use runtime::PausableRuntime;
+
+#[cfg(simulation)]
+mod runtime {
+    use std::time::Duration;
+
+    use openraft::{AsyncRuntime, OptionalSend, TokioRuntime as Tokio};
+
+    /// Tokio, with tasks that inherit the switch of their parent.
+    #[derive(Debug)]
+    pub(crate) struct PausableRuntime(Tokio);
+
+    impl AsyncRuntime for PausableRuntime {
+        type JoinError = <Tokio as AsyncRuntime>::JoinError;
+        type Sleep = <Tokio as AsyncRuntime>::Sleep;
+        type Instant = <Tokio as AsyncRuntime>::Instant;
+        type TimeoutError = <Tokio as AsyncRuntime>::TimeoutError;
+        type ThreadLocalRng = <Tokio as AsyncRuntime>::ThreadLocalRng;
+        type Mpsc = <Tokio as AsyncRuntime>::Mpsc;
+        type Watch = <Tokio as AsyncRuntime>::Watch;
+        type Oneshot = <Tokio as AsyncRuntime>::Oneshot;
+        type JoinHandle<T: OptionalSend + 'static> = <Tokio as AsyncRuntime>::JoinHandle<T>;
+        type Mutex<T: OptionalSend + 'static> = <Tokio as AsyncRuntime>::Mutex<T>;
+        type Timeout<R, T: Future<Output = R> + OptionalSend> = <Tokio as AsyncRuntime>::Timeout<R, T>;
+
+        fn spawn<T: Future<Output: OptionalSend + 'static> + OptionalSend + 'static>(
+            future: T,
+        ) -> Self::JoinHandle<T::Output> {
+            Tokio::spawn(super::CURRENT.try_get().unwrap_or_default().control(future))
+        }
+
+        fn sleep(duration: Duration) -> Self::Sleep {
+            Tokio::sleep(duration)
+        }
+
+        fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
+            Tokio::sleep_until(deadline)
+        }
+
+        fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
+            Tokio::timeout(duration, future)
+        }
+
+        fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
+            deadline: Self::Instant,
+            future: F,
+        ) -> Self::Timeout<R, F> {
+            Tokio::timeout_at(deadline, future)
+        }
+
+        fn is_panic(error: &Self::JoinError) -> bool {
+            Tokio::is_panic(error)
+        }
+
+        fn thread_rng() -> Self::ThreadLocalRng {
+            Tokio::thread_rng()
+        }
+
+        fn new(threads: usize) -> Self {
+            PausableRuntime(Tokio::new(threads))
+        }
+
+        fn block_on<F: Future<Output = T>, T>(&mut self, future: F) -> T {
+            self.0.block_on(future)
+        }
+    }
+}

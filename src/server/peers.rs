@@ -1,0 +1,113 @@
+//! Connects a starting member to its cluster.
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{bootstrap, error::ServerError, identity, listen};
+use crate::{
+    api::{PeerServer, Serves},
+    apply::ReplicatedState,
+    config::Config,
+    disk::Disk,
+    error::ApiError,
+    members::Members,
+    metrics::Metrics,
+    service::ClusterService,
+};
+
+/// Interval between attempts to open the peer port, and between log messages while a member waits for its data.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum time that a member with data waits to catch up before it serves clients, in election timeouts.
+const CATCH_UP_ELECTION_TIMEOUTS: u32 = 3;
+
+/// The server for peers, and the task that opens its port if that is not open yet.
+#[derive(Debug)]
+pub(super) struct PeerPort {
+    pub(super) server: Arc<PeerServer>,
+    _opening: Option<AbortOnDropHandle<()>>,
+}
+
+impl PeerPort {
+    /// Starts the server. At the first start, also creates or joins a cluster. Joining replaces `state.members`.
+    pub(super) async fn connect(
+        disk: &Arc<dyn Disk>,
+        wal_dir: &Path,
+        state: &mut ReplicatedState,
+        config: &Config,
+        metrics: &Metrics,
+    ) -> Result<PeerPort, ServerError> {
+        let port = PeerPort::start(&state.members, config, metrics)?;
+        let Some(identity) = bootstrap::run(disk, wal_dir, state, &port.server, config).await? else { return Ok(port) };
+        tracing::info!(member_id = format!("{:x}", identity.member_id), "joined a cluster as a learner");
+        port.server.close().await;
+        state.members = Arc::new(identity::joined(identity));
+        PeerPort::start(&state.members, config, metrics)
+    }
+
+    fn start(members: &Arc<Members>, config: &Config, metrics: &Metrics) -> Result<PeerPort, ServerError> {
+        let server = Arc::new(PeerServer::start(config, Arc::clone(members), metrics).map_err(ServerError::Peers)?);
+        if members.voters() != [members.local_id()].into() {
+            open(&server, config)?;
+            return Ok(PeerPort { server, _opening: None });
+        }
+        let opening = tokio::spawn(open_when_needed(Arc::clone(&server), Arc::clone(members), config.clone()));
+        Ok(PeerPort { server, _opening: Some(AbortOnDropHandle::new(opening)) })
+    }
+}
+
+fn open(server: &PeerServer, config: &Config) -> Result<(), ServerError> {
+    let listeners = listen::bind(&config.peers.listen_urls, "--listen-peer-urls")?;
+    let listeners = listeners.into_iter().map(|listener| listener.into_http(Serves::Everything).0);
+    server
+        .listen(listeners.map(|listener| (listener.socket, listener.protocols)).collect(), config)
+        .map_err(ServerError::Peers)
+}
+
+/// Opens the port of the only voter. Without TLS, the port gives full access to the data, so it stays closed until an
+/// operator lists or adds another member.
+async fn open_when_needed(server: Arc<PeerServer>, members: Arc<Members>, config: Config) {
+    if config.initial_cluster.len() == 1 && config.peers.tls.as_ref().is_none_or(|tls| tls.trusted_ca.is_none()) {
+        members.first_peer().wait().await;
+    }
+    while let Err(error) = open(&server, &config) {
+        tracing::warn!(%error, "failed to open the peer port, no member can join");
+        sleep(REPORT_INTERVAL).await;
+    }
+}
+
+/// Waits until this member has caught up with the cluster, and publishes its name and its URLs.
+pub(super) async fn announce(cluster: ClusterService, config: Config, client_urls: Vec<String>) {
+    let peer_urls = config.initial_cluster.get(&config.name).filter(|_| config.peers.has_advertised_urls);
+    while let Err(error) = cluster.publish(&config.name, &client_urls, peer_urls.map(Vec::as_slice)).await {
+        let pause = match error {
+            ApiError::NoLeader
+            | ApiError::LeaderChanged
+            | ApiError::Timeout
+            | ApiError::TimeoutWaitApplied
+            | ApiError::TooManyRequests => config.heartbeat_interval,
+            // A learner is promoted only after it has published its name.
+            ApiError::DiskFull(_) | ApiError::Corrupt if config.initial_cluster.len() > 1 => REPORT_INTERVAL,
+            _ => return tracing::warn!(%error, "failed to publish the name and the client URLs of this member"),
+        };
+        sleep(pause).await;
+    }
+}
+
+/// Waits for [`announce`]. The wait is limited, unless the member has joined and has no data yet: without the users and
+/// roles of the cluster, it would accept every client.
+pub(super) async fn catch_up(announcing: &mut AbortOnDropHandle<()>, members: &Members, config: &Config) {
+    let mut limit = CATCH_UP_ELECTION_TIMEOUTS * config.election_timeout;
+    while timeout(limit, &mut *announcing).await.is_err() {
+        if !members.voters().is_empty() {
+            return tracing::warn!(
+                "member has not caught up with a leader yet, serializable reads may return old data"
+            );
+        }
+        tracing::info!(
+            "waiting for the first snapshot: the leader must be able to connect to the peer URL of this member"
+        );
+        limit = REPORT_INTERVAL;
+    }
+}

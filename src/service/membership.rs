@@ -1,0 +1,263 @@
+//! Adds, promotes, removes and replaces members.
+//!
+//! The leader executes all changes, one at a time, because only it knows which members are reachable. A new member
+//! starts as a learner, so a wrong address cannot cost the quorum.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use futures_util::future::join_all;
+use tokio::{
+    sync::Mutex,
+    time::{Instant, timeout, timeout_at},
+};
+
+use super::core::Core;
+use crate::{
+    config::{Config, VOTERS_MAX},
+    consensus::{MembershipDraft, read_refusal},
+    error::ApiError,
+    members::{FEATURE_LEVEL, Member, NewMember, checked_peer_urls},
+    proto::{
+        peerpb::{self as pb, control_request::Request, control_response::Response, membership_request::Change},
+        revgatepb::internal_raft_request::Request as Command,
+    },
+};
+
+/// Part of the leader's log that a learner needs for a promotion by request, in percent. Same as in etcd.
+const PROMOTION_LOG_PERCENT_MIN: u64 = 90;
+
+/// Executes changes of the membership. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(super) struct Membership {
+    pub(super) core: Core,
+    config: Arc<Config>,
+    changing: Arc<Mutex<()>>,
+}
+
+impl Membership {
+    pub(super) fn new(core: Core, config: &Config) -> Membership {
+        Membership { core, config: Arc::new(config.clone()), changing: Arc::default() }
+    }
+
+    /// Lets the leader execute a change. Returns the id of the changed member.
+    pub(super) async fn change(&self, change: Change) -> Result<u64, ApiError> {
+        let (consensus, deadline) = (&self.core.consensus, Instant::now() + self.core.request_timeout);
+        loop {
+            let attempt = async {
+                if consensus.status().is_leader {
+                    self.change_as_leader(change.clone()).await
+                } else {
+                    self.forward(change.clone()).await
+                }
+            };
+            match timeout_at(deadline, Box::pin(attempt)).await.map_err(|_| ApiError::Timeout)? {
+                Err(ApiError::NotLeader) => consensus.wait_for_retry(deadline).await?,
+                outcome => return outcome,
+            }
+        }
+    }
+
+    async fn forward(&self, change: Change) -> Result<u64, ApiError> {
+        let request = Request::Membership(pb::MembershipRequest { change: Some(change) });
+        match self.core.consensus.forward(request, self.core.request_timeout).await? {
+            Response::Membership(response) => Ok(response.member_id),
+            Response::Refusal(refusal) => Err(leader_error(refusal)),
+            _ => Err(ApiError::Internal("the leader sent an unexpected response".into())),
+        }
+    }
+
+    /// Executes a change. Fails with [`ApiError::NotLeader`] if the caller should repeat it at the current leader.
+    pub(super) async fn change_as_leader(&self, change: Change) -> Result<u64, ApiError> {
+        let execute = async {
+            let _changing = self.changing.lock().await;
+            self.core.consensus.ensure_linearizable().await?;
+            match change {
+                Change::Add(add) => {
+                    self.add(NewMember { peer_urls: add.peer_urls, is_auto_promoted: add.is_auto_promoted }).await
+                }
+                Change::Remove(id) => self.remove(id).await.map(|()| id),
+                Change::Promote(id) => self.promote(id).await.map(|()| id),
+                Change::Join(request) => self.join(request).await,
+            }
+        };
+        timeout(self.core.request_timeout, execute).await.map_err(|_| ApiError::Timeout)?
+    }
+
+    fn draft(&self) -> Result<MembershipDraft, ApiError> {
+        let consensus = &self.core.consensus;
+        consensus.membership().filter(|_| consensus.status().is_leader).ok_or(ApiError::NotLeader)
+    }
+
+    async fn add(&self, member: NewMember) -> Result<u64, ApiError> {
+        let (mut draft, members) = (self.draft()?, &self.core.state.members);
+        if self.config.peers.force_new_cluster {
+            return Err(refused(
+                "restart the member without --force-new-cluster first: its next start would remove all others again",
+            ));
+        }
+        let id = fastrand::u64(1..);
+        if members.is_removed(id) || draft.members.contains_key(&id) {
+            return Err(ApiError::MemberExists);
+        }
+        members.check_urls_free(id, &checked_peer_urls(&member.peer_urls)?)?;
+        draft.members.insert(id, member.clone());
+        let voters = future_voters(&draft);
+        if member.is_auto_promoted {
+            check_voter_count(voters)?;
+        } else if draft.members.len() - voters > self.config.peers.learners_max {
+            return Err(ApiError::TooManyLearners);
+        }
+        self.raise_feature_level(None).await?;
+        self.core.consensus.propose_membership(draft).await?;
+        tracing::info!(member = format!("{id:x}"), peer_urls = ?member.peer_urls, "added a learner");
+        Ok(id)
+    }
+
+    async fn promote(&self, id: u64) -> Result<(), ApiError> {
+        let (mut draft, consensus) = (self.draft()?, &self.core.consensus);
+        let member = self.core.state.members.get(id).ok_or(ApiError::MemberNotFound)?;
+        if !draft.voters.insert(id) {
+            return Err(ApiError::MemberNotLearner);
+        }
+        let matched_min = consensus.status().last_log_index * PROMOTION_LOG_PERCENT_MIN / 100;
+        let learner = consensus.followers().into_iter().find(|follower| follower.id == id && follower.is_reachable);
+        // The name proves that the learner has data, and that it can connect to the leader.
+        if member.name.is_empty() || learner.is_none_or(|learner| learner.matched < matched_min) {
+            return Err(ApiError::LearnerNotReady);
+        }
+        check_voter_count(future_voters(&draft))?;
+        self.check_quorum(&draft.voters).await?;
+        consensus.propose_membership(draft).await?;
+        tracing::info!(member = format!("{id:x}"), name = member.name, "promoted a learner");
+        Ok(())
+    }
+
+    async fn remove(&self, id: u64) -> Result<(), ApiError> {
+        let (mut draft, members) = (self.draft()?, &self.core.state.members);
+        let member = members.get(id).ok_or(ApiError::MemberNotFound)?;
+        draft.members.remove(&id);
+        if draft.voters.remove(&id) {
+            self.check_quorum(&draft.voters).await?;
+        }
+        self.raise_feature_level(Some(id)).await?;
+        if id == members.local_id() {
+            self.core.consensus.resign("the member is being removed").await;
+            return Err(ApiError::NotLeader);
+        }
+        self.core.consensus.propose_membership(draft).await?;
+        tracing::info!(member = format!("{id:x}"), name = member.name, "removed a member");
+        // Lets the clients of the member fail over at once. If the call fails, the member finds out with its next call.
+        let _ =
+            timeout(self.config.heartbeat_interval, self.core.consensus.ask(id, Request::Removed(pb::Empty {}))).await;
+        Ok(())
+    }
+
+    /// Returns the id for a process with an empty data dir. A member that has started before gets a new id, because it
+    /// has lost the votes and entries that it has confirmed.
+    async fn join(&self, request: pb::JoinRequest) -> Result<u64, ApiError> {
+        let (draft, members) = (self.draft()?, self.core.state.members.list());
+        let peer_urls = checked_peer_urls(&request.peer_urls)?;
+        let has_url = |member: &&Member| member.peer_urls.iter().any(|url| peer_urls.contains(url));
+        let has_name = |member: &&Member| member.name == request.name;
+        let known = members.iter().find(has_url).or_else(|| members.iter().find(has_name));
+        if let Some(member) =
+            known.filter(|member| member.is_learner && member.name.is_empty() && draft.members.contains_key(&member.id))
+        {
+            return Ok(member.id);
+        }
+        if request.cluster_token != self.config.initial_cluster_token {
+            return Err(refused(
+                "the leader has another --initial-cluster-token: use the same token, or add the member with `revgate member add`",
+            ));
+        }
+        let Some(former) = known else { return self.add(NewMember { peer_urls, is_auto_promoted: true }).await };
+        if self.feature_level_of(former.id).await.is_some() {
+            return Err(refused(format!("member {} is running with the same name or peer URL", former.name)));
+        }
+        let is_auto_promoted =
+            !former.is_learner || draft.members.get(&former.id).is_some_and(|added| added.is_auto_promoted);
+        self.remove(former.id).await?;
+        // The published membership can lag behind the response to the removal.
+        self.core.consensus.ensure_linearizable().await?;
+        self.add(NewMember { peer_urls, is_auto_promoted }).await
+    }
+
+    /// Checks that a majority of these voters responds now. A recent heartbeat would not be enough: the member may have
+    /// stopped since.
+    async fn check_quorum(&self, voters: &BTreeSet<u64>) -> Result<(), ApiError> {
+        if voters.is_empty() {
+            return Err(ApiError::NotEnoughStartedMembers);
+        }
+        let responses = join_all(voters.iter().map(|id| self.feature_level_of(*id))).await;
+        if responses.iter().flatten().count() > voters.len() / 2 { Ok(()) } else { Err(ApiError::UnhealthyCluster) }
+    }
+
+    /// Asks a member for the highest feature level that it supports. Returns `None` if it does not respond.
+    pub(super) async fn feature_level_of(&self, id: u64) -> Option<u64> {
+        if id == self.core.state.members.local_id() {
+            return Some(FEATURE_LEVEL);
+        }
+        let response = self.core.consensus.ask(id, Request::FeatureLevel(pb::Empty {})).await?;
+        Some(if let Response::FeatureLevel(level) = response { level } else { 1 })
+    }
+
+    /// Raises the feature level of the cluster to that of this member. All members except `leaving` must support it.
+    pub(super) async fn raise_feature_level(&self, leaving: Option<u64>) -> Result<(), ApiError> {
+        if self.core.state.members.feature_level() >= FEATURE_LEVEL {
+            return Ok(());
+        }
+        for id in self.draft()?.members.into_keys().filter(|id| Some(*id) != leaving) {
+            match self.feature_level_of(id).await {
+                Some(FEATURE_LEVEL..) => {}
+                Some(_) => return Err(refused(format!("member {id:x} runs an older version: upgrade it first"))),
+                None => {
+                    return Err(refused(format!(
+                        "the version of member {id:x} is unknown: start it or remove it first"
+                    )));
+                }
+            }
+        }
+        self.core.propose_own(Command::FeatureLevelSet(FEATURE_LEVEL)).await?;
+        tracing::info!(feature_level = FEATURE_LEVEL, "raised the feature level of the cluster");
+        Ok(())
+    }
+}
+
+/// Counts the voters, and the learners that will be promoted automatically.
+fn future_voters(draft: &MembershipDraft) -> usize {
+    draft.members.iter().filter(|(id, member)| member.is_auto_promoted || draft.voters.contains(id)).count()
+}
+
+fn check_voter_count(voters: usize) -> Result<(), ApiError> {
+    if voters > VOTERS_MAX {
+        Err(refused(format!("a cluster has at most {VOTERS_MAX} voters: remove a member first")))
+    } else {
+        Ok(())
+    }
+}
+
+fn refused(reason: impl Into<String>) -> ApiError {
+    ApiError::MembershipRefused(reason.into())
+}
+
+/// Returns the error of the leader, so that clients get the same code and text from every member.
+fn leader_error(refusal: pb::Refusal) -> ApiError {
+    if refusal.reason() != pb::refusal::Reason::Other {
+        return read_refusal(&refusal);
+    }
+    if refusal.detail == ApiError::UnknownMethod.to_string() {
+        return refused("the leader runs an older version: upgrade it first");
+    }
+    // All other errors of a change have the same code as `MembershipRefused`.
+    let others = [
+        ApiError::MemberNotFound,
+        ApiError::UnhealthyCluster,
+        ApiError::NoLeader,
+        ApiError::LeaderChanged,
+        ApiError::Timeout,
+        ApiError::TimeoutWaitApplied,
+        ApiError::Stopped,
+        ApiError::Corrupt,
+    ];
+    others.into_iter().find(|error| error.to_string() == refusal.detail).unwrap_or_else(|| refused(refusal.detail))
+}
