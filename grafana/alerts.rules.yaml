@@ -2,6 +2,27 @@
 groups:
   - name: revgate.alerts
     rules:
+      - alert: RevgateAbsent
+        expr: |
+          absent(up{job=~".*revgate.*"})
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: All revgate members have disappeared.
+          description: "Prometheus has had no target for {{ or $labels.job `revgate` }} for five minutes."
+          runbook_url: grafana/runbook.md#revgateabsent
+      - alert: RevgateMemberMissing
+        expr: |
+          max by (job, namespace) (count by (job, namespace, instance) (etcd_network_known_peers{job=~".*revgate.*"}))
+            - count by (job, namespace) (up{job=~".*revgate.*"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A revgate member has disappeared.
+          description: "{{ $labels.job }} has members that are not targets of Prometheus (missing: {{ $value }})."
+          runbook_url: grafana/runbook.md#revgatemembermissing
       - alert: RevgateMemberDown
         expr: |
           up{job=~".*revgate.*"} == 0
@@ -12,9 +33,16 @@ groups:
           summary: A revgate member is down.
           description: "Prometheus has failed to scrape {{ $labels.instance }} for three minutes."
           runbook_url: grafana/runbook.md#revgatememberdown
+      # The member list includes learners, which do not vote. A leader proves that the voters have a quorum.
       - alert: RevgateInsufficientMembers
         expr: |
-          sum by (job, namespace) (up{job=~".*revgate.*"} == bool 1) < (count by (job, namespace) (up{job=~".*revgate.*"}) + 1) / 2
+          sum by (job, namespace) (up{job=~".*revgate.*"} == bool 1) <= (
+            max by (job, namespace) (count by (job, namespace, instance) (etcd_network_known_peers{job=~".*revgate.*"}))
+              or
+            count by (job, namespace) (up{job=~".*revgate.*"})
+          ) / 2
+            unless on (job, namespace)
+          etcd_server_has_leader{job=~".*revgate.*"} == 1
         for: 3m
         labels:
           severity: critical
@@ -140,6 +168,16 @@ groups:
           summary: Writes to revgate wait too long.
           description: "A write to {{ $labels.instance }} has been waiting for {{ $value | humanizeDuration }}. Clients get timeouts."
           runbook_url: grafana/runbook.md#revgatewritesdelayed
+      - alert: RevgateFollowerLagging
+        expr: |
+          revgate_replication_lag_entries{job=~".*revgate.*"} > 5000
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A revgate follower lags behind the leader.
+          description: "{{ $labels.instance }} has not received {{ $value }} committed log entries."
+          runbook_url: grafana/runbook.md#revgatefollowerlagging
       - alert: RevgateApplyLagging
         expr: |
           revgate_apply_lag_entries{job=~".*revgate.*"} > 5000
@@ -282,3 +320,31 @@ groups:
           summary: A revgate member is running out of file descriptors.
           description: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors."
           runbook_url: grafana/runbook.md#revgatefiledescriptorslow
+      - alert: RevgateBackupFailed
+        expr: |
+          max by (namespace, cronjob) (kube_cronjob_status_last_schedule_time{cronjob=~".*revgate.*-backup"})
+            >
+          max by (namespace, cronjob) (
+            kube_cronjob_status_last_successful_time{cronjob=~".*revgate.*-backup"} or kube_cronjob_created{cronjob=~".*revgate.*-backup"}
+          )
+            unless on (namespace, cronjob)
+          kube_cronjob_status_active{cronjob=~".*revgate.*-backup"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A backup of revgate has failed.
+          description: "The last scheduled job of {{ $labels.cronjob }} has failed."
+          runbook_url: grafana/runbook.md#revgatebackupfailed
+      - alert: RevgateBackupOld
+        expr: |
+          time() - max by (namespace, cronjob) (
+            kube_cronjob_status_last_successful_time{cronjob=~".*revgate.*-backup"} or kube_cronjob_created{cronjob=~".*revgate.*-backup"}
+          ) > 26 * 3600
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: The last backup of revgate is too old.
+          description: "{{ $labels.cronjob }} has saved no backup for {{ $value | humanizeDuration }}."
+          runbook_url: grafana/runbook.md#revgatebackupold

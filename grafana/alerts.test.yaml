@@ -971,3 +971,270 @@ tests:
       - eval_time: 20m
         alertname: RevgateFileDescriptorsLow
         exp_alerts: []
+  - name: 'RevgateAbsent fires if the last target disappears'
+    interval: 1m
+    input_series:
+      - series: 'up{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1 1 stale
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateAbsent
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+            exp_annotations:
+              summary: All revgate members have disappeared.
+              description: "Prometheus has had no target for revgate for five minutes."
+              runbook_url: grafana/runbook.md#revgateabsent
+  - name: 'RevgateAbsent ignores a target that is down'
+    interval: 1m
+    input_series:
+      - series: 'up{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0x20
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateAbsent
+        exp_alerts: []
+  - name: 'RevgateMemberMissing fires if a target disappears'
+    interval: 1m
+    input_series:
+      - series: 'up{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1x20
+      - series: 'up{job="revgate", namespace="kv", instance="revgate-1"}'
+        values: 1x20
+      - series: 'up{job="revgate", namespace="kv", instance="revgate-2"}'
+        values: 1 1 stale
+      - series: 'etcd_network_known_peers{job="revgate", namespace="kv", instance="revgate-0", Remote="a"}'
+        values: 1x20
+      - series: 'etcd_network_known_peers{job="revgate", namespace="kv", instance="revgate-0", Remote="b"}'
+        values: 1x20
+      - series: 'etcd_network_known_peers{job="revgate", namespace="kv", instance="revgate-0", Remote="c"}'
+        values: 1x20
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateMemberMissing
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+            exp_annotations:
+              summary: A revgate member has disappeared.
+              description: "revgate has members that are not targets of Prometheus (missing: 1)."
+              runbook_url: grafana/runbook.md#revgatemembermissing
+  - name: 'RevgateMemberMissing ignores a removed member'
+    interval: 1m
+    input_series:
+      - series: 'up{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1x20
+      - series: 'up{job="revgate", namespace="kv", instance="revgate-1"}'
+        values: 1x20
+      - series: 'up{job="revgate", namespace="kv", instance="revgate-2"}'
+        values: 1 1 stale
+      - series: 'etcd_network_known_peers{job="revgate", namespace="kv", instance="revgate-0", Remote="a"}'
+        values: 1x20
+      - series: 'etcd_network_known_peers{job="revgate", namespace="kv", instance="revgate-0", Remote="b"}'
+        values: 1x20
+      - series: 'etcd_network_known_peers{job="revgate", namespace="kv", instance="revgate-0", Remote="c"}'
+        values: 1 1 stale
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateMemberMissing
+        exp_alerts: []
+  - name: 'RevgateInsufficientMembers fires if two of three targets disappear'
+    interval: 1m
+    input_series:
+      - series: 'up{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1x20
+      - series: 'up{job="revgate", namespace="kv", instance="revgate-1"}'
+        values: 1 1 stale
+      - series: 'up{job="revgate", namespace="kv", instance="revgate-2"}'
+        values: 1 1 stale
+      - series: 'etcd_network_known_peers{job="revgate", namespace="kv", instance="revgate-0", Remote="a"}'
+        values: 1x20
+      - series: 'etcd_network_known_peers{job="revgate", namespace="kv", instance="revgate-0", Remote="b"}'
+        values: 1x20
+      - series: 'etcd_network_known_peers{job="revgate", namespace="kv", instance="revgate-0", Remote="c"}'
+        values: 1x20
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateInsufficientMembers
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: revgate
+              namespace: kv
+            exp_annotations:
+              summary: revgate has lost its quorum.
+              description: "revgate has no quorum (members up: 1). Writes and linearizable reads fail."
+              runbook_url: grafana/runbook.md#revgateinsufficientmembers
+  - name: 'RevgateInsufficientMembers ignores learners that join a single member'
+    interval: 1m
+    input_series:
+      - series: 'up{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1x20
+      - series: 'up{job="revgate", namespace="kv", instance="revgate-1"}'
+        values: 0x20
+      - series: 'up{job="revgate", namespace="kv", instance="revgate-2"}'
+        values: 0x20
+      - series: 'etcd_network_known_peers{job="revgate", namespace="kv", instance="revgate-0", Remote="a"}'
+        values: 1x20
+      - series: 'etcd_network_known_peers{job="revgate", namespace="kv", instance="revgate-0", Remote="b"}'
+        values: 1x20
+      - series: 'etcd_network_known_peers{job="revgate", namespace="kv", instance="revgate-0", Remote="c"}'
+        values: 1x20
+      - series: 'etcd_server_has_leader{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1x20
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateInsufficientMembers
+        exp_alerts: []
+  - name: 'RevgateFollowerLagging fires if the lag persists'
+    interval: 1m
+    input_series:
+      - series: 'revgate_replication_lag_entries{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 6000x20
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateFollowerLagging
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: A revgate follower lags behind the leader.
+              description: "revgate-0 has not received 6000 committed log entries."
+              runbook_url: grafana/runbook.md#revgatefollowerlagging
+  - name: 'RevgateFollowerLagging ignores a follower that catches up'
+    interval: 1m
+    input_series:
+      - series: 'revgate_replication_lag_entries{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 9000 7000 6000 0x10
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: RevgateFollowerLagging
+        exp_alerts: []
+  - name: 'RevgateBackupFailed fires after an earlier success'
+    interval: 1m
+    input_series:
+      - series: 'kube_cronjob_created{namespace="kv", cronjob="kv-revgate-backup"}'
+        values: 0x20
+      - series: 'kube_cronjob_status_last_successful_time{namespace="kv", cronjob="kv-revgate-backup"}'
+        values: 30x20
+      - series: 'kube_cronjob_status_last_schedule_time{namespace="kv", cronjob="kv-revgate-backup"}'
+        values: 60x20
+      - series: 'kube_cronjob_status_active{namespace="kv", cronjob="kv-revgate-backup"}'
+        values: 0x20
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateBackupFailed
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              namespace: kv
+              cronjob: kv-revgate-backup
+            exp_annotations:
+              summary: A backup of revgate has failed.
+              description: "The last scheduled job of kv-revgate-backup has failed."
+              runbook_url: grafana/runbook.md#revgatebackupfailed
+  - name: 'RevgateBackupFailed fires if the first job fails'
+    interval: 1m
+    input_series:
+      - series: 'kube_cronjob_created{namespace="kv", cronjob="kv-revgate-backup"}'
+        values: 0x20
+      - series: 'kube_cronjob_status_last_schedule_time{namespace="kv", cronjob="kv-revgate-backup"}'
+        values: 60x20
+      - series: 'kube_cronjob_status_active{namespace="kv", cronjob="kv-revgate-backup"}'
+        values: 0x20
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateBackupFailed
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              namespace: kv
+              cronjob: kv-revgate-backup
+            exp_annotations:
+              summary: A backup of revgate has failed.
+              description: "The last scheduled job of kv-revgate-backup has failed."
+              runbook_url: grafana/runbook.md#revgatebackupfailed
+  - name: 'RevgateBackupFailed ignores a running job'
+    interval: 1m
+    input_series:
+      - series: 'kube_cronjob_created{namespace="kv", cronjob="kv-revgate-backup"}'
+        values: 0x20
+      - series: 'kube_cronjob_status_last_successful_time{namespace="kv", cronjob="kv-revgate-backup"}'
+        values: 30x20
+      - series: 'kube_cronjob_status_last_schedule_time{namespace="kv", cronjob="kv-revgate-backup"}'
+        values: 60x20
+      - series: 'kube_cronjob_status_active{namespace="kv", cronjob="kv-revgate-backup"}'
+        values: 1x20
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateBackupFailed
+        exp_alerts: []
+  - name: 'RevgateBackupFailed ignores a successful job'
+    interval: 1m
+    input_series:
+      - series: 'kube_cronjob_created{namespace="kv", cronjob="kv-revgate-backup"}'
+        values: 0x20
+      - series: 'kube_cronjob_status_last_successful_time{namespace="kv", cronjob="kv-revgate-backup"}'
+        values: 90x20
+      - series: 'kube_cronjob_status_last_schedule_time{namespace="kv", cronjob="kv-revgate-backup"}'
+        values: 60x20
+      - series: 'kube_cronjob_status_active{namespace="kv", cronjob="kv-revgate-backup"}'
+        values: 0x20
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateBackupFailed
+        exp_alerts: []
+  # Tests start at the time 0, so earlier events have negative timestamps.
+  - name: 'RevgateBackupOld fires after 27 hours'
+    interval: 1m
+    input_series:
+      - series: 'kube_cronjob_created{namespace="kv", cronjob="kv-revgate-backup"}'
+        values: -200000x20
+      - series: 'kube_cronjob_status_last_successful_time{namespace="kv", cronjob="kv-revgate-backup"}'
+        values: -97200x20
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateBackupOld
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              namespace: kv
+              cronjob: kv-revgate-backup
+            exp_annotations:
+              summary: The last backup of revgate is too old.
+              description: "kv-revgate-backup has saved no backup for 1d 3h 10m 0s."
+              runbook_url: grafana/runbook.md#revgatebackupold
+  - name: 'RevgateBackupOld fires if no job has ever succeeded'
+    interval: 1m
+    input_series:
+      - series: 'kube_cronjob_created{namespace="kv", cronjob="kv-revgate-backup"}'
+        values: -97200x20
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateBackupOld
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              namespace: kv
+              cronjob: kv-revgate-backup
+            exp_annotations:
+              summary: The last backup of revgate is too old.
+              description: "kv-revgate-backup has saved no backup for 1d 3h 10m 0s."
+              runbook_url: grafana/runbook.md#revgatebackupold
+  - name: 'RevgateBackupOld ignores a backup of yesterday'
+    interval: 1m
+    input_series:
+      - series: 'kube_cronjob_created{namespace="kv", cronjob="kv-revgate-backup"}'
+        values: -200000x20
+      - series: 'kube_cronjob_status_last_successful_time{namespace="kv", cronjob="kv-revgate-backup"}'
+        values: -86400x20
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateBackupOld
+        exp_alerts: []

@@ -16,7 +16,7 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# Image with curl and a shell. Used by the helm test, by the job that enables authentication, and to delete old backups.
+# Image with curl and a shell. Used by the helm test, and by the jobs for authentication, backups and restores.
 toolsImage:
   registry: docker.io
   repository: curlimages/curl
@@ -25,14 +25,11 @@ toolsImage:
   pullPolicy: IfNotPresent
 
 # -- Members ---------------------------------------------------------------------------------------------------------
-# The chart currently supports one voting member. With experimental.cluster, the chart also renders a future cluster with 3 or
-# 5 members. Do not install it.
-replicaCount: 1
-experimental:
-  cluster: false
+# 1, 3 or 5. Three members tolerate one failure, five tolerate two. Change it with helm upgrade, never with kubectl scale.
+replicaCount: 3
 
 # -- Configuration of `revgate serve` --------------------------------------------------------------------------------
-# All values except extraArgs become the configuration file, which is stored in a ConfigMap. A change restarts the pod.
+# All values except extraArgs become the configuration file, which is stored in a ConfigMap. A change restarts the pods.
 config:
   # Used bytes of the data file from which writes that need space are refused. 0 means 2 GiB, a negative value no limit.
   quotaBackendBytes: 0
@@ -67,7 +64,8 @@ extraObjects: []
 auth:
   # Creates the user root with the password below and enables authentication. A job does this after install and upgrade.
   enabled: false
-  # Set one of these: a password, or a secret that contains it.
+  # Set one of these: a password, or a secret that contains it. When you change the password in your own secret, store the old
+  # one in its key previous-password.
   rootPassword: ""
   existingSecret: ""
   existingSecretKey: root-password
@@ -102,6 +100,19 @@ tls:
     # Secret with tls.crt and tls.key, the client certificate of the chart's jobs. Needed with clientCertAuth, unless
     # certManager is enabled, which creates it.
     jobsSecret: ""
+  # Members always use mutual TLS with each other. By default, the chart generates a certificate that is valid for ten years.
+  peer:
+    # Secret with tls.crt, tls.key and ca.crt. The certificate must allow server and client authentication for
+    # *.<fullname>-headless.<namespace>.svc.<clusterDomain>.
+    existingSecret: ""
+    certManager:
+      enabled: false
+      issuerRef:
+        name: ""
+        kind: Issuer
+        group: cert-manager.io
+      duration: 2160h
+      renewBefore: 720h
 
 # -- Services --------------------------------------------------------------------------------------------------------
 service:
@@ -113,6 +124,27 @@ service:
   loadBalancerSourceRanges: []
   externalTrafficPolicy: ""
 headlessService:
+  annotations: {}
+# [IPv6] for IPv6 only, [IPv4, IPv6] for both. If empty, members listen only on IPv4.
+ipFamilies: []
+
+ingress:
+  enabled: false
+  className: ""
+  host: ""
+  # Secret with the certificate for the host.
+  tlsSecret: ""
+  # Time without data after which ingress-nginx ends a watch or a wait for a lock. Other controllers need their own annotations.
+  idleTimeoutSeconds: 86400
+  annotations: {}
+
+# HTTPRoute of the Gateway API, version 1.2 or later.
+httpRoute:
+  enabled: false
+  parentRefs: []
+  hostnames: []
+  # Time limit for a whole response, including a watch. 0s disables it.
+  requestTimeout: 0s
   annotations: {}
 
 # -- Storage ---------------------------------------------------------------------------------------------------------
@@ -128,7 +160,13 @@ persistence:
     whenScaled: Retain
 
 # -- The pods --------------------------------------------------------------------------------------------------------
-resources: {}
+# Enough for about 1 million short keys; see "Resources" in docs/kubernetes.md. A CPU limit would delay heartbeats.
+resources:
+  requests:
+    cpu: 250m
+    memory: 1Gi
+  limits:
+    memory: 2Gi
 podAnnotations: {}
 podLabels: {}
 podSecurityContext:
@@ -149,11 +187,12 @@ serviceAccount:
   name: ""
   annotations: {}
 
-# A member does not respond while it replays its log. The product of periodSeconds and failureThreshold limits this time.
+# A member does not respond while it waits for the other members, receives its first snapshot, or replays its log.
+# The product of periodSeconds and failureThreshold limits this time.
 startupProbe:
   periodSeconds: 5
   timeoutSeconds: 5
-  failureThreshold: 120
+  failureThreshold: 720
 livenessProbe:
   periodSeconds: 10
   timeoutSeconds: 5
@@ -167,11 +206,15 @@ readinessProbe:
 terminationGracePeriodSeconds: 60
 updateStrategy:
   type: RollingUpdate
-podManagementPolicy: Parallel
 minReadySeconds: 0
-# If empty and there are several members, the scheduler prefers to place them on different nodes.
+# Placement of the members on different nodes: preferred or required. affinity.podAntiAffinity takes precedence.
+separateNodes: preferred
 affinity: {}
-topologySpreadConstraints: []
+# A constraint without a labelSelector selects the members.
+topologySpreadConstraints:
+  - topologyKey: topology.kubernetes.io/zone
+    maxSkew: 1
+    whenUnsatisfiable: ScheduleAnyway
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
@@ -213,8 +256,8 @@ metrics:
     labels: {}
     # Names of alerts to omit.
     disabled: []
-    # URL of the runbook. Each alert links to its section.
-    runbookUrl: grafana/runbook.md
+    # URL of your copy of grafana/runbook.md. Each alert links to its section. If empty, each alert contains the section's text.
+    runbookUrl: ""
   dashboards:
     enabled: false
     namespace: ""
@@ -230,12 +273,37 @@ backup:
   # Number of backups to keep.
   keep: 7
   activeDeadlineSeconds: 3600
+  # Age of the last backup at which RevgateBackupOld fires. It must exceed the interval of the schedule.
+  alertAfterHours: 26
   # PersistentVolumeClaim for the backups. If empty, the chart creates one and never deletes it.
   existingClaim: ""
   size: 8Gi
   storageClass: ""
   accessModes: [ReadWriteOnce]
   resources: {}
+  # If a bucket is set, backups go to S3-compatible storage instead of a volume. size then limits the temporary file on the node.
+  s3:
+    bucket: ""
+    # Directory in the bucket. If empty, the namespace.
+    prefix: ""
+    # URL of the storage. If empty, Amazon S3.
+    endpoint: ""
+    region: ""
+    # Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. All its keys become environment variables of rclone.
+    existingSecret: ""
+    image:
+      registry: docker.io
+      repository: rclone/rclone
+      tag: 1.73.3
+      digest: ""
+      pullPolicy: IfNotPresent
+
+# Creates the cluster from a backup. Applies only to helm install, which fails if a member already has a volume.
+restore:
+  # Name of a file in the bucket or the volume of the backups.
+  file: ""
+  # Revisions to skip, so that clients never see a revision twice. This discards the history of the keys. 0 keeps the history.
+  bumpRevision: 1000000000
 
 tests:
   enabled: true

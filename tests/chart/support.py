@@ -1,5 +1,6 @@
 """Renders the chart with Helm's engine, and runs its containers as processes."""
 
+import base64
 import json
 import os
 import pathlib
@@ -33,6 +34,11 @@ ONE_PORT = {"metrics": {"ownPort": {"enabled": False}}}
 PASSWORD = 'all of " and \\ and ü'
 AUTH = {"auth": {"enabled": True, "rootPassword": PASSWORD}}
 BACKUP = {"backup": {"enabled": True}}
+S3 = {"backup": {"enabled": True, "s3": {"bucket": "backups", "existingSecret": "s3"}}}
+ROUTES = {
+    "ingress": {"enabled": True, "host": "kv.example", "tlsSecret": "public"},
+    "httpRoute": {"enabled": True, "parentRefs": [{"name": "gateway"}]},
+}
 MONITORING = {
     "metrics": {
         "serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}},
@@ -43,7 +49,7 @@ MONITORING = {
 
 
 def cluster(replicas):
-    return {"replicaCount": replicas, "experimental": {"cluster": replicas > 1}}
+    return {"replicaCount": replicas}
 
 
 def merged(*all_values):
@@ -109,8 +115,8 @@ def free_port():
     return int(subprocess.check_output(pathlib.Path(__file__).resolve().parents[1] / "free-port"))
 
 
-def environment(container, pod_name, secrets=None):
-    """Returns the environment of a container. `secrets` contains the values of secrets by key."""
+def environment(container, pod_name, entries=None):
+    """Returns the environment of a container. `entries` contains the values of secrets and ConfigMaps by key."""
     result = {}
     for variable in container.get("env", []):
         source = variable.get("valueFrom")
@@ -119,7 +125,9 @@ def environment(container, pod_name, secrets=None):
         elif "fieldRef" in source:
             result[variable["name"]] = pod_name
         else:
-            result[variable["name"]] = secrets[source["secretKeyRef"]["key"]]
+            (reference,) = source.values()
+            if reference["key"] in entries or not reference.get("optional"):
+                result[variable["name"]] = entries[reference["key"]]
     return result
 
 
@@ -139,7 +147,10 @@ class Pod:
         (work / "etc" / "config").mkdir(parents=True, exist_ok=True)
         for file, text in find(all_objects, "ConfigMap", f"{FULLNAME}-config")["data"].items():
             (work / "etc" / "config" / file).write_text(text)
-        variables = environment(self.container, name)
+        (work / "etc" / "peer").mkdir(exist_ok=True)
+        for file, text in find(all_objects, "Secret", f"{FULLNAME}-peer")["data"].items():
+            (work / "etc" / "peer" / file).write_bytes(base64.b64decode(text))
+        variables = environment(self.container, name, find(all_objects, "ConfigMap", f"{FULLNAME}-members")["data"])
         arguments = [self.here(expanded(argument, variables), work) for argument in self.container["args"]]
         self.log = open(work / "revgate.log", "w")
         self.process = subprocess.Popen(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from support import AUTH, BACKUP, MONITORING, MUTUAL_TLS, ONE_PORT, SECRET_TLS, merged, error_of
+from support import AUTH, MONITORING, MUTUAL_TLS, ONE_PORT, S3, SECRET_TLS, merged, error_of
 
 JWT = {"auth": {"token": {"type": "jwt"}}}
 
@@ -34,15 +34,20 @@ def client(**values):
     ({"backup": {"schedule": "daily"}}, "at '/backup/schedule': 'daily' does not match pattern"),
     ({"image": {"digest": "latest"}}, "at '/image/digest': 'latest' does not match pattern"),
     # Invalid combinations.
-    ({"replicaCount": 3}, "replicaCount is 3: the chart supports one voting member for now"),
-    ({"replicaCount": 5}, "replicaCount is 5: the chart supports one voting member for now"),
+    ({"tls": {"peer": {"certManager": {"enabled": True}}}}, "needs tls.peer.certManager.issuerRef.name"),
+    ({"tls": {"peer": {"existingSecret": "s", "certManager": {"enabled": True}}}}, "tls.peer.certManager.enabled are both set"),
+    ({"ingress": {"enabled": True}}, "needs ingress.host"),
+    ({"httpRoute": {"enabled": True}}, "needs a gateway in httpRoute.parentRefs"),
+    (merged(S3, {"backup": {"existingClaim": "c"}}), "backup.existingClaim are both set"),
+    ({"restore": {"file": "a.db"}}, "the chart cannot look for existing volumes"),
+    ({"restore": {"file": "a.db"}, "persistence": {"enabled": False}}, "restore.file needs persistence.enabled"),
     ({"config": {"drainTimeoutSeconds": 60}}, "a member would be killed while it waits for its clients. Make the first longer."),
     (client(enabled=True), "set tls.client.existingSecret, or tls.client.certManager.enabled"),
     (client(enabled=True, certManager={"enabled": True}), "needs tls.client.certManager.issuerRef.name"),
     (merged(SECRET_TLS, client(certManager={"enabled": True, "issuerRef": {"name": "i"}})), "the certificate comes from one of them"),
     (client(existingSecret="s"), "clients would be served without TLS"),
     (client(clientCertAuth=True), "clients would be served without TLS"),
-    (merged(SECRET_TLS, client(clientCertAuth=True), AUTH, BACKUP), "with auth.enabled and backup.enabled needs tls.client.jobsSecret"),
+    (merged(SECRET_TLS, client(clientCertAuth=True)), "clientCertAuth needs tls.client.jobsSecret"),
     (merged(MUTUAL_TLS, MONITORING, ONE_PORT), "needs metrics.ownPort.enabled"),
     ({"auth": {"enabled": True}}, "set auth.rootPassword, or auth.existingSecret"),
     (merged(AUTH, {"auth": {"existingSecret": "s"}}), "the password comes from one of them"),

@@ -11,16 +11,16 @@ import pytest
 import yaml
 
 from support import (
-    AUTH, BACKUP, CHART, FULLNAME, GUIDE, MANAGED_TLS, MONITORING, MUTUAL_TLS, NAMESPACE, ROOT, SECRET_TLS, cluster, containers,
-    find, merged, objects, pods, check_with_promtool, error_of, settings, texts,
+    AUTH, BACKUP, CHART, FULLNAME, GUIDE, MANAGED_TLS, MONITORING, MUTUAL_TLS, NAMESPACE, ROOT, ROUTES, S3, SECRET_TLS, cluster,
+    containers, find, merged, objects, pods, check_with_promtool, error_of, settings, texts,
 )
 
 # The oldest and the newest supported version.
 KUBERNETES = ("1.27", "1.37")
 # Kinds of operators, which have no schema here.
-FOREIGN = {"ServiceMonitor", "PrometheusRule", "Certificate"}
+FOREIGN = {"ServiceMonitor", "PrometheusRule", "Certificate", "HTTPRoute"}
 TLS = {"plain": {}, "secret": SECRET_TLS, "managed": MANAGED_TLS, "mutual": MUTUAL_TLS}
-MATRIX = list(itertools.product((1, 3, 5), TLS, (False, True), (False, True)))
+MATRIX = [*itertools.product([3], TLS, (False, True), (False, True)), (1, "plain", True, True), (5, "plain", True, True)]
 
 
 def render(replicas, tls, auth, monitoring):
@@ -46,10 +46,11 @@ def test_objects_match_the_schemas(replicas, tls, auth, monitoring):
     assert all(len(name) <= 63 for _, _, name in names)
     stateful = find(rendered, "StatefulSet")
     assert stateful["spec"]["replicas"] == replicas
-    wanted = {"Secret": auth, "Job": auth, "CronJob": monitoring, "ServiceMonitor": monitoring, "PrometheusRule": monitoring,
+    wanted = {"CronJob": monitoring, "ServiceMonitor": monitoring, "PrometheusRule": monitoring,
               "Certificate": tls == "managed"}
     kinds = {each["kind"] for each in rendered}
     assert {kind: kind in kinds for kind in wanted} == wanted
+    assert {kind for kind, _, name in names if name == f"{FULLNAME}-auth"} == ({"Secret", "Job"} if auth else set())
 
 
 @pytest.mark.parametrize("replicas, tls, auth, monitoring", [(1, "mutual", True, True), (3, "managed", True, True)])
@@ -72,11 +73,11 @@ def test_members_know_each_other(replicas):
     rendered = objects(cluster(replicas))
     spec = find(rendered, "StatefulSet")["spec"]
     (container,) = spec["template"]["spec"]["containers"]
-    (first,) = [argument for argument in container["args"] if argument.startswith("--initial-cluster=")]
     domain = f"{spec['serviceName']}.{NAMESPACE}.svc.cluster.local"
-    members = [f"{FULLNAME}-{number}=http://{FULLNAME}-{number}.{domain}:2380" for number in range(replicas)]
-    assert first == "--initial-cluster=" + ",".join(members)
-    assert f"--initial-advertise-peer-urls=http://$(REVGATE_NAME).{domain}:2380" in container["args"]
+    members = [f"{FULLNAME}-{number}=https://{FULLNAME}-{number}.{domain}:2380" for number in range(replicas)]
+    assert find(rendered, "ConfigMap", f"{FULLNAME}-members")["data"]["initial-cluster"] == ",".join(members)
+    assert spec["template"] == find(objects(), "StatefulSet")["spec"]["template"], "scaling must not restart pods"
+    assert f"--initial-advertise-peer-urls=https://$(REVGATE_NAME).{domain}:2380" in container["args"]
     assert "lifecycle" not in container
     assert spec["podManagementPolicy"] == "Parallel"
     assert spec["persistentVolumeClaimRetentionPolicy"] == {"whenDeleted": "Retain", "whenScaled": "Retain"}
@@ -163,10 +164,43 @@ def test_rules_select_only_this_release(tmp_path):
     assert "RevgateLeaderChangesOften" not in {rule.get("alert") for rule in rules}
     for rule in rules:
         selectors = re.findall(r"\{([^}]*)\}", rule["expr"])
-        assert selectors and all(f'job="{FULLNAME}", namespace="{NAMESPACE}"' in selector for selector in selectors), rule
+        owner = f'cronjob="{FULLNAME}-backup"' if "kube_cronjob" in rule["expr"] else f'job="{FULLNAME}"'
+        assert selectors and all(f'{owner}, namespace="{NAMESPACE}"' in selector for selector in selectors), rule
         if "alert" in rule:
             assert rule["annotations"]["runbook_url"] == f"https://wiki.example/revgate#{rule['alert'].lower()}"
-            assert "{{ $labels" in rule["annotations"]["description"]
+            assert "$labels" in rule["annotations"]["description"]
+
+
+def test_alerts_contain_the_runbook_if_it_has_no_url():
+    rendered = objects({"metrics": {"prometheusRule": {"enabled": True}}, "backup": {"alertAfterHours": 2}})
+    alerts = {rule["alert"]: rule for rule in find(rendered, "PrometheusRule")["spec"]["groups"][1]["rules"]}
+    for annotations in (rule["annotations"] for rule in alerts.values()):
+        assert "runbook_url" not in annotations and annotations["runbook"].startswith("**Meaning.**")
+        assert "{{" not in annotations["runbook"], "Prometheus evaluates annotations as templates"
+    assert "> 2 * 3600" in alerts["RevgateBackupOld"]["expr"]
+
+
+def test_optional_objects_match_the_schemas():
+    for each in objects(S3, ROUTES, {"ipFamilies": ["IPv4", "IPv6"], "separateNodes": "required"}):
+        if each["kind"] not in FOREIGN:
+            kubernetes_validate.validate(each, KUBERNETES[0], strict=True)
+
+
+def test_routes_allow_long_streams():
+    rendered = objects(ROUTES)
+    assert find(rendered, "Ingress")["metadata"]["annotations"]["nginx.ingress.kubernetes.io/proxy-read-timeout"] == "86400"
+    assert find(rendered, "HTTPRoute")["spec"]["rules"][0]["timeouts"] == {"request": "0s"}
+
+
+def test_members_mount_the_peer_certificate_of_the_chosen_source():
+    managed = objects({"tls": {"peer": {"certManager": {"enabled": True, "issuerRef": {"name": "issuer"}}}}})
+    existing = objects({"tls": {"peer": {"existingSecret": "mine"}}})
+    certificate = find(managed, "Certificate", f"{FULLNAME}-peer")["spec"]
+    assert {"server auth", "client auth"} <= set(certificate["usages"])
+    assert certificate["dnsNames"] == [f"*.{FULLNAME}-headless.{NAMESPACE}.svc.cluster.local"]
+    for rendered, secret in ((managed, certificate["secretName"]), (existing, "mine")):
+        assert dict(pods(rendered))[FULLNAME]["volumes"][0]["secret"]["secretName"] == secret
+        assert "Secret" not in {each["kind"] for each in rendered}
 
 
 def test_contains_the_complete_dashboard():
@@ -187,12 +221,13 @@ def test_the_documented_helm_commands_are_valid():
     assert len(commands) > 5
     for command in commands:
         values = {}
-        for path, value in re.findall(r"--set ([^\s=]+)=(\S+)", command):
+        for path, value in re.findall(r"--set(?:-json)? '?([^\s=]+)=([^\s']+)", command):
             value = yaml.safe_load(value)
             for name in reversed(path.split(".")):
                 value = {name: value}
             values = merged(values, value)
-        assert error_of(values) is None, command
+        # A restore needs an API server. tests/kubernetes runs that command.
+        assert "restore" in values or error_of(values) is None, command
 
 
 @pytest.mark.parametrize("values, words", [

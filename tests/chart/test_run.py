@@ -1,17 +1,15 @@
-"""Runs the containers of the chart: members and jobs."""
+"""Runs the containers of the chart: one member and the jobs. tests/kubernetes covers clusters."""
 
 import json
-import re
 import shutil
 import subprocess
 import urllib.error
 import urllib.request
 
 import pytest
-import yaml
 
 from support import (
-    AUTH, BACKUP, FULLNAME, GUIDE, MUTUAL_TLS, NAMESPACE, ONE_PORT, PASSWORD, REVGATE, SECRET_TLS, Pod, containers, environment, expanded,
+    AUTH, BACKUP, FULLNAME, MUTUAL_TLS, ONE_PORT, PASSWORD, REVGATE, SECRET_TLS, Pod, cluster, containers, environment, expanded,
     make_certificates, merged, objects, pods, run_script,
 )
 
@@ -19,6 +17,10 @@ SECRETS = {"root-password": PASSWORD}
 # ONE_PORT: without a separate port, probes use the client port. If it requires client certificates, they only connect.
 VARIANTS = [{}, SECRET_TLS, MUTUAL_TLS, merged(SECRET_TLS, ONE_PORT), merged(MUTUAL_TLS, ONE_PORT)]
 VARIANT_NAMES = ["plain", "tls", "mutual", "tls-one-port", "mutual-one-port"]
+
+
+def one_member(*values):
+    return objects(cluster(1), *values)
 
 
 def container(rendered, pod, name):
@@ -40,14 +42,14 @@ def work(tmp_path):
 
 @pytest.mark.parametrize("values", VARIANTS, ids=VARIANT_NAMES)
 def test_probes_succeed_and_the_member_stops(work, values):
-    with Pod(work, objects(values)) as pod:
+    with Pod(work, one_member(values)) as pod:
         pod.wait_until_ready()
         assert all(pod.probe(name) for name in ("startupProbe", "livenessProbe", "readinessProbe"))
         assert pod.stop() == 0
 
 
 def test_the_metrics_port_needs_no_certificate(work):
-    with Pod(work, objects(MUTUAL_TLS)) as pod:
+    with Pod(work, one_member(MUTUAL_TLS)) as pod:
         pod.wait_until_ready()
         with urllib.request.urlopen(f"http://127.0.0.1:{pod.ports['metrics']}/metrics", timeout=5) as response:
             assert b"etcd_server_has_leader 1" in response.read()
@@ -56,7 +58,7 @@ def test_the_metrics_port_needs_no_certificate(work):
 
 def test_a_member_uses_its_settings(work):
     values = {"config": {"maxTxnOps": 1, "settings": {"host-whitelist": "127.0.0.1", "wal-dir": "/x"}}}
-    with Pod(work, objects(values)) as pod:
+    with Pod(work, one_member(values)) as pod:
         pod.wait_until_ready()
         put = {"request_put": {"key": "Zm9v"}}
         with pytest.raises(urllib.error.HTTPError) as refused:
@@ -68,7 +70,7 @@ def test_a_member_uses_its_settings(work):
 
 
 def test_a_restarted_member_keeps_its_identity(work):
-    rendered, members = objects(), []
+    rendered, members = one_member(), []
     for _ in range(2):
         with Pod(work, rendered) as pod:
             pod.wait_until_ready()
@@ -82,7 +84,7 @@ def test_a_restarted_member_keeps_its_identity(work):
 
 @pytest.mark.parametrize("values", VARIANTS, ids=VARIANT_NAMES)
 def test_helm_test_succeeds(work, values):
-    rendered = objects(values)
+    rendered = one_member(values)
     with Pod(work, rendered) as pod:
         pod.wait_until_ready()
         done = run_script(container(rendered, f"{FULLNAME}-test", "test"), pod, work)
@@ -90,8 +92,8 @@ def test_helm_test_succeeds(work, values):
 
 
 @pytest.mark.parametrize("values", [{}, SECRET_TLS], ids=["plain", "tls"])
-def test_enables_authentication_once(work, values):
-    rendered = objects(values, AUTH)
+def test_enables_authentication_and_changes_the_password(work, values):
+    rendered = one_member(values, AUTH)
     auth = container(rendered, f"{FULLNAME}-auth", "auth")
     with Pod(work, rendered) as pod:
         pod.wait_until_ready()
@@ -99,7 +101,9 @@ def test_enables_authentication_once(work, values):
         assert first.returncode == 0 and first.stdout.endswith("authentication is on\n"), first
         assert second.returncode == 0 and second.stdout == "authentication is on, and the password is right\n", second
         assert run_script(auth, pod, work, {"root-password": "another"}).returncode != 0
-        done = run_script(container(rendered, f"{FULLNAME}-test", "test"), pod, work, SECRETS)
+        changed = {"root-password": "another", "previous-password": PASSWORD}
+        assert run_script(auth, pod, work, changed).returncode == 0
+        done = run_script(container(rendered, f"{FULLNAME}-test", "test"), pod, work, changed)
         assert done.returncode == 0, done
         assert all(pod.probe(name) for name in ("startupProbe", "livenessProbe", "readinessProbe"))
 
@@ -120,7 +124,7 @@ def save(rendered, pod, work, job):
 
 
 def test_saves_checks_and_prunes_backups(work):
-    rendered = objects(SECRET_TLS, AUTH, BACKUP, {"backup": {"keep": 2}})
+    rendered = one_member(SECRET_TLS, AUTH, BACKUP, {"backup": {"keep": 2}})
     kept = work / "backup"
     kept.mkdir()
     with Pod(work, rendered) as pod:
@@ -135,29 +139,6 @@ def test_saves_checks_and_prunes_backups(work):
         assert done.returncode == 0, done
     left = sorted(path.name for path in kept.iterdir())
     assert left == [f"{FULLNAME}-backup-29000002.db", f"{FULLNAME}-backup-29000003.db", "other-file.db"]
-
-
-def test_the_documented_pod_restores_a_backup(work):
-    rendered = objects(BACKUP)
-    (manifest,) = re.findall(r"<<'POD'\n(.*?)\nPOD\n", GUIDE.read_text(), re.DOTALL)
-    restore = yaml.safe_load(manifest)
-    (work / "backup").mkdir()
-    number, key = "29000001", {"key": "Zm9v"}
-    with Pod(work, rendered) as pod:
-        pod.wait_until_ready()
-        ask(pod, "/v3/kv/put", {**key, "value": "b2xk"})
-        save(rendered, pod, work, f"{FULLNAME}-backup-{number}")
-        ask(pod, "/v3/kv/put", {**key, "value": "bmV3"})
-        assert pod.stop() == 0
-    (step,), (swap,) = restore["spec"]["initContainers"], restore["spec"]["containers"]
-    places = [argument.replace("/backup/", f"{work}/backup/").replace("/data/", f"{work}/data/") for argument in step["args"]]
-    places = [argument.replace(".default.", f".{NAMESPACE}.") for argument in places]
-    subprocess.run([REVGATE, *places], check=True, timeout=60)
-    subprocess.run([*swap["command"], swap["args"][0].replace("/data/", f"{work}/data/")], check=True, timeout=60)
-    with Pod(work, rendered) as pod:
-        pod.wait_until_ready()
-        assert ask(pod, "/v3/kv/range", key)["kvs"][0]["value"] == "b2xk"
-        assert pod.stop() == 0
 
 
 def test_required_tools_are_available():

@@ -36,8 +36,11 @@ MIXIN_ABSENT = {
     "etcd_network_peer_sent_failures_total": "one member has no peers",
     "etcd_network_peer_round_trip_time_seconds_bucket": "one member has no peers",
 }
-# Metrics that Prometheus creates.
-PROMETHEUS_METRICS = {"up"}
+# Metrics that Prometheus and kube-state-metrics create.
+EXTERNAL_METRICS = {
+    "up", "kube_cronjob_created", "kube_cronjob_status_active", "kube_cronjob_status_last_schedule_time",
+    "kube_cronjob_status_last_successful_time",
+}
 KEYWORDS = {"and", "or", "unless", "on", "ignoring", "group_left", "group_right", "by", "without", "bool", "offset", "inf", "nan"}
 VARIABLES = {"datasource", "job", "namespace", "instance"}
 # Height of a screen with 1080 pixels, in units of Grafana's grid.
@@ -147,7 +150,7 @@ def check_rules():
 
 
 def check_metrics(path):
-    live = set(re.findall(r"^([a-zA-Z_:][\w:]*)[ {]", pathlib.Path(path).read_text(), re.MULTILINE)) | PROMETHEUS_METRICS
+    live = set(re.findall(r"^([a-zA-Z_:][\w:]*)[ {]", pathlib.Path(path).read_text(), re.MULTILINE)) | EXTERNAL_METRICS
     recorded = {name for kind, name, _, _ in rules() if kind == "record"}
     named = {}
     for where, expression in [*targets(), *((name, expression) for _, name, expression, _ in rules())]:

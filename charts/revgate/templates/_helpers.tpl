@@ -217,13 +217,17 @@ call() {
 }
 {{- if .Values.auth.enabled }}
 json_text() { printf '"%s"' "$(printf '%s' "$1" | sed 's/[\\"]/\\&/g')"; }
-root() { printf '{"name":"root","password":%s}' "$(json_text "$ROOT_PASSWORD")"; }
+root() { printf '{"name":"root","password":%s}' "$(json_text "${1:-$ROOT_PASSWORD}")"; }
+# Prints a token of root. The optional argument replaces ROOT_PASSWORD.
+log_in() {
+    answer=$(root "$@" | call "$ENDPOINT/v3/auth/authenticate" -d @-) || return 1
+    printf '%s' "$answer" | sed 's/.*"token":"\([^"]*\)".*/\1/'
+}
 {{- end }}
 {{- end -}}
 
-{{/* Pod settings of jobs, without containers. */}}
+{{/* Pod settings of jobs, without containers and the service account. */}}
 {{- define "revgate.jobPod" -}}
-serviceAccountName: {{ include "revgate.serviceAccountName" . }}
 automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
@@ -245,4 +249,108 @@ tolerations:
 {{/* Label of pods that the network policy allows to connect. */}}
 {{- define "revgate.clientLabel" -}}
 {{ include "revgate.fullname" . }}-client: "true"
+{{- end -}}
+
+{{/* Credentials of jobs that run revgate as a client. */}}
+{{- define "revgate.credentialsEnv" -}}
+{{- if .Values.auth.enabled }}
+- name: REVGATE_USER
+  value: root
+- name: REVGATE_PASSWORD
+  valueFrom:
+    secretKeyRef:
+      name: {{ include "revgate.authSecretName" . }}
+      key: {{ .Values.auth.existingSecretKey }}
+{{- end }}
+{{- if .Values.tls.client.enabled }}
+- name: REVGATE_CACERT
+  value: /etc/revgate/ca/ca.crt
+{{- if .Values.tls.client.clientCertAuth }}
+- name: REVGATE_CERT
+  value: /etc/revgate/jobs-tls/tls.crt
+- name: REVGATE_KEY
+  value: /etc/revgate/jobs-tls/tls.key
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{/* Peer URL of a member. Parameters: root, name. */}}
+{{- define "revgate.peerUrl" -}}
+https://{{ .name }}.{{ include "revgate.headlessDomain" .root }}:2380
+{{- end -}}
+
+{{- define "revgate.peerSecretName" -}}
+{{- .Values.tls.peer.existingSecret | default (printf "%s-peer" (include "revgate.fullname" .)) -}}
+{{- end -}}
+
+{{/* [::] also accepts IPv4, but is not the default, because it fails on a kernel without IPv6. */}}
+{{- define "revgate.listenAddress" -}}
+{{- ternary "[::]" "0.0.0.0" (has "IPv6" .Values.ipFamilies) -}}
+{{- end -}}
+
+{{- define "revgate.ipFamilies" -}}
+{{- with .Values.ipFamilies -}}
+ipFamilies: {{ toJson . }}
+ipFamilyPolicy: {{ ternary "SingleStack" "RequireDualStack" (eq (len .) 1) }}
+{{- end -}}
+{{- end -}}
+
+{{/* Specification of a PersistentVolumeClaim. Parameters: accessModes, storageClass, size. */}}
+{{- define "revgate.claimSpec" -}}
+accessModes:
+  {{- toYaml .accessModes | nindent 2 }}
+{{- with .storageClass }}
+storageClassName: {{ . | quote }}
+{{- end }}
+resources:
+  requests:
+    storage: {{ .size }}
+{{- end -}}
+
+{{/* Volume for backups. With S3, it holds only the file that is being transferred. */}}
+{{- define "revgate.backupVolume" -}}
+- name: backup
+  {{- if .Values.backup.s3.bucket }}
+  emptyDir:
+    sizeLimit: {{ .Values.backup.size }}
+  {{- else }}
+  persistentVolumeClaim:
+    claimName: {{ .Values.backup.existingClaim | default (printf "%s-backup" (include "revgate.fullname" .)) }}
+  {{- end }}
+{{- end -}}
+
+{{/* Container with rclone, without a name and arguments. REMOTE is the directory of the backups in the bucket. */}}
+{{- define "revgate.rcloneContainer" -}}
+{{- with .Values.backup.s3 -}}
+image: {{ include "revgate.image" (dict "image" .image "tag" "latest") }}
+imagePullPolicy: {{ .image.pullPolicy }}
+env:
+  - name: REMOTE
+    value: {{ printf ":s3:%s/%s" .bucket (.prefix | default $.Release.Namespace) | clean | quote }}
+  - name: RCLONE_CONFIG
+    value: /dev/null
+  - name: RCLONE_S3_PROVIDER
+    value: {{ ternary "AWS" "Other" (empty .endpoint) }}
+  - name: RCLONE_S3_ENDPOINT
+    value: {{ .endpoint | quote }}
+  - name: RCLONE_S3_REGION
+    value: {{ .region | quote }}
+  - name: RCLONE_S3_ENV_AUTH
+    value: "true"
+  # Otherwise, rclone needs the permission to create the bucket.
+  - name: RCLONE_S3_NO_CHECK_BUCKET
+    value: "true"
+{{- with .existingSecret }}
+envFrom:
+  - secretRef:
+      name: {{ . }}
+{{- end }}
+{{- end }}
+securityContext:
+  {{- toYaml .Values.containerSecurityContext | nindent 2 }}
+resources:
+  {{- toYaml .Values.backup.resources | nindent 2 }}
+volumeMounts:
+  - name: backup
+    mountPath: /backup
 {{- end -}}

@@ -1,13 +1,34 @@
 {{/* Checks combinations of values. values.schema.json checks single values. Each error says what to change. */}}
 {{- define "revgate.validate" -}}
 {{- $client := .Values.tls.client -}}
-{{- if and (gt (int .Values.replicaCount) 1) (not .Values.experimental.cluster) -}}
-{{- fail (printf "replicaCount is %d: the chart supports one voting member for now. Set replicaCount to 1. (experimental.cluster=true renders the objects of a future cluster. Do not install them.)" (int .Values.replicaCount)) -}}
+{{- $peer := .Values.tls.peer -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "revgate.fullname" .) -}}
+{{- if and (gt (int $.Values.replicaCount) 1) (not (contains "--peer-cert-file" (toJson .spec.template.spec.containers))) -}}
+{{- fail "the installed member has no peer TLS, so new members cannot join it. Upgrade with replicaCount=1 first, then scale up." -}}
+{{- end -}}
+{{- end -}}
+{{- if and $peer.existingSecret $peer.certManager.enabled -}}
+{{- fail "tls.peer.existingSecret and tls.peer.certManager.enabled are both set. Remove one of them." -}}
+{{- end -}}
+{{- if and $peer.certManager.enabled (not $peer.certManager.issuerRef.name) -}}
+{{- fail "tls.peer.certManager.enabled needs tls.peer.certManager.issuerRef.name." -}}
+{{- end -}}
+{{- if and .Values.ingress.enabled (not .Values.ingress.host) -}}
+{{- fail "ingress.enabled needs ingress.host." -}}
+{{- end -}}
+{{- if and .Values.httpRoute.enabled (not .Values.httpRoute.parentRefs) -}}
+{{- fail "httpRoute.enabled needs a gateway in httpRoute.parentRefs." -}}
+{{- end -}}
+{{- if and .Values.backup.s3.bucket .Values.backup.existingClaim -}}
+{{- fail "backup.s3.bucket and backup.existingClaim are both set. Remove one of them." -}}
+{{- end -}}
+{{- if and .Values.restore.file (not .Values.persistence.enabled) -}}
+{{- fail "restore.file needs persistence.enabled." -}}
 {{- end -}}
 {{- if le (int .Values.terminationGracePeriodSeconds) (int .Values.config.drainTimeoutSeconds) -}}
 {{- fail (printf "terminationGracePeriodSeconds is %d, but config.drainTimeoutSeconds is %d: a member would be killed while it waits for its clients. Make the first longer." (int .Values.terminationGracePeriodSeconds) (int .Values.config.drainTimeoutSeconds)) -}}
 {{- end -}}
-{{- $set := list "name" "config-file" "data-dir" "listen-client-urls" "advertise-client-urls" "listen-metrics-urls" "listen-peer-urls" "initial-advertise-peer-urls" "initial-cluster" "cert-file" "key-file" "trusted-ca-file" "client-cert-auth" "tls-min-version" "client-transport-security" "auth-token" "auth-token-ttl" -}}
+{{- $set := list "name" "config-file" "data-dir" "listen-client-urls" "advertise-client-urls" "listen-metrics-urls" "listen-peer-urls" "initial-advertise-peer-urls" "initial-cluster" "force-new-cluster" "rejoin" "peer-cert-file" "peer-key-file" "peer-trusted-ca-file" "peer-cert-allowed-hostname" "peer-transport-security" "cert-file" "key-file" "trusted-ca-file" "client-cert-auth" "tls-min-version" "client-transport-security" "auth-token" "auth-token-ttl" -}}
 {{- $own := keys (include "revgate.configOwn" . | fromYaml) -}}
 {{- range $name, $value := .Values.config.settings -}}
 {{- if has $name $set -}}
@@ -27,11 +48,8 @@
 {{- fail "tls.client.certManager.enabled needs tls.client.certManager.issuerRef.name." -}}
 {{- end -}}
 {{- if $client.clientCertAuth -}}
-{{- $asks := list -}}
-{{- if .Values.auth.enabled }}{{ $asks = append $asks "auth.enabled" }}{{ end -}}
-{{- if .Values.backup.enabled }}{{ $asks = append $asks "backup.enabled" }}{{ end -}}
-{{- if and $asks (not (include "revgate.jobsSecretName" .)) -}}
-{{- fail (printf "tls.client.clientCertAuth with %s needs tls.client.jobsSecret: the job needs a client certificate." (join " and " $asks)) -}}
+{{- if not (include "revgate.jobsSecretName" .) -}}
+{{- fail "tls.client.clientCertAuth needs tls.client.jobsSecret: the jobs of the chart need a client certificate." -}}
 {{- end -}}
 {{- if and .Values.metrics.serviceMonitor.enabled (not .Values.metrics.ownPort.enabled) (not .Values.metrics.serviceMonitor.tlsConfig) -}}
 {{- fail "tls.client.clientCertAuth with metrics.serviceMonitor.enabled needs metrics.ownPort.enabled, or metrics.serviceMonitor.tlsConfig with a client certificate for Prometheus." -}}

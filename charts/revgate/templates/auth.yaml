@@ -6,11 +6,18 @@ kind: Secret
 metadata:
   {{- include "revgate.metadata" (dict "root" . "name" (include "revgate.authSecretName" .)) | nindent 2 }}
 type: Opaque
-stringData:
-  {{ .Values.auth.existingSecretKey }}: {{ .Values.auth.rootPassword | quote }}
+data:
+  {{- $password := .Values.auth.rootPassword | b64enc }}
+  {{- $stored := (lookup "v1" "Secret" .Release.Namespace (include "revgate.authSecretName" .)).data | default dict }}
+  {{- $current := get $stored .Values.auth.existingSecretKey }}
+  {{ .Values.auth.existingSecretKey }}: {{ $password | quote }}
+  {{- /* An unchanged password keeps the previous one, so that a failed upgrade can be repeated. */}}
+  {{- with ternary (get $stored "previous-password") $current (eq $current $password) }}
+  previous-password: {{ . | quote }}
+  {{- end }}
 ---
 {{- end }}
-# Creates the user root and enables authentication. If it is already enabled, only checks the password.
+# Creates the user root and enables authentication. If it is already enabled, checks or changes the password.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -27,6 +34,7 @@ spec:
         {{- include "revgate.clientLabel" . | nindent 8 }}
     spec:
       restartPolicy: OnFailure
+      serviceAccountName: {{ include "revgate.serviceAccountName" . }}
       {{- include "revgate.jobPod" . | nindent 6 }}
       containers:
         - name: auth
@@ -36,18 +44,33 @@ spec:
           args:
             - |
               {{- include "revgate.curlScript" . | nindent 14 }}
-              if root | call -o /dev/null "$ENDPOINT/v3/auth/authenticate" -d @- 2>/dev/null; then
+              call --retry 120 --retry-delay 1 --retry-all-errors "$ENDPOINT/readyz?exclude=disk_space" >&2
+              if log_in >/dev/null 2>&1; then
                   echo "authentication is on, and the password is right"
                   exit 0
               fi
+              if [ -n "${PREVIOUS_PASSWORD:-}" ] && token=$(log_in "$PREVIOUS_PASSWORD"); then
+                  root | call -H "Authorization: $token" "$ENDPOINT/v3/auth/user/changepw" -d @-
+                  echo "changed the password of root"
+                  exit 0
+              fi
               # root may exist from an earlier attempt that failed. In this case, set its password again.
-              root | call "$ENDPOINT/v3/auth/user/add" -d @- || root | call "$ENDPOINT/v3/auth/user/changepw" -d @-
+              root | call "$ENDPOINT/v3/auth/user/add" -d @- || root | call "$ENDPOINT/v3/auth/user/changepw" -d @- || {
+                  echo "failed to log in as root: store its current password in the key previous-password of the secret"
+                  exit 1
+              }
               call "$ENDPOINT/v3/auth/user/grant" -d '{"user":"root","role":"root"}'
               call "$ENDPOINT/v3/auth/enable" -d '{}'
-              root | call -o /dev/null "$ENDPOINT/v3/auth/authenticate" -d @-
+              log_in >/dev/null
               echo "authentication is on"
           env:
             {{- include "revgate.curlEnv" . | nindent 12 }}
+            - name: PREVIOUS_PASSWORD
+              valueFrom:
+                secretKeyRef:
+                  name: {{ include "revgate.authSecretName" . }}
+                  key: previous-password
+                  optional: true
           securityContext:
             {{- toYaml .Values.containerSecurityContext | nindent 12 }}
           {{- with include "revgate.jobMounts" . }}

@@ -1,19 +1,12 @@
 {{- if .Values.backup.enabled }}
 {{- $fullname := include "revgate.fullname" . }}
-{{- if not .Values.backup.existingClaim }}
+{{- if not (or .Values.backup.existingClaim .Values.backup.s3.bucket) }}
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   {{- include "revgate.metadata" (dict "root" . "name" (printf "%s-backup" $fullname) "component" "backup" "annotations" (dict "helm.sh/resource-policy" "keep")) | nindent 2 }}
 spec:
-  accessModes:
-    {{- toYaml .Values.backup.accessModes | nindent 4 }}
-  {{- with .Values.backup.storageClass }}
-  storageClassName: {{ . | quote }}
-  {{- end }}
-  resources:
-    requests:
-      storage: {{ .Values.backup.size }}
+  {{- include "revgate.claimSpec" .Values.backup | nindent 2 }}
 ---
 {{- end }}
 apiVersion: batch/v1
@@ -39,6 +32,7 @@ spec:
             {{- include "revgate.clientLabel" . | nindent 12 }}
         spec:
           restartPolicy: Never
+          serviceAccountName: {{ include "revgate.serviceAccountName" . }}
           {{- include "revgate.jobPod" . | nindent 10 }}
           initContainers:
             - name: save
@@ -53,25 +47,7 @@ spec:
                       fieldPath: metadata.labels['batch.kubernetes.io/job-name']
                 - name: REVGATE_ENDPOINT
                   value: {{ include "revgate.endpoint" . }}
-                {{- if .Values.auth.enabled }}
-                - name: REVGATE_USER
-                  value: root
-                - name: REVGATE_PASSWORD
-                  valueFrom:
-                    secretKeyRef:
-                      name: {{ include "revgate.authSecretName" . }}
-                      key: {{ .Values.auth.existingSecretKey }}
-                {{- end }}
-                {{- if .Values.tls.client.enabled }}
-                - name: REVGATE_CACERT
-                  value: /etc/revgate/ca/ca.crt
-                {{- if .Values.tls.client.clientCertAuth }}
-                - name: REVGATE_CERT
-                  value: /etc/revgate/jobs-tls/tls.crt
-                - name: REVGATE_KEY
-                  value: /etc/revgate/jobs-tls/tls.key
-                {{- end }}
-                {{- end }}
+                {{- include "revgate.credentialsEnv" . | nindent 16 }}
               securityContext:
                 {{- toYaml .Values.containerSecurityContext | nindent 16 }}
               {{- with .Values.backup.resources }}
@@ -102,6 +78,21 @@ spec:
                   mountPath: /backup
           containers:
             # Runs only if the check of the new backup succeeded.
+            {{- if .Values.backup.s3.bucket }}
+            - name: upload
+              {{- include "revgate.rcloneContainer" . | nindent 14 }}
+              command: [/bin/sh, -c]
+              args:
+                - |
+                  set -eu
+                  rclone copy /backup "$REMOTE"
+                  backups=$(rclone lsf --files-only --include '{{ $fullname }}-backup-[0-9]*.db' "$REMOTE")
+                  echo "$backups" | sort -r | tail -n +{{ add .Values.backup.keep 1 }} | while read -r old; do
+                      echo "deleting $old"
+                      rclone deletefile "$REMOTE/$old"
+                  done
+                  rclone lsl --max-depth 1 "$REMOTE"
+            {{- else }}
             - name: prune
               image: {{ include "revgate.toolsImage" . }}
               imagePullPolicy: {{ .Values.toolsImage.pullPolicy }}
@@ -123,9 +114,8 @@ spec:
               volumeMounts:
                 - name: backup
                   mountPath: /backup
+            {{- end }}
           volumes:
-            - name: backup
-              persistentVolumeClaim:
-                claimName: {{ .Values.backup.existingClaim | default (printf "%s-backup" $fullname) }}
+            {{- include "revgate.backupVolume" . | nindent 12 }}
             {{- include "revgate.jobVolumes" . | nindent 12 }}
 {{- end }}

@@ -55,8 +55,15 @@ metadata:
 spec:
   groups:
     {{- $this := printf "job=\"%s\", namespace=\"%s\"" $fullname $.Release.Namespace }}
+    {{- $backup := printf "cronjob=\"%s-backup\", namespace=\"%s\"" $fullname $.Release.Namespace }}
+    {{- $sections := dict }}
+    {{- range $.Files.Get "files/runbook.md" | splitList "\n## " }}
+    {{- $section := splitn "\n" 2 . }}
+    {{- $_ := set $sections $section._0 (trim $section._1) }}
+    {{- end }}
     {{- range $file := list "files/recording.rules.yaml" "files/alerts.rules.yaml" }}
     {{- $text := $.Files.Get $file | replace "job=~\".*revgate.*\"" $this | replace "grafana/runbook.md#" (printf "%s#" $.Values.metrics.prometheusRule.runbookUrl) }}
+    {{- $text = $text | replace "cronjob=~\".*revgate.*-backup\"" $backup | replace "> 26 * 3600" (printf "> %d * 3600" (int $.Values.backup.alertAfterHours)) }}
     {{- range $group := (fromYaml $text).groups }}
     - name: {{ printf "%s.%s.%s" $.Release.Namespace $fullname $group.name }}
       rules:
@@ -66,6 +73,9 @@ spec:
         {{- $expression := $rule.expr }}
         {{- if $rule.alert }}
         {{- $expression = regexReplaceAll "\\b(instance(?:_type)?:\\w+:\\w+)" $expression (printf "${1}{%s}" $this) }}
+        {{- if not $.Values.metrics.prometheusRule.runbookUrl }}
+        {{- $_ := set (unset $rule.annotations "runbook_url") "runbook" (get $sections $rule.alert) }}
+        {{- end }}
         {{- end }}
         - {{- toYaml (set $rule "expr" $expression) | nindent 10 }}
         {{- end }}

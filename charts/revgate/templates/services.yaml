@@ -4,6 +4,7 @@ metadata:
   {{- include "revgate.metadata" (dict "root" . "name" (include "revgate.fullname" .) "component" "client" "annotations" .Values.service.annotations) | nindent 2 }}
 spec:
   type: {{ .Values.service.type }}
+  {{- include "revgate.ipFamilies" . | nindent 2 }}
   {{- with .Values.service.loadBalancerClass }}
   loadBalancerClass: {{ . }}
   {{- end }}
@@ -32,6 +33,7 @@ metadata:
   {{- include "revgate.metadata" (dict "root" . "name" (include "revgate.headlessName" .) "component" "headless" "annotations" .Values.headlessService.annotations) | nindent 2 }}
 spec:
   clusterIP: None
+  {{- include "revgate.ipFamilies" . | nindent 2 }}
   publishNotReadyAddresses: true
   selector:
     {{- include "revgate.memberLabels" . | nindent 4 }}
@@ -43,7 +45,7 @@ spec:
     - name: peer
       port: 2380
       targetPort: peer
-      appProtocol: http
+      appProtocol: https
     {{- if .Values.metrics.ownPort.enabled }}
     - name: metrics
       port: {{ .Values.metrics.ownPort.port }}

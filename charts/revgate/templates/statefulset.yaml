@@ -2,10 +2,7 @@
 {{- $fullname := include "revgate.fullname" . -}}
 {{- $domain := include "revgate.headlessDomain" . -}}
 {{- $scheme := include "revgate.scheme" . -}}
-{{- $members := list -}}
-{{- range $number := until (int .Values.replicaCount) -}}
-{{- $members = append $members (printf "%s-%d=http://%s-%d.%s:2380" $fullname $number $fullname $number $domain) -}}
-{{- end -}}
+{{- $address := include "revgate.listenAddress" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -13,7 +10,8 @@ metadata:
 spec:
   replicas: {{ .Values.replicaCount }}
   serviceName: {{ include "revgate.headlessName" . }}
-  podManagementPolicy: {{ .Values.podManagementPolicy }}
+  # No member becomes ready without the others, so all pods must start together.
+  podManagementPolicy: Parallel
   minReadySeconds: {{ .Values.minReadySeconds }}
   updateStrategy:
     {{- toYaml .Values.updateStrategy | nindent 4 }}
@@ -60,23 +58,29 @@ spec:
       tolerations:
         {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- if .Values.affinity }}
+      {{- $selector := dict "matchLabels" (include "revgate.memberLabels" . | fromYaml) }}
       affinity:
-        {{- toYaml .Values.affinity | nindent 8 }}
-      {{- else if gt (int .Values.replicaCount) 1 }}
-      affinity:
+        {{- with .Values.affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- if not (hasKey .Values.affinity "podAntiAffinity") }}
+        {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
         podAntiAffinity:
+          {{- if eq .Values.separateNodes "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            {{- toYaml (list $term) | nindent 12 }}
+          {{- else }}
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
               podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels:
-                    {{- include "revgate.memberLabels" . | nindent 20 }}
-      {{- end }}
+                {{- toYaml $term | nindent 16 }}
+          {{- end }}
+        {{- end }}
       {{- with .Values.topologySpreadConstraints }}
       topologySpreadConstraints:
-        {{- toYaml . | nindent 8 }}
+        {{- range . }}
+        {{- toYaml (list (set (deepCopy .) "labelSelector" (.labelSelector | default $selector))) | nindent 8 }}
+        {{- end }}
       {{- end }}
       {{- with .Values.initContainers }}
       initContainers:
@@ -91,13 +95,19 @@ spec:
             - serve
             - --config-file=/etc/revgate/config/revgate.yaml
             - --data-dir=/data
-            - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
+            - --listen-client-urls={{ $scheme }}://{{ $address }}:2379
             - --advertise-client-urls={{ $scheme }}://$(REVGATE_NAME).{{ $domain }}:2379
-            - --listen-peer-urls=http://0.0.0.0:2380
-            - --initial-advertise-peer-urls=http://$(REVGATE_NAME).{{ $domain }}:2380
-            - --initial-cluster={{ join "," $members }}
+            - --listen-peer-urls=https://{{ $address }}:2380
+            - --initial-advertise-peer-urls={{ include "revgate.peerUrl" (dict "root" . "name" "$(REVGATE_NAME)") }}
+            - --peer-cert-file=/etc/revgate/peer/tls.crt
+            - --peer-key-file=/etc/revgate/peer/tls.key
+            - --peer-trusted-ca-file=/etc/revgate/peer/ca.crt
+            # All members share one certificate. Certificates that its CA has signed for other hosts are refused.
+            - --peer-cert-allowed-hostname={{ $fullname }}-0.{{ $domain }}
+            # Scaling up can reuse the volume of a removed member.
+            - --rejoin
             {{- if .Values.metrics.ownPort.enabled }}
-            - --listen-metrics-urls=http://0.0.0.0:{{ .Values.metrics.ownPort.port }}
+            - --listen-metrics-urls=http://{{ $address }}:{{ .Values.metrics.ownPort.port }}
             {{- end }}
             {{- if .Values.tls.client.enabled }}
             - --cert-file=/etc/revgate/tls/tls.crt
@@ -124,6 +134,16 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            - name: REVGATE_INITIAL_CLUSTER
+              valueFrom:
+                configMapKeyRef:
+                  name: {{ $fullname }}-members
+                  key: initial-cluster
+            - name: REVGATE_FORCE_NEW_CLUSTER
+              valueFrom:
+                configMapKeyRef:
+                  name: {{ $fullname }}-members
+                  key: force-new-cluster
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -154,6 +174,9 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /data
+            - name: peer-tls
+              mountPath: /etc/revgate/peer
+              readOnly: true
             - name: config
               mountPath: /etc/revgate/config
               readOnly: true
@@ -174,6 +197,10 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
       volumes:
+        - name: peer-tls
+          secret:
+            secretName: {{ include "revgate.peerSecretName" . }}
+            defaultMode: 0440
         - name: config
           configMap:
             name: {{ include "revgate.configName" . }}
@@ -207,12 +234,5 @@ spec:
           {{- toYaml . | nindent 10 }}
         {{- end }}
       spec:
-        accessModes:
-          {{- toYaml .Values.persistence.accessModes | nindent 10 }}
-        {{- with .Values.persistence.storageClass }}
-        storageClassName: {{ . | quote }}
-        {{- end }}
-        resources:
-          requests:
-            storage: {{ .Values.persistence.size }}
+        {{- include "revgate.claimSpec" .Values.persistence | nindent 8 }}
   {{- end }}

@@ -1,4 +1,4 @@
-{{- if and .Values.tests.enabled (or (not .Values.tls.client.clientCertAuth) (include "revgate.jobsSecretName" .)) }}
+{{- if .Values.tests.enabled }}
 # Writes a key through the client service, reads it back, and deletes it.
 apiVersion: v1
 kind: Pod
@@ -8,6 +8,7 @@ metadata:
   {{- include "revgate.metadata" (dict "root" . "name" (printf "%s-test" (include "revgate.fullname" .)) "component" "test" "annotations" $hook "labels" $label) | nindent 2 }}
 spec:
   restartPolicy: Never
+  serviceAccountName: {{ include "revgate.serviceAccountName" . }}
   {{- include "revgate.jobPod" . | nindent 2 }}
   containers:
     - name: test
@@ -17,9 +18,10 @@ spec:
       args:
         - |
           {{- include "revgate.curlScript" . | nindent 10 }}
+          # A service forwards to a pod only shortly after the pod has become ready.
+          call --retry 10 --retry-delay 1 --retry-all-errors "$ENDPOINT/readyz"
           {{- if .Values.auth.enabled }}
-          answer=$(root | call "$ENDPOINT/v3/auth/authenticate" -d @-)
-          token=$(printf '%s' "$answer" | sed 's/.*"token":"\([^"]*\)".*/\1/')
+          token=$(log_in)
           {{- end }}
           as_user() {
               call {{ if .Values.auth.enabled }}-H "Authorization: $token" {{ end }}"$@"
@@ -27,7 +29,6 @@ spec:
           # "revgate-helm-test" and "works" in base64.
           key=cmV2Z2F0ZS1oZWxtLXRlc3Q=
           value=d29ya3M=
-          call "$ENDPOINT/readyz"
           as_user "$ENDPOINT/v3/kv/put" -d "{\"key\":\"$key\",\"value\":\"$value\"}"
           as_user "$ENDPOINT/v3/kv/range" -d "{\"key\":\"$key\"}" | grep "\"value\":\"$value\""
           as_user "$ENDPOINT/v3/kv/deleterange" -d "{\"key\":\"$key\"}" | grep '"deleted":"1"'

@@ -1,0 +1,99 @@
+{{- /*
+Restores a backup into the volume of the first member, before any pod exists. The other members then join that member.
+The restore is not part of the pod template, so a pod that is replaced or added later never repeats it.
+*/}}
+{{- if and .Values.restore.file .Release.IsInstall }}
+{{- $fullname := include "revgate.fullname" . }}
+{{- $member := printf "%s-0" $fullname }}
+{{- /* Helm deletes an existing object before it creates a hook. These two checks prevent the deletion of a volume with data. */}}
+{{- if not (lookup "v1" "ServiceAccount" .Release.Namespace "default") }}
+{{- fail "restore.file is set, but the chart cannot look for existing volumes. Use helm install in an existing namespace, not helm template." }}
+{{- end }}
+{{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
+{{- if regexMatch (printf "^data-%s-[0-9]+$" $fullname) .metadata.name }}
+{{- fail (printf "restore.file is set, but the volume %s exists. Delete the volumes of all members, use another release name, or remove restore.file." .metadata.name) }}
+{{- end }}
+{{- end }}
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  {{- $hook := merge (dict "helm.sh/hook" "pre-install" "helm.sh/hook-weight" "-5") .Values.persistence.annotations }}
+  {{- include "revgate.metadata" (dict "root" . "name" (printf "data-%s" $member) "component" "member" "annotations" $hook) | nindent 2 }}
+spec:
+  {{- include "revgate.claimSpec" .Values.persistence | nindent 2 }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- $hook = dict "helm.sh/hook" "pre-install" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+  {{- include "revgate.metadata" (dict "root" . "name" (printf "%s-restore" $fullname) "component" "restore" "annotations" $hook) | nindent 2 }}
+spec:
+  backoffLimit: 0
+  template:
+    metadata:
+      labels:
+        {{- include "revgate.selectorLabels" . | nindent 8 }}
+        app.kubernetes.io/component: restore
+    spec:
+      restartPolicy: Never
+      {{- /* The chart creates its own service account only after this job. */}}
+      {{- if not .Values.serviceAccount.create }}
+      serviceAccountName: {{ include "revgate.serviceAccountName" . }}
+      {{- end }}
+      {{- include "revgate.jobPod" . | nindent 6 }}
+      {{- with .Values.affinity.nodeAffinity }}
+      affinity:
+        nodeAffinity:
+          {{- toYaml . | nindent 10 }}
+      {{- end }}
+      initContainers:
+        {{- if .Values.backup.s3.bucket }}
+        - name: download
+          {{- include "revgate.rcloneContainer" . | nindent 10 }}
+          args: [copyto, --error-on-no-transfer, "$(REMOTE)/{{ .Values.restore.file }}", /backup/{{ .Values.restore.file }}]
+        {{- end }}
+        - name: restore
+          image: {{ include "revgate.serverImage" . }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          args:
+            - snapshot
+            - restore
+            - /backup/{{ .Values.restore.file }}
+            # The directory must be empty, but a new volume can contain lost+found.
+            - --data-dir=/data/restored
+            - --name={{ $member }}
+            - --initial-advertise-peer-urls={{ include "revgate.peerUrl" (dict "root" . "name" $member) }}
+            {{- with get .Values.config.settings "initial-cluster-token" }}
+            - --initial-cluster-token={{ . }}
+            {{- end }}
+            {{- with .Values.restore.bumpRevision }}
+            - --bump-revision={{ . | int64 }}
+            - --mark-compacted
+            {{- end }}
+          securityContext:
+            {{- toYaml .Values.containerSecurityContext | nindent 12 }}
+          resources:
+            {{- toYaml .Values.resources | nindent 12 }}
+          volumeMounts:
+            - name: data
+              mountPath: /data
+            - name: backup
+              mountPath: /backup
+              readOnly: true
+      containers:
+        - name: move
+          image: {{ include "revgate.toolsImage" . }}
+          imagePullPolicy: {{ .Values.toolsImage.pullPolicy }}
+          command: [/bin/sh, -ec]
+          args: ["mv /data/restored/member /data/member; rmdir /data/restored; sync /data"]
+          securityContext:
+            {{- toYaml .Values.containerSecurityContext | nindent 12 }}
+          volumeMounts:
+            - name: data
+              mountPath: /data
+      volumes:
+        - name: data
+          persistentVolumeClaim:
+            claimName: data-{{ $member }}
+        {{- include "revgate.backupVolume" . | nindent 8 }}
+{{- end }}

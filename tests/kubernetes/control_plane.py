@@ -1,0 +1,88 @@
+"""Starts the control plane of Kubernetes, and calls its API. The ports are fixed, because the suite has its own network."""
+
+import json
+import os
+import ssl
+import subprocess
+import time
+import urllib.error
+import urllib.request
+
+REVGATE = os.environ["REVGATE"]
+SERVER = "https://127.0.0.1:6443"
+TOKEN = "secret"
+CORE = "/api/v1/namespaces/default"
+WAIT_SECONDS_MAX = 180
+UNVERIFIED = ssl._create_unverified_context()
+
+
+def shell(script, succeeds=True):
+    """Runs a script, checks its exit code, and returns its output."""
+    done = subprocess.run(
+        ["timeout", str(WAIT_SECONDS_MAX), "bash", "-eo", "pipefail", "-c", script],
+        stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
+    )
+    assert (done.returncode == 0) == succeeds, f"{script}\n{done.stdout}"
+    return done.stdout
+
+
+def until(condition, what):
+    """Waits until `condition()` returns a true value, and returns it."""
+    deadline = time.monotonic() + WAIT_SECONDS_MAX
+    while not (found := condition()):
+        assert time.monotonic() < deadline, f"timeout: {what}"
+        time.sleep(0.1)
+    return found
+
+
+def responds(url):
+    """Returns true if a GET request succeeds."""
+    try:
+        with urllib.request.urlopen(url, timeout=1, context=UNVERIFIED):
+            return True
+    except OSError:
+        return False
+
+
+def api(path, method="GET", body=None):
+    """Calls the API server. Returns None if the object is missing, or if the call conflicts with another change."""
+    content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
+    headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": content_type}
+    request = urllib.request.Request(SERVER + path, body and json.dumps(body).encode(), headers, method=method)
+    try:
+        with urllib.request.urlopen(request, timeout=60, context=UNVERIFIED) as response:
+            return json.load(response)
+    except urllib.error.HTTPError as error:
+        assert error.code in (404, 409), f"{method} {path}: {error.read()}"
+        return None
+
+
+def start_daemon(name, command):
+    """Starts a process that runs until the PID namespace of the suite ends."""
+    with open(f"{name}.log", "w") as log:
+        return subprocess.Popen(["bash", "-c", f"exec {command}"], stdout=log, stderr=log)
+
+
+def start():
+    """Starts the API server, the controllers and the scheduler in the current directory. revgate stores their objects."""
+    os.environ["KUBECONFIG"] = os.path.abspath("kubeconfig")
+    shell(f"""
+        openssl genrsa -out accounts.key 2048
+        echo '{TOKEN},admin,1,system:masters' >tokens.csv
+        kubectl config set-cluster test --server={SERVER} --insecure-skip-tls-verify
+        kubectl config set-credentials test --token={TOKEN}
+        kubectl config set-context test --cluster=test --user=test
+        kubectl config use-context test
+    """)
+    start_daemon("store", '"$REVGATE" serve --data-dir store')
+    start_daemon("apiserver", """kube-apiserver --etcd-servers=http://127.0.0.1:2379 --cert-dir=certificates \
+        --bind-address=127.0.0.1 --advertise-address=192.0.2.1 --service-cluster-ip-range=10.0.0.0/24,fd00:1::/112 \
+        --service-account-issuer=https://kubernetes.default.svc --service-account-key-file=accounts.key \
+        --service-account-signing-key-file=accounts.key --token-auth-file=tokens.csv --authorization-mode=RBAC""")
+    until(lambda: responds(f"{SERVER}/readyz"), "the API server is ready")
+    common = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0"
+    # The simulated nodes send no heartbeats.
+    start_daemon("controllers", f"kube-controller-manager {common} --controllers='*,-nodelifecycle' --pvclaimbinder-sync-period=1s")
+    start_daemon("scheduler", f"kube-scheduler {common}")
+    until(lambda: api(f"{CORE}/serviceaccounts/default"), "the controllers are running")
+    shell("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
