@@ -36,8 +36,9 @@ use crate::{
     mvcc::{Callback, ChangeSet, KeyRange, LogPosition, Replacement},
     proto::{
         etcdserverpb::{
-            AlarmResponse, AlarmType, CompactionRequest, CompactionResponse, DeleteRangeRequest, LeaseGrantRequest,
-            LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, TxnRequest,
+            AlarmRequest, AlarmResponse, AlarmType, CompactionRequest, CompactionResponse, DeleteRangeRequest,
+            LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, TxnRequest,
+            alarm_request::AlarmAction,
         },
         revgatepb::{InternalRaftRequest, internal_raft_request::Request},
     },
@@ -85,6 +86,13 @@ impl Applier {
     /// Sets the member list to the Raft membership of the entry that is applied next.
     pub fn set_membership(&mut self, all: &BTreeMap<u64, NewMember>, voters: &BTreeSet<u64>) {
         self.state.store.stage(self.state.members.set_membership(all, voters));
+        // Each member disarms only its own alarm, so that of a removed member would block writes forever.
+        let ReplicatedState { alarms, members, store, .. } = &self.state;
+        for raised in alarms.list().into_iter().filter(|raised| members.is_removed(raised.member_id)) {
+            let (action, alarm) = (AlarmAction::Deactivate.into(), AlarmType::Nospace.into());
+            let disarmed = alarms.execute(AlarmRequest { action, member_id: raised.member_id, alarm }, Origin::Client);
+            disarmed.into_iter().for_each(|(_, writes)| store.stage(writes));
+        }
         self.metrics.set_members(&self.state);
     }
 

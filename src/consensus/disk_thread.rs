@@ -1,8 +1,10 @@
-//! A thread that reads old log entries, and reads and writes snapshots. A slow disk must not delay heartbeats.
+//! Threads that read old log entries, and read and write snapshots. A slow disk must not delay heartbeats.
 
 use std::{io, sync::mpsc, thread};
 
 use tokio::sync::oneshot;
+
+use crate::background;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -20,6 +22,13 @@ impl DiskThread {
         Ok(DiskThread { jobs: Some(jobs) })
     }
 
+    /// Starts a thread with a low priority.
+    pub(super) fn start_background() -> io::Result<DiskThread> {
+        let (jobs, received) = mpsc::channel::<Job>();
+        background::spawn("raft-snapshot", || received.into_iter().for_each(|job| job()))?;
+        Ok(DiskThread { jobs: Some(jobs) })
+    }
+
     /// Runs a job after all earlier ones. Dropping the future does not cancel the job.
     pub(super) async fn run<T: Send + 'static>(
         &self,
@@ -27,7 +36,7 @@ impl DiskThread {
     ) -> io::Result<T> {
         let Some(jobs) = &self.jobs else { return job() };
         let (sender, result) = oneshot::channel();
-        let ended = || io::Error::other("the thread `raft-disk` has ended");
+        let ended = || io::Error::other("a disk thread has ended");
         jobs.send(Box::new(move || drop(sender.send(job())))).map_err(|_| ended())?;
         result.await.map_err(|_| ended())?
     }

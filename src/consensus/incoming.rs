@@ -138,7 +138,7 @@ impl Consensus {
             return Ok(Outcome::Finished(wire::write_vote(own_vote)));
         }
         let (snapshot, _receiver) =
-            member.log.disk_thread().run(move || Ok((receiver.receive(&chunk)?, receiver))).await?;
+            member.log.snapshot_thread().run(move || Ok((receiver.receive(&chunk)?, receiver))).await?;
         let Some(snapshot) = snapshot else { return Ok(Outcome::Stored(pb::Empty {})) };
         if !vote.committed
             || position.term > vote.leader_id.term

@@ -147,21 +147,26 @@ impl Leadership {
         followers.collect()
     }
 
-    /// Makes another voter the leader, and waits until it is elected.
-    ///
-    /// A transfer cannot be canceled, and no member accepts writes until it ends. It therefore starts only after the
-    /// target has caught up and has agreed.
-    pub(super) async fn transfer(&self, target: u64) -> Result<(), ApiError> {
+    /// Returns true if a follower catches up within half an election timeout, has disk space, and is not stopping.
+    pub(super) async fn is_up_to_date(&self, target: u64) -> bool {
         let committed = self.status.committed();
         let has_caught_up = |metrics: &openraft::RaftMetrics<_>| {
             let matched = metrics.replication.as_ref().and_then(|all| *all.get(&target)?);
             matched.is_some_and(|matched| position_of(&matched).index >= committed)
         };
         let wait = self.raft.wait(Some(self.election_timeout / 2));
-        wait.metrics(has_caught_up, "the target has caught up").await.map_err(|_| ApiError::BadLeaderTransferee)?;
-        let Ok(Response::Done(_)) = self.peers.get(target).call(Request::CanLead(Empty {})).await else {
+        wait.metrics(has_caught_up, "the target has caught up").await.is_ok()
+            && matches!(self.peers.get(target).call(Request::CanLead(Empty {})).await, Ok(Response::Done(_)))
+    }
+
+    /// Makes another voter the leader, and waits until it is elected.
+    ///
+    /// A transfer cannot be canceled, and no member accepts writes until it ends. It therefore starts only after the
+    /// target has caught up and has agreed.
+    pub(super) async fn transfer(&self, target: u64) -> Result<(), ApiError> {
+        if !self.is_up_to_date(target).await {
             return Err(ApiError::BadLeaderTransferee);
-        };
+        }
         {
             let _reconfiguring = self.reconfiguring.lock().await;
             let is_voter = self

@@ -57,6 +57,8 @@ const APPEND_INLINE_BYTES_MAX: usize = 64 * 1024;
 #[derive(Debug, Default)]
 pub(super) struct ReplicationOptions {
     pub(super) disk_thread: DiskThread,
+    /// Thread for the transfer of snapshots.
+    pub(super) snapshot_thread: DiskThread,
     /// Size of a log segment, in bytes. A purge keeps at least two segments for followers.
     pub(super) segment_bytes: u64,
     /// Without other members, a log with more entries than the end of this range is purged down to its start.
@@ -207,6 +209,10 @@ impl LogStore {
 
     pub(super) fn status(&self) -> Arc<MemberStatus> {
         Arc::clone(&self.shared.status)
+    }
+
+    pub(super) fn snapshot_thread(&self) -> &DiskThread {
+        &self.shared.replication.snapshot_thread
     }
 
     pub(super) fn disk_thread(&self) -> &DiskThread {

@@ -44,6 +44,11 @@ impl Consensus {
         })
     }
 
+    /// Returns true if a follower of this member has the committed entries and can store more.
+    pub async fn is_up_to_date(&self, id: u64) -> bool {
+        self.inner.member.leadership.is_up_to_date(id).await
+    }
+
     /// Commits a membership, and waits without a time limit until this member has applied it.
     ///
     /// # Errors

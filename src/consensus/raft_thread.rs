@@ -127,7 +127,8 @@ pub(super) async fn start(
 }
 
 fn run_thread(parts: Parts, applier: Applier, started: oneshot::Sender<Member>) -> Result<(), ConsensusError> {
-    let log = open_log(&parts, DiskThread::start().map_err(ConsensusError::Thread)?)?;
+    let disk_thread = DiskThread::start().map_err(ConsensusError::Thread)?;
+    let log = open_log(&parts, disk_thread, DiskThread::start_background().map_err(ConsensusError::Thread)?)?;
     let runtime = Builder::new_current_thread().enable_time().build().map_err(ConsensusError::Thread)?;
     let result = runtime.block_on(run(parts, applier, log.clone(), started));
     // Ends all remaining tasks, including the apply loop, before the log is closed.
@@ -167,7 +168,7 @@ pub(super) async fn run(
         peers: peers.clone(),
         members: Arc::clone(&members),
         status: log.status(),
-        disk_thread: log.disk_thread().clone(),
+        disk_thread: log.snapshot_thread().clone(),
         heartbeat_interval,
     };
     let config = Arc::new(raft_config(&options)?);
@@ -212,7 +213,11 @@ impl Identity {
     }
 }
 
-pub(super) fn open_log(parts: &Parts, disk_thread: DiskThread) -> Result<LogStore, ConsensusError> {
+pub(super) fn open_log(
+    parts: &Parts,
+    disk_thread: DiskThread,
+    snapshot_thread: DiskThread,
+) -> Result<LogStore, ConsensusError> {
     let Parts { options, store, metrics, .. } = parts;
     let disk = Arc::clone(&parts.disk);
     let applied = store.durable_position();
@@ -249,7 +254,8 @@ pub(super) fn open_log(parts: &Parts, disk_thread: DiskThread) -> Result<LogStor
     let durable = DurableLog::new(Box::new(move |index| store.set_durable_log_index(index)));
     let kept = options.snapshot_catchup_entries;
     let kept_entries = Some(kept..kept + options.snapshot_count.max(PURGE_BATCH_ENTRIES));
-    let replication = ReplicationOptions { disk_thread, kept_entries, segment_bytes: options.wal_segment_bytes };
+    let replication =
+        ReplicationOptions { disk_thread, snapshot_thread, kept_entries, segment_bytes: options.wal_segment_bytes };
     let status = Arc::new(MemberStatus::new(options.member_id));
     LogStore::new(wal, recovered, applied, durable, replication, status, metrics.clone())
 }
@@ -413,7 +419,7 @@ impl Tasks {
                     Ok(())
                 };
                 // The job cannot fail: it logs an error of the disk itself.
-                drop(self.log.disk_thread().run(remove).await);
+                drop(self.log.snapshot_thread().run(remove).await);
             }
         }
     }

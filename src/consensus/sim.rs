@@ -77,7 +77,8 @@ impl Consensus {
         store.run_in_lockstep();
         let request_bytes_max = options.request_bytes_max;
         let parts = Parts { options, transport, disk, store: store.clone(), metrics };
-        let log = raft_thread::open_log(&parts, DiskThread::default()).expect("I4: the log matches the backend file");
+        let log = raft_thread::open_log(&parts, DiskThread::default(), DiskThread::default())
+            .expect("I4: the log matches the backend file");
         spawn(log_disk.run(log.clone(), log.intercept()));
         let ((started, member), (stop, stopped)) = (oneshot::channel(), oneshot::channel());
         let run = pause.control(raft_thread::run(parts, applier, log, started));

@@ -128,6 +128,17 @@ impl Members {
         &self.has_peers
     }
 
+    /// Returns true if this member is the only one, both in the list and in the log.
+    pub fn is_alone(&self) -> bool {
+        let is_only = self.by_id.read().keys().eq([&self.local_id]);
+        is_only && !self.voters().is_empty() && self.appended_urls.read().is_empty()
+    }
+
+    /// Returns true if any member was ever removed.
+    pub fn has_removed(&self) -> bool {
+        !self.removed.read().is_empty()
+    }
+
     /// Returns true if the member with this id was removed.
     pub fn is_removed(&self, id: u64) -> bool {
         self.removed.read().contains(&id)

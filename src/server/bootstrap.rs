@@ -23,7 +23,7 @@ use crate::{
     config::{Config, FirstStart},
     consensus::{ConsensusError, Identity, PeerCall},
     disk::{self, Disk, OpenMode},
-    members::Member,
+    members::{Member, Members},
     mvcc::LogPosition,
     proto::peerpb::{
         BootstrapRecord, ControlRequest, ControlResponse, Empty, JoinRequest, control_request::Request,
@@ -85,6 +85,30 @@ pub(super) async fn run(
     file.write(&record).map_err(failed)?;
     peers.set_bootstrap_record(record);
     Ok(None)
+}
+
+/// Waits until all other members report that they have no cluster. A member that was restored alone must not start
+/// beside a running cluster.
+pub(super) async fn wait_until_empty(peers: &PeerServer, members: &Members) {
+    let mut report_at = Instant::now();
+    for member in members.list().into_iter().filter(|member| member.id != members.local_id()) {
+        loop {
+            let request = ControlRequest { request: Some(Request::Bootstrap(Empty {})) };
+            let result = timeout(REPORT_INTERVAL, peers.transport().control(member.id, request)).await;
+            if matches!(result, Ok(Ok(ControlResponse { response: Some(Response::Bootstrap(record)) })) if record.incarnations.len() == 1)
+            {
+                break;
+            }
+            if Instant::now() >= report_at {
+                tracing::warn!(
+                    member = member.name,
+                    "waiting for a member: after a restore of one member, all others must start with empty data dirs"
+                );
+                report_at = Instant::now() + REPORT_INTERVAL;
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
 }
 
 /// Result of asking one peer.
@@ -151,7 +175,9 @@ impl Discovery<'_> {
     async fn join(&self, via: &Member) -> Result<Outcome, String> {
         let Config { name, initial_cluster, initial_cluster_token, .. } = self.config;
         let peer_urls = initial_cluster.get(name).cloned().unwrap_or_default();
-        let request = JoinRequest { name: name.clone(), peer_urls, cluster_token: initial_cluster_token.clone() };
+        let listed_urls = initial_cluster.values().flatten().cloned().collect();
+        let request =
+            JoinRequest { listed_urls, name: name.clone(), peer_urls, cluster_token: initial_cluster_token.clone() };
         match self.call(self.peers.join(via.id, request)).await? {
             Response::Membership(ids) => {
                 Ok(Outcome::Joined(Identity { member_id: ids.member_id, cluster_id: ids.cluster_id }))

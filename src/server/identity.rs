@@ -30,11 +30,11 @@ pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config)
     let damaged = |what| ServerError::damaged_bucket(buckets::MEMBERS, what);
     stored.restore(&pairs(&read, buckets::MEMBERS)?).map_err(damaged)?;
     let stored_cluster_id = stored_cluster_id(&read)?;
-    let configured = new_cluster(&config.name, &config.initial_cluster, &config.initial_cluster_token);
+    let configured = configured(config);
     // Until the first entry or snapshot arrives, the file lists the members from the flags of an earlier start.
     if stored.list().len() > 1 && stored_cluster_id.is_some() && stored_position(&read)? == LogPosition::default() {
         match in_log {
-            Some(identity) if stored.get(identity.member_id).is_none() => return Ok(joined(identity)),
+            Some(identity) if stored.get(identity.member_id).is_none() => return Ok(joined(identity, config)),
             None if config.initial_cluster.len() > 1 => stored = Members::new(0, 0, Vec::new()),
             _ => {}
         }
@@ -50,10 +50,8 @@ pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config)
         }
     };
     if config.initial_cluster.len() > 1 && cluster_id != configured.cluster_id() {
-        // The first listed member may be restored alone, and the others then join it. If every member could do that,
-        // each might create its own cluster.
-        let first = config.initial_cluster.first_key_value().filter(|(name, _)| **name == config.name);
-        let is_seed = matches!(&stored.list()[..], [only] if first == Some((&only.name, &only.peer_urls)));
+        // One member may be restored alone, and the others then join it.
+        let is_seed = matches!(&stored.list()[..], [only] if only.name == config.name && config.initial_cluster.get(&only.name) == Some(&only.peer_urls));
         if in_log.is_none() && !is_seed {
             return Err(ServerError::OtherCluster);
         }
@@ -82,8 +80,16 @@ pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config)
 }
 
 /// Returns the member list of a member that has joined a cluster, and still waits for its first snapshot.
-pub(super) fn joined(Identity { member_id, cluster_id }: Identity) -> Members {
-    Members::new(cluster_id, member_id, vec![Member { id: member_id, is_learner: true, ..Member::default() }])
+/// The list has no voters. It contains the configured members, because they report a removal of this member.
+pub(super) fn joined(Identity { member_id, cluster_id }: Identity, config: &Config) -> Members {
+    let others = configured(config).list().into_iter().filter(|member| member.name != config.name);
+    let all = others.chain([Member { id: member_id, ..Member::default() }]);
+    Members::new(cluster_id, member_id, all.map(|member| Member { is_learner: true, ..member }).collect())
+}
+
+/// Returns the members of the cluster that the flags would create.
+pub(super) fn configured(config: &Config) -> Members {
+    new_cluster(&config.name, &config.initial_cluster, &config.initial_cluster_token)
 }
 
 /// Returns true if the file contains data, but no member of revgate has used it.

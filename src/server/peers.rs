@@ -9,12 +9,15 @@ use super::{bootstrap, error::ServerError, identity, listen};
 use crate::{
     api::{PeerServer, Serves},
     apply::ReplicatedState,
-    config::Config,
+    config::{Config, FirstStart},
+    consensus::ConsensusError,
     disk::Disk,
     error::ApiError,
     members::Members,
     metrics::Metrics,
+    mvcc::LogPosition,
     service::ClusterService,
+    wal::Wal,
 };
 
 /// Interval between attempts to open the peer port, and between log messages while a member waits for its data.
@@ -38,11 +41,24 @@ impl PeerPort {
         config: &Config,
         metrics: &Metrics,
     ) -> Result<PeerPort, ServerError> {
+        let lists_others = config.initial_cluster.len() > 1;
+        let is_restored = state.store.durable_position() == LogPosition::RESTORED
+            && !Wal::exists(&**disk, wal_dir).map_err(ConsensusError::Wal)?;
+        if is_restored && lists_others && state.members.is_alone() {
+            let listed = Arc::new(identity::configured(config));
+            let server = PeerServer::start(config, Arc::clone(&listed), metrics).map_err(ServerError::Peers)?;
+            bootstrap::wait_until_empty(&server, &listed).await;
+        }
+        if !lists_others && state.members.voters().len() > 1 && config.peers.first_start != FirstStart::Join {
+            tracing::warn!(
+                "--initial-cluster lists only this member: add the others, or a lost disk will create a second cluster"
+            );
+        }
         let port = PeerPort::start(&state.members, config, metrics)?;
         let Some(identity) = bootstrap::run(disk, wal_dir, state, &port.server, config).await? else { return Ok(port) };
         tracing::info!(member_id = format!("{:x}", identity.member_id), "joined a cluster as a learner");
         port.server.close().await;
-        state.members = Arc::new(identity::joined(identity));
+        state.members = Arc::new(identity::joined(identity, config));
         PeerPort::start(&state.members, config, metrics)
     }
 
@@ -68,7 +84,9 @@ fn open(server: &PeerServer, config: &Config) -> Result<(), ServerError> {
 /// Opens the port of the only voter. Without TLS, the port gives full access to the data, so it stays closed until an
 /// operator lists or adds another member.
 async fn open_when_needed(server: Arc<PeerServer>, members: Arc<Members>, config: Config) {
-    if config.initial_cluster.len() == 1 && config.peers.tls.as_ref().is_none_or(|tls| tls.trusted_ca.is_none()) {
+    // A removed member that returns must learn of its removal.
+    let expects_peers = config.initial_cluster.len() > 1 || (members.has_removed() && config.peers.has_advertised_urls);
+    if !expects_peers && config.peers.tls.as_ref().is_none_or(|tls| tls.trusted_ca.is_none()) {
         members.first_peer().wait().await;
     }
     while let Err(error) = open(&server, &config) {

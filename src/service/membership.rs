@@ -73,7 +73,7 @@ impl Membership {
             self.core.consensus.ensure_linearizable().await?;
             match change {
                 Change::Add(add) => {
-                    self.add(NewMember { peer_urls: add.peer_urls, is_auto_promoted: add.is_auto_promoted }).await
+                    self.add(NewMember { peer_urls: add.peer_urls, is_auto_promoted: add.is_auto_promoted }, None).await
                 }
                 Change::Remove(id) => self.remove(id).await.map(|()| id),
                 Change::Promote(id) => self.promote(id).await.map(|()| id),
@@ -88,7 +88,8 @@ impl Membership {
         consensus.membership().filter(|_| consensus.status().is_leader).ok_or(ApiError::NotLeader)
     }
 
-    async fn add(&self, member: NewMember) -> Result<u64, ApiError> {
+    /// Adds a learner. The same entry removes the member `replaced`.
+    async fn add(&self, member: NewMember, replaced: Option<u64>) -> Result<u64, ApiError> {
         let (mut draft, members) = (self.draft()?, &self.core.state.members);
         if self.config.peers.force_new_cluster {
             return Err(refused(
@@ -99,7 +100,10 @@ impl Membership {
         if members.is_removed(id) || draft.members.contains_key(&id) {
             return Err(ApiError::MemberExists);
         }
-        members.check_urls_free(id, &checked_peer_urls(&member.peer_urls)?)?;
+        members.check_urls_free(replaced.unwrap_or(id), &checked_peer_urls(&member.peer_urls)?)?;
+        if let Some(replaced) = replaced {
+            self.remove_from(&mut draft, replaced).await?;
+        }
         draft.members.insert(id, member.clone());
         let voters = future_voters(&draft);
         if member.is_auto_promoted {
@@ -107,9 +111,10 @@ impl Membership {
         } else if draft.members.len() - voters > self.config.peers.learners_max {
             return Err(ApiError::TooManyLearners);
         }
-        self.raise_feature_level(None).await?;
+        self.raise_feature_level(replaced).await?;
         self.core.consensus.propose_membership(draft).await?;
-        tracing::info!(member = format!("{id:x}"), peer_urls = ?member.peer_urls, "added a learner");
+        let replaced = replaced.map(|id| format!("{id:x}"));
+        tracing::info!(member = format!("{id:x}"), peer_urls = ?member.peer_urls, replaced, "added a learner");
         Ok(id)
     }
 
@@ -135,10 +140,7 @@ impl Membership {
     async fn remove(&self, id: u64) -> Result<(), ApiError> {
         let (mut draft, members) = (self.draft()?, &self.core.state.members);
         let member = members.get(id).ok_or(ApiError::MemberNotFound)?;
-        draft.members.remove(&id);
-        if draft.voters.remove(&id) {
-            self.check_quorum(&draft.voters).await?;
-        }
+        self.remove_from(&mut draft, id).await?;
         self.raise_feature_level(Some(id)).await?;
         if id == members.local_id() {
             self.core.consensus.resign("the member is being removed").await;
@@ -152,14 +154,18 @@ impl Membership {
         Ok(())
     }
 
+    async fn remove_from(&self, draft: &mut MembershipDraft, id: u64) -> Result<(), ApiError> {
+        draft.members.remove(&id);
+        if draft.voters.remove(&id) { self.check_quorum(&draft.voters).await } else { Ok(()) }
+    }
+
     /// Returns the id for a process with an empty data dir. A member that has started before gets a new id, because it
     /// has lost the votes and entries that it has confirmed.
     async fn join(&self, request: pb::JoinRequest) -> Result<u64, ApiError> {
         let (draft, members) = (self.draft()?, self.core.state.members.list());
         let peer_urls = checked_peer_urls(&request.peer_urls)?;
         let has_url = |member: &&Member| member.peer_urls.iter().any(|url| peer_urls.contains(url));
-        let has_name = |member: &&Member| member.name == request.name;
-        let known = members.iter().find(has_url).or_else(|| members.iter().find(has_name));
+        let known = members.iter().find(has_url);
         if let Some(member) =
             known.filter(|member| member.is_learner && member.name.is_empty() && draft.members.contains_key(&member.id))
         {
@@ -170,26 +176,28 @@ impl Membership {
                 "the leader has another --initial-cluster-token: use the same token, or add the member with `revgate member add`",
             ));
         }
-        let Some(former) = known else { return self.add(NewMember { peer_urls, is_auto_promoted: true }).await };
+        let Some(former) = known else {
+            check_unknown_member(&request, &members)?;
+            return self.add(NewMember { peer_urls, is_auto_promoted: true }, None).await;
+        };
         if self.feature_level_of(former.id).await.is_some() {
-            return Err(refused(format!("member {} is running with the same name or peer URL", former.name)));
+            return Err(refused(format!("member {} is running with the same peer URL", former.name)));
         }
         let is_auto_promoted =
             !former.is_learner || draft.members.get(&former.id).is_some_and(|added| added.is_auto_promoted);
-        self.remove(former.id).await?;
-        // The published membership can lag behind the response to the removal.
-        self.core.consensus.ensure_linearizable().await?;
-        self.add(NewMember { peer_urls, is_auto_promoted }).await
+        self.add(NewMember { peer_urls, is_auto_promoted }, Some(former.id)).await
     }
 
-    /// Checks that a majority of these voters responds now. A recent heartbeat would not be enough: the member may have
-    /// stopped since.
+    /// Checks that a majority of these voters can store entries now. A recent heartbeat would not be enough: the member
+    /// may have stopped since, or its disk may be full.
     async fn check_quorum(&self, voters: &BTreeSet<u64>) -> Result<(), ApiError> {
         if voters.is_empty() {
             return Err(ApiError::NotEnoughStartedMembers);
         }
-        let responses = join_all(voters.iter().map(|id| self.feature_level_of(*id))).await;
-        if responses.iter().flatten().count() > voters.len() / 2 { Ok(()) } else { Err(ApiError::UnhealthyCluster) }
+        let Core { consensus, state, .. } = &self.core;
+        let is_healthy = async |id: &u64| *id == state.members.local_id() || consensus.is_up_to_date(*id).await;
+        let healthy = join_all(voters.iter().map(&is_healthy)).await.into_iter().filter(|is_healthy| *is_healthy);
+        if healthy.count() > voters.len() / 2 { Ok(()) } else { Err(ApiError::UnhealthyCluster) }
     }
 
     /// Asks a member for the highest feature level that it supports. Returns `None` if it does not respond.
@@ -209,6 +217,8 @@ impl Membership {
         for id in self.draft()?.members.into_keys().filter(|id| Some(*id) != leaving) {
             match self.feature_level_of(id).await {
                 Some(FEATURE_LEVEL..) => {}
+                // Otherwise, two lost members would each prevent the removal of the other.
+                None if leaving.is_some() => {}
                 Some(_) => return Err(refused(format!("member {id:x} runs an older version: upgrade it first"))),
                 None => {
                     return Err(refused(format!(
@@ -221,6 +231,21 @@ impl Membership {
         tracing::info!(feature_level = FEATURE_LEVEL, "raised the feature level of the cluster");
         Ok(())
     }
+}
+
+/// Checks a process that no operator has added. One mistyped URL must not make it join a foreign cluster.
+fn check_unknown_member(request: &pb::JoinRequest, members: &[Member]) -> Result<(), ApiError> {
+    let voters = || members.iter().filter(|member| !member.is_learner);
+    let listed = voters().filter(|voter| voter.peer_urls.iter().any(|url| request.listed_urls.contains(url)));
+    if listed.count() <= voters().count() / 2 {
+        return Err(refused(
+            "--initial-cluster must list the peer URLs of most voters: compare it with `revgate member ls`",
+        ));
+    }
+    if members.iter().any(|member| member.name == request.name) {
+        return Err(refused("a member with another peer URL has the same name: remove it, or change --name"));
+    }
+    Ok(())
 }
 
 /// Counts the voters, and the learners that will be promoted automatically.

@@ -58,6 +58,8 @@ pub(super) fn check(headers: &HeaderMap, members: &Members) -> Result<u64, Statu
         REMOVED.to_owned()
     } else if to != members.local_id() {
         format!("the address belongs to member {:x}, not {to:x}", members.local_id())
+    } else if members.is_alone() {
+        "the receiver is the only member of its cluster".to_owned()
     } else {
         return Ok(from);
     };
@@ -92,6 +94,8 @@ mod tests {
             check(&metadata.into_headers(), &receiver).ok()
         };
         assert_eq!([call(7, 2, 1), call(8, 2, 1), call(7, 3, 1), call(7, 2, 3)], [Some(2), None, None, None]);
+        receiver.set(crate::members::Member { id: 1, ..Default::default() });
+        assert_eq!(call(7, 2, 1), None);
         assert!(check(&HeaderMap::new(), &receiver).is_err());
     }
 }

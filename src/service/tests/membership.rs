@@ -46,6 +46,7 @@ impl Member {
             name: id.to_string(),
             peer_urls: vec![format!("http://m{id}:1")],
             cluster_token: token.into(),
+            listed_urls: vec!["http://m1:1".into()],
         };
         match self.call(async { Ok(self.services.peer.join(request).await.response) }).await {
             Ok(Some(Response::Membership(ids))) => Ok(ids.member_id),
@@ -183,6 +184,8 @@ fn new_members_start_from_a_snapshot_and_become_voters_under_load() {
 #[test]
 fn a_removal_that_would_cost_the_quorum_is_refused() {
     scenario(3, async |cluster, leader, followers| {
+        followers[0].consensus.set_disk_full(Some(0));
+        assert_eq!(leader.remove(followers[1].id).await, Err(ApiError::UnhealthyCluster));
         cluster.destroy(followers[0].id).await;
         assert_eq!(followers[1].remove(followers[1].id).await, Err(ApiError::UnhealthyCluster));
         assert_eq!(leader.remove(leader.id).await, Err(ApiError::UnhealthyCluster));
@@ -195,7 +198,8 @@ fn a_removal_that_would_cost_the_quorum_is_refused() {
 fn a_member_that_has_lost_its_disk_gets_a_new_id() {
     scenario(3, async |cluster, leader, followers| {
         let (lost, other) = (followers[0].id, &followers[1]);
-        assert!(other.join_as(lost, TOKEN).await.unwrap_err().contains("is running with the same name"));
+        assert!(other.join_as(lost, TOKEN).await.unwrap_err().contains("is running with the same peer URL"));
+        assert!(other.join_as(9, TOKEN).await.unwrap_err().contains("most voters"));
         cluster.destroy(lost).await;
         assert!(other.join_as(lost, "other").await.unwrap_err().contains("--initial-cluster-token"));
         let id = other.join_as(lost, TOKEN).await.unwrap();
@@ -237,5 +241,17 @@ fn a_change_waits_until_all_members_support_it() {
             .await;
         leader.add(false).await.unwrap();
         cluster.finish().await;
+    });
+}
+
+#[test]
+fn a_removal_disarms_the_quota_alarm_of_the_member() {
+    scenario(3, async |_, leader, followers| {
+        let (action, alarm) = (pb::alarm_request::AlarmAction::Activate.into(), pb::AlarmType::Nospace.into());
+        let request = pb::AlarmRequest { action, member_id: followers[0].id, alarm };
+        leader.services.maintenance.alarm(&Caller::default(), request).await.unwrap();
+        assert_eq!(leader.put("key", "refused").await, Err(ApiError::NoSpace));
+        leader.remove(followers[0].id).await.unwrap();
+        leader.put("key", "new").await.unwrap();
     });
 }

@@ -14,7 +14,7 @@ use super::{
     history::Outcome,
     load::Load,
 };
-use crate::{full_disk::SmallDisk, support::wait_until};
+use crate::{files::revgate, full_disk::SmallDisk, support::wait_until};
 
 const FAULTS: [&str; 9] =
     ["kill", "pause", "isolate", "deaf", "mute", "slow disk", "hung disk", "full disk", "kill all"];
@@ -91,6 +91,10 @@ fn survive_faults(size: usize) {
         fs::write(format!("{dir}/{size}.json"), file).unwrap();
     }
     cluster.members.clear();
+    for member in 0..size {
+        let (code, report, errors) = revgate(&["check", cluster.data_dir(member).to_str().unwrap()]);
+        assert_eq!(code, 0, "{report}{errors}");
+    }
 }
 
 #[test]

@@ -206,7 +206,19 @@ fn a_member_that_joins_a_restored_cluster_gets_all_data() {
     cluster.wait_for_output(1, "waiting for the first snapshot");
     assert!(!cluster.members[&1].output().contains("ready to serve"));
     cluster.kill(1);
-    cluster.flags.pop();
+    cluster.run(&["member", "del", &cluster.peer_urls[1]]);
+    *cluster.flags.last_mut().unwrap() = "--rejoin".into();
+    cluster.start_all();
+    assert_eq!(cluster.get(1, "key"), "saved");
+
+    // A member that is restored alone waits while another member has data.
+    cluster.wipe(0);
+    (cluster.size, cluster.flags) = (1, Vec::new());
+    cluster.restore(0, &backup);
+    cluster.size = 2;
+    cluster.spawn(0);
+    cluster.wait_for_output(0, "all others must start with empty data dirs");
+    cluster.wipe(1);
     cluster.start_all();
     assert_eq!(cluster.get(1, "key"), "saved");
     cluster.assert_equal();

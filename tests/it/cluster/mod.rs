@@ -220,3 +220,20 @@ fn defragmenting_all_members_at_once_causes_no_election() {
     assert_eq!(after["raftTerm"], before["raftTerm"]);
     cluster.assert_equal();
 }
+
+#[test]
+#[ignore = "takes several seconds: .ci/run cluster"]
+fn a_former_lock_holder_cannot_write_under_its_lock() {
+    let cluster = Cluster::start(3, &[]);
+    // The first holder never renews its lease, so the second call returns when that lease has expired.
+    let keys = [(0, 6), (1, 600)].map(|(member, ttl)| {
+        let lease = cluster.call(member, "/v3/lease/grant", &json!({"TTL": ttl}))["ID"].clone();
+        cluster.call(member, "/v3/lock/lock", &json!({"name": base64("lock"), "lease": lease}))["key"].clone()
+    });
+    let has_written = keys.map(|key| {
+        let holds_lock = json!({"key": key, "target": "VERSION", "result": "GREATER", "version": 0});
+        let txn = json!({"compare": [holds_lock], "success": [{"request_put": {"key": base64("key")}}]});
+        cluster.call(0, "/v3/kv/txn", &txn)["succeeded"] == true
+    });
+    assert_eq!(has_written, [false, true]);
+}
