@@ -60,7 +60,8 @@ fn survive_faults(size: usize) {
     let (mut cluster, disks) = with_own_disks(size);
     let (load, started, mut counts) = (Load::start(&cluster), Instant::now(), BTreeMap::new());
     while started.elapsed().as_secs() < seconds {
-        load.wait_for(1_000);
+        // A long run must also check many operations.
+        load.wait_for((seconds * 5).clamp(1_000, 3_000));
         let leader = cluster.leader();
         try_call(&mut cluster.client(leader), "/v3/kv/compaction", &json!({"revision": load.watched()}));
         let first = if fastrand::bool() { leader } else { fastrand::usize(..size) };
