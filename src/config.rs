@@ -121,9 +121,9 @@ pub struct PeerConfig {
     pub allowed_hosts: Vec<String>,
     /// Behavior with an empty data dir.
     pub first_start: FirstStart,
-    /// True if the peer URLs of this member are configured, and not the default.
+    /// True if the peer URLs of this member are set to a value other than the default.
     pub has_advertised_urls: bool,
-    /// True to join as a new member if this member was removed before its start.
+    /// True to join as a new member if this member was removed before this start.
     pub rejoin: bool,
     /// True to remove all other members at the start.
     pub force_new_cluster: bool,

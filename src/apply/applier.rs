@@ -86,7 +86,7 @@ impl Applier {
     /// Sets the member list to the Raft membership of the entry that is applied next.
     pub fn set_membership(&mut self, all: &BTreeMap<u64, NewMember>, voters: &BTreeSet<u64>) {
         self.state.store.stage(self.state.members.set_membership(all, voters));
-        // Each member disarms only its own alarm, so that of a removed member would block writes forever.
+        // Each member disarms only its own alarm, so a removed member's alarm would block writes forever.
         let ReplicatedState { alarms, members, store, .. } = &self.state;
         for raised in alarms.list().into_iter().filter(|raised| members.is_removed(raised.member_id)) {
             let (action, alarm) = (AlarmAction::Deactivate.into(), AlarmType::Nospace.into());

@@ -306,7 +306,7 @@ pub(super) struct ServeFlags {
     )]
     pub(super) rejoin: bool,
 
-    /// Remove all other members, to recover from a lost quorum. A NAME limits this to that member.
+    /// Remove all other members, to recover from a lost quorum. With NAME, only that member does so.
     #[arg(
         long, value_name = "BOOL|NAME", num_args = 0..=1, require_equals = true,
         default_value = "false", default_missing_value = "true"
@@ -317,7 +317,7 @@ pub(super) struct ServeFlags {
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     pub(super) max_learners: usize,
 
-    /// URLs to listen on for peers. Closed while there are neither other members nor peer TLS.
+    /// URLs to listen on for peers. Opened only with other members or peer TLS.
     #[arg(long, value_name = "URLS", default_value = PEER_URL_DEFAULT)]
     pub(super) listen_peer_urls: String,
 

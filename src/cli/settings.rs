@@ -136,8 +136,8 @@ fn check_elections(flags: &ServeFlags) -> Result<(), FlagError> {
     Ok(())
 }
 
-/// Checks that a member with the cluster state `existing` has data or other members. A wrong data directory must not
-/// start a new, empty cluster.
+/// Checks that a member with the cluster state `existing` has data or lists other members. A wrong data directory must
+/// not start a new, empty cluster.
 pub(super) fn check_existing(flags: &ServeFlags) -> Result<(), FlagError> {
     let is_alone = config(flags)?.initial_cluster.len() == 1;
     if flags.initial_cluster_state == ClusterState::Existing && is_alone && !flags.data_dir.join("member").exists() {

@@ -1,4 +1,4 @@
-//! Threads that read old log entries, and read and write snapshots. A slow disk must not delay heartbeats.
+//! Threads for snapshot I/O and for reading old log entries. A slow disk must not delay heartbeats.
 
 use std::{io, sync::mpsc, thread};
 

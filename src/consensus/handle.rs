@@ -266,7 +266,7 @@ impl Consensus {
         self.inner.member.leadership.ask_leader(request).await
     }
 
-    /// Sends a request that must not be executed twice to the leader, which must be another member.
+    /// Sends a request to the leader, which must be another member. Used for requests that must not be executed twice.
     ///
     /// # Errors
     /// Fails with [`ApiError::NotLeader`] if the request was not sent, and with [`ApiError::Timeout`] if its outcome is

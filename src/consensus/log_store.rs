@@ -61,7 +61,7 @@ pub(super) struct ReplicationOptions {
     pub(super) snapshot_thread: DiskThread,
     /// Size of a log segment, in bytes. A purge keeps at least two segments for followers.
     pub(super) segment_bytes: u64,
-    /// Without other members, a log with more entries than the end of this range is purged down to its start.
+    /// Log length of a single member. A log with more than `end` entries is purged down to `start` entries.
     pub(super) kept_entries: Option<Range<u64>>,
 }
 

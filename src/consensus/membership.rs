@@ -1,7 +1,7 @@
 //! Changes of the Raft membership. Each change is one log entry that adds, promotes or removes one member.
 //!
-//! Apply derives the member list from these entries, so the list and the Raft membership cannot diverge. `service`
-//! decides if a change is advisable.
+//! The applier derives the member list from these entries, so the list and the Raft membership cannot diverge.
+//! The `service` module decides whether to allow a change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{error::ApiError, members::NewMember, proto::revgatepb::InternalRaftRequest};
 
-/// Upper bound of the size of a membership entry per member, without its URLs, in bytes.
+/// Maximum number of bytes that one member adds to a membership entry, excluding the member's URLs.
 const MEMBER_BYTES_MAX: usize = 128;
 
 /// A copy of the membership that can be edited and proposed.

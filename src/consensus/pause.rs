@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 tokio::task_local!(static CURRENT: Pause);
 
-/// The switch of one member. While it is paused, holds the tasks that are ready to run.
+/// The pause switch of one member. Holds the runnable tasks while the member is paused.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pause(Arc<Mutex<Option<Vec<Waker>>>>);
 
@@ -48,7 +48,7 @@ mod runtime {
 
     use openraft::{AsyncRuntime, OptionalSend, TokioRuntime as Tokio};
 
-    /// Tokio, with tasks that inherit the switch of their parent.
+    /// A Tokio runtime whose tasks inherit the pause switch of their parent.
     #[derive(Debug)]
     pub(crate) struct PausableRuntime(Tokio);
 

@@ -401,7 +401,8 @@ impl Tasks {
     }
 
     /// Keeps the log as small as possible while the log or the backend file cannot grow. A smaller log also helps the
-    /// backend file, because both are usually on the same disk. With other members, also starts the regular purges.
+    /// backend file, because both are usually on the same disk. If there are other members, also starts the regular
+    /// purges.
     async fn free_space(&self) {
         let mut checks = tokio::time::interval(DISK_FULL_CHECK_INTERVAL);
         loop {

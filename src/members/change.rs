@@ -36,7 +36,7 @@ impl Members {
         writes
     }
 
-    /// Adds a learner that Raft does not know. Only logs of feature level 1 contain this change.
+    /// Adds a learner outside the Raft membership. Only logs of feature level 1 contain this change.
     pub fn add_legacy_learner(&self, member: Member) -> Result<BucketWrite, ApiError> {
         checked_peer_urls(&member.peer_urls)?;
         if !member.is_learner {
@@ -69,7 +69,7 @@ impl Members {
         Ok(self.set(Member { name, client_urls, ..member }))
     }
 
-    /// Removes a learner that Raft does not know. Only logs of feature level 1 contain this change.
+    /// Removes a learner that is not in the Raft membership. Only logs of feature level 1 contain this change.
     pub fn remove_legacy_learner(&self, id: u64) -> Result<Vec<BucketWrite>, ApiError> {
         let member = self.get(id).ok_or(ApiError::MemberNotFound)?;
         if member.is_learner { Ok(self.remove(id).into()) } else { Err(ApiError::MemberNotLearner) }

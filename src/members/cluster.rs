@@ -10,8 +10,8 @@ use crate::mvcc::{BucketWrite, buckets};
 /// Length of the secret key for page tokens, in bytes.
 pub const PAGE_KEY_BYTES: usize = 32;
 
-/// Highest feature level of this version. A cluster uses a level only after all members support it. Increase it for
-/// each log entry or peer message that an older version would misinterpret.
+/// Highest feature level of this version. A cluster uses a level only after all members support it. Increase this
+/// constant for each log entry or peer message that an older version would misinterpret.
 ///
 /// 1. Replication between fixed voters.
 /// 2. Changes of the membership.

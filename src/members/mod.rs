@@ -144,12 +144,13 @@ impl Members {
         self.removed.read().contains(&id)
     }
 
-    /// Records that this member was removed. It usually learns this from a peer, because it gets no more log entries.
+    /// Records that this member was removed. Usually a peer reports the removal, because a removed member gets no more
+    /// log entries.
     pub fn set_local_removed(&self) {
         let _ = self.is_local_removed.set(());
     }
 
-    /// Returns a signal that is set when this member is known to be removed.
+    /// Returns a signal that is set when the removal of this member is detected.
     pub fn local_removal(&self) -> &SetOnce<()> {
         &self.is_local_removed
     }

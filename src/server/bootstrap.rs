@@ -1,9 +1,10 @@
-//! The first start of a member that has peers: it creates a cluster with them, or joins theirs.
+//! The first start of a member that has peers: it creates a cluster with them, or joins their cluster.
 //!
 //! The id of an initial member depends only on its flags. After losing its disk, it could return with that id, without
 //! its votes and log entries. To detect this, each data dir gets a random number, called its incarnation. Before a
 //! member creates its log, it fetches and stores the incarnations of all peers. If a peer has recorded a different
-//! incarnation for the member, or already belongs to a cluster with other members, the member asks it for a new id.
+//! incarnation for the member, or already belongs to a cluster with other members, the member asks that peer for a new
+//! id.
 
 use std::{
     io,

@@ -80,7 +80,7 @@ pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config)
 }
 
 /// Returns the member list of a member that has joined a cluster, and still waits for its first snapshot.
-/// The list has no voters. It contains the configured members, because they report a removal of this member.
+/// The list has no voters. It contains the configured members, so that they can report if this member is removed.
 pub(super) fn joined(Identity { member_id, cluster_id }: Identity, config: &Config) -> Members {
     let others = configured(config).list().into_iter().filter(|member| member.name != config.name);
     let all = others.chain([Member { id: member_id, ..Member::default() }]);

@@ -72,7 +72,7 @@ pub struct Server {
     drain_timeout: Duration,
 }
 
-/// The layers below the server for clients.
+/// The layers below the client-facing server.
 #[derive(Debug)]
 struct Engine {
     peers: PeerPort,
@@ -172,7 +172,7 @@ impl Server {
         async move { consensus.failed().await }
     }
 
-    /// Waits until this member is removed from its cluster. It must then be stopped.
+    /// Waits until this member is removed from its cluster. The caller must then stop the server.
     pub async fn removed(&self) {
         self.engine.state.members.local_removal().wait().await;
     }

@@ -25,7 +25,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum time that a member with data waits to catch up before it serves clients, in election timeouts.
 const CATCH_UP_ELECTION_TIMEOUTS: u32 = 3;
 
-/// The server for peers, and the task that opens its port if that is not open yet.
+/// The peer server, and the task that opens the peer port if the port is still closed.
 #[derive(Debug)]
 pub(super) struct PeerPort {
     pub(super) server: Arc<PeerServer>,
@@ -81,8 +81,8 @@ fn open(server: &PeerServer, config: &Config) -> Result<(), ServerError> {
         .map_err(ServerError::Peers)
 }
 
-/// Opens the port of the only voter. Without TLS, the port gives full access to the data, so it stays closed until an
-/// operator lists or adds another member.
+/// Opens the peer port of a member that is the only voter. Without TLS, the port gives full access to the data, so it
+/// stays closed until an operator lists or adds another member.
 async fn open_when_needed(server: Arc<PeerServer>, members: Arc<Members>, config: Config) {
     // A removed member that returns must learn of its removal.
     let expects_peers = config.initial_cluster.len() > 1 || (members.has_removed() && config.peers.has_advertised_urls);
@@ -113,8 +113,8 @@ pub(super) async fn announce(cluster: ClusterService, config: Config, client_url
     }
 }
 
-/// Waits for [`announce`]. The wait is limited, unless the member has joined and has no data yet: without the users and
-/// roles of the cluster, it would accept every client.
+/// Waits for [`announce`]. The wait has a time limit, unless the member has joined and has no data yet. Such a member
+/// lacks the users and roles of the cluster, so it would accept every client.
 pub(super) async fn catch_up(announcing: &mut AbortOnDropHandle<()>, members: &Members, config: &Config) {
     let mut limit = CATCH_UP_ELECTION_TIMEOUTS * config.election_timeout;
     while timeout(limit, &mut *announcing).await.is_err() {

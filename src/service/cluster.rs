@@ -39,7 +39,8 @@ impl ClusterService {
         Ok(pb::MemberListResponse { header: self.header(), members })
     }
 
-    /// Adds a learner. Unless the request asks for a learner, it becomes a voter when it has caught up.
+    /// Adds a member as a learner. The member becomes a voter once it has caught up, unless the request asks for a
+    /// learner.
     pub async fn member_add(
         &self,
         caller: &Caller,
@@ -81,7 +82,7 @@ impl ClusterService {
         Ok(pb::MemberRemoveResponse { header: self.header(), members })
     }
 
-    /// Promotes a learner that has caught up to a voter.
+    /// Promotes a learner to a voter. The learner must have caught up.
     pub async fn member_promote(
         &self,
         caller: &Caller,
@@ -116,10 +117,10 @@ impl ClusterService {
         Ok(())
     }
 
-    /// Executes a change. Returns the ID of the changed member, and all members afterwards.
+    /// Executes a change. Returns the ID of the changed member, and the resulting member list.
     async fn change(&self, caller: &Caller, change: Change) -> Result<(u64, Vec<pb::Member>), ApiError> {
         let Core { consensus, state, .. } = &self.core;
-        // Apply cannot refuse a membership, so the permissions must be up to date here.
+        // The applier cannot refuse a membership entry, so the permissions must be up to date here.
         consensus.ensure_linearizable().await?;
         self.core.require_admin(caller)?;
         let removes_local = change == Change::Remove(state.members.local_id());

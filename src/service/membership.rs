@@ -1,7 +1,7 @@
 //! Adds, promotes, removes and replaces members.
 //!
-//! The leader executes all changes, one at a time, because only it knows which members are reachable. A new member
-//! starts as a learner, so a wrong address cannot cost the quorum.
+//! The leader executes all changes, one at a time, because only the leader tracks which members are reachable. A new
+//! member starts as a learner, so a wrong address cannot cause a loss of quorum.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// Part of the leader's log that a learner needs for a promotion by request, in percent. Same as in etcd.
+/// Part of the leader's log that a learner needs for a requested promotion, in percent. Same as in etcd.
 const PROMOTION_LOG_PERCENT_MIN: u64 = 90;
 
 /// Executes changes of the membership. Cheap to clone.
@@ -39,7 +39,7 @@ impl Membership {
         Membership { core, config: Arc::new(config.clone()), changing: Arc::default() }
     }
 
-    /// Lets the leader execute a change. Returns the id of the changed member.
+    /// Executes a change on the leader. Returns the id of the changed member.
     pub(super) async fn change(&self, change: Change) -> Result<u64, ApiError> {
         let (consensus, deadline) = (&self.core.consensus, Instant::now() + self.core.request_timeout);
         loop {
@@ -126,7 +126,7 @@ impl Membership {
         }
         let matched_min = consensus.status().last_log_index * PROMOTION_LOG_PERCENT_MIN / 100;
         let learner = consensus.followers().into_iter().find(|follower| follower.id == id && follower.is_reachable);
-        // The name proves that the learner has data, and that it can connect to the leader.
+        // A published name proves that the learner has data, and that it can connect to the leader.
         if member.name.is_empty() || learner.is_none_or(|learner| learner.matched < matched_min) {
             return Err(ApiError::LearnerNotReady);
         }
@@ -148,7 +148,8 @@ impl Membership {
         }
         self.core.consensus.propose_membership(draft).await?;
         tracing::info!(member = format!("{id:x}"), name = member.name, "removed a member");
-        // Lets the clients of the member fail over at once. If the call fails, the member finds out with its next call.
+        // Notifies the removed member, so that its clients fail over at once. If the notification fails, the member
+        // detects its removal on its next call to a peer.
         let _ =
             timeout(self.config.heartbeat_interval, self.core.consensus.ask(id, Request::Removed(pb::Empty {}))).await;
         Ok(())
@@ -173,7 +174,7 @@ impl Membership {
         }
         if request.cluster_token != self.config.initial_cluster_token {
             return Err(refused(
-                "the leader has another --initial-cluster-token: use the same token, or add the member with `revgate member add`",
+                "the leader has a different --initial-cluster-token: use the same token, or add the member with `revgate member add`",
             ));
         }
         let Some(former) = known else {
@@ -209,7 +210,7 @@ impl Membership {
         Some(if let Response::FeatureLevel(level) = response { level } else { 1 })
     }
 
-    /// Raises the feature level of the cluster to that of this member. All members except `leaving` must support it.
+    /// Raises the feature level of the cluster to [`FEATURE_LEVEL`]. All members except `leaving` must support it.
     pub(super) async fn raise_feature_level(&self, leaving: Option<u64>) -> Result<(), ApiError> {
         if self.core.state.members.feature_level() >= FEATURE_LEVEL {
             return Ok(());
@@ -217,12 +218,12 @@ impl Membership {
         for id in self.draft()?.members.into_keys().filter(|id| Some(*id) != leaving) {
             match self.feature_level_of(id).await {
                 Some(FEATURE_LEVEL..) => {}
-                // Otherwise, two lost members would each prevent the removal of the other.
+                // A removal skips unreachable members. Otherwise, two lost members would block each other's removal.
                 None if leaving.is_some() => {}
                 Some(_) => return Err(refused(format!("member {id:x} runs an older version: upgrade it first"))),
                 None => {
                     return Err(refused(format!(
-                        "the version of member {id:x} is unknown: start it or remove it first"
+                        "the version of member {id:x} is unknown: start or remove that member first"
                     )));
                 }
             }
@@ -233,17 +234,18 @@ impl Membership {
     }
 }
 
-/// Checks a process that no operator has added. One mistyped URL must not make it join a foreign cluster.
+/// Checks the join request of a process that no operator has added. One mistyped URL must not make the process join the
+/// wrong cluster.
 fn check_unknown_member(request: &pb::JoinRequest, members: &[Member]) -> Result<(), ApiError> {
     let voters = || members.iter().filter(|member| !member.is_learner);
     let listed = voters().filter(|voter| voter.peer_urls.iter().any(|url| request.listed_urls.contains(url)));
     if listed.count() <= voters().count() / 2 {
         return Err(refused(
-            "--initial-cluster must list the peer URLs of most voters: compare it with `revgate member ls`",
+            "--initial-cluster must list the peer URLs of a majority of the voters: compare it with `revgate member ls`",
         ));
     }
     if members.iter().any(|member| member.name == request.name) {
-        return Err(refused("a member with another peer URL has the same name: remove it, or change --name"));
+        return Err(refused("a member with a different peer URL has the same name: remove it, or change --name"));
     }
     Ok(())
 }

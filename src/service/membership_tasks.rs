@@ -41,7 +41,8 @@ async fn promote_learners(membership: &Membership, interval: Duration) {
     }
 }
 
-/// Calls all members while there is no leader. If they refuse this member as removed, the transport records that.
+/// Calls all members while there is no leader. If one responds that this member was removed, the transport records the
+/// removal.
 async fn detect_removal(membership: &Membership, interval: Duration) {
     loop {
         if membership.core.consensus.status().leader == 0 {

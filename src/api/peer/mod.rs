@@ -41,7 +41,7 @@ pub struct PeerServer {
 }
 
 impl PeerServer {
-    /// Starts the thread. Incoming calls also need [`listen`](Self::listen) and [`serve`](Self::serve).
+    /// Starts the thread. Incoming calls fail until [`listen`](Self::listen) and [`serve`](Self::serve) are called.
     pub fn start(config: &Config, members: Arc<Members>, metrics: &Metrics) -> io::Result<PeerServer> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (handle, stop, stopped) = (runtime.handle().clone(), CancellationToken::new(), CancellationToken::new());
@@ -78,7 +78,7 @@ impl PeerServer {
         self.stopped.cancelled().await;
     }
 
-    /// Asks for a member id at the address of the member `via`.
+    /// Sends a request for a member id to the address of the member `via`.
     pub fn join(&self, via: u64, request: JoinRequest) -> PeerCall<ControlResponse> {
         self.transport.unary(via, protocol::JOIN_PATH, request)
     }

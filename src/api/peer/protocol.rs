@@ -15,7 +15,7 @@ const USED_LEVEL: &str = "revgate-protocol";
 const SUPPORTED_LEVEL: &str = "revgate-protocol-max";
 const IDS: [&str; 3] = ["revgate-cluster", "revgate-from", "revgate-to"];
 
-/// Message of the status that tells a member to stop.
+/// Status message that tells a member to stop.
 pub(super) const REMOVED: &str = "the sender was removed from the cluster";
 
 /// Adds the metadata for a call to the member with the id `to`.
@@ -39,7 +39,7 @@ pub(super) fn check_feature_level(headers: &HeaderMap, members: &Members) -> Res
         return Ok(());
     }
     Err(Status::failed_precondition(format!(
-        "the cluster uses feature level {used}, the sender supports {supported} and the receiver {FEATURE_LEVEL}: \
+        "the cluster uses feature level {used}, the sender supports {supported} and the receiver supports {FEATURE_LEVEL}: \
          upgrade the older member"
     )))
 }

@@ -35,7 +35,7 @@ impl ConnectionLimits {
     ) -> ConnectionLimits {
         let Some(limit) = process_limit() else { return wanted };
         let open = fs::read_dir("/proc/self/fd").map_or(OPEN_ASSUMED, Iterator::count);
-        // A single member may get peers later. It keeps descriptors for them only if it has plenty.
+        // A single member may get peers later. It reserves descriptors for them only if the limit is high enough.
         let for_peers = if has_peers || limit >= PEERS_SHARE * for_peers { for_peers } else { 0 };
         let allowed = wanted.within(limit.saturating_sub(open + for_peers));
         if allowed.clients < wanted.clients {

@@ -147,7 +147,7 @@ async fn find_member(client: &Client, text: &String) -> Result<u64, CommandError
     }
 }
 
-/// Removes all members that match none of the texts, and prints their IDs.
+/// Removes all members that match no item of `kept`, and prints the removed IDs.
 async fn retain_members(client: &Client, kept: &[String]) -> Result<(), CommandError> {
     let (members, endpoint) = current_members(client).await?;
     let (kept, mut others): (Vec<_>, Vec<_>) =

@@ -23,7 +23,8 @@ pub(crate) struct Inspected {
     pub(crate) prefixes: Vec<KeyUsage>,
     /// Size of the largest key or prefix that was dropped to limit memory, in bytes; 0 if the lists are exact.
     pub(crate) dropped_bytes: u64,
-    /// Term and index of the last log entry, or the reason why the log is unreadable. `None` except for a data dir.
+    /// Term and index of the last log entry, or the reason why the log is unreadable. `None` unless a data dir is
+    /// inspected.
     pub(crate) last_entry: Option<Result<(u64, u64), String>>,
 }
 

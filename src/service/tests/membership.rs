@@ -40,7 +40,7 @@ impl Member {
             .map(drop)
     }
 
-    /// Asks for an id in the name of the initial member `id`.
+    /// Asks for an id on behalf of the initial member `id`.
     async fn join_as(&self, id: u64, token: &str) -> Result<u64, String> {
         let request = JoinRequest {
             name: id.to_string(),
@@ -199,7 +199,7 @@ fn a_member_that_has_lost_its_disk_gets_a_new_id() {
     scenario(3, async |cluster, leader, followers| {
         let (lost, other) = (followers[0].id, &followers[1]);
         assert!(other.join_as(lost, TOKEN).await.unwrap_err().contains("is running with the same peer URL"));
-        assert!(other.join_as(9, TOKEN).await.unwrap_err().contains("most voters"));
+        assert!(other.join_as(9, TOKEN).await.unwrap_err().contains("a majority of the voters"));
         cluster.destroy(lost).await;
         assert!(other.join_as(lost, "other").await.unwrap_err().contains("--initial-cluster-token"));
         let id = other.join_as(lost, TOKEN).await.unwrap();
