@@ -11,10 +11,11 @@ use axum::{
     Extension, Router,
     extract::Request,
     response::{IntoResponse as _, Response},
-    routing::any,
+    routing::{any, any_service},
 };
-use futures_util::future::{BoxFuture, Either};
+use futures_util::future::{BoxFuture, Either, FutureExt as _};
 use hyper::Method;
+use tower::service_fn;
 
 use super::{
     exchange::Exchange,
@@ -171,9 +172,15 @@ impl Table {
         self.paths.extend(definition.paths);
         for path in definition.paths {
             let rpc = Arc::clone(&rpc);
-            let route = any(move |Extension(exchange): Extension<Exchange>, request: Request| {
-                gateway_request(Arc::clone(&rpc), exchange, request)
-            });
+            // A service instead of a handler: the future of a handler holds a copy of the request, and took 1 % of the
+            // CPU time of a put.
+            let route = any_service(service_fn(move |mut request: Request| {
+                let response = match request.extensions_mut().remove() {
+                    Some(exchange) => gateway_request(Arc::clone(&rpc), exchange, request),
+                    None => ready(ApiError::Internal("the request has no connection".into()).into_response()).boxed(),
+                };
+                response.map(Ok)
+            }));
             self.routes = std::mem::take(&mut self.routes).route(path, route);
         }
     }

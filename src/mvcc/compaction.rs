@@ -35,8 +35,8 @@ const SCAN_STEP_REVISIONS: usize = 128;
 const DELETIONS_PER_COMMIT: usize = 1_500;
 /// After this many batches of revisions, the obsolete ones found so far are deleted, even if there are only a few.
 const BATCHES_PER_COMMIT: usize = 10;
-/// Number of deletions between two pauses.
-const DELETIONS_PER_PAUSE: usize = 64;
+/// Number of deletions between two pauses. With 64, the pauses made a compaction about 20 % longer.
+const DELETIONS_PER_PAUSE: usize = 192;
 /// Length of a pause between deletions.
 const DELETION_PAUSE: Duration = Duration::from_micros(100);
 /// Interval at which a compaction checks whether the reads that it waits for have ended.

@@ -92,10 +92,11 @@ impl ReadRegistry {
         revision: i64,
         snapshot: Weak<Mutex<SnapshotState>>,
     ) -> ReadGuard {
+        let started = self.time.now();
         let mut reads = self.reads.lock();
         let id = reads.next_id;
         reads.next_id += 1;
-        reads.by_id.insert(id, RegisteredRead { kind, revision, started: self.time.now(), snapshot });
+        reads.by_id.insert(id, RegisteredRead { kind, revision, started, snapshot });
         ReadGuard { registry: Arc::clone(self), id }
     }
 

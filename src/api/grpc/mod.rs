@@ -31,9 +31,11 @@ pub(crate) use self::{
 /// gRPC calls skip the checks for browsers. Browsers use HTTP/2 only over TLS, which prevents DNS rebinding, and they
 /// send this content type to another origin only after a CORS preflight request.
 pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
-    let content_type = request.headers().get(CONTENT_TYPE);
     request.version() == Version::HTTP_2
-        && content_type.is_some_and(|value| value.as_bytes().starts_with(GRPC_CONTENT_TYPE.as_bytes()))
+        && request
+            .headers()
+            .get(CONTENT_TYPE)
+            .is_some_and(|value| value.as_bytes().starts_with(GRPC_CONTENT_TYPE.as_bytes()))
 }
 
 /// Returns the response to a call of an unknown service or method.

@@ -31,12 +31,12 @@ pub(crate) struct HoldsMemory;
 
 /// Returns a complete JSON response.
 pub(crate) fn json(status: StatusCode, body: impl Into<Bytes>) -> Response {
-    whole(status, HeaderValue::from_static("application/json"), body.into())
+    whole(status, const { HeaderValue::from_static("application/json") }, body.into())
 }
 
 /// Returns the response to a call that succeeded. The response holds its reserved memory until the client has read it.
 pub(crate) fn answer(text: Vec<u8>, memory: Option<Box<Grant>>, account: &Account) -> Response {
-    let mut response = holding(HeaderValue::from_static("application/json"), text, memory, account);
+    let mut response = holding(const { HeaderValue::from_static("application/json") }, text, memory, account);
     mark_as_rpc(response.headers_mut());
     response
 }
@@ -56,7 +56,7 @@ pub(crate) fn holding(
 
 /// Adds the headers of a successful call to a response whose body is sent while it is encoded.
 pub(crate) fn streamed(mut response: Response) -> Response {
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response.headers_mut().insert(CONTENT_TYPE, const { HeaderValue::from_static("application/json") });
     mark_as_rpc(response.headers_mut());
     response
 }
@@ -77,7 +77,10 @@ pub(crate) fn shared_lines(lines: impl Stream<Item = SharedText> + Send + 'stati
 
 /// Adds the header in which etcd's gateway sends the content type of the gRPC response.
 fn mark_as_rpc(headers: &mut HeaderMap) {
-    headers.insert(HeaderName::from_static("grpc-metadata-content-type"), HeaderValue::from_static("application/grpc"));
+    headers.insert(
+        const { HeaderName::from_static("grpc-metadata-content-type") },
+        const { HeaderValue::from_static("application/grpc") },
+    );
 }
 
 /// Returns a complete plain-text response.

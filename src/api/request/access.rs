@@ -10,8 +10,8 @@
 use hyper::{
     HeaderMap, Request, StatusCode, Version,
     header::{
-        ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, HOST, HeaderName,
-        HeaderValue, ORIGIN, VARY, X_CONTENT_TYPE_OPTIONS,
+        ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, HOST, HeaderValue,
+        ORIGIN, VARY, X_CONTENT_TYPE_OPTIONS,
     },
 };
 
@@ -122,17 +122,18 @@ impl Origins {
 
     /// Adds the headers that tell browsers which pages may read a response.
     pub(crate) fn allow(&self, origin: Option<HeaderValue>, headers: &mut HeaderMap) {
-        const ALLOW: [(HeaderName, &str); 2] = [
-            (ACCESS_CONTROL_ALLOW_METHODS, "POST, GET, OPTIONS, PUT, DELETE"),
-            (ACCESS_CONTROL_ALLOW_HEADERS, "accept, content-type, authorization"),
-        ];
         if self.0 != Allowed::Any {
             headers.append(VARY, HeaderValue::from_static("origin"));
         }
         let Some(origin) = origin else { return };
-        for (name, value) in ALLOW {
-            headers.insert(name, HeaderValue::from_static(value));
-        }
+        headers.insert(
+            ACCESS_CONTROL_ALLOW_METHODS,
+            const { HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE") },
+        );
+        headers.insert(
+            ACCESS_CONTROL_ALLOW_HEADERS,
+            const { HeaderValue::from_static("accept, content-type, authorization") },
+        );
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     }
 }
@@ -169,7 +170,7 @@ mod tests {
         Access::new(&Transport { cors: allowed(cors), hosts: allowed(hosts), ..Default::default() })
     }
 
-    fn request(name: HeaderName, value: &str) -> Request<()> {
+    fn request(name: hyper::header::HeaderName, value: &str) -> Request<()> {
         Request::builder().header(name, value).body(()).unwrap()
     }
 

@@ -11,6 +11,7 @@ use axum::{
 };
 use hyper::header::{AUTHORIZATION, COOKIE, HeaderMap, HeaderName, SEC_WEBSOCKET_PROTOCOL};
 
+use super::headers::find;
 use crate::{
     api::{exchange::Exchange, server::listener::Serves},
     service::Caller,
@@ -34,13 +35,14 @@ static GRPC_TOKEN_HEADERS: [HeaderName; 2] = [HeaderName::from_static("token"), 
 /// Returns the credentials of a request. `certificate_name` is the common name in the client's certificate.
 pub(crate) fn of_request(headers: &HeaderMap, certificate_name: Option<&str>) -> Caller {
     // An unreadable token counts as invalid, not as missing, because its client meant to authenticate.
-    let token = TOKEN_HEADERS.iter().find_map(|name| headers.get(name)).map(|value| value.to_str().unwrap_or_default());
+    let token =
+        TOKEN_HEADERS.iter().find_map(|name| find(headers, name)).map(|value| value.to_str().unwrap_or_default());
     caller(token, certificate_name)
 }
 
 /// Returns the credentials of a gRPC request.
 pub(crate) fn of_grpc(headers: &HeaderMap, certificate_name: Option<&str>) -> Caller {
-    let token = GRPC_TOKEN_HEADERS.iter().find_map(|name| headers.get(name));
+    let token = GRPC_TOKEN_HEADERS.iter().find_map(|name| find(headers, name));
     caller(token.map(|value| value.to_str().unwrap_or_default()), certificate_name)
 }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod credentials;
+mod headers;
 pub(crate) mod limits;
 pub(crate) mod login;
 pub(crate) mod options;

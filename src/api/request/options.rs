@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use hyper::{HeaderMap, header::HeaderName};
 
+use super::headers::find;
 use crate::{api::state::Api, error::ApiError};
 
 /// Metadata key that a client sets to `true` to get an error instead of waiting for a leader.
@@ -43,7 +44,7 @@ impl CallOptions {
     }
 
     fn read(api: &Api, headers: &HeaderMap, leader_header: &HeaderName) -> Result<CallOptions, ApiError> {
-        let requires_leader = headers.get(leader_header).is_some_and(|value| value == "true");
+        let requires_leader = find(headers, leader_header).is_some_and(|value| value == "true");
         if requires_leader && !api.services.has_leader() {
             return Err(ApiError::NoLeader);
         }
@@ -65,7 +66,7 @@ pub(crate) fn preferences(headers: &HeaderMap) -> impl Iterator<Item = &str> {
 /// Reads the header `Grpc-Timeout`: digits and a unit. As in etcd, an empty value and 0 set no deadline, and a negative
 /// timeout has already expired.
 pub(crate) fn client_timeout(headers: &HeaderMap) -> Result<Option<Duration>, ApiError> {
-    let Some(value) = headers.get(&TIMEOUT_HEADER) else { return Ok(None) };
+    let Some(value) = find(headers, &TIMEOUT_HEADER) else { return Ok(None) };
     let text = value.to_str().unwrap_or("not text");
     if text.is_empty() {
         return Ok(None);
