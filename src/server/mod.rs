@@ -215,7 +215,8 @@ impl Engine {
         let mut engine = Engine { peers, announcing, tasks, consensus, state, data_dir };
         tokio::select! {
             biased;
-            reason = engine.consensus.failed() => Err(ConsensusError::Raft(reason).into()),
+            // A member without data would wait forever. Other members report the error through `Server::failure`.
+            reason = engine.consensus.failed(), if members.voters().is_empty() => Err(ConsensusError::Raft(reason).into()),
             _ = members.local_removal().wait() => engine.stop(()).await.and(Err(ServerError::Removed { id: members.local_id() })),
             () = peers::catch_up(&mut engine.announcing, &members, config) => Ok((engine, services)),
         }

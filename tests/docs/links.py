@@ -35,7 +35,7 @@ def errors(page):
 
 def main():
     pages = subprocess.run(["git", "ls-files", "*.md"], cwd=ROOT, check=True, capture_output=True, text=True).stdout.split()
-    found = [f"{page}: {error}" for page in pages for error in errors(ROOT / page)]
+    found = [f"{page}: {error}" for page in pages for error in errors((ROOT / page).resolve())]
     print(*found, f"{len(pages)} pages, {len(found)} errors", sep="\n")
     return bool(found)
 

@@ -147,7 +147,11 @@ impl Connector {
                 Err(error) => errors.push(format!("{url}: {error}")),
             }
         }
-        let error = format!("cannot connect to {}", errors.join("; "));
+        let error = if errors.is_empty() {
+            "the address of the member is not known yet".to_owned()
+        } else {
+            format!("cannot connect to {}", errors.join("; "))
+        };
         *self.last_failure.lock() = Some((Instant::now(), error.clone()));
         Err(io::Error::other(error))
     }
