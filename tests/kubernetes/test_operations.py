@@ -193,7 +193,7 @@ def test_recovers_from_the_loss_of_two_volumes(nodes):
     put("before")
     assert keys(NAMES[1]) == {"before"}
     nodes.blocked.update([NAMES[0], NAMES[2]])
-    shell(f"kubectl delete pvc data-{NAMES[0]} data-{NAMES[2]} --wait=false; kubectl delete pod {NAMES[0]} {NAMES[2]}")
+    shell(f"kubectl delete pvc data-{NAMES[0]} data-{NAMES[2]} --wait=false; kubectl delete pod {NAMES[0]}; kubectl delete pod {NAMES[2]}")
     nodes.blocked.clear()
     until(lambda: nodes.pods[NAMES[1]].reported == ("Running", False), "the survivor is not ready")
     # An upgrade must not need a quorum.
