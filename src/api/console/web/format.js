@@ -12,11 +12,11 @@ export const toBytes = text => unescape(encodeURIComponent(text.toWellFormed()))
 
 /** Decodes UTF-8. Returns null for binary data. @param {Bytes} bytes */
 export function toText(bytes) {
-  try {
-    return /[\0-\b\x0e-\x1f]/.test(bytes) ? null : decoder.decode(toArray(bytes));
-  } catch {
-    return null;
-  }
+	try {
+		return /[\0-\b\x0e-\x1f]/.test(bytes) ? null : decoder.decode(toArray(bytes));
+	} catch {
+		return null;
+	}
 }
 
 /** @param {Bytes} byte */
@@ -30,22 +30,22 @@ export const toUrl = bytes => bytes.replace(/[^\w./~-]/g, byte => `%${hexByte(by
 
 /** Returns a query without the empty parameters. @param {Query} parameters */
 export function toQuery(parameters) {
-  const pairs = Object.entries(parameters).filter(([, value]) => value)
-    .map(([name, value]) => value === true ? name : `${name}=${toUrl(String(value))}`);
-  return pairs.length ? `?${pairs.join("&")}` : "";
+	const pairs = Object.entries(parameters).filter(([, value]) => value)
+		.map(([name, value]) => value === true ? name : `${name}=${toUrl(String(value))}`);
+	return pairs.length ? `?${pairs.join("&")}` : "";
 }
 
 /** Returns a key for display. Binary and invisible characters are escaped. @param {Bytes} key */
 export function label(key) {
-  const text = toText(key);
-  return text === null || /\p{C}/u.test(text) ? key.replace(/[^ -~]/g, byte => `\\x${hexByte(byte)}`) : text;
+	const text = toText(key);
+	return text === null || /\p{C}/u.test(text) ? key.replace(/[^ -~]/g, byte => `\\x${hexByte(byte)}`) : text;
 }
 
 /** Returns the start of a value as one line. @param {Bytes} value */
 export function excerpt(value) {
-  const [start] = value.match(/^.{0,100}[\x80-\xbf]{0,3}/s) ?? [""];
-  const text = toText(start)?.replace(/\s+/g, " ").trim();
-  return text?.concat(start === value ? "" : "…") ?? `binary, ${size(value.length)}`;
+	const [start] = value.match(/^.{0,100}[\x80-\xbf]{0,3}/s) ?? [""];
+	const text = toText(start)?.replace(/\s+/g, " ").trim();
+	return text?.concat(start === value ? "" : "…") ?? `binary, ${size(value.length)}`;
 }
 
 /**
@@ -54,41 +54,41 @@ export function excerpt(value) {
  * @param {Bytes} value @returns {Editable}
  */
 export function toEditable(value) {
-  const text = toText(value) ?? "";
-  const bom = text.startsWith(BOM) ? BOM : "";
-  const newline = text.includes("\r\n") ? "\r\n" : "\n";
-  const editable = { text: text.slice(bom.length).replace(/\r\n?/g, "\n"), bom, newline };
-  return fromEditable(editable) === value ? editable : { text: toHex(value), isHex: true };
+	const text = toText(value) ?? "";
+	const bom = text.startsWith(BOM) ? BOM : "";
+	const newline = text.includes("\r\n") ? "\r\n" : "\n";
+	const editable = { text: text.slice(bom.length).replace(/\r\n?/g, "\n"), bom, newline };
+	return fromEditable(editable) === value ? editable : { text: toHex(value), isHex: true };
 }
 
 /** @param {Editable} editable */
 export function fromEditable({ text, isHex, bom = "", newline = "\n" }) {
-  if (!isHex) return toBytes(bom + text.replaceAll("\n", newline));
-  const digits = text.replace(/\s/g, "");
-  if (digits.length % 2 || /[^\da-f]/i.test(digits)) throw new Error("Enter two hexadecimal digits for each byte.");
-  return digits.replace(/../g, pair => String.fromCharCode(parseInt(pair, 16)));
+	if (!isHex) return toBytes(bom + text.replaceAll("\n", newline));
+	const digits = text.replace(/\s/g, "");
+	if (digits.length % 2 || /[^\da-f]/i.test(digits)) throw new Error("Enter two hexadecimal digits for each byte.");
+	return digits.replace(/../g, pair => String.fromCharCode(parseInt(pair, 16)));
 }
 
 /** @param {string} text */
 export function isJson(text) {
-  try {
-    JSON.parse(text);
-    return true;
-  } catch {
-    return false;
-  }
+	try {
+		JSON.parse(text);
+		return true;
+	} catch {
+		return false;
+	}
 }
 
 /** Indents JSON without parsing it, which would round 64-bit numbers. @param {string} json */
 export function indent(json) {
-  let depth = 0;
-  const newline = (step = 0) => "\n" + "  ".repeat(Math.min(depth += step, 40));
-  return json.replace(/"(?:\\.|[^"\\])*"|\{\}|\[\]|[{}[\],:\s]/g, token => {
-    if ("{[".includes(token)) return token + newline(1);
-    if ("}]".includes(token)) return newline(-1) + token;
-    if (token === ",") return token + newline();
-    return token === ":" ? ": " : token.trim();
-  });
+	let depth = 0;
+	const newline = (step = 0) => "\n" + "  ".repeat(Math.min(depth += step, 40));
+	return json.replace(/"(?:\\.|[^"\\])*"|\{\}|\[\]|[{}[\],:\s]/g, token => {
+		if ("{[".includes(token)) return token + newline(1);
+		if ("}]".includes(token)) return newline(-1) + token;
+		if (token === ",") return token + newline();
+		return token === ":" ? ": " : token.trim();
+	});
 }
 
 /** @param {number} value */
@@ -99,8 +99,8 @@ export const plural = (count, noun = "key") => `${number(count)} ${noun}${count 
 
 /** Formats a value in the largest unit that fits. @param {number} value @param {Record<string, number>} units */
 function scaled(value, units) {
-  const [[unit, factor]] = Object.entries(units).filter(([, factor], i) => !i || factor <= value).slice(-1);
-  return `${Number((value / factor).toFixed(value < factor ? 2 : 1))} ${unit}`;
+	const [[unit, factor]] = Object.entries(units).filter(([, factor], i) => !i || factor <= value).slice(-1);
+	return `${Number((value / factor).toFixed(value < factor ? 2 : 1))} ${unit}`;
 }
 
 export const size = (bytes = 0) => scaled(bytes, { B: 1, KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30 });

@@ -6,73 +6,74 @@ import { app, canWrite, here, link, navigate, route } from "./state.js";
 import { button, dialog, field, find, html, problem, when } from "./ui.js";
 
 export const title = find("meta[name=console-title]")?.getAttribute("content") ?? "";
-const hue = [...title].reduce((hash, letter) => (hash * 31 + letter.charCodeAt(0)) % 360, 0);
+// The offset makes "production" red.
+const hue = 270 + [...title].reduce((hash, letter) => (hash * 31 + letter.charCodeAt(0)) % 360, 0);
 
 const SHORTCUTS = {
-  "↑ ↓ Home End": "Move in a list",
-  "→ ←": "Expand or collapse a folder",
-  "Enter": "Open",
-  "Esc": "Close, or go to the parent folder",
-  "/": "Search",
-  "e": "Edit the open key",
-  "h": "Show its history",
-  "Ctrl+Enter": "Review, then save",
-  "Space": "Pause Changes",
+	"↑ ↓ Home End": "Move in a list",
+	"→ ←": "Expand or collapse a folder",
+	"Enter": "Open",
+	"Esc": "Close, or go to the parent folder",
+	"/": "Search",
+	"e": "Edit the open key",
+	"h": "Show its history",
+	"Ctrl+Enter": "Review, then save",
+	"Space": "Pause Changes",
 };
 
 export const showHelp = () => dialog({
-  title: "Keyboard shortcuts",
-  body: Object.entries(SHORTCUTS)
-    .map(([keys, text]) => html`<div class="bar">${text}<kbd class="tag end">${keys}</kbd></div>`),
+	title: "Keyboard shortcuts",
+	body: Object.entries(SHORTCUTS)
+		.map(([keys, text]) => html`<div class="bar">${text}<kbd class="tag end">${keys}</kbd></div>`),
 });
 
 const promptRevision = () => dialog({
-  title: "Show an earlier revision",
-  body: field(`Revision, up to ${app.revision}`, "revision", "number"),
-  confirm: "Show",
-  submit: ({ revision }) => navigate(here({ revision, mode: "" })),
+	title: "Show an earlier revision",
+	body: field(`Revision, up to ${app.revision}`, "revision", "number"),
+	confirm: "Show",
+	submit: ({ revision }) => navigate(here({ revision, mode: "" })),
 });
 
 /** @param {FieldEvent} event */
 const onSearch = ({ target }) =>
-  navigate(link({ folder: route.folder, search: toBytes(target.value) }), !!route.search);
+	navigate(link({ folder: route.folder, search: toBytes(target.value) }), !!route.search);
 
 /** @param {string} name */
 function tab(name) {
-  const screen = name.toLowerCase();
-  const folder = ["keys", "changes"].includes(screen) ? route.folder : "";
-  return html`<a href=${link({ screen, folder })} aria-current=${screen === route.screen}>${name}</a>`;
+	const screen = name.toLowerCase();
+	const folder = ["keys", "changes"].includes(screen) ? route.folder : "";
+	return html`<a href=${link({ screen, folder })} aria-current=${screen === route.screen}>${name}</a>`;
 }
 
 const headerView = () => html`<header .style=${`--hue: ${hue}`}>
-  <img src="/console/assets/icon.svg" alt="" width="22">
-  <b class=${title && "environment"}>${title || "revgate"}</b>
-  ${when(app.isReadOnly, html`<i class="tag">read-only</i>`)}
-  <nav aria-label="Screens">${["Keys", "Changes", "Leases", "Health", "Users"].map(tab)}</nav>
-  ${button(`rev ${number(route.revision || app.revision)}`, promptRevision, "quiet end")}
-  ${app.isOnline ? when(!route.revision, html`<p class="dot">live</p>`) : html`<p class="dot bad">offline</p>`}
-  <input type="search" aria-label="Search" placeholder="Search keys  /"
-    .value=${label(route.search)} @input=${onSearch}>
-  ${session.user && button(session.user, promptLogout, "quiet")}
-  <button class="quiet" aria-label="Help" @click=${showHelp}>?</button>
+	<img src="/console/assets/icon.svg" alt="" width="22">
+	<b class=${title && "environment"}>${title || "revgate"}</b>
+	${when(app.isReadOnly, html`<i class="tag">read-only</i>`)}
+	<nav aria-label="Screens">${["Keys", "Changes", "Leases", "Health", "Users"].map(tab)}</nav>
+	${button(`rev ${number(route.revision || app.revision)}`, promptRevision, "quiet end")}
+	${app.isOnline ? when(!route.revision, html`<p class="dot">live</p>`) : html`<p class="dot bad">offline</p>`}
+	<input type="search" aria-label="Search" placeholder="Search keys  /"
+		.value=${label(route.search)} @input=${onSearch}>
+	${session.user && button(session.user, promptLogout, "quiet")}
+	<button class="quiet" aria-label="Help" @click=${showHelp}>?</button>
 </header>`;
 
 const pastView = () => html`<div class="banner">
-  Keys at revision ${number(route.revision)} · ${plural(Math.max(0, app.revision - route.revision), "change")} since ·
-  <a href=${here({ revision: 0 })}>back to current</a>
+	Keys at revision ${number(route.revision)} · ${plural(Math.max(0, app.revision - route.revision), "change")} since ·
+	<a href=${here({ revision: 0 })}>back to current</a>
 </div>`;
 
 /** @param {Notice} notice */
 const noticeView = ({ text, undo }) => html`<div class="notice card bar">
-  ${text}${undo && when(canWrite(), button("Undo", undo))}${button("Dismiss", () => app.notice = null, "quiet")}
+	${text}${undo && when(canWrite(), button("Undo", undo))}${button("Dismiss", () => app.notice = null, "quiet")}
 </div>`;
 
 /** @param {unknown} screen */
 export const frameView = screen => html`${headerView()}
-  <main class=${when(route.revision, "past")}>
-    ${when(route.revision, pastView())}
-    ${problem(app.isOnline ? app.error : "The member is unavailable. Reconnecting…")}
-    ${screen}
-    <div role="status">${app.notice && noticeView(app.notice)}</div>
-    <div class="unseen" aria-live="polite">${app.announcement}</div>
-  </main>`;
+	<main class=${when(route.revision, "past")}>
+		${when(route.revision, pastView())}
+		${problem(app.isOnline ? app.error : "The member is unavailable. Reconnecting…")}
+		${screen}
+		<div role="status">${app.notice && noticeView(app.notice)}</div>
+		<div class="unseen" aria-live="polite">${app.announcement}</div>
+	</main>`;

@@ -6,12 +6,12 @@ import { button, code, curlButton, dialog, field, html, notify, spark, when } fr
 
 /** The stages of a write, each with the codes of the findings that concern it. */
 const STAGES = [
-  { id: "queue", name: "Queue", codes: /quota_full|processor/ },
-  { id: "wal_write", name: "WAL", codes: /log_stuck|disk_full/ },
-  { id: "fsync", name: "fsync", codes: /^log_/ },
-  { id: "replicate", name: "Replicate", codes: /leader|follower|replication/ },
-  { id: "apply", name: "Apply", codes: /^apply|^backend/ },
-  { id: "respond", name: "Respond" },
+	{ id: "queue", name: "Queue", codes: /_full|processor/ },
+	{ id: "wal_write", name: "WAL", codes: /log_stuck/ },
+	{ id: "fsync", name: "fsync", codes: /^log_/ },
+	{ id: "replicate", name: "Replicate", codes: /leader|follower|replication/ },
+	{ id: "apply", name: "Apply", codes: /^apply|^backend/ },
+	{ id: "respond", name: "Respond" },
 ];
 const GRAPH_SECONDS = 300;
 
@@ -21,84 +21,84 @@ let reports = [];
 
 /** Adds a failed readiness check, as `revgate doctor` does. @param {Pipeline} report @param {string} checks */
 function addReadiness(report, checks) {
-  const evidence = checks.split("\n").filter(line => line.startsWith("[-]"));
-  const isDiskFull = report.findings.some(finding => finding.code === "disk_full");
-  if (evidence.every(line => isDiskFull && line.startsWith("[-]disk_space"))) return;
-  const sentence = "The member is not ready, so load balancers send it no requests.";
-  if (!report.findings.length) report.verdict = sentence;
-  report.findings.push({ severity: "critical", code: "", sentence, evidence, advice: "Look at the failed check." });
+	const evidence = checks.split("\n").filter(line => line.startsWith("[-]"));
+	const isDiskFull = report.findings.some(finding => finding.code === "disk_full");
+	if (evidence.every(line => isDiskFull && line.startsWith("[-]disk_space"))) return;
+	const sentence = "The member is not ready, so load balancers send it no requests.";
+	if (!report.findings.length) report.verdict = sentence;
+	report.findings.push({ severity: "critical", code: "", sentence, evidence, advice: "Look at the failed check." });
 }
 
 export async function load() {
-  const report = { ...await read("/debug/pipeline"), time: Date.now() / 1000 };
-  await read("/readyz?verbose").catch(error => addReadiness(report, error.message));
-  reports = [...reports.filter(({ time }) => report.time - time < GRAPH_SECONDS), report];
+	const report = { ...await read("/debug/pipeline"), time: Date.now() / 1000 };
+	await read("/readyz?verbose").catch(error => addReadiness(report, error.message));
+	reports = [...reports.filter(({ time }) => report.time - time < GRAPH_SECONDS), report];
 }
 
 const compact = () => dialog({
-  title: "Compact the history",
-  body: html`<p>This permanently removes the versions before a revision. Current values stay.</p>
-    ${field(`Oldest revision to keep, up to ${app.revision}`, "revision", "number")}`,
-  confirm: "Compact",
-  kind: "danger",
-  submit: ({ revision }) => write("/v3/kv/compaction", { revision }).then(() => notify("Compacted the history.")),
+	title: "Compact the history",
+	body: html`<p>This permanently removes the versions before a revision. Current values stay.</p>
+		${field(`Oldest revision to keep, up to ${app.revision}`, "revision", "number")}`,
+	confirm: "Compact",
+	kind: "danger",
+	submit: ({ revision }) => write("/v3/kv/compaction", { revision }).then(() => notify("Compacted the history.")),
 });
 
 /** @param {Finding} finding */
 const findingView = ({ severity, sentence, evidence, advice }) => html`<section class="card tile">
-  <h2><i class="tag delete">${severity}</i> ${sentence}</h2>
-  ${code(evidence.join("\n"))}<div><b>What to do:</b> ${advice}</div>
+	<h2><i class="tag delete">${severity}</i> ${sentence}</h2>
+	${code(evidence.join("\n"))}<div><b>What to do:</b> ${advice}</div>
 </section>`;
 
 /** @param {Pipeline} report */
 const stagesView = ({ findings, last_minute }) => STAGES.map(({ id, name, codes }) => {
-  const isAffected = findings.some(finding => codes?.test(finding.code));
-  const { count, p99_seconds } = last_minute[id];
-  return html`<li class="tile ${when(isAffected, "delete")}">
-    <h3>${name}${when(isAffected, ": problem")}</h3><strong>${count ? duration(p99_seconds) : "idle"}</strong>
-    ${spark(reports.map(report => report.last_minute[id].p99_seconds))}
-  </li>`;
+	const isAffected = findings.some(finding => codes?.test(finding.code));
+	const { count, p99_seconds } = last_minute[id];
+	return html`<li class="tile ${when(isAffected, "delete")}">
+		<h3>${name}${when(isAffected, ": problem")}</h3><strong>${count ? duration(p99_seconds) : "idle"}</strong>
+		${spark(reports.map(report => report.last_minute[id].p99_seconds))}
+	</li>`;
 });
 
 /** @param {string} title @param {string} value @param {unknown} rest */
 const tile = (title, value, rest) =>
-  html`<div class="card tile"><h3>${title}</h3><strong>${value}</strong>${rest}</div>`;
+	html`<div class="card tile"><h3>${title}</h3><strong>${value}</strong>${rest}</div>`;
 
 /** @param {string} title @param {(report: Pipeline) => number} total */
 function rateTile(title, total) {
-  const rates = reports.slice(1)
-    .map((report, i) => Math.max(0, total(report) - total(reports[i])) / (report.time - reports[i].time));
-  return tile(title, rates.length ? `${number(rates[rates.length - 1])}/s` : "…", spark(rates));
+	const rates = reports.slice(1)
+		.map((report, i) => Math.max(0, total(report) - total(reports[i])) / (report.time - reports[i].time));
+	return tile(title, rates.length ? `${number(rates[rates.length - 1])}/s` : "…", spark(rates));
 }
 
 /** @param {Pipeline} report */
 function tilesView({ room, watches, compact_revision, member }) {
-  const lag = Math.max(0, ...watches?.streams.map(stream => stream.lag_revisions) ?? []);
-  return [
-    tile("Database", size(room.used_bytes), room.quota_bytes && html`<label>of ${size(room.quota_bytes)}
-      <meter max=${room.quota_bytes} value=${room.used_bytes}></meter></label>`),
-    when(member?.disk_free_bytes != null, tile("Disk", size(member?.disk_free_bytes), html`<p>free</p>`)),
-    tile("History", `from revision ${number(Math.max(1, compact_revision))}`,
-      when(canWrite(), button("Compact…", compact))),
-    watches && tile("Watch streams", number(watches.streams_total), html`<p>max lag ${plural(lag, "revision")}</p>`),
-    member && rateTile("Puts", report => report.member?.puts_total ?? 0),
-    member && rateTile("Reads", report => report.member?.ranges_total ?? 0),
-  ];
+	const lag = Math.max(0, ...watches?.streams.map(stream => stream.lag_revisions) ?? []);
+	return [
+		tile("Database", size(room.used_bytes), room.quota_bytes && html`<label>of ${size(room.quota_bytes)}
+			<meter max=${room.quota_bytes} value=${room.used_bytes}></meter></label>`),
+		when(member?.disk_free_bytes != null, tile("Disk", size(member?.disk_free_bytes), html`<p>free</p>`)),
+		tile("History", `from revision ${number(Math.max(1, compact_revision))}`,
+			when(canWrite(), button("Compact…", compact))),
+		watches && tile("Watch streams", number(watches.streams_total), html`<p>max lag ${plural(lag, "revision")}</p>`),
+		member && rateTile("Puts", report => report.member?.puts_total ?? 0),
+		member && rateTile("Reads", report => report.member?.ranges_total ?? 0),
+	];
 }
 
 export function view() {
-  const report = reports.at(-1);
-  // An outdated "All is well" would be misleading.
-  if (!report || app.error) return "";
-  const { verdict, findings, member, is_leader } = report;
-  return html`<div class="page">
-    <div class="bar"><h1 class="dot ${when(findings.length, "bad")}">${verdict}</h1>${curlButton()}</div>
-    <p>${member && `member ${member.name} · up ${duration(member.uptime_seconds)} · ${member.version} · `}
-      ${is_leader ? "leader" : "follower"}</p>
-    ${findings.map(findingView)}
-    <h2>Path of a write <small>p99 of the last minute</small></h2>
-    <ol class="card stages">${stagesView(report)}</ol>
-    <h2>Storage and load</h2>
-    <div class="tiles">${tilesView(report)}</div>
-  </div>`;
+	const report = reports.at(-1);
+	// An outdated "All is well" would be misleading.
+	if (!report || app.error) return "";
+	const { verdict, findings, member, is_leader } = report;
+	return html`<div class="page">
+		<div class="bar"><h1 class="dot ${when(findings.length, "bad")}">${verdict}</h1>${curlButton()}</div>
+		<p>${member && `member ${member.name} · up ${duration(member.uptime_seconds)} · ${member.version} · `}
+			${is_leader ? "leader" : "not the leader"}</p>
+		${findings.map(findingView)}
+		<h2>Path of a write <small>p99 of the last minute</small></h2>
+		<ol class="card stages">${stagesView(report)}</ol>
+		<h2>Storage and load</h2>
+		<div class="tiles">${tilesView(report)}</div>
+	</div>`;
 }

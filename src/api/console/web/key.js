@@ -8,7 +8,7 @@ import { keyUrl, readKey, toEntry } from "./store.js";
 import { button, code, dialog, diffView, download, empty, find, html, notify, when } from "./ui.js";
 import { deleteKey, restoreKey } from "./writes.js";
 
-const TOKENS = /("(?:\\.|[^"\\\n])*":?|[\w.-]+:?)/;
+const TOKENS = /("(?:\\.|[^"\\\n])*":?|[\w./:-]+)/;
 
 /** @type {OpenKey | null} */
 let open = null;
@@ -16,97 +16,97 @@ let isFormatted = false;
 
 /** @param {Route} previous */
 export function enter({ revision }) {
-  if (open?.key !== route.key || revision !== route.revision || route.mode === "edit") open = null;
-  dropUnchangedDrafts();
+	if (open?.key !== route.key || revision !== route.revision || route.mode === "edit") open = null;
+	dropUnchangedDrafts();
 }
 
 export async function load({ key, mode, revision } = route) {
-  if (!key) return;
-  const entry = await readKey(key, revision);
-  /** @type {{history: PlainEntry[], more?: boolean} | null} */
-  const past = mode === "history" ? await read(keyUrl(key, { history: true })).catch(tolerate(404)) : null;
-  const versions = past?.history.map(toEntry).filter(version => !revision || version.revision <= revision);
-  open = { key, entry, text: toText(entry?.value ?? ""), versions: versions ?? [], more: past?.more };
+	if (!key) return;
+	const entry = await readKey(key, revision);
+	/** @type {{history: PlainEntry[], more?: boolean} | null} */
+	const past = mode === "history" ? await read(keyUrl(key, { history: true })).catch(tolerate(404)) : null;
+	const versions = past?.history.map(toEntry).filter(version => !revision || version.revision <= revision);
+	open = { key, entry, text: toText(entry?.value ?? ""), versions: versions ?? [], more: past?.more };
 }
 
 /** Highlights the names and literals of JSON or YAML. @param {string} text */
 const highlight = text => (isJson(text) ? indent(text) : text).split(TOKENS).map(token => {
-  if (token.endsWith(":")) return html`<b>${token}</b>`;
-  return /^(".*|-?[\d.]+|true|false|null)$/.test(token) ? html`<i>${token}</i>` : token;
+	if (token.endsWith(":")) return html`<b>${token}</b>`;
+	return /^(".*|-?[\d.]+|true|false|null)$/.test(token) ? html`<i>${token}</i>` : token;
 });
 
 /** @param {string} text */
 async function copy(text) {
-  // The clipboard API needs HTTPS or localhost.
-  await navigator.clipboard?.writeText(text);
-  if (!navigator.clipboard) find("textarea")?.select();
-  notify(navigator.clipboard ? "Copied." : "Press Ctrl+C to copy.");
+	// The clipboard API needs HTTPS or localhost.
+	await navigator.clipboard?.writeText(text);
+	if (!navigator.clipboard) find("textarea")?.select();
+	notify(navigator.clipboard ? "Copied." : "Press Ctrl+C to copy.");
 }
 
 /** @param {OpenKey} open */
 function valueView({ key, entry, text }) {
-  if (!entry) return empty("This key does not exist", "If it was deleted, you can restore it from its history.");
-  const shown = text ?? toHex(entry.value.slice(0, 2 ** 16));
-  const canFormat = text && text.length < 1e5 && (/\.ya?ml$/.test(key) || /^\s*[{[]/.test(text));
-  return html`
-    ${canFormat && isFormatted
-      ? code(highlight(shown))
-      : html`<textarea aria-label="Value" readonly .value=${shown}></textarea>`}
-    ${when(text === null, html`<p>Binary value. Up to 64 KiB are shown in hexadecimal.</p>`)}
-    <div class="bar">
-      ${when(canFormat, button(isFormatted ? "Show as stored" : "Format", () => isFormatted = !isFormatted))}
-      ${button("Copy", () => copy(text ?? toHex(entry.value)))}
-      ${button("Download", () => download(label(key), toArray(entry.value)))}
-      ${when(canWrite(), button("Delete", () => deleteKey(entry), "quiet bad end"))}
-    </div>`;
+	if (!entry) return empty("This key does not exist", "If it was deleted, you can restore it from its history.");
+	const shown = text ?? toHex(entry.value.slice(0, 2 ** 16));
+	const canFormat = text && text.length < 1e5 && (/\.ya?ml$/.test(key) || /^\s*[{[]/.test(text));
+	return html`
+		${canFormat && isFormatted
+			? code(highlight(shown))
+			: html`<textarea aria-label="Value" readonly .value=${shown}></textarea>`}
+		${when(text === null, html`<p>Binary value. Up to 64 KiB are shown in hexadecimal.</p>`)}
+		<div class="bar">
+			${when(canFormat, button(isFormatted ? "Original" : "Format", () => isFormatted = !isFormatted))}
+			${button("Copy", () => copy(text ?? toHex(entry.value)))}
+			${button("Download", () => download(label(key), toArray(entry.value)))}
+			${when(canWrite(), button("Delete", () => deleteKey(entry), "quiet bad end"))}
+		</div>`;
 }
 
 /** @param {Entry} version */
 async function compareWithCurrent({ key, value, revision }) {
-  dialog({ title: `From revision ${number(revision)} to current`, body: diffView(value, (await readKey(key))?.value) });
+	dialog({ title: `From revision ${number(revision)} to current`, body: diffView(value, (await readKey(key))?.value) });
 }
 
 /** @param {OpenKey} open */
 function historyView({ key, versions, more }) {
-  const selected = versions.find(version => version.revision === route.version) ?? versions[0];
-  return html`<ol class="versions">${versions.map((version, i) => html`<li>
-    <a href=${here({ version: version.revision })} aria-current=${version === selected} data-row=${version.revision}>
-      <b>${number(version.revision)}</b>
-      <span>${version.deleted ? "deleted" : [when(version.version === 1, "created: "),
-        summary(versions[i + 1]?.value, version.value)]}</span>
-    </a>
-    ${version === selected ? html`${diffView(versions[i + 1]?.value, version.value)}<div class="bar">
-      ${when(i || route.revision, button("Compare with current", () => compareWithCurrent(version)))}
-      ${when(canWrite(), i
-        ? button("Restore this version", () => restoreKey(key, version.revision), "primary")
-        : button("Undo this change", () => restoreKey(key, version.revision - 1)))}
-    </div>` : ""}
-  </li>`)}</ol>${when(more, html`<p>Older versions are listed in Changes.</p>`)}`;
+	const selected = versions.find(version => version.revision === route.version) ?? versions[0];
+	return html`<ol class="versions">${versions.map((version, i) => html`<li>
+		<a href=${here({ version: version.revision })} aria-current=${version === selected} data-row=${version.revision}>
+			<b>${number(version.revision)}</b>
+			<span>${version.deleted ? "deleted" : [when(version.version === 1, "created: "),
+				summary(versions[i + 1]?.value, version.value)]}</span>
+		</a>
+		${version === selected ? html`${diffView(versions[i + 1]?.value, version.value)}<div class="bar">
+			${when(i || route.revision, button("Compare with current", () => compareWithCurrent(version)))}
+			${when(canWrite(), i
+				? button("Restore this version", () => restoreKey(key, version.revision), "primary")
+				: button("Undo this change", () => restoreKey(key, version.revision - 1)))}
+		</div>` : ""}
+	</li>`)}</ol>${when(more, html`<p>Older versions are listed in Changes.</p>`)}`;
 }
 
 /** @param {Entry} entry */
 const facts = ({ revision, version, value, lease }) => html`<p>revision ${number(revision)} · version ${version} ·
-  ${size(value.length)} · ${lease ? `lease ${leaseHex(lease)}` : "no lease"}</p>`;
+	${size(value.length)} · ${lease ? `lease ${leaseHex(lease)}` : "no lease"}</p>`;
 
 const tab = (text = "", mode = "") =>
-  html`<a href=${here({ mode, version: 0 })} aria-current=${route.mode === mode}>${text}</a>`;
+	html`<a href=${here({ mode, version: 0 })} aria-current=${route.mode === mode}>${text}</a>`;
 
 /** @param {OpenKey} open */
 function contentView(open) {
-  if (route.mode === "edit" && canWrite()) return editorView(open.entry);
-  return html`<nav aria-label="Key">${tab("Value")}${tab("History", "history")}</nav>
-    ${route.mode === "history" ? historyView(open) : valueView(open)}`;
+	if (route.mode === "edit" && canWrite()) return editorView(open.entry);
+	return html`<nav aria-label="Key">${tab("Value")}${tab("History", "history")}</nav>
+		${route.mode === "history" ? historyView(open) : valueView(open)}`;
 }
 
 export function view({ key, mode } = route) {
-  if (!key && !(mode === "new" && canWrite())) return "";
-  return html`<section class="detail">
-    <div class="bar">
-      <h1>${label(key) || "New key"}</h1>
-      ${when(key && canWrite() && mode !== "edit", html`<a class="button" href=${here({ mode: "edit" })}>Edit</a>`)}
-      <a class="button quiet" href=${here({ key: "", mode: "", version: 0 })} aria-label="Close key">✕</a>
-    </div>
-    ${open?.entry && facts(open.entry)}
-    ${key ? open && contentView(open) : editorView(null)}
-  </section>`;
+	if (!key && !(mode === "new" && canWrite())) return "";
+	return html`<section class="detail">
+		<div class="bar">
+			<h1>${label(key) || "New key"}</h1>
+			${when(key && canWrite() && mode !== "edit", html`<a class="button" href=${here({ mode: "edit" })}>Edit</a>`)}
+			<a class="button quiet" href=${here({ key: "", mode: "", version: 0 })} aria-label="Close key">✕</a>
+		</div>
+		${open?.entry && facts(open.entry)}
+		${key ? open && contentView(open) : editorView(null)}
+	</section>`;
 }

@@ -16,65 +16,65 @@ let limitedUser = null;
 
 /** @param {Route} previous */
 export function enter(previous) {
-  const { screen, folder, search, revision } = previous;
-  if (limitedUser || here({ screen, folder, search, revision }) !== here({})) {
-    names.reset();
-    watch = limitedUser = null;
-  }
-  detail.enter(previous);
+	const { screen, folder, search, revision } = previous;
+	if (limitedUser || here({ screen, folder, search, revision }) !== here({})) {
+		names.reset();
+		watch = limitedUser = null;
+	}
+	detail.enter(previous);
 }
 
 /** @param {WatchEvent[]} events */
 function onEvents(events) {
-  names.highlight(events);
-  announce(events);
+	names.highlight(events);
+	announce(events);
 }
 
 export async function load({ folder, key, revision } = route) {
-  await detail.load();
-  limitedUser = await names.load().then(() => null, error => {
-    if (error.status !== 403 || !session.user) throw error;
-    return readUser(session.user);
-  });
-  const request = limitedUser ? key && { key: btoa(key) } : range(folder);
-  if (request && !revision) watch ??= { request, after: 0, onEvents };
+	await detail.load();
+	limitedUser = await names.load().then(() => null, error => {
+		if (error.status !== 403 || !session.user) throw error;
+		return readUser(session.user);
+	});
+	const request = limitedUser ? key && { key: btoa(key) } : range(folder);
+	if (request && !revision) watch ??= { request, after: 0, onEvents };
 }
 
 /** @param {string} text */
 const newLink = text =>
-  when(canWrite(), html`<a class="button primary" href=${link({ folder: route.folder, mode: "new" })}>${text}</a>`);
+	when(canWrite(), html`<a class="button primary" href=${link({ folder: route.folder, mode: "new" })}>${text}</a>`);
 
 const menuView = () => html`<details class="menu">
-  <summary class="button" aria-label="Folder menu">⋯</summary>
-  <div>
-    ${button("Download as JSON", downloadFolder)}
-    ${when(canWrite(), [button("Upload…", promptUpload), button("Restore…", promptRestore)])}
-    ${when(canWrite() && route.folder, button("Delete folder…", deleteFolder, "bad"))}
-  </div>
+	<summary class="button" aria-label="Folder menu">⋯</summary>
+	<div>
+		${button("Download as JSON", downloadFolder)}
+		${when(canWrite(), [button("Upload…", promptUpload), button("Restore…", promptRestore)])}
+		${when(canWrite() && route.folder, button("Delete folder…", deleteFolder, "bad"))}
+	</div>
 </details>`;
 
 function countText({ count, rows, more } = names.list) {
-  if (count === undefined) return "";
-  if (!route.search) return plural(count);
-  return `${more ? "first " : ""}${number(rows.length)} found in ${plural(count, "name")}`;
+	if (count === undefined) return "";
+	if (!route.search) return plural(count);
+	return `${more ? "first " : ""}${number(rows.length)} found in ${plural(count, "name")}`;
 }
 
 function contentView({ count, rows, from, more } = names.list) {
-  if (limitedUser) return accessView(limitedUser);
-  const jumps = html`<footer>
-    ${button("To the start", () => names.jumpTo("Home"))}${button("To the end", () => names.jumpTo("End"))}
-  </footer>`;
-  if (rows.length || from || count === undefined) return [names.view(), when(from || more, jumps)];
-  if (route.search) return empty("No matches", "The search covers the names below this folder, and is case-sensitive.");
-  return empty("No keys here", "Keys appear as soon as a client writes them.", newLink("Create the first key"));
+	if (limitedUser) return accessView(limitedUser);
+	const jumps = html`<footer>
+		${button("To the start", () => names.jumpTo("Home"))}${button("To the end", () => names.jumpTo("End"))}
+	</footer>`;
+	if (rows.length || from || count === undefined) return [names.view(), when(from || more, jumps)];
+	if (route.search) return empty("No matches", "The search covers the names below this folder, and is case-sensitive.");
+	return empty("No keys here", "Keys appear as soon as a client writes them.", newLink("Create the first key"));
 }
 
 export const view = () => html`<div class="split">
-  <section>
-    <div class="bar">
-      ${breadcrumbs()}<p>${countText()}</p>${curlButton()}${when(!limitedUser, [menuView(), newLink("New key")])}
-    </div>
-    ${contentView()}
-  </section>
-  ${detail.view()}
+	<section>
+		<div class="bar">
+			${breadcrumbs()}<p>${countText()}</p>${curlButton()}${when(!limitedUser, [menuView(), newLink("New key")])}
+		</div>
+		${contentView()}
+	</section>
+	${detail.view()}
 </div>`;

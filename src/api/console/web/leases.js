@@ -16,45 +16,45 @@ const isLockKey = (key, lease) => key.endsWith(`/${leaseHex(lease)}`);
 
 /** @param {{ID: string}} lease @returns {Promise<Lease>} */
 async function readLease({ ID }) {
-  const { TTL = 0, grantedTTL, keys = [] } = await read("/v3/lease/timetolive", { ID, keys: true });
-  return { ID, ttl: Number(TTL), granted: Number(grantedTTL), keys: keys.map(atob).sort() };
+	const { TTL = 0, grantedTTL, keys = [] } = await read("/v3/lease/timetolive", { ID, keys: true });
+	return { ID, ttl: Number(TTL), granted: Number(grantedTTL), keys: keys.map(atob).sort() };
 }
 
 /** Returns the queue of a lock. The first key is the holder's. @param {Bytes} folder */
 async function readQueue(folder) {
-  const request = { ...range(folder), limit: 100, sort_target: "CREATE", sort_order: "ASCEND" };
-  /** @type {RangeResponse | null} */
-  const found = await read("/v3/kv/range", request).catch(tolerate(403));
-  const queue = found?.kvs?.filter(kv => folderOf(atob(kv.key)) === folder && isLockKey(atob(kv.key), kv.lease)) ?? [];
-  // Next to other keys, a key with the name 0 is more likely an item of a list.
-  return queue.length === found?.kvs?.length ? queue : queue.filter(kv => kv.lease);
+	const request = { ...range(folder), limit: 100, sort_target: "CREATE", sort_order: "ASCEND" };
+	/** @type {RangeResponse | null} */
+	const found = await read("/v3/kv/range", request).catch(tolerate(403));
+	const queue = found?.kvs?.filter(kv => folderOf(atob(kv.key)) === folder && isLockKey(atob(kv.key), kv.lease)) ?? [];
+	// Next to other keys, a key with the name 0 is more likely an item of a list.
+	return queue.length === found?.kvs?.length ? queue : queue.filter(kv => kv.lease);
 }
 
 export async function load() {
-  /** @type {{leases?: {ID: string}[]}} */
-  const { leases: ids = [] } = await read("/v3/lease/leases", {});
-  ids.sort((a, b) => a.ID < b.ID ? -1 : 1);
-  const found = await Promise.all(ids.slice(0, limit).map(id => readLease(id).catch(tolerate(403))));
-  const leases = found.flatMap(lease => lease && lease.ttl >= 0 ? lease : []);
-  // Locks of /lock may have no lease. Their keys end with /0.
-  const unleased = await readPage("", { contains: "/0", values: "false" }).catch(tolerate(403));
-  const folders = [...new Set([...leases, { ID: "0", keys: unleased?.keys.map(({ key }) => key) ?? [] }]
-    .flatMap(({ ID, keys }) => keys.filter(key => isLockKey(key, ID)).map(folderOf)))];
-  const locks = await Promise.all(folders.slice(0, limit).sort().map(readQueue));
-  data = { leases, locks: locks.filter(queue => queue.length), more: Math.max(ids.length, folders.length) > limit };
+	/** @type {{leases?: {ID: string}[]}} */
+	const { leases: ids = [] } = await read("/v3/lease/leases", {});
+	ids.sort((a, b) => a.ID < b.ID ? -1 : 1);
+	const found = await Promise.all(ids.slice(0, limit).map(id => readLease(id).catch(tolerate(403))));
+	const leases = found.flatMap(lease => lease && lease.ttl >= 0 ? lease : []);
+	// Locks of /lock may have no lease. Their keys end with /0.
+	const unleased = await readPage("", { contains: "/0", values: "false" }).catch(tolerate(403));
+	const folders = [...new Set([...leases, { ID: "0", keys: unleased?.keys.map(({ key }) => key) ?? [] }]
+		.flatMap(({ ID, keys }) => keys.filter(key => isLockKey(key, ID)).map(folderOf)))];
+	const locks = await Promise.all(folders.slice(0, limit).sort().map(readQueue));
+	data = { leases, locks: locks.filter(queue => queue.length), more: Math.max(ids.length, folders.length) > limit };
 }
 
 /** @param {Lease} lease */
 async function revoke(lease) {
-  const { ID, keys } = await readLease(lease);
-  dialog({
-    title: `Revoke lease ${leaseHex(ID)}`,
-    body: html`<p>This deletes ${plural(keys.length)}, and cannot be undone.</p>
-      ${when(keys.length, code(limited(keys, key => `${label(key)}\n`)))}`,
-    confirm: "Revoke",
-    kind: "danger",
-    submit: () => write("/v3/lease/revoke", { ID }).then(() => notify("Revoked the lease.")),
-  });
+	const { ID, keys } = await readLease(lease);
+	dialog({
+		title: `Revoke lease ${leaseHex(ID)}`,
+		body: html`<p>This deletes ${plural(keys.length)}, and cannot be undone.</p>
+			${when(keys.length, code(limited(keys, key => `${label(key)}\n`)))}`,
+		confirm: "Revoke",
+		kind: "danger",
+		submit: () => write("/v3/lease/revoke", { ID }).then(() => notify("Revoked the lease.")),
+	});
 }
 
 /** @param {KeyValue} kv */
@@ -62,29 +62,29 @@ const clientName = ({ value = "", lease }) => excerpt(atob(value)) || `lease ${l
 
 /** @param {KeyValue[]} queue */
 const lockView = ([holder, ...waiting]) => html`<li>
-  <div><b>${label(folderOf(atob(holder.key)).slice(0, -1))}</b><p>${keyLink(atob(holder.key))}</p></div>
-  <div>held by <b>${clientName(holder)}</b><p>since revision ${number(Number(holder.create_revision))}</p></div>
-  <div>${waiting.length} waiting<p>${waiting.map(clientName).join(", ")}</p></div>
+	<div><b>${label(folderOf(atob(holder.key)).slice(0, -1))}</b><p>${keyLink(atob(holder.key))}</p></div>
+	<div>held by <b>${clientName(holder)}</b><p>since revision ${number(Number(holder.create_revision))}</p></div>
+	<div>${waiting.length} waiting<p>${waiting.map(clientName).join(", ")}</p></div>
 </li>`;
 
 /** @param {Lease} lease */
 const leaseView = lease => html`<li>
-  <div><b>${leaseHex(lease.ID)}</b><p>${plural(lease.keys.length)}</p></div>
-  <div>${lease.keys.slice(0, 5).map(key => html`<div>${keyLink(key)}</div>`)}${when(lease.keys[5], "…")}</div>
-  <label>${duration(lease.ttl)} of ${duration(lease.granted)}
-    <meter max=${lease.granted} value=${lease.ttl}></meter></label>
-  ${when(canWrite(), button("Revoke", () => revoke(lease), "quiet bad"))}
+	<div><b>${leaseHex(lease.ID)}</b><p>${plural(lease.keys.length)}</p></div>
+	<div>${lease.keys.slice(0, 5).map(key => html`<div>${keyLink(key)}</div>`)}${when(lease.keys[5], "…")}</div>
+	<label>${duration(lease.ttl)} of ${duration(lease.granted)}
+		<meter max=${lease.granted} value=${lease.ttl}></meter></label>
+	${when(canWrite(), button("Revoke", () => revoke(lease), "quiet bad"))}
 </li>`;
 
 function showMore() {
-  limit += 100;
-  reload();
+	limit += 100;
+	reload();
 }
 
 export const view = () => data && html`<div class="page">
-  <div class="bar"><h1>Locks and elections</h1>${curlButton()}</div>
-  <ul class="card table" data-empty="No locks found.">${data.locks.map(lockView)}</ul>
-  ${when(data.more, html`<p>Both lists cover only ${limit} leases. ${button("Show more", showMore)}</p>`)}
-  <h2>Leases</h2>
-  <ul class="card table" data-empty="No leases.">${data.leases.map(leaseView)}</ul>
+	<div class="bar"><h1>Locks and elections</h1>${curlButton()}</div>
+	<ul class="card table" data-empty="No locks found.">${data.locks.map(lockView)}</ul>
+	${when(data.more, html`<p>Both lists cover only ${limit} leases. ${button("Show more", showMore)}</p>`)}
+	<h2>Leases</h2>
+	<ul class="card table" data-empty="No leases.">${data.leases.map(leaseView)}</ul>
 </div>`;

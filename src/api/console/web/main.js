@@ -25,107 +25,111 @@ let loader = { isBusy: false, isStale: false };
 let focusedRow = "";
 
 function draw() {
-  const hadEditor = find(".detail form");
-  const row = focusedRow;
-  render(frameView(screen.view()), document.body);
-  // Rendering reuses elements for other rows, so the focus must follow its row.
-  if (row) find(`[data-row="${CSS.escape(row)}"]`)?.focus({ preventScroll: true });
-  if (!hadEditor) find(".detail form [name]")?.focus();
+	const hadEditor = find(".detail form");
+	const row = focusedRow;
+	render(frameView(screen.view()), document.body);
+	// Rendering reuses elements for other rows, so the focus must follow its row.
+	if (row) find(`[data-row="${CSS.escape(row)}"]`)?.focus({ preventScroll: true });
+	if (!hadEditor) find(".detail form [name]")?.focus();
 }
 
 /** Loads the screen. Loads never overlap, and the pause between them grows with their cost. */
 async function load() {
-  const own = loader;
-  own.isStale = true;
-  if (own.isBusy) return;
-  own.isBusy = true;
-  while (own.isStale && own === loader && !document.hidden) {
-    own.isStale = false;
-    const start = performance.now();
-    const error = await screen.load().then(() => "", error => `Cannot load this view: ${error.message}`);
-    if (own !== loader) return;
-    app.error = error;
-    follow(error || document.hidden ? null : screen.watch ?? null);
-    draw();
-    await new Promise(resolve => setTimeout(resolve, PAUSE_MS_MIN + Math.min(performance.now() - start, POLL_MS)));
-  }
-  own.isBusy = false;
+	const own = loader;
+	own.isStale = true;
+	if (own.isBusy) return;
+	own.isBusy = true;
+	while (own.isStale && own === loader && !document.hidden) {
+		own.isStale = false;
+		const start = performance.now();
+		const error = await screen.load().then(() => "", error => `Cannot load this view: ${error.message}`);
+		if (own !== loader) return;
+		app.error = error;
+		follow(error || document.hidden ? null : screen.watch ?? null);
+		draw();
+		await new Promise(resolve => setTimeout(resolve, PAUSE_MS_MIN + Math.min(performance.now() - start, POLL_MS)));
+	}
+	own.isBusy = false;
 }
 
 function enter() {
-  const previous = { ...route };
-  Object.assign(route, parseUrl(location));
-  Object.assign(app, { error: "", notice: null });
-  document.title = `${title || "revgate"} · ${label(route.key || route.folder) || route.screen}`;
-  document.querySelectorAll("dialog").forEach(dialog => dialog.close());
-  abortReads();
-  loader = { isBusy: false, isStale: false };
-  screen = screens.get(route.screen) ?? keys;
-  screen.enter?.(previous);
-  follow(screen.watch ?? null);
-  load();
-  draw();
+	const previous = { ...route };
+	Object.assign(route, parseUrl(location));
+	Object.assign(app, { error: "", notice: null });
+	document.title = `${title || "revgate"} · ${label(route.key || route.folder) || route.screen}`;
+	document.querySelectorAll("dialog").forEach(dialog => dialog.close());
+	abortReads();
+	loader = { isBusy: false, isStale: false };
+	screen = screens.get(route.screen) ?? keys;
+	screen.enter?.(previous);
+	follow(screen.watch ?? null);
+	load();
+	draw();
 }
 
 async function poll() {
-  if (!document.hidden) await ping();
-  setTimeout(poll, POLL_MS);
+	const wasOnline = app.isOnline;
+	if (!document.hidden) await ping();
+	// After a network failure, a WebSocket can be dead without being closed.
+	if (!app.isOnline) follow(null);
+	else if (!wasOnline) load();
+	setTimeout(poll, POLL_MS);
 }
 
 /** @param {Element} target @param {number} step */
 function moveFocus(target, step) {
-  const rows = [...document.querySelectorAll("[data-row]")].filter(row => row instanceof HTMLElement);
-  rows[rows.findIndex(row => row.parentElement?.contains(target)) + step]?.focus();
+	const rows = [...document.querySelectorAll("[data-row]")].filter(row => row instanceof HTMLElement);
+	rows[rows.findIndex(row => row.parentElement?.contains(target)) + step]?.focus();
 }
 
 function goUp({ mode, key, search, folder } = route) {
-  if (find(".menu[open]")) find(".menu summary")?.click();
-  else if (mode || key) navigate(here({ mode: "", version: 0, key: mode && key }));
-  else navigate(link({ screen: route.screen, folder: search ? folder : folderOf(folder.slice(0, -1)) }));
+	if (find(".menu[open]")) find(".menu summary")?.click();
+	else if (mode || key) navigate(here({ mode: "", version: 0, key: mode && key }));
+	else navigate(link({ screen: route.screen, folder: search ? folder : folderOf(folder.slice(0, -1)) }));
 }
 
 /** Returns the shortcuts for the focused element. @param {Element} target @returns {Shortcuts} */
 function shortcuts(target) {
-  if (find("dialog[open]")) return {};
-  const ArrowDown = () => moveFocus(target, 1);
-  if (target.matches("input, textarea")) return { Escape: goUp, ArrowDown: target.closest("header") && ArrowDown };
-  return {
-    Escape: goUp,
-    ...find("[data-row]") && { ArrowDown, ArrowUp: () => moveFocus(target, -1) },
-    ...target.closest(".list") && {
-      ArrowRight: () => find("li:focus-within [aria-expanded=false]")?.click(),
-      ArrowLeft: () => find("li:focus-within [aria-expanded=true]")?.click(),
-      Home: () => jumpTo("Home"),
-      End: () => jumpTo("End"),
-    },
-    "/": () => find("[type=search]")?.focus(),
-    "?": showHelp,
-    " ": screen === changes && !target.matches("button:not([data-row])") && changes.togglePause,
-    e: () => route.key && canWrite() && navigate(here({ mode: "edit" })),
-    h: () => route.key && navigate(here({ mode: "history" })),
-  };
+	if (find("dialog[open]")) return {};
+	const ArrowDown = () => moveFocus(target, 1);
+	if (target.matches("input, textarea")) return { Escape: goUp, ArrowDown: target.closest("header") && ArrowDown };
+	return {
+		Escape: goUp,
+		...find("[data-row]") && { ArrowDown, ArrowUp: () => moveFocus(target, -1) },
+		...target.closest(".list") && {
+			ArrowRight: () => find("li:focus-within [aria-expanded=false]")?.click(),
+			ArrowLeft: () => find("li:focus-within [aria-expanded=true]")?.click(),
+			Home: () => jumpTo("Home"),
+			End: () => jumpTo("End"),
+		},
+		"/": () => find("[type=search]")?.focus(),
+		"?": showHelp,
+		" ": screen === changes && !target.matches("button:not([data-row])") && changes.togglePause,
+		e: () => route.key && canWrite() && navigate(here({ mode: "edit" })),
+		h: () => route.key && navigate(here({ mode: "history" })),
+	};
 }
 
 addEventListener("keydown", event => {
-  const target = /** @type {Element} */ (event.target);
-  const confirm = () => event.repeat || find("form:focus-within button.primary")?.click();
-  const hasModifier = event.ctrlKey || event.metaKey || event.altKey;
-  const action = hasModifier
-    ? event.key === "Enter" && target.closest("form") && confirm
-    : shortcuts(target)[event.key];
-  if (!action || event.isComposing) return;
-  event.preventDefault();
-  action();
-  draw();
+	const target = /** @type {Element} */ (event.target);
+	const confirm = () => event.repeat || find("form:focus-within button.primary")?.click();
+	const hasModifier = event.ctrlKey || event.metaKey || event.altKey;
+	const action = hasModifier
+		? event.key === "Enter" && target.closest("form") && confirm
+		: shortcuts(target)[event.key];
+	if (!action || event.isComposing) return;
+	event.preventDefault();
+	action();
+	draw();
 });
 
 addEventListener("click", event => {
-  const target = /** @type {Element} */ (event.target);
-  if (!target.closest("summary")) find(".menu")?.removeAttribute("open");
-  const anchor = target.closest("a");
-  if (!anchor || event.ctrlKey || event.metaKey || event.shiftKey) return;
-  event.preventDefault();
-  navigate(anchor.href);
+	const target = /** @type {Element} */ (event.target);
+	if (!target.closest("summary")) find(".menu")?.removeAttribute("open");
+	const anchor = target.closest("a");
+	if (!anchor || event.ctrlKey || event.metaKey || event.shiftKey) return;
+	event.preventDefault();
+	navigate(anchor.href);
 });
 
 addEventListener("focusin", () => focusedRow = document.activeElement?.getAttribute("data-row") ?? "");

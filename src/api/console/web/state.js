@@ -4,27 +4,27 @@ import { fitsPath, folderOf } from "./tree.js";
 
 /** @param {{pathname: string, search: string}} url @returns {Route} */
 export function parseUrl({ pathname, search }) {
-  // Unlike URLSearchParams, `unescape` keeps bytes that are not UTF-8.
-  const query = Object.fromEntries(search.slice(1).split("&").map(pair => pair.split(/=(.*)/).map(unescape)));
-  const [, , screen, ...segments] = unescape(pathname).split("/");
-  const path = segments.join("/");
-  const key = query.key ?? (path.endsWith("/") ? "" : path);
-  const [revision, version, since, until] = [query.revision, query.version, query.since, query.until]
-    .map(text => Math.max(0, parseInt(text) || 0));
-  return {
-    screen: screen || "keys",
-    folder: "prefix" in query ? query.prefix ?? "" : folderOf(path),
-    mode: ["new", "edit", "history"].find(mode => mode in query) ?? "",
-    search: query.search ?? "",
-    key, revision, version, since, until,
-  };
+	// Unlike URLSearchParams, `unescape` keeps bytes that are not UTF-8.
+	const query = Object.fromEntries(search.slice(1).split("&").map(pair => pair.split(/=(.*)/).map(unescape)));
+	const [, , screen, ...segments] = unescape(pathname).split("/");
+	const path = segments.join("/");
+	const key = query.key ?? (path.endsWith("/") ? "" : path);
+	const [revision, version, since, until] = [query.revision, query.version, query.since, query.until]
+		.map(text => Math.max(0, parseInt(text) || 0));
+	return {
+		screen: screen || "keys",
+		folder: "prefix" in query ? query.prefix ?? "" : folderOf(path),
+		mode: ["new", "edit", "history"].find(mode => mode in query) ?? "",
+		search: query.search ?? "",
+		key, revision, version, since, until,
+	};
 }
 
 /** @param {Partial<Route>} route */
 export function formatUrl({ screen, folder = "", key = "", mode = "", ...rest }) {
-  const path = fitsPath(key || folder, !key) ? key || folder : "";
-  const names = { key: key !== path && key, prefix: folder !== folderOf(path) && (folder || true) };
-  return `/console/${screen}/${toUrl(path)}${toQuery({ ...names, [mode]: mode !== "", ...rest })}`;
+	const path = fitsPath(key || folder, !key) ? key || folder : "";
+	const names = { key: key !== path && key, prefix: folder !== folderOf(path) && (folder || true) };
+	return `/console/${screen}/${toUrl(path)}${toQuery({ ...names, [mode]: mode !== "", ...rest })}`;
 }
 
 export const route = parseUrl({ pathname: "", search: "" });
@@ -46,6 +46,6 @@ export const reload = () => dispatchEvent(new Event("reload"));
 
 /** @param {string} url */
 export function navigate(url, replace = false) {
-  history[replace ? "replaceState" : "pushState"](null, "", url);
-  dispatchEvent(new Event("popstate"));
+	history[replace ? "replaceState" : "pushState"](null, "", url);
+	dispatchEvent(new Event("popstate"));
 }

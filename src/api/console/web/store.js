@@ -7,54 +7,54 @@ export const PAGE_NAMES = 1000;
 
 /** @param {Bytes} key @param {Query} query */
 export const keyUrl = (key, query, isFolder = false) => fitsPath(key, isFolder)
-  ? `/kv/${toUrl(key)}${toQuery(query)}`
-  : `/kv${toQuery({ [isFolder ? "prefix" : "key"]: key, ...query })}`;
+	? `/kv/${toUrl(key)}${toQuery(query)}`
+	: `/kv${toQuery({ [isFolder ? "prefix" : "key"]: key, ...query })}`;
 
 /** @param {PlainEntry} entry @returns {Entry} */
 export const toEntry = ({ key = "", key64 = "", value = "", value64 = "", ...rest }) =>
-  ({ ...rest, key: atob(key64) || toBytes(key), value: atob(value64) || toBytes(value) });
+	({ ...rest, key: atob(key64) || toBytes(key), value: atob(value64) || toBytes(value) });
 
 /** Returns null if the key does not exist. @param {Bytes} key */
 export const readKey = (key, revision = 0) => read(keyUrl(key, { meta: true, revision })).then(toEntry, tolerate(404));
 
 /** @param {Bytes} folder @param {Query} query */
 export async function readPage(folder, query) {
-  /** @type {Page} */
-  const page = await read(keyUrl(folder, query, true));
-  return { ...page, keys: page.keys.map(toEntry) };
+	/** @type {Page} */
+	const page = await read(keyUrl(folder, query, true));
+	return { ...page, keys: page.keys.map(toEntry) };
 }
 
 /** Reads a whole folder at one revision, unless it is too large. @param {Bytes} folder */
 export async function readFolder(folder, revision = 0) {
-  const entries = [];
-  for (let pages = 0, token = ""; pages < 30; pages++) {
-    const { keys, next } = await readPage(folder, { revision, continue: token });
-    entries.push(...keys);
-    if (!next) return entries;
-    token = next.split("continue=")[1];
-  }
-  throw new Error("The folder exceeds 30,000 keys or 30 MiB. Select a subfolder.");
+	const entries = [];
+	for (let pages = 0, token = ""; pages < 30; pages++) {
+		const { keys, next } = await readPage(folder, { revision, continue: token });
+		entries.push(...keys);
+		if (!next) return entries;
+		token = next.split("continue=")[1];
+	}
+	throw new Error("The folder exceeds 30,000 keys or 30 MiB. Select a subfolder.");
 }
 
 /** @param {object[]} ranges @returns {Promise<RangeResponse[]>} */
 export async function readRanges(ranges) {
-  /** @type {{responses?: {response_range: RangeResponse}[]}} */
-  const { responses = [] } = await read("/v3/kv/txn", { success: ranges.map(request_range => ({ request_range })) });
-  return responses.map(response => response.response_range);
+	/** @type {{responses?: {response_range: RangeResponse}[]}} */
+	const { responses = [] } = await read("/v3/kv/txn", { success: ranges.map(request_range => ({ request_range })) });
+	return responses.map(response => response.response_range);
 }
 
 /** Lists one level of a folder, starting at the name `from`. @param {Bytes} folder @returns {Promise<Level>} */
 export async function readLevel(folder, revision = 0, from = "") {
-  if (from) return scanLevel(folder, { revision, from });
-  const { keys, folders = [], next } = await readPage(folder, { delimiter: "/", values: "false", revision });
-  // /kv replaces binary bytes in the names of folders.
-  if (folders.some(name => name.includes("\ufffd"))) return scanLevel(folder, { revision });
-  const rows = [
-    ...folders.map(name => childOf(folder, toBytes(name))),
-    ...keys.map(({ key, revision }) => ({ key, revision, parent: folder })),
-  ];
-  // Folders come first only in a complete list, because later pages may contain more of them.
-  return { rows: next ? rows.sort((a, b) => a.key < b.key ? -1 : 1) : rows, more: Boolean(next) };
+	if (from) return scanLevel(folder, { revision, from });
+	const { keys, folders = [], next } = await readPage(folder, { delimiter: "/", values: "false", revision });
+	// /kv replaces binary bytes in the names of folders.
+	if (folders.some(name => name.includes("\ufffd"))) return scanLevel(folder, { revision });
+	const rows = [
+		...folders.map(name => childOf(folder, toBytes(name))),
+		...keys.map(({ key, revision }) => ({ key, revision, parent: folder })),
+	];
+	// Folders come first only in a complete list, because later pages may contain more of them.
+	return { rows: next ? rows.sort((a, b) => a.key < b.key ? -1 : 1) : rows, more: Boolean(next) };
 }
 
 /**
@@ -62,38 +62,38 @@ export async function readLevel(folder, revision = 0, from = "") {
  * @param {Bytes} folder @returns {Promise<Level>}
  */
 export async function scanLevel(folder, { revision = 0, from = folder, to = prefixEnd(folder), backward = false }) {
-  const wanted = backward ? PAGE_NAMES / 2 : PAGE_NAMES;
-  /** @type {Row[]} */
-  const rows = [];
-  let more = true;
-  for (let requests = 0, limit = wanted; more && rows.length < wanted && requests < wanted / 8; requests++) {
-    const sort_order = backward ? "DESCEND" : "NONE";
-    const page = await read("/v3/kv/range", { ...range(from, to), keys_only: true, limit, revision, sort_order });
-    const known = rows.length;
-    for (const kv of page.kvs ?? []) {
-      const row = childOf(folder, atob(kv.key));
-      if (row.key !== rows.at(-1)?.key) rows.push({ ...row, revision: Number(kv.mod_revision) });
-      if (backward) to = row.key;
-      else from = row.isFolder ? prefixEnd(row.key) : `${row.key}\0`;
-    }
-    more = Boolean(page.more);
-    // Keys inside subfolders are discarded, so the next limit depends on the number of names found.
-    limit = Math.min(wanted - rows.length, 32 * (rows.length - known));
-  }
-  return { rows, more };
+	const wanted = backward ? PAGE_NAMES / 2 : PAGE_NAMES;
+	/** @type {Row[]} */
+	const rows = [];
+	let more = true;
+	for (let requests = 0, limit = wanted; more && rows.length < wanted && requests < wanted / 8; requests++) {
+		const sort_order = backward ? "DESCEND" : "NONE";
+		const page = await read("/v3/kv/range", { ...range(from, to), keys_only: true, limit, revision, sort_order });
+		const known = rows.length;
+		for (const kv of page.kvs ?? []) {
+			const row = childOf(folder, atob(kv.key));
+			if (row.key !== rows.at(-1)?.key) rows.push({ ...row, revision: Number(kv.mod_revision) });
+			if (backward) to = row.key;
+			else from = row.isFolder ? prefixEnd(row.key) : `${row.key}\0`;
+		}
+		more = Boolean(page.more);
+		// Keys inside subfolders are discarded, so the next limit depends on the number of names found.
+		limit = Math.min(wanted - rows.length, 32 * (rows.length - known));
+	}
+	return { rows, more };
 }
 
 /** @param {string} role @returns {Promise<Grant[]>} */
 export async function readGrants(role) {
-  if (role === "root") return [{ type: "READWRITE", start: "", end: "\0" }];
-  /** @type {{perm?: Record<string, string>[]}} */
-  const { perm = [] } = await read("/v3/auth/role/get", { role });
-  return perm.map(({ permType = "READ", key = "", range_end = "" }) =>
-    ({ type: permType, start: key === "AA==" && range_end ? "" : atob(key), end: atob(range_end) }));
+	if (role === "root") return [{ type: "READWRITE", start: "", end: "\0" }];
+	/** @type {{perm?: Record<string, string>[]}} */
+	const { perm = [] } = await read("/v3/auth/role/get", { role });
+	return perm.map(({ permType = "READ", key = "", range_end = "" }) =>
+		({ type: permType, start: key === "AA==" && range_end ? "" : atob(key), end: atob(range_end) }));
 }
 
 /** @param {string} name @returns {Promise<User>} */
 export async function readUser(name) {
-  const { roles = [] } = await read("/v3/auth/user/get", { name });
-  return { name, roles, grants: (await Promise.all(roles.map(readGrants))).flat() };
+	const { roles = [] } = await read("/v3/auth/user/get", { name });
+	return { name, roles, grants: (await Promise.all(roles.map(readGrants))).flat() };
 }

@@ -5,13 +5,13 @@ export const folderOf = key => key.slice(0, key.lastIndexOf("/") + 1);
 
 /** Returns the subfolder that contains a key, or else the key. @type {(folder: Bytes, key: Bytes) => Row} */
 export function childOf(folder, key) {
-  const end = key.indexOf("/", folder.length) + 1;
-  return { key: end ? key.slice(0, end) : key, isFolder: end > 0, parent: folder };
+	const end = key.indexOf("/", folder.length) + 1;
+	return { key: end ? key.slice(0, end) : key, isFolder: end > 0, parent: folder };
 }
 
 /** Returns the end of the range with a prefix. A zero byte means no end. @param {Bytes} prefix */
 export function prefixEnd(prefix) {
-  return prefix.replace(/\xff+$/, "").replace(/.$/s, byte => String.fromCharCode(byte.charCodeAt(0) + 1)) || "\0";
+	return prefix.replace(/\xff+$/, "").replace(/.$/s, byte => String.fromCharCode(byte.charCodeAt(0) + 1)) || "\0";
 }
 
 /** Returns a range for requests to /v3, by default that of a prefix. @param {Bytes} start */

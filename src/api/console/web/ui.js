@@ -17,58 +17,58 @@ export const when = (condition, content) => condition ? content : "";
 
 /** Reports a result, and reloads the view. @param {string} text @param {Action} [undo] */
 export function notify(text, undo) {
-  app.notice = { text, undo };
-  reload();
+	app.notice = { text, undo };
+	reload();
 }
 
 /** Returns an event handler that shows the errors of an action. @param {Action} action */
 export const handler = action => async () => {
-  try {
-    await action();
-  } catch (error) {
-    if (error.name !== "AbortError") dialog({ title: "The action failed", body: html`<p>${error.message}</p>` });
-  }
-  redraw();
+	try {
+		await action();
+	} catch (error) {
+		if (error.name !== "AbortError") dialog({ title: "The action failed", body: html`<p>${error.message}</p>` });
+	}
+	redraw();
 };
 
 /** @param {string} text @param {Action} action */
 export const button = (text, action, kind = "") =>
-  html`<button type="button" class=${kind} @click=${handler(action)}>${text}</button>`;
+	html`<button type="button" class=${kind} @click=${handler(action)}>${text}</button>`;
 
 /** @param {string} text @param {string} name */
 export const field = (text, name, type = "text", value = "") =>
-  html`<label>${text}<input name=${name} type=${type} value=${value} required autocapitalize="off"></label>`;
+	html`<label>${text}<input name=${name} type=${type} value=${value} required autocapitalize="off"></label>`;
 
 /** Shows a modal form until it is canceled or `submit` succeeds. @param {Dialog} options */
 export function dialog({ title, body, confirm, submit, kind = "primary", cancel = "Cancel", other }) {
-  const element = document.body.appendChild(document.createElement("dialog"));
-  let isBusy = false;
-  async function run(action = submit) {
-    if (isBusy) return;
-    isBusy = true;
-    draw();
-    try {
-      await action?.(Object.fromEntries(new FormData(element.querySelector("form") ?? undefined)));
-      element.close();
-    } catch (error) {
-      isBusy = false;
-      draw(error.message);
-    }
-  }
-  const draw = (error = "") => render(html`<form aria-busy=${isBusy}>
-    <h2>${title}</h2>${body}${problem(error)}
-    <footer>
-      ${cancel && button(confirm ? cancel : "Close", () => isBusy || element.close())}
-      ${other && button(other.text, () => run(other.action))}
-      ${confirm && html`<button class=${kind}>${confirm}</button>`}
-    </footer>
-  </form>`, element);
-  element.ariaLabel = title;
-  element.oncancel = () => !isBusy;
-  element.onsubmit = () => run();
-  draw();
-  element.showModal();
-  return new Promise(resolve => element.onclose = resolve).then(() => element.remove());
+	const element = document.body.appendChild(document.createElement("dialog"));
+	let isBusy = false;
+	async function run(action = submit) {
+		if (isBusy) return;
+		isBusy = true;
+		draw();
+		try {
+			await action?.(Object.fromEntries(new FormData(element.querySelector("form") ?? undefined)));
+			element.close();
+		} catch (error) {
+			isBusy = false;
+			draw(error.message);
+		}
+	}
+	const draw = (error = "") => render(html`<form aria-busy=${isBusy}>
+		<h2>${title}</h2>${body}${problem(error)}
+		<footer>
+			${cancel && button(confirm ? cancel : "Close", () => isBusy || element.close())}
+			${other && button(other.text, () => run(other.action))}
+			${confirm && html`<button class=${kind}>${confirm}</button>`}
+		</footer>
+	</form>`, element);
+	element.ariaLabel = title;
+	element.oncancel = () => !isBusy;
+	element.onsubmit = () => run();
+	draw();
+	element.showModal();
+	return new Promise(resolve => element.onclose = resolve).then(() => element.remove());
 }
 
 /** @param {string} text */
@@ -82,15 +82,15 @@ export const code = content => html`<pre tabindex="0">${content}</pre>`;
 
 /** Renders up to 1,000 items. @type {<T>(items: T[], view: (item: T) => unknown) => unknown} */
 export const limited = (items, view) =>
-  [items.slice(0, 1000).map(view), when(items.length > 1000, `and ${number(items.length - 1000)} more`)];
+	[items.slice(0, 1000).map(view), when(items.length > 1000, `and ${number(items.length - 1000)} more`)];
 
 export const diffView = (before = "", after = "") => before === after
-  ? html`<p>The value is ${after ? "the same" : "empty"}.</p>`
-  : code(limited(collapse(diff(before, after)), line => html`<div data-sign=${line[0]}>${line}</div>`));
+	? html`<p>The value is ${after ? "the same" : "empty"}.</p>`
+	: code(limited(collapse(diff(before, after)), line => html`<div data-sign=${line[0]}>${line}</div>`));
 
 /** @param {number[]} values */
 export const spark = values => html`<svg viewBox="0 0 100 20" preserveAspectRatio="none" aria-hidden="true">
-  <polyline points=${points(values)}/>
+	<polyline points=${points(values)}/>
 </svg>`;
 
 /** @param {Bytes} key */
@@ -98,36 +98,36 @@ export const keyLink = key => html`<a href=${link({ folder: folderOf(key), key }
 
 /** @param {Grant} grant */
 export function grantView({ type, start, end }, screen = "keys") {
-  const verb = { READ: "reads", WRITE: "writes" }[type] ?? "reads and writes";
-  const keys = end === prefixEnd(start)
-    ? html`<a href=${link({ screen, folder: start })}>${label(start) || "all keys"}</a>`
-    : [keyLink(start), end && (end === "\0" ? " and all later keys" : ` up to ${label(end)}`)];
-  return html`<div>${verb} ${keys}</div>`;
+	const verb = { READ: "reads", WRITE: "writes" }[type] ?? "reads and writes";
+	const keys = end === prefixEnd(start)
+		? html`<a href=${link({ screen, folder: start })}>${label(start) || "all keys"}</a>`
+		: [keyLink(start), end && (end === "\0" ? " and all later keys" : ` up to ${label(end)}`)];
+	return html`<div>${verb} ${keys}</div>`;
 }
 
 /** @param {User} user */
 export const accessView = ({ name, grants }) => empty("Your parts of the store", `${name} cannot list this folder.`,
-  grants.map(grant => grantView(grant, route.screen)));
+	grants.map(grant => grantView(grant, route.screen)));
 
 export function breadcrumbs() {
-  const names = ["", ...route.folder.match(/[^/]*\/|.+/gs) ?? []];
-  const url = (i = 0) => link({ screen: route.screen, folder: names.slice(0, i + 1).join("") });
-  return html`<h1 class="path">${names.map((name, i) => html`<a href=${url(i)}>${label(name) || "store"}</a>`)}</h1>`;
+	const names = ["", ...route.folder.match(/[^/]*\/|.+/gs) ?? []];
+	const url = (i = 0) => link({ screen: route.screen, folder: names.slice(0, i + 1).join("") });
+	return html`<h1 class="path">${names.map((name, i) => html`<a href=${url(i)}>${label(name) || "store"}</a>`)}</h1>`;
 }
 
 export const curlButton = () =>
-  button("As curl", () => dialog({ title: "Requests of this view", body: [...commands.values()].map(code) }), "quiet");
+	button("As curl", () => dialog({ title: "Requests of this view", body: [...commands.values()].map(code) }), "quiet");
 
 /** @param {string} name @param {BlobPart} data */
 export function download(name, data) {
-  const href = URL.createObjectURL(new Blob([data], { type: "application/octet-stream" }));
-  Object.assign(document.createElement("a"), { href, download: name }).click();
-  URL.revokeObjectURL(href);
+	const href = URL.createObjectURL(new Blob([data], { type: "application/octet-stream" }));
+	Object.assign(document.createElement("a"), { href, download: name }).click();
+	URL.revokeObjectURL(href);
 }
 
 /** Tells screen readers about a change, at most once in 5 s. @param {WatchEvent[]} events */
 export function announce([{ kv }]) {
-  if (app.announcement) return;
-  app.announcement = `${label(atob(kv.key))} changed in revision ${kv.mod_revision}.`;
-  setTimeout(() => app.announcement = "", 5000);
+	if (app.announcement) return;
+	app.announcement = `${label(atob(kv.key))} changed in revision ${kv.mod_revision}.`;
+	setTimeout(() => app.announcement = "", 5000);
 }

@@ -12,147 +12,147 @@ const TXN_BYTES = 1e6;
 
 /** Runs a transaction, and returns the revision before it. @param {object[]} compare @param {object[]} success */
 async function transact(compare, success) {
-  const { succeeded, header } = await write("/v3/kv/txn", { compare, success });
-  if (!succeeded) throw new Error("Another client has changed a key since the preview. Cancel and try again.");
-  return header.revision - 1;
+	const { succeeded, header } = await write("/v3/kv/txn", { compare, success });
+	if (!succeeded) throw new Error("Another client has changed a key since the preview. Cancel and try again.");
+	return header.revision - 1;
 }
 
 /** Returns the first steps that fit into one transaction. @param {Step[]} steps */
 function firstBatch(steps) {
-  let bytes = 0;
-  return steps.slice(0, TXN_KEYS).filter(({ key, to }, i) => {
-    bytes += 2 * key.length + (to?.value.length ?? 0);
-    return i === 0 || bytes < TXN_BYTES;
-  });
+	let bytes = 0;
+	return steps.slice(0, TXN_KEYS).filter(({ key, to }, i) => {
+		bytes += 2 * key.length + (to?.value.length ?? 0);
+		return i === 0 || bytes < TXN_BYTES;
+	});
 }
 
 /** @param {Step[]} steps */
 const applyBatch = steps => transact(
-  steps.map(({ key, from }) => ({ key: btoa(key), target: "MOD", mod_revision: from?.revision ?? 0 })),
-  steps.map(({ key, from, to }) => to
-    ? { request_put: { key: btoa(key), value: btoa(to.value), lease: (from ?? to).lease } }
-    : { request_delete_range: { key: btoa(key) } }),
+	steps.map(({ key, from }) => ({ key: btoa(key), target: "MOD", mod_revision: from?.revision ?? 0 })),
+	steps.map(({ key, from, to }) => to
+		? { request_put: { key: btoa(key), value: btoa(to.value), lease: (from ?? to).lease } }
+		: { request_delete_range: { key: btoa(key) } }),
 );
 
 /** @param {Step} step */
 async function classify({ from, to }) {
-  if (from?.value === to?.value) return "unchanged";
-  if (from) return to ? "changed" : "deleted";
-  // Without its lease, a restored lock would never be released.
-  const isExpired = to?.lease && (await read("/v3/lease/timetolive", { ID: to.lease })).TTL < 0;
-  return isExpired ? "skipped (lease ended)" : "new";
+	if (from?.value === to?.value) return "unchanged";
+	if (from) return to ? "changed" : "deleted";
+	// Without its lease, a restored lock would never be released.
+	const isExpired = to?.lease && (await read("/v3/lease/timetolive", { ID: to.lease })).TTL < 0;
+	return isExpired ? "skipped (lease ended)" : "new";
 }
 
 /** @param {Record<string, Step[]>} groups */
 const groupsView = groups => Object.entries(groups).map(([kind, steps]) => html`<details ?open=${kind !== "unchanged"}>
-  <summary>${number(steps.length)} ${kind}</summary>
-  ${code(limited(steps, ({ key, from, to }) => html`<b>${label(key)}</b>  ${summary(from?.value, to?.value)}\n`))}
+	<summary>${number(steps.length)} ${kind}</summary>
+	${code(limited(steps, ({ key, from, to }) => html`<b>${label(key)}</b>  ${summary(from?.value, to?.value)}\n`))}
 </details>`);
 
 /** @param {string} verb @param {string} subject @param {Step[]} all @param {Undo} undo */
 async function preview(verb, subject, all, undo) {
-  /** @type {Record<string, Step[]>} */
-  const groups = {};
-  for (const step of all) (groups[await classify(step)] ??= []).push(step);
-  const steps = ["new", "changed", "deleted"].flatMap(kind => groups[kind] ?? []);
-  const [single] = all.length === 1 && verb !== "Upload" ? steps : [];
-  let written = 0;
-  let before = 0;
-  async function submit() {
-    while (written < steps.length) {
-      const batch = firstBatch(steps.slice(written));
-      const revision = await applyBatch(batch).catch(error => {
-        throw new Error(`Stopped after ${written} of ${plural(steps.length)}: ${error.message}`);
-      });
-      before ||= revision;
-      written += batch.length;
-    }
-    notify(`Changed ${plural(written)}.`, () => undo(before, new Set(steps.map(step => step.key))));
-  }
-  const body = [groupsView(groups), single && diffView(single.from?.value, single.to?.value)];
-  const kind = groups.deleted && "danger";
-  dialog({ title: `${verb} ${subject}`, body, confirm: steps.length ? verb : "", kind, submit });
+	/** @type {Record<string, Step[]>} */
+	const groups = {};
+	for (const step of all) (groups[await classify(step)] ??= []).push(step);
+	const steps = ["new", "changed", "deleted"].flatMap(kind => groups[kind] ?? []);
+	const [single] = all.length === 1 && verb !== "Upload" ? steps : [];
+	let written = 0;
+	let before = 0;
+	async function submit() {
+		while (written < steps.length) {
+			const batch = firstBatch(steps.slice(written));
+			const revision = await applyBatch(batch).catch(error => {
+				throw new Error(`Stopped after ${written} of ${plural(steps.length)}: ${error.message}`);
+			});
+			before ||= revision;
+			written += batch.length;
+		}
+		notify(`Changed ${plural(written)}.`, () => undo(before, new Set(steps.map(step => step.key))));
+	}
+	const body = [groupsView(groups), single && diffView(single.from?.value, single.to?.value)];
+	const kind = groups.deleted && "danger";
+	dialog({ title: `${verb} ${subject}`, body, confirm: steps.length ? verb : "", kind, submit });
 }
 
 /** @param {Bytes} key @param {number} revision */
 export async function restoreKey(key, revision) {
-  const step = { key, from: await readKey(key), to: await readKey(key, revision) };
-  await preview("Restore", `revision ${number(revision)}`, [step], before => restoreKey(key, before));
+	const step = { key, from: await readKey(key), to: await readKey(key, revision) };
+	await preview("Restore", `revision ${number(revision)}`, [step], before => restoreKey(key, before));
 }
 
 /** @param {Entry} from */
 export const deleteKey = from =>
-  preview("Delete", label(from.key), [{ key: from.key, from }], before => restoreKey(from.key, before));
+	preview("Delete", label(from.key), [{ key: from.key, from }], before => restoreKey(from.key, before));
 
 /** Returns the steps that replace the content of a folder. @param {Bytes} folder @param {Entry[]} wanted */
 async function stepsTo(folder, wanted) {
-  /** @type {Map<Bytes, Step>} */
-  const steps = new Map((await readFolder(folder)).map(from => [from.key, { key: from.key, from }]));
-  for (const to of wanted) steps.set(to.key, { ...steps.get(to.key), key: to.key, to });
-  return [...steps.values()];
+	/** @type {Map<Bytes, Step>} */
+	const steps = new Map((await readFolder(folder)).map(from => [from.key, { key: from.key, from }]));
+	for (const to of wanted) steps.set(to.key, { ...steps.get(to.key), key: to.key, to });
+	return [...steps.values()];
 }
 
 /** @param {Bytes} folder @param {number} revision @param {Set<Bytes>} [only] Limits an undo to the written keys. */
 async function restoreFolder(folder, revision, only) {
-  if (revision < 1) throw new Error("The first revision is 1.");
-  const steps = (await stepsTo(folder, await readFolder(folder, revision))).filter(({ key }) => only?.has(key) ?? true);
-  await preview("Restore", `revision ${number(revision)}`, steps, restoreFolder.bind(null, folder));
+	if (revision < 1) throw new Error("The first revision is 1.");
+	const steps = (await stepsTo(folder, await readFolder(folder, revision))).filter(({ key }) => only?.has(key) ?? true);
+	await preview("Restore", `revision ${number(revision)}`, steps, restoreFolder.bind(null, folder));
 }
 
 export const promptRestore = ({ folder } = route) => dialog({
-  title: `Restore ${label(folder) || "the store"}`,
-  body: field("Revision, as listed in Changes", "revision", "number"),
-  confirm: "Preview",
-  submit: ({ revision }) => restoreFolder(folder, Number(revision)),
+	title: `Restore ${label(folder) || "the store"}`,
+	body: field("Revision, as listed in Changes", "revision", "number"),
+	confirm: "Preview",
+	submit: ({ revision }) => restoreFolder(folder, Number(revision)),
 });
 
 export async function deleteFolder({ folder } = route) {
-  const { keys, count, revision } = await readPage(folder, { limit: 10, values: "false" });
-  const needsName = count > keys.length;
-  dialog({
-    title: `Delete ${plural(count)} in ${label(folder)}`,
-    body: [
-      code([keys.map(({ key }) => `${label(key)}\n`), when(needsName, "…")]),
-      when(needsName, field(`Type ${label(folder)} to confirm`, "name")),
-    ],
-    confirm: "Delete",
-    kind: "danger",
-    async submit({ name }) {
-      if (needsName && name !== label(folder)) throw new Error("The name does not match.");
-      const unchanged = { ...range(folder), target: "MOD", result: "LESS", mod_revision: revision + 1 };
-      const before = await transact([unchanged], [{ request_delete_range: range(folder) }]);
-      notify(`Deleted ${plural(count)}.`, () => restoreFolder(folder, before));
-    },
-  });
+	const { keys, count, revision } = await readPage(folder, { limit: 10, values: "false" });
+	const needsName = count > keys.length;
+	dialog({
+		title: `Delete ${plural(count)} in ${label(folder)}`,
+		body: [
+			code([keys.map(({ key }) => `${label(key)}\n`), when(needsName, "…")]),
+			when(needsName, field(`Type ${label(folder)} to confirm`, "name")),
+		],
+		confirm: "Delete",
+		kind: "danger",
+		async submit({ name }) {
+			if (needsName && name !== label(folder)) throw new Error("The name does not match.");
+			const unchanged = { ...range(folder), target: "MOD", result: "LESS", mod_revision: revision + 1 };
+			const before = await transact([unchanged], [{ request_delete_range: range(folder) }]);
+			notify(`Deleted ${plural(count)}.`, () => restoreFolder(folder, before));
+		},
+	});
 }
 
 /** @param {string} name @param {Bytes} bytes */
 const jsonField = (name, bytes) => toText(bytes) === null ? { [`${name}64`]: btoa(bytes) } : { [name]: toText(bytes) };
 
 export async function downloadFolder({ folder, revision } = route) {
-  const entries = (await readFolder(folder, revision))
-    .map(({ key, value }) => ({ ...jsonField("key", key.slice(folder.length)), ...jsonField("value", value) }));
-  download(`${label(folder).replace(/\/$/, "") || "store"}.json`, JSON.stringify(entries, null, 2));
+	const entries = (await readFolder(folder, revision))
+		.map(({ key, value }) => ({ ...jsonField("key", key.slice(folder.length)), ...jsonField("value", value) }));
+	download(`${label(folder).replace(/\/$/, "") || "store"}.json`, JSON.stringify(entries, null, 2));
 }
 
 /** @param {Bytes} folder @param {any} json */
 function parseUpload(folder, json) {
-  const items = json.constructor === Object ? Object.entries(json).map(([key, value]) => ({ key, value })) : json;
-  return [...items].map(item => {
-    if (typeof (item.key ?? item.key64) !== "string" || typeof (item.value ?? item.value64) !== "string") {
-      throw new Error("Each name and each value must be a string.");
-    }
-    const { key, value } = toEntry(item);
-    return { key: folder + key, value, revision: 0 };
-  });
+	const items = json.constructor === Object ? Object.entries(json).map(([key, value]) => ({ key, value })) : json;
+	return [...items].map(item => {
+		if (typeof (item.key ?? item.key64) !== "string" || typeof (item.value ?? item.value64) !== "string") {
+			throw new Error("Each name and each value must be a string.");
+		}
+		const { key, value } = toEntry(item);
+		return { key: folder + key, value, revision: 0 };
+	});
 }
 
 export const promptUpload = ({ folder } = route) => dialog({
-  title: `Upload to ${label(folder) || "the store"}`,
-  body: field("A downloaded folder, or a JSON object of names and values", "file", "file"),
-  confirm: "Preview",
-  async submit({ file }) {
-    const steps = await stepsTo(folder, parseUpload(folder, JSON.parse(await file.text())));
-    await preview("Upload", file.name, steps.filter(step => step.to), restoreFolder.bind(null, folder));
-  },
+	title: `Upload to ${label(folder) || "the store"}`,
+	body: field("A downloaded folder, or a JSON object of names and values", "file", "file"),
+	confirm: "Preview",
+	async submit({ file }) {
+		const steps = await stepsTo(folder, parseUpload(folder, JSON.parse(await file.text())));
+		await preview("Upload", file.name, steps.filter(step => step.to), restoreFolder.bind(null, folder));
+	},
 });
