@@ -1,0 +1,104 @@
+// Browsing and live updates.
+import assert from "node:assert/strict";
+import { execSync } from "node:child_process";
+import { scenario } from "../harness.js";
+import { until } from "../member.js";
+
+scenario("a new user creates the first key", {}, async ({ member, open }) => {
+  const tab = await open();
+  const response = await tab.page.goto(member.url);
+  assert.match(response.headers()["content-security-policy"], /default-src 'none'.*trusted-types lit-html/);
+  await tab.click("Create the first key");
+  await tab.fill("Name", "app/name");
+  await tab.save("shop");
+  await tab.row("app/").waitFor();
+  assert.deepEqual(await member.content(), { "app/name": "shop" });
+});
+
+scenario("a key of another client appears and disappears", {}, async ({ member, open, figure }) => {
+  const tab = await open("keys/app/");
+  await tab.sees("No keys here");
+  const start = Date.now();
+  execSync(`curl -fsS -X PUT -d shop ${member.url}/kv/app/name`);
+  await tab.page.waitForFunction(() => document.querySelector("[data-row]"));
+  figure(`a key written with curl appears after ${Date.now() - start} ms`);
+  await tab.click("As curl");
+  assert.match(execSync(`${await tab.top.locator("pre").first().innerText()} -fsS`).toString(), /app\/name/);
+  await tab.click("Close");
+  await member.delete("app/name");
+  await tab.sees("No keys here");
+});
+
+scenario("a write between the list and the watch appears", {}, async ({ member, open }) => {
+  const tab = await open();
+  let write;
+  await tab.page.route(/delimiter/, async route => {
+    if (write) return route.continue();
+    const response = await route.fetch();
+    await (write = member.put("late", "1"));
+    await route.fulfill({ response });
+  });
+  await tab.goto("");
+  await tab.row("late").waitFor();
+});
+
+scenario("hostile names and values work", {}, async ({ member, open }) => {
+  const markup = "<img src=x onerror=alert(1)>";
+  const paths = {
+    "/a/": ["/", "a/", "/a/"],
+    "../..": ["../", ".."],
+    "100% a+b?#": ["100% a+b?#"],
+    "\xff\0/\xfe": ["\\xff\\x00/", "\\xfe"],
+    [markup]: [markup],
+  };
+  const tab = await open("");
+  for (const [key, names] of Object.entries(paths)) {
+    await member.put(key, markup);
+    await tab.click("store");
+    for (const name of names) await tab.row(name).click();
+    await tab.page.reload();
+    await tab.seesValue(markup);
+    await tab.click("Edit");
+    await tab.save(`${markup}!`);
+    await tab.sees("Saved as revision");
+    assert.equal(await tab.page.locator("main img").count(), 0);
+  }
+  assert.deepEqual(await member.content(), Object.fromEntries(Object.keys(paths).map(key => [key, `${markup}!`])));
+});
+
+scenario("a search lists matches in the folder first", {}, async ({ member, open }) => {
+  for (const key of ["app/db/host", "app/host", "app/port", "host"]) await member.put(key, "");
+  const tab = await open("keys/app/");
+  await tab.press("/", ..."host");
+  await tab.page.reload();
+  await tab.sees("2 found in 3 names");
+  assert.deepEqual(await tab.page.locator(".list b").allInnerTexts(), ["app/host", "app/db/host"]);
+});
+
+scenario("the page recovers after a restart", { failures: /net::|503|WebSocket/ }, async ({ member, open }) => {
+  await member.put("before", "1");
+  const tabs = [await open(""), await open("changes/")];
+  for (const tab of tabs) await tab.row("before").waitFor();
+  await member.kill();
+  for (const tab of tabs) await tab.sees("Reconnecting");
+  await member.start();
+  await member.put("after", "2");
+  for (const tab of tabs) {
+    await tab.row("after").waitFor();
+    await tab.sees("live");
+    assert.equal(await tab.page.locator("[data-row]").count(), 2);
+  }
+});
+
+scenario("a hidden tab closes its watch, and recovers after a compaction", {}, async ({ member, open }) => {
+  const streams = async () => (await (await fetch(`${member.url}/debug/pipeline`)).json()).watches?.streams_total;
+  await member.put("key", "first");
+  const tab = await open("changes/");
+  await tab.sees("first");
+  await tab.setHidden(true);
+  await until(async () => await streams() === 0);
+  await member.put("key", "second");
+  await member.call("kv/compaction", { revision: await member.put("key", "third") });
+  await tab.setHidden(false);
+  await tab.sees("third", "compacted");
+});

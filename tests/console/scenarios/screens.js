@@ -1,0 +1,113 @@
+// Changes, Leases and Health, and the keyboard on all screens.
+import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import { writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { scenario } from "../harness.js";
+import { until } from "../member.js";
+import { inspect } from "../picture.js";
+
+scenario("Changes pauses, undoes a change, and lists earlier changes", {}, async ({ member, open }) => {
+  await member.put("oldest", "");
+  await member.fill(250, i => [`many/${i}`, ""]);
+  for (const value of ["one", "two"]) await member.put("key", value);
+  const tab = await open("changes/");
+  await tab.sees("one → two");
+  await tab.press("Space");
+  await member.put("during", "");
+  await tab.sees("1 received");
+  assert.equal(await tab.row("during").count(), 0);
+  await tab.press("Space");
+  await tab.row("during").waitFor();
+  await tab.click(/one → two/, "Undo this change", "Restore");
+  await tab.sees("two → one");
+  await tab.click("Earlier changes");
+  await tab.row("oldest").waitFor();
+});
+
+scenario("Leases shows the holders of locks, and revokes a lease", {}, async ({ member, open }) => {
+  for (const [ID, name] of [["9223372036854775807", "first"], ["9223372036854775806", "second"]]) {
+    await member.call("lease/grant", { ID, TTL: 3600 });
+    await member.put(`job/${BigInt(ID).toString(16)}`, name, ID);
+  }
+  await fetch(`${member.url}/lock/state`, { method: "PUT", body: "terraform" });
+  await member.fill(2, i => [`list/${i}`, "item"]);
+  const tab = await open("leases");
+  await tab.sees("held by first", "1 waiting", "held by terraform");
+  assert.equal(await tab.page.getByText("held by").count(), 2);
+  await tab.control("Revoke").last().click();
+  await tab.sees("This deletes 1 key", "job/7fffffffffffffff");
+  await tab.click("Revoke");
+  await tab.sees("held by second");
+});
+
+/** A command that mounts a small file system on the current directory, and then runs its arguments. */
+const onSmallDisk = ["unshare", "-Urm", "sh", "-c", 'mount -t tmpfs -o size=64m - . && cd "$PWD" && exec "$@"', "sh"];
+const skip = spawnSync("env", [...onSmallDisk, "true"], { cwd: tmpdir() }).status !== 0;
+if (skip) console.log("skipped: console: the scenario with a full disk cannot mount a file system here");
+
+const fullDisk = { wrapper: onSmallDisk, skip, failures: /50[37]/ };
+scenario("with a full disk, Health shows the finding of doctor", fullDisk, async ({ member, open }) => {
+  const filler = `/proc/${member.process.pid}/cwd/filler`;
+  assert.throws(() => writeFileSync(filler, Buffer.alloc(64 << 20)), { code: "ENOSPC" });
+  let finding;
+  await until(async () => {
+    await fetch(`${member.url}/kv/large`, { method: "PUT", body: "x".repeat(1e6) });
+    const { stdout } = spawnSync(process.env.REVGATE, ["doctor", "--json", `--endpoint=${member.url}`]);
+    return finding = JSON.parse(stdout).members[0].findings.find(({ code }) => code === "disk_full");
+  });
+  const tab = await open("health");
+  await tab.sees(finding.sentence, finding.advice, "Queue: problem");
+  await inspect(tab, "health-disk-full");
+});
+
+/** Presses Tab until a control has the focus, and then Enter. */
+async function activate(tab, name) {
+  await until(async () => {
+    await tab.press("Tab");
+    return tab.control(name).evaluate(element => element === document.activeElement);
+  });
+  await tab.press("Enter");
+}
+
+scenario("each screen works with the keyboard alone", {}, async ({ member, open }) => {
+  await member.call("lease/grant", { ID: 1, TTL: 3600 });
+  await member.put("app/key", "old");
+  const tab = await open("");
+  await tab.row("app/").waitFor();
+  await tab.press("ArrowDown", "ArrowRight");
+  await tab.row("key").waitFor();
+  await tab.press("ArrowDown");
+  // The focus stays on its key when a row is inserted above it.
+  await member.put("app/above", "");
+  await tab.row("above").waitFor();
+  await tab.press("Enter", "e");
+  await tab.seesValue("old");
+  await tab.press("Control+a", ..."new", "Control+Enter");
+  await tab.sees("+ new");
+  await tab.press("Control+Enter");
+  await tab.sees("Saved as revision");
+  await tab.press("h");
+  await tab.sees("old → new");
+  await tab.press("?");
+  await tab.sees("Keyboard shortcuts");
+  await tab.press("Escape");
+
+  await activate(tab, "Changes");
+  await tab.sees("old → new");
+  await tab.press("ArrowDown", "Enter");
+  await tab.sees("- old");
+  await tab.press("Escape");
+
+  for (const name of ["Leases", "Revoke"]) await activate(tab, name);
+  await tab.sees("This deletes");
+  await activate(tab, "Revoke");
+  await tab.sees("Revoked the lease");
+
+  for (const name of ["Health", "Compact…"]) await activate(tab, name);
+  await tab.press("3", "Enter");
+  await tab.sees("from revision 3");
+
+  for (const name of ["Users", "Turn on…"]) await activate(tab, name);
+  await tab.sees("Password of root");
+});

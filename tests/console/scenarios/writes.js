@@ -1,0 +1,143 @@
+// Writes must neither lose nor damage data.
+import assert from "node:assert/strict";
+import { scenario } from "../harness.js";
+
+const LEASE = "9223372036854775807";
+
+scenario("two tabs edit one key and lose nothing", { failures: /412/ }, async ({ member, open }) => {
+  await member.put("key", "original");
+  const [first, second] = [await open("keys/key?edit"), await open("keys/key?edit")];
+  await second.fill("Value", "second text");
+  await first.save("first text");
+  await second.sees("changed since you started");
+  await second.click("Review and save", "Save");
+  await second.sees("+ first text", "+ second text");
+  await second.click("Keep editing");
+  await second.seesValue("second text");
+  await second.click("Review and save", "Save");
+  await second.sees("+ first text");
+  await member.put("key", "third text");
+  await second.click("Overwrite with mine");
+  await second.sees("+ third text");
+  assert.deepEqual(await member.content(), { key: "third text" });
+  await second.click("Overwrite with mine");
+  await first.seesValue("second text");
+});
+
+scenario("a new key does not replace an existing one", { failures: /412/ }, async ({ member, open }) => {
+  await member.put("a.json", "{}");
+  const tab = await open("keys/?new");
+  await tab.fill("Name", "a.json");
+  await tab.fill("Value", "{");
+  await tab.click("Review and save");
+  await tab.sees("not valid JSON");
+  await tab.click("Save", "Use current");
+  await tab.seesValue("{}");
+});
+
+scenario("edits keep line endings, byte order marks, binary data and leases", {}, async ({ member, open }) => {
+  await member.call("lease/grant", { ID: LEASE, TTL: 3600 });
+  const cases = [
+    ["windows", "\xef\xbb\xbfa\r\n", "ä\n", "\xef\xbb\xbfa\r\n\xc3\xa4\r\n"],
+    ["mixed", "a\r\nb\n", "63", "a\r\nb\nc"],
+    ["binary", "\0\xff", "80", "\0\xff\x80"],
+  ];
+  const tab = await open("");
+  for (const [key, before, typed, after] of cases) {
+    await member.put(key, before, LEASE);
+    await tab.row(key).click();
+    await tab.click("Edit");
+    await tab.save(await tab.page.getByLabel("Value").inputValue() + typed);
+    await tab.sees("Saved as revision");
+    assert.equal((await member.content())[key], after);
+  }
+  await tab.click("Undo", "Restore");
+  await tab.seesValue("00 ff\n");
+  assert.equal((await member.call("lease/timetolive", { ID: LEASE, keys: true })).keys.length, cases.length);
+});
+
+scenario("a draft survives navigation", {}, async ({ member, open }) => {
+  await member.put("key", "stored");
+  const tab = await open("keys/key?edit");
+  await tab.fill("Value", "draft");
+  await tab.click("Users");
+  await tab.page.goBack();
+  await tab.seesValue("draft");
+  await tab.click("Discard", "Edit");
+  await tab.seesValue("stored");
+});
+
+scenario("the history restores a deleted key", { failures: /404/ }, async ({ member, open }) => {
+  for (const value of ["one", "two"]) await member.put("key", value);
+  const tab = await open("keys/key");
+  await tab.click("Delete");
+  await tab.sees("1 deleted");
+  await tab.click("Delete", "History");
+  await tab.row("2").click();
+  await tab.click("Restore this version", "Restore");
+  await tab.row("5").waitFor();
+  assert.deepEqual(await member.content(), { key: "one" });
+});
+
+scenario("a folder of 300 keys is deleted and restored", {}, async ({ member, open }) => {
+  await member.fill(300, i => [`app/${i}\xff`, `\0${i}`]);
+  // These values do not fit into one transaction.
+  for (const i of [0, 1, 2]) await member.put(`app/${i}\xff`, "x".repeat(700_000));
+  await member.put("app0", "outside");
+  const content = await member.content();
+  const tab = await open("keys/app/");
+  await tab.menu("Delete folder…");
+  await tab.fill("to confirm", "other/");
+  await tab.click("Delete");
+  await tab.sees("does not match");
+  await tab.fill("to confirm", "app/");
+  await tab.click("Delete");
+  await tab.sees("No keys here");
+  assert.deepEqual(await member.content(), { app0: "outside" });
+  await tab.click("Undo");
+  await tab.sees("300 new");
+  await tab.click("Restore");
+  await tab.sees("Changed 300 keys");
+  assert.deepEqual(await member.content(), content);
+});
+
+scenario("a change after the preview stops a delete and a restore", {}, async ({ member, open }) => {
+  await member.call("lease/grant", { ID: LEASE, TTL: 3600 });
+  await member.put("app/lock", "", LEASE);
+  const revision = await member.put("app/a", "1");
+  await member.call("lease/revoke", { ID: LEASE });
+  const tab = await open("keys/app/");
+  await tab.menu("Delete folder…");
+  await tab.sees("Delete 1 key");
+  await member.put("app/b", "2");
+  await tab.click("Delete");
+  await tab.sees("Another client");
+  await tab.click("Cancel");
+  await tab.menu("Restore…");
+  await tab.fill("Revision", String(revision));
+  await tab.click("Preview");
+  await tab.sees("1 deleted", "1 skipped (lease ended)");
+  await member.put("app/b", "3");
+  await tab.click("Restore");
+  await tab.sees("Another client");
+  assert.deepEqual(await member.content(), { "app/a": "1", "app/b": "3" });
+});
+
+scenario("a downloaded folder is uploaded to another one", {}, async ({ member, open }) => {
+  const content = { "a/\xff": "\0\xfe", "a/same": "1", "a/x": "", "b/same": "1", "b/x": "old", "b/own": "2" };
+  for (const pair of Object.entries(content)) await member.put(...pair);
+  const tab = await open("keys/a/");
+  const [download] = await Promise.all([tab.page.waitForEvent("download"), tab.menu("Download as JSON")]);
+  await tab.goto("keys/b/");
+  await tab.menu("Upload…");
+  await tab.page.setInputFiles("[type=file]", await download.path());
+  await tab.click("Preview");
+  await tab.sees("1 new", "1 changed", "1 unchanged");
+  await tab.click("Upload");
+  await tab.sees("Changed 2 keys");
+  assert.deepEqual(await member.content(), { ...content, "b/\xff": "\0\xfe", "b/x": "" });
+  await member.put("b/own", "3");
+  await tab.click("Undo", "Restore");
+  await tab.row("x").getByText("old").waitFor();
+  assert.deepEqual(await member.content(), { ...content, "b/own": "3" });
+});
