@@ -144,6 +144,7 @@ pub(super) fn read(
     if find_flag(command, CONFIG_FILE).is_none() {
         return Ok(MergedFlags { matches: root.clone().try_get_matches_from(args)?, ..MergedFlags::default() });
     }
+    args.iter_mut().skip(flags_begin).for_each(|arg| add_second_dash(command, arg));
     let mut warnings = remove_etcd_flags(command, &mut args, flags_begin);
     let given = root.clone().try_get_matches_from(&args)?;
     let given = innermost(&given);
@@ -189,6 +190,15 @@ pub(super) fn read(
     };
     let settings = settings_flags(command).map(setting).collect();
     Ok(MergedFlags { matches, settings, warnings })
+}
+
+/// Changes `-name` to `--name` if it is a known flag. etcd accepts both forms.
+fn add_second_dash(command: &Command, arg: &mut OsString) {
+    let Some(flag) = arg.to_str().and_then(|arg| arg.strip_prefix('-')) else { return };
+    let name = flag.split('=').next().unwrap_or(flag);
+    if find_flag(command, name).is_some() || etcd_flags::reason_for_no_effect(name).is_some() {
+        *arg = format!("--{flag}").into();
+    }
 }
 
 /// Returns the subcommand that the first words of the command line select, and the number of these words.

@@ -242,3 +242,12 @@ fn sizes_and_retentions_may_have_units() {
     let expected = "quota-backend-bytes in FILE line 1: \"8GB\": expected a number of bytes, or a size such as";
     assert!(error.starts_with(expected), "{error}");
 }
+
+#[test]
+fn accepts_flags_with_a_single_dash() {
+    let flags = ["-log-level", "warn", "-name=a", "-enable-pprof", "-quota-backend-bytes=-1"];
+    let merged = read_with("", &flags, &[]).expect("valid flags");
+    let values = ["log-level", "name", "quota-backend-bytes"].map(|name| setting(&merged, name).0);
+    assert_eq!(values, [Some("warn"), Some("a"), Some("-1")]);
+    assert_eq!(merged.warnings.len(), 1);
+}
