@@ -78,8 +78,10 @@ impl LeaseTable {
         }
         self.detach(key);
         if let Some(lease) = self.leases.get_mut(&id) {
+            // The key of a request shares its buffer with the value, which must not stay in memory.
+            let key = Bytes::copy_from_slice(key);
             lease.keys.insert(key.clone());
-            self.lease_of.insert(key.clone(), id);
+            self.lease_of.insert(key, id);
         }
         Ok(())
     }

@@ -265,3 +265,12 @@ fn refuses_more_leases_than_the_limit() {
     lessor.revoke(1).unwrap();
     lessor.grant(-1, 10).unwrap();
 }
+
+#[test]
+fn an_attached_key_does_not_keep_its_request_in_memory() {
+    let (_, lessor) = primary();
+    lessor.grant(7, 10).unwrap();
+    let request = key("key and value");
+    lessor.attach(&request.slice(..3), 7).unwrap();
+    assert!(request.is_unique());
+}

@@ -252,9 +252,10 @@ impl WatchSession {
 fn watch_spec(request: WatchCreateRequest) -> WatchSpec {
     let filters = |kind: FilterType| request.filters.contains(&(kind as i32));
     let (no_put, no_delete) = (filters(FilterType::Noput), filters(FilterType::Nodelete));
-    let key = if request.key.is_empty() { Bytes::from_static(b"\0") } else { request.key };
+    let key: &[u8] = if request.key.is_empty() { b"\0" } else { &request.key };
     WatchSpec {
-        range: KeyRange::new(key, request.range_end),
+        // The keys are copied, so that the watch does not keep the buffer of the request in memory.
+        range: KeyRange::new(Bytes::copy_from_slice(key), Bytes::copy_from_slice(&request.range_end)),
         start_revision: request.start_revision,
         progress_notify: request.progress_notify,
         no_put,
