@@ -3,7 +3,8 @@
 use std::{collections::HashMap, error::Error, io, iter, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream::BoxStream};
-use hyper::{Uri, http::uri::PathAndQuery};
+use http_body_util::BodyExt as _;
+use hyper::{Response, Uri, http::uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use prost::Message;
@@ -16,11 +17,12 @@ use tokio::{
 use tokio_util::either::Either;
 use tonic::{
     ConnectError, Request, Status,
+    body::Body,
     client::Grpc,
     transport::{Channel, Endpoint},
 };
 use tonic_prost::ProstCodec;
-use tower::service_fn;
+use tower::{service_fn, util::MapResponse};
 
 use super::protocol::{self, CONTROL_PATH, LOG_PATH, SNAPSHOT_PATH};
 use crate::{
@@ -34,6 +36,8 @@ use crate::{
 
 /// Minimum time between two attempts to open a connection. Calls fail at once in between.
 const CONNECT_PAUSE: Duration = Duration::from_millis(50);
+
+type PeerChannel = MapResponse<Channel, fn(Response<Body>) -> Response<Body>>;
 
 #[derive(Debug)]
 pub(super) struct GrpcTransport {
@@ -63,7 +67,7 @@ impl GrpcTransport {
             .connect_with_connector_lazy(service_fn(move |_| Arc::clone(&connector).connect().map_ok(TokioIo::new)))
     }
 
-    fn prepare<T>(&self, to: u64, path: &'static str, message: T) -> (Grpc<Channel>, Request<T>, PathAndQuery) {
+    fn prepare<T>(&self, to: u64, path: &'static str, message: T) -> (Grpc<PeerChannel>, Request<T>, PathAndQuery) {
         let mut channels = self.channels.lock();
         if !channels.contains_key(&(to, path)) {
             channels.retain(|(id, _), _| !self.members.is_removed(*id));
@@ -71,7 +75,7 @@ impl GrpcTransport {
         let channel = channels.entry((to, path)).or_insert_with(|| self.new_channel(to)).clone();
         let mut request = Request::new(message);
         protocol::identify(request.metadata_mut(), &self.members, to);
-        (Grpc::new(channel), request, PathAndQuery::from_static(path))
+        (Grpc::new(MapResponse::new(channel, without_status_details)), request, PathAndQuery::from_static(path))
     }
 
     pub(super) fn unary<R: Message + Default + 'static>(
@@ -117,6 +121,20 @@ impl Transport for GrpcTransport {
     fn snapshot(&self, to: u64, chunk: pb::SnapshotChunk) -> PeerCall<pb::SnapshotResponse> {
         self.unary(to, SNAPSHOT_PATH, chunk)
     }
+}
+
+/// Removes the details of the status from headers and trailers. Members send no details, and tonic panics if they are
+/// not valid base64.
+fn without_status_details(mut response: Response<Body>) -> Response<Body> {
+    response.headers_mut().remove(Status::GRPC_STATUS_DETAILS);
+    response.map(|body| {
+        Body::new(body.map_frame(|mut frame| {
+            if let Some(trailers) = frame.trailers_mut() {
+                trailers.remove(Status::GRPC_STATUS_DETAILS);
+            }
+            frame
+        }))
+    })
 }
 
 fn peer_error(status: Status) -> PeerError {
@@ -169,5 +187,27 @@ impl Connector {
             }
             _ => Err(io::Error::other("the URL must use https if --peer-cert-file is set, and http otherwise")),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use http_body_util::Full;
+    use hyper::HeaderMap;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn malformed_status_details_do_not_reach_tonic() {
+        let status = [(Status::GRPC_STATUS, "3"), (Status::GRPC_STATUS_DETAILS, "!")];
+        let headers: HeaderMap = status.into_iter().map(|(name, value)| (name, value.parse().unwrap())).collect();
+        let body = Full::from("x").with_trailers(std::future::ready(Some(Ok(headers.clone()))));
+        let mut response = Response::new(Body::new(body));
+        *response.headers_mut() = headers;
+        let (head, body) = without_status_details(response).into_parts();
+        assert!(Status::from_header_map(&head.headers).is_some());
+        assert!(Status::from_header_map(body.collect().await.unwrap().trailers().unwrap()).is_some());
     }
 }
