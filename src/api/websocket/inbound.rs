@@ -81,6 +81,10 @@ impl<C> Inbound<C> {
     fn begin_frame(&mut self, header: &FrameHeader, payload_bytes: u64) -> io::Result<()> {
         self.frame_bytes = payload_bytes;
         if matches!(header.opcode, OpCode::Control(_)) {
+            // The library checks the size of a control frame only after it has buffered the frame.
+            if payload_bytes > SMALL_BYTES_MAX as u64 {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "a control frame is too large"));
+            }
             return Ok(());
         }
         if self.is_last_frame {
@@ -176,6 +180,13 @@ mod tests {
                 connection.received(end).unwrap();
                 assert!(connection.memory.is_none());
             }
+        }
+    }
+
+    #[test]
+    fn refuses_a_large_control_frame_at_its_header() {
+        for first in [0x88, 0x89, 0x8a] {
+            assert!(inbound(&Budget::new(LARGE_BYTES)).received(&frame(first, LARGE_BYTES)[..20]).is_err());
         }
     }
 
