@@ -3,20 +3,33 @@
 //! The h2 library flushes a connection after almost every response. Each flush would be a system call that wakes the
 //! client. [`WriteCollector`] keeps written bytes until the other ready tasks of the thread have run, so that their
 //! responses share one write.
+//!
+//! gRPC's Go client sends a ping after almost every response, to estimate the bandwidth. Like a delayed ACK in TCP, the
+//! acknowledgement waits briefly for the next response. With etcd's `benchmark`, this saves about 10 % of the server's
+//! CPU time, and 15 % of the client's.
 
 use std::{
     io::{self, IoSlice},
     pin::Pin,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use bytes::{Buf as _, BytesMut};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    time::{Sleep, sleep},
+};
 
 /// Maximum number of bytes that are kept for the next write. Larger writes go directly to the connection.
 const COLLECTED_BYTES_MAX: usize = 16 * 1024;
 /// First bytes of every HTTP/2 connection. No request of HTTP/1.1 begins with them.
 const HTTP2_PREFACE_START: &[u8] = b"PRI";
+/// Header of the frame that acknowledges a ping.
+const PING_ACK_HEADER: &[u8] = &[0, 0, PING_PAYLOAD_BYTES as u8, 6, 1, 0, 0, 0, 0];
+const PING_PAYLOAD_BYTES: usize = 8;
+/// Longest time that the acknowledgement of a ping waits for other frames.
+const PING_ACK_DELAY: Duration = Duration::from_millis(25);
 
 /// A connection that delays small writes until its next read. Each poll of the connection begins with a read, and a
 /// flush schedules a poll. Over HTTP/1.1, writes are not delayed.
@@ -28,11 +41,13 @@ pub(crate) struct WriteCollector<C> {
     collected: BytesMut,
     /// True if the kernel did not accept all collected bytes.
     is_blocked: bool,
+    /// Timer that runs while only the acknowledgement of a ping is collected.
+    ack_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<C: AsyncWrite + Unpin> WriteCollector<C> {
     pub(crate) fn new(connection: C) -> WriteCollector<C> {
-        WriteCollector { connection, is_http2: None, collected: BytesMut::new(), is_blocked: false }
+        WriteCollector { connection, is_http2: None, collected: BytesMut::new(), is_blocked: false, ack_timer: None }
     }
 
     /// Returns true if a write of this size is delayed.
@@ -40,7 +55,16 @@ impl<C: AsyncWrite + Unpin> WriteCollector<C> {
         self.is_http2 == Some(true) && self.collected.len() + bytes <= COLLECTED_BYTES_MAX
     }
 
+    /// Returns true if only the acknowledgement of a ping is collected, and it is not due yet. The task is then woken
+    /// when it is due.
+    fn delays_ack(&mut self, context: &mut Context<'_>) -> bool {
+        self.collected.strip_prefix(PING_ACK_HEADER).is_some_and(|payload| payload.len() == PING_PAYLOAD_BYTES)
+            && !self.is_blocked
+            && self.ack_timer.get_or_insert_with(|| Box::pin(sleep(PING_ACK_DELAY))).as_mut().poll(context).is_pending()
+    }
+
     fn write_collected(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.ack_timer = None;
         while !self.collected.is_empty() {
             let written = Pin::new(&mut self.connection).poll_write(context, &self.collected);
             self.is_blocked = written.is_pending();
@@ -55,7 +79,9 @@ impl<C: AsyncWrite + Unpin> WriteCollector<C> {
 
 impl<C: AsyncRead + AsyncWrite + Unpin> AsyncRead for WriteCollector<C> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if let Poll::Ready(Err(error)) = self.write_collected(context) {
+        if !self.delays_ack(context)
+            && let Poll::Ready(Err(error)) = self.write_collected(context)
+        {
             return Poll::Ready(Err(error));
         }
         let before = into.filled().len();
@@ -94,6 +120,9 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for WriteCollector<C> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.delays_ack(context) {
+            return Pin::new(&mut self.connection).poll_flush(context);
+        }
         if !self.collected.is_empty() && !self.is_blocked {
             // The task runs again after all tasks that are ready now. It then calls `poll_read`, which writes the
             // collected bytes.
@@ -148,6 +177,26 @@ mod tests {
         let mut rest = Vec::new();
         client.read_to_end(&mut rest).await.unwrap();
         assert!(rest.starts_with(b"threex") && rest.ends_with(b"xfour"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_acknowledgement_of_a_ping_waits_for_a_response_or_the_timer() {
+        let (mut connection, mut client) = connection(b"PRI * HTTP/2.0", 1 << 20).await;
+        let ack = [PING_ACK_HEADER, &[7; PING_PAYLOAD_BYTES]].concat();
+        let mut received = [0; 64];
+        for (response, delay) in [(&b"response"[..], Duration::ZERO), (b"", PING_ACK_DELAY)] {
+            let began = tokio::time::Instant::now();
+            connection.write_all(&ack).await.unwrap();
+            connection.flush().await.unwrap();
+            assert!(connection.read_u8().now_or_never().is_none());
+            assert!(client.read(&mut received).now_or_never().is_none());
+            connection.write_all(response).await.unwrap();
+            let bytes = tokio::select! {
+                _ = connection.read_u8() => panic!("the client has sent nothing"),
+                bytes = client.read(&mut received) => bytes.unwrap(),
+            };
+            assert_eq!((bytes, began.elapsed()), (ack.len() + response.len(), delay));
+        }
     }
 
     #[tokio::test]

@@ -1,0 +1,91 @@
+#!/usr/bin/env python3
+"""Compares servers over gRPC with etcd's `benchmark` tool: 64 clients on 8 connections. Prints medians.
+
+    go build -C tests/etcd -o "$PWD/target/ci/bin/" go.etcd.io/etcd/v3/tools/benchmark
+    benches/grpc.py "$(.ci/fetch-etcd)" "target/release/revgate serve"
+
+The servers take turns, and each measurement uses a new store. Ratios refer to the first server.
+"""
+
+import argparse
+import contextlib
+import os
+import re
+import resource
+import socket
+import statistics
+import subprocess
+import tempfile
+import time
+import urllib.request
+from pathlib import Path
+
+WRITE_FLAGS = ["--key-size=32", "--val-size=256", "--key-space-size=100000"]
+WORKLOADS = {"put": ["put", *WRITE_FLAGS], "txn-put": ["txn-put", *WRITE_FLAGS], "range": ["range", "key"]}
+COLUMNS = ["requests/s", "p99, ms", "server CPU, µs", "client CPU, µs"]
+
+
+def free_url():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return f"http://127.0.0.1:{listener.getsockname()[1]}"
+
+
+@contextlib.contextmanager
+def running(command):
+    """Starts a server, and writes the key that `range` reads. Yields the URL and the process ID."""
+    url = free_url()
+    with tempfile.TemporaryDirectory() as data:
+        flags = [f"--data-dir={data}", f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
+        server = subprocess.Popen([*command.split(), *flags], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        try:
+            while not put_key(url):
+                assert server.poll() is None, f"failed to start: {command}"
+                time.sleep(0.02)
+            yield url, server.pid
+        finally:
+            server.kill()
+            server.wait()
+
+
+def put_key(url):
+    with contextlib.suppress(OSError):
+        return urllib.request.urlopen(f"{url}/v3/kv/put", b'{"key":"a2V5","value":"%s"}' % (b"AAAA" * 85)).read()
+
+
+def cpu_seconds(pid):
+    """Returns the CPU time of the server, and of all clients that have exited."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    clients = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK"), clients.ru_utime + clients.ru_stime
+
+
+def measure(options, command, workload):
+    """Returns a value for each of the columns."""
+    with running(command) as (url, pid):
+        flags = [f"--endpoints={url}", "--clients=64", "--conns=8", f"--total={options.requests}", "--precise"]
+        before = cpu_seconds(pid)
+        report = subprocess.run([options.tool, *WORKLOADS[workload], *flags], capture_output=True, text=True, check=True).stdout
+        cpu = [(end - start) / options.requests * 1e6 for start, end in zip(before, cpu_seconds(pid))]
+    assert "Error distribution" not in report, report
+    return [float(re.search(r"Requests/sec:\s+(\S+)", report)[1]), float(re.search(r" 99% in (\S+)", report)[1]) * 1e3, *cpu]
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("servers", nargs="+", help="commands that start a server")
+    parser.add_argument("--tool", default="target/ci/bin/benchmark")
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--requests", type=int, default=100_000)
+    parser.add_argument("--workload", action="append", choices=WORKLOADS)
+    options = parser.parse_args()
+    print("| workload | server |", " | ".join(COLUMNS), "|\n" + "| --- " * (len(COLUMNS) + 2) + "|")
+    for workload in options.workload or WORKLOADS:
+        rounds = [[measure(options, server, workload) for server in options.servers] for _ in range(options.rounds)]
+        medians = [[statistics.median(column) for column in zip(*results)] for results in zip(*rounds)]
+        for server, values in zip(options.servers, medians):
+            cells = [f"{value:,.1f} ({value / base:.2f})" for value, base in zip(values, medians[0])]
+            print(f"| {workload} | {Path(server.split()[0]).name} |", " | ".join(cells), "|", flush=True)
+
+
+if __name__ == "__main__":
+    main()
