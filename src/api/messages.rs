@@ -6,12 +6,25 @@ use prost_reflect::prost::Message;
 
 use super::telemetry::record::CallRecord;
 use crate::{
-    proto::etcdserverpb::{DeleteRangeRequest, PutRequest, ResponseHeader, TxnRequest},
+    error::ApiError,
+    proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest},
     service::KvService,
 };
 
 /// A request of a unary RPC.
 pub(crate) trait Request: Message + Default + 'static {
+    /// True for `TxnRequest`, the only request with nested lists.
+    const IS_TXN: bool = false;
+
+    /// Returns the error for a request whose lists are too long to decode.
+    fn too_many_items() -> ApiError {
+        if Self::IS_TXN {
+            ApiError::TooManyOps
+        } else {
+            ApiError::LimitExceeded("its lists have too many items".into())
+        }
+    }
+
     /// Adds sizes and counts to the log record of the call.
     fn describe(&self, _record: &mut CallRecord<'_>) {}
 
@@ -26,6 +39,8 @@ pub(crate) trait Response: Message + 'static {
     /// Returns the header of the response, for the log record of the call.
     fn header(&self) -> Option<&ResponseHeader>;
 }
+
+impl Request for RangeRequest {}
 
 impl Request for PutRequest {
     fn describe(&self, record: &mut CallRecord<'_>) {
@@ -44,6 +59,8 @@ impl Request for DeleteRangeRequest {
 }
 
 impl Request for TxnRequest {
+    const IS_TXN: bool = true;
+
     fn describe(&self, record: &mut CallRecord<'_>) {
         record.txn(self);
     }

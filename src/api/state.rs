@@ -90,10 +90,10 @@ impl Api {
         call_log: CallLog,
     ) -> io::Result<Api> {
         Ok(Api {
+            limits: Limits::new(request_bytes_max, services.kv.txn_ops_max()),
             call_log,
             access: Access::new(transport),
             logins: Logins::new()?,
-            limits: Limits::new(request_bytes_max),
             shutting_down: CancellationToken::new(),
             calls: TaskTracker::new(),
             watches_end: CancellationToken::new(),

@@ -195,7 +195,9 @@ impl<'s> Execution<'s> {
             if !put.ignore_lease {
                 check_lease(lessor, put.lease)?;
             }
-            put_keys.insert(&put.key);
+            if operations.len() > 1 {
+                put_keys.insert(&put.key);
+            }
         }
         Ok(())
     }

@@ -203,8 +203,8 @@ impl Proposer {
     /// Batches the waiting requests, up to the limits. Returns `None` if all their clients have disconnected.
     fn pack(&mut self, first: Request) -> Option<ProposalBatch> {
         let mut bytes = 0;
-        let mut commands = Vec::new();
-        let mut waiters = Vec::new();
+        let waiting = (self.requests.len() + 1).min(BATCH_REQUESTS_MAX);
+        let (mut commands, mut waiters) = (Vec::with_capacity(waiting), Vec::with_capacity(waiting));
         let mut next = Some(first);
         while let Some(request) = next {
             if bytes > 0 && bytes + request.bytes > BATCH_BYTES_MAX {

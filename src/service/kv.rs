@@ -164,6 +164,11 @@ impl KvService {
         members.page_key()
     }
 
+    /// Returns the maximum number of operations in a txn.
+    pub fn txn_ops_max(&self) -> usize {
+        self.txn_ops_max
+    }
+
     /// Returns the current revision of the store.
     pub fn revision(&self) -> i64 {
         self.core.state.store.revision()

@@ -42,22 +42,25 @@ pub struct EventBatch {
     pub events: Vec<Arc<Event>>,
     /// Memory of the events, in bytes.
     pub(super) bytes: usize,
-    /// Cache for the transport, which stores the first encoded response here. Other streams can use it if their header
-    /// and watch id are the same, which is common.
-    pub encoded: OnceLock<EncodedBatch>,
+    /// Cache for the response in JSON.
+    pub json: ResponseCache,
+    /// Cache for the response in protobuf.
+    pub protobuf: ResponseCache,
     /// Cache for the plain HTTP API, which stores the encoded batch here, once per format.
     pub plain_texts: [OnceLock<Bytes>; 4],
 }
 
-/// An encoded response, with the header and watch id that it contains.
-#[derive(Debug)]
-pub struct EncodedBatch {
-    /// Header of the response.
-    pub header: ResponseHeader,
-    /// Watch id in the response.
-    pub watch_id: i64,
-    /// Encoded response.
-    pub bytes: Bytes,
+/// The first encoded response for a batch, with its header and watch id. Other streams can send the same bytes if their
+/// header and watch id are equal, which is common.
+#[derive(Debug, Default)]
+pub struct ResponseCache(OnceLock<(ResponseHeader, i64, Bytes)>);
+
+impl ResponseCache {
+    /// Returns the cached response if it has this header and watch id. Otherwise, calls `encode`.
+    pub fn get_or_encode(&self, header: ResponseHeader, watch_id: i64, encode: impl Fn() -> Bytes) -> Bytes {
+        let (first_header, first_id, bytes) = self.0.get_or_init(|| (header, watch_id, encode()));
+        if (*first_header, *first_id) == (header, watch_id) { bytes.clone() } else { encode() }
+    }
 }
 
 impl EventBatch {
@@ -65,6 +68,11 @@ impl EventBatch {
     pub fn new(events: Vec<Arc<Event>>) -> EventBatch {
         let bytes = events.iter().map(|event| event.memory_bytes()).sum();
         EventBatch { events, bytes, ..EventBatch::default() }
+    }
+
+    /// Returns the memory of the events, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        self.bytes
     }
 }
 

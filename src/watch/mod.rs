@@ -33,7 +33,7 @@ mod watch_stream;
 
 pub use self::{
     delivery::{Delivery, StreamClient},
-    event::{EncodedBatch, Event, EventBatch},
+    event::{Event, EventBatch, ResponseCache},
     hub::Hub,
     report::{HubReport, StreamReport},
     shared::HubOptions,

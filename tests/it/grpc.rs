@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, future::join_all, stream};
+use http_body_util::Full;
+use hyper::Version;
 use revgate::proto::{
     etcdserverpb::{
         AlarmRequest, AlarmResponse, AlarmType, AuthEnableRequest, AuthEnableResponse, AuthUserAddRequest,
@@ -21,6 +23,7 @@ use revgate::proto::{
 use tempfile::TempDir;
 use tonic::{Code, Request, Status, client::Grpc, codegen::http::uri::PathAndQuery, transport::Channel};
 use tonic_prost::ProstCodec;
+use tower::ServiceExt as _;
 
 use crate::support::Server;
 
@@ -65,6 +68,14 @@ impl Member {
         let codec = ProstCodec::<Req, Res>::default();
         let answer = self.grpc().await.unary(request, PathAndQuery::from_static(path), codec).await;
         answer.map(tonic::Response::into_inner)
+    }
+
+    /// Sends any bytes with the content type of gRPC. Returns the HTTP status, and the gRPC status of a refusal.
+    async fn send(&self, request: hyper::http::request::Builder, body: Vec<u8>) -> (u16, Option<Code>) {
+        let body = tonic::body::Body::new(Full::from(body));
+        let request = request.version(Version::HTTP_2).header("content-type", "application/grpc").body(body).unwrap();
+        let response = self.channel.clone().oneshot(request).await.unwrap();
+        (response.status().as_u16(), Status::from_header_map(response.headers()).map(|status| status.code()))
     }
 
     async fn put(&self, key: &str, value: &[u8]) -> Result<PutResponse, Status> {
@@ -253,4 +264,27 @@ async fn reads_tokens_from_metadata() {
             assert_eq!(outcome.err().map(|error| error.code()), code, "{header}");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refuses_a_body_whose_size_differs_from_its_prefix() {
+    const SIZES: [u32; 7] = [0, 1, 4096, 4097, 6000, 16_379, 40_000];
+    let member = Member::start().await;
+    for path in [PUT, RANGE, RANGE_STREAM, "/v3electionpb.Election/Observe"] {
+        for announced in SIZES {
+            for sent in SIZES.into_iter().filter(|sent| *sent != announced) {
+                let body = [&[0][..], &announced.to_be_bytes(), &vec![8; sent as usize]].concat();
+                let status = member.send(hyper::Request::post(path), body).await;
+                assert_eq!(status, (200, Some(Code::InvalidArgument)), "{path}: {sent} of {announced} bytes");
+            }
+        }
+    }
+    member.put("a", b"1").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_content_type_of_grpc_does_not_skip_the_origin_check() {
+    let member = Member::start().await;
+    let put = hyper::Request::put("/kv/a.b/c").header("origin", "http://other.example");
+    assert_eq!(member.send(put, Vec::new()).await, (403, None));
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use axum::{body::Body, response::Response};
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use futures_util::StreamExt as _;
 use http_body::Frame;
 use hyper::{
@@ -16,9 +16,13 @@ use hyper::{
 };
 use prost_reflect::prost::Message;
 
-use super::call::{GRPC_CONTENT_TYPE, status};
+use super::{
+    call::{GRPC_CONTENT_TYPE, status},
+    decode::decode,
+};
 use crate::{
     api::{
+        messages::Request,
         request::limits::{MEMORY_PER_BODY_BYTE, next_piece},
         server::budget::{Account, Grant, Memory, SMALL_BYTES_MAX, SMALL_HTTP2_BYTES_MAX},
         state::Api,
@@ -31,7 +35,7 @@ use crate::{
 const PREFIX_BYTES: usize = 5;
 
 /// Reads the message of a unary request. Returns the message and its size in bytes.
-pub(super) async fn read<M: Message + Default>(
+pub(super) async fn read<M: Request>(
     api: &Api,
     mut body: Body,
     memory: &mut Memory<'_>,
@@ -40,12 +44,8 @@ pub(super) async fn read<M: Message + Default>(
     let mut announced_bytes = None;
     while let Some(piece) = next_piece(&mut body, &mut deadline).await? {
         api.metrics.client_received_bytes.inc_by(piece.len() as u64);
-        if received.is_empty() {
-            // Does not copy the piece if it has no other owner.
-            received = piece.into();
-        } else {
-            received.extend_from_slice(&piece);
-        }
+        // The piece is copied, because a stored value must not keep the read buffer of the connection in memory.
+        received.extend_from_slice(&piece);
         if announced_bytes.is_none()
             && let Some(length) = received.get(1..PREFIX_BYTES)
         {
@@ -61,7 +61,7 @@ pub(super) async fn read<M: Message + Default>(
                 let bytes = length.saturating_mul(MEMORY_PER_BODY_BYTE).max(SMALL_BYTES_MAX + 1);
                 memory.reserve(bytes).await?;
                 memory.set_held_by_client(true);
-                received.reserve(length + PREFIX_BYTES - received.len());
+                received.reserve((length + PREFIX_BYTES).saturating_sub(received.len()));
             }
             announced_bytes = Some(length);
         }
@@ -76,10 +76,10 @@ pub(super) async fn read<M: Message + Default>(
     if received[0] != 0 {
         return Err(ApiError::Unimplemented("grpc: compressed messages are not supported".into()));
     }
-    let message = received.freeze().slice(PREFIX_BYTES..);
+    let mut message = received.freeze();
+    message.advance(PREFIX_BYTES);
     let bytes = message.len();
-    let message = M::decode(message).map_err(|error| ApiError::Malformed(format!("malformed request: {error}")))?;
-    Ok((message, bytes))
+    Ok((decode(message, api.limits.items_max)?, bytes))
 }
 
 /// Returns the prefix of a message.

@@ -51,20 +51,20 @@ enum Messages {
 }
 
 /// Answers the RPC `Range`.
-pub(crate) async fn range(meter: Arc<Meter>, exchange: Exchange, request: Request) -> Response {
-    serve(&meter, &exchange, request, Messages::One).await
+pub(crate) fn range(meter: Arc<Meter>, exchange: Exchange, request: Request) -> impl Future<Output = Response> {
+    serve(meter, exchange, request, Messages::One)
 }
 
 /// Answers the RPC `RangeStream`.
-pub(crate) async fn range_stream(meter: Arc<Meter>, exchange: Exchange, request: Request) -> Response {
-    serve(&meter, &exchange, request, Messages::Stream).await
+pub(crate) fn range_stream(meter: Arc<Meter>, exchange: Exchange, request: Request) -> impl Future<Output = Response> {
+    serve(meter, exchange, request, Messages::Stream)
 }
 
-async fn serve(meter: &Arc<Meter>, exchange: &Exchange, request: Request, messages: Messages) -> Response {
+async fn serve(meter: Arc<Meter>, exchange: Exchange, request: Request, messages: Messages) -> Response {
     let (connection, api) = (&exchange.connection, exchange.connection.api());
     let mut call = meter.start(exchange.arrival);
     let (head, body) = request.into_parts();
-    let (CallOptions { timeout, .. }, caller) = match read_metadata(exchange, &head.headers) {
+    let (CallOptions { timeout, .. }, caller) = match read_metadata(&exchange, &head.headers) {
         Ok(metadata) => metadata,
         Err(error) => return fail(call, &error),
     };
@@ -98,8 +98,8 @@ async fn serve(meter: &Arc<Meter>, exchange: &Exchange, request: Request, messag
     record.set_result(answer.as_ref().map(|(_, answer)| answer.len()));
     match answer {
         Err(error) => fail(call, &error),
-        Ok((mut message, EncodedResponse::Complete(response))) => {
-            message.extend_from_slice(&response);
+        Ok((head, EncodedResponse::Complete(response))) => {
+            let message = [head, response].concat();
             call.complete(StatusCode::OK, None);
             message::respond(message, memory.into_grant(), connection.account()).await
         }

@@ -28,7 +28,7 @@ use crate::{
     service::ResponseStream,
 };
 
-/// Largest request in a stream of requests, in bytes. These requests contain keys or a lease, but no values.
+/// Largest request of a streaming call, in bytes. These requests contain keys or a lease, but no values.
 const STREAM_REQUEST_BYTES_MAX: usize = 16 * 1024;
 
 /// Answers one request with a stream of responses.
@@ -45,7 +45,10 @@ pub(crate) async fn server_stream<Req: Request, Res: Response, F: Method<Req, Re
         let (options, caller) = read_metadata(&exchange, &head.headers)?;
         connection.acquire_stream_permit()?;
         let mut memory = Memory::new(connection.account());
-        let (request, _) = message::read::<Req>(api, body, &mut memory).await?;
+        let (request, bytes) = message::read::<Req>(api, body, &mut memory).await?;
+        if bytes > STREAM_REQUEST_BYTES_MAX {
+            return Err(ApiError::MessageTooLarge { received: bytes as u64, max: STREAM_REQUEST_BYTES_MAX as u64 });
+        }
         Ok((options, method(&api.services, &caller, request).await?))
     };
     match opened.await {

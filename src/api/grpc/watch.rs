@@ -34,6 +34,9 @@ use crate::{
     watch::Event,
 };
 
+/// Maximum size of a batch that keeps its encoded response for other streams, in bytes.
+const CACHED_BYTES_MAX: usize = 256 * 1024;
+
 /// Answers the RPC `Watch`.
 pub(crate) async fn watch(meter: Arc<Meter>, exchange: Exchange, request: Request) -> Response {
     let Exchange { connection, arrival } = exchange.clone();
@@ -112,45 +115,37 @@ impl Responses {
                 _ => session.poll_next(context).map(Next::Response),
             });
             tokio::select! {
-                next = next => match next {
-                    Next::NeedsMemory(bytes) => {
-                        // Memory for the events, and for the message that contains them.
-                        let mut memory = self.connection.account().take(bytes.saturating_mul(2)).await?;
-                        memory.hold_by_client(self.connection.account());
-                        self.memory = Some((memory, bytes));
-                    }
-                    Next::Response(Some(output)) => return self.encode(output),
-                    Next::Response(None) => return Err(self.session.failure().unwrap_or(ApiError::Stopped)),
-                },
-                request = request => match request? {
-                    Some(request) => self.session.handle(request),
-                    None => self.requests = None,
-                },
-                () = watches_end.cancelled(), if !is_finishing => {
-                    self.requests = None;
-                    self.session.finish();
-                }
-            }
+                            next = next => match next {
+                                Next::NeedsMemory(bytes) => {
+            // Waiting for memory while holding some could block other streams forever.
+            self.memory = None;
+                                    // Memory for the events, and for the message that contains them.
+                                    let mut memory = self.connection.account().take(bytes.saturating_mul(2)).await?;
+                                    memory.hold_by_client(self.connection.account());
+                                    self.memory = Some((memory, bytes));
+                                }
+                                Next::Response(Some(output)) => return self.encode(output),
+                                Next::Response(None) => return Err(self.session.failure().unwrap_or(ApiError::Stopped)),
+                            },
+                            request = request => match request? {
+                                Some(request) => self.session.handle(request),
+                                None => self.requests = None,
+                            },
+                            () = watches_end.cancelled(), if !is_finishing => {
+                                self.requests = None;
+                                self.session.finish();
+                            }
+                        }
         }
     }
 
     /// Encodes a response. A large one holds its memory until the client has read it.
     fn encode(&mut self, output: WatchOutput) -> Result<Bytes, ApiError> {
         messages::observe(&self.connection.api().metrics, &output);
-        let response = match output {
-            WatchOutput::Control(response) => response,
-            WatchOutput::Events { header, watch_id, fragment, events, .. } => WatchResponse {
-                header: Some(header),
-                watch_id,
-                fragment,
-                events: events.iter().map(|event| event_message(event)).collect(),
-                ..Default::default()
-            },
-        };
-        let response = message::encode(&response)?;
+        let response = encode_output(output)?;
         Ok(match self.memory.take() {
             Some((memory, _)) => memory.attach(response),
-            None => response.into(),
+            None => response,
         })
     }
 }
@@ -160,6 +155,24 @@ impl Drop for Responses {
         let stalled = self.connection.stalled().get();
         let reason = self.ended.unwrap_or(if stalled { Disconnect::Stalled } else { Disconnect::Gone });
         reason.count(&self.connection.api().metrics);
+    }
+}
+
+/// Encodes a response. Streams that deliver the same small batch share the encoded bytes.
+fn encode_output(output: WatchOutput) -> Result<Bytes, ApiError> {
+    match output {
+        WatchOutput::Control(response) => message::encode(&response).map(Bytes::from),
+        WatchOutput::Events { header, watch_id, fragment, events, .. } => {
+            let encode = || {
+                let events = events.iter().map(|event| event_message(event)).collect();
+                let response = WatchResponse { header: Some(header), watch_id, fragment, events, ..Default::default() };
+                message::encode(&response).map(Bytes::from)
+            };
+            if fragment || events.memory_bytes() > CACHED_BYTES_MAX {
+                return encode();
+            }
+            Ok(events.protobuf.get_or_encode(header, watch_id, || encode().expect("the batch is smaller than 4 GiB")))
+        }
     }
 }
 

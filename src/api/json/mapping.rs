@@ -11,7 +11,7 @@ use super::{
     scan::Scanner,
     write::{self, Array, Object},
 };
-use crate::error::ApiError;
+use crate::{api::messages::Request, error::ApiError};
 
 #[allow(clippy::all, unused_variables, reason = "generated code")]
 mod generated {
@@ -48,17 +48,25 @@ pub(crate) trait Value: Sized {
 /// Reads a message from the first JSON value of `text`, and ignores the rest. A text without a value is an empty
 /// message.
 pub(crate) fn read<M: JsonMessage>(text: &[u8]) -> Result<M, ApiError> {
-    read_with_unknown(text).map(|(message, _)| message)
+    Ok(read_first(&mut Scanner::new(text))?)
 }
 
-/// Like [`read`], and also returns the name of the first unknown field.
-pub(crate) fn read_with_unknown<M: JsonMessage>(text: &[u8]) -> Result<(M, Option<Box<str>>), ApiError> {
+/// Like [`read`], for a request with at most `items_max` list items. Also returns the name of the first unknown field.
+pub(crate) fn read_request<M: Request + JsonMessage>(
+    text: &[u8],
+    items_max: usize,
+) -> Result<(M, Option<Box<str>>), ApiError> {
     let mut scanner = Scanner::new(text);
-    if scanner.at_end() {
-        return Ok((M::default(), None));
+    scanner.items_left = Some(items_max);
+    match read_first(&mut scanner) {
+        Ok(request) => Ok((request, scanner.take_unknown_field())),
+        Err(_) if scanner.items_left.is_none() => Err(M::too_many_items()),
+        Err(error) => Err(error.into()),
     }
-    let message = M::read(&mut scanner)?;
-    Ok((message, scanner.take_unknown_field()))
+}
+
+fn read_first<M: JsonMessage>(scanner: &mut Scanner<'_>) -> Result<M, JsonError> {
+    if scanner.at_end() { Ok(M::default()) } else { M::read(scanner) }
 }
 
 /// Reads a message, and writes it again.
@@ -107,6 +115,7 @@ impl<T: Value> Value for Vec<T> {
     fn read(scanner: &mut Scanner<'_>) -> Result<Vec<T>, JsonError> {
         let mut items = Vec::new();
         scanner.array(|scanner| {
+            scanner.count_item()?;
             items.push(T::read(scanner)?);
             Ok(())
         })?;

@@ -12,7 +12,6 @@ use super::{
 };
 use crate::{
     api::state::Api, error::ApiError, metrics::Metrics, proto::etcdserverpb::WatchResponse, service::WatchOutput,
-    watch::EncodedBatch,
 };
 
 /// Approximate size of a response without its events, in bytes.
@@ -51,13 +50,7 @@ fn watch_text(output: &WatchOutput, is_line: bool) -> SharedText {
                 Bytes::from(line)
             };
             // Fragments of a split response go to a single client, so their text is not shared.
-            if *fragment {
-                make()
-            } else {
-                let make_first = || EncodedBatch { header: *header, watch_id: *watch_id, bytes: make() };
-                let first = events.encoded.get_or_init(make_first);
-                if first.header == *header && first.watch_id == *watch_id { first.bytes.clone() } else { make() }
-            }
+            if *fragment { make() } else { events.json.get_or_encode(*header, *watch_id, make) }
         }
     };
     if !is_line {

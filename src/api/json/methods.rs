@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, future::BoxFuture};
 
 use super::{
-    mapping::{JsonMessage, Value as _, read, read_with_unknown},
+    mapping::{JsonMessage, Value as _, read, read_request},
     messages,
 };
 use crate::{
@@ -37,8 +37,8 @@ impl<Req, Out, F> Method<Req, Out> for F where
 
 impl CallContext<'_, '_> {
     /// Reads the request. An unknown field is an error in strict mode. Otherwise its name is stored for a warning.
-    fn read<M: JsonMessage>(&mut self, text: &[u8]) -> Result<M, ApiError> {
-        let (message, unknown_field) = read_with_unknown(text)?;
+    fn read<M: Request + JsonMessage>(&mut self, text: &[u8]) -> Result<M, ApiError> {
+        let (message, unknown_field) = read_request(text, self.api.limits.items_max)?;
         match unknown_field {
             Some(name) if self.is_strict => Err(ApiError::Malformed(format!("unknown field {name:?}"))),
             name => {

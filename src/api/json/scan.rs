@@ -47,13 +47,15 @@ pub(crate) struct Scanner<'a> {
     text: &'a [u8],
     at: usize,
     depth_left: u32,
+    /// Number of list items that may still be read; `None` after one too many.
+    pub(super) items_left: Option<usize>,
     unknown_field: Option<Box<str>>,
 }
 
 impl<'a> Scanner<'a> {
     /// Starts at the beginning of `text`.
     pub(crate) fn new(text: &'a [u8]) -> Self {
-        Self { text, at: 0, depth_left: DEPTH_MAX_LEVELS, unknown_field: None }
+        Self { text, at: 0, depth_left: DEPTH_MAX_LEVELS, items_left: Some(usize::MAX), unknown_field: None }
     }
 
     /// Returns an error at the current position.
@@ -194,6 +196,12 @@ impl<'a> Scanner<'a> {
         }
         self.depth_left += 1;
         Ok(())
+    }
+
+    /// Counts a list item that stays in memory. Fails if there are too many.
+    pub(super) fn count_item(&mut self) -> Result<(), JsonError> {
+        self.items_left = self.items_left.and_then(|left| left.checked_sub(1));
+        self.items_left.map(drop).ok_or_else(|| self.error("too many items"))
     }
 
     /// Discards the value of a field that the message does not have.

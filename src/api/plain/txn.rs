@@ -4,7 +4,7 @@ use axum::{body::Body, response::Response};
 use base64_simd::STANDARD;
 use bytes::Bytes;
 use hyper::header::HeaderValue;
-use serde::Deserialize;
+use serde::{Deserialize, de::IgnoredAny};
 
 use super::{
     conditions::Condition,
@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     api::json::write::{self, Array, Object},
+    error::ApiError,
     proto::{
         etcdserverpb::{
             Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest,
@@ -29,11 +30,11 @@ use crate::{
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Transaction {
-    #[serde(default, rename = "if")]
-    conditions: Vec<KeyCondition>,
+struct Transaction<C = KeyCondition, S = Step> {
+    #[serde(default = "Vec::new", rename = "if")]
+    conditions: Vec<C>,
     #[serde(rename = "do")]
-    steps: Vec<Step>,
+    steps: Vec<S>,
 }
 
 /// A condition for one key. Exactly one of `revision`, `exists`, `value` and `value64` is set.
@@ -62,14 +63,24 @@ struct Step {
     lease: Option<String>,
 }
 
-pub(super) async fn execute(mut context: Context<'_, '_>, body: Body) -> Result<Response, Failure> {
-    context.parameters.finish()?;
-    let body = context.read_body(body).await?;
-    let transaction: Transaction = serde_json::from_slice(&body).map_err(|error| {
+fn parse(body: &[u8], items_max: usize) -> Result<Transaction, Failure> {
+    let malformed = |error| {
         bad_request(format!(
             "The body is not a transaction such as {{\"if\":[…],\"do\":[{{\"put\":\"a\",\"value\":\"x\"}}]}}: {error}."
         ))
-    })?;
+    };
+    // Counts the items first. Ignored items take no memory.
+    let outline: Transaction<IgnoredAny, IgnoredAny> = serde_json::from_slice(body).map_err(malformed)?;
+    if outline.conditions.len() + outline.steps.len() > items_max {
+        return Err(ApiError::TooManyOps.into());
+    }
+    serde_json::from_slice(body).map_err(malformed)
+}
+
+pub(super) async fn execute(mut context: Context<'_, '_>, body: Body) -> Result<Response, Failure> {
+    context.parameters.finish()?;
+    let body = context.read_body(body).await?;
+    let transaction = parse(&body, context.api().limits.items_max)?;
     let compare = transaction.conditions.into_iter().map(KeyCondition::compare).collect::<Result<Vec<_>, _>>()?;
     let steps = transaction.steps.into_iter().map(Step::request).collect::<Result<Vec<_>, _>>()?;
     // If a condition fails, the response shows the current state of the keys.

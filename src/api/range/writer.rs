@@ -13,9 +13,9 @@ use crate::{
 
 /// Tag of the field `kvs` of a `RangeResponse`.
 const PAIR_TAG: u8 = 2 << 3 | 2;
-/// Initial capacity for a JSON response, in bytes.
+/// Initial capacity for a response, in bytes.
 const SMALL_RESPONSE_BYTES: usize = 256;
-/// Space for the field names, quotes and numbers of a pair in JSON. With it, the buffer grows at most once per pair.
+/// Space for the field names, quotes and numbers around a pair. With it, the buffer grows at most once per pair.
 const PAIR_FRAME_BYTES: usize = 192;
 
 /// Format of a response that is not a `RangeResponse`.
@@ -57,7 +57,13 @@ impl RangeWriter {
 
     /// Begins a protobuf response.
     pub(crate) fn protobuf(header: ResponseHeader) -> RangeWriter {
-        RangeWriter { format: Format::Protobuf, header, out: Vec::new(), pairs: 0, taken_bytes: 0 }
+        RangeWriter {
+            format: Format::Protobuf,
+            header,
+            out: Vec::with_capacity(SMALL_RESPONSE_BYTES),
+            pairs: 0,
+            taken_bytes: 0,
+        }
     }
 
     /// Begins a response in another format.
@@ -77,8 +83,10 @@ impl RangeWriter {
                 write_pair(&mut self.out, kv);
             }
             Format::Protobuf => {
+                let pair_bytes = kv.encoded_len();
+                self.out.reserve(PAIR_FRAME_BYTES + pair_bytes);
                 self.out.push(PAIR_TAG);
-                encode_length_delimiter(kv.encoded_len(), &mut self.out).expect("a vector grows as needed");
+                encode_length_delimiter(pair_bytes, &mut self.out).expect("a vector grows as needed");
                 kv.encode(&mut self.out);
             }
             Format::List(format) => format.pair(&mut self.out, kv),
@@ -121,7 +129,7 @@ impl RangeWriter {
                 object.string("continue", next_page);
                 object.end();
             }
-            Format::Protobuf => self.out.extend_from_slice(&end_of_response(self.header, more, count)),
+            Format::Protobuf => end_of_response(self.header, more, count).encode_raw(&mut self.out),
             Format::List(format) => format.end(&mut self.out, count),
         }
         std::mem::take(&mut self.out)
@@ -165,8 +173,8 @@ fn write_sparse_pair(out: &mut Vec<u8>, kv: KeyValueRef<'_>) {
 }
 
 /// Returns the fields after the pairs of a protobuf response.
-fn end_of_response(header: ResponseHeader, more: bool, count: i64) -> Vec<u8> {
-    RangeResponse { header: Some(header), more, count, ..Default::default() }.encode_to_vec()
+fn end_of_response(header: ResponseHeader, more: bool, count: i64) -> RangeResponse {
+    RangeResponse { header: Some(header), more, count, ..Default::default() }
 }
 
 /// Adds up the size of a protobuf response before it is written, in bytes.
@@ -181,6 +189,6 @@ impl ResponseSize {
 
     /// Returns the size of the whole response.
     pub(crate) fn end(self, header: ResponseHeader, more: bool, count: i64) -> usize {
-        self.0 + end_of_response(header, more, count).len()
+        self.0 + end_of_response(header, more, count).encoded_len()
     }
 }

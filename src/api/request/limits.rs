@@ -27,6 +27,10 @@ pub(crate) const BODY_READ_MAX: Duration = Duration::from_secs(60);
 /// Memory that a large request needs until its response begins, per byte of its body: the text, the message, and the
 /// log entry.
 pub(crate) const MEMORY_PER_BODY_BYTE: usize = 4;
+/// A txn has a list of compares and two lists of operations.
+const LISTS_PER_TXN: usize = 3;
+/// Number of list items that a request may always have.
+const ITEMS_MIN: usize = 1024;
 
 /// Limits on requests.
 #[derive(Clone, Copy, Debug)]
@@ -35,14 +39,17 @@ pub(crate) struct Limits {
     pub(crate) message_bytes_max: usize,
     /// Largest JSON text, in bytes.
     pub(crate) text_bytes_max: usize,
+    /// Maximum number of items in all lists of a request. An item takes far more memory decoded than encoded.
+    pub(crate) items_max: usize,
 }
 
 impl Limits {
-    /// Returns the limits for proposals of up to `request_bytes_max` bytes.
-    pub(crate) fn new(request_bytes_max: usize) -> Limits {
+    /// Derives the limits from `--max-request-bytes` and `--max-txn-ops`.
+    pub(crate) fn new(request_bytes_max: usize, txn_ops_max: usize) -> Limits {
         let message_bytes_max = request_bytes_max.saturating_add(MESSAGE_OVERHEAD_BYTES);
         let text_bytes_max = (message_bytes_max / 3).saturating_mul(4).saturating_add(TEXT_OVERHEAD_BYTES);
-        Limits { message_bytes_max, text_bytes_max }
+        let items_max = txn_ops_max.saturating_mul(LISTS_PER_TXN).max(ITEMS_MIN);
+        Limits { message_bytes_max, text_bytes_max, items_max }
     }
 
     /// Returns an error if the encoded message is too large. A message is never larger than its text, so small texts
@@ -184,7 +191,7 @@ mod tests {
         });
         let account = Account::new(Budget::new(1 << 20), ConnectionControl::default());
         let begun = Instant::now();
-        let limits = Limits::new(1_572_864);
+        let limits = Limits::new(1_572_864, 128);
         let read = limits.read_body(StreamBody::new(Box::pin(slow)), false, &mut Memory::new(&account)).await;
         assert_eq!(read, Err(ApiError::DeadlineExceeded));
         assert_eq!(begun.elapsed().as_secs(), BODY_READ_MAX.as_secs());
@@ -192,7 +199,7 @@ mod tests {
 
     #[test]
     fn the_text_limit_leaves_room_for_the_largest_message_in_base64() {
-        let limits = Limits::new(1_572_864);
+        let limits = Limits::new(1_572_864, 128);
         assert_eq!(limits.message_bytes_max, 2_097_152);
         assert!(limits.text_bytes_max > 2_097_152 / 3 * 4);
     }

@@ -39,6 +39,17 @@ async fn refuses_large_requests() {
     member.stop().await;
 }
 
+/// The last item is invalid, so only a reader that stops at the limit reports too many operations.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stops_decoding_a_txn_with_too_many_operations() {
+    let member = Member::start().await;
+    for (path, list) in [("/v3/kv/txn", "success"), ("/kv", "do")] {
+        let response = member.post(path, &format!(r#"{{"{list}":[{}1]}}"#, "{},".repeat(2_000))).await;
+        assert!(response.status == 400 && response.body.contains("operations"), "{}", response.body);
+    }
+    member.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reserves_no_memory_for_a_txn_with_too_many_operations() {
     let member = Member::start().await;

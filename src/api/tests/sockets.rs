@@ -141,7 +141,7 @@ async fn closes_the_socket_after_a_malformed_message() {
 #[ignore = "takes several seconds: .ci/run long_tests"]
 async fn refuses_large_messages_with_a_reason() {
     let member = Member::start().await;
-    let limit = crate::api::request::limits::Limits::new(super::harness::REQUEST_BYTES_MAX).text_bytes_max;
+    let limit = crate::api::request::limits::Limits::new(super::harness::REQUEST_BYTES_MAX, 128).text_bytes_max;
     let mut socket = Socket::open(&member, "/v3/watch").await;
     socket.send(&format!("\"{}\"", "x".repeat(limit))).await;
     assert!(socket.text().await.contains("received message larger than max"));
