@@ -1,8 +1,16 @@
 //! Compiles the .proto files: to Rust types, to a descriptor set, and to a table of the RPCs with their HTTP paths.
+//! Also lists the files of the web console.
 //!
 //! protox is a protobuf compiler in Rust, so no protoc is needed.
 
-use std::{collections::BTreeSet, env, error::Error, fmt::Write as _, fs, path::PathBuf};
+use std::{
+    collections::BTreeSet,
+    env,
+    error::Error,
+    fmt::Write as _,
+    fs,
+    path::{Path, PathBuf},
+};
 
 use heck::{ToSnakeCase as _, ToUpperCamelCase as _};
 use prost_reflect::{
@@ -38,20 +46,41 @@ const LARGE_RESPONSES: [&str; 2] = ["etcdserverpb.KV.Range", "etcdserverpb.KV.Ra
 const IMPLEMENTED_BY_HAND: [&str; 3] = ["PutRequest", "DeleteRangeRequest", "TxnRequest"];
 /// Packages whose messages have a JSON mapping.
 const JSON_PACKAGES: [&str; 5] = ["mvccpb", "authpb", "etcdserverpb", "v3lockpb", "v3electionpb"];
+const CONSOLE_DIR: &str = "src/api/console/web";
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=src/proto");
+    println!("cargo:rerun-if-changed={CONSOLE_DIR}");
     let mut compiler = Compiler::new(INCLUDE_DIRS)?;
     compiler.include_imports(true).open_files(PROTO_FILES)?;
     let out_dir = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out_dir.join("descriptors.bin"), compiler.encode_file_descriptor_set())?;
     fs::write(out_dir.join("rpcs.rs"), rpcs(&compiler.descriptor_pool())?)?;
     fs::write(out_dir.join("json.rs"), json(&compiler.descriptor_pool())?)?;
+    fs::write(out_dir.join("console.rs"), format!("&[{}]", console_files(Path::new(CONSOLE_DIR))?))?;
     let mut files = compiler.file_descriptor_set();
     files.file.retain(|file| !file.package().starts_with("google."));
     let mut config = prost_build::Config::new();
     config.bytes(["."]).skip_debug(SECRETS).enable_type_names().include_file("packages.rs").compile_fds(files)?;
     Ok(())
+}
+
+/// Generates a pair of name and content for each file below `dir`. Skips hidden files.
+fn console_files(dir: &Path) -> Result<String, Box<dyn Error>> {
+    let mut pairs = BTreeSet::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let path = entry.path();
+        if entry.file_name().as_encoded_bytes().starts_with(b".") {
+            continue;
+        }
+        pairs.insert(if path.is_dir() {
+            console_files(&path)?
+        } else {
+            format!("({:?}, {:?}),\n", path.strip_prefix(CONSOLE_DIR)?, fs::read_to_string(&path)?)
+        });
+    }
+    Ok(pairs.into_iter().collect())
 }
 
 /// Generates the table of RPCs. Each RPC calls the service method with the same name: `Lease.LeaseGrant` calls

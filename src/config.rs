@@ -156,12 +156,23 @@ pub struct Transport {
     pub gateway: bool,
     /// True if the plain HTTP API is served.
     pub plain_http: bool,
+    /// Settings of the web console; `None` turns it off. The console needs the JSON API and the plain HTTP API.
+    pub console: Option<ConsoleConfig>,
     /// True if unknown fields in JSON requests are refused.
     pub strict_json: bool,
     /// Time between two pings on a connection with an open stream.
     pub ping_interval: Duration,
     /// Time after which a client is disconnected if it neither reads nor answers.
     pub stall_timeout: Duration,
+}
+
+/// Settings of the web console.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ConsoleConfig {
+    /// True if the console offers no function that writes. The API still accepts writes.
+    pub is_read_only: bool,
+    /// Name of the environment, for the header and the browser tab. May be empty.
+    pub title: String,
 }
 
 /// Selects the requests that are logged because they are slow.
@@ -195,6 +206,7 @@ impl Default for Transport {
             hosts: Allowed::Any,
             gateway: true,
             plain_http: true,
+            console: Some(ConsoleConfig::default()),
             strict_json: false,
             ping_interval: Duration::from_secs(30),
             stall_timeout: Duration::from_secs(120),

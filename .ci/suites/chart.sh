@@ -3,7 +3,7 @@
 # containers as processes.
 source "$(dirname "$0")/../lib.sh"
 
-readonly TESTS=105
+readonly TESTS=106
 
 have curl curl && have openssl openssl && python_environment chart --requirement tests/chart/requirements.txt || skip "curl, openssl or the Python packages are not available here"
 export REVGATE

@@ -52,6 +52,14 @@ config:
   # Command-line flags, which take precedence over the file, for example --cors=https://console.example
   extraArgs: []
 
+# The web console, at /console on the client port.
+console:
+  enabled: true
+  # Removes the functions that write. This prevents mistakes; use `auth` for access control.
+  readOnly: false
+  # Name of this environment in the header and the browser tab, for example production.
+  title: ""
+
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []

@@ -25,6 +25,7 @@ use hyper::{
 use tower::Service as _;
 
 use super::{
+    console,
     exchange::{Exchange, ResponseBody},
     grpc,
     json::{
@@ -214,7 +215,7 @@ fn for_metrics(
 /// Rewrites the path of a request to its canonical form. Returns a response if the path is malformed, or if the client
 /// must be redirected.
 fn canonical(request: &mut Request) -> Option<Response> {
-    if plain::owns(request.uri().path()) {
+    if plain::owns(request.uri().path()) || console::owns(request.uri().path()) {
         return None;
     }
     match path::resolve(request.uri()) {

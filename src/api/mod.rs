@@ -8,6 +8,7 @@
 //! there to a service: by way of [`json`], [`websocket`] or [`grpc`]. Every request gets a response, and the memory
 //! that a client can occupy is limited.
 
+mod console;
 mod exchange;
 #[cfg(fuzzing)]
 #[doc(hidden)]

@@ -11,13 +11,14 @@ use axum::{
     Extension, Router,
     extract::Request,
     response::{IntoResponse as _, Response},
-    routing::{any, any_service},
+    routing::{MethodRouter, any_service},
 };
-use futures_util::future::{BoxFuture, Either, FutureExt as _};
+use futures_util::future::{BoxFuture, FutureExt as _};
 use hyper::Method;
 use tower::service_fn;
 
 use super::{
+    console,
     exchange::Exchange,
     grpc,
     json::{
@@ -63,6 +64,7 @@ pub(crate) fn for_clients(api: &Arc<Api>) -> Router {
     table
         .routes
         .merge(plain)
+        .merge(console::routes(api))
         .merge(operator::routes(api))
         .merge(operator::document_route(api))
         .fallback(move |exchange: Extension<Exchange>, request| not_found(Arc::clone(&paths), exchange.0, request))
@@ -154,12 +156,12 @@ impl Table {
     {
         let path: &'static str = definition.grpc_path;
         let meter = Arc::new(Meter::of_rpc(path, definition.labels(), &self.api.metrics));
-        let route = any(move |exchange: Extension<Exchange>, request: Request| {
+        let route = any_method(move |exchange, request| {
             // As in etcd, a request that is not gRPC gets the response for an unknown path.
             if !grpc::is_grpc(&request) {
-                return Either::Left(not_found(Arc::default(), exchange.0, request));
+                return not_found(Arc::default(), exchange, request).boxed();
             }
-            Either::Right(answer(Arc::clone(&meter), exchange.0, request))
+            answer(Arc::clone(&meter), exchange, request).boxed()
         });
         self.routes = std::mem::take(&mut self.routes).route(path, route);
     }
@@ -172,18 +174,27 @@ impl Table {
         self.paths.extend(definition.paths);
         for path in definition.paths {
             let rpc = Arc::clone(&rpc);
-            // A service instead of a handler: the future of a handler holds a copy of the request, and took 1 % of the
-            // CPU time of a put.
-            let route = any_service(service_fn(move |mut request: Request| {
-                let response = match request.extensions_mut().remove() {
-                    Some(exchange) => gateway_request(Arc::clone(&rpc), exchange, request),
-                    None => ready(ApiError::Internal("the request has no connection".into()).into_response()).boxed(),
-                };
-                response.map(Ok)
-            }));
+            let route = any_method(move |exchange, request| gateway_request(Arc::clone(&rpc), exchange, request));
             self.routes = std::mem::take(&mut self.routes).route(path, route);
         }
     }
+}
+
+/// Returns a route for all HTTP methods.
+///
+/// The route is a service instead of a handler. The future of a handler holds a copy of the request, which took 1 % of
+/// the CPU time of a put.
+fn any_method<F>(respond: F) -> MethodRouter
+where
+    F: Fn(Exchange, Request) -> BoxFuture<'static, Response> + Clone + Send + Sync + 'static,
+{
+    any_service(service_fn(move |mut request: Request| {
+        let response = match request.extensions_mut().remove() {
+            Some(exchange) => respond(exchange, request),
+            None => ready(ApiError::Internal("the request has no connection".into()).into_response()).boxed(),
+        };
+        response.map(Ok)
+    }))
 }
 
 fn gateway_request(rpc: Arc<Rpc>, exchange: Exchange, request: Request) -> BoxFuture<'static, Response> {

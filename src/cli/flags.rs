@@ -40,6 +40,17 @@ pub(super) enum NospaceDisarm {
     Manual,
 }
 
+/// Availability of the web console.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum ConsoleMode {
+    /// All functions.
+    On,
+    /// No functions that write. This prevents mistakes; it is not access control.
+    Readonly,
+    /// No console.
+    Off,
+}
+
 /// Lowest TLS version that the server accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum TlsMinVersion {
@@ -157,6 +168,14 @@ pub(super) struct ServeFlags {
         default_value_t = true, default_missing_value = "true"
     )]
     pub(super) plain_http: bool,
+
+    /// Serve the web console under /console. It needs the JSON API and the plain HTTP API.
+    #[arg(long, value_name = "MODE", default_value = "on")]
+    pub(super) console: ConsoleMode,
+
+    /// Name of this environment in the web console, for example "production".
+    #[arg(long, value_name = "TEXT")]
+    pub(super) console_title: Option<String>,
 
     /// Refuse JSON requests with unknown fields. By default, they are ignored, and the response has a warning.
     #[arg(long)]

@@ -52,7 +52,7 @@ pub use self::{
     maintenance::{MaintenanceService, SERVER_VERSION, Versions},
     page_token::PageTokenEncoder,
     peer::PeerService,
-    pipeline::{Indexes, PipelineReport, PipelineService, StorageUsage},
+    pipeline::{Indexes, MemberSummary, PipelineReport, PipelineService, StorageUsage},
     response::{ResponseStream, UnaryResponse},
     simple_lock::{HeldLock, HoldRequest},
     watch::{WatchOutput, WatchService, WatchSession},

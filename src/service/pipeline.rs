@@ -59,9 +59,26 @@ pub struct StorageUsage {
     pub unwritten_bytes: u64,
 }
 
+/// Name and activity of this member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberSummary {
+    /// Name in the cluster; empty until the member has published it.
+    pub name: String,
+    /// Time since the start of the process.
+    pub uptime: Duration,
+    /// Number of applied puts since the start.
+    pub puts: u64,
+    /// Number of range reads since the start.
+    pub ranges: u64,
+    /// Disk space that was available at the last measurement, in bytes; `None` if it is not known.
+    pub disk_free_bytes: Option<u64>,
+}
+
 /// State of this member at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PipelineReport {
+    /// Name and activity.
+    pub member: MemberSummary,
     /// The leader's id, 0 if there is none.
     pub leader: u64,
     /// True if this member is the leader.
@@ -114,6 +131,17 @@ pub struct PipelineService {
 }
 
 impl PipelineService {
+    fn summary(&self) -> MemberSummary {
+        let Core { state, metrics, .. } = &self.core;
+        MemberSummary {
+            name: state.members.get(state.members.local_id()).map(|member| member.name).unwrap_or_default(),
+            uptime: metrics.time.now(),
+            puts: metrics.put_total.get(),
+            ranges: metrics.range_total.get(),
+            disk_free_bytes: Some(state.store.free_bytes()).filter(|bytes| *bytes != u64::MAX),
+        }
+    }
+
     /// Returns the state of this member. Only operators and users with the role `root` may call this, because the
     /// report lists connected clients.
     pub async fn report(&self, caller: &Caller) -> Result<PipelineReport, ApiError> {
@@ -123,6 +151,7 @@ impl PipelineService {
         let status = consensus.status();
         let stages = Stage::ALL.map(|stage| (stage, metrics.stages.of(stage).recent()));
         Ok(PipelineReport {
+            member: self.summary(),
             leader: status.leader,
             is_leader: status.is_leader,
             term: status.term,

@@ -113,6 +113,12 @@ def test_renders_large_numbers_without_exponent():
     assert "quota-backend-bytes: 8589934592\n" in text and "reclaim-free-bytes: 1073741824\n" in text
 
 
+def test_configures_the_console():
+    for values, mode in ({}, "on"), ({"readOnly": True}, "readonly"), ({"enabled": False, "readOnly": True}, "off"):
+        found = settings(objects({"console": {"title": "eu: production", **values}}))
+        assert (found["console"], found["console-title"]) == (mode, "eu: production")
+
+
 def test_changed_settings_restart_the_pod():
     values = {"config": {"settings": {"cors": "*", "client-ping-interval": "10s", "enable-grpc-gateway": True, "log-outputs": ["stderr", "stdout"]}}}
     rendered, plain = objects(values), objects()

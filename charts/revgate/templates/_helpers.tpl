@@ -113,7 +113,7 @@ annotations:
 
 {{- define "revgate.configName" -}}{{ include "revgate.fullname" . }}-config{{- end -}}
 
-{{/* Options of revgate that have their own value below config. */}}
+{{/* Options of revgate that have their own chart value. */}}
 {{- define "revgate.configOwn" -}}
 {{- with .Values.config -}}
 quota-backend-bytes: {{ .quotaBackendBytes | int64 }}
@@ -126,6 +126,10 @@ max-connections: {{ .maxConnections | int64 }}
 drain-timeout: {{ .drainTimeoutSeconds | int64 }}s
 log-level: {{ .logLevel }}
 log-format: {{ .logFormat }}
+{{- end }}
+{{- with .Values.console }}
+console: {{ .enabled | ternary (.readOnly | ternary "readonly" "on") "off" | quote }}
+console-title: {{ .title | quote }}
 {{- end -}}
 {{- end -}}
 

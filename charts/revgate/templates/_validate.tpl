@@ -34,7 +34,7 @@
 {{- if has $name $set -}}
 {{- fail (printf "config.settings has %s, which the chart sets itself from tls, auth, metrics and the pod. Remove it." $name) -}}
 {{- else if has $name $own -}}
-{{- fail (printf "config.settings has %s, which has a separate value in config. Set that value instead." $name) -}}
+{{- fail (printf "config.settings has %s, which has a separate value in config or console. Set that value instead." $name) -}}
 {{- end -}}
 {{- end -}}
 {{- if $client.enabled -}}

@@ -20,7 +20,7 @@ use crate::{
     error::ApiError,
     metrics::Recent,
     mvcc::{CompactionPhase, CompactionProgress, ReadKind, ReclaimStatus},
-    service::{Finding, PipelineReport, StorageUsage, diagnose, format_bytes, format_duration, verdict},
+    service::{Finding, MemberSummary, PipelineReport, StorageUsage, diagnose, format_bytes, format_duration, verdict},
 };
 
 /// Responds to `GET /debug/pipeline`.
@@ -51,6 +51,7 @@ fn wants_text(query: &str, headers: &HeaderMap) -> bool {
 struct Pipeline<'a> {
     verdict: String,
     findings: Vec<FindingJson<'a>>,
+    member: MemberJson<'a>,
     /// A string, like all ids in the API, because JSON numbers can lose some of the 64 bits.
     leader: String,
     is_leader: bool,
@@ -74,6 +75,29 @@ struct Pipeline<'a> {
     open_reads: ReadsJson,
     compaction: Option<CompactionJson>,
     reclaim: Option<ReclaimJson>,
+}
+
+#[derive(Serialize)]
+struct MemberJson<'a> {
+    name: &'a str,
+    version: &'static str,
+    uptime_seconds: u64,
+    puts_total: u64,
+    ranges_total: u64,
+    disk_free_bytes: Option<u64>,
+}
+
+impl MemberJson<'_> {
+    fn of(member: &MemberSummary) -> MemberJson<'_> {
+        MemberJson {
+            name: &member.name,
+            version: env!("CARGO_PKG_VERSION"),
+            uptime_seconds: member.uptime.as_secs(),
+            puts_total: member.puts,
+            ranges_total: member.ranges,
+            disk_free_bytes: member.disk_free_bytes,
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -175,6 +199,7 @@ impl Pipeline<'_> {
             is_reachable: follower.is_reachable,
         });
         Pipeline {
+            member: MemberJson::of(&report.member),
             verdict: verdict(findings),
             findings: findings_json.collect(),
             leader: report.leader.to_string(),

@@ -1,39 +1,32 @@
-//! The response to `GET /`: a page for browsers, and a short help text for other clients.
+//! The response to `GET /`: a redirect to the console for browsers, and a short help text for other clients.
 
-use axum::{extract::Request, response::Response};
-use bytes::Bytes;
+use axum::{
+    extract::Request,
+    response::{IntoResponse as _, Redirect, Response},
+};
 use hyper::{
-    HeaderMap, StatusCode,
-    header::{ACCEPT, CONTENT_SECURITY_POLICY, HOST, HeaderName, HeaderValue, VARY, X_CONTENT_TYPE_OPTIONS},
+    HeaderMap,
+    header::{ACCEPT, HOST, HeaderName, VARY, X_CONTENT_TYPE_OPTIONS},
 };
 
-use crate::api::{exchange::Exchange, json::reply};
+use crate::api::{console, exchange::Exchange};
 
-const PAGE: &str = include_str!("start/page.html");
-const HELP: &str = include_str!("start/help.txt");
+const HELP: &str = include_str!("help.txt");
 /// Host in the examples if the client sends no host, or one with unsafe characters.
 const DEFAULT_HOST: &str = "localhost:2379";
 
-/// Returns the start page.
 pub(super) fn respond(exchange: &Exchange, request: &Request) -> Response {
+    let headers = [(VARY, "accept"), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
     let is_browser = text(request.headers(), &ACCEPT).is_some_and(|accepted| accepted.contains("text/html"));
-    let (template, content_type) =
-        if is_browser { (PAGE, "text/html; charset=utf-8") } else { (HELP, "text/plain; charset=utf-8") };
+    if is_browser && exchange.connection.api().access.console.is_some() {
+        return (headers, Redirect::temporary(console::ROOT)).into_response();
+    }
     let scheme = if exchange.connection.is_tls() { "https" } else { "http" };
     let url = format!("{scheme}://{}", host(request));
-    let body = template.replace("{url}", &url).replace("{version}", env!("CARGO_PKG_VERSION"));
-    let mut response = reply::whole(StatusCode::OK, HeaderValue::from_static(content_type), Bytes::from(body));
-    let headers = response.headers_mut();
-    headers.insert(VARY, HeaderValue::from_static("accept"));
-    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    headers.insert(
-        CONTENT_SECURITY_POLICY,
-        HeaderValue::from_static("default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'"),
-    );
-    response
+    (headers, HELP.replace("{url}", &url).replace("{version}", env!("CARGO_PKG_VERSION"))).into_response()
 }
 
-/// Returns the host that the client has used. It becomes part of the page, so it must not contain markup.
+/// Returns the host that the client has used. It becomes part of commands, so it must not contain shell syntax.
 fn host(request: &Request) -> &str {
     let is_plain = |host: &&str| host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-:[]".contains(&byte));
     // HTTP/2 sends the host as part of the URI.

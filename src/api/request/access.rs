@@ -18,7 +18,7 @@ use hyper::{
 use axum::response::Response;
 
 use crate::api::json::reply;
-use crate::config::{Allowed, Transport};
+use crate::config::{Allowed, ConsoleConfig, Transport};
 
 /// Rules for requests of browsers, from the configuration.
 #[derive(Debug)]
@@ -30,6 +30,8 @@ pub(crate) struct Access {
     pub(crate) gateway: bool,
     /// True if the plain HTTP API is served.
     pub(crate) plain_http: bool,
+    /// Settings of the web console, if it is served.
+    pub(crate) console: Option<ConsoleConfig>,
     /// True if unknown fields in JSON are refused.
     pub(crate) strict_json: bool,
 }
@@ -59,6 +61,7 @@ impl Access {
             hosts: transport.hosts.clone(),
             gateway: transport.gateway,
             plain_http: transport.plain_http,
+            console: transport.console.clone().filter(|_| transport.gateway && transport.plain_http),
             strict_json: transport.strict_json,
         }
     }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod auth;
+mod console;
 mod harness;
 mod interop;
 mod limits;

@@ -13,6 +13,7 @@ async fn responds_with_json_or_text() {
     let report: Value = serde_json::from_str(&answer.body).unwrap();
     assert_eq!((&report["proposed_index"], &report["revision"]), (&3.into(), &2.into()));
     assert_eq!((&report["leader"], &report["is_leader"]), (&"11".into(), &true.into()));
+    assert_eq!(report["member"]["puts_total"], 1);
     assert_eq!(report["last_minute"]["respond"]["count"], 1);
     for stage in ["queue", "wal_write", "fsync", "replicate", "commit_to_apply", "apply", "notify", "backend_commit"] {
         assert!(report["last_minute"][stage]["p99_seconds"].is_number(), "{stage}: {report}");

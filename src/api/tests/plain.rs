@@ -479,9 +479,6 @@ async fn explains_the_api_at_the_root() {
     let help = client.request("GET", "/", "", "").await;
     assert_eq!((help.status, header(&help.head, "content-type")), (200, Some("text/plain; charset=utf-8")));
     assert!(help.body.lines().count() <= 10 && help.body.contains("curl http://"), "{}", help.body);
-    let page = client.request("GET", "/", "Accept: text/html,*/*;q=0.8\r\n", "").await;
-    assert_eq!(header(&page.head, "content-type"), Some("text/html; charset=utf-8"));
-    assert!(page.body.contains("<code>PUT /kv/app/name</code>") && !page.body.contains("{url}"), "{}", page.body);
     assert_eq!(client.request("POST", "/", "", "").await.status, 405);
     member.stop().await;
 }

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use crate::cli::flags::{ClusterState, PEER_URL_DEFAULT};
-use crate::config::{Allowed, FirstStart, ListenUrl, PeerConfig, TlsFiles, TlsVersion, Transport};
+use crate::config::{Allowed, ConsoleConfig, FirstStart, ListenUrl, PeerConfig, TlsFiles, TlsVersion, Transport};
 
 use super::{FlagError, at_least, invalid};
 use crate::cli::{
-    flags::{ServeFlags, TlsMinVersion},
+    flags::{ConsoleMode, ServeFlags, TlsMinVersion},
     urls,
 };
 
@@ -43,6 +43,10 @@ pub(super) fn transport(
         hosts: allowed("host-whitelist", &flags.host_whitelist, check_host)?,
         gateway: flags.enable_grpc_gateway,
         plain_http: flags.plain_http,
+        console: (flags.console != ConsoleMode::Off).then(|| ConsoleConfig {
+            is_read_only: flags.console == ConsoleMode::Readonly,
+            title: flags.console_title.clone().unwrap_or_default(),
+        }),
         strict_json: flags.strict_json,
         ping_interval: at_least("client-ping-interval", flags.client_ping_interval, Duration::from_millis(100))?,
         stall_timeout: stall_timeout(flags)?,

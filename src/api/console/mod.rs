@@ -1,0 +1,103 @@
+//! Serves the web console, a client of `/kv`, `/v3` and `/debug/pipeline`.
+//!
+//! `build.rs` embeds all files of `web/` unchanged. They are served below `/console/assets/`. Every other path below
+//! `/console/` returns the page, which reads the view from its URL. The files contain no data of the store, so they
+//! need no credentials.
+
+use std::{collections::HashMap, sync::Arc};
+
+use axum::{
+    Extension, Router,
+    extract::Request,
+    response::{IntoResponse as _, Redirect, Response},
+    routing::get,
+};
+use bytes::Bytes;
+use hyper::{
+    HeaderMap, StatusCode,
+    header::{
+        CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, IF_NONE_MATCH, REFERRER_POLICY,
+        X_CONTENT_TYPE_OPTIONS,
+    },
+};
+use sha2::{Digest as _, Sha256};
+
+use super::{exchange::Exchange, operator, state::Api, telemetry::meter::Meter};
+use crate::config::ConsoleConfig;
+
+/// Path of the first view.
+pub(crate) const ROOT: &str = "/console/";
+const ASSETS_PREFIX: &str = "/console/assets/";
+/// Path below `web/` and content of each file.
+const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/console.rs"));
+const PAGE: &str = "index.html";
+const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+    connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+    require-trusted-types-for 'script'; trusted-types lit-html";
+
+/// Returns true if a path belongs to the console. Such a path can contain a key, so it must not be rewritten.
+pub(crate) fn owns(path: &str) -> bool {
+    path.starts_with(ROOT)
+}
+
+/// Returns the routes of the console, or no routes if it is turned off.
+pub(crate) fn routes(api: &Api) -> Router {
+    let Some(config) = &api.access.console else { return Router::new() };
+    let assets: HashMap<_, _> = FILES.iter().map(|&(name, text)| (name, Asset::new(name, text, config))).collect();
+    let (assets, meter) = (Arc::new(assets), Arc::new(Meter::new(ROOT, &api.metrics)));
+    let files = get(async move |Extension(exchange): Extension<Exchange>, request: Request| {
+        let name = request.uri().path().strip_prefix(ASSETS_PREFIX).unwrap_or(PAGE);
+        let response = assets.get(name).map_or_else(operator::not_found, |asset| asset.respond(request.headers()));
+        meter.record(&exchange.arrival, response.status());
+        response
+    });
+    Router::new()
+        .route("/console", get(Redirect::temporary(ROOT)))
+        .route(ROOT, files.clone())
+        .route("/console/{*path}", files)
+}
+
+/// A file of the console.
+struct Asset {
+    content_type: &'static str,
+    content: Bytes,
+    /// Hash of the content, in quotes.
+    tag: String,
+}
+
+impl Asset {
+    fn new(name: &str, text: &'static str, config: &ConsoleConfig) -> Asset {
+        let content: Bytes = if name == PAGE { fill_page(text, config).into() } else { text.into() };
+        let content_type = match name.rsplit('.').next() {
+            Some("html") => "text/html; charset=utf-8",
+            Some("js") => "text/javascript; charset=utf-8",
+            Some("css") => "text/css; charset=utf-8",
+            Some("svg") => "image/svg+xml",
+            _ => "text/plain; charset=utf-8",
+        };
+        Asset { content_type, tag: format!("\"{:.16x}\"", Sha256::digest(&content)), content }
+    }
+
+    fn respond(&self, request: &HeaderMap) -> Response {
+        // The tag is weak, because it also stands for the compressed forms of the file.
+        let weak_tag = format!("W/{}", self.tag);
+        let headers = [
+            (ETAG, weak_tag.as_str()),
+            (CACHE_CONTROL, "no-cache"),
+            (CONTENT_SECURITY_POLICY, SECURITY_POLICY),
+            (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+            (REFERRER_POLICY, "same-origin"),
+        ];
+        let known_tags = request.get(IF_NONE_MATCH).and_then(|tags| tags.to_str().ok());
+        if known_tags.is_some_and(|tags| tags.contains(&self.tag)) {
+            return (StatusCode::NOT_MODIFIED, headers).into_response();
+        }
+        (headers, [(CONTENT_TYPE, self.content_type)], self.content.clone()).into_response()
+    }
+}
+
+/// Writes the settings into the page.
+fn fill_page(template: &str, config: &ConsoleConfig) -> String {
+    let title = config.title.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&quot;");
+    template.replace("{mode}", if config.is_read_only { "readonly" } else { "on" }).replace("{title}", &title)
+}
