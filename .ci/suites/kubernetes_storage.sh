@@ -1,0 +1,18 @@
+#!/usr/bin/env bash
+# Runs the storage tests of kube-apiserver. tests/control_plane/embed makes them start revgate instead of etcd.
+source "$(dirname "$0")/../lib.sh"
+source tests/control_plane/build.sh
+
+# run_package PACKAGE EXPECTED_TESTS
+run_package() {
+    local log="$KUBE_BIN/$1.log" status=0 passed
+    build_tests "k8s.io/apiserver/pkg/storage/$1"
+    (cd "$TEST_DIR" && REVGATE_BINARY="$REVGATE" TMPDIR="$WORK" "$TEST_PROGRAM" -test.v -test.timeout 20m) >"$log" 2>&1 || status=$?
+    grep -aE '^ *--- FAIL|^panic:' "$log" || true
+    passed=$(grep -ac '^--- PASS' "$log" || true)
+    check "$1: $passed of $2 tests pass, see $log" test "$status/$passed" = "0/$2"
+}
+
+run_package etcd3 70
+run_package cacher 135
+finish

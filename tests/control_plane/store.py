@@ -1,0 +1,72 @@
+"""Runs etcd or revgate. As with kubeadm, kube-apiserver connects with TLS and a client certificate."""
+
+import json
+import os
+import urllib.request
+
+from processes import Process, shell, until
+
+REVGATE = os.environ["REVGATE"]
+SERVERS = {"etcd": os.environ["ETCD_BINARY"], "revgate": f"{REVGATE} serve"}
+RESTORE_TOOLS = {"etcd": "etcdutl", "revgate": REVGATE}
+
+
+def create_certificates():
+    request = "openssl req -x509 -newkey rsa:2048 -nodes"
+    shell(f"""
+        {request} -subj /CN=ca -keyout ca.key -out ca.crt
+        {request} -subj /CN=store -keyout store.key -out store.crt -CA ca.crt -CAkey ca.key \
+            -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1
+    """)
+
+
+def plain_url(member):
+    """Returns the URL for the scenario's own requests."""
+    return f"http://127.0.0.1:{2100 + member}"
+
+
+class Store:
+    """A new cluster, empty or restored from a snapshot."""
+
+    def __init__(self, kind, size=1, snapshot=None):
+        self.urls = [f"https://127.0.0.1:{2200 + member}" for member in range(size)]
+        peers = [f"http://127.0.0.1:{2300 + member}" for member in range(size)]
+        cluster = ",".join(f"m{member}={peer}" for member, peer in enumerate(peers))
+        self.members = []
+        for member, (url, peer) in enumerate(zip(self.urls, peers)):
+            name = f"{kind}-{member + 1}-of-{size}"
+            identity = f"--name=m{member} --data-dir={name} --initial-cluster={cluster} --initial-advertise-peer-urls={peer}"
+            shell(f"rm -rf {name}")
+            if snapshot:
+                shell(f"{RESTORE_TOOLS[kind]} snapshot restore {snapshot} {identity}")
+            self.members.append(Process(name, f"""{SERVERS[kind]} {identity} --listen-peer-urls={peer}
+                --listen-client-urls={url},{plain_url(member)} --advertise-client-urls={url}
+                --cert-file=store.crt --key-file=store.key --trusted-ca-file=ca.crt --client-cert-auth
+                --watch-progress-notify-interval=5s"""))
+        until(self.leader, "the store has a leader")
+
+    def call(self, path, request, member=0):
+        with urllib.request.urlopen(f"{plain_url(member)}/v3/{path}", json.dumps(request).encode(), timeout=60) as response:
+            return json.load(response)
+
+    def revision(self):
+        return int(self.call("kv/range", {"key": "AA=="})["header"]["revision"])
+
+    def leader(self):
+        """Returns the process of the leader, or None."""
+        for member, process in enumerate(self.members):
+            process.assert_running()
+            status = self.call("maintenance/status", {}, member)
+            if status.get("leader") == status["header"]["member_id"]:
+                return process
+        return None
+
+    def move_to(self, kind, size):
+        """Stops this store, and returns a new one with the same data."""
+        shell(f"rm -f snapshot.db; {REVGATE} snapshot save snapshot.db --endpoint {plain_url(0)}")
+        self.stop()
+        return Store(kind, size, "snapshot.db")
+
+    def stop(self):
+        for member in self.members:
+            member.kill()
