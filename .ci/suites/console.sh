@@ -3,6 +3,8 @@
 #
 #   CONSOLE_TESTS=PATTERN   runs only the scenarios whose names match
 #   CONSOLE_PICTURES=DIR    writes the pictures to this directory, such as docs/console, instead of target/ci/console/pictures
+#   CONSOLE_ALL_PICTURES=1  takes each picture in both widths and both colour schemes
+#   CONSOLE_TIMEOUT_MS=N    limits each wait to this time instead of 60 s
 source "$(dirname "$0")/../lib.sh"
 
 readonly SECONDS_MAX=900

@@ -171,7 +171,7 @@ interface Pipeline {
   last_minute: Record<string, { count: number; p99_seconds: number }>;
   room: { used_bytes: number; quota_bytes: number | null };
   watches: { streams_total: number; streams: { lag_revisions: number }[] } | null;
-  member?: {
+  member: {
     name: string;
     version: string;
     uptime_seconds: number;

@@ -52,7 +52,8 @@ scenario("with a full disk, Health shows the finding of doctor", fullDisk, async
   assert.throws(() => writeFileSync(filler, Buffer.alloc(64 << 20)), { code: "ENOSPC" });
   let finding;
   await until(async () => {
-    await fetch(`${member.url}/kv/large`, { method: "PUT", body: "x".repeat(1e6) });
+    // A large write can be refused in advance, which causes no finding.
+    await fetch(`${member.url}/kv/key`, { method: "PUT", body: "x".repeat(50_000) });
     const { stdout } = spawnSync(process.env.REVGATE, ["doctor", "--json", `--endpoint=${member.url}`]);
     return finding = JSON.parse(stdout).members[0].findings.find(({ code }) => code === "disk_full");
   });

@@ -77,12 +77,12 @@ function tilesView({ room, watches, compact_revision, member }) {
 	return [
 		tile("Database", size(room.used_bytes), room.quota_bytes && html`<label>of ${size(room.quota_bytes)}
 			<meter max=${room.quota_bytes} value=${room.used_bytes}></meter></label>`),
-		when(member?.disk_free_bytes != null, tile("Disk", size(member?.disk_free_bytes), html`<p>free</p>`)),
+		when(member.disk_free_bytes != null, tile("Disk", size(member.disk_free_bytes), html`<p>free</p>`)),
 		tile("History", `from revision ${number(Math.max(1, compact_revision))}`,
 			when(canWrite(), button("Compact…", compact))),
 		watches && tile("Watch streams", number(watches.streams_total), html`<p>max lag ${plural(lag, "revision")}</p>`),
-		member && rateTile("Puts", report => report.member?.puts_total ?? 0),
-		member && rateTile("Reads", report => report.member?.ranges_total ?? 0),
+		rateTile("Puts", report => report.member.puts_total),
+		rateTile("Reads", report => report.member.ranges_total),
 	];
 }
 
@@ -93,7 +93,7 @@ export function view() {
 	const { verdict, findings, member, is_leader } = report;
 	return html`<div class="page">
 		<div class="bar"><h1 class="dot ${when(findings.length, "bad")}">${verdict}</h1>${curlButton()}</div>
-		<p>${member && `member ${member.name} · up ${duration(member.uptime_seconds)} · ${member.version} · `}
+		<p>member ${member.name} · up ${duration(member.uptime_seconds)} · ${member.version} ·
 			${is_leader ? "leader" : "not the leader"}</p>
 		${findings.map(findingView)}
 		<h2>Path of a write <small>p99 of the last minute</small></h2>
