@@ -9,7 +9,7 @@ source "$(dirname "$0")/../lib.sh"
 
 readonly SECONDS_MAX=900
 
-# Runs a file of tests, and counts them.
+# Runs the tests in a file, and counts the results.
 # run_tests FILE NODE_ARGUMENTS...
 run_tests() {
     local status=0

@@ -91,6 +91,13 @@ test("a difference shows only the surroundings of a change", () => {
   assert.equal(summary("a\nb", "a\nc"), "b → c");
 });
 
+test("a summary has the sizes of binary values, and the part of a long line that differs", () => {
+  assert.equal(summary("a\n\xff\n", "a\n\xfe\n\0"), "binary, 4 B → 5 B");
+  const [before, after] = ["old", "new"].map(end => format.toBytes("€".repeat(200) + end));
+  assert.equal(summary(before, after), "...€€€€€€old → ...€€€€€€new");
+  assert.equal(summary("a", "a\nb"), " → b");
+});
+
 test("formatting keeps 64-bit numbers and strings", () => {
   assert.equal(format.indent('{"a, \\"":9223372036854775807}'), '{\n  "a, \\"": 9223372036854775807\n}');
   assert.equal(format.leaseHex("9223372036854775807"), "7fffffffffffffff");

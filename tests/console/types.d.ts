@@ -92,11 +92,15 @@ interface Dialog {
 type Entry = { key: Bytes; value: Bytes; revision: number; version?: number; lease?: string; deleted?: boolean };
 type OpenKey = { key: Bytes; entry: Entry | null; text: string | null; versions: Entry[]; more?: boolean };
 type Editable = { text: string; isHex?: boolean; bom?: string; newline?: string };
-type Draft = Editable & { key: Bytes; name: string; base: Entry | null; isChanged?: boolean };
+type Draft = Editable & { url: string; key: Bytes; name: string; base: Entry | null; isChanged?: boolean };
 /** A planned write. Without `from`, it creates the key. Without `to`, it deletes the key. */
 type Step = { key: Bytes; from?: Entry | null; to?: Entry | null };
 /** Offers to restore the written keys to an earlier revision. */
-type Undo = (revision: number, keys: Set<Bytes>) => unknown;
+type Undo = (revision: number, isWritten: (step: Step) => boolean) => unknown;
+type LeasesData = { leases: Lease[]; locks: KeyValue[][]; more: boolean; isPartial: boolean } | undefined;
+type UsersData = { enabled: boolean; version: string; users: User[]; roles: User[] } | undefined;
+type Connection = { watch: Watch; socket: WebSocket } | null;
+type Groups = Record<string, Step[]>;
 type Level = { rows: Row[]; more: boolean };
 type Change = { revision: number; key: Bytes; type: string; text: string; time: number };
 type Lease = { ID: string; ttl: number; granted: number; keys: Bytes[] };
@@ -139,8 +143,11 @@ interface Feed {
   since: number;
   /** Revision of the store when the view was opened. */
   openedAt: number;
-  /** The changes at the start of a pause. */
-  paused?: Change[] | null;
+  /** The rows on the screen, newest first. */
+  shown: Change[];
+  /** Time in milliseconds until which the rows stay in place. */
+  heldUntil: number;
+  paused?: boolean;
   hasGaps?: boolean;
   limitedUser?: User | null;
 }
@@ -152,6 +159,10 @@ type Page = { revision: number; count: number; keys: PlainEntry[]; folders?: str
 type KeyValue = { key: string; value?: string; create_revision?: string; mod_revision: string; lease?: string };
 type RangeResponse = { kvs?: KeyValue[]; count?: string };
 type WatchEvent = { type?: string; kv: KeyValue; prev_kv?: KeyValue };
+type LeaseList = { leases?: { ID: string }[] };
+type KeyHistory = { history: PlainEntry[]; more?: boolean } | null;
+type TxnResponse = { responses?: { response_range: RangeResponse }[] };
+type Role = { perm?: Record<string, string>[] };
 type Finding = { severity: string; code: string; sentence: string; evidence: string[]; advice: string };
 
 interface WatchResponse {
@@ -177,6 +188,59 @@ interface Pipeline {
     uptime_seconds: number;
     puts_total: number;
     ranges_total: number;
-    disk_free_bytes?: number;
+    disk_free_bytes?: number | null;
   };
 }
+
+// Signatures of functions
+
+type RestoreKey = (key: Bytes, revision: number, isUndo?: boolean) => Promise<void>;
+type RestoreFolder = (folder: Bytes, revision: number, isWanted?: (step: Step) => boolean) => Promise<void>;
+/** The tile is marked if `codes` matches the code of a finding. */
+type Tile = (title: string, value: string, rest: unknown, codes?: RegExp, kind?: string) => unknown;
+type Transact = (compare: object[], success: object[]) => Promise<number>;
+type Preview = (verb: string, subject: string, all: Step[], undo: Undo, warning?: string) => Promise<void>;
+type StepsTo = (folder: Bytes, wanted: Entry[]) => Promise<Step[]>;
+type JsonField = (name: string, bytes: Bytes) => object;
+type ParseUpload = (folder: Bytes, json: any) => Entry[];
+type ChangeView = (change: Change, i: number, all: Change[]) => unknown;
+type NextMatch = (a: string[], b: string[], i: number, j: number) => number[];
+type KeyUrl = (key: Bytes, query: Query, isFolder?: boolean) => string;
+type ToEntry = (entry: PlainEntry) => Entry;
+type ReadPage = (folder: Bytes, query: Query) => Promise<Omit<Page, "keys"> & { keys: Entry[] }>;
+type ReadRanges = (ranges: object[]) => Promise<RangeResponse[]>;
+type ReadLevel = (folder: Bytes, revision?: number, from?: Bytes) => Promise<Level>;
+type ScanLevel = (
+  folder: Bytes,
+  options: { revision?: number; from?: Bytes; to?: Bytes; backward?: boolean },
+) => Promise<Level>;
+type ReadGrants = (role: string) => Promise<Grant[]>;
+type ReadUser = (name: string) => Promise<User>;
+type Find = (selector: string) => HTMLInputElement | null;
+type When = (condition: unknown, content: unknown) => unknown;
+type Notify = (text: string, undo?: Action) => void;
+type Button = (text: string, action: Action, kind?: string) => unknown;
+type Field = (text: string, name: string, type?: string, value?: string) => unknown;
+type Empty = (title: string, text: unknown, action?: unknown) => unknown;
+type Limited = <T>(items: T[], view: (item: T) => unknown) => unknown;
+type Download = (name: string, data: BlobPart) => void;
+type Send = (url: string, init: RequestInit) => Promise<any>;
+type Curl = (url: string, body?: object) => string;
+type Read = (url: string, body?: object) => Promise<any>;
+type Tolerate = (status: number) => (error: any) => null;
+type LogIn = (user: string, password: string) => Promise<void>;
+type Receive = (watch: Watch, response: WatchResponse) => void;
+type Save = (draft: Draft, key: Bytes, base?: Entry | null) => Promise<void>;
+type IsLockKey = (key: Bytes, lease?: string) => boolean;
+type ReadLease = (lease: { ID: string }) => Promise<Lease>;
+type MoveFocus = (target: Element, step: number) => void;
+type ShortcutsOf = (target: Element) => Shortcuts;
+type ToEditable = (value: Bytes) => Editable;
+type Scaled = (value: number, units: Record<string, number>) => string;
+type AddReadiness = (report: Pipeline, checks: string) => void;
+type RateTile = (title: string, total: (report: Pipeline) => number) => unknown;
+type ReadTree = (folder: Bytes, from?: Bytes, depth?: number) => Promise<Level>;
+type ParseUrl = (url: { pathname: string; search: string }) => Route;
+type ChildOf = (folder: Bytes, key: Bytes) => Row;
+type FitsPath = (name: Bytes, isFolder: boolean) => boolean;
+type Covers = (grant: Grant, key: Bytes) => boolean;

@@ -100,5 +100,14 @@ scenario("a hidden tab closes its watch, and recovers after a compaction", {}, a
   await member.put("key", "second");
   await member.call("kv/compaction", { revision: await member.put("key", "third") });
   await tab.setHidden(false);
-  await tab.sees("third", "compacted");
+  await tab.sees("third", "up to revision 3 were compacted, so some may be missing");
+});
+
+// Compares tokens instead of times: the search is quadratic only if an unterminated string fails to match.
+scenario("Format reads an unterminated string as one token", {}, async ({ member, open }) => {
+  const string = `"${'\\"'.repeat(49_000)}`;
+  await member.put("key", `{${string}`);
+  const tab = await open("keys/key");
+  await tab.click("Format");
+  assert.ok(await tab.page.locator("pre i").textContent() === string);
 });

@@ -19,10 +19,45 @@ scenario("Changes pauses, undoes a change, and lists earlier changes", {}, async
   assert.equal(await tab.row("during").count(), 0);
   await tab.press("Space");
   await tab.row("during").waitFor();
-  await tab.click(/one → two/, "Undo this change", "Restore");
+  await tab.click(/one → two/, "Undo this change…", "Restore");
   await tab.sees("two → one");
   await tab.click("Earlier changes");
   await tab.row("oldest").waitFor();
+});
+
+scenario("Changes keeps the row under a click", {}, async ({ member, open }) => {
+  for (const value of ["one", "two"]) await member.put("key", value);
+  const tab = await open();
+  await tab.page.clock.setFixedTime(Date.now());
+  await tab.goto("changes/");
+  await tab.control(/one → two/).hover();
+  await tab.page.mouse.down();
+  await member.put("other", "");
+  await tab.sees("1 received");
+  await tab.page.mouse.up();
+  await tab.sees("- one");
+});
+
+scenario("a change at the compaction revision is explained", { failures: /410/ }, async ({ member, open }) => {
+  await member.put("key", "one");
+  await member.call("kv/compaction", { revision: await member.put("key", "two") });
+  const tab = await open("changes/");
+  await tab.click(/two/);
+  await tab.sees("+ two", "The previous version is compacted");
+  assert.equal(await tab.control(/Undo/).count(), 0);
+  await tab.click("key", "History", "Undo this change…");
+  await tab.sees("A compaction has removed");
+});
+
+scenario("Leases reports an incomplete search for locks", {}, async ({ member, open }) => {
+  await member.fill(1100, i => [`a/0${i}`, ""]);
+  await (await open("leases")).sees("Locks without a TTL may be missing");
+});
+
+scenario("Health marks the database if the quota is full", { failures: /503/ }, async ({ member, open }) => {
+  const { header } = await member.call("maintenance/status");
+  await member.call("maintenance/alarm", { action: "ACTIVATE", alarm: "NOSPACE", memberID: header.member_id });
+  await (await open("health")).sees("Database: problem");
 });
 
 scenario("Leases shows the holders of locks, and revokes a lease", {}, async ({ member, open }) => {
@@ -58,7 +93,7 @@ scenario("with a full disk, Health shows the finding of doctor", fullDisk, async
     return finding = JSON.parse(stdout).members[0].findings.find(({ code }) => code === "disk_full");
   });
   const tab = await open("health");
-  await tab.sees(finding.sentence, finding.advice, "Queue: problem");
+  await tab.sees(finding.sentence, finding.advice, "Disk: problem");
   await inspect(tab, "health-disk-full");
 });
 

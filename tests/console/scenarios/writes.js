@@ -74,7 +74,7 @@ scenario("the history restores a deleted key", { failures: /404/ }, async ({ mem
   await tab.sees("1 deleted");
   await tab.click("Delete", "History");
   await tab.row("2").click();
-  await tab.click("Restore this version", "Restore");
+  await tab.click("Restore this version…", "Restore");
   await tab.row("5").waitFor();
   assert.deepEqual(await member.content(), { key: "one" });
 });
@@ -140,4 +140,94 @@ scenario("a downloaded folder is uploaded to another one", {}, async ({ member, 
   await tab.click("Undo", "Restore");
   await tab.row("x").getByText("old").waitFor();
   assert.deepEqual(await member.content(), { ...content, "b/own": "3" });
+});
+
+const leaseOf = async (member, key) => (await member.call("kv/range", { key: btoa(key) })).kvs[0].lease;
+
+scenario("a restore uses the old lease unless it has ended", {}, async ({ member, open }) => {
+  for (const ID of [1, 2, 3]) await member.call("lease/grant", { ID, TTL: 3600 });
+  const leases = { permanent: 0, alive: 1, ended: 2, same: 0 };
+  const keys = Object.keys(leases);
+  for (const key of keys) await member.put(key, "old", leases[key]);
+  for (const key of keys) await member.put(key, key === "same" ? "old" : "new", 3);
+  await member.call("lease/revoke", { ID: 2 });
+  const tab = await open("keys/");
+  await tab.menu("Restore…");
+  await tab.fill("Revision", "5");
+  await tab.click("Preview");
+  await tab.sees("Restore the store to revision 5", "(no lease)");
+  await tab.click("Restore");
+  await tab.sees("Changed 4 keys");
+  assert.deepEqual(await Promise.all(keys.map(key => leaseOf(member, key))), [undefined, "1", "3", undefined]);
+});
+
+scenario("an upload keeps the current lease", {}, async ({ member, open }) => {
+  await member.call("lease/grant", { ID: LEASE, TTL: 3600 });
+  await member.put("key", "old", LEASE);
+  const tab = await open("keys/");
+  await tab.menu("Upload…");
+  const file = { name: "a.json", mimeType: "application/json", buffer: Buffer.from('{"key":"new"}') };
+  await tab.page.setInputFiles("[type=file]", file);
+  await tab.click("Preview", "Upload");
+  await tab.sees("Changed 1 key");
+  assert.equal(await leaseOf(member, "key"), LEASE);
+});
+
+scenario("the undo of a folder delete keeps later writes", {}, async ({ member, open }) => {
+  for (const key of ["app/a", "app/b"]) await member.put(key, "old");
+  const tab = await open("keys/app/");
+  await tab.menu("Delete folder…");
+  await tab.click("Delete");
+  await tab.sees("Deleted 2 keys");
+  for (const key of ["app/b", "app/c"]) await member.put(key, "new");
+  await tab.click("Undo", "Restore");
+  await tab.sees("Changed 1 key");
+  assert.deepEqual(await member.content(), { "app/a": "old", "app/b": "new", "app/c": "new" });
+});
+
+scenario("a write that fails after its dialog was closed is reported", {}, async ({ member, open }) => {
+  for (const value of ["one", "two"]) await member.put("key", value);
+  const tab = await open("keys/key");
+  let release;
+  const released = new Promise(resolve => release = resolve);
+  await tab.page.route("**/v3/kv/txn", async route => {
+    if (route.request().postDataJSON().compare) await released;
+    await route.continue();
+  });
+  await tab.click("History", "Undo this change…", "Restore");
+  await tab.page.goBack();
+  await tab.page.locator("dialog").waitFor({ state: "detached" });
+  await member.put("key", "three");
+  release();
+  await tab.sees("Restore key to revision 2 failed. Stopped after 0 of 1 key");
+});
+
+scenario("a revoke fails if a key was attached after the preview", {}, async ({ member, open }) => {
+  await member.call("lease/grant", { ID: LEASE, TTL: 3600 });
+  const tab = await open("leases");
+  await tab.click("Revoke");
+  await tab.sees("This deletes 0 keys");
+  await member.put("late", "value", LEASE);
+  await tab.click("Revoke");
+  await tab.sees("Another client");
+  assert.deepEqual(await member.content(), { late: "value" });
+});
+
+scenario("an undo warns about later changes", {}, async ({ member, open }) => {
+  for (const value of ["one", "two", "three"]) await member.put("key", value);
+  const tab = await open("changes/");
+  await tab.click(/two → three/, "Undo this change…");
+  await tab.sees("Restore key to revision 3");
+  assert.equal(await tab.page.getByText("later changes").count(), 0);
+  await tab.click("Cancel", /one → two/, "Undo this change…");
+  await tab.sees("also undoes later changes");
+});
+
+scenario("the draft of a new key stays in its folder", {}, async ({ open }) => {
+  const tab = await open("keys/app/?new");
+  await tab.fill("Value", "draft");
+  await tab.click("store", "New key");
+  await tab.seesValue("");
+  await tab.page.evaluate(() => history.go(-2));
+  await tab.seesValue("draft");
 });

@@ -14,12 +14,12 @@ let view = new AbortController();
 
 /** Aborts all reads, so that a late response cannot reach the next view. Writes continue. */
 export function abortReads() {
-	view.abort();
+	view.abort(new DOMException("You left the view.", "AbortError"));
 	view = new AbortController();
 	commands.clear();
 }
 
-/** Sends a request once. Errors have the `status` of the response. @param {string} url @param {RequestInit} init */
+/** Sends a request once. Errors have the `status` of the response. @type {Send} */
 async function send(url, init) {
 	// On plain HTTP, status 401 would otherwise open the browser's own password dialog.
 	const credentials = isSecureContext ? "same-origin" : "omit";
@@ -29,10 +29,12 @@ async function send(url, init) {
 	if (response.ok) return response.headers.get("content-type")?.includes("json") ? response.json() : null;
 	const text = await response.text();
 	const { detail, message = text } = text.startsWith("{") ? JSON.parse(text) : {};
-	throw Object.assign(new Error((detail ?? message).replace("etcdserver: ", "")), { status: response.status });
+	const reason = (detail ?? message).replace("etcdserver: ", "")
+		.replace(/^mvcc: .*compacted.*/, "A compaction has removed this part of the history.");
+	throw Object.assign(new Error(reason), { status: response.status });
 }
 
-/** Sends a request, and repeats it after a login if necessary. @param {string} url @param {RequestInit} init */
+/** Sends a request, and repeats it after a login if necessary. @type {Send} */
 export async function request(url, init) {
 	for (;;) {
 		const { token } = session;
@@ -48,14 +50,14 @@ export async function request(url, init) {
 /** @param {object} body */
 const post = body => ({ method: "POST", body: JSON.stringify(body) });
 
-/** @param {string} url @param {object} [body] */
+/** @type {Curl} */
 export function curl(url, body) {
 	const authorization = session.token && '-H "Authorization: $TOKEN" ';
 	const data = body ? ` -d '${JSON.stringify(body).replaceAll("'", "'\\''")}'` : "";
 	return `curl ${authorization}'${location.origin}${url}'${data}`;
 }
 
-/** @param {string} url @param {object} [body] */
+/** @type {Read} */
 export function read(url, body) {
 	if (commands.size < 8 && !commands.has(url)) commands.set(url, curl(url, body));
 	return request(url, { ...body && post(body), signal: view.signal });
@@ -64,13 +66,13 @@ export function read(url, body) {
 /** @param {string} url */
 export const write = (url, body = {}) => request(url, post(body));
 
-/** Returns an error handler that turns one status into null. @type {(status: number) => (error: any) => null} */
+/** Returns an error handler that turns one status into null. @type {Tolerate} */
 export const tolerate = status => error => {
 	if (error.status !== status) throw error;
 	return null;
 };
 
-/** @param {string} user @param {string} password */
+/** @type {LogIn} */
 export async function logIn(user, password) {
 	const { token } = await send("/v3/auth/authenticate", post({ name: user, password }));
 	for (const target of [session, sessionStorage]) Object.assign(target, { user, token });
@@ -84,7 +86,7 @@ export async function ping() {
 	redraw();
 }
 
-/** @type {{watch: Watch, socket: WebSocket} | null} */
+/** @type {Connection} */
 let connection = null;
 
 /** Makes `watch` the only watch of the tab. Resumes it if its connection was lost. @param {Watch | null} watch */
@@ -118,7 +120,7 @@ function connect(watch) {
 	return socket;
 }
 
-/** @param {Watch} watch @param {WatchResponse} response */
+/** @type {Receive} */
 function receive(watch, { header, events = [], fragment, compact_revision }) {
 	app.revision = Math.max(app.revision, Number(header.revision ?? 0));
 	if (compact_revision) watch.after = watch.compacted = Number(compact_revision) - 1;

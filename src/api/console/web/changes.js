@@ -12,6 +12,7 @@ const { html, when } = ui;
 const CHANGES_MAX = 200;
 const BACKLOG_REVISIONS = 1000;
 const BUCKET_MS = 10_000;
+const HOLD_MS = 2000;
 
 /** @type {Watch | null} */
 export let watch = null;
@@ -20,7 +21,7 @@ let feed;
 
 export function enter() {
 	watch = null;
-	feed = { changes: new Map(), counts: new Map(), since: 0, openedAt: 0 };
+	feed = { changes: new Map(), counts: new Map(), since: 0, openedAt: 0, shown: [], heldUntil: 0 };
 }
 
 export async function load() {
@@ -60,25 +61,28 @@ function recentCounts() {
 	return Array.from({ length: 30 }, (_, i) => feed.counts.get(first + i) ?? 0);
 }
 
-const newestFirst = () => [...feed.changes.values()].reverse();
-export const togglePause = () => feed.paused = feed.paused ? null : newestFirst();
+export const togglePause = () => feed.paused = !feed.paused;
+/** Keeps the rows in place while the user aims at one. */
+const hold = () => feed.heldUntil = Date.now() + HOLD_MS;
 
 /** @param {Change} change */
 async function showChange({ key, revision }) {
-	const [before, after] = await Promise.all([readKey(key, revision - 1), readKey(key, revision)]);
+	const after = await readKey(key, revision);
+	const before = await readKey(key, revision - 1).then(entry => ({ ...entry }), tolerate(410));
 	ui.dialog({
 		title: `Revision ${number(revision)}`,
-		body: [ui.keyLink(key), ui.diffView(before?.value, after?.value)],
+		body: [ui.keyLink(key), ui.diffView(before?.value, after?.value),
+			when(!before, "The previous version is compacted.")],
 		cancel: "Close",
-		confirm: canWrite() ? "Undo this change" : "",
-		submit: () => restoreKey(key, revision - 1),
+		confirm: before && canWrite() ? "Undo this change…" : "",
+		submit: () => restoreKey(key, revision - 1, true),
 	});
 }
 
-/** @param {Change} change @param {number} i @param {Change[]} all */
+/** @type {ChangeView} */
 function changeView(change, i, all) {
 	const { revision, key, type, text, time } = change;
-	return html`<li class=${Date.now() - time < 1000 ? "changed" : ""}>
+	return html`<li class=${Date.now() - time < 1000 ? "changed" : ""} @pointermove=${hold} @pointerdown=${hold}>
 		${all[i - 1]?.revision === revision
 			? html`<span title="Same transaction">└</span>`
 			: html`<a href=${link({ folder: route.folder, revision })} title="Open this revision">${number(revision)}</a>`}
@@ -98,7 +102,9 @@ function earlierView(changes) {
 }
 
 export function view() {
-	const changes = feed.paused ?? newestFirst();
+	if (!feed.paused && Date.now() > feed.heldUntil) feed.shown = [...feed.changes.values()].reverse();
+	const changes = feed.shown;
+	const compacted = watch?.compacted ?? 0;
 	const counts = recentCounts();
 	return html`<div class="page">
 		<div class="bar">
@@ -106,7 +112,10 @@ export function view() {
 			${ui.spark(counts)}${ui.curlButton()}${ui.button(feed.paused ? "Resume" : "Pause", togglePause)}
 		</div>
 		${when(feed.hasGaps, ui.problem("Changes arrived too fast, so some are omitted. Select a smaller folder."))}
+		${when(changes.some(change => change.revision <= compacted),
+			ui.problem(`Changes up to revision ${number(compacted)} were compacted, so some may be missing.`))}
 		${feed.limitedUser ? ui.accessView(feed.limitedUser) : html`
+			<small>The store keeps no times, so only changes since you opened this view have one.</small>
 			<ol class="card feed" data-empty="No changes since revision ${feed.since}.">${changes.map(changeView)}</ol>
 			${earlierView(changes)}`}
 	</div>`;

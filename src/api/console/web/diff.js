@@ -1,10 +1,10 @@
 // Differences between values.
-import { excerpt, toHex, toText } from "./format.js";
+import { excerpt, size, toHex, toText } from "./format.js";
 
 const LOOKAHEAD_LINES = 50;
 
-/** Returns the lines to skip on each side until both match again. @param {string[]} a @param {string[]} b */
-function nextMatch(a, b, i = 0, j = 0) {
+/** Returns the lines to skip on each side until both match again. @type {NextMatch} */
+function nextMatch(a, b, i, j) {
 	for (let distance = 1; distance < LOOKAHEAD_LINES; distance++) {
 		for (let skip = 0; skip <= distance; skip++) {
 			if (a[i + skip] === b[j + distance - skip]) return [skip, distance - skip];
@@ -38,7 +38,14 @@ export function collapse(lines) {
 /** Describes a change by the first line that differs. */
 export function summary(before = "", after = "") {
 	if (!before || !after || before === after) return excerpt(after || before);
-	const [a, b] = [before, after].map(value => value.split("\n"));
+	const values = [before, after];
+	if (values.map(toText).includes(null)) return `binary, ${size(before.length)} → ${size(after.length)}`;
+	const [a, b] = values.map(value => value.split("\n"));
 	const i = [...a, null].findIndex((line, i) => line !== b[i]);
-	return `${excerpt(a[i] ?? "")} → ${excerpt(b[i] ?? "")}`;
+	const lines = [a[i] ?? "", b[i] ?? ""];
+	let same = 0;
+	while (lines[0][same] && lines[0][same] === lines[1][same]) same++;
+	// Omits a long common start, without splitting a character.
+	return lines.map(line => excerpt(same > 40 ? line.slice(same - 20).replace(/^[\x80-\xbf]*/, "...") : line))
+		.join(" → ");
 }

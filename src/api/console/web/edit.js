@@ -1,24 +1,24 @@
 // The editor. A draft keeps the entry that it started from, so that saving detects changes by other clients.
 import { request, tolerate } from "./api.js";
 import { fromEditable, isJson, label, number, toArray, toBytes, toEditable } from "./format.js";
-import { here, navigate, redraw, route } from "./state.js";
+import { here, link, navigate, redraw, route } from "./state.js";
 import { keyUrl, readKey } from "./store.js";
 import { button, dialog, diffView, handler, html, notify, problem, when } from "./ui.js";
 import { restoreKey } from "./writes.js";
 
-/** Drafts by key; "" for a new key. Changed drafts survive navigation. @type {Map<Bytes, Draft>} */
+/** Drafts by URL of the key or folder. Changed drafts survive navigation. @type {Map<string, Draft>} */
 const drafts = new Map();
 
 export const hasChangedDrafts = () => [...drafts.values()].some(draft => draft.isChanged);
-export const dropUnchangedDrafts = () => drafts.forEach((draft, key) => draft.isChanged || drafts.delete(key));
+export const dropUnchangedDrafts = () => drafts.forEach(draft => draft.isChanged || drafts.delete(draft.url));
 
 /** @param {Draft} draft */
 function close(draft, key = draft.key) {
-	drafts.delete(draft.key);
+	drafts.delete(draft.url);
 	navigate(here({ key, mode: "" }));
 }
 
-/** Writes a draft if the key is still at `base`. @param {Draft} draft @param {Bytes} key */
+/** Writes a draft if the key is still at `base`. @type {Save} */
 async function save(draft, key, base = draft.base) {
 	const saved = await request(keyUrl(key, { lease: base?.lease }), {
 		method: "PUT",
@@ -27,10 +27,10 @@ async function save(draft, key, base = draft.base) {
 	}).catch(tolerate(412));
 	if (!saved) return showConflict(draft, key);
 	close(draft, key);
-	notify(`Saved as revision ${number(saved.revision)}.`, () => restoreKey(key, saved.revision - 1));
+	notify(`Saved as revision ${number(saved.revision)}.`, () => restoreKey(key, saved.revision - 1, true));
 }
 
-/** @param {Draft} draft @param {Bytes} key */
+/** @type {Save} */
 async function showConflict(draft, key) {
 	const current = await readKey(key);
 	dialog({
@@ -61,8 +61,9 @@ function review(draft) {
 /** @param {Entry | null} entry */
 export function editorView(entry) {
 	const { key, folder } = route;
-	const draft = drafts.get(key) ?? { key, name: "", base: entry, ...toEditable(entry?.value ?? "") };
-	drafts.set(key, draft);
+	const url = link(key ? { key } : { folder });
+	const draft = drafts.get(url) ?? { url, key, name: "", base: entry, ...toEditable(entry?.value ?? "") };
+	drafts.set(url, draft);
 	/** @param {FieldEvent} event */
 	function onInput({ target }) {
 		Object.assign(draft, { [target.name]: target.value, isChanged: true });

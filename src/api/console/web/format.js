@@ -51,7 +51,7 @@ export function excerpt(value) {
 /**
  * Converts a value for a text area, which turns all line endings into LF.
  * Uses hexadecimal if the value cannot be recovered from the text.
- * @param {Bytes} value @returns {Editable}
+ * @type {ToEditable}
  */
 export function toEditable(value) {
 	const text = toText(value) ?? "";
@@ -97,7 +97,7 @@ export const number = value => value.toFixed().replace(/\B(?=(\d{3})+$)/g, ",");
 /** @param {number} count */
 export const plural = (count, noun = "key") => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
 
-/** Formats a value in the largest unit that fits. @param {number} value @param {Record<string, number>} units */
+/** Formats a value in the largest unit that fits. @type {Scaled} */
 function scaled(value, units) {
 	const [[unit, factor]] = Object.entries(units).filter(([, factor], i) => !i || factor <= value).slice(-1);
 	return `${Number((value / factor).toFixed(value < factor ? 2 : 1))} ${unit}`;
@@ -106,3 +106,4 @@ function scaled(value, units) {
 export const size = (bytes = 0) => scaled(bytes, { B: 1, KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30 });
 export const duration = (seconds = 0) => scaled(seconds, { ms: 0.001, s: 1, min: 60, h: 3600, d: 86400 });
 export const leaseHex = (id = "0") => BigInt(id).toString(16);
+export const leaseText = (id = "") => id ? `lease ${leaseHex(id)}` : "no lease";

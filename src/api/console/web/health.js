@@ -6,7 +6,7 @@ import { button, code, curlButton, dialog, field, html, notify, spark, when } fr
 
 /** The stages of a write, each with the codes of the findings that concern it. */
 const STAGES = [
-	{ id: "queue", name: "Queue", codes: /_full|processor/ },
+	{ id: "queue", name: "Queue", codes: /processor/ },
 	{ id: "wal_write", name: "WAL", codes: /log_stuck/ },
 	{ id: "fsync", name: "fsync", codes: /^log_/ },
 	{ id: "replicate", name: "Replicate", codes: /leader|follower|replication/ },
@@ -19,7 +19,7 @@ export const isPolled = true;
 /** @type {Pipeline[]} */
 let reports = [];
 
-/** Adds a failed readiness check, as `revgate doctor` does. @param {Pipeline} report @param {string} checks */
+/** Adds a failed readiness check, as `revgate doctor` does. @type {AddReadiness} */
 function addReadiness(report, checks) {
 	const evidence = checks.split("\n").filter(line => line.startsWith("[-]"));
 	const isDiskFull = report.findings.some(finding => finding.code === "disk_full");
@@ -50,21 +50,22 @@ const findingView = ({ severity, sentence, evidence, advice }) => html`<section 
 	${code(evidence.join("\n"))}<div><b>What to do:</b> ${advice}</div>
 </section>`;
 
-/** @param {Pipeline} report */
-const stagesView = ({ findings, last_minute }) => STAGES.map(({ id, name, codes }) => {
-	const isAffected = findings.some(finding => codes?.test(finding.code));
-	const { count, p99_seconds } = last_minute[id];
-	return html`<li class="tile ${when(isAffected, "delete")}">
-		<h3>${name}${when(isAffected, ": problem")}</h3><strong>${count ? duration(p99_seconds) : "idle"}</strong>
-		${spark(reports.map(report => report.last_minute[id].p99_seconds))}
+/** @type {Tile} */
+function tile(title, value, rest, codes, kind = "card") {
+	const isAffected = reports.at(-1)?.findings.some(finding => codes?.test(finding.code));
+	return html`<li class="tile ${kind} ${when(isAffected, "delete")}">
+		<h3>${title}${when(isAffected, ": problem")}</h3><strong>${value}</strong>${rest}
 	</li>`;
+}
+
+/** @param {Pipeline} report */
+const stagesView = ({ last_minute }) => STAGES.map(({ id, name, codes }) => {
+	const { count, p99_seconds } = last_minute[id];
+	const graph = spark(reports.map(report => report.last_minute[id].p99_seconds));
+	return tile(name, count ? duration(p99_seconds) : "idle", graph, codes, "");
 });
 
-/** @param {string} title @param {string} value @param {unknown} rest */
-const tile = (title, value, rest) =>
-	html`<div class="card tile"><h3>${title}</h3><strong>${value}</strong>${rest}</div>`;
-
-/** @param {string} title @param {(report: Pipeline) => number} total */
+/** @type {RateTile} */
 function rateTile(title, total) {
 	const rates = reports.slice(1)
 		.map((report, i) => Math.max(0, total(report) - total(reports[i])) / (report.time - reports[i].time));
@@ -72,12 +73,12 @@ function rateTile(title, total) {
 }
 
 /** @param {Pipeline} report */
-function tilesView({ room, watches, compact_revision, member }) {
+function tilesView({ room, watches, compact_revision, member: { disk_free_bytes: free } }) {
 	const lag = Math.max(0, ...watches?.streams.map(stream => stream.lag_revisions) ?? []);
 	return [
 		tile("Database", size(room.used_bytes), room.quota_bytes && html`<label>of ${size(room.quota_bytes)}
-			<meter max=${room.quota_bytes} value=${room.used_bytes}></meter></label>`),
-		when(member.disk_free_bytes != null, tile("Disk", size(member.disk_free_bytes), html`<p>free</p>`)),
+			<meter max=${room.quota_bytes} value=${room.used_bytes}></meter></label>`, /^quota/),
+		tile("Disk", free == null ? "unknown" : size(free), html`<p>free at the last write</p>`, /^disk/),
 		tile("History", `from revision ${number(Math.max(1, compact_revision))}`,
 			when(canWrite(), button("Compact…", compact))),
 		watches && tile("Watch streams", number(watches.streams_total), html`<p>max lag ${plural(lag, "revision")}</p>`),
@@ -99,6 +100,6 @@ export function view() {
 		<h2>Path of a write <small>p99 of the last minute</small></h2>
 		<ol class="card stages">${stagesView(report)}</ol>
 		<h2>Storage and load</h2>
-		<div class="tiles">${tilesView(report)}</div>
+		<ul class="tiles">${tilesView(report)}</ul>
 	</div>`;
 }

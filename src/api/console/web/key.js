@@ -2,13 +2,14 @@
 import { read, tolerate } from "./api.js";
 import { summary } from "./diff.js";
 import { dropUnchangedDrafts, editorView } from "./edit.js";
-import { indent, isJson, label, leaseHex, number, size, toArray, toHex, toText } from "./format.js";
+import { indent, isJson, label, leaseText, number, size, toArray, toHex, toText } from "./format.js";
 import { canWrite, here, route } from "./state.js";
 import { keyUrl, readKey, toEntry } from "./store.js";
 import { button, code, dialog, diffView, download, empty, find, html, notify, when } from "./ui.js";
 import { deleteKey, restoreKey } from "./writes.js";
 
-const TOKENS = /("(?:\\.|[^"\\\n])*":?|[\w./:-]+)/;
+// Requiring the closing quote would take quadratic time.
+const TOKENS = /("(?:\\.|[^"\\\n])*"?:?|[\w./:-]+)/;
 
 /** @type {OpenKey | null} */
 let open = null;
@@ -23,7 +24,7 @@ export function enter({ revision }) {
 export async function load({ key, mode, revision } = route) {
 	if (!key) return;
 	const entry = await readKey(key, revision);
-	/** @type {{history: PlainEntry[], more?: boolean} | null} */
+	/** @type {KeyHistory} */
 	const past = mode === "history" ? await read(keyUrl(key, { history: true })).catch(tolerate(404)) : null;
 	const versions = past?.history.map(toEntry).filter(version => !revision || version.revision <= revision);
 	open = { key, entry, text: toText(entry?.value ?? ""), versions: versions ?? [], more: past?.more };
@@ -78,15 +79,15 @@ function historyView({ key, versions, more }) {
 		${version === selected ? html`${diffView(versions[i + 1]?.value, version.value)}<div class="bar">
 			${when(i || route.revision, button("Compare with current", () => compareWithCurrent(version)))}
 			${when(canWrite(), i
-				? button("Restore this version", () => restoreKey(key, version.revision), "primary")
-				: button("Undo this change", () => restoreKey(key, version.revision - 1)))}
+				? button("Restore this version…", () => restoreKey(key, version.revision), "primary")
+				: button("Undo this change…", () => restoreKey(key, version.revision - 1, true)))}
 		</div>` : ""}
 	</li>`)}</ol>${when(more, html`<p>Older versions are listed in Changes.</p>`)}`;
 }
 
 /** @param {Entry} entry */
 const facts = ({ revision, version, value, lease }) => html`<p>revision ${number(revision)} · version ${version} ·
-	${size(value.length)} · ${lease ? `lease ${leaseHex(lease)}` : "no lease"}</p>`;
+	${size(value.length)} · ${leaseText(lease)}</p>`;
 
 const tab = (text = "", mode = "") =>
 	html`<a href=${here({ mode, version: 0 })} aria-current=${route.mode === mode}>${text}</a>`;

@@ -5,16 +5,17 @@ import { canWrite, reload } from "./state.js";
 import { readPage } from "./store.js";
 import { folderOf, range } from "./tree.js";
 import { button, code, curlButton, dialog, html, keyLink, limited, notify, when } from "./ui.js";
+import { STALE_PREVIEW } from "./writes.js";
 
 export const isPolled = true;
-/** @type {{leases: Lease[], locks: KeyValue[][], more: boolean} | undefined} */
+/** @type {LeasesData} */
 let data;
 let limit = 100;
 
-/** @param {Bytes} key @param {string} [lease] */
+/** @type {IsLockKey} */
 const isLockKey = (key, lease) => key.endsWith(`/${leaseHex(lease)}`);
 
-/** @param {{ID: string}} lease @returns {Promise<Lease>} */
+/** @type {ReadLease} */
 async function readLease({ ID }) {
 	const { TTL = 0, grantedTTL, keys = [] } = await read("/v3/lease/timetolive", { ID, keys: true });
 	return { ID, ttl: Number(TTL), granted: Number(grantedTTL), keys: keys.map(atob).sort() };
@@ -31,7 +32,7 @@ async function readQueue(folder) {
 }
 
 export async function load() {
-	/** @type {{leases?: {ID: string}[]}} */
+	/** @type {LeaseList} */
 	const { leases: ids = [] } = await read("/v3/lease/leases", {});
 	ids.sort((a, b) => a.ID < b.ID ? -1 : 1);
 	const found = await Promise.all(ids.slice(0, limit).map(id => readLease(id).catch(tolerate(403))));
@@ -41,7 +42,8 @@ export async function load() {
 	const folders = [...new Set([...leases, { ID: "0", keys: unleased?.keys.map(({ key }) => key) ?? [] }]
 		.flatMap(({ ID, keys }) => keys.filter(key => isLockKey(key, ID)).map(folderOf)))];
 	const locks = await Promise.all(folders.slice(0, limit).sort().map(readQueue));
-	data = { leases, locks: locks.filter(queue => queue.length), more: Math.max(ids.length, folders.length) > limit };
+	const more = Math.max(ids.length, folders.length) > limit;
+	data = { leases, locks: locks.filter(queue => queue.length), more, isPartial: !unleased || !!unleased.next };
 }
 
 /** @param {Lease} lease */
@@ -53,7 +55,11 @@ async function revoke(lease) {
 			${when(keys.length, code(limited(keys, key => `${label(key)}\n`)))}`,
 		confirm: "Revoke",
 		kind: "danger",
-		submit: () => write("/v3/lease/revoke", { ID }).then(() => notify("Revoked the lease.")),
+		async submit() {
+			if (JSON.stringify((await readLease(lease)).keys) !== JSON.stringify(keys)) throw new Error(STALE_PREVIEW);
+			await write("/v3/lease/revoke", { ID });
+			notify("Revoked the lease.");
+		},
 	});
 }
 
@@ -84,6 +90,7 @@ function showMore() {
 export const view = () => data && html`<div class="page">
 	<div class="bar"><h1>Locks and elections</h1>${curlButton()}</div>
 	<ul class="card table" data-empty="No locks found.">${data.locks.map(lockView)}</ul>
+	${when(data.isPartial, html`<p>Locks without a TTL may be missing: not all keys were searched.</p>`)}
 	${when(data.more, html`<p>Both lists cover only ${limit} leases. ${button("Show more", showMore)}</p>`)}
 	<h2>Leases</h2>
 	<ul class="card table" data-empty="No leases.">${data.leases.map(leaseView)}</ul>

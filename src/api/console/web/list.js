@@ -29,7 +29,7 @@ function viewport() {
 	return { start, end, rows: list.rows.slice(start, end) };
 }
 
-/** Lists a folder with its expanded subfolders. @param {Bytes} folder @returns {Promise<Level>} */
+/** Lists a folder with its expanded subfolders. @type {ReadTree} */
 async function readTree(folder, from = "", depth = 0) {
 	const level = await readLevel(folder, route.revision, from);
 	const rows = [];

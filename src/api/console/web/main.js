@@ -76,7 +76,7 @@ async function poll() {
 	setTimeout(poll, POLL_MS);
 }
 
-/** @param {Element} target @param {number} step */
+/** @type {MoveFocus} */
 function moveFocus(target, step) {
 	const rows = [...document.querySelectorAll("[data-row]")].filter(row => row instanceof HTMLElement);
 	rows[rows.findIndex(row => row.parentElement?.contains(target)) + step]?.focus();
@@ -88,7 +88,7 @@ function goUp({ mode, key, search, folder } = route) {
 	else navigate(link({ screen: route.screen, folder: search ? folder : folderOf(folder.slice(0, -1)) }));
 }
 
-/** Returns the shortcuts for the focused element. @param {Element} target @returns {Shortcuts} */
+/** Returns the shortcuts for the focused element. @type {ShortcutsOf} */
 function shortcuts(target) {
 	if (find("dialog[open]")) return {};
 	const ArrowDown = () => moveFocus(target, 1);

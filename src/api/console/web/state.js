@@ -2,7 +2,7 @@
 import { toQuery, toUrl } from "./format.js";
 import { fitsPath, folderOf } from "./tree.js";
 
-/** @param {{pathname: string, search: string}} url @returns {Route} */
+/** @type {ParseUrl} */
 export function parseUrl({ pathname, search }) {
 	// Unlike URLSearchParams, `unescape` keeps bytes that are not UTF-8.
 	const query = Object.fromEntries(search.slice(1).split("&").map(pair => pair.split(/=(.*)/).map(unescape)));

@@ -5,19 +5,19 @@ import { childOf, fitsPath, prefixEnd, range } from "./tree.js";
 
 export const PAGE_NAMES = 1000;
 
-/** @param {Bytes} key @param {Query} query */
+/** @type {KeyUrl} */
 export const keyUrl = (key, query, isFolder = false) => fitsPath(key, isFolder)
 	? `/kv/${toUrl(key)}${toQuery(query)}`
 	: `/kv${toQuery({ [isFolder ? "prefix" : "key"]: key, ...query })}`;
 
-/** @param {PlainEntry} entry @returns {Entry} */
+/** @type {ToEntry} */
 export const toEntry = ({ key = "", key64 = "", value = "", value64 = "", ...rest }) =>
 	({ ...rest, key: atob(key64) || toBytes(key), value: atob(value64) || toBytes(value) });
 
 /** Returns null if the key does not exist. @param {Bytes} key */
 export const readKey = (key, revision = 0) => read(keyUrl(key, { meta: true, revision })).then(toEntry, tolerate(404));
 
-/** @param {Bytes} folder @param {Query} query */
+/** @type {ReadPage} */
 export async function readPage(folder, query) {
 	/** @type {Page} */
 	const page = await read(keyUrl(folder, query, true));
@@ -36,14 +36,14 @@ export async function readFolder(folder, revision = 0) {
 	throw new Error("The folder exceeds 30,000 keys or 30 MiB. Select a subfolder.");
 }
 
-/** @param {object[]} ranges @returns {Promise<RangeResponse[]>} */
+/** @type {ReadRanges} */
 export async function readRanges(ranges) {
-	/** @type {{responses?: {response_range: RangeResponse}[]}} */
+	/** @type {TxnResponse} */
 	const { responses = [] } = await read("/v3/kv/txn", { success: ranges.map(request_range => ({ request_range })) });
 	return responses.map(response => response.response_range);
 }
 
-/** Lists one level of a folder, starting at the name `from`. @param {Bytes} folder @returns {Promise<Level>} */
+/** Lists one level of a folder, starting at the name `from`. @type {ReadLevel} */
 export async function readLevel(folder, revision = 0, from = "") {
 	if (from) return scanLevel(folder, { revision, from });
 	const { keys, folders = [], next } = await readPage(folder, { delimiter: "/", values: "false", revision });
@@ -59,7 +59,7 @@ export async function readLevel(folder, revision = 0, from = "") {
 
 /**
  * Lists one level with ranges. Unlike pages of /kv, ranges can start at any name and run backward.
- * @param {Bytes} folder @returns {Promise<Level>}
+ * @type {ScanLevel}
  */
 export async function scanLevel(folder, { revision = 0, from = folder, to = prefixEnd(folder), backward = false }) {
 	const wanted = backward ? PAGE_NAMES / 2 : PAGE_NAMES;
@@ -83,16 +83,16 @@ export async function scanLevel(folder, { revision = 0, from = folder, to = pref
 	return { rows, more };
 }
 
-/** @param {string} role @returns {Promise<Grant[]>} */
+/** @type {ReadGrants} */
 export async function readGrants(role) {
 	if (role === "root") return [{ type: "READWRITE", start: "", end: "\0" }];
-	/** @type {{perm?: Record<string, string>[]}} */
+	/** @type {Role} */
 	const { perm = [] } = await read("/v3/auth/role/get", { role });
 	return perm.map(({ permType = "READ", key = "", range_end = "" }) =>
 		({ type: permType, start: key === "AA==" && range_end ? "" : atob(key), end: atob(range_end) }));
 }
 
-/** @param {string} name @returns {Promise<User>} */
+/** @type {ReadUser} */
 export async function readUser(name) {
 	const { roles = [] } = await read("/v3/auth/user/get", { name });
 	return { name, roles, grants: (await Promise.all(roles.map(readGrants))).flat() };

@@ -9,13 +9,13 @@ import { folderOf, prefixEnd } from "./tree.js";
 
 export { html, render };
 
-/** @param {string} selector @returns {HTMLInputElement | null} */
+/** @type {Find} */
 export const find = selector => document.querySelector(selector);
 
-/** @param {unknown} condition @param {unknown} content */
+/** @type {When} */
 export const when = (condition, content) => condition ? content : "";
 
-/** Reports a result, and reloads the view. @param {string} text @param {Action} [undo] */
+/** Reports a result, and reloads the view. @type {Notify} */
 export function notify(text, undo) {
 	app.notice = { text, undo };
 	reload();
@@ -31,11 +31,11 @@ export const handler = action => async () => {
 	redraw();
 };
 
-/** @param {string} text @param {Action} action */
+/** @type {Button} */
 export const button = (text, action, kind = "") =>
 	html`<button type="button" class=${kind} @click=${handler(action)}>${text}</button>`;
 
-/** @param {string} text @param {string} name */
+/** @type {Field} */
 export const field = (text, name, type = "text", value = "") =>
 	html`<label>${text}<input name=${name} type=${type} value=${value} required autocapitalize="off"></label>`;
 
@@ -53,6 +53,7 @@ export function dialog({ title, body, confirm, submit, kind = "primary", cancel 
 		} catch (error) {
 			isBusy = false;
 			draw(error.message);
+			if (!element.open) notify(`${title} failed. ${error.message}`);
 		}
 	}
 	const draw = (error = "") => render(html`<form aria-busy=${isBusy}>
@@ -74,13 +75,13 @@ export function dialog({ title, body, confirm, submit, kind = "primary", cancel 
 /** @param {string} text */
 export const problem = text => text && html`<p class="problem" role="alert">${text}</p>`;
 
-/** @param {string} title @param {unknown} text @param {unknown} [action] */
+/** @type {Empty} */
 export const empty = (title, text, action) => html`<div class="empty"><h2>${title}</h2><p>${text}</p>${action}</div>`;
 
 /** @param {unknown} content */
 export const code = content => html`<pre tabindex="0">${content}</pre>`;
 
-/** Renders up to 1,000 items. @type {<T>(items: T[], view: (item: T) => unknown) => unknown} */
+/** Renders up to 1,000 items. @type {Limited} */
 export const limited = (items, view) =>
 	[items.slice(0, 1000).map(view), when(items.length > 1000, `and ${number(items.length - 1000)} more`)];
 
@@ -118,7 +119,7 @@ export function breadcrumbs() {
 export const curlButton = () =>
 	button("As curl", () => dialog({ title: "Requests of this view", body: [...commands.values()].map(code) }), "quiet");
 
-/** @param {string} name @param {BlobPart} data */
+/** @type {Download} */
 export function download(name, data) {
 	const href = URL.createObjectURL(new Blob([data], { type: "application/octet-stream" }));
 	Object.assign(document.createElement("a"), { href, download: name }).click();

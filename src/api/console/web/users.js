@@ -7,7 +7,7 @@ import { covers } from "./tree.js";
 import { button, curlButton, dialog, field, grantView, html, notify, when } from "./ui.js";
 
 export const isPolled = true;
-/** @type {{enabled: boolean, version: string, users: User[], roles: User[]} | undefined} */
+/** @type {UsersData} */
 let data;
 let testedKey = "";
 

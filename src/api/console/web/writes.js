@@ -1,19 +1,20 @@
 // Restore, upload, download and delete. Each write has a preview, and fails if a key has changed since then.
 import { read, write } from "./api.js";
 import { summary } from "./diff.js";
-import { label, number, plural, toText } from "./format.js";
+import { label, leaseText, number, plural, toText } from "./format.js";
 import { route } from "./state.js";
 import { readFolder, readKey, readPage, toEntry } from "./store.js";
 import { range } from "./tree.js";
-import { code, dialog, diffView, download, field, html, limited, notify, when } from "./ui.js";
+import { code, dialog, diffView, download, field, html, limited, notify, problem, when } from "./ui.js";
 
 const TXN_KEYS = 128;
 const TXN_BYTES = 1e6;
+export const STALE_PREVIEW = "Another client has changed a key since the preview. Cancel and try again.";
 
-/** Runs a transaction, and returns the revision before it. @param {object[]} compare @param {object[]} success */
+/** Runs a transaction, and returns the revision before it. @type {Transact} */
 async function transact(compare, success) {
 	const { succeeded, header } = await write("/v3/kv/txn", { compare, success });
-	if (!succeeded) throw new Error("Another client has changed a key since the preview. Cancel and try again.");
+	if (!succeeded) throw new Error(STALE_PREVIEW);
 	return header.revision - 1;
 }
 
@@ -29,29 +30,36 @@ function firstBatch(steps) {
 /** @param {Step[]} steps */
 const applyBatch = steps => transact(
 	steps.map(({ key, from }) => ({ key: btoa(key), target: "MOD", mod_revision: from?.revision ?? 0 })),
-	steps.map(({ key, from, to }) => to
-		? { request_put: { key: btoa(key), value: btoa(to.value), lease: (from ?? to).lease } }
+	steps.map(({ key, to }) => to
+		? { request_put: { key: btoa(key), value: btoa(to.value), lease: to.lease } }
 		: { request_delete_range: { key: btoa(key) } }),
 );
 
-/** @param {Step} step */
+/** If the lease of `to` has ended, an existing key keeps its current lease. @param {Step} step */
 async function classify({ from, to }) {
-	if (from?.value === to?.value) return "unchanged";
-	if (from) return to ? "changed" : "deleted";
-	// Without its lease, a restored lock would never be released.
-	const isExpired = to?.lease && (await read("/v3/lease/timetolive", { ID: to.lease })).TTL < 0;
-	return isExpired ? "skipped (lease ended)" : "new";
+	if (!to) return from ? "deleted" : "unchanged";
+	if (to.lease && to.lease !== from?.lease && (await read("/v3/lease/timetolive", { ID: to.lease })).TTL < 0) {
+		// Without its lease, a restored lock would never be released.
+		if (!from) return "skipped (lease ended)";
+		to.lease = from.lease;
+	}
+	if (!from) return "new";
+	return from.value === to.value && from.lease === to.lease ? "unchanged" : "changed";
 }
 
-/** @param {Record<string, Step[]>} groups */
+/** @param {Step} step */
+const stepView = ({ key, from, to }) => html`<b>${label(key)}</b>  ${summary(from?.value, to?.value)}${
+	when(to && to.lease !== from?.lease, ` (${leaseText(to?.lease)})`)}\n`;
+
+/** @param {Groups} groups */
 const groupsView = groups => Object.entries(groups).map(([kind, steps]) => html`<details ?open=${kind !== "unchanged"}>
 	<summary>${number(steps.length)} ${kind}</summary>
-	${code(limited(steps, ({ key, from, to }) => html`<b>${label(key)}</b>  ${summary(from?.value, to?.value)}\n`))}
+	${code(limited(steps, stepView))}
 </details>`);
 
-/** @param {string} verb @param {string} subject @param {Step[]} all @param {Undo} undo */
-async function preview(verb, subject, all, undo) {
-	/** @type {Record<string, Step[]>} */
+/** @type {Preview} */
+async function preview(verb, subject, all, undo, warning = "") {
+	/** @type {Groups} */
 	const groups = {};
 	for (const step of all) (groups[await classify(step)] ??= []).push(step);
 	const steps = ["new", "changed", "deleted"].flatMap(kind => groups[kind] ?? []);
@@ -67,24 +75,29 @@ async function preview(verb, subject, all, undo) {
 			before ||= revision;
 			written += batch.length;
 		}
-		notify(`Changed ${plural(written)}.`, () => undo(before, new Set(steps.map(step => step.key))));
+		const keys = new Set(steps.map(step => step.key));
+		notify(`Changed ${plural(written)}.`, () => undo(before, ({ key }) => keys.has(key)));
 	}
-	const body = [groupsView(groups), single && diffView(single.from?.value, single.to?.value)];
+	const body = [problem(warning), groupsView(groups), single && diffView(single.from?.value, single.to?.value)];
 	const kind = groups.deleted && "danger";
 	dialog({ title: `${verb} ${subject}`, body, confirm: steps.length ? verb : "", kind, submit });
 }
 
-/** @param {Bytes} key @param {number} revision */
-export async function restoreKey(key, revision) {
+/** An undo warns if the key has changed again after `revision + 1`. @type {RestoreKey} */
+export async function restoreKey(key, revision, isUndo) {
 	const step = { key, from: await readKey(key), to: await readKey(key, revision) };
-	await preview("Restore", `revision ${number(revision)}`, [step], before => restoreKey(key, before));
+	const hasChanged = isUndo && step.from?.revision !== (await readKey(key, revision + 1))?.revision;
+	const warning = hasChanged ? "This also undoes later changes of the key." : "";
+	await preview("Restore", `${label(key)} to revision ${number(revision)}`, [step], undoKey(key), warning);
 }
 
-/** @param {Entry} from */
-export const deleteKey = from =>
-	preview("Delete", label(from.key), [{ key: from.key, from }], before => restoreKey(from.key, before));
+/** @type {(key: Bytes) => Undo} */
+const undoKey = key => before => restoreKey(key, before, true);
 
-/** Returns the steps that replace the content of a folder. @param {Bytes} folder @param {Entry[]} wanted */
+/** @param {Entry} from */
+export const deleteKey = from => preview("Delete", label(from.key), [{ key: from.key, from }], undoKey(from.key));
+
+/** Returns the steps that replace the content of a folder. @type {StepsTo} */
 async function stepsTo(folder, wanted) {
 	/** @type {Map<Bytes, Step>} */
 	const steps = new Map((await readFolder(folder)).map(from => [from.key, { key: from.key, from }]));
@@ -92,11 +105,12 @@ async function stepsTo(folder, wanted) {
 	return [...steps.values()];
 }
 
-/** @param {Bytes} folder @param {number} revision @param {Set<Bytes>} [only] Limits an undo to the written keys. */
-async function restoreFolder(folder, revision, only) {
+/** @type {RestoreFolder} */
+async function restoreFolder(folder, revision, isWanted = () => true) {
 	if (revision < 1) throw new Error("The first revision is 1.");
-	const steps = (await stepsTo(folder, await readFolder(folder, revision))).filter(({ key }) => only?.has(key) ?? true);
-	await preview("Restore", `revision ${number(revision)}`, steps, restoreFolder.bind(null, folder));
+	const steps = (await stepsTo(folder, await readFolder(folder, revision))).filter(isWanted);
+	const subject = `${label(folder) || "the store"} to revision ${number(revision)}`;
+	await preview("Restore", subject, steps, restoreFolder.bind(null, folder));
 }
 
 export const promptRestore = ({ folder } = route) => dialog({
@@ -121,12 +135,12 @@ export async function deleteFolder({ folder } = route) {
 			if (needsName && name !== label(folder)) throw new Error("The name does not match.");
 			const unchanged = { ...range(folder), target: "MOD", result: "LESS", mod_revision: revision + 1 };
 			const before = await transact([unchanged], [{ request_delete_range: range(folder) }]);
-			notify(`Deleted ${plural(count)}.`, () => restoreFolder(folder, before));
+			notify(`Deleted ${plural(count)}.`, () => restoreFolder(folder, before, step => !step.from));
 		},
 	});
 }
 
-/** @param {string} name @param {Bytes} bytes */
+/** @type {JsonField} */
 const jsonField = (name, bytes) => toText(bytes) === null ? { [`${name}64`]: btoa(bytes) } : { [name]: toText(bytes) };
 
 export async function downloadFolder({ folder, revision } = route) {
@@ -135,7 +149,7 @@ export async function downloadFolder({ folder, revision } = route) {
 	download(`${label(folder).replace(/\/$/, "") || "store"}.json`, JSON.stringify(entries, null, 2));
 }
 
-/** @param {Bytes} folder @param {any} json */
+/** @type {ParseUpload} */
 function parseUpload(folder, json) {
 	const items = json.constructor === Object ? Object.entries(json).map(([key, value]) => ({ key, value })) : json;
 	return [...items].map(item => {
@@ -153,6 +167,7 @@ export const promptUpload = ({ folder } = route) => dialog({
 	confirm: "Preview",
 	async submit({ file }) {
 		const steps = await stepsTo(folder, parseUpload(folder, JSON.parse(await file.text())));
+		for (const { from, to } of steps) if (to) to.lease = from?.lease;
 		await preview("Upload", file.name, steps.filter(step => step.to), restoreFolder.bind(null, folder));
 	},
 });
