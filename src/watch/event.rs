@@ -50,8 +50,8 @@ pub struct EventBatch {
     pub plain_texts: [OnceLock<Bytes>; 4],
 }
 
-/// The first encoded response for a batch, with its header and watch id. Other streams can send the same bytes if their
-/// header and watch id are equal, which is common.
+/// The first encoded response for a batch, with its header and watch id. Other streams can send the same bytes if they
+/// have the same header and watch id, which is common.
 #[derive(Debug, Default)]
 pub struct ResponseCache(OnceLock<(ResponseHeader, i64, Bytes)>);
 
@@ -70,7 +70,7 @@ impl EventBatch {
         EventBatch { events, bytes, ..EventBatch::default() }
     }
 
-    /// Returns the memory of the events, in bytes.
+    /// Returns the memory that the events use, in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.bytes
     }

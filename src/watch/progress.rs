@@ -94,12 +94,14 @@ impl Engine {
                 state.request_target = state.request_target.max(seen);
             }
         }
-        while state.requests > 0
-            && state.unsynced == 0
-            && through >= state.request_target
-            && state.stream.queue.lock().push_progress(ALL_WATCHES, through, &mut self.wakes)
-        {
-            state.requests -= 1;
+        if state.requests > 0 && state.unsynced == 0 && through >= state.request_target {
+            let mut queue = state.stream.queue.lock();
+            // A new watch is confirmed to its client before this thread receives it. The response would apply to that
+            // watch too, and overtake its events.
+            let has_new_watch = queue.watches.values().any(|watch| !state.watchers.contains_key(&watch.serial));
+            while !has_new_watch && state.requests > 0 && queue.push_progress(ALL_WATCHES, through, &mut self.wakes) {
+                state.requests -= 1;
+            }
         }
         if state.requests == 0 && state.unsynced == 0 && state.finish_target.is_some_and(|target| through >= target) {
             state.finish_target = None;

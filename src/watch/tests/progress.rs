@@ -58,6 +58,21 @@ fn a_progress_response_waits_for_watches_that_are_behind() {
 }
 
 #[test]
+fn a_progress_response_waits_for_a_watch_that_is_created_during_a_round() {
+    let mut rig = Rig::with(HubOptions { stream_bytes_max: 1000, ..options() }, 1 << 20);
+    rig.put("a", "1");
+    let stream = rig.open();
+    // The stream becomes full, so some requests remain open.
+    (0..100).for_each(|_| stream.request_progress());
+    rig.settle();
+    drain(&stream);
+    stream.create(spec(single("a"), 2)).unwrap();
+    rig.engine.send_progress();
+    rig.settle();
+    assert_eq!(drain(&stream)[..3], ["0@2 created", "0@2: 2+a=1", "-1@2 progress"]);
+}
+
+#[test]
 fn unread_progress_responses_do_not_accumulate() {
     let mut rig = Rig::with(HubOptions { stream_bytes_max: 1000, ..options() }, 1 << 20);
     let stream = rig.open();
