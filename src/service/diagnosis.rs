@@ -39,6 +39,8 @@ const APPLY_LAG_ENTRIES_MIN: u64 = 1_000;
 const UNWRITTEN_BYTES_MAX: u64 = 64 << 20;
 /// A warning is reported if this many bytes of applied changes are not in the backend file yet.
 const UNWRITTEN_BYTES_MIN: u64 = 32 << 20;
+/// A warning is reported below this free disk space, in bytes. Six concurrent requests of the maximum size need more.
+const DISK_FREE_BYTES_MIN: u64 = 16 << 20;
 /// Used share of the quota that causes a warning, in percent.
 const QUOTA_LOW_PERCENT: u128 = 80;
 /// Used share of the quota that is critical, in percent.
@@ -112,7 +114,10 @@ impl Finding {
 /// Returns all findings for a report, the most severe ones first.
 pub fn diagnose(report: &PipelineReport) -> Vec<Finding> {
     let mut findings: Vec<Finding> =
-        [corrupt(report), disk_full(report), no_leader(report)].into_iter().flatten().collect();
+        [corrupt(report), disk_full(report).or_else(|| disk_low(report)), no_leader(report)]
+            .into_iter()
+            .flatten()
+            .collect();
     let stuck = stuck(report);
     if stuck.is_empty() {
         // A stuck step is slow as well, but is only reported as stuck.
@@ -163,6 +168,16 @@ fn disk_full(report: &PipelineReport) -> Option<Finding> {
         [shortage],
         "Enlarge the volume, remove other files from it, or delete keys, compact and defragment. Writes continue as soon as \
          there is space.",
+    ))
+}
+
+fn disk_low(report: &PipelineReport) -> Option<Finding> {
+    let free_bytes = report.member.disk_free_bytes.filter(|bytes| *bytes < DISK_FREE_BYTES_MIN)?;
+    Some(warning(
+        "disk_low",
+        "The disk is almost full: writes that need more than half of the free space are refused.",
+        [format!("{} free for the backend file", format_bytes(free_bytes))],
+        "Enlarge the volume, remove other files from it, or delete keys and compact.",
     ))
 }
 

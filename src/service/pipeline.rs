@@ -70,7 +70,7 @@ pub struct MemberSummary {
     pub puts: u64,
     /// Number of range reads since the start.
     pub ranges: u64,
-    /// Disk space that was available at the last measurement, in bytes; `None` if it is not known.
+    /// Disk space that was available at the last commit, in bytes; `None` if it is unknown or the disk is full.
     pub disk_free_bytes: Option<u64>,
 }
 
@@ -132,13 +132,15 @@ pub struct PipelineService {
 
 impl PipelineService {
     fn summary(&self) -> MemberSummary {
-        let Core { state, metrics, .. } = &self.core;
+        let Core { state, consensus, metrics, .. } = &self.core;
+        // While writes are refused, no commit updates the measurement.
+        let free_bytes = consensus.disk_full_reason().is_none().then(|| state.store.free_bytes());
         MemberSummary {
             name: state.members.get(state.members.local_id()).map(|member| member.name).unwrap_or_default(),
             uptime: metrics.time.now(),
             puts: metrics.put_total.get(),
             ranges: metrics.range_total.get(),
-            disk_free_bytes: Some(state.store.free_bytes()).filter(|bytes| *bytes != u64::MAX),
+            disk_free_bytes: free_bytes.filter(|bytes| *bytes != u64::MAX),
         }
     }
 

@@ -161,6 +161,9 @@ fn reports_storage_that_runs_out() {
     assert_eq!(found(&with(|report| report.storage.nospace = true)), [("quota_full", CRITICAL)]);
     let unlimited = StorageUsage { used_bytes: u64::MAX, quota_bytes: None, ..StorageUsage::default() };
     assert_eq!(found(&PipelineReport { storage: unlimited, ..healthy() }), []);
+    let free = |bytes| with(|report| report.member.disk_free_bytes = Some(bytes));
+    assert_eq!(found(&free(16 << 20)), []);
+    assert_eq!(found(&free(1 << 20)), [("disk_low", WARNING)]);
     let full = diagnose(&with(|report| report.storage.shortage = Some("db: no space left".into())));
     assert_eq!(
         (full[0].code, full[0].severity, full[0].evidence[0].as_str()),
