@@ -65,7 +65,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Generates a pair of name and content for each file below `dir`. Skips hidden files.
+/// Generates a `(name, content)` pair for each file below `dir`. Skips hidden files.
 fn console_files(dir: &Path) -> Result<String, Box<dyn Error>> {
     let mut pairs = BTreeSet::new();
     for entry in fs::read_dir(dir)? {

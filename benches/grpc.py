@@ -4,7 +4,7 @@
     go build -C tests/etcd -o "$PWD/target/ci/bin/" go.etcd.io/etcd/v3/tools/benchmark
     benches/grpc.py "$(.ci/fetch-etcd)" "target/release/revgate serve"
 
-The servers take turns, and each measurement uses a new store. Ratios refer to the first server.
+Measurements alternate between the servers, and each uses a new store. Ratios are relative to the first server.
 """
 
 import argparse

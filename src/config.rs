@@ -169,7 +169,7 @@ pub struct Transport {
 /// Settings of the web console.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConsoleConfig {
-    /// True if the console offers no function that writes. The API still accepts writes.
+    /// True if the console is read-only. The API still accepts writes.
     pub is_read_only: bool,
     /// Name of the environment, for the header and the browser tab. May be empty.
     pub title: String,

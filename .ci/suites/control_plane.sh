@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs a Kubernetes control plane with 1,000 simulated nodes and 10,000 pods, and kills its store. Needs root and 8 GiB of memory.
-#   .ci/suites/control_plane.sh compare    measures etcd and revgate instead
-# NODES sets the size. Logs and data stay in target/ci/control-plane.
+#   .ci/suites/control_plane.sh compare    compares the performance of etcd and revgate instead
+# NODES sets the number of nodes. Logs and data stay in target/ci/control-plane.
 source "$(dirname "$0")/../lib.sh"
 source tests/control_plane/build.sh
 

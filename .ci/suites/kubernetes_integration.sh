@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs integration tests of Kubernetes, each with a new store. A test that fails runs again with etcd, and counts as failed
-# unless it also fails there.
+# Runs integration tests of Kubernetes, each with a new store. If a test fails with revgate, it runs again with etcd.
+# The failure counts only if the test passes with etcd.
 #   .ci/suites/kubernetes_integration.sh PACKAGE[/PATTERN]...    runs only these tests
 source "$(dirname "$0")/../lib.sh"
 source tests/control_plane/build.sh
@@ -13,7 +13,7 @@ printf '#!/bin/sh\nexec "%s" serve "$@"\n' "$REVGATE" >"$WORK/revgate/etcd"
 chmod +x "$WORK/revgate/etcd"
 ln -s "$ETCD_BINARY" "$WORK/etcd/etcd"
 
-# Starts `etcd` from PATH, and runs one test. Needs its own network.
+# Starts `etcd` from PATH, and runs one test. Needs its own network namespace.
 # test_with_store TEST
 test_with_store() {
     export TMPDIR KUBE_INTEGRATION_ETCD_URL=http://127.0.0.1:2379 no_proxy='*'
@@ -42,10 +42,17 @@ run_test() {
 export -f run_test test_with_store isolated
 export KUBE_BIN WORK TEST_DIR TEST_PROGRAM
 
+# The tests read fixtures from the source tree of Kubernetes. Its Go module lacks the directory `staging`.
+kube_go mod download k8s.io/kubernetes k8s.io/api
+mkdir -p "$WORK/tree/staging/src/k8s.io"
+cp -rs --no-preserve=mode "$(kube_go list -m -f '{{.Dir}}' k8s.io/kubernetes)/." "$WORK/tree"
+ln -s "$(kube_go list -m -f '{{.Dir}}' k8s.io/api)" "$WORK/tree/staging/src/k8s.io/api"
+
 [ $# -gt 0 ] || set -- etcd namespace garbagecollector apimachinery apiserver
 for selection in "$@"; do
     IFS=/ read -r package pattern <<<"$selection"
     build_tests "k8s.io/kubernetes/test/integration/$package"
+    TEST_DIR="$WORK/tree/test/integration/$package"
     PATH="$WORK/revgate:$PATH" "$TEST_PROGRAM" -test.list "${pattern:-.}" 2>/dev/null | grep ^Test |
         xargs -P "$(nproc)" -I{} bash -c 'run_test {}' | tee -a "$WORK/results"
 done

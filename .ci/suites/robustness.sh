@@ -2,7 +2,7 @@
 # Runs etcd's robustness tests against a single member and a cluster of three at the same time. Each round starts with empty
 # members, injects faults, and validates linearizability, watches and reads of old revisions. See tests/etcd/robustness.
 #   ROBUSTNESS_SECONDS=1800                     time after which no further round starts
-#   ROBUSTNESS_RATE=120                         requests per second, for the single member and the cluster each
+#   ROBUSTNESS_RATE=120                         requests per second to each of the two stores
 #   ROBUSTNESS_FAILURES=target/ci/robustness    directory that keeps the data, logs and history of failed rounds
 #   ORIGINAL=1 ETCD_BINARY="$(.ci/fetch-etcd)"  runs the rounds against a real etcd
 # To validate a failed round again: target/ci/bin/robustness -revalidate -dir DIRECTORY
@@ -61,7 +61,7 @@ run_rounds() {
     done
 }
 
-# Prints the sums over the rounds that passed.
+# Prints the totals of the rounds that passed.
 # print_totals NAME
 print_totals() {
     awk -v name="$1" '

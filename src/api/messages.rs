@@ -21,7 +21,7 @@ pub(crate) trait Request: Message + Default + 'static {
         if Self::IS_TXN {
             ApiError::TooManyOps
         } else {
-            ApiError::LimitExceeded("its lists have too many items".into())
+            ApiError::LimitExceeded("too many list items: send fewer items per request".into())
         }
     }
 

@@ -182,7 +182,7 @@ impl Table {
 
 /// Returns a route for all HTTP methods.
 ///
-/// The route is a service instead of a handler. The future of a handler holds a copy of the request, which took 1 % of
+/// The route is a service instead of a handler. A handler copies the request into its future. That copy took 1 % of
 /// the CPU time of a put.
 fn any_method<F>(respond: F) -> MethodRouter
 where

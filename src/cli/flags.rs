@@ -45,7 +45,7 @@ pub(super) enum NospaceDisarm {
 pub(super) enum ConsoleMode {
     /// All functions.
     On,
-    /// No functions that write. This prevents mistakes; it is not access control.
+    /// Viewing only. This prevents mistakes; it is not access control.
     Readonly,
     /// No console.
     Off,

@@ -78,7 +78,7 @@ impl LeaseTable {
         }
         self.detach(key);
         if let Some(lease) = self.leases.get_mut(&id) {
-            // The key of a request shares its buffer with the value, which must not stay in memory.
+            // The key shares the request's buffer. Without a copy, the lease would also keep the value in memory.
             let key = Bytes::copy_from_slice(key);
             lease.keys.insert(key.clone());
             self.lease_of.insert(key, id);

@@ -17,7 +17,7 @@ build_control_plane() {
     export KWOK_STAGES PATH="$KUBE_BIN:$PATH"
 }
 
-# Builds the tests of a package. Sets TEST_PROGRAM, and TEST_DIR, in which the program must run.
+# Builds the tests of a package. Sets TEST_PROGRAM and TEST_DIR. The program must run in TEST_DIR.
 # build_tests PACKAGE
 build_tests() {
     TEST_PROGRAM="$KUBE_BIN/${1##*/}.test"

@@ -45,7 +45,7 @@ class Client(threading.local):
         return json.loads(self.request(path))["items"]
 
     def metrics(self):
-        """Returns a function that adds up the samples with a name and the given labels."""
+        """Returns a function that sums the samples with the given metric name and labels."""
         lines = self.request("/metrics", accept="text/plain").decode().splitlines()
 
         def total(name, **labels):
@@ -80,7 +80,8 @@ class ControlPlane:
         stages = " ".join(f"--config={os.environ['KWOK_STAGES']}/{stage}.yaml" for stage in STAGES)
         self.processes += [
             Process("kwok", f"kwok --kubeconfig=kubeconfig --manage-all-nodes --node-lease-duration-seconds=40 --cidr=10.4.0.0/14 {stages}"),
-            Process("controllers", f"kube-controller-manager {common}"),
+            # On a busy machine, heartbeats come late. The node's pods would become unready, and kwok does not undo that.
+            Process("controllers", f"kube-controller-manager {common} --node-monitor-grace-period=1h"),
             Process("scheduler", f"kube-scheduler {common}"),
         ]
         until(lambda: self.api.request("/api/v1/namespaces/default/serviceaccounts/default"), "the controllers are running")

@@ -1,4 +1,4 @@
-"""Runs the same control plane on etcd and on revgate, and prints a table. STORES=revgate measures only one of them."""
+"""Runs the same control plane on etcd and on revgate, and prints a table. STORES=revgate measures only revgate."""
 
 import os
 import statistics
@@ -35,7 +35,7 @@ def measure_traffic(api, server):
     yield "store CPU during rollouts, s", server.cpu_seconds() - cpu_before
     after = api.metrics()
     total, count = (after(name) - before(name) for name in ("etcd_request_duration_seconds_sum", "etcd_request_duration_seconds_count"))
-    yield "store request as the API server sees it, mean, ms", total / count * 1e3
+    yield "store latency at the API server, mean, ms", total / count * 1e3
     for name, seconds in traffic.seconds.items():
         percentiles = statistics.quantiles(seconds, n=100)
         yield f"{name}, median, ms", percentiles[49] * 1e3
@@ -60,11 +60,11 @@ def measure_start(store):
     before = store.members[0].cpu_seconds()
     starts = [seconds_of(lambda: ControlPlane(store).stop()) for _ in range(3)]
     yield f"API server ready with {OBJECTS:,} objects, s", statistics.median(starts)
-    yield "store CPU for this start, s", (store.members[0].cpu_seconds() - before) / len(starts)
+    yield "store CPU per API server start, s", (store.members[0].cpu_seconds() - before) / len(starts)
 
 
 def measure(kind):
-    """Yields pairs of a name and a figure."""
+    """Yields a (name, value) pair for each measurement."""
     log(f"measuring {kind}")
     store = Store(kind)
     plane = ControlPlane(store)

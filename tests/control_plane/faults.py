@@ -1,4 +1,4 @@
-"""Moves a control plane from etcd to one member, to three members, and back. Kills revgate's leader every minute."""
+"""Moves a control plane from etcd to one revgate member, then to three, and back to etcd. Kills revgate's leader every minute."""
 
 import time
 
@@ -25,7 +25,10 @@ def restart_leader(store):
 
 
 def kill_until_caches_are_checked(store, plane):
-    """The API server compares each cache with the store every 5 to 7.5 minutes. Only checks after a kill count."""
+    """Kills the leader repeatedly, until the API server has compared its caches with the store.
+
+    The API server checks each cache every 5 to 7.5 minutes. Checks before the first kill are ignored.
+    """
     before = None
     for kills in range(1, KILLS_MAX + 1):
         restart_leader(store)
@@ -53,7 +56,7 @@ def survive_kills(store, plane):
 
 
 def move(store, plane, kind, size):
-    """Follows docs/control-plane.md, and checks that all pods and nodes keep their identity."""
+    """Moves the data as described in docs/control-plane.md, and checks that all pods and nodes keep their UIDs."""
     def identities(api):
         return {item["metadata"]["uid"] for kind in ("nodes", "pods") for item in api.items(f"/api/v1/{kind}")}
 

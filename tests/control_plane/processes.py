@@ -1,4 +1,4 @@
-"""Runs programs in the current directory. Ports are fixed, because each scenario has its own network."""
+"""Runs programs in the current directory. Ports are fixed, because each scenario has its own network namespace."""
 
 import contextlib
 import http.client
@@ -28,7 +28,7 @@ def until(condition, what, interval=0.1):
         with contextlib.suppress(*UNAVAILABLE):
             if found := condition():
                 return found
-        assert time.monotonic() < deadline, f"timeout: {what}"
+        assert time.monotonic() < deadline, f"timed out waiting until {what}"
         time.sleep(interval)
 
 

@@ -1,4 +1,4 @@
-"""Creates nodes and deployments, and sends the requests of users."""
+"""Creates nodes and deployments, and simulates user requests."""
 
 import contextlib
 import itertools
@@ -47,7 +47,7 @@ def wait_for_rollouts(api):
 
 
 class Traffic:
-    """Within a `with` block, rolls deployments and checks that reads see each acknowledged write."""
+    """A context manager that starts rollouts and checks that reads see each acknowledged write."""
 
     def __init__(self, api):
         self.api, self.ended = api, Event()

@@ -70,7 +70,7 @@ impl Member {
         answer.map(tonic::Response::into_inner)
     }
 
-    /// Sends any bytes with the content type of gRPC. Returns the HTTP status, and the gRPC status of a refusal.
+    /// Sends raw bytes with the gRPC content type. Returns the HTTP status, and the gRPC status if the call is refused.
     async fn send(&self, request: hyper::http::request::Builder, body: Vec<u8>) -> (u16, Option<Code>) {
         let body = tonic::body::Body::new(Full::from(body));
         let request = request.version(Version::HTTP_2).header("content-type", "application/grpc").body(body).unwrap();
@@ -287,4 +287,25 @@ async fn the_content_type_of_grpc_does_not_skip_the_origin_check() {
     let member = Member::start().await;
     let put = hyper::Request::put("/kv/a.b/c").header("origin", "http://other.example");
     assert_eq!(member.send(put, Vec::new()).await, (403, None));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watches_of_the_same_range_get_their_own_ids() {
+    let member = Member::start().await;
+    let mut streams = Vec::new();
+    for watch_id in [1, 1, 2] {
+        let create = WatchCreateRequest { key: "a".into(), watch_id, ..Default::default() };
+        let requests = stream::iter([WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }]);
+        let (path, codec) =
+            (PathAndQuery::from_static("/etcdserverpb.Watch/Watch"), ProstCodec::<_, WatchResponse>::default());
+        let mut responses =
+            member.grpc().await.streaming(Request::new(requests), path, codec).await.unwrap().into_inner();
+        assert!(responses.message().await.unwrap().unwrap().created);
+        streams.push((watch_id, responses));
+    }
+    member.put("a", b"1").await.unwrap();
+    for (watch_id, mut responses) in streams {
+        let response = responses.message().await.unwrap().unwrap();
+        assert_eq!((response.watch_id, response.events.len()), (watch_id, 1));
+    }
 }

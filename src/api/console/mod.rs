@@ -1,8 +1,8 @@
 //! Serves the web console, a client of `/kv`, `/v3` and `/debug/pipeline`.
 //!
 //! `build.rs` embeds all files of `web/` unchanged. They are served below `/console/assets/`. Every other path below
-//! `/console/` returns the page, which reads the view from its URL. The files contain no data of the store, so they
-//! need no credentials.
+//! `/console/` returns `index.html`, which selects the view from the URL. The files contain no stored data, so
+//! requests for them need no credentials.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -25,10 +25,10 @@ use sha2::{Digest as _, Sha256};
 use super::{exchange::Exchange, operator, state::Api, telemetry::meter::Meter};
 use crate::config::ConsoleConfig;
 
-/// Path of the first view.
+/// Path of the console's start page.
 pub(crate) const ROOT: &str = "/console/";
 const ASSETS_PREFIX: &str = "/console/assets/";
-/// Path below `web/` and content of each file.
+/// Embedded files as `(path, content)` pairs. Paths are relative to `web/`.
 const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/console.rs"));
 const PAGE: &str = "index.html";
 const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
@@ -79,7 +79,7 @@ impl Asset {
     }
 
     fn respond(&self, request: &HeaderMap) -> Response {
-        // The tag is weak, because it also stands for the compressed forms of the file.
+        // The ETag is weak, because the compressed and uncompressed responses share it.
         let weak_tag = format!("W/{}", self.tag);
         let headers = [
             (ETAG, weak_tag.as_str()),

@@ -1,6 +1,6 @@
 //! Decodes protobuf requests within the memory that is reserved for them.
 //!
-//! Two bytes can encode an operation of a txn that takes almost 200 bytes in memory. The items of a request are
+//! A two-byte txn operation can take almost 200 bytes of memory after decoding. The items of a request are
 //! therefore counted before it is decoded.
 
 use bytes::Bytes;
@@ -10,11 +10,11 @@ use crate::{api::messages::Request, error::ApiError};
 
 /// Smallest size of an encoded field, in bytes.
 const FIELD_BYTES_MIN: usize = 2;
-/// Maximum size of the unknown or repeated fields that a decoded request may keep in memory, in bytes.
+/// Maximum size of the unknown or duplicate fields that a decoded request may keep in memory, in bytes.
 const IGNORED_BYTES_MAX: usize = 64;
 /// Deepest nesting of messages that the decoder accepts.
 const DEPTH_MAX: u32 = 100;
-/// Numbers of the fields of `TxnRequest` and `RequestOp` that can lead to a nested txn.
+/// Field numbers in `TxnRequest` and `RequestOp`. These fields can contain a nested txn.
 const SUCCESS: u32 = 2;
 const FAILURE: u32 = 3;
 const REQUEST_TXN: u32 = 4;
@@ -27,7 +27,7 @@ enum Kind {
     Other,
 }
 
-/// Decodes a request with at most `items_max` items. Its keys and values usually refer to `encoded`.
+/// Decodes a request with at most `items_max` items. Its keys and values usually share the buffer of `encoded`.
 pub(super) fn decode<M: Request>(encoded: Bytes, items_max: usize) -> Result<M, ApiError> {
     if encoded.len() / FIELD_BYTES_MIN > items_max {
         let items = count_items(&encoded, if M::IS_TXN { Kind::Txn } else { Kind::Other }, DEPTH_MAX);
@@ -89,7 +89,7 @@ mod tests {
         assert!(matches!(decode::<MemberAddRequest>(urls.into(), 20), Err(ApiError::LimitExceeded(_))));
     }
 
-    /// The decoder would read all operations before it reports the wrong length.
+    /// Without this check, the decoder would read all operations before reporting the wrong length.
     #[test]
     fn refuses_a_txn_that_is_longer_than_its_parent() {
         let encoded = [&b"\x12\x02\x22\x64"[..], &b"\x12\x00".repeat(50)].concat();

@@ -32,7 +32,7 @@ pub(crate) use self::{
 /// gRPC calls skip the checks for browsers. Browsers use HTTP/2 only over TLS, which prevents DNS rebinding, and they
 /// send this content type to another origin only after a CORS preflight request.
 pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
-    // The path begins with `/package.Service/`. No other route has a dot in its first segment and a second segment.
+    // A gRPC path begins with `/package.Service/`. No other route matches `/*.*/`.
     let service = || request.uri().path().strip_prefix('/')?.split_once('/');
     request.version() == Version::HTTP_2
         && service().is_some_and(|(service, _)| service.contains('.'))

@@ -34,7 +34,7 @@ use crate::{
     watch::Event,
 };
 
-/// Maximum size of a batch that keeps its encoded response for other streams, in bytes.
+/// Largest batch whose encoded response is cached for other streams, in bytes.
 const CACHED_BYTES_MAX: usize = 256 * 1024;
 
 /// Answers the RPC `Watch`.
@@ -115,27 +115,27 @@ impl Responses {
                 _ => session.poll_next(context).map(Next::Response),
             });
             tokio::select! {
-                            next = next => match next {
-                                Next::NeedsMemory(bytes) => {
-            // Waiting for memory while holding some could block other streams forever.
-            self.memory = None;
-                                    // Memory for the events, and for the message that contains them.
-                                    let mut memory = self.connection.account().take(bytes.saturating_mul(2)).await?;
-                                    memory.hold_by_client(self.connection.account());
-                                    self.memory = Some((memory, bytes));
-                                }
-                                Next::Response(Some(output)) => return self.encode(output),
-                                Next::Response(None) => return Err(self.session.failure().unwrap_or(ApiError::Stopped)),
-                            },
-                            request = request => match request? {
-                                Some(request) => self.session.handle(request),
-                                None => self.requests = None,
-                            },
-                            () = watches_end.cancelled(), if !is_finishing => {
-                                self.requests = None;
-                                self.session.finish();
-                            }
-                        }
+                next = next => match next {
+                    Next::NeedsMemory(bytes) => {
+                        // Waiting for memory while holding some could block other streams.
+                        self.memory = None;
+                        // Memory for the events, and for the message that contains them.
+                        let mut memory = self.connection.account().take(bytes.saturating_mul(2)).await?;
+                        memory.hold_by_client(self.connection.account());
+                        self.memory = Some((memory, bytes));
+                    }
+                    Next::Response(Some(output)) => return self.encode(output),
+                    Next::Response(None) => return Err(self.session.failure().unwrap_or(ApiError::Stopped)),
+                },
+                request = request => match request? {
+                    Some(request) => self.session.handle(request),
+                    None => self.requests = None,
+                },
+                () = watches_end.cancelled(), if !is_finishing => {
+                    self.requests = None;
+                    self.session.finish();
+                }
+            }
         }
     }
 

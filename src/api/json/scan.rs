@@ -47,7 +47,7 @@ pub(crate) struct Scanner<'a> {
     text: &'a [u8],
     at: usize,
     depth_left: u32,
-    /// Number of list items that may still be read; `None` after one too many.
+    /// Number of list items that may still be read; `None` once the limit is exceeded.
     pub(super) items_left: Option<usize>,
     unknown_field: Option<Box<str>>,
 }

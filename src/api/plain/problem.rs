@@ -130,7 +130,7 @@ fn of_service(error: &ApiError, api: &Api, request: &Parts) -> Problem {
         StatusCode::GONE => Problem { compact_revision: Some(api.services.kv.compact_revision()), ..problem },
         StatusCode::SERVICE_UNAVAILABLE => problem.with_header(RETRY_AFTER, RETRY_AFTER_SECS),
         StatusCode::UNAUTHORIZED => {
-            // `Basic` would make a browser open its login dialog, even for a request of a script. Without TLS, browsers
+            // `Basic` would make a browser open its login dialog, even for a script's request. Without TLS, browsers
             // send `Sec-Fetch-Dest` only to localhost.
             let has_token =
                 request.headers.get("authorization").is_some_and(|value| value.as_bytes().starts_with(b"Bearer "));

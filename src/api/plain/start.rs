@@ -26,7 +26,7 @@ pub(super) fn respond(exchange: &Exchange, request: &Request) -> Response {
     (headers, HELP.replace("{url}", &url).replace("{version}", env!("CARGO_PKG_VERSION"))).into_response()
 }
 
-/// Returns the host that the client has used. It becomes part of commands, so it must not contain shell syntax.
+/// Returns the host of the request. The host appears in example commands, so it must not contain shell syntax.
 fn host(request: &Request) -> &str {
     let is_plain = |host: &&str| host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-:[]".contains(&byte));
     // HTTP/2 sends the host as part of the URI.

@@ -27,9 +27,9 @@ pub(crate) const BODY_READ_MAX: Duration = Duration::from_secs(60);
 /// Memory that a large request needs until its response begins, per byte of its body: the text, the message, and the
 /// log entry.
 pub(crate) const MEMORY_PER_BODY_BYTE: usize = 4;
-/// A txn has a list of compares and two lists of operations.
+/// Number of lists in a txn: one for compares and two for operations.
 const LISTS_PER_TXN: usize = 3;
-/// Number of list items that a request may always have.
+/// Lower bound for `items_max`, regardless of `--max-txn-ops`.
 const ITEMS_MIN: usize = 1024;
 
 /// Limits on requests.
@@ -39,7 +39,7 @@ pub(crate) struct Limits {
     pub(crate) message_bytes_max: usize,
     /// Largest JSON text, in bytes.
     pub(crate) text_bytes_max: usize,
-    /// Maximum number of items in all lists of a request. An item takes far more memory decoded than encoded.
+    /// Maximum total number of list items in a request. A decoded item is far larger than its encoding.
     pub(crate) items_max: usize,
 }
 

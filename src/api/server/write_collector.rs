@@ -41,7 +41,7 @@ pub(crate) struct WriteCollector<C> {
     collected: BytesMut,
     /// True if the kernel did not accept all collected bytes.
     is_blocked: bool,
-    /// Timer that runs while only the acknowledgement of a ping is collected.
+    /// Timer that runs while `collected` holds only a ping acknowledgement.
     ack_timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -55,8 +55,8 @@ impl<C: AsyncWrite + Unpin> WriteCollector<C> {
         self.is_http2 == Some(true) && self.collected.len() + bytes <= COLLECTED_BYTES_MAX
     }
 
-    /// Returns true if only the acknowledgement of a ping is collected, and it is not due yet. The task is then woken
-    /// when it is due.
+    /// Returns true if `collected` holds only a ping acknowledgement whose delay has not expired. In that case, the
+    /// timer wakes the task after the delay.
     fn delays_ack(&mut self, context: &mut Context<'_>) -> bool {
         self.collected.strip_prefix(PING_ACK_HEADER).is_some_and(|payload| payload.len() == PING_PAYLOAD_BYTES)
             && !self.is_blocked

@@ -39,7 +39,7 @@ async fn refuses_large_requests() {
     member.stop().await;
 }
 
-/// The last item is invalid, so only a reader that stops at the limit reports too many operations.
+/// The last item is invalid, so a decoder that reads past the limit would report a different error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stops_decoding_a_txn_with_too_many_operations() {
     let member = Member::start().await;

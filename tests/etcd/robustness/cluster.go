@@ -170,7 +170,7 @@ func (g group) awaitRevision(minimum int64) (revision int64) {
 	return revision
 }
 
-// awaitWrites waits until the traffic has created more revisions. Each step has its own timeout, so a slow machine
+// awaitWrites waits until the traffic has added `count` revisions. Each step has its own timeout, so a slow machine
 // fails only if it makes almost no progress.
 func (g group) awaitWrites(count int64) {
 	const step = 10
@@ -192,7 +192,7 @@ func (g group) awaitEqualHashes() {
 			hashes = append(hashes, fmt.Sprintf("%d..%d:%x", response.CompactRevision, response.Header.Revision, response.Hash))
 		}
 		if slices.Min(hashes) != slices.Max(hashes) {
-			return fmt.Errorf("the members have the hashes %v", hashes)
+			return fmt.Errorf("member hashes differ: %v", hashes)
 		}
 		return nil
 	})

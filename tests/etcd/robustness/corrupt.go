@@ -68,7 +68,7 @@ func isCurrent(requested, _ int64) bool { return requested == 0 }
 
 func isOld(requested, current int64) bool { return 0 < requested && requested < current }
 
-// alterRead changes the result of the first matching read. An early read keeps the search for a linearization short.
+// alterRead changes the result of the first matching read. Altering an early read shortens the linearizability check.
 func alterRead(h *history, matches func(requested, current int64) bool) {
 	read := firstRead(h, matches)
 	if read == nil {

@@ -22,7 +22,7 @@ const (
 	pauseDuration = requestTimeout * 3 / 2
 )
 
-// An injector causes faults. All members run again when one of its methods returns.
+// An injector causes faults. Each method restarts or resumes the affected members before it returns.
 type injector struct {
 	cluster group
 	// Client for requests that must be in the history, because they change the state.
@@ -55,7 +55,8 @@ var clusterFaults = []fault{
 	{"force snapshot", injector.forceSnapshot},
 }
 
-// faultsOfRound cycles through the faults. The cycle is coprime to the number of profiles, so all combinations occur.
+// faultsOfRound cycles through the faults. The cycle length is coprime to the number of profiles, so every fault runs
+// with every profile.
 func faultsOfRound(round, members int) (faults []fault) {
 	choices := clusterFaults
 	if members == 1 {
@@ -109,8 +110,8 @@ func (i injector) pauseAll() {
 	time.Sleep(pauseDuration)
 }
 
-// forceSnapshot makes a member with open watches catch up from a snapshot: while it is paused, the others restart and
-// purge the entries that it needs.
+// forceSnapshot makes a member with open watches catch up from a snapshot. While the member is paused, the others
+// restart and purge the entries that it needs.
 func (i injector) forceSnapshot() {
 	victim := i.cluster.follower()
 	others := i.cluster.without(victim)

@@ -1,7 +1,7 @@
 // Command robustness runs one round of etcd's robustness tests. .ci/suites/robustness.sh repeats it.
 //
-// A round starts an empty cluster, records etcd's traffic while it injects faults, and validates the history with
-// etcd's model. The order of the writes comes from the members' WALs, so it is independent of all responses.
+// A round starts an empty cluster, runs etcd's traffic generators, and injects faults. It then validates the recorded
+// history with etcd's model. The order of the writes comes from the members' WALs, not from their responses.
 // The result goes to stdout, the log to stderr. Any error ends the process, which also kills the members.
 package main
 

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// With etcd's 200 ms, a busy machine causes too many writes with an unknown outcome.
+	// With etcd's default of 200 ms, a busy machine causes too many writes with an unknown outcome.
 	requestTimeout = 2 * time.Second
 	// Long enough for watches to survive a restart: clients reconnect after 1 s.
 	watchTimeout     = 2 * time.Second
@@ -57,8 +57,8 @@ func (p profile) RunKeyValueLoop(ctx context.Context, c *client.RecordingClient,
 	p.Traffic.RunKeyValueLoop(ctx, c, param)
 }
 
-// RunCompactLoop restarts etcd's loop if it picks a random revision from an empty range. This happens when Status,
-// which is not linearizable, reports an older revision after a crash.
+// RunCompactLoop restarts etcd's loop if the loop panics on an empty range of revisions. The range can be empty after a
+// crash, because Status is not linearizable and may report an older revision.
 func (p profile) RunCompactLoop(ctx context.Context, c *client.RecordingClient, param traffic.RunCompactLoopParam) {
 	defer func() {
 		if cause := recover(); cause == "invalid argument to Int63n" {
@@ -112,7 +112,8 @@ func startTraffic(profile profile, endpoints []string, clients *client.ClientSet
 	}
 }
 
-// watchEachMember watches all keys on each member. The returned function waits until all watches reach a revision.
+// watchEachMember watches all keys on each member. The returned function waits until all watches reach the given
+// revision.
 func watchEachMember(endpoints []string, clients *client.ClientSet) func(revision int64) {
 	var watches sync.WaitGroup
 	lastRevision := make(chan int64, 1)

@@ -44,7 +44,7 @@ func (h history) validate() error {
 	return verdict(results)
 }
 
-// verdict requires the success of all validations. etcd's own verdict also accepts skipped ones.
+// verdict returns an error unless all validations succeeded. etcd's own verdict also accepts skipped ones.
 func verdict(results validate.RobustnessResult) error {
 	if err := results.Error(); err != nil {
 		return err

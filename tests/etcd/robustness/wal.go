@@ -37,14 +37,15 @@ func persistedRequests() []model.EtcdRequest {
 	if *original {
 		return must(report.PersistedRequests(logger, dataDirs))
 	}
-	// etcd's conversion of commands to model requests is only accessible through a WAL in etcd's format.
+	// etcd converts commands to model requests only when it reads a WAL in its own format.
 	converted := must(os.MkdirTemp(*roundDir, "converted"))
 	defer os.RemoveAll(converted)
 	writeEtcdWAL(converted, agreedCommands(dataDirs))
 	return must(report.PersistedRequests(logger, []string{converted}))
 }
 
-// agreedCommands returns the commands of the longest log. Each other log without a gap must be a prefix of it.
+// agreedCommands returns the commands of the longest log. It skips logs with gaps. All remaining logs must be
+// prefixes of the longest one.
 func agreedCommands(dataDirs []string) (longest [][]byte) {
 	for _, dir := range dataDirs {
 		entries, complete := readEntries(dir)
