@@ -130,12 +130,9 @@ fn of_service(error: &ApiError, api: &Api, request: &Parts) -> Problem {
         StatusCode::GONE => Problem { compact_revision: Some(api.services.kv.compact_revision()), ..problem },
         StatusCode::SERVICE_UNAVAILABLE => problem.with_header(RETRY_AFTER, RETRY_AFTER_SECS),
         StatusCode::UNAUTHORIZED => {
-            // `Basic` would make a browser open its login dialog, even for a script's request. Without TLS, browsers
-            // send `Sec-Fetch-Dest` only to localhost.
-            let has_token =
-                request.headers.get("authorization").is_some_and(|value| value.as_bytes().starts_with(b"Bearer "));
+            // `Basic` would make a browser open its login dialog, even for a request of a script.
             let is_script = request.headers.get("sec-fetch-dest").is_some_and(|target| target == "empty");
-            let scheme = if is_script || has_token { "Bearer" } else { "Basic realm=\"revgate\"" };
+            let scheme = if is_script { "Bearer" } else { "Basic realm=\"revgate\"" };
             problem.with_header(WWW_AUTHENTICATE, HeaderValue::from_static(scheme))
         }
         _ => problem,
