@@ -6,6 +6,7 @@
 #   ROBUSTNESS_FAILURES=target/ci/robustness    directory that keeps the data, logs and history of failed rounds
 #   ORIGINAL=1 ETCD_BINARY="$(.ci/fetch-etcd)"  runs the rounds against a real etcd
 # To validate a failed round again: target/ci/bin/robustness -revalidate -dir DIRECTORY
+# If the validation runs out of memory, the round is undecided. Validate it again with -memory-gib 16 and GOMEMLIMIT=14GiB.
 source "$(dirname "$0")/../lib.sh"
 
 readonly DURATION=${ROBUSTNESS_SECONDS:-1800}

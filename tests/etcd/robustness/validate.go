@@ -2,6 +2,7 @@ package main
 
 import (
 	"errors"
+	"flag"
 	"fmt"
 	"path/filepath"
 	"syscall"
@@ -14,10 +15,9 @@ import (
 	"go.uber.org/zap"
 )
 
-const (
-	linearizationTimeout = 5 * time.Minute
-	memoryLimitBytes     = 2 << 30
-)
+const linearizationTimeout = 5 * time.Minute
+
+var memoryGiB = flag.Uint64("memory-gib", 2, "memory limit of the validation, in GiB")
 
 // A history is the input of etcd's validation.
 type history struct {
@@ -28,7 +28,7 @@ type history struct {
 
 // limitMemory protects other processes: the search for a linearization can need exponential space.
 func limitMemory() {
-	check(syscall.Setrlimit(syscall.RLIMIT_DATA, &syscall.Rlimit{Cur: memoryLimitBytes, Max: memoryLimitBytes}))
+	check(syscall.Setrlimit(syscall.RLIMIT_DATA, &syscall.Rlimit{Cur: *memoryGiB << 30, Max: *memoryGiB << 30}))
 }
 
 func (h history) results(logger *zap.Logger) validate.RobustnessResult {
