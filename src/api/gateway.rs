@@ -7,6 +7,7 @@ use std::{
     convert::Infallible,
     future::{Future, Ready, ready},
     sync::Arc,
+    time::SystemTime,
 };
 
 use axum::{
@@ -20,7 +21,7 @@ use futures_util::future::Either;
 use hyper::{
     Method, StatusCode, Uri, Version,
     body::Incoming,
-    header::{HeaderMap, HeaderValue, LOCATION, SEC_WEBSOCKET_VERSION},
+    header::{DATE, HeaderMap, HeaderValue, LOCATION, SEC_WEBSOCKET_VERSION},
 };
 use tower::Service as _;
 
@@ -54,11 +55,10 @@ pub(crate) fn respond(
     connection: Arc<Connection>,
     request: hyper::Request<Incoming>,
 ) -> impl Future<Output = Result<hyper::Response<ResponseBody>, Infallible>> {
+    let is_http2 = request.version() == Version::HTTP_2;
     // Acquire the permit here and not in the future: thousands of requests can arrive before the first future is
     // polled.
-    let permit = (request.version() == Version::HTTP_2)
-        .then(|| Arc::clone(&connection.api().http2_requests).try_acquire_owned())
-        .transpose();
+    let permit = is_http2.then(|| Arc::clone(&connection.api().http2_requests).try_acquire_owned()).transpose();
     let unknown_token = unknown_token(&connection, request.headers()).filter(|_| permit.is_ok());
     let (mut routed, is_api, permit) = match permit {
         Ok(permit) => {
@@ -76,9 +76,18 @@ pub(crate) fn respond(
             Box::pin(connection.api().services.auth.look_up(token)).await;
         }
         let (mut head, body) = routed.response(&connection).await.into_parts();
+        if is_http2 && !grpc::has_content_type(&head.headers) {
+            add_date(&mut head.headers);
+        }
         let body = ResponseBody::new(body, &mut head.extensions, is_api, (connection, permit));
         Ok(hyper::Response::from_parts(head, body))
     }
+}
+
+/// Adds the header `Date` to an HTTP/2 response. hyper would also add it to gRPC responses, which do not need it.
+fn add_date(headers: &mut HeaderMap) {
+    let now = httpdate::fmt_http_date(SystemTime::now());
+    headers.insert(DATE, HeaderValue::try_from(now).expect("a date is ASCII text"));
 }
 
 /// Returns the token of a request if only other members can tell whether it is valid.

@@ -106,7 +106,8 @@ impl Table {
     ) {
         let waits_for_clients = definition.waits_for_clients;
         self.add_grpc(definition, move |meter, exchange, request| {
-            grpc::unary::<Req, Res, F>((meter, waits_for_clients), method, exchange, request)
+            let (head, body) = request.into_parts();
+            grpc::unary::<Req, Res, F>((meter, waits_for_clients), method, exchange, head.headers, body)
         });
     }
 

@@ -120,6 +120,7 @@ pub(super) async fn respond(message: Vec<u8>, memory: Option<Box<Grant>>, accoun
 /// Creates a response. The body must contain the messages and the trailers.
 pub(super) fn response(body: Body) -> Response {
     let mut response = Response::new(body);
+    *response.headers_mut() = HeaderMap::with_capacity(1);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(GRPC_CONTENT_TYPE));
     response
 }

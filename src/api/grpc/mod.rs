@@ -14,7 +14,7 @@ mod unary;
 mod watch;
 
 use axum::response::Response;
-use hyper::{Request, Version, header::CONTENT_TYPE};
+use hyper::{HeaderMap, Request, Version, header::CONTENT_TYPE};
 use tonic::Status;
 
 use crate::error::ApiError;
@@ -36,10 +36,12 @@ pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
     let service = || request.uri().path().strip_prefix('/')?.split_once('/');
     request.version() == Version::HTTP_2
         && service().is_some_and(|(service, _)| service.contains('.'))
-        && request
-            .headers()
-            .get(CONTENT_TYPE)
-            .is_some_and(|value| value.as_bytes().starts_with(GRPC_CONTENT_TYPE.as_bytes()))
+        && has_content_type(request.headers())
+}
+
+/// Returns true if the headers of a request or response contain gRPC's content type.
+pub(crate) fn has_content_type(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(GRPC_CONTENT_TYPE.as_bytes()))
 }
 
 /// Returns the response to a call of an unknown service or method.

@@ -5,7 +5,7 @@
 
 use std::{
     io,
-    pin::{Pin, pin},
+    pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
 };
@@ -14,7 +14,7 @@ use axum::{body::Body, extract::Request, response::Response};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use http_body::Frame;
-use hyper::StatusCode;
+use hyper::{HeaderMap, StatusCode};
 use prost_reflect::prost::encode_length_delimiter;
 
 use super::{
@@ -52,26 +52,28 @@ enum Messages {
 
 /// Answers the RPC `Range`.
 pub(crate) fn range(meter: Arc<Meter>, exchange: Exchange, request: Request) -> impl Future<Output = Response> {
-    serve(meter, exchange, request, Messages::One)
+    let (head, body) = request.into_parts();
+    serve(meter, exchange, head.headers, body, Messages::One)
 }
 
 /// Answers the RPC `RangeStream`.
 pub(crate) fn range_stream(meter: Arc<Meter>, exchange: Exchange, request: Request) -> impl Future<Output = Response> {
-    serve(meter, exchange, request, Messages::Stream)
+    let (head, body) = request.into_parts();
+    serve(meter, exchange, head.headers, body, Messages::Stream)
 }
 
-async fn serve(meter: Arc<Meter>, exchange: Exchange, request: Request, messages: Messages) -> Response {
+async fn serve(meter: Arc<Meter>, exchange: Exchange, headers: HeaderMap, body: Body, messages: Messages) -> Response {
     let (connection, api) = (&exchange.connection, exchange.connection.api());
     let mut call = meter.start(exchange.arrival);
-    let (head, body) = request.into_parts();
-    let (CallOptions { timeout, .. }, caller) = match read_metadata(&exchange, &head.headers) {
+    let (CallOptions { timeout, .. }, caller) = match read_metadata(&exchange, &headers) {
         Ok(metadata) => metadata,
         Err(error) => return fail(call, &error),
     };
     let began = call.arrived_at();
     let remaining = || timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
     let mut record = api.call_log.begin(call.route(), began);
-    record.join_trace(&head.headers);
+    record.join_trace(&headers);
+    drop(headers);
     let mut memory = Memory::new(connection.account());
     let answer = async {
         let (request, request_bytes) = message::read::<RangeRequest>(api, body, &mut memory).await?;
@@ -93,8 +95,8 @@ async fn serve(meter: Arc<Meter>, exchange: Exchange, request: Request, messages
         };
         Ok((head, answer))
     };
-    // Pinned to keep the future of the request small, as in `unary`.
-    let answer = within(remaining(), pin!(answer)).await;
+    // Boxed to keep the future of the request small, as in `unary`.
+    let answer = within(remaining(), Box::pin(answer)).await;
     record.set_result(answer.as_ref().map(|(_, answer)| answer.len()));
     match answer {
         Err(error) => fail(call, &error),

@@ -116,17 +116,20 @@ pub(crate) fn routes(metrics: &Metrics) -> Router {
         .route(
             "/grpc.testing.TestService/EmptyCall",
             route(|meter, exchange, request| {
+                let (head, body) = request.into_parts();
                 Box::pin(unary::<Empty, Empty, _>(
                     (meter, false),
                     |_, _, request| Box::pin(async { Ok(request.into()) }),
                     exchange,
-                    request,
+                    head.headers,
+                    body,
                 ))
             }),
         )
         .route(
             "/grpc.testing.TestService/UnaryCall",
             route(|meter, exchange, request| {
+                let (head, body) = request.into_parts();
                 Box::pin(unary::<SimpleRequest, SimpleResponse, _>(
                     (meter, false),
                     |_, _, request| {
@@ -137,7 +140,8 @@ pub(crate) fn routes(metrics: &Metrics) -> Router {
                         })
                     },
                     exchange,
-                    request,
+                    head.headers,
+                    body,
                 ))
             }),
         )

@@ -1,9 +1,9 @@
 //! Unary calls.
 
-use std::{pin::pin, sync::Arc};
+use std::sync::Arc;
 
-use axum::{extract::Request as HttpRequest, response::Response as HttpResponse};
-use hyper::StatusCode;
+use axum::{body::Body, response::Response as HttpResponse};
+use hyper::{HeaderMap, StatusCode};
 
 use super::{
     call::{fail, read_metadata},
@@ -28,18 +28,19 @@ pub(crate) async fn unary<Req: Request, Res: Response, F: Method<Req, UnaryRespo
     (meter, waits_for_clients): (Arc<Meter>, bool),
     method: F,
     exchange: Exchange,
-    request: HttpRequest,
+    headers: HeaderMap,
+    body: Body,
 ) -> HttpResponse {
     let (connection, api) = (&exchange.connection, exchange.connection.api());
     let mut call = meter.start(exchange.arrival);
-    let (head, body) = request.into_parts();
-    let (CallOptions { timeout, .. }, caller) = match read_metadata(&exchange, &head.headers) {
+    let (CallOptions { timeout, .. }, caller) = match read_metadata(&exchange, &headers) {
         Ok(metadata) => metadata,
         Err(error) => return fail(call, &error),
     };
     let began = call.arrived_at();
     let mut record = api.call_log.begin(call.route(), began);
-    record.join_trace(&head.headers);
+    record.join_trace(&headers);
+    drop(headers);
     let mut memory = Memory::new(connection.account());
     let answer = async {
         if waits_for_clients {
@@ -66,8 +67,8 @@ pub(crate) async fn unary<Req: Request, Res: Response, F: Method<Req, UnaryRespo
         let message = message::encode(&written.response)?;
         Ok(written.map(|_| message))
     };
-    // Pinned, because passing the future by value would add its size once more to the future of the request.
-    let answer = within(timeout.map(|timeout| timeout.saturating_sub(began.elapsed())), pin!(answer)).await;
+    // Boxed so that `answer` and the request's future each stay below 1 KiB, the limit of glibc's fast path.
+    let answer = within(timeout.map(|timeout| timeout.saturating_sub(began.elapsed())), Box::pin(answer)).await;
     record.set_result(answer.as_ref().map(|written| written.response.len()));
     let UnaryResponse { response, stages, memory: _reserved } = match answer {
         Ok(written) => written,

@@ -13,7 +13,7 @@ use crate::{
 
 /// Tag of the field `kvs` of a `RangeResponse`.
 const PAIR_TAG: u8 = 2 << 3 | 2;
-/// Initial capacity for a response, in bytes.
+/// Initial capacity for a JSON response, in bytes.
 const SMALL_RESPONSE_BYTES: usize = 256;
 /// Space for the field names, quotes and numbers around a pair. With it, the buffer grows at most once per pair.
 const PAIR_FRAME_BYTES: usize = 192;
@@ -57,13 +57,7 @@ impl RangeWriter {
 
     /// Begins a protobuf response.
     pub(crate) fn protobuf(header: ResponseHeader) -> RangeWriter {
-        RangeWriter {
-            format: Format::Protobuf,
-            header,
-            out: Vec::with_capacity(SMALL_RESPONSE_BYTES),
-            pairs: 0,
-            taken_bytes: 0,
-        }
+        RangeWriter { format: Format::Protobuf, header, out: Vec::new(), pairs: 0, taken_bytes: 0 }
     }
 
     /// Begins a response in another format.
@@ -129,7 +123,11 @@ impl RangeWriter {
                 object.string("continue", next_page);
                 object.end();
             }
-            Format::Protobuf => end_of_response(self.header, more, count).encode_raw(&mut self.out),
+            Format::Protobuf => {
+                let end = end_of_response(self.header, more, count);
+                self.out.reserve(end.encoded_len());
+                end.encode_raw(&mut self.out);
+            }
             Format::List(format) => format.end(&mut self.out, count),
         }
         std::mem::take(&mut self.out)

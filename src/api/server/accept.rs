@@ -9,7 +9,7 @@ use std::{io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 use axum::Router;
 use hyper::service::service_fn;
 use hyper_util::{
-    rt::{TokioExecutor, TokioIo, TokioTimer},
+    rt::{TokioIo, TokioTimer},
     server::conn::auto,
 };
 use tokio::{
@@ -22,6 +22,7 @@ use super::{
     connections::{self, Admission, Connection, Connections, Security},
     detach::Detachable,
     listener::{Acceptor, Accepts, Detached, Serves, Stream, attach, detach, speaks_tls},
+    stream_tasks::StreamTasks,
     workers::WorkerPool,
     write_collector::WriteCollector,
     write_timeout::WriteTimeout,
@@ -210,7 +211,8 @@ async fn serve(
         control,
         tasks: api.tasks.clone(),
     });
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+    let mut streams = StreamTasks::default();
+    let mut builder = auto::Builder::new(streams.executor());
     builder
         .http1()
         .timer(TokioTimer::new())
@@ -232,15 +234,17 @@ async fn serve(
         .max_send_buf_size(HTTP2_SEND_BUFFER_BYTES_MAX)
         .keep_alive_interval(api.ping_interval)
         .keep_alive_timeout(api.stall_timeout)
+        // `gateway` adds the date.
+        .auto_date_header(false)
         .enable_connect_protocol();
     let requests = service_fn(|request| gateway::respond(router.clone(), Arc::clone(&connection), request));
     let mut serving = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), requests));
     let ended = tokio::select! {
-        ended = serving.as_mut() => ended,
+        ended = streams.drive(serving.as_mut()) => ended,
         () = connection.control().closing() => {
             serving.as_mut().graceful_shutdown();
             tokio::select! {
-                ended = serving.as_mut() => ended,
+                ended = streams.drive(serving.as_mut()) => ended,
                 () = connection.control().closed() => Ok(()),
                 () = connections::stays_idle(&connection), if !api.shutting_down.is_cancelled() => Ok(()),
             }

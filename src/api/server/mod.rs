@@ -10,6 +10,7 @@ pub(crate) mod descriptors;
 pub(crate) mod detach;
 pub(crate) mod disconnect;
 pub(crate) mod listener;
+mod stream_tasks;
 pub(crate) mod tls;
 pub(crate) mod workers;
 pub(crate) mod write_collector;

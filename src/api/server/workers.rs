@@ -15,12 +15,16 @@ use std::{
         atomic::{AtomicUsize, Ordering},
     },
     thread,
+    time::Duration,
 };
 
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::api::server::descriptors;
 use crate::service::check_thread;
+
+/// Period of [`keep_timer_pending`]. Must be shorter than the usual timeouts of requests.
+const TIMER_PERIOD: Duration = Duration::from_secs(1);
 
 /// The worker threads. Dropping this aborts the tasks that still run on them.
 #[derive(Debug)]
@@ -81,6 +85,7 @@ impl Workers {
             // A runtime with a single worker thread never has to wake another thread to run a task.
             let runtime =
                 Builder::new_multi_thread().enable_all().worker_threads(1).thread_name("revgate-worker").build()?;
+            runtime.spawn(keep_timer_pending());
             workers.runtimes.push(runtime);
         }
         let worker = |(index, runtime): (usize, &Runtime)| Worker {
@@ -94,6 +99,16 @@ impl Workers {
 
     pub(crate) fn pool(&self) -> WorkerPool {
         self.pool.clone()
+    }
+}
+
+/// Keeps a timer pending that expires before the timeouts of requests.
+///
+/// Tokio makes a system call when a new timer expires before the thread's planned wake-up. Without this task, 100,000
+/// puts over gRPC caused about 30,000 such calls.
+async fn keep_timer_pending() {
+    loop {
+        tokio::time::sleep(TIMER_PERIOD).await;
     }
 }
 

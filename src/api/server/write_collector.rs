@@ -18,7 +18,7 @@ use std::{
 use bytes::{Buf as _, BytesMut};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    time::{Sleep, sleep},
+    time::{Instant, Sleep, sleep},
 };
 
 /// Maximum number of bytes that are kept for the next write. Larger writes go directly to the connection.
@@ -41,13 +41,23 @@ pub(crate) struct WriteCollector<C> {
     collected: BytesMut,
     /// True if the kernel did not accept all collected bytes.
     is_blocked: bool,
-    /// Timer that runs while `collected` holds only a ping acknowledgement.
+    /// True if `ack_timer` was started for the pending ping acknowledgement.
+    is_ack_delayed: bool,
+    /// Timer for the delay of ping acknowledgements. It is reused, because starting a short timer costs a system call,
+    /// but extending one does not.
     ack_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<C: AsyncWrite + Unpin> WriteCollector<C> {
     pub(crate) fn new(connection: C) -> WriteCollector<C> {
-        WriteCollector { connection, is_http2: None, collected: BytesMut::new(), is_blocked: false, ack_timer: None }
+        WriteCollector {
+            connection,
+            is_http2: None,
+            collected: BytesMut::new(),
+            is_blocked: false,
+            is_ack_delayed: false,
+            ack_timer: None,
+        }
     }
 
     /// Returns true if a write of this size is delayed.
@@ -58,13 +68,19 @@ impl<C: AsyncWrite + Unpin> WriteCollector<C> {
     /// Returns true if `collected` holds only a ping acknowledgement whose delay has not expired. In that case, the
     /// timer wakes the task after the delay.
     fn delays_ack(&mut self, context: &mut Context<'_>) -> bool {
-        self.collected.strip_prefix(PING_ACK_HEADER).is_some_and(|payload| payload.len() == PING_PAYLOAD_BYTES)
-            && !self.is_blocked
-            && self.ack_timer.get_or_insert_with(|| Box::pin(sleep(PING_ACK_DELAY))).as_mut().poll(context).is_pending()
+        let payload = self.collected.strip_prefix(PING_ACK_HEADER);
+        if payload.is_none_or(|payload| payload.len() != PING_PAYLOAD_BYTES) || self.is_blocked {
+            return false;
+        }
+        let timer = self.ack_timer.get_or_insert_with(|| Box::pin(sleep(PING_ACK_DELAY)));
+        if !std::mem::replace(&mut self.is_ack_delayed, true) {
+            timer.as_mut().reset(Instant::now() + PING_ACK_DELAY);
+        }
+        timer.as_mut().poll(context).is_pending()
     }
 
     fn write_collected(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.ack_timer = None;
+        self.is_ack_delayed = false;
         while !self.collected.is_empty() {
             let written = Pin::new(&mut self.connection).poll_write(context, &self.collected);
             self.is_blocked = written.is_pending();

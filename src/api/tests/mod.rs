@@ -5,6 +5,7 @@
 mod auth;
 mod console;
 mod harness;
+mod http2;
 mod interop;
 mod limits;
 mod long_reads;

@@ -1,0 +1,66 @@
+//! Tests of requests that share an HTTP/2 connection.
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http_body_util::{BodyExt as _, Full};
+use hyper::{
+    Request, Response,
+    body::Incoming,
+    client::conn::http2::{self, SendRequest},
+};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::Message as _;
+use tokio::{net::TcpStream, task::JoinHandle};
+
+use super::harness::Member;
+use crate::{disk::sim::Call, proto::etcdserverpb::PutRequest};
+
+type Sender = SendRequest<Full<Bytes>>;
+
+/// Returns a sender of requests, and the task that runs its connection.
+async fn connect(member: &Member) -> (Sender, JoinHandle<hyper::Result<()>>) {
+    let stream = TokioIo::new(TcpStream::connect(member.address).await.unwrap());
+    let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    (sender, tokio::spawn(connection))
+}
+
+async fn get(mut sender: Sender, path: &str) -> Response<Incoming> {
+    sender.send_request(Request::get(format!("http://x{path}")).body(Full::default()).unwrap()).await.unwrap()
+}
+
+async fn put(mut sender: Sender) -> hyper::Result<Response<Incoming>> {
+    let message = PutRequest { key: "a".into(), ..Default::default() }.encode_to_vec();
+    let body = [&[0, 0, 0, 0, message.len() as u8], &message[..]].concat();
+    let request = Request::post("http://x/etcdserverpb.KV/Put").header("content-type", "application/grpc");
+    sender.send_request(request.body(body.into()).unwrap()).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_responses_except_those_of_grpc_contain_the_date() {
+    let member = Member::start().await;
+    let (sender, _connection) = connect(&member).await;
+    for path in ["/version", "/none"] {
+        let response = get(sender.clone(), path).await;
+        assert!(httpdate::parse_http_date(response.headers()["date"].to_str().unwrap()).is_ok(), "{path}");
+    }
+    assert_eq!(put(sender).await.unwrap().headers().get("date"), None);
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiting_requests_do_not_block_their_connection() {
+    const PUTS: i64 = 1_000;
+    let member = Member::start().await;
+    let (sender, _connection) = connect(&member).await;
+    member.log_disk.hold(Call::SyncData);
+    let puts: Vec<_> = (0..PUTS).map(|_| tokio::spawn(put(sender.clone()))).collect();
+    member.until(|metrics| metrics.proposals_pending.get() == PUTS).await;
+    assert_eq!(get(sender, "/version").await.status(), 200);
+    member.log_disk.release();
+    for response in join_all(puts).await {
+        let body = response.unwrap().unwrap().into_body().collect().await.unwrap();
+        assert_eq!(body.trailers().unwrap()["grpc-status"], "0");
+    }
+    assert_eq!(member.store().revision(), 1 + PUTS);
+    member.stop().await;
+}
