@@ -131,14 +131,16 @@ impl Applier {
         }
         self.is_awaited = is_awaited;
         let mut outcomes = Vec::with_capacity(commands.len());
+        let mut began = Instant::now();
         for command in commands {
-            let began = Instant::now();
             let outcome = match self.apply_command(position, command) {
                 Ok(applied) => Ok(applied),
                 Err(Failure::Refused(error)) => Err(error),
                 Err(Failure::Fatal(source)) => return Err(ApplyFatal { index: position.index, source }),
             };
-            self.metrics.observe(command, began.elapsed(), outcome.is_ok());
+            let ended = Instant::now();
+            self.metrics.observe(command, ended - began, outcome.is_ok());
+            began = ended;
             outcomes.push(outcome);
         }
         self.state.store.end_entry(position);

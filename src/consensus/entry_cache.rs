@@ -10,7 +10,7 @@ use super::types::{Entry, LogId, Vote, log_id_of, memory_bytes, position_of};
 use crate::mvcc::LogPosition;
 
 /// Maximum size of the entries in memory, in bytes. Above it, the oldest ones are removed until half of it is free.
-pub(super) const CACHE_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub(super) const CACHE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The newest entries, and the vote.
 #[derive(Debug, Default)]

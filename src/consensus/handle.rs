@@ -134,8 +134,11 @@ impl Consensus {
         cost: ProposalCost,
     ) -> impl Future<Output = (Result<Applied, ApiError>, Option<Box<StageTimes>>)> {
         // Submit the command before creating the future, so that the future does not contain the command.
-        let submitted =
-            self.check(&command).and_then(|bytes| self.inner.member.proposals.propose(command, bytes, cost));
+        let submitted = self.check(&command).and_then(|bytes| {
+            let mut encoded = Vec::with_capacity(bytes);
+            command.encode_raw(&mut encoded);
+            self.inner.member.proposals.propose(encoded, cost)
+        });
         match submitted {
             Ok(outcome) => Either::Left(outcome),
             Err(refusal) => Either::Right(ready((Err(refusal), None))),

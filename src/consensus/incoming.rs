@@ -69,8 +69,9 @@ impl Consensus {
         if self.elected_term() != Some(term) {
             return Err(ApiError::NotLeader);
         }
-        let batch = ProposalBatch::decode(batch).map_err(|error| ApiError::Malformed(error.to_string()))?;
-        for command in batch.commands() {
+        let malformed = |error: prost::DecodeError| ApiError::Malformed(error.to_string());
+        let batch = ProposalBatch::decode(batch).map_err(malformed)?;
+        for command in &batch.commands().map_err(malformed)? {
             // A command of a newer version would stop this member when it is applied.
             command.request.as_ref().ok_or(ApiError::UnknownMethod)?;
             self.check(command)?;

@@ -42,7 +42,7 @@ use crate::{
 
 /// Maximum size of the entries that are kept on the disk for followers, in bytes.
 const DISK_BYTES_MAX: u64 = 1024 * 1024 * 1024;
-/// A follower refuses more entries while this many bytes wait for the disk, or twice as many wait to be applied.
+/// A follower refuses more entries while this many bytes wait for the disk, or wait to be applied.
 const BACKLOG_BYTES_MAX: usize = 24 * 1024 * 1024;
 /// Maximum size of the entries that one read for a follower returns, in bytes. The first entry is always returned.
 const READ_BYTES_MAX: usize = 1024 * 1024;
@@ -238,7 +238,7 @@ impl LogStore {
     pub(super) fn has_backlog(&self) -> bool {
         let Shared { cache, status, .. } = &*self.shared;
         let is_applying = status.committed() > status.applied();
-        self.unsynced_bytes() > BACKLOG_BYTES_MAX as u64 || (is_applying && cache.lock().bytes > 2 * BACKLOG_BYTES_MAX)
+        self.unsynced_bytes() > BACKLOG_BYTES_MAX as u64 || (is_applying && cache.lock().bytes > BACKLOG_BYTES_MAX)
     }
 
     /// Durably records that a snapshot will replace the backend file. The next start then accepts a file at this

@@ -3,6 +3,7 @@
 //! This module wraps the `openraft` library and exposes none of its types. It does not interpret commands, and does not
 //! depend on the formats of the log and of the backend file.
 
+mod commit_delay;
 mod disk_thread;
 mod durable_log;
 mod entry_cache;
@@ -31,6 +32,7 @@ mod state_machine;
 mod tests;
 mod transport;
 mod types;
+mod wakeups;
 mod wire;
 
 pub use self::{

@@ -1,5 +1,5 @@
 //! Batches requests into log entries. All waiting requests go into the next entry, and few entries are in flight at
-//! once.
+//! once. Under load, [`CommitDelay`] makes the entries larger.
 //!
 //! Every request gets exactly one response: its outcome, a refusal if it was not proposed, or an error if its outcome
 //! is unknown. If a client disconnects before its request is proposed, the request is discarded.
@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{StreamExt, stream::FuturesOrdered};
+use futures_util::{FutureExt as _, StreamExt, stream::FuturesOrdered};
 use openraft::{errors::ClientWriteError, impls::OneshotResponder};
 use parking_lot::Mutex;
 use prometheus::IntCounter;
@@ -24,19 +24,20 @@ use tokio::{
 };
 
 use super::{
+    commit_delay::{Backlog, CommitDelay, Trigger},
     forwarding::{Attempt, ForwardedBatches},
     leadership::Leadership,
+    member_status::MemberStatus,
     transport::PeerError,
     types::{ProposalBatch, Response, TypeConfig, Waiter},
+    wakeups,
     wire::read_refusal,
 };
 use crate::{
+    apply::Applied,
     error::ApiError,
-    metrics::Metrics,
-    proto::{
-        peerpb::{ForwardRequest, control_request, control_response},
-        revgatepb::InternalRaftRequest,
-    },
+    metrics::{Metrics, StageTimes},
+    proto::peerpb::{ForwardRequest, control_request, control_response},
 };
 
 /// Maximum number of requests in one entry.
@@ -66,9 +67,13 @@ pub struct ProposalCost {
     pub permit: Option<OwnedSemaphorePermit>,
 }
 
+/// A [`Response`] with boxed times, which keeps the futures of callers small.
+type TimedOutcome = (Result<Applied, ApiError>, Option<Box<StageTimes>>);
+
 /// A request in the queue.
 struct Request {
-    command: InternalRaftRequest,
+    /// The encoded command.
+    command: Vec<u8>,
     /// Encoded size plus the size of the stored values that the command writes again.
     bytes: usize,
     waiter: Waiter,
@@ -79,6 +84,7 @@ struct Request {
 #[derive(Clone, Debug)]
 pub(super) struct ProposalQueue {
     sender: mpsc::Sender<Request>,
+    delay_trigger: Arc<Trigger>,
     waiting_bytes: Arc<AtomicUsize>,
     /// Submission time of the first request of each entry in flight, oldest entry first. Holds at most
     /// `ENTRIES_IN_FLIGHT_MAX` items.
@@ -91,15 +97,23 @@ pub(super) struct ProposalQueue {
 pub(super) struct Proposer {
     queue: ProposalQueue,
     requests: mpsc::Receiver<Request>,
-    /// A request that was taken from the queue but did not fit into the last batch.
+    /// First request of the next batch, if it was already taken from the queue.
     carried: Option<Request>,
+    delay: CommitDelay,
 }
 
 pub(super) fn proposal_queue(request_timeout: Duration, metrics: &Metrics) -> (ProposalQueue, Proposer) {
     let (sender, requests) = mpsc::channel(QUEUE_REQUESTS_MAX);
-    let (waiting_bytes, in_flight_since) = (Arc::default(), Arc::default());
-    let queue = ProposalQueue { sender, waiting_bytes, in_flight_since, request_timeout, metrics: metrics.clone() };
-    (queue.clone(), Proposer { queue, requests, carried: None })
+    let delay = CommitDelay::default();
+    let queue = ProposalQueue {
+        sender,
+        delay_trigger: delay.trigger(),
+        waiting_bytes: Arc::default(),
+        in_flight_since: Arc::default(),
+        request_timeout,
+        metrics: metrics.clone(),
+    };
+    (queue.clone(), Proposer { queue, requests, carried: None, delay })
 }
 
 /// A guard that decrements the number of pending requests when it is dropped.
@@ -112,28 +126,28 @@ impl Drop for Pending<'_> {
 }
 
 impl ProposalQueue {
-    /// Submits a request. The returned future waits for the outcome. `bytes` is the encoded size of the command.
+    /// Submits an encoded command. The returned future waits for the outcome.
     ///
     /// # Errors
     /// Fails if the queue is full or closed.
     pub(super) fn propose(
         &self,
-        command: InternalRaftRequest,
-        bytes: usize,
+        command: Vec<u8>,
         cost: ProposalCost,
-    ) -> Result<impl Future<Output = Response>, ApiError> {
+    ) -> Result<impl Future<Output = TimedOutcome>, ApiError> {
         let deadline = Instant::now() + self.request_timeout;
-        let bytes = bytes.saturating_add(usize::try_from(cost.rewritten_bytes).unwrap_or(usize::MAX));
+        let bytes = command.len().saturating_add(usize::try_from(cost.rewritten_bytes).unwrap_or(usize::MAX));
         Ok(self.wait(self.enqueue(command, bytes, cost.permit, deadline)?, deadline))
     }
 
-    async fn wait(&self, response: oneshot::Receiver<Response>, deadline: Instant) -> Response {
+    async fn wait(&self, response: oneshot::Receiver<Response>, deadline: Instant) -> TimedOutcome {
         self.metrics.proposals_pending.inc();
         let _pending = Pending(&self.metrics);
         // The proposer enforces the deadline too, with a more precise error. But its thread may be blocked by the disk.
         match timeout_at(deadline + RESPONSE_GRACE, response).await {
+            Ok(Ok((outcome, stages))) => (outcome, stages.map(Box::new)),
             // No response was sent: the member stopped, and the outcome is unknown.
-            Ok(response) => response.unwrap_or((Err(ApiError::Stopped), None)),
+            Ok(Err(_)) => (Err(ApiError::Stopped), None),
             Err(_) => {
                 self.metrics.proposals_failed.inc();
                 (Err(ApiError::Timeout), None)
@@ -146,6 +160,12 @@ impl ProposalQueue {
         self.waiting_bytes.load(Ordering::Relaxed) as u64
     }
 
+    /// Returns the backlog during a delay, including the request in `Proposer::carried`.
+    fn backlog(&self) -> Backlog {
+        let requests = 1 + QUEUE_REQUESTS_MAX - self.sender.capacity();
+        Backlog { requests, bytes: self.waiting_bytes.load(Ordering::Relaxed) }
+    }
+
     /// Returns the age of the first request of the oldest entry in flight.
     pub(super) fn oldest_age(&self) -> Option<Duration> {
         let oldest = self.in_flight_since.lock().front().copied();
@@ -154,19 +174,22 @@ impl ProposalQueue {
 
     fn enqueue(
         &self,
-        command: InternalRaftRequest,
+        command: Vec<u8>,
         bytes: usize,
         permit: Option<OwnedSemaphorePermit>,
         deadline: Instant,
     ) -> Result<oneshot::Receiver<Response>, ApiError> {
-        let (sender, response) = oneshot::channel();
-        let waiter = Waiter { sender, submitted_at: self.metrics.time.now(), _permit: permit };
+        let (recipient, response) = wakeups::channel();
+        let waiter = Waiter { recipient, submitted_at: self.metrics.time.now(), _permit: permit };
         let waiting_bytes = self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let refusal = if waiting_bytes > QUEUE_BYTES_MAX && !self.sender.is_closed() {
             ApiError::TooManyRequests
         } else {
             match self.sender.try_send(Request { command, bytes, waiter, deadline }) {
-                Ok(()) => return Ok(response),
+                Ok(()) => {
+                    self.delay_trigger.request_added(self.backlog());
+                    return Ok(response);
+                }
                 Err(mpsc::error::TrySendError::Full(_)) => ApiError::TooManyRequests,
                 Err(mpsc::error::TrySendError::Closed(_)) => ApiError::Stopped,
             }
@@ -185,52 +208,60 @@ impl Proposer {
             tokio::select! {
                 // Finished entries come first, because they free capacity for new ones.
                 biased;
-                Some(()) = in_flight.next(), if !in_flight.is_empty() => {
+                Some(completed) = in_flight.next(), if !in_flight.is_empty() => {
                     self.queue.in_flight_since.lock().pop_front();
+                    self.delay.observe(self.requests.len() + usize::from(self.carried.is_some()) + completed);
                 }
-                first = next_request(&mut self.carried, &mut self.requests), if in_flight.len() < ENTRIES_IN_FLIGHT_MAX => {
+                first = self.wait_for_batch(&leadership.status), if in_flight.len() < ENTRIES_IN_FLIGHT_MAX => {
                     let Some(first) = first else { return };
                     let (submitted_at, deadline) = (first.waiter.submitted_at, first.deadline);
-                    if let Some(batch) = self.pack(first) {
+                    if let Some((batch, requests)) = self.pack(first) {
                         self.queue.in_flight_since.lock().push_back(submitted_at);
-                        in_flight.push_back(propose(leadership, forwarded, batch, deadline, &failed));
+                        let proposal = propose(leadership, forwarded, batch, deadline, &failed);
+                        in_flight.push_back(proposal.map(move |()| requests));
                     }
                 }
             }
         }
     }
 
-    /// Batches the waiting requests, up to the limits. Returns `None` if all their clients have disconnected.
-    fn pack(&mut self, first: Request) -> Option<ProposalBatch> {
+    /// Waits until the next batch is due, and returns its first request. Cancel safe.
+    async fn wait_for_batch(&mut self, status: &MemberStatus) -> Option<Request> {
+        if self.carried.is_none() {
+            self.carried = Some(self.requests.recv().await?);
+        }
+        // Only a sole voter delays entries. In a cluster, requests already accumulate during replication.
+        if status.is_ready() {
+            self.delay.wait(|| self.queue.backlog()).await;
+        }
+        self.carried.take()
+    }
+
+    /// Batches the waiting requests, up to the limits. Returns the batch and its number of requests, or `None` if all
+    /// their clients have disconnected.
+    fn pack(&mut self, first: Request) -> Option<(ProposalBatch, usize)> {
         let mut bytes = 0;
         let waiting = (self.requests.len() + 1).min(BATCH_REQUESTS_MAX);
         let (mut commands, mut waiters) = (Vec::with_capacity(waiting), Vec::with_capacity(waiting));
         let mut next = Some(first);
         while let Some(request) = next {
-            if bytes > 0 && bytes + request.bytes > BATCH_BYTES_MAX {
+            if commands.len() == BATCH_REQUESTS_MAX || (bytes > 0 && bytes + request.bytes > BATCH_BYTES_MAX) {
                 self.carried = Some(request);
                 break;
             }
             self.queue.waiting_bytes.fetch_sub(request.bytes, Ordering::Relaxed);
-            if !request.waiter.sender.is_closed() {
+            if !request.waiter.recipient.sender.is_closed() {
                 bytes += request.bytes;
                 commands.push(request.command);
                 waiters.push(request.waiter);
             }
-            next = if commands.len() < BATCH_REQUESTS_MAX { self.requests.try_recv().ok() } else { None };
+            next = self.requests.try_recv().ok();
         }
         if commands.is_empty() {
             return None;
         }
         self.queue.metrics.proposal_batch_requests.observe(commands.len() as f64);
-        Some(ProposalBatch::new(commands, waiters))
-    }
-}
-
-async fn next_request(carried: &mut Option<Request>, queue: &mut mpsc::Receiver<Request>) -> Option<Request> {
-    match carried.take() {
-        Some(request) => Some(request),
-        None => queue.recv().await,
+        Some((ProposalBatch::new(&commands, waiters), commands.len()))
     }
 }
 
@@ -244,7 +275,7 @@ async fn propose(
 ) {
     let Err(error) = propose_until(leadership, forwarded, &batch, deadline).await else { return };
     for waiter in batch.take_waiters() {
-        if waiter.sender.send((Err(error.clone()), None)).is_ok() {
+        if waiter.recipient.sender.send((Err(error.clone()), None)).is_ok() {
             failed.inc();
         }
     }

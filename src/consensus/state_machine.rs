@@ -18,12 +18,13 @@ use super::{
     member_status::MemberStatus,
     snapshot::{self, ReceivedSnapshot, Snapshot, SnapshotData},
     types::{
-        Entry, LogId, Membership, Payload, ProposalBatch, SnapshotMeta, StoredMembership, TypeConfig, log_id_of,
-        membership_write, position_of,
+        Entry, LogId, Membership, Payload, ProposalBatch, SnapshotMeta, StoredMembership, TypeConfig, Waiter,
+        log_id_of, membership_write, position_of,
     },
+    wakeups,
 };
 use crate::{
-    apply::{Applier, ApplyFatal},
+    apply::Applier,
     metrics::{Metrics, Stage, StageTimes},
     mvcc::{Callback, Store},
 };
@@ -67,7 +68,7 @@ impl StateMachine {
         self.status.membership_applied(index, self.membership.membership());
     }
 
-    fn apply_entry(&mut self, entry: &Entry) -> Result<(), ApplyFatal> {
+    fn apply_entry(&mut self, entry: &Entry) -> io::Result<()> {
         let position = position_of(&entry.log_id);
         // The original batch holds the waiting requests. If this member forwarded the batch to the leader, the entry
         // contains only a copy without them.
@@ -76,16 +77,18 @@ impl StateMachine {
         let waiting = forwarded.as_ref().or(batch);
         let has_waiters = waiting.is_some_and(ProposalBatch::has_waiters);
         let commands = match &entry.payload {
-            Payload::Normal(batch) => batch.commands(),
-            Payload::Blank => &[],
+            Payload::Normal(batch) => batch
+                .commands()
+                .map_err(|error| io::Error::other(format!("failed to decode log entry {}: {error}", position.index)))?,
+            Payload::Blank => Vec::new(),
             Payload::Membership(membership) => {
                 self.stage_membership(entry.log_id, membership);
-                &[]
+                Vec::new()
             }
         };
         let apply = self.metrics.stages.of(Stage::Apply).begin();
         let began = apply.began();
-        let outcomes = self.applier.apply(position, commands, has_waiters)?;
+        let outcomes = self.applier.apply(position, &commands, has_waiters).map_err(io::Error::other)?;
         let notify = self.applier.take_notify_time();
         let applied_at = apply.end_less(notify);
         if let Payload::Membership(membership) = &entry.payload {
@@ -104,10 +107,9 @@ impl StateMachine {
             if let Some(first) = waiters.first() {
                 self.observe(&times(first.submitted_at));
             }
-            for (waiter, outcome) in waiters.into_iter().zip(outcomes) {
-                let stages = times(waiter.submitted_at);
-                let _ = waiter.sender.send((outcome, Some(Box::new(stages))));
-            }
+            let address =
+                |(waiter, outcome): (Waiter, _)| (waiter.recipient, (outcome, Some(times(waiter.submitted_at))));
+            wakeups::send_all(waiters.into_iter().zip(outcomes).map(address));
         }
         Ok(())
     }
@@ -192,7 +194,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let (entry, responder) = next?;
             if let Err(fatal) = self.apply_entry(&entry) {
                 self.status.fail(fatal.to_string());
-                return Err(io::Error::other(fatal));
+                return Err(fatal);
             }
             if let Some(responder) = responder {
                 responder.send(());

@@ -15,9 +15,9 @@ use openraft::{RaftTypeConfig, impls, vote::RaftLeaderId};
 use parking_lot::Mutex;
 use prost::Message;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::OwnedSemaphorePermit;
 
-use super::entry_times::EntryTimes;
+use super::{entry_times::EntryTimes, wakeups::Recipient};
 use crate::{
     apply::Applied,
     error::ApiError,
@@ -69,21 +69,19 @@ impl RaftTypeConfig for TypeConfig {
     type ErrorSource = impls::BoxedErrorSource;
 }
 
-/// The outcome of a request, and the time that it spent in each stage if it reached the applier. The times are boxed to
-/// keep futures small.
-pub(super) type Response = (Result<Applied, ApiError>, Option<Box<StageTimes>>);
+/// The outcome of a request, and the time that it spent in each stage if it reached the applier.
+pub(super) type Response = (Result<Applied, ApiError>, Option<StageTimes>);
 
 /// A request that waits for its response.
 #[derive(Debug)]
 pub(super) struct Waiter {
-    /// Sending fails if the client has disconnected.
-    pub(super) sender: oneshot::Sender<Response>,
+    pub(super) recipient: Recipient<Response>,
     pub(super) submitted_at: Duration,
     /// Permit of a heavy command. Dropping it admits the next one.
     pub(super) _permit: Option<OwnedSemaphorePermit>,
 }
 
-/// The commands of one log entry, both decoded and encoded. Cheap to clone.
+/// The encoded commands of one log entry. Cheap to clone.
 ///
 /// On the member that proposed the entry, the batch also holds one waiter per command. If the entry is dropped without
 /// being applied, its waiters are dropped too.
@@ -92,29 +90,27 @@ pub(super) struct ProposalBatch(Arc<BatchInner>);
 
 struct BatchInner {
     id: u64,
-    commands: Vec<InternalRaftRequest>,
     encoded: Bytes,
     waiters: Mutex<Vec<Waiter>>,
     times: EntryTimes,
 }
 
 impl ProposalBatch {
-    /// Creates a batch to propose. `waiters` has one item per command.
-    pub(super) fn new(commands: Vec<InternalRaftRequest>, waiters: Vec<Waiter>) -> ProposalBatch {
-        let message = CommandBatch { commands, id: fastrand::u64(1..) };
-        let encoded = Bytes::from(message.encode_to_vec());
-        ProposalBatch::from_parts(message, encoded, waiters)
+    /// Creates a batch to propose from encoded commands. `waiters` has one item per command.
+    pub(super) fn new(commands: &[Vec<u8>], waiters: Vec<Waiter>) -> ProposalBatch {
+        let id = fastrand::u64(1..);
+        ProposalBatch::from_parts(id, CommandBatch::encode_parts(commands, id).into(), waiters)
     }
 
-    /// Decodes a batch that was read from the log.
+    /// Creates a batch that was read from the log or received from another member. Fails if it is malformed.
     pub(super) fn decode(encoded: Bytes) -> Result<ProposalBatch, prost::DecodeError> {
-        Ok(ProposalBatch::from_parts(CommandBatch::decode(encoded.clone())?, encoded, Vec::new()))
+        let CommandBatch { commands, id } = CommandBatch::decode(encoded.clone())?;
+        commands.into_iter().try_for_each(|command| InternalRaftRequest::decode(command).map(drop))?;
+        Ok(ProposalBatch::from_parts(id, encoded, Vec::new()))
     }
 
-    fn from_parts(message: CommandBatch, encoded: Bytes, waiters: Vec<Waiter>) -> ProposalBatch {
-        let CommandBatch { commands, id } = message;
-        let (waiters, times) = (Mutex::new(waiters), EntryTimes::default());
-        ProposalBatch(Arc::new(BatchInner { id, commands, encoded, waiters, times }))
+    fn from_parts(id: u64, encoded: Bytes, waiters: Vec<Waiter>) -> ProposalBatch {
+        ProposalBatch(Arc::new(BatchInner { id, encoded, waiters: Mutex::new(waiters), times: EntryTimes::default() }))
     }
 
     /// Returns the number that identifies the batch on the member that received its requests.
@@ -126,8 +122,15 @@ impl ProposalBatch {
         &self.0.encoded
     }
 
-    pub(super) fn commands(&self) -> &[InternalRaftRequest] {
-        &self.0.commands
+    /// Decodes the commands. Each gets its own buffer, so that a small value cannot keep the whole entry in memory.
+    pub(super) fn commands(&self) -> Result<Vec<InternalRaftRequest>, prost::DecodeError> {
+        // Decoding from a slice copies the commands.
+        let encoded = CommandBatch::decode(&self.0.encoded[..])?.commands;
+        let mut commands = Vec::with_capacity(encoded.len());
+        for command in encoded {
+            commands.push(InternalRaftRequest::decode(command)?);
+        }
+        Ok(commands)
     }
 
     pub(super) fn times(&self) -> &EntryTimes {
@@ -149,7 +152,7 @@ impl ProposalBatch {
 /// The library shows batches in its log messages.
 impl fmt::Display for ProposalBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} commands in {} bytes", self.0.commands.len(), self.0.encoded.len())
+        write!(f, "{} bytes of commands", self.0.encoded.len())
     }
 }
 
@@ -213,11 +216,11 @@ pub(super) fn decode_entry(entry: wal::LogEntry) -> io::Result<Entry> {
     Ok(Entry { log_id, payload })
 }
 
-/// Estimates the memory that an entry takes, in bytes. Commands count twice, because they are kept encoded and decoded.
+/// Estimates the memory that an entry takes, in bytes.
 pub(super) fn memory_bytes(entry: &Entry) -> usize {
     const ENTRY_BYTES: usize = 256;
     match &entry.payload {
-        Payload::Normal(batch) => ENTRY_BYTES + 2 * batch.0.encoded.len(),
+        Payload::Normal(batch) => ENTRY_BYTES + batch.0.encoded.len(),
         Payload::Membership(_) | Payload::Blank => ENTRY_BYTES,
     }
 }

@@ -5,6 +5,7 @@
 
 #![allow(missing_docs, clippy::all, reason = "generated code")]
 
+mod command_batch;
 mod secrets;
 
 // One module for each package: `mvccpb`, `authpb`, `leasepb`, `etcdserverpb`, `v3lockpb`, `v3electionpb`, `revgatepb`,

@@ -21,7 +21,11 @@ use crate::{
 
 /// Checks one branch of a txn. The txn must have passed the other checks, which limit its depth.
 pub(super) fn check(ops: &[RequestOp]) -> Result<(), ApiError> {
-    changes(ops).map(drop)
+    match ops {
+        // A single operation cannot overlap another one.
+        [only] if !matches!(only.request, Some(Request::RequestTxn(_))) => Ok(()),
+        _ => changes(ops).map(drop),
+    }
 }
 
 #[derive(Default)]

@@ -118,8 +118,7 @@ fn the_deepest_txn_can_be_read_back_from_the_log() {
         request: Some(revgatepb::internal_raft_request::Request::Txn(deepest)),
         ..Default::default()
     };
-    let batch = revgatepb::CommandBatch { commands: vec![command], id: 1 };
-    assert_eq!(revgatepb::CommandBatch::decode(&batch.encode_to_vec()[..]), Ok(batch));
+    assert_eq!(revgatepb::InternalRaftRequest::decode(&command.encode_to_vec()[..]), Ok(command));
 }
 
 /// All cases were verified with etcd 3.5.1.

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use proptest::prelude::*;
+use prost::Message;
 
 use super::super::{
     member_status::MemberStatus,
@@ -20,6 +21,7 @@ use crate::{
     error::ApiError,
     metrics::Metrics,
     mvcc::LogPosition,
+    proto::revgatepb::{InternalRaftRequest, internal_raft_request::Request},
 };
 
 const ME: u64 = 7;
@@ -98,9 +100,41 @@ fn log_positions_start_at_one() {
     assert_eq!(position_of(&first), LogPosition { term: 0, index: 1 });
 }
 
+fn batch_of(commands: &[InternalRaftRequest]) -> ProposalBatch {
+    ProposalBatch::new(&commands.iter().map(Message::encode_to_vec).collect::<Vec<_>>(), Vec::new())
+}
+
+#[test]
+fn a_batch_encodes_its_commands_as_nested_messages() {
+    #[derive(Message)]
+    struct NestedBatch {
+        #[prost(message, repeated, tag = "1")]
+        commands: Vec<InternalRaftRequest>,
+        #[prost(fixed64, tag = "2")]
+        id: u64,
+    }
+    let commands = vec![command(put("a", "1")), InternalRaftRequest::default(), command(put("b", &"2".repeat(300)))];
+    let batch = batch_of(&commands);
+    assert_eq!(batch.commands().unwrap(), commands);
+    assert_eq!(batch.encoded(), &NestedBatch { commands, id: batch.id() }.encode_to_vec());
+}
+
+#[test]
+fn a_batch_with_a_malformed_command_fails_to_decode() {
+    let batch = ProposalBatch::new(&[b"\xff\xff".to_vec()], Vec::new());
+    assert!(ProposalBatch::decode(batch.encoded().clone()).is_err());
+}
+
+#[test]
+fn values_do_not_keep_their_entry_in_memory() {
+    let batch = ProposalBatch::decode(batch_of(&[command(put("a", "1"))]).encoded().clone()).unwrap();
+    let Some(Request::Put(put)) = batch.commands().unwrap().remove(0).request else { panic!("not a put") };
+    assert!(!batch.encoded().as_ptr_range().contains(&put.value.as_ptr()));
+}
+
 #[test]
 fn entries_round_trip() {
-    let batch = ProposalBatch::new(vec![command(put("a", "1")), command(put("b", "2"))], Vec::new());
+    let batch = batch_of(&[command(put("a", "1")), command(put("b", "2"))]);
     let memberships = [membership(&[&[1]], &[]), membership(&[&[1, 2], &[2, 3]], &[4])];
     let mut payloads = vec![Payload::Blank, Payload::Normal(batch)];
     payloads.extend(memberships.into_iter().map(Payload::Membership));
@@ -158,7 +192,7 @@ proptest! {
 async fn a_full_queue_rejects_requests() {
     let metrics = Metrics::new();
     let (queue, proposer) = proposal_queue(Duration::from_secs(7), &metrics);
-    let propose = |bytes| queue.propose(command(put("a", "1")), bytes, ProposalCost::default());
+    let propose = |bytes| queue.propose(vec![0; bytes], ProposalCost::default());
     let quarter = 64 * 1024 * 1024;
     let mut waiting = Vec::new();
     for _ in 0..4 {
