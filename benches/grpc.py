@@ -4,11 +4,13 @@
     go build -C tests/etcd -o "$PWD/target/ci/bin/" go.etcd.io/etcd/v3/tools/benchmark
     benches/grpc.py "$(.ci/fetch-etcd)" "target/release/revgate serve"
 
-Measurements alternate between the servers, and each uses a new store. Ratios are relative to the first server.
+Measurements alternate between the servers, and each uses a new store. Ratios are relative to the first server in the
+same round, because the speed of a shared machine changes between rounds.
 """
 
 import argparse
 import contextlib
+import operator
 import os
 import re
 import resource
@@ -81,9 +83,10 @@ def main():
     print("| workload | server |", " | ".join(COLUMNS), "|\n" + "| --- " * (len(COLUMNS) + 2) + "|")
     for workload in options.workload or WORKLOADS:
         rounds = [[measure(options, server, workload) for server in options.servers] for _ in range(options.rounds)]
-        medians = [[statistics.median(column) for column in zip(*results)] for results in zip(*rounds)]
-        for server, values in zip(options.servers, medians):
-            cells = [f"{value:,.1f} ({value / base:.2f})" for value, base in zip(values, medians[0])]
+        for index, server in enumerate(options.servers):
+            values = zip(*(results[index] for results in rounds))
+            ratios = zip(*(map(operator.truediv, results[index], results[0]) for results in rounds))
+            cells = [f"{statistics.median(value):,.1f} ({statistics.median(ratio):.2f})" for value, ratio in zip(values, ratios)]
             print(f"| {workload} | {Path(server.split()[0]).name} |", " | ".join(cells), "|", flush=True)
 
 
