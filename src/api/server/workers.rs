@@ -105,7 +105,7 @@ impl Workers {
 /// Keeps a timer pending that expires before the timeouts of requests.
 ///
 /// Tokio makes a system call when a new timer expires before the thread's planned wake-up. Without this task, 100,000
-/// puts over gRPC caused about 30,000 such calls.
+/// puts over 64 HTTP connections caused about 8,700 such calls instead of 24.
 async fn keep_timer_pending() {
     loop {
         tokio::time::sleep(TIMER_PERIOD).await;
