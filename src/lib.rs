@@ -19,7 +19,7 @@
 //! | 3 | [`mvcc`] | keys and their history: index, reads at a revision, write transactions, compaction |
 //! | 2 | [`wal`], [`bolt`] | write-ahead log; B+tree file in bbolt's format |
 //! | 1 | [`disk`] | file operations of the storage engine |
-//! | 0 | [`proto`], [`config`], [`error`], [`clock`], [`background`], [`metrics`] | protobuf messages, settings, client errors, time, low-priority threads, metrics |
+//! | 0 | [`proto`], [`config`], [`error`], [`clock`], [`background`], [`metrics`], `input` | protobuf messages, settings, client errors, time, low-priority threads, metrics, parsers for text that people write |
 //!
 //! Code below layer 6 is not `async`. Work that waits for the disk runs on separate threads.
 //!
@@ -44,7 +44,7 @@ pub mod config;
 pub mod consensus;
 pub mod disk;
 pub mod error;
-
+mod input;
 pub mod lease;
 pub mod members;
 pub mod metrics;

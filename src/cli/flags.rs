@@ -6,7 +6,7 @@ use clap::{ArgAction, Args, ValueEnum};
 
 use crate::config::AUTH_TOKEN_TTL_DEFAULT;
 
-use super::units::{parse_bytes, parse_duration};
+use crate::input::{parse_bytes, parse_duration};
 
 /// Default URL for peers, as in etcd.
 pub(super) const PEER_URL_DEFAULT: &str = "http://localhost:2380";

@@ -24,7 +24,6 @@ mod manual;
 mod output;
 mod settings;
 mod snapshot;
-mod units;
 mod urls;
 
 use std::{ffi::OsString, process::ExitCode};

@@ -14,9 +14,9 @@ use crate::config::{AutoCompaction, Config, QUOTA_DEFAULT_BYTES, SlowRequestLog}
 use super::{
     auth_token,
     flags::{ClusterState, CompactionMode, LogLevel, MetricsDetail, NospaceDisarm, ServeFlags},
-    units::parse_duration,
     urls,
 };
+use crate::input::parse_duration;
 
 const ELECTION_HEARTBEATS_MIN: u64 = 5;
 

@@ -9,8 +9,8 @@ use crate::cli::{
     client::{Client, CommandError},
     keys::{NameJson, columns, shown, write, write_json},
     leases,
-    units::parse_duration,
 };
+use crate::input::parse_duration;
 
 #[derive(Clone, Debug, Subcommand)]
 pub(in crate::cli) enum LeaseAction {

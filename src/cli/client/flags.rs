@@ -10,10 +10,7 @@ use std::{
 use clap::{Args, ValueHint};
 
 use super::{error::ClientError, password::read_password};
-use crate::{
-    api::ClientTls,
-    cli::{units::parse_duration, urls},
-};
+use crate::{api::ClientTls, cli::urls, input::parse_duration};
 
 /// Heading of these options in the help text.
 const HEADING: &str = "Connection";

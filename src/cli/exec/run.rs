@@ -27,8 +27,8 @@ use super::{
 use crate::cli::{
     client::{self, Client, ClientFlags, CommandError},
     keys::{NameJson, shown, write, write_json},
-    units::parse_duration,
 };
+use crate::input::parse_duration;
 
 /// Flags of `revgate exec`.
 #[derive(Args, Clone, Debug)]

@@ -17,10 +17,8 @@ use super::{
     target::Target,
     text::{EntryJson, shown, write, write_json},
 };
-use crate::cli::{
-    client::{self, ChangeKind, Changes, Client, ClientFlags, CommandError, Entry},
-    units::parse_duration,
-};
+use crate::cli::client::{self, ChangeKind, Changes, Client, ClientFlags, CommandError, Entry};
+use crate::input::parse_duration;
 
 /// Flags of `revgate get`.
 #[derive(Args, Clone, Debug)]

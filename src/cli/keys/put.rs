@@ -18,8 +18,8 @@ use super::{
 use crate::cli::{
     client::{self, Client, ClientFlags, CommandError, TxnResponse, base64},
     leases,
-    units::parse_duration,
 };
+use crate::input::parse_duration;
 
 /// Flags of `revgate put`.
 #[derive(Args, Clone, Debug)]

@@ -13,7 +13,7 @@ const fn module(name: &'static str, layer: u32) -> Module {
 }
 
 /// All top-level modules, from the highest layer to the lowest.
-pub(super) const MODULES: [Module; 21] = [
+pub(super) const MODULES: [Module; 22] = [
     module("main", 9),
     module("cli", 9),
     module("server", 9),
@@ -35,6 +35,7 @@ pub(super) const MODULES: [Module; 21] = [
     module("clock", 0),
     module("background", 0),
     module("metrics", 0),
+    module("input", 0),
 ];
 
 /// Allowed imports within the top layer, as (importing module, imported module). In all other layers, modules may not

@@ -1,0 +1,17 @@
+//! Parsers for text that people write: files, durations, sizes, booleans, IDs and URL schemes.
+//!
+//! Flags, variables, configuration files, query parameters and commands all use these parsers, so each of them accepts
+//! what another one prints or accepts. An error says what was expected. The caller adds the name of the setting.
+
+mod boolean;
+mod id;
+mod scheme;
+pub(crate) mod text;
+mod units;
+
+pub(crate) use self::{
+    boolean::parse_bool,
+    id::Id,
+    scheme::lowercase_scheme,
+    units::{parse_bytes, parse_duration, parse_duration_in, parse_ttl},
+};
