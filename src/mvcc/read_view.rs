@@ -37,11 +37,12 @@ pub struct KeyHistory {
     pub more: bool,
 }
 
-/// Reads up to `versions_max` versions of a key, newest first. Each version contains a copy of the key. Stops when the
-/// values, or the copies of the key, have `bytes_max` bytes.
+/// Reads up to `versions_max` versions of a key that are older than the revision `before`, newest first. Each version
+/// contains a copy of the key. Stops when the values, or the copies of the key, have `bytes_max` bytes.
 pub(super) fn history(
     shared: &Arc<Shared>,
     key: &[u8],
+    before: i64,
     versions_max: usize,
     bytes_max: usize,
 ) -> Result<KeyHistory, MvccError> {
@@ -50,8 +51,10 @@ pub(super) fn history(
     let (revision, compact_revision) = (revisions.current, revisions.compacted);
     // The index may still contain compacted versions. Of the versions up to the compact revision, only the newest is
     // readable.
-    let mut is_readable = true;
-    let newest_first = revisions.index.states(key).iter().rev();
+    let all = revisions.index.states(key);
+    let (older, newer) = all.split_at(all.partition_point(|state| state.revision().main < before));
+    let mut is_readable = newer.first().is_none_or(|state| state.revision().main > compact_revision);
+    let newest_first = older.iter().rev();
     let readable =
         newest_first.take_while(|state| std::mem::replace(&mut is_readable, state.revision().main > compact_revision));
     let mut states: Vec<KeyState> = readable.take(versions_max.saturating_add(1)).copied().collect();

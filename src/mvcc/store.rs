@@ -117,7 +117,18 @@ impl Store {
 
     /// Returns up to `versions_max` stored versions of a key, newest first. Stops after `bytes_max` bytes of values.
     pub fn history(&self, key: &[u8], versions_max: usize, bytes_max: usize) -> Result<KeyHistory, MvccError> {
-        read_view::history(self.shared(), key, versions_max, bytes_max)
+        self.history_before(key, i64::MAX, versions_max, bytes_max)
+    }
+
+    /// Returns the part of [`Store::history`] that is older than a revision.
+    pub(crate) fn history_before(
+        &self,
+        key: &[u8],
+        before: i64,
+        versions_max: usize,
+        bytes_max: usize,
+    ) -> Result<KeyHistory, MvccError> {
+        read_view::history(self.shared(), key, before, versions_max, bytes_max)
     }
 
     /// Returns true if the key was created at this revision.

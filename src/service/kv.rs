@@ -95,10 +95,22 @@ impl KvService {
         versions_max: usize,
         bytes_max: usize,
     ) -> Result<KeyHistory, ApiError> {
+        self.history_before(caller, key, i64::MAX, versions_max, bytes_max).await
+    }
+
+    /// Returns the part of [`KvService::history`] that is older than a revision.
+    pub(crate) async fn history_before(
+        &self,
+        caller: &Caller,
+        key: Bytes,
+        before: i64,
+        versions_max: usize,
+        bytes_max: usize,
+    ) -> Result<KeyHistory, ApiError> {
         // Checks the permissions, and waits until the latest writes are applied.
         self.range(caller, &pb::RangeRequest { key: key.clone(), ..Default::default() }).await?;
         let store = self.core.state.store.clone();
-        let read = move || store.history(&key, versions_max, bytes_max).map_err(read_error);
+        let read = move || store.history_before(&key, before, versions_max, bytes_max).map_err(read_error);
         self.read(caller.client_key, versions_max as u64 > SHORT_READ_KEYS_MAX, read).await
     }
 
@@ -167,6 +179,11 @@ impl KvService {
     /// Returns the maximum number of operations in a txn.
     pub fn txn_ops_max(&self) -> usize {
         self.txn_ops_max
+    }
+
+    /// Returns the maximum size of a request, in bytes.
+    pub(crate) fn request_bytes_max(&self) -> u64 {
+        self.value_bytes_max
     }
 
     /// Returns the current revision of the store.

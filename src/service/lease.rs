@@ -17,6 +17,7 @@ use super::{
 use crate::{
     apply::{self, Applied},
     error::ApiError,
+    input::Id,
     mvcc::KeyRange,
     proto::{
         etcdserverpb as pb,
@@ -43,6 +44,12 @@ pub struct LeaseService {
 impl LeaseService {
     pub(super) fn new(core: Core, ttl_min_secs: i64) -> LeaseService {
         LeaseService { core, ttl_min_secs, primary: watch::Sender::new(None) }
+    }
+
+    /// Returns the lease that an ID stands for. An ID with two meanings is decimal, unless only the other lease exists.
+    pub(crate) fn resolve(&self, id: Id) -> Result<i64, String> {
+        let (lease, lessor) = (id.lease()?, &self.core.state.lessor);
+        Ok(id.other_lease().filter(|other| !lessor.contains(lease) && lessor.contains(*other)).unwrap_or(lease))
     }
 
     /// Grants a lease. Generates an ID if the request contains none.

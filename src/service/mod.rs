@@ -20,6 +20,7 @@ mod kv;
 mod lease;
 mod lease_expiry;
 mod lock;
+pub(crate) mod lock_key;
 mod maintenance;
 mod membership;
 mod membership_tasks;
@@ -31,6 +32,7 @@ mod quota;
 mod response;
 mod response_memory;
 mod simple_lock;
+pub(crate) mod simple_txn;
 mod system_memory;
 #[cfg(test)]
 mod tests;

@@ -12,13 +12,15 @@ use tokio_util::sync::CancellationToken;
 use super::{
     LockService,
     caller::Caller,
-    waiters::{hex, if_created_at, prefix_end, prefix_of},
+    lock_key::{LockKey, LockProof, hex},
+    waiters::{if_created_at, prefix_end, prefix_of},
 };
 use crate::{
     error::ApiError,
     proto::{
         etcdserverpb::{
-            DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse, PutRequest, request_op::Request as Op,
+            DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse, PutRequest, RangeRequest,
+            request_op::Request as Op,
         },
         mvccpb::KeyValue,
     },
@@ -80,7 +82,7 @@ impl LockService {
         let prefix = prefix_of(&request.name);
         loop {
             match self.waiters.owner(caller, &prefix).await?.1 {
-                Some(owner) if request.wait.is_zero() => return Ok(Err(owner.value)),
+                Some(oldest) if request.wait.is_zero() => return self.refusal(caller, request, oldest).await.map(Err),
                 Some(_) => return self.wait_and_hold(caller, request, disconnected).await,
                 None => {
                     if let Some(held) = self.hold_if_free(caller, request, &prefix).await? {
@@ -91,6 +93,43 @@ impl LockService {
         }
     }
 
+    /// Returns the revision of the store, and the key of the lock's holder. The lock has no holder while another key
+    /// below its name blocks it.
+    pub(crate) async fn holder(&self, caller: &Caller, name: &[u8]) -> Result<(i64, Option<KeyValue>), ApiError> {
+        let (header, oldest) = self.waiters.owner(caller, &prefix_of(name)).await?;
+        match oldest {
+            Some(oldest) if self.belongs_to(caller, name, &oldest).await? => Ok((header.revision, Some(oldest))),
+            _ => Ok((header.revision, None)),
+        }
+    }
+
+    /// Returns true if a key belongs to the lock `name`, and is neither data nor the key of another lock.
+    async fn belongs_to(&self, caller: &Caller, name: &[u8], kv: &KeyValue) -> Result<bool, ApiError> {
+        let key = LockKey::parse(&kv.key).filter(|key| key.lock == name);
+        let read = async |key, revision| {
+            let request = RangeRequest { key, revision, serializable: true, ..Default::default() };
+            self.waiters.first(caller, request).await.map(|(_, kv)| kv)
+        };
+        match key.and_then(|key| key.proof(kv.lease, kv.version)) {
+            None => Ok(false),
+            Some(LockProof::Complete) => Ok(true),
+            Some(LockProof::Missing(other)) => Ok(read(other.into(), 0).await?.is_none()),
+            Some(LockProof::FirstLease(lease)) => match read(kv.key.clone(), kv.create_revision).await {
+                Err(ApiError::Compacted) => Ok(true),
+                first => Ok(first?.is_some_and(|first| first.lease == lease)),
+            },
+        }
+    }
+
+    /// Returns the text for a client that did not get the lock, because the key `oldest` came first.
+    async fn refusal(&self, caller: &Caller, request: &HoldRequest, oldest: KeyValue) -> Result<Bytes, ApiError> {
+        if self.belongs_to(caller, &request.name, &oldest).await? {
+            return Ok(oldest.value);
+        }
+        let key = oldest.key.escape_ascii();
+        Ok(format!("The key '{key}' blocks this lock, because it is below its name. Choose another name.\n").into())
+    }
+
     /// Releases a lock. Returns false if the lock is free. With `revision`, releases the lock only if its key has this
     /// revision, and otherwise returns the actual revision as an error.
     pub async fn release(
@@ -99,9 +138,8 @@ impl LockService {
         name: &[u8],
         revision: Option<i64>,
     ) -> Result<Result<bool, i64>, ApiError> {
-        let prefix = prefix_of(name);
         loop {
-            let Some(owner) = self.waiters.owner(caller, &prefix).await?.1 else { return Ok(Ok(false)) };
+            let Some(owner) = self.holder(caller, name).await?.1 else { return Ok(Ok(false)) };
             if revision.is_some_and(|revision| revision != owner.mod_revision) {
                 return Ok(Err(owner.mod_revision));
             }
@@ -176,10 +214,10 @@ impl LockService {
         waiters.revoke_own(waiting.id).await;
         match held? {
             Some(held) => Ok(Ok(held)),
-            None => {
-                let owner = waiters.owner(caller, &prefix_of(&request.name)).await?.1;
-                Ok(Err(owner.map(|owner| owner.value).unwrap_or_default()))
-            }
+            None => match waiters.owner(caller, &prefix_of(&request.name)).await?.1 {
+                Some(oldest) => self.refusal(caller, request, oldest).await.map(Err),
+                None => Ok(Err(Bytes::new())),
+            },
         }
     }
 

@@ -21,6 +21,7 @@ use super::{
     core::Core,
     kv::{KvService, read_error},
     lease::LeaseService,
+    lock_key::hex,
     watch::{WatchOutput, WatchService, WatchSession},
 };
 use crate::{
@@ -284,7 +285,7 @@ impl Waiters {
         self.first(caller, pb::RangeRequest { sort_order: SortOrder::Ascend.into(), ..by_age(prefix) }).await
     }
 
-    async fn first(
+    pub(super) async fn first(
         &self,
         caller: &Caller,
         request: pb::RangeRequest,
@@ -330,12 +331,6 @@ pub(super) fn if_created_at(key: Bytes, create_revision: i64, operation: Op) -> 
     };
     let success = vec![pb::RequestOp { request: Some(operation) }];
     pb::TxnRequest { compare: vec![compare], success, failure: Vec::new() }
-}
-
-/// Formats a lease ID as in keys: in hexadecimal, with a sign if it is negative.
-pub(super) fn hex(lease: i64) -> String {
-    let sign = if lease < 0 { "-" } else { "" };
-    format!("{sign}{:x}", lease.unsigned_abs())
 }
 
 /// Watches on keys, with the permissions of a caller.

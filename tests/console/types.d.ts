@@ -155,7 +155,7 @@ interface Feed {
 // Responses of the server
 
 type PlainEntry = Omit<Entry, "key" | "value"> & { key?: string; key64?: string; value?: string; value64?: string };
-type Page = { revision: number; count: number; keys: PlainEntry[]; folders?: string[]; next?: string };
+type Page = { revision: number; count: number; keys: PlainEntry[]; folders?: string[]; folders64?: string[]; next?: string };
 type KeyValue = { key: string; value?: string; create_revision?: string; mod_revision: string; lease?: string };
 type RangeResponse = { kvs?: KeyValue[]; count?: string };
 type WatchEvent = { type?: string; kv: KeyValue; prev_kv?: KeyValue };

@@ -22,7 +22,8 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::{
     parameters::Parameters,
-    problem::{Failure, unavailable},
+    problem::{Failure, bad_request, unavailable},
+    write_headers,
 };
 use crate::{
     api::{
@@ -116,8 +117,17 @@ impl<'a, 'r> Context<'a, 'r> {
         let body = api.limits.read_body(body, waits_for_continue, &mut self.memory).await?;
         api.metrics.client_received_bytes.inc_by(body.len() as u64);
         self.record.body_received(body.len());
+        write_headers::check_digests(self.headers(), &body)?;
         self.call_guard = Some(begin_call(api)?);
         Ok(body)
+    }
+
+    /// Fails if a write that takes no body has one. The client may believe that the body limits the write.
+    pub(super) async fn refuse_body(&mut self, body: Body) -> Result<(), Failure> {
+        if self.read_body(body).await?.is_empty() {
+            return Ok(());
+        }
+        Err(bad_request("This request takes no body. To set a value, use PUT. For conditions, use If-Match."))
     }
 
     /// Waits for a change or a lock. Regularly uses the client's token, so that the token does not expire.

@@ -1,10 +1,11 @@
 //! Folders: lists and deletes all keys with a prefix.
 
-use axum::response::Response;
+use axum::{body::Body, response::Response};
 use bytes::Bytes;
 use hyper::{StatusCode, header::CONTENT_TYPE};
 
 use super::{
+    conditions,
     context::{Context, SAFE_HEADERS},
     formats::{FolderWriter, Format},
     page::{Content, page},
@@ -105,7 +106,7 @@ async fn whole(
 }
 
 /// Deletes all keys of a folder.
-pub(super) async fn delete(mut context: Context<'_, '_>, prefix: Bytes) -> Result<Response, Failure> {
+pub(super) async fn delete(mut context: Context<'_, '_>, prefix: Bytes, body: Body) -> Result<Response, Failure> {
     let is_recursive = context.parameters.switch("recursive", false)?;
     context.parameters.finish()?;
     if prefix.is_empty() {
@@ -114,6 +115,8 @@ pub(super) async fn delete(mut context: Context<'_, '_>, prefix: Bytes) -> Resul
     if !is_recursive {
         return Err(bad_request("This would delete a folder with all its keys. If you want that, add ?recursive."));
     }
+    conditions::refuse(context.headers(), "A folder has no revision. For conditions on keys, use POST /kv.")?;
+    context.refuse_body(body).await?;
     let RangeRequest { key, range_end, .. } = all_keys(&prefix);
     let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
     context.record.delete_range(&delete);

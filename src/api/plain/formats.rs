@@ -1,5 +1,6 @@
 //! Formats of a folder.
 
+use base64_simd::STANDARD;
 use hyper::header::HeaderValue;
 use serde_json::value::RawValue;
 
@@ -11,6 +12,9 @@ use crate::{
     api::{json::write, range::ListFormat},
     mvcc::KeyValueRef,
 };
+
+/// Beginning of a name in a map that is written as base64.
+const BASE64_PREFIX: &str = "base64:";
 
 /// Format of a folder, as in the parameter `as`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,19 +86,12 @@ impl ListFormat for FolderWriter {
         self.found = self.found.map(|found| found + 1);
         match self.format {
             Format::Keys => {
-                for byte in kv.key {
-                    if byte.is_ascii_control() {
-                        // A line break would look like the end of the name.
-                        out.extend_from_slice(format!("%{byte:02X}").as_bytes());
-                    } else {
-                        out.push(*byte);
-                    }
-                }
+                write_line_name(out, kv.key);
                 out.push(b'\n');
             }
             Format::Map => {
                 self.separate(out, b'{');
-                write::string(out, &String::from_utf8_lossy(kv.key.get(self.prefix_bytes..).unwrap_or_default()));
+                write_map_name(out, kv.key.get(self.prefix_bytes..).unwrap_or_default());
                 out.push(b':');
                 write_text(out, kv.value);
             }
@@ -130,6 +127,32 @@ impl ListFormat for FolderWriter {
             out.push(open);
         }
         out.extend_from_slice(&[close, b'\n']);
+    }
+}
+
+/// Writes a name as one line of text. Percent-encodes control characters, bytes that are not valid UTF-8, and a percent
+/// sign that would look like such an encoding.
+fn write_line_name(out: &mut Vec<u8>, name: &[u8]) {
+    let encode = |out: &mut Vec<u8>, byte: &u8| out.extend_from_slice(format!("%{byte:02X}").as_bytes());
+    for chunk in name.utf8_chunks() {
+        let mut rest = chunk.valid().as_bytes();
+        while let [byte, after @ ..] = rest {
+            match rest {
+                [b'%', high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => encode(out, byte),
+                _ if byte.is_ascii_control() => encode(out, byte),
+                _ => out.push(*byte),
+            }
+            rest = after;
+        }
+        chunk.invalid().iter().for_each(|byte| encode(out, byte));
+    }
+}
+
+/// Writes a name as a JSON string. Uses base64 if the name is not valid UTF-8, or would look like such a name.
+fn write_map_name(out: &mut Vec<u8>, name: &[u8]) {
+    match str::from_utf8(name) {
+        Ok(text) if !text.starts_with(BASE64_PREFIX) => write::string(out, text),
+        _ => write::string(out, &format!("{BASE64_PREFIX}{}", STANDARD.encode_to_string(name))),
     }
 }
 

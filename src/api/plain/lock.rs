@@ -1,20 +1,21 @@
-//! Locks: `PUT /lock/{name}` acquires a lock, and `DELETE` releases it.
+//! Locks: `PUT /lock/{name}` acquires a lock, `GET` shows its holder, and `DELETE` releases it.
 
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
-use hyper::{
-    StatusCode,
-    header::{HeaderValue, X_CONTENT_TYPE_OPTIONS},
-};
-use serde::Serialize;
+use hyper::{StatusCode, header::HeaderValue};
+use serde::{Deserialize, Serialize};
 
 use super::{
-    conditions::Condition,
-    context::Context,
-    problem::{Failure, bad_request, changed},
+    conditions::{self, Condition},
+    context::{Context, SAFE_HEADERS, set_etag},
+    entry::{data, write_key},
+    problem::{Failure, bad_request, changed, not_held},
 };
 use crate::{
-    api::json::reply,
+    api::json::{
+        reply,
+        write::{self, Object},
+    },
     error::ApiError,
     service::{HeldLock, HoldRequest},
 };
@@ -42,6 +43,7 @@ pub(super) async fn acquire(mut context: Context<'_, '_>, name: Bytes, body: Bod
     let ttl = context.parameters.ttl()?;
     let wait = context.parameters.wait()?.unwrap_or_default();
     context.parameters.finish()?;
+    conditions::refuse(context.headers(), "A lock is acquired only if it is free.")?;
     if std::str::from_utf8(&name).is_err() {
         return Err(bad_request("The name of a lock must be valid UTF-8."));
     }
@@ -68,26 +70,68 @@ pub(super) async fn acquire(mut context: Context<'_, '_>, name: Bytes, body: Bod
         // Terraform expects the text of the holder as the whole body.
         Err(holder) => {
             let mut response = reply::text(StatusCode::LOCKED, holder);
-            response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+            response.headers_mut().extend(SAFE_HEADERS);
             Ok(response)
         }
     }
 }
 
-/// Releases a lock, even if another client holds it. With a revision in `If-Match`, fails if the lock has another
-/// revision.
-pub(super) async fn release(context: Context<'_, '_>, name: Bytes) -> Result<Response, Failure> {
+/// Returns the holder of a lock.
+pub(super) async fn show(mut context: Context<'_, '_>, name: Bytes) -> Result<Response, Failure> {
     context.parameters.finish()?;
-    let revision = match Condition::for_write(context.headers())? {
+    let (revision, holder) = context.api().services.lock.holder(&context.caller, &name).await?;
+    let holder = holder.ok_or_else(|| not_held(&name))?;
+    context.memory.reserve(holder.value.len()).await?;
+    let mut text = Vec::new();
+    let mut object = Object::begin(&mut text);
+    write_key(&mut object, &holder.key);
+    data(&mut object, ["holder", "holder64"], &holder.value);
+    write::number(object.name("revision"), holder.mod_revision);
+    if holder.lease != 0 {
+        write::quoted_number(object.name("lease"), holder.lease);
+    }
+    object.end();
+    text.push(b'\n');
+    let mut response = context.respond(HeaderValue::from_static("application/json"), text, revision);
+    set_etag(&mut response, holder.mod_revision);
+    Ok(response)
+}
+
+/// Releases a lock. `If-Match` and a request body limit the release to one holder.
+pub(super) async fn release(mut context: Context<'_, '_>, name: Bytes, body: Body) -> Result<Response, Failure> {
+    context.parameters.finish()?;
+    let condition = Condition::for_write(context.headers())?;
+    let mut revision = match condition {
         None | Some(Condition::Exists) => None,
         Some(Condition::Revision(revision)) => Some(revision),
         Some(Condition::Missing) => return Err(bad_request("A lock supports only If-Match with its revision.")),
     };
-    match context.api().services.lock.release(&context.caller, &name, revision).await? {
-        Ok(released) => {
-            let current = context.api().services.kv.revision();
-            context.json(StatusCode::OK, &Released { released }, current)
+    let claimed = context.read_body(body).await?;
+    let services = &context.api().services;
+    let held_by_other = |other| changed(format!("Another client holds the lock, at revision {other}."), other);
+    let released = 'release: {
+        if !claimed.is_empty() {
+            let Some(holder) = services.lock.holder(&context.caller, &name).await?.1 else { break 'release false };
+            if !is_same_holder(&claimed, &holder.value) {
+                return Err(held_by_other(holder.mod_revision));
+            }
+            revision.get_or_insert(holder.mod_revision);
         }
-        Err(other) => Err(changed(format!("Another client holds the lock, at revision {other}."), other)),
+        services.lock.release(&context.caller, &name, revision).await?.map_err(held_by_other)?
+    };
+    if !released && condition.is_some() {
+        return Err(changed("No client holds the lock.".into(), 0));
     }
+    context.json(StatusCode::OK, &Released { released }, services.kv.revision())
+}
+
+/// Returns true if two texts identify the same holder. For Terraform's texts, the field `ID` decides.
+fn is_same_holder(claimed: &[u8], holder: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct LockInfo {
+        #[serde(rename = "ID")]
+        id: String,
+    }
+    let id = |text| serde_json::from_slice(text).ok().map(|LockInfo { id }| id);
+    claimed.trim_ascii() == holder.trim_ascii() || id(claimed).is_some_and(|claimed| Some(claimed) == id(holder))
 }

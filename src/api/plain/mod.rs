@@ -22,6 +22,7 @@ mod txn;
 mod update;
 mod value;
 mod watch;
+mod write_headers;
 
 use std::sync::Arc;
 
@@ -115,7 +116,7 @@ async fn respond(meter: Arc<Meter>, exchange: Exchange, request: Request) -> Res
     if let Some(mut call) = call {
         call.complete(response.status(), None);
     }
-    response
+    watch::retry_if_temporary(&head, response)
 }
 
 async fn handle(
@@ -129,6 +130,9 @@ async fn handle(
     let remaining = timeout.map(|timeout| timeout.saturating_sub(exchange.arrival.at().elapsed()));
     let mut parameters = Parameters::parse(head.uri.query().unwrap_or_default())?;
     let target = Target::parse(&head.method, head.uri.path(), &mut parameters)?;
+    if matches!(head.method, Method::PUT | Method::DELETE | Method::POST) {
+        write_headers::check(&head.method, &head.headers)?;
+    }
     let mut context = Context::new(&exchange.connection, head, parameters, remaining, observed)?;
     within(remaining, async {
         api.logins.log_in(&api.services.auth, &head.headers, &mut context.caller).await?;
@@ -147,15 +151,16 @@ async fn dispatch(mut context: Context<'_, '_>, target: Target, body: Body) -> R
     match (target, context.method()) {
         (Target::Key(key), &Method::GET | &Method::HEAD) => value::get(context, key).await,
         (Target::Key(key), &Method::PUT) => value::put(context, key, body).await,
-        (Target::Key(key), &Method::DELETE) => value::delete(context, key).await,
-        (Target::Key(key), &Method::POST) => update::post(context, key).await,
+        (Target::Key(key), &Method::DELETE) => value::delete(context, key, body).await,
+        (Target::Key(key), &Method::POST) => update::post(context, key, body).await,
         (Target::Key(_), _) => Err(problem::method_not_allowed("GET, HEAD, PUT, DELETE, POST")),
         (Target::Folder(prefix), &Method::GET | &Method::HEAD) => folder::list(context, prefix).await,
-        (Target::Folder(prefix), &Method::DELETE) => folder::delete(context, prefix).await,
+        (Target::Folder(prefix), &Method::DELETE) => folder::delete(context, prefix, body).await,
         (Target::Folder(_), _) => Err(problem::method_not_allowed("GET, HEAD, DELETE")),
         (Target::Transaction, _) => txn::execute(context, body).await,
+        (Target::Lock(name), &Method::GET | &Method::HEAD) => lock::show(context, name).await,
         (Target::Lock(name), &Method::PUT) => lock::acquire(context, name, body).await,
-        (Target::Lock(name), &Method::DELETE) => lock::release(context, name).await,
-        (Target::Lock(_), _) => Err(problem::method_not_allowed("PUT, DELETE")),
+        (Target::Lock(name), &Method::DELETE) => lock::release(context, name, body).await,
+        (Target::Lock(_), _) => Err(problem::method_not_allowed("GET, HEAD, PUT, DELETE")),
     }
 }

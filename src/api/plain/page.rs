@@ -1,6 +1,6 @@
 //! Pages of a folder.
 
-use std::{ops::ControlFlow, time::Instant};
+use std::{fmt::Display, ops::ControlFlow, time::Instant};
 
 use axum::response::Response;
 use bytes::Bytes;
@@ -81,12 +81,17 @@ pub(super) async fn page(
         return Err(unavailable("There is a next page, but no token for it yet. Repeat the request without 'stale'."));
     }
     let mut response = context.respond(content_type, page.text, page.revision);
-    if let Some(next) = page.next.filter(|next| !is_next_in_body || next.len() <= LINK_BYTES_MAX)
+    set_link(&mut response, page.next, is_next_in_body);
+    Ok(response)
+}
+
+/// Adds the header that links to the next page, if there is one.
+pub(super) fn set_link(response: &mut Response, next: Option<String>, is_next_in_body: bool) {
+    if let Some(next) = next.filter(|next| !is_next_in_body || next.len() <= LINK_BYTES_MAX)
         && let Ok(link) = HeaderValue::from_str(&format!("<{next}>; rel=\"next\""))
     {
         response.headers_mut().insert(LINK, link);
     }
-    Ok(response)
 }
 
 impl Content {
@@ -118,8 +123,15 @@ impl Content {
                 let folders = read_level(read, *prefix_bytes, delimiter, &mut write_key)?;
                 keys.end();
                 let mut names = Array::begin(page.name("folders"));
-                folders.iter().for_each(|folder| write::string(names.item(), folder));
+                let texts = folders.iter().filter_map(|folder| str::from_utf8(folder).ok());
+                texts.for_each(|folder| write::string(names.item(), folder));
                 names.end();
+                let mut binary = folders.iter().filter(|folder| str::from_utf8(folder).is_err()).peekable();
+                if binary.peek().is_some() {
+                    let mut names = Array::begin(page.name("folders64"));
+                    binary.for_each(|folder| write::bytes(names.item(), folder));
+                    names.end();
+                }
             }
             Content::Entries { with_values, .. } => {
                 read_pairs(read, &mut |kv| write_entry(keys.item(), kv, *with_values))?;
@@ -155,7 +167,7 @@ fn read_level(
     prefix_bytes: usize,
     delimiter: &[u8],
     visit: &mut dyn FnMut(KeyValueRef<'_>),
-) -> Result<Vec<String>, MvccError> {
+) -> Result<Vec<Vec<u8>>, MvccError> {
     let (mut folders, mut bytes) = (Vec::new(), 0);
     read.cursor.read_level(prefix_bytes, delimiter, &mut |entry| match entry {
         LevelEntry::Pair(kv) => {
@@ -163,7 +175,7 @@ fn read_level(
             count_bytes(&mut bytes, kv.key.len() + kv.value.len())
         }
         LevelEntry::Folder(name) => {
-            folders.push(String::from_utf8_lossy(name).into_owned());
+            folders.push(name.to_vec());
             count_bytes(&mut bytes, name.len())
         }
     })?;
@@ -180,7 +192,12 @@ fn count_bytes(bytes: &mut usize, entry_bytes: usize) -> ControlFlow<()> {
 fn next_query(read: &RangeRead, query: &str) -> Option<String> {
     let (_, count) = read.cursor.more_and_count();
     let token = read.page_tokens.as_ref()?.encode(read.cursor.page_end()?, count);
+    Some(query_with_token(query, token))
+}
+
+/// Returns a query with another value of `continue`.
+pub(super) fn query_with_token(query: &str, token: impl Display) -> String {
     let others = query.split('&').filter(|pair| !pair.is_empty() && !pair.starts_with("continue="));
     let next: String = others.flat_map(|pair| [pair, "&"]).collect();
-    Some(format!("?{next}continue={token}"))
+    format!("?{next}continue={token}")
 }

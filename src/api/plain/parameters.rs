@@ -8,7 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::problem::{Failure, bad_request};
-use crate::api::request::{path::percent_decoded, spelling::most_similar};
+use crate::{
+    api::request::{path::percent_decoded, spelling::most_similar},
+    input::{parse_bool, parse_duration, parse_ttl},
+};
 
 /// Maximum number of parameters in a query.
 const PARAMETERS_MAX: usize = 32;
@@ -64,45 +67,47 @@ impl Parameters {
     /// Takes a switch. Returns true for `?name`, false for `?name=false`, and `default` if the query does not contain
     /// it.
     pub(super) fn switch(&mut self, name: &'static str, default: bool) -> Result<bool, Failure> {
-        match self.take(name).as_deref() {
+        let invalid = |_| bad_request(format!("The parameter '{name}' is either on (?{name}) or off (?{name}=false)."));
+        match self.text(name)?.as_deref() {
             None => Ok(default),
-            Some(b"" | b"true") => Ok(true),
-            Some(b"false") => Ok(false),
-            Some(_) => {
-                Err(bad_request(format!("The parameter '{name}' is either on (?{name}) or off (?{name}=false).")))
-            }
+            Some("") => Ok(true),
+            Some(text) => parse_bool(text).map_err(invalid),
         }
     }
 
     /// Takes a parameter that contains a whole number of at least `min`.
     pub(super) fn number(&mut self, name: &'static str, min: i64) -> Result<Option<i64>, Failure> {
         let Some(text) = self.text(name)? else { return Ok(None) };
-        let number = text.parse().ok().filter(|number| *number >= min);
+        let number = text.trim().parse().ok().filter(|number| *number >= min);
         let expected =
             || bad_request(format!("The parameter '{name}' is {text:?}: expected a whole number of at least {min}."));
         number.map(Some).ok_or_else(expected)
     }
 
-    /// Takes a parameter that contains a duration: a number of seconds, or a number with the unit `s`, `m` or `h`.
-    pub(super) fn duration(&mut self, name: &'static str) -> Result<Option<Duration>, Failure> {
+    /// Takes a parameter, and converts it with a parser of [`crate::input`].
+    pub(super) fn parsed<T>(
+        &mut self,
+        name: &'static str,
+        parse: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, Failure> {
         let Some(text) = self.text(name)? else { return Ok(None) };
-        let expected =
-            || bad_request(format!("The parameter '{name}' is {text:?}: expected a duration such as 30s or 5m."));
-        parse_duration(&text).map(Some).ok_or_else(expected)
+        parse(&text).map(Some).map_err(|error| bad_request(format!("The parameter '{name}' is {text:?}: {error}.")))
     }
 
     /// Takes a TTL, in seconds.
     pub(super) fn ttl(&mut self) -> Result<Option<i64>, Failure> {
-        match self.duration("ttl")? {
-            Some(Duration::ZERO) => Err(bad_request("The shortest 'ttl' is 1s.")),
-            ttl => Ok(ttl.map(|ttl| i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX))),
-        }
+        self.parsed("ttl", parse_ttl)
     }
 
     /// Takes the time that the client waits for a change.
     pub(super) fn wait(&mut self) -> Result<Option<Duration>, Failure> {
-        let wait = self.duration("wait")?;
+        let wait = self.parsed("wait", parse_duration)?;
         if wait > Some(WAIT_MAX) { Err(bad_request("The longest 'wait' is 10m.")) } else { Ok(wait) }
+    }
+
+    /// Returns true if the query contains a parameter that no handler has taken.
+    pub(super) fn contains(&self, name: &str) -> bool {
+        self.pairs.iter().any(|(other, _)| other == name)
     }
 
     /// Fails if the query contains a parameter that the handler does not support.
@@ -111,20 +116,9 @@ impl Parameters {
         let closest = most_similar(self.supported.iter().copied(), name);
         let advice = match closest {
             Some(closest) => format!("did you mean '{closest}'?"),
+            None if self.supported.is_empty() => "this request has no parameters.".to_owned(),
             None => format!("this request supports {}.", self.supported.join(", ")),
         };
         Err(bad_request(format!("There is no parameter '{name}' here: {advice}")))
     }
-}
-
-/// Parses a number of seconds, or a number with the unit `s`, `m` or `h`.
-pub(super) fn parse_duration(text: &str) -> Option<Duration> {
-    let (digits, seconds_per_unit) = match text.as_bytes().last()? {
-        b's' => (&text[..text.len() - 1], 1),
-        b'm' => (&text[..text.len() - 1], 60),
-        b'h' => (&text[..text.len() - 1], 3600),
-        _ => (text, 1),
-    };
-    let number: u32 = digits.parse().ok()?;
-    Some(Duration::from_secs(u64::from(number) * seconds_per_unit))
 }

@@ -3,7 +3,7 @@
 use axum::response::{IntoResponse, Response};
 use hyper::{
     Method, StatusCode,
-    header::{ALLOW, HeaderName, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE},
+    header::{ACCEPT_ENCODING, ALLOW, CACHE_CONTROL, HeaderName, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE},
     http::request::Parts,
 };
 use serde::Serialize;
@@ -125,7 +125,7 @@ fn of_service(error: &ApiError, api: &Api, request: &Parts) -> Problem {
         }
         _ => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
     };
-    let problem = Problem::new(status, code, error.to_string());
+    let problem = Problem::new(status, code, detail(error, api));
     match status {
         StatusCode::GONE => Problem { compact_revision: Some(api.services.kv.compact_revision()), ..problem },
         StatusCode::SERVICE_UNAVAILABLE => problem.with_header(RETRY_AFTER, RETRY_AFTER_SECS),
@@ -137,6 +137,34 @@ fn of_service(error: &ApiError, api: &Api, request: &Parts) -> Problem {
         }
         _ => problem,
     }
+}
+
+/// Returns the text of an error. For a limit, adds its value and its flag to etcd's text.
+fn detail(error: &ApiError, api: &Api) -> String {
+    let kv = &api.services.kv;
+    match error {
+        ApiError::RequestTooLarge | ApiError::MessageTooLarge { .. } => {
+            let (text, limit) = (ApiError::RequestTooLarge, kv.request_bytes_max());
+            format!("{text}: the limit for keys and values together is {limit} bytes (--max-request-bytes)")
+        }
+        ApiError::TooManyOps => format!("{error}: the limit is {} (--max-txn-ops)", kv.txn_ops_max()),
+        ApiError::NoSpace => format!("{error}: delete keys, compact and defragment, or raise --quota-backend-bytes"),
+        ApiError::LeaseTtlTooLarge => format!("{error}: the limit is 9000000000 seconds"),
+        _ => error.to_string(),
+    }
+}
+
+/// Returns the error for a body that is compressed. `header` names its coding.
+pub(super) fn unsupported_coding(header: &HeaderName) -> Failure {
+    let detail = format!("The server does not decode request bodies. To store the bytes as they are, omit {header}.");
+    let problem = Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "bad_request", detail);
+    problem.with_header(ACCEPT_ENCODING, HeaderValue::from_static("identity")).into()
+}
+
+/// Returns the error for a lock that is free.
+pub(super) fn not_held(name: &[u8]) -> Failure {
+    let detail = format!("No client holds the lock '{}'.", name.escape_ascii());
+    Problem::new(StatusCode::NOT_FOUND, "not_found", detail).into()
 }
 
 /// Returns the error for a request that the member cannot serve at the moment.
@@ -190,6 +218,8 @@ impl IntoResponse for Problem {
         body.push(b'\n');
         let content_type = HeaderValue::from_static("application/problem+json");
         let mut response = reply::whole(self.status, content_type, body.into());
+        // Without this header, caches may reuse the statuses 404, 405 and 410 (RFC 9110, 15.1).
+        response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         if let Some((name, value)) = self.header {
             response.headers_mut().insert(name, value);
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use axum::response::Response;
+use axum::{body::Body, response::Response};
 use bytes::Bytes;
 use hyper::{StatusCode, header::HeaderValue};
 use serde::Serialize;
@@ -30,20 +30,37 @@ struct Renewed {
     ttl: i64,
 }
 
-pub(super) async fn post(mut context: Context<'_, '_>, key: Bytes) -> Result<Response, Failure> {
+pub(super) async fn post(mut context: Context<'_, '_>, key: Bytes, body: Body) -> Result<Response, Failure> {
     let is_renewal = context.parameters.switch("renew", false)?;
     let amount = context.parameters.number("add", i64::MIN)?;
     context.parameters.finish()?;
-    match (is_renewal, amount) {
-        (true, None) => renew(context, key).await,
-        (false, Some(amount)) => add(context, key, amount).await,
-        _ => Err(bad_request("POST needs either ?renew or ?add=N. To set a value, use PUT.")),
+    if is_renewal == amount.is_some() {
+        return Err(bad_request("POST needs either ?renew or ?add=N. To set a value, use PUT."));
+    }
+    let condition = Condition::for_write(context.headers())?;
+    context.refuse_body(body).await?;
+    match amount {
+        None => renew(context, key, condition).await,
+        Some(amount) => add(context, key, amount, condition).await,
     }
 }
 
-/// Restarts the TTL of the key's lease.
-async fn renew(mut context: Context<'_, '_>, key: Bytes) -> Result<Response, Failure> {
+/// Reads a key, and checks the client's condition. Returns the current revision of the store as well.
+async fn read_if(
+    context: &mut Context<'_, '_>,
+    key: &Bytes,
+    condition: Option<Condition>,
+) -> Result<(i64, Option<KeyValue>), Failure> {
     let (revision, found) = context.read_key(RangeRequest { key: key.clone(), ..Default::default() }).await?;
+    if let Some(condition) = condition {
+        condition.check(key, found.as_ref().map_or(0, |kv| kv.mod_revision))?;
+    }
+    Ok((revision, found))
+}
+
+/// Restarts the TTL of the key's lease.
+async fn renew(mut context: Context<'_, '_>, key: Bytes, condition: Option<Condition>) -> Result<Response, Failure> {
+    let (revision, found) = read_if(&mut context, &key, condition).await?;
     let kv = found.ok_or_else(|| not_found(&key))?;
     if kv.lease == 0 {
         return Err(bad_request(format!(
@@ -59,10 +76,15 @@ async fn renew(mut context: Context<'_, '_>, key: Bytes) -> Result<Response, Fai
 }
 
 /// Adds to the number in a key. A missing key counts as 0.
-async fn add(mut context: Context<'_, '_>, key: Bytes, amount: i64) -> Result<Response, Failure> {
+async fn add(
+    mut context: Context<'_, '_>,
+    key: Bytes,
+    amount: i64,
+    condition: Option<Condition>,
+) -> Result<Response, Failure> {
     let deadline = Instant::now() + ADD_TIME_MAX;
     while Instant::now() < deadline {
-        let (_, found) = context.read_key(RangeRequest { key: key.clone(), ..Default::default() }).await?;
+        let (_, found) = read_if(&mut context, &key, condition).await?;
         let sum = match &found {
             None => amount,
             Some(KeyValue { value, .. }) => {
@@ -71,7 +93,7 @@ async fn add(mut context: Context<'_, '_>, key: Bytes, amount: i64) -> Result<Re
                 number.checked_add(amount).ok_or_else(|| not_a_number(&key, "would exceed 64 bits"))?
             }
         };
-        let condition = found.as_ref().map_or(Condition::Missing, |kv| Condition::Revision(kv.mod_revision));
+        let unchanged = found.as_ref().map_or(Condition::Missing, |kv| Condition::Revision(kv.mod_revision));
         let text = sum.to_string();
         let put = PutRequest {
             key: key.clone(),
@@ -80,7 +102,7 @@ async fn add(mut context: Context<'_, '_>, key: Bytes, amount: i64) -> Result<Re
             ..Default::default()
         };
         let txn = TxnRequest {
-            compare: vec![condition.compare(key.clone())],
+            compare: vec![unchanged.compare(key.clone())],
             success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
             failure: Vec::new(),
         };

@@ -1,12 +1,13 @@
 //! One key: reads, writes and deletes its value.
 
-use std::{sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
+use futures_util::stream;
 use hyper::{
     StatusCode,
-    header::{HeaderName, HeaderValue},
+    header::{ETAG, HeaderName, HeaderValue, VARY},
 };
 use serde::Serialize;
 use tokio::time::Instant;
@@ -18,10 +19,14 @@ use super::{
     context::{Context, set_etag},
     entry::write_entry,
     history,
-    parameters::{WAIT_MAX, parse_duration},
+    parameters::WAIT_MAX,
     problem::{Failure, bad_request, not_found},
 };
-use crate::api::request::options::preferences;
+use crate::api::{
+    json::encoding::{self, Encoding},
+    request::options::preferences,
+};
+use crate::input::parse_duration;
 use crate::proto::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader,
     TxnRequest, TxnResponse, request_op::Request, response_op::Response as OpResponse,
@@ -77,6 +82,8 @@ pub(super) async fn get(mut context: Context<'_, '_>, key: Bytes) -> Result<Resp
         }
         break (store_revision, found.ok_or_else(|| not_found(&request.key))?, is_known);
     };
+    conditions::check_read(context.headers(), &kv.key, kv.mod_revision)?;
+    let encoding = Encoding::accepted(context.headers());
     let mut response = if as_entry {
         let mut entry = Vec::new();
         write_entry(&mut entry, (&kv).into(), true);
@@ -86,15 +93,29 @@ pub(super) async fn get(mut context: Context<'_, '_>, key: Bytes) -> Result<Resp
         let content_type = requested_type.unwrap_or_else(|| content_type::of_value(&kv.key, &kv.value));
         context.respond(content_type, kv.value, store_revision)
     };
-    if is_known {
-        *response.status_mut() = StatusCode::NOT_MODIFIED;
-        *response.body_mut() = Body::empty();
-    }
     set_etag(&mut response, kv.mod_revision);
+    if is_known {
+        set_not_modified(&mut response, encoding, kv.mod_revision);
+    }
     if kv.lease != 0 {
         response.headers_mut().insert(LEASE_HEADER, kv.lease.into());
     }
     Ok(response)
+}
+
+/// Turns a response into status 304, with the headers that it would have had after its compression (RFC 9110, 15.4.5).
+fn set_not_modified(response: &mut Response, encoding: Encoding, revision: i64) {
+    if !encoding::is_small(response) {
+        response.headers_mut().append(VARY, HeaderValue::from_static("accept-encoding"));
+        if encoding.name().is_some()
+            && let Ok(weak) = HeaderValue::from_str(&format!("W/\"{revision}\""))
+        {
+            response.headers_mut().insert(ETAG, weak);
+        }
+    }
+    *response.status_mut() = StatusCode::NOT_MODIFIED;
+    // For an empty body, axum would announce the length 0, which a cache could apply to its stored value.
+    *response.body_mut() = Body::from_stream(stream::empty::<Result<Bytes, Infallible>>());
 }
 
 /// Returns the maximum time to wait for a change, from the parameter `wait` or the header `Prefer`.
@@ -102,7 +123,8 @@ fn wait_requested(context: &mut Context<'_, '_>) -> Result<Option<Duration>, Fai
     if let Some(wait) = context.parameters.wait()? {
         return Ok(Some(wait));
     }
-    let wait = preferences(context.headers()).find_map(|preference| parse_duration(preference.strip_prefix("wait=")?));
+    let wait =
+        preferences(context.headers()).find_map(|preference| parse_duration(preference.strip_prefix("wait=")?).ok());
     Ok(wait.map(|wait| wait.min(WAIT_MAX)))
 }
 
@@ -127,7 +149,11 @@ async fn wait_for_change(
 
 /// Sets the value of a key to the request body.
 pub(super) async fn put(mut context: Context<'_, '_>, key: Bytes, body: Body) -> Result<Response, Failure> {
-    let lease = context.parameters.number("lease", 1)?;
+    let leases = &context.api().services.lease;
+    let lease = context.parameters.parsed("lease", |text| match leases.resolve(text.parse()?)? {
+        0 => Err("no lease has the ID 0".into()),
+        lease => Ok(lease),
+    })?;
     let ttl = context.parameters.ttl()?;
     context.parameters.finish()?;
     if lease.is_some() && ttl.is_some() {
@@ -142,7 +168,6 @@ pub(super) async fn put(mut context: Context<'_, '_>, key: Bytes, body: Body) ->
         let (revision, is_new) = write(&mut context, put, condition).await?;
         return written(context, Written { revision, ..Written::default() }, is_new);
     };
-    let leases = &context.api().services.lease;
     let granted = leases.grant(&context.caller, LeaseGrantRequest { id: 0, ttl }).await?;
     match write(&mut context, PutRequest { lease: granted.id, ..put }, condition).await {
         Ok((revision, is_new)) => {
@@ -188,9 +213,13 @@ fn written(context: Context<'_, '_>, written: Written, is_new: bool) -> Result<R
 }
 
 /// Deletes a key. A missing key is an error only if `If-Match` requires the key.
-pub(super) async fn delete(mut context: Context<'_, '_>, key: Bytes) -> Result<Response, Failure> {
+pub(super) async fn delete(mut context: Context<'_, '_>, key: Bytes, body: Body) -> Result<Response, Failure> {
+    if context.parameters.contains("recursive") {
+        return Err(bad_request("?recursive deletes a folder, whose name ends with a slash: /kv/FOLDER/?recursive"));
+    }
     context.parameters.finish()?;
     let condition = Condition::for_write(context.headers())?;
+    context.refuse_body(body).await?;
     let delete = DeleteRangeRequest { key: key.clone(), ..Default::default() };
     context.record.delete_range(&delete);
     let (header, deleted) = match condition {

@@ -6,8 +6,9 @@ use axum::{body::Body, response::Response};
 use bytes::Bytes;
 use futures_util::stream;
 use hyper::{
-    StatusCode, Version,
+    Method, StatusCode, Version,
     header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue},
+    http::request::Parts,
 };
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -19,7 +20,7 @@ use super::{
     problem::{Failure, bad_request},
 };
 use crate::{
-    api::{responses::StreamLimits, server::disconnect::Disconnect, telemetry::meter::Call},
+    api::{json::reply, responses::StreamLimits, server::disconnect::Disconnect, telemetry::meter::Call},
     error::ApiError,
     proto::etcdserverpb::RangeRequest,
     service::read_error,
@@ -38,15 +39,36 @@ const BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
 /// Returns the event format if the request starts a watch, or `None` if it reads the current state.
 pub(super) fn requested(context: &mut Context<'_, '_>) -> Result<Option<EventFormat>, Failure> {
-    let accepts = |headers: &HeaderMap| {
-        let mut accepted = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
-        accepted.any(|types| types.contains("text/event-stream"))
-    };
     let is_watch = context.parameters.switch("watch", false)?;
-    if accepts(context.headers()) {
+    if accepts_events(context.headers()) {
         return Ok(Some(EventFormat::ServerSent));
     }
     Ok(is_watch.then_some(EventFormat::Lines))
+}
+
+fn accepts_events(headers: &HeaderMap) -> bool {
+    let mut accepted = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    accepted.any(|types| types.to_ascii_lowercase().contains("text/event-stream"))
+}
+
+/// Replaces a temporary error for an `EventSource` with a stream that ends at once. A browser reconnects after the end
+/// of a stream, but never after an error status.
+pub(super) fn retry_if_temporary(request: &Parts, response: Response) -> Response {
+    let is_temporary = matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
+    if !is_temporary || request.method != Method::GET || !accepts_events(&request.headers) {
+        return response;
+    }
+    let text = Bytes::from_static(b": the member cannot serve this watch at the moment\nretry: 1000\n\n");
+    let mut response = reply::whole(StatusCode::OK, HeaderValue::from_static("text/event-stream"), text);
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
+/// Returns the revision after which an `EventSource` resumes.
+fn last_event(headers: &HeaderMap) -> Result<Option<i64>, Failure> {
+    let Some(value) = headers.get(LAST_EVENT_ID).filter(|value| !value.is_empty()) else { return Ok(None) };
+    let revision = value.to_str().ok().and_then(|text| text.parse().ok()).filter(|revision| *revision >= 0);
+    revision.map(Some).ok_or_else(|| bad_request("Last-Event-ID is not a revision. Send the id of the last event."))
 }
 
 /// Watches the keys from `key` to `range_end`; an empty `range_end` stands for a single key.
@@ -55,9 +77,8 @@ pub(super) async fn watch(
     (key, range_end): (Bytes, Bytes),
     format: EventFormat,
 ) -> Result<Response, Failure> {
-    let last_event = context.headers().get(LAST_EVENT_ID).and_then(|value| value.to_str().ok()?.parse::<i64>().ok());
     let since = context.parameters.number("since", 0)?;
-    let since = last_event.filter(|revision| *revision >= 0).or(since);
+    let since = last_event(context.headers())?.or(since);
     let with_initial = context.parameters.switch("initial", false)?;
     let writer = EventWriter { format, with_values: context.parameters.switch("values", true)? };
     let with_previous = context.parameters.switch("prev", false)?;

@@ -4,6 +4,7 @@
 
 mod auth;
 mod console;
+mod decisions;
 mod harness;
 mod http2;
 mod interop;
@@ -15,6 +16,7 @@ pub(crate) mod openapi;
 mod pipeline;
 mod plain;
 mod plain_keys;
+mod plain_responses;
 mod ranges;
 mod routing;
 mod slow_clients;

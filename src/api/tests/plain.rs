@@ -56,7 +56,8 @@ async fn conditions_protect_writes() {
         ("PUT", "/kv/a", "If-None-Match: *", 412, "2"),
         ("DELETE", "/kv/a", "If-Match: \"9\"", 412, "2"),
         ("PUT", "/kv/a", "If-Match: W/\"2\"", 200, "3"),
-        ("PUT", "/kv/a", "If-Match: ", 200, "4"),
+        ("PUT", "/kv/a", "If-Match: ", 400, ""),
+        ("PUT", "/kv/a", "If-Match: 3", 200, "4"),
         ("PUT", "/kv/b", "If-None-Match: *", 201, "5"),
         ("PUT", "/kv/b", "If-Match: *", 200, "6"),
         ("DELETE", "/kv/b", "If-Match: 6", 200, "7"),
@@ -64,7 +65,8 @@ async fn conditions_protect_writes() {
         ("PUT", "/kv/a", "If-None-Match: 3", 400, ""),
         ("PUT", "/kv/a", "If-Match: 4\r\nIf-None-Match: *", 400, ""),
     ] {
-        let answer = client.request(method, path, &format!("{condition}\r\n"), "2").await;
+        let body = if method == "PUT" { "2" } else { "" };
+        let answer = client.request(method, path, &format!("{condition}\r\n"), body).await;
         assert_eq!(answer.status, status, "{method} {path} {condition}: {}", answer.body);
         let expected = format!("\"revision\":{revision}");
         assert!(status == 400 || answer.body.contains(&expected), "{method} {path} {condition}: {}", answer.body);
@@ -355,7 +357,7 @@ async fn executes_transactions() {
         (r#"{"do":[{"put":"","key64":"/w==","value64":"/w=="}]}"#, 200, r#""results":[{}]"#.into()),
         (r#"{"do":[{"put":"a","valeu":"x"}]}"#, 400, "unknown field `valeu`".into()),
         (r#"{"do":[{"put":"a","delete":"a"}]}"#, 400, "one of put, delete and get".into()),
-        (r#"{"do":[{"put":"a"},{"put":"a"}]}"#, 400, "duplicate key".into()),
+        (r#"{"do":[{"put":"a","value":""},{"put":"a","value":""}]}"#, 400, "duplicate key".into()),
         (r#"{"if":[{"key":"a"}],"do":[]}"#, 400, "one of revision, exists, value".into()),
         ("x", 400, "not a transaction".into()),
     ] {
@@ -417,7 +419,8 @@ async fn returns_the_history_of_a_key() {
         (200, format!("{{\"revision\":5,\"compact_revision\":{compacted},\"history\":[{versions}]}}\n"))
     };
     assert_eq!(ask(client, "GET", "/kv/a?history").await, history(0, &all));
-    let cut = format!("{{\"revision\":5,\"compact_revision\":0,\"history\":[{newest},{deletion}],\"more\":true}}\n");
+    let more = r#""more":true,"next":"?history&limit=2&continue=4""#;
+    let cut = format!("{{\"revision\":5,\"compact_revision\":0,\"history\":[{newest},{deletion}],{more}}}\n");
     assert_eq!(ask(client, "GET", "/kv/a?history&limit=2").await, (200, cut));
     member.post("/v3/kv/compaction", r#"{"revision":"3"}"#).await;
     let rest = format!("{newest},{deletion},{}", version(2, 3, 2, 2));

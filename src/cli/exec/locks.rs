@@ -1,18 +1,24 @@
 //! `revgate locks`: lists locks.
 //!
-//! The store has no list of locks. This command finds them through the leases: each key of a lock ends with the ID of
-//! its lease.
+//! The store has no list of locks. This command finds them through the leases, and through the names of all keys,
+//! because a lock of `/lock` need not have a lease.
 
-use std::{collections::BTreeSet, process::ExitCode};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    process::ExitCode,
+};
 
 use clap::Args;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::cli::{
-    client::{self, Client, ClientError, ClientFlags, Entry, RangeResponse},
-    keys::{NameJson, Target, columns, shown, write, write_json},
-    leases,
+use crate::{
+    cli::{
+        client::{self, Client, ClientError, ClientFlags, Entry, RangeResponse, base64},
+        keys::{NameJson, Pages, Target, columns, shown, write, write_json},
+        leases,
+    },
+    service::lock_key::{LockKey, LockProof},
 };
 
 /// Flags of `revgate locks`.
@@ -40,8 +46,8 @@ struct LockJson<'a> {
 pub(super) fn run(flags: &LocksFlags) -> ExitCode {
     client::run(&flags.client, async |client| {
         let mut rows = Vec::new();
-        for name in names(&client).await? {
-            let queue = queue(&client, &name).await?;
+        for (name, keys) in candidates(&client).await? {
+            let queue = queue(&client, keys).await?;
             // The lock may have been released in the meantime.
             let Some((holder, waiting)) = queue.split_first() else { continue };
             let holder_name = if holder.value.is_empty() { "-".to_owned() } else { shown(&holder.value) };
@@ -64,22 +70,60 @@ pub(super) fn run(flags: &LocksFlags) -> ExitCode {
     })
 }
 
-/// Returns the names of all locks.
-async fn names(client: &Client) -> Result<BTreeSet<Vec<u8>>, ClientError> {
-    let mut names = BTreeSet::new();
+/// Returns the keys that may belong to locks, by the name of the lock.
+async fn candidates(client: &Client) -> Result<BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>>, ClientError> {
+    let mut locks: BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>> = BTreeMap::new();
+    let mut add = |key: &[u8], is_leased: bool| {
+        if let Some(parsed) = LockKey::parse(key).filter(|parsed| is_leased || parsed.may_be_detached()) {
+            locks.entry(parsed.lock.to_vec()).or_default().insert(key.to_vec());
+        }
+    };
     for id in leases::list(client).await? {
-        let suffix = format!("/{id:x}");
-        let keys = leases::status(client, id, true).await?.keys;
-        names.extend(keys.iter().filter_map(|key| key.strip_suffix(suffix.as_bytes()).map(<[u8]>::to_vec)));
+        leases::status(client, id, true).await?.keys.iter().for_each(|key| add(key, true));
     }
-    Ok(names)
+    let mut pages = Pages::new(client, &Target::all(), 0, true);
+    loop {
+        match pages.next().await {
+            Ok(Some(page)) => page.iter().for_each(|entry| add(&entry.key, false)),
+            Ok(None) => return Ok(locks),
+            Err(ClientError::Refused { status: 403, .. }) => {
+                eprintln!("warning: locks without a TTL are not listed, because the user may not read all keys");
+                return Ok(locks);
+            }
+            Err(error) => return Err(error),
+        }
+    }
 }
 
-/// Returns the keys of a lock. The first one belongs to the holder.
-async fn queue(client: &Client, name: &[u8]) -> Result<Vec<Entry>, ClientError> {
-    let mut request = Target::folder(name).range_json();
-    request["sort_target"] = json!("CREATE");
-    request["sort_order"] = json!("ASCEND");
+/// Returns the entries of the keys that belong to a lock. The first one belongs to the holder.
+async fn queue(client: &Client, keys: BTreeSet<Vec<u8>>) -> Result<Vec<Entry>, ClientError> {
+    let mut queue = Vec::new();
+    for key in keys {
+        if let Some(entry) = read(client, &key, 0).await?
+            && is_lock(client, &entry).await?
+        {
+            queue.push(entry);
+        }
+    }
+    queue.sort_by_key(|entry| entry.create_revision);
+    Ok(queue)
+}
+
+async fn is_lock(client: &Client, entry: &Entry) -> Result<bool, ClientError> {
+    match LockKey::parse(&entry.key).and_then(|key| key.proof(entry.lease, entry.version)) {
+        None => Ok(false),
+        Some(LockProof::Complete) => Ok(true),
+        Some(LockProof::Missing(other)) => Ok(read(client, &other, 0).await?.is_none()),
+        Some(LockProof::FirstLease(lease)) => match read(client, &entry.key, entry.create_revision).await {
+            Err(ClientError::Refused { message, .. }) if message.contains("compacted") => Ok(true),
+            first => Ok(first?.is_some_and(|first| first.lease == lease)),
+        },
+    }
+}
+
+/// Reads a key at a revision. Revision 0 is the current one.
+async fn read(client: &Client, key: &[u8], revision: i64) -> Result<Option<Entry>, ClientError> {
+    let request = json!({ "key": base64(key), "revision": revision.to_string() });
     let response: RangeResponse = client.call("/v3/kv/range", &request).await?;
-    Ok(response.kvs)
+    Ok(response.kvs.into_iter().next())
 }

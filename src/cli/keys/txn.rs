@@ -1,66 +1,34 @@
 //! `revgate txn`: runs a transaction in the JSON format of `POST /kv`.
 
-use std::{
-    ffi::OsStr,
-    fs,
-    io::{self, Read as _},
-    path::PathBuf,
-    process::ExitCode,
-};
+use std::{fs::File, io, path::PathBuf, process::ExitCode};
 
 use clap::Args;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::{
-    target::Target,
-    text::{EntryJson, shown, write_json},
+use super::text::{EntryJson, shown, write_json};
+use crate::{
+    cli::client::{self, ClientFlags, CommandError, Entry, OpResponse, TxnResponse, base64},
+    input::{
+        Id,
+        text::{self, TextError},
+    },
+    mvcc::KeyValueRef,
+    proto::etcdserverpb::{Compare, RequestOp, TxnRequest, compare::TargetUnion, request_op::Request},
+    service::simple_txn::{self, TxnError},
 };
-use crate::cli::client::{self, ClientFlags, CommandError, Entry, OpResponse, TxnResponse, base64};
+
+/// Maximum size of a transaction's text, in bytes. Members accept far less.
+const TEXT_BYTES_MAX: u64 = 1 << 30;
 
 /// Flags of `revgate txn`.
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct TxnFlags {
-    /// File with the transaction. Without it, standard input is read.
+    /// File with the transaction. Without it, or with `-`, standard input is read.
     file: Option<PathBuf>,
 
     #[command(flatten)]
     client: ClientFlags,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Transaction {
-    #[serde(default, rename = "if")]
-    conditions: Vec<Condition>,
-    #[serde(rename = "do")]
-    steps: Vec<Step>,
-}
-
-/// A condition for one key. Exactly one of `revision`, `exists`, `value` and `value64` is set.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Condition {
-    key: Option<String>,
-    key64: Option<String>,
-    revision: Option<i64>,
-    exists: Option<bool>,
-    value: Option<String>,
-    value64: Option<String>,
-}
-
-/// A step. Exactly one of `put`, `delete` and `get` is set. This field contains the key, or is empty if `key64`
-/// contains the key.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Step {
-    put: Option<String>,
-    delete: Option<String>,
-    get: Option<String>,
-    key64: Option<String>,
-    value: Option<String>,
-    value64: Option<String>,
-    lease: Option<String>,
 }
 
 /// Result of a step.
@@ -70,6 +38,9 @@ enum StepResult<'a> {
     Put {},
     Deleted {
         deleted: u64,
+    },
+    Folder {
+        keys: Vec<EntryJson<'a>>,
     },
     /// The entry, or `null` if the key does not exist.
     Entry(Option<EntryJson<'a>>),
@@ -83,101 +54,72 @@ struct TransactionResult<'a> {
 
 pub(super) fn run(flags: &TxnFlags) -> ExitCode {
     client::run(&flags.client, async |client| {
-        let transaction: Transaction = serde_json::from_str(&read(flags)?).map_err(|error| {
-            let example = r#"{"if":[{"key":"a","revision":2}],"do":[{"put":"a","value":"x"}]}"#;
-            CommandError::Failed(format!("expected a transaction such as {example}: {error}"))
+        // The member limits the number of items.
+        let txn = simple_txn::parse(&read(flags)?, usize::MAX, Id::lease).map_err(|error| match error {
+            TxnError::Invalid(reason) => CommandError::Failed(format!("invalid transaction: {reason}")),
+            TxnError::TooManyItems => CommandError::Failed("invalid transaction: it has too many steps".into()),
         })?;
-        let conditions: Vec<Value> = transaction.conditions.iter().map(Condition::compare).collect::<Result<_, _>>()?;
-        let steps: Vec<Value> = transaction.steps.iter().map(Step::request).collect::<Result<_, _>>()?;
-        // If a condition does not hold, the response contains the current entries.
-        let current: Vec<Value> =
-            conditions.iter().map(|condition| json!({ "request_range": { "key": condition["key"] } })).collect();
-        let txn = json!({ "compare": conditions, "success": steps, "failure": current });
-        let response: TxnResponse = client.call_once("/v3/kv/txn", &txn).await?;
+        let response: TxnResponse = client.call_once("/v3/kv/txn", &request_json(&txn)).await?;
         if !response.succeeded {
-            return Err(refused(&transaction.conditions, &response.responses));
+            return Err(refused(&txn.compare, &response.responses));
         }
-        let results = response.responses.iter().map(StepResult::new).collect();
+        let results = txn.success.iter().zip(&response.responses).map(StepResult::new).collect();
         write_json(&TransactionResult { revision: response.header.revision, results })?;
         Ok(ExitCode::SUCCESS)
     })
 }
 
-fn read(flags: &TxnFlags) -> Result<String, CommandError> {
-    let failed = |name: &str, error: io::Error| CommandError::Failed(format!("failed to read {name}: {error}"));
-    match &flags.file {
-        Some(file) => fs::read_to_string(file).map_err(|error| failed(&file.display().to_string(), error)),
-        None => {
-            let mut text = String::new();
-            io::stdin().lock().read_to_string(&mut text).map_err(|error| failed("standard input", error))?;
-            Ok(text)
+fn read(flags: &TxnFlags) -> Result<Vec<u8>, CommandError> {
+    let (name, bytes) = match flags.file.as_ref().filter(|file| file.as_os_str() != "-") {
+        Some(path) => {
+            let file = File::open(path).map_err(TextError::from);
+            (path.display().to_string(), file.and_then(|file| text::read_bytes(file, TEXT_BYTES_MAX)))
         }
+        None => ("standard input".to_owned(), text::read_bytes(io::stdin().lock(), TEXT_BYTES_MAX)),
+    };
+    bytes.map_err(|error| CommandError::Failed(format!("failed to read {name}: {error}")))
+}
+
+/// Returns a request in the format of etcd's JSON gateway.
+fn request_json(txn: &TxnRequest) -> Value {
+    let operations = |operations: &[RequestOp]| operations.iter().map(operation_json).collect::<Value>();
+    let compare: Value = txn.compare.iter().map(compare_json).collect();
+    json!({ "compare": compare, "success": operations(&txn.success), "failure": operations(&txn.failure) })
+}
+
+fn compare_json(compare: &Compare) -> Value {
+    let (key, range_end) = (base64(&compare.key), base64(&compare.range_end));
+    let mut json = json!({ "key": key, "range_end": range_end, "result": compare.result, "target": compare.target });
+    match &compare.target_union {
+        Some(TargetUnion::Value(value)) => json["value"] = base64(value).into(),
+        Some(TargetUnion::ModRevision(revision)) => json["mod_revision"] = revision.to_string().into(),
+        _ => json["create_revision"] = "0".into(),
+    }
+    json
+}
+
+fn operation_json(operation: &RequestOp) -> Value {
+    match &operation.request {
+        Some(Request::RequestPut(put)) => json!({ "request_put": {
+            "key": base64(&put.key), "value": base64(&put.value), "lease": put.lease.to_string(),
+        }}),
+        Some(Request::RequestDeleteRange(delete)) => json!({ "request_delete_range": {
+            "key": base64(&delete.key), "range_end": base64(&delete.range_end),
+        }}),
+        Some(Request::RequestRange(range)) => json!({ "request_range": {
+            "key": base64(&range.key), "range_end": base64(&range.range_end), "limit": range.limit.to_string(),
+        }}),
+        Some(Request::RequestTxn(nested)) => json!({ "request_txn": request_json(nested) }),
+        None => json!({}),
     }
 }
 
-impl Condition {
-    fn key(&self) -> Result<Value, CommandError> {
-        name(self.key.as_deref(), self.key64.as_deref())
-    }
-
-    /// Returns the comparison for a request.
-    fn compare(&self) -> Result<Value, CommandError> {
-        let key = self.key()?;
-        let is_value = self.value.is_some() || self.value64.is_some();
-        match (self.revision, self.exists, is_value) {
-            (Some(0), None, false) | (None, Some(false), false) => {
-                Ok(json!({ "key": key, "target": "CREATE", "create_revision": "0" }))
-            }
-            (None, Some(true), false) => {
-                Ok(json!({ "key": key, "target": "CREATE", "result": "GREATER", "create_revision": "0" }))
-            }
-            (Some(revision), None, false) => {
-                Ok(json!({ "key": key, "target": "MOD", "mod_revision": revision.to_string() }))
-            }
-            (None, None, true) => {
-                let value = data(self.value.as_deref(), self.value64.as_deref())?;
-                Ok(json!({ "key": key, "target": "VALUE", "value": value }))
-            }
-            _ => Err(invalid("a condition has a key, and one of revision, exists, value and value64")),
-        }
-    }
-
-    fn holds(&self, entry: Option<&Entry>) -> bool {
-        match (self.revision, self.exists, &self.value) {
-            (Some(revision), ..) => entry.map_or(0, |entry| entry.mod_revision) == revision,
-            (_, Some(exists), _) => entry.is_some() == exists,
-            (.., Some(value)) => entry.is_some_and(|entry| entry.value == value.as_bytes()),
-            _ => entry.is_some_and(|entry| Some(base64(&entry.value)) == self.value64),
-        }
-    }
-}
-
-impl Step {
-    /// Returns the operation for a request.
-    fn request(&self) -> Result<Value, CommandError> {
-        if self.put.is_none() && (self.value.is_some() || self.value64.is_some() || self.lease.is_some()) {
-            return Err(invalid("only a put has a value or a lease"));
-        }
-        let key64 = self.key64.as_deref();
-        match (&self.put, &self.delete, &self.get) {
-            (Some(key), None, None) => Ok(json!({ "request_put": {
-                "key": name(Some(key), key64)?,
-                "value": data(self.value.as_deref(), self.value64.as_deref())?,
-                "lease": self.lease.as_deref().unwrap_or("0"),
-            }})),
-            (None, Some(key), None) if key.ends_with('/') => {
-                Ok(json!({ "request_delete_range": Target::new(OsStr::new(key)).range_json() }))
-            }
-            (None, Some(key), None) => Ok(json!({ "request_delete_range": { "key": name(Some(key), key64)? } })),
-            (None, None, Some(key)) => Ok(json!({ "request_range": { "key": name(Some(key), key64)? } })),
-            _ => Err(invalid("a step is one of put, delete and get")),
-        }
-    }
-}
-
-impl StepResult<'_> {
-    fn new(response: &OpResponse) -> StepResult<'_> {
+impl<'a> StepResult<'a> {
+    fn new((step, response): (&RequestOp, &'a OpResponse)) -> StepResult<'a> {
         match (&response.response_range, &response.response_delete_range) {
+            (Some(range), _) if simple_txn::reads_folder(step) => {
+                StepResult::Folder { keys: range.kvs.iter().map(EntryJson::new).collect() }
+            }
             (Some(range), _) => StepResult::Entry(range.kvs.first().map(EntryJson::new)),
             (_, Some(delete)) => StepResult::Deleted { deleted: delete.deleted },
             _ => StepResult::Put {},
@@ -186,35 +128,17 @@ impl StepResult<'_> {
 }
 
 /// Returns the error for conditions that do not hold, with the current revision of each key.
-fn refused(conditions: &[Condition], responses: &[OpResponse]) -> CommandError {
-    let current = responses.iter().map(|response| response.response_range.as_ref()?.kvs.first());
-    let failed = conditions.iter().zip(current).filter(|(condition, entry)| !condition.holds(*entry));
-    let describe = |(condition, entry): (&Condition, Option<&Entry>)| {
-        let key = condition.key.as_deref().or(condition.key64.as_deref()).unwrap_or_default();
-        match entry {
-            Some(entry) => format!("{} is at revision {}", shown(key.as_bytes()), entry.mod_revision),
-            None => format!("{} does not exist", shown(key.as_bytes())),
-        }
+fn refused(conditions: &[Compare], responses: &[OpResponse]) -> CommandError {
+    let current = responses.iter().map(|response| response.response_range.as_ref()?.kvs.first().map(pair));
+    let failed = conditions.iter().zip(current).filter(|(condition, kv)| !simple_txn::holds(condition, *kv));
+    let describe = |(condition, kv): (&Compare, Option<KeyValueRef<'_>>)| match kv {
+        Some(kv) => format!("{} is at revision {}", shown(kv.key), kv.mod_revision),
+        None => format!("{} does not exist", shown(&condition.key)),
     };
     let failed: Vec<String> = failed.map(describe).collect();
     CommandError::No(format!("nothing was written, because a condition does not hold: {}", failed.join(", ")))
 }
 
-fn invalid(problem: &str) -> CommandError {
-    CommandError::Failed(format!("invalid transaction: {problem}"))
-}
-
-/// Returns the base64 of a key, which must not be empty.
-fn name(text: Option<&str>, base64: Option<&str>) -> Result<Value, CommandError> {
-    let name = data(text.filter(|text| !text.is_empty()), base64)?;
-    if name == "" { Err(invalid("a key is empty")) } else { Ok(name) }
-}
-
-/// Returns the base64 of data that is given as text or as base64.
-fn data(text: Option<&str>, text64: Option<&str>) -> Result<Value, CommandError> {
-    match (text, text64) {
-        (Some(_), Some(_)) => Err(invalid("use either the text or its base64, not both")),
-        (None, Some(text64)) => Ok(text64.into()),
-        (text, None) => Ok(base64(text.unwrap_or_default().as_bytes()).into()),
-    }
+fn pair(entry: &Entry) -> KeyValueRef<'_> {
+    KeyValueRef { key: &entry.key, value: &entry.value, mod_revision: entry.mod_revision, ..Default::default() }
 }

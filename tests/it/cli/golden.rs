@@ -66,6 +66,11 @@ fn changes() {
 }
 
 #[test]
+fn transactions() {
+    check_file("transactions.txt");
+}
+
+#[test]
 fn completions() {
     check_file("completions.txt");
 }

@@ -46,11 +46,9 @@ export async function readRanges(ranges) {
 /** Lists one level of a folder, starting at the name `from`. @type {ReadLevel} */
 export async function readLevel(folder, revision = 0, from = "") {
 	if (from) return scanLevel(folder, { revision, from });
-	const { keys, folders = [], next } = await readPage(folder, { delimiter: "/", values: "false", revision });
-	// /kv replaces binary bytes in the names of folders.
-	if (folders.some(name => name.includes("\ufffd"))) return scanLevel(folder, { revision });
+	const { keys, folders = [], folders64 = [], next } = await readPage(folder, { delimiter: "/", values: "false", revision });
 	const rows = [
-		...folders.map(name => childOf(folder, toBytes(name))),
+		...[...folders.map(toBytes), ...folders64.map(atob)].map(name => childOf(folder, name)),
 		...keys.map(({ key, revision }) => ({ key, revision, parent: folder })),
 	];
 	// Folders come first only in a complete list, because later pages may contain more of them.
