@@ -21,7 +21,7 @@ use futures_util::future::Either;
 use hyper::{
     Method, StatusCode, Uri, Version,
     body::Incoming,
-    header::{DATE, HeaderMap, HeaderValue, LOCATION, SEC_WEBSOCKET_VERSION},
+    header::{ACCEPT, CACHE_CONTROL, DATE, HeaderMap, HeaderValue, LOCATION, SEC_WEBSOCKET_VERSION},
 };
 use tower::Service as _;
 
@@ -45,6 +45,7 @@ use crate::error::ApiError;
 
 /// Prefixes of API paths. Only responses to these paths count in the metric of sent bytes.
 const API_PREFIXES: [&str; 2] = ["/v3", "/etcdserverpb."];
+const EVENT_STREAM: &str = "text/event-stream";
 
 /// Responds to a request of a connection.
 ///
@@ -66,8 +67,9 @@ pub(crate) fn respond(
             (route(&mut routes, &connection, request), is_api, permit)
         }
         Err(_) if grpc::is_grpc(&request) => {
-            (Routed::refused(grpc::refuse(&ApiError::TooManyRequests), None), false, None)
+            (Routed::refused(grpc::refuse(request.uri().path(), &ApiError::TooManyRequests), None), false, None)
         }
+        Err(_) if wants_events(&request) => (reconnect_later(&connection, request.headers()), false, None),
         Err(_) => (Routed::refused(ApiError::TooManyRequests.into_response(), None), false, None),
     };
     async move {
@@ -76,12 +78,32 @@ pub(crate) fn respond(
             Box::pin(connection.api().services.auth.look_up(token)).await;
         }
         let (mut head, body) = routed.response(&connection).await.into_parts();
-        if is_http2 && !grpc::has_content_type(&head.headers) {
-            add_date(&mut head.headers);
+        if !(is_http2 && grpc::has_content_type(&head.headers)) {
+            // Without this header, a cache may reuse an old health report or error.
+            head.headers.entry(CACHE_CONTROL).or_insert(const { HeaderValue::from_static("no-store") });
+            if is_http2 {
+                add_date(&mut head.headers);
+            }
         }
         let body = ResponseBody::new(body, &mut head.extensions, is_api, (connection, permit));
         Ok(hyper::Response::from_parts(head, body))
     }
+}
+
+/// Returns true if a request comes from an `EventSource`.
+fn wants_events<B>(request: &hyper::Request<B>) -> bool {
+    let mut accepted = request.headers().get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    request.method() == Method::GET
+        && plain::owns(request.uri().path())
+        && accepted.any(|types| types.contains(EVENT_STREAM))
+}
+
+/// Refuses an `EventSource` with an empty stream. It never reconnects after an error status.
+fn reconnect_later(connection: &Connection, headers: &HeaderMap) -> Routed {
+    let origins = connection.api().access.origins(true);
+    let mut response = reply::whole(StatusCode::OK, HeaderValue::from_static(EVENT_STREAM), "retry: 1000\n\n".into());
+    origins.allow(origins.allowed(headers), response.headers_mut());
+    Routed::refused(response, None)
 }
 
 /// Adds the header `Date` to an HTTP/2 response. hyper would also add it to gRPC responses, which do not need it.
@@ -99,7 +121,7 @@ fn unknown_token(connection: &Connection, headers: &HeaderMap) -> Option<String>
     let is_socket = headers.contains_key(SEC_WEBSOCKET_VERSION);
     let caller = if is_socket { credentials::of_socket(headers, None) } else { credentials::of_request(headers, None) };
     let token = caller.token.or_else(|| credentials::of_grpc(headers, None).token)?;
-    (!token.starts_with("Basic ") && services.auth.needs_lookup(&token)).then_some(token)
+    (credentials::without_scheme(&token, "Basic ").is_none() && services.auth.needs_lookup(&token)).then_some(token)
 }
 
 /// A request that was passed to its route or refused.

@@ -4,8 +4,9 @@
 
 use prost_reflect::prost::Message;
 
-use super::telemetry::record::CallRecord;
+use super::{request::writes, telemetry::record::CallRecord};
 use crate::{
+    apply::validate::is_read_only,
     error::ApiError,
     proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest},
     service::KvService,
@@ -23,6 +24,21 @@ pub(crate) trait Request: Message + Default + 'static {
         } else {
             ApiError::LimitExceeded("too many list items: send fewer items per request".into())
         }
+    }
+
+    /// Refuses a write with a condition that cannot be evaluated.
+    fn check_conditions(&self) -> Result<(), ApiError> {
+        Ok(())
+    }
+
+    /// Refuses a write with a condition that people mistype in JSON.
+    fn check_typed_conditions(&self) -> Result<(), ApiError> {
+        Ok(())
+    }
+
+    /// Returns true for a txn that writes. Any unknown field in it could be a condition.
+    fn is_writing_txn(&self) -> bool {
+        false
     }
 
     /// Adds sizes and counts to the log record of the call.
@@ -60,6 +76,33 @@ impl Request for DeleteRangeRequest {
 
 impl Request for TxnRequest {
     const IS_TXN: bool = true;
+
+    fn check_conditions(&self) -> Result<(), ApiError> {
+        if writes::any_compare(self, writes::is_unknown) && self.is_writing_txn() {
+            return Err(ApiError::Malformed(
+                "a compare has an unknown result or target: use EQUAL, GREATER, LESS or NOT_EQUAL, and VERSION, CREATE, \
+                 MOD, VALUE or LEASE"
+                    .into(),
+            ));
+        }
+        Ok(())
+    }
+
+    fn check_typed_conditions(&self) -> Result<(), ApiError> {
+        self.check_conditions()?;
+        if writes::any_compare(self, writes::ignores_its_operand) && self.is_writing_txn() {
+            return Err(ApiError::Malformed(
+                "the operand of a compare does not belong to its target: use VERSION with version, CREATE with \
+                 create_revision, MOD with mod_revision, VALUE with value, or LEASE with lease"
+                    .into(),
+            ));
+        }
+        Ok(())
+    }
+
+    fn is_writing_txn(&self) -> bool {
+        !is_read_only(self)
+    }
 
     fn describe(&self, record: &mut CallRecord<'_>) {
         record.txn(self);

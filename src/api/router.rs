@@ -14,7 +14,7 @@ use axum::{
     routing::{MethodRouter, any_service},
 };
 use futures_util::future::{BoxFuture, FutureExt as _};
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use tower::service_fn;
 
 use super::{
@@ -162,6 +162,10 @@ impl Table {
             if !grpc::is_grpc(&request) {
                 return not_found(Arc::default(), exchange, request).boxed();
             }
+            if request.method() != Method::POST {
+                meter.record(&exchange.arrival, StatusCode::METHOD_NOT_ALLOWED);
+                return ready(grpc::wrong_http_method()).boxed();
+            }
             answer(Arc::clone(&meter), exchange, request).boxed()
         });
         self.routes = std::mem::take(&mut self.routes).route(path, route);
@@ -171,7 +175,7 @@ impl Table {
     fn add_json(&mut self, definition: Definition, call: TextRpc) {
         let Some(first) = definition.paths.first().filter(|_| self.api.access.gateway) else { return };
         let meter = Arc::new(Meter::of_rpc(first, definition.labels(), &self.api.metrics));
-        let rpc = Arc::new(Rpc { definition, meter, call });
+        let rpc = Arc::new(Rpc { definition, meter, call, can_write: definition.can_write() });
         self.paths.extend(definition.paths);
         for path in definition.paths {
             let rpc = Arc::clone(&rpc);

@@ -33,7 +33,16 @@ pub(crate) struct Definition {
     pub(crate) waits_for_clients: bool,
 }
 
+/// Methods that change nothing. A method that is not listed counts as a write.
+const READING_METHODS: &str = "Range RangeStream Watch LeaseTimeToLive LeaseLeases MemberList Status Hash HashKV \
+    Snapshot AuthStatus Authenticate UserGet UserList RoleGet RoleList Leader Observe";
+
 impl Definition {
+    /// Returns true if a call can change the store or the cluster.
+    pub(crate) fn can_write(&self) -> bool {
+        !READING_METHODS.split(' ').any(|method| method == self.method)
+    }
+
     /// Labels of the RPC in gRPC's metrics.
     pub(crate) fn labels(&self) -> [&'static str; 3] {
         [self.kind, self.service, self.method]
@@ -45,6 +54,8 @@ pub(crate) struct Rpc {
     pub(crate) definition: Definition,
     pub(crate) meter: Arc<Meter>,
     pub(crate) call: TextRpc,
+    /// Result of [`Definition::can_write`].
+    pub(crate) can_write: bool,
 }
 
 /// The implementation of an RPC, with requests and responses as JSON text.
@@ -78,6 +89,8 @@ pub(crate) struct CallContext<'a, 'r> {
     pub(crate) memory: &'a mut Memory<'r>,
     /// True if unknown fields are refused.
     pub(crate) is_strict: bool,
+    /// True if the RPC can write.
+    pub(crate) can_write: bool,
     /// Set to the name of an unknown field in the request.
     pub(crate) unknown_field: &'a mut Option<Box<str>>,
 }

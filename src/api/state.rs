@@ -80,6 +80,20 @@ pub(crate) struct Api {
 }
 
 impl Api {
+    /// Returns the limit and the flag behind an error. Clients match etcd's texts as a whole, so the advice must travel
+    /// beside the text.
+    pub(crate) fn advice(&self, error: &ApiError) -> Option<String> {
+        if *error != ApiError::NoSpace {
+            return self.limits.advice(error);
+        }
+        let quota = self.metrics.quota_backend_bytes.get();
+        let quota = if quota > 0 { format!("{quota} bytes") } else { "unlimited".to_owned() };
+        Some(format!(
+            "the storage quota is {quota} (--quota-backend-bytes), and the keys must fit into memory: delete keys and \
+             compact, or raise the limit"
+        ))
+    }
+
     /// # Errors
     /// A thread cannot be started, or the system has no random numbers.
     pub(crate) fn new(

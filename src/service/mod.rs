@@ -37,6 +37,7 @@ mod tests;
 mod waiters;
 mod watch;
 
+pub(crate) use self::watch::is_member_full;
 pub use self::{
     auth::AuthService,
     blocking::{check_thread, run_blocking, spawn_blocking, start_blocking_threads},

@@ -146,6 +146,25 @@ impl WatchSession {
         }
     }
 
+    /// Handles a request from the network. An unreadable request is refused like an invalid watch, so the other watches
+    /// continue. If the member is full and the stream has no other watches, the stream ends with an error after which
+    /// clients retry. After a refusal, they would give up the watch.
+    pub(crate) fn receive(&mut self, request: Result<pb::WatchRequest, ApiError>) {
+        match request {
+            Ok(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }) => {
+                match self.create(watch_spec(create)) {
+                    Ok(()) => {}
+                    Err(reason) if self.permitted.is_empty() && is_member_full(&reason) => {
+                        self.failure = Some(ApiError::TooManyRequests);
+                    }
+                    Err(reason) => self.stream.refuse(reason),
+                }
+            }
+            Ok(request) => self.handle(request),
+            Err(error) => self.stream.refuse(permissions::reason(&error)),
+        }
+    }
+
     /// Creates a watch, or returns the reason why it is refused. As in etcd, only a negative revision is refused before
     /// permissions are checked. The permissions must cover the whole requested range, even if it has no end.
     fn create(&mut self, spec: WatchSpec) -> Result<(), String> {
@@ -245,6 +264,11 @@ impl WatchSession {
         self.waiting.extend(outputs);
         first.expect("there are at least two pieces")
     }
+}
+
+/// Returns true if the reason for a refused watch is the limit on all watches of the member.
+pub(crate) fn is_member_full(reason: &str) -> bool {
+    reason == CreateError::MemberFull.to_string()
 }
 
 /// Converts a create request for the hub. As in etcd, an empty key means "\0", so an empty key with the range end "\0"

@@ -17,7 +17,8 @@ use hyper::{
 use prost_reflect::prost::Message;
 
 use super::{
-    call::{GRPC_CONTENT_TYPE, status},
+    call::{GRPC_CONTENT_TYPE, status, stream_status},
+    compression::Compression,
     decode::decode,
 };
 use crate::{
@@ -32,12 +33,13 @@ use crate::{
 };
 
 /// Size of the compression flag (one byte) and the length (four bytes) before a message.
-const PREFIX_BYTES: usize = 5;
+pub(super) const PREFIX_BYTES: usize = 5;
 
 /// Reads the message of a unary request. Returns the message and its size in bytes.
 pub(super) async fn read<M: Request>(
     api: &Api,
     mut body: Body,
+    compression: Compression,
     memory: &mut Memory<'_>,
 ) -> Result<(M, usize), ApiError> {
     let (mut deadline, mut received) = (None, BytesMut::new());
@@ -73,11 +75,14 @@ pub(super) async fn read<M: Request>(
     if announced_bytes.is_none_or(|length| received.len() < length + PREFIX_BYTES) {
         return Err(ApiError::Malformed("malformed request: the message is incomplete".into()));
     }
-    if received[0] != 0 {
-        return Err(ApiError::Unimplemented("grpc: compressed messages are not supported".into()));
-    }
+    let flag = received[0];
     let mut message = received.freeze();
     message.advance(PREFIX_BYTES);
+    if flag != 0 {
+        // Boxed to keep the future of a request small: few requests are compressed.
+        let plain = Box::pin(compression.inflate_within(flag, &message, api.limits.message_bytes_max, memory)).await?;
+        message = plain.into();
+    }
     let bytes = message.len();
     Ok((decode(message, api.limits.items_max)?, bytes))
 }
@@ -136,7 +141,7 @@ pub(super) fn success() -> HeaderMap {
 pub(super) fn failure(error: &ApiError) -> HeaderMap {
     let mut trailers = HeaderMap::new();
     // Cannot fail: the text of a status is percent-encoded, so a header can contain it.
-    let _ = status(error).add_header(&mut trailers);
+    let _ = stream_status(error).add_header(&mut trailers);
     trailers
 }
 

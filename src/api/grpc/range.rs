@@ -18,7 +18,7 @@ use hyper::{HeaderMap, StatusCode};
 use prost_reflect::prost::encode_length_delimiter;
 
 use super::{
-    call::{fail, read_metadata},
+    call::{fail, fail_stream, read_metadata},
     message,
 };
 use crate::{
@@ -65,9 +65,9 @@ pub(crate) fn range_stream(meter: Arc<Meter>, exchange: Exchange, request: Reque
 async fn serve(meter: Arc<Meter>, exchange: Exchange, headers: HeaderMap, body: Body, messages: Messages) -> Response {
     let (connection, api) = (&exchange.connection, exchange.connection.api());
     let mut call = meter.start(exchange.arrival);
-    let (CallOptions { timeout, .. }, caller) = match read_metadata(&exchange, &headers) {
+    let (CallOptions { timeout, .. }, caller, compression) = match read_metadata(&exchange, &headers) {
         Ok(metadata) => metadata,
-        Err(error) => return fail(call, &error),
+        Err(error) => return fail(call, &error, api),
     };
     let began = call.arrived_at();
     let remaining = || timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
@@ -76,7 +76,7 @@ async fn serve(meter: Arc<Meter>, exchange: Exchange, headers: HeaderMap, body: 
     drop(headers);
     let mut memory = Memory::new(connection.account());
     let answer = async {
-        let (request, request_bytes) = message::read::<RangeRequest>(api, body, &mut memory).await?;
+        let (request, request_bytes) = message::read::<RangeRequest>(api, body, compression, &mut memory).await?;
         record.body_received(request_bytes);
         record.request_parsed();
         record.range(&request);
@@ -99,7 +99,8 @@ async fn serve(meter: Arc<Meter>, exchange: Exchange, headers: HeaderMap, body: 
     let answer = within(remaining(), Box::pin(answer)).await;
     record.set_result(answer.as_ref().map(|(_, answer)| answer.len()));
     match answer {
-        Err(error) => fail(call, &error),
+        Err(error) if messages == Messages::Stream => fail_stream(call, &error),
+        Err(error) => fail(call, &error, api),
         Ok((head, EncodedResponse::Complete(response))) => {
             let message = [head, response].concat();
             call.complete(StatusCode::OK, None);

@@ -2,17 +2,16 @@
 
 use std::sync::Arc;
 
-use axum::{body::Body, extract::Request as HttpRequest, response::Response as HttpResponse};
+use axum::{extract::Request as HttpRequest, response::Response as HttpResponse};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use hyper::StatusCode;
 use prost_reflect::prost::Message;
-use tonic::{Code, Streaming, codec::Codec as _};
-use tonic_prost::ProstCodec;
 
 use super::{
-    call::{fail, read_metadata},
+    call::{fail_stream, read_metadata},
     message,
+    requests::{Requests, STREAM_REQUEST_BYTES_MAX},
 };
 use crate::{
     api::{
@@ -28,9 +27,6 @@ use crate::{
     service::ResponseStream,
 };
 
-/// Largest request of a streaming call, in bytes. These requests contain keys or a lease, but no values.
-const STREAM_REQUEST_BYTES_MAX: usize = 16 * 1024;
-
 /// Answers one request with a stream of responses.
 pub(crate) async fn server_stream<Req: Request, Res: Response, F: Method<Req, ResponseStream<Res>>>(
     meter: Arc<Meter>,
@@ -42,10 +38,10 @@ pub(crate) async fn server_stream<Req: Request, Res: Response, F: Method<Req, Re
     let call = meter.start(exchange.arrival);
     let (head, body) = request.into_parts();
     let opened = async {
-        let (options, caller) = read_metadata(&exchange, &head.headers)?;
+        let (options, caller, compression) = read_metadata(&exchange, &head.headers)?;
         connection.acquire_stream_permit()?;
         let mut memory = Memory::new(connection.account());
-        let (request, bytes) = message::read::<Req>(api, body, &mut memory).await?;
+        let (request, bytes) = message::read::<Req>(api, body, compression, &mut memory).await?;
         if bytes > STREAM_REQUEST_BYTES_MAX {
             return Err(ApiError::MessageTooLarge { received: bytes as u64, max: STREAM_REQUEST_BYTES_MAX as u64 });
         }
@@ -56,7 +52,7 @@ pub(crate) async fn server_stream<Req: Request, Res: Response, F: Method<Req, Re
             let limits = StreamLimits::new(api.shutting_down.clone(), options.timeout, &api.grpc_streams);
             respond(encode(responses), limits, call)
         }
-        Err(error) => fail(call, &error),
+        Err(error) => fail_stream(call, &error),
     }
 }
 
@@ -65,35 +61,21 @@ pub(crate) async fn keep_alive(meter: Arc<Meter>, exchange: Exchange, request: H
     let (connection, api) = (&exchange.connection, exchange.connection.api());
     let call = meter.start(exchange.arrival);
     let (head, body) = request.into_parts();
-    let (options, caller) = match read_metadata(&exchange, &head.headers).and_then(|metadata| {
+    let (options, caller, compression) = match read_metadata(&exchange, &head.headers).and_then(|metadata| {
         connection.acquire_stream_permit()?;
         Ok(metadata)
     }) {
         Ok(metadata) => metadata,
-        Err(error) => return fail(call, &error),
+        Err(error) => return fail_stream(call, &error),
     };
-    let (lease, requests) = (api.services.lease.clone(), requests::<LeaseKeepAliveRequest>(body));
+    let (lease, requests) = (api.services.lease.clone(), Requests::new(body, compression));
     let responses = stream::try_unfold((lease, caller, requests), async |(lease, caller, mut requests)| {
-        let Some(request) = next_request(&mut requests).await? else { return Ok(None) };
-        let response: LeaseKeepAliveResponse = lease.keep_alive(&caller, request).await?;
+        let Some(request) = requests.next::<LeaseKeepAliveRequest>().await? else { return Ok(None) };
+        let response: LeaseKeepAliveResponse = lease.keep_alive(&caller, request?).await?;
         Ok::<_, ApiError>(Some((response, (lease, caller, requests))))
     });
     let limits = StreamLimits::new(api.shutting_down.clone(), options.timeout, &api.grpc_streams);
     respond(encode(responses.boxed()), limits, call)
-}
-
-/// Decodes the body of a call with a stream of requests.
-pub(super) fn requests<M: Message + Default + 'static>(body: Body) -> Streaming<M> {
-    let decoder = ProstCodec::<(), M>::default().decoder();
-    Streaming::new_request(decoder, body, None, Some(STREAM_REQUEST_BYTES_MAX))
-}
-
-/// Returns the next request; `None` after the last one.
-pub(super) async fn next_request<M>(requests: &mut Streaming<M>) -> Result<Option<M>, ApiError> {
-    requests.message().await.map_err(|status| match status.code() {
-        Code::Cancelled => ApiError::Canceled,
-        _ => ApiError::Malformed(format!("malformed request: {}", status.message())),
-    })
 }
 
 /// Encodes responses. Each one is encoded only when the connection can take it.

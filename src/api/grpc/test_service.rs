@@ -22,7 +22,7 @@ use tonic_prost::ProstCodec;
 
 use super::{
     call::read_metadata,
-    streams::{encode, next_request, respond, server_stream},
+    streams::{encode, respond, server_stream},
     unary::unary,
 };
 use crate::{
@@ -191,12 +191,20 @@ async fn stream_of_requests<Req: Request, Res: Response>(
     let api = exchange.connection.api();
     let call = meter.start(exchange.arrival);
     let (head, body) = request.into_parts();
-    let (options, _) = read_metadata(&exchange, &head.headers).unwrap();
+    let (options, ..) = read_metadata(&exchange, &head.headers).unwrap();
     exchange.connection.acquire_stream_permit().unwrap();
     let decoder = ProstCodec::<(), Req>::default().decoder();
     let requests = Streaming::new_request(decoder, body, None, Some(STREAM_REQUEST_BYTES_MAX));
     let limits = StreamLimits::new(api.shutting_down.clone(), options.timeout, &api.grpc_streams);
     respond(encode(responses(requests)), limits, call)
+}
+
+/// Returns the next request; `None` after the last one.
+async fn next_request<M>(requests: &mut Streaming<M>) -> Result<Option<M>, ApiError> {
+    requests.message().await.map_err(|status| match status.code() {
+        tonic::Code::Cancelled => ApiError::Canceled,
+        _ => ApiError::Malformed(format!("malformed request: {}", status.message())),
+    })
 }
 
 async fn total_size(

@@ -33,9 +33,9 @@ pub(crate) async fn unary<Req: Request, Res: Response, F: Method<Req, UnaryRespo
 ) -> HttpResponse {
     let (connection, api) = (&exchange.connection, exchange.connection.api());
     let mut call = meter.start(exchange.arrival);
-    let (CallOptions { timeout, .. }, caller) = match read_metadata(&exchange, &headers) {
+    let (CallOptions { timeout, .. }, caller, compression) = match read_metadata(&exchange, &headers) {
         Ok(metadata) => metadata,
-        Err(error) => return fail(call, &error),
+        Err(error) => return fail(call, &error, api),
     };
     let began = call.arrived_at();
     let mut record = api.call_log.begin(call.route(), began);
@@ -47,8 +47,9 @@ pub(crate) async fn unary<Req: Request, Res: Response, F: Method<Req, UnaryRespo
             connection.acquire_stream_permit()?;
             record.set_waits_for_clients();
         }
-        let (request, request_bytes) = message::read::<Req>(api, body, &mut memory).await?;
+        let (request, request_bytes) = message::read::<Req>(api, body, compression, &mut memory).await?;
         record.body_received(request_bytes);
+        request.check_conditions()?;
         record.request_parsed();
         request.describe(&mut record);
         let _call = api.begin_call()?;
@@ -72,7 +73,7 @@ pub(crate) async fn unary<Req: Request, Res: Response, F: Method<Req, UnaryRespo
     record.set_result(answer.as_ref().map(|written| written.response.len()));
     let UnaryResponse { response, stages, memory: _reserved } = match answer {
         Ok(written) => written,
-        Err(error) => return fail(call, &error),
+        Err(error) => return fail(call, &error, api),
     };
     if let Some(stages) = stages {
         let respond = api.metrics.time.now().saturating_sub(stages.applied_at);

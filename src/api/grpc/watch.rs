@@ -6,12 +6,12 @@ use axum::{extract::Request, response::Response};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use tokio_util::sync::CancellationToken;
-use tonic::Streaming;
 
 use super::{
-    call::{fail, read_metadata},
+    call::{fail_stream, read_metadata},
     message,
-    streams::{next_request, requests, respond},
+    requests::Requests,
+    streams::respond,
 };
 use crate::{
     api::{
@@ -47,14 +47,14 @@ pub(crate) async fn watch(meter: Arc<Meter>, exchange: Exchange, request: Reques
         connection.acquire_stream_permit()?;
         Ok(metadata)
     });
-    let (options, caller) = match metadata {
+    let (options, caller, compression) = match metadata {
         Ok(metadata) => metadata,
-        Err(error) => return fail(call, &error),
+        Err(error) => return fail_stream(call, &error),
     };
     let session = api.services.watch.open(caller, options.requires_leader, Some(connection.peer()));
     let responses = Responses {
         session,
-        requests: Some(requests(body)),
+        requests: Some(Requests::new(body, compression)),
         watches_end: api.watches_end.clone(),
         connection,
         memory: None,
@@ -86,7 +86,7 @@ enum Next {
 struct Responses {
     session: WatchSession,
     /// `None` after the client's last request.
-    requests: Option<Streaming<WatchRequest>>,
+    requests: Option<Requests>,
     watches_end: CancellationToken,
     connection: Arc<Connection>,
     /// Memory for the next response, and the size of that response in bytes.
@@ -104,7 +104,7 @@ impl Responses {
             let is_finishing = session.is_finishing();
             let request = async {
                 match requests {
-                    Some(requests) if takes_requests => next_request(requests).await,
+                    Some(requests) if takes_requests => requests.next::<WatchRequest>().await,
                     _ => std::future::pending().await,
                 }
             };
@@ -128,7 +128,7 @@ impl Responses {
                     Next::Response(None) => return Err(self.session.failure().unwrap_or(ApiError::Stopped)),
                 },
                 request = request => match request? {
-                    Some(request) => self.session.handle(request),
+                    Some(request) => self.session.receive(request),
                     None => self.requests = None,
                 },
                 () = watches_end.cancelled(), if !is_finishing => {

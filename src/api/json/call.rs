@@ -7,11 +7,7 @@ use std::{
     time::Duration,
 };
 
-use axum::{
-    body::Body,
-    extract::Request,
-    response::{IntoResponse as _, Response},
-};
+use axum::{body::Body, extract::Request, response::Response};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hyper::{
@@ -27,6 +23,7 @@ use crate::{
         range::{EncodedResponse, RangeBody, StreamResources, range_pieces},
         request::credentials,
         request::options::{self, CallOptions},
+        request::writes,
         responses::StreamLimits,
         rpc::{CallContext, Rpc, TextCall, TextRpc, TextStream},
         server::{
@@ -51,16 +48,19 @@ const STREAM_VALUE_BYTES_MAX: usize = 128 * 1024;
 pub(crate) fn call(rpc: Arc<Rpc>, exchange: Exchange, request: Request) -> BoxFuture<'static, Response> {
     let Exchange { connection, arrival } = exchange;
     let call = rpc.meter.start(arrival);
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let options = match CallOptions::of_json(connection.api(), &headers) {
+    let (Parts { headers, uri, .. }, body) = request.into_parts();
+    let checked = if rpc.can_write { writes::check_head(&headers, uri.query()) } else { Ok(()) };
+    let options = match checked.and_then(|()| CallOptions::of_json(connection.api(), &headers)) {
         Ok(options) => options,
-        Err(error) => return Box::pin(ready(fail(call, error))),
+        Err(error) => return Box::pin(ready(fail(call, &error, connection.api()))),
     };
     let mut caller = credentials::of_request(&headers, connection.certificate_name());
     caller.client_key = connections::share(&connection);
     let incoming = Incoming { connection, headers, body, options, caller };
     match &rpc.call {
-        TextRpc::Unary(method) => Box::pin(unary(Arc::clone(method), rpc.definition.waits_for_clients, incoming, call)),
+        TextRpc::Unary(method) => {
+            Box::pin(unary(Arc::clone(method), (rpc.definition.waits_for_clients, rpc.can_write), incoming, call))
+        }
         TextRpc::ServerStream(method) => Box::pin(server_stream(Arc::clone(method), incoming, call)),
         TextRpc::Watch => Box::pin(watch(incoming, call)),
         TextRpc::KeepAlive => Box::pin(keep_alive(incoming, call)),
@@ -87,7 +87,7 @@ impl Incoming {
 
 fn unary(
     method: Arc<TextCall>,
-    waits_for_clients: bool,
+    (waits_for_clients, can_write): (bool, bool),
     incoming: Incoming,
     mut call: Call,
 ) -> impl Future<Output = Response> {
@@ -95,7 +95,7 @@ fn unary(
     async move {
         let (api, began) = (connection.api(), call.arrived_at());
         if waits_for_clients && let Err(error) = connection.acquire_stream_permit() {
-            return fail(call, error);
+            return fail(call, &error, api);
         }
         let mut record = api.call_log.begin(call.route(), began);
         record.join_trace(&headers);
@@ -121,6 +121,7 @@ fn unary(
                     record: &mut record,
                     memory: &mut memory,
                     is_strict,
+                    can_write,
                     unknown_field: &mut unknown_field,
                 };
                 let answer = method(context, text);
@@ -135,7 +136,7 @@ fn unary(
         record.set_result(answer.as_ref().map(|written| written.response.len()));
         let UnaryResponse { response, stages, memory: _reserved } = match answer {
             Ok(written) => written,
-            Err(error) => return fail(call, error),
+            Err(error) => return fail(call, &error, api),
         };
         if let Some(stages) = stages {
             let respond = api.metrics.time.now().saturating_sub(stages.applied_at);
@@ -209,9 +210,9 @@ pub(crate) async fn within<T, E: From<ApiError>>(
     }
 }
 
-fn fail(mut call: Call, error: ApiError) -> Response {
-    call.complete(reply::status_of(&error), Some(&error));
-    error.into_response()
+fn fail(mut call: Call, error: &ApiError, api: &Api) -> Response {
+    call.complete(reply::status_of(error), Some(error));
+    reply::failure(error, api.advice(error).as_deref())
 }
 
 async fn server_stream(method: Arc<TextStream>, incoming: Incoming, mut call: Call) -> Response {
@@ -241,6 +242,9 @@ async fn watch(incoming: Incoming, mut call: Call) -> Response {
 
 async fn keep_alive(incoming: Incoming, mut call: Call) -> Response {
     let Incoming { connection, body, options, caller, .. } = incoming;
+    if options.timeout == Some(Duration::ZERO) {
+        return streams::refused(&ApiError::DeadlineExceeded, &mut call);
+    }
     if let Err(error) = connection.acquire_stream_permit() {
         return streams::refused(&error, &mut call);
     }

@@ -11,7 +11,7 @@ use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use hyper::{
     HeaderMap, Version,
-    header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, HeaderValue, VARY},
+    header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, ETAG, HeaderValue, VARY},
 };
 
 use super::reply::HoldsMemory;
@@ -98,7 +98,7 @@ pub(crate) async fn compress(
 ) -> Result<Response, ApiError> {
     let (mut head, body) = response.into_parts();
     let plain = body.collect().await.map_err(|error| ApiError::Internal(error.to_string()))?.to_bytes();
-    head.headers.append(VARY, HeaderValue::from_static("accept-encoding"));
+    vary_by_encoding(&mut head.headers);
     let mut holds_memory = head.extensions.remove::<HoldsMemory>().is_some();
     let encoded = match encoding.name() {
         Some(name) => encode_whole(plain.clone(), encoding).await.map(|encoded| (name, encoded)),
@@ -107,6 +107,7 @@ pub(crate) async fn compress(
     let mut body = match encoded {
         Some((name, encoded)) => {
             head.headers.insert(CONTENT_ENCODING, name);
+            weaken_tag(&mut head.headers);
             // axum announced the length of the plain text.
             head.headers.remove(CONTENT_LENGTH);
             // Releases the memory of the plain text before reserving memory for the encoded text.
@@ -121,6 +122,24 @@ pub(crate) async fn compress(
         body = account.take(body.len()).await?.attach_response(body, account);
     }
     Ok(Response::from_parts(head, Body::from(body)))
+}
+
+/// Adds `Vary: accept-encoding`, unless the response has it.
+fn vary_by_encoding(headers: &mut HeaderMap) {
+    let mut names = headers.get_all(VARY).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    if !names.any(|name| name.trim_ascii().eq_ignore_ascii_case(b"accept-encoding")) {
+        headers.append(VARY, HeaderValue::from_static("accept-encoding"));
+    }
+}
+
+/// Makes the `ETag` of a compressed response weak. A strong tag identifies the exact bytes (RFC 9110, section 8.8.3).
+pub(crate) fn weaken_tag(headers: &mut HeaderMap) {
+    if let Some(tag) = headers.get_mut(ETAG)
+        && tag.as_bytes().starts_with(b"\"")
+        && let Ok(weak) = HeaderValue::from_bytes(&[b"W/", tag.as_bytes()].concat())
+    {
+        *tag = weak;
+    }
 }
 
 /// Encodes a whole body. Returns `None` if that fails: the body is then sent uncompressed.

@@ -4,14 +4,16 @@
 //! field's name, skip unknown fields, and treat `null` as unset. They reject duplicate fields, and several members of a
 //! oneof. Writers use the names and the order of the .proto files, and omit fields that are unset or zero.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 
 use super::{
     JsonError,
-    scan::Scanner,
+    scan::{Ignored, Scanner},
     write::{self, Array, Object},
 };
-use crate::{api::messages::Request, error::ApiError};
+use crate::{api::messages::Request, error::ApiError, input};
 
 #[allow(clippy::all, unused_variables, reason = "generated code")]
 mod generated {
@@ -51,18 +53,27 @@ pub(crate) fn read<M: JsonMessage>(text: &[u8]) -> Result<M, ApiError> {
     Ok(read_first(&mut Scanner::new(text))?)
 }
 
-/// Like [`read`], for a request with at most `items_max` list items. Also returns the name of the first unknown field.
+/// Like [`read`], for a request with at most `items_max` list items. Also returns the ignored parts of the text.
 pub(crate) fn read_request<M: Request + JsonMessage>(
     text: &[u8],
     items_max: usize,
-) -> Result<(M, Option<Box<str>>), ApiError> {
-    let mut scanner = Scanner::new(text);
+) -> Result<(M, Vec<Ignored>), ApiError> {
+    let text = as_utf8(text)?;
+    let mut scanner = Scanner::new(&text);
     scanner.items_left = Some(items_max);
     match read_first(&mut scanner) {
-        Ok(request) => Ok((request, scanner.take_unknown_field())),
+        Ok(request) => Ok((request, scanner.into_ignored())),
         Err(_) if scanner.items_left.is_none() => Err(M::too_many_items()),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Converts a text with a byte order mark, or in UTF-16, to plain UTF-8.
+pub(crate) fn as_utf8(text: &[u8]) -> Result<Cow<'_, [u8]>, ApiError> {
+    if text.first() == Some(&b'{') && text.get(1) != Some(&0) {
+        return Ok(Cow::Borrowed(text));
+    }
+    input::text::normalize(text).map_err(|error| ApiError::Malformed(format!("malformed request: {error}")))
 }
 
 fn read_first<M: JsonMessage>(scanner: &mut Scanner<'_>) -> Result<M, JsonError> {

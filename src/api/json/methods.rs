@@ -6,13 +6,15 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, future::BoxFuture};
 
 use super::{
-    mapping::{JsonMessage, Value as _, read, read_request},
+    mapping::{JsonMessage, Value as _, as_utf8, read, read_request},
     messages,
+    scan::Ignored,
 };
 use crate::{
     api::{
         messages::{Request, Response},
         range::{self, EncodedResponse, RangeWriter},
+        request::writes::seems_decisive,
         rpc::{CallContext, TextRpc},
     },
     error::ApiError,
@@ -36,16 +38,37 @@ impl<Req, Out, F> Method<Req, Out> for F where
 }
 
 impl CallContext<'_, '_> {
-    /// Reads the request. An unknown field is an error in strict mode. Otherwise its name is stored for a warning.
+    /// Reads the request. Stores the name of its first unknown field for a warning.
     fn read<M: Request + JsonMessage>(&mut self, text: &[u8]) -> Result<M, ApiError> {
-        let (message, unknown_field) = read_request(text, self.api.limits.items_max)?;
-        match unknown_field {
-            Some(name) if self.is_strict => Err(ApiError::Malformed(format!("unknown field {name:?}"))),
-            name => {
-                *self.unknown_field = name;
-                Ok(message)
-            }
+        let (message, ignored): (M, _) = read_request(text, self.api.limits.items_max)?;
+        if !ignored.is_empty() {
+            self.check_ignored(ignored, message.is_writing_txn())?;
         }
+        message.check_typed_conditions()?;
+        Ok(message)
+    }
+
+    /// Refuses unknown fields in strict mode, and ignored parts that could have restricted a write.
+    #[cold]
+    fn check_ignored(&mut self, ignored: Vec<Ignored>, is_writing_txn: bool) -> Result<(), ApiError> {
+        for part in ignored {
+            let problem = match part {
+                Ignored::Field(name) if self.is_strict => format!("unknown field {name:?}"),
+                Ignored::Field(name) => {
+                    if !(self.can_write && seems_decisive(&name) || is_writing_txn && &*name != "comment") {
+                        self.unknown_field.get_or_insert(name);
+                        continue;
+                    }
+                    format!("unknown field {name:?}: the write would ignore it, so correct or remove it")
+                }
+                _ if !self.can_write => continue,
+                Ignored::EnumName(name) => format!("unknown enum value {name:?}: see /openapi.json for the names"),
+                Ignored::Rest => "malformed request: text follows the JSON object: send one object per call".into(),
+                Ignored::More => "too many unknown fields: remove them".into(),
+            };
+            return Err(ApiError::Malformed(problem));
+        }
+        Ok(())
     }
 }
 
@@ -112,7 +135,8 @@ pub(crate) fn server_stream<Req: Request + JsonMessage, Res: Response + JsonMess
 ) -> TextRpc {
     TextRpc::ServerStream(Arc::new(move |api, caller, text| {
         Box::pin(async move {
-            let responses = method(&api.services, caller, read(text)?).await?;
+            let request = read(&as_utf8(text)?)?;
+            let responses = method(&api.services, caller, request).await?;
             Ok(responses.map(|response| Ok(messages::result(&response?))).boxed())
         })
     }))

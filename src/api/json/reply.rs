@@ -99,8 +99,13 @@ pub(crate) fn whole(status: StatusCode, content_type: HeaderValue, body: Bytes) 
 impl IntoResponse for ApiError {
     /// Returns the response to a call that failed.
     fn into_response(self) -> Response {
-        with_challenge(json(status_of(&self), error_body(&self)), &self)
+        failure(&self, None)
     }
+}
+
+/// Returns the response to a call that failed, with advice about a limit.
+pub(crate) fn failure(error: &ApiError, advice: Option<&str>) -> Response {
+    with_challenge(json(status_of(error), advised_error_body(error, advice)), error)
 }
 
 /// Returns the response to a streaming call that failed before its first message.
@@ -130,12 +135,20 @@ pub(crate) fn status_of(error: &ApiError) -> StatusCode {
 
 /// Returns the response body for an error.
 pub(crate) fn error_body(error: &ApiError) -> Vec<u8> {
+    advised_error_body(error, None)
+}
+
+/// Returns the response body for an error, with advice about a limit.
+pub(crate) fn advised_error_body(error: &ApiError, advice: Option<&str>) -> Vec<u8> {
     let text = error.to_string();
     let mut body = Vec::with_capacity(64 + 2 * text.len());
     let mut object = write::Object::begin(&mut body);
     object.string("error", &text);
     write::number(object.name("code"), error.code().number());
     object.string("message", &text);
+    if let Some(advice) = advice {
+        object.string("advice", advice);
+    }
     if let ApiError::PageExpired { compact_revision } = error {
         object.value("compact_revision", compact_revision);
     }
@@ -145,6 +158,11 @@ pub(crate) fn error_body(error: &ApiError) -> Vec<u8> {
 
 /// Appends the last message of a stream that failed, without a newline.
 pub(crate) fn write_stream_error(out: &mut Vec<u8>, error: &ApiError) {
+    write_advised_stream_error(out, error, None);
+}
+
+/// Like [`write_stream_error`], with advice about a limit.
+pub(crate) fn write_advised_stream_error(out: &mut Vec<u8>, error: &ApiError, advice: Option<&str>) {
     let code = error.code();
     let mut outer = write::Object::begin(out);
     let mut object = write::Object::begin(outer.name("error"));
@@ -153,6 +171,9 @@ pub(crate) fn write_stream_error(out: &mut Vec<u8>, error: &ApiError) {
     object.string("message", &error.to_string());
     write::string(object.name("http_status"), code.http_status_text());
     write::number(object.name("code"), code.number());
+    if let Some(advice) = advice {
+        object.string("advice", advice);
+    }
     object.end();
     outer.end();
 }

@@ -21,13 +21,22 @@ pub(crate) struct Requests {
     /// `None` after the end of the body.
     body: Option<Body>,
     splitter: Splitter,
+    /// Beginning of the body, until it is converted to UTF-8.
+    beginning: Option<Vec<u8>>,
+    text_bytes_max: usize,
     received: IntCounter,
 }
 
 impl Requests {
     /// Reads values of up to `text_bytes_max` bytes from `body`. `received` counts the bytes of the body.
     pub(crate) fn new(body: Body, text_bytes_max: usize, received: IntCounter) -> Requests {
-        Requests { body: Some(body), splitter: Splitter::new(text_bytes_max), received }
+        Requests {
+            body: Some(body),
+            splitter: Splitter::new(text_bytes_max),
+            beginning: Some(Vec::new()),
+            text_bytes_max,
+            received,
+        }
     }
 
     /// Returns true if the client has announced the length of the body. Such a client sends the body without waiting
@@ -38,16 +47,24 @@ impl Requests {
 
     /// Returns the next request, or `None` after the last one. Cancel safe.
     pub(crate) async fn next<M: JsonMessage>(&mut self) -> Result<Option<M>, ApiError> {
+        self.next_or_bad().await?.transpose()
+    }
+
+    /// Returns the next request or the reason why it is unreadable; `None` after the last one. Cancel safe.
+    ///
+    /// # Errors
+    /// The stream is broken.
+    pub(crate) async fn next_or_bad<M: JsonMessage>(&mut self) -> Result<Option<Result<M, ApiError>>, ApiError> {
         loop {
-            if let Some(text) = self.splitter.next_value(self.body.is_none())? {
-                return mapping::read(text).map(Some);
+            if let Some(text) = self.splitter.next_value(self.body.is_none()).transpose() {
+                return Ok(Some(text.and_then(mapping::read)));
             }
             let Some(body) = self.body.as_mut() else { return Ok(None) };
             match body.frame().await {
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {
                         self.received.inc_by(data.len() as u64);
-                        self.splitter.push(&data);
+                        self.push(&data)?;
                     }
                 }
                 Some(Err(error)) => {
@@ -57,5 +74,21 @@ impl Requests {
                 None => self.body = None,
             }
         }
+    }
+
+    /// Passes a piece to the splitter. A file with a byte order mark is collected first, and converted as a whole.
+    fn push(&mut self, piece: &[u8]) -> Result<(), ApiError> {
+        let Some(mut text) = self.beginning.take() else {
+            self.splitter.push(piece);
+            return Ok(());
+        };
+        text.extend_from_slice(piece);
+        let has_more = self.body.as_ref().and_then(|body| body.size_hint().exact()).is_some_and(|bytes| bytes > 0);
+        if text.first().is_none_or(|first| !first.is_ascii() && has_more && text.len() <= self.text_bytes_max) {
+            self.beginning = Some(text);
+        } else {
+            self.splitter.push(&mapping::as_utf8(&text)?);
+        }
+        Ok(())
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{
     JsonError,
-    scan::{Kind, Scanner, number_length},
+    scan::{Ignored, Kind, Scanner, number_length},
 };
 
 /// If a malformed text has at most this many bytes, the error suggests its base64 encoding.
@@ -47,7 +47,14 @@ impl Scanner<'_> {
     pub(crate) fn enumeration(&mut self, number_of: impl Fn(&str) -> Option<i32>) -> Result<Option<i32>, JsonError> {
         let start = self.offset();
         match self.peek()? {
-            Kind::String => Ok(number_of(&self.string()?)),
+            Kind::String => {
+                let name = self.string()?;
+                let number = number_of(&name);
+                if number.is_none() {
+                    self.ignore(Ignored::EnumName, &name);
+                }
+                Ok(number)
+            }
             Kind::Number => self.integer("enum").map(Some),
             _ => Err(self.error_at(start, "expected an enum's name or number")),
         }

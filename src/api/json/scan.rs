@@ -11,6 +11,9 @@ use super::{DEPTH_MAX_LEVELS, JsonError};
 /// Maximum number of characters that are kept from the name of an unknown field.
 const FIELD_NAME_CHARS_MAX: usize = 100;
 
+/// Maximum number of ignored parts that are recorded.
+const IGNORED_MAX: usize = 16;
+
 /// The kind of a JSON value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -49,13 +52,27 @@ pub(crate) struct Scanner<'a> {
     depth_left: u32,
     /// Number of list items that may still be read; `None` once the limit is exceeded.
     pub(super) items_left: Option<usize>,
-    unknown_field: Option<Box<str>>,
+    /// Parts of the text that had no effect on the message, without duplicates.
+    ignored: Vec<Ignored>,
+}
+
+/// A part of a JSON text that has no effect on the message.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Ignored {
+    /// Name of an unknown field, shortened if it is long.
+    Field(Box<str>),
+    /// Unknown name of an enum value, shortened if it is long.
+    EnumName(Box<str>),
+    /// Text after the message.
+    Rest,
+    /// More parts than are recorded.
+    More,
 }
 
 impl<'a> Scanner<'a> {
     /// Starts at the beginning of `text`.
     pub(crate) fn new(text: &'a [u8]) -> Self {
-        Self { text, at: 0, depth_left: DEPTH_MAX_LEVELS, items_left: Some(usize::MAX), unknown_field: None }
+        Self { text, at: 0, depth_left: DEPTH_MAX_LEVELS, items_left: Some(usize::MAX), ignored: Vec::new() }
     }
 
     /// Returns an error at the current position.
@@ -206,13 +223,28 @@ impl<'a> Scanner<'a> {
 
     /// Discards the value of a field that the message does not have.
     pub(crate) fn skip_field(&mut self, name: &str) -> Result<(), JsonError> {
-        self.unknown_field.get_or_insert_with(|| name.chars().take(FIELD_NAME_CHARS_MAX).collect());
+        self.ignore(Ignored::Field, name);
         self.skip_value()
     }
 
-    /// Returns the name of the first unknown field, shortened if it is long.
-    pub(crate) fn take_unknown_field(&mut self) -> Option<Box<str>> {
-        self.unknown_field.take()
+    /// Records an unknown name.
+    #[cold]
+    pub(super) fn ignore(&mut self, kind: fn(Box<str>) -> Ignored, name: &str) {
+        if self.ignored.len() > IGNORED_MAX {
+            return;
+        }
+        let part = kind(name.chars().take(FIELD_NAME_CHARS_MAX).collect());
+        if !self.ignored.contains(&part) {
+            self.ignored.push(if self.ignored.len() < IGNORED_MAX { part } else { Ignored::More });
+        }
+    }
+
+    /// Returns the parts of the text that had no effect on the message that was read.
+    pub(crate) fn into_ignored(mut self) -> Vec<Ignored> {
+        if !self.at_end() {
+            self.ignored.push(Ignored::Rest);
+        }
+        self.ignored
     }
 
     /// Reads any value and discards it. The value must be well-formed.

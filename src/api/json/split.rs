@@ -16,13 +16,24 @@ pub(crate) struct Splitter {
     depth: usize,
     in_string: bool,
     escaped: bool,
+    /// True while the rest of a value that is too large is discarded.
+    is_skipping: bool,
     value_bytes_max: usize,
 }
 
 impl Splitter {
     /// Refuses values longer than `value_bytes_max` bytes.
     pub(crate) fn new(value_bytes_max: usize) -> Self {
-        Self { buffer: Vec::new(), start: 0, next: 0, depth: 0, in_string: false, escaped: false, value_bytes_max }
+        Self {
+            buffer: Vec::new(),
+            start: 0,
+            next: 0,
+            depth: 0,
+            in_string: false,
+            escaped: false,
+            is_skipping: false,
+            value_bytes_max,
+        }
     }
 
     /// Splits a message, which can contain several values.
@@ -41,8 +52,40 @@ impl Splitter {
     }
 
     /// Returns the next value if it is complete. If `ended` is set, no more bytes will follow, so the remaining bytes
-    /// form the last value.
+    /// form the last value. A value that is too large causes one error, and is then skipped.
     pub(crate) fn next_value(&mut self, ended: bool) -> Result<Option<&[u8]>, ApiError> {
+        let mut end = self.find_end(ended);
+        if self.is_skipping {
+            self.skip(end);
+            if self.is_skipping {
+                return Ok(None);
+            }
+            end = self.find_end(ended);
+        }
+        if end.unwrap_or(self.next) - self.start > self.value_bytes_max {
+            let received = u64::try_from(end.unwrap_or(self.next) - self.start).unwrap_or(u64::MAX);
+            let max = u64::try_from(self.value_bytes_max).unwrap_or(u64::MAX);
+            self.skip(end);
+            return Err(ApiError::MessageTooLarge { received, max });
+        }
+        let Some(end) = end else { return Ok(None) };
+        let value = self.start..end;
+        self.skip(Some(end));
+        Ok(self.buffer.get(value))
+    }
+
+    /// Discards the current value up to its `end`, or as far as it has arrived.
+    fn skip(&mut self, end: Option<usize>) {
+        self.is_skipping = end.is_none();
+        // One byte of an unfinished value stays, because `start == next` means that no value has begun.
+        self.start = end.unwrap_or(self.next.saturating_sub(1));
+        if end.is_some() {
+            (self.depth, self.in_string, self.escaped) = (0, false, false);
+        }
+    }
+
+    /// Returns the end of the current value if it has arrived.
+    fn find_end(&mut self, ended: bool) -> Option<usize> {
         let mut end = None;
         while let Some(byte) = self.buffer.get(self.next).copied() {
             if self.starts_anew(byte) {
@@ -58,16 +101,7 @@ impl Splitter {
         if end.is_none() && ended && self.start < self.next {
             end = Some(self.next);
         }
-        if end.unwrap_or(self.next) - self.start > self.value_bytes_max {
-            let received = u64::try_from(self.buffer.len() - self.start).unwrap_or(u64::MAX);
-            let max = u64::try_from(self.value_bytes_max).unwrap_or(u64::MAX);
-            return Err(ApiError::MessageTooLarge { received, max });
-        }
-        let Some(end) = end else { return Ok(None) };
-        let value = self.start..end;
-        self.start = end;
-        (self.depth, self.in_string, self.escaped) = (0, false, false);
-        Ok(self.buffer.get(value))
+        end
     }
 
     /// Returns true if `byte` ends the current scalar and is not part of it. Also skips white space before a value.

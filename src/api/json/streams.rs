@@ -84,11 +84,8 @@ pub(crate) async fn watch(
     timeout: Option<Duration>,
     mut call: Call,
 ) -> Response {
-    match announced_request(&mut requests).await {
-        Ok(Some(WatchRequest { request_union: None })) => return refused(&no_create_request(), &mut call),
-        Ok(Some(request)) => session.handle(request),
-        Ok(None) => {}
-        Err(error) => return refused(&error, &mut call),
+    if let Err(error) = begin_watches(&mut session, &mut requests).await {
+        return refused(&error, &mut call);
     }
     call.count_response(StatusCode::OK);
     // This token is never cancelled: on shutdown, the session ends once it has delivered all events.
@@ -105,6 +102,25 @@ pub(crate) async fn watch(
         });
         Some((line, (stream, limits, call)))
     }))
+}
+
+/// Passes the first request of a body with an announced length to the session. An unreadable request sets the HTTP
+/// status, unless a valid one follows it.
+async fn begin_watches(session: &mut WatchSession, requests: &mut Requests) -> Result<(), ApiError> {
+    match announced_request(requests).await {
+        Ok(Some(WatchRequest { request_union: None })) => return Err(no_create_request()),
+        Ok(Some(request)) => session.receive(Ok(request)),
+        Ok(None) => {}
+        Err(ApiError::DeadlineExceeded) => return Err(ApiError::DeadlineExceeded),
+        Err(error) => {
+            let Ok(Some(next @ WatchRequest { request_union: Some(_) })) = announced_request(requests).await else {
+                return Err(error);
+            };
+            session.receive(Err(error));
+            session.receive(Ok(next));
+        }
+    }
+    Ok(())
 }
 
 fn no_create_request() -> ApiError {
@@ -155,13 +171,13 @@ impl WatchStream {
             let is_finishing = session.is_finishing();
             let request = async {
                 match requests {
-                    Some(requests) if takes_requests => requests.next::<WatchRequest>().await,
+                    Some(requests) if takes_requests => requests.next_or_bad::<WatchRequest>().await,
                     _ => std::future::pending().await,
                 }
             };
             tokio::select! {
                 request = request => match request? {
-                    Some(request) => self.session.handle(request),
+                    Some(request) => self.session.receive(request),
                     None => self.requests = None,
                 },
                 output = poll_fn(|context| session.poll_next(context)) => {

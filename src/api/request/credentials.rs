@@ -56,8 +56,13 @@ pub(crate) fn of_socket(headers: &HeaderMap, certificate_name: Option<&str>) -> 
 }
 
 fn caller(token: Option<&str>, certificate_name: Option<&str>) -> Caller {
-    let token = token.map(|token| token.strip_prefix(BEARER_PREFIX).unwrap_or(token).trim().to_owned());
+    let token = token.map(|token| without_scheme(token, BEARER_PREFIX).unwrap_or(token).trim().to_owned());
     Caller::new(token, certificate_name.map(str::to_owned))
+}
+
+/// Returns the text after `prefix`, which is the name of a scheme and a space. Letter case is ignored.
+pub(crate) fn without_scheme<'t>(text: &'t str, prefix: &str) -> Option<&'t str> {
+    text.split_at_checked(prefix.len()).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(prefix)).map(|(_, rest)| rest)
 }
 
 fn token_cookie(headers: &HeaderMap) -> Option<&str> {
@@ -72,7 +77,7 @@ fn token_cookie(headers: &HeaderMap) -> Option<&str> {
 fn token_protocol(headers: &HeaderMap) -> Option<&str> {
     let lists = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|value| value.to_str().ok());
     let mut protocols = lists.flat_map(|list| list.split(',')).map(str::trim);
-    protocols.find(|protocol| *protocol == TOKEN_PROTOCOL)?;
+    protocols.find(|protocol| protocol.eq_ignore_ascii_case(TOKEN_PROTOCOL))?;
     protocols.next()
 }
 
@@ -111,7 +116,9 @@ mod tests {
     #[test]
     fn reads_tokens_of_requests() {
         type Row = (&'static [(&'static str, &'static str)], Option<&'static str>);
-        let table: [Row; 11] = [
+        let table: [Row; 13] = [
+            (&[("authorization", "bearer abc.5")], Some("abc.5")),
+            (&[("authorization", "BEARER  abc.5")], Some("abc.5")),
             (&[], None),
             (&[("authorization", "abc.5")], Some("abc.5")),
             (&[("authorization", "Bearer abc.5")], Some("abc.5")),
@@ -133,7 +140,8 @@ mod tests {
     #[test]
     fn reads_tokens_of_websockets() {
         type Row = (&'static [(&'static str, &'static str)], Option<&'static str>);
-        let table: [Row; 12] = [
+        let table: [Row; 13] = [
+            (&[("sec-websocket-protocol", "bearer, abc.5")], Some("abc.5")),
             (&[], None),
             (&[("sec-websocket-protocol", "Bearer, abc.5")], Some("abc.5")),
             (&[("sec-websocket-protocol", "Bearer,abc.5")], Some("abc.5")),

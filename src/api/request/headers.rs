@@ -6,6 +6,6 @@
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 
 /// Returns the first value of a header.
-pub(super) fn find<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h HeaderValue> {
+pub(crate) fn find<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h HeaderValue> {
     headers.keys().find(|other| *other == name).and_then(|name| headers.get(name))
 }

@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     api::server::budget::{Memory, SMALL_BYTES_MAX},
+    apply::validate::TXN_DEPTH_MAX,
     error::ApiError,
 };
 
@@ -35,6 +36,10 @@ const ITEMS_MIN: usize = 1024;
 /// Limits on requests.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
+    /// Value of `--max-request-bytes`.
+    request_bytes_max: usize,
+    /// Value of `--max-txn-ops`.
+    txn_ops_max: usize,
     /// Largest encoded message, in bytes.
     pub(crate) message_bytes_max: usize,
     /// Largest JSON text, in bytes.
@@ -49,7 +54,24 @@ impl Limits {
         let message_bytes_max = request_bytes_max.saturating_add(MESSAGE_OVERHEAD_BYTES);
         let text_bytes_max = (message_bytes_max / 3).saturating_mul(4).saturating_add(TEXT_OVERHEAD_BYTES);
         let items_max = txn_ops_max.saturating_mul(LISTS_PER_TXN).max(ITEMS_MIN);
-        Limits { message_bytes_max, text_bytes_max, items_max }
+        Limits { request_bytes_max, txn_ops_max, message_bytes_max, text_bytes_max, items_max }
+    }
+
+    /// Returns the limit and the flag behind an error whose text, which is etcd's, names neither.
+    pub(crate) fn advice(&self, error: &ApiError) -> Option<String> {
+        match error {
+            ApiError::MessageTooLarge { max, .. } if *max < self.message_bytes_max as u64 => None,
+            ApiError::RequestTooLarge | ApiError::MessageTooLarge { .. } => Some(format!(
+                "a request may have {} bytes (--max-request-bytes): send less data, or raise the limit",
+                self.request_bytes_max
+            )),
+            ApiError::TooManyOps => Some(format!(
+                "a txn may have {} conditions or operations, with all nested ones (--max-txn-ops), and {TXN_DEPTH_MAX} levels: \
+                 split it, or raise the limit",
+                self.txn_ops_max
+            )),
+            _ => None,
+        }
     }
 
     /// Returns an error if the encoded message is too large. A message is never larger than its text, so small texts

@@ -2,9 +2,10 @@
 
 pub(crate) mod access;
 pub(crate) mod credentials;
-mod headers;
+pub(crate) mod headers;
 pub(crate) mod limits;
 pub(crate) mod login;
 pub(crate) mod options;
 pub(crate) mod path;
 pub(crate) mod spelling;
+pub(crate) mod writes;

@@ -38,9 +38,14 @@ impl CallOptions {
     /// Reads the options of a gRPC request.
     ///
     /// # Errors
-    /// Returns an error if the timeout is malformed, or if the client requires a leader and there is none.
+    /// Returns an error if the timeout is malformed or 0, or if the client requires a leader and there is none.
     pub(crate) fn of_grpc(api: &Api, headers: &HeaderMap) -> Result<CallOptions, ApiError> {
-        CallOptions::read(api, headers, &LEADER_METADATA)
+        let options = CallOptions::read(api, headers, &LEADER_METADATA)?;
+        // Only etcd's JSON gateway treats 0 and an empty value as no deadline.
+        if options.timeout.map_or_else(|| find(headers, &TIMEOUT_HEADER).is_some(), |timeout| timeout.is_zero()) {
+            return Err(ApiError::DeadlineExceeded);
+        }
+        Ok(options)
     }
 
     fn read(api: &Api, headers: &HeaderMap, leader_header: &HeaderName) -> Result<CallOptions, ApiError> {
@@ -54,7 +59,7 @@ impl CallOptions {
 
 /// Returns true if the client prefers an error to an ignored field (`Prefer: handling=strict`).
 pub(crate) fn prefers_strict(headers: &HeaderMap) -> bool {
-    preferences(headers).any(|preference| preference == "handling=strict")
+    preferences(headers).any(|preference| preference.eq_ignore_ascii_case("handling=strict"))
 }
 
 /// Returns the preferences in the header `Prefer`.

@@ -15,10 +15,10 @@ use tokio::{net::TcpStream, task::JoinHandle};
 use super::harness::Member;
 use crate::{disk::sim::Call, proto::etcdserverpb::PutRequest};
 
-type Sender = SendRequest<Full<Bytes>>;
+pub(super) type Sender = SendRequest<Full<Bytes>>;
 
 /// Returns a sender of requests, and the task that runs its connection.
-async fn connect(member: &Member) -> (Sender, JoinHandle<hyper::Result<()>>) {
+pub(super) async fn connect(member: &Member) -> (Sender, JoinHandle<hyper::Result<()>>) {
     let stream = TokioIo::new(TcpStream::connect(member.address).await.unwrap());
     let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
     (sender, tokio::spawn(connection))

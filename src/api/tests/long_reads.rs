@@ -54,6 +54,7 @@ fn long_reads_do_not_delay_short_ones() {
                 let (call_log, account) = (CallLog::default(), account(1 << 30));
                 let mut record = call_log.begin("/", Instant::now());
                 let context = CallContext {
+                    can_write: false,
                     api,
                     caller: &Caller::default(),
                     record: &mut record,

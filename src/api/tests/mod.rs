@@ -4,6 +4,8 @@
 
 mod auth;
 mod console;
+mod decisions;
+mod grpc;
 mod harness;
 mod http2;
 mod interop;
@@ -12,6 +14,7 @@ mod long_reads;
 mod meter;
 mod metrics_port;
 pub(crate) mod openapi;
+mod overload;
 mod pipeline;
 mod plain;
 mod plain_keys;

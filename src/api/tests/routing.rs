@@ -220,12 +220,12 @@ async fn requires_a_host_header() {
 async fn errors_help_with_typing_mistakes() {
     let member = Member::start().await;
     let client = &mut member.connect().await;
-    let put = r#"{"key":"Zm9v","valeu":"YmFy"}"#;
+    let put = r#"{"key":"Zm9v","note":"YmFy"}"#;
     let ignored = client.request("POST", "/v3/kv/put", "", put).await;
-    assert_eq!((ignored.status, header(&ignored.head, "warning")), (200, Some("299 - \"unknown field valeu\"")));
+    assert_eq!((ignored.status, header(&ignored.head, "warning")), (200, Some("299 - \"unknown field note\"")));
     assert_eq!(header(&member.post("/v3/kv/put", r#"{"key":"Zm9v"}"#).await.head, "warning"), None);
     for (method, path, headers, body, status, text) in [
-        ("POST", "/v3/kv/put", "Prefer: handling=strict\r\n", put, 400, "unknown field \\\"valeu\\\""),
+        ("POST", "/v3/kv/put", "Prefer: handling=strict\r\n", put, 400, "unknown field \\\"note\\\""),
         ("POST", "/v3/kv/put", "", r#"{"key":"hello"}"#, 400, "did you mean \\\"aGVsbG8=\\\"?"),
         ("GET", "/v3/kv/range", "", "", 501, "use POST"),
         ("POST", "/v3/kv/get", "", "{}", 404, "did you mean /v3/kv/put?"),

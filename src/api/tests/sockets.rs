@@ -16,15 +16,15 @@ use tokio_tungstenite::{
 
 use super::harness::Member;
 
-struct Socket(WebSocketStream<TcpStream>);
+pub(super) struct Socket(WebSocketStream<TcpStream>);
 
 impl Socket {
-    async fn open(member: &Member, path: &str) -> Socket {
+    pub(super) async fn open(member: &Member, path: &str) -> Socket {
         let stream = TcpStream::connect(member.address).await.unwrap();
         Socket(client_async(format!("ws://{}{path}", member.address), stream).await.unwrap().0)
     }
 
-    async fn send(&mut self, text: &str) {
+    pub(super) async fn send(&mut self, text: &str) {
         self.0.send(Message::text(text)).await.unwrap();
     }
 
@@ -32,7 +32,7 @@ impl Socket {
         tokio::time::timeout(Duration::from_secs(20), self.0.next()).await.unwrap().unwrap().unwrap()
     }
 
-    async fn text(&mut self) -> String {
+    pub(super) async fn text(&mut self) -> String {
         match self.message().await {
             Message::Text(text) => text.as_str().to_owned(),
             other => panic!("not a text message: {other:?}"),
@@ -45,7 +45,7 @@ impl Socket {
         serde_json::from_str::<Value>(&text).unwrap()["result"].take()
     }
 
-    async fn closed(&mut self) -> (CloseCode, String) {
+    pub(super) async fn closed(&mut self) -> (CloseCode, String) {
         match self.message().await {
             Message::Close(Some(frame)) => (frame.code, frame.reason.as_str().to_owned()),
             other => panic!("not a close frame: {other:?}"),
@@ -120,12 +120,28 @@ async fn responds_to_close_frames_on_every_path() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn closes_the_socket_after_a_malformed_message() {
+async fn a_malformed_message_does_not_end_the_other_watches() {
     let member = Member::start().await;
+    let mut socket = Socket::open(&member, "/v3/watch").await;
+    socket.send("\u{feff}{\"create_request\":{\"key\":\"YQ==\"}}").await;
+    assert_eq!(socket.result().await["canceled"], Value::Null);
     for malformed in ["{\"create_request\":", "}", "{\"create_request\":7}", "[]"] {
-        let mut socket = Socket::open(&member, "/v3/watch").await;
-        socket.send(r#"{"create_request":{"key":"YQ=="}}"#).await;
-        assert_eq!(socket.result().await["created"], true);
+        socket.send(malformed).await;
+        let refusal = socket.result().await;
+        assert_eq!((&refusal["watch_id"], &refusal["canceled"]), (&json!("-1"), &json!(true)), "{refusal}");
+        assert!(refusal["cancel_reason"].as_str().unwrap().contains("malformed request: "), "{refusal}");
+    }
+    member.post("/v3/kv/put", r#"{"key":"YQ=="}"#).await;
+    assert_eq!(socket.result().await["events"][0]["kv"]["key"], "YQ==");
+    drop(socket);
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn closes_a_socket_for_renewals_after_a_malformed_message() {
+    let member = Member::start().await;
+    for malformed in ["{\"ID\":", "}", "{\"ID\":[]}", "[]"] {
+        let mut socket = Socket::open(&member, "/v3/lease/keepalive").await;
         socket.send(malformed).await;
         let error: Value = serde_json::from_str(&socket.text().await).unwrap();
         assert_eq!((&error["error"]["code"], &error["error"]["http_code"]), (&json!(3), &json!(400)), "{error}");
@@ -142,7 +158,7 @@ async fn closes_the_socket_after_a_malformed_message() {
 async fn refuses_large_messages_with_a_reason() {
     let member = Member::start().await;
     let limit = crate::api::request::limits::Limits::new(super::harness::REQUEST_BYTES_MAX, 128).text_bytes_max;
-    let mut socket = Socket::open(&member, "/v3/watch").await;
+    let mut socket = Socket::open(&member, "/v3/lease/keepalive").await;
     socket.send(&format!("\"{}\"", "x".repeat(limit))).await;
     assert!(socket.text().await.contains("received message larger than max"));
     assert_eq!(socket.closed().await.0, CloseCode::Size);

@@ -98,18 +98,28 @@ async fn sends_each_line_in_its_own_chunk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ends_the_stream_with_an_error_after_a_malformed_request() {
+async fn a_bad_request_does_not_end_the_other_watches() {
     let member = Member::start().await;
     let mut client = open_chunked(&member).await;
     send_chunk(&mut client, r#"{"create_request":{"key":"YQ=="}}"#).await;
     client.head().await;
     client.chunk().await.unwrap();
-    send_chunk(&mut client, r#"{"create_request":{"key":7}}"#).await;
-    let error = client.chunk().await.unwrap();
-    assert!(error.starts_with(r#"{"error":{"grpc_code":3,"http_code":400,"message":"malformed request: "#), "{error}");
-    assert!(error.ends_with("\"http_status\":\"Bad Request\",\"code\":3}}\n"), "{error}");
-    assert_eq!(client.chunk().await, None);
+    let large = format!(r#"{{"create_request":{{"key":"{}"}}}}"#, "A".repeat(300_000));
+    for (bad, reason) in [(r#"{"create_request":{"key":7}}"#, "malformed request: "), (&large, "vs. 131072")] {
+        send_chunk(&mut client, bad).await;
+        let refusal = client.chunk().await.unwrap();
+        assert!(refusal.contains(r#""watch_id":"-1","created":true,"canceled":true"#), "{refusal}");
+        assert!(refusal.contains(reason), "{refusal}");
+    }
+    send_chunk(&mut client, r#"{"create_request":{"key":"Yg==","watch_id":7}}"#).await;
+    assert!(client.chunk().await.unwrap().contains(r#""watch_id":"7","created":true}"#));
+    member.post("/v3/kv/put", r#"{"key":"YQ=="}"#).await;
+    assert!(client.chunk().await.unwrap().contains(r#""events":[{"kv":{"key":"YQ==""#));
+    drop(client);
     member.no_watch_streams().await;
+    for body in [r#"{"create_request":[]}{"create_request":{}}"#, "\u{feff}{\"create_request\":{}}\r\n"] {
+        assert_eq!(member.status_of("/v3/watch", body).await, 200, "{body}");
+    }
     // An error that is found before the response begins sets the HTTP status.
     let refused = member.post("/v3/watch", r#"{"create_request":[]}"#).await;
     assert_eq!(refused.status, 400);

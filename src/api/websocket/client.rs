@@ -1,6 +1,6 @@
 //! The server's side of a WebSocket connection: messages, pings, and the closing handshake.
 
-use std::time::Duration;
+use std::{io::ErrorKind, time::Duration};
 
 use bytes::{Buf as _, Bytes};
 use hyper::upgrade::Upgraded;
@@ -52,6 +52,7 @@ impl From<Error> for End {
     /// Most clients disconnect without a close frame, so a missing close frame is not a protocol error.
     fn from(error: Error) -> End {
         match error {
+            Error::Io(error) if error.kind() == ErrorKind::OutOfMemory => End::Failed(ApiError::TooManyRequests),
             Error::Io(_)
             | Error::ConnectionClosed
             | Error::AlreadyClosed

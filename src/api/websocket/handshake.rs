@@ -24,7 +24,7 @@ const WEBSOCKET: &str = "websocket";
 #[derive(Debug)]
 pub(crate) struct Handshake {
     key: Option<HeaderValue>,
-    protocol: Option<&'static str>,
+    protocol: Option<HeaderValue>,
     on_upgrade: OnUpgrade,
 }
 
@@ -57,7 +57,9 @@ impl Handshake {
         if headers.get(SEC_WEBSOCKET_VERSION).is_none_or(|version| version != VERSION) {
             return refused("its `Sec-WebSocket-Version` is not 13");
         }
-        let protocol = names(headers, SEC_WEBSOCKET_PROTOCOL, protocol).then_some(protocol);
+        // Clients require the spelling that they have offered.
+        let protocol =
+            find(headers, SEC_WEBSOCKET_PROTOCOL, protocol).and_then(|word| HeaderValue::from_bytes(word).ok());
         match parts.extensions.remove::<OnUpgrade>() {
             Some(on_upgrade) => Ok(Handshake { key, protocol, on_upgrade }),
             None => refused("its connection cannot be upgraded"),
@@ -75,7 +77,7 @@ impl Handshake {
             reply.headers_mut().insert(SEC_WEBSOCKET_ACCEPT, accept.expect("base64 is valid in a header"));
         }
         if let Some(protocol) = self.protocol {
-            reply.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
+            reply.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, protocol);
         }
         (reply, self.on_upgrade)
     }
@@ -83,8 +85,13 @@ impl Handshake {
 
 /// Returns true if a comma-separated header contains a word, ignoring case.
 fn names(headers: &HeaderMap, header: impl AsHeaderName, word: &str) -> bool {
+    find(headers, header, word).is_some()
+}
+
+/// Returns a word of a comma-separated header as the client has spelled it.
+fn find<'h>(headers: &'h HeaderMap, header: impl AsHeaderName, word: &str) -> Option<&'h [u8]> {
     let words = headers.get_all(header).into_iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    words.map(<[u8]>::trim_ascii).any(|found| found.eq_ignore_ascii_case(word.as_bytes()))
+    words.map(<[u8]>::trim_ascii).find(|found| found.eq_ignore_ascii_case(word.as_bytes()))
 }
 
 #[cfg(test)]

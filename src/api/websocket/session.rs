@@ -1,7 +1,7 @@
 //! RPCs over a WebSocket. The client sends JSON values in messages, and each response is one text message without a
 //! newline.
 //!
-//! Unlike etcd, the server reports why a socket ends: after a malformed message or at shutdown it sends an error
+//! Unlike etcd, the server reports why a socket ends: after an error or at shutdown it sends an error
 //! message and a close frame with the reason. Pings detect clients that are gone. Responses are encoded only when the
 //! socket can take them, so a slow client delays only its own session.
 
@@ -26,16 +26,20 @@ use super::{
 use crate::{
     api::{
         exchange::Exchange,
-        json::{mapping, messages, reply, split::Splitter},
+        json::{call::within, mapping, messages, reply, split::Splitter},
         range::RangeBody,
-        request::{credentials, options::CallOptions},
+        request::{
+            credentials,
+            options::{self, CallOptions},
+            writes,
+        },
         rpc::{CallContext, Rpc, TextCall, TextRpc, TextStream},
         server::{budget::Memory, connections::Connection, disconnect::Disconnect},
         state::Api,
         telemetry::meter::Call,
     },
     error::{ApiError, Code},
-    service::{Caller, UnaryResponse, WatchSession},
+    service::{Caller, UnaryResponse, WatchSession, is_member_full},
 };
 
 /// Maximum number of requests from one message that are handled before the session does other work.
@@ -47,6 +51,8 @@ struct Session {
     rpc: Option<Arc<Rpc>>,
     caller: Caller,
     options: CallOptions,
+    /// True if unknown fields are refused.
+    is_strict: bool,
 }
 
 /// Responds to an upgrade request, and serves the socket in a new task.
@@ -56,6 +62,9 @@ pub(crate) async fn upgrade(rpc: Option<Arc<Rpc>>, exchange: Exchange, request: 
     let mut call = rpc.as_ref().map_or(&api.other_requests, |rpc| &rpc.meter).start(arrival);
     let (mut head, _) = request.into_parts();
     let accepted = Handshake::of(&mut head, credentials::TOKEN_PROTOCOL).and_then(|handshake| {
+        if rpc.as_ref().is_some_and(|rpc| rpc.can_write) {
+            writes::check_head(&head.headers, head.uri.query())?;
+        }
         let options = CallOptions::of_json(api, &head.headers)?;
         connection.acquire_stream_permit()?;
         Ok((handshake, options))
@@ -70,7 +79,8 @@ pub(crate) async fn upgrade(rpc: Option<Arc<Rpc>>, exchange: Exchange, request: 
     };
     call.count_response(StatusCode::SWITCHING_PROTOCOLS);
     let caller = credentials::of_socket(&head.headers, connection.certificate_name());
-    let session = Session { rpc, caller, options };
+    let is_strict = api.access.strict_json || options::prefers_strict(&head.headers);
+    let session = Session { rpc, caller, options, is_strict };
     let task = api.tasks.token();
     let (response, on_upgrade) = handshake.accept();
     tokio::spawn(async move {
@@ -99,16 +109,12 @@ async fn serve(upgraded: Upgraded, connection: &Connection, session: Session, mu
     let is_watch = session.rpc.as_ref().is_some_and(|rpc| matches!(rpc.call, TextRpc::Watch));
     let result = {
         // Dropped at the end of this block, so that its memory is free before the closing messages are sent.
-        let rpc = run(&mut client, connection, session);
-        match deadline {
-            None => rpc.await,
-            Some(deadline) => timeout(deadline, rpc).await.unwrap_or(Err(End::Failed(ApiError::DeadlineExceeded))),
-        }
+        within(deadline, run(&mut client, connection, session)).await
     };
     if is_watch {
         disconnect(&result, connection).count(&api.metrics);
     }
-    Box::pin(close(&mut client, result, &mut call)).await;
+    Box::pin(close(&mut client, api, result, &mut call)).await;
 }
 
 fn disconnect(result: &Result<(), End>, connection: &Connection) -> Disconnect {
@@ -123,7 +129,7 @@ fn disconnect(result: &Result<(), End>, connection: &Connection) -> Disconnect {
 }
 
 /// Sends the error of a call that failed, and closes the socket.
-async fn close(client: &mut Client<'_>, result: Result<(), End>, call: &mut Call) {
+async fn close(client: &mut Client<'_>, api: &Api, result: Result<(), End>, call: &mut Call) {
     let (code, reason) = match result {
         Ok(()) => {
             call.set_result(None);
@@ -135,7 +141,7 @@ async fn close(client: &mut Client<'_>, result: Result<(), End>, call: &mut Call
         Err(End::Failed(error)) => {
             call.set_result(Some(&error));
             let mut message = Vec::new();
-            reply::write_stream_error(&mut message, &error);
+            reply::write_advised_stream_error(&mut message, &error, api.advice(&error).as_deref());
             if !matches!(timeout(CLOSE_WAIT_MAX, client.send(message.into())).await, Ok(Ok(()))) {
                 return;
             }
@@ -143,7 +149,10 @@ async fn close(client: &mut Client<'_>, result: Result<(), End>, call: &mut Call
                 ApiError::Stopped => CloseCode::Away,
                 ApiError::Malformed(_) => CloseCode::Invalid,
                 ApiError::MessageTooLarge { .. } => CloseCode::Size,
+                ApiError::TooManyRequests | ApiError::BackendBusy => CloseCode::Again,
+                ApiError::WatchRefused(ref reason) if is_member_full(reason) => CloseCode::Again,
                 _ if error.code() == Code::Unavailable => CloseCode::Again,
+                _ if error.code() == Code::Internal => CloseCode::Error,
                 _ => CloseCode::Policy,
             };
             (code, if code == CloseCode::Away { "going away".into() } else { error.to_string() })
@@ -155,7 +164,7 @@ async fn close(client: &mut Client<'_>, result: Result<(), End>, call: &mut Call
 /// Serves the RPC until it ends.
 async fn run(client: &mut Client<'_>, connection: &Connection, session: Session) -> Result<(), End> {
     let api = connection.api();
-    let Session { rpc, caller, options } = session;
+    let Session { rpc, caller, options, is_strict } = session;
     let Some(rpc) = rpc else {
         return client.send(reply::error_body(&ApiError::NoSuchPath(String::new())).into()).await;
     };
@@ -168,7 +177,9 @@ async fn run(client: &mut Client<'_>, connection: &Connection, session: Session)
         TextRpc::ServerStream(method) => {
             Box::pin(until_shutdown(api, server_stream(client, api, method.as_ref(), &caller))).await
         }
-        TextRpc::Unary(method) => Box::pin(unary(client, connection, (&rpc, method.as_ref()), &caller)).await,
+        TextRpc::Unary(method) => {
+            Box::pin(unary(client, connection, (&rpc, method.as_ref()), &caller, is_strict)).await
+        }
     }
 }
 
@@ -183,11 +194,11 @@ async fn watch(client: &mut Client<'_>, api: &Api, mut session: WatchSession) ->
     // response, so they are handled in batches.
     let mut requests: Option<Splitter> = None;
     loop {
-        handle_requests(&mut requests, &mut session)?;
+        handle_requests(&mut requests, &mut session);
         tokio::select! {
             text = client.receive(), if requests.is_none() => {
                 let text = text?;
-                requests = (!is_finishing).then(|| Splitter::of_message(&text, api.limits.text_bytes_max));
+                requests = (!is_finishing).then(|| split(&text, api));
             }
             () = tokio::task::yield_now(), if requests.is_some() => {}
             output = poll_fn(|context| session.poll_next(context)) => match output {
@@ -203,23 +214,27 @@ async fn watch(client: &mut Client<'_>, api: &Api, mut session: WatchSession) ->
     }
 }
 
+/// Splits a message into requests. A text that cannot be converted to UTF-8 fails when its requests are read.
+fn split(text: &[u8], api: &Api) -> Splitter {
+    Splitter::of_message(mapping::as_utf8(text).as_deref().unwrap_or(text), api.limits.text_bytes_max)
+}
+
 /// Passes some requests of a message to the session, but none while too many responses wait.
-fn handle_requests(requests: &mut Option<Splitter>, session: &mut WatchSession) -> Result<(), End> {
+fn handle_requests(requests: &mut Option<Splitter>, session: &mut WatchSession) {
     for _ in 0..REQUESTS_AT_ONCE_MAX {
         let Some(splitter) = requests.as_mut().filter(|_| session.takes_requests()) else { break };
-        match splitter.next_value(true)? {
-            Some(value) => session.handle(mapping::read(value)?),
+        match splitter.next_value(true).transpose() {
+            Some(value) => session.receive(value.and_then(mapping::read)),
             None => *requests = None,
         }
     }
-    Ok(())
 }
 
 /// Serves lease renewals, with one response for each JSON value.
 async fn keep_alive(client: &mut Client<'_>, api: &Api, caller: &Caller) -> Result<(), End> {
     loop {
         let text = client.receive().await?;
-        let mut requests = Splitter::of_message(&text, api.limits.text_bytes_max);
+        let mut requests = split(&text, api);
         while let Some(value) = requests.next_value(true)? {
             let response = api.services.lease.keep_alive(caller, mapping::read(value)?).await?;
             client.send(messages::result(&response).into()).await?;
@@ -248,6 +263,7 @@ async fn unary(
     connection: &Connection,
     (rpc, method): (&Rpc, &TextCall),
     caller: &Caller,
+    is_strict: bool,
 ) -> Result<(), End> {
     let api = connection.api();
     let mut memory = Memory::new(connection.account());
@@ -260,8 +276,9 @@ async fn unary(
     if waits_for_clients {
         record.set_waits_for_clients();
     }
-    let (is_strict, unknown_field) = (api.access.strict_json, &mut None);
-    let context = CallContext { api, caller, record: &mut record, memory: &mut memory, is_strict, unknown_field };
+    let (can_write, unknown_field) = (rpc.can_write, &mut None);
+    let context =
+        CallContext { api, caller, record: &mut record, memory: &mut memory, is_strict, can_write, unknown_field };
     // A disconnect or a shutdown interrupts the call only if it waits for other clients.
     let gone = async {
         if !waits_for_clients {
@@ -289,7 +306,7 @@ async fn unary(
     };
     record.set_result(response.as_ref().map(Vec::len));
     drop(record);
-    let body = response.unwrap_or_else(|error| reply::error_body(&error));
+    let body = response.unwrap_or_else(|error| reply::advised_error_body(&error, api.advice(&error).as_deref()));
     let body = match memory.into_grant() {
         Some(memory) => memory.attach_response(body, connection.account()),
         None => body.into(),

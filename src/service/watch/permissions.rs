@@ -54,6 +54,10 @@ impl PermittedWatches {
         Ok(())
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.watches.is_empty()
+    }
+
     pub(super) fn contains(&self, serial: u64) -> bool {
         self.watches.contains_key(&serial)
     }
@@ -92,6 +96,6 @@ impl PermittedWatch {
 }
 
 /// Formats a refusal as etcd does: as the text of a gRPC error in Go.
-fn reason(error: &ApiError) -> String {
+pub(super) fn reason(error: &ApiError) -> String {
     format!("rpc error: code = {} desc = {error}", error.code().name())
 }

@@ -44,23 +44,19 @@ test('answers a close frame', revgateOnly, async () => {
 });
 
 for (const [what, message] of [
-    ['not JSON', 'not JSON'],
+    ['not JSON', 'nonsense'],
     ['of the wrong type', '{"create_request": {"key": 7}}'],
     ['not valid base64', '{"create_request": {"key": "***"}}'],
 ]) {
-    test(`rejects a message that is ${what}, and closes with a reason`, revgateOnly, async () => {
+    test(`rejects a message that is ${what}, and keeps the other watches`, revgateOnly, async () => {
         const socket = await connect();
         await socket.create({ key: b64('malformed'), watch_id: 1 });
         socket.ws.send(message);
-        const { error } = await socket.next();
-        assert.deepEqual(
-            [error.grpc_code, error.http_code, error.http_status, error.code],
-            [3, 400, 'Bad Request', 3],
-        );
-        assert.ok(error.message.length > 0);
-        const { code, reason } = await socket.end();
-        assert.equal(code, 1007);
-        assert.ok(reason.length > 0);
+        const refusal = await socket.result();
+        assert.deepEqual([refusal.watch_id, refusal.canceled], ['-1', true]);
+        assert.match(refusal.cancel_reason, /malformed request/);
+        await put('malformed', 'x');
+        assert.deepEqual(await socket.events(1), [['1', 'PUT', 'malformed', 'x']]);
     });
 }
 
@@ -69,7 +65,7 @@ test('a malformed message does not affect other sockets', revgateOnly, async () 
     await good.create({ key: b64('neighbour'), watch_id: 1 });
     bad.ws.send('{');
     bad.ws.send(']');
-    await bad.end();
+    assert.equal((await bad.result()).canceled, true);
     await put('neighbour', 'x');
     assert.deepEqual(await good.events(1), [['1', 'PUT', 'neighbour', 'x']]);
 });

@@ -51,6 +51,10 @@ fn refuses_a_large_value_before_it_is_complete() {
     assert_eq!(splitter.next_value(false), Ok(Some(&b"\"12\""[..])));
     splitter.push(b"[1,2,");
     assert_eq!(splitter.next_value(false), Err(ApiError::MessageTooLarge { received: 5, max: 4 }));
+    splitter.push(b"\"]]]]]]\",");
+    assert_eq!(splitter.next_value(false), Ok(None));
+    splitter.push(b"3] {}");
+    assert_eq!(splitter.next_value(false), Ok(Some(&b"{}"[..])), "the value after a large one is read");
 }
 
 proptest! {

@@ -268,6 +268,7 @@ fn error_schemas() -> [(String, Value); 3] {
         "description": format!("gRPC's codes, and the statuses they come with:\n\n{}", lines.join("\n")),
     });
     let message = "What went wrong, in etcd's words.";
+    let advice = "The limit that the request has exceeded, and its flag.";
     let error = json!({
         "type": "object",
         "description": "Why a call failed.",
@@ -278,6 +279,7 @@ fn error_schemas() -> [(String, Value); 3] {
             "code": reference("Code"),
             "message": {"type": "string", "description": message},
             "details": {"type": "array", "items": {"type": "object"}, "description": "More about it, when there is more."},
+            "advice": {"type": "string", "description": advice},
             "compact_revision": {
                 "type": "string",
                 "format": "int64",
@@ -300,6 +302,7 @@ fn error_schemas() -> [(String, Value); 3] {
                 "message": {"type": "string", "description": message},
                 "http_status": {"type": "string", "description": "That status in words."},
                 "code": reference("Code"),
+                "advice": {"type": "string", "description": advice},
                 "details": {"type": "array", "items": {"type": "object"}, "description": "More about it, when there is more."},
             },
         }},

@@ -1,0 +1,84 @@
+//! Refuses writes over JSON and WebSocket that contain a restriction which the server would ignore.
+//!
+//! etcd ignores unknown headers, parameters and fields. Reads do the same here. A write whose client believes that it
+//! is conditional, partial or temporary must not take effect without that restriction.
+
+use hyper::HeaderMap;
+
+use super::spelling::most_similar;
+use crate::{
+    error::ApiError,
+    proto::etcdserverpb::{
+        Compare, TxnRequest,
+        compare::{CompareResult, CompareTarget, TargetUnion},
+        request_op::Request,
+    },
+};
+
+/// Names of fields that define or restrict a write, here or in similar APIs. In lower case, without separators.
+const DECISIVE_NAMES: &str = "key value val lease leaseid rangeend ignorevalue ignorelease compare cmp success failure \
+    result target version createrevision modrevision revision rev ttl id perm permtype islearner nopassword password \
+    action memberid alarm prevvalue prevexist previndex if ifmatch ifnonematch ifabsent ifexists condition cas limit \
+    dryrun expire timeout minmodrevision maxmodrevision mincreaterevision maxcreaterevision countonly";
+
+/// Checks the headers and the query of a write.
+pub(crate) fn check_head(headers: &HeaderMap, query: Option<&str>) -> Result<(), ApiError> {
+    for (name, value) in headers {
+        let is = |word: &str| value.as_bytes().eq_ignore_ascii_case(word.as_bytes());
+        let advice = match name.as_str() {
+            "if-match" | "if-none-match" | "if-unmodified-since" => "put conditions into `compare` of /v3/kv/txn",
+            "content-range" => "send the whole request",
+            "content-encoding" if !is("identity") => "send the body uncompressed",
+            "x-http-method-override" if !is("POST") => "only POST writes",
+            _ => continue,
+        };
+        return Err(ApiError::Malformed(format!("this call does not support the header {name}: {advice}")));
+    }
+    let Some(query) = query else { return Ok(()) };
+    // WebSocket clients of etcd send `method=POST`. `_` is the usual parameter for bypassing caches.
+    let is_harmless = |pair: &str| {
+        pair.eq_ignore_ascii_case("method=POST") || matches!(pair.split('=').next(), Some("" | "_" | "pretty"))
+    };
+    match query.split('&').find(|pair| !is_harmless(pair)) {
+        None => Ok(()),
+        Some(pair) => {
+            let name: String = pair.chars().take_while(|letter| *letter != '=').take(100).collect();
+            Err(ApiError::Malformed(format!(
+                "this call does not support the query parameter {name:?}: send a POST request with all fields in its body"
+            )))
+        }
+    }
+}
+
+/// Returns true if the name of an unknown field resembles one that defines or restricts a write.
+pub(crate) fn seems_decisive(name: &str) -> bool {
+    let name = name.replace(['_', '-', ' '], "").to_ascii_lowercase();
+    most_similar(DECISIVE_NAMES.split(' '), &name).is_some()
+}
+
+/// Returns true if `matches` is true for a compare of a txn or of a nested txn.
+pub(crate) fn any_compare(txn: &TxnRequest, matches: fn(&Compare) -> bool) -> bool {
+    txn.compare.iter().any(matches)
+        || txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
+            Some(Request::RequestTxn(nested)) => any_compare(nested, matches),
+            _ => false,
+        })
+}
+
+/// Returns true if the result or the target of a compare is unknown. Such a compare would hold for any key.
+pub(crate) fn is_unknown(compare: &Compare) -> bool {
+    CompareResult::try_from(compare.result).is_err() || CompareTarget::try_from(compare.target).is_err()
+}
+
+/// Returns true if the operand of a compare belongs to another target. The compare would use 0 instead.
+pub(crate) fn ignores_its_operand(compare: &Compare) -> bool {
+    let (target, is_zero) = match &compare.target_union {
+        None => return false,
+        Some(TargetUnion::Version(operand)) => (CompareTarget::Version, *operand == 0),
+        Some(TargetUnion::CreateRevision(operand)) => (CompareTarget::Create, *operand == 0),
+        Some(TargetUnion::ModRevision(operand)) => (CompareTarget::Mod, *operand == 0),
+        Some(TargetUnion::Lease(operand)) => (CompareTarget::Lease, *operand == 0),
+        Some(TargetUnion::Value(operand)) => (CompareTarget::Value, operand.is_empty()),
+    };
+    !is_zero && compare.target != target as i32
+}

@@ -1,0 +1,112 @@
+//! Tests of errors that clients act on: overload, limits, and headers for caches.
+
+use http_body_util::{BodyExt as _, Full};
+use hyper::Request;
+use prost::Message as _;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+
+use super::{
+    grpc::{KEEP_ALIVE, PUT, WATCH, framed, outcome, send, watch_of},
+    harness::{Member, REQUEST_BYTES_MAX, header},
+    http2::connect,
+    sockets::Socket,
+};
+use crate::service::{Caller, WatchOutput, is_member_full};
+
+const STREAMS: [&str; 3] = [WATCH, KEEP_ALIVE, "POST /v3electionpb.Election/Observe"];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn streams_without_a_permit_are_unavailable() {
+    for line in STREAMS {
+        let member = Member::with_connections_max(3).await;
+        let sockets = (Socket::open(&member, "/v3/watch").await, Socket::open(&member, "/v3/watch").await);
+        assert_eq!(outcome(send(&member, line, "", framed(0, b"")).await).await["grpc-status"], "14", "{line}");
+        drop(sockets);
+        member.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn too_many_http2_requests_let_streams_reconnect() {
+    let member = Member::start().await;
+    member.server.api.http2_requests.forget_permits(usize::MAX);
+    for (line, code) in STREAMS.map(|line| (line, "14")).into_iter().chain([(PUT, "8")]) {
+        assert_eq!(outcome(send(&member, line, "", framed(0, b"")).await).await["grpc-status"], code, "{line}");
+    }
+    let request = Request::get("http://x/kv/a?watch").header("accept", "text/event-stream").body(Full::default());
+    let response = connect(&member).await.0.send_request(request.unwrap()).await.unwrap();
+    assert_eq!(response.status(), 200);
+    assert_eq!(response.headers()["content-type"], "text/event-stream");
+    assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "retry: 1000\n\n");
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_member_lets_a_new_stream_reconnect() {
+    let member = Member::start().await;
+    let mut sessions = Vec::new();
+    for key_bytes in [1 << 20, 1] {
+        loop {
+            let mut session = member.server.api.services.watch.open(Caller::new(None, None), false, None);
+            let reason = loop {
+                session.handle(watch_of(vec![b'a'; key_bytes]));
+                match std::future::poll_fn(|context| session.poll_next(context)).await {
+                    Some(WatchOutput::Control(response)) if response.canceled => break response.cancel_reason,
+                    _ => {}
+                }
+            };
+            sessions.push(session);
+            if is_member_full(&reason) {
+                break;
+            }
+        }
+    }
+    let watch = framed(0, &watch_of(b"a".to_vec()).encode_to_vec());
+    assert_eq!(outcome(send(&member, WATCH, "", watch).await).await["grpc-status"], "14");
+    let mut socket = Socket::open(&member, "/v3/watch").await;
+    socket.send(r#"{"create_request":{"key":"YQ=="}}"#).await;
+    assert!(socket.text().await.contains("too many requests"));
+    assert_eq!(socket.closed().await.0, CloseCode::Again);
+    drop((socket, sessions));
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn limit_errors_name_the_limit_and_its_flag() {
+    let member = Member::start().await;
+    let put = |bytes: usize| format!(r#"{{"key":"YQ==","value":"{}"}}"#, "A".repeat(bytes));
+    let txn = format!(r#"{{"compare":[{}]}}"#, [r#"{"key":"YQ=="}"#; 129].join(","));
+    let size = "a request may have 65536 bytes (--max-request-bytes)";
+    for (path, body, advice) in [
+        ("/v3/kv/put", put(2 * REQUEST_BYTES_MAX), size),
+        ("/v3/kv/put", put(1 << 20), size),
+        ("/v3/kv/txn", txn, "a txn may have 128 conditions or operations, with all nested ones (--max-txn-ops)"),
+    ] {
+        let mut socket = Socket::open(&member, path).await;
+        socket.send(&body).await;
+        for text in [member.post(path, &body).await.body, socket.text().await] {
+            assert!(text.contains(&format!(r#""advice":"{advice}"#)), "{text}");
+        }
+    }
+    let advice = member.server.api.advice(&crate::error::ApiError::NoSpace).unwrap();
+    assert!(advice.contains("--quota-backend-bytes"), "{advice}");
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn responses_keep_caches_from_serving_old_data() {
+    let member = Member::start().await;
+    for path in ["/health", "/version", "/readyz", "/metrics", "/nothing", "/v3/nothing", "/v3/kv/range"] {
+        assert_eq!(header(&member.get(path).await.head, "cache-control"), Some("no-store"), "{path}");
+    }
+    let range = member.post("/v3/kv/range", r#"{"key":"YQ=="}"#).await;
+    assert_eq!(header(&range.head, "cache-control"), Some("no-store"));
+    let mut client = member.connect().await;
+    client.request("PUT", "/kv/a", "", &"x".repeat(5_000)).await;
+    client.send(b"GET /kv/a HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\n").await;
+    let head = client.head().await;
+    assert_eq!(header(&head, "etag"), Some("W/\"2\""), "{head}");
+    assert_eq!(head.matches("accept-encoding").count(), 1, "{head}");
+    drop(client);
+    member.stop().await;
+}
