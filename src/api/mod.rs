@@ -39,6 +39,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+pub(crate) use self::server::pem::read_pem_key;
 pub use self::{
     peer::PeerServer,
     server::{

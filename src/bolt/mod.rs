@@ -188,6 +188,11 @@ impl Db {
         open::open_read_only(&**disk, path)
     }
 
+    /// Reads an open file as [`Db::open_read_only`] does. Errors report `path` as its name.
+    pub(crate) fn map_read_only(file: Box<dyn crate::disk::File>, path: &Path) -> Result<ReadTx, BoltError> {
+        open::map_read_only(file, path)
+    }
+
     /// Opens a replacement file with the same options. Later errors report the current file's path, because the caller
     /// will rename the replacement to that path.
     pub fn open_replacement(&self, disk: &dyn Disk, path: &Path) -> Result<Db, BoltError> {

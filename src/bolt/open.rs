@@ -57,6 +57,10 @@ pub(super) fn open(disk: &dyn Disk, path: &Path, options: &Options) -> Result<Db
 /// may have additional bytes after its last page, such as the hash at the end of a snapshot.
 pub(super) fn open_read_only(disk: &dyn Disk, path: &Path) -> Result<ReadTx, BoltError> {
     let file = disk.open(path, OpenMode::Read).map_err(BoltError::io(path, "opening"))?;
+    map_read_only(file, path)
+}
+
+pub(super) fn map_read_only(file: Box<dyn File>, path: &Path) -> Result<ReadTx, BoltError> {
     if !file.try_lock_shared().map_err(BoltError::io(path, "locking"))? {
         return Err(BoltError::Locked { path: path.to_owned() });
     }

@@ -12,7 +12,7 @@ use crate::{
     bolt::DamagedRange,
     disk::{Disk, RealDisk},
     mvcc::{Revision, buckets},
-    server::offline::{CheckReport, check_file},
+    server::offline::{CheckReport, check_file, input_name},
 };
 
 use super::output::{self, EXIT_FAILED};
@@ -23,7 +23,8 @@ const EXIT_UNREADABLE: u8 = 2;
 /// Flags of `revgate check`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct CheckFlags {
-    /// Data dir, data file or snapshot. It is not changed.
+    /// Data dir, data file or snapshot, also compressed with gzip or zstd; - means standard input. It is not
+    /// changed.
     file: PathBuf,
 }
 
@@ -31,7 +32,7 @@ pub(super) fn run(flags: &CheckFlags) -> ExitCode {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     match check_file(&disk, &flags.file) {
         Ok(report) => {
-            output::print(&to_text(&flags.file, &report));
+            output::print(&to_text(input_name(&flags.file), &report));
             ExitCode::from(if report.findings_total == 0 { 0 } else { EXIT_FAILED })
         }
         Err(error) => {

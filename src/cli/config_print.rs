@@ -1,7 +1,7 @@
 //! `revgate config print`: shows the effective settings for the given options, and the source of each one.
 //!
 //! Exits with 2 if a member would not start with these settings. Operators can check a configuration file this way
-//! before they use it.
+//! before they use it. The output is itself a valid configuration file.
 
 use std::process::ExitCode;
 
@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::{
-    config_sources::{MergedFlags, Origin, Setting},
+    config_sources::{MergedFlags, NOT_SET, Origin, Setting, TABLE_HEAD},
     flags::ServeFlags,
     output::{self, EXIT_USAGE},
     settings,
@@ -41,10 +41,10 @@ pub(super) fn run(flags: &PrintFlags, merged: &MergedFlags) -> ExitCode {
         output::print(&format!("{:#}\n", json!({"settings": settings, "warnings": merged.warnings})));
     } else {
         let row = |setting: &Setting| {
-            let value = setting.value.as_deref().unwrap_or("(not set)");
+            let value = setting.value.as_deref().unwrap_or(NOT_SET);
             [setting.name.clone(), value.to_owned(), setting.origin.to_string()]
         };
-        output::print(&output::table(["setting", "value", "from"], merged.settings.iter().map(row)));
+        output::print(&output::table(TABLE_HEAD, merged.settings.iter().map(row)));
         merged.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     }
     match settings::config(&flags.serve) {

@@ -7,6 +7,7 @@
 //! has no effect.
 
 mod etcd_flags;
+mod printed;
 #[cfg(test)]
 mod tests;
 mod yaml;
@@ -26,10 +27,16 @@ use clap::{
 };
 use thiserror::Error;
 
+pub(super) use self::printed::{NOT_SET, TABLE_HEAD};
 use self::yaml::Entry;
-use super::settings::FlagError;
+use super::{flag_values::is_plain_number, settings::FlagError};
+use crate::input::text;
 
 const CONFIG_FILE: &str = "config-file";
+/// Maximum size of the configuration file, in bytes.
+const FILE_BYTES_MAX: u64 = 1024 * 1024;
+/// Number of nanoseconds below which a plain number in the file probably means another unit.
+const NANOSECONDS_PLAUSIBLE_MIN: u64 = 1_000_000;
 /// OpenTelemetry's variable for the address of the trace collector, and the flag that it sets. All other sources of
 /// this flag take precedence.
 const OTEL_ENDPOINT: (&str, &str) = ("OTEL_EXPORTER_OTLP_ENDPOINT", "distributed-tracing-address");
@@ -185,11 +192,23 @@ pub(super) fn read(
         let name = long_name(flag);
         let origin = if is_given(flag) { Some(&Origin::Flag) } else { origins.get(name) };
         let values = innermost(&matches).get_raw(flag.get_id().as_str());
-        let value = values.map(|values| values.map(|value| without_password(&value.to_string_lossy())).collect());
+        let value = values.map(|values| values.map(|value| shown(flag, &value.to_string_lossy())).collect());
         Setting { name: name.to_owned(), value, origin: origin.unwrap_or(&Origin::Default).clone() }
     };
     let settings = settings_flags(command).map(setting).collect();
     Ok(MergedFlags { matches, settings, warnings })
+}
+
+/// Returns a value for `config print`. A duration gets its unit, so that it means the same in every source.
+fn shown(flag: &Arg, value: &str) -> String {
+    if has_value_name(flag, "DURATION") && is_plain_number(value) && value != "0" {
+        return format!("{}s", value.trim());
+    }
+    without_password(value)
+}
+
+fn has_value_name(flag: &Arg, name: &str) -> bool {
+    flag.get_value_names().unwrap_or_default().iter().any(|own| own.as_str() == name)
 }
 
 /// Changes `-name` to `--name` if it is a known flag. etcd accepts both forms.
@@ -247,7 +266,9 @@ fn from_file<'a>(
     };
     let mut assignments = Vec::new();
     let mut first_lines: HashMap<&str, usize> = HashMap::new();
-    for Entry { key, value, line } in yaml::read(path).map_err(|error| failed(error.line, &error.problem))? {
+    let text = text::read_file(path, FILE_BYTES_MAX).map_err(|error| failed(None, &error.to_string()))?;
+    let entries = printed::parse(&text).unwrap_or_else(|| yaml::parse(&text));
+    for Entry { key, value, line } in entries.map_err(|error| failed(error.line, &error.problem))? {
         if etcd_flags::TLS_SECTIONS.contains(&key.as_str()) {
             continue;
         }
@@ -268,10 +289,17 @@ fn from_file<'a>(
         if let Some(first) = first_lines.insert(name, line) {
             return Err(failed(Some(line), &format!("{key} is set twice: --{name} is also in line {first}")));
         }
-        if let Some(mut value) = value {
+        // As in etcd, an empty path means that there is no file.
+        if let Some(mut value) = value.filter(|value| !(value.is_empty() && has_value_name(flag, "FILE"))) {
             // etcd's file stores these durations as a number of nanoseconds.
-            if etcd_flags::NANOSECONDS.contains(&name) && value.bytes().all(|byte| byte.is_ascii_digit()) {
-                value += "ns";
+            if etcd_flags::NANOSECONDS.contains(&name) && is_plain_number(&value) {
+                let problem = |what| origin.error(&key, &format!("{value:?} {what}: add a unit such as ms or s"));
+                let nanos = value.trim().parse::<u64>();
+                let nanos = nanos.map_err(|_| SourcesError::Value(problem("is no whole number of nanoseconds")))?;
+                if (1..NANOSECONDS_PLAUSIBLE_MIN).contains(&nanos) {
+                    warnings.push(problem("means nanoseconds, as in etcd"));
+                }
+                value = format!("{nanos}ns");
             }
             let assignment = Assignment { flag, value: value.into(), origin };
             assignment.check(command, &key)?;

@@ -19,6 +19,8 @@ const EXIT_UNREACHABLE: u8 = 2;
 
 /// Flags of `revgate doctor`.
 #[derive(Args, Clone, Debug)]
+// In this command, --endpoints is a separate option that can be repeated.
+#[command(mut_arg("endpoint", |endpoint| endpoint.visible_alias(None)))]
 pub(super) struct DoctorFlags {
     #[command(flatten)]
     client: ClientFlags,

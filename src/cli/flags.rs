@@ -4,9 +4,11 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{ArgAction, Args, ValueEnum};
 
-use crate::config::AUTH_TOKEN_TTL_DEFAULT;
-
-use crate::input::{parse_bytes, parse_duration};
+use super::flag_values::{duration, milliseconds, seconds};
+use crate::{
+    config::AUTH_TOKEN_TTL_DEFAULT,
+    input::{parse_bool, parse_bytes},
+};
 
 /// Default URL for peers, as in etcd.
 pub(super) const PEER_URL_DEFAULT: &str = "http://localhost:2380";
@@ -44,10 +46,12 @@ pub(super) enum NospaceDisarm {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum ConsoleMode {
     /// All functions.
+    #[value(aliases = ["true", "t", "1", "yes", "y"])]
     On,
     /// Viewing only. This prevents mistakes; it is not access control.
     Readonly,
     /// No console.
+    #[value(aliases = ["false", "f", "0", "no", "n"])]
     Off,
 }
 
@@ -124,7 +128,7 @@ pub(super) struct ServeFlags {
     pub(super) wal_segment_bytes: u64,
 
     /// Longest time between two commits of the data file; 0 means 100ms. (The log is synced before each response.)
-    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = duration)]
     pub(super) backend_batch_interval: Duration,
 
     /// Number of operations after which the data file is committed immediately; 0 means 10000.
@@ -158,19 +162,19 @@ pub(super) struct ServeFlags {
     /// Serve the JSON API. Health probes and metrics are always served.
     #[arg(
         long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
-        default_value_t = true, default_missing_value = "true"
+        default_value_t = true, default_missing_value = "true", value_parser = parse_bool
     )]
     pub(super) enable_grpc_gateway: bool,
 
     /// Serve the plain HTTP API under /kv and /lock.
     #[arg(
         long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
-        default_value_t = true, default_missing_value = "true"
+        default_value_t = true, default_missing_value = "true", value_parser = parse_bool
     )]
     pub(super) plain_http: bool,
 
     /// Serve the web console under /console. It needs the JSON API and the plain HTTP API.
-    #[arg(long, value_name = "MODE", default_value = "on")]
+    #[arg(long, value_name = "MODE", ignore_case = true, default_value = "on")]
     pub(super) console: ConsoleMode,
 
     /// Name of this environment in the web console, for example "production".
@@ -178,11 +182,14 @@ pub(super) struct ServeFlags {
     pub(super) console_title: Option<String>,
 
     /// Refuse JSON requests with unknown fields. By default, they are ignored, and the response has a warning.
-    #[arg(long)]
+    #[arg(
+        long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
+        default_value_t = false, default_missing_value = "true", value_parser = parse_bool
+    )]
     pub(super) strict_json: bool,
 
     /// Longest time that a stopping member waits for its clients.
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     pub(super) drain_timeout: Duration,
 
     // TLS.
@@ -202,12 +209,12 @@ pub(super) struct ServeFlags {
     /// Require client certificates on https URLs. Needs --trusted-ca-file, which already implies it.
     #[arg(
         long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
-        default_value_t = false, default_missing_value = "true"
+        default_value_t = false, default_missing_value = "true", value_parser = parse_bool
     )]
     pub(super) client_cert_auth: bool,
 
     /// Lowest accepted TLS version.
-    #[arg(long, value_name = "VERSION", value_enum, default_value_t = TlsMinVersion::Tls12)]
+    #[arg(long, value_name = "VERSION", value_enum, ignore_case = true, default_value_t = TlsMinVersion::Tls12)]
     pub(super) tls_min_version: TlsMinVersion,
 
     // Limits.
@@ -224,24 +231,24 @@ pub(super) struct ServeFlags {
     pub(super) max_txn_ops: usize,
 
     /// Time between two pings to a client with an open watch or other stream, at least 100ms.
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub(super) client_ping_interval: Duration,
 
     /// Time after which a client is disconnected if it neither reads nor answers. At least 1s and at least
     /// --client-ping-interval.
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = duration)]
     pub(super) client_stall_timeout: Duration,
 
     /// Time between two progress notifications to an idle watch that requested them, at least 100ms; 0 means 10m.
     #[arg(
         long, alias = "experimental-watch-progress-notify-interval", value_name = "DURATION", default_value = "0",
-        value_parser = parse_duration
+        value_parser = duration
     )]
     pub(super) watch_progress_notify_interval: Duration,
 
     // History.
     /// Unit of --auto-compaction-retention: time or revisions.
-    #[arg(long, value_name = "MODE", value_enum, default_value_t = CompactionMode::Periodic)]
+    #[arg(long, value_name = "MODE", value_enum, ignore_case = true, default_value_t = CompactionMode::Periodic)]
     pub(super) auto_compaction_mode: CompactionMode,
 
     /// History that automatic compaction keeps: a duration such as 7d or a number of hours (periodic), or a number of
@@ -257,12 +264,12 @@ pub(super) struct ServeFlags {
     /// (etcd pauses after each batch.)
     #[arg(
         long, alias = "experimental-compaction-sleep-interval", value_name = "DURATION", default_value = "0",
-        value_parser = parse_duration
+        value_parser = duration
     )]
     pub(super) compaction_sleep_interval: Duration,
 
     /// Longest time that a compaction waits for running reads below its revision before it aborts them.
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub(super) compaction_reads_wait: Duration,
 
     // Space.
@@ -275,7 +282,7 @@ pub(super) struct ServeFlags {
     pub(super) quota_backend_bytes: i64,
 
     /// Disarm the quota's NOSPACE alarm automatically when there is space again, or manually, as in etcd.
-    #[arg(long, value_name = "WHO", value_enum, default_value_t = NospaceDisarm::Auto)]
+    #[arg(long, value_name = "WHO", value_enum, ignore_case = true, default_value_t = NospaceDisarm::Auto)]
     pub(super) nospace_disarm: NospaceDisarm,
 
     /// Share of the quota, in percent, below which the NOSPACE alarm is disarmed automatically.
@@ -297,8 +304,8 @@ pub(super) struct ServeFlags {
     #[arg(long, value_name = "TOKEN", default_value = "simple")]
     pub(super) auth_token: String,
 
-    /// Lifetime of a simple token after its last use, in seconds.
-    #[arg(long, value_name = "SECONDS", default_value_t = AUTH_TOKEN_TTL_DEFAULT.as_secs())]
+    /// Lifetime of a simple token after its last use, in seconds or with a unit.
+    #[arg(long, value_name = "SECONDS", default_value_t = AUTH_TOKEN_TTL_DEFAULT.as_secs(), value_parser = seconds)]
     pub(super) auth_token_ttl: u64,
 
     /// Cost of hashing a password with bcrypt: 2^COST rounds, 4 to 31.
@@ -311,7 +318,7 @@ pub(super) struct ServeFlags {
     pub(super) initial_cluster: Option<String>,
 
     /// Create or join a cluster if the data dir is empty.
-    #[arg(long, value_name = "STATE", value_enum, default_value_t = ClusterState::Auto)]
+    #[arg(long, value_name = "STATE", value_enum, ignore_case = true, default_value_t = ClusterState::Auto)]
     pub(super) initial_cluster_state: ClusterState,
 
     /// Token that distinguishes clusters with equal URLs. Member and cluster ids depend on it.
@@ -321,7 +328,7 @@ pub(super) struct ServeFlags {
     /// If this member was removed, set its data aside at the next start and join as a new member.
     #[arg(
         long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
-        default_value_t = false, default_missing_value = "true"
+        default_value_t = false, default_missing_value = "true", value_parser = parse_bool
     )]
     pub(super) rejoin: bool,
 
@@ -359,7 +366,7 @@ pub(super) struct ServeFlags {
     /// Require a certificate from each peer. Implied by --peer-trusted-ca-file.
     #[arg(
         long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
-        default_value_t = false, default_missing_value = "true"
+        default_value_t = false, default_missing_value = "true", value_parser = parse_bool
     )]
     pub(super) peer_client_cert_auth: bool,
 
@@ -371,25 +378,25 @@ pub(super) struct ServeFlags {
     #[arg(long, value_name = "HOSTS")]
     pub(super) peer_cert_allowed_hostname: Option<String>,
 
-    /// Time between heartbeats of the leader, in milliseconds.
-    #[arg(long, value_name = "MS", default_value_t = 100)]
+    /// Time between heartbeats of the leader, in milliseconds or with a unit.
+    #[arg(long, value_name = "MS", default_value_t = 100, value_parser = milliseconds)]
     pub(super) heartbeat_interval: u64,
 
-    /// Time without a heartbeat after which a new leader is elected, in milliseconds.
-    #[arg(long, value_name = "MS", default_value_t = 1_000)]
+    /// Time without a heartbeat after which a new leader is elected, in milliseconds or with a unit.
+    #[arg(long, value_name = "MS", default_value_t = 1_000, value_parser = milliseconds)]
     pub(super) election_timeout: u64,
 
     // Metrics, logs and traces.
     /// Amount of exported metrics. Only "extensive" includes grpc_server_handling_seconds.
-    #[arg(long, value_name = "DETAIL", value_enum, default_value_t = MetricsDetail::Extensive)]
+    #[arg(long, value_name = "DETAIL", value_enum, ignore_case = true, default_value_t = MetricsDetail::Extensive)]
     pub(super) metrics: MetricsDetail,
 
     /// Lowest level of logged messages.
-    #[arg(long, value_name = "LEVEL", value_enum, default_value_t = LogLevel::Info)]
+    #[arg(long, value_name = "LEVEL", value_enum, ignore_case = true, default_value_t = LogLevel::Info)]
     pub(super) log_level: LogLevel,
 
     /// Format of log lines. Default: text on a terminal, json otherwise.
-    #[arg(long, value_name = "FORMAT", value_enum)]
+    #[arg(long, value_name = "FORMAT", ignore_case = true)]
     pub(super) log_format: Option<LogFormat>,
 
     /// Destinations of log lines, separated by commas: stderr, stdout, or paths of files to append to.
@@ -399,21 +406,21 @@ pub(super) struct ServeFlags {
     /// Log requests that take longer than this to apply.
     #[arg(
         long, alias = "experimental-warning-apply-duration", value_name = "DURATION", default_value = "100ms",
-        value_parser = parse_duration
+        value_parser = duration
     )]
     pub(super) warning_apply_duration: Duration,
 
     /// Log requests that take longer than this, with sizes and times but without values. 0 logs none.
     #[arg(
         long, alias = "experimental-warning-unary-request-duration", value_name = "DURATION", default_value = "300ms",
-        value_parser = parse_duration
+        value_parser = duration
     )]
     pub(super) warning_unary_request_duration: Duration,
 
     /// Send traces to a collector, by OTLP over HTTP. Default: true if a collector address is set.
     #[arg(
         long, alias = "experimental-enable-distributed-tracing", value_name = "BOOL", action = ArgAction::Set,
-        num_args = 0..=1, require_equals = true, default_missing_value = "true"
+        num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = parse_bool
     )]
     pub(super) enable_distributed_tracing: Option<bool>,
 

@@ -17,7 +17,8 @@ use super::output::{self, EXIT_FAILED};
 /// Flags of `revgate inspect`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct InspectFlags {
-    /// Data dir, data file or snapshot. It is not changed.
+    /// Data dir, data file or snapshot, also compressed with gzip or zstd; - means standard input. It is not
+    /// changed.
     file: PathBuf,
 
     /// Print JSON.

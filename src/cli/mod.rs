@@ -14,10 +14,12 @@ mod config_print;
 mod config_sources;
 mod doctor;
 mod exec;
+mod flag_values;
 mod flags;
 mod help;
 mod inspect;
 mod keys;
+mod leading_options;
 mod leases;
 mod logging;
 mod manual;
@@ -88,8 +90,9 @@ enum Command {
 ///
 /// Tools print results to standard output, and errors to standard error.
 pub fn run() -> ExitCode {
-    let args = with_default_command(std::env::args_os().collect());
-    let merged = match config_sources::read(&help::arranged(Cli::command()), args, std::env::vars_os()) {
+    let root = help::arranged(Cli::command());
+    let args = with_default_command(leading_options::moved_behind_command(&root, std::env::args_os().collect()));
+    let merged = match config_sources::read(&root, args, std::env::vars_os()) {
         Ok(merged) => merged,
         Err(SourcesError::CommandLine(error)) => return print_clap_message(&error),
         Err(SourcesError::Value(error)) => return failed(error, EXIT_USAGE),
@@ -124,7 +127,7 @@ pub fn run() -> ExitCode {
 /// Sets up logging, and validates the settings of a member.
 fn member_config(flags: &ServeFlags, merged: &MergedFlags) -> Result<Config, FlagError> {
     logging::init(flags.log_level, flags.log_format, &flags.log_outputs)?;
-    merged.warnings.iter().for_each(|warning| tracing::warn!(%warning, "setting ignored"));
+    merged.warnings.iter().for_each(|warning| tracing::warn!(%warning, "setting ignored or probably wrong"));
     let config = settings::config(flags)?;
     settings::check_existing(flags)?;
     Ok(config)

@@ -16,7 +16,7 @@ use super::{
     flags::{ClusterState, CompactionMode, LogLevel, MetricsDetail, NospaceDisarm, ServeFlags},
     urls,
 };
-use crate::input::parse_duration;
+use crate::input::parse_duration_in;
 
 const ELECTION_HEARTBEATS_MIN: u64 = 5;
 
@@ -153,7 +153,7 @@ pub(super) fn check_existing(flags: &ServeFlags) -> Result<(), FlagError> {
 
 fn auto_compaction(flags: &ServeFlags) -> Result<AutoCompaction, FlagError> {
     const FLAG: &str = "auto-compaction-retention";
-    const SECS_PER_HOUR: u64 = 3600;
+    const HOUR: Duration = Duration::from_secs(3600);
     let text = flags.auto_compaction_retention.trim();
     match flags.auto_compaction_mode {
         CompactionMode::Revision => match text.parse() {
@@ -163,11 +163,7 @@ fn auto_compaction(flags: &ServeFlags) -> Result<AutoCompaction, FlagError> {
         },
         CompactionMode::Periodic => {
             // As in etcd, a plain number means hours.
-            let retention = match text.parse::<u64>() {
-                Ok(hours) => hours.checked_mul(SECS_PER_HOUR).map(Duration::from_secs),
-                Err(_) => parse_duration(text).ok(),
-            };
-            match retention {
+            match parse_duration_in(HOUR, text).ok() {
                 Some(Duration::ZERO) => Ok(AutoCompaction::Off),
                 Some(retention) => Ok(AutoCompaction::Periodic(retention)),
                 None => invalid(

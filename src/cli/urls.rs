@@ -2,14 +2,18 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use crate::config::{InitialCluster, ListenAddress, ListenUrl, VOTERS_MAX};
+use crate::{
+    config::{InitialCluster, ListenAddress, ListenUrl, VOTERS_MAX},
+    input::lowercase_scheme,
+};
 
 /// Maximum number of URLs in one flag.
 const URLS_MAX: usize = 64;
 
-/// Splits a comma-separated list and checks that each item is a URL with a supported scheme.
+/// Splits a comma-separated list and checks that each item is a URL with a supported scheme. Returns the schemes in
+/// lower case.
 pub(super) fn url_list(text: &str) -> Result<Vec<String>, String> {
-    let urls: Vec<String> = text.split(',').map(|url| url.trim().to_owned()).collect();
+    let urls: Vec<String> = text.split(',').map(|url| lowercase_scheme(url.trim())).collect();
     if urls.len() > URLS_MAX {
         return Err(format!("at most {URLS_MAX} URLs are allowed"));
     }
@@ -78,6 +82,7 @@ pub(super) fn initial_cluster(
         let member = pair.split_once('=').filter(|(member, _)| !member.is_empty());
         let (member, url) =
             member.ok_or_else(|| format!("{pair}: expected NAME=URL, such as default=http://localhost:2380"))?;
+        let url = &*lowercase_scheme(url);
         authority(url)?;
         if cluster.values().flatten().any(|other| other == url) {
             return Err(format!("{url} is listed twice"));

@@ -1,16 +1,16 @@
 //! Validation of peer URLs: `http://host:port` without a path, or the URL of a Unix socket.
 
-use crate::error::ApiError;
+use crate::{error::ApiError, input::lowercase_scheme};
 
 const PEER_URLS_MAX: usize = 100;
 const PEER_URL_BYTES_MAX: usize = 1024;
 
-/// Returns the URLs without surrounding spaces.
+/// Returns the URLs without surrounding spaces, and with their schemes in lower case.
 ///
 /// # Errors
 /// There is no URL, one is invalid, or a limit is exceeded.
 pub fn checked_peer_urls(urls: &[String]) -> Result<Vec<String>, ApiError> {
-    let trimmed: Vec<String> = urls.iter().map(|url| url.trim().to_owned()).collect();
+    let trimmed: Vec<String> = urls.iter().map(|url| lowercase_scheme(url.trim())).collect();
     if trimmed.len() > PEER_URLS_MAX || trimmed.iter().any(|url| url.len() > PEER_URL_BYTES_MAX) {
         return Err(ApiError::LimitExceeded(format!(
             "a member has at most {PEER_URLS_MAX} peer URLs of at most {PEER_URL_BYTES_MAX} bytes"
@@ -27,7 +27,7 @@ fn is_address(url: &str) -> bool {
     if url.chars().any(|c| c.is_control() || c == ' ') {
         return false;
     }
-    match scheme.to_ascii_lowercase().as_str() {
+    match scheme {
         "http" | "https" => is_host_and_port(rest),
         "unix" | "unixs" => true,
         _ => false,
@@ -58,7 +58,8 @@ mod tests {
             check(&[" http://b:1", "http://[::1]:2380"]),
             Ok(vec!["http://b:1".into(), "http://[::1]:2380".into()])
         );
-        for good in ["https://10.0.0.1:2380", "unix://abc:7", "unixs://x", "HTTP://a:1", "http://:2380"] {
+        assert_eq!(check(&["HTTP://A:1"]), Ok(vec!["http://A:1".into()]));
+        for good in ["https://10.0.0.1:2380", "unix://abc:7", "unixs://x", "http://:2380"] {
             assert_eq!(check(&[good]), Ok(vec![good.to_owned()]));
         }
     }

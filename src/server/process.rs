@@ -11,7 +11,7 @@ use tokio::{
     signal::unix::{Signal, SignalKind, signal},
 };
 
-use crate::config::Config;
+use crate::config::{Config, Transport};
 
 use super::Server;
 
@@ -51,6 +51,7 @@ async fn serve(config: Config) -> u8 {
             return EXIT_FAILED;
         }
     };
+    let transport = config.transport.clone();
     let server = tokio::select! {
         started = Server::start(config) => match started {
             Ok(server) => server,
@@ -62,7 +63,7 @@ async fn serve(config: Config) -> u8 {
         // No client was served yet. The next start recovers the files as after a crash.
         code = signals.next() => return code,
     };
-    greet(&server);
+    greet(&server, &transport);
 
     let reason = server.failure();
     let failed = async {
@@ -91,24 +92,40 @@ async fn serve(config: Config) -> u8 {
     }
 }
 
-/// Prints the URLs, the data dir and an example command to standard output.
-fn greet(server: &Server) {
+/// Prints the URLs, the data dir and the first steps to standard output.
+fn greet(server: &Server, transport: &Transport) {
     let listening = server.urls();
     let data_dir = std::path::absolute(server.data_dir()).unwrap_or_else(|_| server.data_dir().to_owned());
     let metrics = match server.metrics_urls() {
         [] => String::new(),
         urls => format!("probes and metrics are on {}\n", urls.join(", ")),
     };
-    let target = listening.first().map_or_else(String::new, |url| curl_target(url));
     let lines = format!(
-        "revgate listens on {}\n{metrics}its data is in {}\ntry: curl -d '{{\"key\":\"Zm9v\",\"value\":\"YmFy\"}}' {target}/v3/kv/put\n",
+        "revgate listens on {}\n{metrics}its data is in {}\n{}",
         listening.join(", "),
         data_dir.display(),
+        first_steps(listening, transport),
     );
     let mut out = io::stdout().lock();
     if let Err(error) = out.write_all(lines.as_bytes()).and_then(|()| out.flush()) {
         tracing::warn!(%error, "failed to write to standard output");
     }
+}
+
+/// Returns lines with commands to try and with the URL of the console, as far as the member serves them.
+fn first_steps(urls: &[String], transport: &Transport) -> String {
+    let Some(url) = urls.first() else { return String::new() };
+    let target = curl_target(url);
+    if !transport.plain_http {
+        return match (transport.gateway, url.starts_with("http")) {
+            (true, true) => format!("try: revgate put greeting hello --endpoint {url}\n"),
+            _ => format!("try: etcdctl put greeting hello --endpoints {url}\n"),
+        };
+    }
+    let has_console = transport.gateway && transport.console.is_some();
+    let console = urls.iter().find(|url| has_console && url.starts_with("http"));
+    let console = console.map(|url| format!("the console is at {url}/console/\n")).unwrap_or_default();
+    format!("try: curl -X PUT -d hello {target}/kv/greeting\n     curl {target}/kv/greeting\n{console}")
 }
 
 /// Returns the arguments with which curl connects to the URL of a listener.
@@ -157,5 +174,23 @@ impl Signals {
             _ = self.interrupt.recv() => EXIT_SIGINT,
             _ = self.terminate.recv() => EXIT_SIGTERM,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_steps_use_only_what_the_member_serves() {
+        let steps = |url: &str, transport| first_steps(&[url.to_owned()], &transport);
+        let (url, all) = ("http://h:1", Transport::default);
+        let curl = "try: curl -X PUT -d hello http://h:1/kv/greeting\n     curl http://h:1/kv/greeting\n";
+        assert_eq!(steps(url, all()), format!("{curl}the console is at http://h:1/console/\n"));
+        assert_eq!(steps(url, Transport { console: None, ..all() }), curl);
+        assert_eq!(steps(url, Transport { gateway: false, ..all() }), curl);
+        let expected = "try: revgate put greeting hello --endpoint http://h:1\n";
+        assert_eq!(steps(url, Transport { plain_http: false, ..all() }), expected);
+        assert!(steps("unix:///s", all()).ends_with("curl --unix-socket '/s' http://localhost/kv/greeting\n"));
     }
 }

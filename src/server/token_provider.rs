@@ -4,6 +4,7 @@ use std::{fs, path::Path, sync::Arc};
 
 use super::error::ServerError;
 use crate::{
+    api::read_pem_key,
     auth::{JwtTokens, SimpleTokens, Tokens},
     clock::Clock,
     config::AuthTokens,
@@ -14,8 +15,16 @@ pub(super) fn token_provider(config: &AuthTokens, clock: Arc<dyn Clock>) -> Resu
         AuthTokens::Simple { ttl } => return Ok(Tokens::Simple(SimpleTokens::new(clock, *ttl))),
         AuthTokens::Jwt(jwt) => jwt,
     };
-    let read =
-        |path: &Path| fs::read(path).map_err(|error| ServerError::AuthTokens(format!("{}: {error}", path.display())));
+    // An HMAC secret is not text: as in etcd, each of its bytes counts, including a final newline.
+    let is_secret = jwt.sign_method.starts_with("HS");
+    let read = |path: &Path| {
+        let key = if is_secret {
+            fs::read(path).map_err(|error| format!("{}: {error}", path.display()))
+        } else {
+            read_pem_key(path).map_err(|error| error.to_string())
+        };
+        key.map_err(ServerError::AuthTokens)
+    };
     let public_key = jwt.public_key.as_deref().map(read).transpose()?;
     let private_key = jwt.private_key.as_deref().map(read).transpose()?;
     JwtTokens::new(clock, &jwt.sign_method, public_key.as_deref(), private_key.as_deref(), jwt.ttl)

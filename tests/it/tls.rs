@@ -85,7 +85,7 @@ fn put(
 }
 
 /// Returns the TLS address in the output of the server.
-fn tls_address(server: &Server) -> SocketAddr {
+pub(crate) fn tls_address(server: &Server) -> SocketAddr {
     let output = server.output();
     let rest = output.split_once("https://").expect("an https URL in the greeting").1;
     let end = rest.find(|c: char| !(c.is_ascii_digit() || c == '.' || c == ':')).unwrap_or(rest.len());

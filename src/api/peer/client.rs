@@ -183,7 +183,9 @@ impl Connector {
             (Some("http"), None) => Ok(Either::Left(stream)),
             (Some("https"), Some(TlsFiles { cert, key, trusted_ca: Some(ca), .. })) => {
                 let tls = spawn_blocking(move || ClientTls::load(&ca, Some((&cert, &key)))).await?;
-                Ok(Either::Right(tls.map_err(io::Error::other)?.with_http2().connect(authority.host(), stream).await?))
+                let tls = tls.map_err(io::Error::other)?.with_http2();
+                let explained = |error: io::Error| tls.explain(&error).map_or(error, io::Error::other);
+                Ok(Either::Right(tls.connect(authority.host(), stream).await.map_err(explained)?))
             }
             _ => Err(io::Error::other("the URL must use https if --peer-cert-file is set, and http otherwise")),
         }

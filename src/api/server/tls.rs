@@ -18,16 +18,16 @@ use std::{
 use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     time::{Instant, timeout},
 };
 use tokio_rustls::{
     TlsAcceptor,
     rustls::{
-        RootCertStore, ServerConfig, SupportedProtocolVersion,
+        ServerConfig, SupportedProtocolVersion,
         client::verify_server_name,
         crypto::{CryptoProvider, ring},
-        pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
+        pki_types::{CertificateDer, PrivateKeyDer, ServerName},
         server::{ParsedCertificate, WebPkiClientVerifier},
         version::{TLS12, TLS13},
     },
@@ -35,6 +35,10 @@ use tokio_rustls::{
 };
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+use super::{
+    pem::{authorities, certificates, content, private_key},
+    tls_failure,
+};
 use crate::{
     config::{TlsFiles, TlsVersion},
     service::spawn_blocking,
@@ -44,8 +48,13 @@ use crate::{
 pub(crate) const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// Shortest time between two checks of the files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Largest certificate or key file, in bytes.
-const PEM_FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Shortest time between two warnings about failed handshakes, so that clients cannot flood the log.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// Response to a request without TLS. Its body ends with the connection.
+const USE_HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
+    this port uses TLS: use https:// instead of http://\n";
+/// Largest part of a request without TLS that is read before the connection is closed, in bytes.
+const DISCARDED_BYTES_MAX: u64 = 64 * 1024;
 /// Protocols inside TLS, in order of preference.
 const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
@@ -88,6 +97,8 @@ pub enum TlsError {
 pub struct Tls {
     files: TlsFiles,
     loaded: Mutex<Loaded>,
+    /// Time of the last warning about a failed handshake.
+    warned_at: Mutex<Option<Instant>>,
 }
 
 #[derive(Debug)]
@@ -110,7 +121,8 @@ impl Tls {
     pub fn load(files: TlsFiles) -> Result<Tls, TlsError> {
         let stamps = stamps(&files);
         let config = Arc::new(server_config(&files)?);
-        Ok(Tls { files, loaded: Mutex::new(Loaded { config, stamps, refused: None, checked_at: Instant::now() }) })
+        let loaded = Mutex::new(Loaded { config, stamps, refused: None, checked_at: Instant::now() });
+        Ok(Tls { files, loaded, warned_at: Mutex::new(None) })
     }
 
     /// Completes the TLS handshake on a stream. Also returns the common name in the client's certificate, if one was
@@ -120,10 +132,24 @@ impl Tls {
         Io: AsyncRead + AsyncWrite + Unpin,
     {
         let acceptor = TlsAcceptor::from(self.current().await);
-        let stream = timeout(HANDSHAKE_MAX, acceptor.accept(io)).await.map_err(|_| io::ErrorKind::TimedOut)??;
+        let accepted = timeout(HANDSHAKE_MAX, accept(&acceptor, io)).await.map_err(|_| io::ErrorKind::TimedOut)?;
+        let stream = accepted.inspect_err(|error| self.warn_about(error))?;
         let certificates = stream.get_ref().1.peer_certificates();
         let name = certificates.and_then(|chain| chain.first()).and_then(common_name);
         Ok((stream, name))
+    }
+
+    /// Logs a failed handshake if a certificate is the cause.
+    fn warn_about(&self, error: &io::Error) {
+        let Some(cause) = tls_failure::of_server(error, &self.files.cert, self.files.trusted_ca.as_deref()) else {
+            return;
+        };
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned_at = Some(Instant::now());
+            drop(warned_at);
+            tracing::warn!(cause, %error, "TLS handshake failed");
+        }
     }
 
     async fn current(self: &Arc<Self>) -> Arc<ServerConfig> {
@@ -171,6 +197,26 @@ impl Tls {
     }
 }
 
+/// Completes the handshake. A client that sends HTTP without TLS gets a response that it can display.
+async fn accept<Io>(acceptor: &TlsAcceptor, mut io: Io) -> io::Result<TlsStream<Io>>
+where
+    Io: AsyncRead + AsyncWrite + Unpin,
+{
+    let first = io.read_u8().await?;
+    // An HTTP method begins with a capital letter, and a TLS record never does.
+    if first.is_ascii_uppercase() {
+        io.write_all(USE_HTTPS).await?;
+        io.shutdown().await?;
+        // Closing a socket with unread bytes resets the connection, which can discard the response.
+        tokio::io::copy(&mut io.take(DISCARDED_BYTES_MAX), &mut tokio::io::sink()).await?;
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the client sent HTTP without TLS"));
+    }
+    let mut buffered = Ok(0);
+    let handshake = acceptor.accept_with(io, |connection| buffered = connection.read_tls(&mut &[first][..]));
+    buffered?;
+    handshake.await
+}
+
 fn stamps(files: &TlsFiles) -> Stamps {
     let stamp = |path: &Path| {
         let metadata = fs::metadata(path).ok()?;
@@ -187,7 +233,7 @@ fn server_config(files: &TlsFiles) -> Result<ServerConfig, TlsError> {
     let chain = certificates(&files.cert)?;
     let key = private_key(&files.key)?;
     let provider = Arc::new(ring::default_provider());
-    check_pair(files, &provider, &chain, &key)?;
+    check_pair((&files.cert, &files.key), &provider, &chain, &key)?;
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&versions(files.min_version))
         .map_err(setup)?;
@@ -216,66 +262,26 @@ pub(crate) fn setup(error: impl std::fmt::Display) -> TlsError {
 }
 
 /// Returns an error that names both files if the key does not match the certificate.
-fn check_pair(
-    files: &TlsFiles,
+pub(super) fn check_pair(
+    (cert_path, key_path): (&Path, &Path),
     provider: &CryptoProvider,
     chain: &[CertificateDer<'static>],
     key: &PrivateKeyDer<'static>,
 ) -> Result<(), TlsError> {
     let signing = provider.key_provider.load_private_key(key.clone_key());
-    let signing = signing.map_err(|error| content(&files.key, format!("invalid private key: {error}")))?;
+    let signing = signing.map_err(|error| content(key_path, format!("invalid private key: {error}")))?;
     let public = |certificate: &CertificateDer<'_>| {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         Some(parsed.public_key().raw.to_vec())
     };
     let certified = chain.first().and_then(public);
-    let certified = certified.ok_or_else(|| content(&files.cert, "the first certificate cannot be read"))?;
+    let certified = certified.ok_or_else(|| content(cert_path, "the first certificate cannot be read"))?;
     match signing.public_key() {
         Some(own) if own.as_ref() != certified => {
-            Err(TlsError::Mismatch { cert: files.cert.clone(), key: files.key.clone() })
+            Err(TlsError::Mismatch { cert: cert_path.to_owned(), key: key_path.to_owned() })
         }
         _ => Ok(()),
     }
-}
-
-pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let text = read(path)?;
-    let found = CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>();
-    let found = found.map_err(|error| content(path, format!("bad PEM: {error}")))?;
-    if found.is_empty() {
-        return Err(content(path, "holds no certificate (a PEM block that says BEGIN CERTIFICATE)"));
-    }
-    Ok(found)
-}
-
-pub(crate) fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    use tokio_rustls::rustls::pki_types::pem::Error;
-
-    PrivateKeyDer::from_pem_slice(&read(path)?).map_err(|error| match error {
-        Error::NoItemsFound => content(path, "holds no private key (a PEM block that says BEGIN PRIVATE KEY)"),
-        error => content(path, format!("bad PEM: {error}")),
-    })
-}
-
-pub(crate) fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
-    let mut store = RootCertStore::empty();
-    for certificate in certificates(path)? {
-        store.add(certificate).map_err(|error| content(path, format!("invalid certificate: {error}")))?;
-    }
-    Ok(store)
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let failed = |source| TlsError::Read { path: path.to_owned(), source };
-    let bytes = fs::metadata(path).map_err(failed)?.len();
-    if bytes > PEM_FILE_BYTES_MAX {
-        return Err(content(path, format!("the file has {bytes} bytes, the limit is {PEM_FILE_BYTES_MAX}")));
-    }
-    fs::read(path).map_err(failed)
-}
-
-fn content(path: &Path, what: impl Into<String>) -> TlsError {
-    TlsError::Content { path: path.to_owned(), what: what.into() }
 }
 
 /// Returns the common name in the subject of a certificate. If there are several, the last one counts, as in Go.

@@ -194,7 +194,8 @@ impl Client {
             let host = authority.rsplit_once(':').map_or("", |(host, _)| host);
             exchange(tls.connect(host, stream).await.map_err(unreachable(authority))?, request).await
         };
-        time::timeout(self.timeout, exchange).await.map_err(|_| self.timed_out(self.timeout))?
+        let response = time::timeout(self.timeout, exchange).await.map_err(|_| self.timed_out(self.timeout))?;
+        response.map_err(|error| error.explained(authority, self.tls.as_ref()))
     }
 
     async fn connect(&self, authority: &str) -> Result<TcpStream, ClientError> {

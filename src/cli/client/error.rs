@@ -5,7 +5,7 @@ use std::{io, time::Duration};
 use serde::Deserialize;
 use thiserror::Error;
 
-use crate::error::Code;
+use crate::{api::ClientTls, error::Code};
 
 /// An error of a request to a member.
 #[derive(Debug, Error)]
@@ -19,6 +19,14 @@ pub(in crate::cli) enum ClientError {
         /// Host and port of the member.
         authority: String,
         source: io::Error,
+    },
+    /// The client and the member do not agree on TLS.
+    #[error("the connection to {authority} failed: {problem}")]
+    Tls {
+        /// Host and port of the member.
+        authority: String,
+        /// Cause, with the file or the option to correct.
+        problem: String,
     },
     /// The HTTP exchange failed.
     #[error("the connection to the member failed: {0}")]
@@ -45,10 +53,26 @@ pub(in crate::cli) enum ClientError {
 }
 
 impl ClientError {
+    /// Replaces the error of a connection with its explanation, if TLS or the lack of it is the cause.
+    pub(super) fn explained(self, authority: &str, tls: Option<&ClientTls>) -> ClientError {
+        let problem = match (&self, tls) {
+            (ClientError::Unreachable { source, .. }, Some(tls)) => tls.explain(source),
+            (ClientError::Http(error), Some(tls)) => tls.explain(error),
+            (ClientError::Http(error), None) if error.is_parse() => {
+                Some("the response is not HTTP/1.1: if the port uses TLS, use https://".to_owned())
+            }
+            _ => None,
+        };
+        problem.map_or(self, |problem| ClientError::Tls { authority: authority.to_owned(), problem })
+    }
+
     /// Returns true if the same request may succeed later or at another member.
     pub(in crate::cli) fn is_transient(&self) -> bool {
         match self {
-            ClientError::Unreachable { .. } | ClientError::Http(_) | ClientError::TimedOut { .. } => true,
+            ClientError::Unreachable { .. }
+            | ClientError::Tls { .. }
+            | ClientError::Http(_)
+            | ClientError::TimedOut { .. } => true,
             ClientError::Refused { status, .. } => *status >= 500,
             ClientError::Flags(_) | ClientError::InvalidResponse(_) => false,
         }

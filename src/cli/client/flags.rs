@@ -10,7 +10,11 @@ use std::{
 use clap::{Args, ValueHint};
 
 use super::{error::ClientError, password::read_password};
-use crate::{api::ClientTls, cli::urls, input::parse_duration};
+use crate::{
+    api::ClientTls,
+    cli::urls,
+    input::{lowercase_scheme, parse_duration},
+};
 
 /// Heading of these options in the help text.
 const HEADING: &str = "Connection";
@@ -24,7 +28,7 @@ const ENDPOINT_DEFAULT: &str = "http://127.0.0.1:2379";
 pub(in crate::cli) struct ClientFlags {
     /// http(s) URL with a port, or several URLs separated by commas. If a member does not answer, the next one is
     /// used. The default is http://127.0.0.1:2379.
-    #[arg(long, env = "REVGATE_ENDPOINT", value_name = "URL", help_heading = HEADING)]
+    #[arg(long, visible_alias = "endpoints", env = "REVGATE_ENDPOINT", value_name = "URL", help_heading = HEADING)]
     pub(in crate::cli) endpoint: Option<String>,
 
     /// User to log in as: NAME:PASSWORD, or NAME with --password. A missing password is read from the terminal.
@@ -41,7 +45,8 @@ pub(in crate::cli) struct ClientFlags {
     )]
     password: Option<String>,
 
-    /// PEM file with the CA certificates that verify the member's certificate, for https.
+    /// PEM file with the CA certificates that verify the member's certificate, for https. The default is the CAs of
+    /// the system.
     #[arg(long, env = "REVGATE_CACERT", value_name = "FILE", value_hint = ValueHint::FilePath, help_heading = HEADING)]
     cacert: Option<OsString>,
 
@@ -82,10 +87,11 @@ impl ClientFlags {
     /// Returns the URLs of the members, in the order in which they are tried.
     pub(in crate::cli) fn endpoints(&self) -> Vec<String> {
         let endpoints = first_set(&self.endpoint, "ETCDCTL_ENDPOINTS");
+        let endpoints = first_set(&endpoints, "REVGATE_ENDPOINTS");
         let endpoints = endpoints.unwrap_or_else(|| ENDPOINT_DEFAULT.to_owned());
         let scheme = if self.cacert().is_some() { "https" } else { "http" };
         let with_scheme = |endpoint: &str| match endpoint.trim().trim_end_matches('/') {
-            url if url.contains("://") => url.to_owned(),
+            url if url.contains("://") => lowercase_scheme(url),
             authority => format!("{scheme}://{authority}"),
         };
         endpoints.split(',').map(with_scheme).collect()
@@ -107,17 +113,18 @@ impl ClientFlags {
         if https < endpoints.len() {
             return Err(ClientError::Flags("--endpoint mixes http and https: use one of them for all members".into()));
         }
-        let Some(ca) = self.cacert() else {
-            return Err(ClientError::Flags(format!("{}: https needs --cacert", endpoints[0])));
-        };
         let cert = first_set(&self.cert, "ETCDCTL_CERT").map(PathBuf::from);
         let key = first_set(&self.key, "ETCDCTL_KEY").map(PathBuf::from);
-        if cert.is_some() != key.is_some() {
-            return Err(ClientError::Flags("--cert and --key must be set together".into()));
-        }
-        ClientTls::load(&ca, cert.as_deref().zip(key.as_deref()))
-            .map(Some)
-            .map_err(|error| ClientError::Flags(error.to_string()))
+        let identity = match (cert.as_deref(), key.as_deref()) {
+            (Some(_), None) => return Err(ClientError::Flags("--cert needs --key with its private key".into())),
+            (None, Some(_)) => return Err(ClientError::Flags("--key needs --cert with its certificate".into())),
+            (cert, key) => cert.zip(key),
+        };
+        let tls = match self.cacert() {
+            Some(ca) => ClientTls::load(&ca, identity),
+            None => ClientTls::with_system_roots(identity),
+        };
+        tls.map(Some).map_err(|error| ClientError::Flags(error.to_string()))
     }
 
     fn cacert(&self) -> Option<PathBuf> {

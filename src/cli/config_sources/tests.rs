@@ -8,7 +8,7 @@ use super::*;
 use crate::cli::{Cli, Command as CliCommand, help, settings};
 
 /// Writes `text` to a configuration file, and merges its settings with those from flags and environment variables.
-fn read_with(text: &str, flags: &[&str], variables: &[&str]) -> Result<MergedFlags, String> {
+fn read_with(text: impl AsRef<[u8]>, flags: &[&str], variables: &[&str]) -> Result<MergedFlags, String> {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("revgate.yaml");
     fs::write(&path, text).expect("a file");
@@ -145,8 +145,12 @@ fn errors_name_the_key_and_its_line() {
         ("zzz: 1", "FILE line 1: zzz is no setting; revgate serve --help lists all settings"),
         ("name: a\nmax-txn-ops: many", "max-txn-ops in FILE line 2: \"many\": invalid digit found in string"),
         ("auto-compaction-mode: daily", "auto-compaction-mode in FILE line 1: \"daily\" is none of periodic, revision"),
-        ("drain-timeout: 10", "drain-timeout in FILE line 1: \"10\": expected a duration such as"),
-        ("client-cert-auth: yes", "client-cert-auth in FILE line 1: \"yes\" is none of true, false"),
+        ("drain-timeout: 10 w", "drain-timeout in FILE line 1: \"10 w\": expected a duration such as"),
+        ("drain-timeout: 5000000000", "drain-timeout in FILE line 1: \"5000000000\": the number could mean seconds or"),
+        ("backend-batch-interval: 1.5", "backend-batch-interval in FILE line 1: \"1.5\" is no whole number of nano"),
+        ("auth-token-ttl: 3.000", "auth-token-ttl in FILE line 1: \"3.000\": expected a whole number of seconds"),
+        ("heartbeat-interval: 1500us", "heartbeat-interval in FILE line 1: \"1500us\": expected a whole number of"),
+        ("client-cert-auth: ja", "client-cert-auth in FILE line 1: \"ja\": expected true or false"),
         ("name: a\nname: b", "FILE line 2: name is set twice: --name is also in line 1"),
         (
             "cert-file: a\nclient-transport-security:\n  cert-file: b",
@@ -238,8 +242,8 @@ fn sizes_and_retentions_may_have_units() {
     let config = config_of(&merged).expect("a member's settings");
     assert_eq!(config.quota_backend_bytes, 8 << 30);
     assert_eq!(config.auto_compaction, AutoCompaction::Periodic(std::time::Duration::from_secs(7 * 86_400)));
-    let error = read_file("quota-backend-bytes: 8GB\n").expect_err("an unknown unit");
-    let expected = "quota-backend-bytes in FILE line 1: \"8GB\": expected a number of bytes, or a size such as";
+    let error = read_file("quota-backend-bytes: 8G\n").expect_err("an ambiguous unit");
+    let expected = "quota-backend-bytes in FILE line 1: \"8G\": the unit G is ambiguous";
     assert!(error.starts_with(expected), "{error}");
 }
 
@@ -250,4 +254,72 @@ fn accepts_flags_with_a_single_dash() {
     let values = ["log-level", "name", "quota-backend-bytes"].map(|name| setting(&merged, name).0);
     assert_eq!(values, [Some("warn"), Some("a"), Some("-1")]);
     assert_eq!(merged.warnings.len(), 1);
+}
+
+#[test]
+fn reads_a_file_as_windows_saves_it() {
+    let text = "\u{feff}name: é\r\nmax-txn-ops: 7\r\n";
+    let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [text.as_bytes(), &utf16] {
+        let merged = read_with(bytes, &[], &[]).expect("settings");
+        assert_eq!(setting(&merged, "name"), (Some("é"), "FILE:1".to_owned()));
+        assert_eq!(setting(&merged, "max-txn-ops"), (Some("7"), "FILE:2".to_owned()));
+    }
+    let error = read_with(b"cors:\nname: \xe9\n", &[], &[]).expect_err("Latin-1");
+    assert_eq!(error, "FILE: line 2 is not valid UTF-8: save the text as UTF-8");
+}
+
+#[test]
+fn all_sources_accept_the_same_spellings() {
+    let clean = "strict-json: true\nplain-http: false\nconsole: off\nheartbeat-interval: 200\nelection-timeout: 2000\n\
+                 auth-token-ttl: 600\nauto-compaction-retention: 90m\ndrain-timeout: 5s\nlog-level: debug\n\
+                 max-request-bytes: 2000000\nlisten-client-urls: http://127.0.0.1:1\ncors: https://a.example\n\
+                 initial-cluster: default=http://localhost:2380\nforce-new-cluster: true\n";
+    let expected = config_of(&read_file(clean).expect("settings")).expect("a member's settings");
+    assert!(expected.transport.strict_json && expected.peers.force_new_cluster && !expected.transport.plain_http);
+    let pairs = [
+        ("strict-json", "Yes"),
+        ("plain-http", "0"),
+        ("console", "False"),
+        ("heartbeat-interval", "200ms"),
+        ("election-timeout", "2s"),
+        ("auth-token-ttl", "10m"),
+        ("auto-compaction-retention", "1.5"),
+        ("drain-timeout", "5"),
+        ("log-level", "DEBUG"),
+        ("max-request-bytes", "2 MB"),
+        ("listen-client-urls", "HTTP://127.0.0.1:1"),
+        ("cors", "HTTPS://A.example"),
+        ("initial-advertise-peer-urls", "Http://localhost:2380"),
+        ("initial-cluster", "default=HTTP://localhost:2380"),
+        ("force-new-cluster", "True"),
+    ];
+    let file = pairs.map(|(name, value)| format!("{name}: {value}\n")).concat() + "cert-file: ''\n";
+    let flags = pairs.map(|(name, value)| format!("--{name}={value}"));
+    let variables = pairs.map(|(name, value)| format!("{}={value}", variable_name(name)));
+    for merged in [
+        read_file(&file),
+        read_with("", &flags.each_ref().map(String::as_str), &[]),
+        read_with("", &[], &variables.each_ref().map(String::as_str)),
+    ] {
+        let config = config_of(&merged.expect("settings")).expect("valid settings");
+        assert_eq!(format!("{config:?}"), format!("{expected:?}"));
+    }
+}
+
+#[test]
+fn warns_about_a_small_number_of_nanoseconds() {
+    let merged = read_file("warning-apply-duration: 100\nbackend-batch-interval: 0\n").expect("settings");
+    assert_eq!(config_of(&merged).expect("settings").warning_apply_duration.as_nanos(), 100);
+    let warning =
+        "warning-apply-duration in FILE line 1: \"100\" means nanoseconds, as in etcd: add a unit such as ms or s";
+    assert_eq!(merged.warnings, [warning]);
+}
+
+#[test]
+fn the_name_of_a_member_is_not_a_boolean_for_force_new_cluster() {
+    let forces = |text: &str| config_of(&read_file(text).expect("settings")).expect("settings").peers.force_new_cluster;
+    assert!(forces("name: 1\nforce-new-cluster: 1") && forces("force-new-cluster: 1"));
+    assert!(!forces("name: 2\nforce-new-cluster: 1") && !forces("force-new-cluster: other"));
+    assert!(!forces("initial-cluster: default=http://localhost:2380,on=http://h:1\nforce-new-cluster: on"));
 }

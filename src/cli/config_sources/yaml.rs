@@ -7,12 +7,7 @@
 //! The parser is saphyr-parser, because it is maintained, reports positions in the file, and has only one small
 //! dependency. serde_yaml and its forks do not report positions.
 
-use std::{fs, io::Read as _, path::Path};
-
 use saphyr_parser::{Event, Parser, ScalarStyle, Span};
-
-/// Maximum size of the configuration file, in bytes.
-const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// A key of the file and its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,20 +28,8 @@ pub(super) struct FileError {
     pub(super) problem: String,
 }
 
-fn invalid<T>(line: usize, problem: impl Into<String>) -> Result<T, FileError> {
+pub(super) fn invalid<T>(line: usize, problem: impl Into<String>) -> Result<T, FileError> {
     Err(FileError { line: Some(line), problem: problem.into() })
-}
-
-/// Reads and parses the file at `path`.
-pub(super) fn read(path: &Path) -> Result<Vec<Entry>, FileError> {
-    let failed = |problem: String| FileError { line: None, problem };
-    let mut text = String::new();
-    let file = fs::File::open(path).map_err(|error| failed(error.to_string()))?;
-    file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text).map_err(|error| failed(error.to_string()))?;
-    if text.len() as u64 > FILE_BYTES_MAX {
-        return Err(failed(format!("is larger than {FILE_BYTES_MAX} bytes")));
-    }
-    parse(&text)
 }
 
 /// Parses the text of a file.

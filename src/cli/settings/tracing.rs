@@ -1,6 +1,6 @@
 //! Settings for the export of traces.
 
-use crate::config::TracingConfig;
+use crate::{config::TracingConfig, input::lowercase_scheme};
 
 use super::{FlagError, invalid, within};
 use crate::cli::flags::ServeFlags;
@@ -45,6 +45,7 @@ pub(super) fn tracing(flags: &ServeFlags) -> Result<Option<TracingConfig>, FlagE
 /// Returns the URL at which the collector accepts traces. `address` is a URL, or a host and port.
 fn endpoint(address: &str) -> Result<String, String> {
     let invalid = || format!("expected a URL such as {ADDRESS_DEFAULT}, or HOST:PORT");
+    let address = &*lowercase_scheme(address);
     let (scheme, rest) = match address.split_once("://") {
         Some((scheme @ ("http" | "https"), rest)) => (scheme, rest),
         Some(_) => return Err(invalid()),
@@ -69,6 +70,7 @@ mod tests {
     fn endpoints() {
         for (address, expected) in [
             ("localhost:4318", "http://localhost:4318/v1/traces"),
+            ("HTTPS://Collector", "https://Collector/v1/traces"),
             ("http://collector", "http://collector/v1/traces"),
             ("https://c.example:1/", "https://c.example:1/v1/traces"),
             ("http://c:1/otlp", "http://c:1/otlp/v1/traces"),

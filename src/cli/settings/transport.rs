@@ -6,6 +6,8 @@ use std::time::Duration;
 use crate::cli::flags::{ClusterState, PEER_URL_DEFAULT};
 use crate::config::{Allowed, ConsoleConfig, FirstStart, ListenUrl, PeerConfig, TlsFiles, TlsVersion, Transport};
 
+use crate::input::{lowercase_scheme, parse_bool};
+
 use super::{FlagError, at_least, invalid};
 use crate::cli::{
     flags::{ConsoleMode, ServeFlags, TlsMinVersion},
@@ -35,7 +37,8 @@ pub(super) fn transport(
     }
     // As in etcd, an empty list stands for the default.
     let cors = flags.cors.as_deref().filter(|origins| !origins.trim().is_empty());
-    let cors = cors.map(|origins| allowed("cors", origins, check_origin)).transpose()?;
+    // Browsers send the scheme and the host of an origin in lower case.
+    let cors = cors.map(|origins| allowed("cors", &origins.to_ascii_lowercase(), check_origin)).transpose()?;
     Ok(Transport {
         tls,
         cors: cors.clone().unwrap_or(Allowed::Any),
@@ -132,11 +135,26 @@ pub(super) fn peers(flags: &ServeFlags) -> Result<PeerConfig, FlagError> {
             ClusterState::New => FirstStart::Create,
             ClusterState::Existing => FirstStart::Join,
         },
-        has_advertised_urls: flags.initial_advertise_peer_urls != PEER_URL_DEFAULT,
+        has_advertised_urls: lowercase_scheme(&flags.initial_advertise_peer_urls) != PEER_URL_DEFAULT,
         rejoin: flags.rejoin,
-        force_new_cluster: flags.force_new_cluster.parse().unwrap_or(flags.force_new_cluster == flags.name),
+        force_new_cluster: forces_new_cluster(flags),
         learners_max: super::within("max-learners", flags.max_learners, 0..=7)?,
     })
+}
+
+/// Returns true if `--force-new-cluster` applies to this member.
+///
+/// A value such as `1` or `y` can be a boolean or the name of a member. It counts as a name wherever that is
+/// plausible, because a cluster splits if several members remove each other.
+fn forces_new_cluster(flags: &ServeFlags) -> bool {
+    let value = flags.force_new_cluster.trim();
+    let mut members = flags.initial_cluster.iter().flat_map(|members| members.split(','));
+    let is_listed = members.any(|member| member.trim().split_once('=').is_some_and(|(name, _)| name == value));
+    let is_name = is_listed || value == flags.name || value.len() == 1 && flags.name.len() == 1;
+    match parse_bool(value) {
+        Ok(is_forced) if !is_name || matches!(value, "true" | "false") => is_forced,
+        _ => value == flags.name,
+    }
 }
 
 /// Parses a comma-separated list. An empty list allows every value, like `*`.

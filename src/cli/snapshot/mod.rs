@@ -1,5 +1,6 @@
 //! `revgate snapshot`: saves, restores and inspects snapshots.
 
+mod compression;
 mod restore;
 mod save;
 mod status;

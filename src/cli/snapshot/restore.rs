@@ -10,13 +10,13 @@ use crate::{
         settings, urls,
     },
     disk::{Disk, RealDisk},
-    server::offline::{RestoreOptions, RestoreReport, restore_file},
+    server::offline::{RestoreOptions, RestoreReport, input_name, restore_file},
 };
 
 /// Flags of `revgate snapshot restore`. Those that etcdutl has too have the same names.
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct RestoreFlags {
-    /// Snapshot or data file to restore.
+    /// Snapshot or data file to restore, also compressed with gzip or zstd; - means standard input.
     file: PathBuf,
 
     /// Data dir to create. It must be empty or not exist.
@@ -97,7 +97,7 @@ fn to_text(options: &RestoreOptions, report: &RestoreReport) -> String {
         }
     };
     let data_dir = options.data_dir.display();
-    let mut text = format!("restored {} into {data_dir}. {checked}\n", options.file.display());
+    let mut text = format!("restored {} into {data_dir}. {checked}\n", input_name(&options.file).display());
     let revisions = &report.revisions;
     text += &format!("revision: {}", revisions.before);
     if revisions.before != revisions.after {

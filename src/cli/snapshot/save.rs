@@ -1,9 +1,9 @@
-//! `revgate snapshot save`: saves the stream of `/v3/maintenance/snapshot` to a file. The file only appears when it is
-//! complete.
+//! `revgate snapshot save`: saves the stream of `/v3/maintenance/snapshot` to a file or to standard output. A file only
+//! appears when it is complete.
 
 use std::{
     borrow::Cow,
-    io,
+    io::{self, IsTerminal as _, Write},
     path::{Path, PathBuf},
     process::ExitCode,
     time::Instant,
@@ -15,6 +15,7 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 
+use super::compression::Encoder;
 use crate::{
     cli::{
         client::{Client, ClientError, ClientFlags, StatusBody},
@@ -31,11 +32,14 @@ const PAGE_MULTIPLE_BYTES: u64 = 512;
 const LINE_BYTES_MAX: usize = 16 << 20;
 /// Suffix of the file name until the file is complete.
 const UNFINISHED_SUFFIX: &str = ".part";
+/// Name of standard output in messages.
+const STANDARD_OUTPUT: &str = "standard output";
 
 /// Flags of `revgate snapshot save`.
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct SaveFlags {
-    /// File to create. It must not exist.
+    /// File to create. It must not exist. A name that ends in .gz or .zst selects compression; - means standard
+    /// output.
     file: PathBuf,
 
     #[command(flatten)]
@@ -48,6 +52,8 @@ enum SaveError {
     Exists(PathBuf),
     #[error("{} is being written by another process", .0.display())]
     InProgress(PathBuf),
+    #[error("standard output is a terminal: redirect it, or name a file instead of -")]
+    Terminal,
     #[error("cannot {action} {}: {source}", path.display())]
     Io { path: PathBuf, action: &'static str, source: io::Error },
     #[error(transparent)]
@@ -62,24 +68,44 @@ enum SaveError {
 
 pub(super) fn run(flags: &SaveFlags) -> ExitCode {
     let began = Instant::now();
-    let saved = std::path::absolute(&flags.file)
-        .map_err(|source| SaveError::Io { path: flags.file.clone(), action: "resolve the path", source })
-        .and_then(|path| save(&path, flags));
-    match saved {
-        Ok(bytes) => {
-            let text = format!(
-                "saved {}: {} in {:.1} s, SHA-256 correct\n",
-                flags.file.display(),
-                output::bytes(bytes),
-                began.elapsed().as_secs_f64()
-            );
-            output::print(&text);
-            ExitCode::SUCCESS
-        }
-        Err(error) => output::failed(error, EXIT_FAILED),
+    let is_piped = flags.file.as_os_str() == "-";
+    let saved = if is_piped {
+        save_to_standard_output(flags)
+    } else {
+        std::path::absolute(&flags.file)
+            .map_err(|source| SaveError::Io { path: flags.file.clone(), action: "resolve the path", source })
+            .and_then(|path| save(&path, flags))
+    };
+    let summary = match saved {
+        Ok(bytes) => format!("{} in {:.1} s, SHA-256 correct", output::bytes(bytes), began.elapsed().as_secs_f64()),
+        Err(error) => return output::failed(error, EXIT_FAILED),
+    };
+    if is_piped {
+        eprintln!("saved to {STANDARD_OUTPUT}: {summary}");
+    } else {
+        output::print(&format!("saved {}: {summary}\n", flags.file.display()));
     }
+    ExitCode::SUCCESS
 }
 
+fn save_to_standard_output(flags: &SaveFlags) -> Result<u64, SaveError> {
+    let mut out = io::stdout().lock();
+    if out.is_terminal() {
+        return Err(SaveError::Terminal);
+    }
+    download(flags, &mut out, Path::new(STANDARD_OUTPUT))
+}
+
+/// Writes the snapshot to `out`, whose name is `path`. Returns the length of the snapshot.
+fn download(flags: &SaveFlags, out: &mut dyn Write, path: &Path) -> Result<u64, SaveError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|source| SaveError::Io { path: path.to_owned(), action: "download to", source })?;
+    let mut writer = SnapshotWriter::new(out, path);
+    runtime.block_on(receive(flags, &mut writer))?;
+    writer.finish()
+}
+
+/// Saves the snapshot to a new file. Returns the length of the file.
 fn save(path: &Path, flags: &SaveFlags) -> Result<u64, SaveError> {
     let disk = RealDisk;
     check_does_not_exist(&disk, path)?;
@@ -89,10 +115,10 @@ fn save(path: &Path, flags: &SaveFlags) -> Result<u64, SaveError> {
     let failed = |action| move |source| SaveError::Io { path: path.to_owned(), action, source };
 
     let file = open_unfinished(&disk, &unfinished)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed("download"))?;
-    let mut writer =
-        SnapshotWriter { file: &*file, path: &unfinished, held_back: Vec::new(), sha256: Sha256::new(), bytes: 0 };
-    let received = runtime.block_on(receive(flags, &mut writer)).and_then(|()| writer.finish());
+    let received = Encoder::new(&*file, path).map_err(failed("compress")).and_then(|mut encoder| {
+        download(flags, encoder.writer(), &unfinished)?;
+        encoder.finish().map_err(failed("write"))
+    });
     let renamed = received.and_then(|bytes| {
         check_does_not_exist(&disk, path)?;
         durable_rename(&disk, &unfinished, path).map_err(failed("rename the downloaded file to"))?;
@@ -166,19 +192,23 @@ struct Message<'a> {
     blob: Cow<'a, str>,
 }
 
-/// Writes the snapshot to a file and verifies its hash.
+/// Writes the snapshot and verifies its hash.
 ///
 /// The stream ends with the hash of all bytes before it. The writer therefore holds back the newest bytes until more
 /// data follows.
 struct SnapshotWriter<'a> {
-    file: &'a dyn File,
+    out: &'a mut dyn Write,
     path: &'a Path,
     held_back: Vec<u8>,
     sha256: Sha256,
     bytes: u64,
 }
 
-impl SnapshotWriter<'_> {
+impl<'a> SnapshotWriter<'a> {
+    fn new(out: &'a mut dyn Write, path: &'a Path) -> SnapshotWriter<'a> {
+        SnapshotWriter { out, path, held_back: Vec::new(), sha256: Sha256::new(), bytes: 0 }
+    }
+
     fn take_line(&mut self, line: &[u8]) -> Result<(), SaveError> {
         if line.trim_ascii().is_empty() {
             return Ok(());
@@ -199,12 +229,12 @@ impl SnapshotWriter<'_> {
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), SaveError> {
         let failed = |source| SaveError::Io { path: self.path.to_owned(), action: "write", source };
-        self.file.write_all_at(bytes, self.bytes).map_err(failed)?;
+        self.out.write_all(bytes).map_err(failed)?;
         self.bytes += bytes.len() as u64;
         Ok(())
     }
 
-    /// Verifies the hash and appends it to the file. Returns the length of the file.
+    /// Verifies the hash and appends it. Returns the length of the snapshot.
     fn finish(mut self) -> Result<u64, SaveError> {
         let hash = std::mem::take(&mut self.held_back);
         let is_complete = self.bytes > 0 && self.bytes.is_multiple_of(PAGE_MULTIPLE_BYTES);
@@ -212,6 +242,7 @@ impl SnapshotWriter<'_> {
             return Err(SaveError::Incomplete { bytes: self.bytes + hash.len() as u64 });
         }
         self.write(&hash)?;
+        self.out.flush().map_err(|source| SaveError::Io { path: self.path.to_owned(), action: "write", source })?;
         Ok(self.bytes)
     }
 }
@@ -224,16 +255,13 @@ mod tests {
 
     /// Returns the file that a stream of lines produces.
     fn saved(lines: &[String]) -> Result<Vec<u8>, String> {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("s");
-        let file = RealDisk.open(&path, OpenMode::CreateNew).unwrap();
-        let mut writer =
-            SnapshotWriter { file: &*file, path: &path, held_back: Vec::new(), sha256: Sha256::new(), bytes: 0 };
+        let mut file = Vec::new();
+        let mut writer = SnapshotWriter::new(&mut file, Path::new("s"));
         for line in lines {
             writer.take_line(line.as_bytes()).map_err(|error| error.to_string())?;
         }
         writer.finish().map_err(|error| error.to_string())?;
-        Ok(std::fs::read(&path).unwrap())
+        Ok(file)
     }
 
     fn line(bytes: &[u8]) -> String {

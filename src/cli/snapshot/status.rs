@@ -14,7 +14,7 @@ use crate::{
 /// Flags of `revgate snapshot status`.
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct StatusFlags {
-    /// Snapshot or data file to read.
+    /// Snapshot or data file to read, also compressed with gzip or zstd; - means standard input.
     file: PathBuf,
 
     /// Print JSON with the field names of `etcdutl --write-out json snapshot status`.

@@ -32,6 +32,24 @@ pub(crate) enum OfflineError {
         path.display()
     )]
     OddLength { path: PathBuf, bytes: u64 },
+    /// The compressed stream cannot be decoded.
+    #[error("{} is incomplete or damaged: {format} cannot decompress it: {source}; use another copy", path.display())]
+    DamagedCompression { path: PathBuf, format: &'static str, source: io::Error },
+    /// The file is an archive, or has an unsupported compression.
+    #[error("{} is packed with {format}: unpack it first; only gzip and zstd are read directly", path.display())]
+    Packed { path: PathBuf, format: &'static str },
+    /// A pipe or a compressed file contains no bytes.
+    #[error("{} is empty: check the command that wrote it", path.display())]
+    Empty { path: PathBuf },
+    /// Standard input is a terminal.
+    #[error("standard input is a terminal: redirect it from a snapshot, or name a file instead of -")]
+    Terminal,
+    /// The temporary copy of the input cannot be written.
+    #[error(
+        "cannot unpack {} into {}: {source}; a restore needs space next to its data dir, other commands in TMPDIR",
+        path.display(), dir.display()
+    )]
+    Scratch { path: PathBuf, dir: PathBuf, source: io::Error },
     /// A data file without a hash is damaged.
     #[error(
         "{} is damaged: {first}; revgate check lists all {findings} findings; use another copy, or restore the damaged \
@@ -62,6 +80,8 @@ impl OfflineError {
         match self {
             OfflineError::WrongHash { .. }
             | OfflineError::OddLength { .. }
+            | OfflineError::DamagedCompression { .. }
+            | OfflineError::Empty { .. }
             | OfflineError::DamagedContents { .. }
             | OfflineError::Unusable { .. } => true,
             OfflineError::Bolt(error) => matches!(

@@ -7,7 +7,10 @@ use std::{
 
 use sha2::{Digest, Sha256};
 
-use super::error::OfflineError;
+use super::{
+    error::OfflineError,
+    unpack::{Unpacked, input_name, unpack},
+};
 use crate::{
     bolt::{Db, ReadTx},
     disk::{Disk, File, OpenMode},
@@ -57,16 +60,33 @@ pub(crate) fn snapshot_status(disk: &Arc<dyn Disk>, path: &Path) -> Result<Snaps
 impl InputFile {
     /// Opens a snapshot, a data file, or the data file in a data dir.
     pub(super) fn open(disk: &Arc<dyn Disk>, path: &Path) -> Result<InputFile, OfflineError> {
+        InputFile::open_with_scratch(disk, path, &std::env::temp_dir())
+    }
+
+    /// Opens an input as [`InputFile::open`] does. A compressed file or a pipe needs space in the directory `scratch`.
+    pub(super) fn open_with_scratch(
+        disk: &Arc<dyn Disk>,
+        path: &Path,
+        scratch: &Path,
+    ) -> Result<InputFile, OfflineError> {
         let in_data_dir = path.join(DB_IN_DATA_DIR);
         let path = if disk.exists(&in_data_dir).unwrap_or(false) { &in_data_dir } else { path };
+        let unpacked = unpack(&**disk, path, scratch)?;
+        let path = input_name(path);
         let failed = |action| move |source| OfflineError::Io { path: path.to_owned(), action, source };
-        let file = disk.open(path, OpenMode::Read).map_err(failed("open"))?;
+        let (file, for_mapping) = match unpacked {
+            Some(Unpacked { for_reads, for_mapping }) => (for_reads, Some(for_mapping)),
+            None => (disk.open(path, OpenMode::Read).map_err(failed("open"))?, None),
+        };
         let bytes = file.len().map_err(failed("read the length of"))?;
         let has_hash = bytes % PAGE_MULTIPLE_BYTES == HASH_BYTES;
         if !has_hash && bytes % PAGE_MULTIPLE_BYTES != 0 {
             return Err(OfflineError::OddLength { path: path.to_owned(), bytes });
         }
-        let tx = Db::open_read_only(disk, path)?;
+        let tx = match for_mapping {
+            Some(file) => Db::map_read_only(file, path)?,
+            None => Db::open_read_only(disk, path)?,
+        };
         Ok(InputFile { path: path.to_owned(), tx, file, bytes, has_hash })
     }
 

@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{check::check_contents, error::OfflineError, input_file::InputFile};
+use super::{check::check_contents, error::OfflineError, input_file::InputFile, unpack::input_name};
 use crate::{
     auth::{AuthStore, SimpleTokens, Tokens},
     bolt::{self, Db},
@@ -60,12 +60,14 @@ pub(crate) struct RestoreReport {
 /// Creates a data dir with which `revgate serve` can start. All files are synced when this returns.
 pub(crate) fn restore_file(disk: &Arc<dyn Disk>, options: &RestoreOptions) -> Result<RestoreReport, OfflineError> {
     check_target(&**disk, &options.data_dir)?;
-    let input = InputFile::open(disk, &options.file)?;
+    // The file system of the data dir has space for the data. The temporary directory is often small, or in memory.
+    let scratch = options.data_dir.ancestors().find(|dir| disk.exists(dir).unwrap_or(false));
+    let input = InputFile::open_with_scratch(disk, &options.file, scratch.unwrap_or(Path::new(".")))?;
     mvcc::check_bump(&input.tx, options.bump)?;
     if !options.skip_hash_check {
         input.check_hash()?;
         if !input.has_hash {
-            check_structure(&input, &options.file)?;
+            check_structure(&input, input_name(&options.file))?;
         }
     }
     let unfinished = options.data_dir.join(UNFINISHED_MEMBER_DIR);
@@ -141,8 +143,10 @@ fn prepare(
         }
     }
     drop(tx);
-    check_start(&db)
-        .map_err(|error| OfflineError::Unusable { path: options.file.clone(), reason: error.to_string() })?;
+    check_start(&db).map_err(|error| OfflineError::Unusable {
+        path: input_name(&options.file).to_owned(),
+        reason: error.to_string(),
+    })?;
     db.close()?;
     Ok(RestoreReport { member_id, cluster_id, revisions, has_hash, alarms })
 }

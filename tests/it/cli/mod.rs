@@ -4,6 +4,7 @@ mod connection;
 mod exec;
 mod golden;
 mod names;
+mod options;
 mod proxy;
 
 use std::{
