@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::{
     client::{Client, ClientError, ClientFlags, refusal},
     output::{self, EXIT_FAILED},
+    terminal::field,
 };
 
 /// Exit code if a member could not be reached.
@@ -162,11 +163,11 @@ fn unreachable(endpoint: &str, error: &ClientError) -> Diagnosis {
 }
 
 fn to_text(diagnosis: &Diagnosis) -> String {
-    let mut text = format!("{}: {}\n", diagnosis.endpoint, diagnosis.verdict);
+    let mut text = format!("{}: {}\n", diagnosis.endpoint, field(&diagnosis.verdict));
     for finding in &diagnosis.findings {
-        text += &format!("\n  {}: {}\n", finding.severity, finding.sentence);
-        finding.evidence.iter().for_each(|line| text += &format!("      {line}\n"));
-        text += &format!("      What to do: {}\n", finding.advice);
+        text += &format!("\n  {}: {}\n", field(&finding.severity), field(&finding.sentence));
+        finding.evidence.iter().for_each(|line| text += &format!("      {}\n", field(line)));
+        text += &format!("      What to do: {}\n", field(&finding.advice));
     }
     text
 }

@@ -31,6 +31,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 3] = [
             "serve",
             "config",
             "snapshot",
+            "compact",
             "doctor",
             "check",
             "inspect",

@@ -124,7 +124,8 @@ fn to_json(inspected: &Inspected) -> Value {
     let name = |bytes: &[u8]| json!({ "text": bytes.escape_ascii().to_string(), "base64": base64_simd::STANDARD.encode_to_string(bytes) });
     let bucket = |bucket: &BucketUse| {
         json!({
-            "name": String::from_utf8_lossy(&bucket.name),
+            "name": str::from_utf8(&bucket.name).map_or_else(|_| bucket.name.escape_ascii().to_string(), str::to_owned),
+            "name64": base64_simd::STANDARD.encode_to_string(&bucket.name),
             "keys": bucket.keys,
             "keyBytes": bucket.key_bytes,
             "valueBytes": bucket.value_bytes,

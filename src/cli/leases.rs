@@ -1,11 +1,10 @@
 //! Leases: requests that several commands use.
 
-use std::time::Duration;
-
 use serde::Deserialize;
 use serde_json::json;
 
-use super::client::{Bytes, Client, ClientError, Empty, LeaseResponse, StatusBody, number};
+use super::client::{Bytes, Client, ClientError, CommandError, Empty, LeaseResponse, StatusBody, number};
+use crate::input::Id;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -26,6 +25,13 @@ pub(super) struct LeaseStatus {
     pub(super) keys: Vec<Bytes>,
 }
 
+impl LeaseStatus {
+    /// Returns true if the lease exists. In its last second, its remaining lifetime is 0.
+    pub(super) fn exists(&self) -> bool {
+        self.ttl >= 0 && self.granted_ttl > 0
+    }
+}
+
 /// The only message in the stream that answers a renewal.
 #[derive(Deserialize)]
 struct KeepAlive {
@@ -33,9 +39,24 @@ struct KeepAlive {
     error: Option<StatusBody>,
 }
 
-/// Creates a lease. Its lifetime is rounded up to whole seconds, and the member may choose a longer one.
-pub(super) async fn grant(client: &Client, ttl: Duration) -> Result<LeaseResponse, ClientError> {
-    let seconds = ttl.as_millis().div_ceil(1_000).max(1);
+/// Returns the lease that an ID of the command line means. If it has two meanings, the decimal one has precedence.
+pub(super) async fn resolve(client: &Client, id: Id) -> Result<i64, CommandError> {
+    let first = id.lease().map_err(CommandError::Failed)?;
+    if first == 0 {
+        // In a request, 0 means that a key never expires.
+        return Err(CommandError::No("the lease 0 does not exist. To list all leases, run: revgate lease ls".into()));
+    }
+    if let Some(other) = id.other_lease()
+        && !status(client, first, false).await?.exists()
+        && status(client, other, false).await?.exists()
+    {
+        return Ok(other);
+    }
+    Ok(first)
+}
+
+/// Creates a lease. The member may choose a longer lifetime.
+pub(super) async fn grant(client: &Client, seconds: i64) -> Result<LeaseResponse, ClientError> {
     // If `call` repeats the request, it may create two leases. The unused one expires.
     client.call("/v3/lease/grant", &json!({ "TTL": seconds.to_string() })).await
 }

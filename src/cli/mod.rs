@@ -24,6 +24,7 @@ mod manual;
 mod output;
 mod settings;
 mod snapshot;
+mod terminal;
 mod urls;
 
 use std::{ffi::OsString, process::ExitCode};

@@ -1,43 +1,72 @@
 //! Output of the tools: tables, readable sizes and JSON.
+//!
+//! All output passes through [`write`] and [`write_error`]. They escape it for a terminal, but not for a pipe or a file.
 
 use std::{
     array,
     fmt::Display,
-    io::{self, Write as _},
+    io::{self, IsTerminal, Write},
     process::ExitCode,
 };
 
 use serde_json::Value;
+
+use super::terminal;
 
 /// Exit code of a failed command.
 pub(super) const EXIT_FAILED: u8 = 1;
 /// Exit code for invalid flags, as in clap.
 pub(super) const EXIT_USAGE: u8 = 2;
 
+/// Writes bytes to standard output.
+pub(super) fn write(bytes: &[u8]) -> io::Result<()> {
+    write_to(io::stdout().lock(), bytes)
+}
+
+/// Writes a text to standard error.
+pub(super) fn write_error(text: &str) -> io::Result<()> {
+    write_to(io::stderr().lock(), text.as_bytes())
+}
+
+fn write_to(mut out: impl Write + IsTerminal, bytes: &[u8]) -> io::Result<()> {
+    if out.is_terminal() { out.write_all(terminal::lines(bytes).as_bytes()) } else { out.write_all(bytes) }?;
+    out.flush()
+}
+
+/// Returns compact JSON as a line for standard output. On a terminal, the line is still valid JSON.
+pub(super) fn json_line(json: String) -> String {
+    let json = if io::stdout().is_terminal() { terminal::json(&json) } else { json };
+    json + "\n"
+}
+
 /// Prints a text to standard output. A closed pipe is not an error.
 pub(super) fn print(text: &str) {
-    let mut out = io::stdout().lock();
-    if let Err(error) = out.write_all(text.as_bytes()).and_then(|()| out.flush())
+    if let Err(error) = write(text.as_bytes())
         && error.kind() != io::ErrorKind::BrokenPipe
     {
-        eprintln!("error: failed to write to standard output: {error}");
+        print_error(format!("failed to write to standard output: {error}"));
     }
 }
 
 /// Prints JSON on one line.
 pub(super) fn print_json(value: &Value) {
-    print(&format!("{value}\n"));
+    print(&json_line(value.to_string()));
+}
+
+fn print_error(error: impl Display) {
+    // If standard error is closed, the error cannot be reported anywhere.
+    let _ = write_error(&format!("error: {error}\n"));
 }
 
 /// Prints the error of a failed command and returns the exit code.
 pub(super) fn failed(error: impl Display, code: u8) -> ExitCode {
-    eprintln!("error: {error}");
+    print_error(error);
     ExitCode::from(code)
 }
 
 /// Formats a table. Each column is as wide as its widest cell. Numbers are right-aligned, except in the first column.
 pub(super) fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
-    let (head, rows) = (head.map(str::to_owned), Vec::from_iter(rows));
+    let (head, rows) = (head.map(str::to_owned), Vec::from_iter(rows.into_iter().map(fields)));
     let columns: [(usize, bool); N] = array::from_fn(|column| {
         let mut cells = rows.iter().map(|row| &row[column]);
         let width = cells.clone().chain([&head[column]]).map(|cell| cell.chars().count()).max().unwrap_or(0);
@@ -52,6 +81,11 @@ pub(super) fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Ite
     };
     let rule = "-".repeat(columns.iter().map(|(width, _)| width + 2).sum::<usize>().saturating_sub(2));
     line(&head) + &rule + "\n" + &rows.iter().map(line).collect::<String>()
+}
+
+/// Returns the cells of a row. On a terminal, a cell cannot begin another line.
+pub(super) fn fields<const N: usize>(row: [String; N]) -> [String; N] {
+    row.map(|cell| terminal::field(&cell))
 }
 
 /// Formats a size with a binary unit (KiB, MiB, …).
@@ -70,11 +104,15 @@ pub(super) fn percent(part: u64, whole: u64) -> String {
     format!("{:.1} %", if whole == 0 { 0.0 } else { 100.0 * part as f64 / whole as f64 })
 }
 
-/// Formats a key as text. Bytes that are not printable ASCII are escaped, and long keys are truncated.
+/// Formats a key as text. Bytes that are not printable ASCII are escaped. Long keys are truncated, and get a checksum so
+/// that they stay distinct.
 pub(super) fn key(key: &[u8]) -> String {
     const SHOWN_BYTES_MAX: usize = 80;
     let shown = key[..key.len().min(SHOWN_BYTES_MAX)].escape_ascii().to_string();
-    if key.len() > SHOWN_BYTES_MAX { format!("{shown}... ({} bytes)", key.len()) } else { shown }
+    if key.len() <= SHOWN_BYTES_MAX {
+        return shown;
+    }
+    format!("{shown}... ({} bytes) #{:08x}", key.len(), crc32c::crc32c(key))
 }
 
 #[cfg(test)]
@@ -93,5 +131,7 @@ mod tests {
         assert_eq!((bytes(1536), bytes(5 << 30)), ("1.5 KiB".into(), "5.0 GiB".into()));
         assert_eq!((percent(1, 3), percent(0, 0)), ("33.3 %".into(), "0.0 %".into()));
         assert_eq!(key(b"a\xff"), "a\\xff");
+        let long = |last| key(&[&[b'a'; 90][..], &[last]].concat());
+        assert_ne!(long(0xfe), long(0xff));
     }
 }

@@ -1,17 +1,15 @@
 //! `revgate user`, `revgate role` and `revgate auth`.
 
-use std::{
-    ffi::OsString,
-    io::{self, BufRead as _},
-};
+use std::ffi::OsString;
 
 use clap::{Subcommand, ValueEnum};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::cli::{
-    client::{Bytes, Client, CommandError, Empty, base64, read_password},
+    client::{Bytes, Client, CommandError, Empty, base64, read_password, read_piped_password},
     keys::{Target, columns, shown, write, write_json},
+    terminal,
 };
 
 #[derive(Clone, Debug, Subcommand)]
@@ -197,7 +195,7 @@ async fn change(client: &Client, path: &str, body: &Value) -> Result<(), Command
 
 fn list(kind: &str, names: &[String], is_json: bool) -> Result<(), CommandError> {
     for name in names {
-        if is_json { write_json(&json!({ kind: name })) } else { write(format!("{name}\n").as_bytes()) }?;
+        if is_json { write_json(&json!({ kind: name })) } else { write((terminal::field(name) + "\n").as_bytes()) }?;
     }
     Ok(())
 }
@@ -230,15 +228,12 @@ fn range_name(key: &[u8], range_end: &[u8]) -> String {
 /// Asks for a new password on a terminal, or reads it from standard input.
 fn new_password(name: &str) -> Result<String, CommandError> {
     if let Some(password) = read_password(&format!("New password of {name}: ")).map_err(CommandError::Failed)? {
+        if password.is_empty() {
+            return Err(CommandError::Failed("the password is empty, nothing was changed".into()));
+        }
         let repeated = read_password("Again: ").map_err(CommandError::Failed)?;
         let differs = || CommandError::Failed("the passwords differ, nothing was changed".into());
         return (repeated.as_ref() == Some(&password)).then_some(password).ok_or_else(differs);
     }
-    let mut line = String::new();
-    let read = io::stdin().lock().read_line(&mut line);
-    read.map_err(|error| CommandError::Failed(format!("failed to read the password: {error}")))?;
-    match line.trim_end_matches(['\r', '\n']) {
-        "" => Err(CommandError::Failed("the password is empty: write it to standard input".into())),
-        password => Ok(password.to_owned()),
-    }
+    read_piped_password().map_err(CommandError::Failed)
 }

@@ -8,6 +8,7 @@ use crate::cli::{
     client::{Client, CommandError, Empty, number},
     keys::{columns, write, write_json},
 };
+use crate::input::{Id, lowercase_scheme};
 
 const REMOVE_PATH: &str = "/v3/cluster/member/remove";
 
@@ -122,11 +123,11 @@ impl Alarm {
 }
 
 impl Member {
-    /// Returns true if the text is the hexadecimal ID, the name or a peer URL of this member.
-    fn matches(&self, text: &String) -> bool {
-        u64::from_str_radix(text, 16) == Ok(self.id)
-            || (!text.is_empty() && self.name == *text)
-            || self.peer_urls.contains(text)
+    /// Returns true if the text is the ID, the name or a peer URL of this member.
+    fn matches(&self, text: &str) -> bool {
+        text.parse::<Id>().is_ok_and(|id| id.is_member(self.id))
+            || (!text.is_empty() && self.name == text)
+            || self.peer_urls.contains(&lowercase_scheme(text))
     }
 }
 
@@ -137,7 +138,7 @@ async fn current_members(client: &Client) -> Result<(Vec<Member>, u64), CommandE
 }
 
 /// Returns the ID of the only member that matches the text.
-async fn find_member(client: &Client, text: &String) -> Result<u64, CommandError> {
+async fn find_member(client: &Client, text: &str) -> Result<u64, CommandError> {
     let (mut members, _) = current_members(client).await?;
     members.retain(|member| member.matches(text));
     match &members[..] {
@@ -150,10 +151,17 @@ async fn find_member(client: &Client, text: &String) -> Result<u64, CommandError
 /// Removes all members that match no item of `kept`, and prints the removed IDs.
 async fn retain_members(client: &Client, kept: &[String]) -> Result<(), CommandError> {
     let (members, endpoint) = current_members(client).await?;
+    let unknown = kept.iter().find(|text| !members.iter().any(|member| member.matches(text)));
     let (kept, mut others): (Vec<_>, Vec<_>) =
         members.into_iter().partition(|member| kept.iter().any(|text| member.matches(text)));
     if kept.iter().all(|member| member.is_learner) {
         return Err(CommandError::No("none of these members is a voter; `revgate member ls` lists the members".into()));
+    }
+    // A misspelled name must not remove the member that it was meant to keep.
+    if let Some(text) = unknown.filter(|_| !others.is_empty()) {
+        return Err(CommandError::No(format!(
+            "member not found: {text}, so no member was removed; `revgate member ls` lists the members"
+        )));
     }
     others.sort_by_key(|member| member.id == endpoint);
     // The cluster may refuse to remove a running member until a stopped one is removed.
@@ -175,7 +183,7 @@ pub(super) async fn run_member(client: &Client, action: MemberAction, is_json: b
             list_members(&response.members, is_json)
         }
         MemberAction::Add { peer_urls, learner } => {
-            let body = json!({ "peerURLs": peer_urls, "isLearner": learner });
+            let body = json!({ "peerURLs": with_lowercase_schemes(&peer_urls), "isLearner": learner });
             let response: Members = client.call_once("/v3/cluster/member/add", &body).await?;
             let id = response.member.unwrap_or_default().id;
             Ok(write(format!("{id:x}\n").as_bytes())?)
@@ -185,12 +193,16 @@ pub(super) async fn run_member(client: &Client, action: MemberAction, is_json: b
             change_member(client, "/v3/cluster/member/promote", find_member(client, &member).await?).await
         }
         MemberAction::Update { member, peer_urls } => {
-            let body = json!({ "ID": find_member(client, &member).await?.to_string(), "peerURLs": peer_urls });
+            let body = json!({ "ID": find_member(client, &member).await?.to_string(), "peerURLs": with_lowercase_schemes(&peer_urls) });
             let Empty {} = client.call("/v3/cluster/member/update", &body).await?;
             Ok(())
         }
         MemberAction::Retain { members } => retain_members(client, &members).await,
     }
+}
+
+fn with_lowercase_schemes(urls: &[String]) -> Vec<String> {
+    urls.iter().map(|url| lowercase_scheme(url)).collect()
 }
 
 async fn change_member(client: &Client, path: &str, id: u64) -> Result<(), CommandError> {

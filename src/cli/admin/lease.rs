@@ -1,7 +1,5 @@
 //! `revgate lease`.
 
-use std::time::Duration;
-
 use clap::Subcommand;
 use serde_json::json;
 
@@ -10,28 +8,29 @@ use crate::cli::{
     keys::{NameJson, columns, shown, write, write_json},
     leases,
 };
-use crate::input::parse_duration;
+use crate::input::{Id, parse_ttl};
 
 #[derive(Clone, Debug, Subcommand)]
 pub(in crate::cli) enum LeaseAction {
     /// List leases with their remaining and full TTL in seconds and number of keys. With an ID, list its keys.
-    Ls { id: Option<i64> },
+    Ls { id: Option<Id> },
     /// Create a lease, and print its ID.
     Add {
-        #[arg(value_parser = parse_duration)]
-        ttl: Duration,
+        #[arg(value_parser = parse_ttl)]
+        ttl: i64,
     },
     /// Renew a lease, and print its remaining lifetime in seconds.
-    Renew { id: i64 },
+    Renew { id: Id },
     /// End a lease, which deletes its keys.
-    Del { id: i64 },
+    Del { id: Id },
 }
 
 pub(super) async fn run(client: &Client, action: LeaseAction, is_json: bool) -> Result<(), CommandError> {
     match action {
         LeaseAction::Ls { id: Some(id) } => {
+            let id = leases::resolve(client, id).await?;
             let status = leases::status(client, id, true).await?;
-            if status.ttl <= 0 {
+            if !status.exists() {
                 return Err(missing(id));
             }
             for key in &status.keys {
@@ -43,11 +42,14 @@ pub(super) async fn run(client: &Client, action: LeaseAction, is_json: bool) -> 
             let lease = leases::grant(client, ttl).await?;
             write(format!("{}\n", lease.id).as_bytes())?;
         }
-        LeaseAction::Renew { id } => match leases::renew(client, id).await? {
-            0 => return Err(missing(id)),
-            ttl => write(format!("{ttl}\n").as_bytes())?,
-        },
-        LeaseAction::Del { id } => leases::revoke(client, id).await?,
+        LeaseAction::Renew { id } => {
+            let id = leases::resolve(client, id).await?;
+            match leases::renew(client, id).await? {
+                0 => return Err(missing(id)),
+                ttl => write(format!("{ttl}\n").as_bytes())?,
+            }
+        }
+        LeaseAction::Del { id } => leases::revoke(client, leases::resolve(client, id).await?).await?,
     }
     Ok(())
 }

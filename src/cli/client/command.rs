@@ -60,6 +60,14 @@ where
     }
 }
 
+/// Returns the value of an option that limits a write. For other options the last value wins, which would ignore a limit.
+pub(in crate::cli) fn only_one<'a, T: PartialEq>(option: &str, values: &'a [T]) -> Result<Option<&'a T>, CommandError> {
+    if values.iter().any(|value| Some(value) != values.first()) {
+        return Err(CommandError::Failed(format!("{option} is set to different values: use it only once")));
+    }
+    Ok(values.first())
+}
+
 /// Returns advice for an error if the member's message does not say how to solve the problem.
 fn advice(error: &CommandError) -> &'static str {
     match error {

@@ -29,6 +29,7 @@ use tokio::{
 use super::{
     error::{ClientError, StatusBody},
     flags::{ClientFlags, Login},
+    messages::RangeResponse,
 };
 use crate::api::ClientTls;
 
@@ -53,6 +54,8 @@ pub(in crate::cli) struct Client {
     login: Option<Login>,
     token: Mutex<Option<String>>,
     timeout: Duration,
+    /// True if [`Client::range`] reads without a quorum.
+    has_stale_reads: bool,
 }
 
 #[derive(Deserialize)]
@@ -70,9 +73,21 @@ impl Client {
             login: flags.login()?,
             token: Mutex::new(None),
             timeout: flags.command_timeout,
+            has_stale_reads: false,
         };
         client.authenticate().await?;
         Ok(client)
+    }
+
+    /// Selects if [`Client::range`] reads from one member without a quorum.
+    pub(in crate::cli) fn with_stale_reads(self, has_stale_reads: bool) -> Client {
+        Client { has_stale_reads, ..self }
+    }
+
+    /// Reads keys. The request is a JSON object.
+    pub(in crate::cli) async fn range(&self, mut request: Value) -> Result<RangeResponse, ClientError> {
+        request["serializable"] = self.has_stale_reads.into();
+        self.call("/v3/kv/range", &request).await
     }
 
     /// Sends a request that can be repeated, and decodes its response. If a member fails, sends the request to the next

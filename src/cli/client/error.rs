@@ -5,9 +5,9 @@ use std::{io, time::Duration};
 use serde::Deserialize;
 use thiserror::Error;
 
-use crate::error::Code;
+use crate::{cli::terminal, error::Code};
 
-/// An error of a request to a member.
+/// An error of a request to a member. Texts of the member are escaped, because errors also appear in warnings.
 #[derive(Debug, Error)]
 pub(in crate::cli) enum ClientError {
     /// The flags are invalid.
@@ -24,7 +24,7 @@ pub(in crate::cli) enum ClientError {
     #[error("the connection to the member failed: {0}")]
     Http(#[from] hyper::Error),
     /// The member responded with an error status.
-    #[error("the member responded with status {status}: {message}")]
+    #[error("the member responded with status {status}: {}", terminal::line(.message))]
     Refused {
         /// HTTP status of the response.
         status: u16,
@@ -32,7 +32,7 @@ pub(in crate::cli) enum ClientError {
         message: String,
     },
     /// The response could not be decoded.
-    #[error("the member sent an invalid response: {0}")]
+    #[error("the member sent an invalid response: {}", terminal::line(.0))]
     InvalidResponse(String),
     /// The member did not respond in time.
     #[error("{authority} did not respond for {timeout:?}; --command-timeout sets this limit")]
@@ -49,10 +49,24 @@ impl ClientError {
     pub(in crate::cli) fn is_transient(&self) -> bool {
         match self {
             ClientError::Unreachable { .. } | ClientError::Http(_) | ClientError::TimedOut { .. } => true,
-            ClientError::Refused { status, .. } => *status >= 500,
+            ClientError::Refused { status, .. } => *status >= 500 || self.is_overload(),
             ClientError::Flags(_) | ClientError::InvalidResponse(_) => false,
         }
     }
+
+    /// Returns true if the member responds, but cannot accept the request at the moment.
+    pub(super) fn is_overload(&self) -> bool {
+        match self {
+            ClientError::Refused { status: 429, message } => !is_permanent_limit(message),
+            ClientError::Refused { status, .. } => *status == 503,
+            _ => false,
+        }
+    }
+}
+
+/// Returns true for the errors that have the status code of overload, but do not end by waiting.
+fn is_permanent_limit(message: &str) -> bool {
+    message.contains("database space exceeded") || message.contains("larger than max")
 }
 
 /// The relevant part of an error response, or of an error in a stream.
@@ -71,5 +85,6 @@ impl StatusBody {
     /// also sends the code `Canceled`.
     pub(super) fn is_interruption(&self) -> bool {
         [Code::Unavailable, Code::Canceled].iter().any(|code| code.number() == self.code)
+            || self.code == Code::ResourceExhausted.number() && !is_permanent_limit(&self.message)
     }
 }

@@ -9,7 +9,7 @@ mod password;
 mod watch;
 
 pub(super) use self::{
-    command::{CommandError, run},
+    command::{CommandError, only_one, run},
     connection::{Client, refusal},
     error::{ClientError, StatusBody},
     flags::ClientFlags,
@@ -17,6 +17,6 @@ pub(super) use self::{
         Bytes, Change, ChangeKind, DeleteResponse, Empty, Entry, LeaseResponse, OpResponse, RangeResponse, TxnResponse,
         base64, number,
     },
-    password::read_password,
-    watch::{Changes, WatchError, WatchStream, watch_request},
+    password::{read_password, read_piped_password},
+    watch::{Changes, WatchError, WatchStream, despite_overload, watch_request},
 };

@@ -1,8 +1,16 @@
-//! Reads a password from the terminal without showing it.
+//! Reads a password from the terminal without showing it, or from standard input.
 
-use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
+use std::io::{self, BufRead, IsTerminal as _};
 
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+
+use crate::{
+    cli::output::write_error,
+    input::text::{self, TextError},
+};
+
+/// Maximum size of the input that contains a password, in bytes.
+const INPUT_BYTES_MAX: u64 = 64 << 10;
 
 /// Asks for a password. Returns `None` if standard input is not a terminal.
 ///
@@ -14,17 +22,57 @@ pub(in crate::cli) fn read_password(prompt: &str) -> Result<Option<String>, Stri
         return Ok(None);
     }
     let failed = |error: io::Error| format!("failed to read the password from the terminal: {error}");
-    eprint!("{prompt}");
-    io::stderr().flush().map_err(failed)?;
+    write_error(prompt).map_err(failed)?;
     let visible = tcgetattr(&stdin).map_err(|error| failed(error.into()))?;
     let mut hidden = visible.clone();
     hidden.local_modes.remove(LocalModes::ECHO);
     tcsetattr(&stdin, OptionalActions::Flush, &hidden).map_err(|error| failed(error.into()))?;
-    let mut password = String::new();
-    let read = stdin.lock().read_line(&mut password);
+    let password = first_line(stdin.lock());
     // The terminal must show input again, even if the password could not be read.
     tcsetattr(&stdin, OptionalActions::Flush, &visible).map_err(|error| failed(error.into()))?;
-    eprintln!();
-    read.map_err(failed)?;
-    Ok(Some(password.trim_end_matches(['\r', '\n']).to_owned()))
+    write_error("\n").map_err(failed)?;
+    password.map(Some).map_err(|error| failed(io::Error::other(error)))
+}
+
+/// Reads a password from the first line of standard input, which is a pipe or a file.
+///
+/// # Errors
+/// The line is empty or is not text.
+pub(in crate::cli) fn read_piped_password() -> Result<String, String> {
+    match first_line(io::stdin().lock()) {
+        Ok(password) if password.is_empty() => Err("the password is empty: write it to standard input".into()),
+        Ok(password) => Ok(password),
+        Err(error) => Err(format!("failed to read the password from standard input: {error}")),
+    }
+}
+
+/// Returns the first line of a text. Does not wait for the end of UTF-8 input, because the writer may keep it open.
+fn first_line(source: impl BufRead) -> Result<String, TextError> {
+    let (mut source, mut bytes) = (source.take(INPUT_BYTES_MAX + 1), Vec::new());
+    source.read_until(b'\n', &mut bytes)?;
+    // In UTF-16, the byte of a newline is only half of a character.
+    if matches!(bytes[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
+        io::copy(&mut source, &mut bytes)?;
+    }
+    let text = text::read(&bytes[..], INPUT_BYTES_MAX)?;
+    match text.lines().next().unwrap_or_default() {
+        line if line.contains('\0') => Err(TextError::Encoding("binary data or UTF-16 without a byte order mark")),
+        line => Ok(line.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::first_line;
+
+    #[test]
+    fn every_way_of_saving_gives_the_same_password() {
+        let utf16 = |bytes: fn(u16) -> [u8; 2]| "\u{feff}Ċ b \r\nc".encode_utf16().flat_map(bytes).collect::<Vec<_>>();
+        for saved in ["Ċ b ".into(), "\u{feff}Ċ b \r\nc".into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            assert_eq!(first_line(&saved[..]).expect("a password"), "Ċ b ", "{saved:?}");
+        }
+        for saved in [&b"a\0\n\0"[..], b"caf\xe9\n", &[b'a'; 70_000]] {
+            assert!(first_line(saved).is_err());
+        }
+    }
 }

@@ -14,7 +14,7 @@ use super::{
     error::{ClientError, StatusBody},
     messages::{Change, WatchResponse, base64},
 };
-use crate::error::Code;
+use crate::{cli::terminal, error::Code};
 
 /// Time before each attempt to connect again.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
@@ -23,7 +23,7 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 pub(in crate::cli) enum WatchError {
     #[error("changes are only available from revision {0} on, because the history was compacted")]
     Compacted(i64),
-    #[error("the member canceled the watch: {0}")]
+    #[error("the member canceled the watch: {}", terminal::line(.0))]
     Canceled(String),
     #[error(transparent)]
     Client(#[from] ClientError),
@@ -82,6 +82,10 @@ impl WatchStream {
         };
         match (response.canceled, response.compact_revision) {
             (false, 0) => Ok(Some(response)),
+            (_, 0) if response.cancel_reason.contains("too many requests") => {
+                let status = Code::ResourceExhausted.http_status();
+                Err(ClientError::Refused { status, message: response.cancel_reason }.into())
+            }
             (_, 0) => Err(WatchError::Canceled(response.cancel_reason)),
             (_, compact_revision) => Err(WatchError::Compacted(compact_revision)),
         }
@@ -98,6 +102,27 @@ pub(in crate::cli) fn watch_request(key: &[u8], range_end: &[u8], start_revision
     }})
 }
 
+/// Repeats a request for as long as the members are overloaded.
+pub(in crate::cli) async fn despite_overload<T>(
+    client: &Client,
+    mut request: impl AsyncFnMut() -> Result<T, ClientError>,
+) -> Result<T, ClientError> {
+    let mut is_reported = false;
+    loop {
+        match request().await {
+            Err(error) if error.is_overload() => {
+                if !is_reported {
+                    tracing::warn!(%error, "member is overloaded, trying again");
+                }
+                is_reported = true;
+                client.leave_member(client.member());
+                time::sleep(RECONNECT_INTERVAL).await;
+            }
+            result => return result,
+        }
+    }
+}
+
 /// Changes of a range. Reconnects after a lost connection.
 #[derive(Debug)]
 pub(in crate::cli) struct Changes<'a> {
@@ -110,13 +135,14 @@ pub(in crate::cli) struct Changes<'a> {
 }
 
 impl<'a> Changes<'a> {
-    /// Watches a range from a revision on. Revision 0 means now.
+    /// Watches a range from a revision on. Revision 0 means now. Waits while the members are overloaded.
     pub(in crate::cli) async fn open(
         client: &'a Client,
         (key, range_end): (&[u8], &[u8]),
         start_revision: i64,
     ) -> Result<Changes<'a>, WatchError> {
-        let stream = WatchStream::open(client, &[watch_request(key, range_end, start_revision)]).await?;
+        let requests = [watch_request(key, range_end, start_revision)];
+        let stream = despite_overload(client, async || WatchStream::open(client, &requests).await).await?;
         let (key, range_end) = (key.to_owned(), range_end.to_owned());
         Ok(Changes { client, key, range_end, next_revision: start_revision, stream: Some(stream) })
     }
@@ -139,7 +165,7 @@ impl<'a> Changes<'a> {
                         response.events.last().map_or(response.header.revision, |last| last.entry.mod_revision);
                     let is_behind = response.created && self.next_revision > 0;
                     if !is_behind {
-                        self.next_revision = self.next_revision.max(revision + 1);
+                        self.next_revision = self.next_revision.max(revision.saturating_add(1));
                     }
                     if !response.events.is_empty() {
                         return Ok(response.events);

@@ -1,39 +1,103 @@
-//! Environment variables from a folder of the store.
+//! Environment variables from folders of the store.
+//!
+//! The folders are read and checked once, directly before the program starts. Later changes do not reach the program.
 
-use std::{
-    ffi::{OsStr, OsString},
-    os::unix::ffi::OsStringExt as _,
-};
+use std::{collections::BTreeMap, ffi::OsString, os::unix::ffi::OsStringExt as _};
 
+use clap::Args;
+
+use super::protected::is_protected;
 use crate::cli::{
-    client::{Client, CommandError},
+    client::{Client, CommandError, Entry},
     keys::{Pages, Target, shown},
 };
 
-/// Reads the keys of a folder as environment variables. The key `db/host` in the folder becomes `DB_HOST`.
-pub(super) async fn variables(client: &Client, folder: &OsStr) -> Result<Vec<(OsString, OsString)>, CommandError> {
-    let target = Target::new(folder);
-    if !target.is_folder() {
-        let name = shown(target.name());
-        return Err(CommandError::Failed(format!("--env needs a folder, which ends in a slash: {name}/")));
-    }
-    let mut pages = Pages::new(client, &target, 0, false);
-    let mut variables = Vec::new();
-    while let Some(entries) = pages.next().await? {
-        for entry in entries {
-            let below = entry.key.get(target.name().len()..).unwrap_or_default();
-            if entry.value.contains(&0) {
-                let key = shown(&entry.key);
-                return Err(CommandError::Failed(format!("{key} contains a zero byte, so it cannot be a variable")));
-            }
-            if !below.is_empty() {
-                variables.push((variable_name(below).into(), OsString::from_vec(entry.value)));
-            }
-        }
-    }
-    Ok(variables)
+/// Options of `revgate exec` that set variables.
+#[derive(Args, Clone, Debug)]
+pub(super) struct EnvOptions {
+    /// Set environment variables from the keys in this folder: app/db/host becomes DB_HOST with `--env app/`.
+    #[arg(long, value_name = "FOLDER/")]
+    env: Vec<OsString>,
+
+    /// Let keys set these protected variables, such as PATH or LD_PRELOAD. Separate names with commas.
+    #[arg(long, value_name = "NAME", value_delimiter = ',', requires = "env")]
+    env_allow: Vec<String>,
+
+    /// Let a later --env folder replace the variables of an earlier one.
+    #[arg(long, requires = "env")]
+    env_override: bool,
 }
 
+impl EnvOptions {
+    /// Fails if a name is not that of a folder.
+    pub(super) fn check(&self) -> Result<(), CommandError> {
+        let key = self.env.iter().map(|name| Target::new(name)).find(|target| !target.is_folder());
+        key.map_or(Ok(()), |key| {
+            Err(CommandError::Failed(format!("--env needs a folder, which ends in a slash: {}/", shown(key.name()))))
+        })
+    }
+
+    /// Reads the variables of all folders.
+    pub(super) async fn variables(&self, client: &Client) -> Result<Vec<(OsString, OsString)>, CommandError> {
+        self.check()?;
+        let mut all: BTreeMap<String, Entry> = BTreeMap::new();
+        for folder in &self.env {
+            for (name, entry) in self.read_folder(client, &Target::new(folder)).await? {
+                if let Some(earlier) = all.get(&name).filter(|earlier| !self.env_override && earlier.key != entry.key) {
+                    return Err(collision(&name, earlier, &entry, "To let the later folder win, add --env-override"));
+                }
+                all.insert(name, entry);
+            }
+        }
+        Ok(all.into_iter().map(|(name, entry)| (name.into(), OsString::from_vec(entry.value))).collect())
+    }
+
+    /// Returns the entries of a folder by the names of their variables.
+    async fn read_folder(&self, client: &Client, folder: &Target) -> Result<BTreeMap<String, Entry>, CommandError> {
+        let mut pages = Pages::new(client, folder, 0, false);
+        let mut variables = BTreeMap::new();
+        while let Some(entries) = pages.next().await? {
+            for entry in entries {
+                let name = variable_name(entry.key.get(folder.name().len()..).unwrap_or_default());
+                if name.is_empty() {
+                    continue;
+                }
+                self.check_variable(&name, &entry)?;
+                if let Some(earlier) = variables.get(&name) {
+                    return Err(collision(&name, earlier, &entry, "Rename or delete one of the keys"));
+                }
+                variables.insert(name, entry);
+            }
+        }
+        if variables.is_empty() {
+            let name = shown(folder.name());
+            return Err(CommandError::Failed(format!(
+                "--env {name}: the folder is empty. To list all keys, run: revgate ls -R"
+            )));
+        }
+        Ok(variables)
+    }
+
+    fn check_variable(&self, name: &str, entry: &Entry) -> Result<(), CommandError> {
+        let key = shown(&entry.key);
+        if entry.value.contains(&0) {
+            return Err(CommandError::Failed(format!("{key} contains a zero byte, so it cannot be a variable")));
+        }
+        if is_protected(name) && !self.env_allow.iter().any(|allowed| allowed.trim().eq_ignore_ascii_case(name)) {
+            return Err(CommandError::Failed(format!(
+                "{key} would set the protected variable {name}. Rename the key, or add --env-allow {name}"
+            )));
+        }
+        Ok(())
+    }
+}
+
+fn collision(name: &str, first: &Entry, second: &Entry, advice: &str) -> CommandError {
+    let (first, second) = (shown(&first.key), shown(&second.key));
+    CommandError::Failed(format!("{first} and {second} both set the variable {name}. {advice}"))
+}
+
+/// Returns the variable for the part of a key below its folder: `db/host` becomes `DB_HOST`.
 fn variable_name(key: &[u8]) -> String {
     let allowed = |byte: &u8| if byte.is_ascii_alphanumeric() { byte.to_ascii_uppercase() } else { b'_' };
     let name: String = key.iter().map(allowed).map(char::from).collect();

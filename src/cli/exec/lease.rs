@@ -37,9 +37,9 @@ pub(super) struct Lease {
 
 impl Lease {
     /// Creates a lease and begins to renew it.
-    pub(super) async fn grant(client: &Arc<Client>, ttl: Duration) -> Result<Lease, ClientError> {
+    pub(super) async fn grant(client: &Arc<Client>, seconds: i64) -> Result<Lease, ClientError> {
         let sent_at = Some(Instant::now());
-        let LeaseResponse { id, ttl } = leases::grant(client, ttl).await?;
+        let LeaseResponse { id, ttl } = leases::grant(client, seconds).await?;
         let ttl = Duration::from_secs(u64::try_from(ttl).unwrap_or(0).max(1));
         let (sender, renewal) = watch::channel(Renewal { sent_at });
         let renewing = tokio::spawn(renew(client.clone(), id, ttl, sender)).abort_handle();

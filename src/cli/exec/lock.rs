@@ -14,7 +14,7 @@ use super::lease::Lease;
 use crate::cli::{
     client::{ChangeKind, Changes, Client, ClientError, CommandError, Entry, TxnResponse, base64},
     keys::{Target, shown},
-    leases,
+    leases, terminal,
 };
 
 /// Time between two attempts to reach the store.
@@ -29,7 +29,8 @@ const RELEASE_MAX: Duration = Duration::from_secs(3);
 pub(super) struct Queue {
     client: Arc<Client>,
     name: Vec<u8>,
-    ttl: Duration,
+    /// Lifetime of the lease, in seconds.
+    ttl: i64,
     /// ID of the current lease; `None` before the first one is granted, and after the lock is released.
     lease: Mutex<Option<i64>>,
 }
@@ -44,7 +45,7 @@ pub(super) struct Lock {
 }
 
 impl Queue {
-    pub(super) fn new(client: Arc<Client>, name: &[u8], ttl: Duration) -> Queue {
+    pub(super) fn new(client: Arc<Client>, name: &[u8], ttl: i64) -> Queue {
         Queue { client, name: name.to_owned(), ttl, lease: Mutex::new(None) }
     }
 
@@ -89,7 +90,7 @@ impl Queue {
             if let Some(revision) = acquired {
                 return Ok(Lock { lease, key, revision });
             }
-            tracing::warn!(lock = %shown(&self.name), "lease expired while waiting for the lock, waiting again");
+            tracing::warn!(lock = %terminal::line(&shown(&self.name)), "lease expired while waiting for the lock, waiting again");
         }
     }
 
@@ -136,7 +137,7 @@ impl Queue {
                     if holder.lease == 0 && !is_reported {
                         is_reported = true;
                         tracing::warn!(
-                            key = %shown(&holder.key),
+                            key = %terminal::line(&shown(&holder.key)),
                             "waiting for a key that never expires. Is it a key of another program? A lock needs a folder of its own"
                         );
                     }
@@ -182,7 +183,7 @@ impl Queue {
         if !error.is_transient() || deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return Err(CommandError::Failed(format!("failed to wait for {}: {error}", shown(&self.name))));
         }
-        tracing::warn!(%error, lock = %shown(&self.name), "interrupted while waiting for the lock, trying again");
+        tracing::warn!(%error, lock = %terminal::line(&shown(&self.name)), "interrupted while waiting for the lock, trying again");
         self.client.leave_member(self.client.member());
         time::sleep(RETRY_INTERVAL).await;
         Ok(())
@@ -215,8 +216,8 @@ impl Queue {
             // The lease has already expired.
             Ok(Err(ClientError::Refused { status: 404, .. })) => {}
             _ => tracing::warn!(
-                lock = %shown(&self.name),
-                "failed to release the lock, it ends with its lease after at most {:?}",
+                lock = %terminal::line(&shown(&self.name)),
+                "failed to release the lock, it ends with its lease after at most {}s",
                 self.ttl
             ),
         }

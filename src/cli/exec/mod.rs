@@ -6,6 +6,7 @@ mod guard;
 mod lease;
 mod lock;
 mod locks;
+mod protected;
 mod run;
 mod signals;
 

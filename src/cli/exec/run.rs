@@ -19,31 +19,33 @@ use tokio::time::{self, Instant};
 
 use super::{
     child::{Child, replace_process},
-    environment::variables,
+    environment::EnvOptions,
     guard,
     lock::{Lock, Queue},
     signals::Signals,
 };
 use crate::cli::{
-    client::{self, Client, ClientFlags, CommandError},
+    client::{self, Client, ClientFlags, CommandError, only_one},
     keys::{NameJson, shown, write, write_json},
 };
-use crate::input::parse_duration;
+use crate::input::{parse_duration, parse_ttl};
+
+/// Lifetime of the lease of a lock without `--ttl`, in seconds.
+const TTL_DEFAULT: i64 = 30;
 
 /// Flags of `revgate exec`.
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct ExecFlags {
     /// Run the program only while holding this lock.
     #[arg(long, value_name = "NAME")]
-    lock: Option<OsString>,
+    lock: Vec<OsString>,
 
     /// Run the program on one machine at a time. If the program ends, another machine takes over.
     #[arg(long, value_name = "NAME", conflicts_with = "lock")]
-    leader: Option<OsString>,
+    leader: Vec<OsString>,
 
-    /// Set environment variables from the keys in this folder: app/db/host becomes DB_HOST with `--env app/`.
-    #[arg(long, value_name = "FOLDER/")]
-    env: Vec<OsString>,
+    #[command(flatten)]
+    env_options: EnvOptions,
 
     #[command(flatten)]
     lock_options: LockOptions,
@@ -80,19 +82,25 @@ struct LockOptions {
     wait: Option<Duration>,
 
     /// Time until the lock is free again if this process or its connection fails. The program is stopped earlier.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "30s")]
-    ttl: Duration,
+    /// The default is 30s.
+    #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
+    ttl: Option<i64>,
 }
 
 pub(super) fn exec(flags: &ExecFlags) -> ExitCode {
     client::run(&flags.client, async |client| {
-        let Some(name) = flags.lock.as_ref().or(flags.leader.as_ref()) else {
+        let Some(name) = only_one("--lock", &flags.lock)?.or(only_one("--leader", &flags.leader)?) else {
+            if flags.lock_options.wait.is_some() || flags.lock_options.ttl.is_some() {
+                let problem = "--wait and --ttl apply to a lock: add --lock NAME, or leave them out";
+                return Err(CommandError::Failed(problem.into()));
+            }
             return replace_by_program(&client, flags).await;
         };
+        flags.env_options.check()?;
         with_lock(client, name, &flags.lock_options, async |client, queue, lock, signals| {
             // The program must not start after the lock was lost.
             let mut variables = tokio::select! {
-                variables = all_variables(client, flags) => variables?,
+                variables = flags.env_options.variables(client) => variables?,
                 () = lock.lease.endangered() => return Err(lost("its lease was not renewed in time")),
             };
             variables.push(("REVGATE_LOCK_KEY".into(), OsString::from_vec(lock.key.clone())));
@@ -142,7 +150,7 @@ where
     }
     let client = Arc::new(client);
     let mut signals = Signals::receive().map_err(no_signals)?;
-    let queue = Queue::new(client.clone(), name.as_bytes(), options.ttl);
+    let queue = Queue::new(client.clone(), name.as_bytes(), options.ttl.unwrap_or(TTL_DEFAULT));
     let acquired = tokio::select! {
         acquired = queue.acquire(options.wait) => acquired,
         signal = signals.end() => Err(CommandError::No(format!(
@@ -161,15 +169,7 @@ where
 
 /// Runs the program without a lock. The program replaces this process, which has nothing to do after the start.
 async fn replace_by_program(client: &Client, flags: &ExecFlags) -> Result<ExitCode, CommandError> {
-    Ok(replace_process(&flags.program, &all_variables(client, flags).await?))
-}
-
-async fn all_variables(client: &Client, flags: &ExecFlags) -> Result<Vec<(OsString, OsString)>, CommandError> {
-    let mut all = Vec::new();
-    for folder in &flags.env {
-        all.extend(variables(client, folder).await?);
-    }
-    Ok(all)
+    Ok(replace_process(&flags.program, &flags.env_options.variables(client).await?))
 }
 
 /// Waits until the program has ended. Stops it if the lock is lost.

@@ -5,7 +5,10 @@ use std::io;
 use serde::Serialize;
 
 use super::text::{EntryJson, NameJson, shown, value_at, write, write_json};
-use crate::cli::client::{Change, ChangeKind};
+use crate::cli::{
+    client::{Change, ChangeKind},
+    terminal,
+};
 
 /// A change as JSON, with the field names of `/kv`.
 #[derive(Serialize)]
@@ -42,5 +45,6 @@ pub(super) fn write_change_without_value(change: &Change) -> io::Result<()> {
 }
 
 fn summary(change: &Change) -> String {
-    format!("{}  {}  {}", change.entry.mod_revision, change.kind.name(), shown(&change.entry.key))
+    let key = terminal::field(&shown(&change.entry.key));
+    format!("{}  {}  {key}", change.entry.mod_revision, change.kind.name())
 }

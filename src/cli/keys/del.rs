@@ -2,7 +2,7 @@
 
 use std::{
     ffi::OsString,
-    io::{self, BufRead as _, IsTerminal as _, Write as _},
+    io::{self, BufRead as _, IsTerminal as _},
     process::ExitCode,
 };
 
@@ -13,7 +13,10 @@ use super::{
     target::Target,
     text::{shown, write, write_json},
 };
-use crate::cli::client::{self, Client, ClientFlags, CommandError, DeleteResponse, RangeResponse};
+use crate::cli::{
+    client::{self, Client, ClientFlags, CommandError, DeleteResponse},
+    output::write_error,
+};
 
 /// A deletion of at least this many keys asks for confirmation on a terminal.
 const LARGE_DELETION: u64 = 10;
@@ -75,7 +78,7 @@ async fn check(client: &Client, flags: &DelFlags, target: &Target) -> Result<(),
     }
     let mut request = target.range_json();
     request["count_only"] = true.into();
-    let response: RangeResponse = client.call("/v3/kv/range", &request).await?;
+    let response = client.range(request).await?;
     let (name, count) = (shown(target.name()), response.count);
     if !flags.recursive {
         return Err(CommandError::Failed(format!(
@@ -92,8 +95,7 @@ async fn check(client: &Client, flags: &DelFlags, target: &Target) -> Result<(),
 }
 
 fn confirm(question: &str) -> io::Result<bool> {
-    eprint!("{question}");
-    io::stderr().flush()?;
+    write_error(question)?;
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer)?;
     Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))

@@ -35,6 +35,10 @@ pub(in crate::cli) struct GetFlags {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
     revision: Option<i64>,
 
+    /// Read from one member without a quorum. The result may be out of date.
+    #[arg(long)]
+    stale: bool,
+
     /// Print this text if a key does not exist.
     #[arg(long, value_name = "TEXT")]
     or: Option<OsString>,
@@ -53,6 +57,7 @@ pub(in crate::cli) struct GetFlags {
 
 pub(super) fn run(flags: &GetFlags) -> ExitCode {
     client::run(&flags.client, async |client| {
+        let client = client.with_stale_reads(flags.stale);
         let mut problems = Vec::new();
         for name in &flags.names {
             match (get(&client, flags, &Target::new(name)).await, &flags.or) {
@@ -84,7 +89,7 @@ async fn get(client: &Client, flags: &GetFlags, target: &Target) -> Result<(), C
 async fn wait_for_key(client: &Client, target: &Target, revision: i64, limit: Duration) -> Result<Entry, CommandError> {
     let written = async {
         let (key, end) = target.range();
-        let mut changes = Changes::open(client, (&key, &end), revision + 1).await?;
+        let mut changes = Changes::open(client, (&key, &end), revision.saturating_add(1)).await?;
         loop {
             let put = changes.next().await?.into_iter().find(|change| change.kind == ChangeKind::Put);
             if let Some(change) = put {

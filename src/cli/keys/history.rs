@@ -14,7 +14,7 @@ use super::{
 };
 use crate::cli::client::{
     self, Change, ChangeKind, Client, ClientFlags, CommandError, RangeResponse, WatchError, WatchStream, base64,
-    watch_request,
+    despite_overload, watch_request,
 };
 
 /// Time without a message after which the history of a deleted key counts as complete. Needed because etcd does not
@@ -66,8 +66,10 @@ fn write_version(change: &Change, previous: &[u8]) -> io::Result<()> {
 
 /// Returns the lines between the common beginning and the common end of two texts: first the old ones, then the new
 /// ones.
-fn changed_lines(old: &str, new: &str) -> String {
-    let (mut old, mut new): (Vec<&str>, Vec<&str>) = (old.lines().collect(), new.lines().collect());
+fn changed_lines<'a>(old: &'a str, new: &'a str) -> String {
+    // Unlike `str::lines`, this keeps carriage returns.
+    let lines = |text: &'a str| text.split_terminator('\n').collect();
+    let (mut old, mut new): (Vec<&str>, Vec<&str>) = (lines(old), lines(new));
     while !old.is_empty() && old.last() == new.last() {
         old.pop();
         new.pop();
@@ -106,7 +108,9 @@ async fn changes_since(
     last_revision: Option<i64>,
 ) -> Result<Vec<Change>, WatchError> {
     let requests = [watch_request(key, b"", start_revision), json!({ "progress_request": {} })];
-    let mut stream = WatchStream::open(client, &requests).await?;
+    let opened =
+        time::timeout(client.timeout(), despite_overload(client, async || WatchStream::open(client, &requests).await));
+    let mut stream = opened.await.map_err(|_| client.timed_out(client.timeout()))??;
     let mut changes: Vec<Change> = Vec::new();
     let limit = if last_revision.is_some() { client.timeout() } else { QUIET };
     loop {
@@ -141,5 +145,6 @@ mod tests {
         assert_eq!(changed_lines("a\nb\nc\n", "a\nB\nc\n"), "-b\n+B\n");
         assert_eq!(changed_lines("a\na\n", "a\na\na\n"), "+a\n");
         assert_eq!(changed_lines("a\nb\n", "a\nb\n"), "");
+        assert_eq!(changed_lines("a\nb\n", "a\r\nb\n"), "-a\n+a\r\n");
     }
 }

@@ -15,7 +15,7 @@ use super::{
     target::{Target, folder_end},
     text::{EntryJson, NameJson, columns, shown, write, write_json},
 };
-use crate::cli::client::{self, Client, ClientFlags, CommandError, Entry, RangeResponse};
+use crate::cli::client::{self, Client, ClientFlags, CommandError, Entry};
 
 /// Indentation of each level of a tree.
 const INDENTATION: &str = "  ";
@@ -47,6 +47,10 @@ pub(in crate::cli) struct LsFlags {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
     revision: Option<i64>,
 
+    /// Read from one member without a quorum. The result may be out of date.
+    #[arg(long)]
+    stale: bool,
+
     /// Print each name as JSON, with its metadata.
     #[arg(long)]
     json: bool,
@@ -64,6 +68,7 @@ enum Item {
 
 pub(super) fn run(flags: &LsFlags) -> ExitCode {
     client::run(&flags.client, async |client| {
+        let client = client.with_stale_reads(flags.stale);
         let target = Target::folder_or_all(flags.folder.as_ref());
         if flags.count {
             return count(&client, flags, &target).await;
@@ -97,7 +102,7 @@ async fn count(client: &Client, flags: &LsFlags, target: &Target) -> Result<Exit
     let mut request = target.range_json();
     request["count_only"] = true.into();
     request["revision"] = flags.revision.unwrap_or(0).to_string().into();
-    let response: RangeResponse = client.call("/v3/kv/range", &request).await?;
+    let response = client.range(request).await?;
     if flags.json {
         write_json(&json!({ "count": response.count }))?;
     } else {

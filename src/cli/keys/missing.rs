@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{target::folder_end, text::shown};
-use crate::cli::client::{Client, ClientError, CommandError, RangeResponse, base64};
+use crate::cli::client::{Client, ClientError, CommandError, base64};
 
 /// Maximum number of keys that are compared with the missing key.
 const COMPARED_KEYS_MAX: u32 = 1_000;
@@ -42,6 +42,6 @@ async fn keys(client: &Client, folder: &[u8], limit: u32) -> Result<Vec<Vec<u8>>
     let (start, end) =
         if folder.is_empty() { (b"\0".to_vec(), b"\0".to_vec()) } else { (folder.to_owned(), folder_end(folder)) };
     let request = json!({ "key": base64(&start), "range_end": base64(&end), "limit": limit, "keys_only": true });
-    let response: RangeResponse = client.call("/v3/kv/range", &request).await?;
+    let response = client.range(request).await?;
     Ok(response.kvs.into_iter().map(|entry| entry.key).collect())
 }

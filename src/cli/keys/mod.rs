@@ -1,6 +1,7 @@
 //! Commands that read, write, delete, list and watch keys.
 
 mod changes;
+mod compact;
 mod del;
 mod get;
 mod history;
@@ -40,6 +41,9 @@ pub(super) enum KeyCommand {
     History(history::HistoryFlags),
     /// Run a transaction, in the JSON format of `POST /kv`: {"if":[…],"do":[…]}.
     Txn(txn::TxnFlags),
+    /// Remove the history before a revision. The current values stay.
+    #[command(alias = "compaction")]
+    Compact(compact::CompactFlags),
 }
 
 impl KeyCommand {
@@ -53,6 +57,7 @@ impl KeyCommand {
             KeyCommand::Watch(flags) => watch::run(&flags),
             KeyCommand::History(flags) => history::run(&flags),
             KeyCommand::Txn(flags) => txn::run(&flags),
+            KeyCommand::Compact(flags) => compact::run(&flags),
         }
     }
 }

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::target::Target;
-use crate::cli::client::{Client, ClientError, Entry, RangeResponse, base64};
+use crate::cli::client::{Client, ClientError, Entry, base64};
 
 /// Number of keys on a page with values.
 const ENTRIES_PER_PAGE: u32 = 100;
@@ -29,17 +29,19 @@ impl<'a> Pages<'a> {
         Pages { client, start: Some(key), range_end, revision, keys_only }
     }
 
-    /// Returns the next page, or `None` after the last one. A page may be empty.
+    /// Returns the next page, or `None` after the last one. A page may be empty. After an error, the next call
+    /// asks for the same page.
     pub(in crate::cli) async fn next(&mut self) -> Result<Option<Vec<Entry>>, ClientError> {
-        let Some(start) = self.start.take() else { return Ok(None) };
+        let Some(start) = &self.start else { return Ok(None) };
         let request = json!({
-            "key": base64(&start),
+            "key": base64(start),
             "range_end": base64(&self.range_end),
             "limit": if self.keys_only { KEYS_PER_PAGE } else { ENTRIES_PER_PAGE },
             "revision": self.revision.to_string(),
             "keys_only": self.keys_only,
         });
-        let page: RangeResponse = self.client.call("/v3/kv/range", &request).await?;
+        let page = self.client.range(request).await?;
+        self.start = None;
         if self.revision == 0 {
             self.revision = page.header.revision;
         }

@@ -5,7 +5,6 @@ use std::{
     io::{self, Read as _},
     os::unix::ffi::OsStrExt as _,
     process::ExitCode,
-    time::Duration,
 };
 
 use clap::Args;
@@ -16,10 +15,10 @@ use super::{
     text::{shown, write_json},
 };
 use crate::cli::{
-    client::{self, Client, ClientFlags, CommandError, TxnResponse, base64},
+    client::{self, Client, ClientFlags, CommandError, TxnResponse, base64, only_one},
     leases,
 };
-use crate::input::parse_duration;
+use crate::input::{Id, parse_ttl};
 
 /// Flags of `revgate put`.
 #[derive(Args, Clone, Debug)]
@@ -37,15 +36,15 @@ pub(in crate::cli) struct PutFlags {
 
     /// Write only if the key is still at this revision.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
-    if_revision: Option<i64>,
+    if_revision: Vec<i64>,
 
     /// Delete the key after this time, unless its new lease is renewed.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "lease")]
-    ttl: Option<Duration>,
+    #[arg(long, value_name = "DURATION", value_parser = parse_ttl, conflicts_with = "lease")]
+    ttl: Option<i64>,
 
-    /// Attach the key to an existing lease.
+    /// Attach the key to an existing lease. The ID is decimal or hexadecimal.
     #[arg(long, value_name = "ID")]
-    lease: Option<i64>,
+    lease: Option<Id>,
 
     /// Print the new revision as JSON.
     #[arg(long)]
@@ -58,6 +57,7 @@ pub(in crate::cli) struct PutFlags {
 pub(super) fn run(flags: &PutFlags) -> ExitCode {
     client::run(&flags.client, async |client| {
         let key = single_key(&flags.name)?;
+        let if_revision = only_one("--if-revision", &flags.if_revision)?.copied();
         let value = match &flags.value {
             Some(value) => value.as_bytes().to_owned(),
             None => read_stdin()?,
@@ -66,7 +66,11 @@ pub(super) fn run(flags: &PutFlags) -> ExitCode {
             Some(ttl) => Some(leases::grant(&client, ttl).await?),
             None => None,
         };
-        let written = put(&client, flags, &key, &value, lease.as_ref().map(|lease| lease.id).or(flags.lease)).await;
+        let id = match flags.lease {
+            Some(id) => Some(leases::resolve(&client, id).await?),
+            None => lease.as_ref().map(|lease| lease.id),
+        };
+        let written = put(&client, (flags.new, if_revision), &key, &value, id).await;
         if let (Err(_), Some(lease)) = (&written, &lease) {
             // An error is ignored: the lease expires anyway, and the user needs to see the error of the write.
             let _ = leases::revoke(&client, lease.id).await;
@@ -93,14 +97,14 @@ fn read_stdin() -> Result<Vec<u8>, CommandError> {
 /// Writes the key if its condition holds. Returns the new revision of the store.
 async fn put(
     client: &Client,
-    flags: &PutFlags,
+    (is_new, if_revision): (bool, Option<i64>),
     key: &[u8],
     value: &[u8],
     lease: Option<i64>,
 ) -> Result<i64, CommandError> {
     let name = base64(key);
     let put = json!({ "key": name, "value": base64(value), "lease": lease.unwrap_or(0).to_string() });
-    let conditions: Vec<Value> = match (flags.new, flags.if_revision) {
+    let conditions: Vec<Value> = match (is_new, if_revision) {
         (true, _) => vec![json!({ "key": name, "target": "CREATE", "create_revision": "0" })],
         (_, Some(revision)) => vec![json!({ "key": name, "target": "MOD", "mod_revision": revision.to_string() })],
         _ => Vec::new(),
@@ -117,7 +121,7 @@ async fn put(
     let range = response.responses.into_iter().next().and_then(|response| response.response_range);
     let current = range.and_then(|range| range.kvs.into_iter().next());
     let key = shown(key);
-    Err(CommandError::No(match (current, flags.if_revision) {
+    Err(CommandError::No(match (current, if_revision) {
         (Some(entry), None) => {
             format!("{key} already exists, at revision {}. To overwrite it, leave out --new", entry.mod_revision)
         }

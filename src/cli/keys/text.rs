@@ -1,28 +1,28 @@
 //! Keys, values and changes as text and as JSON.
 
 use std::{
-    fmt::Write as _,
-    io::{self, IsTerminal as _, Write as _},
+    io::{self, IsTerminal as _},
     str,
 };
 
 use serde::Serialize;
 
-use crate::cli::client::{Entry, base64};
+use crate::cli::{
+    client::{Entry, base64},
+    output, terminal,
+};
 
 /// Minimum width of a value at the end of a line on a narrow terminal.
 const VALUE_COLUMNS_MIN: usize = 10;
 
-/// Writes bytes to standard output, unchanged.
+/// Writes bytes to standard output. A pipe or a file gets them unchanged; a terminal gets them as text with escapes.
 pub(in crate::cli) fn write(bytes: &[u8]) -> io::Result<()> {
-    let mut out = io::stdout().lock();
-    out.write_all(bytes)?;
-    out.flush()
+    output::write(bytes)
 }
 
 /// Writes one JSON object on a line.
 pub(in crate::cli) fn write_json(value: &impl Serialize) -> io::Result<()> {
-    write(format!("{}\n", serde_json::to_string(value)?).as_bytes())
+    write(output::json_line(serde_json::to_string(value)?).as_bytes())
 }
 
 /// Returns the width of the terminal, or `None` if standard output is a file or a pipe.
@@ -34,25 +34,7 @@ fn terminal_columns() -> Option<usize> {
 
 /// Returns bytes as text on one line. Control characters, and bytes that are not text, are escaped.
 pub(in crate::cli) fn shown(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            match character {
-                '\n' | '\r' | '\t' | '\\' => text.extend(character.escape_default()),
-                _ if character.is_control() => escape(&mut text, character.to_string().as_bytes()),
-                _ => text.push(character),
-            }
-        }
-        escape(&mut text, chunk.invalid());
-    }
-    text
-}
-
-fn escape(text: &mut String, bytes: &[u8]) {
-    for byte in bytes {
-        // Writing to a string cannot fail.
-        let _ = write!(text, "\\x{byte:02x}");
-    }
+    terminal::escaped(bytes, |character| character == '\\' || character.is_control())
 }
 
 /// Returns a value for the end of a line that already has `used` columns. On a terminal, the value is cut at the right
@@ -62,7 +44,7 @@ pub(super) fn value_at(used: usize, value: &[u8]) -> String {
 }
 
 fn fitted(value: &[u8], columns: Option<usize>) -> String {
-    let text = shown(value);
+    let text = terminal::field(&shown(value));
     let is_long = columns.is_some_and(|columns| text.chars().count() > columns);
     if !is_long && str::from_utf8(value).is_ok() {
         return text;
@@ -83,7 +65,7 @@ pub(in crate::cli) fn columns<const N: usize>(heading: [&str; N], rows: Vec<[Str
     let is_right: [bool; N] = std::array::from_fn(|column| rows.iter().all(|row| is_number(&row[column])));
     let has_heading = !rows.is_empty() && io::stdout().is_terminal();
     let heading = has_heading.then(|| heading.map(str::to_owned));
-    let rows: Vec<[String; N]> = heading.into_iter().chain(rows).collect();
+    let rows: Vec<[String; N]> = heading.into_iter().chain(rows.into_iter().map(output::fields)).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let widths: [usize; N] = std::array::from_fn(width);
     let line = |row: &[String; N]| {

@@ -19,7 +19,7 @@ use super::{
     target::Target,
     text::shown,
 };
-use crate::cli::client::{self, Change, ChangeKind, Changes, Client, ClientFlags, CommandError};
+use crate::cli::client::{self, Change, ChangeKind, Changes, Client, ClientFlags, CommandError, despite_overload};
 
 /// Flags of `revgate watch`.
 #[derive(Args, Clone, Debug)]
@@ -54,7 +54,8 @@ pub(super) fn run(flags: &WatchFlags) -> ExitCode {
         let target = Target::new(&flags.name);
         let since = if flags.initial { Some(report_current(&client, flags, &target).await?) } else { flags.since };
         let (key, end) = target.range();
-        let mut changes = Changes::open(&client, (&key, &end), since.map_or(0, |since| since + 1)).await?;
+        let mut changes =
+            Changes::open(&client, (&key, &end), since.map_or(0, |since| since.saturating_add(1))).await?;
         loop {
             let next = tokio::select! {
                 next = changes.next() => next?,
@@ -78,7 +79,7 @@ async fn output_closed() {
 /// Reports the current keys as if each had just been written. Returns the revision of the store.
 async fn report_current(client: &Client, flags: &WatchFlags, target: &Target) -> Result<i64, CommandError> {
     let mut pages = Pages::new(client, target, 0, false);
-    while let Some(entries) = pages.next().await? {
+    while let Some(entries) = despite_overload(client, async || pages.next().await).await? {
         for entry in entries {
             report(flags, &Change { kind: ChangeKind::Put, entry })?;
         }

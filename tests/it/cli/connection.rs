@@ -12,6 +12,7 @@ use rustix::process::Signal;
 use super::{
     command,
     exec::{Running, restart, server},
+    mock::Mock,
     revgate, run,
 };
 
@@ -122,4 +123,55 @@ fn empty_variables_count_as_not_set() {
     }
     get.env("ETCDCTL_ENDPOINTS", server.address().to_string()).args(["get", "a", "--or", "-"]);
     assert_eq!(get.output().unwrap().stdout, b"-");
+}
+
+const CHANGE: &str = r#"{"result":{"events":[{"kv":{"key":"YQ==","value":"eA==","mod_revision":"2"}}]}}"#;
+const OVERLOAD: &str = r#"{"code":8,"message":"etcdserver: too many requests"}"#;
+
+#[test]
+fn a_watch_continues_after_overload() {
+    let (_dir, server) = server();
+    let ended = format!("{{\"error\":{OVERLOAD}}}");
+    let responses = [(429, OVERLOAD), (503, "{}"), (200, &ended), (429, OVERLOAD), (200, CHANGE)];
+    let member = Mock::start(responses.map(|(status, body)| (status, body.to_owned())).into());
+    let mut watch = Running::start(revgate(&server, &["watch", "a", "--since", "1", "--endpoint", &member.url]));
+    assert!(watch.line().ends_with("2  put  a  x"));
+    watch.send(Signal::KILL);
+    watch.wait();
+    assert!(member.requests().iter().all(|request| request["create_request"]["start_revision"] == "2"));
+}
+
+#[test]
+fn waiting_for_a_key_continues_after_overload() {
+    let (_dir, server) = server();
+    let member = Mock::start(vec![(200, "{}".into()), (429, OVERLOAD.into()), (200, CHANGE.into())]);
+    assert_eq!(run(&server, &["get", "a", "--wait", "1m", "--endpoint", &member.url]), b"x");
+}
+
+#[test]
+fn all_requests_of_a_stale_read_are_serializable() {
+    let (_dir, server) = server();
+    let first_page = r#"{"kvs":[{"key":"YS9i"}],"more":true}"#;
+    for (args, responses) in [
+        (&["get", "a/"][..], &[first_page, "{}"][..]),
+        (&["get", "missing"], &["{}"; 3]),
+        (&["ls", "missing/"], &["{}"; 2]),
+        (&["ls", "--count"], &["{}"]),
+    ] {
+        for is_stale in [true, false] {
+            let member = Mock::start(responses.iter().map(|body| (200, (*body).to_owned())).collect());
+            let mut read = revgate(&server, args);
+            let output = read.args(["--endpoint", &member.url]).args(is_stale.then_some("--stale")).output().unwrap();
+            assert_ne!(output.status.code(), Some(2), "{}", error(&output));
+            assert!(member.requests().iter().all(|request| request["serializable"] == is_stale), "{args:?}");
+        }
+    }
+}
+
+#[test]
+fn a_misspelled_name_removes_no_member() {
+    let (_dir, server) = server();
+    let member = Mock::start(vec![(200, r#"{"members":[{"ID":"1","name":"m1"},{"ID":"2","name":"m2"}]}"#.into())]);
+    let output = revgate(&server, &["member", "retain", "m1", "n2", "--endpoint", &member.url]).output().unwrap();
+    assert!(error(&output).contains("member not found: n2, so no member was removed"), "{}", error(&output));
 }

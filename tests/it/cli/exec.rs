@@ -279,3 +279,17 @@ fn a_waiting_client_queues_again_after_its_lease_has_expired() {
 pub(super) fn restart(data_dir: &Path, address: &str) -> Server {
     Server::start_with(data_dir, &["--listen-client-urls", address])
 }
+
+#[test]
+fn variables_are_checked_after_waiting_for_the_lock() {
+    let (_dir, server) = server();
+    run(&server, &["put", "app/name", "shop"]);
+    let mut holder = Running::start(revgate(&server, &["lock", "backup"]));
+    holder.line();
+    let waiting = Running::script(&server, &["--lock", "backup", "--env", "app/"], "exit 0");
+    wait_for_queue(&server, 2);
+    run(&server, &["put", "app/bash_env", "x"]);
+    holder.send(Signal::TERM);
+    assert_eq!((holder.wait().code(), waiting.wait().code()), (Some(0), Some(2)));
+    assert_eq!(run(&server, &["ls"]), b"app/\n");
+}

@@ -66,6 +66,16 @@ fn changes() {
 }
 
 #[test]
+fn inputs() {
+    check_file("inputs.txt");
+}
+
+#[test]
+fn environment() {
+    check_file("environment.txt");
+}
+
+#[test]
 fn completions() {
     check_file("completions.txt");
 }

@@ -3,8 +3,10 @@
 mod connection;
 mod exec;
 mod golden;
+mod mock;
 mod names;
 mod proxy;
+mod terminal;
 
 use std::{
     ffi::OsStr,
