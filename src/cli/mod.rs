@@ -26,6 +26,7 @@ mod manual;
 mod output;
 mod settings;
 mod snapshot;
+mod terminal;
 mod urls;
 
 use std::{ffi::OsString, process::ExitCode};

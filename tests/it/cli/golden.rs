@@ -71,6 +71,16 @@ fn transactions() {
 }
 
 #[test]
+fn inputs() {
+    check_file("inputs.txt");
+}
+
+#[test]
+fn environment() {
+    check_file("environment.txt");
+}
+
+#[test]
 fn completions() {
     check_file("completions.txt");
 }

@@ -3,9 +3,11 @@
 mod connection;
 mod exec;
 mod golden;
+mod mock;
 mod names;
 mod options;
 mod proxy;
+mod terminal;
 
 use std::{
     ffi::OsStr,
