@@ -21,7 +21,7 @@ use futures_util::future::Either;
 use hyper::{
     Method, StatusCode, Uri, Version,
     body::Incoming,
-    header::{ACCEPT, CACHE_CONTROL, DATE, HeaderMap, HeaderValue, LOCATION, SEC_WEBSOCKET_VERSION},
+    header::{CACHE_CONTROL, DATE, HeaderMap, HeaderValue, LOCATION, SEC_WEBSOCKET_VERSION},
 };
 use tower::Service as _;
 
@@ -33,7 +33,8 @@ use super::{
         encoding::{self, Encoding, compress},
         reply,
     },
-    operator, plain,
+    operator,
+    plain::{self, event_source},
     request::access::refuse_host_headers,
     request::credentials,
     request::path::{self, Target},
@@ -45,7 +46,6 @@ use crate::error::ApiError;
 
 /// Prefixes of API paths. Only responses to these paths count in the metric of sent bytes.
 const API_PREFIXES: [&str; 2] = ["/v3", "/etcdserverpb."];
-const EVENT_STREAM: &str = "text/event-stream";
 
 /// Responds to a request of a connection.
 ///
@@ -69,7 +69,9 @@ pub(crate) fn respond(
         Err(_) if grpc::is_grpc(&request) => {
             (Routed::refused(grpc::refuse(request.uri().path(), &ApiError::TooManyRequests), None), false, None)
         }
-        Err(_) if wants_events(&request) => (reconnect_later(&connection, request.headers()), false, None),
+        Err(_) if plain::owns(request.uri().path()) && event_source::is_client(request.method(), request.headers()) => {
+            (reconnect_later(&connection, request.headers()), false, None)
+        }
         Err(_) => (Routed::refused(ApiError::TooManyRequests.into_response(), None), false, None),
     };
     async move {
@@ -90,18 +92,10 @@ pub(crate) fn respond(
     }
 }
 
-/// Returns true if a request comes from an `EventSource`.
-fn wants_events<B>(request: &hyper::Request<B>) -> bool {
-    let mut accepted = request.headers().get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
-    request.method() == Method::GET
-        && plain::owns(request.uri().path())
-        && accepted.any(|types| types.contains(EVENT_STREAM))
-}
-
-/// Refuses an `EventSource` with an empty stream. It never reconnects after an error status.
+/// Refuses an `EventSource` in such a way that it reconnects.
 fn reconnect_later(connection: &Connection, headers: &HeaderMap) -> Routed {
     let origins = connection.api().access.origins(true);
-    let mut response = reply::whole(StatusCode::OK, HeaderValue::from_static(EVENT_STREAM), "retry: 1000\n\n".into());
+    let mut response = event_source::reconnect_later();
     origins.allow(origins.allowed(headers), response.headers_mut());
     Routed::refused(response, None)
 }
@@ -172,6 +166,7 @@ impl Routed {
             }
         }
         if encoding::is_small(&response) {
+            encoding::describe_omitted_body(&mut response, encoding);
             return response;
         }
         let compressed = Box::pin(compress(response, (encoding, version), connection.account())).await;

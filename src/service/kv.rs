@@ -181,11 +181,6 @@ impl KvService {
         self.txn_ops_max
     }
 
-    /// Returns the maximum size of a request, in bytes.
-    pub(crate) fn request_bytes_max(&self) -> u64 {
-        self.value_bytes_max
-    }
-
     /// Returns the current revision of the store.
     pub fn revision(&self) -> i64 {
         self.core.state.store.revision()

@@ -156,7 +156,7 @@ interface Feed {
 
 type PlainEntry = Omit<Entry, "key" | "value"> & { key?: string; key64?: string; value?: string; value64?: string };
 type Page = { revision: number; count: number; keys: PlainEntry[]; folders?: string[]; folders64?: string[]; next?: string };
-type KeyValue = { key: string; value?: string; create_revision?: string; mod_revision: string; lease?: string };
+type KeyValue = { key: string; value?: string; create_revision?: string; mod_revision: string; version?: string; lease?: string };
 type RangeResponse = { kvs?: KeyValue[]; count?: string };
 type WatchEvent = { type?: string; kv: KeyValue; prev_kv?: KeyValue };
 type LeaseList = { leases?: { ID: string }[] };
@@ -231,7 +231,7 @@ type Tolerate = (status: number) => (error: any) => null;
 type LogIn = (user: string, password: string) => Promise<void>;
 type Receive = (watch: Watch, response: WatchResponse) => void;
 type Save = (draft: Draft, key: Bytes, base?: Entry | null) => Promise<void>;
-type IsLockKey = (key: Bytes, lease?: string) => boolean;
+type IsLockKey = (key: Bytes, lease?: string, version?: string) => boolean;
 type ReadLease = (lease: { ID: string }) => Promise<Lease>;
 type MoveFocus = (target: Element, step: number) => void;
 type ShortcutsOf = (target: Element) => Shortcuts;

@@ -10,7 +10,7 @@ use flate2::{Compression, write::GzEncoder};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use hyper::{
-    HeaderMap, Version,
+    HeaderMap, StatusCode, Version,
     header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, ETAG, HeaderValue, VARY},
 };
 
@@ -124,6 +124,20 @@ pub(crate) async fn compress(
     Ok(Response::from_parts(head, Body::from(body)))
 }
 
+/// Marks a response with status 304 whose omitted body is large enough to be compressed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OmitsLargeBody;
+
+/// Gives a response with status 304 the headers that it would have with its body (RFC 9110, section 15.4.5).
+pub(crate) fn describe_omitted_body(response: &mut Response, encoding: Encoding) {
+    if response.status() == StatusCode::NOT_MODIFIED && response.extensions().get::<OmitsLargeBody>().is_some() {
+        vary_by_encoding(response.headers_mut());
+        if encoding.name().is_some() {
+            weaken_tag(response.headers_mut());
+        }
+    }
+}
+
 /// Adds `Vary: accept-encoding`, unless the response has it.
 fn vary_by_encoding(headers: &mut HeaderMap) {
     let mut names = headers.get_all(VARY).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
@@ -133,7 +147,7 @@ fn vary_by_encoding(headers: &mut HeaderMap) {
 }
 
 /// Makes the `ETag` of a compressed response weak. A strong tag identifies the exact bytes (RFC 9110, section 8.8.3).
-pub(crate) fn weaken_tag(headers: &mut HeaderMap) {
+fn weaken_tag(headers: &mut HeaderMap) {
     if let Some(tag) = headers.get_mut(ETAG)
         && tag.as_bytes().starts_with(b"\"")
         && let Ok(weak) = HeaderValue::from_bytes(&[b"W/", tag.as_bytes()].concat())

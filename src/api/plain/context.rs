@@ -21,9 +21,9 @@ use tokio::time::interval;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::{
+    digests,
     parameters::Parameters,
     problem::{Failure, bad_request, unavailable},
-    write_headers,
 };
 use crate::{
     api::{
@@ -117,7 +117,7 @@ impl<'a, 'r> Context<'a, 'r> {
         let body = api.limits.read_body(body, waits_for_continue, &mut self.memory).await?;
         api.metrics.client_received_bytes.inc_by(body.len() as u64);
         self.record.body_received(body.len());
-        write_headers::check_digests(self.headers(), &body)?;
+        digests::check(self.headers(), &body)?;
         self.call_guard = Some(begin_call(api)?);
         Ok(body)
     }

@@ -7,7 +7,9 @@ mod changes;
 mod conditions;
 mod content_type;
 mod context;
+mod digests;
 mod entry;
+pub(crate) mod event_source;
 mod events;
 mod folder;
 mod formats;
@@ -22,7 +24,6 @@ mod txn;
 mod update;
 mod value;
 mod watch;
-mod write_headers;
 
 use std::sync::Arc;
 
@@ -34,7 +35,7 @@ use axum::{
     routing::{any, get},
 };
 use hyper::{
-    Method,
+    Method, StatusCode,
     header::{
         ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, HeaderMap,
         HeaderValue,
@@ -46,7 +47,7 @@ use self::{context::Context, parameters::Parameters, problem::Failure, target::T
 use super::{
     exchange::Exchange,
     json::call::within,
-    request::options::CallOptions,
+    request::{options::CallOptions, writes},
     state::Api,
     telemetry::{
         meter::{Call, Meter},
@@ -116,7 +117,11 @@ async fn respond(meter: Arc<Meter>, exchange: Exchange, request: Request) -> Res
     if let Some(mut call) = call {
         call.complete(response.status(), None);
     }
-    watch::retry_if_temporary(&head, response)
+    let is_temporary = matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
+    if is_temporary && event_source::is_client(&head.method, &head.headers) {
+        return event_source::reconnect_later();
+    }
+    response
 }
 
 async fn handle(
@@ -130,8 +135,10 @@ async fn handle(
     let remaining = timeout.map(|timeout| timeout.saturating_sub(exchange.arrival.at().elapsed()));
     let mut parameters = Parameters::parse(head.uri.query().unwrap_or_default())?;
     let target = Target::parse(&head.method, head.uri.path(), &mut parameters)?;
-    if matches!(head.method, Method::PUT | Method::DELETE | Method::POST) {
-        write_headers::check(&head.method, &head.headers)?;
+    if matches!(head.method, Method::PUT | Method::DELETE | Method::POST)
+        && let Some((name, advice)) = writes::unsupported_header(&head.method, &head.headers)
+    {
+        return Err(problem::unsupported_header(name, advice));
     }
     let mut context = Context::new(&exchange.connection, head, parameters, remaining, observed)?;
     within(remaining, async {

@@ -3,7 +3,10 @@
 use axum::response::{IntoResponse, Response};
 use hyper::{
     Method, StatusCode,
-    header::{ACCEPT_ENCODING, ALLOW, CACHE_CONTROL, HeaderName, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE},
+    header::{
+        ACCEPT_ENCODING, ALLOW, CONTENT_ENCODING, HeaderName, HeaderValue, RETRY_AFTER, TRANSFER_ENCODING,
+        WWW_AUTHENTICATE,
+    },
     http::request::Parts,
 };
 use serde::Serialize;
@@ -141,22 +144,20 @@ fn of_service(error: &ApiError, api: &Api, request: &Parts) -> Problem {
 
 /// Returns the text of an error. For a limit, adds its value and its flag to etcd's text.
 fn detail(error: &ApiError, api: &Api) -> String {
-    let kv = &api.services.kv;
-    match error {
-        ApiError::RequestTooLarge | ApiError::MessageTooLarge { .. } => {
-            let (text, limit) = (ApiError::RequestTooLarge, kv.request_bytes_max());
-            format!("{text}: the limit for keys and values together is {limit} bytes (--max-request-bytes)")
-        }
-        ApiError::TooManyOps => format!("{error}: the limit is {} (--max-txn-ops)", kv.txn_ops_max()),
-        ApiError::NoSpace => format!("{error}: delete keys, compact and defragment, or raise --quota-backend-bytes"),
-        ApiError::LeaseTtlTooLarge => format!("{error}: the limit is 9000000000 seconds"),
-        _ => error.to_string(),
+    match (error, api.advice(error)) {
+        // The text of gRPC names a size that is not the limit.
+        (ApiError::MessageTooLarge { .. }, Some(advice)) => format!("{}: {advice}", ApiError::RequestTooLarge),
+        (_, Some(advice)) => format!("{error}: {advice}"),
+        (_, None) => error.to_string(),
     }
 }
 
-/// Returns the error for a body that is compressed. `header` names its coding.
-pub(super) fn unsupported_coding(header: &HeaderName) -> Failure {
-    let detail = format!("The server does not decode request bodies. To store the bytes as they are, omit {header}.");
+/// Returns the error for a header that a write does not support.
+pub(super) fn unsupported_header(name: &HeaderName, advice: &str) -> Failure {
+    let detail = format!("A write does not support the header {name}: {advice}.");
+    if name != CONTENT_ENCODING && name != TRANSFER_ENCODING {
+        return bad_request(detail);
+    }
     let problem = Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "bad_request", detail);
     problem.with_header(ACCEPT_ENCODING, HeaderValue::from_static("identity")).into()
 }
@@ -218,8 +219,6 @@ impl IntoResponse for Problem {
         body.push(b'\n');
         let content_type = HeaderValue::from_static("application/problem+json");
         let mut response = reply::whole(self.status, content_type, body.into());
-        // Without this header, caches may reuse the statuses 404, 405 and 410 (RFC 9110, 15.1).
-        response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         if let Some((name, value)) = self.header {
             response.headers_mut().insert(name, value);
         }

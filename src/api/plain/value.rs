@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use hyper::{
     StatusCode,
-    header::{ETAG, HeaderName, HeaderValue, VARY},
+    header::{HeaderName, HeaderValue},
 };
 use serde::Serialize;
 use tokio::time::Instant;
@@ -23,7 +23,7 @@ use super::{
     problem::{Failure, bad_request, not_found},
 };
 use crate::api::{
-    json::encoding::{self, Encoding},
+    json::encoding::{self, OmitsLargeBody},
     request::options::preferences,
 };
 use crate::input::parse_duration;
@@ -83,7 +83,6 @@ pub(super) async fn get(mut context: Context<'_, '_>, key: Bytes) -> Result<Resp
         break (store_revision, found.ok_or_else(|| not_found(&request.key))?, is_known);
     };
     conditions::check_read(context.headers(), &kv.key, kv.mod_revision)?;
-    let encoding = Encoding::accepted(context.headers());
     let mut response = if as_entry {
         let mut entry = Vec::new();
         write_entry(&mut entry, (&kv).into(), true);
@@ -95,7 +94,7 @@ pub(super) async fn get(mut context: Context<'_, '_>, key: Bytes) -> Result<Resp
     };
     set_etag(&mut response, kv.mod_revision);
     if is_known {
-        set_not_modified(&mut response, encoding, kv.mod_revision);
+        set_not_modified(&mut response);
     }
     if kv.lease != 0 {
         response.headers_mut().insert(LEASE_HEADER, kv.lease.into());
@@ -103,15 +102,10 @@ pub(super) async fn get(mut context: Context<'_, '_>, key: Bytes) -> Result<Resp
     Ok(response)
 }
 
-/// Turns a response into status 304, with the headers that it would have had after its compression (RFC 9110, 15.4.5).
-fn set_not_modified(response: &mut Response, encoding: Encoding, revision: i64) {
+/// Turns a response into status 304.
+fn set_not_modified(response: &mut Response) {
     if !encoding::is_small(response) {
-        response.headers_mut().append(VARY, HeaderValue::from_static("accept-encoding"));
-        if encoding.name().is_some()
-            && let Ok(weak) = HeaderValue::from_str(&format!("W/\"{revision}\""))
-        {
-            response.headers_mut().insert(ETAG, weak);
-        }
+        response.extensions_mut().insert(OmitsLargeBody);
     }
     *response.status_mut() = StatusCode::NOT_MODIFIED;
     // For an empty body, axum would announce the length 0, which a cache could apply to its stored value.

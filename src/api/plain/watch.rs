@@ -6,9 +6,8 @@ use axum::{body::Body, response::Response};
 use bytes::Bytes;
 use futures_util::stream;
 use hyper::{
-    Method, StatusCode, Version,
-    header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue},
-    http::request::Parts,
+    StatusCode, Version,
+    header::{CACHE_CONTROL, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue},
 };
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -16,11 +15,12 @@ use tokio_util::sync::CancellationToken;
 use super::{
     changes::{Changes, Delivery, WatchedKeys},
     context::Context,
+    event_source,
     events::{EventFormat, EventWriter},
     problem::{Failure, bad_request},
 };
 use crate::{
-    api::{json::reply, responses::StreamLimits, server::disconnect::Disconnect, telemetry::meter::Call},
+    api::{responses::StreamLimits, server::disconnect::Disconnect, telemetry::meter::Call},
     error::ApiError,
     proto::etcdserverpb::RangeRequest,
     service::read_error,
@@ -40,28 +40,10 @@ const BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 /// Returns the event format if the request starts a watch, or `None` if it reads the current state.
 pub(super) fn requested(context: &mut Context<'_, '_>) -> Result<Option<EventFormat>, Failure> {
     let is_watch = context.parameters.switch("watch", false)?;
-    if accepts_events(context.headers()) {
+    if event_source::is_client(context.method(), context.headers()) {
         return Ok(Some(EventFormat::ServerSent));
     }
     Ok(is_watch.then_some(EventFormat::Lines))
-}
-
-fn accepts_events(headers: &HeaderMap) -> bool {
-    let mut accepted = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
-    accepted.any(|types| types.to_ascii_lowercase().contains("text/event-stream"))
-}
-
-/// Replaces a temporary error for an `EventSource` with a stream that ends at once. A browser reconnects after the end
-/// of a stream, but never after an error status.
-pub(super) fn retry_if_temporary(request: &Parts, response: Response) -> Response {
-    let is_temporary = matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
-    if !is_temporary || request.method != Method::GET || !accepts_events(&request.headers) {
-        return response;
-    }
-    let text = Bytes::from_static(b": the member cannot serve this watch at the moment\nretry: 1000\n\n");
-    let mut response = reply::whole(StatusCode::OK, HeaderValue::from_static("text/event-stream"), text);
-    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    response
 }
 
 /// Returns the revision after which an `EventSource` resumes.
@@ -117,7 +99,7 @@ pub(super) async fn watch(
     let mut response = Response::new(Body::from_stream(parts));
     let content_type = match format {
         EventFormat::Lines => "application/x-ndjson",
-        EventFormat::ServerSent => "text/event-stream",
+        EventFormat::ServerSent => event_source::CONTENT_TYPE,
     };
     response.headers_mut().extend([
         (CONTENT_TYPE, HeaderValue::from_static(content_type)),

@@ -70,6 +70,7 @@ impl Limits {
                  split it, or raise the limit",
                 self.txn_ops_max
             )),
+            ApiError::LeaseTtlTooLarge => Some("a TTL may have 9000000000 seconds: use a shorter one, or none".into()),
             _ => None,
         }
     }

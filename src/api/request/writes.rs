@@ -1,9 +1,12 @@
-//! Refuses writes over JSON and WebSocket that contain a restriction which the server would ignore.
+//! Refuses writes over HTTP and WebSocket that contain a restriction which the server would ignore.
 //!
 //! etcd ignores unknown headers, parameters and fields. Reads do the same here. A write whose client believes that it
 //! is conditional, partial or temporary must not take effect without that restriction.
 
-use hyper::HeaderMap;
+use hyper::{
+    HeaderMap, Method,
+    header::{HeaderName, IF_MATCH, IF_NONE_MATCH},
+};
 
 use super::spelling::most_similar;
 use crate::{
@@ -21,17 +24,37 @@ const DECISIVE_NAMES: &str = "key value val lease leaseid rangeend ignorevalue i
     action memberid alarm prevvalue prevexist previndex if ifmatch ifnonematch ifabsent ifexists condition cas limit \
     dryrun expire timeout minmodrevision maxmodrevision mincreaterevision maxcreaterevision countonly";
 
-/// Checks the headers and the query of a write.
-pub(crate) fn check_head(headers: &HeaderMap, query: Option<&str>) -> Result<(), ApiError> {
-    for (name, value) in headers {
-        let is = |word: &str| value.as_bytes().eq_ignore_ascii_case(word.as_bytes());
+/// Returns a header that would limit a write but has no effect in any API, and advice for the client. `If-Match` and
+/// `If-None-Match` are left to the caller.
+pub(crate) fn unsupported_header<'h>(
+    method: &Method,
+    headers: &'h HeaderMap,
+) -> Option<(&'h HeaderName, &'static str)> {
+    headers.iter().find_map(|(name, value)| {
+        let is = |expected: &str| value.as_bytes().eq_ignore_ascii_case(expected.as_bytes());
         let advice = match name.as_str() {
-            "if-match" | "if-none-match" | "if-unmodified-since" => "put conditions into `compare` of /v3/kv/txn",
-            "content-range" => "send the whole request",
-            "content-encoding" if !is("identity") => "send the body uncompressed",
-            "x-http-method-override" if !is("POST") => "only POST writes",
-            _ => continue,
+            "if-match" | "if-none-match" => return None,
+            // RFC 9110, 13.1.4: the entity tag decides.
+            "if-unmodified-since" if headers.contains_key(IF_MATCH) => return None,
+            name if name == "if" || name.starts_with("if-") => "use a condition on the revision of the key",
+            "content-range" | "range" => "a write always replaces or deletes whole values",
+            "content-encoding" if !is("identity") && !is("") => "send the body without a coding",
+            "transfer-encoding" if !is("chunked") => "send the body without a coding",
+            "x-http-method-override" | "x-http-method" | "x-method-override" if !is(method.as_str()) => {
+                "send the request with the method that you want"
+            }
+            "idempotency-key" if method == Method::POST => "to repeat a write safely, use a condition on a revision",
+            _ => return None,
         };
+        Some((name, advice))
+    })
+}
+
+/// Checks the headers and the query of a write over JSON or WebSocket.
+pub(crate) fn check_head(headers: &HeaderMap, query: Option<&str>) -> Result<(), ApiError> {
+    let condition = headers.keys().find(|name| **name == IF_MATCH || **name == IF_NONE_MATCH);
+    let condition = condition.map(|name| (name, "put conditions into `compare` of /v3/kv/txn"));
+    if let Some((name, advice)) = condition.or_else(|| unsupported_header(&Method::POST, headers)) {
         return Err(ApiError::Malformed(format!("this call does not support the header {name}: {advice}")));
     }
     let Some(query) = query else { return Ok(()) };

@@ -168,8 +168,8 @@ async fn errors_name_their_limits() {
     for (method, path, body, expected) in [
         ("PUT", "/kv/k", "x".repeat(REQUEST_BYTES_MAX + 1), &bytes[..]),
         ("PUT", "/kv/k", "x".repeat(1 << 20), &bytes),
-        ("POST", "/kv", steps(129), "128 (--max-txn-ops)"),
-        ("POST", "/kv", steps(2_000), "128 (--max-txn-ops)"),
+        ("POST", "/kv", steps(129), "128 conditions or operations"),
+        ("POST", "/kv", steps(2_000), "--max-txn-ops"),
         ("DELETE", "/kv/k?recursive", String::new(), "ends with a slash"),
         ("DELETE", "/kv/k?force", String::new(), "has no parameters"),
     ] {
@@ -222,7 +222,7 @@ async fn an_event_source_reconnects_after_an_overload() {
     assert_eq!(client.request("GET", "/kv/k?watch", "", "").await.status, 503);
     let refused = client.request("GET", "/kv/k", "Accept: text/event-stream\r\n", "").await;
     assert_eq!((refused.status, header(&refused.head, "content-type")), (200, Some("text/event-stream")));
-    assert!(refused.body.ends_with("\nretry: 1000\n\n"), "{}", refused.body);
+    assert_eq!(refused.body, "retry: 1000\n\n");
     assert_eq!(client.request("GET", "/kv/k?typo", "Accept: text/event-stream\r\n", "").await.status, 400);
     drop(watchers);
     member.stop().await;

@@ -76,6 +76,16 @@ scenario("Leases shows the holders of locks, and revokes a lease", {}, async ({ 
   await tab.sees("held by second");
 });
 
+scenario("Leases shows a holder that has waited for its lock", {}, async ({ member, open }) => {
+  const url = `${member.url}/lock/state`;
+  const { revision } = await (await fetch(url, { method: "PUT", body: "first" })).json();
+  const waiting = fetch(`${url}?wait=60&ttl=600`, { method: "PUT", body: "second" });
+  await fetch(`${member.url}/kv/state/?watch&wait=60&since=${revision}`);
+  await fetch(url, { method: "DELETE" });
+  await waiting;
+  await (await open("leases")).sees("held by second");
+});
+
 /** A command that mounts a small file system on the current directory, and then runs its arguments. */
 const onSmallDisk = ["unshare", "-Urm", "sh", "-c", 'mount -t tmpfs -o size=64m - . && cd "$PWD" && exec "$@"', "sh"];
 const skip = spawnSync("env", [...onSmallDisk, "true"], { cwd: tmpdir() }).status !== 0;

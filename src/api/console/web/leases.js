@@ -12,8 +12,9 @@ export const isPolled = true;
 let data;
 let limit = 100;
 
-/** @type {IsLockKey} */
-const isLockKey = (key, lease) => key.endsWith(`/${leaseHex(lease)}`);
+/** After a wait, /lock changes the lease of its key. @type {IsLockKey} */
+const isLockKey = (key, lease, version = "2") =>
+	key.endsWith(`/${leaseHex(lease)}`) || version === "2" && /\/[\da-f]{12,16}$/.test(key);
 
 /** @type {ReadLease} */
 async function readLease({ ID }) {
@@ -26,7 +27,7 @@ async function readQueue(folder) {
 	const request = { ...range(folder), limit: 100, sort_target: "CREATE", sort_order: "ASCEND" };
 	/** @type {RangeResponse | null} */
 	const found = await read("/v3/kv/range", request).catch(tolerate(403));
-	const queue = found?.kvs?.filter(kv => folderOf(atob(kv.key)) === folder && isLockKey(atob(kv.key), kv.lease)) ?? [];
+	const queue = found?.kvs?.filter(kv => folderOf(atob(kv.key)) === folder && isLockKey(atob(kv.key), kv.lease, kv.version)) ?? [];
 	// Next to other keys, a key with the name 0 is more likely an item of a list.
 	return queue.length === found?.kvs?.length ? queue : queue.filter(kv => kv.lease);
 }

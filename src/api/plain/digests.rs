@@ -1,43 +1,17 @@
-//! Headers that limit a write, other than `If-Match` and `If-None-Match`. Each one takes effect, or is refused.
+//! Checksums of request bodies.
 
 use base64_simd::STANDARD;
-use hyper::{
-    Method,
-    header::{HeaderMap, IF_MATCH},
-};
+use hyper::HeaderMap;
 use md5::Md5;
 use sha2::{Digest as _, Sha256, Sha512};
 
-use super::problem::{Failure, bad_request, unsupported_coding};
+use super::problem::{Failure, bad_request};
 
 /// Headers with a list of `algorithm=base64` (RFC 9530, RFC 3230).
 const DIGEST_HEADERS: [&str; 3] = ["content-digest", "repr-digest", "digest"];
 
-/// Fails if a write has a header that the server cannot obey.
-pub(super) fn check(method: &Method, headers: &HeaderMap) -> Result<(), Failure> {
-    for (name, value) in headers {
-        let is = |expected: &str| value.as_bytes().eq_ignore_ascii_case(expected.as_bytes());
-        let advice = match name.as_str() {
-            "if-match" | "if-none-match" => continue,
-            // RFC 9110, 13.1.4: the entity tag decides.
-            "if-unmodified-since" if headers.contains_key(IF_MATCH) => continue,
-            name if name == "if" || name.starts_with("if-") => "Use If-Match with the revision of the key.",
-            "content-range" | "range" => "A write always replaces or deletes whole values.",
-            "content-encoding" if !is("identity") && !is("") => return Err(unsupported_coding(name)),
-            "transfer-encoding" if !is("chunked") => return Err(unsupported_coding(name)),
-            "x-http-method-override" | "x-http-method" | "x-method-override" if !is(method.as_str()) => {
-                "Send the request with the method that you want."
-            }
-            "idempotency-key" if method == Method::POST => "To repeat a request safely, add a condition on a revision.",
-            _ => continue,
-        };
-        return Err(bad_request(format!("A write does not support the header {name}. {advice}")));
-    }
-    Ok(())
-}
-
 /// Fails if a checksum in the headers does not match the body. Terraform sends one with its state.
-pub(super) fn check_digests(headers: &HeaderMap, body: &[u8]) -> Result<(), Failure> {
+pub(super) fn check(headers: &HeaderMap, body: &[u8]) -> Result<(), Failure> {
     let mut digests = Digests { body, known: [None, None, None] };
     for value in headers.get_all("content-md5") {
         digests.check("content-md5", [("md5", value.to_str().unwrap_or_default())].into_iter())?;
