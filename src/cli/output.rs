@@ -1,6 +1,6 @@
 //! Output of the tools: tables, readable sizes and JSON.
 //!
-//! All output passes through [`write`] and [`write_error`]. They escape it for a terminal, but not for a pipe or a file.
+//! All output passes through [`write()`] and [`write_error`]. They escape it only for a terminal.
 
 use std::{
     array,
@@ -104,8 +104,8 @@ pub(super) fn percent(part: u64, whole: u64) -> String {
     format!("{:.1} %", if whole == 0 { 0.0 } else { 100.0 * part as f64 / whole as f64 })
 }
 
-/// Formats a key as text. Bytes that are not printable ASCII are escaped. Long keys are truncated, and get a checksum so
-/// that they stay distinct.
+/// Formats a key as text. Bytes that are not printable ASCII are escaped. Long keys are truncated, and get a checksum
+/// so that they stay distinct.
 pub(super) fn key(key: &[u8]) -> String {
     const SHOWN_BYTES_MAX: usize = 80;
     let shown = key[..key.len().min(SHOWN_BYTES_MAX)].escape_ascii().to_string();

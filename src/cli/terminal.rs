@@ -25,7 +25,7 @@ pub(super) fn line(text: &str) -> String {
     escaped(text.as_bytes(), is_unsafe)
 }
 
-/// Returns a part of a line of standard output: as [`line`] does on a terminal, and unchanged for a pipe or a file.
+/// Returns a part of a line of standard output: escaped by [`line()`] on a terminal, and unchanged otherwise.
 pub(super) fn field(text: &str) -> String {
     if io::stdout().is_terminal() { line(text) } else { text.to_owned() }
 }

@@ -193,7 +193,8 @@ pub(super) async fn run_member(client: &Client, action: MemberAction, is_json: b
             change_member(client, "/v3/cluster/member/promote", find_member(client, &member).await?).await
         }
         MemberAction::Update { member, peer_urls } => {
-            let body = json!({ "ID": find_member(client, &member).await?.to_string(), "peerURLs": with_lowercase_schemes(&peer_urls) });
+            let id = find_member(client, &member).await?;
+            let body = json!({ "ID": id.to_string(), "peerURLs": with_lowercase_schemes(&peer_urls) });
             let Empty {} = client.call("/v3/cluster/member/update", &body).await?;
             Ok(())
         }

@@ -60,7 +60,7 @@ where
     }
 }
 
-/// Returns the value of an option that limits a write. For other options the last value wins, which would ignore a limit.
+/// Returns the value of an option that limits a write. If the last value won, a limit would be ignored.
 pub(in crate::cli) fn only_one<'a, T: PartialEq>(option: &str, values: &'a [T]) -> Result<Option<&'a T>, CommandError> {
     if values.iter().any(|value| Some(value) != values.first()) {
         return Err(CommandError::Failed(format!("{option} is set to different values: use it only once")));

@@ -90,7 +90,8 @@ impl Queue {
             if let Some(revision) = acquired {
                 return Ok(Lock { lease, key, revision });
             }
-            tracing::warn!(lock = %terminal::line(&shown(&self.name)), "lease expired while waiting for the lock, waiting again");
+            let lock = terminal::line(&shown(&self.name));
+            tracing::warn!(%lock, "lease expired while waiting for the lock, waiting again");
         }
     }
 
@@ -183,7 +184,8 @@ impl Queue {
         if !error.is_transient() || deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return Err(CommandError::Failed(format!("failed to wait for {}: {error}", shown(&self.name))));
         }
-        tracing::warn!(%error, lock = %terminal::line(&shown(&self.name)), "interrupted while waiting for the lock, trying again");
+        let lock = terminal::line(&shown(&self.name));
+        tracing::warn!(%error, %lock, "interrupted while waiting for the lock, trying again");
         self.client.leave_member(self.client.member());
         time::sleep(RETRY_INTERVAL).await;
         Ok(())

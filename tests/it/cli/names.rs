@@ -117,8 +117,10 @@ fn any_bytes_survive_every_format() {
             line
         };
         let size = if str::from_utf8(&value).is_ok() { String::new() } else { format!(" ({} bytes)", value.len()) };
-        prop_assert!(unescaped(&watched(&[])).ends_with(&[b"  put  ", &key[..], b"  ", &value, size.as_bytes()].concat()));
-        let mut lines = vec![text(&["get", "--json"], target), text(&["ls", "-lR", "--json"], folder), watched(&["--json"])];
+        let change = [b"  put  ", &key[..], b"  ", &value, size.as_bytes()].concat();
+        prop_assert!(unescaped(&watched(&[])).ends_with(&change));
+        let mut lines =
+            vec![text(&["get", "--json"], target), text(&["ls", "-lR", "--json"], folder), watched(&["--json"])];
         if let Some(name) = argument {
             lines.push(text(&["history", "--json"], name).lines().last().unwrap().to_owned());
             let history = text(&["history"], name);
