@@ -45,7 +45,8 @@ pub use self::{
     server::{
         client_tls::ClientTls,
         listener::{ListenSocket, Protocols, Serves},
-        tls::{Tls, TlsError},
+        tls::Tls,
+        tls_error::TlsError,
         workers::Workers,
     },
     telemetry::trace::{Tracing, TracingError},

@@ -121,7 +121,7 @@ fn a_failed_save_leaves_no_file() {
     for (more, expected) in [
         (&["--endpoint", &url, "--user", "nobody:wrong"][..], "the member responded with status"),
         (&["--endpoint", &url, "--user", "nobody"], "--user"),
-        (&["--endpoint", "https://127.0.0.1:1"], "--cacert"),
+        (&["--endpoint", "https://127.0.0.1:1", "--cacert", "none.pem"], "cannot read none.pem"),
         (&["--endpoint", "127.0.0.1"], "expected a URL"),
     ] {
         let (code, _, error) = save(more);

@@ -20,7 +20,8 @@ use tokio_rustls::{
 
 use super::{
     pem::{authorities, certificates, private_key},
-    tls::{TlsError, check_pair, setup},
+    tls::{check_pair, setup},
+    tls_error::TlsError,
     tls_failure,
 };
 

@@ -13,6 +13,7 @@ pub(crate) mod listener;
 pub(crate) mod pem;
 mod stream_tasks;
 pub(crate) mod tls;
+pub(crate) mod tls_error;
 mod tls_failure;
 pub(crate) mod workers;
 pub(crate) mod write_collector;

@@ -10,7 +10,7 @@ use tokio_rustls::rustls::{
     },
 };
 
-use super::tls::TlsError;
+use super::tls_error::TlsError;
 use crate::input::text::{self, TextError};
 
 /// Largest certificate or key file, in bytes.

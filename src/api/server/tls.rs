@@ -10,13 +10,12 @@
 use std::{
     fs, io,
     os::unix::fs::MetadataExt as _,
-    path::{Path, PathBuf},
+    path::Path,
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use parking_lot::Mutex;
-use thiserror::Error;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     time::{Instant, timeout},
@@ -37,6 +36,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::{
     pem::{authorities, certificates, content, private_key},
+    tls_error::TlsError,
     tls_failure,
 };
 use crate::{
@@ -57,40 +57,6 @@ const USE_HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\
 const DISCARDED_BYTES_MAX: u64 = 64 * 1024;
 /// Protocols inside TLS, in order of preference.
 const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
-
-/// An error in the certificates or keys for TLS.
-#[derive(Debug, Error)]
-#[non_exhaustive]
-pub enum TlsError {
-    /// A file cannot be read.
-    #[error("cannot read {}: {source}", path.display())]
-    Read {
-        /// Path of the file.
-        path: PathBuf,
-        /// Error of the operating system.
-        #[source]
-        source: io::Error,
-    },
-    /// A file does not contain valid certificates or a valid key.
-    #[error("{}: {what}", path.display())]
-    Content {
-        /// Path of the file.
-        path: PathBuf,
-        /// Description of the problem.
-        what: String,
-    },
-    /// The certificate and the key do not match.
-    #[error("private key {} does not match certificate {}", key.display(), cert.display())]
-    Mismatch {
-        /// Path of the certificate.
-        cert: PathBuf,
-        /// Path of the key.
-        key: PathBuf,
-    },
-    /// The TLS library refused the configuration.
-    #[error("TLS cannot be set up: {0}")]
-    Setup(String),
-}
 
 /// Certificates of a server. Reloaded when their files change.
 #[derive(Debug)]

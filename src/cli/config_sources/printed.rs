@@ -32,7 +32,13 @@ struct PrintedSetting {
 /// Returns the settings in the text, or `None` if it is not output of `config print`.
 pub(super) fn parse(text: &str) -> Option<Result<Vec<Entry>, FileError>> {
     let entries: Result<Vec<Entry>, FileError> = if text.lines().next()?.split_whitespace().eq(TABLE_HEAD) {
-        text.lines().zip(1..).skip(1).filter(|(row, _)| !row.trim().is_empty()).map(from_row).collect()
+        // A line of dashes follows the head.
+        text.lines()
+            .zip(1..)
+            .skip(1)
+            .filter(|(row, _)| !row.trim().trim_matches('-').is_empty())
+            .map(from_row)
+            .collect()
     } else {
         let printed: Printed<'_> = serde_json::from_str(text).ok()?;
         let (mut at, mut line) = (0, 1);

@@ -55,7 +55,10 @@ pub(super) const LIBRARIES: [(&str, &[&str]); 15] = [
     ("memmap2", &["bolt/map.rs"]),
     ("prost", &["proto/"]),
     ("prost_reflect", &["proto/", "api/"]),
-    ("tokio_rustls", &["api/server/tls.rs", "api/server/client_tls.rs"]),
+    (
+        "tokio_rustls",
+        &["api/server/tls.rs", "api/server/client_tls.rs", "api/server/pem.rs", "api/server/tls_failure.rs"],
+    ),
     ("x509_parser", &["api/server/tls.rs"]),
     ("saphyr_parser", &["cli/config_sources/yaml.rs"]),
     ("opentelemetry", &["api/telemetry/trace.rs", "api/telemetry/trace/"]),
