@@ -23,7 +23,7 @@ pub(super) struct EnvOptions {
     #[arg(long, value_name = "NAME", value_delimiter = ',', requires = "env")]
     env_allow: Vec<String>,
 
-    /// Let a later --env folder replace the variables of an earlier one.
+    /// Do not warn if a later --env folder replaces a variable of an earlier one.
     #[arg(long, requires = "env")]
     env_override: bool,
 }
@@ -41,13 +41,27 @@ impl EnvOptions {
     pub(super) async fn variables(&self, client: &Client) -> Result<Vec<(OsString, OsString)>, CommandError> {
         self.check()?;
         let mut all: BTreeMap<String, Entry> = BTreeMap::new();
-        for folder in &self.env {
-            for (name, entry) in self.read_folder(client, &Target::new(folder)).await? {
+        let mut empty = Vec::new();
+        for folder in self.env.iter().map(|name| Target::new(name)) {
+            let variables = self.read_folder(client, &folder).await?;
+            if variables.is_empty() {
+                let name = shown(folder.name());
+                empty.push(format!("--env {name}: the folder is empty. To list all keys, run: revgate ls -R"));
+            }
+            for (name, entry) in variables {
                 if let Some(earlier) = all.get(&name).filter(|earlier| !self.env_override && earlier.key != entry.key) {
-                    return Err(collision(&name, earlier, &entry, "To let the later folder win, add --env-override"));
+                    let advice = "The later folder wins. If you intend that, add --env-override";
+                    eprintln!("warning: {}", collision(&name, earlier, &entry, advice));
                 }
                 all.insert(name, entry);
             }
+        }
+        // One of several folders may hold optional settings.
+        for problem in empty {
+            if all.is_empty() {
+                return Err(CommandError::Failed(problem));
+            }
+            eprintln!("warning: {problem}");
         }
         Ok(all.into_iter().map(|(name, entry)| (name.into(), OsString::from_vec(entry.value))).collect())
     }
@@ -68,12 +82,6 @@ impl EnvOptions {
                 }
                 variables.insert(name, entry);
             }
-        }
-        if variables.is_empty() {
-            let name = shown(folder.name());
-            return Err(CommandError::Failed(format!(
-                "--env {name}: the folder is empty. To list all keys, run: revgate ls -R"
-            )));
         }
         Ok(variables)
     }
