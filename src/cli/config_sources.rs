@@ -292,7 +292,7 @@ fn from_file<'a>(
         // As in etcd, an empty path means that there is no file.
         if let Some(mut value) = value.filter(|value| !(value.is_empty() && has_value_name(flag, "FILE"))) {
             // etcd's file stores these durations as a number of nanoseconds.
-            if etcd_flags::NANOSECONDS.contains(&name) && is_plain_number(&value) {
+            if etcd_flags::NANOSECONDS.contains(&name) && is_plain_number(&value) && value != "0" {
                 let problem = |what| origin.error(&key, &format!("{value:?} {what}: add a unit such as ms or s"));
                 let nanos = value.trim().parse::<u64>();
                 let nanos = nanos.map_err(|_| SourcesError::Value(problem("is no whole number of nanoseconds")))?;

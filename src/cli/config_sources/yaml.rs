@@ -36,14 +36,16 @@ pub(super) fn invalid<T>(line: usize, problem: impl Into<String>) -> Result<T, F
 pub(super) fn parse(text: &str) -> Result<Vec<Entry>, FileError> {
     let lines = text.lines().count().max(1);
     let mut reader = Reader { parser: Parser::new_from_str(text), lines, entries: Vec::new() };
-    reader.document().map_err(|error| with_invisible_cause(error, text))?;
+    reader.document().map_err(|error| with_likely_cause(error, text))?;
     Ok(reader.entries)
 }
 
-/// Adds a likely cause to a syntax error: text from a web page contains no-break spaces, which look like spaces.
-fn with_invisible_cause(mut error: FileError, text: &str) -> FileError {
+/// Adds a likely cause to a syntax error: a no-break space from a web page, or a comment as in JavaScript.
+fn with_likely_cause(mut error: FileError, text: &str) -> FileError {
     if let Some(index) = text.lines().position(|line| line.contains('\u{a0}')) {
         error.problem += &format!("; line {} contains a no-break space (U+00A0): replace it with a space", index + 1);
+    } else if let Some(index) = text.lines().position(|line| line.trim_start().starts_with("//")) {
+        error.problem += &format!("; line {} begins with //, but a comment begins with #", index + 1);
     }
     error
 }
@@ -169,6 +171,7 @@ mod tests {
             ("name: a\n b: c", 2, "is not YAML"),
             ("just words", 1, "NAME: VALUE"),
             ("name:\u{a0}a", 1, "line 1 contains a no-break space"),
+            ("// note", 1, "a comment begins with #"),
             ("- name", 1, "NAME: VALUE"),
             ("name: a\n---\nname: b", 2, "several YAML documents"),
             ("name: &anchor a", 1, "anchors"),
