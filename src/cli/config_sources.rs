@@ -299,7 +299,7 @@ fn from_file<'a>(
                 if (1..NANOSECONDS_PLAUSIBLE_MIN).contains(&nanos) {
                     warnings.push(problem("means nanoseconds, as in etcd"));
                 }
-                value = format!("{nanos}ns");
+                value = if nanos == 0 { "0".into() } else { format!("{nanos}ns") };
             }
             let assignment = Assignment { flag, value: value.into(), origin };
             assignment.check(command, &key)?;

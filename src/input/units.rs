@@ -28,11 +28,19 @@ const SIZE_EXPECTED: &str = "expected a number of bytes, or a size such as 512Ki
 /// Parses a duration as in Go, such as `1h30m` or `1.5h`. Also accepts days, and spaces around units. A number without
 /// a unit means seconds.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    parse_duration_in(Duration::from_secs(1), text)
+    parse_nanos(Duration::from_secs(1), text)
 }
 
-/// Parses a duration as [`parse_duration`] does, for a setting whose plain numbers count another unit.
+/// Parses a duration as [`parse_duration`] does, for a setting whose plain numbers count another unit. Such a
+/// whole number may exceed the limit for durations with units.
 pub(crate) fn parse_duration_in(plain_unit: Duration, text: &str) -> Result<Duration, String> {
+    let Ok(count) = text.trim().parse::<u64>() else { return parse_nanos(plain_unit, text) };
+    let nanos = plain_unit.as_nanos().saturating_mul(count.into());
+    let seconds = u64::try_from(nanos / SECOND).map_err(|_| "the duration is too long")?;
+    Ok(Duration::new(seconds, (nanos % SECOND) as u32))
+}
+
+fn parse_nanos(plain_unit: Duration, text: &str) -> Result<Duration, String> {
     let text = text.trim();
     let text = text.strip_prefix('+').unwrap_or(text);
     let (mut rest, mut nanos) = (text, 0_u128);

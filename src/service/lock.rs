@@ -5,11 +5,11 @@
 
 use bytes::Bytes;
 
-use super::{caller::Caller, waiters::Waiters};
+use super::{caller::Caller, lock_key::LockKey, waiters::Waiters};
 use crate::{
     error::ApiError,
     proto::{
-        etcdserverpb::DeleteRangeRequest,
+        etcdserverpb::{DeleteRangeRequest, RangeRequest},
         v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
     },
 };
@@ -37,8 +37,17 @@ impl LockService {
         self.waiters.run(lock).await
     }
 
-    /// Releases a lock, or leaves its queue. Does nothing if the key does not exist.
+    /// Releases a lock, or leaves its queue. Does nothing if the key does not exist. Unlike etcd, refuses to delete a
+    /// key that belongs to no lock.
     pub async fn unlock(&self, caller: &Caller, request: UnlockRequest) -> Result<UnlockResponse, ApiError> {
+        let read = RangeRequest { key: request.key.clone(), ..Default::default() };
+        if let (_, Some(kv)) = self.waiters.first(caller, read).await? {
+            let name = LockKey::parse(&kv.key).map(|key| key.lock).unwrap_or_default();
+            if !self.belongs_to(caller, name, &kv).await? {
+                let problem = "the key belongs to no lock: unlock with the key that the call to lock has returned";
+                return Err(ApiError::Malformed(problem.into()));
+            }
+        }
         let delete = DeleteRangeRequest { key: request.key, ..Default::default() };
         let deleted = self.waiters.kv.delete_range(caller, delete).await?.response;
         Ok(UnlockResponse { header: deleted.header })

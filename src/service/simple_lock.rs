@@ -104,7 +104,7 @@ impl LockService {
     }
 
     /// Returns true if a key belongs to the lock `name`, and is neither data nor the key of another lock.
-    async fn belongs_to(&self, caller: &Caller, name: &[u8], kv: &KeyValue) -> Result<bool, ApiError> {
+    pub(super) async fn belongs_to(&self, caller: &Caller, name: &[u8], kv: &KeyValue) -> Result<bool, ApiError> {
         let key = LockKey::parse(&kv.key).filter(|key| key.lock == name);
         let read = async |key, revision| {
             let request = RangeRequest { key, revision, serializable: true, ..Default::default() };

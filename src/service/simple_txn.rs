@@ -69,7 +69,15 @@ struct Step {
     value: Option<String>,
     value64: Option<String>,
     #[serde(deserialize_with = "not_null")]
-    lease: Option<String>,
+    lease: Option<Lease>,
+}
+
+/// The ID of a lease.
+#[derive(Debug, Deserialize)]
+#[serde(untagged, expecting = "a lease is a string or a whole number")]
+enum Lease {
+    Number(i64),
+    Text(String),
 }
 
 /// Refuses `null` in a field that limits a write. jq writes `null` for a value that is missing.
@@ -155,9 +163,14 @@ impl Step {
                 }
                 let missing = || format!("the put of {} has no value: for an empty one, write \"\"", quoted(&key));
                 let value = value.ok_or_else(missing)?;
-                let invalid = |text: &str, error| format!("the lease {} is invalid: {error}", quoted(text.as_bytes()));
-                let lease = self.lease.map(|text| text.parse().and_then(lease).map_err(|error| invalid(&text, error)));
-                let lease = lease.transpose()?.unwrap_or_default();
+                let lease = match self.lease {
+                    None => 0,
+                    Some(Lease::Number(id)) => id,
+                    Some(Lease::Text(text)) => {
+                        let invalid = |error| format!("the lease {} is invalid: {error}", quoted(text.as_bytes()));
+                        text.parse().and_then(lease).map_err(invalid)?
+                    }
+                };
                 Ok(Request::RequestPut(PutRequest { key, value, lease, ..Default::default() }))
             }
             (None, Some(key), None) => {

@@ -22,6 +22,7 @@ use crate::{
         exchange::Exchange,
         range::{EncodedResponse, RangeBody, StreamResources, range_pieces},
         request::credentials,
+        request::digests,
         request::options::{self, CallOptions},
         request::writes,
         responses::StreamLimits,
@@ -104,6 +105,7 @@ fn unary(
         let (waits_for_continue, encoding) = (headers.contains_key(EXPECT), Encoding::accepted(&headers));
         // The headers and the body share the read buffer of the connection. hyper allocates a new buffer unless both
         // are dropped before the call waits.
+        let with_digests = digests::are_present(&headers).then(|| Box::new(headers.clone()));
         drop(headers);
         let mut unknown_field = None;
         let answer = {
@@ -111,6 +113,9 @@ fn unary(
                 // Boxed to keep the future of the call below 1 KiB, because glibc allocates such small blocks faster.
                 let text = Box::pin(Incoming::read(body, waits_for_continue, api, &mut memory)).await?;
                 record.body_received(text.len());
+                if let Some(headers) = &with_digests {
+                    digests::check(headers, &text)?;
+                }
                 let _call = api.begin_call()?;
                 if waits_for_clients {
                     record.set_waits_for_clients();

@@ -21,14 +21,13 @@ use tokio::time::interval;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::{
-    digests,
     parameters::Parameters,
     problem::{Failure, bad_request, unavailable},
 };
 use crate::{
     api::{
         json::reply,
-        request::credentials,
+        request::{credentials, digests},
         server::{
             budget::Memory,
             connections::{self, Connection},

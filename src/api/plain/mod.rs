@@ -7,7 +7,6 @@ mod changes;
 mod conditions;
 mod content_type;
 mod context;
-mod digests;
 mod entry;
 pub(crate) mod event_source;
 mod events;

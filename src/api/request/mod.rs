@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod credentials;
+pub(crate) mod digests;
 pub(crate) mod headers;
 pub(crate) mod limits;
 pub(crate) mod login;

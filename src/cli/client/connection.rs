@@ -306,6 +306,10 @@ where
 /// Converts an unsuccessful response to an error.
 pub(in crate::cli) fn refusal(status: StatusCode, body: &[u8]) -> ClientError {
     let status_body: Option<StatusBody> = serde_json::from_slice(body).ok();
-    let message = status_body.map_or_else(|| String::from_utf8_lossy(body).trim().to_owned(), |body| body.message);
+    let message = match status_body {
+        Some(StatusBody { message, advice: Some(advice), .. }) => format!("{message}: {advice}"),
+        Some(StatusBody { message, .. }) => message,
+        None => String::from_utf8_lossy(body).trim().to_owned(),
+    };
     ClientError::Refused { status: status.as_u16(), message }
 }

@@ -102,6 +102,8 @@ pub(in crate::cli) struct StatusBody {
     /// Error message.
     #[serde(default)]
     pub(in crate::cli) message: String,
+    /// The limit that the request has exceeded, and its flag.
+    pub(super) advice: Option<String>,
 }
 
 impl StatusBody {

@@ -28,6 +28,20 @@ fn error(output: &Output) -> String {
 }
 
 #[test]
+fn an_error_names_the_limit_and_its_flag() {
+    if crate::support::is_foreign() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let server = crate::support::Server::start(dir.path());
+    let path = dir.path().join("txn.json");
+    std::fs::write(&path, format!(r#"{{"do":[{}]}}"#, [r#"{"get":"a"}"#; 129].join(","))).unwrap();
+    let output = super::revgate(&server, &["txn", path.to_str().unwrap()]).output().unwrap();
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert!(error.contains("128") && error.contains("--max-txn-ops"), "{error}");
+}
+
+#[test]
 fn a_watch_continues_after_a_restart_of_the_member() {
     let (dir, server) = server();
     run(&server, &["put", "a/1", "x"]);

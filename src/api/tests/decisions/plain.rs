@@ -114,6 +114,8 @@ const ROWS: &[(&str, &str, &str, u16, bool)] = &[
     ("POST /kv", "", r#"{"do":[{"put":"k","value":""}]}"#, 200, WRITES),
     ("POST /kv", "", r#"{"do":[{"put":"k","value":"2","lease":null}]}"#, 400, KEEPS),
     ("POST /kv", "", r#"{"do":[{"put":"k","value":"2","lease":""}]}"#, 400, KEEPS),
+    ("POST /kv", "", r#"{"do":[{"put":"k","value":"2","lease":31}]}"#, 200, WRITES),
+    ("POST /kv", "", r#"{"do":[{"put":"k","value":"2","lease":32}]}"#, 404, KEEPS),
     ("POST /kv", "", r#"{"do":[{"put":"k","value":"2","ttl":5}]}"#, 400, KEEPS),
     ("POST /kv", "", r#"{"do":[{"put":"f/","value":"2"}]}"#, 400, KEEPS),
     ("POST /kv", "", r#"{"do":[{"delete":null}]}"#, 400, KEEPS),

@@ -60,6 +60,9 @@ fn table() -> Vec<(Call, u16, bool)> {
     let many: String = (0..20).map(|number| format!(r#""x{number}":1,"#)).collect();
     vec![
         (json(PUT, "", A), 200, true),
+        (json(PUT, "Content-MD5: AAAAAAAAAAAAAAAAAAAAAA==", A), 400, false),
+        (json(PUT, "Content-Digest: sha-256=:AAAA:", A), 400, false),
+        (json("POST /v3/lock/unlock", "", r#"{"key":"YQ=="}"#), 400, false),
         // Headers.
         (json(PUT, "If-Match: \"1\"", A), 400, false),
         (json(DELETE, "If-Match: \"1\"", A), 400, false),

@@ -5,13 +5,18 @@ use hyper::HeaderMap;
 use md5::Md5;
 use sha2::{Digest as _, Sha256, Sha512};
 
-use super::problem::{Failure, bad_request};
+use crate::error::ApiError;
 
 /// Headers with a list of `algorithm=base64` (RFC 9530, RFC 3230).
 const DIGEST_HEADERS: [&str; 3] = ["content-digest", "repr-digest", "digest"];
 
+/// Returns true if the headers contain a checksum of the body.
+pub(crate) fn are_present(headers: &HeaderMap) -> bool {
+    headers.keys().any(|name| name == "content-md5" || DIGEST_HEADERS.contains(&name.as_str()))
+}
+
 /// Fails if a checksum in the headers does not match the body. Terraform sends one with its state.
-pub(super) fn check(headers: &HeaderMap, body: &[u8]) -> Result<(), Failure> {
+pub(crate) fn check(headers: &HeaderMap, body: &[u8]) -> Result<(), ApiError> {
     let mut digests = Digests { body, known: [None, None, None] };
     for value in headers.get_all("content-md5") {
         digests.check("content-md5", [("md5", value.to_str().unwrap_or_default())].into_iter())?;
@@ -31,16 +36,16 @@ struct Digests<'a> {
 
 impl Digests<'_> {
     /// Checks the pairs of an algorithm and a checksum in one header. At least one algorithm must be supported.
-    fn check<'h>(&mut self, header: &str, pairs: impl Iterator<Item = (&'h str, &'h str)>) -> Result<(), Failure> {
+    fn check<'h>(&mut self, header: &str, pairs: impl Iterator<Item = (&'h str, &'h str)>) -> Result<(), ApiError> {
         let mut is_checked = false;
         for (algorithm, expected) in pairs {
             let Some(actual) = self.of(algorithm.trim()) else { continue };
             if actual != expected.trim().trim_matches(':') {
-                return Err(bad_request(format!("The body does not match the header {header}. Send it again.")));
+                return Err(ApiError::Malformed(format!("the body does not match the header {header}: send it again")));
             }
             is_checked = true;
         }
-        let unknown = || bad_request(format!("The header {header} has no supported algorithm. Use sha-256."));
+        let unknown = || ApiError::Malformed(format!("the header {header} has no supported algorithm: use sha-256"));
         if is_checked { Ok(()) } else { Err(unknown()) }
     }
 
