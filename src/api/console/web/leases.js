@@ -27,7 +27,8 @@ async function readQueue(folder) {
 	const request = { ...range(folder), limit: 100, sort_target: "CREATE", sort_order: "ASCEND" };
 	/** @type {RangeResponse | null} */
 	const found = await read("/v3/kv/range", request).catch(tolerate(403));
-	const queue = found?.kvs?.filter(kv => folderOf(atob(kv.key)) === folder && isLockKey(atob(kv.key), kv.lease, kv.version)) ?? [];
+	const queue = found?.kvs
+		?.filter(kv => folderOf(atob(kv.key)) === folder && isLockKey(atob(kv.key), kv.lease, kv.version)) ?? [];
 	// Next to other keys, a key with the name 0 is more likely an item of a list.
 	return queue.length === found?.kvs?.length ? queue : queue.filter(kv => kv.lease);
 }

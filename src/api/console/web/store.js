@@ -46,7 +46,8 @@ export async function readRanges(ranges) {
 /** Lists one level of a folder, starting at the name `from`. @type {ReadLevel} */
 export async function readLevel(folder, revision = 0, from = "") {
 	if (from) return scanLevel(folder, { revision, from });
-	const { keys, folders = [], folders64 = [], next } = await readPage(folder, { delimiter: "/", values: "false", revision });
+	const { keys, folders = [], folders64 = [], next } =
+		await readPage(folder, { delimiter: "/", values: "false", revision });
 	const rows = [
 		...[...folders.map(toBytes), ...folders64.map(atob)].map(name => childOf(folder, name)),
 		...keys.map(({ key, revision }) => ({ key, revision, parent: folder })),
