@@ -63,6 +63,7 @@ fn table() -> Vec<(Call, u16, bool)> {
         (json(PUT, "Content-MD5: AAAAAAAAAAAAAAAAAAAAAA==", A), 400, false),
         (json(PUT, "Content-Digest: sha-256=:AAAA:", A), 400, false),
         (json("POST /v3/lock/unlock", "", r#"{"key":"YQ=="}"#), 400, false),
+        (json("POST /v3/maintenance/alarm", "", r#"{"action":"DEACTIVATE","memberId":"1"}"#), 400, false),
         // Headers.
         (json(PUT, "If-Match: \"1\"", A), 400, false),
         (json(DELETE, "If-Match: \"1\"", A), 400, false),
