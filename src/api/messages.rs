@@ -36,6 +36,11 @@ pub(crate) trait Request: Message + Default + 'static {
         Ok(())
     }
 
+    /// Returns true for a txn with an empty operation. The service refuses it with etcd's text.
+    fn has_empty_operation(&self) -> bool {
+        false
+    }
+
     /// Returns true for a txn that writes. Any unknown field in it could be a condition.
     fn is_writing_txn(&self) -> bool {
         false
@@ -98,6 +103,10 @@ impl Request for TxnRequest {
             ));
         }
         Ok(())
+    }
+
+    fn has_empty_operation(&self) -> bool {
+        self.success.iter().chain(&self.failure).any(|op| op.request.is_none())
     }
 
     fn is_writing_txn(&self) -> bool {

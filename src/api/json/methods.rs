@@ -41,7 +41,7 @@ impl CallContext<'_, '_> {
     /// Reads the request. Stores the name of its first unknown field for a warning.
     fn read<M: Request + JsonMessage>(&mut self, text: &[u8]) -> Result<M, ApiError> {
         let (message, ignored): (M, _) = read_request(text, self.api.limits.items_max)?;
-        if !ignored.is_empty() {
+        if !ignored.is_empty() && (self.is_strict || !message.has_empty_operation()) {
             self.check_ignored(ignored, message.is_writing_txn())?;
         }
         message.check_typed_conditions()?;

@@ -62,6 +62,7 @@ fn table() -> Vec<(Call, u16, bool)> {
         (json(PUT, "", A), 200, true),
         (json(PUT, "Content-MD5: AAAAAAAAAAAAAAAAAAAAAA==", A), 400, false),
         (json(PUT, "Content-Digest: sha-256=:AAAA:", A), 400, false),
+        (json("POST /v3/kv/txn", "", txn(r#""compar":[],"failure":[{"typo":{}}]"#)), 400, false),
         (json("POST /v3/lock/unlock", "", r#"{"key":"YQ=="}"#), 400, false),
         (json("POST /v3/maintenance/alarm", "", r#"{"action":"DEACTIVATE","memberId":"1"}"#), 400, false),
         // Headers.
