@@ -1,0 +1,1 @@
+cli_on_etcd.sh
