@@ -1,6 +1,7 @@
-# Functions for the suites: start a server, install tools, count checks. Suites source this file.
+# Functions for the suites: start a server, run tests, count checks. Suites source this file.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+source .ci/tools.sh
 
 REVGATE=${REVGATE:-$PWD/target/release/revgate}
 # For runs against a real etcd, see tests/clients/etcd-as-revgate: ORIGINAL=1 skips features that etcd does not have.
@@ -12,6 +13,7 @@ WORK=$(mktemp -d)
 SERVER_PID=
 PASSED=0
 FAILED=0
+SKIPPED=0
 
 clean_up() {
     stop_revgate || true
@@ -52,8 +54,25 @@ stop_revgate() {
 # Returns true if the input matches a pattern. Unlike `grep -q`, it reads all input, so the writer gets no SIGPIPE.
 contains() { grep "$@" >/dev/null; }
 
-# Reports that a part of a suite cannot run here.
-skipped() { echo "skipped: $*"; }
+# Counts a failure.
+fail() {
+    echo "FAILED: $*"
+    FAILED=$((FAILED + 1))
+}
+
+# Reports that a part of a suite cannot run here, because a program of others or a privilege is missing. This is a failure,
+# unless the caller allows skips. Never use it for our own code that does not compile.
+skipped() {
+    if [ "${REVGATE_ALLOW_SKIPS:-}" = 1 ]; then
+        echo "skipped: $*"
+        SKIPPED=$((SKIPPED + 1))
+    else
+        fail "$*. Provide what is missing, or set REVGATE_ALLOW_SKIPS=1 to continue without these tests."
+    fi
+}
+
+# Reports a test that failed first, and passed when it was repeated. `.ci/run` lists these tests at its end.
+passed_when_repeated() { echo "passed only when repeated: $*"; }
 
 # Ends a suite that cannot run here.
 # skip REASON
@@ -71,23 +90,15 @@ check() {
         echo "ok: $name"
         PASSED=$((PASSED + 1))
     else
-        echo "FAILED: $name"
-        FAILED=$((FAILED + 1))
+        fail "$name"
     fi
 }
 
 # Prints the result. Must be the last command of a suite, because it sets the exit code of the suite.
 finish() {
-    echo "$PASSED passed, $FAILED failed"
+    if [ "$((PASSED + FAILED + SKIPPED))" -eq 0 ]; then fail "the suite checked nothing"; fi
+    echo "$PASSED passed, $FAILED failed, $SKIPPED skipped"
     [ "$FAILED" -eq 0 ]
-}
-
-# Returns true if a command is available, if necessary after installing the given Debian packages.
-# have COMMAND PACKAGES...
-have() {
-    if command -v "$1" >/dev/null; then return 0; fi
-    { apt-get update -q && apt-get install -q -y --no-install-recommends "${@:2}"; } >/dev/null 2>&1 || true
-    command -v "$1" >/dev/null
 }
 
 # Runs a command in a separate network with only a loopback interface, so that its fixed ports are free. Uses the normal network
@@ -100,26 +111,26 @@ isolated() {
     fi
 }
 
-# Builds target/ci/bin/NAME, a tool of etcd, if it is missing.
-# etcd_tool NAME
-etcd_tool() {
-    local tool="$PWD/target/ci/bin/$1"
-    [ -x "$tool" ] || (cd tests/interop/etcd && nice go build -trimpath -o "$tool" "go.etcd.io/etcd/$1/v3")
-}
-
-# Creates a Python environment below target/, or updates it, and installs packages. Sets PYTHON.
-# python_environment NAME PIP_ARGUMENTS...
-python_environment() {
-    local dir="$PWD/target/ci/python-$1"
+# Runs a command that prints the results of `cargo test`, and counts the tests. Fewer than TESTS_MIN results are a failure,
+# because a filter that matches no test succeeds. Tests that do not apply to the server write their names to the file
+# REVGATE_TEST_OMITTED, and are not counted.
+# run_cargo_tests TESTS_MIN COMMAND...
+run_cargo_tests() {
+    local tests_min=$1 status=0 ok bad omitted
     shift
-    have python3 python3 || return 1
-    if [ ! -x "$dir/bin/python" ] && ! python3 -m venv "$dir" >/dev/null 2>&1; then
-        rm -rf "$dir"
-        { apt-get update -q && apt-get install -q -y --no-install-recommends python3-venv; } >/dev/null 2>&1 || return 1
-        python3 -m venv "$dir" || return 1
+    : >"$WORK/omitted"
+    REVGATE_TEST_OMITTED="$WORK/omitted" "$@" 2>&1 | tee "$WORK/cargo.log" || status=$?
+    read -r ok bad < <(awk '/^test result:/ { ok += $4; bad += $6 } END { print ok + 0, bad + 0 }' "$WORK/cargo.log")
+    omitted=$(sort -u "$WORK/omitted" | wc -l)
+    if [ "$omitted" -gt 0 ]; then echo "not counted: $omitted tests that do not apply to this server"; fi
+    ok=$((ok - omitted))
+    PASSED=$((PASSED + ok))
+    FAILED=$((FAILED + bad))
+    if [ "$bad" -eq 0 ] && [ "$status" -ne 0 ]; then
+        fail "the tests ended with exit code $status"
+    elif [ "$((ok + bad))" -lt "$tests_min" ]; then
+        fail "expected at least $tests_min tests, found $((ok + bad))"
     fi
-    PYTHON="$dir/bin/python"
-    "$PYTHON" -m pip install --quiet --disable-pip-version-check "$@"
 }
 
 # Runs pytest with the server at PORT, and counts its tests. TESTS is the expected number of tests: any other number
@@ -149,5 +160,5 @@ PY
     fi
     PASSED=$((PASSED + ok))
     FAILED=$((FAILED + bad))
-    check "pytest succeeds" test "$status" -eq 0
+    if [ "$bad" -eq 0 ] && [ "$status" -ne 0 ]; then fail "pytest ended with exit code $status"; fi
 }

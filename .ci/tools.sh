@@ -1,0 +1,70 @@
+# shellcheck shell=bash
+# Functions that install the programs of others: from Debian, from conda-forge, or from their makers' packages. Each returns
+# false if the program is not available. Expects the root of the repository as the working directory.
+
+readonly TOOL_DIR="$PWD/target/ci"
+mkdir -p "$TOOL_DIR/bin" "$TOOL_DIR/locks"
+
+# Runs a command while no other suite runs one with the same lock.
+# exclusively LOCK COMMAND...
+exclusively() { flock --close "$TOOL_DIR/locks/$1" "${@:2}"; }
+
+# debian_packages PACKAGES...
+debian_packages() {
+    exclusively apt bash -c 'apt-get update -q && apt-get install -q -y --no-install-recommends "$@"' bash "$@" >/dev/null 2>&1
+}
+
+# Returns true if a command is available, if necessary after installing the given Debian packages.
+# have COMMAND PACKAGES...
+have() {
+    command -v "$1" >/dev/null || debian_packages "${@:2}" || true
+    command -v "$1" >/dev/null
+}
+
+# Installs a package of conda-forge if it is missing, and adds its programs to PATH.
+# conda_tool COMMAND PACKAGE=VERSION
+conda_tool() {
+    local prefix="$TOOL_DIR/conda/${2/=/-}"
+    if [ ! -x "$prefix/bin/$1" ]; then
+        command -v micromamba >/dev/null || { echo "micromamba is needed to install $2" >&2 && return 1; }
+        exclusively conda micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "$2" >&2 ||
+            return 1
+    fi
+    export PATH="$prefix/bin:$PATH"
+}
+
+# Downloads the dependencies of a Go module. After that, a failed build is a fault of the code.
+# go_modules DIRECTORY
+go_modules() { have go golang-go && go -C "$1" mod download; }
+
+# Builds a package as target/ci/bin/NAME. Go does nothing if the program is up to date.
+# go_program DIRECTORY PACKAGE NAME
+go_program() { exclusively "go-$3" nice go -C "$1" build -trimpath -o "$TOOL_DIR/bin/$3" "$2"; }
+
+# Builds target/ci/bin/NAME, where NAME is etcdctl, etcdutl or bbolt.
+# etcd_tool NAME
+etcd_tool() {
+    local package="go.etcd.io/etcd/$1/v3"
+    if [ "$1" = bbolt ]; then package=go.etcd.io/bbolt/cmd/bbolt; fi
+    go_modules tests/interop/etcd && go_program tests/interop/etcd "$package" "$1"
+}
+
+# Creates a Python environment below target/, or updates it, and installs packages. Sets PYTHON.
+# python_environment NAME PIP_ARGUMENTS...
+python_environment() {
+    local name="python-$1"
+    shift
+    have python3 python3 || return 1
+    PYTHON="$TOOL_DIR/$name/bin/python"
+    if [ ! -x "$TOOL_DIR/$name/bin/pip" ] && ! python3 -m venv "$TOOL_DIR/$name" >/dev/null 2>&1; then
+        debian_packages python3-venv && python3 -m venv --clear "$TOOL_DIR/$name" || return 1
+    fi
+    exclusively "$name" "$PYTHON" -m pip install --quiet --disable-pip-version-check "$@"
+}
+
+# Installs the packages that a package.json names into target/ci/NAME.
+# node_packages NAME PACKAGE_JSON
+node_packages() {
+    have node nodejs && have npm npm && mkdir -p "$TOOL_DIR/$1" && cp "$2" "$TOOL_DIR/$1/package.json" &&
+        npm install --prefix "$TOOL_DIR/$1" --no-package-lock --no-audit --no-fund --silent
+}
