@@ -1,7 +1,7 @@
 //! revgate: a durable key-value store with watches. It serves etcd v3's API as JSON over HTTP and WebSocket, and over
 //! gRPC.
 //!
-//! `docs/architecture.md` describes the path of a request, crash safety and the design decisions.
+//! `docs/internals/README.md` leads to the path of a request, crash safety and the design decisions.
 //!
 //! # Layers
 //!

@@ -1,4 +1,4 @@
-//! Binary encoding of records, as described in `docs/storage.md`.
+//! Binary encoding of records, as described in `docs/internals/storage.md`.
 //!
 //! The format is etcd's, except that each record ends with an additional field, which is never zero. So a record with a
 //! missing end can be distinguished from a damaged one.

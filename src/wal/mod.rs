@@ -7,7 +7,7 @@
 //!   only the write that a crash interrupted.
 //!
 //! The log does not interpret entries, and does not track who proposed them or which of them are committed.
-//! `docs/storage.md` describes the files.
+//! `docs/internals/storage.md` describes the files.
 
 mod allocator;
 mod bounds;

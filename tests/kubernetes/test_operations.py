@@ -1,4 +1,4 @@
-"""Operates the chart with Helm and kubectl. Most commands come from docs/kubernetes.md."""
+"""Operates the chart with Helm and kubectl. Most commands come from the pages docs/kubernetes*.md."""
 
 import base64
 import concurrent.futures
@@ -20,7 +20,7 @@ from control_plane import CORE, api, responds, shell, start_daemon, until
 from nodes import DOMAIN, HOST_ADDRESS
 from pod import entries
 
-GUIDE = pathlib.Path(__file__).parents[2] / "docs" / "kubernetes.md"
+GUIDES = sorted((pathlib.Path(__file__).parents[2] / "docs").glob("kubernetes*.md"))
 NAMES = [f"kv-revgate-{number}" for number in range(5)]
 SERVICE = f"kv-revgate.{DOMAIN}"
 HEADLESS = f"kv-revgate-headless.{DOMAIN}"
@@ -28,8 +28,9 @@ REQUEST_ERRORS = (OSError, http.client.HTTPException)
 
 
 def documented(heading, index=0):
-    """Returns a code block of the guide, without the commands that need a container runtime."""
-    return re.sub(r"^(docker|kubectl logs) .*\n", "", block(GUIDE, heading, "sh", index), flags=re.MULTILINE)
+    """Returns a code block of the guides, without the commands that need a container runtime."""
+    [guide] = [guide for guide in GUIDES if f"\n## {heading}" in guide.read_text()]
+    return re.sub(r"^(docker|kubectl logs) .*\n", "", block(guide, heading, "sh", index), flags=re.MULTILINE)
 
 
 def install(flags=""):
