@@ -5,7 +5,7 @@ source "$(dirname "$0")/../lib.sh"
 
 readonly TESTS=60
 
-have curl curl && have go golang-go && etcd_tool etcdctl || skip "etcdctl, which the tests call, cannot be built here"
+have curl curl && etcd_tool etcdctl || skip "etcdctl, which the tests call, cannot be built here"
 requirements=tests/clients/aetcd/requirements.txt
 python_environment aetcd --requirement "$requirements" &&
     "$PYTHON" -m pip download --quiet --disable-pip-version-check --no-deps --no-binary aetcd --dest "$WORK" \

@@ -2,11 +2,9 @@
 # Checks the data file of revgate with bbolt and etcdutl, and exchanges files with bbolt.
 source "$(dirname "$0")/../lib.sh"
 
-have curl curl && have go golang-go || skip "curl or go is not available here"
-readonly BIN="$PWD/target/ci/bin"
-mkdir -p "$BIN"
-# go_tool DIRECTORY PACKAGE NAME
-go_tool() { (cd "tests/interop/$1" && nice go build -trimpath -o "$BIN/$3" "$2"); }
+have curl curl && etcd_tool bbolt && etcd_tool etcdutl && go_modules tests/interop/bolt ||
+    skip "curl, bbolt or etcdutl is not available here"
+readonly BIN="$TOOL_DIR/bin"
 
 # Writes three keys in ten revisions, deletes one, and compacts the history.
 write_keys() {
@@ -34,43 +32,28 @@ shrink_file() {
     [ "$(stat -c %s "$db")" -lt $((before / 2)) ]
 }
 
-if go_tool etcd go.etcd.io/bbolt/cmd/bbolt bbolt; then
-    start_revgate "$WORK/data"
-    check "revgate writes keys" write_keys
-    check "revgate stops without an error" stop_revgate
-    db="$WORK/data/member/snap/db"
-    check "bbolt accepts the file" "$BIN/bbolt" check "$db"
-    start_revgate "$WORK/data"
-    check "a defragmentation shrinks the file in use" shrink_file
-    kill -KILL "$SERVER_PID"
-    wait "$SERVER_PID" 2>/dev/null || true
-    SERVER_PID=
-    check "bbolt accepts the file after SIGKILL" "$BIN/bbolt" check "$db"
-    start_revgate "$WORK/data"
-    check "revgate opens the file again, and stops without an error" stop_revgate
-    check "bbolt accepts the file with its list of free pages" "$BIN/bbolt" check "$db"
-    check "bbolt lists the keys" "$BIN/bbolt" keys --format hex "$db" key
-    for bucket in key meta lease; do
-        check "bbolt lists the bucket $bucket" grep -qx "$bucket" <("$BIN/bbolt" buckets "$db")
-    done
-    if go_tool etcd go.etcd.io/etcd/etcdutl/v3 etcdutl; then
-        check "etcdutl hashes the keys" "$BIN/etcdutl" hashkv "$db"
-        check "etcdutl shows the status" "$BIN/etcdutl" --write-out table snapshot status "$db"
-    else
-        skipped "bbolt: etcdutl cannot be built here"
-    fi
-else
-    skipped "bbolt: the command bbolt cannot be built here"
-fi
+start_revgate "$WORK/data"
+check "revgate writes keys" write_keys
+check "revgate stops without an error" stop_revgate
+db="$WORK/data/member/snap/db"
+check "bbolt accepts the file" "$BIN/bbolt" check "$db"
+start_revgate "$WORK/data"
+check "a defragmentation shrinks the file in use" shrink_file
+kill -KILL "$SERVER_PID"
+wait "$SERVER_PID" 2>/dev/null || true
+SERVER_PID=
+check "bbolt accepts the file after SIGKILL" "$BIN/bbolt" check "$db"
+start_revgate "$WORK/data"
+check "revgate opens the file again, and stops without an error" stop_revgate
+check "bbolt accepts the file with its list of free pages" "$BIN/bbolt" check "$db"
+check "bbolt lists the keys" "$BIN/bbolt" keys --format hex "$db" key
+for bucket in key meta lease; do
+    check "bbolt lists the bucket $bucket" grep -qx "$bucket" <("$BIN/bbolt" buckets "$db")
+done
+check "etcdutl hashes the keys" "$BIN/etcdutl" hashkv "$db"
+check "etcdutl shows the status" "$BIN/etcdutl" --write-out table snapshot status "$db"
 
-if ! go_tool bolt . interop-bolt; then
-    skipped "bbolt: tests/interop/bolt cannot be built here"
-else
-    # These tests need the program that was built above, so `cargo test` ignores them.
-    exchange() {
-        REVGATE_INTEROP_BOLT="$BIN/interop-bolt" cargo test --locked --lib bolt::tests::interop -- --ignored |
-            tee "$WORK/exchange" && grep -q '^test result: ok. [1-9]' "$WORK/exchange"
-    }
-    check "revgate and bbolt read files of each other" exchange
-fi
+# These tests need this program, so `cargo test` ignores them.
+go_program tests/interop/bolt . interop-bolt
+REVGATE_INTEROP_BOLT="$BIN/interop-bolt" run_cargo_tests 2 cargo test --locked --lib bolt::tests::interop -- --ignored
 finish

@@ -3,10 +3,6 @@
 # BITFLIPS sets the number of bits, and BITFLIPS_SEED selects them.
 source "$(dirname "$0")/../lib.sh"
 
-flips() {
-    REVGATE_BITFLIPS=${BITFLIPS:-700} REVGATE_BITFLIPS_SEED=${BITFLIPS_SEED:-4} timeout 1100 \
-        cargo test --locked --lib server::offline::tests::flips -- --include-ignored --nocapture | tee "$WORK/flips" &&
-        grep -q "^test result: ok. 1 passed" "$WORK/flips"
-}
-check "flipped bits are harmless or detected" flips
+export REVGATE_BITFLIPS=${BITFLIPS:-700} REVGATE_BITFLIPS_SEED=${BITFLIPS_SEED:-4}
+run_cargo_tests 1 cargo test --locked --lib server::offline::tests::flips -- --include-ignored --nocapture
 finish

@@ -11,15 +11,11 @@ if ! "${namespace[@]}" true 2>/dev/null; then
     namespace=()
     excluded=(--skip survive_faults --skip whose_disk)
 fi
-status=0
-"${namespace[@]}" cargo test --locked --test it cluster:: -- --ignored --show-output "${excluded[@]}" >"$WORK/log" 2>&1 || status=$?
-if [ "$status" -eq 0 ]; then grep -E '^(test |cluster: )' "$WORK/log"; else cat "$WORK/log"; fi
-read -r PASSED FAILED < <(awk '/^test result:/ { ok += $4; bad += $6 } END { print ok + 0, bad + 0 }' "$WORK/log")
-check "cargo test succeeds" test "$status" -eq 0
-check "the tests ran" test "$PASSED" -gt 8
+run_cargo_tests 9 "${namespace[@]}" cargo test --locked --test it cluster:: -- --ignored --show-output "${excluded[@]}"
 
-if [ "${#excluded[@]}" -eq 0 ] && have go golang-go && (cd tests/interop/porcupine && go build -o "$WORK/porcupine"); then
-    for size in 3 5; do check "porcupine accepts the history of $size members" "$WORK/porcupine" "$WORK/$size.json"; done
+if [ "${#excluded[@]}" -eq 0 ] && go_modules tests/interop/porcupine; then
+    go_program tests/interop/porcupine . porcupine
+    for size in 3 5; do check "porcupine accepts the history of $size members" "$TOOL_DIR/bin/porcupine" "$WORK/$size.json"; done
 else
     skipped "cluster: porcupine cannot run here"
 fi

@@ -12,11 +12,11 @@ readonly SECONDS_MAX=900
 # Runs the tests in a file, and counts the results.
 # run_tests FILE NODE_ARGUMENTS...
 run_tests() {
-    local status=0
-    timeout "$SECONDS_MAX" node --test --test-reporter=tap "${@:2}" "tests/console/$1" |
-        sed -u 's/^# skipped: /skipped: /' | tee "$WORK/report" || status=$?
+    local status=0 reason
+    timeout "$SECONDS_MAX" node --test --test-reporter=tap "${@:2}" "tests/console/$1" | tee "$WORK/report" || status=$?
     PASSED=$((PASSED + $(grep '^ok ' "$WORK/report" | grep -cv '# SKIP' || true)))
     FAILED=$((FAILED + $(grep -c '^not ok ' "$WORK/report" || true)))
+    while read -r reason; do skipped "$reason"; done < <(sed -n 's/^# skipped: //p' "$WORK/report")
     check "$1 succeeds" test "$status" -eq 0
 }
 
@@ -30,9 +30,7 @@ check_types() {
 }
 
 modules="$PWD/target/ci/console"
-mkdir -p "$modules" && cp tests/console/package.json "$modules"
-have node nodejs && have npm npm && node -e 'process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)' &&
-    npm install --prefix "$modules" --no-package-lock --no-audit --no-fund --silent ||
+node_packages console tests/console/package.json && node -e 'process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)' ||
     skip "Node.js 20 or the packages in tests/console/package.json are not available here"
 
 export REVGATE NODE_PATH="$modules/node_modules" TMPDIR="$WORK" CONSOLE_PICTURES="${CONSOLE_PICTURES:-$modules/pictures}"

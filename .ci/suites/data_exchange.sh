@@ -3,7 +3,7 @@
 # revision, leases and users.
 source "$(dirname "$0")/../lib.sh"
 
-have python3 python3 && have go golang-go && ETCD=$(.ci/fetch-etcd) || skip "python3, go or etcd is not available here"
+have python3 python3 && ETCD=$(.ci/fetch-etcd) || skip "python3, go or etcd is not available here"
 readonly BIN="$PWD/target/ci/bin"
 etcd_tool etcdutl || skip "etcdutl cannot be built here"
 

@@ -7,7 +7,7 @@ readonly VERSION=0.21.1
 readonly TESTS=28
 readonly BUILD="$PWD/target/ci/etcd-client"
 
-have curl curl && have go golang-go && etcd_tool etcdctl || skip "etcdctl cannot be built here"
+have curl curl && etcd_tool etcdctl || skip "etcdctl cannot be built here"
 # protoc needs include files from a separate package.
 have protoc libprotobuf-dev || have protoc protobuf-compiler || skip "protoc is not available here"
 
@@ -39,11 +39,7 @@ ctl=(target/ci/bin/etcdctl --endpoints "127.0.0.1:$PORT")
 "${ctl[@]}" user add root:rootpwd
 "${ctl[@]}" user grant-role root root
 
-status=0
 # test_cluster needs several members.
-"${cargo_test[@]}" -- --include-ignored --skip test_cluster --test-threads 1 | tee "$WORK/results" || status=$?
-read -r PASSED FAILED < <(awk '/^test result:/ { ok += $4; bad += $6 } END { print ok + 0, bad + 0 }' "$WORK/results")
-check "cargo test succeeds" test "$status" -eq 0
-check "all $TESTS tests ran" test "$((PASSED + FAILED - 1))" -eq "$TESTS"
+run_cargo_tests "$TESTS" "${cargo_test[@]}" -- --include-ignored --skip test_cluster --test-threads 1
 check "revgate stops without an error" stop_revgate
 finish

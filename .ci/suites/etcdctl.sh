@@ -8,11 +8,8 @@ source "$(dirname "$0")/../lib.sh"
 readonly BUILD="$PWD/target/ci/etcd-tests"
 readonly MODULE=go.etcd.io/etcd/tests/v3
 
-have curl curl && have go golang-go && etcd_tool etcdctl && etcd_tool etcdutl || skip "etcdctl and etcdutl cannot be built here"
-for package in common e2e; do
-    (cd tests/etcd && nice go test -c -tags e2e -o "$BUILD/$package.test" "$MODULE/$package") ||
-        skip "etcd's tests cannot be built here"
-done
+have curl curl && etcd_tool etcdctl && etcd_tool etcdutl && go_modules tests/etcd || skip "etcd's tools and tests are not available here"
+for package in common e2e; do nice go -C tests/etcd test -c -tags e2e -o "$BUILD/$package.test" "$MODULE/$package"; done
 SOURCE=$(cd tests/etcd && go list -m -f '{{.Dir}}' "$MODULE")
 
 # Directory of the programs that the tests start. Cheap password hashes keep the tests within their time limits.
@@ -63,6 +60,7 @@ xargs -P "$jobs" -I{} bash -c 'run_test {}' <"$WORK/tests" | tee "$WORK/results"
 sed -nE 's/^FAILED: ([^,]*),.*/\1/p' "$WORK/results" >"$WORK/failed"
 if [ -s "$WORK/failed" ]; then echo "running failed tests again, one at a time:"; fi
 xargs -I{} bash -c 'run_test {}' <"$WORK/failed" | tee "$WORK/repeated"
+while read -r test; do passed_when_repeated "etcdctl: $test"; done < <(sed -nE 's/^ok: ([^,]*),.*/\1/p' "$WORK/repeated")
 PASSED=$(cat "$WORK/results" "$WORK/repeated" | grep -c '^ok: ' || true)
 FAILED=$(grep -c '^FAILED: ' "$WORK/repeated" || true)
 check "all tests ran" test "$((PASSED + FAILED))" -eq "$(wc -l <"$WORK/tests")"

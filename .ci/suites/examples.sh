@@ -76,7 +76,8 @@ else
     skipped "settings.mjs: no Node.js with WebSocket is available here"
 fi
 
-if have go golang && (cd examples/election && nice go build -trimpath -o "$WORK/election" .); then
+if go_modules examples/election; then
+    nice go -C examples/election build -trimpath -o "$WORK/election" .
     "${INTERRUPTIBLE[@]}" "$WORK/election" node-1 >"$WORK/node-1" &
     first=$!
     check "election: the first process is elected" prints node-1 "node-1 is the leader"
@@ -89,4 +90,8 @@ else
     skipped "election: no Go with the modules of etcd's client is available here"
 fi
 check "revgate stops without an error" stop_revgate
+
+# This command reuses the build of `cargo test`.
+embedded() { [ "$(cargo run --quiet --locked --profile test --example embedded | tail -n 1)" = "app/color = blue" ]; }
+check "embedded.rs runs a member in its own process" embedded
 finish

@@ -3,6 +3,5 @@
 source "$(dirname "$0")/../lib.sh"
 
 unshare --user --map-root-user --mount true 2>/dev/null || skip "file systems cannot be mounted here"
-check "members survive full disks" unshare --user --map-root-user --mount \
-    cargo test --locked --test it -- --ignored full_disk --test-threads 1
+run_cargo_tests 5 unshare --user --map-root-user --mount cargo test --locked --test it -- --ignored full_disk --test-threads 1
 finish

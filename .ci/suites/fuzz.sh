@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Runs the fuzz targets with libFuzzer: FUZZ_TARGETS (all), for FUZZ_SECONDS (10) each. The corpora and the inputs that fail are in
-# target/ci/fuzz.
+# Runs the fuzz targets with libFuzzer: FUZZ_TARGETS (all), for FUZZ_SECONDS (15) each. The corpora and the inputs that fail are in
+# target/ci/fuzz. After a change of the dependencies, run `cargo update --workspace --manifest-path tests/fuzz/Cargo.toml`.
 source "$(dirname "$0")/../lib.sh"
 
-readonly SECONDS_EACH=${FUZZ_SECONDS:-10}
+readonly SECONDS_EACH=${FUZZ_SECONDS:-15}
 readonly INPUT_BYTES_MAX=4096
 # An input that takes longer counts as a hang.
 readonly INPUT_SECONDS_MAX=25
@@ -13,13 +13,11 @@ have c++ g++ || skip "a C++ compiler is not available here"
 triple=$(rustc -vV | sed -n 's/^host: //p')
 dir="$PWD/target/ci/fuzz"
 export CARGO_TARGET_DIR="$dir/build"
-status=0
 # LLVM inserts the code that measures coverage. With `--target`, these flags do not apply to build scripts.
 RUSTC_BOOTSTRAP=1 RUSTFLAGS="--cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
 -Cllvm-args=-sanitizer-coverage-trace-compares" \
-    cargo build --locked --release --manifest-path tests/fuzz/Cargo.toml --target "$triple" || status=$?
-check "the fuzz targets compile" test "$status" -eq 0
+    cargo build --locked --release --manifest-path tests/fuzz/Cargo.toml --target "$triple"
 
 # The corpora start with the example requests of the OpenAPI document.
 python3 - "$dir/corpus" <<'PY'

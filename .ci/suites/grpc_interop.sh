@@ -6,13 +6,8 @@ source "$(dirname "$0")/../lib.sh"
 readonly CLIENT="$PWD/target/ci/bin/grpc-interop-client"
 readonly CASE_SECONDS_MAX=30
 
-build_client() { (cd tests/interop/grpc && nice go build -trimpath -o "$CLIENT" google.golang.org/grpc/interop/client); }
-
-if ! have go golang-go || ! build_client; then
-    skipped "interop: gRPC's client cannot be built here"
-    finish
-    exit
-fi
+go_modules tests/interop/grpc || skip "gRPC's client is not available here"
+go_program tests/interop/grpc google.golang.org/grpc/interop/client grpc-interop-client
 
 # Cases that do not apply, with reasons.
 cat >"$WORK/left-out" <<'END'
@@ -34,14 +29,15 @@ cut -d ' ' -f 1 "$WORK/left-out" >"$WORK/left-out-names"
     printf '%s\n' rpc_soak channel_soak
 } | grep -vxFf "$WORK/left-out-names" >"$WORK/cases"
 
-cargo test --quiet --lib --no-run
+cargo test --quiet --locked --lib --no-run
 mkfifo "$WORK/stdin"
 : >"$WORK/server.log"
-cargo test --quiet --lib -- --ignored --exact --nocapture api::tests::interop::serve_until_stdin_closes \
+cargo test --quiet --locked --lib -- --ignored --exact --nocapture api::tests::interop::serve_until_stdin_closes \
     <"$WORK/stdin" >"$WORK/server.log" 2>&1 &
 SERVER_PID=$!
 exec 3>"$WORK/stdin"
-for _ in $(seq 300); do
+# Another suite can hold the lock of cargo for minutes.
+while kill -0 "$SERVER_PID"; do
     PORT=$(sed -nE 's/^port ([0-9]+)$/\1/p' "$WORK/server.log")
     if [ -n "$PORT" ]; then break; fi
     sleep 0.1

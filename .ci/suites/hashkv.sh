@@ -38,10 +38,9 @@ compare() { python3 tests/interop/same_hash.py "http://127.0.0.1:$ETCD_PORT" "ht
 check "the same history has the same hash" compare
 
 readonly BIN="$PWD/target/ci/bin"
-go_tool() { (cd tests/interop/etcd && nice go build -trimpath -o "$BIN/$2" "$1"); }
 take_snapshot() { python3 tests/interop/take_snapshot.py "http://127.0.0.1:$PORT" "$WORK/snapshot"; }
 check "the snapshot matches its hash" take_snapshot
-if have go golang-go && go_tool go.etcd.io/bbolt/cmd/bbolt bbolt && go_tool go.etcd.io/etcd/etcdutl/v3 etcdutl; then
+if etcd_tool bbolt && etcd_tool etcdutl; then
     check "etcdutl shows the status of the snapshot" "$BIN/etcdutl" --write-out table snapshot status "$WORK/snapshot"
     check "etcdutl restores the snapshot" "$BIN/etcdutl" snapshot restore "$WORK/snapshot" --data-dir "$WORK/restored"
     check "bbolt accepts the restored file" timeout 60 "$BIN/bbolt" check "$WORK/restored/member/snap/db"

@@ -4,9 +4,9 @@
 source "$(dirname "$0")/../lib.sh"
 
 have valgrind valgrind || skip "valgrind is not available here"
-# Uses the release profile, so that dependencies are not compiled again.
-cargo build --locked --release --features instructions --bin instructions
-counter=target/release/instructions
+# Only a build with one unit of code gives counts that do not depend on unrelated changes.
+cargo build --locked --profile dist --features instructions --bin instructions
+counter=target/dist/instructions
 for operation in $("$counter" --list); do
     check "$operation is within its limit" "$counter" "$operation"
 done

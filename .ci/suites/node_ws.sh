@@ -6,9 +6,8 @@ source "$(dirname "$0")/../lib.sh"
 readonly TESTS=22
 
 modules="$PWD/target/ci/node_ws"
-mkdir -p "$modules" && cp tests/clients/node_ws/* "$modules"
-have curl curl && have node nodejs && have npm npm &&
-    npm install --prefix "$modules" --no-package-lock --no-audit --no-fund --silent || skip "curl, Node.js or its package ws is not available here"
+have curl curl && node_packages node_ws tests/clients/node_ws/package.json || skip "curl, Node.js or its package ws is not available here"
+cp tests/clients/node_ws/*.js "$modules"
 
 start_revgate "$WORK/data"
 status=0

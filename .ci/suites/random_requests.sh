@@ -7,14 +7,5 @@ source "$(dirname "$0")/../lib.sh"
 
 export REVGATE_RANDOM_SECONDS=${REVGATE_RANDOM_SECONDS:-60}
 
-log="$WORK/random.log"
-status=0
-REVGATE_TEST_BINARY="$REVGATE" cargo test --locked --test it random:: -- --include-ignored --nocapture >"$log" 2>&1 || status=$?
-if [ "$status" -eq 0 ]; then
-    grep -E '^REVGATE_RANDOM_SEED=|^[0-9]+ lives' "$log"
-else
-    cat "$log"
-fi
-check "the server survives $REVGATE_RANDOM_SECONDS s of random requests" test "$status" -eq 0
-check "the test ran" grep -q "^test result: ok. 1 passed" "$log"
+REVGATE_TEST_BINARY="$REVGATE" run_cargo_tests 1 cargo test --locked --test it random:: -- --include-ignored --nocapture
 finish

@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Runs the recipes in docs/recipes.md, with the real programs where they are available.
+# Runs the recipes in docs/recipes.md. curl imitates the OpenTelemetry Collector and External Secrets.
 source "$(dirname "$0")/../lib.sh"
 
-have curl curl && have python3 python3 && python3 -c 'import yaml' 2>/dev/null || skip "curl or python3 with PyYAML is not available here"
+have curl curl && python_environment recipes PyYAML==6.0.3 || skip "curl or python3 with PyYAML is not available here"
+PATH="$(dirname "$PYTHON"):$PATH"
 
 PROGRAM_PID=
 stop_program() {
@@ -144,7 +145,8 @@ pod_recipe() {
 
 PROMETHEUS_PORT=$(tests/free-port)
 OPA_PORT=$(tests/free-port)
-OPA=${OPA:-$(command -v opa || true)}
+OPA=${OPA:-}
+if [ -z "$OPA" ] && { command -v opa >/dev/null || conda_tool opa opa=1.17.0; }; then OPA=$(command -v opa); fi
 start_revgate "$WORK/data"
 if have prometheus prometheus; then
     check "Prometheus finds targets" prometheus_recipe
@@ -153,7 +155,7 @@ else
     skipped "Prometheus is not available here"
 fi
 check "the OpenTelemetry Collector can read its configuration" collector_recipe
-if command -v terraform >/dev/null; then
+if command -v terraform >/dev/null || conda_tool terraform terraform=1.15.5; then
     check "Terraform stores and locks its state" terraform_recipe
 else
     skipped "Terraform is not available here"

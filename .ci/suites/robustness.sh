@@ -16,8 +16,8 @@ readonly PROGRAM="$PWD/target/ci/bin/robustness"
 readonly ROUND_SECONDS_MAX=1200
 readonly FAILED_ROUNDS_MAX=5
 
-have go golang-go || skip "Go is not available"
-(cd tests/etcd && nice go build -o "$PROGRAM" ./robustness)
+go_modules tests/etcd || skip "Go or the modules of etcd are not available here"
+go_program tests/etcd ./robustness robustness
 
 # A build may replace the binary while the suite runs.
 if [ -n "$ORIGINAL" ]; then cp "$ETCD_BINARY" "$WORK/server"; else cp "$REVGATE" "$WORK/server"; fi

@@ -13,7 +13,7 @@ have curl curl && python_environment schemathesis --requirement tests/openapi/re
 ask() { curl -sS --max-time 60 "http://127.0.0.1:$PORT$1" -d "$2"; }
 
 start_revgate "$WORK/data"
-export SCHEMATHESIS_HOOKS="$PWD/tests/openapi/hooks.py"
+export SCHEMATHESIS_HOOKS="$PWD/tests/openapi/hooks.py" HYPOTHESIS_STORAGE_DIRECTORY="$WORK/hypothesis"
 export REVGATE_REQUEST_COUNTS="$WORK/requests.json"
 status=0
 timeout "$SECONDS_MAX" "$PYTHON" -m schemathesis.cli --no-color --config-file tests/openapi/schemathesis.toml \

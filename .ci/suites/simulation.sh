@@ -23,7 +23,7 @@ detect_defects() { "${tests[@]}" deliberate_defects -- --ignored --nocapture 2>&
 
 check "seeds $seeds violate no invariant" run_seeds
 if [ -z "${REVGATE_SEEDS:-}" ]; then
-    check "a seed repeats a run" "${tests[@]}" a_seed_repeats_a_run
+    run_cargo_tests 1 "${tests[@]}" a_seed_repeats_a_run
     check "the checks detect deliberate defects" detect_defects
 fi
 finish

@@ -11,5 +11,5 @@ if [ -z "${REVGATE_OLD_BINARY:-}" ]; then
     export REVGATE_OLD_BINARY=$PWD/target/ci/previous/debug/revgate
 fi
 export REVGATE_TEST_BINARY="$REVGATE"
-check "mixed versions lose no write" cargo test --locked --test it a_day_of_operations -- --ignored --show-output
+run_cargo_tests 1 cargo test --locked --test it a_day_of_operations -- --ignored --show-output
 finish

@@ -1,0 +1,58 @@
+#!/usr/bin/env bash
+# Tests `.ci/run` and lib.sh with sample suites: a run must not pass without checking what it claims to check.
+source "$(dirname "$0")/../lib.sh"
+
+unset REVGATE_ALLOW_SKIPS REVGATE_CI_SECONDS
+readonly COPY="$WORK/repository"
+mkdir -p "$COPY/tests/interop/etcd" "$WORK/bin"
+cp -r .ci "$COPY"
+cp tests/interop/etcd/go.mod "$COPY/tests/interop/etcd"
+
+# suite NAME COMMANDS
+suite() { printf 'source .ci/lib.sh\n%s\n' "$2" >"$COPY/.ci/suites/$1.sh"; }
+
+# Returns true if a run has the given exit code and last line.
+# ends_with STATUS LINE NAMES...
+ends_with() {
+    local status=0
+    "$COPY/.ci/run" "${@:3}" >"$WORK/output" 2>&1 || status=$?
+    [ "$status" -eq "$1" ] && [ "$(tail -n 1 "$WORK/output")" = "$2" ] || { sed 's/^/    /' "$WORK/output" && false; }
+}
+
+# Like ends_with, for a suite with the given commands. The release build adds one passed check.
+# counts STATUS LINE COMMANDS
+counts() { suite sample "$3" && ends_with "$1" "$2" sample; }
+with_skips() { REVGATE_ALLOW_SKIPS=1 "$@"; }
+without_go() { PATH="$WORK/bin:$PATH" "$@"; }
+with_short_limit() { REVGATE_CI_SECONDS=5 "$@"; }
+
+every_suite_has_a_group() {
+    diff <(find .ci/suites -type f -name '*.sh' ! -name release.sh -printf '%f\n' | sed 's/\.sh$//' | sort) \
+        <(.ci/run --list | sed -nE 's/^(default|slow): //p' | tr ' ' '\n' | sort)
+}
+
+suite release 'check build true; finish'
+ln -s "$(type -P false)" "$WORK/bin/go"
+readonly RESULTS='echo test result: ok. 3 passed\; 0 failed'
+
+check "every suite is in the default run or among the slow suites" every_suite_has_a_group
+check "results are added up" counts 1 "3 passed, 1 failed, 0 skipped" 'check a true; check b true; check c false; finish'
+check "a skip fails" counts 1 "1 passed, 1 failed, 0 skipped" 'skip missing'
+check "an allowed skip is counted" with_skips counts 0 "2 passed, 0 failed, 1 skipped" 'check a true; skipped b; finish'
+check "a suite without checks fails" counts 1 "1 passed, 1 failed, 0 skipped" finish
+check "a suite that ends early fails" counts 1 "1 passed, 1 failed, 0 skipped" 'check a true; exit 0'
+check "a suite that hangs fails" with_short_limit counts 1 "1 passed, 1 failed, 0 skipped" 'sleep 600; check a true; finish'
+check "a run without etcd fails" without_go ends_with 1 "1 passed, 2 failed, 0 skipped" differential api_on_etcd
+check "a former name selects its suite" without_go with_skips ends_with 0 "1 passed, 0 failed, 1 skipped" original api_on_etcd
+check "tests that do not compile fail" with_skips counts 1 "1 passed, 1 failed, 0 skipped" 'run_cargo_tests 0 false; finish'
+check "too few tests fail" counts 1 "4 passed, 1 failed, 0 skipped" "run_cargo_tests 4 $RESULTS; finish"
+check "omitted tests are not counted" counts 0 "3 passed, 0 failed, 0 skipped" \
+    "tests() { echo one >>\"\$REVGATE_TEST_OMITTED\"; $RESULTS; }; run_cargo_tests 2 tests; finish"
+suite repeated 'check a true; passed_when_repeated a; finish'
+suite sample 'check a true; finish'
+check "a repeated test passes" ends_with 0 "3 passed, 0 failed, 0 skipped" repeated sample
+check "a repeated test is reported" grep -qx 'passed only when repeated: a' "$WORK/output"
+check "an unknown name fails" ends_with 1 "no suite or group is called typo; \`.ci/run --list\` shows the names" sample typo
+suite release 'check build false; finish'
+check "no suite tests an old binary after a failed build" ends_with 1 "0 passed, 1 failed, 0 skipped" sample
+finish
