@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Creates flame graphs of revgate in benches/plots/flame-ROW.svg. Needs perf (Debian: linux-perf). Installs inferno to
-# target/ if it is missing.
+# Creates flame graphs of revgate in target/tmp/profiles/flame-ROW.svg. Needs perf (Debian: linux-perf). Installs
+# inferno to target/ if it is missing.
 #
 #   benches/flame.sh            put-64, get and list
 #   benches/flame.sh ROW...     rows from `cargo bench --bench gateway -- --help`
@@ -10,7 +10,6 @@ cd "$(dirname "$0")/.."
 readonly INFERNO_VERSION=0.12.8
 # Minimum width of a frame, in percent. Narrower frames are omitted.
 readonly WIDTH_PERCENT_MIN=0.15
-readonly BYTES_MAX=300000
 readonly tools="$PWD/target/ci/inferno"
 readonly profiles="$PWD/target/tmp/profiles"
 
@@ -24,12 +23,10 @@ if [ $# -eq 0 ]; then rows=(put-64 get list); fi
 rm -rf "$profiles"
 cargo bench --locked --bench gateway -- "${rows[@]}" --alone --rounds 1 --seconds 5 --profile "$profiles"
 for row in "${rows[@]}"; do
-    svg="benches/plots/flame-$row.svg"
+    svg="$profiles/flame-$row.svg"
     perf script -i "$profiles/$row.data" --no-inline 2>/dev/null |
         sed -E 's/^:[0-9]+ /revgate-worker /' | # threads started during the profile, whose names perf does not know
         "$tools/bin/inferno-collapse-perf" |
         "$tools/bin/inferno-flamegraph" --minwidth "$WIDTH_PERCENT_MIN" --title "revgate: $row" --hash >"$svg"
-    bytes=$(stat -c %s "$svg")
-    if [ "$bytes" -gt "$BYTES_MAX" ]; then echo "warning: $svg has $bytes bytes, more than $BYTES_MAX" >&2; fi
     echo "$svg"
 done

@@ -5,15 +5,18 @@
     benches/grpc.py "$(.ci/fetch-etcd)" "target/release/revgate serve"
 
 Measurements alternate between the servers, and each uses a new store. Ratios are relative to the first server in the
-same round, because the speed of a shared machine changes between rounds.
+same round, because the speed of a shared machine changes between rounds. `cargo bench --bench gateway` runs this script
+for its row `grpc`.
 """
 
 import argparse
 import contextlib
+import json
 import operator
 import os
 import re
 import resource
+import shlex
 import socket
 import statistics
 import subprocess
@@ -25,6 +28,7 @@ from pathlib import Path
 WRITE_FLAGS = ["--key-size=32", "--val-size=256", "--key-space-size=100000"]
 WORKLOADS = {"put": ["put", *WRITE_FLAGS], "txn-put": ["txn-put", *WRITE_FLAGS], "range": ["range", "key"]}
 COLUMNS = ["requests/s", "p99, ms", "server CPU, µs", "client CPU, µs"]
+START_SECONDS_MAX = 60
 
 
 def free_url():
@@ -38,10 +42,11 @@ def running(command):
     url = free_url()
     with tempfile.TemporaryDirectory() as data:
         flags = [f"--data-dir={data}", f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
-        server = subprocess.Popen([*command.split(), *flags], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        server = subprocess.Popen([*shlex.split(command), *flags], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         try:
+            deadline = time.monotonic() + START_SECONDS_MAX
             while not put_key(url):
-                assert server.poll() is None, f"failed to start: {command}"
+                assert server.poll() is None and time.monotonic() < deadline, f"failed to start: {command}"
                 time.sleep(0.02)
             yield url, server.pid
         finally:
@@ -51,7 +56,7 @@ def running(command):
 
 def put_key(url):
     with contextlib.suppress(OSError):
-        return urllib.request.urlopen(f"{url}/v3/kv/put", b'{"key":"a2V5","value":"%s"}' % (b"AAAA" * 85)).read()
+        return urllib.request.urlopen(f"{url}/v3/kv/put", b'{"key":"a2V5","value":"%s"}' % (b"AAAA" * 85), 10).read()
 
 
 def cpu_seconds(pid):
@@ -72,6 +77,21 @@ def measure(options, command, workload):
     return [float(re.search(r"Requests/sec:\s+(\S+)", report)[1]), float(re.search(r" 99% in (\S+)", report)[1]) * 1e3, *cpu]
 
 
+def measure_round(options, workload, number):
+    """Returns the values of each server. The order of the servers changes from round to round."""
+    count = len(options.servers)
+    order = [(turn + number) % count for turn in range(count)]
+    results = {index: measure(options, options.servers[index], workload) for index in order}
+    return [results[index] for index in range(count)]
+
+
+def print_json(options):
+    for workload in options.workload or WORKLOADS:
+        for number in range(options.rounds):
+            servers = [dict(zip(COLUMNS, values)) for values in measure_round(options, workload, number)]
+            print(json.dumps({"workload": workload, "round": number, "servers": servers}), flush=True)
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("servers", nargs="+", help="commands that start a server")
@@ -79,15 +99,19 @@ def main():
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--requests", type=int, default=100_000)
     parser.add_argument("--workload", action="append", choices=WORKLOADS)
+    parser.add_argument("--json", action="store_true", help="print a line of JSON for each round instead of medians")
     options = parser.parse_args()
+    if options.json:
+        print_json(options)
+        return
     print("| workload | server |", " | ".join(COLUMNS), "|\n" + "| --- " * (len(COLUMNS) + 2) + "|")
     for workload in options.workload or WORKLOADS:
-        rounds = [[measure(options, server, workload) for server in options.servers] for _ in range(options.rounds)]
+        rounds = [measure_round(options, workload, number) for number in range(options.rounds)]
         for index, server in enumerate(options.servers):
             values = zip(*(results[index] for results in rounds))
             ratios = zip(*(map(operator.truediv, results[index], results[0]) for results in rounds))
             cells = [f"{statistics.median(value):,.1f} ({statistics.median(ratio):.2f})" for value, ratio in zip(values, ratios)]
-            print(f"| {workload} | {Path(server.split()[0]).name} |", " | ".join(cells), "|", flush=True)
+            print(f"| {workload} | {Path(shlex.split(server)[0]).name} |", " | ".join(cells), "|", flush=True)
 
 
 if __name__ == "__main__":

@@ -3,28 +3,41 @@
 # saves another release build.
 source "$(dirname "$0")/../lib.sh"
 
-benchmark=(cargo bench --locked --profile dev --bench gateway -- --quick --revgate "$REVGATE" --out "$WORK")
-if etcd=$(.ci/fetch-etcd); then
-    benchmark+=(--etcd "$etcd")
-else
-    skipped "bench_smoke: etcd is not available here; only revgate is measured"
-    benchmark+=(--alone)
-fi
+benchmark=(cargo bench --locked --profile dev --bench gateway -- --quick --revgate "$REVGATE" --dir "$WORK/data")
+etcd=$(.ci/fetch-etcd) || skip "etcd is not available here"
 
-# True if the report contains the machine, all rows and all plots.
-report_is_complete() {
-    local row plot
-    for row in put-1 put-64 put-512 compare-and-put get get-serializable mixed fan-out memory restart list page \
-        compaction defragment; do
-        grep -q "^| $row " "$WORK/BENCHMARKS.md" || { echo "$row is missing"; return 1; }
-    done
-    grep -q '^- processor: ' "$WORK/BENCHMARKS.md" || return 1
-    for plot in throughput latency fan-out; do
-        grep -q '</svg>' "$WORK/plots/$plot.svg" || { echo "$plot.svg is missing"; return 1; }
+# True if each pattern matches a line of the page.
+# page_has DIR PATTERN...
+page_has() {
+    local pattern
+    for pattern in "${@:2}"; do
+        grep -Eq "$pattern" "$1/BENCHMARKS.md" || { echo "no line matches $pattern"; return 1; }
     done
 }
 
-check "the benchmark writes a report" "${benchmark[@]}"
+# True if the report contains the machine, all sections, all rows with a value for both servers, and all plots.
+report_is_complete() {
+    local row plot
+    page_has "$WORK/all" '^- processor: ' '^### One member over HTTP$' '^### One member over gRPC$' '^### Large stores$' \
+        '^### Three members$' '^### Baselines$' '^\| axum route' '^\| sync loop' || return 1
+    for row in put-1 put-64 put-512 compare-and-put get get-serializable mixed fan-out grpc memory restart list page \
+        compaction defragment cluster cluster-snapshot; do
+        page_has "$WORK/all" "^\| $row +\|[^|]+(\| [0-9][0-9.,]* +){2}\|" || return 1
+    done
+    for plot in throughput latency; do
+        grep -q '</svg>' "$WORK/all/plots/$plot.svg" || { echo "$plot.svg is missing"; return 1; }
+    done
+}
+
+# True if a failed row fails the command, and the other rows go to a separate page that says so.
+failure_is_reported() {
+    if "${benchmark[@]}" --alone --out "$WORK/failed" --grpc-tool /bin/false grpc get >"$WORK/failed.log" 2>&1; then return 1; fi
+    [ ! -e "$WORK/failed" ] && page_has "$WORK/data/incomplete" 'Incomplete run.*failed to measure grpc' '^\| get '
+}
+
+check "the benchmark writes a report" "${benchmark[@]}" --etcd "$etcd" --out "$WORK/all"
 check "the report is complete" report_is_complete
-check "measurements outside the report work" "${benchmark[@]}" lists idle stalled replays
+check "measurements outside the report work" "${benchmark[@]}" --against "$REVGATE" --out "$WORK/builds" get lists idle stalled replays
+check "two builds are compared" page_has "$WORK/builds" '\| revgate +\| other +\| ratio +\| spread'
+check "a failed row is reported" failure_is_reported
 finish

@@ -11,16 +11,30 @@ use std::{
 };
 
 use crate::{
+    figures::Figures,
     fill, load,
     open_loop::{self, Kind},
-    options::Options,
+    options::{Options, Row},
+    rows::{print_progress, turns},
     server::{Running, Target, free_addresses, is_healthy, remove},
-    table::Table,
 };
 
 const WAIT_MAX: Duration = Duration::from_secs(300);
 /// Time after which the client that measures a pause gives up a put and sends the next one.
 const ATTEMPT_MAX: Duration = Duration::from_millis(50);
+
+/// Loads of puts: the name of the result, the member counted from the leader, and the number of connections.
+pub(crate) const PUTS: [(&str, usize, usize); 4] = [
+    ("put-1 requests/s", 0, 1),
+    ("put-64 requests/s", 0, 64),
+    ("put-512 requests/s", 0, 512),
+    ("follower put-64 requests/s", 1, 64),
+];
+pub(crate) const HANDOVER_MILLIS: &str = "pause after SIGTERM ms";
+pub(crate) const FAILOVER_MILLIS: &str = "pause after SIGKILL ms";
+pub(crate) const CATCH_UP_SECONDS: &str = "catch-up s";
+pub(crate) const P99_CATCHING_UP: &str = "p99 ms while catching up";
+pub(crate) const P99_AFTERWARDS: &str = "p99 ms afterwards";
 
 struct Cluster<'a> {
     target: &'a Target,
@@ -106,55 +120,61 @@ fn try_put(address: SocketAddr) -> io::Result<bool> {
     Ok(status.ends_with(b"200"))
 }
 
-pub(crate) fn run(options: &Options, targets: &[Target]) {
-    let mut table = Table::new(targets);
-    for round in 0..options.rounds {
-        for (server, target) in targets.iter().enumerate().cycle().skip(round).take(targets.len()) {
+/// Measures puts, and the pause of writes when the leader ends.
+pub(crate) fn run(options: &Options, targets: &[Target], figures: &mut Figures) {
+    println!("clusters of three members");
+    for round in 0..options.rounds(Row::Cluster) {
+        for target in turns(round, targets).map(|which| &targets[which]) {
+            let mut add = |name: &str, value| figures.add(Row::Cluster, name, target.side, value);
             let mut cluster = Cluster::start(options, target, &[]);
-            for (role, offset, connections) in
-                [("leader", 0, 1), ("leader", 0, 64), ("leader", 0, 512), ("follower", 1, 64)]
-            {
+            for (name, offset, connections) in PUTS {
                 let address = cluster.addresses[(cluster.leader() + offset) % 3];
                 let puts: Vec<_> = (0..1_000).map(|number| put(address, number)).collect();
-                let rate = load::run_for(address, connections, options.duration(), &puts).per_second();
-                table.add(&format!("put-{connections} on the {role}, requests/s"), server, rate);
+                add(name, load::run_for(address, connections, options.duration(), &puts).per_second());
             }
             let (handover, failover) =
                 (cluster.pause_millis(|leader| _ = leader.stop()), cluster.pause_millis(|leader| leader.kill()));
-            println!("  round {round} {:<8} SIGTERM {handover:.0} ms, SIGKILL {failover:.0} ms", target.name);
-            table.add("pause after SIGTERM, ms", server, handover);
-            table.add("pause after SIGKILL, ms", server, failover);
+            add(HANDOVER_MILLIS, handover);
+            add(FAILOVER_MILLIS, failover);
+            print_progress(round, target, Row::Cluster, &format!("SIGTERM {handover:.0} ms, SIGKILL {failover:.0} ms"));
         }
     }
-    table.print();
 }
 
-pub(crate) fn run_snapshot(options: &Options, targets: &[Target]) {
-    let mut table = Table::new(targets);
-    for (server, target) in targets.iter().enumerate() {
-        let flags = ["--quota-backend-bytes=8000000000"];
-        let mut cluster = Cluster::start(options, target, &flags);
-        let leader = cluster.leader();
-        let (address, away) = (cluster.addresses[leader], (leader + 1) % 3);
-        cluster.members[away].stop();
-        let value = base64([b'v'; 11_000]);
-        fill::txns(address, options.keys / 10, move |number| fill::put_op(&base64(number.to_string()), &value));
-        // etcd purges its log by the number of entries, revgate by their size.
-        let numbers = std::cell::RefCell::new(0..options.keys as u64 / 50);
-        load::run(address, 64, move |_| numbers.borrow_mut().next().map(|number| put(address, number)));
-        cluster.members[leader].settle();
-        let puts = [Kind { interval: Duration::from_millis(5), request: &|number| put(address, number) }];
-        let (started, follower) = (Instant::now(), cluster.addresses[away]);
-        cluster.members[away] = cluster.start_member(away);
-        let catching_up = thread::spawn(move || wait_until_healthy(follower));
-        let during = open_loop::run(address, &puts, &|| catching_up.is_finished()).remove(0).quantile_millis(0.99);
-        catching_up.join().unwrap();
-        table.add("time to catch up, s", server, started.elapsed().as_secs_f64());
-        cluster.members[away].settle();
-        let end = Instant::now() + 5 * options.duration();
-        let quiet = open_loop::run(address, &puts, &|| Instant::now() > end).remove(0).quantile_millis(0.99);
-        table.add("p99 of 200 puts/s during the snapshot, ms", server, during);
-        table.add("p99 of 200 puts/s afterwards, ms", server, quiet);
+/// Measures how a follower catches up after the leader has purged the entries that it missed.
+pub(crate) fn run_snapshot(options: &Options, targets: &[Target], figures: &mut Figures) {
+    println!("a follower that missed {} values of 11,000 bytes", options.keys / 10);
+    for round in 0..options.rounds(Row::ClusterSnapshot) {
+        for which in turns(round, targets) {
+            snapshot_round(options, round, &targets[which], figures);
+        }
     }
-    table.print();
+}
+
+fn snapshot_round(options: &Options, round: usize, target: &Target, figures: &mut Figures) {
+    let flags = ["--quota-backend-bytes=8000000000"];
+    let mut cluster = Cluster::start(options, target, &flags);
+    let leader = cluster.leader();
+    let (address, away) = (cluster.addresses[leader], (leader + 1) % 3);
+    cluster.members[away].stop();
+    let value = base64([b'v'; 11_000]);
+    fill::txns(address, options.keys / 10, move |number| fill::put_op(&base64(number.to_string()), &value));
+    // etcd purges its log by the number of entries, revgate by their size.
+    let numbers = std::cell::RefCell::new(0..options.keys as u64 / 50);
+    load::run(address, 64, move |_| numbers.borrow_mut().next().map(|number| put(address, number)));
+    cluster.members[leader].settle();
+    let puts = [Kind { interval: Duration::from_millis(5), request: &|number| put(address, number) }];
+    let (started, follower) = (Instant::now(), cluster.addresses[away]);
+    cluster.members[away] = cluster.start_member(away);
+    let catching_up = thread::spawn(move || wait_until_healthy(follower));
+    let during = open_loop::run(address, &puts, &|| catching_up.is_finished()).remove(0).quantile_millis(0.99);
+    catching_up.join().unwrap();
+    let seconds = started.elapsed().as_secs_f64();
+    cluster.members[away].settle();
+    let end = Instant::now() + 5 * options.duration();
+    let quiet = open_loop::run(address, &puts, &|| Instant::now() > end).remove(0).quantile_millis(0.99);
+    for (name, value) in [(CATCH_UP_SECONDS, seconds), (P99_CATCHING_UP, during), (P99_AFTERWARDS, quiet)] {
+        figures.add(Row::ClusterSnapshot, name, target.side, value);
+    }
+    print_progress(round, target, Row::ClusterSnapshot, &format!("{seconds:.1} s"));
 }

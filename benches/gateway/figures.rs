@@ -1,4 +1,4 @@
-//! Measured values of all rounds, and their medians.
+//! Measured values of all rounds, with their medians and spreads.
 
 use crate::options::Row;
 
@@ -7,8 +7,33 @@ use crate::options::Row;
 pub(crate) enum Side {
     Revgate,
     Etcd,
+    /// The build of revgate that `--against` names.
+    Other,
     /// The axum route that returns a constant, or `fdatasync` in a loop.
     Baseline,
+}
+
+impl Side {
+    pub(crate) fn is_revgate(self) -> bool {
+        matches!(self, Side::Revgate | Side::Other)
+    }
+}
+
+/// Median and extremes over the rounds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Spread {
+    pub(crate) median: f64,
+    pub(crate) low: f64,
+    pub(crate) high: f64,
+}
+
+impl Spread {
+    /// Returns `None` if no value is finite.
+    fn of(values: impl Iterator<Item = f64>) -> Option<Spread> {
+        let values: Vec<f64> = values.filter(|value| value.is_finite()).collect();
+        let (low, high) = (values.iter().copied().reduce(f64::min)?, values.iter().copied().reduce(f64::max)?);
+        Some(Spread { median: median(values)?, low, high })
+    }
 }
 
 /// Values of one measurement, by side and round.
@@ -17,7 +42,7 @@ pub(crate) struct Figure {
     pub(crate) row: Row,
     /// Name that ends with the unit.
     pub(crate) name: String,
-    by_side: [Vec<f64>; 3],
+    by_side: [Vec<f64>; 4],
 }
 
 /// All measured values, in the order in which they were first added.
@@ -36,6 +61,11 @@ impl Figures {
         self.all[at].by_side[side as usize].push(value);
     }
 
+    /// Adds the figures of other rows.
+    pub(crate) fn extend(&mut self, other: Figures) {
+        self.all.extend(other.all);
+    }
+
     /// Returns all figures, ordered by row.
     pub(crate) fn by_row(&self) -> Vec<&Figure> {
         let mut all: Vec<&Figure> = self.all.iter().collect();
@@ -46,11 +76,6 @@ impl Figures {
     pub(crate) fn find(&self, row: Row, name: &str) -> Option<&Figure> {
         self.all.iter().find(|figure| figure.row == row && figure.name == name)
     }
-
-    /// Returns the median over the rounds of one side.
-    pub(crate) fn median(&self, row: Row, name: &str, side: Side) -> Option<f64> {
-        self.find(row, name)?.median(side)
-    }
 }
 
 impl Figure {
@@ -58,8 +83,14 @@ impl Figure {
         &self.by_side[side as usize]
     }
 
-    pub(crate) fn median(&self, side: Side) -> Option<f64> {
-        median(self.rounds(side).to_vec())
+    pub(crate) fn spread(&self, side: Side) -> Option<Spread> {
+        Spread::of(self.rounds(side).iter().copied())
+    }
+
+    /// Returns revgate's value divided by that of `side` in the same round, or `None` if one of them missed a round.
+    pub(crate) fn ratio(&self, side: Side) -> Option<Spread> {
+        let (ours, theirs) = (self.rounds(Side::Revgate), self.rounds(side));
+        Spread::of(ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs)).filter(|_| ours.len() == theirs.len())
     }
 }
 
@@ -79,12 +110,13 @@ pub(crate) fn median(mut figures: Vec<f64>) -> Option<f64> {
     }
 }
 
-/// Formats a value with at least three significant digits.
+/// Formats a value with more decimals the smaller it is.
 pub(crate) fn format_value(figure: f64) -> String {
     match figure.abs() {
-        small if small < 0.1 => format!("{figure:.4}"),
+        small if small < 0.01 => format!("{figure:.4}"),
+        small if small < 0.1 => format!("{figure:.3}"),
         small if small < 10.0 => format!("{figure:.2}"),
-        middle if middle < 1000.0 => format!("{figure:.1}"),
+        middle if middle < 100.0 => format!("{figure:.1}"),
         _ => with_thousands(figure.round() as i64),
     }
 }

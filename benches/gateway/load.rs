@@ -73,9 +73,10 @@ pub(crate) fn run_kinds(
     let latencies = Rc::new(RefCell::new(vec![Vec::with_capacity(1 << 18); kinds]));
     let tasks = LocalSet::new();
     let started = Instant::now();
+    let mut clients = Vec::new();
     for connection in 0..connections {
         let (next, latencies) = (Rc::clone(&next), Rc::clone(&latencies));
-        tasks.spawn_local(async move {
+        let client = tasks.spawn_local(async move {
             let mut stream = TcpStream::connect(address).await.unwrap();
             stream.set_nodelay(true).unwrap();
             let mut buffer = Vec::with_capacity(64 * 1024);
@@ -88,8 +89,14 @@ pub(crate) fn run_kinds(
                 latencies.borrow_mut()[kind].push(at.elapsed().as_nanos() as u64);
             }
         });
+        clients.push(client);
     }
-    runtime.block_on(tasks);
+    // The runtime catches the panic of a task. Without this, the load would go on with fewer connections.
+    tasks.block_on(&runtime, async {
+        for client in clients {
+            client.await.unwrap();
+        }
+    });
     let elapsed = started.elapsed();
     latencies.take().into_iter().map(|latencies| Load::new(elapsed, latencies)).collect()
 }

@@ -14,8 +14,9 @@ pub(crate) fn describe(options: &Options, targets: &[Target]) -> Vec<(String, St
         ("kernel".to_owned(), line_of("/proc/sys/kernel/ostype", "/proc/sys/kernel/osrelease")),
         ("file system".to_owned(), file_system(&options.dir)),
     ];
-    entries.extend(targets.iter().map(|target| (target.name.to_owned(), target.version())));
-    entries.push(("command".to_owned(), command()));
+    let versions: Vec<String> = targets.iter().map(|target| target.version().replace(" Version:", "")).collect();
+    entries.push(("servers".to_owned(), versions.join(", ")));
+    entries.push(("command".to_owned(), format!("`{}`", command())));
     entries
 }
 
@@ -23,7 +24,7 @@ pub(crate) fn describe(options: &Options, targets: &[Target]) -> Vec<(String, St
 fn command() -> String {
     let mut command = "cargo bench --bench gateway".to_owned();
     let arguments: Vec<String> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
-    let paths = ["--etcd", "--revgate", "--dir", "--out"];
+    let paths = ["--etcd", "--revgate", "--against", "--grpc-tool", "--profile", "--dir", "--out"];
     let mut kept = Vec::new();
     let mut arguments = arguments.into_iter();
     while let Some(argument) = arguments.next() {
@@ -41,13 +42,13 @@ fn command() -> String {
 
 fn date() -> String {
     let output = Command::new("date").args(["-u", "+%Y-%m-%d"]).output();
-    output.map_or_else(|_| "unentries".to_owned(), |output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    output.map_or_else(|_| "unknown".to_owned(), |output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 fn processor_model() -> String {
     let text = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = text.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'));
-    model.map_or("unentries", |(_, model)| model.trim()).to_owned()
+    model.map_or("unknown", |(_, model)| model.trim()).to_owned()
 }
 
 fn memory_gib() -> f64 {
@@ -72,5 +73,5 @@ fn file_system(dir: &Path) -> String {
         })
         .filter(|(mount, _)| dir.starts_with(mount))
         .max_by_key(|(mount, _)| mount.len());
-    found.map_or_else(|| "unentries".to_owned(), |(_, kind)| kind.to_owned())
+    found.map_or_else(|| "unknown".to_owned(), |(_, kind)| kind.to_owned())
 }

@@ -1,4 +1,4 @@
-//! Benchmark that compares revgate with etcd, over HTTP and JSON: `cargo bench --bench gateway -- --help`.
+//! Benchmark that compares revgate with etcd, or with another build: `cargo bench --bench gateway -- --help`.
 //!
 //! Both servers are measured in every round, on new data directories, so that other load on the machine affects both.
 //! Each round also measures two baselines: an axum route that parses the request and returns a constant, and
@@ -7,12 +7,13 @@
 //! Client and servers share the processors. The client therefore does little work: it has one thread, encodes requests
 //! in advance, and only checks that responses are complete.
 
-#![allow(clippy::unwrap_used, missing_docs, reason = "a benchmark stops at the first error")]
+#![allow(clippy::unwrap_used, missing_docs, reason = "a measurement stops at the first error")]
 
 mod baselines;
 mod cluster;
 mod figures;
 mod fill;
+mod grpc;
 mod list;
 mod load;
 mod machine;
@@ -25,19 +26,20 @@ mod server;
 mod table;
 mod watch;
 
-use std::{fs, time::Instant};
+use std::{fs, process::ExitCode, time::Instant};
 
 use rustix::{
     process::{Resource, Rlimit, getrlimit, setrlimit},
     thread::{CpuSet, sched_getaffinity, sched_setaffinity},
 };
 
-use self::{figures::Figures, options::Options, server::Target};
+use self::{figures::Side, options::Options, server::Target};
 
-fn main() {
+fn main() -> ExitCode {
     let options = Options::from_command_line();
     if options.serve_baseline {
-        return baselines::serve();
+        baselines::serve();
+        return ExitCode::SUCCESS;
     }
     if let Some(count) = options.processors {
         limit_processors(count);
@@ -47,18 +49,23 @@ fn main() {
     let files_max = raise_file_limit();
     let targets = targets(&options);
     println!("limit of open files: {files_max}\n");
-    let mut figures = Figures::default();
-    rows::run(&options, &targets, &mut figures);
+    let (figures, mut failures) = rows::run(&options, &targets);
+    failures.extend(report::missing_values(&options, &targets, &figures));
     if !figures.by_row().is_empty() {
-        report::write(&options, &targets, &figures, started.elapsed());
+        report::write(&options, &targets, &figures, &failures, started.elapsed());
     }
+    for failure in &failures {
+        eprintln!("error: {failure}");
+    }
+    if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn targets(options: &Options) -> Vec<Target> {
-    let mut targets = vec![Target::revgate(&options.revgate)];
+    let mut targets = vec![Target::new(Side::Revgate, &options.revgate, options)];
+    targets.extend(options.against.iter().map(|binary| Target::new(Side::Other, binary, options)));
     match options.etcd() {
-        Some(etcd) => targets.push(Target::etcd(&etcd)),
-        None if options.alone => {}
+        Some(etcd) => targets.push(Target::new(Side::Etcd, &etcd, options)),
+        None if options.alone || options.against.is_some() => {}
         None => {
             eprintln!("error: etcd was not found; use --etcd PATH, or --alone to measure only revgate");
             std::process::exit(2);

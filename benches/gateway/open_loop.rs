@@ -4,13 +4,18 @@
 //! all requests that become due meanwhile.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::RefCell,
     net::SocketAddr,
     rc::Rc,
     time::{Duration, Instant},
 };
 
-use tokio::{io::AsyncWriteExt, net::TcpStream, task::LocalSet, time::sleep_until};
+use tokio::{
+    io::AsyncWriteExt,
+    net::TcpStream,
+    task::{JoinSet, LocalSet},
+    time::sleep_until,
+};
 
 use crate::load::{Load, read_response};
 
@@ -30,10 +35,10 @@ pub(crate) fn run(address: SocketAddr, kinds: &[Kind<'_>], is_over: &dyn Fn() ->
     // Connections without a request in flight.
     let idle: Rc<RefCell<Vec<TcpStream>>> = Rc::default();
     let latencies: Vec<Rc<RefCell<Vec<u64>>>> = kinds.iter().map(|_| Rc::default()).collect();
-    let in_flight = Rc::new(Cell::new(0_usize));
     let tasks = LocalSet::new();
     let begin = Instant::now();
     runtime.block_on(tasks.run_until(async {
+        let mut in_flight = JoinSet::new();
         let mut sent = vec![0_u64; kinds.len()];
         loop {
             // The kinds have different offsets within an interval, so that they are not sent at the same time.
@@ -49,9 +54,8 @@ pub(crate) fn run(address: SocketAddr, kinds: &[Kind<'_>], is_over: &dyn Fn() ->
             }
             let request = (kinds[kind].request)(sent[kind]);
             sent[kind] += 1;
-            let (idle, latencies, in_flight) = (Rc::clone(&idle), Rc::clone(&latencies[kind]), Rc::clone(&in_flight));
-            in_flight.set(in_flight.get() + 1);
-            tokio::task::spawn_local(async move {
+            let (idle, latencies) = (Rc::clone(&idle), Rc::clone(&latencies[kind]));
+            in_flight.spawn_local(async move {
                 let kept = idle.borrow_mut().pop();
                 let mut stream = match kept {
                     Some(stream) => stream,
@@ -62,12 +66,9 @@ pub(crate) fn run(address: SocketAddr, kinds: &[Kind<'_>], is_over: &dyn Fn() ->
                 read_response(&mut stream, &mut Vec::with_capacity(4096)).await;
                 latencies.borrow_mut().push(due.elapsed().as_nanos() as u64);
                 idle.borrow_mut().push(stream);
-                in_flight.set(in_flight.get() - 1);
             });
         }
-        while in_flight.get() > 0 {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        in_flight.join_all().await;
     }));
     let elapsed = begin.elapsed();
     latencies.iter().map(|latencies| Load::new(elapsed, latencies.take())).collect()

@@ -43,6 +43,12 @@ pub(crate) enum Row {
     Compaction,
     /// 200 reads and 200 writes per second while a half-empty file is defragmented (--defragment-mb)
     Defragment,
+    /// Puts, failover and handover in a cluster of three members
+    Cluster,
+    /// Latency of puts while a follower receives a snapshot of 1.1 kB per key (--keys)
+    ClusterSnapshot,
+    /// Puts, transactions and gets over gRPC, with etcd's benchmark tool
+    Grpc,
     /// Not in the report: ten concurrent lists, paging through all keys, and a slow reader
     Lists,
     /// Not in the report: memory of idle WebSocket watchers
@@ -51,34 +57,26 @@ pub(crate) enum Row {
     Stalled,
     /// Not in the report: latency of a live watcher while other watchers replay history
     Replays,
-    /// Not in the report: puts, failover and handover in a cluster of three members
-    Cluster,
-    /// Not in the report: latency of puts while a follower receives a snapshot of 1.1 kB per key (--keys)
-    ClusterSnapshot,
 }
-
-/// Rows of the report.
-pub(crate) const REPORT: [Row; 14] = [
-    Row::Put1,
-    Row::Put64,
-    Row::Put512,
-    Row::ComparePut,
-    Row::Get,
-    Row::GetSerializable,
-    Row::Mixed,
-    Row::FanOut,
-    Row::Memory,
-    Row::Restart,
-    Row::List,
-    Row::Page,
-    Row::Compaction,
-    Row::Defragment,
-];
 
 impl Row {
     /// Returns the name on the command line.
     pub(crate) fn name(self) -> String {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+
+    fn is_in_report(self) -> bool {
+        !matches!(self, Row::Lists | Row::Idle | Row::Stalled | Row::Replays)
+    }
+
+    /// Returns the default number of rounds. Slow rows have fewer, to keep the complete run short.
+    fn default_rounds(self) -> usize {
+        match self {
+            Row::ClusterSnapshot => 1,
+            Row::FanOut | Row::Compaction | Row::Defragment | Row::Cluster => 3,
+            Row::Memory | Row::Restart | Row::List | Row::Page => 3,
+            _ => 5,
+        }
     }
 }
 
@@ -90,9 +88,9 @@ pub(crate) struct Options {
     /// Measurements [default: all rows of the report]
     #[arg(value_enum, value_name = "ROW")]
     pub(crate) rows: Vec<Row>,
-    /// Number of rounds; the report contains medians
-    #[arg(long, default_value_t = 5)]
-    pub(crate) rounds: usize,
+    /// Number of rounds; the report contains medians [default: 5; 3 for slow rows; 1 for cluster-snapshot]
+    #[arg(long)]
+    rounds: Option<usize>,
     /// Length of each measurement, in seconds
     #[arg(long, default_value_t = 2.0)]
     pub(crate) seconds: f64,
@@ -102,7 +100,7 @@ pub(crate) struct Options {
     /// Number of processors that client and servers share [default: all]
     #[arg(long)]
     pub(crate) processors: Option<usize>,
-    /// The etcd binary [default: downloaded by .ci/fetch-etcd]
+    /// The etcd binary [default: built by .ci/fetch-etcd]
     #[arg(long, value_name = "PATH", conflicts_with = "alone")]
     pub(crate) etcd: Option<PathBuf>,
     /// Measure only revgate
@@ -111,6 +109,15 @@ pub(crate) struct Options {
     /// The revgate binary
     #[arg(long, value_name = "PATH", default_value = env!("CARGO_BIN_EXE_revgate"))]
     pub(crate) revgate: PathBuf,
+    /// Compare with this other build of revgate instead of etcd
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["alone", "etcd"])]
+    pub(crate) against: Option<PathBuf>,
+    /// etcd's benchmark tool [default: target/ci/bin/benchmark, built with Go if it is missing]
+    #[arg(long, value_name = "PATH")]
+    pub(crate) grpc_tool: Option<PathBuf>,
+    /// Number of requests in each measurement over gRPC
+    #[arg(long, default_value_t = 40_000)]
+    pub(crate) grpc_requests: usize,
     /// Directory for the data, on the disk to be measured
     #[arg(long, value_name = "PATH", default_value = concat!(env!("CARGO_TARGET_TMPDIR"), "/bench"))]
     pub(crate) dir: PathBuf,
@@ -126,7 +133,7 @@ pub(crate) struct Options {
     /// Number of revisions to compact [default: 600,000] or to replay [default: 100,000]
     #[arg(long)]
     pub(crate) revisions: Option<usize>,
-    /// Size of the file to defragment, in MB
+    /// Amount of data written to the file to defragment, in MB
     #[arg(long, default_value_t = 500)]
     pub(crate) defragment_mb: usize,
     /// Number of WebSocket watchers [default: 1,000 for fan-out, 9,900 for idle, 100 for stalled, 200 for replays]
@@ -167,28 +174,37 @@ impl Options {
     pub(crate) fn from_command_line() -> Options {
         let mut options = Options::parse();
         if options.quick {
-            options.rounds = options.rounds.min(1);
-            options.seconds = options.seconds.min(0.5);
-            options.slow_seconds = options.slow_seconds.min(1.0);
+            options.rounds = Some(1);
+            options.grpc_requests = options.grpc_requests.min(500);
+            options.seconds = options.seconds.min(0.1);
+            options.slow_seconds = options.slow_seconds.min(0.2);
             options.keys = options.keys.min(10_000);
             options.revisions = Some(options.revisions.unwrap_or(2_000).min(2_000));
             options.defragment_mb = options.defragment_mb.min(4);
             options.watchers = Some(options.watchers.unwrap_or(20).min(20));
             options.rate = options.rate.min(200.0);
         }
-        options.rounds = options.rounds.max(1);
         options.window = options.window.max(1);
         options
     }
 
     /// Returns true if the row is measured.
     pub(crate) fn measures(&self, row: Row) -> bool {
-        if self.rows.is_empty() { REPORT.contains(&row) } else { self.rows.contains(&row) }
+        if self.rows.is_empty() { row.is_in_report() } else { self.rows.contains(&row) }
     }
 
     /// Returns true if any of the rows is measured.
     pub(crate) fn measures_any(&self, rows: &[Row]) -> bool {
         rows.iter().any(|row| self.measures(*row))
+    }
+
+    pub(crate) fn rounds(&self, row: Row) -> usize {
+        self.rounds.unwrap_or(row.default_rounds()).max(1)
+    }
+
+    /// Returns a fixed period of a measurement, such as a warm-up. `--quick` shortens it.
+    pub(crate) fn period(&self, full: Duration) -> Duration {
+        if self.quick { full / 20 } else { full }
     }
 
     pub(crate) fn duration(&self) -> Duration {
@@ -212,9 +228,9 @@ impl Options {
         self.memory_mib_max.map_or_else(|| available_memory_bytes() / 4 * 3, |mib| mib << 20)
     }
 
-    /// Returns the etcd binary: the given one, or a downloaded one.
+    /// Returns the etcd binary: the given one, or the one that `.ci/fetch-etcd` builds.
     pub(crate) fn etcd(&self) -> Option<PathBuf> {
-        if self.alone {
+        if self.alone || self.against.is_some() {
             return None;
         }
         self.etcd.clone().or_else(|| {
@@ -227,7 +243,7 @@ impl Options {
 
     /// Returns true if the complete report is measured, with the default conditions.
     pub(crate) fn is_complete_report(&self) -> bool {
-        self.rows.is_empty() && !self.quick && !self.alone && self.processors.is_none()
+        self.rows.is_empty() && !self.quick && !self.alone && self.against.is_none() && self.processors.is_none()
     }
 
     /// Returns the directory for the report.

@@ -15,6 +15,8 @@ use crate::{figures::Side, options::Options};
 const START_MAX: Duration = Duration::from_secs(300);
 const STOP_MAX: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// Time for which a server must use almost no CPU to count as idle.
+const IDLE_PERIOD: Duration = Duration::from_secs(1);
 /// Unit of CPU time in `/proc`.
 const TICKS_PER_SECOND: f64 = 100.0;
 
@@ -22,21 +24,24 @@ const TICKS_PER_SECOND: f64 = 100.0;
 pub(crate) struct Target {
     pub(crate) name: &'static str,
     pub(crate) side: Side,
-    binary: PathBuf,
+    pub(crate) binary: PathBuf,
+    idle_period: Duration,
 }
 
 impl Target {
-    pub(crate) fn revgate(binary: &Path) -> Target {
-        Target { name: "revgate", side: Side::Revgate, binary: binary.to_owned() }
-    }
-
-    pub(crate) fn etcd(binary: &Path) -> Target {
-        Target { name: "etcd", side: Side::Etcd, binary: binary.to_owned() }
+    pub(crate) fn new(side: Side, binary: &Path, options: &Options) -> Target {
+        let name = match side {
+            Side::Revgate => "revgate",
+            Side::Etcd => "etcd",
+            Side::Other => "other",
+            Side::Baseline => "axum",
+        };
+        Target { name, side, binary: binary.to_owned(), idle_period: options.period(IDLE_PERIOD) }
     }
 
     /// Returns the axum baseline, which this program serves in a separate process.
-    pub(crate) fn baseline() -> Target {
-        Target { name: "axum", side: Side::Baseline, binary: std::env::current_exe().unwrap() }
+    pub(crate) fn baseline(options: &Options) -> Target {
+        Target::new(Side::Baseline, &std::env::current_exe().unwrap(), options)
     }
 
     /// Returns the first line of the output of `--version`.
@@ -68,7 +73,7 @@ impl Target {
                 let [client, peer] = free_addresses();
                 self.start_member(data_dir, client, (0, &[peer]), &[])
             }
-            Side::Revgate => {
+            Side::Revgate | Side::Other => {
                 let mut command = Command::new(&self.binary);
                 command.args(["serve", "--listen-client-urls", "http://127.0.0.1:0", "--data-dir"]).arg(data_dir);
                 self.start_and_read_address(command, data_dir)
@@ -103,7 +108,7 @@ impl Target {
         let members: Vec<_> =
             peers.iter().enumerate().map(|(number, peer)| format!("m{number}=http://{peer}")).collect();
         let child = Command::new(&self.binary)
-            .args((self.side == Side::Revgate).then_some("serve"))
+            .args(self.side.is_revgate().then_some("serve"))
             .args(["--log-level", "error", "--data-dir"])
             .arg(data_dir)
             .args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url])
@@ -114,7 +119,7 @@ impl Target {
             .stderr(log_file(data_dir))
             .spawn()
             .unwrap();
-        Running { child, address }
+        Running { child, address, idle_period: self.idle_period }
     }
 
     /// Starts a program that prints its address.
@@ -134,7 +139,7 @@ impl Target {
         // Read all output, because a full pipe would block the server.
         let mut log = log_file(data_dir);
         thread::spawn(move || std::io::copy(&mut output, &mut log));
-        Running { child, address }
+        Running { child, address, idle_period: self.idle_period }
     }
 }
 
@@ -174,6 +179,7 @@ pub(crate) fn is_healthy(address: SocketAddr) -> bool {
 pub(crate) struct Running {
     child: Child,
     pub(crate) address: SocketAddr,
+    idle_period: Duration,
 }
 
 impl Running {
@@ -211,7 +217,7 @@ impl Running {
         let started = Instant::now();
         loop {
             let before = self.cpu_seconds();
-            thread::sleep(Duration::from_secs(1));
+            thread::sleep(self.idle_period);
             if self.cpu_seconds() - before <= IDLE_SECONDS_MAX {
                 return;
             }

@@ -54,7 +54,7 @@ pub(crate) fn run(options: &Options, targets: &[Target]) {
     let mut table = Table::new(targets);
     let mut filled: Vec<FilledServer> = targets.iter().map(|target| FilledServer::fill(target, options)).collect();
     for (server, filled) in filled.iter_mut().enumerate() {
-        lists_at_once(filled, server, &mut table);
+        lists_at_once(filled, options.period(PUTS_MIN), server, &mut table);
     }
     for (server, filled) in filled.iter_mut().enumerate() {
         pages::all_pages(filled, server, &mut table);
@@ -142,13 +142,13 @@ impl<'a> FilledServer<'a> {
     }
 }
 
-fn lists_at_once(filled: &mut FilledServer<'_>, server: usize, table: &mut Table) {
+fn lists_at_once(filled: &mut FilledServer<'_>, duration: Duration, server: usize, table: &mut Table) {
     filled.restart_with_fresh_memory();
-    let before = filled.puts().run(PUTS_MIN);
+    let before = filled.puts().run(duration);
     let (result, growth) = filled.with_memory_monitor(|filled| {
         filled.puts().run_during(|| {
             let (started, mut seconds) = (Instant::now(), Vec::new());
-            while started.elapsed() < PUTS_MIN {
+            while started.elapsed() < duration {
                 seconds.push(ten_lists(filled)?);
             }
             Ok::<_, TransferError>(seconds)

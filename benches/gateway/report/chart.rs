@@ -1,100 +1,85 @@
-//! Bar charts with a logarithmic scale, as SVG.
+//! Charts of medians and their spreads on a logarithmic scale, as SVG. The numbers are left to the tables.
 
 use std::fmt::Write;
 
-use crate::figures::format_value;
+use crate::figures::{Spread, format_value};
 
-/// A bar, with a mark for its goal.
-pub(super) struct Bar {
-    pub(super) series: &'static str,
-    pub(super) value: f64,
-    pub(super) mark: Option<f64>,
-}
-
-/// Bars under one title.
-pub(super) struct Group {
+/// A title with a value for each series.
+pub(super) struct Line {
     pub(super) title: String,
-    pub(super) bars: Vec<Bar>,
+    pub(super) values: Vec<Option<Spread>>,
 }
 
 pub(super) struct Chart {
     pub(super) title: &'static str,
-    pub(super) groups: Vec<Group>,
+    pub(super) series: Vec<&'static str>,
+    pub(super) lines: Vec<Line>,
 }
 
 const WIDTH: f64 = 900.0;
-/// Horizontal range of the bars. The title of the group is to their left, and the value to their right.
-const LEFT: f64 = 290.0;
-const RIGHT: f64 = 820.0;
-const TOP: f64 = 64.0;
-const BAR_HEIGHT: f64 = 14.0;
-const GROUP_GAP: f64 = 8.0;
-const BOTTOM: f64 = 34.0;
+/// Horizontal range of the scale. The titles of the lines are to its left.
+const LEFT: f64 = 240.0;
+const RIGHT: f64 = 860.0;
+const TOP: f64 = 60.0;
+const LINE_HEIGHT: f64 = 24.0;
+/// Vertical distance between the series of a line, so that equal values stay visible.
+const SERIES_GAP: f64 = 8.0;
+const BOTTOM: f64 = 30.0;
 /// Colours that colour-blind readers can distinguish.
-const COLOURS: [&str; 3] = ["#0072b2", "#e69f00", "#999999"];
+const COLOURS: [&str; 2] = ["#0072b2", "#e69f00"];
 
 impl Chart {
     pub(super) fn svg(&self) -> String {
-        let bars: usize = self.groups.iter().map(|group| group.bars.len()).sum();
-        let height = TOP + bars as f64 * BAR_HEIGHT + self.groups.len() as f64 * GROUP_GAP + BOTTOM;
+        let height = TOP + self.lines.len() as f64 * LINE_HEIGHT + BOTTOM;
         let mut svg = format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" font-family=\"sans-serif\" \
              font-size=\"12\">\n<rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n\
              <text x=\"12\" y=\"24\" font-size=\"16\">{}</text>\n",
             escaped(self.title)
         );
-        let series = self.series();
-        self.legend(&series, &mut svg);
+        self.legend(&mut svg);
         let scale = self.scale();
         scale.grid(height - BOTTOM, &mut svg);
-        let mut y = TOP;
-        for group in &self.groups {
-            let middle = y + group.bars.len() as f64 * BAR_HEIGHT / 2.0 + 4.0;
-            let x = LEFT - 8.0;
-            writeln!(svg, r#"<text x="{x}" y="{middle:.1}" text-anchor="end">{}</text>"#, escaped(&group.title))
-                .unwrap();
-            for bar in &group.bars {
-                let at = series.iter().position(|series| *series == bar.series).unwrap_or_default();
-                draw_bar(bar, COLOURS[at % COLOURS.len()], y, &scale, &mut svg);
-                y += BAR_HEIGHT;
-            }
-            y += GROUP_GAP;
+        for (number, line) in self.lines.iter().enumerate() {
+            line.draw(TOP + number as f64 * LINE_HEIGHT, &scale, &mut svg);
         }
         svg.push_str("</svg>\n");
         svg
     }
 
-    /// Returns the names of all series, in order of appearance.
-    fn series(&self) -> Vec<&'static str> {
-        let mut series = Vec::new();
-        for bar in self.groups.iter().flat_map(|group| &group.bars) {
-            if !series.contains(&bar.series) {
-                series.push(bar.series);
-            }
-        }
-        series
-    }
-
-    fn legend(&self, series: &[&str], svg: &mut String) {
+    fn legend(&self, svg: &mut String) {
         let mut x = LEFT;
-        for (name, colour) in series.iter().zip(COLOURS) {
-            writeln!(svg, r#"<rect x="{x}" y="34" width="12" height="12" fill="{colour}"/>"#).unwrap();
-            writeln!(svg, r#"<text x="{}" y="44">{}</text>"#, x + 18.0, escaped(name)).unwrap();
-            x += 120.0;
+        for (name, colour) in self.series.iter().zip(COLOURS) {
+            writeln!(svg, r#"<circle cx="{}" cy="43" r="4" fill="{colour}"/>"#, x + 4.0).unwrap();
+            writeln!(svg, r#"<text x="{}" y="47">{}</text>"#, x + 14.0, escaped(name)).unwrap();
+            x += 90.0;
         }
-        if self.groups.iter().flat_map(|group| &group.bars).any(|bar| bar.mark.is_some()) {
-            writeln!(svg, r##"<path d="M{x} 34V46" stroke="#d55e00" stroke-width="3"/>"##).unwrap();
-            writeln!(svg, r#"<text x="{}" y="44">goal</text>"#, x + 8.0).unwrap();
-        }
+        let note = "dot: median; line: lowest to highest round; logarithmic scale";
+        writeln!(svg, r##"<text x="{RIGHT}" y="47" text-anchor="end" fill="#555555">{note}</text>"##).unwrap();
     }
 
     /// Returns a scale that starts and ends at powers of ten.
     fn scale(&self) -> Scale {
-        let all = self.groups.iter().flat_map(|group| &group.bars).flat_map(|bar| [Some(bar.value), bar.mark]);
-        let exponents = all.flatten().filter(|value| *value > 0.0).map(f64::log10);
+        let all = self.lines.iter().flat_map(|line| &line.values).flatten().flat_map(|value| [value.low, value.high]);
+        let exponents = all.filter(|value| *value > 0.0).map(f64::log10);
         let (low, high) = exponents.fold((f64::MAX, f64::MIN), |(low, high), e| (low.min(e), high.max(e)));
         let low = if low == f64::MAX { 0.0 } else { low.floor() };
         Scale { low, high: high.ceil().max(low + 1.0) }
+    }
+}
+
+impl Line {
+    fn draw(&self, top: f64, scale: &Scale, svg: &mut String) {
+        let (x, middle, title) = (LEFT - 8.0, top + LINE_HEIGHT / 2.0, escaped(self.title.trim_end()));
+        writeln!(svg, r##"<path d="M{LEFT} {top}H{RIGHT}" stroke="#eeeeee"/>"##).unwrap();
+        writeln!(svg, r#"<text x="{x}" y="{}" text-anchor="end">{title}</text>"#, middle + 4.0).unwrap();
+        for (number, (value, colour)) in self.values.iter().zip(COLOURS).enumerate() {
+            let Some(value) = value else { continue };
+            let y = middle + (number as f64 - 0.5) * SERIES_GAP;
+            let [low, median, high] = [value.low, value.median, value.high].map(|value| scale.x(value));
+            writeln!(svg, r#"<path d="M{low:.1} {y}H{high:.1}" stroke="{colour}" stroke-width="2"/>"#).unwrap();
+            writeln!(svg, r#"<circle cx="{median:.1}" cy="{y}" r="4" fill="{colour}"/>"#).unwrap();
+        }
     }
 }
 
@@ -111,28 +96,14 @@ impl Scale {
     }
 
     fn grid(&self, bottom: f64, svg: &mut String) {
-        for exponent in self.low as i32..=self.high as i32 {
-            let value = 10_f64.powi(exponent);
-            let x = self.x(value);
+        let decades = (self.low as i32..self.high as i32).map(|exponent| 10_f64.powi(exponent));
+        for value in decades.flat_map(|decade| [decade, 3.0 * decade]).chain([10_f64.powf(self.high)]) {
+            let (x, label) = (self.x(value), format_value(value));
+            let label = if label.contains('.') { label.trim_end_matches('0').trim_end_matches('.') } else { &label };
             writeln!(svg, r##"<path d="M{x:.1} {TOP}V{bottom:.1}" stroke="#dddddd"/>"##).unwrap();
-            let label = if exponent < 0 { format!("{value}") } else { format_value(value) };
-            let label = label.trim_end_matches(".0").trim_end_matches(".00");
             writeln!(svg, r#"<text x="{x:.1}" y="{}" text-anchor="middle">{label}</text>"#, bottom + 16.0).unwrap();
         }
     }
-}
-
-fn draw_bar(bar: &Bar, colour: &str, y: f64, scale: &Scale, svg: &mut String) {
-    let (end, height) = (scale.x(bar.value), BAR_HEIGHT - 2.0);
-    let length = (end - LEFT).max(1.0);
-    writeln!(svg, r#"<rect x="{LEFT}" y="{y:.1}" width="{length:.1}" height="{height}" fill="{colour}"/>"#).unwrap();
-    let mark_x = bar.mark.map(|mark| scale.x(mark));
-    if let Some(x) = mark_x {
-        writeln!(svg, r##"<path d="M{x:.1} {y:.1}v{height}" stroke="#d55e00" stroke-width="3"/>"##).unwrap();
-    }
-    let text_x = mark_x.map_or(end, |x| x.max(end)) + 5.0;
-    writeln!(svg, r#"<text x="{text_x:.1}" y="{:.1}" font-size="11">{}</text>"#, y + 10.5, format_value(bar.value))
-        .unwrap();
 }
 
 fn escaped(text: &str) -> String {

@@ -4,13 +4,11 @@ use std::{
     cell::Cell,
     net::SocketAddr,
     rc::Rc,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
     thread,
     time::{Duration, Instant},
 };
+
+use tokio_util::sync::CancellationToken;
 
 use super::{CpuTime, P50_MILLIS, P99_MILLIS, print_progress, turns};
 use crate::{
@@ -36,7 +34,7 @@ const WARM_UP: Duration = Duration::from_millis(500);
 pub(crate) const COMPACTION_SECONDS: &str = "duration s";
 /// Names of two results: the p99 latency during the compaction, and its ratio to the p99 latency before.
 pub(crate) const P99_COMPACTING: &str = "p99 ms while compacting";
-pub(crate) const P99_RATIO: &str = "p99 while compacting / before";
+const P99_RATIO: &str = "p99 while compacting / before";
 
 /// Fills each server once, and compacts a copy in each round.
 pub(super) fn run(options: &Options, targets: &[Target], figures: &mut Figures) {
@@ -54,7 +52,7 @@ pub(super) fn run(options: &Options, targets: &[Target], figures: &mut Figures) 
             })
         })
         .collect();
-    for round in 0..options.rounds {
+    for round in 0..options.rounds(Row::Compaction) {
         for which in turns(round, targets) {
             let (mut server, data_dir) = templates[which].start(options, &targets[which], "compaction");
             one_round(options, round, &targets[which], &server, figures);
@@ -68,24 +66,24 @@ pub(super) fn run(options: &Options, targets: &[Target], figures: &mut Figures) 
 fn one_round(options: &Options, round: usize, target: &Target, server: &Running, figures: &mut Figures) {
     let value = base64_simd::STANDARD.encode_to_string(vec![b'v'; options.value_bytes()]);
     let put = load::post(server.address, "/v3/kv/put", &format!(r#"{{"key":"Zm9v","value":"{value}"}}"#));
-    put_at_fixed_rate(server.address, &put, Until::Elapsed(WARM_UP));
+    put_at_fixed_rate(server.address, &put, Until::Elapsed(options.period(WARM_UP)));
     let before_load = put_at_fixed_rate(server.address, &put, Until::Elapsed(options.duration()));
 
     let response = load::ask(server.address, "/v3/kv/range", r#"{"key":"Zm9v"}"#);
     let body = format!(r#"{{"revision":"{}","physical":true}}"#, field(&response, "revision"));
     let before = CpuTime::now(server);
-    let is_over = Arc::new(AtomicBool::new(false));
+    let is_over = CancellationToken::new();
     let compacting = thread::spawn({
-        let (address, is_over) = (server.address, Arc::clone(&is_over));
+        let (address, guard) = (server.address, is_over.clone().drop_guard());
         move || {
+            // Ends the puts even if the request fails.
+            let _guard = guard;
             let started = Instant::now();
             load::ask(address, "/v3/kv/compaction", &body);
-            let took = started.elapsed();
-            is_over.store(true, Ordering::SeqCst);
-            took
+            started.elapsed()
         }
     });
-    let during_load = put_at_fixed_rate(server.address, &put, Until::Stopped(is_over));
+    let during_load = put_at_fixed_rate(server.address, &put, Until::Stopped(is_over, options.period(MEANWHILE_MIN)));
     let took = compacting.join().unwrap();
     before.add_to(figures, Row::Compaction, target.side, server, during_load.count() as f64);
     let mut add = |name: &str, value| figures.add(Row::Compaction, name, target.side, value);
@@ -103,8 +101,8 @@ fn one_round(options: &Options, round: usize, target: &Target, server: &Running,
 /// End condition of a load.
 enum Until {
     Elapsed(Duration),
-    /// The flag is set, and [`MEANWHILE_MIN`] has passed.
-    Stopped(Arc<AtomicBool>),
+    /// The token is cancelled, and the time has passed.
+    Stopped(CancellationToken, Duration),
 }
 
 /// Puts at a fixed rate. Latencies are measured from the time at which a put is due.
@@ -112,7 +110,7 @@ fn put_at_fixed_rate(address: SocketAddr, put: &Rc<[u8]>, until: Until) -> Load 
     let started = Instant::now();
     let ends = move || match &until {
         Until::Elapsed(limit) => started.elapsed() >= *limit,
-        Until::Stopped(is_over) => started.elapsed() >= MEANWHILE_MIN && is_over.load(Ordering::SeqCst),
+        Until::Stopped(is_over, least) => started.elapsed() >= *least && is_over.is_cancelled(),
     };
     let (put, sent) = (Rc::clone(put), Cell::new(0_u64));
     let next = move |_| {

@@ -4,7 +4,6 @@
 use std::{
     collections::BTreeSet,
     net::SocketAddr,
-    sync::atomic::{AtomicBool, Ordering},
     thread,
     time::{Duration, Instant},
 };
@@ -48,7 +47,7 @@ pub(super) fn run(options: &Options, targets: &[Target], figures: &mut Figures) 
     };
     let templates: Vec<Template> =
         targets.iter().map(|target| Template::fill(options, target, "defragment", fill)).collect();
-    for round in 0..options.rounds {
+    for round in 0..options.rounds(Row::Defragment) {
         for which in turns(round, targets) {
             let (mut server, data_dir) = templates[which].start(options, &targets[which], "defragment");
             one_round(options, round, &targets[which], &server, keys, figures);
@@ -72,22 +71,21 @@ fn one_round(options: &Options, round: usize, target: &Target, server: &Running,
     };
     let kinds = [Kind { interval: INTERVAL, request: &read }, Kind { interval: INTERVAL, request: &write }];
 
-    let ends_at = Instant::now() + options.duration().max(2 * MARGIN);
+    let margin = options.period(MARGIN);
+    let ends_at = Instant::now() + options.duration().max(2 * margin);
     let before_loads = open_loop::run(address, &kinds, &|| Instant::now() >= ends_at);
     let sizes_before = sizes(address);
     let before = CpuTime::now(server);
-    let is_over = AtomicBool::new(false);
     let (during_loads, took) = thread::scope(|scope| {
         let defragmentation = scope.spawn(|| {
-            thread::sleep(MARGIN);
+            thread::sleep(margin);
             let started = Instant::now();
             load::ask(address, "/v3/maintenance/defragment", "{}");
             let took = started.elapsed();
-            thread::sleep(MARGIN);
-            is_over.store(true, Ordering::Relaxed);
+            thread::sleep(margin);
             took
         });
-        let during_loads = open_loop::run(address, &kinds, &|| is_over.load(Ordering::Relaxed));
+        let during_loads = open_loop::run(address, &kinds, &|| defragmentation.is_finished());
         (during_loads, defragmentation.join().unwrap())
     });
     let requests: usize = during_loads.iter().map(Load::count).sum();

@@ -12,7 +12,7 @@ use std::{
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use super::{CPU_PER_THOUSAND, P50_MILLIS, P99_MILLIS, print_progress, turns};
+use super::{P50_MILLIS, P99_MILLIS, print_progress, turns};
 use crate::{
     figures::Figures,
     options::{Options, Row},
@@ -40,22 +40,22 @@ struct Delivery {
     deliveries_per_second: f64,
     /// Times from sending a put until a watcher received its event, in microseconds, sorted.
     latencies: Vec<u32>,
-    server_seconds_per_thousand: f64,
-    client_seconds_per_thousand: f64,
+    server_micros: f64,
+    client_micros: f64,
 }
 
 /// Measures the throughput of each server, then the latency at a rate that every server can sustain.
 pub(super) fn run(options: &Options, targets: &[Target], figures: &mut Figures) {
     println!("puts that are delivered to {} watchers, {} s each", watchers(options), options.seconds);
-    for round in 0..options.rounds {
+    for round in 0..options.rounds(Row::FanOut) {
         let mut slowest = f64::INFINITY;
         for which in turns(round, targets) {
             let delivery = measure(options, &targets[which], None);
             slowest = slowest.min(delivery.puts_per_second);
             let mut add = |name: &str, value| figures.add(Row::FanOut, name, targets[which].side, value);
             add("deliveries/s", delivery.deliveries_per_second);
-            add(CPU_PER_THOUSAND, delivery.server_seconds_per_thousand);
-            add("client CPU s/1,000", delivery.client_seconds_per_thousand);
+            add("CPU µs/delivery", delivery.server_micros);
+            add("client CPU µs/delivery", delivery.client_micros);
             print_progress(
                 round,
                 &targets[which],
@@ -100,8 +100,9 @@ fn measure(options: &Options, target: &Target, rate: Option<f64>) -> Delivery {
     );
     let pace = rate.map_or(Pace::Permits(permits), Pace::Rate);
     let connections = if rate.is_some() { CONNECTIONS } else { options.window };
-    let putting = puts::start(server.address, &puts, pace, connections, WARM_UP + duration);
-    thread::sleep(WARM_UP);
+    let warm_up = options.period(WARM_UP);
+    let putting = puts::start(server.address, &puts, pace, connections, warm_up + duration);
+    thread::sleep(warm_up);
     first_measured.store(puts.count(), Ordering::SeqCst);
     let before = Moment::now(&server, &fleet, &puts);
     thread::sleep(duration);
@@ -119,8 +120,8 @@ fn measure(options: &Options, target: &Target, rate: Option<f64>) -> Delivery {
         puts_per_second: (after.puts - before.puts) as f64 / seconds,
         deliveries_per_second: events / seconds,
         latencies,
-        server_seconds_per_thousand: (after.server_seconds - before.server_seconds) * 1000.0 / events,
-        client_seconds_per_thousand: (after.client_seconds - before.client_seconds) * 1000.0 / events,
+        server_micros: (after.server_seconds - before.server_seconds) * 1e6 / events,
+        client_micros: (after.client_seconds - before.client_seconds) * 1e6 / events,
     }
 }
 

@@ -20,7 +20,7 @@ pub(crate) const RESIDENT_MIB: &str = "resident MiB";
 pub(super) fn run(options: &Options, targets: &[Target], figures: &mut Figures) {
     println!("a store with {} keys of 32 bytes and values of {} bytes", options.keys, options.value_bytes());
     let mut filled: Vec<FilledServer<'_>> = targets.iter().map(|target| fill(options, target, figures)).collect();
-    for round in 0..options.rounds {
+    for round in 0..options.rounds(Row::Restart) {
         for which in turns(round, targets) {
             let filled = &mut filled[which];
             if options.measures(Row::Restart) {

@@ -8,54 +8,63 @@ mod mixed;
 mod requests;
 pub(crate) mod single_requests;
 
+use std::{panic::catch_unwind, time::Instant};
+
 use crate::{
     cluster,
     figures::{Figures, Side},
-    list,
+    grpc, list,
     load::Load,
     options::{Options, Row},
     server::{Running, Target, cpu_seconds},
     watch,
 };
 
-/// CPU time of the server per 1,000 requests.
-pub(crate) const CPU_PER_THOUSAND: &str = "CPU s/1,000";
+/// CPU time of the server per request.
+pub(crate) const CPU_MICROS: &str = "CPU µs/request";
 pub(crate) const PER_SECOND: &str = "requests/s";
 pub(crate) const P50_MILLIS: &str = "p50 ms";
 pub(crate) const P99_MILLIS: &str = "p99 ms";
 
-/// A measurement that prints its own table.
-type Detail = fn(&Options, &[Target]);
+/// Measures rows that share their servers.
+type Measure = fn(&Options, &[Target], &mut Figures);
 
-/// Runs the requested measurements.
-pub(crate) fn run(options: &Options, targets: &[Target], figures: &mut Figures) {
-    if options.measures_any(&single_requests::ROWS) || options.measures(Row::Mixed) {
-        single_requests::run(options, targets, figures);
+/// All measurements, in the order in which they run. gRPC is first, so that a missing tool shows at once.
+const MEASUREMENTS: [(&[Row], Measure); 12] = [
+    (&[Row::Grpc], grpc::run),
+    (&single_requests::ROWS, single_requests::run),
+    (&[Row::FanOut], fan_out::run),
+    (&large_store::ROWS, large_store::run),
+    (&[Row::Compaction], compaction::run),
+    (&[Row::Defragment], defragment::run),
+    (&[Row::Cluster], cluster::run),
+    (&[Row::ClusterSnapshot], cluster::run_snapshot),
+    (&[Row::Lists], |options, targets, _| list::run(options, targets)),
+    (&[Row::Idle], |options, targets, _| watch::idle::run(options, targets)),
+    (&[Row::Stalled], |options, targets, _| watch::stalled::run(options, targets)),
+    (&[Row::Replays], |options, targets, _| watch::replays::run(options, targets)),
+];
+
+/// Runs the requested measurements. Returns the figures of those that finished, and a message for each that failed.
+pub(crate) fn run(options: &Options, targets: &[Target]) -> (Figures, Vec<String>) {
+    let (mut all, mut failures) = (Figures::default(), Vec::new());
+    for (rows, measure) in MEASUREMENTS.iter().filter(|(rows, _)| options.measures_any(rows)) {
+        let names: Vec<String> = rows.iter().filter(|row| options.measures(**row)).map(|row| row.name()).collect();
+        let (names, started) = (names.join(", "), Instant::now());
+        // Unwinding kills the servers of the measurement, so they do not disturb the next one.
+        let result = catch_unwind(|| {
+            let mut figures = Figures::default();
+            measure(options, targets, &mut figures);
+            figures
+        });
+        let outcome = if result.is_ok() { "finished" } else { "FAILED" };
+        println!("{names}: {outcome} after {:.0} s\n", started.elapsed().as_secs_f64());
+        match result {
+            Ok(figures) => all.extend(figures),
+            Err(_) => failures.push(format!("failed to measure {names}")),
+        }
     }
-    if options.measures(Row::FanOut) {
-        fan_out::run(options, targets, figures);
-    }
-    if options.measures_any(&large_store::ROWS) {
-        large_store::run(options, targets, figures);
-    }
-    if options.measures(Row::Compaction) {
-        compaction::run(options, targets, figures);
-    }
-    if options.measures(Row::Defragment) {
-        defragment::run(options, targets, figures);
-    }
-    let details: [(Row, Detail); 6] = [
-        (Row::Cluster, cluster::run),
-        (Row::ClusterSnapshot, cluster::run_snapshot),
-        (Row::Lists, list::run),
-        (Row::Idle, watch::idle::run),
-        (Row::Stalled, watch::stalled::run),
-        (Row::Replays, watch::replays::run),
-    ];
-    for (_, run) in details.iter().filter(|(row, _)| options.measures(*row)) {
-        run(options, targets);
-        println!();
-    }
+    (all, failures)
 }
 
 /// Returns the order of the servers in a round. It changes from round to round.
@@ -81,14 +90,14 @@ impl CpuTime {
         }
     }
 
-    /// Adds the CPU time used since `self` was created, per 1,000 requests.
+    /// Adds the CPU time used since `self` was created, per request.
     pub(crate) fn add_to(&self, figures: &mut Figures, row: Row, side: Side, server: &Running, requests: f64) {
         let now = CpuTime::now(server);
-        figures.add(row, CPU_PER_THOUSAND, side, (now.server_seconds - self.server_seconds) * 1000.0 / requests);
-        figures.add(row, "client CPU s/1,000", side, (now.client_seconds - self.client_seconds) * 1000.0 / requests);
-        if side == Side::Revgate {
+        figures.add(row, CPU_MICROS, side, (now.server_seconds - self.server_seconds) * 1e6 / requests);
+        figures.add(row, "client CPU µs/request", side, (now.client_seconds - self.client_seconds) * 1e6 / requests);
+        if side.is_revgate() {
             let raft_seconds = now.raft_seconds - self.raft_seconds;
-            figures.add(row, "raft thread CPU s/1,000", side, raft_seconds * 1000.0 / requests);
+            figures.add(row, "raft thread CPU µs/request", side, raft_seconds * 1e6 / requests);
         }
     }
 }

@@ -18,8 +18,8 @@ use crate::{
 
 const WARM_UP: Duration = Duration::from_millis(300);
 /// Names of the disk baselines: syncs of a growing file, and of a preallocated one.
-pub(crate) const SYNCS: &str = "fdatasyncs/s";
-const SYNCS_PREALLOCATED: &str = "fdatasyncs/s, preallocated";
+const SYNCS: &str = "fdatasyncs/s";
+pub(crate) const SYNCS_PREALLOCATED: &str = "fdatasyncs/s, preallocated";
 
 /// A kind of request.
 struct Phase {
@@ -32,23 +32,16 @@ struct Phase {
 }
 
 const PHASES: [Phase; 6] = [
-    Phase { row: Row::Put1, connections: 1, path: PUT, body: put, has_baseline: true },
+    Phase { row: Row::Put1, connections: 1, path: PUT, body: put, has_baseline: false },
     Phase { row: Row::Put64, connections: 64, path: PUT, body: put, has_baseline: true },
-    Phase { row: Row::Put512, connections: 512, path: PUT, body: put, has_baseline: true },
+    Phase { row: Row::Put512, connections: 512, path: PUT, body: put, has_baseline: false },
     Phase { row: Row::ComparePut, connections: 64, path: "/v3/kv/txn", body: compare_and_put, has_baseline: false },
     Phase { row: Row::Get, connections: 64, path: RANGE, body: get, has_baseline: true },
-    Phase { row: Row::GetSerializable, connections: 64, path: RANGE, body: get_serializable, has_baseline: true },
+    Phase { row: Row::GetSerializable, connections: 64, path: RANGE, body: get_serializable, has_baseline: false },
 ];
 
-pub(super) const ROWS: [Row; PHASES.len()] = {
-    let mut rows = [Row::Put1; PHASES.len()];
-    let mut at = 0;
-    while at < rows.len() {
-        rows[at] = PHASES[at].row;
-        at += 1;
-    }
-    rows
-};
+pub(super) const ROWS: [Row; 7] =
+    [Row::Put1, Row::Put64, Row::Put512, Row::ComparePut, Row::Get, Row::GetSerializable, Row::Mixed];
 
 fn get_serializable(key: &str, _: &str) -> String {
     format!(r#"{{"key":"{key}","serializable":true}}"#)
@@ -66,12 +59,12 @@ fn compare_and_put(key: &str, value: &str) -> String {
 /// Runs all rounds.
 pub(super) fn run(options: &Options, targets: &[Target], figures: &mut Figures) {
     println!("single requests with values of {} bytes, {} s each", options.value_bytes(), options.seconds);
-    let baseline = Target::baseline();
+    let baseline = Target::baseline(options);
     let mut all: Vec<&Target> = targets.iter().collect();
     if PHASES.iter().any(|phase| phase.has_baseline && options.measures(phase.row)) {
         all.push(&baseline);
     }
-    for round in 0..options.rounds {
+    for round in 0..options.rounds(Row::Put1) {
         if options.measures(Row::Put1) {
             for (name, preallocated) in [(SYNCS, false), (SYNCS_PREALLOCATED, true)] {
                 let syncs = baselines::syncs_per_second(&options.dir, options.duration() / 2, preallocated);
@@ -116,7 +109,7 @@ fn one_phase(
 ) {
     let request = |number| load::post(server.address, phase.path, &(phase.body)(&key(number), value));
     let requests: Vec<Rc<[u8]>> = (0..KEYS).map(request).collect();
-    load::run_for(server.address, phase.connections, WARM_UP.min(options.duration()), &requests);
+    load::run_for(server.address, phase.connections, options.period(WARM_UP).min(options.duration()), &requests);
     let profile = Profile::start(options, phase.row, target, server);
     let before = CpuTime::now(server);
     let load = load::run_for(server.address, phase.connections, options.duration(), &requests);

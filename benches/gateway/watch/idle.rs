@@ -50,8 +50,8 @@ pub(crate) fn run(options: &Options, targets: &[Target]) {
         server.stop();
         remove(&data_dir);
     }
-    if let [ours, theirs] = each[..] {
-        println!("  revgate / etcd: {:.3}", ours / theirs);
+    if let ([ours, theirs], [_, other]) = (&each[..], targets) {
+        println!("  revgate / {}: {:.3}", other.name, ours / theirs);
     }
 }
 

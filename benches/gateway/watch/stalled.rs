@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     mib,
-    options::Options,
+    options::{Options, Row},
     server::{Target, remove},
 };
 
@@ -37,7 +37,7 @@ pub(crate) fn run(options: &Options, targets: &[Target]) {
     println!("{:.0} puts/s for {seconds} s, without and with {watchers} watchers that do not read", options.rate);
     println!("                      puts   p50 ms   p99 ms  anonymous MiB grow  caught up in s   missing  disorder");
     let mut rounds: Vec<Vec<[Figures; 2]>> = targets.iter().map(|_| Vec::new()).collect();
-    for _ in 0..options.rounds {
+    for _ in 0..options.rounds(Row::Stalled) {
         for (target, rounds) in targets.iter().zip(&mut rounds) {
             let round = [0, watchers].map(|watchers| {
                 let figures = measure(options, target, watchers);
