@@ -1,6 +1,9 @@
 //! Source of time for leases and timers. They use a [`Clock`] and never the system's clock directly, so that tests can
 //! control the time.
 
+#[cfg(test)]
+pub(crate) mod watchdog;
+
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},

@@ -283,6 +283,9 @@ metrics! {
 impl Metrics {
     /// Creates a registry with all metrics, including those of the process.
     pub fn new() -> Self {
+        // Nearly every fixture with threads creates metrics.
+        #[cfg(test)]
+        crate::clock::watchdog::arm();
         Metrics::with(Time::system(), Detail::default())
     }
 

@@ -124,6 +124,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn does_not_delay_a_few_clients_or_large_requests() {
+        crate::clock::watchdog::arm();
         assert!(is_due(&mut after(CONCURRENCY_MIN - 1), small(1)));
         assert!(!is_due(&mut after(CONCURRENCY_MIN), small(1)));
         assert!(is_due(&mut after(64), Backlog { requests: 1, bytes: DELAYED_BYTES_MAX }));
@@ -131,6 +132,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn enough_requests_end_the_delay_before_its_deadline() {
+        crate::clock::watchdog::arm();
         let (mut delay, began, requests) = (after(64), Instant::now(), Cell::new(1));
         let trigger = delay.trigger();
         let mut waiting = pin!(delay.wait(|| small(requests.get())));
@@ -145,6 +147,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_cancelled_wait_keeps_its_deadline() {
+        crate::clock::watchdog::arm();
         let mut delay = after(64);
         assert!(!is_due(&mut delay, small(1)));
         tokio::time::advance(DELAY_MAX).await;
@@ -153,6 +156,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_single_client_waits_only_once_after_a_burst() {
+        crate::clock::watchdog::arm();
         let (mut delay, began) = (after(10_000), Instant::now());
         delay.wait(|| small(1)).await;
         assert_eq!(began.elapsed(), DELAY_MAX);
@@ -161,6 +165,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_estimate_follows_a_falling_load() {
+        crate::clock::watchdog::arm();
         let mut delay = after(64);
         assert!(!is_due(&mut delay, small(10)));
         (0..64).for_each(|_| delay.observe(20));

@@ -65,6 +65,7 @@ mod tests {
 
     #[test]
     fn a_blocked_runtime_does_not_delay_the_others() {
+        crate::clock::watchdog::arm();
         let runtimes = [runtime(), runtime()];
         let mut receivers = send_numbers(runtimes.each_ref().map(Runtime::handle));
         for number in [1, 3, 5, 0, 2, 4] {
@@ -74,6 +75,7 @@ mod tests {
 
     #[test]
     fn channels_of_a_stopped_runtime_are_closed() {
+        crate::clock::watchdog::arm();
         let (stopped, running) = (runtime().handle().clone(), runtime());
         let mut receivers = send_numbers([&stopped, running.handle()]);
         assert!(running.block_on(&mut receivers[0]).is_err());

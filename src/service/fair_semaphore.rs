@@ -168,6 +168,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_with_many_requests_does_not_delay_the_others() {
+        crate::clock::watchdog::arm();
         let (busy, quiet) = (client(1, 1), client(2, 2));
         let mut waiting = vec![busy; 100];
         waiting.push(quiet);
@@ -176,6 +177,7 @@ mod tests {
 
     #[tokio::test]
     async fn connections_of_one_address_share_its_permits() {
+        crate::clock::watchdog::arm();
         let mut waiting: Vec<ClientKey> = (0..100).map(|member| client(1, member)).collect();
         waiting.extend([client(2, 0); 3]);
         let order = order(&waiting).await;
@@ -186,6 +188,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_permit_for_a_client_that_stopped_waiting_is_free_again() {
+        crate::clock::watchdog::arm();
         let semaphore = FairSemaphore::new(1);
         let held = semaphore.acquire(client(1, 1)).await;
         let mut given_up = Box::pin(semaphore.acquire(client(2, 2)));

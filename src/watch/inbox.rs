@@ -212,6 +212,7 @@ mod tests {
 
     #[test]
     fn changes_do_not_wake_an_idle_hub() {
+        crate::clock::watchdog::arm();
         let inbox = Inbox::new(1 << 20);
         thread::scope(|scope| {
             let waiting = scope.spawn(|| inbox.wait(None, true));

@@ -183,6 +183,7 @@ mod tests {
 
     #[tokio::test]
     async fn reports_checks_like_etcd() {
+        crate::clock::watchdog::arm();
         let good = Check { name: "serializable_read", failure: None };
         let bad = Check { name: "linearizable_read", failure: Some("etcdserver: no leader".into()) };
         assert_eq!(body_of(report(std::slice::from_ref(&good), false)).await, (200, "ok\n".into()));

@@ -203,6 +203,7 @@ mod tests {
 
     #[tokio::test]
     async fn malformed_status_details_do_not_reach_tonic() {
+        crate::clock::watchdog::arm();
         let status = [(Status::GRPC_STATUS, "3"), (Status::GRPC_STATUS_DETAILS, "!")];
         let headers: HeaderMap = status.into_iter().map(|(name, value)| (name, value.parse().unwrap())).collect();
         let body = Full::from("x").with_trailers(std::future::ready(Some(Ok(headers.clone()))));

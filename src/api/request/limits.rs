@@ -208,6 +208,7 @@ mod tests {
     /// An idle timeout would not end this request, because one byte arrives every second.
     #[tokio::test(start_paused = true)]
     async fn limits_the_time_for_a_body() {
+        crate::clock::watchdog::arm();
         let slow = stream::unfold((), async |()| {
             tokio::time::sleep(Duration::from_secs(1)).await;
             Some((Ok::<_, std::io::Error>(Frame::data(Bytes::from_static(b" "))), ()))

@@ -67,6 +67,7 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn threads_have_a_lower_priority() {
+        crate::clock::watchdog::arm();
         let own = || rustix::process::getpriority_process(None).unwrap();
         let background = BackgroundRuntime::start().unwrap();
         assert!(background.run(async move { own() }).await.unwrap() > own());
@@ -74,6 +75,7 @@ mod tests {
 
     #[tokio::test]
     async fn dropping_the_future_aborts_the_work() {
+        crate::clock::watchdog::arm();
         let background = BackgroundRuntime::start().unwrap();
         let (held, let_go) = oneshot::channel::<()>();
         let (begun, has_begun) = oneshot::channel();
@@ -89,6 +91,7 @@ mod tests {
 
     #[tokio::test]
     async fn running_work_returns_none_at_shutdown() {
+        crate::clock::watchdog::arm();
         let background = BackgroundRuntime::start().unwrap();
         let work = background.run(std::future::pending::<()>());
         drop(background);

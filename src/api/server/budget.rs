@@ -430,6 +430,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_small_request_does_not_overtake_a_large_one() {
+        crate::clock::watchdog::arm();
         let budget = Budget::new(10 * MIB);
         let (first, second, third) = (account(&budget), account(&budget), account(&budget));
         let held = first.take(6 * MIB).await.unwrap();
@@ -447,6 +448,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_new_request_does_not_wait_for_all_that_came_before() {
+        crate::clock::watchdog::arm();
         let budget = Budget::new(MIB);
         let client = account(&budget);
         let held = client.take(MIB).await.unwrap();
@@ -465,6 +467,7 @@ mod tests {
 
     #[tokio::test]
     async fn returns_the_memory_of_a_request_that_no_longer_waits() {
+        crate::clock::watchdog::arm();
         let budget = Budget::new(MIB);
         let client = account(&budget);
         let held = client.take(MIB).await.unwrap();
@@ -478,6 +481,7 @@ mod tests {
 
     #[tokio::test]
     async fn limits_the_share_of_one_connection() {
+        crate::clock::watchdog::arm();
         let budget = Budget::new(10 * MIB);
         let greedy = account(&budget);
         let held: Vec<_> = std::iter::from_fn(|| greedy.try_take(MIB)).collect();
@@ -488,6 +492,7 @@ mod tests {
 
     #[tokio::test]
     async fn holds_the_memory_of_a_response_until_it_is_written() {
+        crate::clock::watchdog::arm();
         let budget = Budget::new(MIB);
         let client = account(&budget);
         let mut grant = client.take(MIB / 2).await.unwrap();
@@ -503,6 +508,7 @@ mod tests {
 
     #[tokio::test]
     async fn closes_connections_that_hold_memory_without_progress() {
+        crate::clock::watchdog::arm();
         let budget = Budget::new(2 * MIB + 1);
         let (silent, busy, other) = (account(&budget), account(&budget), account(&budget));
         let mut held = silent.take(MIB).await.unwrap();

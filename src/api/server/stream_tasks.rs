@@ -173,6 +173,7 @@ mod tests {
 
     #[tokio::test]
     async fn runs_futures_that_a_stream_adds() {
+        crate::clock::watchdog::arm();
         let mut streams = StreamTasks::default();
         let (executor, (sender, received)) = (streams.executor(), oneshot::channel());
         let connection = pin!(async {
@@ -199,6 +200,7 @@ mod tests {
 
     #[tokio::test]
     async fn polls_each_ready_stream_once_between_two_polls_of_the_connection() {
+        crate::clock::watchdog::arm();
         let mut streams = StreamTasks::default();
         let (polls, mut seen) = (add_busy_streams(&streams.executor()), Vec::new());
         let connection = poll_fn(|_| {
@@ -211,6 +213,7 @@ mod tests {
 
     #[tokio::test]
     async fn other_tasks_run_during_a_long_round() {
+        crate::clock::watchdog::arm();
         let mut streams = StreamTasks::default();
         let polls = add_busy_streams(&streams.executor());
         let other = tokio::spawn(async move { polls.load(Ordering::Relaxed) });
@@ -219,6 +222,7 @@ mod tests {
 
     #[tokio::test]
     async fn another_thread_can_wake_a_stream() {
+        crate::clock::watchdog::arm();
         let mut streams = StreamTasks::default();
         let ((requests, mut received), (responses, answered)) = (mpsc::unbounded_channel(), std::sync::mpsc::channel());
         let (done, connection) = oneshot::channel();
@@ -239,6 +243,7 @@ mod tests {
 
     #[tokio::test]
     async fn cancels_running_and_added_streams_when_dropped() {
+        crate::clock::watchdog::arm();
         let (mut streams, alive) = (StreamTasks::default(), Arc::new(()));
         let executor = streams.executor();
         let add_stream = || {

@@ -155,6 +155,7 @@ mod tests {
 
     #[tokio::test]
     async fn assigns_connections_to_the_thread_with_the_fewest() {
+        crate::clock::watchdog::arm();
         let workers = Workers::with_threads(2).unwrap();
         let pool = workers.pool();
         let (first, at) = pool.assign();
@@ -177,6 +178,7 @@ mod tests {
 
     #[tokio::test]
     async fn aborts_tasks_when_dropped() {
+        crate::clock::watchdog::arm();
         let workers = Workers::with_threads(1).unwrap();
         let (held, dropped) = oneshot::channel::<()>();
         let (begun, has_begun) = oneshot::channel();

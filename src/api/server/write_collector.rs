@@ -175,6 +175,7 @@ mod tests {
 
     #[tokio::test]
     async fn responses_over_http2_are_written_together_at_the_next_read() {
+        crate::clock::watchdog::arm();
         let (mut connection, mut client) = connection(b"PRI * HTTP/2.0", 1 << 20).await;
         for response in [b"one", b"two"] {
             connection.write_all(response).await.unwrap();
@@ -197,6 +198,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_acknowledgement_of_a_ping_waits_for_a_response_or_the_timer() {
+        crate::clock::watchdog::arm();
         let (mut connection, mut client) = connection(b"PRI * HTTP/2.0", 1 << 20).await;
         let ack = [PING_ACK_HEADER, &[7; PING_PAYLOAD_BYTES]].concat();
         let mut received = [0; 64];
@@ -217,6 +219,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_flush_waits_for_a_client_that_does_not_read() {
+        crate::clock::watchdog::arm();
         let (mut connection, mut client) = connection(b"PRI * HTTP/2.0", 16).await;
         connection.write_all(&[1; 20]).await.unwrap();
         assert!(connection.read_u8().now_or_never().is_none());
@@ -227,6 +230,7 @@ mod tests {
 
     #[tokio::test]
     async fn responses_over_http1_are_written_at_once() {
+        crate::clock::watchdog::arm();
         let (mut connection, mut client) = connection(b"GET / HTTP/1.1", 1 << 20).await;
         connection.write_all(b"one").await.unwrap();
         assert_eq!(client.read(&mut [0; 6]).now_or_never().unwrap().unwrap(), 3);

@@ -67,6 +67,7 @@ async fn metrics_listeners_serve_no_websockets() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn debug_endpoints_require_root_only_on_the_client_port() {
+    crate::clock::watchdog::arm();
     let member = with_authentication().await;
     for path in ["/debug/watchers", "/debug/pipeline"] {
         assert_eq!(member.get(path).await.status, 401, "{path}");

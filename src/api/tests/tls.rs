@@ -128,6 +128,7 @@ async fn shake(tls: &Arc<Tls>, connector: TlsConnector) -> Result<(CertificateDe
 
 #[tokio::test]
 async fn requires_client_certificates_and_reads_their_names() {
+    crate::clock::watchdog::arm();
     let dir = tempfile::tempdir().unwrap();
     let (authority, other) = (Authority::new("ours"), Authority::new("other"));
     let files = TlsFiles { trusted_ca: Some(dir.path().join("ca.pem")), ..files(dir.path()) };
@@ -157,6 +158,7 @@ fn uses_the_last_common_name() {
 
 #[tokio::test]
 async fn enforces_the_lowest_tls_version() {
+    crate::clock::watchdog::arm();
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new("ours");
     let files = files(dir.path());
@@ -171,6 +173,7 @@ async fn enforces_the_lowest_tls_version() {
 
 #[tokio::test(start_paused = true)]
 async fn limits_the_time_for_a_handshake() {
+    crate::clock::watchdog::arm();
     let dir = tempfile::tempdir().unwrap();
     let files = files(dir.path());
     Authority::new("ours").sign("server").write(&files);
@@ -186,6 +189,7 @@ async fn limits_the_time_for_a_handshake() {
 
 #[tokio::test]
 async fn reloads_changed_certificates_if_they_are_valid() {
+    crate::clock::watchdog::arm();
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new("ours");
     let files = files(dir.path());
@@ -250,7 +254,7 @@ async fn serves_the_api_over_tls() {
         format!("POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}");
     stream.write_all(head.as_bytes()).await.unwrap();
     let mut answer = String::new();
-    tokio::time::timeout(Duration::from_secs(20), stream.read_to_string(&mut answer)).await.unwrap().unwrap();
+    tokio::time::timeout(Duration::from_secs(60), stream.read_to_string(&mut answer)).await.unwrap().unwrap();
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.contains(r#""revision":"2""#), "{answer}");
 
     // HTTP/2 begins with the server's settings: a frame of type 4.

@@ -149,6 +149,7 @@ async fn samples_requests_without_a_trace_at_the_configured_rate() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn verifies_the_certificate_of_the_collector() {
+    crate::clock::watchdog::arm();
     let dir = tempfile::tempdir().unwrap();
     let (authority, other) = (Authority::new("ours"), Authority::new("other"));
     let (files, ours, others) = (files(dir.path()), dir.path().join("ca.pem"), dir.path().join("other.pem"));
@@ -190,7 +191,10 @@ async fn an_unresponsive_collector_delays_no_request() {
         StatusCode::OK
     };
     let silent = serve(Router::new().route("/v1/traces", post(hold))).await;
-    let gone = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    // A bound port without a listener refuses connections, and no other test can get it.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let gone = closed.local_addr().unwrap();
     for collector in [silent, gone] {
         let member = member(collector, 1_000_000).await;
         // Each request has five spans, so the queue overflows.

@@ -194,6 +194,7 @@ mod tests {
 
     #[tokio::test]
     async fn keeps_few_pongs_for_a_client_that_does_not_read() {
+        crate::clock::watchdog::arm();
         const PINGS: usize = 1000;
         let (near, far) = tokio::io::duplex(1024);
         let mut socket = Socket::on(near, 1 << 20).await;
@@ -215,6 +216,7 @@ mod tests {
     /// responds.
     #[tokio::test]
     async fn writes_pongs_between_texts() {
+        crate::clock::watchdog::arm();
         const TEXTS: usize = 20;
         let (near, far) = tokio::io::duplex(64);
         let mut socket = Socket::on(near, 1 << 20).await;

@@ -104,6 +104,7 @@ fn leases() {
 
 #[test]
 fn compactions() {
+    crate::clock::watchdog::arm();
     let mut fixture = Fixture::new();
     for value in ["1", "2", "3"] {
         fixture.apply(put("a", value)).unwrap();

@@ -228,6 +228,7 @@ fn moves_long_values_when_only_single_pages_are_free() {
 #[test]
 #[ignore = "takes several seconds: .ci/run long_tests"]
 fn concurrent_readers_see_whole_commits_while_the_file_shrinks() {
+    crate::clock::watchdog::arm();
     let file = TestFile::new();
     let db = file.open();
     let is_over = AtomicBool::new(false);

@@ -52,6 +52,7 @@ fn stores_large_values_in_overflow_pages() {
 
 #[test]
 fn read_transactions_do_not_see_later_commits() {
+    crate::clock::watchdog::arm();
     let file = TestFile::new();
     let db = file.open();
     let keys: Vec<[u8; 8]> = (0..200).map(number_key).collect();
@@ -72,6 +73,7 @@ fn read_transactions_do_not_see_later_commits() {
 
 #[test]
 fn concurrent_readers_see_whole_commits() {
+    crate::clock::watchdog::arm();
     let file = TestFile::new();
     let db = file.open();
     let keys: Vec<[u8; 8]> = (0..60).map(number_key).collect();
@@ -250,6 +252,7 @@ fn locks_the_file_while_it_is_open() {
 
 #[test]
 fn child_processes_do_not_keep_the_lock() {
+    crate::clock::watchdog::arm();
     let file = TestFile::new();
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {

@@ -118,6 +118,7 @@ fn passes_the_conformance_suite() {
 /// A follower that gets only the remaining entries would have a gap in its log.
 #[tokio::test]
 async fn a_follower_cannot_read_purged_entries() {
+    crate::clock::watchdog::arm();
     let (_dir, mut log, _) = TempLogs.build().await.unwrap();
     let entry = |index| Entry { log_id: log_id_of(LogPosition { term: 1, index }).unwrap(), payload: Payload::Blank };
     log.blocking_append((1..=9).map(entry)).await.unwrap();

@@ -21,6 +21,7 @@ async fn start() -> (Member, Arc<ManualClock>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn measures_the_time_in_the_queue_and_in_the_sync() {
+    crate::clock::watchdog::arm();
     let (member, clock) = start().await;
     let syncs = member.disk.calls(Call::SyncData);
     member.disk.hold(Call::SyncData);
@@ -69,6 +70,7 @@ async fn measures_the_time_in_the_queue_and_in_the_sync() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reports_an_apply_that_is_still_running() {
+    crate::clock::watchdog::arm();
     let (member, clock) = start().await;
     let consensus = member.consensus.clone();
     let (begun, let_go) = (std::sync::Barrier::new(2), std::sync::Barrier::new(2));

@@ -18,9 +18,16 @@ use super::{
 use crate::disk::{Disk, File, OpenMode, RealDisk};
 
 /// A simulated disk. Cheap to clone; all clones refer to the same disk.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct SimDisk {
     shared: Arc<Shared>,
+}
+
+impl Default for SimDisk {
+    fn default() -> SimDisk {
+        crate::clock::watchdog::arm();
+        SimDisk { shared: Arc::default() }
+    }
 }
 
 #[derive(Debug, Default)]

@@ -132,6 +132,7 @@ fn a_failed_step_is_fatal() {
 /// A store that is closed in the middle of a step finishes the step. The next start continues the compaction.
 #[test]
 fn the_next_start_continues_a_compaction() {
+    crate::clock::watchdog::arm();
     let mut paused = PausedCompaction::start(options());
     paused.continue_until_sync();
     let store = paused.store.clone();
@@ -154,6 +155,7 @@ fn the_next_start_continues_a_compaction() {
 /// with each other.
 #[test]
 fn merges_waiting_compactions() {
+    crate::clock::watchdog::arm();
     const BEHIND: u64 = 20;
     let mut paused = PausedCompaction::start(options());
     let mut results = Vec::new();

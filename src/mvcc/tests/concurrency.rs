@@ -45,6 +45,7 @@ fn check_consistent(store: &Store, revision: i64, keys_max: usize) -> Result<(),
 
 #[test]
 fn concurrent_readers_see_a_single_revision() {
+    crate::clock::watchdog::arm();
     let (_dir, _path, store) = fresh();
     write_round(&store);
     let is_over = AtomicBool::new(false);

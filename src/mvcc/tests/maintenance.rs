@@ -75,6 +75,7 @@ fn a_compaction_reduces_the_used_space() {
 
 #[test]
 fn reads_and_writes_continue_during_a_defragmentation() {
+    crate::clock::watchdog::arm();
     let (_dir, path, store) = fresh();
     for n in 0..3_000 {
         put(&store, &format!("fill{n}"), &"x".repeat(300));

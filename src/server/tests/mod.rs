@@ -10,6 +10,7 @@ use super::*;
 use crate::config::{AUTH_TOKEN_TTL_DEFAULT, AuthTokens, AutoCompaction, ListenAddress, ListenUrl};
 
 fn config(data_dir: &Path) -> Config {
+    crate::clock::watchdog::arm();
     Config {
         name: "default".into(),
         data_dir: data_dir.to_owned(),

@@ -62,6 +62,7 @@ pub(super) fn seeds() -> std::ops::RangeInclusive<u64> {
 
 /// Runs a test in simulated time.
 pub(super) fn simulate<T: Send + 'static>(seed: u64, test: impl Future<Output = T> + Send + 'static) -> T {
+    crate::clock::watchdog::arm();
     fastrand::seed(seed);
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     #[cfg(simulation)]

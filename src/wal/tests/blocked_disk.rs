@@ -25,6 +25,7 @@ fn append_each(wal: &Wal, range: std::ops::RangeInclusive<u64>) -> Outcomes {
 
 #[test]
 fn requests_queued_during_a_sync_share_the_next_sync() {
+    crate::clock::watchdog::arm();
     let temp = TempDir::new().unwrap();
     let (disk, wal) = open_sim(temp.path(), LARGE);
     let writes_before = disk.calls(Call::Write);
@@ -67,6 +68,7 @@ fn an_idle_log_is_written_by_the_appending_thread() {
 
 #[test]
 fn an_inline_append_to_a_busy_log_is_queued() {
+    crate::clock::watchdog::arm();
     let temp = TempDir::new().unwrap();
     let (disk, wal) = open_sim(temp.path(), LARGE);
     disk.hold(Call::SyncData);
@@ -85,6 +87,7 @@ fn an_inline_append_to_a_busy_log_is_queued() {
 
 #[test]
 fn inline_appends_start_and_remove_segments() {
+    crate::clock::watchdog::arm();
     let temp = TempDir::new().unwrap();
     let options = Options { segment_bytes: 4096, purged_segments_kept: 1, ..SMALL };
     let (_disk, wal) = open_sim(temp.path(), options.clone());
@@ -108,6 +111,7 @@ fn inline_appends_start_and_remove_segments() {
 
 #[test]
 fn a_failed_inline_sync_is_final() {
+    crate::clock::watchdog::arm();
     let temp = TempDir::new().unwrap();
     let (disk, wal) = open_sim(temp.path(), LARGE);
     disk.fail(Fault::every(&[Call::SyncData], Failure::Errno(EIO)));
@@ -123,6 +127,7 @@ fn a_failed_inline_sync_is_final() {
 
 #[test]
 fn a_failed_sync_is_final_and_never_repeated() {
+    crate::clock::watchdog::arm();
     let temp = TempDir::new().unwrap();
     let (disk, wal) = open_sim(temp.path(), LARGE);
     append_each(&wal, 1..=1).recv().unwrap().1.unwrap();
@@ -141,6 +146,7 @@ fn a_failed_sync_is_final_and_never_repeated() {
 
 #[test]
 fn a_short_write_is_final_and_is_removed_when_the_log_is_reopened() {
+    crate::clock::watchdog::arm();
     let temp = TempDir::new().unwrap();
     let (disk, wal) = open_sim(temp.path(), LARGE);
     append_each(&wal, 1..=1).recv().unwrap().1.unwrap();
@@ -171,6 +177,7 @@ fn a_failed_removal_stops_the_log() {
 
 #[test]
 fn appending_blocks_while_the_queue_is_full() {
+    crate::clock::watchdog::arm();
     let temp = TempDir::new().unwrap();
     let (disk, wal) = open_sim(temp.path(), Options { queue_bytes_max: 1000, ..LARGE });
     disk.hold(Call::SyncData);

@@ -171,6 +171,7 @@ fn held_hub(rig: &Rig) -> (Hub, mpsc::Receiver<()>, mpsc::Sender<()>) {
 
 #[test]
 fn a_slow_read_does_not_block_the_hub() {
+    crate::clock::watchdog::arm();
     let rig = rig_with_history(options());
     let (hub, has_begun, release) = held_hub(&rig);
     let (behind, live) = (hub.open_stream(StreamClient::default()), hub.open_stream(StreamClient::default()));
@@ -187,6 +188,7 @@ fn a_slow_read_does_not_block_the_hub() {
 
 #[test]
 fn close_waits_for_a_read_in_progress() {
+    crate::clock::watchdog::arm();
     let rig = rig_with_history(options());
     let (hub, has_begun, release) = held_hub(&rig);
     let stream = hub.open_stream(StreamClient::default());

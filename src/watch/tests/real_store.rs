@@ -99,6 +99,7 @@ fn a_watch_can_start_at_the_compacted_revision_but_not_below() {
 
 #[test]
 fn watches_receive_every_revision_once_during_writes() {
+    crate::clock::watchdog::arm();
     const REVISIONS: i64 = 400;
     let dir = tempfile::tempdir().unwrap();
     let (store, hub) = open(&dir.path().join("db"));

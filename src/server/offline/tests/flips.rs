@@ -224,7 +224,7 @@ fn root_bytes(path: &Path, bytes: &[u8]) -> Vec<bool> {
 }
 
 fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok()?.parse().ok()
+    std::env::var(name).ok().map(|text| text.parse().expect(name))
 }
 
 #[test]
@@ -251,6 +251,7 @@ fn detects_flipped_bits_that_change_the_data() {
     });
     let mut last = None;
     let ends = loop {
+        crate::clock::watchdog::arm();
         match progress.recv_timeout(FLIP_MAX) {
             Ok(ControlFlow::Continue(flip)) => last = Some(flip),
             Ok(ControlFlow::Break(ends)) => break ends,
