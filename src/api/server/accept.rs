@@ -7,7 +7,7 @@
 use std::{io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use axum::Router;
-use hyper::service::service_fn;
+use hyper::{Request, Version, body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
     server::conn::auto,
@@ -22,6 +22,7 @@ use super::{
     connections::{self, Admission, Connection, Connections, Security},
     detach::Detachable,
     listener::{Acceptor, Accepts, Detached, Serves, Stream, attach, detach, speaks_tls},
+    reset::Reset,
     stream_tasks::StreamTasks,
     workers::WorkerPool,
     write_collector::WriteCollector,
@@ -61,8 +62,6 @@ const TCP_KEEPALIVE_PROBES_MAX: u32 = 4;
 const TCP_KEEPALIVE_MIN: Duration = Duration::from_secs(1);
 /// Longest keepalive time that the kernel accepts.
 const TCP_KEEPALIVE_MAX: Duration = Duration::from_secs(32_767);
-/// Longest time that the kernel accepts for `TCP_USER_TIMEOUT`, the limit for unacknowledged data.
-const TCP_USER_TIMEOUT_MAX_MILLIS: u32 = i32::MAX.unsigned_abs();
 /// Pause after the first failed accept, for example when no file descriptor is free. Each further failure doubles it,
 /// up to `ACCEPT_PAUSE_MAX`.
 pub(crate) const ACCEPT_PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -140,8 +139,10 @@ fn is_client_disconnect(error: &io::Error) -> bool {
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)
 }
 
-/// Configures the kernel to close the connection if the client's host no longer responds to keepalive probes or no
-/// longer acknowledges data.
+/// Configures the kernel to close the connection if the client's host no longer responds to keepalive probes.
+///
+/// `TCP_USER_TIMEOUT` stays off. It also ends the connection of a live client that does not read, and sends no reset.
+/// Such a client could wait for ever after it resumes.
 fn prepare(stream: &TcpStream, ping_interval: Duration, stall_timeout: Duration) -> io::Result<()> {
     use rustix::net::sockopt;
 
@@ -151,8 +152,6 @@ fn prepare(stream: &TcpStream, ping_interval: Duration, stall_timeout: Duration)
     sockopt::set_tcp_keepidle(stream, ping_interval.clamp(TCP_KEEPALIVE_MIN, TCP_KEEPALIVE_MAX))?;
     sockopt::set_tcp_keepintvl(stream, probe_interval.clamp(TCP_KEEPALIVE_MIN, TCP_KEEPALIVE_MAX))?;
     sockopt::set_tcp_keepcnt(stream, TCP_KEEPALIVE_PROBES_MAX)?;
-    let stall_millis = u32::try_from(stall_timeout.as_millis()).unwrap_or(u32::MAX);
-    sockopt::set_tcp_user_timeout(stream, stall_millis.min(TCP_USER_TIMEOUT_MAX_MILLIS))?;
     Ok(())
 }
 
@@ -197,7 +196,7 @@ fn head_read_max(serves: Serves) -> Duration {
 }
 
 async fn serve(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    stream: impl AsyncRead + AsyncWrite + Reset + Unpin + Send + 'static,
     router: Router,
     connection: Arc<Connection>,
 ) {
@@ -237,7 +236,12 @@ async fn serve(
         // `gateway` adds the date.
         .auto_date_header(false)
         .enable_connect_protocol();
-    let requests = service_fn(|request| gateway::respond(router.clone(), Arc::clone(&connection), request));
+    let requests = service_fn(|request: Request<Incoming>| {
+        if request.version() == Version::HTTP_2 {
+            connection.control().expect_pongs();
+        }
+        gateway::respond(router.clone(), Arc::clone(&connection), request)
+    });
     let mut serving = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), requests));
     let ended = tokio::select! {
         ended = streams.drive(serving.as_mut()) => ended,
@@ -262,13 +266,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn sets_keepalive_and_the_timeout_for_unacknowledged_data() {
+    async fn sets_keepalive_but_no_timeout_for_unacknowledged_data() {
+        crate::clock::watchdog::arm();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
         prepare(&stream, Duration::from_secs(30), Duration::from_secs(120)).unwrap();
         assert!(rustix::net::sockopt::socket_keepalive(&stream).unwrap());
-        assert_eq!(rustix::net::sockopt::tcp_user_timeout(&stream).unwrap(), 120_000);
+        assert_eq!(rustix::net::sockopt::tcp_user_timeout(&stream).unwrap(), 0);
         // The highest values that the flags accept must not cause an error.
         prepare(&stream, Duration::from_nanos(u64::MAX), Duration::from_nanos(u64::MAX)).unwrap();
     }

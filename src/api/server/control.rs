@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicU64, Ordering},
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use tokio_util::sync::CancellationToken;
@@ -12,7 +12,13 @@ use tokio_util::sync::CancellationToken;
 pub(crate) struct ConnectionControl {
     after_requests: CancellationToken,
     at_once: CancellationToken,
-    traffic_bytes: Arc<AtomicU64>,
+    activity: Arc<Activity>,
+}
+
+#[derive(Debug, Default)]
+struct Activity {
+    traffic_bytes: AtomicU64,
+    is_pinged: AtomicBool,
 }
 
 impl ConnectionControl {
@@ -28,12 +34,27 @@ impl ConnectionControl {
 
     /// Counts bytes that the client has sent or read.
     pub(crate) fn add_traffic(&self, bytes: usize) {
-        self.traffic_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.activity.traffic_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Returns the number of bytes that the client has sent and read so far.
     pub(crate) fn traffic_bytes(&self) -> u64 {
-        self.traffic_bytes.load(Ordering::Relaxed)
+        self.activity.traffic_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Records that the server sends pings, so that a silent client counts as stalled.
+    pub(crate) fn expect_pongs(&self) {
+        self.activity.is_pinged.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns true if the server sends pings on the connection.
+    pub(crate) fn expects_pongs(&self) -> bool {
+        self.activity.is_pinged.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if the connection must close at once.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.at_once.is_cancelled()
     }
 
     /// Closes the connection after its current requests.

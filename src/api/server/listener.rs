@@ -5,6 +5,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
     os::{fd::AsFd, unix},
     sync::Arc,
+    time::Duration,
 };
 
 use rustix::net::RecvFlags;
@@ -14,7 +15,7 @@ use tokio::{
 };
 use tokio_util::either::Either;
 
-use super::tls::Tls;
+use super::{reset::Reset, tls::Tls};
 
 /// First byte of every TLS connection: the type of a handshake record. No HTTP request begins with this byte.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -66,6 +67,17 @@ pub(crate) enum Accepts {
 pub(crate) type Stream = Either<TcpStream, UnixStream>;
 /// A connection that is not registered with a runtime, so that it can move to another thread.
 pub(crate) type Detached = Either<std::net::TcpStream, unix::net::UnixStream>;
+
+impl Reset for Stream {
+    fn reset_on_close(&self) {
+        // The client of a Unix socket always sees the close.
+        if let Either::Left(stream) = self
+            && let Err(error) = rustix::net::sockopt::set_socket_linger(stream, Some(Duration::ZERO))
+        {
+            tracing::debug!(%error, "failed to reset a connection");
+        }
+    }
+}
 
 /// A socket that accepts connections.
 #[derive(Debug)]

@@ -11,6 +11,7 @@ pub(crate) mod detach;
 pub(crate) mod disconnect;
 pub(crate) mod listener;
 pub(crate) mod pem;
+mod reset;
 mod stream_tasks;
 pub(crate) mod tls;
 pub(crate) mod tls_error;

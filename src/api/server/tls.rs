@@ -36,6 +36,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::{
     pem::{authorities, certificates, content, private_key},
+    reset::Reset,
     tls_error::TlsError,
     tls_failure,
 };
@@ -264,4 +265,10 @@ pub(crate) fn is_client_valid_for<Io>(stream: &TlsStream<Io>, host: &str) -> boo
     certificate
         .zip(ServerName::try_from(host).ok())
         .is_some_and(|(certificate, host)| verify_server_name(&certificate, &host).is_ok())
+}
+
+impl<Io: Reset> Reset for TlsStream<Io> {
+    fn reset_on_close(&self) {
+        self.get_ref().0.reset_on_close();
+    }
 }

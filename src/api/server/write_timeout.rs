@@ -2,6 +2,8 @@
 //!
 //! The kernel detects clients whose host no longer responds. This module detects clients that stay connected without
 //! reading: a write fails if no byte could be written for some time. Every written byte restarts that time.
+//!
+//! A connection that the server gives up ends with a reset, so that the client notices it without reading.
 
 use std::{
     future::Future,
@@ -17,10 +19,10 @@ use std::{
 
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    time::Sleep,
+    time::{Instant, Sleep},
 };
 
-use super::control::ConnectionControl;
+use super::{control::ConnectionControl, reset::Reset};
 
 /// A flag that is set if a connection failed because its client did not read. Shared with the requests on the
 /// connection.
@@ -35,16 +37,19 @@ impl Stalled {
 
 /// A connection whose writes fail after `stall_timeout` without progress.
 #[derive(Debug)]
-pub(crate) struct WriteTimeout<C> {
+pub(crate) struct WriteTimeout<C: Reset> {
     connection: C,
     stall_timeout: Duration,
     stalled: Stalled,
     control: ConnectionControl,
     /// Runs while a write is pending.
     timer: Option<Pin<Box<Sleep>>>,
+    /// Time at which the last bytes arrived.
+    read_at: Instant,
+    has_written: bool,
 }
 
-impl<C> WriteTimeout<C> {
+impl<C: Reset> WriteTimeout<C> {
     /// Wraps a connection. `control` counts the bytes that are read and written.
     pub(crate) fn new(
         connection: C,
@@ -52,7 +57,15 @@ impl<C> WriteTimeout<C> {
         stalled: Stalled,
         control: ConnectionControl,
     ) -> WriteTimeout<C> {
-        WriteTimeout { connection, stall_timeout, stalled, control, timer: None }
+        WriteTimeout {
+            connection,
+            stall_timeout,
+            stalled,
+            control,
+            timer: None,
+            read_at: Instant::now(),
+            has_written: false,
+        }
     }
 
     /// Sets `stalled` if the kernel reports a timeout because the client did not acknowledge data.
@@ -62,8 +75,9 @@ impl<C> WriteTimeout<C> {
         }
     }
 
-    fn count(&self, written: &Poll<io::Result<usize>>) {
+    fn count(&mut self, written: &Poll<io::Result<usize>>) {
         if let Poll::Ready(Ok(bytes)) = written {
+            self.has_written = true;
             self.control.add_traffic(*bytes);
         }
     }
@@ -82,17 +96,30 @@ impl<C> WriteTimeout<C> {
     }
 }
 
-impl<C: AsyncRead + Unpin> AsyncRead for WriteTimeout<C> {
+impl<C: Reset> Drop for WriteTimeout<C> {
+    fn drop(&mut self) {
+        let ignores_pings = self.control.expects_pongs() && self.read_at.elapsed() >= self.stall_timeout;
+        if self.has_written && (self.stalled.get() || ignores_pings || self.control.is_closed()) {
+            self.connection.reset_on_close();
+        }
+    }
+}
+
+impl<C: AsyncRead + Reset + Unpin> AsyncRead for WriteTimeout<C> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = into.filled().len();
         let outcome = Pin::new(&mut self.connection).poll_read(context, into);
-        self.control.add_traffic(into.filled().len() - before);
+        let bytes = into.filled().len() - before;
+        if bytes > 0 {
+            self.control.add_traffic(bytes);
+            self.read_at = Instant::now();
+        }
         self.note(&outcome);
         outcome
     }
 }
 
-impl<C: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<C> {
+impl<C: AsyncWrite + Reset + Unpin> AsyncWrite for WriteTimeout<C> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let outcome = Pin::new(&mut self.connection).poll_write(context, bytes);
         self.count(&outcome);
@@ -135,8 +162,13 @@ mod tests {
 
     const STALL_MAX: Duration = Duration::from_secs(60);
 
+    impl Reset for tokio::io::DuplexStream {
+        fn reset_on_close(&self) {}
+    }
+
     #[tokio::test(start_paused = true)]
     async fn fails_if_the_client_does_not_read() {
+        crate::clock::watchdog::arm();
         let (near, _far) = tokio::io::duplex(16);
         let stalled = Stalled::default();
         let mut connection = WriteTimeout::new(near, STALL_MAX, stalled.clone(), ConnectionControl::default());
@@ -149,6 +181,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn keeps_slow_clients_that_make_progress() {
+        crate::clock::watchdog::arm();
         let (near, mut far) = tokio::io::duplex(16);
         let stalled = Stalled::default();
         let mut connection = WriteTimeout::new(near, STALL_MAX, stalled.clone(), ConnectionControl::default());

@@ -1,8 +1,12 @@
 //! Tests of clients that do not respond, and of `/debug/watchers`.
 
-use std::time::Duration;
+use std::{io::ErrorKind, time::Duration};
 
-use tokio::{io::AsyncReadExt as _, net::TcpSocket};
+use tokio::{
+    io::{AsyncWriteExt as _, Interest},
+    net::{TcpSocket, TcpStream},
+    time::timeout,
+};
 
 use super::harness::{Member, MemberOptions};
 use crate::{config::Transport, metrics::Metrics};
@@ -26,20 +30,30 @@ fn disconnects(member: &Member, reason: &str) -> u64 {
 }
 
 /// Opens a connection with a small receive buffer.
-async fn connect_with_small_buffer(member: &Member) -> tokio::net::TcpStream {
+async fn connect_with_small_buffer(member: &Member) -> TcpStream {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(4096).unwrap();
     socket.connect(member.address).await.unwrap()
 }
 
+/// Waits until the member resets the connection. Does not read, because reading would send a window update, and the
+/// kernel answers that with a reset even if the member has sent none.
+async fn expect_reset(client: &TcpStream) {
+    timeout(Duration::from_secs(60), client.ready(Interest::ERROR)).await.expect("a reset").unwrap();
+    let error = client.take_error().unwrap().unwrap();
+    // The second error is a reset that follows the end of the stream.
+    assert!(matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe), "{error}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closes_a_socket_without_pongs() {
     let member = member_with_short_timeouts().await;
-    let mut client = member.connect().await;
-    client.send(format!("GET /v3/watch HTTP/1.1\r\nHost: x\r\n{UPGRADE}\r\n").as_bytes()).await;
-    assert!(client.head().await.starts_with("HTTP/1.1 101"));
-    client.send(CREATE).await;
-    member.until(|metrics| metrics.watcher_total.get() == 1).await;
+    let mut client = connect_with_small_buffer(&member).await;
+    client
+        .write_all(&[format!("GET /v3/watch HTTP/1.1\r\nHost: x\r\n{UPGRADE}\r\n").as_bytes(), CREATE].concat())
+        .await
+        .unwrap();
+    expect_reset(&client).await;
     member.no_watch_streams().await;
     member.until(|metrics| metrics.http_connections.get() == 0).await;
     assert_eq!(disconnects(&member, "silent"), 1);
@@ -71,19 +85,18 @@ async fn put_until_disconnected(member: &Member) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closes_a_socket_whose_client_does_not_read() {
-    use tokio::io::AsyncWriteExt as _;
     let member = member_with_short_timeouts().await;
     let mut client = connect_with_small_buffer(&member).await;
     client.write_all(format!("GET /v3/watch HTTP/1.1\r\nHost: x\r\n{UPGRADE}\r\n").as_bytes()).await.unwrap();
     client.write_all(CREATE).await.unwrap();
     member.until(|metrics| metrics.watcher_total.get() == 1).await;
     put_until_disconnected(&member).await;
+    expect_reset(&client).await;
     member.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closes_a_stream_of_lines_whose_client_does_not_read() {
-    use tokio::io::AsyncWriteExt as _;
     let member = member_with_short_timeouts().await;
     let mut client = connect_with_small_buffer(&member).await;
     let body = r#"{"create_request":{"key":"Zm9v"}}"#;
@@ -92,10 +105,20 @@ async fn closes_a_stream_of_lines_whose_client_does_not_read() {
     member.until(|metrics| metrics.watcher_total.get() == 1).await;
     put_until_disconnected(&member).await;
     assert_eq!(disconnects(&member, "stalled"), 1);
-    // The client can still read the data that was in transit, and then the end of the connection.
-    let mut rest = Vec::new();
-    let _ = client.read_to_end(&mut rest).await;
-    assert!(!rest.is_empty());
+    expect_reset(&client).await;
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn resets_an_http2_connection_without_pongs() {
+    const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+    const SETTINGS: &[u8] = b"\0\0\0\x04\0\0\0\0\0";
+    /// The headers of `GET http://x/metrics`, whose response is larger than the buffer of the client.
+    const REQUEST: &[u8] = b"\0\0\x0f\x01\x05\0\0\0\x01\x82\x86\x04\x08/metrics\x01\x01x";
+    let member = member_with_short_timeouts().await;
+    let mut client = connect_with_small_buffer(&member).await;
+    client.write_all(&[PREFACE, SETTINGS, REQUEST].concat()).await.unwrap();
+    expect_reset(&client).await;
     member.stop().await;
 }
 

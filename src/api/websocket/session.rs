@@ -103,6 +103,7 @@ pub(crate) async fn upgrade(rpc: Option<Arc<Rpc>>, exchange: Exchange, request: 
 
 async fn serve(upgraded: Upgraded, connection: &Connection, session: Session, mut call: Call) {
     let api = connection.api();
+    connection.control().expect_pongs();
     let mut client = Client::new(upgraded, connection).await;
     let _open = api.sockets.open();
     let deadline = session.options.timeout;
