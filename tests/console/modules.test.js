@@ -4,8 +4,10 @@ import { createHash } from "node:crypto";
 import { cpSync, mkdtempSync, readdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { test } from "node:test";
+import { gzipSync } from "node:zlib";
 
-const BYTES_MAX = 100_000;
+// Each file is compressed on its own, as in a response. Comments and long names then cost little.
+const COMPRESSED_BYTES_MAX = 50_000;
 const WEB = new URL("../../src/api/console/web/", import.meta.url);
 const files = readdirSync(WEB, { recursive: true }).filter(name => statSync(new URL(name, WEB)).isFile());
 const source = name => readFileSync(new URL(name, WEB), "utf8");
@@ -21,10 +23,10 @@ const [{ collapse, diff, summary }, format, { points }, { formatUrl, parseUrl },
 const combinations = (parts, length) =>
   length ? ["", ...combinations(parts, length - 1).flatMap(start => parts.map(part => start + part))] : [""];
 
-test("all files together are smaller than 100 KB", t => {
-  const bytes = files.reduce((sum, name) => sum + Buffer.byteLength(source(name)), 0);
-  t.diagnostic(`figure: ${bytes} bytes in ${files.length} files`);
-  assert.ok(bytes < BYTES_MAX);
+test("all files together are smaller than 50 KB with gzip", t => {
+  const bytes = files.reduce((sum, name) => sum + gzipSync(source(name)).length, 0);
+  t.diagnostic(`figure: ${bytes} compressed bytes in ${files.length} files`);
+  assert.ok(bytes < COMPRESSED_BYTES_MAX, `${bytes} bytes`);
 });
 
 test("lit-html is as published", () => {
