@@ -1,67 +1,31 @@
 #!/usr/bin/env bash
-# Runs the examples in README.md, docs/keys.md and docs/http-api.md, and checks the links of all pages.
+# Checks the links, the length and the commands of all pages, and runs the commands that need only a server.
 source "$(dirname "$0")/../lib.sh"
 
-have curl curl && have jq jq && have python3 python3 || skip "curl, jq or python3 is not available here"
+have curl curl && have jq jq && have openssl openssl && have git git && have python3 python3 ||
+    skip "curl, jq, openssl, git or python3 is not available here"
+export REVGATE PYTHONDONTWRITEBYTECODE=1
 
-# Prints the code blocks of a page that call a server, with the port of the running server.
-# examples PAGE LANGUAGE
-examples() {
-    awk -v start="\`\`\`$2" '
-        $0 == start { inside = 1; block = ""; next }
-        /^```/ { if (inside && block ~ /localhost:2379/) printf "%s\n", block; inside = 0 }
-        inside { block = block $0 "\n" }' "$1" | sed "s/localhost:2379/127.0.0.1:$PORT/g"
-}
-
-# Replaces curl in the examples. Fails for an error status or an empty response. A stream must return keys, and is then stopped.
-curl() {
-    local status=0 answer
-    answer=$(command curl -fsS --max-time 3 "$@") || status=$?
-    echo "$answer"
-    case " $* " in
-    *" -N "*) [ "$status" -eq 28 ] && grep -qE '"kv"|"type":"put"' <<<"$answer" ;;
-    *) [ "$status" -eq 0 ] && [ -n "$answer" ] ;;
-    esac
-}
-# Runs the shell examples of a page in order. Stops at the first command that fails.
-shell_examples() (
-    set -e
-    source "$WORK/examples.sh"
-)
-# True if the JavaScript example opens a watch.
+# True if the JavaScript example of the HTTP API opens a watch.
 opens_watch() {
-    local output
-    output=$(timeout 3 node --experimental-websocket "$1" || true)
-    grep -q 'created: true' <<<"$output"
+    python3 tests/docs/block.py docs/http-api.md Watches js | sed "s/localhost:2379/127.0.0.1:$PORT/g" >"$WORK/example.js"
+    # The example runs until the server stops.
+    grep -q 'created: true' < <(timeout 30 node --experimental-websocket "$WORK/example.js")
 }
+parses_as_javascript() { python3 tests/docs/block.py "$@" js | node --check -; }
 
-check "all links and file names are valid" python3 tests/docs/links.py
-start_revgate "$WORK/data-keys"
+check "each check finds its fault" python3 tests/docs/test_checks.py
+check "all links are valid, and all pages are short and reachable" python3 tests/docs/links.py
+check "all commands, flags, suites and values of the chart exist" python3 tests/docs/commands.py "$REVGATE"
+check "the commands that need only a server succeed" python3 tests/docs/execute.py "$REVGATE"
+
+start_revgate "$WORK/data"
 check "the commands of docs/keys.md print what the page shows" python3 tests/docs/console.py docs/keys.md "$PORT"
+if have node nodejs && node --experimental-websocket -e WebSocket 2>/dev/null; then
+    check "the JavaScript example of docs/http-api.md opens a watch" opens_watch
+    check "the JavaScript example of docs/keys.md is valid" parses_as_javascript docs/keys.md Watches
+else
+    skipped "the JavaScript examples: no Node.js with WebSocket is available here"
+fi
 check "revgate stops without an error" stop_revgate
-for page in README.md docs/http-api.md; do
-    start_revgate "$WORK/data-$(basename "$page")"
-    examples "$page" sh >"$WORK/examples.sh"
-    check "$page has shell examples" grep -q curl "$WORK/examples.sh"
-    # Do not call the function as a condition: bash would then ignore its `set -e`.
-    set +e
-    shell_examples
-    status=$?
-    set -e
-    check "the shell examples of $page succeed" test "$status" -eq 0
-
-    examples "$page" python >"$WORK/example.py"
-    if [ -s "$WORK/example.py" ]; then
-        check "the Python example of $page succeeds" python3 "$WORK/example.py"
-    fi
-    examples "$page" js >"$WORK/example.js"
-    if [ -s "$WORK/example.js" ]; then
-        if node --experimental-websocket -e WebSocket 2>/dev/null; then
-            check "the JavaScript example of $page opens a watch" opens_watch "$WORK/example.js"
-        else
-            skipped "the JavaScript example of $page: no Node.js with WebSocket is available here"
-        fi
-    fi
-    check "revgate stops without an error" stop_revgate
-done
 finish

@@ -1,43 +1,87 @@
 #!/usr/bin/env python3
-"""Checks that links in the documentation lead to existing files and headings, and that files named in it exist."""
+"""Checks the structure of the manual: links, named files, references from other files, and the length of pages."""
 
-import pathlib
 import re
-import subprocess
 import sys
 
-ROOT = pathlib.Path(__file__).parents[2]
+from pages import ROOT, files, prose
+
 FOLDERS = r"(?:src|tests|benches|docs|charts|grafana|openapi|examples|\.ci)"
+LINES_MAX = 250
+# Keeps a page from meeting LINES_MAX with long lines. Rows of tables cannot be wrapped.
+COLUMNS_MAX = 160
+# A page that a file names, with an optional heading: `"Heading" in docs/page.md` or `docs/page.md#heading`.
+REFERENCE = re.compile(rf'(?:"([^"\\\n]+)\\?" in )?(?<![\w/.-])({FOLDERS}/[\w/-]+\.md)(?:#([\w-]+))?')
+# These files contain references of released versions, or faults for the tests of this check.
+UNCHECKED = ("tests/released/", "tests/docs/")
+
+
+def anchor_of(heading):
+    return re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-")
 
 
 def anchors(page):
     """Returns the anchors that GitHub creates for the headings of a page."""
-    text = re.sub(r"^```.*?^```", "", page.read_text(), flags=re.MULTILINE | re.DOTALL)
-    headings = re.findall(r"^#+ (.+)$", text, re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    return set(map(anchor_of, re.findall(r"^#+ (.+)$", prose(page.read_text()), re.MULTILINE)))
 
 
-def errors(page):
+def links(page):
+    """Returns the text, the file and the anchor of each link within the repository."""
+    for target in re.findall(r"\]\(([^)\s]+)\)", prose(page.read_text())):
+        if not re.match(r"\w+:", target):
+            path, _, anchor = target.partition("#")
+            yield target, (page.parent / path).resolve() if path else page, anchor
+
+
+def target_errors(target, file, anchor):
+    if not file.exists():
+        yield f"link to a missing file: {target}"
+    elif anchor and anchor not in anchors(file):
+        yield f"link to a missing heading: {target}"
+
+
+def page_errors(root, page):
     text = page.read_text()
-    for target in re.findall(r"\]\(([^)\s]+)\)", text):
-        if re.match(r"\w+:", target):
-            continue
-        path, _, anchor = target.partition("#")
-        file = (page.parent / path).resolve() if path else page
-        if not file.exists():
-            yield f"link to a missing file: {target}"
-        elif anchor and anchor not in anchors(file):
-            yield f"link to a missing heading: {target}"
+    for link in links(page):
+        yield from target_errors(*link)
     for path in re.findall(rf"`({FOLDERS}/[\w./-]+)`", text):
-        if not (ROOT / path).exists():
+        if not (root / path).exists():
             yield f"missing file: {path}"
+    if page.is_relative_to(root / "docs"):
+        if len(text.splitlines()) > LINES_MAX:
+            yield f"more than {LINES_MAX} lines"
+        if any(len(line) > COLUMNS_MAX and not line.startswith("|") for line in prose(text).splitlines()):
+            yield f"a line has more than {COLUMNS_MAX} characters"
 
 
-def main():
-    pages = subprocess.run(["git", "ls-files", "*.md"], cwd=ROOT, check=True, capture_output=True, text=True).stdout.split()
-    found = [f"{page}: {error}" for page in pages for error in errors((ROOT / page).resolve())]
-    print(*found, f"{len(pages)} pages, {len(found)} errors", sep="\n")
-    return bool(found)
+def reference_errors(root, file):
+    for match in REFERENCE.finditer(file.read_text(errors="replace")):
+        heading, path, anchor = match.groups()
+        yield from target_errors(match[0], root / path, anchor_of(heading) if heading else anchor)
 
 
-sys.exit(main())
+def reachable(start):
+    found, pending = {start}, [start]
+    while pending:
+        new = {file for _, file, _ in links(pending.pop()) if file.suffix == ".md" and file.exists()} - found
+        found |= new
+        pending += new
+    return found
+
+
+def errors(root):
+    linked = reachable(root / "README.md")
+    for file in files(root):
+        name = str(file.relative_to(root))
+        if name.startswith(UNCHECKED) and file.name != "README.md":
+            continue
+        found = list(page_errors(root, file) if file.suffix == ".md" else reference_errors(root, file))
+        if file.suffix == ".md" and file not in linked:
+            found.append("no chain of links leads here from README.md")
+        yield from (f"{name}: {error}" for error in found)
+
+
+if __name__ == "__main__":
+    found = list(errors(ROOT))
+    print(*found, f"{len(files(ROOT, '*.md'))} pages, {len(found)} errors", sep="\n")
+    sys.exit(bool(found))

@@ -1,0 +1,41 @@
+# shellcheck shell=bash
+# Starts a server for the commands of a page, and makes each failure end the shell. execute.py replaces the ports.
+set -Eeuo pipefail
+trap 'echo "failed: $BASH_COMMAND" >&2' ERR
+export REVGATE_ENDPOINT=http://localhost:2379
+server=
+
+# Replaces the running server, and waits until the new one is ready. The flags of the page override the variables.
+serve() {
+    if [ -n "$server" ]; then kill "$server" && wait "$server" || return; fi
+    REVGATE_DATA_DIR=revgate.data REVGATE_LISTEN_CLIENT_URLS=http://localhost:2379 \
+        REVGATE_LISTEN_PEER_URLS=http://localhost:2380 REVGATE_LISTEN_METRICS_URLS=http://localhost:2381 \
+        "$PROGRAM" serve "$@" &
+    server=$!
+    until command curl -fs -o /dev/null localhost:2381/readyz; do
+        kill -0 "$server" || return
+        sleep 0.05
+    done
+}
+
+revgate() {
+    case " $* " in
+    # A page starts the members of a cluster in the background itself.
+    " serve "*" --initial-cluster "*) "$PROGRAM" "$@" ;;
+    " serve "*) serve "${@:2}" ;;
+    # Exit code 1 is a finding, such as a busy processor.
+    " doctor "*) "$PROGRAM" "$@" || [ $? -eq 1 ] ;;
+    *) "$PROGRAM" "$@" ;;
+    esac
+}
+
+# Fails for an error status or an empty response. A stream (-N) must return a key. Connects only to this machine.
+curl() {
+    local options=(-fsS --max-time 20 --connect-to ::127.0.0.1:) response
+    case " $* " in
+    *" -N "*) grep -E -m 1 '"kv"|"type":"put"' < <(command curl "${options[@]}" "$@") ;;
+    *) response=$(command curl "${options[@]}" "$@") && [ -n "$response" ] && echo "$response" ;;
+    esac
+}
+
+serve

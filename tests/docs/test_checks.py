@@ -1,0 +1,109 @@
+"""Shows that each check of the manual finds its fault, and accepts the correct form. Needs the variable REVGATE."""
+
+import os
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+
+import commands
+import execute
+import links
+from pages import ROOT
+
+REVGATE = os.environ["REVGATE"]
+
+
+def shell(code):
+    return f"```sh\n{code}\n```\n"
+
+
+class Checks(unittest.TestCase):
+    def repository(self, page, others=None):
+        """Returns a repository whose README links to docs/page.md."""
+        root = Path(self.enterContext(tempfile.TemporaryDirectory())).resolve()
+        subprocess.run(["git", "init", "--quiet", root], check=True)
+        (root / "docs").mkdir()
+        texts = {"README.md": "[page](docs/page.md)\n", "docs/page.md": f"# Title\n\n{page}\n", **(others or {})}
+        for name, text in texts.items():
+            (root / name).write_text(text)
+        return root
+
+    def assert_finds(self, error, errors):
+        self.assertEqual(len(errors), 1, errors)
+        self.assertIn(error, errors[0])
+
+    def test_finds_faults_in_pages(self):
+        for good, bad, error in [
+            ("[a](../README.md)", "[a](other.md)", "missing file"),
+            ("[a](#title)", "[a](#other)", "missing heading"),
+            ("`docs/page.md`", "`docs/other.md`", "missing file"),
+            ("line\n" * 247, "line\n" * 248, "more than 250 lines"),
+            ("x" * 160, "x" * 161, "more than 160 characters"),
+        ]:
+            with self.subTest(error):
+                self.assertEqual(list(links.errors(self.repository(good))), [])
+                self.assert_finds(error, list(links.errors(self.repository(bad))))
+
+    def test_finds_references_from_other_files(self):
+        for good, bad, error in [
+            ("// See docs/page.md.", "// See docs/other.md.", "missing file"),
+            ("url: docs/page.md#title", "url: docs/page.md#other", "missing heading"),
+            (r'"see \"Title\" in docs/page.md"', r'"see \"Other\" in docs/page.md"', "missing heading"),
+        ]:
+            with self.subTest(bad):
+                self.assertEqual(list(links.errors(self.repository("", {"main.rs": good}))), [])
+                self.assert_finds(error, list(links.errors(self.repository("", {"main.rs": bad}))))
+
+    def test_finds_a_page_that_the_readme_does_not_lead_to(self):
+        other = {"docs/other.md": "[itself](other.md)"}
+        self.assertEqual(list(links.errors(self.repository("[other](other.md)", other))), [])
+        self.assert_finds("docs/other.md: no chain of links", list(links.errors(self.repository("", other))))
+
+    def command_errors(self, page):
+        root = self.repository(page)
+        for name in ".ci", "charts", "Cargo.toml", "benches":
+            (root / name).symlink_to(ROOT / name)
+        return commands.Checker(root, REVGATE).errors()
+
+    def test_finds_faults_in_commands(self):
+        for page, good, bad, error in [
+            (shell("echo %s"), "'a'", "'a", "invalid shell"),
+            (shell("true=1 %s get pods"), "kubectl", "kubctl", "unknown program"),
+            (shell("revgate snapshot %s a.db"), "save", "safe", "unknown command"),
+            (shell("a=$(revgate get \\\n  a %s | jq .)"), "--stale", "--data-dir", "unknown flag"),
+            (shell('echo "$(revgate %s a)"'), "get", "fetch", "unknown command"),
+            ("```console\n$ revgate ls %s\nname\n```", "-l", "-z", "unknown flag"),
+            ("```ini\nExecStart=/bin/revgate serve %s a\n```", "--name", "--nome", "unknown flag"),
+            ("Run `revgate member\n%s NAME`.", "promote", "demote", "unknown command"),
+            ("Set `%s`.", "--plain-http=false", "--plain=false", "unknown flag"),
+            ("Use `get %s 60s`.", "--wait", "--ttl", "unknown flag"),
+            ("`.ci/run quick %s`", "manual", "handbook", "unknown suite"),
+            (shell("helm upgrade kv charts/revgate --set %s=1"), "backup.keep", "backup.kept", "unknown value"),
+            ("`--set config.settings.%s=1`", "max-wals", "max-logs", "unknown value"),
+            (shell("cargo bench --bench %s"), "gateway", "door", "unknown target"),
+        ]:
+            with self.subTest(page % bad):
+                self.assertEqual(self.command_errors(page % good), [])
+                self.assert_finds(error, self.command_errors(page % bad))
+
+    def test_finds_commands_that_fail(self):
+        for page, good, bad in [
+            (shell("curl localhost:2379/kv/%s | jq ."), "a", "missing"),
+            (shell("curl -N --max-time 1 'localhost:2379/kv/%s?watch&since=1'"), "a", "missing"),
+            (shell("revgate get %s"), "a", "missing"),
+            (shell("revgate serve --quota-backend-bytes %s"), "2GiB", "2G"),
+            ("```python\nassert %s\n```\n", "True", "False"),
+        ]:
+            with self.subTest(page % bad):
+                text = f"<!-- test setup: revgate put a 1 -->\n{page}{shell('echo end')}"
+                self.assertIsNone(execute.failure(REVGATE, list(execute.steps(text % good))))
+                self.assertIsNotNone(execute.failure(REVGATE, list(execute.steps(text % bad))))
+
+    def test_runs_nothing_that_leaves_the_temporary_directory(self):
+        for code in "systemctl stop a", "revgate serve --data-dir /var/lib/a", "revgate ls --endpoint http://a.example":
+            self.assertEqual(list(execute.steps(shell(code))), [None])
+
+
+if __name__ == "__main__":
+    unittest.main()
