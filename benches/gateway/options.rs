@@ -73,7 +73,7 @@ impl Row {
     fn default_rounds(self) -> usize {
         match self {
             Row::ClusterSnapshot => 1,
-            Row::FanOut | Row::Compaction | Row::Defragment | Row::Cluster => 3,
+            Row::FanOut | Row::Compaction | Row::Defragment | Row::Cluster | Row::Grpc => 3,
             Row::Memory | Row::Restart | Row::List | Row::Page => 3,
             _ => 5,
         }
