@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Tests the Helm chart: renders it with Helm's engine, validates the objects against the schemas of Kubernetes, and runs the
+# Tests the Helm chart: renders it with Helm, validates the objects against the schemas of Kubernetes, and runs the
 # containers as processes.
 source "$(dirname "$0")/../lib.sh"
 
-readonly TESTS=106
+readonly TESTS=112
 
 have curl curl && have openssl openssl && python_environment chart --requirement tests/chart/requirements.txt || skip "curl, openssl or the Python packages are not available here"
+conda_tool helm kubernetes-helm=4.2.0 || skip "Helm is not available here"
 export REVGATE
 # The tests start their own servers.
 PORT=0

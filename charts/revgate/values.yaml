@@ -27,6 +27,9 @@ toolsImage:
 # -- Members ---------------------------------------------------------------------------------------------------------
 # 1, 3 or 5. Three members tolerate one failure, five tolerate two. Change it with helm upgrade, never with kubectl scale.
 replicaCount: 3
+experimental:
+  # If false, as in the values of chart 0.1, a replicaCount above 1 is refused.
+  cluster: true
 
 # -- Configuration of `revgate serve` --------------------------------------------------------------------------------
 # All values except extraArgs become the configuration file, which is stored in a ConfigMap. A change restarts the pods.
@@ -214,6 +217,8 @@ readinessProbe:
 terminationGracePeriodSeconds: 60
 updateStrategy:
   type: RollingUpdate
+# Parallel, or OrderedReady for a single member. Kubernetes does not allow changing it after the installation.
+podManagementPolicy: Parallel
 minReadySeconds: 0
 # Placement of the members on different nodes: preferred or required. affinity.podAntiAffinity takes precedence.
 separateNodes: preferred

@@ -1,4 +1,4 @@
-"""Renders the chart with Helm's engine, and runs its containers as processes."""
+"""Renders the chart with Helm, and runs its containers as processes."""
 
 import base64
 import json
@@ -9,16 +9,16 @@ import shutil
 import socket
 import ssl
 import subprocess
+import tempfile
 import time
 import urllib.error
 import urllib.request
 
-import helm_python as helm
 import yaml
 
 ROOT = pathlib.Path(__file__).parents[2]
 CHART = ROOT / "charts" / "revgate"
-GUIDE = ROOT / "docs" / "kubernetes.md"
+GUIDES = sorted((ROOT / "docs").glob("kubernetes*.md"))
 REVGATE = os.environ.get("REVGATE", str(ROOT / "target" / "release" / "revgate"))
 READY_SECONDS_MAX = 60
 STOP_SECONDS_MAX = 30
@@ -62,17 +62,32 @@ def merged(*all_values):
     return result
 
 
-def texts(*values):
-    """Renders the chart. Returns the text of each template by name."""
-    with helm.Chart.load(str(CHART)) as chart:
-        drawn = chart.render(merged(*values), name=RELEASE, namespace=NAMESPACE)
-    return {name.split("/", 2)[2]: text for name, text in drawn.items()}
+class HelmError(Exception):
+    """Helm failed. The argument is its output."""
 
 
-def objects(*values):
+def helm(*arguments, stdin=""):
+    """Runs Helm. Returns its standard output."""
+    done = subprocess.run(["helm", *arguments], input=stdin, capture_output=True, text=True, timeout=60)
+    if done.returncode != 0:
+        raise HelmError(done.stdout + done.stderr)
+    return done.stdout
+
+
+def objects(*values, chart=CHART):
     """Renders the chart. Returns all Kubernetes objects."""
-    drawn = texts(*values)
-    return [document for name, text in drawn.items() if name.endswith(".yaml") for document in yaml.safe_load_all(text) if document]
+    arguments = ["template", RELEASE, chart, "--namespace", NAMESPACE, "--values", "-"]
+    text = helm(*arguments, stdin=json.dumps(merged(*values)))
+    return [document for document in yaml.load_all(text, yaml.CSafeLoader) if document]
+
+
+def notes(*values):
+    """Renders NOTES.txt. `helm template` omits the notes, so a copy of the chart puts them into an object."""
+    with tempfile.TemporaryDirectory() as work:
+        chart = shutil.copytree(CHART, pathlib.Path(work) / "chart")
+        text = '{{ include (print .Template.BasePath "/NOTES.txt") . | toJson }}'
+        (chart / "templates" / "notes.yaml").write_text("kind: Notes\nmetadata:\n  name: notes\ntext: " + text)
+        return find(objects(*values, chart=chart), "Notes", "notes")["text"]
 
 
 def find(all_objects, kind, name=FULLNAME):
@@ -90,7 +105,7 @@ def error_of(*values):
     """Returns the error of Helm for invalid values, or None."""
     try:
         objects(*values)
-    except helm.HelmError as error:
+    except HelmError as error:
         return str(error)
     return None
 

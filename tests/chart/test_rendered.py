@@ -5,14 +5,13 @@ import json
 import re
 import shutil
 
-import helm_python as helm
 import kubernetes_validate
 import pytest
 import yaml
 
 from support import (
-    AUTH, BACKUP, CHART, FULLNAME, GUIDE, MANAGED_TLS, MONITORING, MUTUAL_TLS, NAMESPACE, ROOT, ROUTES, S3, SECRET_TLS, cluster,
-    containers, find, merged, objects, pods, check_with_promtool, error_of, settings, texts,
+    AUTH, BACKUP, CHART, FULLNAME, GUIDES, MANAGED_TLS, MONITORING, MUTUAL_TLS, NAMESPACE, ROOT, ROUTES, S3, SECRET_TLS, cluster,
+    containers, find, merged, objects, pods, check_with_promtool, error_of, settings, helm, notes,
 )
 
 # The oldest and the newest supported version.
@@ -28,10 +27,10 @@ def render(replicas, tls, auth, monitoring):
 
 
 def test_lint_reports_nothing():
-    report = helm.lint(str(CHART), strict=True, kube_version="v1.37.0")
+    report = helm("lint", CHART, "--strict", "--kube-version", "v1.37.0")
     # The chart has no icon.
-    messages = [message for message in report["messages"] if "icon is recommended" not in str(message)]
-    assert messages == [] and report["errors"] == []
+    messages = [line for line in report.splitlines() if line.startswith("[") and "icon is recommended" not in line]
+    assert messages == [] and "1 chart(s) linted, 0 chart(s) failed" in report
 
 
 @pytest.mark.parametrize("replicas, tls, auth, monitoring", MATRIX)
@@ -216,14 +215,16 @@ def test_contains_the_complete_dashboard():
 
 
 def test_a_package_contains_all_files(tmp_path):
-    package = helm.package(str(CHART), destination=str(tmp_path))
-    with helm.Chart.load(package) as chart:
-        rendered = chart.render(MONITORING, name="kv", namespace="prod")
-    assert rendered["revgate/templates/monitoring.yaml"] == texts(MONITORING)["monitoring.yaml"]
+    helm("package", CHART, "--destination", tmp_path)
+    (package,) = tmp_path.iterdir()
+    packaged, original = objects(MONITORING, chart=package), objects(MONITORING)
+    for kind, name in ("PrometheusRule", FULLNAME), ("ConfigMap", f"{FULLNAME}-dashboard"):
+        assert find(packaged, kind, name) == find(original, kind, name)
 
 
 def test_the_documented_helm_commands_are_valid():
-    commands = re.findall(r"^helm (?:install|upgrade) .*", GUIDE.read_text().replace("\\\n", ""), re.MULTILINE)
+    text = "".join(guide.read_text() for guide in GUIDES)
+    commands = re.findall(r"^helm (?:install|upgrade) .*", text.replace("\\\n", ""), re.MULTILINE)
     assert len(commands) > 5
     for command in commands:
         values = {}
@@ -244,4 +245,4 @@ def test_the_documented_helm_commands_are_valid():
     (SECRET_TLS, "--cacert ca.crt https://localhost:2379"),
 ])
 def test_the_notes_contain_commands_and_warnings(values, words):
-    assert words in texts(values)["NOTES.txt"]
+    assert words in notes(values)

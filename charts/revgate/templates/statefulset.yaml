@@ -10,8 +10,8 @@ metadata:
 spec:
   replicas: {{ .Values.replicaCount }}
   serviceName: {{ include "revgate.headlessName" . }}
-  # No member becomes ready without the others, so all pods must start together.
-  podManagementPolicy: Parallel
+  {{- /* The value is missing after helm upgrade --reuse-values from chart 0.2.0. */}}
+  podManagementPolicy: {{ .Values.podManagementPolicy | default "Parallel" }}
   minReadySeconds: {{ .Values.minReadySeconds }}
   updateStrategy:
     {{- toYaml .Values.updateStrategy | nindent 4 }}
