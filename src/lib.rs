@@ -54,3 +54,7 @@ pub mod server;
 pub mod service;
 pub mod wal;
 pub mod watch;
+
+/// The earlier name of [`api`].
+#[doc(no_inline)]
+pub use self::api as http;

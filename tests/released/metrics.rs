@@ -1,0 +1,55 @@
+//! Checks that released metrics remain, with their types and the names of their labels.
+
+use std::collections::BTreeSet;
+
+use revgate::metrics::Metrics;
+use serde_json::json;
+
+use crate::{
+    lists::assert_all_remain,
+    support::{ANSWER_MAX, Server, base64, wait_until},
+};
+
+/// Returns `NAME TYPE LABEL...` for each metric in Prometheus' text format.
+fn described(text: &str) -> Vec<String> {
+    let describe = |declaration: &str| {
+        let (name, kind) = declaration.split_once(' ').unwrap();
+        let sample_name = if kind == "histogram" { format!("{name}_count") } else { name.to_owned() };
+        let sample = text.lines().find(|line| line.split(['{', ' ']).next() == Some(&sample_name)).unwrap();
+        let names = sample.split('"').step_by(2).filter_map(|part| part.strip_suffix('=')?.rsplit(['{', ',']).next());
+        let labels: BTreeSet<&str> = names.collect();
+        [name, kind].into_iter().chain(labels).collect::<Vec<_>>().join(" ")
+    };
+    text.lines().filter_map(|line| line.strip_prefix("# TYPE ")).map(describe).collect()
+}
+
+/// Returns the metrics that appear only after an event in a cluster, such as a failed transfer of a snapshot.
+fn metrics_of_peers() -> Vec<String> {
+    let metrics = Metrics::new();
+    let Metrics { snapshots_sent, snapshots_failed, peer_received_bytes, peer_sent_bytes, peer_sent_failures, .. } =
+        &metrics;
+    for counters in [snapshots_sent, snapshots_failed, peer_received_bytes, peer_sent_bytes, peer_sent_failures] {
+        counters.with_label_values(&["1"]).inc();
+    }
+    metrics.active_peers.with_label_values(&["1", "2"]).set(1);
+    metrics.peer_round_trip_time.with_label_values(&["1"]).observe(0.001);
+    described(&String::from_utf8(metrics.render().unwrap()).unwrap())
+}
+
+#[test]
+fn metrics_remain() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path());
+    let mut client = server.client();
+    for path in ["/v3/kv/put", "/v3/kv/range"] {
+        client.call(path, &json!({"key": base64("key")}));
+    }
+    let watch = json!({"create_request": {"key": base64("key")}});
+    server.client().open_lines("/v3/watch", &watch.to_string()).next_json();
+    let text = wait_until("a metric for the ended watch", ANSWER_MAX, || {
+        Some(client.get("/metrics").unwrap().text()).filter(|text| text.contains("revgate_watch_disconnects_total{"))
+    });
+    let mut exported = described(&text);
+    exported.extend(metrics_of_peers().into_iter().filter(|metric| metric.starts_with("etcd_network_")));
+    assert_all_remain("metric", "etcd_server_id gauge invented", |metric| exported.iter().any(|own| own == metric));
+}
