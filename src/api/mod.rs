@@ -1,11 +1,11 @@
 //! The network API: etcd's RPCs as JSON over HTTP and WebSocket and over gRPC, and endpoints for operators.
 //!
-//! The .proto files define the RPCs and their HTTP paths. `build.rs` turns them into a table of RPCs, and [`router`]
+//! The .proto files define the RPCs and their HTTP paths. `build.rs` turns them into a table of RPCs, and `router`
 //! creates an axum route for each entry. To add an RPC, add it to a .proto file and write a service method with the
 //! same name.
 //!
-//! A request goes from [`server`] (connections, TLS, limits) through [`gateway`] (middleware) to a route, and from
-//! there to a service: by way of [`json`], [`websocket`] or [`grpc`]. Every request gets a response, and the memory
+//! A request goes from `server` (connections, TLS, limits) through `gateway` (middleware) to a route, and from
+//! there to a service: by way of `json`, `websocket` or `grpc`. Every request gets a response, and the memory
 //! that a client can occupy is limited.
 
 mod console;

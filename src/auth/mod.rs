@@ -5,7 +5,7 @@
 //! signed tokens contain all their data.
 //!
 //! `Debug` output never contains a password or its hash. Every change of users or roles increments the auth revision,
-//! so that older checks can be recognized as outdated. The size of the stored data is limited by [`limits`].
+//! so that older checks can be recognized as outdated. The size of the stored data is limited by `limits`.
 //!
 //! This module does not know which permissions a request needs; `apply` decides that.
 

@@ -56,14 +56,14 @@ pub enum CreateError {
     /// The start revision is negative.
     #[error("etcdserver: mvcc: required revision has been compacted")]
     NegativeRevision,
-    /// The watches of the stream would use more than [`STREAM_WATCHES_BYTES_MAX`].
+    /// The watches of the stream would use more than `STREAM_WATCHES_BYTES_MAX`.
     #[error(
         "etcdserver: too many watches on this stream: together they may take {} MiB, 1 KiB and the key for each; \
          cancel watches, or open another stream",
         STREAM_WATCHES_BYTES_MAX >> 20
     )]
     StreamFull,
-    /// The watches of all streams would use more than [`ALL_WATCHES_BYTES_MAX`].
+    /// The watches of all streams would use more than `ALL_WATCHES_BYTES_MAX`.
     #[error(
         "etcdserver: too many watches on this member: together they may take {} MiB, 1 KiB and the key for each; \
          cancel watches",
