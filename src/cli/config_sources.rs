@@ -230,7 +230,7 @@ fn subcommand<'a>(root: &'a Command, args: &[OsString]) -> (&'a Command, usize) 
 }
 
 /// Returns the matches of the selected subcommand.
-fn innermost(matches: &ArgMatches) -> &ArgMatches {
+pub(super) fn innermost(matches: &ArgMatches) -> &ArgMatches {
     matches.subcommand().map_or(matches, |(_, below)| innermost(below))
 }
 

@@ -13,6 +13,7 @@ mod client;
 mod config_print;
 mod config_sources;
 mod doctor;
+mod embedding;
 mod exec;
 mod flag_values;
 mod flags;
@@ -33,6 +34,7 @@ use std::{ffi::OsString, process::ExitCode};
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
+pub use self::embedding::InvalidFlags;
 use self::{
     config_print::ConfigCommand,
     config_sources::{MergedFlags, SourcesError},
@@ -128,6 +130,11 @@ pub fn run() -> ExitCode {
 /// Sets up logging, and validates the settings of a member.
 fn member_config(flags: &ServeFlags, merged: &MergedFlags) -> Result<Config, FlagError> {
     logging::init(flags.log_level, flags.log_format, &flags.log_outputs)?;
+    checked_config(flags, merged)
+}
+
+/// Logs the warnings about the settings of a member, and validates the settings.
+fn checked_config(flags: &ServeFlags, merged: &MergedFlags) -> Result<Config, FlagError> {
     merged.warnings.iter().for_each(|warning| tracing::warn!(%warning, "setting ignored or probably wrong"));
     let config = settings::config(flags)?;
     settings::check_existing(flags)?;

@@ -60,8 +60,29 @@ const WATCH_STREAM_BYTES_MAX: usize = 512 << 10;
 const CATCH_UP_REVISIONS_MAX: usize = 256;
 /// Maximum number of bytes that a watch reads per step while it catches up.
 const CATCH_UP_BYTES_MAX: usize = 64 << 10;
+/// Pause before [`Server::ready`] asks the cluster again.
+const READY_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A running member.
+///
+/// It installs no signal handler and no logger, and never exits the process. One process can run several members, each
+/// with its own data dir and addresses. [`Config::from_flags`] returns the settings.
+///
+/// ```
+/// use revgate::{config::Config, server::Server};
+///
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let dir = tempfile::tempdir()?;
+/// # let data_dir = dir.path().to_str().ok_or("path is not UTF-8")?;
+/// let config = Config::from_flags(["--data-dir", data_dir, "--listen-client-urls", "http://127.0.0.1:0"])?;
+/// let server = Server::start(config).await?;
+/// server.ready().await?;
+/// assert_ne!(server.addresses()[0].port(), 0);
+/// server.stop().await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct Server {
     http: HttpServer,
@@ -140,6 +161,25 @@ impl Server {
             engine,
             drain_timeout: config.drain_timeout,
         })
+    }
+
+    /// Waits until the cluster has a leader and this member has caught up with it. [`Server::start`] waits for that
+    /// only for a limited time. This call has no time limit: it waits for as long as the cluster lacks a quorum.
+    ///
+    /// # Errors
+    /// A fatal error has occurred, or this member was removed from its cluster.
+    pub async fn ready(&self) -> Result<(), ServerError> {
+        let caught_up = async {
+            while self.engine.consensus.ensure_linearizable().await.is_err() {
+                tokio::time::sleep(READY_RETRY_PAUSE).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            reason = self.failure() => Err(ConsensusError::Raft(reason).into()),
+            () = self.removed() => Err(ServerError::Removed { id: self.engine.state.members.local_id() }),
+            () = caught_up => Ok(()),
+        }
     }
 
     /// Returns the TCP addresses that clients connect to. A configured port 0 is replaced by the port that the system

@@ -1,0 +1,46 @@
+//! Settings from flags, for programs that run a member in their own process.
+
+use std::ffi::OsString;
+
+use clap::{CommandFactory as _, FromArgMatches as _};
+use thiserror::Error;
+
+use super::{Cli, checked_config, config_sources, flags::ServeFlags, help};
+use crate::config::Config;
+
+/// The reason why [`Config::from_flags`] failed. Its text names the flag, or the line of the configuration file.
+#[derive(Clone, Debug, Error)]
+#[error("{0}")]
+pub struct InvalidFlags(String);
+
+impl InvalidFlags {
+    fn new(error: impl ToString) -> InvalidFlags {
+        InvalidFlags(error.to_string().trim_start_matches("error: ").trim_end().to_owned())
+    }
+}
+
+impl Config {
+    /// Returns the settings for the flags of `revgate serve`, with the same defaults and checks. Pass them to
+    /// [`Server::start`](crate::server::Server::start).
+    ///
+    /// Reads the file of `--config-file`, but no environment variables. Prints nothing, and installs no logger:
+    /// `--log-format` and `--log-outputs` have no effect, and warnings go to the program's `tracing` subscriber.
+    ///
+    /// ```
+    /// use revgate::config::Config;
+    ///
+    /// let config = Config::from_flags(["--name", "a", "--listen-client-urls=http://127.0.0.1:0"])?;
+    /// assert_eq!(config.name, "a");
+    /// # Ok::<(), revgate::cli::InvalidFlags>(())
+    /// ```
+    ///
+    /// # Errors
+    /// A flag is unknown, a value or a combination is invalid, or the configuration file cannot be read.
+    pub fn from_flags(flags: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Config, InvalidFlags> {
+        let args = ["revgate".into(), "serve".into()].into_iter().chain(flags.into_iter().map(Into::into)).collect();
+        let merged = config_sources::read(&help::arranged(Cli::command()), args, []).map_err(InvalidFlags::new)?;
+        let flags =
+            ServeFlags::from_arg_matches(config_sources::innermost(&merged.matches)).map_err(InvalidFlags::new)?;
+        checked_config(&flags, &merged).map_err(|error| InvalidFlags(merged.error_text(&error)))
+    }
+}
