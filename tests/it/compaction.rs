@@ -4,7 +4,7 @@ use std::{path::Path, time::Duration};
 
 use serde_json::{Value, json};
 
-use crate::support::{Client, Server, base64, is_foreign, wait_until};
+use crate::support::{Client, Server, base64, is_omitted, wait_until};
 
 const KEYS: usize = 20;
 const REVISIONS: usize = 1_500;
@@ -63,7 +63,7 @@ fn never_killed(data_dir: &Path) -> (i64, Vec<i64>, (Vec<Value>, u64)) {
 #[test]
 #[ignore = "takes several seconds: .ci/run long_tests"]
 fn a_restart_finishes_an_interrupted_compaction() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -101,7 +101,7 @@ fn a_restart_finishes_an_interrupted_compaction() {
 
 #[test]
 fn compacts_history_older_than_the_retention_automatically() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();

@@ -4,11 +4,12 @@ use std::{fs, process::Command};
 
 use serde_json::{Value, json};
 
-use crate::support::{Server, is_foreign};
+use crate::support::{Server, is_omitted};
 
 /// Runs `revgate config print --json` with a file, environment variables and flags. Returns its exit code, standard
 /// output and standard error.
 fn print(path: &str, variables: &[(&str, &str)], flags: &[&str]) -> (Option<i32>, String, String) {
+    crate::support::watchdog::arm();
     let mut command = Command::new(env!("CARGO_BIN_EXE_revgate"));
     command.args(["config", "print", "--json", "--config-file", path]).args(flags).envs(variables.iter().copied());
     let done = command.output().expect("the binary");
@@ -65,7 +66,7 @@ fn reports_the_source_of_an_invalid_setting() {
 
 #[test]
 fn a_member_reads_its_configuration_file() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -79,7 +80,7 @@ fn a_member_reads_its_configuration_file() {
 
 #[test]
 fn a_command_line_of_etcd_starts_a_member_with_warnings() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();

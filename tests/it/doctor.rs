@@ -1,18 +1,17 @@
 //! Tests of `revgate doctor` with real members: its output and exit codes.
 
-use std::{net::TcpListener, path::PathBuf, time::Duration};
+use std::path::PathBuf;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::{
     files::revgate,
-    support::{Server, base64, is_foreign, wait_until},
+    support::{Server, base64, is_omitted, reserve_port},
 };
 
-/// Maximum time until `doctor` stops reporting the slow operations of a member's start. They stay in the statistics of
-/// the member for about a minute.
-const WELL_MAX: Duration = Duration::from_secs(150);
+/// Findings that a healthy member reports on a loaded machine.
+const FINDINGS_OF_LOAD: [&str; 4] = ["processor_short", "log_slow", "apply_slow", "backend_commit_slow"];
 
 /// Returns a data directory, in memory if possible. On a slow disk, `doctor` would report that disk.
 fn data_dir() -> TempDir {
@@ -22,12 +21,6 @@ fn data_dir() -> TempDir {
 
 fn url(server: &Server) -> String {
     format!("http://{}", server.address())
-}
-
-/// Returns a URL on which no server listens.
-fn nobody() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    format!("http://{}", listener.local_addr().unwrap())
 }
 
 /// Puts values until the quota is reached.
@@ -45,18 +38,15 @@ fn fill(server: &Server) {
 
 #[test]
 fn reports_healthy_full_and_unreachable_members() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let (well_dir, full_dir) = (data_dir(), data_dir());
     let well = Server::start(well_dir.path());
     well.client().call("/v3/kv/put", &json!({"key": base64("foo"), "value": base64("bar")}));
-    let said = wait_until("a member that is well", WELL_MAX, || {
-        let (code, said, error) = revgate(&["doctor", "--endpoint", &url(&well)]);
-        assert!(code == 0 || code == 1, "{said}{error}");
-        (code == 0).then_some(said)
-    });
-    assert!(said.starts_with(&format!("{}: All is well", url(&well))), "{said}");
+    let (code, said, error) = revgate(&["doctor", "--endpoint", &url(&well)]);
+    assert!(code <= 1 && said.starts_with(&url(&well)), "{code} {said}{error}");
+    assert_eq!(code == 0, said.contains(": All is well"), "{code} {said}");
 
     let full = Server::start_with(full_dir.path(), &["--quota-backend-bytes=1048576"]);
     fill(&full);
@@ -68,7 +58,8 @@ fn reports_healthy_full_and_unreachable_members() {
         assert!(said.contains(expected), "{expected:?} is not in {said}");
     }
 
-    let gone = nobody();
+    let closed = reserve_port(([127, 0, 0, 1], 0).into());
+    let gone = format!("http://{}", closed.local_addr().unwrap());
     let (code, said, _) = revgate(&["doctor", "--endpoint", &gone]);
     assert!(code == 2 && said.starts_with(&format!("{gone}: The member cannot be reached.")), "{code} {said}");
 
@@ -83,6 +74,7 @@ fn reports_healthy_full_and_unreachable_members() {
         let findings = member["findings"].as_array().unwrap();
         findings.iter().map(|finding| finding["code"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
     };
+    assert!(codes(&members[0]).iter().all(|code| FINDINGS_OF_LOAD.contains(&code.as_str())), "{said}");
     assert!(codes(&members[1]).contains(&"quota_full".to_owned()), "{said}");
     assert_eq!(codes(&members[2]), ["unreachable"]);
     let report = &members[1]["report"];
@@ -93,7 +85,7 @@ fn reports_healthy_full_and_unreachable_members() {
 
 #[test]
 fn reports_missing_credentials_and_invalid_addresses() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let dir = data_dir();

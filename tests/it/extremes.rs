@@ -8,7 +8,7 @@ use std::{
 
 use serde_json::json;
 
-use crate::support::{ANSWER_MAX, Server, base64, is_foreign, with_base64};
+use crate::support::{ANSWER_MAX, Server, base64, is_omitted, with_base64};
 
 /// Limits of the integer types in the schema, and the numbers next to them.
 const EXTREMES: [&str; 13] = [
@@ -83,7 +83,7 @@ fn assert_works(server: &Server) {
 
 #[test]
 fn answers_requests_with_extreme_numbers() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let data = tempfile::tempdir().unwrap();
@@ -105,7 +105,7 @@ fn answers_requests_with_extreme_numbers() {
 
 #[test]
 fn watches_with_extreme_numbers_are_answered() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let data = tempfile::tempdir().unwrap();
@@ -131,7 +131,7 @@ fn watches_with_extreme_numbers_are_answered() {
 
 #[test]
 fn headers_with_extreme_numbers_are_answered() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let data = tempfile::tempdir().unwrap();
@@ -158,7 +158,7 @@ fn headers_with_extreme_numbers_are_answered() {
 
 #[test]
 fn a_member_works_with_the_largest_values_of_its_flags() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     /// 570 years, almost the maximum of a duration.

@@ -9,10 +9,11 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::support::{Server, base64, is_foreign};
+use crate::support::{Server, base64, is_omitted};
 
 /// Runs a command. Returns its exit code, standard output and standard error.
 pub(crate) fn revgate(args: &[&str]) -> (i32, String, String) {
+    crate::support::watchdog::arm();
     let Output { status, stdout, stderr } = Command::new(env!("CARGO_BIN_EXE_revgate")).args(args).output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     (status.code().expect("a code, not a signal"), text(stdout), text(stderr))
@@ -36,7 +37,7 @@ fn member(dir: &Path) -> (Server, String) {
 
 #[test]
 fn saves_inspects_restores_and_serves_a_snapshot() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -76,7 +77,7 @@ fn saves_inspects_restores_and_serves_a_snapshot() {
 
 #[test]
 fn check_has_exit_codes_for_intact_damaged_and_missing_files() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -111,7 +112,7 @@ fn check_has_exit_codes_for_intact_damaged_and_missing_files() {
 
 #[test]
 fn a_failed_save_leaves_no_file() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();

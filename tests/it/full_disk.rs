@@ -14,7 +14,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::support::{Client, Server, base64, is_foreign, wait_until};
+use crate::support::{Client, Server, base64, is_omitted, wait_until};
 
 const VALUE_BYTES: usize = 10_000;
 /// Flag for small log segments, which fit on a small disk.
@@ -131,7 +131,7 @@ impl Member {
 
 #[test]
 fn a_file_size_limit_counts_as_a_full_disk() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();

@@ -10,7 +10,7 @@ use std::{
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::support::{ANSWER_MAX, Client, Server, base64, is_foreign, refusal, wait_until};
+use crate::support::{ANSWER_MAX, Client, Server, base64, is_foreign, is_omitted, refusal, wait_until};
 
 const LOCK: &str = "/v3/lock/lock";
 const UNLOCK: &str = "/v3/lock/unlock";
@@ -289,7 +289,7 @@ fn a_disconnected_waiter_leaves_no_key() {
 
 #[test]
 fn a_waiting_client_gets_an_error_when_its_lease_ends() {
-    if is_foreign() {
+    if is_omitted() {
         // etcd responds only when the client would have got the lock, and elects a candidate whose key is gone.
         return;
     }
@@ -308,7 +308,7 @@ fn a_waiting_client_gets_an_error_when_its_lease_ends() {
 
 #[test]
 fn waiting_clients_do_not_delay_shutdown() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let data = tempfile::tempdir().unwrap();
@@ -336,7 +336,7 @@ fn waiting_clients_do_not_delay_shutdown() {
 #[test]
 fn an_observation_over_a_socket() {
     use tokio_tungstenite::tungstenite::{self, Message};
-    if is_foreign() {
+    if is_omitted() {
         // etcd processes the first request of a WebSocket only after the last one has arrived.
         return;
     }

@@ -11,7 +11,7 @@ use std::{
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::{self, Message};
 
-use crate::support::{Client, Server, base64, is_foreign};
+use crate::support::{Client, Server, base64, is_omitted};
 
 /// Secrets that must never be logged, except for the beginning of the key, `KEY_TOLD`.
 const KEY: &str = "kkkkkkkkkkkkkkkk-key-that-is-secret";
@@ -135,7 +135,7 @@ fn documented_paths() -> BTreeSet<String> {
 
 #[test]
 fn logs_each_slow_request_once_and_no_secrets() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -220,7 +220,7 @@ fn logs_each_slow_request_once_and_no_secrets() {
 
 #[test]
 fn lines_of_slow_requests_contain_sizes_times_and_revisions() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -269,7 +269,7 @@ fn lines_of_slow_requests_contain_sizes_times_and_revisions() {
 
 #[test]
 fn does_not_log_fast_requests() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();

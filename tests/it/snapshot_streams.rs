@@ -9,11 +9,12 @@ use std::{
 
 use serde_json::json;
 
-use crate::support::{Server, base64, is_foreign};
+use crate::support::{Server, base64, is_omitted};
 
 /// Runs a command in `dir`, which is also its temporary directory. Its standard input is the file `input`.
 fn run(dir: &Path, line: &str, input: Option<&str>) -> (i32, Vec<u8>, String) {
     let stdin = input.map_or_else(Stdio::null, |name| fs::File::open(dir.join(name)).unwrap().into());
+    crate::support::watchdog::arm();
     let mut command = Command::new(env!("CARGO_BIN_EXE_revgate"));
     command.args(line.split(' ')).current_dir(dir).env("TMPDIR", dir).stdin(stdin);
     let Output { status, stdout, stderr } = command.output().unwrap();
@@ -28,7 +29,7 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
 
 #[test]
 fn compressed_and_piped_snapshots_equal_plain_ones() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let temporary = tempfile::tempdir().unwrap();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::support::{Client, Server, base64, is_foreign, wait_until};
+use crate::support::{Client, Server, base64, is_omitted, wait_until};
 
 const QUOTA_BYTES: u64 = 4 << 20;
 const QUOTA: &str = "--quota-backend-bytes=4194304";
@@ -63,7 +63,7 @@ fn wait_cleared(client: &mut Client) {
 #[test]
 #[ignore = "takes several seconds: .ci/run long_tests"]
 fn a_full_member_recovers_with_only_deletes_and_compactions() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -118,7 +118,7 @@ fn a_full_member_recovers_with_only_deletes_and_compactions() {
 
 #[test]
 fn an_alarm_stays_until_a_client_disarms_it_if_so_configured() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -146,7 +146,7 @@ fn an_alarm_stays_until_a_client_disarms_it_if_so_configured() {
 
 #[test]
 fn disarms_its_own_alarm_after_a_restart_but_not_that_of_a_client() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();

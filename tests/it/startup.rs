@@ -10,7 +10,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::support::{ANSWER_MAX, Client, Server, base64, is_foreign, wait_until};
+use crate::support::{ANSWER_MAX, Client, Server, base64, is_omitted, wait_until};
 
 /// Returns the key `key-<number>` in base64.
 fn key(number: usize) -> String {
@@ -49,7 +49,7 @@ fn records_end(bytes: &[u8]) -> usize {
 
 #[test]
 fn startup_output_contains_the_address_and_the_data_directory() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let data = tempfile::tempdir().unwrap();
@@ -63,7 +63,7 @@ fn startup_output_contains_the_address_and_the_data_directory() {
 
 #[test]
 fn second_process_is_refused() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let data = tempfile::tempdir().unwrap();
@@ -78,7 +78,7 @@ fn second_process_is_refused() {
 
 #[test]
 fn an_address_in_use_is_refused_and_named() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let first = tempfile::tempdir().unwrap();
@@ -92,7 +92,7 @@ fn an_address_in_use_is_refused_and_named() {
 
 #[test]
 fn removes_an_incomplete_record_at_the_end_of_the_log() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let data = tempfile::tempdir().unwrap();
@@ -122,7 +122,7 @@ fn removes_an_incomplete_record_at_the_end_of_the_log() {
 
 #[test]
 fn damage_in_the_middle_of_the_log_is_refused() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let data = tempfile::tempdir().unwrap();
@@ -149,7 +149,7 @@ fn damage_in_the_middle_of_the_log_is_refused() {
 
 #[test]
 fn file_without_a_valid_meta_page_is_refused() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let data = tempfile::tempdir().unwrap();
@@ -177,7 +177,7 @@ fn file_without_a_valid_meta_page_is_refused() {
 
 #[test]
 fn starts_with_one_damaged_meta_page() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let data = tempfile::tempdir().unwrap();
@@ -203,7 +203,7 @@ fn starts_with_one_damaged_meta_page() {
 
 #[test]
 fn sigterm_ends_streams_cleanly_keeps_everything_and_exits_0() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let data = tempfile::tempdir().unwrap();
@@ -244,7 +244,7 @@ fn free_list_page(data_dir: &Path) -> Option<u64> {
 
 #[test]
 fn a_clean_stop_writes_the_list_of_free_pages() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let data = tempfile::tempdir().unwrap();

@@ -5,12 +5,13 @@ use std::{fs, path::Path, process::Command};
 use serde_json::json;
 
 use crate::{
-    support::{ANSWER_MAX, Server, is_foreign, wait_until},
+    support::{ANSWER_MAX, Server, is_omitted, wait_until},
     tls::{authority, sign, tls_address},
 };
 
 /// Runs a command in `dir`, with the file `roots` as the CAs of the system. Returns its output and its errors.
 fn run(dir: &Path, roots: &str, line: &str) -> String {
+    crate::support::watchdog::arm();
     let mut command = Command::new(env!("CARGO_BIN_EXE_revgate"));
     command.args(line.split_whitespace()).current_dir(dir).env("SSL_CERT_FILE", roots).env_remove("SSL_CERT_DIR");
     let output = command.output().unwrap();
@@ -25,7 +26,7 @@ fn save_as_on_windows(path: &Path) {
 
 #[test]
 fn tls_errors_name_the_file_and_the_cause() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let temporary = tempfile::tempdir().unwrap();

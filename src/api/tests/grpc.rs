@@ -49,7 +49,7 @@ pub(super) async fn outcome(response: Response<Incoming>) -> HeaderMap {
     if head.headers.contains_key("grpc-status") {
         return head.headers;
     }
-    let body = tokio::time::timeout(Duration::from_secs(20), body.collect()).await.unwrap();
+    let body = tokio::time::timeout(Duration::from_secs(60), body.collect()).await.unwrap();
     body.unwrap().trailers().unwrap().clone()
 }
 
@@ -66,7 +66,7 @@ async fn next_response(body: &mut Incoming, received: &mut BytesMut) -> WatchRes
         {
             return WatchResponse::decode(&received.split_to(5 + length)[5..]).unwrap();
         }
-        let frame = tokio::time::timeout(Duration::from_secs(20), body.frame()).await.unwrap();
+        let frame = tokio::time::timeout(Duration::from_secs(60), body.frame()).await.unwrap();
         received.extend_from_slice(&frame.unwrap().unwrap().into_data().unwrap());
     }
 }

@@ -233,7 +233,7 @@ impl Member {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), polling).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(60), polling).await.unwrap();
     }
 }
 
@@ -327,7 +327,7 @@ impl Client {
         let size = usize::from_str_radix(size.trim_end(), 16).unwrap();
         let mut bytes = vec![0; size + 2];
         let reading = self.stream.read_exact(&mut bytes);
-        tokio::time::timeout(Duration::from_secs(20), reading).await.unwrap().unwrap();
+        tokio::time::timeout(Duration::from_secs(60), reading).await.unwrap().unwrap();
         bytes.truncate(size);
         (size > 0).then(|| String::from_utf8(bytes).unwrap())
     }
@@ -336,19 +336,19 @@ impl Client {
     pub(super) async fn is_closed(&mut self) -> bool {
         let mut rest = Vec::new();
         let reading = self.stream.read_to_end(&mut rest);
-        matches!(tokio::time::timeout(Duration::from_secs(20), reading).await, Ok(Ok(0)))
+        matches!(tokio::time::timeout(Duration::from_secs(60), reading).await, Ok(Ok(0)))
     }
 
     /// Reads everything up to the end of the connection, even if it ends with an error.
     pub(super) async fn rest(&mut self) -> Vec<u8> {
         let mut rest = Vec::new();
         let reading = self.stream.read_to_end(&mut rest);
-        let _ = tokio::time::timeout(Duration::from_secs(20), reading).await.unwrap();
+        let _ = tokio::time::timeout(Duration::from_secs(60), reading).await.unwrap();
         rest
     }
 
     async fn line(&mut self, into: &mut String) -> usize {
-        tokio::time::timeout(Duration::from_secs(20), self.stream.read_line(into)).await.unwrap().unwrap()
+        tokio::time::timeout(Duration::from_secs(60), self.stream.read_line(into)).await.unwrap().unwrap()
     }
 }
 

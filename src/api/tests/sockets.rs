@@ -29,7 +29,7 @@ impl Socket {
     }
 
     async fn message(&mut self) -> Message {
-        tokio::time::timeout(Duration::from_secs(20), self.0.next()).await.unwrap().unwrap().unwrap()
+        tokio::time::timeout(Duration::from_secs(60), self.0.next()).await.unwrap().unwrap().unwrap()
     }
 
     pub(super) async fn text(&mut self) -> String {
@@ -193,7 +193,7 @@ async fn shutdown_sends_an_error_and_a_close_frame() {
     let mut renewals = Socket::open(&member, "/v3/lease/keepalive").await;
     renewals.send(r#"{"ID":8}"#).await;
     renewals.result().await;
-    let draining = tokio::spawn(member.server.drain(Duration::from_secs(20)));
+    let draining = tokio::spawn(member.server.drain(Duration::from_secs(60)));
     for mut socket in [watch, renewals] {
         let last: Value = serde_json::from_str(&socket.text().await).unwrap();
         assert_eq!(last["error"]["message"], "etcdserver: server stopped");

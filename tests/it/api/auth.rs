@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use serde_json::{Value, json};
 
 use super::Member;
-use crate::support::{Client, Server, base64, is_foreign, refusal, with_base64};
+use crate::support::{Client, Server, base64, is_foreign, is_omitted, refusal, with_base64};
 
 /// Returns the response to a request without a token. etcd returns status 400.
 fn no_token() -> (u16, u64, &'static str) {
@@ -314,7 +314,7 @@ fn ghsa_xg4h_6gfc_h4m8_a_watch_needs_permission_for_its_whole_range() {
 
 #[test]
 fn revoking_the_permission_cancels_a_watch() {
-    if is_foreign() {
+    if is_omitted() {
         return; // etcd keeps delivering events.
     }
     let mut m = Member::with_users(&CHEAP);
@@ -336,7 +336,7 @@ fn revoking_the_permission_cancels_a_watch() {
 /// The client creates a watch, cancels it, and creates another watch with the same id, all in one burst.
 #[test]
 fn revoking_the_permission_cancels_a_watch_that_reuses_an_id() {
-    if is_foreign() {
+    if is_omitted() {
         return; // etcd keeps delivering events.
     }
     let mut m = Member::with_users(&CHEAP);
@@ -355,7 +355,7 @@ fn revoking_the_permission_cancels_a_watch_that_reuses_an_id() {
 
 #[test]
 fn a_watch_ends_when_its_user_is_replaced_or_gets_another_password() {
-    if is_foreign() {
+    if is_omitted() {
         return; // etcd keeps delivering events.
     }
     let mut m = Member::with_users(&CHEAP);
@@ -404,7 +404,7 @@ fn a_signed_token_is_outdated_after_a_role_change() {
 
 #[test]
 fn rejects_invalid_token_keys_at_startup() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let data = tempfile::tempdir().unwrap();
@@ -450,7 +450,7 @@ fn users_and_roles_survive_a_restart() {
 #[test]
 fn an_operator_can_log_in_and_disarm_every_alarm_after_a_restart() {
     // etcd refuses logins while this alarm is active.
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let data = tempfile::tempdir().unwrap();
@@ -483,7 +483,7 @@ fn an_operator_can_log_in_and_disarm_every_alarm_after_a_restart() {
 
 #[test]
 fn an_operator_can_log_in_while_the_disk_is_full() {
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let mut m = Member::with_users(&["--bcrypt-cost", "4", "--wal-segment-bytes=1048576"]);
@@ -502,7 +502,7 @@ fn an_operator_can_log_in_while_the_disk_is_full() {
 fn failed_logins_take_the_same_work_for_every_user_and_password() {
     const LOGINS: usize = 4;
 
-    if is_foreign() {
+    if is_omitted() {
         return;
     }
     let data = tempfile::tempdir().unwrap();

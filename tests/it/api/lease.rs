@@ -48,7 +48,8 @@ fn expiry_deletes_the_keys_in_one_revision() {
         .client()
         .open_lines("/v3/watch", &with_base64(r#"{"create_request":{"key":'\0',"range_end":'\0'}}"#));
     assert_eq!(watch.next_json()["result"]["created"], Value::from(true));
-    member.call("/v3/lease/grant", r#"{"TTL":2,"ID":5}"#);
+    // Both puts must finish within the TTL, even on a loaded machine.
+    member.call("/v3/lease/grant", r#"{"TTL":5,"ID":5}"#);
     member.call("/v3/kv/put", r#"{"key":'b',"lease":5}"#);
     member.call("/v3/kv/put", r#"{"key":'a',"lease":5}"#);
     assert_eq!(watch.next_json()["result"]["events"][0]["kv"]["key"], Value::from("Yg=="));

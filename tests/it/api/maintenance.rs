@@ -7,7 +7,7 @@ use base64_simd::STANDARD;
 use serde_json::{Value, json};
 
 use super::Member;
-use crate::support::{Server, base64, is_foreign, refusal};
+use crate::support::{Server, base64, is_omitted, refusal};
 
 const HASH_KV: &str = "/v3/maintenance/hashkv";
 const DOWNGRADE: &str = "/v3/maintenance/downgrade";
@@ -127,7 +127,7 @@ fn a_learner_can_be_added_changed_and_removed() {
 
 #[test]
 fn members_and_downgrades_survive_a_restart() {
-    if is_foreign() {
+    if is_omitted() {
         // After a change of its peer URLs, etcd does not start again without the other members.
         return;
     }

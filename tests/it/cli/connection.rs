@@ -29,7 +29,7 @@ fn error(output: &Output) -> String {
 
 #[test]
 fn an_error_names_the_limit_and_its_flag() {
-    if crate::support::is_foreign() {
+    if crate::support::is_omitted() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();

@@ -277,6 +277,7 @@ fn a_waiting_client_queues_again_after_its_lease_has_expired() {
 
 /// Starts a member at the address of an earlier one.
 pub(super) fn restart(data_dir: &Path, address: &str) -> Server {
+    let _port = crate::support::reserve_port(address.trim_start_matches("http://").parse().unwrap());
     Server::start_with(data_dir, &["--listen-client-urls", address])
 }
 

@@ -17,6 +17,7 @@ pub(super) struct Mock {
 impl Mock {
     /// Starts a member. Each response is a status and a body.
     pub(super) fn start(responses: Vec<(u16, String)>) -> Mock {
+        crate::support::watchdog::arm();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let answer = move |(status, body): (u16, String)| {

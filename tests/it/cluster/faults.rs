@@ -60,6 +60,7 @@ fn survive_faults(size: usize) {
     let (mut cluster, disks) = with_own_disks(size);
     let (load, started, mut counts) = (Load::start(&cluster), Instant::now(), BTreeMap::new());
     while started.elapsed().as_secs() < seconds {
+        crate::support::watchdog::arm();
         // A long run must also check many operations.
         load.wait_for((seconds * 5).clamp(1_000, 3_000));
         let leader = cluster.leader();

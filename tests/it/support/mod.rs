@@ -2,10 +2,16 @@
 
 mod client;
 mod server;
+#[path = "../../../src/clock/watchdog.rs"]
+pub(crate) mod watchdog;
+
+use std::net::SocketAddr;
+
+use tokio::net::TcpSocket;
 
 pub(crate) use self::{
     client::{Client, Lines, Response},
-    server::{ANSWER_MAX, Limits, Server, is_foreign, refusal, wait_until},
+    server::{ANSWER_MAX, Limits, Server, is_foreign, is_omitted, refusal, wait_until},
 };
 
 /// Encodes bytes as base64, as JSON requests need it for keys and values.
@@ -22,4 +28,13 @@ pub(crate) fn with_base64(json: &str) -> String {
         text.push_str(&format!("\"{}\"{after}", base64(quoted.replace("\\0", "\0"))));
     }
     text
+}
+
+/// Binds a port without listening on it. Until the socket is dropped, connections are refused and the system gives the
+/// port to no other test, but a server can still listen on it.
+pub(crate) fn reserve_port(address: SocketAddr) -> TcpSocket {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(address).unwrap();
+    socket
 }

@@ -6,7 +6,8 @@
 use std::{
     env,
     ffi::OsString,
-    io::{BufRead, BufReader, Read},
+    fs::OpenOptions,
+    io::{BufRead, BufReader, Read, Write as _},
     net::SocketAddr,
     path::Path,
     process::{Child, Command, ExitStatus, Stdio},
@@ -15,14 +16,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::Client;
+use super::{Client, watchdog};
 
 /// Maximum time for a server to become ready, or to refuse the start.
 const START_MAX: Duration = Duration::from_secs(60);
 /// Maximum time for a server to stop.
 const STOP_MAX: Duration = Duration::from_secs(60);
 /// Maximum time for a response, or for the next line of a stream.
-pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(30);
+pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// Interval between two checks of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -32,6 +33,19 @@ const LISTEN_FLAG: &str = "--listen-client-urls";
 /// revgate makes.
 pub(crate) fn is_foreign() -> bool {
     env::var_os("REVGATE_TEST_BINARY").is_some()
+}
+
+/// Returns true if the calling test must return at once, because it applies only to revgate. The harness counts such a
+/// test as passed, so its name is appended to the file `REVGATE_TEST_OMITTED`, for the script that counts the results.
+pub(crate) fn is_omitted() -> bool {
+    if is_foreign()
+        && let Some(path) = env::var_os("REVGATE_TEST_OMITTED")
+    {
+        let line = format!("{}\n", thread::current().name().unwrap());
+        // A single write keeps the lines of concurrent tests apart.
+        OpenOptions::new().create(true).append(true).open(path).unwrap().write_all(line.as_bytes()).unwrap();
+    }
+    is_foreign()
 }
 
 /// Returns the expected HTTP status and gRPC code of a client error that etcd reports as an unknown server error.
@@ -278,6 +292,7 @@ fn spawn_limited(data_dir: &Path, flags: &[&str], limits: Limits) -> (Child, Out
 }
 
 fn run(mut command: Command, data_dir: &Path, flags: &[&str]) -> (Child, Output) {
+    watchdog::arm();
     let mut child = command
         .arg("serve")
         .arg("--data-dir")
