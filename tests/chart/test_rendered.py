@@ -1,5 +1,6 @@
 """Tests the objects that the chart renders, for combinations of members, TLS, authentication and monitoring."""
 
+import functools
 import itertools
 import json
 import re
@@ -26,6 +27,12 @@ def render(replicas, tls, auth, monitoring):
     return objects(cluster(replicas), TLS[tls], AUTH if auth else {}, merged(MONITORING, BACKUP) if monitoring else {})
 
 
+@functools.cache
+def validate(text, version):
+    """Validates an object once. Validation is slow, and most objects are equal in many combinations."""
+    kubernetes_validate.validate(json.loads(text), version, strict=True)
+
+
 def test_lint_reports_nothing():
     report = helm("lint", CHART, "--strict", "--kube-version", "v1.37.0")
     # The chart has no icon.
@@ -39,7 +46,7 @@ def test_objects_match_the_schemas(replicas, tls, auth, monitoring):
     for each in rendered:
         if each["kind"] not in FOREIGN:
             for version in KUBERNETES:
-                kubernetes_validate.validate(each, version, strict=True)
+                validate(json.dumps(each), version)
     names = [(each["kind"], each["metadata"].get("namespace"), each["metadata"]["name"]) for each in rendered]
     assert len(set(names)) == len(names)
     assert all(len(name) <= 63 for _, _, name in names)
