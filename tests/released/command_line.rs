@@ -107,9 +107,11 @@ fn settings_come_from_the_environment_and_the_file() {
 
     let variables = settings.iter().map(|setting| (variable(setting), value(setting)));
     let output = config_print().current_dir(&dir).envs(variables).output().unwrap();
+    assert!(!output.stdout.is_empty(), "{output:?}");
     assert_all_remain("setting", "invented", |setting| source(&output, setting) == variable(setting));
 
     let output = config_print().current_dir(&dir).arg("--config-file=1").output().unwrap();
+    assert!(!output.stdout.is_empty(), "{output:?}");
     assert_all_remain("setting", "invented", |name| name == "config-file" || source(&output, name).starts_with("1:"));
 
     let output = config_print().env("OTEL_EXPORTER_OTLP_ENDPOINT", "1").output().unwrap();
