@@ -8,8 +8,8 @@ COPY . .
 # A static binary: the image needs nothing else. Naming the target keeps the flag away from build scripts and macros.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
     host=$(rustc -vV | sed -n 's/^host: //p') && \
-    RUSTFLAGS='-C target-feature=+crt-static' cargo build --release --locked --bin revgate --target "$host" && \
-    install -D "${CARGO_TARGET_DIR:-target}/$host/release/revgate" /out/bin/revgate && mkdir -m 0700 /out/data
+    RUSTFLAGS='-C target-feature=+crt-static' cargo build --profile dist --locked --bin revgate --target "$host" && \
+    install -D "${CARGO_TARGET_DIR:-target}/$host/dist/revgate" /out/bin/revgate && mkdir -m 0700 /out/data
 
 FROM scratch
 COPY --from=build /out/bin/revgate /usr/local/bin/revgate

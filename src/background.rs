@@ -13,6 +13,10 @@ use std::{
     thread::{self, JoinHandle},
 };
 
+// Names of an earlier release.
+#[doc(hidden)]
+pub use self::BackgroundThread as Helper;
+
 /// Added to the nice value of a background thread. The scheduler then gives it about a tenth of the weight of the other
 /// threads.
 const NICENESS_STEPS: i32 = 10;

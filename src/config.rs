@@ -5,6 +5,10 @@
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
+// Names of an earlier release.
+#[doc(hidden)]
+pub use self::SlowRequestLog as RequestLog;
+
 /// Automatic compaction of the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {

@@ -2,7 +2,7 @@
 //!
 //! `build.rs` implements both traits for every message of the .proto files that has no implementation here.
 
-use prost_reflect::prost::Message;
+use prost::Message;
 
 use super::{request::writes, telemetry::record::CallRecord};
 use crate::{

@@ -52,6 +52,13 @@ use crate::{
     watch::Hub,
 };
 
+// Names of an earlier release.
+#[doc(hidden)]
+pub use self::{
+    ReplicatedState as State, authorize_lease_read as check_lease_read, authorize_lease_write as check_lease_write,
+    authorize_range as check_range, authorize_txn as check_txn,
+};
+
 /// Outcome of a command that was not refused. Headers contain only the revision; `service` fills in the rest.
 #[derive(Debug)]
 pub enum Applied {

@@ -45,6 +45,10 @@ use crate::{
     },
 };
 
+// Names of an earlier release.
+#[doc(hidden)]
+pub use self::KeyPermissions as Rights;
+
 /// Name of the administrator and of the administrator's role. Authentication can only be enabled if this user has this
 /// role.
 pub const ROOT: &str = "root";

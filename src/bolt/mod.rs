@@ -56,6 +56,10 @@ pub use read::{Bucket, ReadTx};
 pub use reclaim::{Reclaim, ReclaimLimits, ReclaimProgress, ReclaimStep};
 pub use write::WriteTx;
 
+// Names of an earlier release.
+#[doc(hidden)]
+pub use self::{CheckedPair as PlacedPair, DamagedRange as DamagedPlace};
+
 /// Longest key, in bytes. bbolt's limit.
 pub const KEY_BYTES_MAX: usize = 32_768;
 /// Longest value, in bytes. bbolt's limit.

@@ -24,7 +24,7 @@ impl Config {
     /// [`Server::start`](crate::server::Server::start).
     ///
     /// Reads the file of `--config-file`, but no environment variables. Prints nothing, and installs no logger:
-    /// `--log-format` and `--log-outputs` have no effect, and warnings go to the program's `tracing` subscriber.
+    /// warnings go to the program's `tracing` subscriber.
     ///
     /// ```
     /// use revgate::config::Config;
@@ -36,11 +36,18 @@ impl Config {
     ///
     /// # Errors
     /// A flag is unknown, a value or a combination is invalid, or the configuration file cannot be read.
+    /// `--log-format` and `--log-outputs` are refused, because they would have no effect.
     pub fn from_flags(flags: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Config, InvalidFlags> {
         let args = ["revgate".into(), "serve".into()].into_iter().chain(flags.into_iter().map(Into::into)).collect();
         let merged = config_sources::read(&help::arranged(Cli::command()), args, []).map_err(InvalidFlags::new)?;
         let flags =
             ServeFlags::from_arg_matches(config_sources::innermost(&merged.matches)).map_err(InvalidFlags::new)?;
+        if flags.log_format.is_some() || flags.log_outputs != "stderr" {
+            return Err(InvalidFlags::new(
+                "--log-format and --log-outputs have no effect inside a program: remove them, and configure the \
+                 program's tracing subscriber",
+            ));
+        }
         checked_config(&flags, &merged).map_err(|error| InvalidFlags(merged.error_text(&error)))
     }
 }

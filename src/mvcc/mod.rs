@@ -60,3 +60,9 @@ pub use restore::{Restored, misnamed_bucket, position as stored_position};
 pub use revision::{KeyRange, REVISION_BYTES, Revision, TOMBSTONE_BYTES, prefix_end};
 pub use store::Store;
 pub use write_txn::{DeleteOutcome, PutOutcome, WriteTxn};
+
+// Names of an earlier release.
+#[doc(hidden)]
+pub use self::{
+    FileSnapshot as PinnedFile, KeyChange as Record, ReclaimStatus as ReclaimProgress, SpaceUsage as Biggest,
+};

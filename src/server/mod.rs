@@ -46,6 +46,10 @@ use crate::{
 pub use self::error::{DamagedLog, ServerError};
 use self::{data_dir::DataDir, listen::SocketFile, peers::PeerPort, stored_state::StoredState};
 
+// Names of an earlier release.
+#[doc(hidden)]
+pub use self::process::run;
+
 /// Address space reserved for the data file if it has no quota, in bytes.
 const MAP_BYTES_UNLIMITED: u64 = 1 << 40;
 /// Minimum address space reserved for the data file, in bytes. The file may exceed its quota, and the quota may be

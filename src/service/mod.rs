@@ -67,6 +67,13 @@ use tokio_util::task::TaskTracker;
 use self::{core::Core, membership::Membership, waiters::Waiters};
 use crate::{apply::ReplicatedState, config::Config, consensus::Consensus, metrics::Metrics};
 
+// Names of an earlier release.
+#[doc(hidden)]
+pub use self::{
+    BackgroundTasks as Tasks, PageTokenEncoder as NextPage, RangeRead as RangeAnswer, StorageUsage as Room,
+    format_bytes as size, format_duration as short,
+};
+
 /// If the client of a watch stream requires a leader, the stream ends after this many election timeouts without one.
 const LEADERLESS_ELECTION_TIMEOUTS_MAX: u32 = 3;
 

@@ -38,3 +38,7 @@ pub use self::{
     reserve::Reserve,
     writer::Options,
 };
+
+// Names of an earlier release.
+#[doc(hidden)]
+pub use self::{LogEntry as Entry, LogRecord as Record, OnDurable as Done, Reserve as Room, WriteTimes as Written};

@@ -83,6 +83,8 @@ fn invalid_flags_are_returned_as_errors() {
         (&["--help"], "--data-dir"),
         (&["--drain-timeout", "soon"], "--drain-timeout"),
         (&["--election-timeout=5"], "--election-timeout: 5 is less than"),
+        (&["--log-format=json"], "tracing subscriber"),
+        (&["--log-outputs=stdout"], "tracing subscriber"),
         (&["--data-dir", data_dir, "--initial-cluster-state=existing"], "there is no data"),
         (&["--config-file", file], "config.yaml line 1: 0 is not between"),
     ] {

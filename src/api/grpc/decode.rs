@@ -4,7 +4,7 @@
 //! therefore counted before it is decoded.
 
 use bytes::Bytes;
-use prost_reflect::prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 use crate::{api::messages::Request, error::ApiError};
 

@@ -14,7 +14,7 @@ use hyper::{
     HeaderMap,
     header::{CONTENT_TYPE, HeaderName, HeaderValue},
 };
-use prost_reflect::prost::Message;
+use prost::Message;
 
 use super::{
     call::{GRPC_CONTENT_TYPE, status, stream_status},

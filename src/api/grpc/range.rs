@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use http_body::Frame;
 use hyper::{HeaderMap, StatusCode};
-use prost_reflect::prost::encode_length_delimiter;
+use prost::encode_length_delimiter;
 
 use super::{
     call::{fail, fail_stream, read_metadata},

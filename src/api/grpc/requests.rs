@@ -6,7 +6,7 @@
 use axum::body::Body;
 use bytes::{Buf as _, Bytes};
 use http_body_util::BodyExt as _;
-use prost_reflect::prost::Message;
+use prost::Message;
 use tonic::{Code, Status};
 
 use super::{compression::Compression, message::PREFIX_BYTES};

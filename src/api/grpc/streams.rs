@@ -6,7 +6,7 @@ use axum::{extract::Request as HttpRequest, response::Response as HttpResponse};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use hyper::StatusCode;
-use prost_reflect::prost::Message;
+use prost::Message;
 
 use super::{
     call::{fail_stream, read_metadata},

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use base64_simd::STANDARD;
-use prost_reflect::prost::{Message, encode_length_delimiter, length_delimiter_len};
+use prost::{Message, encode_length_delimiter, length_delimiter_len};
 
 use crate::{
     api::json::{mapping::Value as _, write::Object},

@@ -46,15 +46,14 @@ pub(super) const TOP_LAYER_IMPORTS: [(&str, &str); 3] = [("main", "cli"), ("main
 pub(super) const ASYNC_LAYER_MIN: u32 = 6;
 
 /// Libraries, and the paths relative to `src` where each may be used. A path that ends in `/` is a whole directory.
-pub(super) const LIBRARIES: [(&str, &[&str]); 15] = [
+pub(super) const LIBRARIES: [(&str, &[&str]); 14] = [
     ("openraft", &["consensus/"]),
     ("axum", &["api/"]),
     ("tonic", &["api/grpc/", "api/peer/"]),
     ("tonic_prost", &["api/grpc/", "api/peer/"]),
     ("tokio_tungstenite", &["api/websocket/"]),
     ("memmap2", &["bolt/map.rs"]),
-    ("prost", &["proto/"]),
-    ("prost_reflect", &["proto/", "api/"]),
+    ("prost", &["proto/", "api/"]),
     (
         "tokio_rustls",
         &["api/server/tls.rs", "api/server/client_tls.rs", "api/server/pem.rs", "api/server/tls_failure.rs"],

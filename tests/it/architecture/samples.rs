@@ -112,8 +112,7 @@ fn library_outside_its_module_is_found() {
         ("service/mod.rs", "openraft::Raft", "consensus/"),
         ("service/mod.rs", "tokio_tungstenite::WebSocketStream", "api/websocket/"),
         ("bolt/mod.rs", "memmap2::Mmap", "bolt/map.rs"),
-        ("service/mod.rs", "prost::Name", "proto/"),
-        ("service/mod.rs", "prost_reflect::DynamicMessage", "proto/, api/"),
+        ("service/mod.rs", "prost::Name", "proto/, api/"),
     ];
     for (file, path, place) in cases {
         let text = format!("//! Module.\nuse {path};\n");
