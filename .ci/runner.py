@@ -2,7 +2,7 @@
 
 variables:
   REVGATE_ALLOW_SKIPS=1    lets suites skip what cannot run here, instead of failing
-  REVGATE_CI_JOBS=N        runs N suites at a time (2)
+  REVGATE_CI_JOBS=N        runs N suites with servers at a time (1); their time limits may then be too short
   REVGATE_CI_SECONDS=N     limits the time of each suite (1500; a day for slow suites and those that are named)
 """
 
@@ -22,6 +22,8 @@ ROOT = Path(__file__).resolve().parent.parent
 SUITES = ROOT / ".ci/suites"
 LOGS = ROOT / "target/ci/logs"
 RELEASE = "release"
+# Builds and linters leave processors idle, so they run side by side.
+SOURCE_JOBS = 2
 SUITE_SECONDS_MAX = 1500
 # A suite that is selected by its name may run for hours, for example with many seeds.
 NAMED_SUITE_SECONDS_MAX = 86_400
@@ -86,8 +88,8 @@ class Runner:
         self.process_groups: set[int] = set()
 
     def run_all(self, suites: list[str], jobs: int) -> list[Result]:
-        """Runs suites, and prints each result. Shows the output at once if only one suite runs at a time."""
-        is_live = min(jobs, len(suites)) == 1
+        """Runs suites, and prints each result. Shows the output at once if there is only one suite."""
+        is_live = len(suites) == 1
         results = []
         with ThreadPoolExecutor(jobs) as pool:
             try:
@@ -154,11 +156,11 @@ def run_selection(names: list[str], groups: Groups) -> list[Result]:
         for suite in [RELEASE, *suites]
     }
     runner = Runner(limits, float("inf") if names else DEFAULT_RUN_SECONDS_MAX)
-    jobs = positive_variable("REVGATE_CI_JOBS", 2)
+    jobs = positive_variable("REVGATE_CI_JOBS", 1)
 
     first = [suite for suite in suites if suite in groups["quick"] + groups["static"]]
     later = [suite for suite in suites if suite not in [RELEASE, *first]]
-    results = runner.run_all([RELEASE] * (first != suites) + first, jobs)
+    results = runner.run_all([RELEASE] * (first != suites) + first, SOURCE_JOBS)
     if any(result.suite == RELEASE and result.failed for result in results):
         print("not run, because the release build failed:", *later)
         return results

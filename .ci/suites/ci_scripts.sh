@@ -2,7 +2,7 @@
 # Tests `.ci/run` and lib.sh with sample suites: a run must not pass without checking what it claims to check.
 source "$(dirname "$0")/../lib.sh"
 
-unset REVGATE_ALLOW_SKIPS REVGATE_CI_SECONDS
+unset REVGATE_CI_JOBS REVGATE_ALLOW_SKIPS REVGATE_CI_SECONDS
 readonly COPY="$WORK/repository"
 mkdir -p "$COPY/tests/interop/etcd" "$WORK/bin"
 cp -r .ci "$COPY"
@@ -28,14 +28,14 @@ with_short_limit() { REVGATE_CI_SECONDS=5 "$@"; }
 
 every_suite_has_a_group() {
     diff <(find .ci/suites -type f -name '*.sh' ! -name release.sh -printf '%f\n' | sed 's/\.sh$//' | sort) \
-        <(.ci/run --list | sed -nE 's/^(default|slow): //p' | tr ' ' '\n' | sort)
+        <(.ci/run --list | sed -nE 's/^(full|slow): //p' | tr ' ' '\n' | sort)
 }
 
 suite release 'check build true; finish'
 ln -s "$(type -P false)" "$WORK/bin/go"
 readonly RESULTS='echo test result: ok. 3 passed\; 0 failed'
 
-check "every suite is in the default run or among the slow suites" every_suite_has_a_group
+check "every suite is in the full run or among the slow suites" every_suite_has_a_group
 check "results are added up" counts 1 "3 passed, 1 failed, 0 skipped" 'check a true; check b true; check c false; finish'
 check "a skip fails" counts 1 "1 passed, 1 failed, 0 skipped" 'skip missing'
 check "an allowed skip is counted" with_skips counts 0 "2 passed, 0 failed, 1 skipped" 'check a true; skipped b; finish'
