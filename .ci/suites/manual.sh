@@ -16,6 +16,7 @@ parses_as_javascript() { python3 tests/docs/block.py "$@" js | node --check -; }
 
 check "each check finds its fault" python3 tests/docs/test_checks.py
 check "all links are valid, and all pages are short and reachable" python3 tests/docs/links.py
+check "the README has the figures of the benchmarks" python3 tests/docs/figures.py
 check "all commands, flags, suites and values of the chart exist" python3 tests/docs/commands.py "$REVGATE"
 check "the commands that need only a server succeed" python3 tests/docs/execute.py "$REVGATE"
 
