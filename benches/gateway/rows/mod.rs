@@ -45,7 +45,7 @@ const MEASUREMENTS: [(&[Row], Measure); 12] = [
     (&[Row::Replays], |options, targets, _| watch::replays::run(options, targets)),
 ];
 
-/// Runs the requested measurements. Returns the figures of those that finished, and a message for each that failed.
+/// Runs the requested measurements. Returns the figures of finished rows, and a message for each failed row.
 pub(crate) fn run(options: &Options, targets: &[Target]) -> (Figures, Vec<String>) {
     let (mut all, mut failures) = (Figures::default(), Vec::new());
     for (rows, measure) in MEASUREMENTS.iter().filter(|(rows, _)| options.measures_any(rows)) {
