@@ -3,7 +3,13 @@
 //! The `cli` module reads them from flags, the environment and the configuration file. The defaults are in
 //! `cli/flags.rs` and `cli/settings.rs`. Settings that etcd has too use etcd's defaults.
 
+mod settings;
+mod tls_policy;
+
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
+
+pub use self::settings::Settings;
+pub(crate) use self::{settings::ExtendedConfig, tls_policy::*};
 
 // Names of an earlier release.
 #[doc(hidden)]
@@ -218,7 +224,7 @@ impl Default for Transport {
     }
 }
 
-/// All settings of a member.
+/// Settings of a member. [`Settings`] adds those that have no field here.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The member's name.

@@ -6,9 +6,9 @@ use clap::{CommandFactory as _, FromArgMatches as _};
 use thiserror::Error;
 
 use super::{Cli, checked_config, config_sources, flags::ServeFlags, help};
-use crate::config::Config;
+use crate::config::{Config, ExtendedConfig, Settings};
 
-/// The reason why [`Config::from_flags`] failed. Its text names the flag, or the line of the configuration file.
+/// The reason why [`Settings::from_flags`] failed. Its text names the flag, or the line of the configuration file.
 #[derive(Clone, Debug, Error)]
 #[error("{0}")]
 pub struct InvalidFlags(String);
@@ -19,7 +19,7 @@ impl InvalidFlags {
     }
 }
 
-impl Config {
+impl Settings {
     /// Returns the settings for the flags of `revgate serve`, with the same defaults and checks. Pass them to
     /// [`Server::start`](crate::server::Server::start).
     ///
@@ -27,17 +27,17 @@ impl Config {
     /// warnings go to the program's `tracing` subscriber.
     ///
     /// ```
-    /// use revgate::config::Config;
+    /// use revgate::config::Settings;
     ///
-    /// let config = Config::from_flags(["--name", "a", "--listen-client-urls=http://127.0.0.1:0"])?;
-    /// assert_eq!(config.name, "a");
+    /// let settings = Settings::from_flags(["--name", "a", "--listen-client-urls=http://127.0.0.1:0"])?;
+    /// assert_eq!(settings.name, "a");
     /// # Ok::<(), revgate::cli::InvalidFlags>(())
     /// ```
     ///
     /// # Errors
     /// A flag is unknown, a value or a combination is invalid, or the configuration file cannot be read.
     /// `--log-format` and `--log-outputs` are refused, because they would have no effect.
-    pub fn from_flags(flags: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Config, InvalidFlags> {
+    pub fn from_flags(flags: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Settings, InvalidFlags> {
         let args = ["revgate".into(), "serve".into()].into_iter().chain(flags.into_iter().map(Into::into)).collect();
         let merged = config_sources::read(&help::arranged(Cli::command()), args, []).map_err(InvalidFlags::new)?;
         let flags =
@@ -49,5 +49,22 @@ impl Config {
             ));
         }
         checked_config(&flags, &merged).map_err(|error| InvalidFlags(merged.error_text(&error)))
+    }
+}
+
+impl Config {
+    /// Like [`Settings::from_flags`], for the flags that a `Config` has fields for.
+    ///
+    /// # Errors
+    /// As for [`Settings::from_flags`]. A flag that a `Config` cannot hold is refused, so that it is never ignored.
+    pub fn from_flags(flags: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Config, InvalidFlags> {
+        let Settings { config, mut extended } = Settings::from_flags(flags)?;
+        if let Some(error) = extended.first_start_errors.pop() {
+            return Err(InvalidFlags(error));
+        }
+        if extended != ExtendedConfig::default() {
+            return Err(InvalidFlags::new("a Config has no field for some of these flags: use Settings::from_flags"));
+        }
+        Ok(config)
     }
 }

@@ -4,7 +4,10 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{ArgAction, Args, ValueEnum};
 
-use super::flag_values::{duration, milliseconds, seconds};
+use super::{
+    flag_values::{duration, milliseconds, seconds},
+    tls_flags::{PeerTlsFlags, TlsFlags},
+};
 use crate::{
     config::AUTH_TOKEN_TTL_DEFAULT,
     input::{parse_bool, parse_bytes},
@@ -55,17 +58,6 @@ pub(super) enum ConsoleMode {
     Off,
 }
 
-/// Lowest TLS version that the server accepts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum TlsMinVersion {
-    /// TLS 1.2 and newer.
-    #[value(name = "TLS1.2")]
-    Tls12,
-    /// TLS 1.3 only.
-    #[value(name = "TLS1.3")]
-    Tls13,
-}
-
 /// Amount of exported metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum MetricsDetail {
@@ -110,6 +102,10 @@ pub(super) struct ServeFlags {
     /// Directory for all data of the member. Created if it does not exist.
     #[arg(long, value_name = "DIR", default_value = "./revgate.data")]
     pub(super) data_dir: PathBuf,
+
+    /// Directory for the log, such as one on a disk of its own. A log that is already in the data dir stays in use.
+    #[arg(long, value_name = "DIR")]
+    pub(super) wal_dir: Option<PathBuf>,
 
     /// Number of applied entries between two purges of the log. A cluster purges by size instead.
     #[arg(long, value_name = "ENTRIES", default_value_t = 10_000)]
@@ -193,29 +189,8 @@ pub(super) struct ServeFlags {
     pub(super) drain_timeout: Duration,
 
     // TLS.
-    /// PEM file with the certificate for https URLs, followed by its chain. Reloaded when it changes.
-    #[arg(long, value_name = "FILE")]
-    pub(super) cert_file: Option<PathBuf>,
-
-    /// PEM file with the certificate's private key.
-    #[arg(long, value_name = "FILE")]
-    pub(super) key_file: Option<PathBuf>,
-
-    /// PEM file with the authorities of client certificates. If set, clients need a certificate on https URLs. Its
-    /// common name is the user name.
-    #[arg(long, value_name = "FILE")]
-    pub(super) trusted_ca_file: Option<PathBuf>,
-
-    /// Require client certificates on https URLs. Needs --trusted-ca-file, which already implies it.
-    #[arg(
-        long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
-        default_value_t = false, default_missing_value = "true", value_parser = parse_bool
-    )]
-    pub(super) client_cert_auth: bool,
-
-    /// Lowest accepted TLS version.
-    #[arg(long, value_name = "VERSION", value_enum, ignore_case = true, default_value_t = TlsMinVersion::Tls12)]
-    pub(super) tls_min_version: TlsMinVersion,
+    #[command(flatten)]
+    pub(super) tls: TlsFlags,
 
     // Limits.
     /// Maximum number of client connections.
@@ -351,32 +326,8 @@ pub(super) struct ServeFlags {
     #[arg(long, value_name = "URLS", default_value = PEER_URL_DEFAULT)]
     pub(super) initial_advertise_peer_urls: String,
 
-    /// Certificate for connections from and to peers (PEM). Reloaded when the file changes.
-    #[arg(long, value_name = "FILE")]
-    pub(super) peer_cert_file: Option<PathBuf>,
-
-    /// Private key of --peer-cert-file (PEM).
-    #[arg(long, value_name = "FILE")]
-    pub(super) peer_key_file: Option<PathBuf>,
-
-    /// CAs that sign the certificates of the members (PEM).
-    #[arg(long, value_name = "FILE")]
-    pub(super) peer_trusted_ca_file: Option<PathBuf>,
-
-    /// Require a certificate from each peer. Implied by --peer-trusted-ca-file.
-    #[arg(
-        long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
-        default_value_t = false, default_missing_value = "true", value_parser = parse_bool
-    )]
-    pub(super) peer_client_cert_auth: bool,
-
-    /// Accept only peers whose certificate has one of these common names, separated by commas.
-    #[arg(long, value_name = "NAMES")]
-    pub(super) peer_cert_allowed_cn: Option<String>,
-
-    /// Accept only peers whose certificate is valid for one of these hosts, separated by commas.
-    #[arg(long, value_name = "HOSTS")]
-    pub(super) peer_cert_allowed_hostname: Option<String>,
+    #[command(flatten)]
+    pub(super) peer_tls: PeerTlsFlags,
 
     /// Time between heartbeats of the leader, in milliseconds or with a unit.
     #[arg(long, value_name = "MS", default_value_t = 100, value_parser = milliseconds)]

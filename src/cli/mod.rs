@@ -28,6 +28,7 @@ mod output;
 mod settings;
 mod snapshot;
 mod terminal;
+mod tls_flags;
 mod urls;
 
 use std::{ffi::OsString, process::ExitCode};
@@ -42,7 +43,7 @@ use self::{
     output::{EXIT_USAGE, failed},
     settings::FlagError,
 };
-use crate::{config::Config, server};
+use crate::{config::Settings, server};
 
 /// A durable, watchable key-value store with etcd v3's API: gRPC, and JSON over HTTP and WebSocket.
 #[derive(Debug, Parser)]
@@ -128,13 +129,13 @@ pub fn run() -> ExitCode {
 }
 
 /// Sets up logging, and validates the settings of a member.
-fn member_config(flags: &ServeFlags, merged: &MergedFlags) -> Result<Config, FlagError> {
+fn member_config(flags: &ServeFlags, merged: &MergedFlags) -> Result<Settings, FlagError> {
     logging::init(flags.log_level, flags.log_format, &flags.log_outputs)?;
     checked_config(flags, merged)
 }
 
 /// Logs the warnings about the settings of a member, and validates the settings.
-fn checked_config(flags: &ServeFlags, merged: &MergedFlags) -> Result<Config, FlagError> {
+fn checked_config(flags: &ServeFlags, merged: &MergedFlags) -> Result<Settings, FlagError> {
     merged.warnings.iter().for_each(|warning| tracing::warn!(%warning, "setting ignored or probably wrong"));
     let config = settings::config(flags)?;
     settings::check_existing(flags)?;
@@ -153,11 +154,11 @@ fn print_clap_message(error: &clap::Error) -> ExitCode {
 /// Returns the settings for the given flags, for fuzz targets and for the benchmark in `benches/instructions`.
 #[cfg(any(fuzzing, feature = "instructions"))]
 #[doc(hidden)]
-pub fn config_of(flags: &[&str]) -> Config {
+pub fn config_of(flags: &[&str]) -> crate::config::Config {
     let Command::Serve(flags) = Cli::parse_from(["revgate", "serve"].iter().chain(flags)).command else {
         unreachable!("the command line contains serve");
     };
-    settings::config(&flags).expect("the callers pass valid flags")
+    settings::config(&flags).expect("the callers pass valid flags").config
 }
 
 /// Inserts `serve` if the command line has no command, unless its first flag belongs to `revgate` itself.

@@ -2,6 +2,7 @@
 
 #[cfg(test)]
 mod tests;
+mod tls;
 mod tracing;
 mod transport;
 
@@ -9,7 +10,7 @@ use std::{ops::RangeInclusive, time::Duration};
 
 use thiserror::Error;
 
-use crate::config::{AutoCompaction, Config, QUOTA_DEFAULT_BYTES, SlowRequestLog};
+use crate::config::{AutoCompaction, Config, ExtendedConfig, QUOTA_DEFAULT_BYTES, Settings, SlowRequestLog};
 
 use super::{
     auth_token,
@@ -35,7 +36,7 @@ fn invalid<T>(flag: &'static str, problem: impl Into<String>) -> Result<T, FlagE
 }
 
 /// Validates the flags and their combination, and returns the settings.
-pub(super) fn config(flags: &ServeFlags) -> Result<Config, FlagError> {
+pub(super) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> {
     let flag = |flag| move |problem| FlagError { flag, problem };
     check_name(&flags.name).map_err(flag("name"))?;
     check_elections(flags)?;
@@ -49,7 +50,7 @@ pub(super) fn config(flags: &ServeFlags) -> Result<Config, FlagError> {
     let listen_metrics_urls = metrics_urls.map(urls::listen_urls).transpose().map_err(flag("listen-metrics-urls"))?;
     let listen_metrics_urls = listen_metrics_urls.unwrap_or_default();
     let simple_ttl_secs = within("auth-token-ttl", flags.auth_token_ttl, 1..=31_536_000)?;
-    Ok(Config {
+    let config = Config {
         name: flags.name.clone(),
         data_dir: flags.data_dir.clone(),
         transport: transport::transport(flags, &listen_client_urls, &listen_metrics_urls)?,
@@ -93,7 +94,10 @@ pub(super) fn config(flags: &ServeFlags) -> Result<Config, FlagError> {
         auth_tokens: auth_token::parse(&flags.auth_token, simple_ttl_secs).map_err(flag("auth-token"))?,
         bcrypt_cost: within("bcrypt-cost", flags.bcrypt_cost, 4..=31)?,
         drain_timeout: flags.drain_timeout,
-    })
+    };
+    let extended =
+        ExtendedConfig { wal_dir: flags.wal_dir.clone(), tls: tls::policies(flags)?, ..ExtendedConfig::default() };
+    Ok(Settings { config, extended })
 }
 
 /// Checks the name of a member.

@@ -4,6 +4,7 @@
 //! those below it. The listeners are bound first, so that an address in use is reported before any file is changed.
 
 mod bootstrap;
+mod clients;
 mod data_dir;
 mod error;
 mod identity;
@@ -14,6 +15,7 @@ pub mod process;
 mod stored_state;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod token_provider;
 
 use std::{
@@ -27,12 +29,12 @@ use std::{
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    api::{HttpListener, HttpOptions, HttpServer, Serves, Tls, Tracing},
+    api::{HttpServer, Tracing},
     apply::{Applier, ReplicatedState},
     auth::AuthStore,
     bolt::{self, Db},
     clock::{Clock, SystemClock},
-    config::{Config, FirstStart, QUOTA_DEFAULT_BYTES},
+    config::{Config, FirstStart, QUOTA_DEFAULT_BYTES, Settings},
     consensus::{Consensus, ConsensusError, ConsensusOptions, Identity},
     disk::{Disk, RealDisk},
     lease::Lessor,
@@ -44,7 +46,9 @@ use crate::{
 };
 
 pub use self::error::{DamagedLog, ServerError};
-use self::{data_dir::DataDir, listen::SocketFile, peers::PeerPort, stored_state::StoredState};
+use self::{
+    clients::ClientListeners, data_dir::DataDir, listen::SocketFile, peers::PeerPort, stored_state::StoredState,
+};
 
 // Names of an earlier release.
 #[doc(hidden)]
@@ -70,17 +74,17 @@ const READY_RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// A running member.
 ///
 /// It installs no signal handler and no logger, and never exits the process. One process can run several members, each
-/// with its own data dir and addresses. [`Config::from_flags`] returns the settings.
+/// with its own data dir and addresses. [`Settings::from_flags`] returns the settings.
 ///
 /// ```
-/// use revgate::{config::Config, server::Server};
+/// use revgate::{config::Settings, server::Server};
 ///
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let dir = tempfile::tempdir()?;
 /// # let data_dir = dir.path().to_str().ok_or("path is not UTF-8")?;
-/// let config = Config::from_flags(["--data-dir", data_dir, "--listen-client-urls", "http://127.0.0.1:0"])?;
-/// let server = Server::start(config).await?;
+/// let settings = Settings::from_flags(["--data-dir", data_dir, "--listen-client-urls", "http://127.0.0.1:0"])?;
+/// let server = Server::start(settings).await?;
 /// server.ready().await?;
 /// assert_ne!(server.addresses()[0].port(), 0);
 /// server.stop().await?;
@@ -111,12 +115,13 @@ struct Engine {
 impl Server {
     /// Starts a member and returns when it is ready to serve. A start that fails or is canceled leaves only files
     /// behind, which the next start can use.
-    pub async fn start(config: Config) -> Result<Server, ServerError> {
-        Server::start_on(Arc::new(RealDisk), config).await
+    pub async fn start(settings: impl Into<Settings>) -> Result<Server, ServerError> {
+        Server::start_on(Arc::new(RealDisk), settings).await
     }
 
     /// Starts a member on the given disk, which may inject failures.
-    pub async fn start_on(disk: Arc<dyn Disk>, mut config: Config) -> Result<Server, ServerError> {
+    pub async fn start_on(disk: Arc<dyn Disk>, settings: impl Into<Settings>) -> Result<Server, ServerError> {
+        let mut config: Settings = settings.into();
         match Box::pin(Server::start_once(&disk, &config)).await {
             Err(ServerError::Removed { id }) if config.peers.rejoin && config.initial_cluster.len() > 1 => {
                 let path = DataDir::open(&*disk, &config.data_dir)?.set_aside(&*disk, id)?;
@@ -128,23 +133,19 @@ impl Server {
         }
     }
 
-    async fn start_once(disk: &Arc<dyn Disk>, config: &Config) -> Result<Server, ServerError> {
+    async fn start_once(disk: &Arc<dyn Disk>, config: &Settings) -> Result<Server, ServerError> {
         let begun = Instant::now();
         start_blocking_threads().map_err(|error| ServerError::Worker(error.to_string()))?;
-        let tls = config.transport.tls.clone().map(Tls::load).transpose()?;
-        let listeners = listen::bind(&config.listen_client_urls, "--listen-client-urls")?;
-        let metrics_listeners = listen::bind(&config.listen_metrics_urls, "--listen-metrics-urls")?;
-        let (urls, metrics_urls) = (listen::urls(&listeners)?, listen::urls(&metrics_listeners)?);
+        let listeners = ClientListeners::bind(config)?;
+        let (urls, metrics_urls) = (listeners.urls.clone(), listeners.metrics_urls.clone());
         let detail = if config.extensive_metrics { Detail::Extensive } else { Detail::Basic };
         let metrics = Metrics::with(Time::system(), detail);
+        let tls = tls::for_clients(config, &metrics)?;
         let (engine, services) = Engine::start(disk, config, listen::advertised_urls(config, &urls), &metrics).await?;
         let state = &engine.state;
         let tracing =
             config.tracing.as_ref().map(|tracing| Tracing::start(tracing, state.members.local_id())).transpose()?;
-        let clients = listeners.into_iter().map(|listener| listener.into_http(Serves::Everything));
-        let metrics_only = metrics_listeners.into_iter().map(|listener| listener.into_http(Serves::Metrics));
-        let (listeners, socket_files): (Vec<_>, Vec<_>) = clients.chain(metrics_only).unzip();
-        let http = start_http(config, listeners, (tls, tracing), services.clone(), &metrics)?;
+        let (http, socket_files) = listeners.serve(config, (tls, tracing), services.clone(), &metrics)?;
 
         metrics.version.with_label_values(&[&services.maintenance.versions().server]).set(1);
         metrics.cluster_version.with_label_values(&[&services.maintenance.cluster_version()]).set(1);
@@ -161,7 +162,7 @@ impl Server {
             http,
             urls,
             metrics_urls,
-            _socket_files: socket_files.into_iter().flatten().collect(),
+            _socket_files: socket_files,
             engine,
             drain_timeout: config.drain_timeout,
         })
@@ -237,7 +238,7 @@ impl Engine {
     /// Opens the files, starts Raft and the services, and waits until the member may serve clients.
     async fn start(
         disk: &Arc<dyn Disk>,
-        config: &Config,
+        config: &Settings,
         client_urls: Vec<String>,
         metrics: &Metrics,
     ) -> Result<(Engine, Services), ServerError> {
@@ -254,7 +255,7 @@ impl Engine {
         let services = Services::new(config, state.clone(), consensus.clone(), metrics);
         peers.server.serve(services.peer.clone());
         let tasks = BackgroundTasks::start(config, &services);
-        let announce = peers::announce(services.cluster.clone(), config.clone(), client_urls);
+        let announce = peers::announce(services.cluster.clone(), Config::clone(config), client_urls);
         let (announcing, members) = (AbortOnDropHandle::new(tokio::spawn(announce)), Arc::clone(&state.members));
         let mut engine = Engine { peers, announcing, tasks, consensus, state, data_dir };
         tokio::select! {
@@ -291,7 +292,7 @@ async fn run_blocking<T: Send + 'static>(
 /// Opens the files and rebuilds the state in memory. The duration grows with the amount of data.
 fn open_files(
     disk: &Arc<dyn Disk>,
-    config: &Config,
+    config: &Settings,
     metrics: &Metrics,
 ) -> Result<(DataDir, ReplicatedState), ServerError> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
@@ -390,22 +391,4 @@ fn consensus_options(config: &Config, state: &ReplicatedState, data_dir: &DataDi
         wals_max: config.wals_max,
         request_bytes_max: config.request_bytes_max,
     }
-}
-
-fn start_http(
-    config: &Config,
-    listeners: Vec<HttpListener>,
-    (tls, tracing): (Option<Tls>, Option<Tracing>),
-    services: Services,
-    metrics: &Metrics,
-) -> Result<HttpServer, ServerError> {
-    let options = HttpOptions {
-        request_bytes_max: config.request_bytes_max,
-        connections_max: config.connections_max,
-        transport: config.transport.clone(),
-        request_log: config.request_log.clone(),
-        tracing,
-        tls,
-    };
-    HttpServer::start(listeners, options, services, metrics.clone()).map_err(ServerError::Http)
 }

@@ -11,7 +11,7 @@ use tokio::{
     signal::unix::{Signal, SignalKind, signal},
 };
 
-use crate::config::{Config, Transport};
+use crate::config::{Settings, Transport};
 
 use super::Server;
 
@@ -22,7 +22,7 @@ const EXIT_SIGINT: u8 = 130;
 const EXIT_SIGTERM: u8 = 143;
 
 /// Runs a member until a signal or a fatal error. Returns the exit code of the process.
-pub fn run(config: Config) -> ExitCode {
+pub fn run(settings: impl Into<Settings>) -> ExitCode {
     raise_file_limit();
     let runtime = match Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -31,7 +31,7 @@ pub fn run(config: Config) -> ExitCode {
             return ExitCode::from(EXIT_FAILED);
         }
     };
-    let code = runtime.block_on(serve(config));
+    let code = runtime.block_on(serve(settings.into()));
     if code == 0 {
         // All files are closed. A health probe that is blocked by a slow disk must not delay the exit.
         runtime.shutdown_background();
@@ -43,7 +43,7 @@ pub fn run(config: Config) -> ExitCode {
 }
 
 /// Runs a member and returns the exit code.
-async fn serve(config: Config) -> u8 {
+async fn serve(config: Settings) -> u8 {
     let mut signals = match Signals::listen() {
         Ok(signals) => signals,
         Err(error) => {

@@ -4,10 +4,13 @@
 
 mod api;
 mod architecture;
+mod certificates;
 mod cli;
 mod cluster;
 mod compaction;
 mod config;
+mod data_dirs;
+mod deployments;
 mod doctor;
 mod embedding;
 mod extremes;

@@ -31,8 +31,7 @@ pub(super) fn flag_name(key: &str) -> String {
 
 /// Pairs of a reason and the flags that have no effect for this reason, separated by spaces. A name that ends in `*` is
 /// a prefix.
-const ETCD_ONLY: [(&str, &str); 16] = [
-    ("only --data-dir sets where data is stored", "wal-dir"),
+const ETCD_ONLY: [(&str, &str); 15] = [
     ("every write is synced before it is acknowledged", "unsafe-no-fsync"),
     ("revgate has no such setting", "local-address memory-mlock max-snapshots backend-bbolt-freelist-type"),
     ("the data file has no such buffer", "txn-mode-write-with-shared-buffer"),
@@ -86,7 +85,6 @@ mod tests {
     #[test]
     fn knows_the_flags_of_etcd() {
         for key in [
-            "wal-dir",
             "enable-pprof",
             "experimental-initial-corrupt-check",
             "peer-transport-security/auto-tls",

@@ -40,7 +40,7 @@ fn setting<'a>(merged: &'a MergedFlags, name: &str) -> (Option<&'a str>, String)
 }
 
 /// Returns the settings that a member would get.
-fn config_of(merged: &MergedFlags) -> Result<crate::config::Config, String> {
+fn config_of(merged: &MergedFlags) -> Result<crate::config::Settings, String> {
     let cli = Cli::from_arg_matches(&merged.matches).expect("what was read");
     let CliCommand::Serve(flags) = cli.command else { panic!("another command") };
     settings::config(&flags).map_err(|error| merged.error_text(&error))

@@ -15,7 +15,7 @@ fn flags(args: &[&str]) -> ServeFlags {
     }
 }
 
-fn config_of(args: &[&str]) -> Result<Config, String> {
+fn config_of(args: &[&str]) -> Result<Settings, String> {
     config(&flags(args)).map_err(|error| error.to_string())
 }
 

@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use crate::cli::flags::{ClusterState, PEER_URL_DEFAULT};
-use crate::config::{Allowed, ConsoleConfig, FirstStart, ListenUrl, PeerConfig, TlsFiles, TlsVersion, Transport};
+use crate::config::{Allowed, ConsoleConfig, FirstStart, ListenUrl, PeerConfig, Transport};
 
 use crate::input::{lowercase_scheme, parse_bool};
 
-use super::{FlagError, at_least, invalid};
+use super::{FlagError, at_least, invalid, tls};
 use crate::cli::{
-    flags::{ConsoleMode, ServeFlags, TlsMinVersion},
+    flags::{ConsoleMode, ServeFlags},
     urls,
 };
 
@@ -23,18 +23,7 @@ pub(super) fn transport(
     clients: &[ListenUrl],
     metrics: &[ListenUrl],
 ) -> Result<Transport, FlagError> {
-    let tls = tls_files(flags)?;
-    for (flag, listeners) in [("listen-client-urls", clients), ("listen-metrics-urls", metrics)] {
-        match (&tls, listeners.iter().find(|listener| listener.is_tls())) {
-            (None, Some(listener)) => {
-                return invalid(flag, format!("{}: https needs --cert-file and --key-file", listener.url));
-            }
-            (Some(_), None) if flag == "listen-client-urls" => {
-                tracing::warn!("the TLS certificate is not used for clients: --listen-client-urls has no https URL");
-            }
-            _ => {}
-        }
-    }
+    let tls = tls::client_files(flags, clients, metrics)?;
     // As in etcd, an empty list stands for the default.
     let cors = flags.cors.as_deref().filter(|origins| !origins.trim().is_empty());
     // Browsers send the scheme and the host of an origin in lower case.
@@ -66,70 +55,12 @@ fn stall_timeout(flags: &ServeFlags) -> Result<Duration, FlagError> {
     Ok(timeout)
 }
 
-fn tls_files(flags: &ServeFlags) -> Result<Option<TlsFiles>, FlagError> {
-    if flags.client_cert_auth && flags.trusted_ca_file.is_none() {
-        return invalid("client-cert-auth", "needs --trusted-ca-file with the CAs of the clients");
-    }
-    match (&flags.cert_file, &flags.key_file) {
-        (Some(cert), Some(key)) => Ok(Some(TlsFiles {
-            cert: cert.clone(),
-            key: key.clone(),
-            trusted_ca: flags.trusted_ca_file.clone(),
-            min_version: min_version(flags),
-        })),
-        (Some(_), None) => invalid("cert-file", "needs --key-file"),
-        (None, Some(_)) => invalid("key-file", "needs --cert-file"),
-        (None, None) if flags.trusted_ca_file.is_some() => {
-            invalid("trusted-ca-file", "needs --cert-file and --key-file")
-        }
-        (None, None) => Ok(None),
-    }
-}
-
-fn min_version(flags: &ServeFlags) -> TlsVersion {
-    match flags.tls_min_version {
-        TlsMinVersion::Tls12 => TlsVersion::Tls12,
-        TlsMinVersion::Tls13 => TlsVersion::Tls13,
-    }
-}
-
 /// Validates the flags for the connections between members.
 pub(super) fn peers(flags: &ServeFlags) -> Result<PeerConfig, FlagError> {
-    let list = |text: &Option<String>| -> Vec<String> {
-        text.iter()
-            .flat_map(|text| text.split(','))
-            .map(str::trim)
-            .filter(|item| !item.is_empty())
-            .map(Into::into)
-            .collect()
-    };
-    let (allowed_names, allowed_hosts) = (list(&flags.peer_cert_allowed_cn), list(&flags.peer_cert_allowed_hostname));
-    let trusted_ca = flags.peer_trusted_ca_file.clone();
-    for (flag, is_set) in [
-        ("peer-client-cert-auth", flags.peer_client_cert_auth),
-        ("peer-cert-allowed-cn", !allowed_names.is_empty()),
-        ("peer-cert-allowed-hostname", !allowed_hosts.is_empty()),
-    ] {
-        if is_set && trusted_ca.is_none() {
-            return invalid(flag, "needs --peer-trusted-ca-file with the CAs of the members");
-        }
-    }
-    let tls = match (flags.peer_cert_file.clone(), flags.peer_key_file.clone()) {
-        (Some(cert), Some(key)) => Some(TlsFiles { cert, key, trusted_ca, min_version: min_version(flags) }),
-        (Some(_), None) => return invalid("peer-cert-file", "needs --peer-key-file"),
-        (None, Some(_)) => return invalid("peer-key-file", "needs --peer-cert-file"),
-        (None, None) if trusted_ca.is_some() => {
-            return invalid("peer-trusted-ca-file", "needs --peer-cert-file and --peer-key-file");
-        }
-        (None, None) => None,
-    };
     let listen_urls =
         urls::listen_urls(&flags.listen_peer_urls).or_else(|problem| invalid("listen-peer-urls", problem))?;
     Ok(PeerConfig {
         listen_urls,
-        tls,
-        allowed_names,
-        allowed_hosts,
         first_start: match flags.initial_cluster_state {
             ClusterState::Auto => FirstStart::CreateOrJoin,
             ClusterState::New => FirstStart::Create,
@@ -139,6 +70,7 @@ pub(super) fn peers(flags: &ServeFlags) -> Result<PeerConfig, FlagError> {
         rejoin: flags.rejoin,
         force_new_cluster: forces_new_cluster(flags),
         learners_max: super::within("max-learners", flags.max_learners, 0..=7)?,
+        ..tls::peer_config(flags)?
     })
 }
 

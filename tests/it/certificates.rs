@@ -1,0 +1,1 @@
+//! Certificates, keys, tokens and TLS settings as deployments of etcd have them.

@@ -1,0 +1,1 @@
+//! The place of the log, restarts with outdated flags, and etcd's directories.

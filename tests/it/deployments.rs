@@ -1,0 +1,1 @@
+//! Flags, variables and configuration files as deployments of etcd have them.
