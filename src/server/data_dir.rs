@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::disk::{Disk, File, OpenMode, create_dir_durably};
+use crate::disk::{Disk, File, OpenMode, RealDisk, create_dir_durably};
 
 use super::error::ServerError;
 
@@ -69,6 +69,16 @@ impl DataDir {
         let failed = |source| ServerError::DataDir { path: self.path.clone(), action: "release", source };
         self.lock.set_len(0).map_err(failed)
     }
+}
+
+/// Returns true if a directory holds a store of revgate or etcd, or a part of one. Also returns true if the directory
+/// cannot be read, so that the start reports the cause.
+pub(crate) fn has_data(data_dir: &Path) -> bool {
+    let has_files = |dir: &&str| match RealDisk.list(&data_dir.join(dir)) {
+        Ok(paths) => !paths.is_empty(),
+        Err(error) => !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory),
+    };
+    ["member/snap", "member/wal", UNFINISHED_MEMBER_DIR].iter().any(has_files)
 }
 
 /// Fails if a restore into the data dir was interrupted. Without this check, an empty member would start in place of

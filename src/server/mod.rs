@@ -45,6 +45,7 @@ use crate::{
     watch::{Hub, HubOptions},
 };
 
+pub(crate) use self::data_dir::has_data;
 pub use self::error::{DamagedLog, ServerError};
 use self::{
     clients::ClientListeners, data_dir::DataDir, listen::SocketFile, peers::PeerPort, stored_state::StoredState,
