@@ -21,7 +21,7 @@ impl InvalidFlags {
 
 impl Settings {
     /// Returns the settings for the flags of `revgate serve`, with the same defaults and checks. Pass them to
-    /// [`Server::start`](crate::server::Server::start).
+    /// [`Server::start_with`](crate::server::Server::start_with).
     ///
     /// Reads the file of `--config-file`, but no environment variables. Prints nothing, and installs no logger:
     /// warnings go to the program's `tracing` subscriber.

@@ -112,7 +112,7 @@ pub fn run() -> ExitCode {
     }
     match command {
         Command::Serve(flags) => match member_config(&flags, &merged) {
-            Ok(config) => server::process::run(config),
+            Ok(config) => server::process::run_with(config),
             Err(error) => failed(merged.error_text(&error), EXIT_USAGE),
         },
         Command::Config(ConfigCommand::Print(flags)) => config_print::run(&flags, &merged),

@@ -31,6 +31,12 @@ pub(crate) struct ExtendedConfig {
     pub(crate) listen_client_http_urls: Vec<ListenUrl>,
     /// Maximum number of open streams on one HTTP/2 connection of a client.
     pub(crate) streams_max: Option<u32>,
+    /// True if no file is synced.
+    pub(crate) skips_syncs: bool,
+    /// True if operators may remove a member even if the cluster then lacks a quorum.
+    pub(crate) skips_quorum_check: bool,
+    /// True if the program was started under the name `etcd`.
+    pub(crate) is_named_etcd: bool,
     /// Rules for TLS, in addition to the certificate files.
     pub(crate) tls: TlsPolicies,
 }

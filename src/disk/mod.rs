@@ -13,7 +13,9 @@ mod file_system;
 mod real;
 #[cfg(test)]
 pub(crate) mod sim;
+mod unsynced;
 
+pub(crate) use self::unsynced::UnsyncedDisk;
 pub use self::{
     file_system::{
         Disk, File, OpenMode, ZEROS_BYTES_MAX, create_dir_durably, durable_rename, grow, is_full, sync_parent,

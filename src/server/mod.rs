@@ -36,7 +36,7 @@ use crate::{
     clock::{Clock, SystemClock},
     config::{Config, FirstStart, QUOTA_DEFAULT_BYTES, Settings},
     consensus::{Consensus, ConsensusError, ConsensusOptions, Identity},
-    disk::{Disk, RealDisk},
+    disk::{Disk, RealDisk, UnsyncedDisk},
     lease::Lessor,
     metrics::{Detail, Metrics, Time},
     mvcc::{ReclaimOptions, Store, StoreOptions},
@@ -85,7 +85,7 @@ const READY_RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// # let dir = tempfile::tempdir()?;
 /// # let data_dir = dir.path().to_str().ok_or("path is not UTF-8")?;
 /// let settings = Settings::from_flags(["--data-dir", data_dir, "--listen-client-urls", "http://127.0.0.1:0"])?;
-/// let server = Server::start(settings).await?;
+/// let server = Server::start_with(settings).await?;
 /// server.ready().await?;
 /// assert_ne!(server.addresses()[0].port(), 0);
 /// server.stop().await?;
@@ -116,13 +116,27 @@ struct Engine {
 impl Server {
     /// Starts a member and returns when it is ready to serve. A start that fails or is canceled leaves only files
     /// behind, which the next start can use.
-    pub async fn start(settings: impl Into<Settings>) -> Result<Server, ServerError> {
-        Server::start_on(Arc::new(RealDisk), settings).await
+    pub async fn start(config: Config) -> Result<Server, ServerError> {
+        Server::start_with(config.into()).await
+    }
+
+    /// Like [`Server::start`], with the settings that a [`Config`] cannot hold.
+    pub async fn start_with(settings: Settings) -> Result<Server, ServerError> {
+        Server::start_with_on(Arc::new(RealDisk), settings).await
     }
 
     /// Starts a member on the given disk, which may inject failures.
-    pub async fn start_on(disk: Arc<dyn Disk>, settings: impl Into<Settings>) -> Result<Server, ServerError> {
-        let mut config: Settings = settings.into();
+    pub async fn start_on(disk: Arc<dyn Disk>, config: Config) -> Result<Server, ServerError> {
+        Server::start_with_on(disk, config.into()).await
+    }
+
+    async fn start_with_on(mut disk: Arc<dyn Disk>, mut config: Settings) -> Result<Server, ServerError> {
+        if config.extended.skips_syncs {
+            tracing::warn!(
+                "--unsafe-no-fsync is set: a power failure can lose acknowledged writes, or the whole store"
+            );
+            disk = Arc::new(UnsyncedDisk(disk));
+        }
         match Box::pin(Server::start_once(&disk, &config)).await {
             Err(ServerError::Removed { id }) if config.peers.rejoin && config.initial_cluster.len() > 1 => {
                 let path = DataDir::open(&*disk, &config.data_dir)?.set_aside(&*disk, id)?;
@@ -253,7 +267,7 @@ impl Engine {
         let started =
             Consensus::start_with_peers(peers.server.transport(), options, disk.clone(), store, applier, metrics).await;
         let consensus = started.map_err(|error| consensus_error(error, &**disk, &data_dir, &state.store))?;
-        let services = Services::new(config, state.clone(), consensus.clone(), metrics);
+        let services = Services::with_settings(config, state.clone(), consensus.clone(), metrics);
         peers.server.serve(services.peer.clone());
         let tasks = BackgroundTasks::start(config, &services);
         let announce = peers::announce(services.cluster.clone(), Config::clone(config), client_urls);

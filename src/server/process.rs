@@ -11,7 +11,7 @@ use tokio::{
     signal::unix::{Signal, SignalKind, signal},
 };
 
-use crate::config::{Settings, Transport};
+use crate::config::{Config, Settings, Transport};
 
 use super::Server;
 
@@ -22,7 +22,12 @@ const EXIT_SIGINT: u8 = 130;
 const EXIT_SIGTERM: u8 = 143;
 
 /// Runs a member until a signal or a fatal error. Returns the exit code of the process.
-pub fn run(settings: impl Into<Settings>) -> ExitCode {
+pub fn run(config: Config) -> ExitCode {
+    run_with(config.into())
+}
+
+/// Like [`run`], with the settings that a [`Config`] cannot hold.
+pub(crate) fn run_with(settings: Settings) -> ExitCode {
     raise_file_limit();
     let runtime = match Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -31,7 +36,7 @@ pub fn run(settings: impl Into<Settings>) -> ExitCode {
             return ExitCode::from(EXIT_FAILED);
         }
     };
-    let code = runtime.block_on(serve(settings.into()));
+    let code = runtime.block_on(serve(settings));
     if code == 0 {
         // All files are closed. A health probe that is blocked by a slow disk must not delay the exit.
         runtime.shutdown_background();
@@ -53,7 +58,7 @@ async fn serve(config: Settings) -> u8 {
     };
     let transport = config.transport.clone();
     let server = tokio::select! {
-        started = Server::start(config) => match started {
+        started = Server::start_with(config) => match started {
             Ok(server) => server,
             Err(error) => {
                 tracing::error!(%error, "failed to start");

@@ -13,7 +13,7 @@ use tokio::{
 
 use super::core::Core;
 use crate::{
-    config::{Config, VOTERS_MAX},
+    config::{Settings, VOTERS_MAX},
     consensus::{MembershipDraft, read_refusal},
     error::ApiError,
     members::{FEATURE_LEVEL, Member, NewMember, checked_peer_urls},
@@ -30,12 +30,12 @@ const PROMOTION_LOG_PERCENT_MIN: u64 = 90;
 #[derive(Clone, Debug)]
 pub(super) struct Membership {
     pub(super) core: Core,
-    config: Arc<Config>,
+    config: Arc<Settings>,
     changing: Arc<Mutex<()>>,
 }
 
 impl Membership {
-    pub(super) fn new(core: Core, config: &Config) -> Membership {
+    pub(super) fn new(core: Core, config: &Settings) -> Membership {
         Membership { core, config: Arc::new(config.clone()), changing: Arc::default() }
     }
 
@@ -140,7 +140,12 @@ impl Membership {
     async fn remove(&self, id: u64) -> Result<(), ApiError> {
         let (mut draft, members) = (self.draft()?, &self.core.state.members);
         let member = members.get(id).ok_or(ApiError::MemberNotFound)?;
-        self.remove_from(&mut draft, id).await?;
+        match self.remove_from(&mut draft, id).await {
+            Err(ApiError::UnhealthyCluster) if self.config.extended.skips_quorum_check => {
+                tracing::warn!(member = format!("{id:x}"), "removing a member although the others are no quorum");
+            }
+            checked => checked?,
+        }
         self.raise_feature_level(Some(id)).await?;
         if id == members.local_id() {
             self.core.consensus.resign("the member is being removed").await;

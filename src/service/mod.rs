@@ -65,7 +65,12 @@ use tokio::task::JoinSet;
 use tokio_util::task::TaskTracker;
 
 use self::{core::Core, membership::Membership, waiters::Waiters};
-use crate::{apply::ReplicatedState, config::Config, consensus::Consensus, metrics::Metrics};
+use crate::{
+    apply::ReplicatedState,
+    config::{Config, Settings},
+    consensus::Consensus,
+    metrics::Metrics,
+};
 
 // Names of an earlier release.
 #[doc(hidden)]
@@ -108,6 +113,16 @@ pub struct Services {
 impl Services {
     /// Creates the services of a member. The layers below must be running.
     pub fn new(config: &Config, state: ReplicatedState, consensus: Consensus, metrics: &Metrics) -> Services {
+        Services::with_settings(&config.clone().into(), state, consensus, metrics)
+    }
+
+    /// Like [`Services::new`], with the settings that a [`Config`] cannot hold.
+    pub(crate) fn with_settings(
+        config: &Settings,
+        state: ReplicatedState,
+        consensus: Consensus,
+        metrics: &Metrics,
+    ) -> Services {
         let core = Core::new(config, state, consensus, metrics);
         let kv = KvService::new(core.clone(), config);
         let lease = LeaseService::new(core.clone(), config.lease_ttl_min_secs());

@@ -204,7 +204,8 @@ fn warns_about_unknown_variables() {
 fn the_variable_of_opentelemetry_is_the_default_address() {
     const OTEL: &str = "OTEL_EXPORTER_OTLP_ENDPOINT=http://c:4318";
     const NAME: &str = "distributed-tracing-address";
-    let endpoint = |merged: &MergedFlags| config_of(merged).expect("settings").tracing.map(|tracing| tracing.endpoint);
+    let endpoint =
+        |merged: &MergedFlags| config_of(merged).expect("settings").config.tracing.map(|tracing| tracing.endpoint);
     let merged = read_with("", &[], &[OTEL]).expect("settings");
     assert_eq!(setting(&merged, NAME), (Some("http://c:4318"), "OTEL_EXPORTER_OTLP_ENDPOINT".to_owned()));
     assert_eq!(endpoint(&merged).as_deref(), Some("http://c:4318/v1/traces"));

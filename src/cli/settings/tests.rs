@@ -186,7 +186,7 @@ fn reads_the_settings_of_client_connections() {
         stall_timeout: Duration::from_secs(20),
     };
     assert_eq!(config.expect("it fits together").transport, expected);
-    let any = config_of(&["--cors=http://a,*"]).expect("all origins").transport;
+    let any = config_of(&["--cors=http://a,*"]).expect("all origins").config.transport;
     assert_eq!((any.cors, any.plain_cors), (Allowed::Any, Allowed::Any));
     for flag in ["--cors=", "--host-whitelist=", "--client-cert-auth=false"] {
         assert_eq!(config_of(&[flag]).expect(flag).transport, Transport::default());

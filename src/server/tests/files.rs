@@ -99,7 +99,7 @@ fn refuses_the_data_dir_of_etcd_and_leaves_it_unchanged() {
     std::fs::write(&log_path, "a log of etcd").expect("a log");
     let before = std::fs::read(&db_path).expect("a data file");
 
-    let open = || open_files(&disk, &config(dir.path()), &Metrics::new());
+    let open = || open_files(&disk, &config(dir.path()).into(), &Metrics::new());
     let Err(error) = open() else { panic!("the files of etcd were accepted") };
     let error = error.to_string();
     assert!(error.contains("belongs to etcd") && error.contains("revgate snapshot restore"), "{error}");
