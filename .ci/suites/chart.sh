@@ -3,7 +3,7 @@
 # containers as processes.
 source "$(dirname "$0")/../lib.sh"
 
-readonly TESTS=112
+readonly TESTS=135
 
 have curl curl && have openssl openssl && python_environment chart --requirement tests/chart/requirements.txt || skip "curl, openssl or the Python packages are not available here"
 conda_tool helm kubernetes-helm=4.2.0 || skip "Helm is not available here"

@@ -130,6 +130,8 @@ service:
   type: ClusterIP
   port: 2379
   nodePort: null
+  # If null, a value with which a service mesh forwards HTTP, WebSocket and gRPC; see docs/kubernetes-security.md. "" omits the field.
+  appProtocol: null
   annotations: {}
   loadBalancerClass: ""
   loadBalancerSourceRanges: []
@@ -193,6 +195,7 @@ containerSecurityContext:
   readOnlyRootFilesystem: true
   capabilities:
     drop: [ALL]
+# Used by the members and all jobs, including the backup and the restore.
 serviceAccount:
   create: true
   name: ""
@@ -214,7 +217,11 @@ readinessProbe:
   timeoutSeconds: 5
   failureThreshold: 3
 
+# Must be longer than shutdownDelaySeconds and config.drainTimeoutSeconds together.
 terminationGracePeriodSeconds: 60
+# Time for which a deleted pod keeps serving, while Kubernetes removes it from the service. Needs Kubernetes 1.30.
+# If null, 5 s, but at most half of the grace period that config.drainTimeoutSeconds leaves. 0 disables the delay.
+shutdownDelaySeconds: null
 updateStrategy:
   type: RollingUpdate
 # Parallel, or OrderedReady for a single member. Kubernetes does not allow changing it after the installation.

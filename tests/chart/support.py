@@ -74,9 +74,11 @@ def helm(*arguments, stdin=""):
     return done.stdout
 
 
-def objects(*values, chart=CHART):
+def objects(*values, chart=CHART, kubernetes=None):
     """Renders the chart. Returns all Kubernetes objects."""
     arguments = ["template", RELEASE, chart, "--namespace", NAMESPACE, "--values", "-"]
+    if kubernetes:
+        arguments += ["--kube-version", kubernetes]
     text = helm(*arguments, stdin=json.dumps(merged(*values)))
     return [document for document in yaml.load_all(text, yaml.CSafeLoader) if document]
 
@@ -101,10 +103,10 @@ def settings(all_objects):
     return yaml.safe_load(find(all_objects, "ConfigMap", f"{FULLNAME}-config")["data"]["revgate.yaml"])
 
 
-def error_of(*values):
+def error_of(*values, kubernetes=None):
     """Returns the error of Helm for invalid values, or None."""
     try:
-        objects(*values)
+        objects(*values, kubernetes=kubernetes)
     except HelmError as error:
         return str(error)
     return None

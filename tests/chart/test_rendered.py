@@ -23,8 +23,9 @@ TLS = {"plain": {}, "secret": SECRET_TLS, "managed": MANAGED_TLS, "mutual": MUTU
 MATRIX = [*itertools.product([3], TLS, (False, True), (False, True)), (1, "plain", True, True), (5, "plain", True, True)]
 
 
-def render(replicas, tls, auth, monitoring):
-    return objects(cluster(replicas), TLS[tls], AUTH if auth else {}, merged(MONITORING, BACKUP) if monitoring else {})
+def render(replicas, tls, auth, monitoring, kubernetes=None):
+    optional = merged(AUTH if auth else {}, merged(MONITORING, BACKUP) if monitoring else {})
+    return objects(cluster(replicas), TLS[tls], optional, kubernetes=kubernetes)
 
 
 @functools.cache
@@ -42,10 +43,10 @@ def test_lint_reports_nothing():
 
 @pytest.mark.parametrize("replicas, tls, auth, monitoring", MATRIX)
 def test_objects_match_the_schemas(replicas, tls, auth, monitoring):
-    rendered = render(replicas, tls, auth, monitoring)
-    for each in rendered:
-        if each["kind"] not in FOREIGN:
-            for version in KUBERNETES:
+    for version in KUBERNETES:
+        rendered = render(replicas, tls, auth, monitoring, version)
+        for each in rendered:
+            if each["kind"] not in FOREIGN:
                 validate(json.dumps(each), version)
     names = [(each["kind"], each["metadata"].get("namespace"), each["metadata"]["name"]) for each in rendered]
     assert len(set(names)) == len(names)
@@ -84,7 +85,7 @@ def test_members_know_each_other(replicas):
     assert find(rendered, "ConfigMap", f"{FULLNAME}-members")["data"]["initial-cluster"] == ",".join(members)
     assert spec["template"] == find(objects(), "StatefulSet")["spec"]["template"], "scaling must not restart pods"
     assert f"--initial-advertise-peer-urls=https://$(REVGATE_NAME).{domain}:2380" in container["args"]
-    assert "lifecycle" not in container
+    assert list(container["lifecycle"]["preStop"]) == ["sleep"], "stopping a pod must not remove its member"
     assert spec["podManagementPolicy"] == "Parallel"
     assert spec["persistentVolumeClaimRetentionPolicy"] == {"whenDeleted": "Retain", "whenScaled": "Retain"}
     headless = find(rendered, "Service", spec["serviceName"])["spec"]
@@ -193,7 +194,7 @@ def test_alerts_contain_the_runbook_if_it_has_no_url():
 
 
 def test_optional_objects_match_the_schemas():
-    for each in objects(S3, ROUTES, {"ipFamilies": ["IPv4", "IPv6"], "separateNodes": "required"}):
+    for each in objects(S3, ROUTES, {"ipFamilies": ["IPv4", "IPv6"], "separateNodes": "required"}, kubernetes=KUBERNETES[0]):
         if each["kind"] not in FOREIGN:
             kubernetes_validate.validate(each, KUBERNETES[0], strict=True)
 

@@ -57,15 +57,15 @@ def test_the_metrics_port_needs_no_certificate(work):
 
 
 def test_a_member_uses_its_settings(work):
-    values = {"config": {"maxTxnOps": 1, "settings": {"host-whitelist": "127.0.0.1", "wal-dir": "/x"}}}
+    values = {"config": {"maxTxnOps": 1, "settings": {"host-whitelist": "127.0.0.1", "max-snapshots": 3}}}
     with Pod(work, one_member(values)) as pod:
         pod.wait_until_ready()
         put = {"request_put": {"key": "Zm9v"}}
         with pytest.raises(urllib.error.HTTPError) as refused:
             ask(pod, "/v3/kv/txn", {"success": [put, put]})
         assert b"too many operations" in refused.value.read()
-        # Settings that only etcd has cause a warning.
-        assert "wal-dir in " in pod.log_text() and "has no effect here" in pod.log_text()
+        # The log names each setting that only etcd needs.
+        assert "max-snapshots" in pod.log_text()
         assert pod.stop() == 0
 
 

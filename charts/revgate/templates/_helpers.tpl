@@ -80,9 +80,50 @@ annotations:
 {{- end -}}
 {{- end -}}
 
+{{/* Service account of all pods. Parameters: root, annotations (in addition to those in the values). */}}
+{{- define "revgate.serviceAccount" -}}
+{{- $annotations := merge (dict) .annotations .root.Values.serviceAccount.annotations -}}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "revgate.metadata" (dict "root" .root "name" (include "revgate.serviceAccountName" .root) "annotations" $annotations) | nindent 2 }}
+automountServiceAccountToken: false
+{{- end -}}
+
 {{- define "revgate.headlessName" -}}{{ include "revgate.fullname" . }}-headless{{- end -}}
 
 {{- define "revgate.scheme" -}}{{ ternary "https" "http" .Values.tls.client.enabled }}{{- end -}}
+
+{{/*
+appProtocol for which a service mesh forwards the bytes unchanged. The client port serves HTTP/1.1 and HTTP/2, so "http" would
+break gRPC, and "grpc" would break WebSocket.
+*/}}
+{{- define "revgate.opaqueAppProtocol" -}}{{ ternary "https" "tcp" .Values.tls.client.enabled }}{{- end -}}
+
+{{/* appProtocol of the client service, or nothing. Gateways can refuse a backend with "tcp". Without a value, a mesh detects the protocol. */}}
+{{- define "revgate.serviceAppProtocol" -}}
+{{- if kindIs "string" .Values.service.appProtocol -}}
+{{- .Values.service.appProtocol -}}
+{{- else if or .Values.tls.client.enabled (not (or .Values.ingress.enabled .Values.httpRoute.enabled)) -}}
+{{- include "revgate.opaqueAppProtocol" . -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Not empty if a preStop hook can sleep. An exec hook cannot, because the image has no such program. */}}
+{{- define "revgate.canDelayShutdown" -}}
+{{- if semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version }}true{{ end -}}
+{{- end -}}
+
+{{/* Seconds between the deletion of a pod and SIGTERM. They count towards the grace period, so the default adapts to a short one. */}}
+{{- define "revgate.shutdownDelaySeconds" -}}
+{{- if not (kindIs "invalid" .Values.shutdownDelaySeconds) -}}
+{{- int .Values.shutdownDelaySeconds -}}
+{{- else if include "revgate.canDelayShutdown" . -}}
+{{- min 5 (div (sub .Values.terminationGracePeriodSeconds .Values.config.drainTimeoutSeconds) 2) -}}
+{{- else -}}
+0
+{{- end -}}
+{{- end -}}
 
 {{/* Parent domain of the members' DNS names. */}}
 {{- define "revgate.headlessDomain" -}}

@@ -34,12 +34,14 @@ spec:
     {{- toYaml . | nindent 4 }}
     {{- end }}
   egress:
-    # DNS.
+    # DNS. A policy sees the port of the DNS pod, not that of its service. On OpenShift, this is 5353.
     - ports:
-        - port: 53
+        {{- range list 53 5353 }}
+        - port: {{ . }}
           protocol: UDP
-        - port: 53
+        - port: {{ . }}
           protocol: TCP
+        {{- end }}
     - ports:
         - port: client
         - port: peer

@@ -14,6 +14,16 @@ The restore is not part of the pod template, so a pod that is replaced or added 
 {{- fail (printf "restore.file is set, but the volume %s exists. Delete the volumes of all members, use another release name, or remove restore.file." .metadata.name) }}
 {{- end }}
 {{- end }}
+{{- if .Values.serviceAccount.create }}
+{{- /*
+Cloud providers grant access to the bucket by the name of the service account, but Helm creates the account only after this job.
+A temporary copy fills the gap. It names its release, so that a copy left by a failed restore does not block the next installation.
+*/}}
+{{- $copy := dict "helm.sh/hook" "pre-install" "helm.sh/hook-weight" "-5" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- $owner := dict "meta.helm.sh/release-name" .Release.Name "meta.helm.sh/release-namespace" .Release.Namespace }}
+{{ include "revgate.serviceAccount" (dict "root" . "annotations" (merge $copy $owner)) }}
+---
+{{- end }}
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -36,10 +46,7 @@ spec:
         app.kubernetes.io/component: restore
     spec:
       restartPolicy: Never
-      {{- /* The chart creates its own service account only after this job. */}}
-      {{- if not .Values.serviceAccount.create }}
       serviceAccountName: {{ include "revgate.serviceAccountName" . }}
-      {{- end }}
       {{- include "revgate.jobPod" . | nindent 6 }}
       {{- with .Values.affinity.nodeAffinity }}
       affinity:

@@ -1,7 +1,3 @@
 {{- if .Values.serviceAccount.create }}
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  {{- include "revgate.metadata" (dict "root" . "name" (include "revgate.serviceAccountName" .) "annotations" .Values.serviceAccount.annotations) | nindent 2 }}
-automountServiceAccountToken: false
+{{ include "revgate.serviceAccount" (dict "root" . "annotations" dict) }}
 {{- end }}

@@ -21,7 +21,9 @@ spec:
     - name: client
       port: {{ .Values.service.port }}
       targetPort: client
-      appProtocol: {{ include "revgate.scheme" . }}
+      {{- with include "revgate.serviceAppProtocol" . }}
+      appProtocol: {{ . | quote }}
+      {{- end }}
       {{- with .Values.service.nodePort }}
       nodePort: {{ . }}
       {{- end }}
@@ -41,7 +43,7 @@ spec:
     - name: client
       port: 2379
       targetPort: client
-      appProtocol: {{ include "revgate.scheme" . }}
+      appProtocol: {{ include "revgate.opaqueAppProtocol" . }}
     - name: peer
       port: 2380
       targetPort: peer

@@ -38,7 +38,7 @@ spec:
     spec:
       serviceAccountName: {{ include "revgate.serviceAccountName" . }}
       automountServiceAccountToken: false
-      # Otherwise, a service named "revgate" would set REVGATE_ variables, which revgate reads as flags.
+      # Otherwise, a service named "revgate" or "etcd" would set variables with the prefix of revgate's settings.
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       securityContext:
@@ -165,6 +165,13 @@ spec:
           readinessProbe:
             {{- include "revgate.probeAction" (dict "root" . "path" "/readyz?exclude=disk_space") | nindent 12 }}
             {{- toYaml .Values.readinessProbe | nindent 12 }}
+          {{- with int (include "revgate.shutdownDelaySeconds" .) }}
+          # Nodes and proxies still send new connections to a deleted pod until they have removed its endpoint.
+          lifecycle:
+            preStop:
+              sleep:
+                seconds: {{ . }}
+          {{- end }}
           securityContext:
             {{- toYaml .Values.containerSecurityContext | nindent 12 }}
           {{- with .Values.resources }}
