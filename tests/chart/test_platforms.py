@@ -37,7 +37,8 @@ def offline_chart(tmp_path_factory):
     """Returns a copy of the chart that renders a restore without an API server."""
     chart = shutil.copytree(CHART, tmp_path_factory.mktemp("offline") / "chart")
     template = chart / "templates" / "restore.yaml"
-    template.write_text(template.read_text().replace('(lookup "v1" "ServiceAccount" .Release.Namespace "default")', "1"))
+    lookup = '(lookup "v1" "ServiceAccount" .Release.Namespace "default")'
+    template.write_text(template.read_text().replace(lookup, "1"))
     return chart
 
 
