@@ -1,41 +1,35 @@
 //! Signed tokens (JWT). A token contains its user, auth revision and expiry, so members need not store it.
+//!
+//! Other services can sign tokens too. As in etcd, only `alg` counts in the header, and only `username`, `revision`,
+//! `exp` and `nbf` in the claims.
 
 use std::{sync::Arc, time::Duration};
 
-use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation, decode, encode};
-use ring::signature::KeyPair as _;
-use serde::{Deserialize, Serialize};
+use base64_simd::URL_SAFE_NO_PAD;
+use serde_json::{Map, Value, json};
 
 use super::{
     Identity,
-    ring_provider::{self, KeyPair},
+    jwt_keys::{Method, SigningKey, VerifyingKey},
 };
 use crate::{clock::Clock, error::ApiError};
-
-/// Claims of a token. The field names are those of etcd.
-#[derive(Debug, Serialize, Deserialize)]
-struct Claims {
-    username: String,
-    revision: u64,
-    /// Expiry in seconds since the Unix epoch.
-    exp: u64,
-}
 
 /// Signs and verifies tokens.
 pub struct JwtTokens {
     clock: Arc<dyn Clock>,
     ttl: Duration,
-    algorithm: Algorithm,
-    verifying: DecodingKey,
-    signing: Option<EncodingKey>,
-    validation: Validation,
+    /// Name of the signature algorithm.
+    algorithm: String,
+    verifying: VerifyingKey,
+    signing: Option<SigningKey>,
 }
 
 impl JwtTokens {
     /// Creates the signer and verifier for a JWT algorithm, such as `RS256`.
     ///
-    /// Keys are PEM texts. Private keys are PKCS#8, or PKCS#1 for RSA. For HMAC, the given key is the secret. Without a
-    /// private key, tokens can only be verified. With a private key, the public key is optional.
+    /// Keys are PEM texts. Private keys are PKCS#8, PKCS#1 or SEC1. The public key can be a certificate. For HMAC, the
+    /// given key is the secret. Without a private key, tokens can only be verified. With a private key, the public key
+    /// is optional.
     ///
     /// # Errors
     /// Fails if the method is unknown, or a key is missing or invalid. The error names the key.
@@ -46,50 +40,54 @@ impl JwtTokens {
         private_key: Option<&[u8]>,
         ttl: Duration,
     ) -> Result<JwtTokens, String> {
-        ring_provider::install();
-        let algorithm: Algorithm = method.parse().map_err(|_| format!("no known sign-method: {method:?}"))?;
-        let signing = private_key.map(|key| private(algorithm, key)).transpose();
-        let signing = signing.map_err(|error| format!("priv-key: {error}"))?;
-        let verifying = match (public_key, &signing) {
-            (Some(key), _) => public(algorithm, key).map_err(|error| format!("pub-key: {error}"))?,
-            (None, Some(signing)) => public_of(algorithm, signing).map_err(|error| format!("priv-key: {error}"))?,
-            (None, None) => return Err("neither pub-key nor priv-key is given".to_owned()),
+        let algorithm = method.to_owned();
+        let method = Method::parse(method).ok_or_else(|| format!("no known sign-method: {method:?}"))?;
+        let pair = private_key.map(|key| SigningKey::read(method, key)).transpose();
+        let (signing, derived) = pair.map_err(|error| format!("priv-key: {error}"))?.unzip();
+        let verifying = match public_key {
+            Some(key) => VerifyingKey::read(method, key).map_err(|error| format!("pub-key: {error}"))?,
+            None => derived.ok_or("neither pub-key nor priv-key is given")?,
         };
-        let mut validation = Validation::new(algorithm);
-        // `identify` checks the expiry with our own clock.
-        validation.validate_exp = false;
-        validation.required_spec_claims.clear();
-        let tokens = JwtTokens { clock, ttl, algorithm, verifying, signing, validation };
-        tokens.check_keys_belong_together()?;
-        Ok(tokens)
-    }
-
-    fn check_keys_belong_together(&self) -> Result<(), String> {
-        if self.signing.is_none() {
-            return Ok(());
+        if let Some(signing) = &signing {
+            let signature = signing.sign(b"probe").map_err(|error| format!("priv-key: {error}"))?;
+            if !verifying.verifies(b"probe", &signature) {
+                return Err("pub-key and priv-key do not belong together".to_owned());
+            }
         }
-        let token = self.sign("", 0).map_err(|error| format!("priv-key: {error}"))?;
-        let checked = decode::<Claims>(&token, &self.verifying, &self.validation);
-        checked.map(drop).map_err(|_| "pub-key and priv-key do not belong together".to_owned())
+        Ok(JwtTokens { clock, ttl, algorithm, verifying, signing })
     }
 
     /// Returns a token for a user whose password was verified at the auth revision `revision`.
     pub fn sign(&self, user: &str, revision: u64) -> Result<String, ApiError> {
         let key = self.signing.as_ref().ok_or(ApiError::VerifyOnlyKey)?;
         let exp = (self.clock.unix_time() + self.ttl).as_secs();
-        let claims = Claims { username: user.to_owned(), revision, exp };
-        encode(&Header::new(self.algorithm), &claims, key)
-            .map_err(|error| ApiError::Internal(format!("a token could not be signed: {error}")))
+        let parts =
+            [json!({"typ": "JWT", "alg": self.algorithm}), json!({"username": user, "revision": revision, "exp": exp})];
+        let message = parts.map(|part| URL_SAFE_NO_PAD.encode_to_string(part.to_string())).join(".");
+        let signature = key
+            .sign(message.as_bytes())
+            .map_err(|error| ApiError::Internal(format!("a token could not be signed: {error}")))?;
+        Ok(format!("{message}.{signature}"))
     }
 
     /// Verifies a token and returns its identity. Does not check that the user still exists.
     pub(super) fn identify(&self, token: &str) -> Result<Identity, ApiError> {
-        let claims = decode::<Claims>(token, &self.verifying, &self.validation);
-        let claims = claims.map_err(|_| ApiError::InvalidAuthToken)?.claims;
-        if claims.username.is_empty() || claims.exp <= self.clock.unix_time().as_secs() {
-            return Err(ApiError::InvalidAuthToken);
+        let claims = self.verified_claims(token);
+        claims.and_then(|claims| identity(&claims, self.clock.unix_time())).ok_or(ApiError::InvalidAuthToken)
+    }
+
+    /// Returns the claims of a token if its signature is valid. The configured algorithm verifies it, never the one
+    /// that the header names.
+    fn verified_claims(&self, token: &str) -> Option<Map<String, Value>> {
+        let (message, signature) = token.rsplit_once('.')?;
+        if !self.verifying.verifies(message.as_bytes(), signature) {
+            return None;
         }
-        Ok(Identity { user: claims.username, revision: claims.revision })
+        let (header, claims) = message.split_once('.')?;
+        let decode = |part: &str| -> Option<Map<String, Value>> {
+            serde_json::from_slice(&URL_SAFE_NO_PAD.decode_to_vec(part).ok()?).ok()
+        };
+        (decode(header)?.get("alg")?.as_str()? == self.algorithm).then(|| decode(claims))?
     }
 
     /// Like `identify`, for the fuzz targets.
@@ -100,33 +98,17 @@ impl JwtTokens {
     }
 }
 
-type Keyed<T> = Result<T, jsonwebtoken::errors::Error>;
-
-fn private(algorithm: Algorithm, key: &[u8]) -> Keyed<EncodingKey> {
-    match algorithm.family() {
-        AlgorithmFamily::Rsa => EncodingKey::from_rsa_pem(key),
-        AlgorithmFamily::Ec => EncodingKey::from_ec_pem(key),
-        AlgorithmFamily::Ed => EncodingKey::from_ed_pem(key),
-        AlgorithmFamily::Hmac => EncodingKey::from_secret(key),
+/// Returns the identity in the claims, if they are valid at the Unix time `now`.
+fn identity(claims: &Map<String, Value>, now: Duration) -> Option<Identity> {
+    // etcd drops the fractions of times.
+    let time = |name, default| claims.get(name).map_or(Some(default), Value::as_f64).map(f64::floor);
+    if !(time("nbf", 0.0)?..time("exp", f64::INFINITY)?).contains(&now.as_secs_f64()) {
+        return None;
     }
-}
-
-fn public(algorithm: Algorithm, key: &[u8]) -> Keyed<DecodingKey> {
-    match algorithm.family() {
-        AlgorithmFamily::Rsa => DecodingKey::from_rsa_pem(key),
-        AlgorithmFamily::Ec => DecodingKey::from_ec_pem(key),
-        AlgorithmFamily::Ed => DecodingKey::from_ed_pem(key),
-        AlgorithmFamily::Hmac => DecodingKey::from_secret(key),
-    }
-}
-
-fn public_of(algorithm: Algorithm, signing: &EncodingKey) -> Keyed<DecodingKey> {
-    Ok(match KeyPair::new(algorithm, signing.as_bytes())? {
-        KeyPair::Rsa(_, pair) => DecodingKey::from_rsa_der(pair.public_key().as_ref()),
-        KeyPair::Ecdsa(pair) => DecodingKey::from_ec_der(pair.public_key().as_ref()),
-        KeyPair::Ed25519(pair) => DecodingKey::from_ed_der(pair.public_key().as_ref()),
-        KeyPair::Hmac(_) => DecodingKey::from_secret(signing.as_bytes())?,
-    })
+    let user = claims.get("username")?.as_str().filter(|user| !user.is_empty())?.to_owned();
+    let revision = claims.get("revision")?;
+    let revision = revision.as_u64().or_else(|| Some(revision.as_f64().filter(|number| *number >= 0.0)? as u64))?;
+    Some(Identity { user, revision })
 }
 
 impl std::fmt::Debug for JwtTokens {

@@ -11,10 +11,10 @@
 
 mod change;
 mod jwt;
+mod jwt_keys;
 mod limits;
 mod password;
 mod permissions;
-mod ring_provider;
 mod simple_tokens;
 mod tables;
 #[cfg(test)]

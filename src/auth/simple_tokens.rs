@@ -3,8 +3,8 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use parking_lot::Mutex;
-use ring::rand::{SecureRandom, SystemRandom};
 
 use crate::{clock::Clock, error::ApiError};
 

@@ -23,6 +23,8 @@ fn jwt(options: &str) -> Result<JwtConfig, String> {
     for option in options.split(',').filter(|option| !option.is_empty()) {
         let (name, value) = option.split_once('=').ok_or_else(|| format!("{option:?} is not NAME=VALUE"))?;
         match name {
+            // Templates leave options empty.
+            "pub-key" | "priv-key" | "ttl" if value.is_empty() => {}
             "sign-method" => config.sign_method = value.to_owned(),
             "pub-key" => config.public_key = Some(PathBuf::from(value)),
             "priv-key" => config.private_key = Some(PathBuf::from(value)),

@@ -5,8 +5,8 @@
 
 use std::time::{Duration, Instant};
 
+use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
 use bytes::Bytes;
-use ring::rand::{SecureRandom as _, SystemRandom};
 use tokio::time::timeout;
 
 use super::{

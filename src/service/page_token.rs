@@ -4,10 +4,10 @@
 //! for the same request with any limit, on any member of the cluster. Members keep no state for tokens. A token expires
 //! when its revision is compacted.
 
+use aws_lc_rs::hmac;
 use base64_simd::URL_SAFE_NO_PAD;
 use bytes::{Buf, Bytes};
 use prost::Message as _;
-use ring::hmac;
 
 use crate::{error::ApiError, members::PAGE_KEY_BYTES, proto::etcdserverpb::RangeRequest};
 

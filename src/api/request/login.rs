@@ -5,13 +5,13 @@
 
 use std::collections::HashMap;
 
-use base64_simd::STANDARD;
-use hyper::header::{AUTHORIZATION, HeaderMap};
-use parking_lot::Mutex;
-use ring::{
+use aws_lc_rs::{
     hmac::{self, HMAC_SHA256},
     rand::SystemRandom,
 };
+use base64_simd::STANDARD;
+use hyper::header::{AUTHORIZATION, HeaderMap};
+use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
 use crate::{

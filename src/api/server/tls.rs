@@ -25,7 +25,7 @@ use tokio_rustls::{
     rustls::{
         ServerConfig, SupportedProtocolVersion,
         client::verify_server_name,
-        crypto::{CryptoProvider, ring},
+        crypto::{CryptoProvider, aws_lc_rs},
         pki_types::{CertificateDer, PrivateKeyDer, ServerName},
         server::{ParsedCertificate, WebPkiClientVerifier},
         version::{TLS12, TLS13},
@@ -199,7 +199,7 @@ fn stamps(files: &TlsFiles) -> Stamps {
 fn server_config(files: &TlsFiles) -> Result<ServerConfig, TlsError> {
     let chain = certificates(&files.cert)?;
     let key = private_key(&files.key)?;
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(aws_lc_rs::default_provider());
     check_pair((&files.cert, &files.key), &provider, &chain, &key)?;
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&versions(files.min_version))

@@ -2,15 +2,17 @@
 
 use std::{sync::Arc, time::Duration};
 
-use jsonwebtoken::{Algorithm, EncodingKey, Header, encode};
-use ring::{
+use aws_lc_rs::{
+    encoding::{AsDer as _, EcPrivateKeyRfc5915Der},
     rand::SystemRandom,
     signature::{
-        ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair, EcdsaSigningAlgorithm,
-        Ed25519KeyPair,
+        ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, ECDSA_P521_SHA512_FIXED_SIGNING,
+        EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, KeyPair as _,
     },
 };
+use jsonwebtoken::{Algorithm, EncodingKey, Header, encode};
 use rsa::pkcs8::{EncodePrivateKey, EncodePublicKey, LineEnding};
+use serde_json::json;
 
 use super::{Rig, TTL};
 use crate::{
@@ -119,6 +121,7 @@ fn every_signing_method_accepts_only_its_own_tokens() {
     let (rsa_public, rsa_private) = rsa_keys();
     let ed25519 = pem("PRIVATE KEY", Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).unwrap().as_ref());
     let (p256, p384) = (ecdsa_key(&ECDSA_P256_SHA256_FIXED_SIGNING), ecdsa_key(&ECDSA_P384_SHA384_FIXED_SIGNING));
+    let p521 = ecdsa_key(&ECDSA_P521_SHA512_FIXED_SIGNING);
     let secret = "a secret of some length";
     let keys = [
         ("HS256", None, secret),
@@ -129,6 +132,7 @@ fn every_signing_method_accepts_only_its_own_tokens() {
         ("PS384", Some(&rsa_public), &rsa_private),
         ("ES256", None, &p256),
         ("ES384", None, &p384),
+        ("ES512", None, &p521),
         ("EdDSA", None, &ed25519),
     ];
     let mut before: Option<String> = None;
@@ -191,7 +195,7 @@ fn rejects_tokens_with_missing_claims_or_another_algorithm() {
     let whole = serde_json::json!({"username": "ann", "revision": 1, "exp": 1_800_000_000});
     assert!(tokens.identify(&forge(Algorithm::HS256, whole.clone())).is_ok());
     assert!(tokens.identify(&forge(Algorithm::HS384, whole.clone())).is_err(), "not the configured method");
-    for missing in ["username", "revision", "exp"] {
+    for missing in ["username", "revision"] {
         let mut claims = whole.clone();
         claims.as_object_mut().unwrap().remove(missing);
         assert_eq!(tokens.identify(&forge(Algorithm::HS256, claims)), Err(ApiError::InvalidAuthToken), "{missing}");
@@ -201,6 +205,59 @@ fn rejects_tokens_with_missing_claims_or_another_algorithm() {
     assert!(tokens.identify(&forge(Algorithm::HS256, anonymous)).is_err());
     for text in ["", ".", "..", "a.b.c", "t.1"] {
         assert_eq!(tokens.identify(text), Err(ApiError::InvalidAuthToken));
+    }
+}
+
+#[test]
+fn checks_the_claims_of_other_services_as_etcd_does() {
+    const NOW: u64 = 1_700_000_000;
+    let secret = "a secret of some length";
+    let (_, tokens) = jwt("HS256", None, Some(secret));
+    let key = EncodingKey::from_secret(secret.as_bytes()).unwrap();
+    for (name, value, is_valid) in [
+        ("nbf", json!(NOW), true),
+        ("nbf", json!(NOW as f64 + 0.5), true),
+        ("nbf", json!(NOW + 1), false),
+        ("nbf", json!("0"), false),
+        ("nbf", json!(null), false),
+        ("exp", json!(NOW as f64 + 1.5), true),
+        ("exp", json!(NOW as f64 + 0.5), false),
+        ("exp", json!(-1), false),
+        ("exp", json!("1800000000"), false),
+        ("exp", json!(null), false),
+        ("aud", json!("etcd"), true),
+        ("aud", json!(["a", "b"]), true),
+        ("sub", json!(7), true),
+        ("iat", json!(NOW + 60), true),
+        ("revision", json!(1.0), true),
+        ("revision", json!(-1), false),
+        ("revision", json!("1"), false),
+        ("username", json!(7), false),
+    ] {
+        let mut claims = json!({"username": "ann", "revision": 1});
+        claims[name] = value;
+        let token = encode(&Header::new(Algorithm::HS256), &claims, &key).unwrap();
+        let expected = is_valid.then(|| Identity { user: "ann".into(), revision: 1 });
+        assert_eq!(tokens.identify(&token).ok(), expected, "{claims}");
+    }
+}
+
+#[test]
+fn reads_sec1_keys_and_takes_public_keys_from_certificates() {
+    for (method, curve) in [
+        ("ES256", &ECDSA_P256_SHA256_FIXED_SIGNING),
+        ("ES384", &ECDSA_P384_SHA384_FIXED_SIGNING),
+        ("ES512", &ECDSA_P521_SHA512_FIXED_SIGNING),
+    ] {
+        let pair = EcdsaKeyPair::generate(curve).unwrap();
+        let sec1: EcPrivateKeyRfc5915Der<'_> = pair.private_key().as_der().unwrap();
+        let private = pem("EC PARAMETERS", b"curve") + &pem("EC PRIVATE KEY", sec1.as_ref());
+        let token = jwt(method, None, Some(&private)).1.sign("ann", 3).unwrap();
+        let certified = rcgen::KeyPair::try_from(pair.to_pkcs8v1().unwrap().as_ref()).unwrap();
+        let certificate = rcgen::CertificateParams::default().self_signed(&certified).unwrap().pem();
+        for public in [pem("PUBLIC KEY", pair.public_key().as_der().unwrap().as_ref()), certificate] {
+            assert_eq!(jwt(method, Some(&public), None).1.identify(&token).unwrap().user, "ann", "{method}");
+        }
     }
 }
 

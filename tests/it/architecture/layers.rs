@@ -46,7 +46,7 @@ pub(super) const TOP_LAYER_IMPORTS: [(&str, &str); 3] = [("main", "cli"), ("main
 pub(super) const ASYNC_LAYER_MIN: u32 = 6;
 
 /// Libraries, and the paths relative to `src` where each may be used. A path that ends in `/` is a whole directory.
-pub(super) const LIBRARIES: [(&str, &[&str]); 14] = [
+pub(super) const LIBRARIES: [(&str, &[&str]); 15] = [
     ("openraft", &["consensus/"]),
     ("axum", &["api/"]),
     ("tonic", &["api/grpc/", "api/peer/"]),
@@ -56,9 +56,16 @@ pub(super) const LIBRARIES: [(&str, &[&str]); 14] = [
     ("prost", &["proto/", "api/"]),
     (
         "tokio_rustls",
-        &["api/server/tls.rs", "api/server/client_tls.rs", "api/server/pem.rs", "api/server/tls_failure.rs"],
+        &[
+            "api/server/tls.rs",
+            "api/server/tls/",
+            "api/server/client_tls.rs",
+            "api/server/pem.rs",
+            "api/server/tls_failure.rs",
+        ],
     ),
-    ("x509_parser", &["api/server/tls.rs"]),
+    ("x509_parser", &["api/server/tls.rs", "api/server/tls/", "auth/jwt_keys.rs"]),
+    ("x509_validator", &["api/server/tls/"]),
     ("saphyr_parser", &["cli/config_sources/yaml.rs"]),
     ("opentelemetry", &["api/telemetry/trace.rs", "api/telemetry/trace/"]),
     ("opentelemetry_sdk", &["api/telemetry/trace.rs", "api/telemetry/trace/"]),
