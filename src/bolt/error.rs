@@ -62,7 +62,10 @@ pub enum BoltError {
         problem: String,
     },
     /// The commit needs a larger file than the reserved address space; nothing was written.
-    #[error("{path}: the file would need {needed_bytes} bytes, the limit is {map_bytes_max}")]
+    #[error(
+        "{path}: the file would need {needed_bytes} bytes, the limit is {map_bytes_max}, the size of its memory map \
+         (a restart with more address space or a higher quota enlarges it)"
+    )]
     SizeLimit {
         /// The file.
         path: PathBuf,

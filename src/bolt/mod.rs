@@ -7,6 +7,7 @@
 //!
 //! This module does not interpret keys: it knows nothing of revisions or leases.
 
+mod address_space;
 mod batch;
 mod bucket_root;
 mod check;
@@ -69,7 +70,7 @@ pub const VALUE_BYTES_MAX: usize = (1 << 31) - 2;
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Address space reserved for the memory map, in bytes. It limits the size of the file: a larger existing file can
-    /// be opened, but cannot grow.
+    /// be opened, but cannot grow. The map is smaller if the process has too little address space.
     pub map_bytes_max: u64,
 }
 
@@ -102,7 +103,10 @@ struct Inner {
     path: PathBuf,
     file: Box<dyn File>,
     map: Map,
+    /// Length up to which the file can grow, in bytes.
     map_bytes_max: u64,
+    /// Size of the map that the options ask for, in bytes.
+    wanted_map_bytes: u64,
     /// Locked only briefly, never during I/O.
     state: Mutex<FileState>,
     /// Locked by the write transaction until it ends. Must be locked before `state`.
@@ -200,7 +204,7 @@ impl Db {
     /// Opens a replacement file with the same options. Later errors report the current file's path, because the caller
     /// will rename the replacement to that path.
     pub fn open_replacement(&self, disk: &dyn Disk, path: &Path) -> Result<Db, BoltError> {
-        let mut db = open::open(disk, path, &Options { map_bytes_max: self.inner.map_bytes_max })?;
+        let mut db = open::open(disk, path, &Options { map_bytes_max: self.inner.wanted_map_bytes })?;
         Arc::get_mut(&mut db.inner).expect("a new handle has no clones").path = self.inner.path.clone();
         Ok(db)
     }
@@ -275,6 +279,16 @@ impl Db {
         let state = inner.state.lock();
         let growth_bytes = disk_bytes.min(inner.map_bytes_max.saturating_sub(state.file_bytes));
         Ok(growth_bytes.saturating_add(state.free_bytes()))
+    }
+
+    /// Returns the length up to which the file can grow, in bytes.
+    pub(crate) fn map_bytes_max(&self) -> u64 {
+        self.inner.map_bytes_max
+    }
+
+    /// Returns true if the map is smaller than the options ask for, because address space is short.
+    pub(crate) fn is_map_reduced(&self) -> bool {
+        self.inner.map_bytes_max < self.inner.wanted_map_bytes
     }
 
     /// Returns the number of open read transactions.

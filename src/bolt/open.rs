@@ -14,10 +14,9 @@ use parking_lot::Mutex;
 use crate::disk::{Disk, File, OpenMode, durable_rename, grow, sync_parent};
 
 use super::{
-    Db, FileState, Inner, Options, Writer,
+    Db, FileState, Inner, Options, Writer, address_space,
     error::BoltError,
     freelist::Freelist,
-    map::Map,
     meta::{META_PAGE_BYTES, Meta, NO_FREELIST, PAGE_BYTES_MIN},
     page::{self, FIRST_DATA_PAGE, HEADER_BYTES, Pages, Run},
     read::ReadTx,
@@ -91,21 +90,29 @@ fn persist_last_commit(disk: &dyn Disk, file: &dyn File, path: &Path) -> Result<
 }
 
 /// Maps a file into memory. The caller must have locked the file. The freelist is not loaded.
-fn map_file(file: Box<dyn File>, path: &Path, map_bytes_max: u64) -> Result<Inner, BoltError> {
+fn map_file(file: Box<dyn File>, path: &Path, wanted_map_bytes: u64) -> Result<Inner, BoltError> {
     let file_bytes = file.len().map_err(BoltError::io(path, "reading the length"))?;
     let (meta, slots) = read_meta(&*file, path)?;
     if file_bytes < meta.used_bytes() {
         return Err(BoltError::TooShort { path: path.to_owned(), file_bytes, needed_bytes: meta.used_bytes() });
     }
-    let map =
-        Map::new(file.descriptor(), map_bytes_max, file_bytes).map_err(BoltError::io(path, "mapping into memory"))?;
+    let (map, map_bytes_max) = address_space::map(file.descriptor(), wanted_map_bytes, file_bytes)
+        .map_err(BoltError::io(path, "mapping into memory"))?;
     // The high-water mark of a damaged meta page is unknown, so the file must not be truncated until that page is
     // rewritten.
     let all_pages = file_bytes.div_ceil(u64::from(meta.page_bytes));
     let slot_high_water = slots.map(|slot| slot.map_or(all_pages, |meta| meta.high_water));
     let state = FileState { meta, file_bytes, free_pages: 0, readers: Default::default(), poisoned: false };
     let writer = Writer { freelist: Freelist::default(), freelist_run: None, slot_high_water };
-    Ok(Inner { path: path.to_owned(), file, map, map_bytes_max, state: Mutex::new(state), writer: Mutex::new(writer) })
+    Ok(Inner {
+        path: path.to_owned(),
+        file,
+        map,
+        map_bytes_max,
+        wanted_map_bytes,
+        state: Mutex::new(state),
+        writer: Mutex::new(writer),
+    })
 }
 
 fn lock(file: &dyn File, path: &Path) -> Result<(), BoltError> {

@@ -193,8 +193,14 @@ impl Consensus {
         }
         // Other processes may have freed space since the last commit.
         let free_bytes = store.measure_free_bytes();
-        (needed_bytes > free_bytes).then(|| {
-            format!("member/snap/db: writes in progress need {needed_bytes} bytes of disk space, {free_bytes} are free")
+        (needed_bytes > free_bytes).then(|| match store.exceeded_map_bytes(needed_bytes) {
+            Some(map_bytes) => format!(
+                "member/snap/db: the file would exceed {map_bytes} bytes, the size of its memory map (a restart with \
+                 more address space or a higher quota enlarges it)"
+            ),
+            None => format!(
+                "member/snap/db: writes in progress need {needed_bytes} bytes of disk space, {free_bytes} are free"
+            ),
         })
     }
 

@@ -334,6 +334,12 @@ impl Store {
         measured.unwrap_or_else(|_| self.free_bytes())
     }
 
+    /// Returns the size of the memory map in bytes, if the map does not let the file grow by `bytes`.
+    pub(crate) fn exceeded_map_bytes(&self, bytes: u64) -> Option<u64> {
+        let db = self.shared().db().ok()?;
+        (db.size_in_use_bytes().saturating_add(bytes) > db.map_bytes_max()).then(|| db.map_bytes_max())
+    }
+
     /// Returns the size of the file as of the last commit, in bytes; 0 if the store is closed.
     pub fn db_size_bytes(&self) -> u64 {
         self.shared().db().map_or(0, |db| db.size_bytes())
