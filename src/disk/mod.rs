@@ -11,10 +11,12 @@
 
 mod file_system;
 mod real;
+mod reservation;
 #[cfg(test)]
 pub(crate) mod sim;
 mod unsynced;
 
+pub(crate) use self::reservation::reservation_limit;
 pub(crate) use self::unsynced::UnsyncedDisk;
 pub use self::{
     file_system::{

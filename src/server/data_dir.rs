@@ -1,44 +1,103 @@
-//! Data dir of a member: its layout, and the lock that keeps other processes out.
+//! Directories of a member, and the locks that keep other processes out.
+//!
+//! Nothing is created or changed before the module `start_check` has accepted the existing files.
 
 use std::{
     io,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
-use crate::disk::{Disk, File, OpenMode, RealDisk, create_dir_durably};
-
-use super::error::ServerError;
+use super::{
+    error::{ServerError, WalDirProblem},
+    layout::{DB_FILE, LOCK_FILE, MEMBER_DIR, REMOVED_MEMBER_PREFIX, SNAP_DIR, UNFINISHED_MEMBER_DIR, WAL_DIR},
+    start_check::{self, LinkState, LogPlace},
+    wal_link,
+};
+use crate::{
+    config::Settings,
+    disk::{Disk, File, OpenMode, RealDisk, create_dir_durably, reservation_limit},
+};
 
 /// Maximum number of bytes read from the lock file to find the process that holds it.
 const HOLDER_BYTES_MAX: u64 = 16;
 
-/// Subdirectory of the data dir that contains the member's files.
-pub(super) const MEMBER_DIR: &str = "member";
-/// Name of [`MEMBER_DIR`] while a restore is in progress.
-pub(super) const UNFINISHED_MEMBER_DIR: &str = "member.part";
-
-/// A locked data dir. The lock is released on drop.
+/// A locked data dir, with the directory of its log. The locks are released on drop.
 #[derive(Debug)]
 pub(super) struct DataDir {
     path: PathBuf,
     lock: Box<dyn File>,
+    place: LogPlace,
+    /// Lock of the directory of the log, if that is not `member/wal`.
+    wal_lock: Option<Box<dyn File>>,
 }
 
 impl DataDir {
-    /// Creates missing directories and locks the data dir.
-    pub(super) fn open(disk: &dyn Disk, path: &Path) -> Result<DataDir, ServerError> {
+    /// Checks the existing files, creates missing directories, and locks them.
+    pub(super) fn open(disk: &Arc<dyn Disk>, config: &Settings) -> Result<DataDir, ServerError> {
+        let (path, member_dir) = (&*config.data_dir, config.data_dir.join(MEMBER_DIR));
         let failed = |action| move |source| ServerError::DataDir { path: path.to_owned(), action, source };
-        check_restore_finished(disk, path).map_err(failed("use"))?;
-        for dir in ["member/snap", "member/wal"] {
-            create_dir_durably(disk, &path.join(dir)).map_err(failed("create"))?;
+        check_restore_finished(&**disk, path).map_err(failed("use"))?;
+        let has_lock = disk.exists(&member_dir.join(LOCK_FILE)).map_err(failed("create"))?;
+        let existing_lock = has_lock.then(|| lock_data_dir(&**disk, path)).transpose()?;
+        let mut place = start_check::check(disk, config)?;
+
+        let mut wal_lock = None;
+        if let LogPlace::Outside { dir, .. } = &place {
+            wal_lock = Some(lock_wal_dir(&**disk, dir)?);
+            // Another member may have used the directory before the lock was taken.
+            place = start_check::check(disk, config)?;
         }
-        let lock = open_lock(disk, &path.join("member/lock")).map_err(failed("lock"))?;
-        if !lock.try_lock_exclusive().map_err(failed("lock"))? {
-            let holder = read_holder(&*lock).map_err(failed("lock"))?;
-            return Err(ServerError::DataDirInUse { path: path.to_owned(), holder });
+        for dir in [SNAP_DIR].into_iter().chain(wal_lock.is_none().then_some(WAL_DIR)) {
+            create_dir_durably(&**disk, &member_dir.join(dir)).map_err(failed("create"))?;
         }
-        write_holder(&*lock).map_err(failed("lock"))?;
-        Ok(DataDir { path: path.to_owned(), lock })
+        let lock = existing_lock.map_or_else(|| lock_data_dir(&**disk, path), Ok)?;
+        // The lock file tells a new data file from one of etcd, so it must be durable first.
+        write_holder(&*lock).and_then(|()| disk.sync_dir(&member_dir)).map_err(failed("lock"))?;
+        let data_dir = DataDir { path: path.to_owned(), lock, place, wal_lock };
+        data_dir.link_log(&**disk)?;
+        Ok(data_dir)
+    }
+
+    fn link_log(&self, disk: &dyn Disk) -> Result<(), ServerError> {
+        let (LogPlace::Outside { dir, link }, Some(lock)) = (&self.place, &self.wal_lock) else { return Ok(()) };
+        let id = match link {
+            LinkState::Linked(id) => Some(*id),
+            LinkState::Unlinked => None,
+            LinkState::OfRemoved(member_dir) => {
+                wal_link::set_log_aside(disk, dir, member_dir)
+                    .map_err(|source| WalDirProblem::io(dir, "move the old log in", source))?;
+                None
+            }
+        };
+        wal_link::write(disk, &self.path, dir, &**lock, id)
+            .map_err(|source| WalDirProblem::io(dir, "link the data dir to", source))
+    }
+
+    /// Logs the settings that have no effect on these directories, and the guarantees that their disks lack.
+    pub(super) fn log_warnings(&self, config: &Settings) {
+        if let (LogPlace::StaysInside { has_log_of_etcd }, Some(unused)) = (&self.place, &config.extended.wal_dir) {
+            let (log, unused) = (self.wal_dir(), unused.display());
+            let advice = if *has_log_of_etcd {
+                "that directory contains a log of etcd, whose last writes this member may lack"
+            } else {
+                "to use that directory, stop the member and move the files of the log there"
+            };
+            tracing::warn!(log = %log.display(), %unused, "ignoring --wal-dir: the log in the data dir stays in use; {advice}");
+        }
+        for reason in &config.extended.first_start_errors {
+            tracing::warn!("ignoring a setting for the first start, because this member has data: {reason}");
+        }
+        let wal_lock = self.wal_lock.as_ref().map(|lock| (self.wal_dir(), lock));
+        for (dir, lock) in [(self.path.clone(), &self.lock)].into_iter().chain(wal_lock) {
+            if let Some(reason) = reservation_limit(&**lock) {
+                tracing::warn!(
+                    dir = %dir.display(),
+                    reason,
+                    "file system cannot reserve space: a full disk can stop the member, so keep free space on it"
+                );
+            }
+        }
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -46,16 +105,25 @@ impl DataDir {
     }
 
     pub(super) fn wal_dir(&self) -> PathBuf {
-        self.path.join("member/wal")
+        match &self.place {
+            LogPlace::Outside { dir, .. } => dir.clone(),
+            LogPlace::Inside | LogPlace::StaysInside { .. } => self.path.join(MEMBER_DIR).join(WAL_DIR),
+        }
+    }
+
+    /// Returns true if the log is in the directory of `--wal-dir`.
+    pub(super) fn has_separate_log(&self) -> bool {
+        matches!(self.place, LogPlace::Outside { .. })
     }
 
     pub(super) fn db_path(&self) -> PathBuf {
-        self.path.join("member/snap/db")
+        self.path.join(MEMBER_DIR).join(DB_FILE)
     }
 
     /// Renames the directory of a removed member, so that the next start finds no data. Returns the new path.
+    /// That start also moves a separate log aside.
     pub(super) fn set_aside(self, disk: &dyn Disk, member_id: u64) -> Result<PathBuf, ServerError> {
-        let aside = self.path.join(format!("{MEMBER_DIR}.removed-{member_id:x}"));
+        let aside = self.path.join(format!("{REMOVED_MEMBER_PREFIX}{member_id:x}"));
         let renamed = disk.rename(&self.path.join(MEMBER_DIR), &aside).and_then(|()| disk.sync_dir(&self.path));
         renamed.map(|()| aside).map_err(|source| ServerError::DataDir {
             path: self.path,
@@ -95,6 +163,26 @@ fn check_restore_finished(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     Err(io::Error::other(
         "a restore into it was interrupted: empty the directory, and run revgate snapshot restore again",
     ))
+}
+
+fn lock_data_dir(disk: &dyn Disk, path: &Path) -> Result<Box<dyn File>, ServerError> {
+    let failed = |source| ServerError::DataDir { path: path.to_owned(), action: "lock", source };
+    let lock = open_lock(disk, &path.join(MEMBER_DIR).join(LOCK_FILE)).map_err(failed)?;
+    if !lock.try_lock_exclusive().map_err(failed)? {
+        let holder = read_holder(&*lock).map_err(failed)?;
+        return Err(ServerError::DataDirInUse { path: path.to_owned(), holder });
+    }
+    Ok(lock)
+}
+
+fn lock_wal_dir(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn File>, ServerError> {
+    let failed = |action| move |source| WalDirProblem::io(dir, action, source);
+    create_dir_durably(disk, dir).map_err(failed("create"))?;
+    let lock = open_lock(disk, &dir.join(wal_link::TO_DATA)).map_err(failed("lock"))?;
+    if !lock.try_lock_exclusive().map_err(failed("lock"))? {
+        return Err(WalDirProblem::InUse { wal_dir: dir.to_owned() }.into_error());
+    }
+    Ok(lock)
 }
 
 fn open_lock(disk: &dyn Disk, path: &Path) -> io::Result<Box<dyn File>> {

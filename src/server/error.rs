@@ -1,6 +1,10 @@
 //! Errors of starting and stopping a member. The texts say what to do.
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use thiserror::Error;
 
@@ -17,6 +21,9 @@ const USUAL_PAGE_BYTES: u64 = 4096;
 
 /// Advice for a damaged data file.
 const DAMAGE_ADVICE: &str = "nothing was changed; restore the data dir from a backup or a snapshot";
+
+/// Advice for a missing log, which precedes the description of its loss.
+const MISSING_LOG_ADVICE: &str = "check --wal-dir, and that the volume of the log is mounted; without the log, ";
 
 /// An error of starting or stopping a member.
 #[derive(Debug, Error)]
@@ -86,6 +93,19 @@ pub enum ServerError {
         path.display()
     )]
     DataDirOfEtcd { path: PathBuf },
+    /// etcd wrote the log, but not the data file.
+    #[error(
+        "the log in {} belongs to etcd: leave it unchanged, and choose directories without files of etcd with \
+         --data-dir and --wal-dir; to copy the data of etcd, see docs/moving-from-etcd.md",
+        dir.display()
+    )]
+    LogOfEtcd { dir: PathBuf },
+    /// The directory of the log cannot be used with this data dir.
+    #[error(transparent)]
+    WalDir(WalDirError),
+    /// The member would create or join a cluster, but its flags do not allow that.
+    #[error("cannot create or join a cluster with the data dir {}: {}", data_dir.display(), reasons.join("; "))]
+    FirstStart { data_dir: PathBuf, reasons: Vec<String> },
     /// The data file cannot be used, or a page of it is damaged.
     #[error("{}", bolt_text(.0))]
     Bolt(#[source] Arc<BoltError>),
@@ -119,13 +139,61 @@ pub enum ServerError {
     Worker(String),
 }
 
+/// The reason why the directory of the log cannot be used with a data dir.
+#[derive(Debug, Error)]
+#[error(transparent)]
+pub struct WalDirError(Box<WalDirProblem>);
+
+#[derive(Debug, Error)]
+pub(super) enum WalDirProblem {
+    #[error("cannot {action} the directory of the log, {}: {source}; check --wal-dir", wal_dir.display())]
+    Io { wal_dir: PathBuf, action: &'static str, source: io::Error },
+    #[error("--wal-dir {} is reserved for other files of the member: choose another directory", wal_dir.display())]
+    Reserved { wal_dir: PathBuf },
+    #[error("--wal-dir {} is in use by another process: give each member its own directory", wal_dir.display())]
+    InUse { wal_dir: PathBuf },
+    #[error(
+        "the log of the data dir {0} was last in {1}, and {2} does not contain it: start with --wal-dir {1}, or move \
+         all files of the log to {2}",
+        data_dir.display(), recorded.display(), wal_dir.display()
+    )]
+    Elsewhere { data_dir: PathBuf, wal_dir: PathBuf, recorded: PathBuf },
+    #[error(
+        "the log in {} does not belong to the data in {}{}: correct --data-dir or --wal-dir, and check that their \
+         volumes are mounted; if the data dir was emptied or restored on purpose, move the files of the old log away",
+        wal_dir.display(),
+        data_dir.display(),
+        owner.as_ref().map(|path| format!(" (it was created for the data then in {})", path.display())).unwrap_or_default()
+    )]
+    OtherOwner { data_dir: PathBuf, wal_dir: PathBuf, owner: Option<PathBuf> },
+    #[error(
+        "the data dir {0} belongs to etcd, with its log in {1}: leave both unchanged, copy their data with revgate \
+         snapshot restore {0}/member/snap/db --source-wal-dir {1} --data-dir {0}.revgate, and start with that data \
+         dir and an empty --wal-dir",
+        data_dir.display(), wal_dir.display()
+    )]
+    BothOfEtcd { data_dir: PathBuf, wal_dir: PathBuf },
+}
+
+impl WalDirProblem {
+    pub(super) fn io(wal_dir: &Path, action: &'static str, source: io::Error) -> ServerError {
+        WalDirProblem::Io { wal_dir: wal_dir.to_owned(), action, source }.into_error()
+    }
+
+    pub(super) fn into_error(self) -> ServerError {
+        ServerError::WalDir(WalDirError(Box::new(self)))
+    }
+}
+
 /// The log is damaged, but the data file is intact: a new member can start from the data file.
 #[derive(Debug, Error)]
 #[error(
-    "{damage}; {}; to continue with the data file, run: revgate snapshot restore {} --data-dir {}, and start with that data dir",
+    "{damage}; {}{}; to continue with the data file, run: revgate snapshot restore {} --data-dir {}, and start with that data dir{}",
+    if matches!(damage, WalError::Missing { .. }) { MISSING_LOG_ADVICE } else { "" },
     loss_text(*revision, *entry, *last_entry),
     db_path.display(),
-    new_data_dir.display()
+    new_data_dir.display(),
+    if *has_wal_dir { " and an empty --wal-dir" } else { "" }
 )]
 pub struct DamagedLog {
     /// File, offset and kind of the damage.
@@ -133,6 +201,8 @@ pub struct DamagedLog {
     pub(super) db_path: PathBuf,
     /// Suggested path for the restored data dir.
     pub(super) new_data_dir: PathBuf,
+    /// True if the log is in the directory of `--wal-dir`.
+    pub(super) has_wal_dir: bool,
     /// Newest revision in the data file.
     pub(super) revision: i64,
     /// Index of the last log entry that the data file contains.

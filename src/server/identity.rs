@@ -93,7 +93,7 @@ pub(super) fn configured(config: &Config) -> Members {
 }
 
 /// Returns true if the file contains data, but no member of revgate has used it.
-pub(super) fn is_of_etcd(read: &ReadTx) -> Result<bool, ServerError> {
+fn is_of_etcd(read: &ReadTx) -> Result<bool, ServerError> {
     Ok(read.bucket(buckets::META)?.is_some() && stored_cluster_id(read)?.is_none())
 }
 
@@ -147,7 +147,8 @@ fn pairs(read: &ReadTx, bucket: &[u8]) -> Result<Vec<(Bytes, Bytes)>, BoltError>
     Ok(pairs)
 }
 
-fn stored_cluster_id(read: &ReadTx) -> Result<Option<u64>, ServerError> {
+/// Returns the id of the cluster, which every file that revgate has used contains.
+pub(super) fn stored_cluster_id(read: &ReadTx) -> Result<Option<u64>, ServerError> {
     let Some(bucket) = read.bucket(buckets::CLUSTER)? else { return Ok(None) };
     let Some(value) = bucket.get(CLUSTER_ID_KEY)? else { return Ok(None) };
     let id = std::str::from_utf8(value).ok().and_then(|text| u64::from_str_radix(text, 16).ok());

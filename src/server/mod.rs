@@ -8,15 +8,20 @@ mod clients;
 mod data_dir;
 mod error;
 mod identity;
+mod layout;
 mod listen;
 pub(crate) mod offline;
+mod ownership;
 mod peers;
 pub mod process;
+mod snapshot_hash;
+mod start_check;
 mod stored_state;
 #[cfg(test)]
 mod tests;
 mod tls;
 mod token_provider;
+mod wal_link;
 
 use std::{
     future::Future,
@@ -39,14 +44,14 @@ use crate::{
     disk::{Disk, RealDisk, UnsyncedDisk},
     lease::Lessor,
     metrics::{Detail, Metrics, Time},
-    mvcc::{ReclaimOptions, Store, StoreOptions},
+    mvcc::{LogPosition, ReclaimOptions, Store, StoreOptions},
     service::{BackgroundTasks, Services, spawn_blocking, start_blocking_threads},
     wal::{Wal, WalError},
     watch::{Hub, HubOptions},
 };
 
 pub(crate) use self::data_dir::has_data;
-pub use self::error::{DamagedLog, ServerError};
+pub use self::error::{DamagedLog, ServerError, WalDirError};
 use self::{
     clients::ClientListeners, data_dir::DataDir, listen::SocketFile, peers::PeerPort, stored_state::StoredState,
 };
@@ -138,8 +143,14 @@ impl Server {
             disk = Arc::new(UnsyncedDisk(disk));
         }
         match Box::pin(Server::start_once(&disk, &config)).await {
+            Err(removed @ ServerError::Removed { .. })
+                if config.peers.rejoin && !config.extended.first_start_errors.is_empty() =>
+            {
+                let reasons = config.extended.first_start_errors.iter().cloned().chain([removed.to_string()]).collect();
+                Err(ServerError::FirstStart { data_dir: config.data_dir.clone(), reasons })
+            }
             Err(ServerError::Removed { id }) if config.peers.rejoin && config.initial_cluster.len() > 1 => {
-                let path = DataDir::open(&*disk, &config.data_dir)?.set_aside(&*disk, id)?;
+                let path = DataDir::open(&disk, &config)?.set_aside(&*disk, id)?;
                 tracing::warn!(former_data = %path.display(), "member was removed from the cluster, joining again");
                 config.peers.first_start = FirstStart::Join;
                 Box::pin(Server::start_once(&disk, &config)).await
@@ -158,6 +169,9 @@ impl Server {
         let tls = tls::for_clients(config, &metrics)?;
         let (engine, services) = Engine::start(disk, config, listen::advertised_urls(config, &urls), &metrics).await?;
         let state = &engine.state;
+        if engine.data_dir.has_separate_log() {
+            store_log_position(&state.store, config.request_timeout()).await?;
+        }
         let tracing =
             config.tracing.as_ref().map(|tracing| Tracing::start(tracing, state.members.local_id())).transpose()?;
         let (http, socket_files) = listeners.serve(config, (tls, tracing), services.clone(), &metrics)?;
@@ -312,9 +326,16 @@ fn open_files(
 ) -> Result<(DataDir, ReplicatedState), ServerError> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let tokens = token_provider::token_provider(&config.auth_tokens, clock.clone())?;
-    let data_dir = DataDir::open(&**disk, &config.data_dir)?;
+    let data_dir = DataDir::open(disk, config)?;
+    data_dir.log_warnings(config);
     let db = Db::open(disk.clone(), &data_dir.db_path(), &bolt::Options { map_bytes_max: map_bytes_max(config) })?;
-    refuse_files_of_etcd(&**disk, &data_dir, &db)?;
+    if db.is_map_reduced() {
+        tracing::warn!(
+            file_bytes_max = db.map_bytes_max(),
+            "address space is short, using a smaller memory map: writes are refused when the data file reaches this \
+             size; to allow more, raise the limit (ulimit -v, LimitAS)"
+        );
+    }
     let in_log = Identity::read(&**disk, &data_dir.wal_dir())?;
     let members = Arc::new(identity::load_or_create(&db, in_log, config)?);
 
@@ -326,11 +347,16 @@ fn open_files(
     Ok((data_dir, ReplicatedState { store, lessor, members, alarms, auth, hub }))
 }
 
-/// Fails if etcd wrote the data file and the log. Must run before the data file is changed.
-fn refuse_files_of_etcd(disk: &dyn Disk, data_dir: &DataDir, db: &Db) -> Result<(), ServerError> {
-    let has_log = Wal::exists(disk, &data_dir.wal_dir()).map_err(ConsensusError::Wal)?;
-    if has_log && identity::is_of_etcd(&db.read()?)? {
-        return Err(ServerError::DataDirOfEtcd { path: data_dir.path().to_owned() });
+/// Commits the applied entries before clients can write. A later start, also of an earlier release, then sees in the
+/// data file that an empty directory or an older copy is not this member's log.
+async fn store_log_position(store: &Store, wait_max: Duration) -> Result<(), ServerError> {
+    let (sender, flushed) = tokio::sync::oneshot::channel();
+    store.flush(Box::new(move |result| drop(sender.send(result))));
+    if [LogPosition::default(), LogPosition::RESTORED].contains(&store.durable_position()) {
+        flushed.await.map_err(|error| ServerError::Worker(error.to_string()))??;
+    } else {
+        // A member with data must start on a full disk too. `Server::failure` reports other errors.
+        drop(tokio::time::timeout(wait_max, flushed).await);
     }
     Ok(())
 }
@@ -339,12 +365,11 @@ fn refuse_files_of_etcd(disk: &dyn Disk, data_dir: &DataDir, db: &Db) -> Result<
 fn consensus_error(error: ConsensusError, disk: &dyn Disk, data_dir: &DataDir, store: &Store) -> ServerError {
     match error {
         ConsensusError::Wal(damage @ (WalError::Damaged { .. } | WalError::Missing { .. })) => {
-            let mut new_data_dir = data_dir.path().as_os_str().to_owned();
-            new_data_dir.push(".restored");
             ServerError::LogDamaged(Box::new(DamagedLog {
                 damage,
                 db_path: data_dir.db_path(),
-                new_data_dir: new_data_dir.into(),
+                new_data_dir: layout::restored_dir(data_dir.path()),
+                has_wal_dir: data_dir.has_separate_log(),
                 revision: store.revision(),
                 entry: store.durable_position().index,
                 last_entry: Wal::last_entry(disk, &data_dir.wal_dir()),

@@ -211,8 +211,8 @@ fn hanging_calls(report: &PipelineReport) -> Vec<Finding> {
             "log_stuck",
             format!("Writes are stuck in the disk: a {call} of the log has been running for {running}."),
             [format!("{} running for {running}", stage.name()), indexes(report), waiting(report)],
-            "Check the disk of the data directory: latency, queue, throttling, a volume that was detached. Every write waits \
-             for this call, which has no timeout.",
+            "Check the disk of the log (--wal-dir, or the data directory): latency, queue, throttling, a volume that was \
+             detached. Every write waits for this call, which has no timeout.",
         ))
     });
     let commit = hanging(report.backend_commit).map(|running| {
@@ -250,7 +250,7 @@ fn waiting_write(report: &PipelineReport, age: Duration) -> Finding {
             "replication_stuck",
             format!("Writes are stuck before apply: log entries have not been committed for {age}."),
             "No quorum has them in its log. Check the other members and the network between them. In a cluster with one \
-             member, check the disk of the data directory: the log may wait for space or for its next segment.",
+             member, check the disk of the log: the log may wait for space or for its next segment.",
         )
     } else {
         (
@@ -268,8 +268,8 @@ fn log_slow(report: &PipelineReport) -> Option<Finding> {
         "log_slow",
         format!("The disk is slow: log syncs took up to {} in the last minute.", format_duration(recent.max)),
         [last_minute("log sync", recent)],
-        "Put the log on a disk of its own with guaranteed write performance. Every write waits for one sync, which takes \
-         less than 10 ms on a suitable disk.",
+        "Put the log on a disk of its own (--wal-dir) with guaranteed write performance. Every write waits for one sync, \
+         which takes less than 10 ms on a suitable disk.",
     );
     (recent.p99 >= FSYNC_SLOW_MIN).then(|| finding.critical_if(recent.p99 >= FSYNC_VERY_SLOW_MIN))
 }

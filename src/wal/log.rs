@@ -109,6 +109,15 @@ impl Wal {
         Ok(entries.back().map(|entry| (entry.term, entry.index)))
     }
 
+    /// Returns the index of the last entry of the log in `dir`, even if it is purged. Skips the segments before
+    /// `from_index`, and changes no file.
+    pub(crate) fn last_index(disk: &dyn Disk, dir: &Path, from_index: u64) -> Result<u64, WalError> {
+        if !Wal::exists(disk, dir)? {
+            return Ok(0);
+        }
+        Ok(replay(disk, dir, &segment::list(disk, dir)?, from_index)?.header.bounds.last)
+    }
+
     /// Opens the log in `dir`, or creates one with `metadata` if there is none. Skips segments that hold only entries
     /// below `from_index`, or only entries that were purged before the last segment was created.
     ///

@@ -14,6 +14,7 @@ mod bounds;
 mod codec;
 mod entry_reader;
 mod error;
+pub(crate) mod etcd_log;
 mod extents;
 mod log;
 mod queue;

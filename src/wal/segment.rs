@@ -96,7 +96,9 @@ pub(super) fn temporary_path(dir: &Path, number: u64) -> PathBuf {
 /// Removes unfinished segments that an earlier process left.
 pub(super) fn remove_temporary(disk: &dyn Disk, dir: &Path) -> Result<(), WalError> {
     for path in disk.list(dir).map_err(io_error(dir, "listing the directory"))? {
-        if path.extension().is_some_and(|extension| extension == "tmp") {
+        // The directory may contain files of other programs.
+        let number = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".tmp"));
+        if number.is_some_and(|number| number.parse::<u64>().is_ok()) {
             disk.remove(&path).map_err(io_error(&path, "removing an unfinished segment"))?;
         }
     }

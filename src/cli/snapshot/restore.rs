@@ -2,7 +2,10 @@
 
 use std::{path::PathBuf, process::ExitCode, sync::Arc};
 
-use clap::Args;
+use clap::{
+    Args,
+    builder::{OsStringValueParser, TypedValueParser as _},
+};
 
 use crate::{
     cli::{
@@ -19,9 +22,17 @@ pub(in crate::cli) struct RestoreFlags {
     /// Snapshot or data file to restore, also compressed with gzip or zstd; - means standard input.
     file: PathBuf,
 
-    /// Data dir to create. It must be empty or not exist.
+    /// Data dir to create. It must not exist, or be empty except for lost+found.
     #[arg(long, value_name = "DIR", default_value = "./revgate.data")]
     data_dir: PathBuf,
+
+    /// Directory for the log of the new member, which must be empty too. Start the member with the same flag.
+    #[arg(long, value_name = "DIR", value_parser = OsStringValueParser::new().map(PathBuf::from))]
+    wal_dir: Option<PathBuf>,
+
+    /// Directory of etcd's log, if the file is a data file of etcd that ran with --wal-dir.
+    #[arg(long, value_name = "DIR", conflicts_with = "skip_log_check")]
+    source_wal_dir: Option<PathBuf>,
 
     /// Name of the member.
     #[arg(long, default_value = "default")]
@@ -51,6 +62,10 @@ pub(in crate::cli) struct RestoreFlags {
     /// Do not check the SHA-256 of the file or, if it has none, its integrity.
     #[arg(long)]
     skip_hash_check: bool,
+
+    /// Restore a data file of etcd even if its log is missing or has later writes. These writes are lost.
+    #[arg(long)]
+    skip_log_check: bool,
 }
 
 pub(super) fn run(flags: &RestoreFlags) -> ExitCode {
@@ -75,15 +90,20 @@ fn options(flags: &RestoreFlags) -> Result<RestoreOptions, String> {
         urls::url_list(&flags.initial_advertise_peer_urls).map_err(invalid("initial-advertise-peer-urls"))?;
     let members = urls::initial_cluster(flags.initial_cluster.as_deref(), &flags.name, peer_urls)
         .map_err(invalid("initial-cluster"))?;
+    // As in etcdutl, an empty value means the default.
+    let wal_dir = flags.wal_dir.as_ref().filter(|dir| !dir.as_os_str().is_empty());
     Ok(RestoreOptions {
         file: flags.file.clone(),
         // The parent directory must be synced, but a relative path such as `data` does not contain it.
         data_dir: std::path::absolute(&flags.data_dir).map_err(|error| format!("--data-dir: {error}"))?,
+        wal_dir: wal_dir.map(std::path::absolute).transpose().map_err(|error| format!("--wal-dir: {error}"))?,
+        source_wal_dir: flags.source_wal_dir.clone(),
         name: flags.name.clone(),
         members,
         cluster_token: flags.initial_cluster_token.clone(),
         bump: flags.bump_revision,
         skip_hash_check: flags.skip_hash_check,
+        skip_log_check: flags.skip_log_check,
     })
 }
 
@@ -91,13 +111,15 @@ fn to_text(options: &RestoreOptions, report: &RestoreReport) -> String {
     let checked = match (report.has_hash, options.skip_hash_check) {
         (_, true) => "It was not checked.",
         (true, false) => "Its SHA-256 is correct.",
-        (false, false) => {
-            "It is a data file without a hash, so its pages and records were checked. Writes that its member had only in \
-             its log are missing."
-        }
+        (false, false) => "It is a data file without a hash, so its pages and records were checked.",
+    };
+    let log = match (report.matches_log, report.has_hash) {
+        (true, _) => " It contains all writes of the log of etcd.",
+        (false, true) => "",
+        (false, false) => " Writes that its member had only in its log are missing.",
     };
     let data_dir = options.data_dir.display();
-    let mut text = format!("restored {} into {data_dir}. {checked}\n", input_name(&options.file).display());
+    let mut text = format!("restored {} into {data_dir}. {checked}{log}\n", input_name(&options.file).display());
     let revisions = &report.revisions;
     text += &format!("revision: {}", revisions.before);
     if revisions.before != revisions.after {
@@ -112,5 +134,6 @@ fn to_text(options: &RestoreOptions, report: &RestoreReport) -> String {
             + "next, restore the same file for the other members, and start all members as in docs/cluster.md\n";
     }
     let name = if options.name == "default" { String::new() } else { format!(" --name {}", options.name) };
-    text + &format!("next, run: revgate serve --data-dir {data_dir}{name}\n")
+    let wal_dir = options.wal_dir.as_ref().map(|dir| format!(" --wal-dir {}", dir.display())).unwrap_or_default();
+    text + &format!("next, run: revgate serve --data-dir {data_dir}{wal_dir}{name}\n")
 }

@@ -4,7 +4,11 @@ use std::{io, path::PathBuf, sync::Arc};
 
 use thiserror::Error;
 
-use crate::{bolt::BoltError, mvcc::MvccError};
+use crate::{bolt::BoltError, mvcc::MvccError, wal::WalError};
+
+/// Advice for a data file of etcd that may lack writes.
+const ETCD_ADVICE: &str = "start etcd with its files, and restore a snapshot of it (revgate snapshot save), or stop it \
+    with SIGTERM and try again; to accept the loss of its last writes, add --skip-log-check";
 
 /// An error of an offline tool.
 #[derive(Debug, Error)]
@@ -63,6 +67,32 @@ pub(crate) enum OfflineError {
     /// The target directory of a restore is not empty.
     #[error("{} is not empty: choose an empty directory, or one that does not exist", path.display())]
     NotEmpty { path: PathBuf },
+    /// The directory for the new log cannot be used.
+    #[error("{0}")]
+    WalDir(String),
+    /// etcd's log has writes that its data file lacks.
+    #[error(
+        "{} lacks up to {entries} writes that are only in the log of etcd in {}, as after a crash: {ETCD_ADVICE}",
+        path.display(), dir.display()
+    )]
+    EtcdLogAhead { path: PathBuf, dir: PathBuf, entries: u64 },
+    /// etcd's log ends before its data file.
+    #[error(
+        "the log of etcd in {} ends at entry {last_index}, but {} contains entries up to {applied}: name the log of \
+         this file with --source-wal-dir, or {ETCD_ADVICE}",
+        dir.display(), path.display()
+    )]
+    EtcdLogBehind { path: PathBuf, dir: PathBuf, last_index: u64, applied: u64 },
+    /// The log that belongs to a data file of etcd was not found.
+    #[error(
+        "{} may lack writes that are only in the log of etcd, and {} contains no such log: name etcd's --wal-dir with \
+         --source-wal-dir, or {ETCD_ADVICE}",
+        path.display(), dir.display()
+    )]
+    EtcdLogMissing { path: PathBuf, dir: PathBuf },
+    /// The log that belongs to a data file of etcd cannot be read.
+    #[error("cannot compare {} with the log of etcd: {source}; {ETCD_ADVICE}", path.display())]
+    EtcdLogUnreadable { path: PathBuf, source: WalError },
     /// A restore failed and left an incomplete data dir.
     #[error("{source}; remove the incomplete files in {} before you try again", unfinished.display())]
     Unfinished { unfinished: PathBuf, source: Box<OfflineError> },

@@ -5,8 +5,6 @@ use std::{
     sync::Arc,
 };
 
-use sha2::{Digest, Sha256};
-
 use super::{
     error::OfflineError,
     unpack::{Unpacked, input_name, unpack},
@@ -15,13 +13,9 @@ use crate::{
     bolt::{Db, ReadTx},
     disk::{Disk, File, OpenMode},
     mvcc::{self, FileStatus},
+    server::snapshot_hash::{self, Hashes, PAGE_MULTIPLE_BYTES},
 };
 
-/// Length of the hash at the end of a snapshot, in bytes.
-const HASH_BYTES: u64 = 32;
-/// Every page size is a multiple of this number of bytes. As in etcd, a file ends with a hash if its length exceeds
-/// such a multiple by [`HASH_BYTES`].
-const PAGE_MULTIPLE_BYTES: u64 = 512;
 /// Size of a read, in bytes.
 const CHUNK_BYTES: usize = 1 << 20;
 
@@ -33,7 +27,6 @@ pub(super) struct InputFile {
     path: PathBuf,
     pub(super) tx: ReadTx,
     file: Box<dyn File>,
-    bytes: u64,
     /// True if a hash follows the last page.
     pub(super) has_hash: bool,
 }
@@ -79,7 +72,7 @@ impl InputFile {
             None => (disk.open(path, OpenMode::Read).map_err(failed("open"))?, None),
         };
         let bytes = file.len().map_err(failed("read the length of"))?;
-        let has_hash = bytes % PAGE_MULTIPLE_BYTES == HASH_BYTES;
+        let has_hash = snapshot_hash::is_present(bytes);
         if !has_hash && bytes % PAGE_MULTIPLE_BYTES != 0 {
             return Err(OfflineError::OddLength { path: path.to_owned(), bytes });
         }
@@ -87,32 +80,23 @@ impl InputFile {
             Some(file) => Db::map_read_only(file, path)?,
             None => Db::open_read_only(disk, path)?,
         };
-        Ok(InputFile { path: path.to_owned(), tx, file, bytes, has_hash })
+        Ok(InputFile { path: path.to_owned(), tx, file, has_hash })
+    }
+
+    /// Returns the path of the file, also if the caller named its data dir.
+    pub(super) fn path(&self) -> &Path {
+        &self.path
     }
 
     /// Verifies the hash at the end of the file. Succeeds if there is none.
     pub(super) fn check_hash(&self) -> Result<(), OfflineError> {
-        if !self.has_hash {
-            return Ok(());
-        }
         let failed = |source| OfflineError::Io { path: self.path.clone(), action: "read", source };
-        let content_bytes = self.bytes - HASH_BYTES;
-        let mut hash = Sha256::new();
-        let mut chunk = vec![0; CHUNK_BYTES];
-        let mut at = 0;
-        while at < content_bytes {
-            let length = usize::try_from(content_bytes - at).map_or(CHUNK_BYTES, |left| left.min(CHUNK_BYTES));
-            self.file.read_exact_at(&mut chunk[..length], at).map_err(failed)?;
-            hash.update(&chunk[..length]);
-            at += length as u64;
+        match snapshot_hash::read(&*self.file).map_err(failed)? {
+            Some(Hashes { expected, found }) if found != expected => {
+                Err(OfflineError::WrongHash { path: self.path.clone(), expected: hex(&expected), found: hex(&found) })
+            }
+            _ => Ok(()),
         }
-        let mut expected = [0; HASH_BYTES as usize];
-        self.file.read_exact_at(&mut expected, content_bytes).map_err(failed)?;
-        let found: [u8; HASH_BYTES as usize] = hash.finalize().into();
-        if found == expected {
-            return Ok(());
-        }
-        Err(OfflineError::WrongHash { path: self.path.clone(), expected: hex(&expected), found: hex(&found) })
     }
 
     /// Copies the data file to `file`, up to the last used page and without the hash.

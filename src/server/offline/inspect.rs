@@ -1,13 +1,20 @@
 //! Space usage of a file by page type, bucket, key and prefix.
 
-use std::{path::Path, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use super::{error::OfflineError, input_file::InputFile};
 use crate::{
     bolt::PageUse,
     disk::Disk,
     mvcc::{KeyUsage, SpaceUsage, buckets, stored_position},
-    wal::Wal,
+    server::{
+        layout::{MEMBER_DIR, WAL_DIR},
+        wal_link::Link,
+    },
+    wal::{Wal, etcd_log},
 };
 
 /// Space usage of a file.
@@ -48,8 +55,9 @@ pub(crate) fn inspect_file(
             usage.add(name, value)?;
         }
     }
-    let (applied, wal_dir) = (stored_position(&input.tx)?, path.join("member/wal"));
-    let last_entry = matches!(disk.exists(&wal_dir), Ok(true)).then(|| {
+    let applied = stored_position(&input.tx)?;
+    let last_entry = find_log(&**disk, path).map(|wal_dir| {
+        let wal_dir = wal_dir?;
         let in_log = Wal::last_position(&**disk, &wal_dir, applied.index + 1).map_err(|error| error.to_string())?;
         Ok(in_log.unwrap_or_default().max((applied.term, applied.index)))
     });
@@ -61,4 +69,21 @@ pub(crate) fn inspect_file(
         prefixes: usage.prefixes(),
         dropped_bytes: usage.dropped_bytes(),
     })
+}
+
+/// Returns the directory of the log of a data dir, or the reason why the log cannot be used. Returns `None` if `path`
+/// is not a data dir.
+fn find_log(disk: &dyn Disk, path: &Path) -> Option<Result<PathBuf, String>> {
+    let member_dir = path.join(MEMBER_DIR);
+    let inside = member_dir.join(WAL_DIR);
+    if matches!(etcd_log::exists(disk, &inside), Ok(true)) {
+        return Some(Err(format!("the log in {} belongs to etcd", inside.display())));
+    }
+    let link =
+        Link::to_log(disk, &member_dir).ok().flatten().filter(|_| matches!(Wal::exists(disk, &inside), Ok(false)));
+    let Some(Link { id, path: dir }) = link else {
+        return matches!(disk.exists(&inside), Ok(true)).then_some(Ok(inside));
+    };
+    let is_linked = matches!(Link::to_data(disk, &dir), Ok(Some(owner)) if owner.id == id);
+    Some(if is_linked { Ok(dir) } else { Err(format!("the log is no longer in {}", dir.display())) })
 }

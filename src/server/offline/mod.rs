@@ -6,6 +6,7 @@
 
 mod check;
 mod error;
+mod etcd_source;
 mod input_file;
 mod inspect;
 mod restore;

@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{check::check_contents, error::OfflineError, input_file::InputFile, unpack::input_name};
+use super::{check::check_contents, error::OfflineError, etcd_source, input_file::InputFile, unpack::input_name};
 use crate::{
     auth::{AuthStore, SimpleTokens, Tokens},
     bolt::{self, Db},
@@ -20,12 +20,16 @@ use crate::{
     mvcc::{self, RevisionBump, StoreOptions, buckets},
     server::{
         MAP_BYTES_MIN,
-        data_dir::{MEMBER_DIR, UNFINISHED_MEMBER_DIR},
         error::ServerError,
         identity,
+        layout::{self, MEMBER_DIR, UNFINISHED_MEMBER_DIR},
+        start_check,
         stored_state::StoredState,
     },
 };
+
+/// Directory that a new ext4 file system contains.
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// Source and target of a restore, and identity of the new member.
 #[derive(Clone, Debug)]
@@ -34,6 +38,10 @@ pub(crate) struct RestoreOptions {
     pub(crate) file: PathBuf,
     /// The data dir to create.
     pub(crate) data_dir: PathBuf,
+    /// The directory in which the member will create its log, if it is not in the data dir.
+    pub(crate) wal_dir: Option<PathBuf>,
+    /// The directory of etcd's log, if it is not beside the file.
+    pub(crate) source_wal_dir: Option<PathBuf>,
     pub(crate) name: String,
     /// All members of the new cluster, including the one with this name.
     pub(crate) members: InitialCluster,
@@ -42,6 +50,8 @@ pub(crate) struct RestoreOptions {
     pub(crate) bump: Option<i64>,
     /// True to skip the check of the hash, or of the structure if the file has no hash.
     pub(crate) skip_hash_check: bool,
+    /// True to restore a data file of etcd without comparing it with etcd's log.
+    pub(crate) skip_log_check: bool,
 }
 
 /// Result of a restore.
@@ -53,6 +63,8 @@ pub(crate) struct RestoreReport {
     pub(crate) revisions: RevisionBump,
     /// True if the file is a snapshot with a hash.
     pub(crate) has_hash: bool,
+    /// True if the file was compared with the log of etcd, and contains all its writes.
+    pub(crate) matches_log: bool,
     /// Number of alarms in the file. They stay raised.
     pub(crate) alarms: u64,
 }
@@ -60,9 +72,14 @@ pub(crate) struct RestoreReport {
 /// Creates a data dir with which `revgate serve` can start. All files are synced when this returns.
 pub(crate) fn restore_file(disk: &Arc<dyn Disk>, options: &RestoreOptions) -> Result<RestoreReport, OfflineError> {
     check_target(&**disk, &options.data_dir)?;
+    let wal_dir = start_check::separate_wal_dir(&options.data_dir, options.wal_dir.as_deref())
+        .map_err(|error| OfflineError::WalDir(error.to_string()))?;
+    wal_dir.map_or(Ok(()), |dir| check_target(&**disk, dir))?;
     // The file system of the data dir has space for the data. The temporary directory is often small, or in memory.
     let scratch = options.data_dir.ancestors().find(|dir| disk.exists(dir).unwrap_or(false));
     let input = InputFile::open_with_scratch(disk, &options.file, scratch.unwrap_or(Path::new(".")))?;
+    let matches_log =
+        !options.skip_log_check && etcd_source::check_log(&**disk, &input, options.source_wal_dir.as_deref())?;
     mvcc::check_bump(&input.tx, options.bump)?;
     if !options.skip_hash_check {
         input.check_hash()?;
@@ -70,15 +87,27 @@ pub(crate) fn restore_file(disk: &Arc<dyn Disk>, options: &RestoreOptions) -> Re
             check_structure(&input, input_name(&options.file))?;
         }
     }
+    // The directory `member` must not exist before the restore is complete.
+    let member_dir = layout::resolve(&options.data_dir.join(MEMBER_DIR));
+    if let Some(dir) = wal_dir.filter(|dir| !layout::resolve(dir).starts_with(&member_dir)) {
+        create_dir_durably(&**disk, dir).map_err(|source| OfflineError::Io {
+            path: dir.to_owned(),
+            action: "create",
+            source,
+        })?;
+    }
     let unfinished = options.data_dir.join(UNFINISHED_MEMBER_DIR);
     build(disk, &input, &unfinished, options)
+        .map(|report| RestoreReport { matches_log, ..report })
         .map_err(|error| OfflineError::Unfinished { unfinished: options.data_dir.clone(), source: Box::new(error) })
 }
 
-fn check_target(disk: &dyn Disk, data_dir: &Path) -> Result<(), OfflineError> {
-    let failed = |source| OfflineError::Io { path: data_dir.to_owned(), action: "read", source };
-    if disk.exists(data_dir).map_err(failed)? && !disk.list(data_dir).map_err(failed)?.is_empty() {
-        return Err(OfflineError::NotEmpty { path: data_dir.to_owned() });
+fn check_target(disk: &dyn Disk, dir: &Path) -> Result<(), OfflineError> {
+    let failed = |source| OfflineError::Io { path: dir.to_owned(), action: "read", source };
+    if disk.exists(dir).map_err(failed)?
+        && disk.list(dir).map_err(failed)?.iter().any(|path| !path.ends_with(LOST_AND_FOUND))
+    {
+        return Err(OfflineError::NotEmpty { path: dir.to_owned() });
     }
     Ok(())
 }
@@ -148,7 +177,7 @@ fn prepare(
         reason: error.to_string(),
     })?;
     db.close()?;
-    Ok(RestoreReport { member_id, cluster_id, revisions, has_hash, alarms })
+    Ok(RestoreReport { member_id, cluster_id, revisions, has_hash, matches_log: false, alarms })
 }
 
 /// Checks that a member can start with the file, by loading it in the same way.

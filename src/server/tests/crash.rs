@@ -32,14 +32,16 @@ fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
 }
 
-/// Returns a data dir that does not exist yet, so that the member creates it as on its first start.
-fn data_dir(dir: &Path) -> std::path::PathBuf {
-    dir.join("below/data")
+/// Returns settings with directories that do not exist yet, so that the member creates them as on its first start.
+fn settings(dir: &Path, has_wal_dir: bool) -> Settings {
+    let mut settings = Settings::from(config(&dir.join("below/data")));
+    settings.extended.wal_dir = has_wal_dir.then(|| dir.join("other/wal"));
+    settings
 }
 
-fn work(disk: &SimDisk, dir: &Path, may_refuse: bool) {
+fn work<const HAS_WAL_DIR: bool>(disk: &SimDisk, dir: &Path, may_refuse: bool) {
     let outcome = runtime().block_on(async {
-        let started = Server::start_on(Arc::new(disk.clone()), config(&data_dir(dir))).await;
+        let started = Server::start_with_on(Arc::new(disk.clone()), settings(dir, HAS_WAL_DIR)).await;
         let server = started.map_err(|error| error.to_string())?;
         let outcome = put_all(server.addresses()[0], disk).await;
         let stopped = server.stop().await.map_err(|error| error.to_string());
@@ -59,17 +61,19 @@ async fn put_all(address: SocketAddr, disk: &SimDisk) -> Result<(), String> {
     Ok(())
 }
 
-fn check(state: &CrashState<'_>) -> Result<(), String> {
+fn check<const HAS_WAL_DIR: bool>(state: &CrashState<'_>) -> Result<(), String> {
     let expected_steps = state.expected_steps();
     runtime().block_on(async {
-        let server = Server::start(config(&data_dir(&state.dir))).await.map_err(|error| error.to_string())?;
+        let server = Server::start_with(settings(&state.dir, HAS_WAL_DIR)).await.map_err(|error| error.to_string())?;
         let judged = judge(server.addresses()[0], &expected_steps).await;
         server.stop().await.map_err(|error| error.to_string())?;
         judged.map(drop)
     })
 }
 
-const WORKLOAD: Workload = Workload { name: "server", runs: 2, work, check };
+const WORKLOAD: Workload = Workload { name: "server", runs: 2, work: work::<false>, check: check::<false> };
+const WITH_WAL_DIR: Workload =
+    Workload { name: "server with --wal-dir", runs: 2, work: work::<true>, check: check::<true> };
 
 #[test]
 fn keeps_acknowledged_writes_after_a_power_failure() {
@@ -77,7 +81,13 @@ fn keeps_acknowledged_writes_after_a_power_failure() {
 }
 
 #[test]
+fn keeps_acknowledged_writes_in_a_separate_log_after_a_power_failure() {
+    WITH_WAL_DIR.assert_survives_power_cuts(crash_states(60, 20));
+}
+
+#[test]
 #[ignore = "takes several seconds: .ci/run crash"]
 fn keeps_acknowledged_writes_after_a_disk_error_at_any_call() {
     WORKLOAD.assert_survives_faults(29, 10);
+    WITH_WAL_DIR.assert_survives_faults(29, 10);
 }

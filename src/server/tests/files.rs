@@ -3,10 +3,15 @@
 use super::*;
 use crate::{members::Members, mvcc::buckets};
 
+fn open(path: &Path) -> Result<DataDir, ServerError> {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    DataDir::open(&disk, &config(path).into())
+}
+
 /// Opens the data file of a data dir and loads or creates the member's identity.
 fn load_or_create(data_dir: &Path, in_log: Option<Identity>, config: &Config) -> Result<Members, ServerError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let data_dir = DataDir::open(&*disk, data_dir)?;
+    let data_dir = open(data_dir)?;
     let db = Db::open(disk, &data_dir.db_path(), &bolt::Options { map_bytes_max: 1 << 30 })?;
     identity::load_or_create(&db, in_log, config)
 }
@@ -15,14 +20,14 @@ fn load_or_create(data_dir: &Path, in_log: Option<Identity>, config: &Config) ->
 fn errors_name_the_process_that_uses_the_data_dir() {
     let dir = temp_dir();
     let path = dir.path().join("a/b/data");
-    let first = DataDir::open(&RealDisk, &path).expect("a fresh data dir");
+    let first = open(&path).expect("a fresh data dir");
     assert!(path.join("member/wal").is_dir() && path.join("member/snap").is_dir());
-    let error = DataDir::open(&RealDisk, &path).expect_err("in use").to_string();
+    let error = open(&path).expect_err("in use").to_string();
     let expected = format!("the data dir {} is in use by another process (pid {})", path.display(), std::process::id());
     assert!(error.starts_with(&expected) && error.contains("--data-dir"), "{error}");
 
     first.release().expect("given up");
-    DataDir::open(&RealDisk, &path).expect("free again");
+    open(&path).expect("free again");
 }
 
 #[test]
@@ -30,8 +35,17 @@ fn refuses_a_file_as_data_dir() {
     let dir = temp_dir();
     let path = dir.path().join("data");
     std::fs::write(&path, "").expect("a file");
-    let error = DataDir::open(&RealDisk, &path).expect_err("a file").to_string();
+    let error = open(&path).expect_err("a file").to_string();
     assert!(error.starts_with(&format!("cannot create the data dir {}: ", path.display())), "{error}");
+}
+
+#[test]
+fn a_member_does_not_start_after_an_interrupted_restore() {
+    let dir = temp_dir();
+    std::fs::create_dir_all(dir.path().join("member.part/snap")).expect("a directory");
+    let error = open(dir.path()).expect_err("an interrupted restore").to_string();
+    assert!(error.contains("a restore into it was interrupted"), "{error}");
+    assert!(!dir.path().join("member").exists());
 }
 
 #[test]
@@ -65,7 +79,7 @@ fn the_identity_in_the_log_takes_precedence() {
 fn keeps_the_member_of_a_file_written_by_etcd() {
     let dir = temp_dir();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let data_dir = DataDir::open(&*disk, dir.path()).expect("a data dir");
+    let data_dir = open(dir.path()).expect("a data dir");
     let db = Db::open(disk, &data_dir.db_path(), &bolt::Options { map_bytes_max: 1 << 30 }).expect("a file");
     let add = |id: u64| {
         let mut txn = db.write().expect("a transaction");
@@ -83,31 +97,6 @@ fn keeps_the_member_of_a_file_written_by_etcd() {
 
     add(0x78);
     assert!(matches!(load_or_create(), Err(ServerError::SeveralMembers { count: 2 })));
-}
-
-#[test]
-fn refuses_the_data_dir_of_etcd_and_leaves_it_unchanged() {
-    let dir = temp_dir();
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let data_dir = DataDir::open(&*disk, dir.path()).expect("a data dir");
-    let (db_path, log_path) = (data_dir.db_path(), data_dir.wal_dir().join("0000000000000000-0000000000000000.wal"));
-    let db = Db::open(disk.clone(), &db_path, &bolt::Options { map_bytes_max: 1 << 30 }).expect("a file");
-    let mut txn = db.write().expect("a transaction");
-    txn.create_bucket_if_missing(buckets::META).expect("a bucket");
-    txn.commit().expect("a commit");
-    drop((db, data_dir));
-    std::fs::write(&log_path, "a log of etcd").expect("a log");
-    let before = std::fs::read(&db_path).expect("a data file");
-
-    let open = || open_files(&disk, &config(dir.path()).into(), &Metrics::new());
-    let Err(error) = open() else { panic!("the files of etcd were accepted") };
-    let error = error.to_string();
-    assert!(error.contains("belongs to etcd") && error.contains("revgate snapshot restore"), "{error}");
-    assert!(std::fs::read(&db_path).expect("a data file") == before, "the data file has changed");
-
-    // Without its log, the data file can be used.
-    std::fs::remove_file(&log_path).expect("a log");
-    open().expect("a data file of etcd");
 }
 
 #[test]

@@ -253,6 +253,9 @@ async fn errors_of_a_damaged_log_contain_the_restore_command() {
         cluster_token: "etcd-cluster".into(),
         bump: None,
         skip_hash_check: false,
+        wal_dir: None,
+        source_wal_dir: None,
+        skip_log_check: false,
     };
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     offline::restore_file(&disk, &options).expect("a sound data file");

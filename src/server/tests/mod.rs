@@ -1,7 +1,9 @@
 //! Tests of members that start, serve and stop in this process, and of their parts.
 
 mod crash;
+mod etcd;
 mod files;
+mod first_start;
 mod life;
 
 use std::path::Path;

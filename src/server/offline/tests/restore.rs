@@ -12,6 +12,9 @@ fn options(file: &Path, data_dir: &Path) -> RestoreOptions {
         cluster_token: "token".into(),
         bump: None,
         skip_hash_check: false,
+        wal_dir: None,
+        source_wal_dir: None,
+        skip_log_check: false,
     }
 }
 
@@ -149,13 +152,4 @@ fn refuses_a_damaged_file_unless_the_check_is_skipped() {
     let refused = restore_file(&disk(), &options(&path, &dir.path().join("other"))).unwrap_err();
     assert!(matches!(refused, OfflineError::DamagedContents { findings: 1, .. }), "{refused}");
     assert!(refused.to_string().contains("page 1:") && refused.to_string().contains("--skip-hash-check"), "{refused}");
-}
-
-#[test]
-fn a_member_does_not_start_after_an_interrupted_restore() {
-    let dir = temp_dir();
-    std::fs::create_dir_all(dir.path().join("member.part/snap")).unwrap();
-    let error = crate::server::data_dir::DataDir::open(&RealDisk, dir.path()).unwrap_err().to_string();
-    assert!(error.contains("a restore into it was interrupted"), "{error}");
-    assert!(!dir.path().join("member").exists());
 }
