@@ -261,6 +261,10 @@ metrics! {
     watch_disconnects: IntCounterVec =
         counter_vec("revgate_watch_disconnects_total", "Ended watch streams, by reason.", &["reason"]);
     http_connections: IntGauge = gauge("revgate_http_connections", "Open client connections.");
+    tls_handshake_failures: IntCounterVec = counter_vec(
+        "revgate_tls_handshake_failures_total",
+        "Failed TLS handshakes of incoming connections, by port (client or peer) and reason.", &["port", "reason"]
+    );
     http_requests: IntCounterVec = counter_vec(
         "revgate_http_requests_total",
         "HTTP requests, by route, method and status.", &["route", "method", "status"]

@@ -39,7 +39,10 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-pub(crate) use self::server::pem::read_pem_key;
+pub(crate) use self::server::{
+    pem::read_pem_key,
+    tls::{Port, RevocationList, self_signed::ensure as ensure_self_signed},
+};
 pub use self::{
     peer::PeerServer,
     server::{

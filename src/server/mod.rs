@@ -168,6 +168,7 @@ impl Server {
         let metrics = Metrics::with(Time::system(), detail);
         let tls = tls::for_clients(config, &metrics)?;
         let (engine, services) = Engine::start(disk, config, listen::advertised_urls(config, &urls), &metrics).await?;
+        let tls = tls::or_self_signed(tls, config, &metrics)?;
         let state = &engine.state;
         if engine.data_dir.has_separate_log() {
             store_log_position(&state.store, config.request_timeout()).await?;

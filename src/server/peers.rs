@@ -5,11 +5,11 @@ use std::{path::Path, sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{bootstrap, error::ServerError, identity, listen};
+use super::{bootstrap, error::ServerError, identity, listen, tls};
 use crate::{
     api::{PeerServer, Serves},
     apply::ReplicatedState,
-    config::{Config, FirstStart},
+    config::{Config, FirstStart, ListenUrl, Settings},
     consensus::ConsensusError,
     disk::Disk,
     error::ApiError,
@@ -38,15 +38,16 @@ impl PeerPort {
         disk: &Arc<dyn Disk>,
         wal_dir: &Path,
         state: &mut ReplicatedState,
-        config: &Config,
+        config: &Settings,
         metrics: &Metrics,
     ) -> Result<PeerPort, ServerError> {
+        tls::create_for_peers(config)?;
         let lists_others = config.initial_cluster.len() > 1;
         let is_restored = state.store.durable_position() == LogPosition::RESTORED
             && !Wal::exists(&**disk, wal_dir).map_err(ConsensusError::Wal)?;
         if is_restored && lists_others && state.members.is_alone() {
             let listed = Arc::new(identity::configured(config));
-            let server = PeerServer::start(config, Arc::clone(&listed), metrics).map_err(ServerError::Peers)?;
+            let server = start_server(&listed, config, metrics)?;
             bootstrap::wait_until_empty(&server, &listed).await;
         }
         if !lists_others && state.members.voters().len() > 1 && config.peers.first_start != FirstStart::Join {
@@ -62,15 +63,20 @@ impl PeerPort {
         PeerPort::start(&state.members, config, metrics)
     }
 
-    fn start(members: &Arc<Members>, config: &Config, metrics: &Metrics) -> Result<PeerPort, ServerError> {
-        let server = Arc::new(PeerServer::start(config, Arc::clone(members), metrics).map_err(ServerError::Peers)?);
+    fn start(members: &Arc<Members>, config: &Settings, metrics: &Metrics) -> Result<PeerPort, ServerError> {
+        let server = Arc::new(start_server(members, config, metrics)?);
         if members.voters() != [members.local_id()].into() {
             open(&server, config)?;
             return Ok(PeerPort { server, _opening: None });
         }
-        let opening = tokio::spawn(open_when_needed(Arc::clone(&server), Arc::clone(members), config.clone()));
+        let opening = tokio::spawn(open_when_needed(Arc::clone(&server), Arc::clone(members), Config::clone(config)));
         Ok(PeerPort { server, _opening: Some(AbortOnDropHandle::new(opening)) })
     }
+}
+
+fn start_server(members: &Arc<Members>, settings: &Settings, metrics: &Metrics) -> Result<PeerServer, ServerError> {
+    PeerServer::with_policy(settings, &settings.extended.tls.peers, Arc::clone(members), metrics)
+        .map_err(ServerError::Peers)
 }
 
 fn open(server: &PeerServer, config: &Config) -> Result<(), ServerError> {
@@ -81,12 +87,14 @@ fn open(server: &PeerServer, config: &Config) -> Result<(), ServerError> {
         .map_err(ServerError::Peers)
 }
 
-/// Opens the peer port of a member that is the only voter. Without TLS, the port gives full access to the data, so it
-/// stays closed until an operator lists or adds another member.
+/// Opens the peer port of a member that is the only voter. Unless it requires certificates, the port gives full access
+/// to the data, so it stays closed until an operator lists or adds another member.
 async fn open_when_needed(server: Arc<PeerServer>, members: Arc<Members>, config: Config) {
     // A removed member that returns must learn of its removal.
     let expects_peers = config.initial_cluster.len() > 1 || (members.has_removed() && config.peers.has_advertised_urls);
-    if !expects_peers && config.peers.tls.as_ref().is_none_or(|tls| tls.trusted_ca.is_none()) {
+    let has_authority = config.peers.tls.as_ref().is_some_and(|tls| tls.trusted_ca.is_some());
+    let requires_certificates = has_authority && config.peers.listen_urls.iter().all(ListenUrl::is_tls);
+    if !expects_peers && !requires_certificates {
         members.first_peer().wait().await;
     }
     while let Err(error) = open(&server, &config) {
@@ -98,6 +106,9 @@ async fn open_when_needed(server: Arc<PeerServer>, members: Arc<Members>, config
 /// Waits until this member has caught up with the cluster, and publishes its name and its URLs.
 pub(super) async fn announce(cluster: ClusterService, config: Config, client_urls: Vec<String>) {
     let peer_urls = config.initial_cluster.get(&config.name).filter(|_| config.peers.has_advertised_urls);
+    // After a move to https, a flag that still says http must not undo `member update`.
+    let listens_with_tls = config.peers.listen_urls.iter().all(ListenUrl::is_tls);
+    let peer_urls = peer_urls.filter(|urls| !listens_with_tls || urls.iter().any(|url| url.starts_with("https://")));
     while let Err(error) = cluster.publish(&config.name, &client_urls, peer_urls.map(Vec::as_slice)).await {
         let pause = match error {
             ApiError::NoLeader

@@ -1,6 +1,6 @@
 //! Accepts the connections of other members.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::Router;
 use hyper::{server::conn::http2, service::service_fn};
@@ -17,10 +17,9 @@ use super::routes::Identified;
 use crate::{
     api::server::{
         accept::{ACCEPT_PAUSE_MIN, next},
-        listener::{Acceptor, Stream},
-        tls::{Tls, is_client_valid_for},
+        listener::{Acceptor, Accepts, Stream, speaks_tls},
     },
-    config::{Config, PeerConfig},
+    config::Config,
 };
 
 /// Maximum number of incoming connections. Each other member opens three.
@@ -33,36 +32,23 @@ const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 
 pub(super) struct PeerListener {
     routes: Router,
-    tls: Option<Arc<Tls>>,
-    config: PeerConfig,
     ping_interval: Duration,
     connections: Arc<Semaphore>,
 }
 
 impl PeerListener {
-    pub(super) fn new(routes: Router, tls: Option<Arc<Tls>>, config: &Config) -> PeerListener {
+    pub(super) fn new(routes: Router, config: &Config) -> PeerListener {
         let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        PeerListener {
-            routes,
-            tls,
-            config: config.peers.clone(),
-            ping_interval: 5 * config.election_timeout,
-            connections,
-        }
+        PeerListener { routes, ping_interval: 5 * config.election_timeout, connections }
     }
 
-    pub(super) async fn accept(self: Arc<Self>, socket: Acceptor) {
+    pub(super) async fn accept(self: Arc<Self>, socket: Acceptor, accepts: Accepts) {
         let mut pause = ACCEPT_PAUSE_MIN;
         while let Ok(permit) = Arc::clone(&self.connections).acquire_owned().await {
             let (stream, address) = next(&socket, &mut pause).await;
-            let listener = Arc::clone(&self);
+            let (listener, accepts) = (Arc::clone(&self), accepts.clone());
             tokio::spawn(async move {
-                let identified = Identified::default();
-                let result = tokio::select! {
-                    result = listener.handshake(stream, &identified) => result,
-                    Err(elapsed) = timeout(FIRST_CALL_WAIT_MAX, identified.0.notified()) => Err(elapsed.into()),
-                };
-                if let Err(error) = result {
+                if let Err(error) = listener.handshake(stream, address, accepts).await {
                     tracing::debug!(%address, %error, "connection of a peer ended with an error");
                 }
                 drop(permit);
@@ -70,20 +56,24 @@ impl PeerListener {
         }
     }
 
-    async fn handshake(&self, stream: Stream, identified: &Identified) -> io::Result<()> {
+    async fn handshake(&self, stream: Stream, address: SocketAddr, accepts: Accepts) -> io::Result<()> {
         if let Either::Left(stream) = &stream {
             stream.set_nodelay(true)?;
         }
-        let Some(tls) = &self.tls else { return self.serve(stream, identified).await };
-        let (stream, name) = tls.handshake(stream).await?;
-        let PeerConfig { allowed_names, allowed_hosts, .. } = &self.config;
-        let has_name = allowed_names.is_empty() || name.as_ref().is_some_and(|name| allowed_names.contains(name));
-        let has_host = allowed_hosts.is_empty() || allowed_hosts.iter().any(|host| is_client_valid_for(&stream, host));
-        if !(has_name && has_host) {
-            tracing::warn!(name, "refused a peer because of --peer-cert-allowed-cn or --peer-cert-allowed-hostname");
-            return Ok(());
+        let tls = match accepts {
+            Accepts::Plain => None,
+            Accepts::Tls(tls) => Some(tls),
+            Accepts::Both(tls) => timeout(FIRST_CALL_WAIT_MAX, speaks_tls(&stream)).await??.then_some(tls),
+        };
+        let stream = match tls {
+            Some(tls) => Either::Left(tls.handshake(stream, address).await?.0),
+            None => Either::Right(stream),
+        };
+        let identified = Identified::default();
+        tokio::select! {
+            result = self.serve(stream, &identified) => result,
+            Err(elapsed) = timeout(FIRST_CALL_WAIT_MAX, identified.0.notified()) => Err(elapsed.into()),
         }
-        self.serve(stream, identified).await
     }
 
     async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Unpin, identified: &Identified) -> io::Result<()> {

@@ -24,10 +24,12 @@ use tonic::{
 use tonic_prost::ProstCodec;
 use tower::{service_fn, util::MapResponse};
 
-use super::protocol::{self, CONTROL_PATH, LOG_PATH, SNAPSHOT_PATH};
+use super::{
+    protocol::{self, CONTROL_PATH, LOG_PATH, SNAPSHOT_PATH},
+    tls::PeerTls,
+};
 use crate::{
-    api::server::client_tls::ClientTls,
-    config::{Config, TlsFiles},
+    config::Config,
     consensus::{PeerCall, PeerError, Transport},
     members::Members,
     proto::peerpb as pb,
@@ -42,7 +44,7 @@ type PeerChannel = MapResponse<Channel, fn(Response<Body>) -> Response<Body>>;
 #[derive(Debug)]
 pub(super) struct GrpcTransport {
     members: Arc<Members>,
-    tls: Option<TlsFiles>,
+    tls: Arc<PeerTls>,
     election_timeout: Duration,
     runtime: Handle,
     /// Channels by member id and path.
@@ -50,8 +52,8 @@ pub(super) struct GrpcTransport {
 }
 
 impl GrpcTransport {
-    pub(super) fn new(members: Arc<Members>, config: &Config, runtime: Handle) -> GrpcTransport {
-        let (tls, election_timeout) = (config.peers.tls.clone(), config.election_timeout);
+    pub(super) fn new(members: Arc<Members>, config: &Config, tls: Arc<PeerTls>, runtime: Handle) -> GrpcTransport {
+        let election_timeout = config.election_timeout;
         GrpcTransport { members, tls, election_timeout, runtime, channels: Mutex::default() }
     }
 
@@ -147,7 +149,7 @@ fn peer_error(status: Status) -> PeerError {
 struct Connector {
     members: Arc<Members>,
     id: u64,
-    tls: Option<TlsFiles>,
+    tls: Arc<PeerTls>,
     /// Time limit for each URL of the member.
     limit: Duration,
     last_failure: Mutex<Option<(Instant, String)>>,
@@ -179,15 +181,15 @@ impl Connector {
         let authority = uri.authority().ok_or_else(|| io::Error::other("the URL has no host"))?;
         let stream = TcpStream::connect(authority.as_str()).await?;
         stream.set_nodelay(true)?;
-        match (uri.scheme_str(), self.tls.clone()) {
-            (Some("http"), None) => Ok(Either::Left(stream)),
-            (Some("https"), Some(TlsFiles { cert, key, trusted_ca: Some(ca), .. })) => {
-                let tls = spawn_blocking(move || ClientTls::load(&ca, Some((&cert, &key)))).await?;
-                let tls = tls.map_err(io::Error::other)?.with_http2();
+        match uri.scheme_str() {
+            Some("http") => Ok(Either::Left(stream)),
+            Some("https") => {
+                let tls = Arc::clone(&self.tls);
+                let tls = spawn_blocking(move || tls.for_dialing()).await?.map_err(io::Error::other)?;
                 let explained = |error: io::Error| tls.explain(&error).map_or(error, io::Error::other);
-                Ok(Either::Right(tls.connect(authority.host(), stream).await.map_err(explained)?))
+                Ok(Either::Right(tls.connect_revocable(authority.host(), stream).await.map_err(explained)?))
             }
-            _ => Err(io::Error::other("the URL must use https if --peer-cert-file is set, and http otherwise")),
+            _ => Err(io::Error::other("the URL must use http or https")),
         }
     }
 }

@@ -7,19 +7,17 @@ mod accept;
 mod client;
 mod protocol;
 mod routes;
+mod tls;
 
 use std::{io, sync::Arc, thread};
 
 use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use self::{accept::PeerListener, client::GrpcTransport, routes::Handlers};
-use super::server::{
-    listener::{Acceptor, ListenSocket, Protocols},
-    tls::Tls,
-};
+use self::{accept::PeerListener, client::GrpcTransport, routes::Handlers, tls::PeerTls};
+use super::server::listener::{Acceptor, ListenSocket, Protocols};
 use crate::{
-    config::Config,
+    config::{Config, TlsPolicy},
     consensus::{PeerCall, Transport},
     members::Members,
     metrics::Metrics,
@@ -35,6 +33,7 @@ pub(super) const DESCRIPTORS: usize = 2 * accept::CONNECTIONS_MAX;
 pub struct PeerServer {
     handlers: Arc<Handlers>,
     transport: Arc<GrpcTransport>,
+    tls: Arc<PeerTls>,
     runtime: Handle,
     stop: DropGuard,
     stopped: CancellationToken,
@@ -43,6 +42,17 @@ pub struct PeerServer {
 impl PeerServer {
     /// Starts the thread. Incoming calls fail until [`listen`](Self::listen) and [`serve`](Self::serve) are called.
     pub fn start(config: &Config, members: Arc<Members>, metrics: &Metrics) -> io::Result<PeerServer> {
+        PeerServer::with_policy(config, &TlsPolicy::default(), members, metrics)
+    }
+
+    /// Like [`start`](Self::start), with further rules for TLS.
+    pub(crate) fn with_policy(
+        config: &Config,
+        policy: &TlsPolicy,
+        members: Arc<Members>,
+        metrics: &Metrics,
+    ) -> io::Result<PeerServer> {
+        let tls = Arc::new(PeerTls::new(&config.peers, policy, metrics).map_err(io::Error::other)?);
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (handle, stop, stopped) = (runtime.handle().clone(), CancellationToken::new(), CancellationToken::new());
         let (stop_requested, ends) = (stop.clone().cancelled_owned(), stopped.clone().drop_guard());
@@ -53,8 +63,8 @@ impl PeerServer {
             drop(ends);
         })?;
         let handlers = Arc::new(Handlers::new(Arc::clone(&members), metrics));
-        let transport = Arc::new(GrpcTransport::new(members, config, handle.clone()));
-        Ok(PeerServer { handlers, transport, runtime: handle, stop: stop.drop_guard(), stopped })
+        let transport = Arc::new(GrpcTransport::new(members, config, Arc::clone(&tls), handle.clone()));
+        Ok(PeerServer { handlers, transport, tls, runtime: handle, stop: stop.drop_guard(), stopped })
     }
 
     /// Starts to accept connections.
@@ -62,12 +72,11 @@ impl PeerServer {
     /// # Errors
     /// Fails if the certificates are missing or invalid.
     pub fn listen(&self, sockets: Vec<(ListenSocket, Protocols)>, config: &Config) -> io::Result<()> {
-        sockets.iter().try_for_each(|(socket, protocols)| check_listener(socket, *protocols, config))?;
-        let tls = config.peers.tls.clone().map(Tls::load).transpose().map_err(io::Error::other)?.map(Arc::new);
-        let listener = Arc::new(PeerListener::new(routes::router(&self.handlers), tls, config));
+        let accepts = self.tls.for_listeners(&sockets, &config.peers)?;
+        let listener = Arc::new(PeerListener::new(routes::router(&self.handlers), config));
         let _context = self.runtime.enter();
-        for (socket, _) in sockets {
-            self.runtime.spawn(Arc::clone(&listener).accept(Acceptor::new(socket)?));
+        for ((socket, _), accepts) in sockets.into_iter().zip(accepts) {
+            self.runtime.spawn(Arc::clone(&listener).accept(Acceptor::new(socket)?, accepts));
         }
         Ok(())
     }
@@ -97,16 +106,4 @@ impl PeerServer {
     pub fn serve(&self, service: PeerService) {
         self.handlers.service.get_or_init(|| service);
     }
-}
-
-/// Checks that a listener uses TLS if and only if certificates are configured. A plaintext listener would bypass them.
-fn check_listener(socket: &ListenSocket, protocols: Protocols, config: &Config) -> io::Result<()> {
-    let has_authority = config.peers.tls.as_ref().map(|files| files.trusted_ca.is_some());
-    let problem = match (socket, protocols, has_authority) {
-        (ListenSocket::Unix(_), ..) => "Unix sockets are not supported",
-        (_, Protocols::Plain, None) | (_, Protocols::Tls, Some(true)) => return Ok(()),
-        (_, Protocols::Plain | Protocols::Both, Some(_)) => "all URLs must use https, because --peer-cert-file is set",
-        _ => "https needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
-    };
-    Err(io::Error::other(format!("--listen-peer-urls: {problem}")))
 }

@@ -178,7 +178,7 @@ async fn handshake(stream: Detached, accepts: Accepts, (api, router): (Arc<Api>,
         serve(stream, router, Connection::open(api, admission, Security::None)).await;
         return;
     };
-    match api.shutting_down.run_until_cancelled(tls.handshake(stream)).await {
+    match api.shutting_down.run_until_cancelled(tls.handshake(stream, admission.peer)).await {
         Some(Ok((stream, certificate_name))) => {
             let security = Security::Tls { certificate_name };
             serve(stream, router, Connection::open(api, admission, security)).await;

@@ -1,8 +1,8 @@
 //! TLS for outgoing connections: from the command-line client to a member, and from a member to its peers and to its
 //! trace collector.
 //!
-//! Trusted certificate authorities come from a file. Only the command-line client falls back to those of the operating
-//! system: a member must not accept every peer that has a certificate from a public authority.
+//! Trusted certificate authorities come from a file, or else from the operating system. Sessions are not resumed,
+//! because that would skip the check of the server's certificate.
 
 use std::{
     error::Error,
@@ -15,15 +15,16 @@ use tokio::net::TcpStream;
 use tokio_rustls::{
     TlsConnector,
     client::TlsStream,
-    rustls::{ClientConfig, RootCertStore, crypto::aws_lc_rs, pki_types::ServerName},
+    rustls::{ClientConfig, client::Resumption, pki_types::ServerName},
 };
 
 use super::{
-    pem::{authorities, certificates, private_key},
-    tls::{check_pair, setup},
+    pem::authorities,
+    tls::{Authorities, Revocable, RevocationList, ServerVerifier, Trust, identity, protocols, setup},
     tls_error::TlsError,
     tls_failure,
 };
+use crate::config::{TlsFiles, TlsPolicy, TlsVersion};
 
 /// Protocol inside TLS. HTTP/1.1 suffices for one request at a time.
 const PROTOCOL: &[u8] = b"http/1.1";
@@ -36,6 +37,7 @@ pub struct ClientTls {
     ca: Option<PathBuf>,
     /// File with the client's certificate.
     cert: Option<PathBuf>,
+    revocations: Option<Arc<RevocationList>>,
 }
 
 impl ClientTls {
@@ -45,42 +47,66 @@ impl ClientTls {
     /// # Errors
     /// Returns an error if a file cannot be read or does not contain valid certificates or a valid key.
     pub fn load(ca: &Path, identity: Option<(&Path, &Path)>) -> Result<ClientTls, TlsError> {
-        ClientTls::new(authorities(ca)?, Some(ca), identity)
+        let trust = Trust { authorities: authorities(ca)?, revocations: None };
+        ClientTls::new((Some(trust), Some(ca)), identity, TlsVersion::default(), &TlsPolicy::default())
     }
 
     /// Like [`ClientTls::load`], but trusts the authorities of the operating system.
     pub(crate) fn with_system_roots(identity: Option<(&Path, &Path)>) -> Result<ClientTls, TlsError> {
-        let found = rustls_native_certs::load_native_certs();
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(found.certs);
-        if roots.is_empty() {
-            let cause = found.errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
-            return Err(setup(format!(
-                "this system has no CA certificates{cause}: name the server's CA with --cacert"
-            )));
-        }
-        ClientTls::new(roots, None, identity)
+        let trust = Trust { authorities: system_authorities("--cacert")?, revocations: None };
+        ClientTls::new((Some(trust), None), identity, TlsVersion::default(), &TlsPolicy::default())
     }
 
-    fn new(roots: RootCertStore, ca: Option<&Path>, identity: Option<(&Path, &Path)>) -> Result<ClientTls, TlsError> {
-        let provider = Arc::new(aws_lc_rs::default_provider());
-        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()
+    /// Returns the settings for a connection to a peer, with HTTP/2 as the protocol inside TLS.
+    pub(crate) fn for_peer(
+        files: Option<&TlsFiles>,
+        policy: &TlsPolicy,
+        revocations: Option<Arc<RevocationList>>,
+    ) -> Result<ClientTls, TlsError> {
+        revocations.iter().for_each(|list| list.reload_if_changed());
+        let ca = files.and_then(|files| files.trusted_ca.as_deref());
+        let authorities = match ca {
+            Some(ca) => Some(authorities(ca)?),
+            None if policy.self_signed_years.is_some() => None,
+            None => Some(system_authorities("--peer-trusted-ca-file")?),
+        };
+        let trust = authorities.map(|authorities| Trust { authorities, revocations });
+        let separate = policy.dial_identity.as_ref().map(|(cert, key)| (&**cert, &**key));
+        let identity = separate.or(files.map(|files| (&*files.cert, &*files.key)));
+        let min_version = files.map(|files| files.min_version).unwrap_or_default();
+        Ok(ClientTls::new((trust, ca), identity, min_version, policy)?.with_http2())
+    }
+
+    /// Checks that two files contain a certificate and its key.
+    pub(crate) fn check_identity(cert: &Path, key: &Path) -> Result<(), TlsError> {
+        identity(cert, key).map(drop)
+    }
+
+    fn new(
+        (trust, ca): (Option<Trust>, Option<&Path>),
+        own: Option<(&Path, &Path)>,
+        min_version: TlsVersion,
+        policy: &TlsPolicy,
+    ) -> Result<ClientTls, TlsError> {
+        let (provider, versions) = protocols(min_version, policy);
+        let revocations = trust.as_ref().and_then(|trust| trust.revocations.clone());
+        let verifier = ServerVerifier { trust, algorithms: provider.signature_verification_algorithms };
+        let builder = ClientConfig::builder_with_provider(provider)
+            .with_protocol_versions(&versions)
             .map_err(setup)?
-            .with_root_certificates(roots);
-        let mut config = match identity {
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+        let mut config = match own {
             None => builder.with_no_client_auth(),
-            Some(paths) => {
-                let (chain, key) = (certificates(paths.0)?, private_key(paths.1)?);
-                check_pair(paths, &provider, &chain, &key)?;
-                builder.with_client_auth_cert(chain, key).map_err(setup)?
-            }
+            Some((cert, key)) => builder.with_client_cert_resolver(identity(cert, key)?),
         };
         config.alpn_protocols = vec![PROTOCOL.to_vec()];
+        config.resumption = Resumption::disabled();
         Ok(ClientTls {
             connector: TlsConnector::from(Arc::new(config)),
             ca: ca.map(Path::to_owned),
-            cert: identity.map(|(cert, _)| cert.to_owned()),
+            cert: own.map(|(cert, _)| cert.to_owned()),
+            revocations,
         })
     }
 
@@ -91,7 +117,7 @@ impl ClientTls {
     }
 
     /// Selects HTTP/2 as the protocol inside TLS.
-    pub(crate) fn with_http2(self) -> ClientTls {
+    fn with_http2(self) -> ClientTls {
         let mut config = ClientConfig::clone(self.connector.config());
         config.alpn_protocols = vec![b"h2".to_vec()];
         ClientTls { connector: TlsConnector::from(Arc::new(config)), ..self }
@@ -107,6 +133,30 @@ impl ClientTls {
         let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         self.connector.connect(name, stream).await
     }
+
+    /// Like [`ClientTls::connect`], but the stream fails once a certificate of the server is revoked.
+    pub(crate) async fn connect_revocable(
+        &self,
+        host: &str,
+        stream: TcpStream,
+    ) -> io::Result<Revocable<TlsStream<TcpStream>>> {
+        let stream = self.connect(host, stream).await?;
+        Ok(Revocable::new(stream, self.revocations.clone(), |stream| stream.get_ref().1.peer_certificates()))
+    }
+}
+
+/// Returns the authorities of the operating system. `flag` is the way to name others.
+fn system_authorities(flag: &str) -> Result<Authorities, TlsError> {
+    let found = rustls_native_certs::load_native_certs();
+    let mut authorities = Authorities::default();
+    for certificate in found.certs {
+        authorities.add(certificate);
+    }
+    if authorities.subjects().is_empty() {
+        let cause = found.errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
+        return Err(setup(format!("this system has no CA certificates{cause}: name the server's CA with {flag}")));
+    }
+    Ok(authorities)
 }
 
 impl std::fmt::Debug for ClientTls {

@@ -1,20 +1,19 @@
-//! Reads certificates and keys from PEM files. If a file holds something else, the error says what it holds.
+//! Reads certificates, keys and revocation lists from files. If a file holds something else, the error says what.
 
 use std::{fs::File, path::Path};
 
-use tokio_rustls::rustls::{
-    RootCertStore,
-    pki_types::{
-        CertificateDer, PrivateKeyDer,
-        pem::{self, PemObject as _},
-    },
+use tokio_rustls::rustls::pki_types::{
+    CertificateDer, CertificateRevocationListDer, PrivateKeyDer,
+    pem::{self, PemObject as _},
 };
 
-use super::tls_error::TlsError;
+use super::{tls::Authorities, tls_error::TlsError};
 use crate::input::text::{self, TextError};
 
 /// Largest certificate or key file, in bytes.
 const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Largest file of revocation lists, in bytes.
+const CRL_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// First byte of a certificate or key in DER.
 const DER_SEQUENCE: u8 = 0x30;
 
@@ -40,18 +39,37 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 
 pub(super) fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let text = read_pem_key(path)?;
-    PrivateKeyDer::from_pem_slice(&text).map_err(|error| match error {
+    let key = PrivateKeyDer::from_pem_slice(&text).map_err(|error| match error {
         pem::Error::NoItemsFound => missing(path, &text, "private key"),
         error => malformed(path, &error),
-    })
+    })?;
+    // As in etcd, the content decides the format. Some tools write a wrong label.
+    Ok(PrivateKeyDer::try_from(key.secret_der()).map_or_else(|_| key.clone_key(), |detected| detected.clone_key()))
 }
 
-pub(super) fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
-    let mut store = RootCertStore::empty();
-    for certificate in certificates(path)? {
-        store.add(certificate).map_err(|error| content(path, format!("invalid certificate: {error}")))?;
+pub(super) fn authorities(path: &Path) -> Result<Authorities, TlsError> {
+    let mut authorities = Authorities::default();
+    for (index, certificate) in certificates(path)?.into_iter().enumerate() {
+        if !authorities.add(certificate) {
+            return Err(content(path, format!("invalid certificate: number {} cannot be read", index + 1)));
+        }
     }
-    Ok(store)
+    Ok(authorities)
+}
+
+/// Returns the revocation lists in a PEM file, or the whole content of a DER file.
+pub(super) fn revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
+    let bytes = read_bytes(path, CRL_BYTES_MAX)?;
+    if is_der(&bytes) {
+        return Ok(vec![bytes.into()]);
+    }
+    let text = unindented(path, &bytes)?;
+    let found = CertificateRevocationListDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>();
+    let found = found.map_err(|error| malformed(path, &error))?;
+    if found.is_empty() {
+        return Err(content(path, "holds no revocation list (DER, or a PEM block that says BEGIN X509 CRL)"));
+    }
+    Ok(found)
 }
 
 /// Returns the text of a PEM file with a public key, or with a private key that is not encrypted.
@@ -63,20 +81,31 @@ pub(crate) fn read_pem_key(path: &Path) -> Result<Vec<u8>, TlsError> {
     Ok(text)
 }
 
-/// Returns the text of a PEM file, without the indentation that a copy from YAML has. `converter` is the command that
-/// converts such a file from DER.
+/// Returns the text of a PEM file. `converter` is the command that converts such a file from DER.
 fn read(path: &Path, converter: &str) -> Result<Vec<u8>, TlsError> {
-    let failed = |error| match error {
-        TextError::Io(source) => TlsError::Read { path: path.to_owned(), source },
-        error => content(path, error.to_string()),
-    };
-    let file = File::open(path).map_err(TextError::Io).map_err(failed)?;
-    let bytes = text::read_bytes(file, FILE_BYTES_MAX).map_err(failed)?;
-    if bytes.first() == Some(&DER_SEQUENCE) && !bytes.is_ascii() && !contains(&bytes, "-----BEGIN") {
+    let bytes = read_bytes(path, FILE_BYTES_MAX)?;
+    if is_der(&bytes) {
         let advice = format!("convert it with `{converter}` or `openssl pkcs12`");
         return Err(content(path, format!("the file is binary (DER or PKCS #12), not PEM: {advice}")));
     }
-    let text = text::normalize(&bytes).map_err(failed)?;
+    unindented(path, &bytes)
+}
+
+fn read_bytes(path: &Path, bytes_max: u64) -> Result<Vec<u8>, TlsError> {
+    let bytes = File::open(path).map_err(TextError::Io).and_then(|file| text::read_bytes(file, bytes_max));
+    bytes.map_err(|error| match error {
+        TextError::Io(source) => TlsError::Read { path: path.to_owned(), source },
+        error => content(path, error.to_string()),
+    })
+}
+
+fn is_der(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&DER_SEQUENCE) && !bytes.is_ascii() && !contains(bytes, "-----BEGIN")
+}
+
+/// Returns the text without the indentation that a copy from YAML has.
+fn unindented(path: &Path, bytes: &[u8]) -> Result<Vec<u8>, TlsError> {
+    let text = text::normalize(bytes).map_err(|error| content(path, error.to_string()))?;
     Ok(text.split(|byte| *byte == b'\n').flat_map(|line| [line.trim_ascii(), b"\n"]).flatten().copied().collect())
 }
 

@@ -4,11 +4,24 @@
 //! middle of a rotation, the previous ones stay in use and the files are tried again later. A handshake runs in the
 //! task of its connection, so a slow client does not delay other clients.
 //!
-//! The name is read with x509-parser, because rustls verifies certificates but does not expose their fields.
-//! x509-parser is maintained, and the test tools of rustls use it too.
+//! The submodules decide which certificates are accepted, for outgoing connections too.
+
+mod certificate;
+mod defect;
+mod name_constraints;
+mod path;
+mod refusals;
+mod revocation;
+pub(crate) mod self_signed;
+mod signatures;
+mod source_address;
+#[cfg(test)]
+mod tests;
+mod verifier;
 
 use std::{
     fs, io,
+    net::SocketAddr,
     os::unix::fs::MetadataExt as _,
     path::Path,
     sync::Arc,
@@ -18,39 +31,45 @@ use std::{
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
-    time::{Instant, timeout},
+    time::{Instant, timeout_at},
 };
 use tokio_rustls::{
     TlsAcceptor,
     rustls::{
-        ServerConfig, SupportedProtocolVersion,
-        client::verify_server_name,
+        self, ServerConfig, SupportedProtocolVersion,
         crypto::{CryptoProvider, aws_lc_rs},
-        pki_types::{CertificateDer, PrivateKeyDer, ServerName},
-        server::{ParsedCertificate, WebPkiClientVerifier},
+        server::NoServerSessionStorage,
+        sign::{CertifiedKey, SingleCertAndKey},
         version::{TLS12, TLS13},
     },
     server::TlsStream,
 };
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+pub(crate) use self::{
+    defect::Defect,
+    path::Authorities,
+    revocation::{Revocable, RevocationList},
+    verifier::{ServerVerifier, Trust},
+};
+use self::{refusals::Refusals, verifier::ClientVerifier};
 use super::{
     pem::{authorities, certificates, content, private_key},
     reset::Reset,
     tls_error::TlsError,
-    tls_failure,
 };
 use crate::{
-    config::{TlsFiles, TlsVersion},
+    config::{TlsFiles, TlsPolicy, TlsVersion},
+    metrics::Metrics,
     service::spawn_blocking,
 };
 
 /// Longest time for a handshake. etcd had no limit, so clients could block it (GHSA-6vch-q96h-7gc3).
 pub(crate) const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+/// Longest time for the handshake of a peer. The peer port has few connections, so they must become free sooner.
+const PEER_HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 /// Shortest time between two checks of the files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Shortest time between two warnings about failed handshakes, so that clients cannot flood the log.
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Response to a request without TLS. Its body ends with the connection.
 const USE_HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
     this port uses TLS: use https:// instead of http://\n";
@@ -59,13 +78,39 @@ const DISCARDED_BYTES_MAX: u64 = 64 * 1024;
 /// Protocols inside TLS, in order of preference.
 const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
+/// Kind of a listener.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Port {
+    /// For clients or for metrics.
+    Client,
+    Peer,
+}
+
+impl Port {
+    /// Returns the word for the port in flags, metrics and logs.
+    fn name(self) -> &'static str {
+        match self {
+            Port::Client => "client",
+            Port::Peer => "peer",
+        }
+    }
+}
+
 /// Certificates of a server. Reloaded when their files change.
 #[derive(Debug)]
 pub struct Tls {
-    files: TlsFiles,
+    rules: Rules,
     loaded: Mutex<Loaded>,
-    /// Time of the last warning about a failed handshake.
-    warned_at: Mutex<Option<Instant>>,
+    refusals: Refusals,
+}
+
+/// The inputs of a server's configuration.
+#[derive(Debug)]
+struct Rules {
+    files: TlsFiles,
+    policy: TlsPolicy,
+    port: Port,
+    revocations: Option<Arc<RevocationList>>,
 }
 
 #[derive(Debug)]
@@ -77,8 +122,9 @@ struct Loaded {
     checked_at: Instant,
 }
 
-/// Modification time, length and inode of each file, to detect changes.
-type Stamps = Vec<Option<(SystemTime, u64, u64)>>;
+/// Modification time, length and inode of a file, to detect changes.
+type Stamp = (SystemTime, u64, u64);
+type Stamps = Vec<Option<Stamp>>;
 
 impl Tls {
     /// Reads the certificates and the key.
@@ -86,37 +132,82 @@ impl Tls {
     /// # Errors
     /// Returns an error if a file cannot be read or is invalid, or if the certificate and the key do not match.
     pub fn load(files: TlsFiles) -> Result<Tls, TlsError> {
-        let stamps = stamps(&files);
-        let config = Arc::new(server_config(&files)?);
-        let loaded = Mutex::new(Loaded { config, stamps, refused: None, checked_at: Instant::now() });
-        Ok(Tls { files, loaded, warned_at: Mutex::new(None) })
+        Tls::new(Rules { files, policy: TlsPolicy::default(), port: Port::Client, revocations: None }, None)
     }
 
-    /// Completes the TLS handshake on a stream. Also returns the common name in the client's certificate, if one was
-    /// required.
-    pub(crate) async fn handshake<Io>(self: &Arc<Self>, io: Io) -> io::Result<(TlsStream<Io>, Option<String>)>
+    /// Like [`Tls::load`], but also enforces a policy and its opened revocation list, and counts failed handshakes.
+    pub(crate) fn with_policy(
+        files: TlsFiles,
+        policy: TlsPolicy,
+        revocations: Option<Arc<RevocationList>>,
+        port: Port,
+        metrics: &Metrics,
+    ) -> Result<Tls, TlsError> {
+        Tls::new(Rules { files, policy, port, revocations }, Some(metrics))
+    }
+
+    fn new(rules: Rules, metrics: Option<&Metrics>) -> Result<Tls, TlsError> {
+        let stamps = stamps(&rules.files);
+        let config = Arc::new(server_config(&rules)?);
+        let loaded = Mutex::new(Loaded { config, stamps, refused: None, checked_at: Instant::now() });
+        Ok(Tls { refusals: Refusals::new(rules.port, metrics), rules, loaded })
+    }
+
+    /// Completes the TLS handshake with a client at `address`. Also returns the user that its certificate logs in.
+    /// Logs and counts failures.
+    pub(crate) async fn handshake<Io>(
+        self: &Arc<Self>,
+        mut io: Io,
+        address: SocketAddr,
+    ) -> io::Result<(Revocable<TlsStream<Io>>, Option<String>)>
     where
         Io: AsyncRead + AsyncWrite + Unpin,
     {
-        let acceptor = TlsAcceptor::from(self.current().await);
-        let accepted = timeout(HANDSHAKE_MAX, accept(&acceptor, io)).await.map_err(|_| io::ErrorKind::TimedOut)?;
-        let stream = accepted.inspect_err(|error| self.warn_about(error))?;
-        let certificates = stream.get_ref().1.peer_certificates();
-        let name = certificates.and_then(|chain| chain.first()).and_then(common_name);
+        let deadline = Instant::now()
+            + match self.rules.port {
+                Port::Client => HANDSHAKE_MAX,
+                Port::Peer => PEER_HANDSHAKE_MAX,
+            };
+        // A probe that only opens the port begins no handshake, and does not count as a failure.
+        let first = timeout_at(deadline, io.read_u8()).await??;
+        let accepted = timeout_at(deadline, self.accept(first, io, address)).await;
+        let accepted = accepted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let stream = accepted.inspect_err(|error| self.refusals.record(address, error, &self.rules.files))?;
+        let stream =
+            Revocable::new(stream, self.rules.revocations.clone(), |stream| stream.get_ref().1.peer_certificates());
+        let leaf = leaf(stream.get_ref()).filter(|_| !self.rules.policy.ignores_common_name);
+        let name = leaf.and_then(common_name);
         Ok((stream, name))
     }
 
-    /// Logs a failed handshake if a certificate is the cause.
-    fn warn_about(&self, error: &io::Error) {
-        let Some(cause) = tls_failure::of_server(error, &self.files.cert, self.files.trusted_ca.as_deref()) else {
-            return;
-        };
-        let mut warned_at = self.warned_at.lock();
-        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-            *warned_at = Some(Instant::now());
-            drop(warned_at);
-            tracing::warn!(cause, %error, "TLS handshake failed");
+    /// Completes a handshake whose `first` byte has been read. A client that sends HTTP without TLS gets a response
+    /// that it can display.
+    async fn accept<Io>(self: &Arc<Self>, first: u8, mut io: Io, address: SocketAddr) -> io::Result<TlsStream<Io>>
+    where
+        Io: AsyncRead + AsyncWrite + Unpin,
+    {
+        // An HTTP method begins with a capital letter, and a TLS record never does.
+        if first.is_ascii_uppercase() {
+            io.write_all(USE_HTTPS).await?;
+            io.shutdown().await?;
+            // Closing a socket with unread bytes resets the connection, which can discard the response.
+            let _ = tokio::io::copy(&mut io.take(DISCARDED_BYTES_MAX), &mut tokio::io::sink()).await;
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the client sent HTTP without TLS"));
         }
+        if let Some(list) = self.rules.revocations.clone() {
+            // As in etcd, a revocation applies to the very next handshake.
+            spawn_blocking(move || list.reload_if_changed()).await?;
+        }
+        let acceptor = TlsAcceptor::from(self.current().await);
+        let mut buffered = Ok(0);
+        let handshake = acceptor.accept_with(io, |connection| buffered = connection.read_tls(&mut &[first][..]));
+        buffered?;
+        let stream = handshake.await?;
+        if let Some(leaf) = leaf(&stream).filter(|_| self.rules.policy.checks_source_address) {
+            let checked = source_address::check(leaf, address.ip()).await;
+            checked.map_err(|problem| io::Error::other(rustls::Error::from(problem)))?;
+        }
+        Ok(stream)
     }
 
     async fn current(self: &Arc<Self>) -> Arc<ServerConfig> {
@@ -143,15 +234,15 @@ impl Tls {
     pub(crate) fn reload_if_changed(&self) {
         // Read the stamps before the files, so that the next check detects changes that happen while the files are
         // read.
-        let found = stamps(&self.files);
+        let found = stamps(&self.rules.files);
         if self.loaded.lock().stamps == found {
             return;
         }
-        let read = server_config(&self.files);
+        let read = server_config(&self.rules);
         let mut loaded = self.loaded.lock();
         match read {
             Ok(config) => {
-                tracing::info!(cert = %self.files.cert.display(), "reloaded TLS certificates");
+                tracing::info!(cert = %self.rules.files.cert.display(), "reloaded TLS certificates");
                 *loaded =
                     Loaded { config: Arc::new(config), stamps: found, refused: None, checked_at: loaded.checked_at };
             }
@@ -164,31 +255,16 @@ impl Tls {
     }
 }
 
-/// Completes the handshake. A client that sends HTTP without TLS gets a response that it can display.
-async fn accept<Io>(acceptor: &TlsAcceptor, mut io: Io) -> io::Result<TlsStream<Io>>
-where
-    Io: AsyncRead + AsyncWrite + Unpin,
-{
-    let first = io.read_u8().await?;
-    // An HTTP method begins with a capital letter, and a TLS record never does.
-    if first.is_ascii_uppercase() {
-        io.write_all(USE_HTTPS).await?;
-        io.shutdown().await?;
-        // Closing a socket with unread bytes resets the connection, which can discard the response.
-        tokio::io::copy(&mut io.take(DISCARDED_BYTES_MAX), &mut tokio::io::sink()).await?;
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "the client sent HTTP without TLS"));
-    }
-    let mut buffered = Ok(0);
-    let handshake = acceptor.accept_with(io, |connection| buffered = connection.read_tls(&mut &[first][..]));
-    buffered?;
-    handshake.await
+fn leaf<Io>(stream: &TlsStream<Io>) -> Option<&[u8]> {
+    Some(stream.get_ref().1.peer_certificates()?.first()?)
+}
+
+fn stamp(path: &Path) -> Option<Stamp> {
+    let metadata = fs::metadata(path).ok()?;
+    Some((metadata.modified().ok()?, metadata.len(), metadata.ino()))
 }
 
 fn stamps(files: &TlsFiles) -> Stamps {
-    let stamp = |path: &Path| {
-        let metadata = fs::metadata(path).ok()?;
-        Some((metadata.modified().ok()?, metadata.len(), metadata.ino()))
-    };
     [Some(&files.cert), Some(&files.key), files.trusted_ca.as_ref()]
         .into_iter()
         .flatten()
@@ -196,75 +272,67 @@ fn stamps(files: &TlsFiles) -> Stamps {
         .collect()
 }
 
-fn server_config(files: &TlsFiles) -> Result<ServerConfig, TlsError> {
-    let chain = certificates(&files.cert)?;
-    let key = private_key(&files.key)?;
-    let provider = Arc::new(aws_lc_rs::default_provider());
-    check_pair((&files.cert, &files.key), &provider, &chain, &key)?;
-    let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_protocol_versions(&versions(files.min_version))
-        .map_err(setup)?;
+fn server_config(Rules { files, policy, port, revocations }: &Rules) -> Result<ServerConfig, TlsError> {
+    let identity = identity(&files.cert, &files.key)?;
+    let (provider, versions) = protocols(files.min_version, policy);
+    let algorithms = provider.signature_verification_algorithms;
+    let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(&versions).map_err(setup)?;
     let builder = match &files.trusted_ca {
         None => builder.with_no_client_auth(),
-        Some(path) => {
-            let authorities = Arc::new(authorities(path)?);
-            let verifier = WebPkiClientVerifier::builder_with_provider(authorities, provider).build().map_err(setup)?;
-            builder.with_client_cert_verifier(verifier)
-        }
+        Some(path) => builder.with_client_cert_verifier(Arc::new(ClientVerifier {
+            trust: Trust { authorities: authorities(path)?, revocations: revocations.clone() },
+            algorithms,
+            port: *port,
+            allowed_names: policy.allowed_names.clone(),
+            allowed_hosts: policy.allowed_hosts.clone(),
+        })),
     };
-    let mut config = builder.with_single_cert(chain, key).map_err(setup)?;
+    let mut config = builder.with_cert_resolver(identity);
     config.alpn_protocols = PROTOCOLS.iter().map(|protocol| protocol.to_vec()).collect();
+    if files.trusted_ca.is_some() {
+        // A resumed session skips the verifier, so it would outlive the expiry or the revocation of its certificate.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+    }
     Ok(config)
 }
 
-fn versions(min: TlsVersion) -> Vec<&'static SupportedProtocolVersion> {
-    match min {
-        TlsVersion::Tls12 => vec![&TLS13, &TLS12],
-        TlsVersion::Tls13 => vec![&TLS13],
+/// Returns the allowed cipher suites and versions.
+pub(super) fn protocols(
+    min: TlsVersion,
+    policy: &TlsPolicy,
+) -> (Arc<CryptoProvider>, Vec<&'static SupportedProtocolVersion>) {
+    let mut provider = aws_lc_rs::default_provider();
+    if let Some(allowed) = &policy.tls12_suites {
+        provider.cipher_suites.retain(|suite| suite.tls13().is_some() || allowed.contains(&suite.suite().into()));
     }
+    let has_tls12 = min == TlsVersion::Tls12 && provider.cipher_suites.iter().any(|suite| suite.tls13().is_none());
+    let versions = [(!policy.excludes_tls13).then_some(&TLS13), has_tls12.then_some(&TLS12)];
+    (Arc::new(provider), versions.into_iter().flatten().collect())
 }
 
 pub(crate) fn setup(error: impl std::fmt::Display) -> TlsError {
     TlsError::Setup(error.to_string())
 }
 
-/// Returns an error that names both files if the key does not match the certificate.
-pub(super) fn check_pair(
-    (cert_path, key_path): (&Path, &Path),
-    provider: &CryptoProvider,
-    chain: &[CertificateDer<'static>],
-    key: &PrivateKeyDer<'static>,
-) -> Result<(), TlsError> {
-    let signing = provider.key_provider.load_private_key(key.clone_key());
-    let signing = signing.map_err(|error| content(key_path, format!("invalid private key: {error}")))?;
-    let public = |certificate: &CertificateDer<'_>| {
-        let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-        Some(parsed.public_key().raw.to_vec())
-    };
-    let certified = chain.first().and_then(public);
-    let certified = certified.ok_or_else(|| content(cert_path, "the first certificate cannot be read"))?;
-    match signing.public_key() {
-        Some(own) if own.as_ref() != certified => {
-            Err(TlsError::Mismatch { cert: cert_path.to_owned(), key: key_path.to_owned() })
-        }
-        _ => Ok(()),
+/// Reads a certificate chain and its key, and checks that they match. The check of the TLS library would refuse
+/// certificates of X.509 version 1.
+pub(super) fn identity(cert_path: &Path, key_path: &Path) -> Result<Arc<SingleCertAndKey>, TlsError> {
+    let chain = certificates(cert_path)?;
+    let key = aws_lc_rs::sign::any_supported_type(&private_key(key_path)?).map_err(|_| {
+        content(key_path, "invalid private key: use RSA with 2048 to 8192 bits, P-256, P-384, P-521 or Ed25519")
+    })?;
+    let leaf = chain.first().and_then(|der| X509Certificate::from_der(der).ok());
+    let (_, leaf) = leaf.ok_or_else(|| content(cert_path, "the first certificate cannot be read"))?;
+    if key.public_key().is_some_and(|own| own.as_ref() != leaf.public_key().raw) {
+        return Err(TlsError::Mismatch { cert: cert_path.to_owned(), key: key_path.to_owned() });
     }
+    Ok(Arc::new(CertifiedKey::new(chain, key).into()))
 }
 
-/// Returns the common name in the subject of a certificate. If there are several, the last one counts, as in Go.
-pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
-    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    let name = parsed.subject().iter_common_name().last()?.as_str().ok()?;
-    (!name.is_empty()).then(|| name.to_owned())
-}
-
-/// Returns true if the client's certificate is valid for a host name or an IP address.
-pub(crate) fn is_client_valid_for<Io>(stream: &TlsStream<Io>, host: &str) -> bool {
-    let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let certificate = certificate.and_then(|certificate| ParsedCertificate::try_from(certificate).ok());
-    certificate
-        .zip(ServerName::try_from(host).ok())
-        .is_some_and(|(certificate, host)| verify_server_name(&certificate, &host).is_ok())
+/// Returns the common name in the subject of a certificate.
+pub(crate) fn common_name(der: &[u8]) -> Option<String> {
+    certificate::common_name(&certificate::parse(der).ok()?)
 }
 
 impl<Io: Reset> Reset for TlsStream<Io> {

@@ -1,6 +1,12 @@
 //! Tests of TLS: handshakes, client certificates, and certificate rotation.
 
-use std::{fs, path::Path, sync::Arc, time::Duration};
+use std::{
+    fs,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -22,6 +28,8 @@ use crate::{
     },
     config::{TlsFiles, TlsVersion},
 };
+
+const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
 
 /// A certificate authority for tests.
 pub(super) struct Authority(CertifiedIssuer<'static, KeyPair>);
@@ -116,7 +124,7 @@ async fn shake(tls: &Arc<Tls>, connector: TlsConnector) -> Result<(CertificateDe
             Ok::<_, String>(certificate)
         },
         async {
-            let (mut stream, name) = tls.handshake(server).await.map_err(|error| error.to_string())?;
+            let (mut stream, name) = tls.handshake(server, ADDRESS).await.map_err(|error| error.to_string())?;
             stream.write_all(b"x").await.map_err(|error| error.to_string())?;
             stream.flush().await.map_err(|error| error.to_string())?;
             Ok::<_, String>(name)
@@ -182,7 +190,7 @@ async fn limits_the_time_for_a_handshake() {
     // The beginning of a record whose rest never arrives.
     client.write_all(&[22, 3, 1, 1, 0, 1]).await.unwrap();
     let began = tokio::time::Instant::now();
-    let error = tls.handshake(server).await.unwrap_err();
+    let error = tls.handshake(server, ADDRESS).await.unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::TimedOut);
     assert!(began.elapsed() >= HANDSHAKE_MAX && began.elapsed() < HANDSHAKE_MAX + Duration::from_secs(1));
 }

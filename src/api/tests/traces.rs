@@ -164,9 +164,9 @@ async fn verifies_the_certificate_of_the_collector() {
         let (tls, router) = (tls.clone(), collector.router());
         let listening = tokio::spawn(async move {
             loop {
-                let (stream, _) = listener.accept().await.unwrap();
+                let (stream, address) = listener.accept().await.unwrap();
                 // A client that does not trust the certificate disconnects.
-                let Ok((stream, _)) = tls.handshake(stream).await else { continue };
+                let Ok((stream, _)) = tls.handshake(stream, address).await else { continue };
                 let service = hyper_util::service::TowerToHyperService::new(router.clone());
                 let connection = hyper::server::conn::http1::Builder::new();
                 let _ = connection.serve_connection(hyper_util::rt::TokioIo::new(stream), service).await;

@@ -193,7 +193,7 @@ fn peers_need_an_allowed_certificate_and_load_new_ones() {
         identity.write(&cluster.data_dir(member));
         cluster.spawn(member);
     }
-    cluster.wait_for_output(0, "refused a peer because of --peer-cert-allowed-cn");
+    cluster.wait_for_output(0, "has no name in --peer-cert-allowed-cn");
     cluster.wait_for_output(0, "invalid peer certificate");
     (1..3).for_each(|member| sign(&ca, "peer").write(&cluster.data_dir(member)));
     cluster.start_all();

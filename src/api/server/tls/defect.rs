@@ -1,0 +1,35 @@
+//! Reasons to refuse a certificate that the TLS library has no error for.
+
+use std::sync::Arc;
+
+use thiserror::Error;
+use tokio_rustls::rustls::{CertificateError, OtherError};
+
+use super::refusals::Reason;
+
+/// A reason to refuse a certificate.
+#[derive(Debug, Error)]
+#[error("{text}")]
+pub(crate) struct Defect {
+    pub(super) reason: Reason,
+    /// Continuation of a sentence that begins with "the certificate".
+    text: String,
+}
+
+impl Defect {
+    pub(super) fn error(reason: Reason, text: impl Into<String>) -> CertificateError {
+        CertificateError::Other(OtherError(Arc::new(Defect { reason, text: text.into() })))
+    }
+
+    pub(super) fn invalid(text: impl Into<String>) -> CertificateError {
+        Defect::error(Reason::InvalidCertificate, text)
+    }
+
+    /// Returns the defect inside an error of the TLS library.
+    pub(crate) fn of(error: &CertificateError) -> Option<&Defect> {
+        match error {
+            CertificateError::Other(OtherError(other)) => other.downcast_ref(),
+            _ => None,
+        }
+    }
+}
