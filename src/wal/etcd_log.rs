@@ -63,9 +63,6 @@ struct SnapshotMark {
 /// their index in the data file, even at a clean stop.
 #[derive(Message, PartialEq)]
 struct RequestWithoutData {
-    /// A request of the API v2, or its method if the entry has no wrapper. Members publish their names in this way.
-    #[prost(bytes = "vec", optional, tag = 2)]
-    v2: Option<Vec<u8>>,
     #[prost(message, optional, tag = 10)]
     alarm: Option<AlarmRequest>,
     #[prost(message, optional, tag = 1012)]
@@ -86,6 +83,14 @@ struct RequestWithoutData {
     member_attributes: Option<()>,
 }
 
+/// A request of the API v2, with which etcd 3.4 and 3.5 also publish the names of members. A restore keeps none of its data.
+#[derive(Message)]
+struct V2Request {
+    /// The method, or the whole request if an `InternalRaftRequest` contains it.
+    #[prost(bytes = "vec", optional, tag = 2)]
+    method: Option<Vec<u8>>,
+}
+
 #[derive(Message, PartialEq)]
 struct AlarmRequest {
     #[prost(int32, tag = 1)]
@@ -95,7 +100,8 @@ struct AlarmRequest {
 impl RaftEntry {
     /// Returns true unless the entry is known to leave keys, leases, users and alarms unchanged.
     fn may_write(&self) -> bool {
-        if self.kind != NORMAL_ENTRY || self.data.is_empty() {
+        let is_v2 = || V2Request::decode(&self.data[..]).is_ok_and(|request| request.method.is_some());
+        if self.kind != NORMAL_ENTRY || self.data.is_empty() || is_v2() {
             return false;
         }
         RequestWithoutData::decode(&self.data[..]).map_or(true, |request| {

@@ -11,7 +11,7 @@ use crate::{mvcc::buckets, server::offline::RestoreOptions};
 /// Requests in etcd's log: a put, a request that lists the alarms, and one that publishes a member's name.
 const PUT: &[u8] = &[0x22, 3, 0x0a, 1, b'k'];
 const LIST_ALARMS: &[u8] = &[0x52, 0];
-const PUBLISH: &[u8] = &[0x08, 1, 0x12, 3, b'P', b'U', b'T'];
+const PUBLISH: &[u8] = &[0x08, 1, 0x12, 3, b'P', b'U', b'T', 0x50, 0];
 const FIRST_SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 
 /// A record of etcd's log, as type and data.
