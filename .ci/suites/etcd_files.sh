@@ -5,9 +5,6 @@ source "$(dirname "$0")/../lib.sh"
 { have python3 python3 && ETCD=$(.ci/fetch-etcd); } || skip "python3, go or etcd is not available here"
 etcd_tool etcdutl || skip "etcdutl cannot be built here"
 
-status=0
-PYTHONDONTWRITEBYTECODE=1 timeout 300 python3 tests/interop/etcd_files.py "$REVGATE" "$ETCD" "$PWD/target/ci/bin/etcdutl" |
-    tee "$WORK/results" || status=$?
-PASSED=$(grep -c '^ok: ' "$WORK/results" || true)
-check "all directories of etcd are handled safely" test "$status" -eq 0
+check "revgate refuses the directories of etcd, and restores them without a loss" \
+    timeout 300 python3 -B tests/interop/etcd_files.py "$REVGATE" "$ETCD" "$PWD/target/ci/bin/etcdutl"
 finish

@@ -32,7 +32,8 @@ def run(*command):
 def contents(root):
     """Returns the time of the last change of each directory and file, and the hash of each file."""
     paths = [path for path in root.rglob("*") if path.suffix != ".log"]
-    return {path: (path.stat().st_mtime_ns, path.is_file() and hashlib.sha1(path.read_bytes()).digest()) for path in paths}
+    hashes = {path: hashlib.sha1(path.read_bytes()).digest() for path in paths if path.is_file()}
+    return {path: (path.stat().st_mtime_ns, hashes.get(path)) for path in paths}
 
 
 def expect_refusal(name, root, *flags):

@@ -63,6 +63,11 @@ async fn put_all(address: SocketAddr, disk: &SimDisk) -> Result<(), String> {
 
 fn check<const HAS_WAL_DIR: bool>(state: &CrashState<'_>) -> Result<(), String> {
     let expected_steps = state.expected_steps();
+    // A state is a copy. Its link still names the original directory, in which the workload has continued.
+    let link = state.dir.join("below/data/member/wal-dir");
+    if let Some((id, _)) = std::fs::read_to_string(&link).unwrap_or_default().split_once(' ') {
+        std::fs::write(&link, format!("{id} {}\n", state.dir.join("other/wal").display())).expect("a link");
+    }
     runtime().block_on(async {
         let server = Server::start_with(settings(&state.dir, HAS_WAL_DIR)).await.map_err(|error| error.to_string())?;
         let judged = judge(server.addresses()[0], &expected_steps).await;
