@@ -2,7 +2,7 @@
 
 use std::{error::Error, net::SocketAddr};
 
-use revgate::{config::Config, server::Server};
+use revgate::{config::Settings, server::Server};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -12,8 +12,8 @@ use tokio::{
 async fn main() -> Result<(), Box<dyn Error>> {
     let dir = tempfile::tempdir()?;
     let data_dir = dir.path().to_str().ok_or("the path of the temporary directory is not UTF-8")?;
-    let config = Config::from_flags(["--data-dir", data_dir, "--listen-client-urls", "http://127.0.0.1:0"])?;
-    let server = Server::start(config).await?;
+    let settings = Settings::from_flags(["--data-dir", data_dir, "--listen-client-urls", "http://127.0.0.1:0"])?;
+    let server = Server::start_with(settings).await?;
     server.ready().await?;
     let address = server.addresses()[0];
     println!("the member listens on {address}");

@@ -29,6 +29,7 @@ mod responses;
 mod router;
 mod rpc;
 mod server;
+mod split;
 mod state;
 mod telemetry;
 #[cfg(test)]
@@ -43,6 +44,7 @@ pub(crate) use self::server::{
     pem::read_pem_key,
     tls::{Port, RevocationList, self_signed::ensure as ensure_self_signed},
 };
+pub(crate) use self::split::ClientRequests;
 pub use self::{
     peer::PeerServer,
     server::{
@@ -127,6 +129,18 @@ impl HttpServer {
         services: Services,
         metrics: Metrics,
     ) -> io::Result<HttpServer> {
+        let listeners = listeners.into_iter().map(|listener| (listener, ClientRequests::All)).collect();
+        HttpServer::start_with(listeners, options, None, services, metrics)
+    }
+
+    /// Like [`HttpServer::start`], with the requests of each listener, and the limit of streams on a connection.
+    pub(crate) fn start_with(
+        listeners: Vec<(HttpListener, ClientRequests)>,
+        options: HttpOptions,
+        streams_max: Option<u32>,
+        services: Services,
+        metrics: Metrics,
+    ) -> io::Result<HttpServer> {
         let tls = options.tls.map(Arc::new);
         let (mut addresses, mut metrics_addresses) = (Vec::new(), Vec::new());
         let mut bound = Vec::new();
@@ -134,7 +148,7 @@ impl HttpServer {
             let missing = || io::Error::new(io::ErrorKind::InvalidInput, "TLS needs a certificate and its key");
             tls.clone().ok_or_else(missing)
         };
-        for HttpListener { socket, protocols, serves } in listeners {
+        for (HttpListener { socket, protocols, serves }, requests) in listeners {
             let accepts = match protocols {
                 Protocols::Plain => Accepts::Plain,
                 Protocols::Tls => Accepts::Tls(certificates()?),
@@ -146,10 +160,10 @@ impl HttpServer {
                     Serves::Metrics => metrics_addresses.push(socket.local_addr()?),
                 }
             }
-            bound.push((Acceptor::new(socket)?, accepts, serves));
+            bound.push((Acceptor::new(socket)?, accepts, serves, requests));
         }
         let call_log = CallLog::new(&options.request_log, options.tracing);
-        let api = Api::new(services, metrics, options.request_bytes_max, &options.transport, call_log)?;
+        let api = Api::new(services, metrics, options.request_bytes_max, streams_max, &options.transport, call_log)?;
         let api = Arc::new(api);
         let accepting = CancellationToken::new();
         let workers = Workers::start()?;
@@ -164,12 +178,13 @@ impl HttpServer {
         let limits = ConnectionLimits::within_process_limit(wanted, peer::DESCRIPTORS, api.services.has_peers());
         let of_clients = Arc::new(Connections::new(limits.clients));
         let of_metrics = Arc::new(Connections::new(limits.metrics));
-        for (socket, accepts, serves) in bound {
+        for (socket, accepts, serves, requests) in bound {
             let (connections, routers) = match serves {
                 Serves::Everything => (&of_clients, &client_routers),
                 Serves::Metrics => (&of_metrics, &metrics_routers),
             };
-            let listener = Listener { socket, accepts, serves, routers: Arc::clone(routers) };
+            let routers = routers.iter().map(|router| requests.restrict(router.clone())).collect();
+            let listener = Listener { socket, accepts, serves, routers };
             let (connections, accepting) = (Arc::clone(connections), accepting.clone());
             api.tasks.spawn(accept(listener, Arc::clone(&api), connections, workers.pool(), accepting));
         }

@@ -32,6 +32,9 @@ use crate::{
 /// Maximum number of open requests on all HTTP/2 connections together. Each request needs up to 40 KiB of memory for
 /// its headers.
 const HTTP2_REQUESTS_MAX: usize = 8_000;
+/// Default maximum number of open requests on one HTTP/2 connection. A gRPC client uses a single connection, with an
+/// open request for each lock that it waits for.
+const HTTP2_STREAMS_DEFAULT: u32 = 2_000;
 
 /// State that all connections share.
 #[derive(Debug)]
@@ -71,6 +74,8 @@ pub(crate) struct Api {
     pub(crate) other_requests: Arc<Meter>,
     /// Limits the open requests of all HTTP/2 connections together.
     pub(crate) http2_requests: Arc<Semaphore>,
+    /// Maximum number of open requests on one HTTP/2 connection.
+    pub(crate) http2_streams_max: u32,
     /// Open WebSockets.
     pub(crate) sockets: OpenStreams,
     /// Open responses of JSON lines.
@@ -100,6 +105,7 @@ impl Api {
         services: Services,
         metrics: Metrics,
         request_bytes_max: usize,
+        streams_max: Option<u32>,
         transport: &Transport,
         call_log: CallLog,
     ) -> io::Result<Api> {
@@ -121,6 +127,7 @@ impl Api {
             tasks: TaskTracker::new(),
             other_requests: Arc::new(Meter::new("other", &metrics)),
             http2_requests: Arc::new(Semaphore::new(HTTP2_REQUESTS_MAX)),
+            http2_streams_max: streams_max.unwrap_or(HTTP2_STREAMS_DEFAULT).min(HTTP2_REQUESTS_MAX as u32),
             sockets: OpenStreams::new("websocket", &metrics),
             line_streams: OpenStreams::new("ndjson", &metrics),
             grpc_streams: OpenStreams::new("grpc", &metrics),

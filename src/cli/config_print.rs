@@ -12,7 +12,6 @@ use super::{
     config_sources::{MergedFlags, NOT_SET, Origin, Setting, TABLE_HEAD},
     flags::ServeFlags,
     output::{self, EXIT_USAGE},
-    settings,
 };
 
 /// Show the configuration.
@@ -47,9 +46,9 @@ pub(super) fn run(flags: &PrintFlags, merged: &MergedFlags) -> ExitCode {
         output::print(&output::table(TABLE_HEAD, merged.settings.iter().map(row)));
         merged.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     }
-    match settings::config(&flags.serve) {
+    match merged.to_settings(&flags.serve) {
         Ok(_) => ExitCode::SUCCESS,
-        Err(error) => output::failed(merged.error_text(&error), EXIT_USAGE),
+        Err(error) => output::failed(error, EXIT_USAGE),
     }
 }
 

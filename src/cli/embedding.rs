@@ -48,7 +48,7 @@ impl Settings {
                  program's tracing subscriber",
             ));
         }
-        checked_config(&flags, &merged).map_err(|error| InvalidFlags(merged.error_text(&error)))
+        checked_config(&flags, &merged).map_err(InvalidFlags)
     }
 }
 

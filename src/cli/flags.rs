@@ -15,6 +15,14 @@ use crate::{
 
 /// Default URL for peers, as in etcd.
 pub(super) const PEER_URL_DEFAULT: &str = "http://localhost:2380";
+/// Default data dir.
+pub(super) const DATA_DIR_DEFAULT: &str = "./revgate.data";
+/// Default of `--snapshot-count`, as in etcd.
+pub(super) const SNAPSHOT_COUNT_DEFAULT: u64 = 10_000;
+/// Default of `--max-request-bytes`, as in etcd.
+pub(super) const REQUEST_BYTES_DEFAULT: usize = 1_572_864;
+/// Default of `--bcrypt-cost`, as in etcd.
+pub(super) const BCRYPT_COST_DEFAULT: u32 = 10;
 
 /// Initial state of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -72,9 +80,10 @@ pub(super) enum MetricsDetail {
 pub(super) enum LogLevel {
     Debug,
     Info,
+    #[value(alias = "warning")]
     Warn,
-    // etcd has two higher levels, which revgate never uses.
-    #[value(aliases = ["panic", "fatal"])]
+    // etcd has higher levels, which revgate never uses.
+    #[value(aliases = ["dpanic", "panic", "fatal"])]
     Error,
 }
 
@@ -100,7 +109,7 @@ pub(super) struct ServeFlags {
     pub(super) name: String,
 
     /// Directory for all data of the member. Created if it does not exist.
-    #[arg(long, value_name = "DIR", default_value = "./revgate.data")]
+    #[arg(long, value_name = "DIR", default_value = DATA_DIR_DEFAULT)]
     pub(super) data_dir: PathBuf,
 
     /// Directory for the log, such as one on a disk of its own. A log that is already in the data dir stays in use.
@@ -108,7 +117,7 @@ pub(super) struct ServeFlags {
     pub(super) wal_dir: Option<PathBuf>,
 
     /// Number of applied entries between two purges of the log. A cluster purges by size instead.
-    #[arg(long, value_name = "ENTRIES", default_value_t = 10_000)]
+    #[arg(long, value_name = "ENTRIES", default_value_t = SNAPSHOT_COUNT_DEFAULT)]
     pub(super) snapshot_count: u64,
 
     /// Number of applied entries that a restarted member can still send to followers.
@@ -131,11 +140,22 @@ pub(super) struct ServeFlags {
     #[arg(long, value_name = "OPERATIONS", default_value_t = 0)]
     pub(super) backend_batch_limit: usize,
 
+    /// Sync no file, for tests. A power failure can then lose acknowledged writes, or the whole store.
+    #[arg(
+        long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
+        default_value_t = false, default_missing_value = "true", value_parser = parse_bool
+    )]
+    pub(super) unsafe_no_fsync: bool,
+
     // Listening.
     /// URLs to listen on for clients, separated by commas: http or https with an IP address or localhost, or
     /// unix://PATH.
     #[arg(long, value_name = "URLS", default_value = "http://127.0.0.1:2379")]
     pub(super) listen_client_urls: String,
+
+    /// URLs to listen on for all clients except those of gRPC. If set, --listen-client-urls serves only gRPC.
+    #[arg(long, value_name = "URLS")]
+    pub(super) listen_client_http_urls: Option<String>,
 
     /// Additional http or https URLs that serve only health probes, /metrics, /version and /debug. No login is required
     /// there, not even for /debug.
@@ -197,8 +217,12 @@ pub(super) struct ServeFlags {
     #[arg(long, value_name = "CONNECTIONS", default_value_t = 50_000)]
     pub(super) max_connections: usize,
 
+    /// Maximum number of open requests on one HTTP/2 connection. 0 means 2000, and numbers above 8000 mean 8000.
+    #[arg(long, value_name = "STREAMS", default_value_t = 0)]
+    pub(super) max_concurrent_streams: u32,
+
     /// Largest request.
-    #[arg(long, value_name = "BYTES", default_value_t = 1_572_864, value_parser = parse_bytes::<usize>)]
+    #[arg(long, value_name = "BYTES", default_value_t = REQUEST_BYTES_DEFAULT, value_parser = parse_bytes::<usize>)]
     pub(super) max_request_bytes: usize,
 
     /// Maximum number of compares, and of operations, in one transaction.
@@ -284,7 +308,7 @@ pub(super) struct ServeFlags {
     pub(super) auth_token_ttl: u64,
 
     /// Cost of hashing a password with bcrypt: 2^COST rounds, 4 to 31.
-    #[arg(long, value_name = "COST", default_value_t = 10)]
+    #[arg(long, value_name = "COST", default_value_t = BCRYPT_COST_DEFAULT)]
     pub(super) bcrypt_cost: u32,
 
     // Cluster.
@@ -317,6 +341,13 @@ pub(super) struct ServeFlags {
     /// Maximum number of learners that are not promoted automatically.
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     pub(super) max_learners: usize,
+
+    /// Refuse to remove a member if the other members that respond are no quorum. The setting of the leader applies.
+    #[arg(
+        long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
+        default_value_t = true, default_missing_value = "true", value_parser = parse_bool
+    )]
+    pub(super) strict_reconfig_check: bool,
 
     /// URLs to listen on for peers. Opened only with other members or peer TLS.
     #[arg(long, value_name = "URLS", default_value = PEER_URL_DEFAULT)]
@@ -351,7 +382,7 @@ pub(super) struct ServeFlags {
     pub(super) log_format: Option<LogFormat>,
 
     /// Destinations of log lines, separated by commas: stderr, stdout, or paths of files to append to.
-    #[arg(long, value_name = "OUTPUTS", default_value = "stderr")]
+    #[arg(long, alias = "log-output", value_name = "OUTPUTS", default_value = "stderr")]
     pub(super) log_outputs: String,
 
     /// Log requests that take longer than this to apply.

@@ -51,7 +51,8 @@ const COMMAND_GROUPS: [(&str, &[&str]); 3] = [
 const AFTER: &str = "Durations are numbers with units, such as 100ms, 30s, 1h30m or 7d. Sizes are numbers of bytes, or \
     numbers with units such as MiB or GB. Each option can also be set with an environment variable (REVGATE_DATA_DIR for \
     --data-dir) or with a key in the YAML file of --config-file (data-dir: …). The command line takes precedence over the \
-    environment, and the environment over the file. `revgate config print` with the same options shows the effective \
+    environment, the environment over the file, and the file over etcd's variables (ETCD_DATA_DIR). \
+    `revgate config print` with the same options shows the effective \
     value of each option, and its source.";
 
 /// Arranges the commands under headings, and also the options of `serve` and `config print`.

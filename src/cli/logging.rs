@@ -7,10 +7,11 @@ use std::{
     sync::Arc,
 };
 
-use tracing_subscriber::{EnvFilter, fmt::MakeWriter};
+use tracing_subscriber::{EnvFilter, fmt::MakeWriter, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
 use super::{
     flags::{LogFormat, LogLevel},
+    malformed_requests::{self, MalformedRequests},
     settings::FlagError,
 };
 
@@ -31,37 +32,29 @@ pub(super) fn init(level: LogLevel, format: Option<LogFormat>, outputs: &str) ->
     };
     // Warnings of the Raft library are only useful to its authors. The module `consensus` logs everything that
     // operators need.
-    let filter = EnvFilter::new(format!("{level},openraft=error"));
+    let filter = EnvFilter::new(format!("{level},openraft=error,{}", malformed_requests::DIRECTIVE));
     let is_terminal = outputs.iter().all(File::is_terminal);
     let format = format.unwrap_or(if is_terminal { LogFormat::Text } else { LogFormat::Json });
     let writer = LogWriter(outputs.into());
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer).with_ansi(is_terminal);
     let result = match format {
-        LogFormat::Text => builder.with_target(false).try_init(),
-        LogFormat::Json => builder.json().flatten_event(true).try_init(),
+        LogFormat::Text => builder.with_target(false).finish().with(MalformedRequests::default()).try_init(),
+        LogFormat::Json => builder.json().flatten_event(true).finish().with(MalformedRequests::default()).try_init(),
     };
     if let Err(error) = result {
-        tracing::debug!(error, "logging is already set up");
+        tracing::debug!(%error, "logging is already set up");
     }
     Ok(())
 }
 
-/// Splits the list of outputs. `default` means standard error, as in etcd.
+/// Splits the list of outputs. etcd's `default` and `systemd/journal` mean standard error, which journald collects.
 fn parse_outputs(text: &str) -> Result<Vec<&str>, String> {
     let mut outputs = Vec::new();
-    for name in text.split(',').map(str::trim) {
-        let output = match name {
-            "" => return Err("expected stderr, stdout or paths of files, separated by commas".to_owned()),
-            "systemd/journal" => {
-                return Err("systemd/journal is not supported: use stderr, which journald collects".to_owned());
-            }
-            "default" => "stderr",
-            _ => name,
-        };
-        if outputs.contains(&output) {
-            return Err(format!("{name} is listed twice"));
+    for name in text.split(',').map(str::trim).filter(|name| !name.is_empty()) {
+        let output = if matches!(name, "default" | "systemd/journal") { "stderr" } else { name };
+        if !outputs.contains(&output) {
+            outputs.push(output);
         }
-        outputs.push(output);
     }
     if outputs.len() > OUTPUTS_MAX { Err(format!("at most {OUTPUTS_MAX} outputs are allowed")) } else { Ok(outputs) }
 }
@@ -111,16 +104,8 @@ mod tests {
     fn outputs_have_the_names_of_etcd() {
         assert_eq!(parse_outputs("default"), Ok(vec!["stderr"]));
         assert_eq!(parse_outputs("stdout, stderr,/var/log/x"), Ok(vec!["stdout", "stderr", "/var/log/x"]));
-        for (text, complaint) in [
-            ("", "expected stderr"),
-            ("stderr,", "expected stderr"),
-            ("systemd/journal", "use stderr"),
-            ("stderr,default", "default is listed twice"),
-            ("a,b,c,d,e,f,g,h,i", "at most 8"),
-        ] {
-            let refused = parse_outputs(text).expect_err(text);
-            assert!(refused.contains(complaint), "{text}: {refused}");
-        }
+        assert_eq!(parse_outputs("systemd/journal,stderr,default,"), Ok(vec!["stderr"]));
+        assert!(parse_outputs("a,b,c,d,e,f,g,h,i").is_err_and(|error| error.contains("at most 8")));
     }
 
     #[test]

@@ -2,11 +2,12 @@
 //! work on files or call members.
 //!
 //! Flags that also exist in etcd have the same names as there. Each flag can also be set with an environment variable
-//! `REVGATE_<FLAG>` or a key in the configuration file; `config_sources` merges them.
+//! `REVGATE_<FLAG>` or `ETCD_<FLAG>`, or a key in the configuration file; `config_sources` merges them.
 //!
 //! Each tool has its own submodule. `server::offline` does the work on files, and `server::process` runs a member.
 
 mod admin;
+mod as_etcd;
 mod auth_token;
 mod check;
 mod client;
@@ -14,6 +15,7 @@ mod config_print;
 mod config_sources;
 mod doctor;
 mod embedding;
+mod etcd_flags;
 mod exec;
 mod flag_values;
 mod flags;
@@ -23,6 +25,7 @@ mod keys;
 mod leading_options;
 mod leases;
 mod logging;
+mod malformed_requests;
 mod manual;
 mod output;
 mod settings;
@@ -41,7 +44,6 @@ use self::{
     config_sources::{MergedFlags, SourcesError},
     flags::{LogFormat, LogLevel, ServeFlags},
     output::{EXIT_USAGE, failed},
-    settings::FlagError,
 };
 use crate::{config::Settings, server};
 
@@ -95,7 +97,11 @@ enum Command {
 /// Tools print results to standard output, and errors to standard error.
 pub fn run() -> ExitCode {
     let root = help::arranged(Cli::command());
-    let args = with_default_command(leading_options::moved_behind_command(&root, std::env::args_os().collect()));
+    let mut args: Vec<OsString> = std::env::args_os().collect();
+    if let Some(code) = as_etcd::run_without_member(&mut args) {
+        return code;
+    }
+    let args = with_default_command(leading_options::moved_behind_command(&root, args));
     let merged = match config_sources::read(&root, args, std::env::vars_os()) {
         Ok(merged) => merged,
         Err(SourcesError::CommandLine(error)) => return print_clap_message(&error),
@@ -113,7 +119,7 @@ pub fn run() -> ExitCode {
     match command {
         Command::Serve(flags) => match member_config(&flags, &merged) {
             Ok(config) => server::process::run_with(config),
-            Err(error) => failed(merged.error_text(&error), EXIT_USAGE),
+            Err(error) => failed(error, EXIT_USAGE),
         },
         Command::Config(ConfigCommand::Print(flags)) => config_print::run(&flags, &merged),
         Command::Snapshot(command) => command.run(),
@@ -129,16 +135,16 @@ pub fn run() -> ExitCode {
 }
 
 /// Sets up logging, and validates the settings of a member.
-fn member_config(flags: &ServeFlags, merged: &MergedFlags) -> Result<Settings, FlagError> {
-    logging::init(flags.log_level, flags.log_format, &flags.log_outputs)?;
+fn member_config(flags: &ServeFlags, merged: &MergedFlags) -> Result<Settings, String> {
+    logging::init(flags.log_level, flags.log_format, &flags.log_outputs).map_err(|error| merged.error_text(&error))?;
     checked_config(flags, merged)
 }
 
 /// Logs the warnings about the settings of a member, and validates the settings.
-fn checked_config(flags: &ServeFlags, merged: &MergedFlags) -> Result<Settings, FlagError> {
+fn checked_config(flags: &ServeFlags, merged: &MergedFlags) -> Result<Settings, String> {
     merged.warnings.iter().for_each(|warning| tracing::warn!(%warning, "setting ignored or probably wrong"));
-    let config = settings::config(flags)?;
-    settings::check_existing(flags)?;
+    let config = merged.to_settings(flags)?;
+    settings::check_existing(flags, &config).map_err(|error| merged.error_text(&error))?;
     Ok(config)
 }
 
@@ -165,7 +171,9 @@ pub fn config_of(flags: &[&str]) -> crate::config::Config {
 fn with_default_command(mut args: Vec<OsString>) -> Vec<OsString> {
     const GLOBAL_FLAGS: [&str; 4] = ["-h", "--help", "-V", "--version"];
     let first = args.get(1).map(|arg| arg.to_string_lossy());
-    if first.is_none_or(|first| first.starts_with('-') && !GLOBAL_FLAGS.contains(&&*first)) {
+    // The help of `etcd` lists the flags of a member.
+    let is_global = |first: &str| GLOBAL_FLAGS.contains(&first) && (first == "-V" || !as_etcd::is_named_etcd(&args));
+    if first.is_none_or(|first| first.starts_with('-') && !is_global(&first)) {
         args.insert(args.len().min(1), "serve".into());
     }
     args

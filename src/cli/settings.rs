@@ -1,5 +1,6 @@
 //! Converts flags to a [`Config`]. Invalid values fail with the name of the flag and the allowed values.
 
+mod membership;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -10,14 +11,20 @@ use std::{ops::RangeInclusive, time::Duration};
 
 use thiserror::Error;
 
-use crate::config::{AutoCompaction, Config, ExtendedConfig, QUOTA_DEFAULT_BYTES, Settings, SlowRequestLog};
+use crate::config::{
+    AUTH_TOKEN_TTL_DEFAULT, AutoCompaction, Config, ExtendedConfig, ListenAddress, ListenUrl, QUOTA_DEFAULT_BYTES,
+    Settings, SlowRequestLog,
+};
 
 use super::{
     auth_token,
-    flags::{ClusterState, CompactionMode, LogLevel, MetricsDetail, NospaceDisarm, ServeFlags},
+    flags::{
+        BCRYPT_COST_DEFAULT, ClusterState, CompactionMode, LogLevel, MetricsDetail, NospaceDisarm,
+        REQUEST_BYTES_DEFAULT, SNAPSHOT_COUNT_DEFAULT, ServeFlags,
+    },
     urls,
 };
-use crate::input::parse_duration_in;
+use crate::{input::parse_duration_in, server::has_data};
 
 const ELECTION_HEARTBEATS_MIN: u64 = 5;
 
@@ -40,27 +47,32 @@ pub(super) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> {
     let flag = |flag| move |problem| FlagError { flag, problem };
     check_name(&flags.name).map_err(flag("name"))?;
     check_elections(flags)?;
-    let peer_urls = urls::url_list(&flags.initial_advertise_peer_urls).map_err(flag("initial-advertise-peer-urls"))?;
-    let initial_cluster = urls::initial_cluster(flags.initial_cluster.as_deref(), &flags.name, peer_urls)
-        .map_err(flag("initial-cluster"))?;
+    let (initial_cluster, first_start_error) = membership::initial_cluster(flags)?;
     let advertise_client_urls = flags.advertise_client_urls.as_deref().map(urls::url_list).transpose();
     let listen_client_urls = urls::listen_urls(&flags.listen_client_urls).map_err(flag("listen-client-urls"))?;
     // As in etcd, an empty flag means that there are no such listeners.
-    let metrics_urls = flags.listen_metrics_urls.as_deref().filter(|urls| !urls.trim().is_empty());
+    let metrics_urls = flags.listen_metrics_urls.as_deref().filter(|urls| !urls.trim_matches([' ', ',']).is_empty());
     let listen_metrics_urls = metrics_urls.map(urls::listen_urls).transpose().map_err(flag("listen-metrics-urls"))?;
     let listen_metrics_urls = listen_metrics_urls.unwrap_or_default();
-    let simple_ttl_secs = within("auth-token-ttl", flags.auth_token_ttl, 1..=31_536_000)?;
+    let listen_client_http_urls = http_urls(flags, &listen_client_urls)?;
+    let client_urls = [&listen_client_urls[..], &listen_client_http_urls].concat();
+    let simple_ttl_secs = or_default(flags.auth_token_ttl, AUTH_TOKEN_TTL_DEFAULT.as_secs());
+    let simple_ttl_secs = within("auth-token-ttl", simple_ttl_secs, 1..=31_536_000)?;
     let config = Config {
         name: flags.name.clone(),
         data_dir: flags.data_dir.clone(),
-        transport: transport::transport(flags, &listen_client_urls, &listen_metrics_urls)?,
+        transport: transport::transport(flags, &client_urls, &listen_metrics_urls)?,
         listen_client_urls,
         listen_metrics_urls,
         advertise_client_urls: advertise_client_urls.map_err(flag("advertise-client-urls"))?.unwrap_or_default(),
         peers: transport::peers(flags)?,
         initial_cluster,
         initial_cluster_token: flags.initial_cluster_token.clone(),
-        snapshot_count: within("snapshot-count", flags.snapshot_count, 1..=1_000_000_000)?,
+        snapshot_count: within(
+            "snapshot-count",
+            or_default(flags.snapshot_count, SNAPSHOT_COUNT_DEFAULT),
+            1..=1_000_000_000,
+        )?,
         snapshot_catchup_entries: within(
             "snapshot-catchup-entries",
             flags.snapshot_catchup_entries,
@@ -75,7 +87,11 @@ pub(super) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> {
         backend_batch_interval: or_default(flags.backend_batch_interval, Duration::from_millis(100)),
         backend_batch_limit: or_default(flags.backend_batch_limit, 10_000),
         txn_ops_max: within("max-txn-ops", flags.max_txn_ops, 1..=1_000_000)?,
-        request_bytes_max: within("max-request-bytes", flags.max_request_bytes, 1_024..=268_435_456)?,
+        request_bytes_max: within(
+            "max-request-bytes",
+            or_default(flags.max_request_bytes, REQUEST_BYTES_DEFAULT),
+            1_024..=268_435_456,
+        )?,
         connections_max: within("max-connections", flags.max_connections, 1..=1_000_000)?,
         extensive_metrics: flags.metrics == MetricsDetail::Extensive,
         auto_compaction: auto_compaction(flags)?,
@@ -84,7 +100,7 @@ pub(super) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> {
         compaction_reads_wait: flags.compaction_reads_wait,
         reclaim_free_percent: within("reclaim-free-percent", flags.reclaim_free_percent, 0..=99)?,
         reclaim_free_bytes: flags.reclaim_free_bytes,
-        watch_progress_notify_interval: progress_notify(flags)?,
+        watch_progress_notify_interval: progress_notify(flags),
         warning_apply_duration: flags.warning_apply_duration,
         request_log: SlowRequestLog {
             slow: flags.warning_unary_request_duration,
@@ -92,12 +108,35 @@ pub(super) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> {
         },
         tracing: tracing::tracing(flags)?,
         auth_tokens: auth_token::parse(&flags.auth_token, simple_ttl_secs).map_err(flag("auth-token"))?,
-        bcrypt_cost: within("bcrypt-cost", flags.bcrypt_cost, 4..=31)?,
+        bcrypt_cost: within("bcrypt-cost", or_default(flags.bcrypt_cost, BCRYPT_COST_DEFAULT), 4..=31)?,
         drain_timeout: flags.drain_timeout,
     };
-    let extended =
-        ExtendedConfig { wal_dir: flags.wal_dir.clone(), tls: tls::policies(flags)?, ..ExtendedConfig::default() };
+    let extended = ExtendedConfig {
+        wal_dir: flags.wal_dir.clone(),
+        first_start_errors: first_start_error.iter().map(ToString::to_string).collect(),
+        listen_client_http_urls,
+        streams_max: Some(flags.max_concurrent_streams).filter(|streams| *streams > 0),
+        skips_syncs: flags.unsafe_no_fsync,
+        skips_quorum_check: !flags.strict_reconfig_check,
+        is_named_etcd: false,
+        tls: tls::policies(flags)?,
+    };
     Ok(Settings { config, extended })
+}
+
+/// Returns the listeners for HTTP. They cannot share an address with those for gRPC.
+fn http_urls(flags: &ServeFlags, for_grpc: &[ListenUrl]) -> Result<Vec<ListenUrl>, FlagError> {
+    const FLAG: &str = "listen-client-http-urls";
+    let listeners = flags.listen_client_http_urls.as_deref().map(urls::listen_urls).transpose();
+    let listeners = listeners.or_else(|problem| invalid(FLAG, problem))?.unwrap_or_default();
+    let is_shared = |own: &&ListenUrl| {
+        !matches!(own.address, ListenAddress::Tcp(address) if address.port() == 0)
+            && for_grpc.iter().any(|other| other.address == own.address)
+    };
+    match listeners.iter().find(is_shared) {
+        Some(shared) => invalid(FLAG, format!("{} is also in --listen-client-urls: use another port", shared.url)),
+        None => Ok(listeners),
+    }
 }
 
 /// Checks the name of a member.
@@ -142,9 +181,9 @@ fn check_elections(flags: &ServeFlags) -> Result<(), FlagError> {
 
 /// Checks that a member with the cluster state `existing` has data or lists other members. A wrong data directory must
 /// not start a new, empty cluster.
-pub(super) fn check_existing(flags: &ServeFlags) -> Result<(), FlagError> {
-    let is_alone = config(flags)?.initial_cluster.len() == 1;
-    if flags.initial_cluster_state == ClusterState::Existing && is_alone && !flags.data_dir.join("member").exists() {
+pub(super) fn check_existing(flags: &ServeFlags, config: &Config) -> Result<(), FlagError> {
+    let is_alone = config.initial_cluster.len() == 1;
+    if flags.initial_cluster_state == ClusterState::Existing && is_alone && !has_data(&flags.data_dir) {
         let problem = format!(
             "\"existing\", but there is no data in {}: list the members to join in --initial-cluster, or \
              correct --data-dir",
@@ -161,7 +200,7 @@ fn auto_compaction(flags: &ServeFlags) -> Result<AutoCompaction, FlagError> {
     let text = flags.auto_compaction_retention.trim();
     match flags.auto_compaction_mode {
         CompactionMode::Revision => match text.parse() {
-            Ok(0) => Ok(AutoCompaction::Off),
+            _ if parse_duration_in(HOUR, text) == Ok(Duration::ZERO) => Ok(AutoCompaction::Off),
             Ok(revisions @ 1..) => Ok(AutoCompaction::Revision(revisions)),
             _ => invalid(FLAG, format!("{text:?}: revision mode expects a number of revisions")),
         },
@@ -184,7 +223,11 @@ fn nospace_low_water(flags: &ServeFlags) -> Result<Option<u8>, FlagError> {
     Ok((flags.nospace_disarm == NospaceDisarm::Auto).then_some(percent))
 }
 
-fn progress_notify(flags: &ServeFlags) -> Result<Duration, FlagError> {
+fn progress_notify(flags: &ServeFlags) -> Duration {
+    const MIN: Duration = Duration::from_millis(100);
     let interval = or_default(flags.watch_progress_notify_interval, Duration::from_secs(600));
-    at_least("watch-progress-notify-interval", interval, Duration::from_millis(100))
+    if interval < MIN {
+        ::tracing::warn!(?interval, "--watch-progress-notify-interval is raised to its minimum of 100ms, as in etcd");
+    }
+    interval.max(MIN)
 }

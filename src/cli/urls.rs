@@ -13,7 +13,10 @@ const URLS_MAX: usize = 64;
 /// Splits a comma-separated list and checks that each item is a URL with a supported scheme. Returns the schemes in
 /// lower case.
 pub(super) fn url_list(text: &str) -> Result<Vec<String>, String> {
-    let urls: Vec<String> = text.split(',').map(|url| lowercase_scheme(url.trim())).collect();
+    let urls: Vec<String> = items(text).map(|url| with_slashes(lowercase_scheme(url))).collect();
+    if urls.is_empty() {
+        return Err("expected a URL such as http://127.0.0.1:2379".to_owned());
+    }
     if urls.len() > URLS_MAX {
         return Err(format!("at most {URLS_MAX} URLs are allowed"));
     }
@@ -23,6 +26,19 @@ pub(super) fn url_list(text: &str) -> Result<Vec<String>, String> {
         }
     }
     Ok(urls)
+}
+
+/// Returns the items of a comma-separated list. Loops in templates leave empty items, which are skipped.
+fn items(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+/// Changes `unix:PATH`, which etcd also accepts, to `unix://PATH`.
+fn with_slashes(url: String) -> String {
+    match url.split_once(':') {
+        Some((scheme @ ("unix" | "unixs"), path)) if !path.starts_with("//") => format!("{scheme}://{path}"),
+        _ => url,
+    }
 }
 
 /// Returns the path of a `unix://PATH` URL, or of a `unixs://PATH` URL, which uses TLS.
@@ -77,8 +93,21 @@ pub(super) fn initial_cluster(
 ) -> Result<InitialCluster, String> {
     peer_urls.sort_unstable();
     let Some(members) = members else { return Ok([(name.to_owned(), peer_urls)].into()) };
+    let cluster = member_list(members)?;
+    match cluster.get(name) {
+        _ if cluster.len() > VOTERS_MAX => Err(format!("at most {VOTERS_MAX} members are allowed")),
+        None => Err(format!("this member, {name} (--name), is not listed")),
+        Some(urls) if *urls != peer_urls => {
+            Err("the URLs differ from those of --initial-advertise-peer-urls".to_owned())
+        }
+        Some(_) => Ok(cluster),
+    }
+}
+
+/// Parses a comma-separated list of NAME=URL pairs.
+pub(super) fn member_list(members: &str) -> Result<InitialCluster, String> {
     let mut cluster = InitialCluster::new();
-    for pair in members.split(',').map(str::trim) {
+    for pair in items(members) {
         let member = pair.split_once('=').filter(|(member, _)| !member.is_empty());
         let (member, url) =
             member.ok_or_else(|| format!("{pair}: expected NAME=URL, such as default=http://localhost:2380"))?;
@@ -90,14 +119,7 @@ pub(super) fn initial_cluster(
         cluster.entry(member.to_owned()).or_default().push(url.to_owned());
     }
     cluster.values_mut().for_each(|urls| urls.sort_unstable());
-    match cluster.get(name) {
-        _ if cluster.len() > VOTERS_MAX => Err(format!("at most {VOTERS_MAX} members are allowed")),
-        None => Err(format!("this member, {name} (--name), is not listed")),
-        Some(urls) if *urls != peer_urls => {
-            Err("the URLs differ from those of --initial-advertise-peer-urls".to_owned())
-        }
-        Some(_) => Ok(cluster),
-    }
+    Ok(cluster)
 }
 
 #[cfg(test)]
@@ -130,7 +152,7 @@ mod tests {
             ("http://127.0.0.1:2379/v3", "without a path"),
             ("http://example.com:2379", "with an IP address or localhost"),
             ("", "expected a URL such as"),
-            ("http://127.0.0.1:1,", "expected a URL such as"),
+            (",", "expected a URL such as"),
         ] {
             let error = addresses(text).expect_err(text);
             assert!(error.contains(expected), "{text}: {error}");

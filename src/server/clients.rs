@@ -5,7 +5,7 @@ use super::{
     listen::{self, Listener, SocketFile},
 };
 use crate::{
-    api::{HttpOptions, HttpServer, Serves, Tls, Tracing},
+    api::{ClientRequests, HttpOptions, HttpServer, Serves, Tls, Tracing},
     config::Settings,
     metrics::Metrics,
     service::Services,
@@ -14,9 +14,12 @@ use crate::{
 /// Listeners that are bound, but accept no connections yet.
 pub(super) struct ClientListeners {
     clients: Vec<Listener>,
+    http_only: Vec<Listener>,
     metrics: Vec<Listener>,
-    /// URLs for clients, with the ports that the system chose.
+    /// URLs for clients, with the ports that the system chose. The first one serves HTTP.
     pub(super) urls: Vec<String>,
+    /// The part of `urls` that serves gRPC.
+    pub(super) grpc_urls: Vec<String>,
     /// URLs for probes and metrics, with the ports that the system chose.
     pub(super) metrics_urls: Vec<String>,
 }
@@ -25,8 +28,10 @@ impl ClientListeners {
     pub(super) fn bind(settings: &Settings) -> Result<ClientListeners, ServerError> {
         let clients = listen::bind(&settings.listen_client_urls, "--listen-client-urls")?;
         let metrics = listen::bind(&settings.listen_metrics_urls, "--listen-metrics-urls")?;
-        let (urls, metrics_urls) = (listen::urls(&clients)?, listen::urls(&metrics)?);
-        Ok(ClientListeners { clients, metrics, urls, metrics_urls })
+        let http_only = listen::bind(&settings.extended.listen_client_http_urls, "--listen-client-http-urls")?;
+        let (grpc_urls, metrics_urls) = (listen::urls(&clients)?, listen::urls(&metrics)?);
+        let urls = [listen::urls(&http_only)?, grpc_urls.clone()].concat();
+        Ok(ClientListeners { clients, http_only, metrics, urls, grpc_urls, metrics_urls })
     }
 
     /// Starts the API server. Keep the socket files until it has stopped.
@@ -37,9 +42,18 @@ impl ClientListeners {
         services: Services,
         metrics: &Metrics,
     ) -> Result<(HttpServer, Vec<SocketFile>), ServerError> {
-        let clients = self.clients.into_iter().map(|listener| listener.into_http(Serves::Everything));
-        let metrics_only = self.metrics.into_iter().map(|listener| listener.into_http(Serves::Metrics));
-        let (listeners, socket_files): (Vec<_>, Vec<_>) = clients.chain(metrics_only).unzip();
+        let of_clients = if self.http_only.is_empty() { ClientRequests::All } else { ClientRequests::GrpcOnly };
+        let (mut listeners, mut socket_files) = (Vec::new(), Vec::new());
+        for (group, serves, requests) in [
+            (self.http_only, Serves::Everything, ClientRequests::HttpOnly),
+            (self.clients, Serves::Everything, of_clients),
+            (self.metrics, Serves::Metrics, ClientRequests::All),
+        ] {
+            for (listener, file) in group.into_iter().map(|listener| listener.into_http(serves)) {
+                listeners.push((listener, requests));
+                socket_files.extend(file);
+            }
+        }
         let options = HttpOptions {
             request_bytes_max: settings.request_bytes_max,
             connections_max: settings.connections_max,
@@ -48,7 +62,8 @@ impl ClientListeners {
             tracing,
             tls,
         };
-        let server = HttpServer::start(listeners, options, services, metrics.clone()).map_err(ServerError::Http)?;
-        Ok((server, socket_files.into_iter().flatten().collect()))
+        let server =
+            HttpServer::start_with(listeners, options, settings.extended.streams_max, services, metrics.clone());
+        Ok((server.map_err(ServerError::Http)?, socket_files))
     }
 }

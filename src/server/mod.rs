@@ -17,6 +17,7 @@ pub mod process;
 mod snapshot_hash;
 mod start_check;
 mod stored_state;
+mod systemd;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -167,7 +168,8 @@ impl Server {
         let detail = if config.extensive_metrics { Detail::Extensive } else { Detail::Basic };
         let metrics = Metrics::with(Time::system(), detail);
         let tls = tls::for_clients(config, &metrics)?;
-        let (engine, services) = Engine::start(disk, config, listen::advertised_urls(config, &urls), &metrics).await?;
+        let (engine, services) =
+            Engine::start(disk, config, listen::advertised_urls(config, &listeners.grpc_urls), &metrics).await?;
         let tls = tls::or_self_signed(tls, config, &metrics)?;
         let state = &engine.state;
         if engine.data_dir.has_separate_log() {

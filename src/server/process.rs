@@ -13,7 +13,7 @@ use tokio::{
 
 use crate::config::{Config, Settings, Transport};
 
-use super::Server;
+use super::{Server, systemd};
 
 /// Exit code of a member that failed to start or stopped after a fatal error.
 const EXIT_FAILED: u8 = 1;
@@ -56,7 +56,7 @@ async fn serve(config: Settings) -> u8 {
             return EXIT_FAILED;
         }
     };
-    let transport = config.transport.clone();
+    let (transport, is_named_etcd) = (config.transport.clone(), config.extended.is_named_etcd);
     let server = tokio::select! {
         started = Server::start_with(config) => match started {
             Ok(server) => server,
@@ -69,6 +69,11 @@ async fn serve(config: Settings) -> u8 {
         code = signals.next() => return code,
     };
     greet(&server, &transport);
+    if is_named_etcd {
+        // Tools that start etcd wait for this line.
+        tracing::info!("ready to serve client requests");
+    }
+    systemd::notify("READY=1");
 
     let reason = server.failure();
     let failed = async {
@@ -81,6 +86,7 @@ async fn serve(config: Settings) -> u8 {
         () = server.removed() => tracing::warn!("member was removed from the cluster, stopping"),
         _ = signals.next() => tracing::info!("stopping, a second signal exits immediately"),
     }
+    systemd::notify("STOPPING=1");
     tokio::select! {
         stopped = server.stop() => match stopped {
             Ok(()) => {

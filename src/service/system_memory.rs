@@ -1,18 +1,31 @@
 //! Memory that the system allows this process.
 
-use std::fs;
+use std::{fs, path::Path};
 
 use rustix::process::{Resource, getrlimit};
 
-/// Files with the memory limit of a container, in bytes: cgroup v2 and v1. Without a limit, the first file contains
-/// `max`.
-const CONTAINER_LIMITS: [&str; 2] = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
-
-/// Returns the lowest limit of the container, the process and the machine, in bytes.
+/// Returns the lowest limit of the cgroup, the process and the machine, in bytes.
 pub(super) fn limit_bytes() -> u64 {
-    let container = CONTAINER_LIMITS.iter().filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok());
+    let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let cgroup = cgroup_limit_bytes(Path::new("/sys/fs/cgroup"), &cgroups);
     let machine = fs::read_to_string("/proc/meminfo").ok().and_then(|text| total_bytes(&text));
-    container.chain(getrlimit(Resource::Data).current).chain(machine).min().unwrap_or(u64::MAX)
+    cgroup.into_iter().chain(getrlimit(Resource::Data).current).chain(machine).min().unwrap_or(u64::MAX)
+}
+
+/// Returns the lowest memory limit of a process's cgroup and its ancestors. `cgroups` is the text of
+/// `/proc/self/cgroup`. A container may have its own cgroup mounted as the root, so missing directories are skipped.
+fn cgroup_limit_bytes(mount: &Path, cgroups: &str) -> Option<u64> {
+    let path_for = |controller: &str| {
+        let mut lines = cgroups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+        let own = lines.find(|(controllers, _)| controllers.split(',').any(|name| name == controller));
+        Path::new(own.map_or("", |(_, path)| path.trim_start_matches('/')))
+    };
+    // Version 2 has no directory for each controller. Without a limit, its file contains `max`.
+    let versions = [("", "memory.max"), ("memory", "memory.limit_in_bytes")];
+    let files = versions.into_iter().flat_map(|(controller, file)| {
+        path_for(controller).ancestors().map(move |group| mount.join(controller).join(group).join(file))
+    });
+    files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).min()
 }
 
 fn total_bytes(meminfo: &str) -> Option<u64> {
@@ -24,6 +37,26 @@ fn total_bytes(meminfo: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reads_the_lowest_limit_of_the_own_cgroup_and_its_ancestors() {
+        let mount = tempfile::tempdir().expect("a directory");
+        let limit = |cgroups| cgroup_limit_bytes(mount.path(), cgroups);
+        let write = |dir: &str, file: &str, text: &str| {
+            fs::create_dir_all(mount.path().join(dir)).expect("a cgroup");
+            fs::write(mount.path().join(dir).join(file), text).expect("a limit");
+        };
+        write("system.slice", "memory.max", "3000\n");
+        write("system.slice/etcd.service", "memory.max", "2000\n");
+        write("system.slice/other.service", "memory.max", "max\n");
+        write("memory/a:b", "memory.limit_in_bytes", "1000\n");
+        assert_eq!(limit("0::/system.slice/etcd.service\n"), Some(2000));
+        assert_eq!(limit("0::/system.slice/other.service\n"), Some(3000));
+        assert_eq!(limit("5:cpu:/x\n4:blkio,memory:/a:b\n0::/\n"), Some(1000));
+        assert_eq!(limit("0::/user.slice\n"), None);
+        write("", "memory.max", "500\n");
+        assert_eq!([limit("0::/path/on/the/host\n"), limit("")], [Some(500); 2]);
+    }
 
     #[test]
     fn reads_the_memory_of_the_machine() {

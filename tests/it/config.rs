@@ -84,13 +84,13 @@ fn a_command_line_of_etcd_starts_a_member_with_warnings() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let flags = ["--name", "first", "--enable-pprof", "--wal-dir", "/nowhere", "--name", "last"];
+    let flags = ["--name", "first", "--enable-pprof", "--max-snapshots", "5", "--name", "last"];
     let server = Server::start_with(&dir.path().join("data"), &flags);
     let members = server.client().call("/v3/cluster/member/list", &json!({}));
     assert_eq!(members["members"][0]["name"], "last");
     let output = server.output();
     assert!(output.contains("--enable-pprof has no effect here: there is no profiler in the process"), "{output}");
-    assert!(output.contains("--wal-dir has no effect here: "), "{output}");
+    assert!(output.contains("--max-snapshots has no effect here: "), "{output}");
     let (code, _, complaint) = crate::files::revgate(&["serve", "--no-such-thing"]);
     assert!(code == 2 && complaint.contains("--no-such-thing"), "{complaint}");
 }

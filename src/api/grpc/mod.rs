@@ -55,6 +55,11 @@ pub(crate) fn unknown_method(path: &str) -> Response {
     Status::unimplemented(format!("unknown service {service}")).into_http()
 }
 
+/// Returns the response to a call on a listener that serves no gRPC.
+pub(crate) fn wrong_port() -> Response {
+    Status::unimplemented("this port serves no gRPC: use an address of --listen-client-urls").into_http()
+}
+
 /// Returns the response to a call that is refused before it begins.
 pub(crate) fn refuse(path: &str, error: &ApiError) -> Response {
     let is_stream = path.rsplit_once('/').is_some_and(|(_, method)| STREAMING_METHODS.contains(&method));

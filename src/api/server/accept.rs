@@ -37,9 +37,6 @@ const HEAD_READ_MAX: Duration = Duration::from_secs(300);
 const METRICS_HEAD_READ_MAX: Duration = Duration::from_secs(10);
 /// Largest read buffer of an HTTP/1.1 connection. The headers of a request must fit into it.
 const HTTP1_BUFFER_BYTES_MAX: usize = 128 * 1024;
-/// Maximum number of concurrent requests on one HTTP/2 connection. A gRPC client uses a single connection, with an open
-/// request for each lock that it waits for.
-const HTTP2_STREAMS_MAX: u32 = 2_000;
 /// Maximum size of the headers of one HTTP/2 request, in bytes. Many small headers take four times this size in memory.
 const HTTP2_HEADERS_BYTES_MAX: u32 = 8 * 1024;
 /// Maximum number of requests that a client may cancel before they are accepted. Above it, the connection is closed.
@@ -49,10 +46,11 @@ const HTTP2_ERRORS_MAX: usize = 16 * 1024;
 /// Flow-control window of an HTTP/2 stream: bytes of a request body that the client may send before the server reads
 /// them.
 const HTTP2_STREAM_WINDOW_BYTES: u32 = 256 * 1024;
-/// Flow-control window of an HTTP/2 connection, for all its streams together. The h2 library closes a connection with
-/// more than `window / 512` unread small messages, so the window must allow one message per stream.
-const HTTP2_CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
-const _: () = assert!(HTTP2_STREAMS_MAX <= HTTP2_CONNECTION_WINDOW_BYTES / 2 / 256);
+/// Smallest flow-control window of an HTTP/2 connection, for all its streams together.
+const HTTP2_CONNECTION_WINDOW_BYTES_MIN: u32 = 1024 * 1024;
+/// Share of each stream in the window of its connection. The h2 library closes a connection with more than
+/// `window / 512` unread small messages, so the window must allow one message per stream.
+const HTTP2_WINDOW_BYTES_PER_STREAM: u32 = 512;
 /// Bytes of a response that one HTTP/2 stream buffers until the client reads them.
 const HTTP2_SEND_BUFFER_BYTES_MAX: usize = 128 * 1024;
 /// The kernel closes a connection after this many unanswered keepalive probes. The probes are spread over the write
@@ -222,14 +220,16 @@ async fn serve(
     builder
         .http2()
         .timer(TokioTimer::new())
-        .max_concurrent_streams(HTTP2_STREAMS_MAX)
+        .max_concurrent_streams(api.http2_streams_max)
         .max_header_list_size(HTTP2_HEADERS_BYTES_MAX)
         .max_pending_accept_reset_streams(HTTP2_RESETS_MAX)
         // The limit applies to the whole lifetime of a connection, so hyper's default (1024) would eventually close
         // connections whose clients only sometimes cancel a call.
         .max_local_error_reset_streams(Some(HTTP2_ERRORS_MAX))
         .initial_stream_window_size(HTTP2_STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(HTTP2_CONNECTION_WINDOW_BYTES)
+        .initial_connection_window_size(
+            HTTP2_CONNECTION_WINDOW_BYTES_MIN.max(api.http2_streams_max * HTTP2_WINDOW_BYTES_PER_STREAM),
+        )
         .max_send_buf_size(HTTP2_SEND_BUFFER_BYTES_MAX)
         .keep_alive_interval(api.ping_interval)
         .keep_alive_timeout(api.stall_timeout)

@@ -4,7 +4,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::{
-    CONFIG_FILE, PREFIX,
+    CONFIG_FILE, ETCD_PREFIX, PREFIX,
     yaml::{Entry, FileError, invalid},
 };
 
@@ -67,7 +67,7 @@ fn from_row((row, line): (&str, usize)) -> Result<Entry, FileError> {
 /// Returns true if a cell names the source of a setting. A URL also ends in a number, but is a value.
 fn is_origin(cell: &str) -> bool {
     let is_line = cell.rsplit_once(':').is_some_and(|(_, line)| line.parse::<usize>().is_ok()) && !cell.contains("://");
-    is_line || cell == "flag" || cell.starts_with(PREFIX)
+    is_line || cell == "flag" || cell.starts_with(PREFIX) || cell.starts_with(ETCD_PREFIX)
 }
 
 fn from_json(json: &str, line: usize) -> Result<Entry, FileError> {

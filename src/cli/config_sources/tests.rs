@@ -4,8 +4,8 @@ use std::fs;
 
 use clap::{CommandFactory as _, FromArgMatches as _};
 
-use super::*;
-use crate::cli::{Cli, Command as CliCommand, help, settings};
+use super::{environment::variable_name, *};
+use crate::cli::{Cli, Command as CliCommand, help};
 
 /// Writes `text` to a configuration file, and merges its settings with those from flags and environment variables.
 fn read_with(text: impl AsRef<[u8]>, flags: &[&str], variables: &[&str]) -> Result<MergedFlags, String> {
@@ -43,7 +43,7 @@ fn setting<'a>(merged: &'a MergedFlags, name: &str) -> (Option<&'a str>, String)
 fn config_of(merged: &MergedFlags) -> Result<crate::config::Settings, String> {
     let cli = Cli::from_arg_matches(&merged.matches).expect("what was read");
     let CliCommand::Serve(flags) = cli.command else { panic!("another command") };
-    settings::config(&flags).map_err(|error| merged.error_text(&error))
+    merged.to_settings(&flags)
 }
 
 #[test]
@@ -78,14 +78,7 @@ fn accepts_a_configuration_file_of_etcd() {
     assert_eq!(config.backend_batch_interval.as_millis(), 200);
     let without_effect: Vec<&str> =
         merged.warnings.iter().filter_map(|warning| warning.split(" in FILE line ").next()).collect();
-    let expected = [
-        "wal-dir",
-        "discovery-fallback",
-        "strict-reconfig-check",
-        "enable-pprof",
-        "client-transport-security/auto-tls",
-        "peer-transport-security/auto-tls",
-    ];
+    let expected = ["discovery-fallback", "enable-pprof"];
     assert_eq!(without_effect, expected, "{:?}", merged.warnings);
     assert!(merged.warnings.iter().all(|warning| warning.contains("has no effect here: ")));
 }
@@ -103,32 +96,128 @@ fn the_last_of_several_equal_flags_takes_effect() {
 
 #[test]
 fn flags_that_only_etcd_has_are_removed_with_a_warning() {
-    let command = help::arranged(Cli::command());
-    let taken = |line: &str| {
-        let mut args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-        let (own, flags_begin) = subcommand(&command, &args);
-        let warnings = remove_etcd_flags(own, &mut args, flags_begin);
-        let names = warnings.iter().filter_map(|warning| Some(warning.split_once(" has no effect here: ")?.0));
-        let left: Vec<_> = args.iter().map(|arg| arg.to_string_lossy()).collect();
-        (left.join(" "), names.collect::<Vec<_>>().join(" "))
-    };
-    for (line, left, warned) in [
-        ("revgate serve --wal-dir /w --name a", "revgate serve --name a", "--wal-dir"),
-        ("revgate serve --wal-dir=/w --pre-vote --name a", "revgate serve --name a", "--wal-dir --pre-vote"),
-        ("revgate serve --pre-vote=false --logger", "revgate serve", "--pre-vote --logger"),
-        (
-            "revgate serve --experimental-initial-corrupt-check --name a",
-            "revgate serve --name a",
-            "--experimental-initial-corrupt-check",
-        ),
-        ("revgate config print --json --logger zap", "revgate config print --json", "--logger"),
-        // Flags of revgate, unknown flags and values are not changed.
-        ("revgate serve --metrics basic --experimental-compaction-batch-limit 5", "", ""),
-        ("revgate serve --no-such-flag --name wal-dir -- --wal-dir x", "", ""),
+    for (line, warned) in [
+        ("--max-snapshots 5 --name a", "--max-snapshots"),
+        ("--max-snapshots=5 --pre-vote --name a", "--max-snapshots --pre-vote"),
+        ("--name=a --pre-vote=false --logger", "--pre-vote --logger"),
+        ("--experimental-initial-corrupt-check -name a", "--experimental-initial-corrupt-check"),
+        ("--name a --proxy off --discovery-srv= --experimental-compaction-batch-limit 5", ""),
     ] {
-        let left = if left.is_empty() { line } else { left };
-        assert_eq!(taken(line), (left.to_owned(), warned.to_owned()));
+        let merged = read_with("", &line.split(' ').collect::<Vec<_>>(), &[]).expect(line);
+        let names = merged.warnings.iter().filter_map(|warning| Some(warning.split_once(" has no effect here: ")?.0));
+        assert_eq!((names.collect::<Vec<_>>().join(" "), setting(&merged, "name").0), (warned.to_owned(), Some("a")));
     }
+    for flags in [&["--no-such-flag"][..], &["--", "--pre-vote"], &["--name"], &["--name", "--strict-json"]] {
+        assert!(read_with("", flags, &[]).is_err(), "{flags:?}");
+    }
+}
+
+#[test]
+fn variables_of_etcd_rank_below_all_other_sources() {
+    let variables = [
+        "ETCD_NAME=of-etcd",
+        "ETCD_MAX_TXN_OPS=overridden",
+        "ETCD_MAX_WALS=1",
+        "ETCD_SNAPSHOT_COUNT=2",
+        "ETCD_EXPERIMENTAL_COMPACTION_BATCH_LIMIT=3",
+        "ETCD_PROXY=on",
+        "REVGATE_MAX_WALS=4",
+    ];
+    let merged = read_with("max-txn-ops: 5\n", &["--name=of-flag", "--proxy=off"], &variables).expect("settings");
+    for (name, value, origin) in [
+        ("name", "of-flag", "flag"),
+        ("max-txn-ops", "5", "FILE:1"),
+        ("max-wals", "4", "REVGATE_MAX_WALS"),
+        ("snapshot-count", "2", "ETCD_SNAPSHOT_COUNT"),
+        ("compaction-batch-limit", "3", "ETCD_EXPERIMENTAL_COMPACTION_BATCH_LIMIT"),
+    ] {
+        assert_eq!(setting(&merged, name), (Some(value), origin.to_owned()));
+    }
+    assert_eq!(merged.warnings, [""; 0]);
+}
+
+#[test]
+fn with_the_authority_from_a_variable_of_etcd_a_name_is_no_login_by_default() {
+    let login = |flags, variables| {
+        let merged = read_with("", flags, variables).expect("settings");
+        setting(&merged, "client-cert-auth").0.map(str::to_owned)
+    };
+    assert_eq!(login(&[], &["ETCD_TRUSTED_CA_FILE=ca"]).as_deref(), Some("false"));
+    assert_eq!(login(&[], &["ETCD_TRUSTED_CA_FILE=ca", "ETCD_CLIENT_CERT_AUTH=1"]).as_deref(), Some("1"));
+    assert_eq!(login(&["--trusted-ca-file=ca"], &[]), None);
+}
+
+#[test]
+fn a_refused_flag_names_its_source() {
+    for (refused, source) in [
+        (read_with("", &["--proxy", "readonly"], &[]), "--proxy"),
+        (read_with("", &[], &["ETCD_PROXY=on"]), "ETCD_PROXY"),
+        (read_file("proxy: 'on'"), "proxy in FILE line 1"),
+    ] {
+        let error = refused.expect_err(source);
+        assert!(error.starts_with(&format!("{source}: there is no proxy mode")), "{error}");
+    }
+}
+
+#[test]
+fn variables_of_kubernetes_services_are_no_settings() {
+    let variables = [
+        "ETCD_SERVICE_HOST=10.0.0.1",
+        "ETCD_SERVICE_PORT=2379",
+        "ETCD_SERVICE_PORT_CLIENT=2379",
+        "ETCD_PORT=tcp://10.0.0.1:2379",
+        "ETCD_PORT_2379_TCP=tcp://10.0.0.1:2379",
+        "ETCD_METRICS_PORT_2381_TCP_ADDR=10.0.0.2",
+        "ETCD_SOCKET_REUSE_PORT=tcp://10.0.0.3:1",
+        "REVGATE_SERVICE_HOST=10.0.0.4",
+        "ETCD_ROOT_PASSWORD=secret",
+        "ETCDCTL_API=3",
+    ];
+    let warnings = read_with("", &[], &variables).expect("settings").warnings;
+    assert!(matches!(&warnings[..], [only] if only.starts_with("ETCD_ROOT_PASSWORD is set and is no setting")));
+    assert!(!warnings[0].contains("secret"));
+}
+
+#[test]
+fn an_empty_value_of_any_flag_in_any_source_means_the_default() {
+    let root = help::arranged(Cli::command());
+    let names = settings_flags(root.find_subcommand("serve").expect("the command")).map(long_name);
+    // The ids of a cluster depend on its token, which may be empty.
+    let names: Vec<&str> = names.filter(|name| ![CONFIG_FILE, "initial-cluster-token"].contains(name)).collect();
+    let each = |format: fn(&str) -> String| names.iter().map(|name| format(name)).collect::<Vec<_>>();
+    let flags = each(|name| format!("--{name}="));
+    let variables = [each(|name| variable_name(PREFIX, name)), each(|name| variable_name(ETCD_PREFIX, name))].concat();
+    let expected = format!("{:?}", config_of(&read_file("").expect("settings")));
+    for merged in [
+        read_file(&each(|name| format!("{name}: ''\n")).concat()),
+        read_with("", &flags.iter().map(String::as_str).collect::<Vec<_>>(), &[]),
+        read_with("", &[], &variables.iter().map(String::as_str).collect::<Vec<_>>()),
+    ] {
+        assert_eq!(format!("{:?}", config_of(&merged.expect("settings"))), expected);
+    }
+}
+
+#[test]
+fn an_empty_value_does_not_turn_off_a_restriction() {
+    let text = "client-transport-security: {trusted-ca-file: ca.pem, client-cert-auth: true}";
+    let merged = read_with(text, &["--client-cert-auth="], &["REVGATE_TRUSTED_CA_FILE="]).expect("settings");
+    assert_eq!(setting(&merged, "trusted-ca-file").0, Some("ca.pem"));
+    assert_eq!(setting(&merged, "client-cert-auth").0, Some("true"));
+    assert_eq!(merged.warnings, ["--client-cert-auth is empty, and counts as not set: write true or false"]);
+}
+
+#[test]
+fn accepts_values_as_templates_write_them() {
+    let clean = "snapshot-count: 100000\nwatch-progress-notify-interval: 5s\nauto-compaction-mode: revision\n\
+                 auto-compaction-retention: 1000000\nlisten-client-urls: http://127.0.0.1:1,unix:///run/a\n\
+                 initial-cluster: default=http://localhost:2380,b=http://b:2380\nname: default\nconsole-title: '1e3'\n";
+    let written = "snapshot-count: 1e+05\nwatch-progress-notify-interval: 5e+09\nauto-compaction-mode: Revision\n\
+                   auto-compaction-retention: 1e+06\nlisten-client-urls: 'http://127.0.0.1:1, unix:/run/a,'\n\
+                   initial-cluster: >\n  default=http://localhost:2380,\n  b=http://b:2380,\nconsole-title: 1e3\n\
+                   socket-options: {reuse-address: true}\ndiscovery-config: {client: {endpoints: [], secure: {cert: ''}}}\n";
+    let [clean, written] = [clean, written].map(|text| config_of(&read_file(text).expect(text)).expect(text));
+    assert_eq!(format!("{written:?}"), format!("{clean:?}"));
+    assert_eq!(written.config.transport.console.expect("a console").title, "1e3");
 }
 
 #[test]
@@ -190,12 +279,13 @@ fn reports_a_missing_file() {
 
 #[test]
 fn warns_about_unknown_variables() {
-    let variables = ["REVGATE_NAME", "PATH", "REVGATE_NAMES", "REVGATE_ENABLE_PPROF", "REVGATE_PORT_2379_TCP_ADDR_ZZ"];
+    let variables =
+        ["REVGATE_NAME", "PATH", "REVGATE_NAMES", "REVGATE_ENABLE_PPROF=1", "REVGATE_PORT_2379_TCP_ADDR_ZZ"];
     let warnings = read_with("", &[], &variables).expect("settings").warnings;
     let expected = [
-        "REVGATE_ENABLE_PPROF has no effect here: there is no profiler in the process",
         "REVGATE_NAMES is set and is no setting; did you mean REVGATE_NAME?",
         "REVGATE_PORT_2379_TCP_ADDR_ZZ is set and is no setting",
+        "REVGATE_ENABLE_PPROF has no effect here: there is no profiler in the process",
     ];
     assert_eq!(warnings, expected);
 }
@@ -220,12 +310,6 @@ fn the_variable_of_opentelemetry_is_the_default_address() {
     assert_eq!(endpoint(&read_with("", &[], &[]).expect("settings")), None);
     let refused = config_of(&read_with("", &[], &["OTEL_EXPORTER_OTLP_ENDPOINT=x"]).expect("settings"));
     assert!(refused.expect_err("no URL").starts_with("OTEL_EXPORTER_OTLP_ENDPOINT: expected a URL such as"));
-}
-
-#[test]
-fn hides_passwords_in_urls() {
-    assert_eq!(without_password("http://a:b@c:1,https://d/e@f"), "http://…@c:1,https://d/e@f");
-    assert_eq!(without_password("plain"), "plain");
 }
 
 #[test]
@@ -297,7 +381,7 @@ fn all_sources_accept_the_same_spellings() {
     ];
     let file = pairs.map(|(name, value)| format!("{name}: {value}\n")).concat() + "cert-file: ''\n";
     let flags = pairs.map(|(name, value)| format!("--{name}={value}"));
-    let variables = pairs.map(|(name, value)| format!("{}={value}", variable_name(name)));
+    let variables = pairs.map(|(name, value)| format!("{}={value}", variable_name(PREFIX, name)));
     for merged in [
         read_file(&file),
         read_with("", &flags.each_ref().map(String::as_str), &[]),

@@ -1,13 +1,24 @@
 //! Parser of the configuration file: YAML with the names of flags as keys, as in etcd.
 //!
 //! Returns a flat list of keys with their values and line numbers, without interpreting them. Keys in a section such as
-//! etcd's `client-transport-security:` get its name as a prefix. YAML features that flags cannot express (anchors,
-//! tags, nested lists) fail with the line number.
+//! etcd's `client-transport-security:` get its name as a prefix. Aliases and merge keys are
+//! resolved. Features that flags cannot express, such as nested lists, fail with the line number.
 //!
 //! The parser is saphyr-parser, because it is maintained, reports positions in the file, and has only one small
 //! dependency. serde_yaml and its forks do not report positions.
 
-use saphyr_parser::{Event, Parser, ScalarStyle, Span};
+use std::{collections::HashMap, rc::Rc};
+
+use saphyr_parser::{Event, Parser, ScalarStyle, Span, Tag};
+
+/// Maximum depth of nested sections and lists.
+const DEPTH_MAX: usize = 8;
+/// Maximum number of keys after aliases are resolved. Aliases can multiply them.
+const ENTRIES_MAX: usize = 2_000;
+/// Maximum size of a value after aliases are resolved, in bytes.
+const VALUE_BYTES_MAX: usize = 1024 * 1024;
+/// Key whose value contributes the keys that the section does not have itself.
+const MERGE_KEY: &str = "<<";
 
 /// A key of the file and its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,9 +46,8 @@ pub(super) fn invalid<T>(line: usize, problem: impl Into<String>) -> Result<T, F
 /// Parses the text of a file.
 pub(super) fn parse(text: &str) -> Result<Vec<Entry>, FileError> {
     let lines = text.lines().count().max(1);
-    let mut reader = Reader { parser: Parser::new_from_str(text), lines, entries: Vec::new() };
-    reader.document().map_err(|error| with_likely_cause(error, text))?;
-    Ok(reader.entries)
+    let mut reader = Reader { parser: Parser::new_from_str(text), lines, anchors: HashMap::new() };
+    reader.document().map_err(|error| with_likely_cause(error, text))
 }
 
 /// Adds a likely cause to a syntax error: a no-break space from a web page, or a comment as in JavaScript.
@@ -54,7 +64,15 @@ struct Reader<'text, Input: saphyr_parser::Input> {
     parser: Parser<'text, Input>,
     /// Number of lines in the text. Errors at the end of the text are reported for the last line.
     lines: usize,
-    entries: Vec<Entry>,
+    anchors: HashMap<usize, Rc<Node>>,
+}
+
+/// The value of a key.
+enum Node {
+    Text(Option<String>),
+    List(Vec<Rc<Node>>),
+    /// The entries of a section and of the sections in it.
+    Section(Vec<Entry>),
 }
 
 impl<'text, Input: saphyr_parser::Input> Reader<'text, Input> {
@@ -69,63 +87,119 @@ impl<'text, Input: saphyr_parser::Input> Reader<'text, Input> {
         }
     }
 
-    fn document(&mut self) -> Result<(), FileError> {
-        let mut documents = 0;
+    fn document(&mut self) -> Result<Vec<Entry>, FileError> {
+        let mut entries = None;
         loop {
             match self.next()? {
-                (Event::StreamEnd, _) => return Ok(()),
-                (Event::DocumentStart(_), line) => {
-                    documents += 1;
-                    if documents > 1 {
-                        return invalid(line, "a file with several YAML documents is not supported");
-                    }
+                (Event::StreamEnd, _) => return Ok(entries.unwrap_or_default()),
+                (Event::StreamStart | Event::DocumentStart(_) | Event::DocumentEnd | Event::Nothing, _) => {}
+                // The document is empty or contains only comments.
+                (Event::Scalar(text, ScalarStyle::Plain, ..), _) if is_null(&text) => {}
+                (_, line) if entries.is_some() => {
+                    return invalid(line, "a file with several YAML documents is not supported");
                 }
-                (Event::MappingStart(0, None), _) => self.mapping("")?,
-                // The file is empty or contains only comments.
-                (Event::Scalar(text, ScalarStyle::Plain, 0, None), _) if is_null(&text) => {}
-                (Event::StreamStart | Event::DocumentEnd | Event::Nothing, _) => {}
+                (Event::MappingStart(..), _) => entries = Some(self.section(0)?),
                 (_, line) => return invalid(line, "expected lines of the form NAME: VALUE"),
             }
         }
     }
 
-    /// Reads keys and values up to the end of the mapping. `section` is the prefix of each key.
-    fn mapping(&mut self, section: &str) -> Result<(), FileError> {
-        loop {
-            let (key, line) = match self.next()? {
-                (Event::MappingEnd, _) => return Ok(()),
-                (Event::Scalar(key, _, 0, None), line) => (format!("{section}{key}"), line),
-                (_, line) => return invalid(line, "expected a key that is a plain name"),
-            };
-            let value = match self.next()? {
-                (Event::Scalar(text, ScalarStyle::Plain, 0, None), _) if is_null(&text) => None,
-                (Event::Scalar(text, _, 0, None), _) => Some(text.into_owned()),
-                (Event::SequenceStart(0, None), _) => Some(self.sequence(&key)?),
-                (Event::MappingStart(0, None), line) if section.is_empty() => {
-                    self.entries.push(Entry { key: key.clone(), value: None, line });
-                    self.mapping(&format!("{key}/"))?;
-                    continue;
-                }
-                (Event::MappingStart(..), line) => {
-                    return invalid(line, format!("{key}: a section cannot contain another section"));
-                }
-                (_, line) => return invalid(line, format!("{key}: anchors, aliases and tags are not supported")),
-            };
-            self.entries.push(Entry { key, value, line });
-        }
+    /// Reads the value that begins with `event`.
+    fn node(&mut self, (event, line): (Event<'text>, usize), depth: usize) -> Result<Rc<Node>, FileError> {
+        let (anchor, node) = match event {
+            _ if depth > DEPTH_MAX => return invalid(line, format!("at most {DEPTH_MAX} levels are allowed")),
+            Event::Alias(anchor) => {
+                return self
+                    .anchors
+                    .get(&anchor)
+                    .cloned()
+                    .map_or_else(|| invalid(line, "an anchor contains itself"), Ok);
+            }
+            Event::Scalar(.., Some(tag)) if !is_plain_type(&tag) => {
+                return invalid(line, "of the tags, only !!str, !!int, !!float and !!bool are supported");
+            }
+            Event::Scalar(text, ScalarStyle::Plain, anchor, None) if is_null(&text) => (anchor, Node::Text(None)),
+            // The line break at the end of a block is not part of the value.
+            Event::Scalar(text, ScalarStyle::Folded | ScalarStyle::Literal, anchor, _) => {
+                (anchor, Node::Text(Some(text.trim_end_matches('\n').to_owned())))
+            }
+            Event::Scalar(text, _, anchor, _) => (anchor, Node::Text(Some(text.into_owned()))),
+            Event::SequenceStart(anchor, _) => (anchor, Node::List(self.list(depth)?)),
+            Event::MappingStart(anchor, _) => (anchor, Node::Section(self.section(depth)?)),
+            _ => return invalid(line, "expected a value"),
+        };
+        let node = Rc::new(node);
+        self.anchors.insert(anchor, Rc::clone(&node));
+        Ok(node)
     }
 
-    /// Reads a list and joins its items with commas.
-    fn sequence(&mut self, key: &str) -> Result<String, FileError> {
+    /// Reads keys and values up to the end of a mapping.
+    fn section(&mut self, depth: usize) -> Result<Vec<Entry>, FileError> {
+        let (mut entries, mut merged) = (Vec::new(), Vec::new());
+        loop {
+            let (key, line) = match self.next()? {
+                (Event::MappingEnd, _) => break,
+                (Event::Scalar(key, _, 0, None), line) => (key.into_owned(), line),
+                (_, line) => return invalid(line, "expected a key that is a plain name"),
+            };
+            let first = self.next()?;
+            let node = self.node(first, depth + 1)?;
+            match &*node {
+                Node::Section(inner) if key == MERGE_KEY => merged.extend_from_slice(inner),
+                Node::List(items) if key == MERGE_KEY => {
+                    for item in items {
+                        let Node::Section(inner) = &**item else { return invalid(line, "<<: expected sections") };
+                        merged.extend(inner.iter().take((ENTRIES_MAX + 1).saturating_sub(merged.len())).cloned());
+                    }
+                }
+                Node::Section(inner) => {
+                    entries.push(Entry { key: key.clone(), value: None, line });
+                    entries.extend(
+                        inner.iter().map(|entry| Entry { key: format!("{key}/{}", entry.key), ..entry.clone() }),
+                    );
+                }
+                Node::List(items) => entries.push(Entry { value: Some(joined(&key, items, line)?), key, line }),
+                Node::Text(value) => entries.push(Entry { key, value: value.clone(), line }),
+            }
+            if entries.len() + merged.len() > ENTRIES_MAX {
+                return invalid(line, format!("at most {ENTRIES_MAX} keys are allowed"));
+            }
+        }
+        for entry in merged {
+            if entries.iter().all(|own| own.key != entry.key) {
+                entries.push(entry);
+            }
+        }
+        Ok(entries)
+    }
+
+    fn list(&mut self, depth: usize) -> Result<Vec<Rc<Node>>, FileError> {
         let mut items = Vec::new();
         loop {
             match self.next()? {
-                (Event::SequenceEnd, _) => return Ok(items.join(",")),
-                (Event::Scalar(text, _, 0, None), _) => items.push(text.into_owned()),
-                (_, line) => return invalid(line, format!("{key}: the items of a list must be plain values")),
+                (Event::SequenceEnd, _) => return Ok(items),
+                first => items.push(self.node(first, depth + 1)?),
             }
         }
     }
+}
+
+/// Joins the items of a list with commas.
+fn joined(key: &str, items: &[Rc<Node>], line: usize) -> Result<String, FileError> {
+    let (mut texts, mut bytes) = (Vec::new(), 0);
+    for item in items {
+        let Node::Text(text) = &**item else {
+            return invalid(line, format!("{key}: the items of a list must be plain values"));
+        };
+        texts.extend(text.as_deref());
+        bytes += text.as_ref().map_or(0, String::len);
+    }
+    if bytes > VALUE_BYTES_MAX { invalid(line, format!("{key}: the list is too long")) } else { Ok(texts.join(",")) }
+}
+
+/// Returns true for a tag that does not change the text of a value.
+fn is_plain_type(tag: &Tag) -> bool {
+    tag.is_yaml_core_schema() && matches!(tag.suffix.as_str(), "str" | "int" | "float" | "bool")
 }
 
 fn is_null(text: &str) -> bool {
@@ -154,7 +228,7 @@ mod tests {
             entry("wal-dir", None, 10),
             entry("initial-cluster", None, 11),
             entry("empty", Some(""), 12),
-            entry("client-transport-security", None, 14),
+            entry("client-transport-security", None, 13),
             entry("client-transport-security/cert-file", Some("c.pem"), 14),
             entry("client-transport-security/key-file", Some("k.pem"), 15),
         ];
@@ -162,6 +236,24 @@ mod tests {
         for nothing in ["", "# only this\n", "---\n", "---\n...\n", "{}"] {
             assert_eq!(parse(nothing), Ok(Vec::new()), "{nothing:?}");
         }
+    }
+
+    #[test]
+    fn resolves_aliases_and_merge_keys() {
+        let text =
+            "a: &tls\n  cert: &path c.pem\n  key: k.pem\nb:\n  <<: *tls\n  key: *path\nc: !!str 1\nd: >\n  x\n---\n";
+        let entries = parse(text).expect("YAML");
+        let pairs: Vec<_> = entries.iter().filter_map(|entry| Some((&*entry.key, entry.value.as_deref()?))).collect();
+        let expected =
+            [("a/cert", "c.pem"), ("a/key", "k.pem"), ("b/key", "c.pem"), ("b/cert", "c.pem"), ("c", "1"), ("d", "x")];
+        assert_eq!(pairs, expected);
+    }
+
+    #[test]
+    fn refuses_aliases_that_multiply_without_bound() {
+        let level = |n: usize| format!("k{}: &a{0} {{x: *a{n}, y: *a{n}}}\n", n + 1);
+        let text = "k0: &a0 v\n".to_owned() + &(0..64).map(level).collect::<String>();
+        assert!(parse(&text).expect_err("too many keys").problem.contains("at most 2000 keys"));
     }
 
     #[test]
@@ -173,12 +265,12 @@ mod tests {
             ("name:\u{a0}a", 1, "line 1 contains a no-break space"),
             ("// note", 1, "a comment begins with #"),
             ("- name", 1, "NAME: VALUE"),
-            ("name: a\n---\nname: b", 2, "several YAML documents"),
-            ("name: &anchor a", 1, "anchors"),
+            ("name: a\n---\nname: b", 3, "several YAML documents"),
+            ("a: &a [*a]", 1, "contains itself"),
             ("a: 1\nname: *anchor", 2, "anchor"),
             ("name: !!binary aGk=", 1, "tags"),
-            ("cors:\n- [a]", 2, "plain values"),
-            ("a:\n  b:\n    c: d", 3, "cannot contain another section"),
+            ("cors:\n- [a]", 1, "plain values"),
+            ("a: [[[[[[[[[[]]]]]]]]]]", 1, "at most 8 levels"),
             ("[a]: b", 1, "plain name"),
         ] {
             let error = parse(text).expect_err(text);

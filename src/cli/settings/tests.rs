@@ -53,7 +53,7 @@ fn reads_the_settings_of_authentication() {
     assert_eq!(config.auth_tokens, AuthTokens::Simple { ttl: Duration::from_secs(60) });
     assert_eq!(config.bcrypt_cost, 4);
     for (flag, value) in
-        [("--auth-token-ttl", "0"), ("--bcrypt-cost", "3"), ("--bcrypt-cost", "32"), ("--auth-token", "jwt")]
+        [("--auth-token-ttl", "400d"), ("--bcrypt-cost", "3"), ("--bcrypt-cost", "32"), ("--auth-token", "jwt")]
     {
         let error = config_of(&[flag, value]).expect_err(value);
         assert!(error.starts_with(flag), "{error}");
@@ -83,7 +83,7 @@ fn parses_the_retention_of_automatic_compaction() {
 
 #[test]
 fn errors_name_the_flag_and_the_allowed_values() {
-    let table: [(&[&str], &str); 31] = [
+    let table: [(&[&str], &str); 28] = [
         (&["--nospace-low-water-percent", "100"], "--nospace-low-water-percent: 100 is not between 1 and 99"),
         (
             &["--listen-client-urls", "https://127.0.0.1:1"],
@@ -115,12 +115,9 @@ fn errors_name_the_flag_and_the_allowed_values() {
         (&["--election-timeout", "499"], "--election-timeout: 499 is less than 5 times --heartbeat-interval 100"),
         (&["--max-txn-ops", "0"], "--max-txn-ops: 0 is not between 1 and 1000000"),
         (&["--max-request-bytes", "1"], "--max-request-bytes: 1 is not between 1024 and 268435456"),
-        (&["--snapshot-count", "0"], "--snapshot-count: 0 is not between 1 and"),
         (&["--client-ping-interval", "1ms"], "--client-ping-interval: 1ms is less than 100ms"),
         (&["--client-stall-timeout", "0"], "--client-stall-timeout: 0ns is less than 1s"),
         (&["--client-stall-timeout", "5s"], "--client-stall-timeout: 5s is less than --client-ping-interval 30s"),
-        (&["--experimental-watch-progress-notify-interval", "50ms"], "--watch-progress-notify-interval: 50ms is less"),
-        (&["--watch-progress-notify-interval", "50ms"], "--watch-progress-notify-interval: 50ms is less than 100ms"),
     ];
     for (args, expected) in table {
         let error = config_of(args).expect_err(expected);
@@ -146,6 +143,12 @@ fn zeros_and_negative_numbers_mean_the_same_as_in_etcd() {
     let config = config_of(&["--quota-backend-bytes=0", "--backend-batch-interval=0"]).expect("defaults");
     assert_eq!(config.quota_backend_bytes, QUOTA_DEFAULT_BYTES);
     assert_eq!(config.backend_batch_interval, Duration::from_millis(100));
+    let defaults = format!("{:?}", config_of(&[]));
+    for flag in ["--snapshot-count", "--auth-token-ttl", "--bcrypt-cost", "--max-request-bytes"] {
+        assert_eq!(format!("{:?}", config_of(&[flag, "0"])), defaults, "{flag}");
+    }
+    let config = config_of(&["--experimental-watch-progress-notify-interval", "50ms"]).expect("the minimum");
+    assert_eq!(config.watch_progress_notify_interval, Duration::from_millis(100));
 }
 
 #[test]
@@ -198,10 +201,11 @@ fn an_existing_cluster_needs_data() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().to_str().expect("a printable path");
     let flags = flags(&["--initial-cluster-state", "existing", "--data-dir", path]);
-    let error = check_existing(&flags).expect_err("nothing is there").to_string();
+    let error = check_existing(&flags, &config(&flags).expect("settings")).expect_err("nothing is there").to_string();
     assert!(error.starts_with("--initial-cluster-state: \"existing\", but there is no data in"), "{error}");
-    std::fs::create_dir(dir.path().join("member")).expect("a directory");
-    assert_eq!(check_existing(&flags), Ok(()));
+    std::fs::create_dir_all(dir.path().join("member/snap")).expect("a directory");
+    std::fs::write(dir.path().join("member/snap/db"), "").expect("a file");
+    assert_eq!(check_existing(&flags, &config(&flags).expect("settings")), Ok(()));
 }
 
 #[test]

@@ -28,9 +28,6 @@ pub(super) fn tracing(flags: &ServeFlags) -> Result<Option<TracingConfig>, FlagE
     if endpoint.starts_with("https://") && trusted_ca.is_none() {
         return invalid(ADDRESS, format!("{address}: https needs --distributed-tracing-trusted-ca-file"));
     }
-    if flags.distributed_tracing_service_name.is_empty() {
-        return invalid("distributed-tracing-service-name", "must not be empty");
-    }
     if address.trim_end_matches('/').ends_with(GRPC_PORT) {
         tracing::warn!(address, "traces are sent over HTTP, but this is the usual port for gRPC, not for HTTP (4318)");
     }

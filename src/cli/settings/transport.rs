@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::cli::flags::{ClusterState, PEER_URL_DEFAULT};
 use crate::config::{Allowed, ConsoleConfig, FirstStart, ListenUrl, PeerConfig, Transport};
 
-use crate::input::{lowercase_scheme, parse_bool};
+use crate::input::parse_bool;
 
 use super::{FlagError, at_least, invalid, tls};
 use crate::cli::{
@@ -25,7 +25,7 @@ pub(super) fn transport(
 ) -> Result<Transport, FlagError> {
     let tls = tls::client_files(flags, clients, metrics)?;
     // As in etcd, an empty list stands for the default.
-    let cors = flags.cors.as_deref().filter(|origins| !origins.trim().is_empty());
+    let cors = flags.cors.as_deref().filter(|origins| !origins.trim_matches([' ', ',']).is_empty());
     // Browsers send the scheme and the host of an origin in lower case.
     let cors = cors.map(|origins| allowed("cors", &origins.to_ascii_lowercase(), check_origin)).transpose()?;
     Ok(Transport {
@@ -66,7 +66,8 @@ pub(super) fn peers(flags: &ServeFlags) -> Result<PeerConfig, FlagError> {
             ClusterState::New => FirstStart::Create,
             ClusterState::Existing => FirstStart::Join,
         },
-        has_advertised_urls: lowercase_scheme(&flags.initial_advertise_peer_urls) != PEER_URL_DEFAULT,
+        has_advertised_urls: urls::url_list(&flags.initial_advertise_peer_urls)
+            .is_ok_and(|urls| urls != [PEER_URL_DEFAULT]),
         rejoin: flags.rejoin,
         force_new_cluster: forces_new_cluster(flags),
         learners_max: super::within("max-learners", flags.max_learners, 0..=7)?,
@@ -85,6 +86,13 @@ fn forces_new_cluster(flags: &ServeFlags) -> bool {
     let is_name = is_listed || value == flags.name || value.len() == 1 && flags.name.len() == 1;
     match parse_bool(value) {
         Ok(is_forced) if !is_name || matches!(value, "true" | "false") => is_forced,
+        Err(_) if !is_name && !value.is_empty() => {
+            tracing::warn!(
+                value,
+                "--force-new-cluster has no effect: its value is no boolean, and names no listed member"
+            );
+            false
+        }
         _ => value == flags.name,
     }
 }

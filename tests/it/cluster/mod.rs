@@ -237,3 +237,17 @@ fn a_former_lock_holder_cannot_write_under_its_lock() {
     });
     assert_eq!(has_written, [false, true]);
 }
+
+#[test]
+fn without_the_strict_check_a_removal_may_cost_the_quorum() {
+    let mut cluster = Cluster::start(3, &["--strict-reconfig-check=false"]);
+    let leader = cluster.leader();
+    let removed = json!({"ID": cluster.status((leader + 1) % 3)["header"]["member_id"]});
+    cluster.kill((leader + 2) % 3);
+    // The change cannot complete without the member that is down, so the response does not matter.
+    let mut client = cluster.client(leader);
+    let request = thread::spawn(move || try_call(&mut client, "/v3/cluster/member/remove", &removed));
+    cluster.wait_for_output(leader, "although the others are no quorum");
+    cluster.kill(leader);
+    request.join().unwrap();
+}

@@ -107,6 +107,11 @@ impl Server {
         Server::start_until(data_dir, flags, "/livez")
     }
 
+    /// Starts a complete command line, and waits until the server is ready.
+    pub(crate) fn start_command(command: Command) -> Server {
+        Server::await_ready(spawn_command(command), "/readyz")
+    }
+
     fn start_until(data_dir: &Path, flags: &[&str], probe: &str) -> Server {
         Server::await_ready(spawn(data_dir, flags), probe)
     }
@@ -292,13 +297,18 @@ fn spawn_limited(data_dir: &Path, flags: &[&str], limits: Limits) -> (Child, Out
 }
 
 fn run(mut command: Command, data_dir: &Path, flags: &[&str]) -> (Child, Output) {
-    watchdog::arm();
-    let mut child = command
+    command
         .arg("serve")
         .arg("--data-dir")
         .arg(data_dir)
         .args(if flags.contains(&LISTEN_FLAG) { vec![] } else { vec![LISTEN_FLAG, "http://127.0.0.1:0"] })
-        .args(flags)
+        .args(flags);
+    spawn_command(command)
+}
+
+fn spawn_command(mut command: Command) -> (Child, Output) {
+    watchdog::arm();
+    let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
