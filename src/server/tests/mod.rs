@@ -5,6 +5,7 @@ mod etcd;
 mod files;
 mod first_start;
 mod life;
+mod unsynced;
 
 use std::path::Path;
 
