@@ -70,6 +70,12 @@ async fn two_members_form_a_cluster() {
 }
 
 #[test]
+fn a_config_refuses_the_flags_that_only_settings_hold() {
+    assert!(revgate::config::Settings::from_flags(["--wal-dir=log"]).is_ok());
+    assert!(Config::from_flags(["--wal-dir=log"]).unwrap_err().to_string().contains("use Settings::from_flags"));
+}
+
+#[test]
 fn invalid_flags_are_returned_as_errors() {
     if is_omitted() {
         return;

@@ -204,6 +204,9 @@ fn an_empty_value_does_not_turn_off_a_restriction() {
     assert_eq!(setting(&merged, "trusted-ca-file").0, Some("ca.pem"));
     assert_eq!(setting(&merged, "client-cert-auth").0, Some("true"));
     assert_eq!(merged.warnings, ["--client-cert-auth is empty, and counts as not set: write true or false"]);
+    let text = "client-transport-security: {cert-file: c, key-file: k, trusted-ca-file: ca, allowed-cn: ['', '']}";
+    let refused = config_of(&read_file(text).expect("settings")).expect_err("no names");
+    assert!(refused.contains("has commas but no name"), "{refused}");
 }
 
 #[test]

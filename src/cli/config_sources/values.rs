@@ -22,7 +22,9 @@ const MAY_BE_EMPTY: [&str; 9] = [
 
 /// Returns true if a value stands for "not set": a template had nothing to insert, or only the commas of a list.
 pub(super) fn is_unset(name: &str, value: &str) -> bool {
-    !MAY_BE_EMPTY.contains(&name) && value.chars().all(|character| character == ',' || character.is_whitespace())
+    // A list of allowed names that has lost its names must not allow everybody. Its parser refuses it.
+    let is_filler = |character: char| character.is_whitespace() || (character == ',' && !name.contains("-allowed-"));
+    !MAY_BE_EMPTY.contains(&name) && value.chars().all(is_filler)
 }
 
 /// Returns the decimal digits of a whole number in another notation, if the flag takes numbers.
