@@ -3,7 +3,7 @@
 use super::FlagError;
 use crate::{
     cli::{
-        flags::{PEER_URL_DEFAULT, ServeFlags},
+        flags::{ClusterState, PEER_URL_DEFAULT, ServeFlags},
         urls,
     },
     config::InitialCluster,
@@ -18,6 +18,13 @@ pub(super) fn initial_cluster(flags: &ServeFlags) -> Result<(InitialCluster, Opt
     // As in etcd, the default list stands for this member alone, whatever its name is.
     let members =
         flags.initial_cluster.as_deref().filter(|list| list.strip_prefix("default=") != Some(PEER_URL_DEFAULT));
+    // As in etcd, a member that joins need not repeat its URLs from the list. k3s relies on that.
+    if flags.initial_cluster_state == ClusterState::Existing
+        && peer_urls == [PEER_URL_DEFAULT]
+        && let Some(listed) = members.and_then(|members| urls::member_list(members).ok()?.remove(&flags.name))
+    {
+        peer_urls = listed;
+    }
     let error = match urls::initial_cluster(members, &flags.name, peer_urls.clone()) {
         Ok(cluster) => return Ok((cluster, None)),
         Err(problem) => FlagError { flag: "initial-cluster", problem },

@@ -197,6 +197,16 @@ fn reads_the_settings_of_client_connections() {
 }
 
 #[test]
+fn a_member_that_joins_takes_its_peer_urls_from_the_list() {
+    let list = "--initial-cluster=default=http://a:1,b=http://b:1";
+    let config = config_of(&[list, "--initial-cluster-state=existing"]).expect("settings");
+    assert_eq!(config.initial_cluster["default"], ["http://a:1"]);
+    assert!(
+        config_of(&[list, "--initial-cluster-state=existing", "--initial-advertise-peer-urls=http://c:1"]).is_err()
+    );
+}
+
+#[test]
 fn an_existing_cluster_needs_data() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().to_str().expect("a printable path");
