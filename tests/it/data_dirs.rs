@@ -3,6 +3,7 @@
 //! The tests with etcd's files are in `src/server/tests/etcd.rs`, and with a real etcd in the suite `etcd_files`.
 
 mod address_space;
+mod restarts;
 mod wal_dir;
 
 use std::path::Path;
