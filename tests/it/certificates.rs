@@ -1,1 +1,5 @@
-//! Certificates, keys, tokens and TLS settings as deployments of etcd have them.
+//! Certificates, keys and TLS settings as deployments of etcd have them.
+
+mod clients;
+mod peers;
+mod pki;

@@ -122,8 +122,8 @@ struct Loaded {
     checked_at: Instant,
 }
 
-/// Modification time, length and inode of a file, to detect changes.
-type Stamp = (SystemTime, u64, u64);
+/// Modification time, length, inode and change time of a file, to detect changes. `cp -p` keeps the modification time.
+type Stamp = (SystemTime, u64, u64, [i64; 2]);
 type Stamps = Vec<Option<Stamp>>;
 
 impl Tls {
@@ -261,7 +261,7 @@ fn leaf<Io>(stream: &TlsStream<Io>) -> Option<&[u8]> {
 
 fn stamp(path: &Path) -> Option<Stamp> {
     let metadata = fs::metadata(path).ok()?;
-    Some((metadata.modified().ok()?, metadata.len(), metadata.ino()))
+    Some((metadata.modified().ok()?, metadata.len(), metadata.ino(), [metadata.ctime(), metadata.ctime_nsec()]))
 }
 
 fn stamps(files: &TlsFiles) -> Stamps {

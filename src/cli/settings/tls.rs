@@ -20,6 +20,14 @@ pub(super) fn policies(flags: &ServeFlags) -> Result<TlsPolicies, FlagError> {
     let (clients, peers) = (&flags.tls, &flags.peer_tls);
     let shared = protocols(flags)?;
     let years = within("self-signed-cert-validity", clients.self_signed_cert_validity, 0..=SELF_SIGNED_YEARS_MAX)?;
+    for (prefix, is_overridden) in [
+        ("", clients.auto_tls && clients.cert_file.is_some()),
+        ("peer-", peers.peer_auto_tls && peers.peer_cert_file.is_some()),
+    ] {
+        if is_overridden {
+            tracing::warn!("--{prefix}auto-tls creates no certificate, because --{prefix}cert-file is set");
+        }
+    }
     let years = |is_auto: bool, cert: &Option<PathBuf>| (is_auto && cert.is_none()).then_some(years.max(1) as u16);
     Ok(TlsPolicies {
         clients: TlsPolicy {
@@ -62,6 +70,8 @@ fn protocols(flags: &ServeFlags) -> Result<TlsPolicy, FlagError> {
                 "applies only to TLS 1.2, which --tls-min-version excludes: remove one of them",
             );
         }
+        // A member without certificates has no `TlsFiles` with the lowest version, but can still dial a peer.
+        return Ok(TlsPolicy { tls12_suites: Some(Vec::new()), ..TlsPolicy::default() });
     }
     let tls12_suites = (!suites.is_empty()).then(|| cipher_suites::parse(&suites, !excludes_tls13)).transpose();
     let tls12_suites = tls12_suites.or_else(|problem| invalid("cipher-suites", problem))?;

@@ -39,11 +39,35 @@ const ED25519_KEY_BYTES: usize = 32;
 
 /// Parses a certificate in DER.
 pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
-    let Ok(([], certificate)) = X509Certificate::from_der(der) else { return Err(CertificateError::BadEncoding) };
+    check_envelope(der).ok_or(CertificateError::BadEncoding)?;
+    let (_, certificate) = X509Certificate::from_der(der).map_err(|_| CertificateError::BadEncoding)?;
     match mistake(&certificate) {
         Some(mistake) => Err(Defect::invalid(format!("is malformed: {} has {mistake}", describe(&certificate)))),
         None => Ok(certificate),
     }
+}
+
+/// Checks the encoding of the parts that the signature does not cover. The algorithm must equal its signed copy.
+fn check_envelope(der: &[u8]) -> Option<()> {
+    const SEQUENCE: u8 = 0x30;
+    const VERSION: u8 = 0xa0;
+    const INTEGER: u8 = 2;
+    const BIT_STRING: u8 = 3;
+
+    let (envelope, []) = split_element(der, SEQUENCE)? else { return None };
+    let (signed, rest) = split_element(envelope, SEQUENCE)?;
+    let (algorithm, rest) = split_element(rest, SEQUENCE)?;
+    let ([0, ..], []) = split_element(rest, BIT_STRING)? else { return None };
+    let rest = split_element(signed, VERSION).map_or(signed, |(_, rest)| rest);
+    let (signed_algorithm, _) = split_element(split_element(rest, INTEGER)?.1, SEQUENCE)?;
+    (algorithm == signed_algorithm).then_some(())
+}
+
+/// Returns the content of the first element and the bytes after it, if it has this tag and the shortest header.
+fn split_element(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
+    let (rest, Any { data, .. }) = Any::from_der(der).ok()?;
+    let header_bytes = if data.len() < 128 { 2 } else { 3 + data.len().ilog(256) as usize };
+    (der.first() == Some(&tag) && der.len() == header_bytes + data.len() + rest.len()).then_some((data, rest))
 }
 
 fn mistake(certificate: &X509Certificate<'_>) -> Option<String> {
@@ -60,8 +84,6 @@ fn mistake(certificate: &X509Certificate<'_>) -> Option<String> {
         "a wrong version"
     } else if matches!(certificate.raw_serial(), [] | [0x80..=0xff, ..] | [0, 0..0x80, ..]) {
         "a negative or padded serial number"
-    } else if certificate.signature != certificate.signature_algorithm || certificate.signature_value.unused_bits != 0 {
-        "an inconsistent signature"
     } else if attributes.any(|attribute| text(attribute.attr_value()).is_none()) {
         "a name with invalid characters"
     } else if !has_valid_key(certificate) {
@@ -147,7 +169,7 @@ pub(super) fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
 pub(super) fn uri_host(uri: &str) -> Option<&str> {
     let is_escape =
         |rest: &str| rest.get(..2).is_some_and(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
-    if !uri.bytes().all(|byte| byte.is_ascii_graphic()) || !uri.split('%').skip(1).all(is_escape) {
+    if !uri.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ') || !uri.split('%').skip(1).all(is_escape) {
         return None;
     }
     let Some((scheme, rest)) = uri.split_once(':') else { return Some("") };

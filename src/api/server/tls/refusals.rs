@@ -115,7 +115,10 @@ impl Refusals {
         }
         let Some(omitted) = self.window.lock().admit(address.ip(), reason, Instant::now()) else { return };
         let cause = tls_failure::of_server(error, &files.cert, files.trusted_ca.as_deref());
-        tracing::warn!(port, %address, cause, %error, omitted, "TLS handshake failed");
+        // The error of a defect only repeats the cause.
+        let is_defect = matches!(tls_failure::cause(error), Some(Error::InvalidCertificate(problem)) if Defect::of(problem).is_some());
+        let error = (!is_defect).then_some(tracing::field::display(error));
+        tracing::warn!(port, %address, cause, error, omitted, "TLS handshake failed");
     }
 }
 
