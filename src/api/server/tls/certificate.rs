@@ -36,6 +36,7 @@ const NONCRITICAL_EXTENSIONS: [Oid<'static>; 3] = [
 /// First byte of an elliptic-curve point that is not compressed.
 const UNCOMPRESSED_POINT: u8 = 4;
 const ED25519_KEY_BYTES: usize = 32;
+const SHOWN_OID_BYTES_MAX: usize = 32;
 
 /// Parses a certificate in DER.
 pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
@@ -76,7 +77,7 @@ fn mistake(certificate: &X509Certificate<'_>) -> Option<String> {
     let is_invalid =
         |extension: &&X509Extension<'_>| !seen.insert(extension.oid.clone().to_owned()) || !is_valid(extension);
     if let Some(extension) = extensions.iter().find(is_invalid) {
-        return Some(format!("an invalid or repeated extension {:.64}", extension.oid.to_id_string()));
+        return Some(format!("an invalid or repeated extension {}", describe_extension(extension)));
     }
     let mut attributes = certificate.subject().iter_attributes().chain(certificate.issuer().iter_attributes());
     let version = certificate.version();
@@ -154,6 +155,15 @@ pub(super) fn common_name(certificate: &X509Certificate<'_>) -> Option<String> {
 /// Returns a short name of the certificate for messages. The name is escaped, because it can come from the network.
 pub(super) fn describe(certificate: &X509Certificate<'_>) -> String {
     format!("{:?}", format!("CN={:.64}", common_name(certificate).unwrap_or_default()))
+}
+
+/// Returns the identifier of an extension for messages. Converting a long one would take quadratic time.
+pub(super) fn describe_extension(extension: &X509Extension<'_>) -> String {
+    if extension.oid.as_bytes().len() <= SHOWN_OID_BYTES_MAX {
+        extension.oid.to_id_string()
+    } else {
+        "with a long identifier".to_owned()
+    }
 }
 
 /// Returns the subject alternative names.

@@ -1,11 +1,36 @@
-//! Reasons to refuse a certificate that the TLS library has no error for.
+//! Kinds of failed handshakes, and the defects of certificates that the TLS library has no error for.
 
 use std::sync::Arc;
 
 use thiserror::Error;
 use tokio_rustls::rustls::{CertificateError, OtherError};
 
-use super::refusals::Reason;
+/// Kind of a failed handshake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Reason {
+    NoCertificate,
+    UnknownAuthority,
+    Expired,
+    Revoked,
+    NotAllowed,
+    InvalidCertificate,
+    RefusedByClient,
+    Timeout,
+    Protocol,
+}
+
+/// Label of each reason in the metric, in the order of the variants.
+pub(super) const LABELS: [&str; 9] = [
+    "no_certificate",
+    "unknown_authority",
+    "expired",
+    "revoked",
+    "not_allowed",
+    "invalid_certificate",
+    "refused_by_client",
+    "timeout",
+    "protocol",
+];
 
 /// A reason to refuse a certificate.
 #[derive(Debug, Error)]

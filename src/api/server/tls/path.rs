@@ -23,9 +23,8 @@ use x509_validator::{
 
 use super::{
     certificate::{self, CRITICAL_EXTENSIONS, describe},
-    defect::Defect,
+    defect::{Defect, Reason},
     name_constraints,
-    refusals::Reason,
     signatures::{self, PathSignatures},
 };
 
@@ -212,7 +211,7 @@ fn check_extensions(certificate: &X509Certificate<'_>) -> Result<(), Certificate
         _ => extension.critical && !CRITICAL_EXTENSIONS.contains(&extension.oid),
     });
     unsupported.map_or(Ok(()), |extension| {
-        let (oid, owner) = (extension.oid.to_id_string(), describe(certificate));
-        Err(Defect::invalid(format!("depends on the unsupported extension {oid:.64} of {owner}")))
+        let (oid, owner) = (certificate::describe_extension(extension), describe(certificate));
+        Err(Defect::invalid(format!("depends on the unsupported extension {oid} of {owner}")))
     })
 }

@@ -12,40 +12,16 @@ use prometheus::IntCounterVec;
 use tokio::time::Instant;
 use tokio_rustls::rustls::{CertificateError, Error};
 
-use super::{Port, defect::Defect};
+use super::{
+    Port,
+    defect::{Defect, LABELS, Reason},
+};
 use crate::{api::server::tls_failure, config::TlsFiles, metrics::Metrics};
 
 /// Period in which each host is logged once for each reason, so that a client that retries does not hide others.
 const WINDOW: Duration = Duration::from_secs(10);
 /// Maximum number of lines in one period.
 const LINES_MAX: usize = 20;
-
-/// Kind of a failed handshake.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Reason {
-    NoCertificate,
-    UnknownAuthority,
-    Expired,
-    Revoked,
-    NotAllowed,
-    InvalidCertificate,
-    RefusedByClient,
-    Timeout,
-    Protocol,
-}
-
-/// Label of each reason in the metric, in the order of the variants.
-const LABELS: [&str; 9] = [
-    "no_certificate",
-    "unknown_authority",
-    "expired",
-    "revoked",
-    "not_allowed",
-    "invalid_certificate",
-    "refused_by_client",
-    "timeout",
-    "protocol",
-];
 
 impl Reason {
     fn of(error: &io::Error) -> Reason {

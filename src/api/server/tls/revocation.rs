@@ -24,7 +24,11 @@ use x509_parser::{
     prelude::{CertificateRevocationList, FromDer as _, X509Certificate},
 };
 
-use super::{CHECK_INTERVAL, Stamp, certificate, defect::Defect, refusals::Reason, setup, stamp};
+use super::{
+    CHECK_INTERVAL, Stamp, certificate,
+    defect::{Defect, Reason},
+    setup, stamp,
+};
 use crate::api::server::{pem, reset::Reset, tls_error::TlsError};
 
 /// The serial numbers in a file of revocation lists. Follows changes of the file.

@@ -6,7 +6,10 @@ use tokio::task::JoinSet;
 use tokio_rustls::rustls::CertificateError;
 use x509_parser::prelude::GeneralName;
 
-use super::{certificate, defect::Defect, refusals::Reason};
+use super::{
+    certificate,
+    defect::{Defect, Reason},
+};
 
 /// Maximum number of host names of one certificate that are resolved.
 const LOOKUPS_MAX: usize = 32;

@@ -190,3 +190,10 @@ fn refuses_damaged_certificates_without_a_panic() {
         }
     }
 }
+
+#[test]
+fn does_not_convert_a_huge_identifier_for_a_message() {
+    let root = issue("root", None, |_| {});
+    let leaf = issue("leaf", Some(&root), |leaf| leaf.custom_extensions = vec![critical(&[1; 50_000], &[5, 0])]);
+    assert!(verdict(&root, leaf.der(), &[]).contains("extension with a long identifier"));
+}

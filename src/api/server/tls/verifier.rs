@@ -13,9 +13,8 @@ use x509_parser::prelude::X509Certificate;
 
 use super::{
     Port, certificate,
-    defect::Defect,
+    defect::{Defect, Reason},
     path::{Authorities, Purpose},
-    refusals::Reason,
     revocation::RevocationList,
     signatures,
 };
