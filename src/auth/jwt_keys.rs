@@ -140,5 +140,5 @@ impl VerifyingKey {
 /// Returns the content of the first PEM block. Skips the parameters that `openssl ecparam` writes before a key.
 fn first_block(text: &[u8]) -> KeyResult<Vec<u8>> {
     let mut blocks = Pem::iter_from_buffer(text).map_while(Result::ok);
-    Ok(blocks.find(|block| block.label != "EC PARAMETERS" && block.label != "EC").ok_or("holds no PEM block")?.contents)
+    Ok(blocks.find(|block| block.label != "EC PARAMETERS").ok_or("holds no PEM block")?.contents)
 }

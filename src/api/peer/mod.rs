@@ -52,7 +52,7 @@ impl PeerServer {
         members: Arc<Members>,
         metrics: &Metrics,
     ) -> io::Result<PeerServer> {
-        let tls = Arc::new(PeerTls::new(&config.peers, policy, metrics).map_err(io::Error::other)?);
+        let tls = Arc::new(PeerTls::new(config, policy, metrics).map_err(io::Error::other)?);
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (handle, stop, stopped) = (runtime.handle().clone(), CancellationToken::new(), CancellationToken::new());
         let (stop_requested, ends) = (stop.clone().cancelled_owned(), stopped.clone().drop_guard());

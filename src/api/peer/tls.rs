@@ -11,7 +11,7 @@ use crate::{
         tls::{Port, RevocationList, Tls},
         tls_error::TlsError,
     },
-    config::{PeerConfig, TlsFiles, TlsPolicy},
+    config::{Config, PeerConfig, TlsFiles, TlsPolicy, TlsVersion},
     metrics::Metrics,
 };
 
@@ -19,6 +19,7 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct PeerTls {
     files: Option<TlsFiles>,
+    min_version: TlsVersion,
     policy: TlsPolicy,
     revocations: Option<Arc<RevocationList>>,
     metrics: Metrics,
@@ -26,17 +27,21 @@ pub(super) struct PeerTls {
 
 impl PeerTls {
     /// Checks the files that the policy names.
-    pub(super) fn new(config: &PeerConfig, policy: &TlsPolicy, metrics: &Metrics) -> Result<PeerTls, TlsError> {
+    pub(super) fn new(config: &Config, policy: &TlsPolicy, metrics: &Metrics) -> Result<PeerTls, TlsError> {
         if let Some((cert, key)) = &policy.dial_identity {
             ClientTls::check_identity(cert, key)?;
         }
         let revocations = policy.crl.as_deref().map(RevocationList::open).transpose()?;
-        Ok(PeerTls { files: config.tls.clone(), policy: policy.clone(), revocations, metrics: metrics.clone() })
+        let files = config.peers.tls.clone();
+        // A member without certificates for peers can still dial an https URL.
+        let min_version =
+            files.as_ref().or(config.transport.tls.as_ref()).map(|files| files.min_version).unwrap_or_default();
+        Ok(PeerTls { files, min_version, policy: policy.clone(), revocations, metrics: metrics.clone() })
     }
 
     /// Reads the files for one outgoing connection. Blocks.
     pub(super) fn for_dialing(&self) -> Result<ClientTls, TlsError> {
-        ClientTls::for_peer(self.files.as_ref(), &self.policy, self.revocations.clone())
+        ClientTls::for_peer(self.files.as_ref(), self.min_version, &self.policy, self.revocations.clone())
     }
 
     /// Returns the protocols of each socket, with the certificates.

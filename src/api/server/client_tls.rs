@@ -60,6 +60,7 @@ impl ClientTls {
     /// Returns the settings for a connection to a peer, with HTTP/2 as the protocol inside TLS.
     pub(crate) fn for_peer(
         files: Option<&TlsFiles>,
+        min_version: TlsVersion,
         policy: &TlsPolicy,
         revocations: Option<Arc<RevocationList>>,
     ) -> Result<ClientTls, TlsError> {
@@ -73,7 +74,6 @@ impl ClientTls {
         let trust = authorities.map(|authorities| Trust { authorities, revocations });
         let separate = policy.dial_identity.as_ref().map(|(cert, key)| (&**cert, &**key));
         let identity = separate.or(files.map(|files| (&*files.cert, &*files.key)));
-        let min_version = files.map(|files| files.min_version).unwrap_or_default();
         Ok(ClientTls::new((trust, ca), identity, min_version, policy)?.with_http2())
     }
 

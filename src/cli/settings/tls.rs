@@ -39,7 +39,7 @@ pub(super) fn policies(flags: &ServeFlags) -> Result<TlsPolicies, FlagError> {
                 ("client-key-file", &clients.client_key_file),
             )?,
             self_signed_years: years(clients.auto_tls, &clients.cert_file),
-            ignores_common_name: clients.client_cert_auth == Some(false),
+            ignores_common_name: clients.trusted_ca_file.is_some() && clients.client_cert_auth == Some(false),
             ..shared.clone()
         },
         // The allowed names of peers are in `PeerConfig`.
@@ -50,7 +50,8 @@ pub(super) fn policies(flags: &ServeFlags) -> Result<TlsPolicies, FlagError> {
                 ("peer-client-key-file", &peers.peer_client_key_file),
             )?,
             self_signed_years: years(peers.peer_auto_tls, &peers.peer_cert_file),
-            checks_source_address: peers.peer_skip_client_san_verification == Some(false),
+            checks_source_address: peers.peer_trusted_ca_file.is_some()
+                && peers.peer_skip_client_san_verification == Some(false),
             ..shared
         },
     })
@@ -70,8 +71,6 @@ fn protocols(flags: &ServeFlags) -> Result<TlsPolicy, FlagError> {
                 "applies only to TLS 1.2, which --tls-min-version excludes: remove one of them",
             );
         }
-        // A member without certificates has no `TlsFiles` with the lowest version, but can still dial a peer.
-        return Ok(TlsPolicy { tls12_suites: Some(Vec::new()), ..TlsPolicy::default() });
     }
     let tls12_suites = (!suites.is_empty()).then(|| cipher_suites::parse(&suites, !excludes_tls13)).transpose();
     let tls12_suites = tls12_suites.or_else(|problem| invalid("cipher-suites", problem))?;

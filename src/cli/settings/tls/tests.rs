@@ -27,6 +27,12 @@ fn only_an_explicit_false_changes_logins_and_the_check_of_peer_addresses() {
 }
 
 #[test]
+fn flags_that_a_config_can_hold_need_no_policy() {
+    let flags = "--client-cert-auth=false --peer-skip-client-san-verification=false --tls-min-version=TLS1.3";
+    assert_eq!(policies(flags), TlsPolicies::default());
+}
+
+#[test]
 fn suites_that_the_library_lacks_only_narrow_the_choice() {
     let list = "TLS_RSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305,TLS_AES_128_GCM_SHA256,";
     let TlsPolicies { clients, peers } = policies(&format!("--cipher-suites={list}"));
