@@ -28,7 +28,8 @@ pub(super) async fn check(der: &[u8], address: IpAddr) -> Result<(), Certificate
         .collect();
     // The lookups run together, so that a name without an answer does not use up the time for the handshake.
     let mut lookups = JoinSet::new();
-    for host in hosts.iter().filter(|host| !host.starts_with("*.")).take(LOOKUPS_MAX).cloned() {
+    for host in hosts.iter().filter(|host| !host.starts_with("*.")).take(LOOKUPS_MAX) {
+        let host = host.clone();
         lookups.spawn_blocking(move || {
             dns_lookup::lookup_host(&host).is_ok_and(|mut found| found.any(|found| found.to_canonical() == address))
         });
