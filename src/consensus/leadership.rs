@@ -1,7 +1,7 @@
 //! Determines the current leader, and transfers the leadership.
 //!
 //! The Raft library keeps reporting the last known leader, even if that leader lost its quorum long ago. This module
-//! reports a leader only while that leader is in contact with the other members.
+//! reports a leader only while that leader is in contact with the other members, and this member can call it.
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
@@ -48,6 +48,8 @@ pub(super) struct Leadership {
     pub(super) election_timeout: Duration,
     /// Id of the leader; `None` if there is none.
     pub(super) leader: watch::Sender<Option<u64>>,
+    /// Term whose leader is not reported until it confirms that it has a quorum.
+    pub(super) doubted_term: parking_lot::Mutex<Option<u64>>,
     /// Held while a transfer starts, and while the membership changes. A transfer to a member that has just been
     /// removed would never end.
     pub(super) reconfiguring: Mutex<()>,
@@ -64,7 +66,8 @@ impl Leadership {
             let is_sole = is_sole_voter(now.membership_config.membership(), local_id);
             self.peers.retain(|id| now.membership_config.membership().get_node(&id).is_some());
             let leads = is_elected && (is_sole || self.has_quorum());
-            let has_contact = self.status.has_heard_within(self.election_timeout);
+            let has_contact =
+                self.status.has_heard_within(self.election_timeout) && *self.doubted_term.lock() != Some(term);
             let leader = now.current_leader.filter(|leader| if *leader == local_id { leads } else { has_contact });
             metrics.has_leader.set(i64::from(leader.is_some()));
             metrics.is_leader.set(i64::from(leads));
@@ -95,6 +98,26 @@ impl Leadership {
         let state = self.raft.metrics().borrow_watched().running_state.clone();
         let reason = state.err().map_or_else(|| "stopped".to_owned(), |fatal| fatal.to_string());
         self.status.fail(format!("raft: {reason}"));
+    }
+
+    /// Asks the leader for a read index after a pause in its heartbeats or a failed call, until it responds with one.
+    /// Heartbeats alone prove too little: they also come from a leader without a quorum, and through a firewall that
+    /// blocks the calls of this member.
+    pub(super) async fn confirm_leader(&self) {
+        loop {
+            sleep(self.heartbeat_interval).await;
+            let server = self.raft.server_metrics().borrow_watched().clone();
+            let Some(leader) = server.current_leader.filter(|leader| leader != self.raft.node_id()) else { continue };
+            let (leader, term) = (self.peers.get(leader), server.vote.leader_id.term);
+            let is_doubted = if !self.status.has_heard_within(self.election_timeout) {
+                true
+            } else if leader.is_failing() || *self.doubted_term.lock() == Some(term) {
+                !matches!(leader.call(Request::ReadIndex(Empty {})).await, Ok(Response::ReadIndex(_)))
+            } else {
+                false
+            };
+            *self.doubted_term.lock() = is_doubted.then_some(term);
+        }
     }
 
     /// Returns true if a quorum has responded to this leader recently. Otherwise there may already be another leader.

@@ -151,6 +151,11 @@ impl Peer {
         Ok(response)
     }
 
+    /// Returns true if the last control call failed.
+    pub(super) fn is_failing(&self) -> bool {
+        self.is_failing.load(Ordering::Relaxed)
+    }
+
     /// Records the result of a control call, and logs a change.
     fn record(&self, error: Option<&PeerError>) {
         self.active.set(i64::from(error.is_none()));

@@ -14,7 +14,10 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{FutureExt as _, StreamExt, stream::FuturesOrdered};
+use futures_util::{
+    FutureExt as _, StreamExt,
+    stream::{FuturesOrdered, FuturesUnordered},
+};
 use openraft::{errors::ClientWriteError, impls::OneshotResponder};
 use parking_lot::Mutex;
 use prometheus::IntCounter;
@@ -47,6 +50,8 @@ const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of entries that are proposed and not yet applied. Two keep the disk busy while the next batch is
 /// collected. More would only make the batches smaller.
 const ENTRIES_IN_FLIGHT_MAX: usize = 2;
+/// Maximum number of parts of a refused batch that are proposed at once.
+const PARTS_IN_FLIGHT_MAX: usize = 16;
 /// Maximum number of requests in the queue.
 const QUEUE_REQUESTS_MAX: usize = 65_536;
 /// Maximum size of the requests in the queue, in bytes.
@@ -273,7 +278,51 @@ async fn propose(
     deadline: Instant,
     failed: &IntCounter,
 ) {
-    let Err(error) = propose_until(leadership, forwarded, &batch, deadline).await else { return };
+    match propose_until(leadership, forwarded, &batch, deadline).await {
+        Ok(()) => {}
+        Err(error) if may_concern_one_command(&error) => {
+            Box::pin(propose_parts(leadership, forwarded, (batch, error), deadline, failed)).await;
+        }
+        Err(error) => fail(&batch, &error, failed),
+    }
+}
+
+/// Returns true if the leader has refused a batch for a reason that other commands in it may not share. Such a batch
+/// is in no log. An overloaded leader gets no further attempts.
+fn may_concern_one_command(error: &ApiError) -> bool {
+    matches!(error, ApiError::RequestTooLarge | ApiError::DiskFull(_) | ApiError::Internal(_))
+}
+
+/// Proposes the halves of a refused batch, and the halves of each refused half, until the refused commands are alone.
+async fn propose_parts(
+    leadership: &Leadership,
+    forwarded: &ForwardedBatches,
+    refused: (ProposalBatch, ApiError),
+    deadline: Instant,
+    failed: &IntCounter,
+) {
+    let (mut refused, mut in_flight) = (vec![refused], FuturesUnordered::new());
+    let attempt = async |part: ProposalBatch| (propose_until(leadership, forwarded, &part, deadline).await, part);
+    loop {
+        while in_flight.len() + 2 <= PARTS_IN_FLIGHT_MAX
+            && let Some((batch, error)) = refused.pop()
+        {
+            match (Instant::now() < deadline).then(|| batch.split()).flatten() {
+                Some(halves) => in_flight.extend(halves.map(&attempt)),
+                None => fail(&batch, &error, failed),
+            }
+        }
+        match in_flight.next().await {
+            None => return,
+            Some((Ok(()), _)) => {}
+            Some((Err(error), part)) if may_concern_one_command(&error) => refused.push((part, error)),
+            Some((Err(error), part)) => fail(&part, &error, failed),
+        }
+    }
+}
+
+/// Sends an error to all clients of a batch.
+fn fail(batch: &ProposalBatch, error: &ApiError, failed: &IntCounter) {
     for waiter in batch.take_waiters() {
         if waiter.recipient.sender.send((Err(error.clone()), None)).is_ok() {
             failed.inc();

@@ -181,6 +181,7 @@ pub(super) async fn run(
         heartbeat_interval,
         election_timeout,
         leader,
+        doubted_term: Default::default(),
         reconfiguring: Mutex::default(),
     });
     let snapshots = Arc::new(Mutex::new(SnapshotReceiver::new(disk, store.clone())));
@@ -340,7 +341,10 @@ impl Tasks {
                 self.leadership.publish(led_term_sender, &self.metrics),
                 async {
                     self.members.first_peer().wait().await;
-                    self.leadership.resign_on_disk_faults(&self.log, || self.is_disk_full()).await;
+                    tokio::join!(
+                        self.leadership.resign_on_disk_faults(&self.log, || self.is_disk_full()),
+                        self.leadership.confirm_leader()
+                    );
                 },
                 self.purge_log(),
                 self.free_space()

@@ -133,6 +133,19 @@ impl ProposalBatch {
         Ok(commands)
     }
 
+    /// Moves the commands and their waiters into two new batches. Returns `None` for a batch with a single command.
+    pub(super) fn split(&self) -> Option<[ProposalBatch; 2]> {
+        let commands = CommandBatch::decode(self.0.encoded.clone()).ok()?.commands;
+        let commands: Vec<Vec<u8>> = commands.into_iter().map(Vec::from).collect();
+        let mut waiters = self.0.waiters.lock();
+        if commands.len() < 2 || waiters.len() != commands.len() {
+            return None;
+        }
+        let (first, second) = commands.split_at(commands.len() / 2);
+        let of_second = waiters.split_off(first.len());
+        Some([ProposalBatch::new(first, std::mem::take(&mut waiters)), ProposalBatch::new(second, of_second)])
+    }
+
     pub(super) fn times(&self) -> &EntryTimes {
         &self.0.times
     }

@@ -186,12 +186,10 @@ impl Waiters {
     ) -> Result<Option<pb::ResponseHeader>, ApiError> {
         let mut has_waited = false;
         loop {
-            let own_key = pb::RangeRequest { key: waiter.key.clone(), serializable: true, ..Default::default() };
-            let (header, own) = self.first(&waiter.caller, own_key).await?;
-            if own.is_none_or(|kv| kv.create_revision != waiter.create_revision) {
-                return Err(expired);
-            }
+            let header = self.check_key(waiter, true, &expired).await?;
             let Some(older) = self.next_older(waiter).await? else {
+                // This member may lag. The lease may have ended since, and another waiter may be the owner.
+                let header = self.check_key(waiter, false, &expired).await?;
                 // If the client has disconnected, no task would release the lock.
                 return if disconnected.is_cancelled() {
                     Err(ApiError::Canceled)
@@ -212,6 +210,22 @@ impl Waiters {
                 () = disconnected.cancelled() => return Err(ApiError::Canceled),
             }
             has_waited = true;
+        }
+    }
+
+    /// Fails with `expired` if the key of a waiter no longer exists. Returns the header of the read.
+    async fn check_key(
+        &self,
+        waiter: &Waiter,
+        serializable: bool,
+        expired: &ApiError,
+    ) -> Result<pb::ResponseHeader, ApiError> {
+        let request = pb::RangeRequest { key: waiter.key.clone(), serializable, ..Default::default() };
+        let (header, own) = self.first(&waiter.caller, request).await?;
+        if own.is_some_and(|kv| kv.create_revision == waiter.create_revision) {
+            Ok(header)
+        } else {
+            Err(expired.clone())
         }
     }
 

@@ -155,6 +155,8 @@ pub(super) struct Cluster {
     removed: Mutex<BTreeMap<u64, u64>>,
     /// Member whose next start uses `force_new_cluster`.
     pub(super) forced: Mutex<Option<u64>>,
+    /// Largest request of the members that start from now on, in bytes.
+    pub(super) request_bytes_max: Mutex<usize>,
     pub(super) defect: Option<Defect>,
     pub(super) network: Arc<Mutex<Network>>,
     pub(super) clock: Arc<SimulatedClock>,
@@ -173,6 +175,7 @@ impl Cluster {
             machines: Mutex::new((1..=size).collect()),
             removed: Mutex::default(),
             forced: Mutex::default(),
+            request_bytes_max: Mutex::new(2 << 20),
             defect,
             network: Arc::default(),
             clock: Arc::new(SimulatedClock { start: Instant::now(), step: Mutex::default(), follows_wall_clock }),
@@ -220,7 +223,7 @@ impl Cluster {
             snapshot_catchup_entries: fastrand::u64(..20),
             wal_segment_bytes: 128 << 10,
             wals_max: 1,
-            request_bytes_max: 2 << 20,
+            request_bytes_max: *self.request_bytes_max.lock(),
         }
     }
 

@@ -8,6 +8,7 @@
 
 mod clients;
 mod cluster;
+mod followers;
 mod history;
 mod membership;
 mod network;

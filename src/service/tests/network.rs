@@ -26,6 +26,8 @@ pub(super) struct Network {
     pub(super) members: BTreeMap<u64, (PeerService, CancellationToken)>,
     /// Pairs of a sender and a receiver between which no message arrives.
     pub(super) cut: BTreeSet<(u64, u64)>,
+    /// Pairs of a caller and a member that refuses its connections. Calls in the other direction work.
+    pub(super) refused: BTreeSet<(u64, u64)>,
     /// Additional delay of the messages from and to a member.
     pub(super) delays: BTreeMap<u64, Duration>,
     pub(super) loss_percent: u32,
@@ -74,7 +76,8 @@ fn reset() -> PeerError {
 
 impl Endpoint {
     fn connect(&self, to: u64) -> Result<(PeerService, CancellationToken), PeerError> {
-        let member = self.network.lock().members.get(&to).cloned();
+        let network = self.network.lock();
+        let member = network.members.get(&to).cloned().filter(|_| !network.refused.contains(&(self.id, to)));
         member.filter(|_| !self.power.is_cancelled()).ok_or_else(|| PeerError::NotSent("connection refused".into()))
     }
 

@@ -1,0 +1,97 @@
+//! Requests on a follower that lags, that is cut off, or whose limits differ from the leader's.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use super::{cluster::ELECTION_TIMEOUT, scenarios::scenario};
+use crate::{
+    consensus::sim::spawn,
+    error::ApiError,
+    proto::{
+        etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, MoveLeaderRequest},
+        v3electionpb::CampaignRequest,
+        v3lockpb::LockRequest,
+    },
+    service::Caller,
+};
+
+#[test]
+fn a_lagging_follower_grants_no_lock_and_no_election_after_the_lease_has_ended() {
+    scenario(3, async |cluster, leader, followers| {
+        cluster.network.lock().delays.insert(followers[0].id, Duration::from_millis(40));
+        for is_lock in [true, false] {
+            let granted = leader.services.lease.grant(&Caller::default(), LeaseGrantRequest { id: 0, ttl: 60 }).await;
+            let (lease, services) = (granted.unwrap().id, followers[0].services.clone());
+            let revision = leader.state.store.revision();
+            let waiter = spawn(async move {
+                let (caller, name) = (Caller::default(), "name".into());
+                if is_lock {
+                    services.lock.lock(&caller, LockRequest { name, lease }).await.map(drop)
+                } else {
+                    services
+                        .election
+                        .campaign(&caller, CampaignRequest { name, lease, value: "v".into() })
+                        .await
+                        .map(drop)
+                }
+            });
+            cluster
+                .run_until("the key is committed", || (leader.state.store.revision() > revision).then_some(()))
+                .await;
+            leader.services.lease.revoke(&Caller::default(), LeaseRevokeRequest { id: lease }).await.unwrap();
+            let expired = if is_lock { ApiError::LockSessionExpired } else { ApiError::CandidateSessionExpired };
+            assert_eq!(waiter.await.unwrap(), Err(expired));
+        }
+    });
+}
+
+#[test]
+fn a_write_that_the_leader_refuses_fails_alone() {
+    scenario(3, async |cluster, leader, followers| {
+        drop((leader, followers));
+        // Only one member gets a lower limit, and then becomes the leader.
+        *cluster.request_bytes_max.lock() = 100_000;
+        let strict = cluster.members().into_iter().find(|member| !member.consensus.status().is_leader).unwrap().id;
+        cluster.crash(strict).await;
+        cluster.restart(strict).await;
+        let request = MoveLeaderRequest { target_id: strict };
+        let former = cluster.settle().await;
+        former.services.maintenance.move_leader(&Caller::default(), request).await.unwrap();
+        let (leader, follower) = (cluster.settle().await, former);
+        let revision = leader.state.store.revision();
+        let values: Vec<_> =
+            (0..40).map(|number| format!("{number:02}").repeat(if number % 19 == 7 { 100_000 } else { 1 })).collect();
+        let outcomes = join_all(values.iter().map(|value| follower.put("key", value))).await;
+        for (value, outcome) in values.iter().zip(outcomes) {
+            assert_eq!(outcome.err(), (value.len() > 2).then_some(ApiError::RequestTooLarge));
+        }
+        assert_eq!(leader.state.store.revision(), revision + 38);
+    });
+}
+
+#[test]
+fn a_follower_of_a_leader_without_a_quorum_has_no_leader() {
+    scenario(5, async |cluster, leader, followers| {
+        let (follower, majority) = followers.split_first().unwrap();
+        for (a, b) in [&leader, follower].into_iter().flat_map(|a| majority.iter().map(|b| (a.id, b.id))) {
+            cluster.network.lock().cut.extend([(a, b), (b, a)]);
+        }
+        let leaderless = follower.consensus.leaderless(3 * ELECTION_TIMEOUT);
+        assert!(timeout(6 * ELECTION_TIMEOUT, leaderless).await.is_ok(), "streams that require a leader stay open");
+    });
+}
+
+#[test]
+fn a_follower_that_cannot_call_its_leader_has_no_leader_until_it_can() {
+    scenario(3, async |cluster, leader, followers| {
+        let follower = &followers[0];
+        cluster.network.lock().refused.insert((follower.id, leader.id));
+        assert_eq!(follower.put("key", "lost").await, Err(ApiError::NoLeader));
+        assert!(!follower.services.has_leader());
+        cluster.network.lock().refused.clear();
+        follower.put("key", "new").await.unwrap();
+        assert_eq!(cluster.settle().await.id, leader.id);
+    });
+}
