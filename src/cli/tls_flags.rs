@@ -51,14 +51,6 @@ pub(super) struct TlsFlags {
     #[arg(long, value_name = "HOSTS")]
     pub(super) client_cert_allowed_hostname: Option<String>,
 
-    /// Certificate with which etcd's HTTP gateway calls its own member. Only checked: revgate needs no such call.
-    #[arg(long, value_name = "FILE")]
-    pub(super) client_cert_file: Option<PathBuf>,
-
-    /// Private key of --client-cert-file (PEM).
-    #[arg(long, value_name = "FILE")]
-    pub(super) client_key_file: Option<PathBuf>,
-
     /// Without --cert-file, create a self-signed certificate for https URLs in the data dir.
     #[arg(
         long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,

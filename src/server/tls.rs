@@ -6,7 +6,7 @@ use hyper::Uri;
 
 use super::error::ServerError;
 use crate::{
-    api::{ClientTls, Port, RevocationList, Tls, ensure_self_signed},
+    api::{Port, RevocationList, Tls, ensure_self_signed},
     config::{Settings, TlsFiles, TlsPolicy},
     metrics::Metrics,
 };
@@ -14,12 +14,7 @@ use crate::{
 /// Loads the certificates of the listeners for clients and for metrics, unless the member creates them itself. Runs
 /// before the data dir is opened, so that a wrong file fails the start early.
 pub(super) fn for_clients(settings: &Settings, metrics: &Metrics) -> Result<Option<Tls>, ServerError> {
-    let policy = &settings.extended.tls.clients;
-    if let Some((cert, key)) = &policy.dial_identity {
-        ClientTls::check_identity(cert, key)?;
-        tracing::info!("--client-cert-file is valid and not needed: HTTP requests are served without a call to gRPC");
-    }
-    if policy.self_signed_years.is_some() { Ok(None) } else { load(settings, metrics) }
+    if settings.extended.tls.clients.self_signed_years.is_some() { Ok(None) } else { load(settings, metrics) }
 }
 
 /// Returns `loaded`, or else the certificate of `--auto-tls`. Writes into the data dir, which must be open.

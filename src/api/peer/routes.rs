@@ -55,7 +55,8 @@ impl Handlers {
     async fn control(&self, request: pb::ControlRequest) -> Result<pb::ControlResponse, Status> {
         if let Some(control_request::Request::Bootstrap(_)) = request.request {
             let record = self.bootstrap.lock().clone();
-            let record = record.ok_or_else(|| Status::unavailable("the member has no file member/wal/bootstrap"))?;
+            let record =
+                record.ok_or_else(|| Status::unavailable("the member has no file `bootstrap` beside its log"))?;
             return Ok(pb::ControlResponse { response: Some(control_response::Response::Bootstrap(record)) });
         }
         Ok(self.service()?.control(request).await)

@@ -36,7 +36,9 @@ impl PeerTls {
         // A member without certificates for peers can still dial an https URL.
         let min_version =
             files.as_ref().or(config.transport.tls.as_ref()).map(|files| files.min_version).unwrap_or_default();
-        Ok(PeerTls { files, min_version, policy: policy.clone(), revocations, metrics: metrics.clone() })
+        let (allowed_names, allowed_hosts) = (config.peers.allowed_names.clone(), config.peers.allowed_hosts.clone());
+        let policy = TlsPolicy { allowed_names, allowed_hosts, ..policy.clone() };
+        Ok(PeerTls { files, min_version, policy, revocations, metrics: metrics.clone() })
     }
 
     /// Reads the files for one outgoing connection. Blocks.

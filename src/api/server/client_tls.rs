@@ -90,7 +90,12 @@ impl ClientTls {
     ) -> Result<ClientTls, TlsError> {
         let (provider, versions) = protocols(min_version, policy);
         let revocations = trust.as_ref().and_then(|trust| trust.revocations.clone());
-        let verifier = ServerVerifier { trust, algorithms: provider.signature_verification_algorithms };
+        let verifier = ServerVerifier {
+            trust,
+            algorithms: provider.signature_verification_algorithms,
+            allowed_names: policy.allowed_names.clone(),
+            allowed_hosts: policy.allowed_hosts.clone(),
+        };
         let builder = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&versions)
             .map_err(setup)?

@@ -43,7 +43,11 @@ pub(super) fn of_client(error: &(dyn Error + 'static), ca: Option<&Path>, cert: 
             Some(ca) => {
                 format!("no CA in {} signed the server's certificate: use the file of its CA", ca.display())
             }
-            None => "no CA of this system signed the server's certificate: name its CA with --cacert".to_owned(),
+            None => {
+                "no CA of this system signed the server's certificate: name its CA with --cacert, or on a member with \
+ --peer-trusted-ca-file"
+                    .to_owned()
+            }
         },
         (
             rustls::Error::InvalidCertificate(

@@ -15,7 +15,7 @@ pub(super) const FLAGS: &[(Class, &str)] = &[
         Works,
         "advertise-client-urls auth-token auth-token-ttl auto-compaction-mode auto-compaction-retention auto-tls \
          backend-batch-interval backend-batch-limit bcrypt-cost cert-file cipher-suites client-cert-allowed-hostname \
-         client-cert-auth client-cert-file client-crl-file client-key-file compaction-batch-limit \
+         client-cert-auth client-crl-file compaction-batch-limit \
          compaction-sleep-interval config-file cors data-dir distributed-tracing-address \
          distributed-tracing-sampling-rate distributed-tracing-service-name election-timeout \
          enable-distributed-tracing enable-grpc-gateway force-new-cluster heartbeat-interval host-whitelist \
@@ -55,6 +55,10 @@ pub(super) const FLAGS: &[(Class, &str)] = &[
     (
         Harmless("it applies only to the proxy mode"),
         "proxy-dial-timeout proxy-failure-wait proxy-read-timeout proxy-refresh-interval proxy-write-timeout",
+    ),
+    (
+        Harmless("the JSON API makes no call to its own member, so it needs no certificate"),
+        "client-cert-file client-key-file",
     ),
     (Harmless("the v2 API is not served, as in etcd 3.6 and later"), "enable-v2 enable-v2v3 v2-deprecation"),
     (Harmless("elections always begin with a pre-vote"), "pre-vote"),

@@ -34,10 +34,6 @@ pub(super) fn policies(flags: &ServeFlags) -> Result<TlsPolicies, FlagError> {
             crl: clients.client_crl_file.clone(),
             allowed_names: list("client-cert-allowed-cn", &clients.client_cert_allowed_cn)?,
             allowed_hosts: list("client-cert-allowed-hostname", &clients.client_cert_allowed_hostname)?,
-            dial_identity: pair(
-                ("client-cert-file", &clients.client_cert_file),
-                ("client-key-file", &clients.client_key_file),
-            )?,
             self_signed_years: years(clients.auto_tls, &clients.cert_file),
             ignores_common_name: clients.trusted_ca_file.is_some() && clients.client_cert_auth == Some(false),
             ..shared.clone()
@@ -107,7 +103,10 @@ fn tls_files(flags: &ServeFlags) -> Result<Option<TlsFiles>, FlagError> {
         ("client-cert-allowed-hostname", !items(&tls.client_cert_allowed_hostname).is_empty()),
     ] {
         if is_set && tls.trusted_ca_file.is_none() {
-            return invalid(flag, "needs --trusted-ca-file with the CAs of the clients");
+            return invalid(
+                flag,
+                "needs --trusted-ca-file with the CAs of the clients: add that flag, or remove this one",
+            );
         }
     }
     let given = pair(("cert-file", &tls.cert_file), ("key-file", &tls.key_file))?;
@@ -139,7 +138,10 @@ pub(super) fn peer_config(flags: &ServeFlags) -> Result<PeerConfig, FlagError> {
         ("peer-cert-allowed-hostname", !allowed_hosts.is_empty()),
     ] {
         if is_set && trusted_ca.is_none() {
-            return invalid(flag, "needs --peer-trusted-ca-file with the CAs of the members");
+            return invalid(
+                flag,
+                "needs --peer-trusted-ca-file with the CAs of the members: add that flag, or remove this one",
+            );
         }
     }
     let given = pair(("peer-cert-file", &peers.peer_cert_file), ("peer-key-file", &peers.peer_key_file))?;
@@ -147,7 +149,10 @@ pub(super) fn peer_config(flags: &ServeFlags) -> Result<PeerConfig, FlagError> {
     for (flag, file) in [("peer-trusted-ca-file", &trusted_ca), ("peer-client-cert-file", &peers.peer_client_cert_file)]
     {
         if file.is_some() && given.is_none() {
-            return invalid(flag, "needs --peer-cert-file and --peer-key-file");
+            return invalid(
+                flag,
+                "needs --peer-cert-file and --peer-key-file, even with --peer-auto-tls: add them, or remove this flag",
+            );
         }
     }
     let identity = given.or_else(|| peers.peer_auto_tls.then(|| self_signed(flags, "peer")));

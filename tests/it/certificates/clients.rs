@@ -194,15 +194,9 @@ fn a_revocation_ends_open_connections_and_sessions() {
 #[test]
 fn does_not_start_with_an_unusable_file() {
     let pki = pki();
-    for (flags, expected) in [
-        ("--client-crl-file=@ann.crt", "ann.crt: holds no revocation list"),
-        ("--client-cert-file=@ann.crt --client-key-file=@bob.key", "bob.key does not match"),
-    ] {
-        let flags = pki.arguments(&format!("{URLS} {SERVER} {flags}"));
-        let (_, output) =
-            Server::refused_with(&pki.path("data"), &flags.iter().map(String::as_str).collect::<Vec<_>>());
-        assert!(output.contains(expected), "{output}");
-    }
+    let flags = pki.arguments(&format!("{URLS} {SERVER} --client-crl-file=@ann.crt"));
+    let (_, output) = Server::refused_with(&pki.path("data"), &flags.iter().map(String::as_str).collect::<Vec<_>>());
+    assert!(output.contains("ann.crt: holds no revocation list"), "{output}");
 }
 
 #[test]

@@ -144,6 +144,17 @@ fn members_dial_with_a_separate_certificate_and_drop_a_revoked_peer() {
 }
 
 #[test]
+fn a_member_dials_only_peers_with_an_allowed_name() {
+    let mut pair = Pair::new("https");
+    pair.pki.issue("dial", |_| {});
+    let flags = "--peer-client-cert-file=@dial.crt --peer-client-key-file=@dial.key --peer-cert-allowed-cn=dial";
+    (0..2).for_each(|member| pair.start(member, "https", &format!("{PEER} {flags}")));
+    pair.wait_for_log(0, "has no name in --peer-cert-allowed-cn");
+    (0..2).for_each(|member| pair.start(member, "https", &format!("{PEER} {flags},m0,m1")));
+    pair.wait_for_writes();
+}
+
+#[test]
 fn checks_the_address_of_a_peer_only_if_asked_to() {
     // Connections to a loopback address come from 127.0.0.1, which the certificates do not name.
     let mut pair = Pair::new("https");

@@ -45,6 +45,23 @@ impl Trust {
     }
 }
 
+/// Checks a certificate against lists of common names and of hosts. An empty list allows all.
+fn check_allowed(
+    leaf: &X509Certificate<'_>,
+    (names, hosts): (&[String], &[String]),
+    port: Port,
+) -> Result<(), CertificateError> {
+    let list = if !names.is_empty() && !certificate::common_name(leaf).is_some_and(|name| names.contains(&name)) {
+        "cn"
+    } else if !hosts.is_empty() && !hosts.iter().any(|host| certificate::is_valid_for(leaf, host)) {
+        "hostname"
+    } else {
+        return Ok(());
+    };
+    let (owner, port) = (certificate::describe(leaf), port.name());
+    Err(Defect::error(Reason::NotAllowed, format!("{owner} has no name in --{port}-cert-allowed-{list}")))
+}
+
 /// Verifier of the clients or the peers that connect to a port.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
@@ -67,16 +84,8 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let leaf = self.trust.check((leaf, others), Purpose::Client, self.algorithms, now)?;
-        let (names, hosts) = (&self.allowed_names, &self.allowed_hosts);
-        let list = if !names.is_empty() && !certificate::common_name(&leaf).is_some_and(|name| names.contains(&name)) {
-            "cn"
-        } else if !hosts.is_empty() && !hosts.iter().any(|host| certificate::is_valid_for(&leaf, host)) {
-            "hostname"
-        } else {
-            return Ok(ClientCertVerified::assertion());
-        };
-        let (owner, port) = (certificate::describe(&leaf), self.port.name());
-        Err(Defect::error(Reason::NotAllowed, format!("{owner} has no name in --{port}-cert-allowed-{list}")).into())
+        check_allowed(&leaf, (&self.allowed_names, &self.allowed_hosts), self.port)?;
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -108,6 +117,9 @@ pub(crate) struct ServerVerifier {
     /// `None` accepts every certificate, as `--peer-auto-tls` requires.
     pub(crate) trust: Option<Trust>,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
+    /// The lists that apply to peers; empty for other servers.
+    pub(crate) allowed_names: Vec<String>,
+    pub(crate) allowed_hosts: Vec<String>,
 }
 
 impl ServerCertVerifier for ServerVerifier {
@@ -124,6 +136,7 @@ impl ServerCertVerifier for ServerVerifier {
             if !certificate::is_valid_for(&leaf, &host.to_str()) {
                 return Err(CertificateError::NotValidForName.into());
             }
+            check_allowed(&leaf, (&self.allowed_names, &self.allowed_hosts), Port::Peer)?;
         }
         Ok(ServerCertVerified::assertion())
     }

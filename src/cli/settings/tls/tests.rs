@@ -61,7 +61,6 @@ fn refuses_restrictions_that_would_not_apply() {
         ("--peer-auto-tls --peer-client-cert-auth", "--peer-client-cert-auth: needs --peer-trusted-ca-file"),
         ("--peer-auto-tls --peer-trusted-ca-file=a", "--peer-trusted-ca-file: needs --peer-cert-file"),
         ("--peer-client-cert-file=c --peer-client-key-file=k", "--peer-client-cert-file: needs --peer-cert-file"),
-        ("--client-key-file=k", "--client-key-file: needs --client-cert-file"),
         ("--tls-min-version=TLS1.3 --tls-max-version=TLS1.2", "--tls-max-version: TLS1.2 is lower"),
         ("--tls-min-version=TLS1.3 --cipher-suites=TLS_AES_128_GCM_SHA256", "applies only to TLS 1.2"),
         ("--tls-max-version=TLS1.2 --cipher-suites=TLS_AES_128_GCM_SHA256", "none of these is supported"),
