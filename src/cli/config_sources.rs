@@ -147,7 +147,7 @@ pub(super) fn read(
         return Ok(MergedFlags { matches: root.clone().try_get_matches_from(args)?, ..MergedFlags::default() });
     }
     let mut other_words = args.split_off(flags_begin);
-    let given = command_line::take_settings(command, &mut other_words);
+    let given = command_line::take_settings(command, &mut other_words).map_err(SourcesError::Value)?;
     // Reports unknown flags, and prints the help, before any other source can fail.
     root.clone().try_get_matches_from(args.iter().chain(&other_words))?;
 
@@ -160,12 +160,13 @@ pub(super) fn read(
     let path = paths.rfind(|assignment| assignment.name == CONFIG_FILE && !assignment.is_unset());
     let in_file = path.map(|path| file::read(command, Path::new(&path.value), &mut merger.warnings)).transpose()?;
     let of_opentelemetry = environment::of_opentelemetry(command, &variables);
-    for source in [of_opentelemetry.as_slice(), &of_etcd, &in_file.unwrap_or_default(), &of_revgate, &given] {
+    for source in [of_opentelemetry.as_slice(), &of_etcd, in_file.as_deref().unwrap_or_default(), &of_revgate, &given] {
         merger.add(source);
     }
     let is_named_etcd = is_named_etcd(&args);
+    in_file.map_or(Ok(()), |file| merger.compare_with_file(&file, is_named_etcd)).map_err(SourcesError::Value)?;
     merger.choose_data_dir(command, is_named_etcd).map_err(SourcesError::Value)?;
-    merger.choose_certificate_login(command, is_named_etcd);
+    merger.restrict_access(command, is_named_etcd);
     let first_start_errors = merger.check(command)?;
 
     args.extend(merger.effective.iter().filter_map(Assignment::to_arg).chain(other_words));

@@ -54,8 +54,8 @@ pub enum ServerError {
     SeveralMembers { count: usize },
     /// The flags describe another cluster than the data dir.
     #[error(
-        "the data dir was created with different values of --initial-cluster or --initial-cluster-token: use those \
-         values, or another data dir"
+        "the data dir was created with different values of --initial-cluster or --initial-cluster-token: use \
+         those values, or another data dir"
     )]
     OtherCluster,
     /// Another member has seen this member with another data dir.

@@ -52,12 +52,13 @@ pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config)
     if config.initial_cluster.len() > 1 && cluster_id != configured.cluster_id() {
         // One member may be restored alone, and the others then join it.
         let is_seed = matches!(&stored.list()[..], [only] if only.name == config.name && config.initial_cluster.get(&only.name) == Some(&only.peer_urls));
-        if in_log.is_none() && !is_seed {
-            return Err(ServerError::OtherCluster);
-        }
         let urls =
             |members: &Members| members.list().into_iter().flat_map(|member| member.peer_urls).collect::<BTreeSet<_>>();
+        // With equal URLs, only the token differs. As in etcd, the token of a restore need not be that of the start.
         if urls(&stored) != urls(&configured) {
+            if in_log.is_none() && !is_seed {
+                return Err(ServerError::OtherCluster);
+            }
             tracing::warn!("ignoring --initial-cluster: the data dir lists other members");
         }
     }

@@ -51,11 +51,11 @@ use crate::{
     watch::{Hub, HubOptions},
 };
 
-pub(crate) use self::data_dir::has_data;
 pub use self::error::{DamagedLog, ServerError, WalDirError};
 use self::{
     clients::ClientListeners, data_dir::DataDir, listen::SocketFile, peers::PeerPort, stored_state::StoredState,
 };
+pub(crate) use self::{data_dir::has_data, ownership::has_own_data};
 
 // Names of an earlier release.
 #[doc(hidden)]

@@ -8,13 +8,14 @@ use std::{io, path::Path, sync::Arc};
 use super::{
     error::ServerError,
     identity,
-    layout::{DB_FILE, LOCK_FILE, SNAP_DIR},
+    layout::{DB_FILE, LOCK_FILE, MEMBER_DIR, SNAP_DIR, WAL_DIR},
     snapshot_hash,
 };
 use crate::{
     bolt::{BoltError, Db, ReadTx},
-    disk::{Disk, OpenMode},
+    disk::{Disk, OpenMode, RealDisk},
     mvcc::{self, LogPosition},
+    wal::etcd_log,
 };
 
 /// State of a data file.
@@ -66,6 +67,13 @@ impl DataFile {
             position => DataFile::Used { cluster_id, position, revision: mvcc::check_bump(tx, None)?.before },
         })
     }
+}
+
+/// Returns true if revgate created or restored the store in a data dir. A store that cannot be read counts as ours.
+pub(crate) fn has_own_data(data_dir: &Path) -> bool {
+    let (disk, member_dir): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), data_dir.join(MEMBER_DIR));
+    let has_files_of_etcd = etcd_log::exists(&*disk, &member_dir.join(WAL_DIR)).unwrap_or(false);
+    !has_files_of_etcd && !matches!(DataFile::read(&disk, &member_dir), Ok(DataFile::Absent | DataFile::OfEtcd))
 }
 
 /// Returns true if a directory `member` contains Raft snapshots, which only etcd and etcdutl write.

@@ -90,6 +90,7 @@ pub(super) fn check(disk: &Arc<dyn Disk>, config: &Settings) -> Result<LogPlace,
     let link = Link::to_log(&**disk, &member_dir).map_err(read_failed(data_dir))?;
     let found = Found { disk: &**disk, data_dir, member_dir, data_file, inside, outside, link };
     found.refuse_etcd()?;
+    found.refuse_part_of_a_store()?;
     let place = found.log_place()?;
     let errors = &config.extended.first_start_errors;
     if !errors.is_empty() && found.is_first_start(&place) {
@@ -142,6 +143,30 @@ impl Found<'_> {
             Some(dir) if self.inside == Log::Absent => Err(ServerError::LogOfEtcd { dir: dir.to_owned() }),
             _ => Ok(()),
         }
+    }
+
+    /// Fails if a new store would be created among the files of another one, because a flag names the wrong level.
+    fn refuse_part_of_a_store(&self) -> Result<(), ServerError> {
+        if self.data_file != DataFile::Absent {
+            return Ok(());
+        }
+        if etcd_log::exists(self.disk, self.data_dir).map_err(ConsensusError::Wal)? {
+            return Err(ServerError::LogOfEtcd { dir: self.data_dir.to_owned() });
+        }
+        let beside = layout::resolve(self.data_dir).ends_with(SNAP_DIR).then(|| self.data_dir.with_file_name(DB_FILE));
+        let in_wal_dir = self.outside.map(|(dir, _)| dir.join(MEMBER_DIR).join(DB_FILE));
+        for file in [Some(self.data_dir.join(DB_FILE)), beside, in_wal_dir].into_iter().flatten() {
+            if self.disk.exists(&file).map_err(read_failed(self.data_dir))? {
+                let problem = format!(
+                    "{} belongs to another store: --data-dir names the directory that contains `{MEMBER_DIR}`, and \
+                     --wal-dir one without other stores",
+                    file.display()
+                );
+                let path = self.data_dir.to_owned();
+                return Err(ServerError::DataDir { path, action: "use", source: io::Error::other(problem) });
+            }
+        }
+        Ok(())
     }
 
     fn log_place(&self) -> Result<LogPlace, ServerError> {

@@ -75,6 +75,36 @@ fn a_store_in_the_default_place_stays_in_use() {
     assert!(!has_key(&Launch::revgate(dir.path()).start(&["--data-dir", "other"]), "earlier"));
     let (code, _, error) = Launch::revgate(dir.path()).variables(&[("ETCD_DATA_DIR", "other")]).run(&[]);
     assert!(code == 2 && error.contains("both ./revgate.data and other hold a store"), "{error}");
+
+    assert_eq!(Launch::revgate(dir.path()).run(&["snapshot", "restore", "other", "--data-dir", "restored"]).0, 0);
+    let (code, _, error) = Launch::etcd(dir.path()).variables(&[("ETCD_DATA_DIR", "restored")]).run(&[]);
+    assert!(code == 2 && error.contains("both ./revgate.data and restored hold a store"), "{error}");
+}
+
+#[test]
+fn a_setting_that_etcd_ignores_beside_a_file_leaves_no_store_behind() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("etcd.yml"), "max-txn-ops: 5\n").unwrap();
+    put(&Launch::etcd(dir.path()).start(&["--config-file=etcd.yml"]), "kept");
+    for (variables, flag) in
+        [(&[("ETCD_DATA_DIR", "new")][..], "--log-level=info"), (&[], "--data-dir=new"), (&[], "--name=new")]
+    {
+        let (code, _, error) = Launch::etcd(dir.path()).variables(variables).run(&["--config-file=etcd.yml", flag]);
+        assert!(code == 2 && error.contains("etcd uses the store in default.etcd"), "{flag}: {error}");
+    }
+}
+
+#[test]
+fn a_restore_from_a_killed_member_warns_about_the_writes_in_its_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let revgate = Launch::revgate(dir.path());
+    let warnings = |target| revgate.run(&["snapshot", "restore", "revgate.data", "--data-dir", target]).2;
+    put(&revgate.start(&["--backend-batch-interval=1h"]), "only-in-the-log");
+    assert!(warnings("a").contains("the log has entries that the restored data lacks"));
+    let server = revgate.start(&[]);
+    server.terminate();
+    assert!(server.wait().success());
+    assert_eq!(warnings("b"), "");
 }
 
 #[test]

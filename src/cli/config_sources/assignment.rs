@@ -9,7 +9,7 @@ use super::{
     names::{Target, context_text, long_name},
     values,
 };
-use crate::cli::etcd_flags::EXPERIMENTAL;
+use crate::{cli::etcd_flags::EXPERIMENTAL, input::parse_bool};
 
 /// A value from one source.
 #[derive(Clone, Debug)]
@@ -21,6 +21,8 @@ pub(super) struct Assignment<'a> {
     pub(super) target: Target<'a>,
     pub(super) value: OsString,
     pub(super) origin: Origin,
+    /// True if the source wrote a number with a leading zero.
+    pub(super) has_leading_zero: bool,
 }
 
 impl<'a> Assignment<'a> {
@@ -29,11 +31,24 @@ impl<'a> Assignment<'a> {
             Target::Flag(flag) => (long_name(flag), value.to_str().and_then(|value| values::in_decimal(flag, value))),
             Target::OfEtcd(_) => (key.strip_prefix(EXPERIMENTAL).unwrap_or(key), None),
         };
-        Assignment { key: key.into(), name: name.into(), target, value: decimal.map_or(value, Into::into), origin }
+        let has_leading_zero = decimal.as_ref().is_some_and(|decimal| decimal.len() > 1)
+            && matches!(value.as_encoded_bytes(), [b'0', b'0'..=b'9', ..]);
+        Assignment {
+            has_leading_zero,
+            key: key.into(),
+            name: name.into(),
+            target,
+            value: decimal.map_or(value, Into::into),
+            origin,
+        }
     }
 
     pub(super) fn is_unset(&self) -> bool {
         values::is_unset(&self.name, &self.value.to_string_lossy())
+    }
+
+    pub(super) fn is_false(&self) -> bool {
+        parse_bool(&self.value.to_string_lossy()) == Ok(false)
     }
 
     /// Returns the argument for clap, or `None` for a flag that only etcd has.

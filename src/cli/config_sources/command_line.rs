@@ -11,9 +11,13 @@ use super::{
     Assignment, Origin,
     names::{Target, find_target},
 };
+use crate::input::parse_bool;
 
 /// Removes the settings from `words` and returns them. Other words stay, so that clap handles or reports them.
-pub(super) fn take_settings<'a>(command: &'a Command, words: &mut Vec<OsString>) -> Vec<Assignment<'a>> {
+pub(super) fn take_settings<'a>(
+    command: &'a Command,
+    words: &mut Vec<OsString>,
+) -> Result<Vec<Assignment<'a>>, String> {
     let mut assignments = Vec::new();
     let mut rest = std::mem::take(words).into_iter().peekable();
     while let Some(word) = rest.next_if(|word| word != "--") {
@@ -21,6 +25,12 @@ pub(super) fn take_settings<'a>(command: &'a Command, words: &mut Vec<OsString>)
             words.push(word);
             continue;
         };
+        if matches!(target, Target::Flag(flag) if flag.is_require_equals_set())
+            && value.is_none()
+            && let Some(next) = rest.peek().and_then(|next| next.to_str()).filter(|next| parse_bool(next).is_ok())
+        {
+            return Err(format!("unexpected argument '{next}' after --{key}: write --{key}={next}"));
+        }
         // A word with one dash is a value, such as `-1`, unless it names a flag.
         let is_value =
             |next: &OsString| !next.as_bytes().starts_with(b"--") && next != "-h" && setting(command, next).is_none();
@@ -35,7 +45,7 @@ pub(super) fn take_settings<'a>(command: &'a Command, words: &mut Vec<OsString>)
         }
     }
     words.extend(rest);
-    assignments
+    Ok(assignments)
 }
 
 /// Returns the name and the target of the setting that a word names, and the value after its `=`.

@@ -8,20 +8,22 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{cli::flags::DATA_DIR_DEFAULT, server::has_data};
+use crate::{
+    cli::flags::DATA_DIR_DEFAULT,
+    server::{has_data, has_own_data},
+};
 
 /// Returns revgate's default data dir and a warning if the store there must stay in use instead of `of_etcd`.
 ///
 /// # Errors
-/// Members of revgate have used both directories.
+/// Both directories hold a store of revgate.
 pub(super) fn earlier_store(of_etcd: &Path) -> Result<Option<(PathBuf, String)>, String> {
     let earlier = Path::new(DATA_DIR_DEFAULT);
     if !has_data(earlier) || fs::canonicalize(earlier).ok() == fs::canonicalize(of_etcd).ok() {
         return Ok(None);
     }
     let (earlier_text, of_etcd_text) = (earlier.display(), of_etcd.display());
-    // etcd creates no lock file.
-    if has_data(of_etcd) && of_etcd.join("member/lock").exists() {
+    if has_own_data(of_etcd) {
         return Err(format!(
             "both {earlier_text} and {of_etcd_text} hold a store: choose one with --data-dir, or move the other away"
         ));
@@ -31,6 +33,19 @@ pub(super) fn earlier_store(of_etcd: &Path) -> Result<Option<(PathBuf, String)>,
          or set --data-dir"
     );
     Ok(Some((earlier.to_owned(), warning)))
+}
+
+/// Fails if the member would start empty in `chosen`, while etcd would use the store in `of_etcd`.
+pub(super) fn check_not_left_behind(of_etcd: &Path, chosen: &Path) -> Result<(), String> {
+    if has_data(of_etcd) && !has_data(chosen) {
+        return Err(format!(
+            "with this configuration file, etcd uses the store in {}, but another setting selects the empty {}: set \
+             data-dir in the file alone",
+            of_etcd.display(),
+            chosen.display()
+        ));
+    }
+    Ok(())
 }
 
 /// Returns etcd's default data dir for a member.

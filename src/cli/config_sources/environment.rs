@@ -16,6 +16,14 @@ pub(super) const ETCD_PREFIX: &str = "ETCD_";
 /// OpenTelemetry's variable for the address of the trace collector, and the flag that it sets.
 const OTEL_ENDPOINT: (&str, &str) = ("OTEL_EXPORTER_OTLP_ENDPOINT", "distributed-tracing-address");
 
+/// Variables of older versions of etcd and of its images, each with advice.
+const FOREIGN_VARIABLES: [(&str, &str); 4] = [
+    ("ETCD_CA_FILE", "use ETCD_TRUSTED_CA_FILE"),
+    ("ETCD_PEER_CA_FILE", "use ETCD_PEER_TRUSTED_CA_FILE"),
+    ("ETCD_ROOT_PASSWORD", "it creates no user, and does not turn authentication on: see `revgate auth --help`"),
+    ("ETCD_VERSION", "it belongs to an image or an installer"),
+];
+
 /// Variables by name.
 pub(super) type Variables = BTreeMap<String, OsString>;
 
@@ -37,8 +45,12 @@ pub(super) fn read<'a>(
         if let Some(target) = find_target(command, &name).filter(|_| variable_name(prefix, &name) == *variable) {
             assignments.push(Assignment::new(&name, target, value.clone(), Origin::Environment(variable.clone())));
         } else if !is_of_a_tool(root, variable) {
-            let similar = most_similar(command, &name);
-            let advice = similar.map(|similar| format!("; did you mean {}?", variable_name(prefix, &similar)));
+            let advice = match FOREIGN_VARIABLES.iter().find(|(own, _)| own == variable) {
+                Some((_, advice)) => Some(format!("; {advice}")),
+                None => {
+                    most_similar(command, &name).map(|name| format!("; did you mean {}?", variable_name(prefix, &name)))
+                }
+            };
             warnings.push(format!("{variable} is set and is no setting{}", advice.unwrap_or_default()));
         }
     }

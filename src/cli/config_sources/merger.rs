@@ -1,6 +1,9 @@
 //! Selects the value of each setting from its sources, and decides on the flags that only etcd has.
 
-use std::{ffi::OsString, path::PathBuf};
+use std::{
+    ffi::OsString,
+    path::{Path, PathBuf},
+};
 
 use clap::Command;
 
@@ -11,7 +14,6 @@ use super::{
 };
 use crate::cli::etcd_flags::Verdict;
 
-const CLIENT_CERT_AUTH: &str = "client-cert-auth";
 const DATA_DIR: &str = "data-dir";
 
 /// The assignments that take effect, and the warnings about the others.
@@ -55,13 +57,48 @@ impl<'a> Merger<'a> {
         }
     }
 
-    /// Applies etcd's default of `--client-cert-auth` to a deployment of etcd. revgate's default would turn the names
-    /// in its certificates into logins.
-    pub(super) fn choose_certificate_login(&mut self, command: &'a Command, is_named_etcd: bool) {
-        let is_of_etcd = self.get("trusted-ca-file").is_some_and(|file| is_named_etcd || self.is_of_etcd(file));
-        if is_of_etcd && self.get(CLIENT_CERT_AUTH).is_none() {
-            self.add_default(command, CLIENT_CERT_AUTH, "false");
+    /// Keeps the restrictions of a deployment of etcd where revgate's defaults would grant more access: names in
+    /// certificates as logins, and the plain HTTP API in spite of a disabled gateway.
+    pub(super) fn restrict_access(&mut self, command: &'a Command, is_named_etcd: bool) {
+        let of_etcd = |name| self.get(name).filter(|assignment| is_named_etcd || self.is_of_etcd(assignment));
+        let has_authority = of_etcd("trusted-ca-file").is_some();
+        let lacks_gateway = of_etcd("enable-grpc-gateway").is_some_and(|gateway| gateway.is_false());
+        for (name, applies) in [("client-cert-auth", has_authority), ("plain-http", lacks_gateway)] {
+            if applies && self.get(name).is_none() {
+                self.add_default(command, name, "false");
+            }
         }
+    }
+
+    /// Reports the settings that take effect beside a configuration file, although etcd would ignore them. Refuses
+    /// those that would remove members or leave a store behind.
+    pub(super) fn compare_with_file(&mut self, file: &[Assignment<'a>], is_named_etcd: bool) -> Result<(), String> {
+        let in_file = |name| file.iter().find(|assignment| assignment.name == name && !assignment.is_unset());
+        let name = in_file("name").map_or("default".into(), |name| name.value.to_string_lossy());
+        let dir_of_etcd = in_file(DATA_DIR).map_or_else(|| data_dir::default_of_etcd(&name), |dir| (&dir.value).into());
+        let is_ignored_by_etcd = |assignment: &&Assignment<'_>| match &assignment.origin {
+            Origin::Environment(variable) => variable.starts_with(ETCD_PREFIX),
+            origin => is_named_etcd && *origin == Origin::Flag,
+        };
+        for assignment in self.effective.iter().filter(is_ignored_by_etcd) {
+            match (&*assignment.name, assignment.target) {
+                (CONFIG_FILE, _) | (_, Target::OfEtcd(_)) => continue,
+                ("force-new-cluster", _) if !assignment.is_false() => {
+                    return Err(assignment.error(
+                        "etcd ignores this setting beside a configuration file: remove it, or move it into the file",
+                    ));
+                }
+                (DATA_DIR, _) => data_dir::check_not_left_behind(&dir_of_etcd, Path::new(&assignment.value))?,
+                ("name", _) if is_named_etcd && self.get(DATA_DIR).is_none() => {
+                    let chosen = data_dir::default_of_etcd(&assignment.value.to_string_lossy());
+                    data_dir::check_not_left_behind(&dir_of_etcd, &chosen)?;
+                }
+                _ => {}
+            }
+            self.warnings
+                .push(assignment.statement("takes effect, although etcd ignores it beside a configuration file"));
+        }
+        Ok(())
     }
 
     /// Chooses the data dir, unless a source that earlier releases also read names it.
@@ -91,6 +128,10 @@ impl<'a> Merger<'a> {
         let mut first_start_errors = Vec::new();
         for assignment in &self.effective {
             let Target::OfEtcd(class) = assignment.target else {
+                if assignment.has_leading_zero {
+                    self.warnings
+                        .push(assignment.statement("is read as a decimal number, but by etcd as an octal one"));
+                }
                 // clap reports errors in the command line, and the values of the file are already checked.
                 if matches!(assignment.origin, Origin::Environment(_)) {
                     assignment.check(command)?;

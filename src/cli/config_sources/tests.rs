@@ -133,7 +133,36 @@ fn variables_of_etcd_rank_below_all_other_sources() {
     ] {
         assert_eq!(setting(&merged, name), (Some(value), origin.to_owned()));
     }
-    assert_eq!(merged.warnings, [""; 0]);
+    let warned: Vec<_> =
+        merged.warnings.iter().filter_map(|warning| Some(warning.split_once(" takes effect")?.0)).collect();
+    assert_eq!(warned, ["ETCD_EXPERIMENTAL_COMPACTION_BATCH_LIMIT", "ETCD_SNAPSHOT_COUNT"]);
+    assert_eq!(merged.warnings.len(), 2);
+}
+
+#[test]
+fn a_variable_that_etcd_ignores_beside_a_file_removes_no_members() {
+    let refused = read_with("name: a", &[], &["ETCD_FORCE_NEW_CLUSTER=true"]).expect_err("a dangerous variable");
+    assert!(refused.starts_with("ETCD_FORCE_NEW_CLUSTER: etcd ignores this setting"), "{refused}");
+    assert!(read_with("name: a", &[], &["ETCD_FORCE_NEW_CLUSTER=false"]).is_ok());
+}
+
+#[test]
+fn a_variable_of_etcd_that_disables_the_gateway_disables_all_writes_over_http() {
+    let has_plain_api = |flags, variables| {
+        config_of(&read_with("", flags, variables).expect("settings")).expect("settings").transport.plain_http
+    };
+    assert!(!has_plain_api(&[], &["ETCD_ENABLE_GRPC_GATEWAY=false"]));
+    assert!(has_plain_api(&["--plain-http"], &["ETCD_ENABLE_GRPC_GATEWAY=false"]));
+    assert!(has_plain_api(&["--enable-grpc-gateway=false"], &[]));
+}
+
+#[test]
+fn reports_values_that_etcd_reads_differently() {
+    let warnings = read_with("", &["--max-txn-ops=0100", "--max-wals=05"], &[]).expect("settings").warnings;
+    assert_eq!(warnings, ["--max-txn-ops is read as a decimal number, but by etcd as an octal one"]);
+    let refused = read_with("", &["--client-cert-auth", "false"], &[]).expect_err("a separate value");
+    assert!(refused.ends_with("write --client-cert-auth=false"), "{refused}");
+    assert!(config_of(&read_with("", &["--host-whitelist=,"], &[]).expect("settings")).is_err());
 }
 
 #[test]

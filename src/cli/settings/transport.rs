@@ -100,6 +100,9 @@ fn forces_new_cluster(flags: &ServeFlags) -> bool {
 /// Parses a comma-separated list. An empty list allows every value, like `*`.
 fn allowed(flag: &'static str, text: &str, check: fn(&str) -> Result<(), String>) -> Result<Allowed, FlagError> {
     let entries: Vec<&str> = text.split(',').map(str::trim).filter(|entry| !entry.is_empty()).collect();
+    if entries.is_empty() && text.contains(',') {
+        return invalid(flag, "has commas but no entry: list the allowed values, or write * to allow all");
+    }
     if entries.is_empty() || entries.contains(&"*") {
         return Ok(Allowed::Any);
     }

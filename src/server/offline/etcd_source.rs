@@ -46,6 +46,22 @@ pub(super) fn check_log(disk: &dyn Disk, input: &InputFile, wal_dir: Option<&Pat
     }
 }
 
+/// Warns if the input is a data file of revgate whose log has later entries. The restore continues, because it is also
+/// the way out of a damaged log.
+pub(super) fn warn_about_own_log(disk: &dyn Disk, input: &InputFile) -> Result<(), OfflineError> {
+    let Some(member_dir) = member_dir(input.path()) else { return Ok(()) };
+    let link = Link::to_log(disk, &member_dir).ok().flatten();
+    let dir = link.map_or_else(|| member_dir.join(WAL_DIR), |link| link.path);
+    let applied = mvcc::stored_position(&input.tx)?.index;
+    if let Ok(Some((_, last))) = Wal::last_position(disk, &dir, applied.saturating_add(1)) {
+        tracing::warn!(
+            entries = last.saturating_sub(applied),
+            "the log has entries that the restored data lacks: to keep their writes, start and stop the member first"
+        );
+    }
+    Ok(())
+}
+
 /// Returns the directory `member` that contains a data file, if the path has this form.
 fn member_dir(file: &Path) -> Option<PathBuf> {
     let forms = [std::path::absolute(file).ok()?, layout::resolve(file)];

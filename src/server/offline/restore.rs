@@ -80,6 +80,9 @@ pub(crate) fn restore_file(disk: &Arc<dyn Disk>, options: &RestoreOptions) -> Re
     let input = InputFile::open_with_scratch(disk, &options.file, scratch.unwrap_or(Path::new(".")))?;
     let matches_log =
         !options.skip_log_check && etcd_source::check_log(&**disk, &input, options.source_wal_dir.as_deref())?;
+    if !matches_log && !options.skip_log_check {
+        etcd_source::warn_about_own_log(&**disk, &input)?;
+    }
     mvcc::check_bump(&input.tx, options.bump)?;
     if !options.skip_hash_check {
         input.check_hash()?;

@@ -232,3 +232,38 @@ fn a_restore_needs_the_whole_end_of_the_log() {
     fs::remove_file(&first).unwrap();
     assert!(with_log().unwrap_err().contains("lacks up to 1 writes"));
 }
+
+#[test]
+fn no_new_store_is_created_inside_the_directories_of_etcd() {
+    let root = temp_dir();
+    drop(write_data_file(&root.path().join("data"), Some(1)));
+    write_log(&root.path().join("wal"), &puts(1));
+    let before = contents(root.path());
+    for (data_dir, wal_dir) in [("data/member", None), ("data/member/snap", None), ("wal", None), ("new", Some("data"))]
+    {
+        let settings = settings(&root.path().join(data_dir), wal_dir.map(|dir| root.path().join(dir)).as_deref());
+        let error = open_files(&disk(), &settings, &Metrics::new()).map(drop).unwrap_err();
+        assert!(error.to_string().contains(" belongs to "), "{data_dir}: {error}");
+        assert!(contents(root.path()) == before, "{data_dir}: files have changed");
+    }
+}
+
+#[test]
+fn a_restored_member_starts_with_another_token_but_not_with_other_members() {
+    let root = temp_dir();
+    let (source, target) = (root.path().join("source"), root.path().join("target"));
+    drop(write_data_file(&source, Some(1)));
+    write_log(&source.join("member/wal"), &puts(1));
+    let mut settings = settings(&target, None);
+    settings.initial_cluster.insert("b".into(), vec!["http://b:1".into()]);
+    let mut options = restore_options(&source.join("member/snap/db"), &target);
+    (options.members, options.cluster_token) = (settings.initial_cluster.clone(), "of-the-restore".into());
+    let restored = offline::restore_file(&disk(), &options).unwrap();
+    let cluster_id = |settings: &Settings| {
+        open_files(&disk(), settings, &Metrics::new()).map(|(_, state)| state.members.cluster_id())
+    };
+    let mut other = settings.clone();
+    other.initial_cluster.insert("b".into(), vec!["http://c:1".into()]);
+    assert!(matches!(cluster_id(&other), Err(ServerError::OtherCluster)));
+    assert_eq!(cluster_id(&settings).unwrap(), restored.cluster_id);
+}
