@@ -185,7 +185,8 @@ pub(super) async fn run(
         reconfiguring: Mutex::default(),
     });
     let snapshots = Arc::new(Mutex::new(SnapshotReceiver::new(disk, store.clone())));
-    Tasks { members, raft, log, snapshots, store, status, metrics, leadership, forwarded }.run(&options, started).await
+    let tasks = Tasks { members, raft, log, snapshots, store, status, metrics, leadership, forwarded };
+    Box::pin(tasks.run(&options, started)).await
 }
 
 /// Ids of a member and its cluster. They are stored in the log, because a follower replaces its backend file with a
