@@ -20,7 +20,7 @@ use tokio_rustls::{
 
 use super::{
     pem::authorities,
-    tls::{Authorities, Revocable, RevocationList, ServerVerifier, Trust, identity, protocols, setup},
+    tls::{Revocable, RevocationList, ServerVerifier, Trust, identity, path::Authorities, protocols, setup},
     tls_error::TlsError,
     tls_failure,
 };

@@ -7,7 +7,7 @@ use tokio_rustls::rustls::pki_types::{
     pem::{self, PemObject as _},
 };
 
-use super::{tls::Authorities, tls_error::TlsError};
+use super::{tls::path::Authorities, tls_error::TlsError};
 use crate::input::text::{self, TextError};
 
 /// Largest certificate or key file, in bytes.

@@ -7,9 +7,9 @@
 //! The submodules decide which certificates are accepted, for outgoing connections too.
 
 mod certificate;
-mod defect;
+pub(super) mod defect;
 mod name_constraints;
-mod path;
+pub(super) mod path;
 mod refusals;
 mod revocation;
 pub(crate) mod self_signed;
@@ -46,13 +46,11 @@ use tokio_rustls::{
 };
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+use self::{refusals::Refusals, verifier::ClientVerifier};
 pub(crate) use self::{
-    defect::Defect,
-    path::Authorities,
     revocation::{Revocable, RevocationList},
     verifier::{ServerVerifier, Trust},
 };
-use self::{refusals::Refusals, verifier::ClientVerifier};
 use super::{
     pem::{authorities, certificates, content, private_key},
     reset::Reset,

@@ -4,7 +4,7 @@ use std::{error::Error, io, path::Path};
 
 use tokio_rustls::rustls::{self, AlertDescription as Alert, CertificateError};
 
-use super::tls::Defect;
+use super::tls::defect::Defect;
 
 /// Returns the error of the TLS library among the causes of an error.
 pub(super) fn cause<'a>(mut error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
