@@ -22,11 +22,11 @@ PROGRAMS = set(
 )
 # Flags of other programs that the manual names without their program.
 FOREIGN_FLAGS = set(
-    """--etcd-cafile --etcd-certfile --etcd-keyfile --etcd-servers --no-hooks --peer-auto-tls --peer-crl-file
+    """--etcd-cafile --etcd-certfile --etcd-keyfile --etcd-servers --kube-version --no-hooks --proxy
     --reuse-values""".split()
 )
-# In these files, a flag without a program is a flag of revgate.
-MANUAL = re.compile(r"docs/.*|README\.md|CHANGELOG\.md|grafana/runbook\.md")
+# In these files, a flag without a program is a flag of revgate. The suite etcd_flags checks the page of etcd's flags.
+MANUAL = re.compile(r"docs/(?!etcd-flags).*|README\.md|CHANGELOG\.md|grafana/runbook\.md")
 PLACEHOLDER = re.compile(r"[A-Z][A-Z_.-]*|.*[$…].*")
 
 
