@@ -170,14 +170,25 @@ impl Server {
         let tls = tls::for_clients(config, &metrics)?;
         let (engine, services) =
             Engine::start(disk, config, listen::advertised_urls(config, &listeners.grpc_urls), &metrics).await?;
-        let tls = tls::or_self_signed(tls, config, &metrics)?;
         let state = &engine.state;
-        if engine.data_dir.has_separate_log() {
-            store_log_position(&state.store, config.request_timeout()).await?;
-        }
-        let tracing =
-            config.tracing.as_ref().map(|tracing| Tracing::start(tracing, state.members.local_id())).transpose()?;
-        let (http, socket_files) = listeners.serve(config, (tls, tracing), services.clone(), &metrics)?;
+        let serve = async {
+            let tls = tls::or_self_signed(tls, config, &metrics)?;
+            if engine.data_dir.has_separate_log() {
+                store_log_position(&state.store, config.request_timeout()).await?;
+            }
+            let tracing =
+                config.tracing.as_ref().map(|tracing| Tracing::start(tracing, state.members.local_id())).transpose()?;
+            listeners.serve(config, (tls, tracing), services.clone(), &metrics)
+        };
+        let (http, socket_files) = match serve.await {
+            Ok(serving) => serving,
+            Err(error) => {
+                // A dropped engine would keep its files open for a moment, so that the next start could fail.
+                drop(services);
+                drop(engine.stop(()).await);
+                return Err(error);
+            }
+        };
 
         metrics.version.with_label_values(&[&services.maintenance.versions().server]).set(1);
         metrics.cluster_version.with_label_values(&[&services.maintenance.cluster_version()]).set(1);
