@@ -224,7 +224,7 @@ impl Default for Transport {
     }
 }
 
-/// Settings of a member. [`Settings`] adds those that have no field here.
+/// Settings of a member. [`Settings`] extends this struct with further flags, such as `--wal-dir`.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The member's name.

@@ -185,7 +185,9 @@ impl Server {
             Err(error) => {
                 // A dropped engine would keep its files open for a moment, so that the next start could fail.
                 drop(services);
-                drop(engine.stop(()).await);
+                if let Err(error) = engine.stop(()).await {
+                    tracing::warn!(%error, "failed to close the files after a failed start");
+                }
                 return Err(error);
             }
         };

@@ -33,7 +33,7 @@ const PEER_TLS: &str = "peer-transport-security";
 const DISCOVERY: &str = "discovery-config";
 const SOCKET_OPTIONS: &str = "socket-options";
 
-/// Returns the settings in the file. Checks all its values, even those that other sources override.
+/// Returns the settings in the file. Checks each value, even if another source overrides it.
 pub(super) fn read<'a>(
     command: &'a Command,
     path: &Path,

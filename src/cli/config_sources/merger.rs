@@ -35,6 +35,8 @@ impl<'a> Merger<'a> {
                 self.effective.push(assignment.clone());
             } else if matches!(assignment.target, Target::Flag(flag) if values::has_value_name(flag, "BOOL")) {
                 self.warnings.push(assignment.statement("is empty, and counts as not set: write true or false"));
+            } else if assignment.name == DATA_DIR {
+                self.warnings.push(assignment.statement("is empty, and counts as not set: name the directory"));
             }
         }
     }
@@ -70,8 +72,8 @@ impl<'a> Merger<'a> {
         }
     }
 
-    /// Reports the settings that take effect beside a configuration file, although etcd would ignore them. Refuses
-    /// those that would remove members or leave a store behind.
+    /// Reports the settings that take effect beside a configuration file, although etcd would ignore them. Fails if
+    /// such a setting would remove members, or select an empty data dir instead of the existing one.
     pub(super) fn compare_with_file(&mut self, file: &[Assignment<'a>], is_named_etcd: bool) -> Result<(), String> {
         let in_file = |name| file.iter().find(|assignment| assignment.name == name && !assignment.is_unset());
         let name = in_file("name").map_or("default".into(), |name| name.value.to_string_lossy());

@@ -227,6 +227,12 @@ fn an_empty_value_of_any_flag_in_any_source_means_the_default() {
 }
 
 #[test]
+fn an_empty_data_dir_causes_a_warning() {
+    let warnings = read_with("", &["--data-dir="], &[]).expect("settings").warnings;
+    assert_eq!(warnings, ["--data-dir is empty, and counts as not set: name the directory"]);
+}
+
+#[test]
 fn an_empty_value_does_not_turn_off_a_restriction() {
     let text = "client-transport-security: {trusted-ca-file: ca.pem, client-cert-auth: true}";
     let merged = read_with(text, &["--client-cert-auth="], &["REVGATE_TRUSTED_CA_FILE="]).expect("settings");
