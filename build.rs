@@ -31,7 +31,8 @@ const PROTO_FILES: [&str; 9] = [
     "revgate/peer.proto",
 ];
 /// Messages with a password, a hash or a token. `src/proto/secrets.rs` implements their `Debug` without these fields.
-const SECRETS: [&str; 6] = [
+const SECRETS: [&str; 7] = [
+    ".peerpb.RenewalRequest",
     ".authpb.User",
     ".etcdserverpb.AuthenticateRequest",
     ".etcdserverpb.AuthenticateResponse",

@@ -16,8 +16,8 @@ use super::{
     alarms::Origin,
     auth, cluster, header,
     limits::{
-        DELETED_BYTES_MAX, DELETED_KEYS_MAX, RESPONSES_BYTES_MAX, SMALL_RESPONSE_BYTES, Sizes, check_work,
-        range_of_delete,
+        COMMAND_KEYS_MAX, DELETED_BYTES_MAX, DELETED_KEYS_MAX, RESPONSES_BYTES_MAX, SMALL_RESPONSE_BYTES, Sizes,
+        check_work, range_of_delete,
     },
     metrics::ApplyMetrics,
     permissions::authorize_command,
@@ -99,6 +99,18 @@ impl Applier {
     /// Returns the time spent on passing changes to the watch hub since the last call.
     pub fn take_notify_time(&mut self) -> Duration {
         std::mem::take(&mut self.notify_time)
+    }
+
+    /// Returns an estimate of the number of keys that the commands read or write.
+    pub(crate) fn keys_of(&self, commands: &[InternalRaftRequest]) -> u64 {
+        let ReplicatedState { store, lessor, .. } = &self.state;
+        let sizes = Sizes { keys_in: &|range| store.known_and_live_keys(range).0, value_bytes: &|_| 0 };
+        let keys = commands.iter().flat_map(|command| &command.request).map(|request| match request {
+            Request::LeaseRevoke(revoke) => lessor.key_count(revoke.id),
+            // Deleted keys count here and not in apply, so a command above the limit may still be executed.
+            _ => check_work(request, &sizes).map_or(COMMAND_KEYS_MAX, |work| work.keys),
+        });
+        keys.sum()
     }
 
     /// Replaces the whole state with a snapshot. The caller must apply no entry until `done` is called.

@@ -53,6 +53,8 @@ impl Consensus {
             Request::FeatureLevel(_) => Ok(Response::FeatureLevel(FEATURE_LEVEL)),
             // The layers above handle these requests.
             Request::Lease(_)
+            | Request::Renewal(_)
+            | Request::ReceivedBytes(_)
             | Request::Token(_)
             | Request::Bootstrap(_)
             | Request::Membership(_)

@@ -1,27 +1,61 @@
 //! Pauses all Raft tasks of a simulated member, as SIGSTOP pauses a process. Their timers expire during the pause.
+//! Also gives an apply a duration in simulated time.
 
 use std::{
     future::poll_fn,
     sync::Arc,
     task::{Poll, Waker},
+    time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
+use tokio::time::sleep;
 
 tokio::task_local!(static CURRENT: Pause);
 
-/// The pause switch of one member. Holds the runnable tasks while the member is paused.
+/// The pause switch of one member.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Pause(Arc<Mutex<Option<Vec<Waker>>>>);
+pub(crate) struct Pause {
+    /// The runnable tasks while the member is paused.
+    tasks: Arc<Mutex<Option<Vec<Waker>>>>,
+    pub(crate) apply_times: Arc<Mutex<ApplyTimes>>,
+}
+
+/// Duration of an apply.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ApplyTimes {
+    /// Wait before each entry, as for a slow backend file.
+    pub(crate) per_entry: Duration,
+    /// Time for which each key occupies the thread.
+    pub(crate) per_key: Duration,
+}
+
+/// Lets the time of an apply pass. An apply on the Raft thread pauses the other tasks of the member.
+pub(super) async fn spend_apply_time(keys: u64, is_on_raft_thread: bool) {
+    let Ok(pause) = CURRENT.try_get() else { return };
+    let ApplyTimes { per_entry, per_key } = *pause.apply_times.lock();
+    let busy = per_key * keys as u32;
+    if !per_entry.is_zero() {
+        sleep(per_entry).await;
+    }
+    if !busy.is_zero() {
+        if is_on_raft_thread {
+            pause.begin();
+            tokio::spawn(sleep(busy).map(move |()| pause.end()));
+        }
+        sleep(busy).await;
+    }
+}
 
 impl Pause {
     pub(crate) fn begin(&self) {
-        self.0.lock().get_or_insert_default();
+        self.tasks.lock().get_or_insert_default();
     }
 
     /// Resumes the tasks in random order.
     pub(crate) fn end(&self) {
-        let mut tasks = self.0.lock().take().unwrap_or_default();
+        let mut tasks = self.tasks.lock().take().unwrap_or_default();
         fastrand::shuffle(&mut tasks);
         tasks.into_iter().for_each(Waker::wake);
     }
@@ -30,7 +64,7 @@ impl Pause {
     pub(crate) fn control<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
         let (pause, mut future) = (self.clone(), Box::pin(CURRENT.scope(self.clone(), future)));
         poll_fn(move |context| {
-            if let Some(tasks) = pause.0.lock().as_mut() {
+            if let Some(tasks) = pause.tasks.lock().as_mut() {
                 tasks.push(context.waker().clone());
                 return Poll::Pending;
             }
@@ -39,10 +73,8 @@ impl Pause {
     }
 }
 
-#[cfg(simulation)]
 pub(super) use runtime::PausableRuntime;
 
-#[cfg(simulation)]
 mod runtime {
     use std::time::Duration;
 

@@ -192,6 +192,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut slice_started = Instant::now();
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
+            #[cfg(test)]
+            {
+                let commands = batch_of(&entry).and_then(|batch| batch.commands().ok()).unwrap_or_default();
+                super::pause::spend_apply_time(self.applier.keys_of(&commands), true).await;
+            }
             if let Err(fatal) = self.apply_entry(&entry) {
                 self.status.fail(fatal.to_string());
                 return Err(fatal);

@@ -54,8 +54,10 @@ impl RaftTypeConfig for TypeConfig {
     type Vote = Vote;
     type Payload = Payload;
     type Entry = Entry;
-    #[cfg(not(all(test, simulation)))]
+    #[cfg(not(test))]
     type AsyncRuntime = openraft::TokioRuntime;
+    #[cfg(all(test, not(simulation)))]
+    type AsyncRuntime = super::pause::PausableRuntime;
     #[cfg(all(test, simulation))]
     type AsyncRuntime = openraft_rt::deterministic_rng::DeterministicRng<super::pause::PausableRuntime>;
     type Responder<T>

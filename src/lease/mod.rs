@@ -111,6 +111,11 @@ impl Lessor {
         self.table.lock().get(id).is_some()
     }
 
+    /// Returns the number of keys of a lease; 0 if there is no such lease.
+    pub(crate) fn key_count(&self, id: i64) -> u64 {
+        self.table.lock().get(id).map_or(0, |lease| lease.keys.len() as u64)
+    }
+
     /// Returns the first keys of a lease in key order: at most `keys_max` keys with a total of `bytes_max` bytes, but
     /// at least one if there is any. The bool is true if these are all keys of the lease.
     pub fn first_keys(&self, id: i64, keys_max: usize, bytes_max: usize) -> Result<(Vec<Bytes>, bool), ApiError> {

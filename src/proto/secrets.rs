@@ -2,7 +2,7 @@
 
 use std::fmt::{Debug, Formatter, Result};
 
-use super::{authpb, etcdserverpb as pb, revgatepb};
+use super::{authpb, etcdserverpb as pb, peerpb, revgatepb};
 
 /// Implements `Debug` for a message, with only these fields.
 macro_rules! debug_without_secrets {
@@ -23,6 +23,7 @@ debug_without_secrets! {
     pb::AuthenticateResponse: header;
     pb::AuthUserAddRequest: name, options;
     pb::AuthUserChangePasswordRequest: name;
+    peerpb::RenewalRequest: id, certificate_name;
     revgatepb::InternalAuthenticateRequest: name;
 }
 

@@ -135,7 +135,13 @@ impl Engine {
         loop {
             match self.round() {
                 NextStep::Continue => {}
-                NextStep::Wait(timeout) => self.shared.inbox.wait(timeout, self.is_idle()),
+                NextStep::Wait(timeout) => {
+                    #[cfg(test)]
+                    if self.recent_changes.is_none() {
+                        self.shared.inbox.finish_work();
+                    }
+                    self.shared.inbox.wait(timeout, self.is_idle());
+                }
                 NextStep::Stop => return,
             }
         }

@@ -82,12 +82,22 @@ impl Hub {
     /// for a watcher.
     pub fn notify(&self, changes: ChangeSet) {
         self.threads.shared.inbox.push_changes(changes);
+        #[cfg(test)]
+        self.threads.shared.inbox.wait_for_hub();
     }
 
     /// Reports that the store has reached `revision` without calls of [`notify`](Self::notify), because a snapshot has
     /// replaced its file. Watches read the skipped changes from history.
     pub fn skip_to(&self, revision: i64) {
         self.threads.shared.inbox.skip_to(revision);
+        #[cfg(test)]
+        self.threads.shared.inbox.wait_for_hub();
+    }
+
+    /// Makes changes and streams wait for the threads of the hub, so that simulations are repeatable.
+    #[cfg(test)]
+    pub(crate) fn run_in_lockstep(&self) {
+        self.threads.shared.inbox.run_in_lockstep();
     }
 
     /// Opens a stream, which has no watches yet.

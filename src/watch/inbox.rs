@@ -80,17 +80,35 @@ struct InboxState {
     /// True if the thread is waiting and no watcher needs changes.
     idle: bool,
     closed: bool,
+    /// In simulations, true while the hub has unfinished work.
+    #[cfg(test)]
+    is_working: Option<bool>,
+}
+
+impl InboxState {
+    fn is_empty(&self) -> bool {
+        let has_changes = !self.changes.is_empty() || (!self.idle && self.dropped_through != 0);
+        self.commands.is_empty() && !has_changes && self.history.is_none() && !self.closed
+    }
 }
 
 pub(super) struct Inbox {
     state: Mutex<InboxState>,
     arrived: Condvar,
+    #[cfg(test)]
+    finished: Condvar,
     bytes_max: usize,
 }
 
 impl Inbox {
     pub(super) fn new(bytes_max: usize) -> Inbox {
-        Inbox { state: Mutex::default(), arrived: Condvar::new(), bytes_max }
+        Inbox {
+            state: Mutex::default(),
+            arrived: Condvar::new(),
+            #[cfg(test)]
+            finished: Condvar::new(),
+            bytes_max,
+        }
     }
 
     /// Adds a change set. If the inbox is full, drops the change sets that are in it: the hub reads them from history
@@ -162,6 +180,8 @@ impl Inbox {
     /// Takes all commands, and as many change sets as the limits allow, but at least one change set if there is any.
     pub(super) fn take(&self, revisions_max: usize, bytes_max: usize) -> InboxBatch {
         let mut state = self.state.lock();
+        #[cfg(test)]
+        state.is_working.iter_mut().for_each(|is_working| *is_working = true);
         let mut taken = InboxBatch {
             commands: std::mem::take(&mut state.commands),
             dropped_through: std::mem::take(&mut state.dropped_through),
@@ -186,10 +206,7 @@ impl Inbox {
     pub(super) fn wait(&self, timeout: Option<Duration>, idle: bool) {
         let mut state = self.state.lock();
         state.idle = idle;
-        let is_empty = |state: &mut InboxState| {
-            let has_changes = !state.changes.is_empty() || (!idle && state.dropped_through != 0);
-            state.commands.is_empty() && !has_changes && state.history.is_none() && !state.closed
-        };
+        let is_empty = |state: &mut InboxState| state.is_empty();
         match timeout {
             Some(timeout) => {
                 self.arrived.wait_while_for(&mut state, is_empty, timeout);
@@ -197,6 +214,26 @@ impl Inbox {
             None => self.arrived.wait_while(&mut state, is_empty),
         }
         state.idle = false;
+    }
+}
+
+#[cfg(test)]
+impl Inbox {
+    pub(super) fn run_in_lockstep(&self) {
+        self.state.lock().is_working = Some(false);
+    }
+
+    /// Records that the hub has done all its work.
+    pub(super) fn finish_work(&self) {
+        self.state.lock().is_working.iter_mut().for_each(|is_working| *is_working = false);
+        self.finished.notify_all();
+    }
+
+    /// In simulations, waits until the hub has handled the contents of the inbox.
+    pub(super) fn wait_for_hub(&self) {
+        self.finished.wait_while(&mut self.state.lock(), |state| {
+            !state.closed && state.is_working.is_some_and(|is_working| is_working || !state.is_empty())
+        });
     }
 }
 

@@ -135,6 +135,8 @@ impl WatchStream {
 
     /// Returns the next delivery, or `None` if the stream has ended. Only one task may poll a stream.
     pub fn poll_next(&self, context: &mut Context<'_>) -> Poll<Option<Delivery>> {
+        #[cfg(test)]
+        self.shared.inbox.wait_for_hub();
         let mut queue = self.stream.queue.lock();
         let Some((delivery, has_drained)) = queue.pop() else {
             if queue.ended {

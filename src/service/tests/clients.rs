@@ -1,12 +1,20 @@
 //! Simulated clients.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
+use futures_util::FutureExt as _;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    cluster::{Cluster, Defect, Member},
+    cluster::{Cluster, Defect, ELECTION_TIMEOUT, Member},
     history::{Operation, Outcome},
 };
 use crate::{
@@ -16,6 +24,8 @@ use crate::{
 };
 
 const LEASE_TTL: Duration = Duration::from_secs(2);
+/// Lowest limit of a member for the size of a request. Only some writes of [`use_key`] exceed it.
+pub(super) const REQUEST_BYTES_MIN: usize = 200;
 
 impl Member {
     /// Returns the revision of the store and the value of a key.
@@ -53,10 +63,19 @@ impl Member {
         Ok(self.put_if(key, value, None, 0).await?.header.unwrap().revision)
     }
 
+    /// Grants a lease without keys.
+    pub(super) async fn grant_for(&self, ttl: Duration) -> Result<i64, ApiError> {
+        let request = pb::LeaseGrantRequest { id: 0, ttl: ttl.as_secs() as i64 };
+        Ok(self.call(self.services.lease.grant(&Caller::default(), request)).await?.id)
+    }
+
+    pub(super) async fn revoke(&self, id: i64) -> Result<(), ApiError> {
+        self.call(self.services.lease.revoke(&Caller::default(), pb::LeaseRevokeRequest { id })).await.map(drop)
+    }
+
     /// Grants a lease, and attaches a key whose name is the id of the lease.
     pub(super) async fn grant(&self) -> Result<i64, ApiError> {
-        let request = pb::LeaseGrantRequest { id: 0, ttl: LEASE_TTL.as_secs() as i64 };
-        let id = self.call(self.services.lease.grant(&Caller::default(), request)).await?.id;
+        let id = self.grant_for(LEASE_TTL).await?;
         self.put_if(&id.to_string(), &id.to_string(), None, id).await.map(|_| id)
     }
 
@@ -69,7 +88,7 @@ impl Member {
 
 /// Waits for up to `millis_max` milliseconds, and returns a random running member. Returns `None` at the end of the
 /// run.
-async fn next_member(cluster: &Cluster, millis_max: u64, stop: &CancellationToken) -> Option<Arc<Member>> {
+pub(super) async fn next_member(cluster: &Cluster, millis_max: u64, stop: &CancellationToken) -> Option<Arc<Member>> {
     loop {
         stop.run_until_cancelled(sleep(Duration::from_millis(fastrand::u64(1..millis_max)))).await?;
         if let Some(member) = cluster.member(cluster.random_id()) {
@@ -92,12 +111,15 @@ pub(super) async fn use_key(cluster: Arc<Cluster>, key: &str, stop: Cancellation
             value = read.1;
             (Outcome::Read, read.0)
         } else {
-            expected = Some(last_seen).filter(|seen| !seen.is_empty() && fastrand::bool());
+            let is_long = fastrand::u8(..8) == 0;
+            value += &"x".repeat(if is_long { REQUEST_BYTES_MIN } else { 0 });
+            expected = Some(last_seen).filter(|seen| (1..REQUEST_BYTES_MIN).contains(&seen.len()) && fastrand::bool());
             match member.put_if(key, &value, expected.as_deref(), 0).await {
                 Ok(txn) => {
                     (if txn.succeeded { Outcome::Written } else { Outcome::Conflict }, txn.header.unwrap().revision)
                 }
                 Err(ApiError::Timeout | ApiError::LeaderChanged | ApiError::Stopped) => (Outcome::Unknown, 0),
+                Err(ApiError::RequestTooLarge) if !is_long => panic!("I16: a write has failed because of another one"),
                 Err(_) => (Outcome::Refused, 0),
             }
         };
@@ -139,4 +161,26 @@ pub(super) async fn hold_leases(cluster: Arc<Cluster>, stop: CancellationToken) 
         }
     }
     promises
+}
+
+/// Renews a lease in time, as etcd's client does: it keeps its stream on one member for as long as that member has a
+/// leader. `current` holds the id of that member.
+pub(super) async fn keep_lease(cluster: Arc<Cluster>, lease: i64, current: Arc<AtomicU64>, stop: CancellationToken) {
+    while stop.run_until_cancelled(sleep(Duration::from_millis(100))).await.is_some() {
+        let Some(member) = cluster.member(current.load(Relaxed)).filter(|member| member.services.has_leader()) else {
+            current.store(cluster.random_id(), Relaxed);
+            continue;
+        };
+        let renew = async {
+            while let Ok(is_alive) = member.renew(lease).await {
+                assert!(is_alive, "I11: a lease has expired although its client renews it");
+                member.call(sleep(LEASE_TTL).map(Ok)).await.unwrap_or_default();
+            }
+        };
+        tokio::select! {
+            () = renew => {}
+            () = member.consensus.leaderless(3 * ELECTION_TIMEOUT) => {}
+            () = stop.cancelled() => {}
+        }
+    }
 }

@@ -53,6 +53,43 @@ pub(super) enum Defect {
     LeasesByWallClock,
 }
 
+/// Speed of the network and of the disks while there is no fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Conditions {
+    pub(super) round_trip: Duration,
+    pub(super) sync_time: Duration,
+}
+
+impl Conditions {
+    pub(super) const FAST: Conditions = Conditions { round_trip: Duration::ZERO, sync_time: SYNC_TIME };
+}
+
+/// Settings that may differ between members.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Flags {
+    pub(super) heartbeat_interval: Duration,
+    pub(super) election_timeout: Duration,
+    pub(super) request_bytes_max: usize,
+}
+
+impl Flags {
+    pub(super) const DEFAULT: Flags = Flags {
+        heartbeat_interval: Duration::from_millis(100),
+        election_timeout: ELECTION_TIMEOUT,
+        request_bytes_max: 2 << 20,
+    };
+}
+
+/// The deletion of a key.
+#[derive(Debug)]
+pub(super) struct Deletion {
+    pub(super) revision: i64,
+    /// Time at which the deletion was first seen.
+    pub(super) seen_at: Instant,
+    /// Revisions of the running members at that time.
+    pub(super) applied: BTreeMap<u64, i64>,
+}
+
 /// Returns the seeds that `REVGATE_SEEDS` selects, for example `7` or `1..1000`.
 pub(super) fn seeds() -> std::ops::RangeInclusive<u64> {
     let text = std::env::var("REVGATE_SEEDS").unwrap_or_else(|_| "1".into());
@@ -155,27 +192,35 @@ pub(super) struct Cluster {
     removed: Mutex<BTreeMap<u64, u64>>,
     /// Member whose next start uses `force_new_cluster`.
     pub(super) forced: Mutex<Option<u64>>,
-    /// Largest request of the members that start from now on, in bytes.
-    pub(super) request_bytes_max: Mutex<usize>,
+    /// Settings of the members that start from now on.
+    pub(super) flags: Mutex<Flags>,
+    pub(super) conditions: Mutex<Conditions>,
     pub(super) defect: Option<Defect>,
     pub(super) network: Arc<Mutex<Network>>,
     pub(super) clock: Arc<SimulatedClock>,
     pub(super) history: Mutex<History>,
-    /// Time at which the deletion of each key was first seen.
-    pub(super) deletions: Mutex<BTreeMap<String, Instant>>,
+    /// Revision at which each key was created.
+    pub(super) creations: Mutex<BTreeMap<String, i64>>,
+    pub(super) deletions: Mutex<BTreeMap<String, Deletion>>,
     members: Mutex<BTreeMap<u64, Arc<Member>>>,
     dir: TempDir,
 }
 
 impl Cluster {
     pub(super) async fn start(size: u64, defect: Option<Defect>) -> Arc<Cluster> {
+        Cluster::start_in(Conditions::FAST, size, defect).await
+    }
+
+    pub(super) async fn start_in(conditions: Conditions, size: u64, defect: Option<Defect>) -> Arc<Cluster> {
         let follows_wall_clock = defect == Some(Defect::LeasesByWallClock);
         let cluster = Arc::new(Cluster {
             size,
             machines: Mutex::new((1..=size).collect()),
             removed: Mutex::default(),
             forced: Mutex::default(),
-            request_bytes_max: Mutex::new(2 << 20),
+            flags: Mutex::new(Flags::DEFAULT),
+            conditions: Mutex::new(conditions),
+            creations: Mutex::default(),
             defect,
             network: Arc::default(),
             clock: Arc::new(SimulatedClock { start: Instant::now(), step: Mutex::default(), follows_wall_clock }),
@@ -210,20 +255,21 @@ impl Cluster {
     }
 
     fn options(&self, member_id: u64) -> ConsensusOptions {
+        let Flags { heartbeat_interval, election_timeout, request_bytes_max } = *self.flags.lock();
         ConsensusOptions {
             member_id,
             cluster_id: fixture::CLUSTER_ID,
             force_new_cluster: self.forced.lock().take_if(|id| *id == member_id).is_some(),
             initial_voters: (1..=self.size).filter(|_| member_id <= self.size).collect(),
             wal_dir: self.dir.path().join(format!("{member_id}/wal")),
-            heartbeat_interval: ELECTION_TIMEOUT / 10,
-            election_timeout: ELECTION_TIMEOUT,
-            request_timeout: 4 * ELECTION_TIMEOUT,
+            heartbeat_interval,
+            election_timeout,
+            request_timeout: 7 * ELECTION_TIMEOUT,
             snapshot_count: 10_000,
             snapshot_catchup_entries: fastrand::u64(..20),
             wal_segment_bytes: 128 << 10,
             wals_max: 1,
-            request_bytes_max: *self.request_bytes_max.lock(),
+            request_bytes_max,
         }
     }
 
@@ -253,9 +299,10 @@ impl Cluster {
         disk.create_dir_all(&dir).unwrap();
         let mut state = fixture::open_state_with_clock(disk.clone(), &dir, self.clock.clone(), &metrics).unwrap();
         state.members = Arc::new(self.stored_members(id, &state));
+        state.hub.run_in_lockstep();
         let pause = Pause::default();
         let (power, sync_time, revision) =
-            (CancellationToken::new(), watch::Sender::new(SYNC_TIME), state.store.revision());
+            (CancellationToken::new(), watch::Sender::new(self.conditions.lock().sync_time), state.store.revision());
         let skips_sync: fn(&LogRecord) -> bool = match self.defect {
             Some(Defect::EntriesNotSynced) => |record| matches!(record, LogRecord::Entry(_)),
             Some(Defect::VotesNotSynced) => |record| matches!(record, LogRecord::HardState(_)),
@@ -303,11 +350,13 @@ impl Cluster {
         for output in drain(session) {
             match output {
                 WatchOutput::Control(response) => is_compacted |= response.compact_revision > next,
-                WatchOutput::Events { events, .. } => events.iter().for_each(|event| {
-                    assert_eq!(event.record.revision.main, next, "the watch of member {id} is out of order");
-                    self.history.lock().observe(next, key_and_value(&event.record));
-                    next += 1;
-                }),
+                WatchOutput::Events { events, .. } => {
+                    events.iter().filter(|event| event.record.revision.sub == 0).for_each(|event| {
+                        assert_eq!(event.record.revision.main, next, "the watch of member {id} is out of order");
+                        self.history.lock().observe(next, key_and_value(&event.record));
+                        next += 1;
+                    })
+                }
             }
         }
         assert!(is_compacted || next > member.state.store.revision(), "the watch of member {id} has missed {next}");
@@ -334,12 +383,15 @@ impl Cluster {
 
     /// Ends all faults, and starts all members.
     pub(super) async fn repair(&self) {
+        let Conditions { round_trip, sync_time } = *self.conditions.lock();
         {
             let mut network = self.network.lock();
-            (network.cut, network.delays, network.loss_percent) = Default::default();
+            (network.cut, network.refused, network.delays, network.rates, network.loss_percent) = Default::default();
+            network.base_delay = round_trip / 2;
         }
         for member in self.members() {
-            member.sync_time.send_replace(SYNC_TIME);
+            member.sync_time.send_replace(sync_time);
+            *member.pause.apply_times.lock() = Default::default();
             member.consensus.set_disk_full(None);
             member.pause.end();
         }
@@ -364,15 +416,24 @@ impl Cluster {
             while *observed < store.revision() {
                 let from = store.compact_revision().max(*observed + 1);
                 for set in store.changes_since(from, usize::MAX, usize::MAX).unwrap() {
-                    let (key, value) = key_and_value(&set.changes[0]);
-                    if set.changes[0].tombstone {
-                        self.deletions.lock().entry(key.clone()).or_insert_with(Instant::now);
-                    }
-                    self.history.lock().observe(set.revision, (key, value));
+                    set.changes.iter().for_each(|change| self.record_lifetime(change));
+                    self.history.lock().observe(set.revision, key_and_value(&set.changes[0]));
                     *observed = set.revision;
                 }
             }
         }
+    }
+
+    fn record_lifetime(&self, change: &KeyChange) {
+        let (key, revision) = (String::from_utf8_lossy(&change.kv.key).into_owned(), change.revision.main);
+        if !change.tombstone {
+            self.creations.lock().entry(key).or_insert(revision);
+            return;
+        }
+        self.deletions.lock().entry(key).or_insert_with(|| {
+            let applied = self.members().iter().map(|member| (member.id, member.state.store.revision())).collect();
+            Deletion { revision, seen_at: Instant::now(), applied }
+        });
     }
 
     fn check_removals(&self, member: &Member) {
@@ -400,9 +461,15 @@ impl Cluster {
         }
     }
 
-    /// Lets the cluster run until `find` returns a value. Panics after ten election timeouts.
+    /// Lets the cluster run until `find` returns a value. Panics if that takes longer than a few elections.
     pub(super) async fn run_until<T>(&self, what: &str, find: impl Fn() -> Option<T>) -> T {
-        let deadline = Instant::now() + 10 * ELECTION_TIMEOUT;
+        let Conditions { round_trip, sync_time } = *self.conditions.lock();
+        self.run_within(10 * (ELECTION_TIMEOUT + round_trip + sync_time), what, find).await
+    }
+
+    /// Lets the cluster run until `find` returns a value. Panics after `limit`.
+    pub(super) async fn run_within<T>(&self, limit: Duration, what: &str, find: impl Fn() -> Option<T>) -> T {
+        let deadline = Instant::now() + limit;
         loop {
             if let Some(found) = find() {
                 return found;
@@ -410,6 +477,15 @@ impl Cluster {
             let statuses = || self.members().iter().map(|member| member.consensus.status()).collect::<Vec<_>>();
             assert!(Instant::now() < deadline, "timed out waiting until {what}: {:#?}", statuses());
             self.run_for(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// Lets the cluster run while a future makes progress. Returns `None` if it takes longer than `limit`.
+    pub(super) async fn run_during<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            output = Box::pin(work) => Some(output),
+            () = self.run_for(limit) => None,
         }
     }
 

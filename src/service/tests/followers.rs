@@ -52,7 +52,7 @@ fn a_write_that_the_leader_refuses_fails_alone() {
     scenario(3, async |cluster, leader, followers| {
         drop((leader, followers));
         // Only one member gets a lower limit, and then becomes the leader.
-        *cluster.request_bytes_max.lock() = 100_000;
+        cluster.flags.lock().request_bytes_max = 100_000;
         let strict = cluster.members().into_iter().find(|member| !member.consensus.status().is_leader).unwrap().id;
         cluster.crash(strict).await;
         cluster.restart(strict).await;

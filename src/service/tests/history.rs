@@ -1,6 +1,6 @@
 //! Checks that the operations of clients are linearizable. The integration tests use this file too.
 //!
-//! Each revision changes one key, and each write has a unique value. The revisions therefore give the order of all
+//! Each operation changes one key, and each write has a unique value. The revisions therefore give the order of all
 //! operations, and no search is needed.
 
 use std::collections::{BTreeMap, HashMap};

@@ -229,9 +229,9 @@ fn a_forced_member_keeps_entries_that_it_has_not_applied() {
 fn a_change_waits_until_all_members_support_it() {
     simulate(1, async {
         let cluster = Cluster::start(3, None).await;
-        cluster.network.lock().old_members.extend([1, 2, 3]);
+        cluster.network.lock().old_members.extend([1, 2, 3].map(|id| (id, 1)));
         let leader = cluster.settle().await;
-        cluster.network.lock().old_members = [leader.id % 3 + 1].into();
+        cluster.network.lock().old_members = [(leader.id % 3 + 1, 1)].into();
         cluster.run_for(3 * ELECTION_TIMEOUT).await;
         assert!(leader.add(false).await.unwrap_err().to_string().contains("runs an older version"));
         assert_eq!(leader.state.members.feature_level(), 1);

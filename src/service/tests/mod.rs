@@ -8,9 +8,12 @@
 
 mod clients;
 mod cluster;
+mod episodes;
 mod followers;
 mod history;
+mod locks;
 mod membership;
 mod network;
 mod random;
 mod scenarios;
+mod slow;

@@ -1,4 +1,4 @@
-//! A network in memory that delays and loses messages. It also checks the votes that pass through it.
+//! A network in memory that delays, throttles and loses messages. It also checks the votes that pass through it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,14 +11,19 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use prost::Message as _;
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    consensus::{PeerCall, PeerError, Transport, sim::spawn},
+    consensus::{PeerCall, PeerError, Transport, refusal, sim::spawn},
+    error::ApiError,
     proto::peerpb::{self as pb, control_request::Request, control_response::Response},
     service::PeerService,
 };
+
+/// Time for which one connection occupies a link before the next one may send.
+const PACKET_TIME: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default)]
 pub(super) struct Network {
@@ -30,9 +35,16 @@ pub(super) struct Network {
     pub(super) refused: BTreeSet<(u64, u64)>,
     /// Additional delay of the messages from and to a member.
     pub(super) delays: BTreeMap<u64, Duration>,
+    /// Delay of all messages.
+    pub(super) base_delay: Duration,
+    /// Bytes per second from a sender to a receiver. Other links have no limit.
+    pub(super) rates: BTreeMap<(u64, u64), usize>,
+    busy_until: BTreeMap<(u64, u64), Instant>,
+    /// Bytes that have passed each limited link, except those of small control messages.
+    pub(super) transferred: BTreeMap<(u64, u64), u64>,
     pub(super) loss_percent: u32,
-    /// Members that respond like a version with feature level 1.
-    pub(super) old_members: BTreeSet<u64>,
+    /// Members that respond like an older version, with its feature level.
+    pub(super) old_members: BTreeMap<u64, u64>,
     /// True to report lost responses as requests that were not sent. Used to test the checks of the simulation.
     pub(super) hides_unknown_outcomes: bool,
     /// Candidates by voter and term.
@@ -45,6 +57,20 @@ pub(super) struct Network {
 }
 
 impl Network {
+    /// Returns the response of a transport, or of an older version, if `request` does not reach the service.
+    fn intercept(&self, from: u64, to: u64, request: Option<&Request>) -> Option<Response> {
+        match (request?, self.old_members.get(&to)) {
+            (Request::FeatureLevel(_), Some(level @ 2..)) => Some(Response::FeatureLevel(*level)),
+            (Request::FeatureLevel(_) | Request::Renewal(_) | Request::ReceivedBytes(_), Some(_)) => {
+                Some(refusal(ApiError::UnknownMethod))
+            }
+            (Request::ReceivedBytes(_), None) => {
+                Some(Response::ReceivedBytes(self.transferred.get(&(from, to)).copied().unwrap_or(0)))
+            }
+            _ => None,
+        }
+    }
+
     fn check(&mut self, from: u64, to: u64, request: Option<Request>, response: Option<&Response>) {
         match (request, response) {
             (Some(Request::Heartbeat(pb::AppendRequest { vote: Some(vote), .. })), _)
@@ -81,27 +107,54 @@ impl Endpoint {
         member.filter(|_| !self.power.is_cancelled()).ok_or_else(|| PeerError::NotSent("connection refused".into()))
     }
 
+    /// Waits until a message has passed a limited link. Concurrent messages share the link packet by packet.
+    async fn transmit(self, to: u64, mut bytes: usize) {
+        let link = (self.id, to);
+        let mut is_large = false;
+        while bytes > 0 {
+            let (packet, sent_at) = {
+                let mut network = self.network.lock();
+                let Some(&rate) = network.rates.get(&link).filter(|_| !network.cut.contains(&link)) else { return };
+                let packet = bytes.min((rate * PACKET_TIME.as_millis() as usize).div_ceil(1000));
+                let busy_until = network.busy_until.entry(link).or_insert_with(Instant::now);
+                *busy_until = Instant::now().max(*busy_until) + Duration::from_secs_f64(packet as f64 / rate as f64);
+                (packet, *busy_until)
+            };
+            sleep_until(sent_at).await;
+            bytes -= packet;
+            is_large |= bytes > 0;
+            *self.network.lock().transferred.entry(link).or_default() += if is_large { packet as u64 } else { 0 };
+        }
+    }
+
     /// Returns a future that resolves when the message arrives, or when its loss is noticed.
     fn deliver<T>(&self, from: u64, to: u64, message: T) -> impl Future<Output = Result<T, PeerError>> + use<T> {
         let network = self.network.lock();
         let is_cut = network.cut.contains(&(from, to));
         let is_lost = is_cut || self.power.is_cancelled() || fastrand::u32(..100) < network.loss_percent;
         let delay: Duration = [from, to].iter().filter_map(|id| network.delays.get(id)).sum();
-        let delay = delay + Duration::from_millis(fastrand::u64(1..if is_cut { 2_000 } else { 4 }));
+        let delay =
+            network.base_delay + delay + Duration::from_millis(fastrand::u64(1..if is_cut { 2_000 } else { 4 }));
         sleep(delay).map(move |()| if is_lost { Err(reset()) } else { Ok(message) })
     }
 
     /// Runs a call in its own task, because a request can arrive after its sender has given up.
-    fn call<T: Send + 'static, F>(&self, to: u64, handle: impl FnOnce(PeerService) -> F + Send + 'static) -> PeerCall<T>
+    fn call<T: Send + 'static, F>(
+        &self,
+        to: u64,
+        bytes: usize,
+        handle: impl FnOnce(PeerService) -> F + Send + 'static,
+    ) -> PeerCall<T>
     where
         F: Future<Output = T> + Send,
     {
         let (endpoint, hides) = (self.clone(), self.network.lock().hides_unknown_outcomes);
-        let call = spawn(async move {
+        let call = async move {
             let (service, power) = endpoint.deliver(endpoint.id, to, endpoint.connect(to)?).await?;
             let response = power.run_until_cancelled(handle(service)).await.filter(|_| !power.is_cancelled());
             endpoint.deliver(to, endpoint.id, response.ok_or_else(reset)?).await
-        });
+        };
+        let call = self.clone().transmit(to, bytes).then(|()| spawn(call));
         call.map(move |result| {
             result.unwrap().map_err(|error| if hides { PeerError::NotSent(error.to_string()) } else { error })
         })
@@ -110,12 +163,13 @@ impl Endpoint {
 }
 
 impl Transport for Endpoint {
-    fn control(&self, to: u64, mut request: pb::ControlRequest) -> PeerCall<pb::ControlResponse> {
-        if self.network.lock().old_members.contains(&to) {
-            request.request.take_if(|request| matches!(request, Request::FeatureLevel(_)));
-        }
+    fn control(&self, to: u64, request: pb::ControlRequest) -> PeerCall<pb::ControlResponse> {
         let (from, network) = (self.id, Arc::clone(&self.network));
-        self.call(to, async move |service| {
+        self.call(to, request.encoded_len(), async move |service| {
+            let response = network.lock().intercept(from, to, request.request.as_ref());
+            if response.is_some() {
+                return pb::ControlResponse { response };
+            }
             let response = service.control(request.clone()).await;
             network.lock().check(from, to, request.request, response.response.as_ref());
             response
@@ -132,15 +186,23 @@ impl Transport for Endpoint {
             Err(error) => return stream::iter([Err(error)]).boxed(),
         };
         let (from, sender, receiver) = (self.id, self.clone(), self.clone());
+        let (link, reset) = (self.clone(), CancellationToken::new());
+        let requests = requests.then(move |request| link.clone().transmit(to, request.encoded_len()).map(|()| request));
+        let (requests, resets) = (requests.take_until(reset.clone().cancelled_owned()), reset.drop_guard());
         let requests = requests.map(move |request| sender.deliver(from, to, request)).buffered(64);
         let requests = requests.scan((), |(), request| std::future::ready(request.ok()));
         let responses = service.append(requests).take_until(power.cancelled_owned());
-        responses.map(move |response| receiver.deliver(to, from, response)).buffered(64).boxed()
+        let deliver = move |response| {
+            // A call that its sender drops transmits no further bytes.
+            let _resets = &resets;
+            receiver.deliver(to, from, response)
+        };
+        responses.map(deliver).buffered(64).boxed()
     }
 
     fn snapshot(&self, to: u64, chunk: pb::SnapshotChunk) -> PeerCall<pb::SnapshotResponse> {
         let network = Arc::clone(&self.network);
-        self.call(to, async move |service| {
+        self.call(to, chunk.encoded_len(), async move |service| {
             network.lock().chunk_offsets.extend((!chunk.data.is_empty()).then_some(chunk.offset));
             service.snapshot(chunk).await
         })

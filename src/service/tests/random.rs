@@ -10,8 +10,10 @@ use futures_util::FutureExt as _;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    clients::{hold_leases, use_key},
-    cluster::{Cluster, Defect, seeds, simulate},
+    clients::{REQUEST_BYTES_MIN, hold_leases, use_key},
+    cluster::{Cluster, Defect, Flags, seeds, simulate},
+    episodes,
+    locks::{check_holders, hold_locks},
     membership::Operator,
 };
 use crate::{consensus::sim::spawn, proto::etcdserverpb::CompactionRequest, service::Caller};
@@ -25,11 +27,16 @@ async fn run(defect: Option<Defect>) -> u64 {
     cluster.settle().await;
     let clients = ["a", "a", "a", "b"].map(|key| spawn(use_key(cluster.clone(), key, stop.clone())));
     let leases = spawn(hold_leases(cluster.clone(), stop.clone()));
+    let lockers = [(); 2].map(|()| spawn(hold_locks(cluster.clone(), stop.clone())));
+    let varies_flags = fastrand::u8(..4) == 0;
     let mut operator = (fastrand::u8(..4) == 0).then(Operator::default);
     for _ in 0..EVENTS_PER_RUN {
         // Short intervals let a fault interrupt the reaction to the previous one.
         let millis_max = if fastrand::u8(..3) == 0 { 30 } else { 1_200 };
         cluster.run_for(Duration::from_millis(fastrand::u64(..millis_max))).await;
+        if varies_flags {
+            *cluster.flags.lock() = random_flags();
+        }
         inject(&cluster).await;
         if let Some(operator) = &mut operator {
             operator.step(&cluster).await;
@@ -40,7 +47,7 @@ async fn run(defect: Option<Defect>) -> u64 {
     let are_finished = || clients.iter().all(|client| client.is_finished()) && leases.is_finished();
     cluster.run_until("all clients have a response", || are_finished().then_some(())).await;
     for client in clients {
-        client.await.unwrap();
+        client.await.unwrap_or_else(|error| resume_unwind(error.into_panic()));
     }
     let promises = leases.await.unwrap_or_else(|error| resume_unwind(error.into_panic()));
     for member in cluster.current_members() {
@@ -58,9 +65,32 @@ async fn run(defect: Option<Defect>) -> u64 {
         println!("voters at the end: {:?}", cluster.leader().map(|leader| leader.state.members.voters()));
     }
     cluster.finish().await;
-    for (key, deleted) in &*cluster.deletions.lock() {
-        assert!(promises.get(key).is_none_or(|promised| promised <= deleted), "I7: a lease was revoked early");
+    check_holders(&cluster, lockers).await;
+    for (key, deletion) in &*cluster.deletions.lock() {
+        let is_in_time = promises.get(key).is_none_or(|promised| *promised <= deletion.seen_at);
+        assert!(is_in_time, "I7: a lease was revoked early");
     }
+    hash_history(&cluster)
+}
+
+/// Runs the test of a seed. Returns a hash of the history.
+fn run_seed(seed: u64) -> u64 {
+    if seed.is_multiple_of(3) {
+        simulate(seed, episodes::run().map(|cluster| hash_history(&cluster)))
+    } else {
+        simulate(seed, run(None))
+    }
+}
+
+fn random_flags() -> Flags {
+    Flags {
+        heartbeat_interval: Duration::from_millis(fastrand::u64(50..=150)),
+        election_timeout: Duration::from_millis(fastrand::u64(750..=1_500)),
+        request_bytes_max: if fastrand::bool() { REQUEST_BYTES_MIN } else { Flags::DEFAULT.request_bytes_max },
+    }
+}
+
+fn hash_history(cluster: &Cluster) -> u64 {
     let mut hasher = DefaultHasher::new();
     cluster.history.lock().hash(&mut hasher);
     hasher.finish()
@@ -71,7 +101,7 @@ async fn inject(cluster: &Cluster) {
     let random_id = || cluster.random_id();
     let id = cluster.leader().filter(|_| fastrand::bool()).map_or_else(random_id, |leader| leader.id);
     let Some(member) = cluster.member(id) else { return Box::pin(cluster.restart(id)).await };
-    let (event, other, millis) = (fastrand::u8(..24), random_id(), |max| Duration::from_millis(fastrand::u64(1..max)));
+    let (event, other, millis) = (fastrand::u8(..28), random_id(), |max| Duration::from_millis(fastrand::u64(1..max)));
     if std::env::var_os("REVGATE_SHOW_EVENTS").is_some() {
         println!("event {event} on member {id}, other member {other}: {:?}", member.consensus.status());
     }
@@ -108,6 +138,10 @@ async fn inject(cluster: &Cluster) {
             let (pause, length) = (member.pause.clone(), millis(4_000));
             spawn(tokio::time::sleep(length).map(move |()| pause.end()));
         }
+        19 => _ = cluster.network.lock().refused.insert((id, other)),
+        20 => _ = cluster.network.lock().rates.insert((id, other), fastrand::usize(500..10_000)),
+        21 => member.pause.apply_times.lock().per_entry = millis(300),
+        22 => cluster.network.lock().base_delay = millis(1_000),
         _ => cluster.repair().await,
     }
 }
@@ -115,7 +149,7 @@ async fn inject(cluster: &Cluster) {
 #[test]
 fn clusters_stay_consistent_and_recover() {
     let started = Instant::now();
-    let fails = |seed: &u64| catch_unwind(|| simulate(*seed, run(None))).is_err();
+    let fails = |seed: &u64| catch_unwind(|| run_seed(*seed)).is_err();
     let failed: Vec<u64> = seeds().filter(fails).take(5).collect();
     assert!(failed.is_empty(), "seeds {failed:?} have failed; run one with REVGATE_SEEDS=SEED .ci/run simulation");
     println!("simulation: {} seeds in {:?}", seeds().count(), started.elapsed());
@@ -124,7 +158,7 @@ fn clusters_stay_consistent_and_recover() {
 #[cfg(simulation)]
 #[test]
 fn a_seed_repeats_a_run() {
-    (1..=200).for_each(|seed| assert_eq!(simulate(seed, run(None)), simulate(seed, run(None)), "seed {seed}"));
+    (1..=200).for_each(|seed| assert_eq!(run_seed(seed), run_seed(seed), "seed {seed}"));
 }
 
 #[test]

@@ -1,0 +1,203 @@
+//! Specific faults on slow networks, with slow disks, and during a long apply.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::Instant;
+
+use super::{
+    cluster::{Cluster, Conditions, ELECTION_TIMEOUT, SYNC_TIME, seeds, simulate},
+    episodes::{LARGE_VALUE_BYTES, RATE, SLOW},
+    scenarios::scenario,
+};
+use crate::{apply::DELETED_KEYS_MAX, consensus::sim::spawn};
+
+const SLOW_NETWORK: Conditions = Conditions { round_trip: SLOW, sync_time: SYNC_TIME };
+const SLOW_DISKS: Conditions = Conditions { round_trip: Duration::ZERO, sync_time: SLOW };
+const BOTH_SLOW: Conditions = Conditions { round_trip: SLOW, sync_time: SLOW };
+
+/// Runs a test with three members that have started in these conditions.
+fn in_conditions<F: Future<Output = ()> + Send>(
+    conditions: Conditions,
+    test: impl FnOnce(Arc<Cluster>) -> F + Copy + Send + 'static,
+) {
+    for seed in seeds() {
+        simulate(seed, async move {
+            let cluster = Cluster::start_in(conditions, 3, None).await;
+            cluster.expect_writes(&cluster.members(), Duration::ZERO, "the start").await;
+            test(Arc::clone(&cluster)).await;
+            cluster.finish().await;
+        });
+    }
+}
+
+#[test]
+fn an_idle_cluster_keeps_its_leader_when_the_network_becomes_slow() {
+    for round_trip in [Duration::from_millis(120), SLOW] {
+        scenario(3, async move |cluster, _, _| {
+            cluster.conditions.lock().round_trip = round_trip;
+            cluster.repair().await;
+            cluster.stay_idle().await;
+        });
+    }
+}
+
+#[test]
+fn a_slow_cluster_replaces_its_leader_in_one_election() {
+    for conditions in [SLOW_NETWORK, SLOW_DISKS, BOTH_SLOW] {
+        in_conditions(conditions, async |cluster| {
+            let term = cluster.settle().await.consensus.term();
+            cluster.crash_leader().await;
+            assert_eq!(cluster.settle().await.consensus.term(), term + 1);
+        });
+    }
+}
+
+#[test]
+fn a_leader_stays_while_all_disks_are_slow() {
+    in_conditions(Conditions { sync_time: Duration::from_millis(700), ..BOTH_SLOW }, async |cluster| {
+        let leader = cluster.settle().await;
+        let term = leader.consensus.term();
+        for number in 0..100 {
+            let member = cluster.member(cluster.random_id()).unwrap();
+            spawn(async move { member.put("key", &number.to_string()).await });
+            cluster.run_for(Duration::from_millis(130)).await;
+            assert!(leader.consensus.status().is_leader);
+        }
+        assert_eq!(cluster.settle().await.consensus.term(), term);
+    });
+}
+
+#[test]
+fn a_slow_cluster_transfers_its_leadership() {
+    in_conditions(BOTH_SLOW, async |cluster| {
+        let leader = cluster.settle().await;
+        let target = leader.id % 3 + 1;
+        leader.put("key", "new").await.unwrap();
+        leader.consensus.transfer_leadership(target).await.unwrap();
+        assert_eq!(cluster.settle().await.id, target);
+    });
+}
+
+#[test]
+fn a_read_on_an_idle_leader_takes_one_round_trip() {
+    in_conditions(SLOW_NETWORK, async |cluster| {
+        let leader = cluster.settle().await;
+        for _ in 0..10 {
+            cluster.run_for(ELECTION_TIMEOUT + SLOW.mul_f64(fastrand::f64())).await;
+            let began = Instant::now();
+            leader.get("key", false).await.unwrap();
+            assert!((SLOW..SLOW * 5 / 4).contains(&began.elapsed()), "{:?}", began.elapsed());
+        }
+    });
+}
+
+#[test]
+fn a_late_heartbeat_response_does_not_confirm_a_read() {
+    in_conditions(SLOW_NETWORK, async |cluster| {
+        let leader = cluster.settle().await;
+        // Responses keep arriving for a while, but no further request does.
+        cluster.network.lock().cut.extend(cluster.ids().into_iter().map(|other| (leader.id, other)));
+        assert!(leader.get("key", false).await.is_err());
+    });
+}
+
+#[test]
+fn a_large_entry_passes_a_slow_link_once() {
+    for is_old in [false, true] {
+        scenario(3, async move |cluster, leader, followers| {
+            if is_old {
+                cluster.network.lock().old_members.extend(followers.iter().map(|follower| (follower.id, 2)));
+            }
+            cluster.put_large_value(leader.id, LARGE_VALUE_BYTES).await;
+            let transferred = cluster.network.lock().transferred[&(leader.id, followers[0].id)] as usize;
+            assert!((LARGE_VALUE_BYTES..LARGE_VALUE_BYTES + RATE).contains(&transferred), "{transferred}");
+        });
+    }
+}
+
+#[test]
+fn a_snapshot_passes_a_link_on_which_a_chunk_takes_a_minute() {
+    scenario(3, async |cluster, leader, followers| {
+        let away = &followers[0];
+        cluster.isolate(away.id);
+        leader.put("large", &"x".repeat(LARGE_VALUE_BYTES)).await.unwrap();
+        leader.consensus.purge_log().await.unwrap();
+        cluster.run_for(5 * ELECTION_TIMEOUT).await;
+        cluster.repair().await;
+        cluster.network.lock().rates.insert((leader.id, away.id), 2_500);
+        let is_installed = || (away.metrics.snapshots_installed.get() == 1).then_some(());
+        cluster.run_within(Duration::from_secs(300), "the snapshot is installed", is_installed).await;
+    });
+}
+
+#[test]
+fn a_lagging_follower_renews_a_lease_at_once() {
+    scenario(3, async |cluster, leader, followers| {
+        let (lease, follower) = (leader.grant().await.unwrap(), &followers[0]);
+        let renew = async {
+            for _ in 0..15 {
+                let began = Instant::now();
+                assert_eq!(follower.renew(lease).await, Ok(true));
+                assert!(began.elapsed() < ELECTION_TIMEOUT / 2);
+                cluster.run_for(ELECTION_TIMEOUT).await;
+            }
+        };
+        tokio::join!(cluster.let_lag(follower.id), renew);
+    });
+}
+
+#[test]
+fn a_follower_renews_a_lease_at_a_leader_of_the_previous_version() {
+    scenario(3, async |cluster, leader, followers| {
+        cluster.network.lock().old_members.insert(leader.id, 2);
+        let lease = leader.grant().await.unwrap();
+        assert_eq!((followers[0].renew(lease).await, followers[0].renew(lease - 1).await), (Ok(true), Ok(false)));
+    });
+}
+
+#[test]
+fn a_renewal_keeps_its_lease_while_it_waits_for_a_long_apply() {
+    scenario(3, async |cluster, leader, followers| {
+        let large = Cluster::fill_lease(&leader, DELETED_KEYS_MAX).await.unwrap();
+        let lease = leader.grant().await.unwrap();
+        leader.pause.apply_times.lock().per_key = 4 * ELECTION_TIMEOUT / DELETED_KEYS_MAX as u32;
+        followers[0].revoke(large).await.unwrap();
+        assert_eq!(followers[0].renew(lease).await, Ok(true));
+        assert!(cluster.leader().is_some_and(|current| current.id == leader.id));
+    });
+}
+
+#[test]
+fn a_long_apply_causes_no_election() {
+    scenario(3, async |cluster, _, _| cluster.end_large_leases().await);
+}
+
+#[test]
+fn a_large_deletion_is_all_or_nothing() {
+    for is_revocation in [false, true] {
+        in_conditions(Conditions { round_trip: Duration::from_millis(80), ..Conditions::FAST }, async move |cluster| {
+            for _ in 0..4 {
+                cluster.crash_during_deletion(is_revocation).await;
+                cluster.repair().await;
+            }
+        });
+    }
+}
+
+#[test]
+fn a_large_deletion_takes_one_revision_once_all_members_are_upgraded() {
+    simulate(1, async {
+        let cluster = Cluster::start(3, None).await;
+        cluster.network.lock().old_members.extend([1, 2, 3].map(|id| (id, 2)));
+        let leader = cluster.settle().await;
+        for revisions in [3, 1] {
+            cluster.run_for(3 * ELECTION_TIMEOUT).await;
+            let lease = Cluster::fill_lease(&leader, 3 * DELETED_KEYS_MAX).await.unwrap();
+            let before = leader.state.store.revision();
+            leader.revoke(lease).await.unwrap();
+            assert_eq!(leader.state.store.revision(), before + revisions);
+            cluster.network.lock().old_members.clear();
+        }
+        cluster.finish().await;
+    });
+}
