@@ -31,14 +31,14 @@ use crate::{
     auth::Identity,
     config::Config,
     error::ApiError,
-    members::{FEATURE_LEVEL, Members, NewMember},
+    members::{ATOMIC_DELETE_LEVEL, FEATURE_LEVEL, Members, NewMember},
     metrics::{Metrics, Time},
     mvcc::{Callback, ChangeSet, KeyRange, LogPosition, Replacement},
     proto::{
         etcdserverpb::{
             AlarmRequest, AlarmResponse, AlarmType, CompactionRequest, CompactionResponse, DeleteRangeRequest,
-            LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, TxnRequest,
-            alarm_request::AlarmAction,
+            DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse,
+            PutRequest, TxnRequest, alarm_request::AlarmAction,
         },
         revgatepb::{InternalRaftRequest, internal_raft_request::Request},
     },
@@ -194,18 +194,20 @@ impl Applier {
         if self.state.alarms.is_raised(AlarmType::Nospace) && growth_bytes(request) > 0 {
             return Err(ApiError::NoSpace.into());
         }
-        self.execute(request, if command.header.is_some() { Origin::Client } else { Origin::Member })
+        self.execute(request, if command.header.is_some() { Origin::Client } else { Origin::Member }, command.is_atomic)
     }
 
-    fn execute(&mut self, request: &Request, origin: Origin) -> Result<Applied, Failure> {
+    fn execute(&mut self, request: &Request, origin: Origin, is_atomic: bool) -> Result<Applied, Failure> {
         let state = &self.state;
+        let is_atomic = || is_atomic || state.members.feature_level() >= ATOMIC_DELETE_LEVEL;
         match request {
             Request::Put(request) => self.put(request),
+            Request::DeleteRange(request) if !request.prev_kv && is_atomic() => self.delete_all(request),
             Request::DeleteRange(request) => self.delete_range(request),
             Request::Txn(request) => self.txn(request),
             Request::Compaction(request) => self.compact(*request),
             Request::LeaseGrant(request) => self.lease_grant(*request),
-            Request::LeaseRevoke(request) => self.lease_revoke(*request),
+            Request::LeaseRevoke(request) => self.lease_revoke(*request, is_atomic()),
             Request::Alarm(request) => {
                 let (alarms, writes) = state.alarms.execute(*request, origin)?;
                 state.store.stage(writes);
@@ -239,7 +241,18 @@ impl Applier {
         Ok(Applied::Put(response, self.publish_and_reserve(finished)?))
     }
 
-    /// Deletes a range. A range with many keys takes several commands, unless the client asks for the deleted pairs.
+    /// Deletes a range of any size in one revision.
+    fn delete_all(&mut self, request: &DeleteRangeRequest) -> Result<Applied, Failure> {
+        let mut write = self.state.store.write();
+        let deleted = write.delete_range(&range_of_delete(request), false)?.deleted;
+        let response = DeleteRangeResponse { header: header(write.revision()), deleted, prev_kvs: Vec::new() };
+        let changes = write.end();
+        self.publish(changes);
+        Ok(Applied::DeleteRange { response, memory: None, is_done: true })
+    }
+
+    /// Deletes a range within the limits of one command. A range with many keys takes several commands, unless the
+    /// client asks for the deleted pairs.
     fn delete_range(&mut self, request: &DeleteRangeRequest) -> Result<Applied, Failure> {
         let range = range_of_delete(request);
         let (range, is_done) = if request.prev_kv { (range, true) } else { deletable_range(&self.state.store, range)? };
@@ -281,10 +294,12 @@ impl Applier {
         Ok(Applied::LeaseGrant(LeaseGrantResponse { header, id: request.id, ttl, error: String::new() }))
     }
 
-    /// Deletes the keys of a lease in key order, and then the lease. A lease with many keys takes several commands.
-    fn lease_revoke(&mut self, request: LeaseRevokeRequest) -> Result<Applied, Failure> {
-        let (keys, is_done) =
-            self.state.lessor.first_keys(request.id, DELETED_KEYS_MAX as usize, DELETED_BYTES_MAX as usize)?;
+    /// Deletes the keys of a lease in key order, and then the lease. Unless the command is atomic, a lease with many
+    /// keys takes several commands.
+    fn lease_revoke(&mut self, request: LeaseRevokeRequest, is_atomic: bool) -> Result<Applied, Failure> {
+        let (keys_max, bytes_max) =
+            if is_atomic { (usize::MAX, usize::MAX) } else { (DELETED_KEYS_MAX as usize, DELETED_BYTES_MAX as usize) };
+        let (keys, is_done) = self.state.lessor.first_keys(request.id, keys_max, bytes_max)?;
         let mut write = self.state.store.write();
         for key in keys {
             write.delete_range(&KeyRange::Single(key), false)?;

@@ -1,4 +1,4 @@
-//! Threads for snapshot I/O and for reading old log entries. A slow disk must not delay heartbeats.
+//! Threads for snapshot I/O, for reading old log entries, and for long applies. None of these may delay heartbeats.
 
 use std::{io, sync::mpsc, thread};
 
@@ -27,6 +27,15 @@ impl DiskThread {
         let (jobs, received) = mpsc::channel::<Job>();
         background::spawn("raft-snapshot", || received.into_iter().for_each(|job| job()))?;
         Ok(DiskThread { jobs: Some(jobs) })
+    }
+
+    /// Blocks until all earlier jobs have ended.
+    pub(super) fn wait_for_jobs(&self) {
+        let (sender, ended) = mpsc::channel::<()>();
+        // Dropping the job ends the wait, also if the thread has ended.
+        let job: Job = Box::new(move || drop(sender));
+        drop(self.jobs.as_ref().map(move |jobs| jobs.send(job)));
+        let _ = ended.recv();
     }
 
     /// Runs a job after all earlier ones. Dropping the future does not cancel the job.

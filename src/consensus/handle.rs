@@ -318,7 +318,6 @@ impl Consensus {
     pub async fn retire(&self) {
         let member = &self.inner.member;
         member.status.retire();
-        member.raft.runtime_config().elect(false);
         member.leadership.resign(0, "the member is stopping").await;
     }
 

@@ -32,14 +32,14 @@ impl Consensus {
     /// Executes a control request. For a forwarded batch, an error guarantees that it was not appended to any log.
     pub async fn receive_control(&self, request: Request) -> Result<Response, ApiError> {
         let member = &self.inner.member;
-        let vote = |result: Result<_, _>| result.map(wire::write_vote_response).map_err(|_| ApiError::Stopped);
+        let vote = |result: Result<_, _>| result.map(wire::write_vote_response);
         match request {
             Request::Heartbeat(request) => {
                 let response = pin!(self.receive_entries(stream::iter([request]))).next().await;
                 response.map(Response::Append).ok_or(ApiError::Stopped)
             }
-            Request::Vote(request) => vote(member.raft.vote(wire::read_vote_request(request)).await),
-            Request::PreVote(request) => vote(member.raft.pre_vote(wire::read_vote_request(request)).await),
+            Request::Vote(request) => vote(member.leadership.vote(wire::read_vote_request(request)).await),
+            Request::PreVote(request) => vote(member.leadership.pre_vote(wire::read_vote_request(request)).await),
             Request::Transfer(pb::TransferRequest { vote, target, last }) => {
                 let request =
                     TransferLeaderRequest::new(wire::read_vote(vote), target, last.and_then(wire::read_position));
@@ -47,7 +47,7 @@ impl Consensus {
                 result.map(|()| DONE).map_err(|error| ApiError::Internal(error.to_string()))
             }
             Request::Forward(request) => self.receive_batch(request).await,
-            Request::ReadIndex(_) => read_index::confirm(&member.raft).await.map(Response::ReadIndex),
+            Request::ReadIndex(_) => read_index::confirm(&member.leadership).await.map(Response::ReadIndex),
             Request::CanLead(_) if member.status.is_retiring() => Err(ApiError::Stopped),
             Request::CanLead(_) => self.disk_full_reason().map_or(Ok(DONE), |reason| Err(ApiError::DiskFull(reason))),
             Request::FeatureLevel(_) => Ok(Response::FeatureLevel(FEATURE_LEVEL)),
@@ -68,7 +68,7 @@ impl Consensus {
         pb::ForwardRequest { term, batch }: pb::ForwardRequest,
     ) -> Result<Response, ApiError> {
         let raft = &self.inner.member.raft;
-        if self.elected_term() != Some(term) {
+        if *self.inner.member.led_term.borrow() != Some(term) {
             return Err(ApiError::NotLeader);
         }
         let malformed = |error: prost::DecodeError| ApiError::Malformed(error.to_string());

@@ -5,7 +5,7 @@
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
-use openraft::{Instant as _, ServerState, async_runtime::watch::WatchReceiver as _};
+use openraft::{ServerState, async_runtime::watch::WatchReceiver as _};
 use tokio::{
     sync::{Mutex, watch},
     time::{Instant, sleep, timeout, timeout_at},
@@ -14,7 +14,7 @@ use tokio::{
 use super::{
     log_store::LogStore,
     member_status::MemberStatus,
-    peers::Peers,
+    peers::{Peers, SLOW_CALL_ELECTION_TIMEOUTS},
     state_machine::RaftHandle,
     types::{is_sole_voter, position_of},
 };
@@ -112,7 +112,7 @@ impl Leadership {
             let is_doubted = if !self.status.has_heard_within(self.election_timeout) {
                 true
             } else if leader.is_failing() || *self.doubted_term.lock() == Some(term) {
-                !matches!(leader.call(Request::ReadIndex(Empty {})).await, Ok(Response::ReadIndex(_)))
+                !matches!(leader.call_slow(Request::ReadIndex(Empty {})).await, Ok(Response::ReadIndex(_)))
             } else {
                 false
             };
@@ -121,9 +121,12 @@ impl Leadership {
     }
 
     /// Returns true if a quorum has responded to this leader recently. Otherwise there may already be another leader.
-    fn has_quorum(&self) -> bool {
-        let answered = self.raft.metrics().borrow_watched().last_quorum_acked;
-        answered.is_some_and(|answered| answered.elapsed() < self.election_timeout * 3 / 4)
+    pub(super) fn has_quorum(&self) -> bool {
+        let (server, term) = (self.raft.server_metrics(), self.status.term());
+        let membership = Arc::clone(&server.borrow_watched().membership_config);
+        let follows = |id: &&u64| **id == self.status.member_id || self.peers.is_following(**id, term);
+        let mut voter_sets = membership.membership().get_joint_config().iter();
+        voter_sets.all(|voters| voters.iter().filter(follows).count() > voters.len() / 2)
     }
 
     /// Returns the error for a request that no leader has accepted before its deadline.
@@ -150,7 +153,7 @@ impl Leadership {
         let leader = self.peers.get(leader);
         tokio::select! {
             biased;
-            response = leader.call(request) => response.ok(),
+            response = leader.call_slow(request) => response.ok(),
             _ = changes.changed() => None,
         }
     }
@@ -160,26 +163,26 @@ impl Leadership {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let others = metrics.replication.iter().flatten().filter(|(id, _)| *id != self.raft.node_id());
-        let answered = |id| *metrics.heartbeat.as_ref()?.get(id)?;
         let followers = others.map(|(id, matched)| Follower {
             id: *id,
             is_voter: metrics.membership_config.voter_ids().any(|voter| voter == *id),
             matched: matched.map_or(0, |matched| position_of(&matched).index),
-            is_reachable: answered(id).is_some_and(|answered| answered.elapsed() < self.election_timeout),
+            is_reachable: self.peers.is_following(*id, metrics.current_term),
         });
         followers.collect()
     }
 
-    /// Returns true if a follower catches up within half an election timeout, has disk space, and is not stopping.
+    /// Returns true if a follower catches up within two election timeouts, has disk space, and is not stopping.
     pub(super) async fn is_up_to_date(&self, target: u64) -> bool {
         let committed = self.status.committed();
         let has_caught_up = |metrics: &openraft::RaftMetrics<_>| {
             let matched = metrics.replication.as_ref().and_then(|all| *all.get(&target)?);
             matched.is_some_and(|matched| position_of(&matched).index >= committed)
         };
-        let wait = self.raft.wait(Some(self.election_timeout / 2));
-        wait.metrics(has_caught_up, "the target has caught up").await.is_ok()
-            && matches!(self.peers.get(target).call(Request::CanLead(Empty {})).await, Ok(Response::Done(_)))
+        let (wait, peer) = (self.raft.wait(Some(2 * self.election_timeout)), self.peers.get(target));
+        !peer.is_failing()
+            && wait.metrics(has_caught_up, "the target has caught up").await.is_ok()
+            && matches!(peer.call(Request::CanLead(Empty {})).await, Ok(Response::Done(_)))
     }
 
     /// Makes another voter the leader, and waits until it is elected.
@@ -200,9 +203,10 @@ impl Leadership {
             }
             self.raft.trigger().transfer_leader(target).await.map_err(|_| ApiError::Stopped)?;
         }
-        let mut leader = self.leader.subscribe();
-        let elected = timeout(2 * self.election_timeout, leader.wait_for(|leader| *leader == Some(target))).await;
-        elected.map(drop).map_err(|_| ApiError::Timeout)
+        let (mut leader, limit) = (self.leader.subscribe(), SLOW_CALL_ELECTION_TIMEOUTS * self.election_timeout);
+        let successor = leader.wait_for(|leader| leader.is_some_and(|leader| leader != self.status.member_id));
+        let is_elected = matches!(timeout(limit, successor).await, Ok(Ok(leader)) if *leader == Some(target));
+        if is_elected { Ok(()) } else { Err(ApiError::Timeout) }
     }
 
     /// Transfers the leadership to a follower that has the entry at `index_min`. Prefers the one with the longest log.
@@ -227,7 +231,7 @@ impl Leadership {
             if log.durable_index() != durable || durable >= self.status.last_log() {
                 (durable, since) = (log.durable_index(), Instant::now());
             }
-            if since.elapsed() >= self.election_timeout / 2 {
+            if since.elapsed() >= self.election_timeout {
                 self.resign(durable + 1, "a WAL sync is taking too long").await;
             } else if is_disk_full() {
                 self.resign(0, "the disk is full").await;

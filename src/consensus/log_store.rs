@@ -457,8 +457,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         // Update the status before the vote takes effect. Otherwise, a former leader could still serve local reads.
-        self.shared.status.voted(vote);
-        self.save_hard_state(|cache| cache.vote = Some(*vote)).await
+        let status = &self.shared.status;
+        status.voted(vote);
+        status.election_timer().begin_vote(!vote.committed && vote.leader_id.voted_for == status.member_id);
+        self.save_hard_state(|cache| cache.vote = Some(*vote)).await?;
+        status.election_timer().end_vote();
+        Ok(())
     }
 
     // The position is kept only in memory. After a restart, reads wait until the entries in the log are committed again

@@ -11,10 +11,14 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::watch, time::Instant};
+use tokio_util::task::TaskTracker;
 
-use super::types::{Membership, Vote, is_sole_voter};
+use super::{
+    election_timer::ElectionTimer,
+    types::{Membership, Vote, is_sole_voter},
+};
 
 #[derive(Debug, Default)]
 pub(super) struct MemberStatus {
@@ -26,8 +30,9 @@ pub(super) struct MemberStatus {
     committed: AtomicU64,
     applied: AtomicU64,
     last_log: AtomicU64,
-    /// Arrival time of the last request of a leader.
-    heard_at: Mutex<Option<Instant>>,
+    election_timer: Mutex<ElectionTimer>,
+    /// Reads that wait until a quorum confirms this leader.
+    pub(super) unconfirmed_reads: TaskTracker,
     /// Highest commit index that a leader has sent.
     leader_committed: AtomicU64,
     /// Index up to which the log must be purged, even if a follower still needs the entries.
@@ -75,13 +80,17 @@ impl MemberStatus {
     /// Records a request of the leader of `term`, and the commit index in it.
     pub(super) fn heard_from_leader(&self, term: u64, committed: u64) {
         if term >= self.term() {
-            *self.heard_at.lock() = Some(Instant::now());
+            self.election_timer().heard_at = Some(Instant::now());
             self.leader_committed.fetch_max(committed, Ordering::Relaxed);
         }
     }
 
     pub(super) fn has_heard_within(&self, limit: Duration) -> bool {
-        self.heard_at.lock().is_some_and(|at| at.elapsed() < limit)
+        self.election_timer().heard_at.is_some_and(|at| at.elapsed() < limit)
+    }
+
+    pub(super) fn election_timer(&self) -> MutexGuard<'_, ElectionTimer> {
+        self.election_timer.lock()
     }
 
     /// Returns the index of the last entry that the cluster has committed. This member may not have the entry yet.

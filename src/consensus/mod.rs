@@ -3,14 +3,18 @@
 //! This module wraps the `openraft` library and exposes none of its types. It does not interpret commands, and does not
 //! depend on the formats of the log and of the backend file.
 
+mod append_stream;
 mod commit_delay;
 mod disk_thread;
 mod durable_log;
+mod election_timer;
+mod elections;
 mod entry_cache;
 mod entry_times;
 mod error;
 mod forwarding;
 mod handle;
+mod heartbeats;
 mod incoming;
 mod leadership;
 mod log_store;
@@ -35,6 +39,7 @@ mod types;
 mod wakeups;
 mod wire;
 
+pub(crate) use self::transport::CONTROL_BYTES_MAX;
 pub use self::{
     error::ConsensusError,
     handle::{Consensus, Status},

@@ -2,7 +2,11 @@
 
 use std::{future::ready, iter, sync::Arc, time::Duration};
 
-use futures_util::{Stream, StreamExt as _, future::BoxFuture, stream::BoxStream};
+use futures_util::{
+    Stream, StreamExt as _,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
 use openraft::{
     RaftNetworkFactory,
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
@@ -15,6 +19,7 @@ use openraft::{
 
 use super::{
     disk_thread::DiskThread,
+    heartbeats::HeartbeatSender,
     member_status::MemberStatus,
     peers::{Peer, Peers, unexpected},
     snapshot::{self, Snapshot, SnapshotData},
@@ -48,12 +53,14 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             status: Arc::clone(&self.status),
             disk_thread,
             retry_interval: self.heartbeat_interval,
-            sends_heartbeats: false,
+            heartbeats: None,
         }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &NewMember) -> RaftClient {
-        RaftClient { sends_heartbeats: true, ..self.new_client(target, node).await }
+        let client = self.new_client(target, node).await;
+        let sender = HeartbeatSender::new(Arc::clone(&client.peer), Arc::clone(&self.status), self.heartbeat_interval);
+        RaftClient { heartbeats: Some(sender), ..client }
     }
 
     async fn new_snapshot_client(&mut self, target: u64, node: &NewMember) -> RaftClient {
@@ -68,7 +75,8 @@ pub(super) struct RaftClient {
     status: Arc<MemberStatus>,
     disk_thread: DiskThread,
     retry_interval: Duration,
-    sends_heartbeats: bool,
+    /// Set if the library uses this client for heartbeats.
+    heartbeats: Option<HeartbeatSender>,
 }
 
 /// Returns the error after which the library pauses before it tries again.
@@ -78,7 +86,7 @@ fn unreachable(error: impl ToString) -> Unreachable<TypeConfig> {
 
 impl RaftClient {
     async fn request_vote(&self, request: Request) -> RpcResult<VoteResponse<TypeConfig>> {
-        match self.peer.call(request).await.map_err(unreachable)? {
+        match self.peer.call_slow(request).await.map_err(unreachable)? {
             Response::Vote(response) => Ok(wire::read_vote_response(response)),
             _ => Err(unreachable(unexpected()).into()),
         }
@@ -100,19 +108,20 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
-        let (client, requests) = (&*self, requests.map(|request| wire::write_append(&request)));
-        let responses = if client.sends_heartbeats {
-            requests.then(|request| client.peer.heartbeat(request)).boxed()
-        } else {
-            Arc::clone(&client.peer).append(requests.boxed()).boxed()
+        let (status, requests) = (&self.status, requests.map(|request| wire::write_append(&request)));
+        let sends_entries = self.heartbeats.is_none();
+        let responses = match &mut self.heartbeats {
+            Some(sender) => stream::unfold((sender, requests), async |(sender, mut requests)| {
+                Some((sender.send(requests.next().await?).await, (sender, requests)))
+            })
+            .boxed(),
+            None => Arc::clone(&self.peer).append(requests.boxed()).boxed(),
         };
-        let results = responses.map(|response| {
+        let results = responses.map(move |response| {
             let result = response.and_then(|response| wire::read_append_result(response).ok_or_else(unexpected));
             match result.map_err(unreachable)? {
                 // After an error, the library purges the log and sends a snapshot.
-                Ok(Some(matched))
-                    if !client.sends_heartbeats && client.status.is_overdue(position_of(&matched).index) =>
-                {
+                Ok(Some(matched)) if sends_entries && status.is_overdue(position_of(&matched).index) => {
                     Err(unreachable("the follower is too far behind").into())
                 }
                 result => Ok(result),
@@ -128,7 +137,11 @@ impl NetVote<TypeConfig> for RaftClient {
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest<TypeConfig>, _: RPCOption) -> RpcResult<VoteResponse<TypeConfig>> {
-        self.request_vote(Request::PreVote(wire::write_vote_request(&rpc))).await
+        let response = self.request_vote(Request::PreVote(wire::write_vote_request(&rpc))).await?;
+        if response.vote_granted && self.status.election_timer().has_yielded() {
+            return Err(unreachable("another candidate goes first").into());
+        }
+        Ok(response)
     }
 }
 
@@ -143,7 +156,7 @@ impl NetTransferLeader<TypeConfig> for RaftClient {
             target: *rpc.to_node_id(),
             last: rpc.last_log_id().copied().map(wire::write_position),
         };
-        match self.peer.call(Request::Transfer(request)).await.map_err(unreachable)? {
+        match self.peer.call_slow(Request::Transfer(request)).await.map_err(unreachable)? {
             Response::Refusal(refusal) => Err(unreachable(refusal.detail).into()),
             _ => Ok(Ok(())),
         }

@@ -1,37 +1,34 @@
 //! Calls to other members, with deadlines, metrics and log messages.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
+    future::pending,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
-use futures_util::{
-    Stream, StreamExt as _,
-    stream::{self, BoxStream},
-};
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use prometheus::{Histogram, IntCounter, IntGauge};
 use prost::Message;
-use tokio::{
-    sync::mpsc,
-    time::{Instant, sleep_until, timeout},
-};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::TaskTracker;
 
-use super::transport::{PeerCall, PeerError, Transport};
+use super::transport::{CONTROL_BYTES_MAX, PeerCall, PeerError, Transport};
 use crate::{
     metrics::Metrics,
-    proto::peerpb::{self as pb, control_request::Request, control_response::Response},
+    proto::peerpb::{self as pb, append_response::Outcome, control_request::Request, control_response::Response},
 };
 
-/// Maximum number of append requests that wait for the response of one follower.
-const UNANSWERED_REQUESTS_MAX: usize = 64;
-/// Maximum size of these requests, in bytes. The last request may exceed it.
-const UNANSWERED_BYTES_MAX: usize = 16 << 20;
+/// Time limit for a request that the member answers from memory, in election timeouts. It allows for a new connection.
+const CALL_ELECTION_TIMEOUTS: u32 = 2;
+/// Time limit for a request that waits for a disk or for a quorum, in election timeouts.
+pub(super) const SLOW_CALL_ELECTION_TIMEOUTS: u32 = 4;
+/// Time limit for a transfer to a member of feature level 2, which does not report its progress.
+const UNREPORTED_TRANSFER_MAX: Duration = Duration::from_secs(60);
 
 /// The other members. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -42,6 +39,8 @@ pub(super) struct Peers {
     metrics: Arc<Metrics>,
     /// Snapshots that are being sent to any member.
     pub(super) snapshot_transfers: TaskTracker,
+    /// Term in which this leader sends nothing for now, or 0.
+    silent_term: Arc<AtomicU64>,
     election_timeout: Duration,
 }
 
@@ -57,6 +56,7 @@ impl Peers {
             transport,
             by_id: Arc::default(),
             snapshot_transfers: TaskTracker::new(),
+            silent_term: Arc::default(),
             metrics: Arc::new(metrics.clone()),
             election_timeout,
         }
@@ -80,6 +80,18 @@ impl Peers {
         });
     }
 
+    /// Stops the heartbeats and the repeated appends of a term. `None` lets them continue.
+    pub(super) fn set_silent(&self, term: Option<u64>) {
+        self.silent_term.store(term.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// Returns true if a member has recently accepted this member as the leader of `term`.
+    pub(super) fn is_following(&self, id: u64, term: u64) -> bool {
+        let accepted = self.by_id.lock().get(&id).and_then(|peer| *peer.accepted.lock());
+        // A leader steps back before its followers start an election.
+        accepted.is_some_and(|(in_term, at)| in_term == term && at.elapsed() < self.election_timeout * 7 / 8)
+    }
+
     pub(super) fn get(&self, id: u64) -> Arc<Peer> {
         let new = || {
             let (name, metrics) = (format!("{id:x}"), &self.metrics);
@@ -89,7 +101,8 @@ impl Peers {
                 transport: Arc::clone(&self.transport),
                 snapshot_transfers: self.snapshot_transfers.clone(),
                 is_failing: AtomicBool::new(false),
-                waiting_since: Mutex::default(),
+                accepted: Mutex::default(),
+                silent_term: Arc::clone(&self.silent_term),
                 active: metrics.active_peers.with_label_values(&[&format!("{:x}", self.local_id), &name]),
                 sent_bytes: metrics.peer_sent_bytes.with_label_values(&[&name]),
                 failures: metrics.peer_sent_failures.with_label_values(&[&name]),
@@ -106,18 +119,19 @@ impl Peers {
 /// Another member.
 #[derive(Debug)]
 pub(super) struct Peer {
-    id: u64,
+    pub(super) id: u64,
     /// The id as it appears in log messages and metrics.
     pub(super) name: String,
     pub(super) election_timeout: Duration,
-    transport: Arc<dyn Transport>,
+    pub(super) transport: Arc<dyn Transport>,
     /// True if the last control call failed.
     is_failing: AtomicBool,
-    /// Time at which the first unanswered heartbeat was sent. Cleared whenever a control call ends.
-    waiting_since: Mutex<Option<Instant>>,
+    /// Term and arrival time of the last response in which the member accepted this leader.
+    accepted: Mutex<Option<(u64, Instant)>>,
+    silent_term: Arc<AtomicU64>,
     active: IntGauge,
-    sent_bytes: IntCounter,
-    failures: IntCounter,
+    pub(super) sent_bytes: IntCounter,
+    pub(super) failures: IntCounter,
     round_trip_time: Histogram,
     pub(super) snapshots_sent: IntCounter,
     pub(super) snapshots_failed: IntCounter,
@@ -125,30 +139,90 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// Sends a control request. Fails if there is no response within the election timeout.
+    /// Sends a control request that the member answers from memory.
     pub(super) async fn call(&self, request: Request) -> Result<Response, PeerError> {
-        self.call_within(self.election_timeout, request).await
+        self.call_within(CALL_ELECTION_TIMEOUTS * self.election_timeout, request).await
+    }
+
+    /// Sends a control request whose response waits for a disk or for a quorum.
+    pub(super) async fn call_slow(&self, request: Request) -> Result<Response, PeerError> {
+        self.call_within(SLOW_CALL_ELECTION_TIMEOUTS * self.election_timeout, request).await
     }
 
     pub(super) async fn call_within(&self, limit: Duration, request: Request) -> Result<Response, PeerError> {
         let request = pb::ControlRequest { request: Some(request) };
-        let result = self.wait(limit, request.encoded_len(), self.transport.control(self.id, request)).await;
-        *self.waiting_since.lock() = None;
+        let bytes = request.encoded_len();
+        let call = self.transport.control(self.id, request);
+        if bytes <= CONTROL_BYTES_MAX {
+            return self.wait_for_control(limit, bytes, call).await;
+        }
+        // The member may have the whole request and still work on it, so a stall only replaces the connection.
+        let watch = self.stalled(CALL_ELECTION_TIMEOUTS * self.election_timeout).then(|_| pending());
+        tokio::select! { biased; result = self.wait_for_control(limit, bytes, call) => result, never = Box::pin(watch) => never }
+    }
+
+    async fn wait_for_control(
+        &self,
+        limit: Duration,
+        bytes: usize,
+        call: PeerCall<pb::ControlResponse>,
+    ) -> Result<Response, PeerError> {
+        let result = self.count(bytes, timeout(limit, call).await.unwrap_or_else(|_| Err(no_response(limit))));
         self.record(result.as_ref().err());
         result?.response.ok_or_else(unexpected)
     }
 
+    /// Waits until a transfer to the member has not advanced for `patience`, or until the member is unreachable. Later
+    /// transfers then use a new connection.
+    pub(super) async fn stalled(&self, patience: Duration) -> PeerError {
+        let (mut received, mut advanced_at) = (None, Instant::now());
+        let error = loop {
+            sleep(self.election_timeout).await;
+            let (request, limit) =
+                (Request::ReceivedBytes(pb::Empty {}), SLOW_CALL_ELECTION_TIMEOUTS * self.election_timeout);
+            let request = pb::ControlRequest { request: Some(request) };
+            let (asked_at, bytes) = (Instant::now(), request.encoded_len());
+            let patience = match self.wait_for_control(limit, bytes, self.transport.control(self.id, request)).await {
+                Ok(Response::ReceivedBytes(bytes)) if received.replace(bytes) != Some(bytes) => {
+                    advanced_at = Instant::now();
+                    continue;
+                }
+                Ok(Response::ReceivedBytes(_)) => patience,
+                Ok(_) => patience.max(UNREPORTED_TRANSFER_MAX),
+                Err(error) => break error,
+            };
+            if asked_at >= advanced_at + patience {
+                break PeerError::Unknown(format!("no progress within {patience:?}"));
+            }
+        };
+        self.transport.reconnect(self.id);
+        error
+    }
+
     pub(super) async fn heartbeat(&self, request: pb::AppendRequest) -> Result<pb::AppendResponse, PeerError> {
-        let sent = Instant::now();
-        // The library cancels late heartbeats, so the calls of a silent member never end with an error.
-        if sent - *self.waiting_since.lock().get_or_insert(sent) > self.election_timeout {
-            self.record(Some(&no_response(self.election_timeout)));
-        }
-        let Response::Append(response) = self.call(Request::Heartbeat(request)).await? else {
+        let (sent, term) = (Instant::now(), request.vote.unwrap_or_default().term);
+        let Response::Append(response) = self.call_slow(Request::Heartbeat(request)).await? else {
             return Err(unexpected());
         };
         self.round_trip_time.observe(sent.elapsed().as_secs_f64());
+        self.record_response(term, &response);
         Ok(response)
+    }
+
+    /// Fails if the leader that sends this request must be silent.
+    pub(super) fn check_may_send(&self, request: &pb::AppendRequest) -> Result<(), PeerError> {
+        if request.vote.is_some_and(|vote| vote.term == self.silent_term.load(Ordering::Relaxed)) {
+            return Err(PeerError::NotSent("the leader has no quorum".into()));
+        }
+        Ok(())
+    }
+
+    /// Records the response to a request of the leader of `term`.
+    pub(super) fn record_response(&self, term: u64, response: &pb::AppendResponse) {
+        if matches!(response.outcome, Some(Outcome::Matched(_) | Outcome::Conflict(_))) {
+            let mut accepted = self.accepted.lock();
+            *accepted = Some((term, Instant::now())).max(*accepted);
+        }
     }
 
     /// Returns true if the last control call failed.
@@ -166,112 +240,23 @@ impl Peer {
         }
     }
 
+    /// Sends a part of a snapshot. Fails if the transfer does not advance for `patience`.
     pub(super) async fn send_chunk(
         &self,
-        limit: Duration,
+        patience: Duration,
         chunk: pb::SnapshotChunk,
     ) -> Result<pb::SnapshotResponse, PeerError> {
-        self.wait(limit, chunk.encoded_len(), self.transport.snapshot(self.id, chunk)).await
-    }
-
-    async fn wait<T>(&self, limit: Duration, bytes: usize, call: PeerCall<T>) -> Result<T, PeerError> {
-        let result = timeout(limit, call).await.unwrap_or_else(|_| Err(no_response(limit)));
-        result.inspect(|_| self.sent_bytes.inc_by(bytes as u64)).inspect_err(|_| self.failures.inc())
-    }
-
-    /// Sends log entries, and returns the responses. Reads `requests` only while few requests wait for a response, so a
-    /// slow follower takes a limited amount of memory. The caller must drop the stream after an error.
-    pub(super) fn append(
-        self: Arc<Self>,
-        requests: BoxStream<'static, pb::AppendRequest>,
-    ) -> impl Stream<Item = Result<pb::AppendResponse, PeerError>> {
-        let stream = AppendStream {
-            peer: self,
-            requests: requests.fuse(),
-            call: None,
-            unanswered: VecDeque::new(),
-            waiting_since: Instant::now(),
+        let bytes = chunk.encoded_len();
+        let result = tokio::select! {
+            biased;
+            result = self.transport.snapshot(self.id, chunk) => result,
+            error = self.stalled(patience) => Err(error),
         };
-        stream::unfold(stream, async |mut stream| {
-            let response = stream.next().await?.inspect_err(|_| stream.peer.failures.inc());
-            Some((response, stream))
-        })
-    }
-}
-
-type AppendResponses = BoxStream<'static, Result<pb::AppendResponse, PeerError>>;
-
-/// An append request that waits for its response.
-struct SentRequest {
-    bytes: usize,
-    /// Index of the first entry, or of the previous entry if the request has none.
-    first_index: u64,
-}
-
-struct AppendStream {
-    peer: Arc<Peer>,
-    requests: stream::Fuse<BoxStream<'static, pb::AppendRequest>>,
-    /// The streaming call. It is opened only when the first request is ready, so that the Raft library's backoff after
-    /// an error also delays the call.
-    call: Option<(mpsc::UnboundedSender<pb::AppendRequest>, AppendResponses)>,
-    unanswered: VecDeque<SentRequest>,
-    waiting_since: Instant,
-}
-
-impl AppendStream {
-    /// Sends requests until a response arrives. Returns `None` when all requests have their response.
-    async fn next(&mut self) -> Option<Result<pb::AppendResponse, PeerError>> {
-        let limit = 2 * self.peer.election_timeout;
-        while !(self.requests.is_done() && self.unanswered.is_empty()) {
-            let has_capacity = self.unanswered.len() < UNANSWERED_REQUESTS_MAX
-                && self.unanswered.iter().map(|request| request.bytes).sum::<usize>() < UNANSWERED_BYTES_MAX;
-            let is_open = self.call.is_some();
-            tokio::select! {
-                biased;
-                response = async { self.call.as_mut()?.1.next().await }, if is_open => {
-                    self.unanswered.pop_front();
-                    self.waiting_since = Instant::now();
-                    let response = response.unwrap_or_else(|| Err(PeerError::Unknown("the member is busy".into())));
-                    if !response.as_ref().is_ok_and(|response| self.also_matches_next_request(response)) {
-                        return Some(response);
-                    }
-                }
-                request = self.requests.next(), if has_capacity && !self.requests.is_done() => {
-                    request.into_iter().for_each(|request| self.send(request));
-                }
-                () = sleep_until(self.waiting_since + limit), if !self.unanswered.is_empty() => {
-                    return Some(Err(no_response(limit)));
-                }
-            }
-        }
-        None
+        self.count(bytes, result)
     }
 
-    /// Returns true if the library would also count a response as the response to the next request.
-    ///
-    /// openraft 0.10.0-alpha.37 assigns responses to requests by log position. If the next request has no new entries,
-    /// the library concludes that the follower still accepted this leader when that request was sent. A replaced
-    /// leader could then serve stale reads. The response is therefore skipped: the next one has the same position.
-    fn also_matches_next_request(&self, response: &pb::AppendResponse) -> bool {
-        let Some(pb::append_response::Outcome::Matched(matched)) = response.outcome else { return false };
-        self.unanswered.front().is_some_and(|next| next.first_index <= matched.index)
-    }
-
-    fn send(&mut self, request: pb::AppendRequest) {
-        let (sender, _) = self.call.get_or_insert_with(|| {
-            let (sender, mut receiver) = mpsc::unbounded_channel();
-            let requests = stream::poll_fn(move |context| receiver.poll_recv(context));
-            (sender, self.peer.transport.append(self.peer.id, requests.boxed()))
-        });
-        if self.unanswered.is_empty() {
-            self.waiting_since = Instant::now();
-        }
-        let bytes = request.encoded_len();
-        let first_index = request.previous.unwrap_or_default().index + u64::from(!request.entries.is_empty());
-        self.unanswered.push_back(SentRequest { bytes, first_index });
-        self.peer.sent_bytes.inc_by(bytes as u64);
-        // If the call has ended, the stream of responses returns the reason.
-        let _ = sender.send(request);
+    fn count<T>(&self, bytes: usize, result: Result<T, PeerError>) -> Result<T, PeerError> {
+        result.inspect(|_| self.sent_bytes.inc_by(bytes as u64)).inspect_err(|_| self.failures.inc())
     }
 }
 

@@ -339,10 +339,13 @@ async fn propose_until(
     deadline: Instant,
 ) -> Result<(), ApiError> {
     loop {
-        let leader = leadership.leader.borrow().filter(|leader| leader != leadership.raft.node_id());
+        let leader = *leadership.leader.borrow();
         let attempt = match leader {
+            Some(leader) if leader == leadership.status.member_id => {
+                timeout_at(deadline, append(leadership, batch)).await
+            }
             Some(leader) => timeout_at(deadline, forward(leadership, leader, forwarded, batch)).await,
-            None => timeout_at(deadline, append(leadership, batch)).await,
+            None => Ok(Ok(Attempt::Lost)),
         };
         match attempt.map_err(|_| ApiError::Timeout)?? {
             Attempt::Applied => return Ok(()),

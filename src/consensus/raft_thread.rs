@@ -25,7 +25,7 @@ use super::{
     log_store::{LogStore, ReplicationOptions},
     member_status::MemberStatus,
     network::Network,
-    peers::Peers,
+    peers::{Peers, SLOW_CALL_ELECTION_TIMEOUTS},
     proposer::{ProposalQueue, proposal_queue},
     read_index::{self, ReadIndexQueue},
     recovery,
@@ -133,6 +133,7 @@ fn run_thread(parts: Parts, applier: Applier, started: oneshot::Sender<Member>) 
     let result = runtime.block_on(run(parts, applier, log.clone(), started));
     // Ends all remaining tasks, including the apply loop, before the log is closed.
     drop(runtime);
+    log.disk_thread().wait_for_jobs();
     let closed = log.close();
     result?;
     Ok(closed?)
@@ -268,16 +269,15 @@ fn raft_error(error: impl std::fmt::Display) -> ConsensusError {
 
 fn raft_config(options: &ConsensusOptions) -> Result<Config, ConsensusError> {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let election_timeout_ms = millis(options.election_timeout);
+    let deadline_ms = millis(options.election_timeout.saturating_mul(SLOW_CALL_ELECTION_TIMEOUTS));
     Config {
         cluster_name: format!("{:x}", options.cluster_id),
-        heartbeat_interval: millis(options.heartbeat_interval),
-        // After the last heartbeat, a follower waits for `election_timeout_max`, and then for a random time between
-        // `election_timeout_min` and `election_timeout_max`: 1.0 to 1.2 election timeouts in total.
-        election_timeout_min: election_timeout_ms.saturating_mul(2) / 5,
-        election_timeout_max: election_timeout_ms.saturating_mul(3) / 5,
-        // Without this setting, a leader that reaches only a minority prevents the election of another leader.
-        quorum_loss_probe_interval: Some(election_timeout_ms.saturating_mul(2)),
+        // `heartbeats` and `elections` have the timers. These settings are then only the deadline of a heartbeat, the
+        // deadline of a vote, and the leader's lease. The library requires them to be in ascending order.
+        enable_tick: false,
+        heartbeat_interval: deadline_ms,
+        election_timeout_min: deadline_ms.saturating_add(1),
+        election_timeout_max: deadline_ms.saturating_add(2),
         // Only `purge_log` purges the log.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
@@ -285,7 +285,6 @@ fn raft_config(options: &ConsensusOptions) -> Result<Config, ConsensusError> {
         broadcast_submitted_on_append: Some(true),
         // Without this setting, the leader panics if a follower returns with an older copy of its data dir.
         allow_log_reversion: Some(true),
-        enable_pre_vote: Some(true),
         // Each start begins a new term, as in etcd. The first entry of the term commits all earlier entries of the log.
         enable_leader_restore: Some(false),
         ..Config::default()
@@ -339,6 +338,8 @@ impl Tasks {
             tokio::join!(
                 proposer.run(&self.leadership, &self.forwarded),
                 read_index::serve(readers, &self.leadership, options.request_timeout, &self.metrics),
+                self.leadership.send_heartbeats(),
+                self.leadership.hold_elections(),
                 self.leadership.publish(led_term_sender, &self.metrics),
                 async {
                     self.members.first_peer().wait().await;

@@ -82,7 +82,7 @@ async fn read_index(leadership: &Leadership, deadline: Instant) -> Result<(), Ap
         let attempt = async {
             match leadership.ask_leader(Request::ReadIndex(Empty {})).await {
                 Some(Response::ReadIndex(index)) => Ok(index),
-                _ => confirm(&leadership.raft).await,
+                _ => confirm(leadership).await,
             }
         };
         match timeout_at(deadline, attempt).await.map_err(|_| leadership.timeout_error())? {
@@ -94,8 +94,10 @@ async fn read_index(leadership: &Leadership, deadline: Instant) -> Result<(), Ap
 }
 
 /// Returns a read index after a quorum has confirmed that this member is the leader.
-pub(super) async fn confirm(raft: &RaftHandle) -> Result<u64, ApiError> {
-    match raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+pub(super) async fn confirm(leadership: &Leadership) -> Result<u64, ApiError> {
+    // While the token exists, late responses to heartbeats do not count.
+    let _token = leadership.status.unconfirmed_reads.token();
+    match leadership.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
         Ok(linearizer) => Ok(position_of(linearizer.read_log_id().log_id()).index),
         Err(RaftError::Fatal(_)) => Err(ApiError::Stopped),
         Err(RaftError::APIError(_)) => Err(ApiError::NotLeader),

@@ -36,7 +36,9 @@ const CHUNK_BYTES: usize = 128 << 10;
 /// trip and a sync, so small chunks would make such a transfer too slow.
 const LARGE_CHUNK_BYTES: usize = 1 << 20;
 const FAST_CHUNK_MAX: Duration = Duration::from_millis(2);
-/// Time for which the leader tries to deliver one chunk.
+/// After a chunk that took longer than this, the next one is small. The follower drops a transfer without new chunks.
+const SLOW_CHUNK_MIN: Duration = Duration::from_secs(5);
+/// Time for which the leader waits for a chunk that does not advance, and for which it repeats a chunk that fails.
 const CHUNK_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Time that the follower may take to check and install the file.
 const INSTALL_WAIT_MAX: Duration = Duration::from_secs(600);
@@ -111,19 +113,20 @@ async fn send_chunks(
         }
         reader = disk_thread.run(move || reader.advance(bytes)).await?;
         let limit = if reader.chunk.sha256.is_empty() { CHUNK_WAIT_MAX } else { INSTALL_WAIT_MAX };
-        let started = Instant::now();
+        let (started, mut failed_at) = (Instant::now(), None);
         outcome = loop {
             match peer.send_chunk(limit, reader.chunk.clone()).await {
                 Ok(response) => break response.outcome,
-                Err(error) if started.elapsed() >= CHUNK_WAIT_MAX => return Err(io::Error::other(error)),
+                Err(error) if failed_at.get_or_insert_with(Instant::now).elapsed() >= CHUNK_WAIT_MAX => {
+                    return Err(io::Error::other(error));
+                }
                 Err(_) => sleep(peer.election_timeout / 4).await,
             }
         };
         // The first chunk can be slow by chance, so decide only after several chunks.
         fastest = fastest.min(started.elapsed());
-        if reader.chunk.offset >= LARGE_CHUNK_BYTES as u64 && fastest > FAST_CHUNK_MAX {
-            bytes = LARGE_CHUNK_BYTES;
-        }
+        let is_large = reader.chunk.offset >= LARGE_CHUNK_BYTES as u64 && fastest > FAST_CHUNK_MAX;
+        bytes = if is_large && started.elapsed() < SLOW_CHUNK_MIN { LARGE_CHUNK_BYTES } else { CHUNK_BYTES };
     }
 }
 

@@ -10,6 +10,7 @@ use openraft::{
     OptionalSend, Raft, RaftSnapshotBuilder,
     storage::{EntryResponder, RaftStateMachine},
 };
+use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
@@ -24,19 +25,24 @@ use super::{
     wakeups,
 };
 use crate::{
-    apply::Applier,
+    apply::{Applied, Applier},
+    error::ApiError,
     metrics::{Metrics, Stage, StageTimes},
-    mvcc::{Callback, Store},
+    mvcc::{Callback, LogPosition, Store},
+    proto::revgatepb::InternalRaftRequest,
 };
 
 /// Once the apply loop has run for this time, it yields to other tasks.
 const APPLY_SLICE_MAX: Duration = Duration::from_micros(500);
+/// In a cluster, an entry that reads or writes more keys than this is applied on another thread.
+const INLINE_KEYS_MAX: u64 = if cfg!(test) { 20 } else { 5_000 };
 
 pub(super) type RaftHandle = Raft<TypeConfig, StateMachine>;
 
 /// The state machine. Owned by the library's apply task.
 pub(super) struct StateMachine {
-    applier: Applier,
+    /// Shared with the thread of a long apply.
+    applier: Arc<Mutex<Applier>>,
     store: Store,
     log: LogStore,
     status: Arc<MemberStatus>,
@@ -56,6 +62,7 @@ impl StateMachine {
         metrics: Metrics,
     ) -> io::Result<StateMachine> {
         let membership = snapshot::open(&store)?.meta.last_membership;
+        let applier = Arc::new(Mutex::new(applier));
         let state_machine = StateMachine { applier, store, log, status, metrics, membership, forwarded };
         state_machine.publish_restored();
         Ok(state_machine)
@@ -63,12 +70,12 @@ impl StateMachine {
 
     /// Publishes the position and the membership of a newly opened backend file.
     fn publish_restored(&self) {
-        self.status.set_applied(self.applier.position().index);
+        self.status.set_applied(self.applier.lock().position().index);
         let index = self.membership.log_id().as_ref().map_or(0, |id| position_of(id).index);
         self.status.membership_applied(index, self.membership.membership());
     }
 
-    fn apply_entry(&mut self, entry: &Entry) -> io::Result<()> {
+    async fn apply_entry(&mut self, entry: &Entry) -> io::Result<()> {
         let position = position_of(&entry.log_id);
         // The original batch holds the waiting requests. If this member forwarded the batch to the leader, the entry
         // contains only a copy without them.
@@ -88,8 +95,8 @@ impl StateMachine {
         };
         let apply = self.metrics.stages.of(Stage::Apply).begin();
         let began = apply.began();
-        let outcomes = self.applier.apply(position, &commands, has_waiters).map_err(io::Error::other)?;
-        let notify = self.applier.take_notify_time();
+        let outcomes = self.apply_commands(position, commands, has_waiters).await?;
+        let notify = self.applier.lock().take_notify_time();
         let applied_at = apply.end_less(notify);
         if let Payload::Membership(membership) = &entry.payload {
             self.status.membership_applied(position.index, membership);
@@ -114,6 +121,22 @@ impl StateMachine {
         Ok(())
     }
 
+    /// Applies the commands of an entry. The Raft thread keeps sending and answering heartbeats during a long apply.
+    async fn apply_commands(
+        &self,
+        position: LogPosition,
+        commands: Vec<InternalRaftRequest>,
+        is_awaited: bool,
+    ) -> io::Result<Vec<Result<Applied, ApiError>>> {
+        let keys = if self.status.is_only_member() { 0 } else { self.applier.lock().keys_of(&commands) };
+        let is_inline = keys <= INLINE_KEYS_MAX;
+        #[cfg(test)]
+        super::pause::spend_apply_time(keys, is_inline).await;
+        let applier = Arc::clone(&self.applier);
+        let apply = move || applier.lock().apply(position, &commands, is_awaited).map_err(io::Error::other);
+        if is_inline { apply() } else { self.log.disk_thread().run(apply).await }
+    }
+
     /// Records the stages that are measured once per log entry.
     fn observe(&self, times: &StageTimes) {
         let stages = &self.metrics.stages;
@@ -130,12 +153,12 @@ impl StateMachine {
     /// Stages the membership, so that the backend file stores it in the same commit as its entry.
     fn stage_membership(&mut self, log_id: LogId, membership: &Membership) {
         self.membership = StoredMembership::new(Some(log_id), membership.clone());
-        if position_of(&log_id).index > self.applier.position().index {
+        if position_of(&log_id).index > self.applier.lock().position().index {
             self.store.stage(vec![membership_write(&self.membership)]);
             // The backend file already lists the members of the first entry.
             if log_id.index > 0 {
                 let all = membership.nodes().map(|(id, node)| (*id, node.clone())).collect();
-                self.applier.set_membership(&all, &membership.voter_ids().collect());
+                self.applier.lock().set_membership(&all, &membership.voter_ids().collect());
             }
         }
     }
@@ -182,7 +205,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        Ok((log_id_of(self.applier.position()), self.membership.clone()))
+        Ok((log_id_of(self.applier.lock().position()), self.membership.clone()))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
@@ -192,12 +215,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut slice_started = Instant::now();
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            #[cfg(test)]
-            {
-                let commands = batch_of(&entry).and_then(|batch| batch.commands().ok()).unwrap_or_default();
-                super::pause::spend_apply_time(self.applier.keys_of(&commands), true).await;
-            }
-            if let Err(fatal) = self.apply_entry(&entry) {
+            if let Err(fatal) = self.apply_entry(&entry).await {
                 self.status.fail(fatal.to_string());
                 return Err(fatal);
             }
@@ -215,8 +233,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        let meta =
-            SnapshotMeta { last_log_id: log_id_of(self.applier.position()), last_membership: self.membership.clone() };
+        let meta = SnapshotMeta {
+            last_log_id: log_id_of(self.applier.lock().position()),
+            last_membership: self.membership.clone(),
+        };
         SnapshotBuilder { store: self.store.clone(), meta }
     }
 
@@ -227,7 +247,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.log.announce_snapshot(position).await?;
         self.log.disk_thread().run(|| name.rename()).await?;
         let (done, installed) = callback();
-        self.applier.install(file, records, done).map_err(io::Error::other)?;
+        let applier = Arc::clone(&self.applier);
+        self.log
+            .disk_thread()
+            .run(move || applier.lock().install(file, records, done).map_err(io::Error::other))
+            .await?;
         installed.await?;
         self.forwarded.clear();
         self.membership = meta.last_membership.clone();

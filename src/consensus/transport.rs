@@ -12,6 +12,9 @@ use crate::proto::peerpb::{
     AppendRequest, AppendResponse, ControlRequest, ControlResponse, SnapshotChunk, SnapshotResponse,
 };
 
+/// Maximum size of a control request that may delay other control requests, in bytes.
+pub(crate) const CONTROL_BYTES_MAX: usize = 16 << 10;
+
 /// A failed call to another member.
 #[derive(Clone, Debug, Error)]
 pub enum PeerError {
@@ -40,6 +43,9 @@ pub trait Transport: Debug + Send + Sync + 'static {
 
     /// Sends a part of a snapshot.
     fn snapshot(&self, to: u64, chunk: SnapshotChunk) -> PeerCall<SnapshotResponse>;
+
+    /// Makes later entries, snapshots and large requests use new connections, because a transfer has stalled.
+    fn reconnect(&self, _to: u64) {}
 }
 
 /// The transport of a cluster with a single voter.

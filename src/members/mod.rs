@@ -19,6 +19,7 @@ use tokio::sync::SetOnce;
 
 use crate::mvcc::{BucketWrite, buckets};
 
+pub(crate) use self::cluster::{ATOMIC_DELETE_LEVEL, MEMBERSHIP_LEVEL};
 pub use self::{
     change::NewMember,
     cluster::{Downgrade, FEATURE_LEVEL, PAGE_KEY_BYTES},

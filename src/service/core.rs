@@ -158,7 +158,7 @@ impl Core {
         };
         let _admitted = self.admit(&identity, &request, kept_bytes).await?;
         let proposal = {
-            let command = InternalRaftRequest { required_auth_revision, ..command(Some(identity), request) };
+            let command = InternalRaftRequest { required_auth_revision, ..self.command(Some(identity), request) };
             self.consensus.propose_timed(command, ProposalCost { rewritten_bytes: kept_bytes, permit })
         };
         let (outcome, stages) = proposal.await;
@@ -184,13 +184,18 @@ impl Core {
 
     /// Proposes a command of the member itself and waits until this member has applied it.
     pub(super) async fn propose_own(&self, request: Request) -> Result<Applied, ApiError> {
-        self.consensus.propose(command(None, request)).await
+        self.consensus.propose(self.command(None, request)).await
     }
 
     /// Like [`propose_own`](Self::propose_own), for a command that is only valid while this member is the leader in
     /// `term`.
     pub(super) async fn propose_as_leader(&self, term: u64, request: Request) -> Result<Applied, ApiError> {
-        self.consensus.propose(InternalRaftRequest { required_term: term, ..command(None, request) }).await
+        self.consensus.propose(InternalRaftRequest { required_term: term, ..self.command(None, request) }).await
+    }
+
+    fn command(&self, user: Option<Identity>, request: Request) -> InternalRaftRequest {
+        let deletes = matches!(request, Request::DeleteRange(_) | Request::LeaseRevoke(_));
+        InternalRaftRequest { is_atomic: deletes && self.state.members.is_alone(), ..command(user, request) }
     }
 }
 

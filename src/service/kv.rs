@@ -212,8 +212,8 @@ impl KvService {
 
     /// Deletes the keys of a range.
     ///
-    /// A range with very many keys is deleted in several steps, each at its own revision. Such a request is refused if
-    /// it asks for the deleted pairs.
+    /// All keys are deleted at one revision. Only a cluster below feature level 3 deletes very many keys in steps. A
+    /// request that asks for very many deleted pairs is refused.
     pub async fn delete_range(
         &self,
         caller: &Caller,

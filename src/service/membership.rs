@@ -16,7 +16,7 @@ use crate::{
     config::{Settings, VOTERS_MAX},
     consensus::{MembershipDraft, read_refusal},
     error::ApiError,
-    members::{FEATURE_LEVEL, Member, NewMember, checked_peer_urls},
+    members::{FEATURE_LEVEL, MEMBERSHIP_LEVEL, Member, NewMember, checked_peer_urls},
     proto::{
         peerpb::{self as pb, control_request::Request, control_response::Response, membership_request::Change},
         revgatepb::internal_raft_request::Request as Command,
@@ -111,7 +111,7 @@ impl Membership {
         } else if draft.members.len() - voters > self.config.peers.learners_max {
             return Err(ApiError::TooManyLearners);
         }
-        self.raise_feature_level(replaced).await?;
+        self.allow_changes(replaced).await?;
         self.core.consensus.propose_membership(draft).await?;
         let replaced = replaced.map(|id| format!("{id:x}"));
         tracing::info!(member = format!("{id:x}"), peer_urls = ?member.peer_urls, replaced, "added a learner");
@@ -146,7 +146,7 @@ impl Membership {
             }
             checked => checked?,
         }
-        self.raise_feature_level(Some(id)).await?;
+        self.allow_changes(Some(id)).await?;
         if id == members.local_id() {
             self.core.consensus.resign("the member is being removed").await;
             return Err(ApiError::NotLeader);
@@ -215,16 +215,28 @@ impl Membership {
         Some(if let Response::FeatureLevel(level) = response { level } else { 1 })
     }
 
-    /// Raises the feature level of the cluster to [`FEATURE_LEVEL`]. All members except `leaving` must support it.
+    /// Raises the feature level if a change of the membership needs that. A single member always raises it, because its
+    /// log may contain commands of the highest level.
+    async fn allow_changes(&self, leaving: Option<u64>) -> Result<(), ApiError> {
+        let members = &self.core.state.members;
+        if members.feature_level() >= MEMBERSHIP_LEVEL && !members.is_alone() {
+            return Ok(());
+        }
+        self.raise_feature_level(leaving).await
+    }
+
+    /// Raises the feature level of the cluster to the highest one that all members except `leaving` support. Fails if
+    /// that level allows no change of the membership.
     pub(super) async fn raise_feature_level(&self, leaving: Option<u64>) -> Result<(), ApiError> {
-        if self.core.state.members.feature_level() >= FEATURE_LEVEL {
+        let mut level = FEATURE_LEVEL;
+        if self.core.state.members.feature_level() >= level {
             return Ok(());
         }
         for id in self.draft()?.members.into_keys().filter(|id| Some(*id) != leaving) {
             match self.feature_level_of(id).await {
-                Some(FEATURE_LEVEL..) => {}
+                Some(supported @ MEMBERSHIP_LEVEL..) => level = level.min(supported),
                 // A removal skips unreachable members. Otherwise, two lost members would block each other's removal.
-                None if leaving.is_some() => {}
+                None if leaving.is_some() => level = MEMBERSHIP_LEVEL,
                 Some(_) => return Err(refused(format!("member {id:x} runs an older version: upgrade it first"))),
                 None => {
                     return Err(refused(format!(
@@ -233,8 +245,10 @@ impl Membership {
                 }
             }
         }
-        self.core.propose_own(Command::FeatureLevelSet(FEATURE_LEVEL)).await?;
-        tracing::info!(feature_level = FEATURE_LEVEL, "raised the feature level of the cluster");
+        if level > self.core.state.members.feature_level() {
+            self.core.propose_own(Command::FeatureLevelSet(level)).await?;
+            tracing::info!(feature_level = level, "raised the feature level of the cluster");
+        }
         Ok(())
     }
 }

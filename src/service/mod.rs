@@ -79,7 +79,7 @@ pub use self::{
     format_bytes as size, format_duration as short,
 };
 
-/// If the client of a watch stream requires a leader, the stream ends after this many election timeouts without one.
+/// If the client of a stream requires a leader, the stream ends after this many election timeouts without one.
 const LEADERLESS_ELECTION_TIMEOUTS_MAX: u32 = 3;
 
 /// All services of one member. Cheap to clone.
@@ -139,8 +139,14 @@ impl Services {
             requests: TaskTracker::new(),
         };
         let membership = Membership::new(core.clone(), config);
+        let auth = AuthService::new(core.clone(), config.bcrypt_cost);
         Services {
-            peer: PeerService { membership: membership.clone(), core: core.clone(), lease: lease.clone() },
+            peer: PeerService {
+                auth: auth.clone(),
+                membership: membership.clone(),
+                core: core.clone(),
+                lease: lease.clone(),
+            },
             kv,
             watch,
             lease,
@@ -148,7 +154,7 @@ impl Services {
             election: ElectionService { waiters },
             cluster: ClusterService { core: core.clone(), membership },
             maintenance: MaintenanceService::new(core.clone(), config.quota_backend_bytes),
-            auth: AuthService::new(core.clone(), config.bcrypt_cost),
+            auth,
             health: HealthService::new(core.clone()),
             pipeline: PipelineService { core: core.clone() },
             core,
@@ -163,6 +169,12 @@ impl Services {
     /// Returns true if this member knows a leader.
     pub fn has_leader(&self) -> bool {
         self.core.consensus.status().leader != 0
+    }
+
+    /// Returns a future that resolves when a stream that requires a leader must end.
+    pub(crate) fn leader_lost(&self) -> impl Future<Output = ()> + use<> {
+        let (consensus, limit) = (self.core.consensus.clone(), self.watch.leaderless_max);
+        async move { consensus.leaderless(limit).await }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use futures_util::{Stream, stream::BoxStream};
 
-use super::{core::Core, lease::LeaseService, membership::Membership};
+use super::{auth::AuthService, caller::Caller, core::Core, lease::LeaseService, membership::Membership};
 use crate::{
     consensus::refusal,
     error::ApiError,
@@ -13,6 +13,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct PeerService {
     pub(super) core: Core,
+    pub(super) auth: AuthService,
     pub(super) lease: LeaseService,
     pub(super) membership: Membership,
 }
@@ -22,6 +23,7 @@ impl PeerService {
     pub async fn control(&self, request: pb::ControlRequest) -> pb::ControlResponse {
         let result = match request.request {
             Some(Request::Lease(request)) => self.lease.serve_as_leader(request).await.map(Response::Lease),
+            Some(Request::Renewal(request)) => Box::pin(self.renew(request)).await.map(Response::Lease),
             Some(Request::Token(token)) => {
                 let identity = self.core.state.auth.identify(Some(&token), None).unwrap_or_default();
                 Ok(Response::Token(pb::TokenResponse { user: identity.user, auth_revision: identity.revision }))
@@ -37,6 +39,14 @@ impl PeerService {
             None => Err(ApiError::UnknownMethod),
         };
         pb::ControlResponse { response: Some(result.unwrap_or_else(refusal)) }
+    }
+
+    async fn renew(&self, request: pb::RenewalRequest) -> Result<pb::LeaseResponse, ApiError> {
+        // A token expires on the members where its client does not use it.
+        if let Some(token) = request.token.as_ref().filter(|token| self.auth.needs_lookup(token)) {
+            self.auth.look_up(token).await;
+        }
+        self.lease.renew_as_leader(&Caller::new(request.token, request.certificate_name), request.id).await
     }
 
     /// Assigns a member id to a process with an empty data dir.

@@ -61,16 +61,27 @@ impl LockService {
         let (service, caller) = (self.clone(), caller.clone());
         let hold = async move |disconnected: CancellationToken| {
             let outcome = service.hold_or_wait(&caller, &request, &disconnected).await?;
-            if let Ok(held) = &outcome
-                && disconnected.is_cancelled()
-            {
-                // The client has disconnected, so no other request would release the lock.
-                let _ = service.release(&caller, &request.name, Some(held.revision)).await?;
-                return Err(ApiError::Canceled);
+            let Ok(held) = &outcome else { return Ok(outcome) };
+            let confirmed = service.confirm(&caller, held).await;
+            if confirmed.is_err() || disconnected.is_cancelled() {
+                // The client does not get the revision, so no other request would release the lock.
+                let released = service.release(&caller, &request.name, Some(held.revision)).await;
+                return confirmed.and(released).and(Err(ApiError::Canceled));
             }
             Ok(outcome)
         };
         self.waiters.run(hold).await
+    }
+
+    /// Checks with the quorum that a lock is still held. This member may have applied its key only after its lease has
+    /// ended.
+    async fn confirm(&self, caller: &Caller, held: &HeldLock) -> Result<(), ApiError> {
+        let (_, kv) = self.waiters.first(caller, RangeRequest { key: held.key.clone(), ..Default::default() }).await?;
+        if kv.is_some_and(|kv| kv.create_revision <= held.revision) {
+            Ok(())
+        } else {
+            Err(ApiError::LockSessionExpired)
+        }
     }
 
     async fn hold_or_wait(

@@ -49,7 +49,7 @@ pub(crate) async fn server_stream<Req: Request, Res: Response, F: Method<Req, Re
     };
     match opened.await {
         Ok((options, responses)) => {
-            let limits = StreamLimits::new(api.shutting_down.clone(), options.timeout, &api.grpc_streams);
+            let limits = StreamLimits::of_call(api, options, &api.grpc_streams);
             respond(encode(responses), limits, call)
         }
         Err(error) => fail_stream(call, &error),
@@ -74,7 +74,7 @@ pub(crate) async fn keep_alive(meter: Arc<Meter>, exchange: Exchange, request: H
         let response: LeaseKeepAliveResponse = lease.keep_alive(&caller, request?).await?;
         Ok::<_, ApiError>(Some((response, (lease, caller, requests))))
     });
-    let limits = StreamLimits::new(api.shutting_down.clone(), options.timeout, &api.grpc_streams);
+    let limits = StreamLimits::of_call(api, options, &api.grpc_streams);
     respond(encode(responses.boxed()), limits, call)
 }
 

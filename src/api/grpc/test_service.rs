@@ -195,7 +195,7 @@ async fn stream_of_requests<Req: Request, Res: Response>(
     exchange.connection.acquire_stream_permit().unwrap();
     let decoder = ProstCodec::<(), Req>::default().decoder();
     let requests = Streaming::new_request(decoder, body, None, Some(STREAM_REQUEST_BYTES_MAX));
-    let limits = StreamLimits::new(api.shutting_down.clone(), options.timeout, &api.grpc_streams);
+    let limits = StreamLimits::of_call(api, options, &api.grpc_streams);
     respond(encode(responses(requests)), limits, call)
 }
 

@@ -231,7 +231,7 @@ async fn server_stream(method: Arc<TextStream>, incoming: Incoming, mut call: Ca
         let text = Incoming::read(body, headers.contains_key(EXPECT), api, &mut memory).await?;
         method(api, &caller, &text).await
     };
-    let limits = StreamLimits::new(api.shutting_down.clone(), options.timeout, &api.line_streams);
+    let limits = StreamLimits::of_call(api, options, &api.line_streams);
     streams::server_stream(responses, limits, call).await
 }
 
@@ -254,7 +254,7 @@ async fn keep_alive(incoming: Incoming, mut call: Call) -> Response {
         return streams::refused(&error, &mut call);
     }
     let api = connection.api();
-    let limits = StreamLimits::new(api.shutting_down.clone(), options.timeout, &api.line_streams);
+    let limits = StreamLimits::of_call(api, options, &api.line_streams);
     streams::keep_alive(api.services.lease.clone(), caller, stream_requests(body, api), limits, call).await
 }
 

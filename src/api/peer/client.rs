@@ -1,4 +1,5 @@
-//! Calls other members. Each of the three services of a member has its own connection, which is opened on demand.
+//! Calls other members. Small requests, log entries and other large messages each have their own connection, which is
+//! opened on demand.
 
 use std::{collections::HashMap, error::Error, io, iter, sync::Arc, time::Duration};
 
@@ -30,7 +31,7 @@ use super::{
 };
 use crate::{
     config::Config,
-    consensus::{PeerCall, PeerError, Transport},
+    consensus::{CONTROL_BYTES_MAX, PeerCall, PeerError, Transport},
     members::Members,
     proto::peerpb as pb,
     service::spawn_blocking,
@@ -38,6 +39,18 @@ use crate::{
 
 /// Minimum time between two attempts to open a connection. Calls fail at once in between.
 const CONNECT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Time limit for a TLS handshake and for the response to a ping, in election timeouts.
+const RESPONSE_ELECTION_TIMEOUTS: u32 = 2;
+
+/// The messages that share a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Traffic {
+    Control,
+    Log,
+    /// Snapshots and large control requests.
+    Bulk,
+}
 
 type PeerChannel = MapResponse<Channel, fn(Response<Body>) -> Response<Body>>;
 
@@ -47,8 +60,7 @@ pub(super) struct GrpcTransport {
     tls: Arc<PeerTls>,
     election_timeout: Duration,
     runtime: Handle,
-    /// Channels by member id and path.
-    channels: Mutex<HashMap<(u64, &'static str), Channel>>,
+    channels: Mutex<HashMap<(u64, Traffic), Channel>>,
 }
 
 impl GrpcTransport {
@@ -57,24 +69,32 @@ impl GrpcTransport {
         GrpcTransport { members, tls, election_timeout, runtime, channels: Mutex::default() }
     }
 
-    fn new_channel(&self, id: u64) -> Channel {
+    fn new_channel(&self, id: u64, traffic: Traffic) -> Channel {
         let (members, tls, limit) = (Arc::clone(&self.members), self.tls.clone(), self.election_timeout);
         let connector = Arc::new(Connector { members, id, tls, limit, last_failure: Mutex::default() });
         let _context = self.runtime.enter();
         // The connector ignores this URL, because the URLs of a member can change.
-        Endpoint::from_static("http://peer")
-            .http2_keep_alive_interval(limit)
-            .keep_alive_timeout(limit)
-            .keep_alive_while_idle(true)
-            .connect_with_connector_lazy(service_fn(move |_| Arc::clone(&connector).connect().map_ok(TokioIo::new)))
+        let mut endpoint = Endpoint::from_static("http://peer");
+        // On the other connections, a ping would wait behind a slow transfer and end it. `reconnect` replaces them.
+        if traffic == Traffic::Control {
+            let timeout = RESPONSE_ELECTION_TIMEOUTS * limit;
+            endpoint =
+                endpoint.http2_keep_alive_interval(limit).keep_alive_timeout(timeout).keep_alive_while_idle(true);
+        }
+        endpoint.connect_with_connector_lazy(service_fn(move |_| Arc::clone(&connector).connect().map_ok(TokioIo::new)))
     }
 
-    fn prepare<T>(&self, to: u64, path: &'static str, message: T) -> (Grpc<PeerChannel>, Request<T>, PathAndQuery) {
+    fn prepare<T>(
+        &self,
+        (to, traffic): (u64, Traffic),
+        path: &'static str,
+        message: T,
+    ) -> (Grpc<PeerChannel>, Request<T>, PathAndQuery) {
         let mut channels = self.channels.lock();
-        if !channels.contains_key(&(to, path)) {
+        if !channels.contains_key(&(to, traffic)) {
             channels.retain(|(id, _), _| !self.members.is_removed(*id));
         }
-        let channel = channels.entry((to, path)).or_insert_with(|| self.new_channel(to)).clone();
+        let channel = channels.entry((to, traffic)).or_insert_with(|| self.new_channel(to, traffic)).clone();
         let mut request = Request::new(message);
         protocol::identify(request.metadata_mut(), &self.members, to);
         (Grpc::new(MapResponse::new(channel, without_status_details)), request, PathAndQuery::from_static(path))
@@ -86,7 +106,9 @@ impl GrpcTransport {
         path: &'static str,
         message: impl Message + 'static,
     ) -> PeerCall<R> {
-        let (mut client, request, path) = self.prepare(to, path, message);
+        let is_bulk = path == SNAPSHOT_PATH || message.encoded_len() > CONTROL_BYTES_MAX;
+        let traffic = if is_bulk { Traffic::Bulk } else { Traffic::Control };
+        let (mut client, request, path) = self.prepare((to, traffic), path, message);
         let members = Arc::clone(&self.members);
         Box::pin(async move {
             client.ready().await.map_err(|error| PeerError::NotSent(error.to_string()))?;
@@ -111,7 +133,7 @@ impl Transport for GrpcTransport {
     ) -> BoxStream<'static, Result<pb::AppendResponse, PeerError>> {
         // Without this wrapper, the compiler cannot prove that the future is `Send`.
         let requests = futures_util::stream::poll_fn(move |context| requests.poll_next_unpin(context));
-        let (mut client, request, path) = self.prepare(to, LOG_PATH, requests);
+        let (mut client, request, path) = self.prepare((to, Traffic::Log), LOG_PATH, requests);
         let responses = async move {
             client.ready().await.map_err(|error| PeerError::NotSent(error.to_string()))?;
             let responses = client.streaming(request, path, ProstCodec::default()).await.map_err(peer_error)?;
@@ -122,6 +144,10 @@ impl Transport for GrpcTransport {
 
     fn snapshot(&self, to: u64, chunk: pb::SnapshotChunk) -> PeerCall<pb::SnapshotResponse> {
         self.unary(to, SNAPSHOT_PATH, chunk)
+    }
+
+    fn reconnect(&self, to: u64) {
+        self.channels.lock().retain(|(id, traffic), _| *id != to || *traffic == Traffic::Control);
     }
 }
 
@@ -150,7 +176,7 @@ struct Connector {
     members: Arc<Members>,
     id: u64,
     tls: Arc<PeerTls>,
-    /// Time limit for each URL of the member.
+    /// Time limit for the TCP connection to each URL of the member.
     limit: Duration,
     last_failure: Mutex<Option<(Instant, String)>>,
 }
@@ -162,7 +188,7 @@ impl Connector {
         }
         let mut errors = Vec::new();
         for url in self.members.peer_urls(self.id) {
-            match timeout(self.limit, self.connect_to(&url)).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            match self.connect_to(&url).await {
                 Ok(stream) => return Ok(stream),
                 Err(error) => errors.push(format!("{url}: {error}")),
             }
@@ -179,15 +205,18 @@ impl Connector {
     async fn connect_to(&self, url: &str) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + use<>> {
         let uri: Uri = url.parse().map_err(io::Error::other)?;
         let authority = uri.authority().ok_or_else(|| io::Error::other("the URL has no host"))?;
-        let stream = TcpStream::connect(authority.as_str()).await?;
+        let stream = timeout(self.limit, TcpStream::connect(authority.as_str())).await??;
         stream.set_nodelay(true)?;
         match uri.scheme_str() {
             Some("http") => Ok(Either::Left(stream)),
             Some("https") => {
-                let tls = Arc::clone(&self.tls);
-                let tls = spawn_blocking(move || tls.for_dialing()).await?.map_err(io::Error::other)?;
-                let explained = |error: io::Error| tls.explain(&error).map_or(error, io::Error::other);
-                Ok(Either::Right(tls.connect_revocable(authority.host(), stream).await.map_err(explained)?))
+                let handshake = async {
+                    let tls = Arc::clone(&self.tls);
+                    let tls = spawn_blocking(move || tls.for_dialing()).await?.map_err(io::Error::other)?;
+                    let explained = |error: io::Error| tls.explain(&error).map_or(error, io::Error::other);
+                    tls.connect_revocable(authority.host(), stream).await.map_err(explained)
+                };
+                Ok(Either::Right(timeout(RESPONSE_ELECTION_TIMEOUTS * self.limit, handshake).await??))
             }
             _ => Err(io::Error::other("the URL must use http or https")),
         }

@@ -1,18 +1,21 @@
 //! Routes of the port for peers.
 
 use std::{
+    collections::HashMap,
     future::ready,
     sync::{Arc, OnceLock},
 };
 
 use axum::{
     Extension, Router,
+    body::Body,
     extract::{FromRequestParts, Request, State},
     http::request::Parts,
     response::{IntoResponse, Response},
     routing::post,
 };
 use futures_util::StreamExt as _;
+use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntCounterVec};
 use prost::Message;
@@ -33,6 +36,8 @@ use crate::{
 /// a follower must accept every entry of its leader.
 const ENTRIES_BYTES_MAX: usize = 257 << 20;
 const JOIN_BYTES_MAX: usize = 16 << 10;
+/// Smaller frames do not count as progress of a transfer, because heartbeats would hide a stall.
+const TRANSFER_FRAME_BYTES_MIN: usize = 1 << 10;
 
 #[derive(Debug)]
 pub(super) struct Handlers {
@@ -40,19 +45,44 @@ pub(super) struct Handlers {
     pub(super) bootstrap: Mutex<Option<pb::BootstrapRecord>>,
     members: Arc<Members>,
     received_bytes: IntCounterVec,
+    /// Bytes of large messages that have arrived, by [`Sender::id`].
+    transferred_bytes: Mutex<HashMap<u64, u64>>,
 }
 
 impl Handlers {
     pub(super) fn new(members: Arc<Members>, metrics: &Metrics) -> Handlers {
         let received_bytes = metrics.peer_received_bytes.clone();
-        Handlers { service: OnceLock::new(), bootstrap: Mutex::default(), members, received_bytes }
+        Handlers {
+            service: OnceLock::new(),
+            bootstrap: Mutex::default(),
+            members,
+            received_bytes,
+            transferred_bytes: Mutex::default(),
+        }
     }
 
     fn service(&self) -> Result<&PeerService, Status> {
         self.service.get().ok_or_else(|| Status::unavailable("the member is starting"))
     }
 
-    async fn control(&self, request: pb::ControlRequest) -> Result<pb::ControlResponse, Status> {
+    /// Counts the frames of a request as they arrive, so that its sender can tell a slow transfer from a stalled one.
+    fn follow_progress(self: &Arc<Self>, sender: &Sender, request: Request) -> Request {
+        let (handlers, id) = (Arc::clone(self), sender.id);
+        request.map(|body| {
+            Body::new(body.map_frame(move |frame| {
+                if let Some(data) = frame.data_ref().filter(|data| data.len() >= TRANSFER_FRAME_BYTES_MIN) {
+                    *handlers.transferred_bytes.lock().entry(id).or_default() += data.len() as u64;
+                }
+                frame
+            }))
+        })
+    }
+
+    async fn control(&self, sender_id: u64, request: pb::ControlRequest) -> Result<pb::ControlResponse, Status> {
+        if let Some(control_request::Request::ReceivedBytes(_)) = request.request {
+            let bytes = self.transferred_bytes.lock().get(&sender_id).copied().unwrap_or(0);
+            return Ok(pb::ControlResponse { response: Some(control_response::Response::ReceivedBytes(bytes)) });
+        }
         if let Some(control_request::Request::Bootstrap(_)) = request.request {
             let record = self.bootstrap.lock().clone();
             let record =
@@ -70,6 +100,8 @@ pub(super) struct Identified(pub(super) Arc<Notify>);
 /// The member that has sent a call. The extractor refuses calls with wrong metadata.
 #[derive(Clone)]
 struct Sender {
+    /// Id of the member, or 0 if it is unknown.
+    id: u64,
     received_bytes: IntCounter,
 }
 
@@ -90,7 +122,7 @@ impl FromRequestParts<Arc<Handlers>> for Sender {
         identified.notify_one();
         // Unknown senders share one series, so that the number of series is bounded.
         let label = handlers.members.get(id).map_or(0, |member| member.id);
-        Ok(Sender { received_bytes: handlers.received_bytes.with_label_values(&[format!("{label:x}")]) })
+        Ok(Sender { id: label, received_bytes: handlers.received_bytes.with_label_values(&[format!("{label:x}")]) })
     }
 }
 
@@ -100,9 +132,10 @@ pub(super) fn router(handlers: &Arc<Handlers>) -> Router {
 }
 
 async fn control(State(handlers): State<Arc<Handlers>>, sender: Sender, request: Request) -> impl IntoResponse {
+    let request = handlers.follow_progress(&sender, request);
     let method = service_fn(move |request: tonic::Request<_>| {
-        let (handlers, request) = (Arc::clone(&handlers), sender.count(request.into_inner()));
-        async move { handlers.control(request).await.map(tonic::Response::new) }
+        let (handlers, id, request) = (Arc::clone(&handlers), sender.id, sender.count(request.into_inner()));
+        async move { handlers.control(id, request).await.map(tonic::Response::new) }
     });
     Grpc::new(ProstCodec::default()).max_decoding_message_size(ENTRIES_BYTES_MAX).unary(method, request).await
 }
@@ -124,6 +157,7 @@ async fn join(
 }
 
 async fn append(State(handlers): State<Arc<Handlers>>, sender: Sender, request: Request) -> impl IntoResponse {
+    let request = handlers.follow_progress(&sender, request);
     let method = service_fn(move |request: tonic::Request<Streaming<pb::AppendRequest>>| {
         let requests = request
             .into_inner()
@@ -134,6 +168,7 @@ async fn append(State(handlers): State<Arc<Handlers>>, sender: Sender, request: 
 }
 
 async fn snapshot(State(handlers): State<Arc<Handlers>>, sender: Sender, request: Request) -> impl IntoResponse {
+    let request = handlers.follow_progress(&sender, request);
     let method = service_fn(move |request: tonic::Request<_>| {
         let (service, chunk) = (handlers.service().cloned(), sender.count(request.into_inner()));
         // A separate task completes the installation even if the connection fails.

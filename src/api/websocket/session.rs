@@ -174,9 +174,9 @@ async fn run(client: &mut Client<'_>, connection: &Connection, session: Session)
             let session = api.services.watch.open(caller, options.requires_leader, Some(connection.peer()));
             Box::pin(watch(client, api, session)).await
         }
-        TextRpc::KeepAlive => Box::pin(until_shutdown(api, keep_alive(client, api, &caller))).await,
+        TextRpc::KeepAlive => Box::pin(until_ended(api, options, keep_alive(client, api, &caller))).await,
         TextRpc::ServerStream(method) => {
-            Box::pin(until_shutdown(api, server_stream(client, api, method.as_ref(), &caller))).await
+            Box::pin(until_ended(api, options, server_stream(client, api, method.as_ref(), &caller))).await
         }
         TextRpc::Unary(method) => {
             Box::pin(unary(client, connection, (&rpc, method.as_ref()), &caller, is_strict)).await
@@ -186,6 +186,14 @@ async fn run(client: &mut Client<'_>, connection: &Connection, session: Session)
 
 async fn until_shutdown<T>(api: &Api, work: impl Future<Output = Result<T, End>>) -> Result<T, End> {
     api.shutting_down.run_until_cancelled(work).await.unwrap_or(Err(End::Failed(ApiError::Stopped)))
+}
+
+/// Serves a stream until the member shuts down, or until it has lost a leader that the client requires.
+async fn until_ended<T>(api: &Api, options: CallOptions, work: impl Future<Output = Result<T, End>>) -> Result<T, End> {
+    tokio::select! {
+        result = until_shutdown(api, work) => result,
+        () = api.services.leader_lost(), if options.requires_leader => Err(End::Failed(ApiError::NoLeader)),
+    }
 }
 
 /// Serves a watch session: handles requests, responses and pings concurrently.

@@ -10,11 +10,13 @@ use crate::{
     consensus::sim::spawn,
     error::ApiError,
     proto::{
-        etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, MoveLeaderRequest},
+        authpb::{Permission, permission},
+        etcdserverpb::{self as pb, LeaseGrantRequest, LeaseRevokeRequest, MoveLeaderRequest},
+        revgatepb::internal_raft_request::Request as Command,
         v3electionpb::CampaignRequest,
         v3lockpb::LockRequest,
     },
-    service::Caller,
+    service::{Caller, HoldRequest},
 };
 
 #[test]
@@ -93,5 +95,52 @@ fn a_follower_that_cannot_call_its_leader_has_no_leader_until_it_can() {
         cluster.network.lock().refused.clear();
         follower.put("key", "new").await.unwrap();
         assert_eq!(cluster.settle().await.id, leader.id);
+    });
+}
+
+#[test]
+fn a_lagging_follower_does_not_report_a_free_lock_as_held_after_its_ttl() {
+    scenario(3, async |_, leader, followers| {
+        followers[0].pause.apply_times.lock().per_entry = Duration::from_millis(1_700);
+        let request = HoldRequest { name: "name".into(), holder: "late".into(), ttl: Some(2), wait: Duration::ZERO };
+        let held = followers[0].services.lock.hold(&Caller::default(), request).await;
+        assert_eq!((held, leader.state.lessor.ids()), (Err(ApiError::LockSessionExpired), Vec::new()));
+    });
+}
+
+#[test]
+fn the_leader_checks_the_permissions_of_a_renewal_on_a_lagging_follower() {
+    scenario(3, async |cluster, leader, followers| {
+        let (root, ann, hashed_password) = (|| "root".to_owned(), || "ann".to_owned(), || "aGFzaA==".to_owned());
+        let user = |name| pb::AuthUserAddRequest { name, hashed_password: hashed_password(), ..Default::default() };
+        let perm = Permission { perm_type: permission::Type::Write.into(), key: "own".into(), ..Default::default() };
+        let ttl = Duration::from_secs(60);
+        let (own, foreign) = (leader.grant_for(ttl).await.unwrap(), leader.grant_for(ttl).await.unwrap());
+        leader.put_if("own", "1", None, own).await.unwrap();
+        for command in [
+            Command::AuthUserAdd(user(root())),
+            Command::AuthUserGrantRole(pb::AuthUserGrantRoleRequest { user: root(), role: root() }),
+            Command::AuthUserAdd(user(ann())),
+            Command::AuthRoleAdd(pb::AuthRoleAddRequest { name: ann() }),
+            Command::AuthRoleGrantPermission(pb::AuthRoleGrantPermissionRequest { name: ann(), perm: Some(perm) }),
+            Command::AuthUserGrantRole(pb::AuthUserGrantRoleRequest { user: ann(), role: ann() }),
+        ] {
+            leader.services.core.propose_own(command).await.unwrap();
+        }
+        cluster.settle().await;
+        let behind = &followers[0];
+        behind.pause.apply_times.lock().per_entry = ELECTION_TIMEOUT;
+        leader.put_if("foreign", "2", None, foreign).await.unwrap();
+        leader.services.core.propose_own(Command::AuthEnable(Default::default())).await.unwrap();
+
+        let renew = async |name: Option<String>, id| {
+            let request = pb::LeaseKeepAliveRequest { id };
+            behind.services.lease.keep_alive(&Caller::new(None, name), request).await.map(|response| response.ttl)
+        };
+        let applied = behind.consensus.status().applied;
+        assert_eq!((renew(Some(ann()), own).await, behind.consensus.status().applied), (Ok(60), applied));
+        let refused = tokio::join!(renew(None, own), renew(Some(ann()), foreign));
+        assert_eq!(refused, (Err(ApiError::CredentialsMissing), Err(ApiError::PermissionDenied)));
+        leader.services.core.propose_own(Command::AuthDisable(Default::default())).await.unwrap();
     });
 }

@@ -1,0 +1,118 @@
+//! The stream of log entries to one follower.
+
+use std::{collections::VecDeque, pin::pin, sync::Arc};
+
+use futures_util::{
+    Stream, StreamExt as _,
+    stream::{self, BoxStream},
+};
+use prost::Message as _;
+use tokio::sync::mpsc;
+
+use super::{peers::Peer, transport::PeerError};
+use crate::proto::peerpb as pb;
+
+/// Maximum number of append requests that wait for the response of one follower.
+const UNANSWERED_REQUESTS_MAX: usize = 64;
+/// Maximum size of these requests, in bytes. The last request may exceed it.
+const UNANSWERED_BYTES_MAX: usize = 16 << 20;
+/// Time without progress after which the stream fails, in election timeouts.
+const STALL_ELECTION_TIMEOUTS: u32 = 2;
+
+impl Peer {
+    /// Sends log entries, and returns the responses. Reads `requests` only while few requests wait for a response, so a
+    /// slow follower takes a limited amount of memory. The caller must drop the stream after an error.
+    pub(super) fn append(
+        self: Arc<Self>,
+        requests: BoxStream<'static, pb::AppendRequest>,
+    ) -> impl Stream<Item = Result<pb::AppendResponse, PeerError>> {
+        let stream =
+            AppendStream { peer: self, requests: requests.fuse(), call: None, unanswered: VecDeque::new(), term: 0 };
+        stream::unfold(stream, async |mut stream| {
+            let response = stream.next().await?.inspect_err(|_| stream.peer.failures.inc());
+            Some((response, stream))
+        })
+    }
+}
+
+type AppendResponses = BoxStream<'static, Result<pb::AppendResponse, PeerError>>;
+
+/// An append request that waits for its response.
+struct SentRequest {
+    bytes: usize,
+    /// Index of the first entry, or of the previous entry if the request has none.
+    first_index: u64,
+}
+
+struct AppendStream {
+    peer: Arc<Peer>,
+    requests: stream::Fuse<BoxStream<'static, pb::AppendRequest>>,
+    /// The streaming call. It is opened only when the first request is ready, so that the Raft library's backoff after
+    /// an error also delays the call.
+    call: Option<(mpsc::UnboundedSender<pb::AppendRequest>, AppendResponses)>,
+    unanswered: VecDeque<SentRequest>,
+    /// Term of the leader.
+    term: u64,
+}
+
+impl AppendStream {
+    /// Sends requests until a response arrives. Returns `None` when all requests have their response.
+    async fn next(&mut self) -> Option<Result<pb::AppendResponse, PeerError>> {
+        let (peer, patience) = (Arc::clone(&self.peer), STALL_ELECTION_TIMEOUTS * self.peer.election_timeout);
+        // The wait begins when it is first polled.
+        let mut stalled = pin!(peer.stalled(patience));
+        while !(self.requests.is_done() && self.unanswered.is_empty()) {
+            let has_capacity = self.unanswered.len() < UNANSWERED_REQUESTS_MAX
+                && self.unanswered.iter().map(|request| request.bytes).sum::<usize>() < UNANSWERED_BYTES_MAX;
+            let is_open = self.call.is_some();
+            tokio::select! {
+                biased;
+                response = async { self.call.as_mut()?.1.next().await }, if is_open => {
+                    self.unanswered.pop_front();
+                    let response = response.unwrap_or_else(|| Err(PeerError::Unknown("the member is busy".into())));
+                    response.iter().for_each(|response| peer.record_response(self.term, response));
+                    if !response.as_ref().is_ok_and(|response| self.also_matches_next_request(response)) {
+                        return Some(response);
+                    }
+                    stalled.set(peer.stalled(patience));
+                }
+                request = self.requests.next(), if has_capacity && !self.requests.is_done() => {
+                    if let Some(Err(error)) = request.map(|request| self.send(request)) {
+                        return Some(Err(error));
+                    }
+                }
+                error = &mut stalled, if !self.unanswered.is_empty() => return Some(Err(error)),
+            }
+        }
+        None
+    }
+
+    /// Returns true if the library would also count a response as the response to the next request.
+    ///
+    /// openraft 0.10.0-alpha.37 assigns responses to requests by log position. If the next request has no new entries,
+    /// the library concludes that the follower still accepted this leader when that request was sent. A replaced
+    /// leader could then serve stale reads. The response is therefore skipped: the next one has the same position.
+    fn also_matches_next_request(&self, response: &pb::AppendResponse) -> bool {
+        let Some(pb::append_response::Outcome::Matched(matched)) = response.outcome else { return false };
+        self.unanswered.front().is_some_and(|next| next.first_index <= matched.index)
+    }
+
+    fn send(&mut self, request: pb::AppendRequest) -> Result<(), PeerError> {
+        if self.call.is_none() {
+            self.peer.check_may_send(&request)?;
+        }
+        self.term = request.vote.unwrap_or_default().term;
+        let (sender, _) = self.call.get_or_insert_with(|| {
+            let (sender, mut receiver) = mpsc::unbounded_channel();
+            let requests = stream::poll_fn(move |context| receiver.poll_recv(context));
+            (sender, self.peer.transport.append(self.peer.id, requests.boxed()))
+        });
+        let bytes = request.encoded_len();
+        let first_index = request.previous.unwrap_or_default().index + u64::from(!request.entries.is_empty());
+        self.unanswered.push_back(SentRequest { bytes, first_index });
+        self.peer.sent_bytes.inc_by(bytes as u64);
+        // If the call has ended, the stream of responses returns the reason.
+        let _ = sender.send(request);
+        Ok(())
+    }
+}

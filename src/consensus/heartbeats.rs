@@ -1,0 +1,134 @@
+//! Heartbeats of the leader.
+//!
+//! The Raft library waits for each heartbeat before it sends the next one to the same follower. Here, heartbeats
+//! overlap, so a follower hears from its leader once per interval, whatever the round trip and the speed of its disk.
+
+use std::{sync::Arc, time::Duration};
+
+use openraft::{ServerState, async_runtime::watch::WatchReceiver as _, type_config::TypeConfigExt as _};
+use tokio::{
+    sync::{Semaphore, watch},
+    time::{Instant, timeout},
+};
+
+use super::{
+    leadership::Leadership, member_status::MemberStatus, peers::Peer, transport::PeerError, types::TypeConfig,
+};
+use crate::proto::peerpb::{self as pb, append_response::Outcome};
+
+/// Maximum number of heartbeats that wait for the response of one follower.
+const UNANSWERED_HEARTBEATS_MAX: usize = 64;
+/// Time for which a leader without a quorum is silent, and for which it then tries again, in election timeouts.
+const SILENCE_ELECTION_TIMEOUTS: u32 = 2;
+
+impl Leadership {
+    /// Starts a round of heartbeats in each interval while this member is the leader. Ends when the library stops.
+    pub(super) async fn send_heartbeats(&self) {
+        let (mut server, phase) = (self.raft.server_metrics(), SILENCE_ELECTION_TIMEOUTS * self.election_timeout);
+        // The term of this leader, and the last time at which it had a quorum.
+        let mut had_quorum = (0, Instant::now());
+        loop {
+            let now = server.borrow_and_update().clone();
+            let (term, membership) = (now.vote.leader_id.term, now.membership_config.membership());
+            let has_followers = now.state == ServerState::Leader && membership.nodes().count() > 1;
+            if has_followers {
+                if had_quorum.0 != term {
+                    // The first responses wait until the followers have stored the vote.
+                    had_quorum = (term, Instant::now() + phase);
+                } else if self.has_quorum() {
+                    had_quorum.1 = Instant::now();
+                }
+                // A leader that reaches only a minority must not prevent the election of another leader.
+                let lost_for = had_quorum.1.elapsed();
+                let is_silent = lost_for > self.heartbeat_interval / 2
+                    && (lost_for.as_nanos() / phase.as_nanos()).is_multiple_of(2);
+                self.peers.set_silent(is_silent.then_some(term));
+                if self.raft.trigger().heartbeat().await.is_err() {
+                    return;
+                }
+            }
+            let pause = if has_followers { self.heartbeat_interval } else { Duration::MAX };
+            if let Ok(Err(_)) = timeout(pause, server.changed()).await {
+                return;
+            }
+        }
+    }
+}
+
+/// The end of one heartbeat.
+#[derive(Clone, Debug)]
+struct Reply {
+    /// Sequence number of the heartbeat, from 1.
+    number: u64,
+    previous: Option<pb::Position>,
+    result: Result<pb::AppendResponse, PeerError>,
+}
+
+/// Sends the heartbeats of one term to one follower.
+pub(super) struct HeartbeatSender {
+    peer: Arc<Peer>,
+    status: Arc<MemberStatus>,
+    interval: Duration,
+    sent: u64,
+    capacity: Arc<Semaphore>,
+    /// Reply to the newest heartbeat that has ended.
+    newest: (watch::Sender<Option<Reply>>, watch::Receiver<Option<Reply>>),
+}
+
+impl HeartbeatSender {
+    pub(super) fn new(peer: Arc<Peer>, status: Arc<MemberStatus>, interval: Duration) -> HeartbeatSender {
+        let capacity = Arc::new(Semaphore::new(UNANSWERED_HEARTBEATS_MAX));
+        HeartbeatSender { peer, status, interval, sent: 0, capacity, newest: watch::channel(None) }
+    }
+
+    /// Sends a heartbeat in each interval until the follower responds.
+    ///
+    /// The library concludes from the response that the follower accepted this leader after the round had begun. Only
+    /// reads depend on that, and only reads that began before the round. Without such a read, the response to an
+    /// earlier heartbeat therefore counts too.
+    pub(super) async fn send(&mut self, request: pb::AppendRequest) -> Result<pb::AppendResponse, PeerError> {
+        let number_min = if self.status.unconfirmed_reads.is_empty() { 0 } else { self.sent + 1 };
+        loop {
+            self.peer.check_may_send(&request)?;
+            self.start(request.clone());
+            if let Ok(result) = timeout(self.interval, self.next_result(number_min, request.previous)).await {
+                return result;
+            }
+        }
+    }
+
+    fn start(&mut self, request: pb::AppendRequest) {
+        let Ok(permit) = Arc::clone(&self.capacity).try_acquire_owned() else { return };
+        self.sent += 1;
+        let (number, previous, peer, newest) =
+            (self.sent, request.previous, Arc::clone(&self.peer), self.newest.0.clone());
+        drop(TypeConfig::spawn(async move {
+            let reply = Reply { number, previous, result: peer.heartbeat(request).await };
+            newest.send_if_modified(|newest| {
+                let is_newer = newest.as_ref().is_none_or(|newest| newest.number < number);
+                if is_newer {
+                    *newest = Some(reply);
+                }
+                is_newer
+            });
+            drop(permit);
+        }));
+    }
+
+    async fn next_result(
+        &mut self,
+        number_min: u64,
+        previous: Option<pb::Position>,
+    ) -> Result<pb::AppendResponse, PeerError> {
+        loop {
+            // The sender is a field of `self`, so the wait cannot fail.
+            let _ = self.newest.1.changed().await;
+            let Some(reply) = self.newest.1.borrow_and_update().clone() else { continue };
+            // The library attributes a conflict to the position in its current request.
+            let is_conflict = matches!(reply.result, Ok(pb::AppendResponse { outcome: Some(Outcome::Conflict(_)) }));
+            if reply.number >= number_min && (!is_conflict || reply.previous == previous) {
+                return reply.result;
+            }
+        }
+    }
+}
