@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs etcd's robustness tests against a single member and a cluster of three at the same time. Each round starts with empty
 # members, injects faults, and validates linearizability, watches and reads of old revisions. See tests/etcd/robustness.
+# Each round of the cluster has a network fault: a partition, a one-way cut, a delay, or limited bandwidth.
 #   ROBUSTNESS_SECONDS=1800                     time after which no further round starts
 #   ROBUSTNESS_RATE=120                         requests per second to each of the two stores
 #   ROBUSTNESS_FAILURES=target/ci/robustness    directory that keeps the data, logs and history of failed rounds
@@ -70,6 +71,10 @@ print_totals() {
         END {
             printf "%s: %d valid rounds, %d successful and %d failed operations, %d watch events, %d faults\n",
                 name, rounds, sum["operations"], sum["failed_operations"], sum["watch_events"], sum["faults"]
+            count = split("crash pause maintenance partition one_way_cut delay bandwidth", kinds)
+            printf "%s: faults by kind:", name
+            for (i = 1; i <= count; i++) printf " %s=%d", kinds[i], sum[kinds[i] "_faults"]
+            print ""
         }' "$WORK/$1.results"
 }
 

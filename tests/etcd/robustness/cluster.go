@@ -22,13 +22,15 @@ import (
 
 // A member is a server process, with clients whose requests are not recorded.
 type member struct {
-	name, endpoint, peerURL string
-	initialCluster          string
-	kv                      pb.KVClient
-	maintenance             pb.MaintenanceClient
-	process                 *os.Process
-	killed                  atomic.Bool
-	exited                  chan struct{}
+	name, endpoint string
+	// The member listens on peerAddress and advertises proxyAddress.
+	peerAddress, proxyAddress string
+	initialCluster            string
+	kv                        pb.KVClient
+	maintenance               pb.MaintenanceClient
+	process                   *os.Process
+	killed                    atomic.Bool
+	exited                    chan struct{}
 }
 
 // A group is a cluster or some of its members.
@@ -40,7 +42,7 @@ func startCluster(size int) (cluster group) {
 	for i := range size {
 		m := newMember(i + 1)
 		cluster = append(cluster, m)
-		peers = append(peers, m.name+"="+m.peerURL)
+		peers = append(peers, m.name+"=http://"+m.proxyAddress)
 	}
 	for _, m := range cluster {
 		m.initialCluster = strings.Join(peers, ",")
@@ -58,16 +60,17 @@ func address(port int) string {
 }
 
 func newMember(number int) *member {
-	endpoint := address(24100 + number)
+	endpoint := address(26100 + number)
 	reconnect := backoff.Config{BaseDelay: pollInterval, Multiplier: 1, MaxDelay: pollInterval}
 	connection := must(grpc.NewClient(endpoint, grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: attemptTimeout})))
 	return &member{
-		name:        fmt.Sprint("m", number),
-		endpoint:    "http://" + endpoint,
-		peerURL:     "http://" + address(24200+number),
-		kv:          pb.NewKVClient(connection),
-		maintenance: pb.NewMaintenanceClient(connection),
+		name:         fmt.Sprint("m", number),
+		endpoint:     "http://" + endpoint,
+		peerAddress:  address(26200 + number),
+		proxyAddress: address(26300 + number),
+		kv:           pb.NewKVClient(connection),
+		maintenance:  pb.NewMaintenanceClient(connection),
 	}
 }
 
@@ -75,7 +78,7 @@ func (m *member) arguments() []string {
 	flags := []string{
 		"--name", m.name, "--data-dir", filepath.Join(*roundDir, m.name+".data"),
 		"--listen-client-urls", m.endpoint, "--advertise-client-urls", m.endpoint,
-		"--listen-peer-urls", m.peerURL, "--initial-advertise-peer-urls", m.peerURL,
+		"--listen-peer-urls", "http://" + m.peerAddress, "--initial-advertise-peer-urls", "http://" + m.proxyAddress,
 		"--initial-cluster", m.initialCluster,
 		"--max-wals=0", // The validation needs the whole log.
 		"--watch-progress-notify-interval=100ms",
@@ -97,10 +100,12 @@ func (m *member) start(flags ...string) {
 	log.Printf("%s started", m.name)
 	m.process, m.exited = command.Process, make(chan struct{})
 	m.killed.Store(false)
+	proxy := peerNetwork.attach(m, command.Process.Pid)
 	go func() {
 		if err := command.Wait(); !m.killed.Load() {
 			fatalf("%s exited unexpectedly: %v", m.name, err)
 		}
+		check(proxy.Close())
 		close(m.exited)
 	}()
 }

@@ -3,8 +3,12 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log"
+	"maps"
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -22,48 +26,59 @@ const (
 	pauseDuration = requestTimeout * 3 / 2
 )
 
-// An injector causes faults. Each method restarts or resumes the affected members before it returns.
+// An injector causes faults. Each method restores the affected members and links before it returns.
 type injector struct {
 	cluster group
 	// Client for requests that must be in the history, because they change the state.
 	recorder *client.RecordingClient
 }
 
+// The kinds of faults, which .ci/suites/robustness.sh adds up.
+const (
+	crash       = "crash"
+	pause       = "pause"
+	maintenance = "maintenance"
+	partition   = "partition"
+	oneWayCut   = "one_way_cut"
+	delay       = "delay"
+	bandwidth   = "bandwidth"
+)
+
 type fault struct {
-	name   string
-	inject func(injector)
+	name, kind string
+	inject     func(injector)
 }
 
 var singleFaults = []fault{
-	{"kill", injector.killAll},
-	{"pause", injector.pauseAll},
-	{"defragment", injector.defragment},
-	{"compact and kill", injector.compactAndKill},
-	{"compact", injector.compact},
+	{"kill", crash, injector.killAll},
+	{"pause", pause, injector.pauseAll},
+	{"defragment", maintenance, injector.defragment},
+	{"compact and kill", crash, injector.compactAndKill},
+	{"compact", maintenance, injector.compact},
 }
 
 var clusterFaults = []fault{
-	{"kill leader", func(i injector) { i.kill(i.cluster.leader()) }},
-	{"pause follower", func(i injector) { i.pause(i.cluster.follower()) }},
-	{"kill all", injector.killAll},
-	{"transfer leadership", injector.transferLeadership},
-	{"pause leader", func(i injector) { i.pause(i.cluster.leader()) }},
-	{"defragment", injector.defragment},
-	{"kill follower", func(i injector) { i.kill(i.cluster.follower()) }},
-	{"compact and kill all", injector.compactAndKill},
-	{"compact", injector.compact},
-	{"force snapshot", injector.forceSnapshot},
+	{"kill leader", crash, func(i injector) { i.kill(i.cluster.leader()) }},
+	{"pause follower", pause, func(i injector) { i.pause(i.cluster.follower()) }},
+	{"kill all", crash, injector.killAll},
+	{"transfer leadership", maintenance, injector.transferLeadership},
+	{"pause leader", pause, func(i injector) { i.pause(i.cluster.leader()) }},
+	{"defragment", maintenance, injector.defragment},
+	{"kill follower", crash, func(i injector) { i.kill(i.cluster.follower()) }},
+	{"compact and kill all", crash, injector.compactAndKill},
+	{"compact", maintenance, injector.compact},
+	{"force snapshot", crash, injector.forceSnapshot},
 }
 
-// faultsOfRound cycles through the faults. The cycle length is coprime to the number of profiles, so every fault runs
-// with every profile.
+// faultsOfRound cycles through the faults. A cluster gets one fault of its members and one of its network. The cycle
+// lengths are coprime to the number of profiles, so every fault runs with every profile.
 func faultsOfRound(round, members int) (faults []fault) {
-	choices := clusterFaults
 	if members == 1 {
-		choices = singleFaults
-	}
-	for i := range faultsPerRound {
-		faults = append(faults, choices[(round*faultsPerRound+i)%len(choices)])
+		for i := range faultsPerRound {
+			faults = append(faults, singleFaults[(round*faultsPerRound+i)%len(singleFaults)])
+		}
+	} else {
+		faults = []fault{clusterFaults[round%len(clusterFaults)], networkFaults[round%len(networkFaults)]}
 	}
 	rand.Shuffle(len(faults), func(a, b int) { faults[a], faults[b] = faults[b], faults[a] })
 	return faults
@@ -74,6 +89,19 @@ func names(faults []fault) (names []string) {
 		names = append(names, fault.name)
 	}
 	return names
+}
+
+// countKinds returns a field such as "crash_faults=1" for each kind that occurs.
+func countKinds(faults []fault) string {
+	counts := map[string]int{}
+	for _, fault := range faults {
+		counts[fault.kind]++
+	}
+	var fields []string
+	for _, kind := range slices.Sorted(maps.Keys(counts)) {
+		fields = append(fields, fmt.Sprintf("%s_faults=%d", kind, counts[kind]))
+	}
+	return strings.Join(fields, " ")
 }
 
 func (i injector) run(faults []fault) {

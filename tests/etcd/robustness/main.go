@@ -58,7 +58,8 @@ func main() {
 	limitMemory()
 	check(history.validate())
 	check(history.detectsCorruptions())
-	fmt.Printf("%s faults=%d (%s: %s)\n", history.counts(), len(faults), profile.name, strings.Join(names(faults), ", "))
+	fmt.Printf("%s faults=%d %s (%s: %s)\n",
+		history.counts(), len(faults), countKinds(faults), profile.name, strings.Join(names(faults), ", "))
 }
 
 func historyDir() string { return filepath.Join(*roundDir, "history") }
