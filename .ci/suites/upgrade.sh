@@ -3,8 +3,8 @@
 # from the history of the repository, unless REVGATE_OLD_BINARY names it.
 source "$(dirname "$0")/../lib.sh"
 
-# The last commit with feature level 1.
-readonly PREVIOUS=bb319e8
+# The release with feature level 2.
+readonly PREVIOUS=84c466f
 if [ -z "${REVGATE_OLD_BINARY:-}" ]; then
     git archive "$PREVIOUS" | tar -x -C "$WORK"
     cargo build --locked --manifest-path "$WORK/Cargo.toml" --target-dir target/ci/previous

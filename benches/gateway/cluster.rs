@@ -30,6 +30,9 @@ pub(crate) const PUTS: [(&str, usize, usize); 4] = [
     ("put-512 requests/s", 0, 512),
     ("follower put-64 requests/s", 1, 64),
 ];
+/// Loads of linearizable gets, like [`PUTS`]. The report omits them.
+const GETS: [(&str, usize, usize); 3] =
+    [("get-1 requests/s", 0, 1), ("get-64 requests/s", 0, 64), ("follower get-64 requests/s", 1, 64)];
 pub(crate) const HANDOVER_MILLIS: &str = "pause after SIGTERM ms";
 pub(crate) const FAILOVER_MILLIS: &str = "pause after SIGKILL ms";
 pub(crate) const CATCH_UP_SECONDS: &str = "catch-up s";
@@ -120,7 +123,7 @@ fn try_put(address: SocketAddr) -> io::Result<bool> {
     Ok(status.ends_with(b"200"))
 }
 
-/// Measures puts, and the pause of writes when the leader ends.
+/// Measures puts, gets, and the pause of writes when the leader ends.
 pub(crate) fn run(options: &Options, targets: &[Target], figures: &mut Figures) {
     println!("clusters of three members");
     for round in 0..options.rounds(Row::Cluster) {
@@ -131,6 +134,11 @@ pub(crate) fn run(options: &Options, targets: &[Target], figures: &mut Figures) 
                 let address = cluster.addresses[(cluster.leader() + offset) % 3];
                 let puts: Vec<_> = (0..1_000).map(|number| put(address, number)).collect();
                 add(name, load::run_for(address, connections, options.duration(), &puts).per_second());
+            }
+            for (name, offset, connections) in GETS {
+                let address = cluster.addresses[(cluster.leader() + offset) % 3];
+                let get = load::post(address, "/v3/kv/range", &format!(r#"{{"key":"{}"}}"#, base64("bench/0")));
+                add(name, load::run_for(address, connections, options.duration(), &[get]).per_second());
             }
             let (handover, failover) =
                 (cluster.pause_millis(|leader| _ = leader.stop()), cluster.pause_millis(|leader| leader.kill()));

@@ -43,7 +43,7 @@ pub(crate) enum Row {
     Compaction,
     /// 200 reads and 200 writes per second while a half-empty file is defragmented (--defragment-mb)
     Defragment,
-    /// Puts, failover and handover in a cluster of three members
+    /// Puts, gets, failover and handover in a cluster of three members
     Cluster,
     /// Latency of puts while a follower receives a snapshot of 1.1 kB per key (--keys)
     ClusterSnapshot,

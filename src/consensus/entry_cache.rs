@@ -2,7 +2,6 @@
 
 use std::{
     collections::VecDeque,
-    io,
     ops::{Range, RangeBounds},
 };
 
@@ -71,16 +70,9 @@ impl EntryCache {
         self.entries.range(self.offset(start)..self.offset(end.max(start)))
     }
 
-    /// Returns the entries in memory whose library indexes are in `start..end`. Fails if the first entry is purged,
-    /// because a follower that gets only the later entries would have a gap in its log.
-    pub(super) fn read(&self, start: u64, end: u64) -> io::Result<impl Iterator<Item = &Entry>> {
-        match self.purged {
-            Some(purged) if start <= purged.index && start < end => {
-                let message = format!("log entry {} is purged, up to entry {}", start + 1, purged.index + 1);
-                Err(io::Error::new(io::ErrorKind::NotFound, message))
-            }
-            _ => Ok(self.slice(start, end)),
-        }
+    /// Returns true if the entry with this library index is purged.
+    pub(super) fn is_purged(&self, index: u64) -> bool {
+        self.purged.is_some_and(|purged| index <= purged.index)
     }
 }
 

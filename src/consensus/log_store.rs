@@ -424,10 +424,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(self.shared.cache.lock().vote)
     }
 
+    // A former leader purges its log while its replication tasks may still read. An error would stop the member, and
+    // only the later entries would leave a gap in the log of the follower, so the result is empty.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let on_disk = {
             let cache = self.shared.cache.lock();
-            let entries = cache.read(start, end)?;
+            if cache.is_purged(start) {
+                return Ok(Vec::new());
+            }
             let Some(on_disk) = cache.on_disk(start, end) else {
                 let mut bytes = 0;
                 let fits = |entry: &&Entry| {
@@ -435,11 +439,12 @@ impl RaftLogReader<TypeConfig> for LogStore {
                     bytes += memory_bytes(entry);
                     first || bytes <= READ_BYTES_MAX
                 };
-                return Ok(entries.take_while(fits).cloned().collect());
+                return Ok(cache.slice(start, end).take_while(fits).cloned().collect());
             };
             on_disk
         };
-        self.read_disk(on_disk, READ_BYTES_MAX).await
+        let read = self.read_disk(on_disk, READ_BYTES_MAX).await;
+        read.or_else(|error| if self.shared.cache.lock().is_purged(start) { Ok(Vec::new()) } else { Err(error) })
     }
 }
 

@@ -5,14 +5,17 @@ use proptest::prelude::*;
 use super::{
     super::{
         Applied, DELETED_KEYS_MAX, evaluate_read_only,
-        fixture::{Fixture, put_leased},
+        fixture::{Fixture, command, put_leased},
         limits::{COMMAND_KEYS_MAX, DELETED_BYTES_MAX, KEPT_BYTES_MAX, RESPONSE_BYTES_MAX},
     },
     script::parse,
 };
 use crate::{
     error::ApiError,
-    proto::{etcdserverpb as pb, revgatepb::internal_raft_request::Request},
+    proto::{
+        etcdserverpb as pb,
+        revgatepb::{InternalRaftRequest, internal_raft_request::Request},
+    },
 };
 
 fn put(key: &str, value_bytes: u64) -> Request {
@@ -164,6 +167,27 @@ fn revokes_a_lease_with_many_keys_in_steps() {
     assert_eq!((fixture.contents(), fixture.state.lessor.contains(7)), (format!("a{DELETED_KEYS_MAX:05}="), true));
     assert!(matches!(fixture.apply(revoke()).unwrap(), Applied::LeaseRevoke(Some(_))));
     assert_eq!((fixture.contents().as_str(), fixture.state.lessor.contains(7)), ("", false));
+}
+
+#[test]
+fn deletes_any_number_of_keys_at_one_revision_from_feature_level_3_or_if_the_command_says_so() {
+    let revoke = Request::LeaseRevoke(pb::LeaseRevokeRequest { id: 7 });
+    for (level, is_atomic, is_whole) in [(2, false, false), (3, false, true), (1, true, true)] {
+        for request in [delete_all(false), revoke.clone()] {
+            let mut fixture = Fixture::new();
+            fixture.apply(Request::FeatureLevelSet(level)).unwrap();
+            fixture.apply(Request::LeaseGrant(pb::LeaseGrantRequest { id: 7, ttl: 100 })).unwrap();
+            for number in 0..3 * DELETED_KEYS_MAX {
+                fixture.apply(put_leased(&format!("a{number:0200}"), 7)).unwrap();
+            }
+            let revision = fixture.state.store.revision();
+            fixture.apply_commands(&[InternalRaftRequest { is_atomic, ..command(request) }]).unwrap()[0]
+                .as_ref()
+                .unwrap();
+            assert_eq!((fixture.contents().is_empty(), fixture.state.store.revision()), (is_whole, revision + 1));
+            assert_eq!(fixture.state.lessor.key_count(7) == 0, is_whole);
+        }
+    }
 }
 
 #[test]

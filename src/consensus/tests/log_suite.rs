@@ -126,7 +126,7 @@ async fn a_follower_cannot_read_purged_entries() {
 
     // The library counts from 0.
     for start in 0..4 {
-        assert_eq!(log.limited_get_log_entries(start, 9).await.unwrap_err().kind(), io::ErrorKind::NotFound);
+        assert!(log.limited_get_log_entries(start, 9).await.unwrap().is_empty());
     }
     let left = log.limited_get_log_entries(4, 9).await.unwrap();
     assert_eq!(left.iter().map(|entry| position_of(&entry.log_id).index).collect::<Vec<_>>(), [5, 6, 7, 8, 9]);

@@ -2,7 +2,11 @@
 
 use std::{panic::resume_unwind, sync::Arc, time::Duration};
 
-use tokio::{task::JoinHandle, time::sleep};
+use futures_util::FutureExt as _;
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep},
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -25,6 +29,7 @@ pub(super) struct Grant {
     key: String,
     /// Revision of the member when it responded.
     applied: i64,
+    at: Instant,
 }
 
 /// Takes the lock or wins the election. Returns the key of the client.
@@ -46,8 +51,13 @@ pub(super) async fn hold_locks(cluster: Arc<Cluster>, stop: CancellationToken) -
         let hold = async {
             let lease = member.grant_for(Duration::from_secs(fastrand::u64(2..8))).await?;
             let key = acquire(&member, lease).await?;
-            grants.push(Grant { member_id: member.id, key, applied: member.state.store.revision() });
-            member.call(async { Ok(sleep(Duration::from_millis(fastrand::u64(..1_000))).await) }).await?;
+            grants.push(Grant {
+                member_id: member.id,
+                key,
+                applied: member.state.store.revision(),
+                at: Instant::now(),
+            });
+            member.call(sleep(Duration::from_millis(fastrand::u64(..1_000))).map(Ok)).await?;
             // A client that crashes leaves its lock to the expiry of the lease.
             if fastrand::bool() { member.revoke(lease).await } else { Ok(()) }
         };
@@ -69,7 +79,8 @@ pub(super) async fn check_holders(cluster: &Cluster, clients: impl IntoIterator<
             // A lease may end while the response is under way. It must not have ended before the member found out that
             // its client was next.
             if let Some(deletion) = deletions.get(&grant.key) {
-                let knew = deletion.applied.get(&grant.member_id).is_none_or(|applied| *applied >= held_from);
+                let knew = grant.at <= deletion.seen_at
+                    || deletion.applied.get(&grant.member_id).is_none_or(|applied| *applied >= held_from);
                 assert!(held_from < deletion.revision && knew, "I10: {grant:?} came after {deletion:?}");
             }
         }

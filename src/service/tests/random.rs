@@ -45,7 +45,8 @@ async fn run(defect: Option<Defect>) -> u64 {
     cluster.repair().await;
     stop.cancel();
     let are_finished = || clients.iter().all(|client| client.is_finished()) && leases.is_finished();
-    cluster.run_until("all clients have a response", || are_finished().then_some(())).await;
+    // On a removed member, a request can wait for two request timeouts.
+    cluster.run_within(Duration::from_secs(20), "all clients have a response", || are_finished().then_some(())).await;
     for client in clients {
         client.await.unwrap_or_else(|error| resume_unwind(error.into_panic()));
     }

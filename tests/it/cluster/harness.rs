@@ -54,7 +54,7 @@ impl Cluster {
         let address =
             |_| SocketAddr::from(([127, fastrand::u8(1..255), fastrand::u8(..), fastrand::u8(1..255)], 23_790));
         let (addresses, network): (Vec<_>, Arc<Network>) = ((0..size).map(address).collect(), Arc::default());
-        let proxies = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_io().build().unwrap();
+        let proxies = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let start_proxy = |member| {
             let listener = proxies.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
             let url = format!("http://localhost:{}", listener.local_addr().unwrap().port());

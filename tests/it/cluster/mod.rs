@@ -8,6 +8,7 @@ mod history;
 mod load;
 mod membership;
 mod network;
+mod slow;
 
 use std::{fs, thread};
 

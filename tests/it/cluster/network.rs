@@ -1,10 +1,14 @@
-//! TCP proxies between the members, which can hold back the data of one direction.
+//! TCP proxies between the members, which can throttle connections, and hold back the data of one direction.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
     net::SocketAddr,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
 };
 
 use tokio::{
@@ -16,10 +20,17 @@ use tokio::{
     sync::watch,
 };
 
+/// Number of bytes after which a connection may stall.
+const STALL_BYTES: usize = 500_000;
+
 #[derive(Default)]
 pub(super) struct Network {
     /// Pairs of a sender and a receiver between which no data arrives.
     pub(super) cut: watch::Sender<BTreeSet<(usize, usize)>>,
+    /// Bytes per second of each connection; 0 for no limit.
+    pub(super) rate: AtomicUsize,
+    /// Number of connections that will stall for ever in the middle of a large transfer.
+    pub(super) stalls: AtomicUsize,
     /// Process ids by member.
     pub(super) processes: Mutex<BTreeMap<usize, u32>>,
 }
@@ -45,7 +56,16 @@ impl Network {
 
     async fn copy(&self, mut source: ReadHalf<'_>, mut sink: WriteHalf<'_>, link: (usize, usize)) -> io::Result<()> {
         let (mut buffer, mut cut) = (vec![0; 64 << 10], self.cut.subscribe());
+        let mut total = 0;
         while let read @ 1.. = source.read(&mut buffer).await? {
+            total += read;
+            if total > STALL_BYTES && self.stalls.fetch_update(Relaxed, Relaxed, |stalls| stalls.checked_sub(1)).is_ok()
+            {
+                std::future::pending::<()>().await;
+            }
+            if let rate @ 1.. = self.rate.load(Relaxed) {
+                tokio::time::sleep(Duration::from_secs_f64(read as f64 / rate as f64)).await;
+            }
             drop(cut.wait_for(|cut| !cut.contains(&link)).await);
             sink.write_all(&buffer[..read]).await?;
         }
