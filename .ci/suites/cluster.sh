@@ -11,7 +11,7 @@ if ! "${namespace[@]}" true 2>/dev/null; then
     namespace=()
     excluded=(--skip survive_faults --skip whose_disk)
 fi
-run_cargo_tests 13 "${namespace[@]}" cargo test --locked --test it cluster:: -- --ignored --show-output "${excluded[@]}"
+run_cargo_tests 14 "${namespace[@]}" cargo test --locked --test it cluster:: -- --ignored --show-output "${excluded[@]}"
 
 if [ "${#excluded[@]}" -eq 0 ] && go_modules tests/interop/porcupine; then
     go_program tests/interop/porcupine . porcupine

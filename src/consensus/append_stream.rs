@@ -1,6 +1,10 @@
 //! The stream of log entries to one follower.
 
-use std::{collections::VecDeque, pin::pin, sync::Arc};
+use std::{
+    collections::VecDeque,
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+};
 
 use futures_util::{
     Stream, StreamExt as _,
@@ -9,11 +13,11 @@ use futures_util::{
 use prost::Message as _;
 use tokio::sync::mpsc;
 
-use super::{peers::Peer, transport::PeerError};
+use super::{member_status::MemberStatus, peers::Peer, transport::PeerError};
 use crate::proto::peerpb as pb;
 
 /// Maximum number of append requests that wait for the response of one follower.
-const UNANSWERED_REQUESTS_MAX: usize = 64;
+const UNANSWERED_REQUESTS_MAX: usize = 256;
 /// Maximum size of these requests, in bytes. The last request may exceed it.
 const UNANSWERED_BYTES_MAX: usize = 16 << 20;
 /// Time without progress after which the stream fails, in election timeouts.
@@ -24,10 +28,17 @@ impl Peer {
     /// slow follower takes a limited amount of memory. The caller must drop the stream after an error.
     pub(super) fn append(
         self: Arc<Self>,
+        status: Arc<MemberStatus>,
         requests: BoxStream<'static, pb::AppendRequest>,
     ) -> impl Stream<Item = Result<pb::AppendResponse, PeerError>> {
-        let stream =
-            AppendStream { peer: self, requests: requests.fuse(), call: None, unanswered: VecDeque::new(), term: 0 };
+        let stream = AppendStream {
+            peer: self,
+            status,
+            requests: requests.fuse(),
+            call: None,
+            unanswered: VecDeque::new(),
+            term: 0,
+        };
         stream::unfold(stream, async |mut stream| {
             let response = stream.next().await?.inspect_err(|_| stream.peer.failures.inc());
             Some((response, stream))
@@ -42,10 +53,13 @@ struct SentRequest {
     bytes: usize,
     /// Index of the first entry, or of the previous entry if the request has none.
     first_index: u64,
+    /// Value of [`MemberStatus::confirmations`] when the request was sent.
+    confirmations: u64,
 }
 
 struct AppendStream {
     peer: Arc<Peer>,
+    status: Arc<MemberStatus>,
     requests: stream::Fuse<BoxStream<'static, pb::AppendRequest>>,
     /// The streaming call. It is opened only when the first request is ready, so that the Raft library's backoff after
     /// an error also delays the call.
@@ -68,10 +82,10 @@ impl AppendStream {
             tokio::select! {
                 biased;
                 response = async { self.call.as_mut()?.1.next().await }, if is_open => {
-                    self.unanswered.pop_front();
+                    let answered = self.unanswered.pop_front().map(|request| request.confirmations);
                     let response = response.unwrap_or_else(|| Err(PeerError::Unknown("the member is busy".into())));
                     response.iter().for_each(|response| peer.record_response(self.term, response));
-                    if !response.as_ref().is_ok_and(|response| self.also_matches_next_request(response)) {
+                    if !response.as_ref().is_ok_and(|response| self.would_confirm_later_read(response, answered)) {
                         return Some(response);
                     }
                     stalled.set(peer.stalled(patience));
@@ -87,14 +101,16 @@ impl AppendStream {
         None
     }
 
-    /// Returns true if the library would also count a response as the response to the next request.
+    /// Returns true if the library would take a response as the confirmation of a read that began after its request was
+    /// sent. `confirmations` is the value of that request.
     ///
-    /// openraft 0.10.0-alpha.37 assigns responses to requests by log position. If the next request has no new entries,
-    /// the library concludes that the follower still accepted this leader when that request was sent. A replaced
-    /// leader could then serve stale reads. The response is therefore skipped: the next one has the same position.
-    fn also_matches_next_request(&self, response: &pb::AppendResponse) -> bool {
+    /// openraft 0.10.0-alpha.37 assigns responses to requests by log position. If later requests have no new entries,
+    /// the library concludes that the follower still accepted this leader when they were sent. A replaced leader could
+    /// then serve stale reads. The response is therefore skipped: the next one has the same position.
+    fn would_confirm_later_read(&self, response: &pb::AppendResponse, confirmations: Option<u64>) -> bool {
         let Some(pb::append_response::Outcome::Matched(matched)) = response.outcome else { return false };
-        self.unanswered.front().is_some_and(|next| next.first_index <= matched.index)
+        let mut also_matched = self.unanswered.iter().take_while(|later| later.first_index <= matched.index);
+        also_matched.any(|later| Some(later.confirmations) != confirmations)
     }
 
     fn send(&mut self, request: pb::AppendRequest) -> Result<(), PeerError> {
@@ -109,7 +125,8 @@ impl AppendStream {
         });
         let bytes = request.encoded_len();
         let first_index = request.previous.unwrap_or_default().index + u64::from(!request.entries.is_empty());
-        self.unanswered.push_back(SentRequest { bytes, first_index });
+        let confirmations = self.status.confirmations.load(Ordering::SeqCst);
+        self.unanswered.push_back(SentRequest { bytes, first_index, confirmations });
         self.peer.sent_bytes.inc_by(bytes as u64);
         // If the call has ended, the stream of responses returns the reason.
         let _ = sender.send(request);

@@ -3,7 +3,10 @@
 //! The Raft library waits for each heartbeat before it sends the next one to the same follower. Here, heartbeats
 //! overlap, so a follower hears from its leader once per interval, whatever the round trip and the speed of its disk.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use openraft::{ServerState, async_runtime::watch::WatchReceiver as _, type_config::TypeConfigExt as _};
 use tokio::{
@@ -60,6 +63,8 @@ impl Leadership {
 struct Reply {
     /// Sequence number of the heartbeat, from 1.
     number: u64,
+    /// Value of [`MemberStatus::confirmations`] before the heartbeat was sent.
+    confirmations: u64,
     previous: Option<pb::Position>,
     result: Result<pb::AppendResponse, PeerError>,
 }
@@ -72,27 +77,34 @@ pub(super) struct HeartbeatSender {
     sent: u64,
     capacity: Arc<Semaphore>,
     /// Reply to the newest heartbeat that has ended.
-    newest: (watch::Sender<Option<Reply>>, watch::Receiver<Option<Reply>>),
+    newest: watch::Sender<Option<Reply>>,
 }
 
 impl HeartbeatSender {
     pub(super) fn new(peer: Arc<Peer>, status: Arc<MemberStatus>, interval: Duration) -> HeartbeatSender {
         let capacity = Arc::new(Semaphore::new(UNANSWERED_HEARTBEATS_MAX));
-        HeartbeatSender { peer, status, interval, sent: 0, capacity, newest: watch::channel(None) }
+        HeartbeatSender { peer, status, interval, sent: 0, capacity, newest: watch::Sender::new(None) }
     }
 
     /// Sends a heartbeat in each interval until the follower responds.
     ///
-    /// The library concludes from the response that the follower accepted this leader after the round had begun. Only
-    /// reads depend on that, and only reads that began before the round. Without such a read, the response to an
-    /// earlier heartbeat therefore counts too.
+    /// Only reads depend on the time of a response: the follower must have accepted this leader after the read began.
+    /// The response to an earlier heartbeat therefore counts too, unless a read has begun since that one was sent.
     pub(super) async fn send(&mut self, request: pb::AppendRequest) -> Result<pb::AppendResponse, PeerError> {
-        let number_min = if self.status.unconfirmed_reads.is_empty() { 0 } else { self.sent + 1 };
+        let (confirmations, mut newest) = (self.status.confirmations.load(Ordering::SeqCst), self.newest.subscribe());
+        let counts = |reply: &Reply| {
+            // The library attributes a conflict to the position in its current request.
+            let is_conflict = matches!(reply.result, Ok(pb::AppendResponse { outcome: Some(Outcome::Conflict(_)) }));
+            reply.confirmations >= confirmations && (!is_conflict || reply.previous == request.previous)
+        };
         loop {
             self.peer.check_may_send(&request)?;
             self.start(request.clone());
-            if let Ok(result) = timeout(self.interval, self.next_result(number_min, request.previous)).await {
-                return result;
+            if let Ok(Ok(reply)) =
+                timeout(self.interval, newest.wait_for(|reply| reply.as_ref().is_some_and(counts))).await
+                && let Some(reply) = &*reply
+            {
+                return reply.result.clone();
             }
         }
     }
@@ -101,9 +113,10 @@ impl HeartbeatSender {
         let Ok(permit) = Arc::clone(&self.capacity).try_acquire_owned() else { return };
         self.sent += 1;
         let (number, previous, peer, newest) =
-            (self.sent, request.previous, Arc::clone(&self.peer), self.newest.0.clone());
+            (self.sent, request.previous, Arc::clone(&self.peer), self.newest.clone());
+        let confirmations = self.status.confirmations.load(Ordering::SeqCst);
         drop(TypeConfig::spawn(async move {
-            let reply = Reply { number, previous, result: peer.heartbeat(request).await };
+            let reply = Reply { number, confirmations, previous, result: peer.heartbeat(request).await };
             newest.send_if_modified(|newest| {
                 let is_newer = newest.as_ref().is_none_or(|newest| newest.number < number);
                 if is_newer {
@@ -113,22 +126,5 @@ impl HeartbeatSender {
             });
             drop(permit);
         }));
-    }
-
-    async fn next_result(
-        &mut self,
-        number_min: u64,
-        previous: Option<pb::Position>,
-    ) -> Result<pb::AppendResponse, PeerError> {
-        loop {
-            // The sender is a field of `self`, so the wait cannot fail.
-            let _ = self.newest.1.changed().await;
-            let Some(reply) = self.newest.1.borrow_and_update().clone() else { continue };
-            // The library attributes a conflict to the position in its current request.
-            let is_conflict = matches!(reply.result, Ok(pb::AppendResponse { outcome: Some(Outcome::Conflict(_)) }));
-            if reply.number >= number_min && (!is_conflict || reply.previous == previous) {
-                return reply.result;
-            }
-        }
     }
 }

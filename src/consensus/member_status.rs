@@ -13,7 +13,6 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::watch, time::Instant};
-use tokio_util::task::TaskTracker;
 
 use super::{
     election_timer::ElectionTimer,
@@ -31,8 +30,8 @@ pub(super) struct MemberStatus {
     applied: AtomicU64,
     last_log: AtomicU64,
     election_timer: Mutex<ElectionTimer>,
-    /// Reads that wait until a quorum confirms this leader.
-    pub(super) unconfirmed_reads: TaskTracker,
+    /// Number of times that this member has begun to confirm its leadership for a read.
+    pub(super) confirmations: AtomicU64,
     /// Highest commit index that a leader has sent.
     leader_committed: AtomicU64,
     /// Index up to which the log must be purged, even if a follower still needs the entries.

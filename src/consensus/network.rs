@@ -115,7 +115,7 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
                 Some((sender.send(requests.next().await?).await, (sender, requests)))
             })
             .boxed(),
-            None => Arc::clone(&self.peer).append(requests.boxed()).boxed(),
+            None => Arc::clone(&self.peer).append(Arc::clone(status), requests.boxed()).boxed(),
         };
         let results = responses.map(move |response| {
             let result = response.and_then(|response| wire::read_append_result(response).ok_or_else(unexpected));

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio::{
     sync::{OwnedSemaphorePermit, mpsc, oneshot},
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, sleep, sleep_until, timeout_at},
 };
 
 use super::{
@@ -50,6 +50,11 @@ const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of entries that are proposed and not yet applied. Two keep the disk busy while the next batch is
 /// collected. More would only make the batches smaller.
 const ENTRIES_IN_FLIGHT_MAX: usize = 2;
+/// If replication is slow, a further small entry is proposed in this interval. Otherwise a write would first wait for
+/// the round trip of an earlier entry.
+const SLOW_ENTRY_INTERVAL: Duration = Duration::from_millis(10);
+/// Like [`ENTRIES_IN_FLIGHT_MAX`], if replication is slow.
+const SLOW_ENTRIES_IN_FLIGHT_MAX: usize = 64;
 /// Maximum number of parts of a refused batch that are proposed at once.
 const PARTS_IN_FLIGHT_MAX: usize = 16;
 /// Maximum number of requests in the queue.
@@ -92,7 +97,7 @@ pub(super) struct ProposalQueue {
     delay_trigger: Arc<Trigger>,
     waiting_bytes: Arc<AtomicUsize>,
     /// Submission time of the first request of each entry in flight, oldest entry first. Holds at most
-    /// `ENTRIES_IN_FLIGHT_MAX` items.
+    /// `SLOW_ENTRIES_IN_FLIGHT_MAX` items.
     in_flight_since: Arc<Mutex<VecDeque<Duration>>>,
     request_timeout: Duration,
     metrics: Metrics,
@@ -209,21 +214,29 @@ impl Proposer {
     pub(super) async fn run(mut self, leadership: &Leadership, forwarded: &ForwardedBatches) {
         let failed = self.queue.metrics.proposals_failed.clone();
         let mut in_flight = FuturesOrdered::new();
+        let (mut in_flight_bytes, mut proposed_at) = (0, Instant::now());
         loop {
+            let is_full = in_flight.len() >= ENTRIES_IN_FLIGHT_MAX;
+            let may_overlap = in_flight.len() < SLOW_ENTRIES_IN_FLIGHT_MAX
+                && in_flight_bytes < BATCH_BYTES_MAX
+                && !leadership.status.is_ready();
+            let not_before = is_full.then(|| proposed_at + SLOW_ENTRY_INTERVAL);
             tokio::select! {
                 // Finished entries come first, because they free capacity for new ones.
                 biased;
-                Some(completed) = in_flight.next(), if !in_flight.is_empty() => {
+                Some((completed, bytes)) = in_flight.next(), if !in_flight.is_empty() => {
+                    in_flight_bytes -= bytes;
                     self.queue.in_flight_since.lock().pop_front();
                     self.delay.observe(self.requests.len() + usize::from(self.carried.is_some()) + completed);
                 }
-                first = self.wait_for_batch(&leadership.status), if in_flight.len() < ENTRIES_IN_FLIGHT_MAX => {
+                first = self.wait_for_batch(&leadership.status, not_before), if !is_full || may_overlap => {
                     let Some(first) = first else { return };
                     let (submitted_at, deadline) = (first.waiter.submitted_at, first.deadline);
-                    if let Some((batch, requests)) = self.pack(first) {
+                    if let Some((batch, requests, bytes)) = self.pack(first) {
+                        (in_flight_bytes, proposed_at) = (in_flight_bytes + bytes, Instant::now());
                         self.queue.in_flight_since.lock().push_back(submitted_at);
                         let proposal = propose(leadership, forwarded, batch, deadline, &failed);
-                        in_flight.push_back(proposal.map(move |()| requests));
+                        in_flight.push_back(proposal.map(move |()| (requests, bytes)));
                     }
                 }
             }
@@ -231,9 +244,12 @@ impl Proposer {
     }
 
     /// Waits until the next batch is due, and returns its first request. Cancel safe.
-    async fn wait_for_batch(&mut self, status: &MemberStatus) -> Option<Request> {
+    async fn wait_for_batch(&mut self, status: &MemberStatus, not_before: Option<Instant>) -> Option<Request> {
         if self.carried.is_none() {
             self.carried = Some(self.requests.recv().await?);
+        }
+        if let Some(not_before) = not_before {
+            sleep_until(not_before).await;
         }
         // Only a sole voter delays entries. In a cluster, requests already accumulate during replication.
         if status.is_ready() {
@@ -242,9 +258,9 @@ impl Proposer {
         self.carried.take()
     }
 
-    /// Batches the waiting requests, up to the limits. Returns the batch and its number of requests, or `None` if all
-    /// their clients have disconnected.
-    fn pack(&mut self, first: Request) -> Option<(ProposalBatch, usize)> {
+    /// Batches the waiting requests, up to the limits. Returns the batch with the number and the size of its requests,
+    /// or `None` if all their clients have disconnected.
+    fn pack(&mut self, first: Request) -> Option<(ProposalBatch, usize, usize)> {
         let mut bytes = 0;
         let waiting = (self.requests.len() + 1).min(BATCH_REQUESTS_MAX);
         let (mut commands, mut waiters) = (Vec::with_capacity(waiting), Vec::with_capacity(waiting));
@@ -266,7 +282,7 @@ impl Proposer {
             return None;
         }
         self.queue.metrics.proposal_batch_requests.observe(commands.len() as f64);
-        Some((ProposalBatch::new(&commands, waiters), commands.len()))
+        Some((ProposalBatch::new(&commands, waiters), commands.len(), bytes))
     }
 }
 

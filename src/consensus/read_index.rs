@@ -1,7 +1,7 @@
 //! Read index requests, which make reads linearizable. One request is in flight at a time. All reads that arrive
 //! meanwhile share the next one.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use openraft::{ReadPolicy, errors::RaftError, metrics::WaitError};
 use tokio::{
@@ -95,8 +95,8 @@ async fn read_index(leadership: &Leadership, deadline: Instant) -> Result<(), Ap
 
 /// Returns a read index after a quorum has confirmed that this member is the leader.
 pub(super) async fn confirm(leadership: &Leadership) -> Result<u64, ApiError> {
-    // While the token exists, late responses to heartbeats do not count.
-    let _token = leadership.status.unconfirmed_reads.token();
+    // From now on, the responses to earlier heartbeats do not count.
+    leadership.status.confirmations.fetch_add(1, Ordering::SeqCst);
     match leadership.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
         Ok(linearizer) => Ok(position_of(linearizer.read_log_id().log_id()).index),
         Err(RaftError::Fatal(_)) => Err(ApiError::Stopped),

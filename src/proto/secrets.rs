@@ -23,7 +23,7 @@ debug_without_secrets! {
     pb::AuthenticateResponse: header;
     pb::AuthUserAddRequest: name, options;
     pb::AuthUserChangePasswordRequest: name;
-    peerpb::RenewalRequest: id, certificate_name;
+    peerpb::RenewalRequest: ids, certificate_name;
     revgatepb::InternalAuthenticateRequest: name;
 }
 

@@ -31,6 +31,8 @@ use crate::{
     },
 };
 
+/// Time after which a member that has not applied a login asks the others for its token.
+const CATCH_UP_WAIT: std::time::Duration = std::time::Duration::from_millis(200);
 /// Number of CPU cores per concurrent password job. At least one job can always run.
 const CORES_PER_JOB: usize = 2;
 /// Maximum number of attempts to issue a token. An attempt fails if users or roles change after the password was
@@ -99,13 +101,31 @@ impl AuthService {
     }
 
     /// Waits until this member has applied all logins. If the token is still unknown, for example after a restart, asks
-    /// the other members for it. If that fails, the token stays invalid.
+    /// the other members for it. If that fails, the token stays invalid. A member that lags asks without waiting.
     pub async fn look_up(&self, token: &str) {
         let Core { consensus, state, .. } = &self.core;
-        let has_caught_up = consensus.status().leader != 0 && consensus.ensure_linearizable().await.is_ok();
-        if !has_caught_up || auth::token_index(token).is_none() || state.auth.identify(Some(token), None).is_ok() {
+        if consensus.status().leader == 0 {
             return;
         }
+        let is_missing = || auth::token_index(token).is_some() && state.auth.identify(Some(token), None).is_err();
+        let ask_early = async {
+            tokio::time::sleep(CATCH_UP_WAIT).await;
+            is_missing() && self.ask_for_token(token).await
+        };
+        tokio::select! {
+            biased;
+            caught_up = consensus.ensure_linearizable() => {
+                if caught_up.is_ok() && is_missing() {
+                    self.ask_for_token(token).await;
+                }
+            }
+            true = ask_early => {}
+        }
+    }
+
+    /// Asks the other voters for a token. Returns true if this member now accepts it.
+    async fn ask_for_token(&self, token: &str) -> bool {
+        let Core { consensus, state, .. } = &self.core;
         let others = state.members.voters().into_iter().filter(|id| *id != state.members.local_id());
         let mut responses: FuturesUnordered<_> =
             others.map(|id| consensus.ask(id, control_request::Request::Token(token.to_owned()))).collect();
@@ -114,9 +134,10 @@ impl AuthService {
             if let Some(control_response::Response::Token(found)) = response
                 && state.auth.assign_token(&found.user, token, found.auth_revision).is_ok()
             {
-                return;
+                return true;
             }
         }
+        false
     }
 
     /// Issues a token for a user name and a password. Clears the password from memory after the check. The transport

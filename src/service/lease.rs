@@ -3,11 +3,11 @@
 //! Renewing a lease does not write to the log. Only the leader knows the remaining TTLs, so a new leader restarts every
 //! lease with its full TTL.
 
-use std::{ops::RangeInclusive, time::Duration};
+use std::ops::RangeInclusive;
 
 use tokio::{
     sync::watch,
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, timeout_at},
 };
 
 use super::{
@@ -21,7 +21,7 @@ use crate::{
     mvcc::KeyRange,
     proto::{
         etcdserverpb as pb,
-        peerpb::{LeaseRequest, LeaseResponse, RenewalRequest, control_request, control_response, refusal::Reason},
+        peerpb::{LeaseRequest, LeaseResponse, control_request, control_response},
         revgatepb::internal_raft_request::Request,
     },
 };
@@ -29,13 +29,11 @@ use crate::{
 /// Range of generated IDs. They are positive, so that clients can treat them as signed or unsigned numbers.
 const CHOSEN_IDS: RangeInclusive<i64> = 1..=i64::MAX;
 const GRANT_ATTEMPTS_MAX: usize = 16;
-/// Interval at which a waiting renewal restarts the countdown of its lease. Shorter than the lowest TTL.
-const HOLD_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The service for leases. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct LeaseService {
-    core: Core,
+    pub(super) core: Core,
     /// Lowest TTL of a granted lease, in seconds.
     ttl_min_secs: i64,
     /// Term in which this member expires leases; `None` while it is not the leader. Set by the task that follows the
@@ -112,70 +110,8 @@ impl LeaseService {
         caller: &Caller,
         request: pb::LeaseKeepAliveRequest,
     ) -> Result<pb::LeaseKeepAliveResponse, ApiError> {
-        match self.core.require_user(caller) {
-            // This member may not have applied the login yet.
-            Err(ApiError::InvalidAuthToken) if self.core.state.members.has_peers() => {}
-            checked => checked?,
-        }
-        // Read the header before the renewal, so that a client that watches from the revision in the header sees the
-        // deletions when the lease ends.
-        let header = self.core.current_header();
-        let deadline = Instant::now() + self.core.request_timeout;
-        let renewed = timeout_at(deadline, self.renew(caller, request.id, deadline)).await;
-        let ttl = renewed.map_err(|_| ApiError::Timeout)??.remaining_secs;
-        Ok(pb::LeaseKeepAliveResponse { header, id: request.id, ttl })
-    }
-
-    /// Renews a lease on the leader, which may be this member. Does not wait until this member has caught up.
-    async fn renew(&self, caller: &Caller, id: i64, deadline: Instant) -> Result<LeaseResponse, ApiError> {
-        let consensus = &self.core.consensus;
-        loop {
-            match self.renew_as_leader(caller, id).await {
-                Err(ApiError::NotLeader) => {}
-                result => return result,
-            }
-            let (token, certificate_name) = (caller.token.clone(), caller.certificate_name.clone());
-            let request = control_request::Request::Renewal(RenewalRequest { id, token, certificate_name });
-            // Boxed to keep the future of a stream of renewals small.
-            match Box::pin(consensus.ask_leader(request)).await {
-                Some(control_response::Response::Lease(response)) => return Ok(response),
-                Some(control_response::Response::Refusal(refusal)) if refusal.reason() != Reason::NotLeader => {
-                    return Box::pin(self.authorize_and_renew(caller, id)).await;
-                }
-                _ => consensus.wait_for_retry(deadline).await?,
-            }
-        }
-    }
-
-    /// Checks the permissions on this member. Used if the leader has refused the client, and for a leader of feature
-    /// level 2.
-    async fn authorize_and_renew(&self, caller: &Caller, id: i64) -> Result<LeaseResponse, ApiError> {
-        // The permission check needs the current keys of the lease.
-        self.core.consensus.ensure_linearizable().await?;
-        self.authorize_renewal(caller, id)?;
-        self.ask_leader(LeaseRequest { id, renew: true }).await
-    }
-
-    fn authorize_renewal(&self, caller: &Caller, id: i64) -> Result<(), ApiError> {
-        self.core.require_user(caller)?;
-        apply::authorize_lease_write(&self.core.permissions(caller)?, &self.core.state.lessor, id)
-    }
-
-    /// Checks the permissions and renews a lease, or fails with [`ApiError::NotLeader`].
-    pub(super) async fn renew_as_leader(&self, caller: &Caller, id: i64) -> Result<LeaseResponse, ApiError> {
-        // The lease must not expire while its renewal waits for the quorum or for a long apply.
-        let hold = async {
-            loop {
-                if self.authorize_renewal(caller, id).is_ok() {
-                    // The renewal below reports an unknown lease.
-                    let _ = self.core.state.lessor.renew(id);
-                }
-                sleep(HOLD_INTERVAL).await;
-            }
-        };
-        tokio::select! { biased; confirmed = self.confirm_leadership() => confirmed?, never = hold => never }
-        self.authorize_renewal(caller, id)?;
-        self.execute(LeaseRequest { id, renew: true })
+        let response = self.keep_all_alive(caller, vec![request.id]).await.pop();
+        response.unwrap_or_else(|| Err(wrong_outcome("lease renewal")))
     }
 
     /// Returns the remaining TTL of a lease, or -1 for an unknown or expired lease.
@@ -223,7 +159,7 @@ impl LeaseService {
     }
 
     /// Executes a request on the leader, which may be this member. Retries until the request timeout.
-    async fn ask_leader(&self, request: LeaseRequest) -> Result<LeaseResponse, ApiError> {
+    pub(super) async fn ask_leader(&self, request: LeaseRequest) -> Result<LeaseResponse, ApiError> {
         let (consensus, deadline) = (&self.core.consensus, Instant::now() + self.core.request_timeout);
         loop {
             match timeout_at(deadline, self.serve_as_leader(request)).await.map_err(|_| ApiError::Timeout)? {
@@ -244,7 +180,7 @@ impl LeaseService {
         self.execute(request)
     }
 
-    async fn confirm_leadership(&self) -> Result<(), ApiError> {
+    pub(super) async fn confirm_leadership(&self) -> Result<(), ApiError> {
         let term = self.primary.borrow().ok_or(ApiError::NotLeader)?;
         // A new leader must first apply the grants and revocations of earlier terms. A replaced leader must not confirm
         // a renewal, because its successor would not know of it.
@@ -252,7 +188,7 @@ impl LeaseService {
         if self.core.consensus.elected_term() == Some(term) { Ok(()) } else { Err(ApiError::NotLeader) }
     }
 
-    fn execute(&self, request: LeaseRequest) -> Result<LeaseResponse, ApiError> {
+    pub(super) fn execute(&self, request: LeaseRequest) -> Result<LeaseResponse, ApiError> {
         let Core { state, metrics, .. } = &self.core;
         let ttls = if request.renew {
             state.lessor.renew(request.id).inspect(|_| metrics.lease_renewed.inc()).map(|ttl| (ttl, ttl))

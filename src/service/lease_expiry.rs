@@ -19,7 +19,8 @@ use crate::{
 /// Interval at which the leader checks for expired leases, in milliseconds.
 const EXPIRY_INTERVAL_MILLIS: u64 = 500;
 const REVOKES_PER_CHECK_MAX: usize = 500;
-const REVOKES_IN_FLIGHT_MAX: usize = 16;
+/// Each round of revocations takes a round trip, so a slow network needs many in flight.
+const REVOKES_IN_FLIGHT_MAX: usize = 256;
 /// Time after which a failed revocation is retried, in seconds.
 const REVOKE_RETRY_SECS: u64 = 3;
 

@@ -232,8 +232,9 @@ impl Membership {
         if self.core.state.members.feature_level() >= level {
             return Ok(());
         }
-        for id in self.draft()?.members.into_keys().filter(|id| Some(*id) != leaving) {
-            match self.feature_level_of(id).await {
+        let ids = self.draft()?.members.into_keys().filter(|id| Some(*id) != leaving);
+        for (id, supported) in join_all(ids.map(|id| async move { (id, self.feature_level_of(id).await) })).await {
+            match supported {
                 Some(supported @ MEMBERSHIP_LEVEL..) => level = level.min(supported),
                 // A removal skips unreachable members. Otherwise, two lost members would block each other's removal.
                 None if leaving.is_some() => level = MEMBERSHIP_LEVEL,

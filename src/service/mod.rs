@@ -29,6 +29,7 @@ mod page_token;
 mod peer;
 mod pipeline;
 mod quota;
+mod renewals;
 mod response;
 mod response_memory;
 mod simple_lock;
@@ -39,7 +40,6 @@ mod tests;
 mod waiters;
 mod watch;
 
-pub(crate) use self::watch::is_member_full;
 pub use self::{
     auth::AuthService,
     blocking::{check_thread, run_blocking, spawn_blocking, start_blocking_threads},
@@ -60,6 +60,7 @@ pub use self::{
     simple_lock::{HeldLock, HoldRequest},
     watch::{WatchOutput, WatchService, WatchSession},
 };
+pub(crate) use self::{renewals::Renewals, watch::is_member_full};
 
 use tokio::task::JoinSet;
 use tokio_util::task::TaskTracker;

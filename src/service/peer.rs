@@ -23,7 +23,7 @@ impl PeerService {
     pub async fn control(&self, request: pb::ControlRequest) -> pb::ControlResponse {
         let result = match request.request {
             Some(Request::Lease(request)) => self.lease.serve_as_leader(request).await.map(Response::Lease),
-            Some(Request::Renewal(request)) => Box::pin(self.renew(request)).await.map(Response::Lease),
+            Some(Request::Renewal(request)) => Box::pin(self.renew(request)).await.map(Response::Renewal),
             Some(Request::Token(token)) => {
                 let identity = self.core.state.auth.identify(Some(&token), None).unwrap_or_default();
                 Ok(Response::Token(pb::TokenResponse { user: identity.user, auth_revision: identity.revision }))
@@ -41,12 +41,14 @@ impl PeerService {
         pb::ControlResponse { response: Some(result.unwrap_or_else(refusal)) }
     }
 
-    async fn renew(&self, request: pb::RenewalRequest) -> Result<pb::LeaseResponse, ApiError> {
+    async fn renew(&self, request: pb::RenewalRequest) -> Result<pb::RenewalResponse, ApiError> {
         // A token expires on the members where its client does not use it.
         if let Some(token) = request.token.as_ref().filter(|token| self.auth.needs_lookup(token)) {
             self.auth.look_up(token).await;
         }
-        self.lease.renew_as_leader(&Caller::new(request.token, request.certificate_name), request.id).await
+        let caller = Caller::new(request.token, request.certificate_name);
+        let ttls = self.lease.renew_as_leader(&caller, &request.ids, request.condition.as_ref()).await?;
+        Ok(pb::RenewalResponse { ttls: ttls.into_iter().collect::<Result<_, _>>()? })
     }
 
     /// Assigns a member id to a process with an empty data dir.

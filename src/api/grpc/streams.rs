@@ -23,8 +23,8 @@ use crate::{
         telemetry::meter::{Call, Meter},
     },
     error::ApiError,
-    proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse},
-    service::ResponseStream,
+    proto::etcdserverpb::LeaseKeepAliveRequest,
+    service::{Renewals, ResponseStream},
 };
 
 /// Answers one request with a stream of responses.
@@ -68,14 +68,13 @@ pub(crate) async fn keep_alive(meter: Arc<Meter>, exchange: Exchange, request: H
         Ok(metadata) => metadata,
         Err(error) => return fail_stream(call, &error),
     };
-    let (lease, requests) = (api.services.lease.clone(), Requests::new(body, compression));
-    let responses = stream::try_unfold((lease, caller, requests), async |(lease, caller, mut requests)| {
-        let Some(request) = requests.next::<LeaseKeepAliveRequest>().await? else { return Ok(None) };
-        let response: LeaseKeepAliveResponse = lease.keep_alive(&caller, request?).await?;
-        Ok::<_, ApiError>(Some((response, (lease, caller, requests))))
+    let requests = stream::try_unfold(Requests::new(body, compression), async |mut requests| {
+        let request = requests.next::<LeaseKeepAliveRequest>().await?.transpose()?;
+        Ok(request.map(|request| (request, requests)))
     });
+    let responses = Renewals::new(api.services.lease.clone(), caller).serve(requests);
     let limits = StreamLimits::of_call(api, options, &api.grpc_streams);
-    respond(encode(responses.boxed()), limits, call)
+    respond(encode(responses), limits, call)
 }
 
 /// Encodes responses. Each one is encoded only when the connection can take it.

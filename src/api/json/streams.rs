@@ -26,7 +26,7 @@ use crate::{
     },
     error::ApiError,
     proto::etcdserverpb::{LeaseKeepAliveRequest, WatchRequest},
-    service::{Caller, LeaseService, WatchSession},
+    service::{Caller, LeaseService, Renewals, WatchSession},
 };
 
 /// Responds to one request with a stream.
@@ -59,17 +59,10 @@ pub(crate) async fn keep_alive(
         Err(error) => return refused(&error, &mut call),
     };
     let is_announced = first.is_some();
-    let responses =
-        stream::try_unfold((service, caller, requests, first), async |(service, caller, mut requests, first)| {
-            let request = match first {
-                Some(first) => Some(first),
-                None => requests.next().await?,
-            };
-            let Some(request) = request else { return Ok(None) };
-            let response = service.keep_alive(&caller, request).await?;
-            Ok(Some((messages::result(&response), (service, caller, requests, None))))
-        });
-    let responses: TextResponses = responses.boxed();
+    let later =
+        stream::try_unfold(requests, async |mut requests| Ok(requests.next().await?.map(|next| (next, requests))));
+    let responses = Renewals::new(service, caller).serve(stream::iter(first.map(Ok)).chain(later));
+    let responses: TextResponses = responses.map(|response| Ok(messages::result(&response?))).boxed();
     if is_announced {
         return server_stream(async { Ok(responses) }, limits, call).await;
     }

@@ -26,6 +26,7 @@ pub(super) struct WatchedKeys {
     pub(super) range_end: Bytes,
     /// True if events contain the previous state of the key.
     pub(super) with_previous: bool,
+    pub(super) requires_leader: bool,
 }
 
 /// A running watch.
@@ -68,7 +69,8 @@ impl WatchedKeys {
     pub(super) async fn changes_after(&self, revision: i64) -> Result<Changes, ApiError> {
         let connection = Arc::clone(&self.connection);
         connection.acquire_stream_permit()?;
-        let mut session = connection.api().services.watch.open(self.caller.clone(), false, Some(connection.peer()));
+        let mut session =
+            connection.api().services.watch.open(self.caller.clone(), self.requires_leader, Some(connection.peer()));
         let create = WatchCreateRequest {
             key: self.key.clone(),
             range_end: self.range_end.clone(),

@@ -27,7 +27,7 @@ use super::{
 use crate::{
     api::{
         json::reply,
-        request::{credentials, digests},
+        request::{credentials, digests, options::CallOptions},
         server::{
             budget::Memory,
             connections::{self, Connection},
@@ -59,6 +59,8 @@ pub(super) struct Context<'a, 'r> {
     pub(super) parameters: Parameters,
     /// Time until the deadline of the client, if it has one.
     pub(super) remaining: Option<Duration>,
+    /// True if a watch must end when this member has no leader.
+    pub(super) requires_leader: bool,
     pub(super) record: &'a mut CallRecord<'r>,
     /// Metrics of the call. A handler that streams its response takes this value.
     pub(super) call: &'a mut Option<Call>,
@@ -74,7 +76,7 @@ impl<'a, 'r> Context<'a, 'r> {
         connection: &'a Arc<Connection>,
         head: &'a Parts,
         parameters: Parameters,
-        remaining: Option<Duration>,
+        CallOptions { timeout: remaining, requires_leader }: CallOptions,
         (record, call): (&'a mut CallRecord<'r>, &'a mut Option<Call>),
     ) -> Result<Context<'a, 'r>, Failure> {
         let mut caller = credentials::of_request(&head.headers, connection.certificate_name());
@@ -87,6 +89,7 @@ impl<'a, 'r> Context<'a, 'r> {
             caller,
             parameters,
             remaining,
+            requires_leader,
             record,
             call,
             memory,

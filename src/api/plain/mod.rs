@@ -130,7 +130,7 @@ async fn handle(
     observed: (&mut CallRecord<'_>, &mut Option<Call>),
 ) -> Result<Response, Failure> {
     let api = exchange.connection.api();
-    let CallOptions { timeout, .. } = CallOptions::of_json(api, &head.headers)?;
+    let CallOptions { timeout, requires_leader } = CallOptions::of_json(api, &head.headers)?;
     let remaining = timeout.map(|timeout| timeout.saturating_sub(exchange.arrival.at().elapsed()));
     let mut parameters = Parameters::parse(head.uri.query().unwrap_or_default())?;
     let target = Target::parse(&head.method, head.uri.path(), &mut parameters)?;
@@ -139,7 +139,13 @@ async fn handle(
     {
         return Err(problem::unsupported_header(name, advice));
     }
-    let mut context = Context::new(&exchange.connection, head, parameters, remaining, observed)?;
+    let mut context = Context::new(
+        &exchange.connection,
+        head,
+        parameters,
+        CallOptions { timeout: remaining, requires_leader },
+        observed,
+    )?;
     within(remaining, async {
         api.logins.log_in(&api.services.auth, &head.headers, &mut context.caller).await?;
         dispatch(context, target, body).await

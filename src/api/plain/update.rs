@@ -60,6 +60,17 @@ async fn read_if(
 
 /// Restarts the TTL of the key's lease.
 async fn renew(mut context: Context<'_, '_>, key: Bytes, condition: Option<Condition>) -> Result<Response, Failure> {
+    let lease = &context.api().services.lease;
+    // A linearizable read would wait until a follower has caught up, so the leader checks the key instead.
+    if lease.has_remote_leader()
+        && let Ok((revision, Some(kv))) =
+            context.read_key(RangeRequest { key: key.clone(), serializable: true, ..Default::default() }).await
+        && kv.lease != 0
+        && condition.is_none_or(|condition| condition.check(&key, kv.mod_revision).is_ok())
+        && let Some(ttl @ 1..) = Box::pin(lease.keep_key_alive(&context.caller, kv)).await
+    {
+        return context.json(StatusCode::OK, &Renewed { ttl }, revision);
+    }
     let (revision, found) = read_if(&mut context, &key, condition).await?;
     let kv = found.ok_or_else(|| not_found(&key))?;
     if kv.lease == 0 {
@@ -69,7 +80,7 @@ async fn renew(mut context: Context<'_, '_>, key: Bytes, condition: Option<Condi
         )));
     }
     let renewal = LeaseKeepAliveRequest { id: kv.lease };
-    match context.api().services.lease.keep_alive(&context.caller, renewal).await?.ttl {
+    match lease.keep_alive(&context.caller, renewal).await?.ttl {
         0 => Err(not_found(&key)),
         ttl => context.json(StatusCode::OK, &Renewed { ttl }, revision),
     }

@@ -130,6 +130,7 @@ async fn wait_for_change(
     deadline: Instant,
 ) -> Result<(), Failure> {
     let keys = WatchedKeys {
+        requires_leader: context.requires_leader,
         connection: Arc::clone(context.connection),
         caller: context.caller.clone(),
         key: key.clone(),

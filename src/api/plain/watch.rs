@@ -73,7 +73,8 @@ pub(super) async fn watch(
         return Err(ApiError::Compacted.into());
     }
     let (connection, caller) = (Arc::clone(context.connection), context.caller.clone());
-    let keys = WatchedKeys { connection, caller, key, range_end, with_previous };
+    let keys =
+        WatchedKeys { connection, caller, key, range_end, with_previous, requires_leader: context.requires_leader };
     if let Some(wait) = wait {
         if with_initial {
             return Err(bad_request("Use either 'initial' or 'wait'."));

@@ -39,7 +39,7 @@ use crate::{
         telemetry::meter::Call,
     },
     error::{ApiError, Code},
-    service::{Caller, UnaryResponse, WatchSession, is_member_full},
+    service::{Caller, Renewals, UnaryResponse, WatchSession, is_member_full},
 };
 
 /// Maximum number of requests from one message that are handled before the session does other work.
@@ -241,12 +241,21 @@ fn handle_requests(requests: &mut Option<Splitter>, session: &mut WatchSession) 
 
 /// Serves lease renewals, with one response for each JSON value.
 async fn keep_alive(client: &mut Client<'_>, api: &Api, caller: &Caller) -> Result<(), End> {
+    let mut renewals = Renewals::new(api.services.lease.clone(), caller.clone());
+    // Remaining requests of the last message.
+    let mut requests: Option<Splitter> = None;
     loop {
-        let text = client.receive().await?;
-        let mut requests = split(&text, api);
-        while let Some(value) = requests.next_value(true)? {
-            let response = api.services.lease.keep_alive(caller, mapping::read(value)?).await?;
-            client.send(messages::result(&response).into()).await?;
+        while let Some(splitter) = requests.as_mut().filter(|_| renewals.takes_requests()) {
+            match splitter.next_value(true).transpose() {
+                Some(value) => renewals.receive(Some(value.and_then(mapping::read))),
+                None => requests = None,
+            }
+        }
+        tokio::select! {
+            // A response comes first, so that a close frame does not overtake it.
+            biased;
+            Some(response) = renewals.next() => client.send(messages::result(&response?).into()).await?,
+            text = client.receive(), if requests.is_none() => requests = Some(split(&text?, api)),
         }
     }
 }

@@ -305,11 +305,27 @@ where
 
 /// Converts an unsuccessful response to an error.
 pub(in crate::cli) fn refusal(status: StatusCode, body: &[u8]) -> ClientError {
-    let status_body: Option<StatusBody> = serde_json::from_slice(body).ok();
+    // A call with a stream of responses nests its status.
+    let status_body = serde_json::from_slice::<serde_json::Value>(body).ok().and_then(|json| {
+        serde_json::from_value(json.get("error").filter(|nested| nested.is_object()).unwrap_or(&json).clone()).ok()
+    });
     let message = match status_body {
         Some(StatusBody { message, advice: Some(advice), .. }) => format!("{message}: {advice}"),
         Some(StatusBody { message, .. }) => message,
         None => String::from_utf8_lossy(body).trim().to_owned(),
     };
     ClientError::Refused { status: status.as_u16(), message }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_has_the_message_of_a_call_or_of_a_stream() {
+        for body in [r#"{"code":14,"message":"no leader"}"#, r#"{"error":{"code":14,"message":"no leader"}}"#] {
+            let error = refusal(StatusCode::SERVICE_UNAVAILABLE, body.as_bytes());
+            assert_eq!(error.to_string(), "the member responded with status 503: no leader");
+        }
+    }
 }

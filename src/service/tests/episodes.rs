@@ -26,6 +26,7 @@ use crate::{
     apply::DELETED_KEYS_MAX,
     consensus::sim::spawn,
     error::ApiError,
+    members::FEATURE_LEVEL,
     proto::etcdserverpb::{self as pb, request_op::Request::RequestPut},
     service::Caller,
 };
@@ -206,7 +207,9 @@ impl Cluster {
 
     /// Crashes a member while more keys are deleted than one command of feature level 2 may delete.
     pub(super) async fn crash_during_deletion(&self, is_revocation: bool) {
-        let (leader, keys) = (self.current_leader().await, DELETED_KEYS_MAX * 6 / 5);
+        let is_raised = |leader: &Arc<Member>| leader.state.members.feature_level() == FEATURE_LEVEL;
+        let leader = self.run_until("the feature level is raised", || self.leader().filter(is_raised)).await;
+        let keys = DELETED_KEYS_MAX * 6 / 5;
         let lease = Cluster::fill_lease(&leader, keys).await.expect("I13: a healthy cluster has refused a write");
         let (client, prefix) = (self.member(self.random_id()).unwrap(), format!("{lease}/"));
         let victim = if fastrand::bool() { client.id } else { leader.id };

@@ -141,6 +141,32 @@ fn the_leader_checks_the_permissions_of_a_renewal_on_a_lagging_follower() {
         assert_eq!((renew(Some(ann()), own).await, behind.consensus.status().applied), (Ok(60), applied));
         let refused = tokio::join!(renew(None, own), renew(Some(ann()), foreign));
         assert_eq!(refused, (Err(ApiError::CredentialsMissing), Err(ApiError::PermissionDenied)));
+
+        // The follower has not applied this login.
+        cluster.settle().await;
+        let token = format!("abcdefghijklmnop.{}", leader.consensus.status().applied + 5);
+        leader.state.auth.assign_token("ann", &token, leader.state.auth.revision()).unwrap();
+        leader.services.core.propose_own(Command::FeatureLevelSet(1)).await.unwrap();
+        assert!(timeout(ELECTION_TIMEOUT / 2, behind.services.auth.look_up(&token)).await.is_ok());
+        assert!(behind.services.auth.is_known(&Caller::new(Some(token), None)));
         leader.services.core.propose_own(Command::AuthDisable(Default::default())).await.unwrap();
+    });
+}
+
+#[test]
+fn a_lagging_follower_renews_the_lease_of_a_key_only_while_the_key_is_unchanged() {
+    scenario(3, async |cluster, leader, followers| {
+        let (lease, behind) = (leader.grant_for(Duration::from_secs(60)).await.unwrap(), &followers[0]);
+        leader.put_if("leased", "first", None, lease).await.unwrap();
+        cluster.settle().await;
+        behind.pause.apply_times.lock().per_entry = ELECTION_TIMEOUT;
+        let renew = async || {
+            let kv = behind.state.store.get(b"leased", 0).unwrap().unwrap();
+            behind.services.lease.keep_key_alive(&Caller::default(), kv).await
+        };
+        leader.put("other", "write").await.unwrap();
+        assert_eq!(renew().await, Some(60));
+        leader.put("leased", "without a lease").await.unwrap();
+        assert_eq!(renew().await, None);
     });
 }

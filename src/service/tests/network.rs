@@ -189,7 +189,7 @@ impl Transport for Endpoint {
         let (link, reset) = (self.clone(), CancellationToken::new());
         let requests = requests.then(move |request| link.clone().transmit(to, request.encoded_len()).map(|()| request));
         let (requests, resets) = (requests.take_until(reset.clone().cancelled_owned()), reset.drop_guard());
-        let requests = requests.map(move |request| sender.deliver(from, to, request)).buffered(64);
+        let requests = requests.map(move |request| sender.deliver(from, to, request)).buffered(256);
         let requests = requests.scan((), |(), request| std::future::ready(request.ok()));
         let responses = service.append(requests).take_until(power.cancelled_owned());
         let deliver = move |response| {
@@ -197,7 +197,7 @@ impl Transport for Endpoint {
             let _resets = &resets;
             receiver.deliver(to, from, response)
         };
-        responses.map(deliver).buffered(64).boxed()
+        responses.map(deliver).buffered(256).boxed()
     }
 
     fn snapshot(&self, to: u64, chunk: pb::SnapshotChunk) -> PeerCall<pb::SnapshotResponse> {

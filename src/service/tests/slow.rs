@@ -2,14 +2,21 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::Instant;
+use futures_util::{StreamExt as _, future::join_all, stream};
+use tokio::time::{Instant, sleep};
 
 use super::{
     cluster::{Cluster, Conditions, ELECTION_TIMEOUT, SYNC_TIME, seeds, simulate},
     episodes::{LARGE_VALUE_BYTES, RATE, SLOW},
     scenarios::scenario,
 };
-use crate::{apply::DELETED_KEYS_MAX, consensus::sim::spawn};
+use crate::{
+    apply::DELETED_KEYS_MAX,
+    consensus::sim::spawn,
+    error::ApiError,
+    proto::etcdserverpb::LeaseKeepAliveRequest,
+    service::{Caller, Renewals},
+};
 
 const SLOW_NETWORK: Conditions = Conditions { round_trip: SLOW, sync_time: SYNC_TIME };
 const SLOW_DISKS: Conditions = Conditions { round_trip: Duration::ZERO, sync_time: SLOW };
@@ -88,6 +95,58 @@ fn a_read_on_an_idle_leader_takes_one_round_trip() {
             leader.get("key", false).await.unwrap();
             assert!((SLOW..SLOW * 5 / 4).contains(&began.elapsed()), "{:?}", began.elapsed());
         }
+    });
+}
+
+#[test]
+fn concurrent_writes_each_take_one_round_trip_and_consecutive_reads_too() {
+    in_conditions(SLOW_NETWORK, async |cluster| {
+        let (leader, limit) = (&cluster.settle().await, SLOW * 11 / 10);
+        join_all((0..20).map(async |number| {
+            sleep(SLOW * number / 20).await;
+            let began = Instant::now();
+            leader.put("key", &number.to_string()).await.unwrap();
+            assert!(began.elapsed() < limit, "{:?}", began.elapsed());
+        }))
+        .await;
+        let began = Instant::now();
+        for _ in 0..10 {
+            leader.get("key", false).await.unwrap();
+        }
+        assert!(began.elapsed() < 10 * limit, "{:?}", began.elapsed());
+    });
+}
+
+#[test]
+fn the_renewals_of_a_stream_share_their_round_trips() {
+    in_conditions(SLOW_NETWORK, async |cluster| {
+        let leader = cluster.settle().await;
+        let grants = join_all((1..=60).map(|ttl| leader.grant_for(Duration::from_secs(100 + ttl)))).await;
+        let mut wanted: Vec<_> = grants.into_iter().zip(101..).map(|(id, ttl)| Ok((id.unwrap(), ttl))).collect();
+        wanted.extend([Ok((7, 0)), Err(ApiError::Canceled)]);
+        for member in cluster.members() {
+            let requests = stream::iter(wanted.clone()).then(async |request| {
+                sleep(Duration::from_millis(1)).await;
+                request.map(|(id, _)| LeaseKeepAliveRequest { id })
+            });
+            let began = Instant::now();
+            let responses = Renewals::new(member.services.lease.clone(), Caller::default()).serve(requests);
+            let responses: Vec<_> =
+                responses.map(|response| response.map(|lease| (lease.id, lease.ttl))).collect().await;
+            assert_eq!(responses, wanted);
+            assert!(began.elapsed() < 5 * SLOW, "{:?}", began.elapsed());
+        }
+    });
+}
+
+#[test]
+fn many_abandoned_leases_end_in_time_on_a_slow_network() {
+    in_conditions(SLOW_NETWORK, async |cluster| {
+        let (leader, ttl) = (cluster.settle().await, Duration::from_secs(2));
+        join_all((0..500).map(|_| leader.grant_for(ttl))).await.into_iter().for_each(|id| _ = id.unwrap());
+        cluster
+            .run_within(ttl + 5 * SLOW, "all leases have ended", || leader.state.lessor.ids().is_empty().then_some(()))
+            .await;
     });
 }
 

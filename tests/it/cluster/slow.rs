@@ -53,6 +53,28 @@ fn a_stalled_connection_is_replaced_while_heartbeats_pass() {
 
 #[test]
 #[ignore = "takes several seconds: .ci/run cluster"]
+fn a_follower_renews_a_key_while_it_is_behind() {
+    let cluster = Cluster::start(3, &["--election-timeout=4000"]);
+    let (leader, follower) = (cluster.leader(), (cluster.leader() + 1) % 3);
+    assert_eq!(cluster.client(follower).request("PUT", "/kv/session?ttl=600", b"x").unwrap().status, 201);
+    // Only the log of this follower stalls, because the other one receives nothing until then.
+    cluster.network.cut.send_modify(|cut| _ = cut.insert((leader, 3 - leader - follower)));
+    cluster.network.stalls.store(1, Relaxed);
+    std::thread::scope(|scope| {
+        let (mut client, put) = (cluster.client(leader), vec![7; 1_000_000]);
+        scope.spawn(move || assert_eq!(client.request("PUT", "/kv/large", &put).unwrap().status, 201));
+        wait_until("a stall", WAIT_MAX, || (cluster.network.stalls.load(Relaxed) == 0).then_some(()));
+        cluster.reconnect();
+    });
+    let renewed = cluster.client(follower).post("/kv/session?renew", "").unwrap();
+    assert_eq!(renewed.json(), json!({"ttl": 600}));
+    assert!(
+        number(&cluster.status(follower)["header"]["revision"]) < number(&cluster.status(leader)["header"]["revision"])
+    );
+}
+
+#[test]
+#[ignore = "takes several seconds: .ci/run cluster"]
 fn every_stream_that_requires_a_leader_ends_without_one() {
     let cluster = Cluster::start(3, &[]);
     let lease = cluster.call(0, "/v3/lease/grant", &json!({"TTL": 600}))["ID"].clone();
@@ -90,7 +112,11 @@ fn every_stream_that_requires_a_leader_ends_without_one() {
         (lines, socket)
     };
     let streams: Vec<_> = calls.iter().map(open).collect();
+    let mut plain = connect();
+    write!(plain, "GET /kv/key?watch HTTP/1.1\r\nHost: localhost\r\n{LEADER_HEADER}: true\r\n\r\n").unwrap();
+    read_until(&mut plain, "200 OK");
     cluster.isolate(0);
+    read_until(&mut plain, "\r\n0\r\n\r\n");
     for (mut lines, mut socket) in streams {
         read_until(&mut lines, "no leader");
         while !socket.read().unwrap().to_string().contains("no leader") {}
