@@ -31,7 +31,7 @@ use crate::{
     auth::Identity,
     config::Config,
     error::ApiError,
-    members::{ATOMIC_DELETE_LEVEL, FEATURE_LEVEL, Members, NewMember},
+    members::{FEATURE_LEVEL, Members, NewMember},
     metrics::{Metrics, Time},
     mvcc::{Callback, ChangeSet, KeyRange, LogPosition, Replacement},
     proto::{
@@ -199,15 +199,14 @@ impl Applier {
 
     fn execute(&mut self, request: &Request, origin: Origin, is_atomic: bool) -> Result<Applied, Failure> {
         let state = &self.state;
-        let is_atomic = || is_atomic || state.members.feature_level() >= ATOMIC_DELETE_LEVEL;
         match request {
             Request::Put(request) => self.put(request),
-            Request::DeleteRange(request) if !request.prev_kv && is_atomic() => self.delete_all(request),
+            Request::DeleteRange(request) if !request.prev_kv && is_atomic => self.delete_all(request),
             Request::DeleteRange(request) => self.delete_range(request),
             Request::Txn(request) => self.txn(request),
             Request::Compaction(request) => self.compact(*request),
             Request::LeaseGrant(request) => self.lease_grant(*request),
-            Request::LeaseRevoke(request) => self.lease_revoke(*request, is_atomic()),
+            Request::LeaseRevoke(request) => self.lease_revoke(*request, is_atomic),
             Request::Alarm(request) => {
                 let (alarms, writes) = state.alarms.execute(*request, origin)?;
                 state.store.stage(writes);

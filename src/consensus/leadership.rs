@@ -66,8 +66,13 @@ impl Leadership {
             let is_sole = is_sole_voter(now.membership_config.membership(), local_id);
             self.peers.retain(|id| now.membership_config.membership().get_node(&id).is_some());
             let leads = is_elected && (is_sole || self.has_quorum());
-            let has_contact =
-                self.status.has_heard_within(self.election_timeout) && *self.doubted_term.lock() != Some(term);
+            let has_contact = {
+                let mut doubted_term = self.doubted_term.lock();
+                if now.current_leader.is_some() && !is_elected && !self.status.has_heard_within(self.election_timeout) {
+                    *doubted_term = Some(term);
+                }
+                *doubted_term != Some(term)
+            };
             let leader = now.current_leader.filter(|leader| if *leader == local_id { leads } else { has_contact });
             metrics.has_leader.set(i64::from(leader.is_some()));
             metrics.is_leader.set(i64::from(leads));
@@ -109,14 +114,14 @@ impl Leadership {
             let server = self.raft.server_metrics().borrow_watched().clone();
             let Some(leader) = server.current_leader.filter(|leader| leader != self.raft.node_id()) else { continue };
             let (leader, term) = (self.peers.get(leader), server.vote.leader_id.term);
-            let is_doubted = if !self.status.has_heard_within(self.election_timeout) {
-                true
-            } else if leader.is_failing() || *self.doubted_term.lock() == Some(term) {
-                !matches!(leader.call_slow(Request::ReadIndex(Empty {})).await, Ok(Response::ReadIndex(_)))
-            } else {
-                false
-            };
-            *self.doubted_term.lock() = is_doubted.then_some(term);
+            let is_doubted = leader.is_failing() || *self.doubted_term.lock() == Some(term);
+            if is_doubted && self.status.has_heard_within(self.election_timeout) {
+                let is_confirmed =
+                    matches!(leader.call_slow(Request::ReadIndex(Empty {})).await, Ok(Response::ReadIndex(_)));
+                if self.status.term() == term {
+                    *self.doubted_term.lock() = (!is_confirmed).then_some(term);
+                }
+            }
         }
     }
 

@@ -15,7 +15,9 @@ use crate::{
     config::Config,
     consensus::{Consensus, ProposalCost},
     error::ApiError,
+    members::ATOMIC_DELETE_LEVEL,
     metrics::Metrics,
+    mvcc::KeyRange,
     proto::{
         etcdserverpb::ResponseHeader,
         revgatepb::{InternalRaftRequest, RequestHeader, internal_raft_request::Request},
@@ -25,6 +27,8 @@ use crate::{
 
 /// A command that reads or writes more than this number of keys is heavy: it waits for other heavy commands.
 const LIGHT_COMMAND_KEYS_MAX: u64 = 1_000;
+/// A command may always delete this number of keys, so that clients can free memory.
+const SMALL_DELETE_KEYS_MAX: u64 = apply::DELETED_KEYS_MAX / 100;
 
 /// State that all services share. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -158,7 +162,8 @@ impl Core {
         };
         let _admitted = self.admit(&identity, &request, kept_bytes).await?;
         let proposal = {
-            let command = InternalRaftRequest { required_auth_revision, ..self.command(Some(identity), request) };
+            let is_atomic = self.may_be_atomic(&request)?;
+            let command = InternalRaftRequest { required_auth_revision, is_atomic, ..command(Some(identity), request) };
             self.consensus.propose_timed(command, ProposalCost { rewritten_bytes: kept_bytes, permit })
         };
         let (outcome, stages) = proposal.await;
@@ -184,18 +189,45 @@ impl Core {
 
     /// Proposes a command of the member itself and waits until this member has applied it.
     pub(super) async fn propose_own(&self, request: Request) -> Result<Applied, ApiError> {
-        self.consensus.propose(self.command(None, request)).await
+        self.consensus.propose(self.own_command(request)).await
     }
 
     /// Like [`propose_own`](Self::propose_own), for a command that is only valid while this member is the leader in
     /// `term`.
     pub(super) async fn propose_as_leader(&self, term: u64, request: Request) -> Result<Applied, ApiError> {
-        self.consensus.propose(InternalRaftRequest { required_term: term, ..self.command(None, request) }).await
+        self.consensus.propose(InternalRaftRequest { required_term: term, ..self.own_command(request) }).await
     }
 
-    fn command(&self, user: Option<Identity>, request: Request) -> InternalRaftRequest {
-        let deletes = matches!(request, Request::DeleteRange(_) | Request::LeaseRevoke(_));
-        InternalRaftRequest { is_atomic: deletes && self.state.members.is_alone(), ..command(user, request) }
+    /// Returns a command of the member itself. An expired lease must end, so one that is too large ends in steps.
+    fn own_command(&self, request: Request) -> InternalRaftRequest {
+        InternalRaftRequest { is_atomic: self.may_be_atomic(&request).unwrap_or(false), ..command(None, request) }
+    }
+
+    /// Returns true for a delete or a revocation that all members can apply in one step. Fails if that step would
+    /// exhaust the memory, because it would do so again at every start.
+    fn may_be_atomic(&self, request: &Request) -> Result<bool, ApiError> {
+        let ReplicatedState { store, lessor, members, .. } = &self.state;
+        let keys = match request {
+            Request::DeleteRange(delete) if !delete.prev_kv => {
+                store.known_and_live_keys(&KeyRange::new(delete.key.clone(), delete.range_end.clone())).1
+            }
+            Request::LeaseRevoke(revoke) => lessor.key_count(revoke.id),
+            _ => return Ok(false),
+        };
+        if members.feature_level() < ATOMIC_DELETE_LEVEL && !members.is_alone() {
+            return Ok(false);
+        }
+        if keys > SMALL_DELETE_KEYS_MAX {
+            let known_keys = store.known_and_live_keys(&KeyRange::From("\0".into())).0;
+            let keys_max = self.quota.deleted_keys_max(known_keys, store.key_memory_bytes()).max(SMALL_DELETE_KEYS_MAX);
+            if keys > keys_max {
+                return Err(ApiError::LimitExceeded(format!(
+                    "it deletes more than {keys_max} keys, which is the most that fits into the memory of this member: \
+                     delete the keys in smaller ranges, and compact in between"
+                )));
+            }
+        }
+        Ok(true)
     }
 }
 

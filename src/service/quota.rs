@@ -59,6 +59,14 @@ impl Quota {
         fits.then_some(reservation)
     }
 
+    /// Returns the number of keys that one command can delete without exhausting the memory. The store has `known_keys`
+    /// keys, which need `key_memory_bytes`.
+    pub(super) fn deleted_keys_max(&self, known_keys: u64, key_memory_bytes: u64) -> u64 {
+        let free_bytes = (self.key_memory_bytes_max / KEY_MEMORY_PERCENT * 100).saturating_sub(key_memory_bytes);
+        // Until its commit, the deletion of a key takes about twice the memory of the key.
+        free_bytes / (2 * key_memory_bytes / known_keys.max(1)).max(1)
+    }
+
     /// Decides if the NOSPACE alarm must be raised or disarmed. It is disarmed below a low-water mark, which is lower
     /// than the quota so that the alarm does not flap. `key_memory_bytes` is the memory that the keys need at the next
     /// start. `is_own` is true if this member raised the alarm, and not a client.

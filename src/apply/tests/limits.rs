@@ -170,12 +170,11 @@ fn revokes_a_lease_with_many_keys_in_steps() {
 }
 
 #[test]
-fn deletes_any_number_of_keys_at_one_revision_from_feature_level_3_or_if_the_command_says_so() {
+fn deletes_any_number_of_keys_at_one_revision_if_the_command_is_atomic() {
     let revoke = Request::LeaseRevoke(pb::LeaseRevokeRequest { id: 7 });
-    for (level, is_atomic, is_whole) in [(2, false, false), (3, false, true), (1, true, true)] {
+    for is_atomic in [false, true] {
         for request in [delete_all(false), revoke.clone()] {
             let mut fixture = Fixture::new();
-            fixture.apply(Request::FeatureLevelSet(level)).unwrap();
             fixture.apply(Request::LeaseGrant(pb::LeaseGrantRequest { id: 7, ttl: 100 })).unwrap();
             for number in 0..3 * DELETED_KEYS_MAX {
                 fixture.apply(put_leased(&format!("a{number:0200}"), 7)).unwrap();
@@ -184,8 +183,8 @@ fn deletes_any_number_of_keys_at_one_revision_from_feature_level_3_or_if_the_com
             fixture.apply_commands(&[InternalRaftRequest { is_atomic, ..command(request) }]).unwrap()[0]
                 .as_ref()
                 .unwrap();
-            assert_eq!((fixture.contents().is_empty(), fixture.state.store.revision()), (is_whole, revision + 1));
-            assert_eq!(fixture.state.lessor.key_count(7) == 0, is_whole);
+            assert_eq!((fixture.contents().is_empty(), fixture.state.store.revision()), (is_atomic, revision + 1));
+            assert_eq!(fixture.state.lessor.key_count(7) == 0, is_atomic);
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::{
     proto::{
         authpb::{Permission, permission},
         etcdserverpb::{self as pb, LeaseGrantRequest, LeaseRevokeRequest, MoveLeaderRequest},
+        peerpb::control_request::Request,
         revgatepb::internal_raft_request::Request as Command,
         v3electionpb::CampaignRequest,
         v3lockpb::LockRequest,
@@ -168,5 +169,20 @@ fn a_lagging_follower_renews_the_lease_of_a_key_only_while_the_key_is_unchanged(
         assert_eq!(renew().await, Some(60));
         leader.put("leased", "without a lease").await.unwrap();
         assert_eq!(renew().await, None);
+    });
+}
+
+#[test]
+fn a_follower_notices_the_silence_of_its_leader_while_it_waits_for_a_confirmation() {
+    scenario(5, async |cluster, leader, followers| {
+        let (follower, majority) = followers.split_first().unwrap();
+        cluster.network.lock().refused.insert((follower.id, leader.id));
+        assert!(follower.consensus.ask(leader.id, Request::CanLead(Default::default())).await.is_none());
+        cluster.network.lock().refused.clear();
+        for (a, b) in [&leader, follower].into_iter().flat_map(|a| majority.iter().map(|b| (a.id, b.id))) {
+            cluster.network.lock().cut.extend([(a, b), (b, a)]);
+        }
+        let leaderless = follower.consensus.leaderless(3 * ELECTION_TIMEOUT);
+        assert!(timeout(6 * ELECTION_TIMEOUT, leaderless).await.is_ok(), "streams that require a leader stay open");
     });
 }

@@ -12,8 +12,10 @@ use tokio_util::sync::CancellationToken;
 use super::{
     clients::next_member,
     cluster::{Cluster, Member},
+    scenarios::scenario,
 };
 use crate::{
+    consensus::sim::spawn,
     error::ApiError,
     proto::{v3electionpb::CampaignRequest, v3lockpb::LockRequest},
     service::Caller,
@@ -85,4 +87,24 @@ pub(super) async fn check_holders(cluster: &Cluster, clients: impl IntoIterator<
             }
         }
     }
+}
+
+/// The random faults rarely keep a waiter cut off for longer than its lease, so this run does only that.
+#[test]
+fn a_lock_has_one_holder_while_followers_are_cut_off_and_return() {
+    scenario(3, async |cluster, _, followers| {
+        let stop = CancellationToken::new();
+        let clients = [(); 6].map(|()| spawn(hold_locks(cluster.clone(), stop.clone())));
+        for follower in followers {
+            cluster.run_for(Duration::from_millis(fastrand::u64(500..2_000))).await;
+            cluster.isolate(follower.id);
+            cluster.run_for(Duration::from_millis(fastrand::u64(4_000..9_000))).await;
+            cluster.repair().await;
+            follower.pause.apply_times.lock().per_entry = Duration::from_millis(fastrand::u64(..20));
+            cluster.run_for(Duration::from_secs(3)).await;
+        }
+        stop.cancel();
+        cluster.settle().await;
+        check_holders(&cluster, clients).await;
+    });
 }

@@ -14,7 +14,10 @@ use crate::{
     apply::DELETED_KEYS_MAX,
     consensus::sim::spawn,
     error::ApiError,
-    proto::etcdserverpb::LeaseKeepAliveRequest,
+    proto::{
+        etcdserverpb::{LeaseKeepAliveRequest, LeaseRevokeRequest},
+        revgatepb::internal_raft_request::Request,
+    },
     service::{Caller, Renewals},
 };
 
@@ -258,5 +261,22 @@ fn a_large_deletion_takes_one_revision_once_all_members_are_upgraded() {
             cluster.network.lock().old_members.clear();
         }
         cluster.finish().await;
+    });
+}
+
+#[test]
+fn a_revocation_that_would_exhaust_the_memory_is_refused_unless_the_lease_has_expired() {
+    scenario(1, async |_, leader, _| {
+        let keys = 3 * DELETED_KEYS_MAX;
+        let id = Cluster::fill_lease(&leader, keys).await.unwrap();
+        let (mut core, revoke) = (leader.services.core.clone(), || Request::LeaseRevoke(LeaseRevokeRequest { id }));
+        core.quota.key_memory_bytes_max = 2 * leader.state.store.key_memory_bytes();
+        let refusal = core.propose(&Caller::default(), revoke()).await.unwrap_err().to_string();
+        assert!(refusal.contains("fits into the memory"), "{refusal}");
+        assert_eq!(leader.state.lessor.key_count(id), keys);
+        core.propose_own(revoke()).await.unwrap();
+        assert_eq!(leader.state.lessor.key_count(id), keys - DELETED_KEYS_MAX);
+        core.propose(&Caller::default(), revoke()).await.unwrap();
+        assert!(!leader.state.lessor.contains(id));
     });
 }

@@ -25,7 +25,7 @@ var networkFaults = []fault{
 	{"cut links from leader", oneWayCut, func(i injector) { i.cut(i.cluster.leader(), i.outbound) }},
 	{"round trip of 150 ms", delay, func(i injector) { i.delay(150 * time.Millisecond) }},
 	{"cut links to follower", oneWayCut, func(i injector) { i.cut(i.cluster.follower(), i.inbound) }},
-	{"isolate leader at a round trip of 500 ms", partition, injector.isolateLeaderOfSlowCluster},
+	{"isolate leader at a round trip of 300 ms", partition, injector.isolateLeaderOfSlowCluster},
 	{"reject connections from leader", oneWayCut, func(i injector) { i.reject(i.cluster.leader()) }},
 	{"separate leader from one follower", partition, injector.separateLeaderFromFollower},
 	{"cut links from follower", oneWayCut, func(i injector) { i.cut(i.cluster.follower(), i.outbound) }},
@@ -75,10 +75,11 @@ func (i injector) delay(roundTrip time.Duration) {
 	peerNetwork.heal()
 }
 
-// isolateLeaderOfSlowCluster forces an election in which every vote is late.
+// isolateLeaderOfSlowCluster forces an election on a slow network. At the longest round trip, the clients
+// of the remaining members spend their timeouts on reads, and hardly write even to etcd.
 func (i injector) isolateLeaderOfSlowCluster() {
 	leader := i.cluster.leader()
-	peerNetwork.impair(links(i.cluster, i.cluster), impairment{delay: longestRoundTrip / 2})
+	peerNetwork.impair(links(i.cluster, i.cluster), impairment{delay: 150 * time.Millisecond})
 	peerNetwork.impair(i.bothWays(leader), impairment{cut: true})
 	i.outlastCut(leader, writesDuringSlowCut)
 }
