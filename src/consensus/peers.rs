@@ -158,7 +158,11 @@ impl Peer {
         }
         // The member may have the whole request and still work on it, so a stall only replaces the connection.
         let watch = self.stalled(CALL_ELECTION_TIMEOUTS * self.election_timeout).then(|_| pending());
-        tokio::select! { biased; result = self.wait_for_control(limit, bytes, call) => result, never = Box::pin(watch) => never }
+        tokio::select! {
+            biased;
+            result = self.wait_for_control(limit, bytes, call) => result,
+            never = Box::pin(watch) => never,
+        }
     }
 
     async fn wait_for_control(

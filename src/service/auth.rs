@@ -107,10 +107,11 @@ impl AuthService {
         if consensus.status().leader == 0 {
             return;
         }
-        let is_missing = || auth::token_index(token).is_some() && state.auth.identify(Some(token), None).is_err();
+        let is_known = || state.auth.identify(Some(token), None).is_ok();
+        let is_missing = || auth::token_index(token).is_some() && !is_known();
         let ask_early = async {
             tokio::time::sleep(CATCH_UP_WAIT).await;
-            is_missing() && self.ask_for_token(token).await
+            is_known() || (is_missing() && self.ask_for_token(token).await)
         };
         tokio::select! {
             biased;

@@ -148,7 +148,9 @@ fn the_leader_checks_the_permissions_of_a_renewal_on_a_lagging_follower() {
         let token = format!("abcdefghijklmnop.{}", leader.consensus.status().applied + 5);
         leader.state.auth.assign_token("ann", &token, leader.state.auth.revision()).unwrap();
         leader.services.core.propose_own(Command::FeatureLevelSet(1)).await.unwrap();
-        assert!(timeout(ELECTION_TIMEOUT / 2, behind.services.auth.look_up(&token)).await.is_ok());
+        for _ in 0..2 {
+            assert!(timeout(ELECTION_TIMEOUT / 3, behind.services.auth.look_up(&token)).await.is_ok());
+        }
         assert!(behind.services.auth.is_known(&Caller::new(Some(token), None)));
         leader.services.core.propose_own(Command::AuthDisable(Default::default())).await.unwrap();
     });
