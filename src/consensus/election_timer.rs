@@ -1,8 +1,8 @@
 //! Computes when a member without a leader starts its next election.
 //!
-//! An election takes two round trips and three syncs, so the timer leaves it more time if the disk is slow or if earlier
-//! elections have failed. On a slow network, several members start at nearly the same time, and would split the votes.
-//! All but one of them therefore yield once.
+//! An election takes two round trips and three syncs, so the timer leaves it more time if the disk is slow or if
+//! earlier elections have failed. On a slow network, several members start at nearly the same time, and would split the
+//! votes. All but one of them therefore yield once.
 
 use std::time::Duration;
 

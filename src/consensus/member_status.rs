@@ -166,6 +166,10 @@ impl MemberStatus {
         self.ready.store(false, Ordering::Release);
     }
 
+    pub(super) fn has_stopped(&self) -> bool {
+        self.role.lock().stopped
+    }
+
     /// Returns the term of the last vote.
     pub(super) fn term(&self) -> u64 {
         self.term.load(Ordering::Acquire)

@@ -361,6 +361,7 @@ async fn propose_until(
                 timeout_at(deadline, append(leadership, batch)).await
             }
             Some(leader) => timeout_at(deadline, forward(leadership, leader, forwarded, batch)).await,
+            None if leadership.status.has_stopped() => return Err(ApiError::Stopped),
             None => Ok(Ok(Attempt::Lost)),
         };
         match attempt.map_err(|_| ApiError::Timeout)?? {

@@ -1,7 +1,7 @@
 //! Runs in which the cluster must make progress, not only stay consistent.
 //!
-//! The network and the disks may be as slow as the manual allows. Each episode injects one fault that leaves a connected
-//! majority, and checks that the cluster reacts within a bound.
+//! The network and the disks may be as slow as the manual allows. Each episode injects one fault that leaves a
+//! connected majority, and checks that the cluster reacts within a bound.
 
 use std::{
     collections::BTreeSet,
