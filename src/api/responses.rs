@@ -38,7 +38,7 @@ impl StreamLimits {
 
     /// Ends a stream when the member shuts down, and as the options of its client demand.
     pub(crate) fn of_call(api: &Api, options: CallOptions, streams: &OpenStreams) -> StreamLimits {
-        let leader_lost = options.requires_leader.then(|| api.services.leader_lost().boxed());
+        let leader_lost = options.requires_leader.then(|| api.services.watch.leader_lost().boxed());
         StreamLimits { leader_lost, ..StreamLimits::new(api.shutting_down.clone(), options.timeout, streams) }
     }
 

@@ -107,7 +107,7 @@ impl Applier {
         let sizes = Sizes { keys_in: &|range| store.known_and_live_keys(range).0, value_bytes: &|_| 0 };
         let keys = commands.iter().flat_map(|command| &command.request).map(|request| match request {
             Request::LeaseRevoke(revoke) => lessor.key_count(revoke.id),
-            // Deleted keys count here and not in apply, so a command above the limit may still be executed.
+            // This estimate includes deleted keys, so apply may execute a command that exceeds the limit here.
             _ => check_work(request, &sizes).map_or(COMMAND_KEYS_MAX, |work| work.keys),
         });
         keys.sum()

@@ -15,8 +15,8 @@ use crate::{
 
 /// Maximum number of keys that the compares and operations of one command may read. Both branches of a txn count.
 pub(super) const COMMAND_KEYS_MAX: u64 = if cfg!(test) { 2_000 } else { 200_000 };
-/// Maximum number of keys that a txn, or a delete with `prev_kv`, may delete. Below feature level 3, it is also the
-/// size of the steps in which a cluster deletes a larger range or revokes a larger lease.
+/// Maximum number of keys that a txn, or a delete with `prev_kv`, may delete. A delete or a revocation that is not
+/// atomic takes steps of this size.
 pub const DELETED_KEYS_MAX: u64 = if cfg!(test) { 100 } else { 100_000 };
 /// Like [`DELETED_KEYS_MAX`], for the total length of the keys, in bytes.
 pub(super) const DELETED_BYTES_MAX: u64 = if cfg!(test) { 20_000 } else { 16 * 1024 * 1024 };
@@ -55,7 +55,7 @@ pub fn check_work(request: &Request, sizes: &Sizes<'_>) -> Result<Work, ApiError
     let mut work = Work::default();
     match request {
         Request::Put(put) => work.put(put, sizes)?,
-        // A delete without `prev_kv` has no limit.
+        // A delete without `prev_kv` is not refused here: `service` checks that it fits into the memory.
         Request::DeleteRange(delete) if !delete.prev_kv => {
             work.keys = (sizes.keys_in)(&range_of_delete(delete)).min(DELETED_KEYS_MAX);
         }

@@ -95,7 +95,13 @@ impl AppendStream {
                         return Some(Err(error));
                     }
                 }
-                error = &mut stalled, if !self.unanswered.is_empty() => return Some(Err(error)),
+                error = &mut stalled, if !self.unanswered.is_empty() => {
+                    // An unreachable member has its own log line.
+                    if !peer.is_failing() {
+                        tracing::warn!(member = peer.name, %error, "replication stalled, opening a new connection");
+                    }
+                    return Some(Err(error));
+                }
             }
         }
         None

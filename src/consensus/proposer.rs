@@ -47,8 +47,8 @@ use crate::{
 const BATCH_REQUESTS_MAX: usize = 1024;
 /// Maximum size of the requests in one entry, in bytes. A larger request gets its own entry.
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
-/// Maximum number of entries that are proposed and not yet applied. Two keep the disk busy while the next batch is
-/// collected. More would only make the batches smaller.
+/// Maximum number of entries that are proposed and not yet applied, unless replication is slow. Two keep the disk busy
+/// while the next batch is collected. More would only make the batches smaller.
 const ENTRIES_IN_FLIGHT_MAX: usize = 2;
 /// If replication is slow, a further small entry is proposed in this interval. Otherwise a write would first wait for
 /// the round trip of an earlier entry.

@@ -36,7 +36,8 @@ const CHUNK_BYTES: usize = 128 << 10;
 /// trip and a sync, so small chunks would make such a transfer too slow.
 const LARGE_CHUNK_BYTES: usize = 1 << 20;
 const FAST_CHUNK_MAX: Duration = Duration::from_millis(2);
-/// After a chunk that took longer than this, the next one is small. The follower drops a transfer without new chunks.
+/// After a chunk that took longer than this, the next one is small, because the follower drops a transfer if a chunk
+/// takes a minute.
 const SLOW_CHUNK_MIN: Duration = Duration::from_secs(5);
 /// Time for which the leader waits for a chunk that does not advance, and for which it repeats a chunk that fails.
 const CHUNK_WAIT_MAX: Duration = Duration::from_secs(30);

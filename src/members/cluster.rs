@@ -15,11 +15,11 @@ pub const PAGE_KEY_BYTES: usize = 32;
 ///
 /// 1. Replication between fixed voters.
 /// 2. Changes of the membership.
-/// 3. A delete or a revocation of any size in one revision.
+/// 3. Large deletes and revocations in one revision.
 pub const FEATURE_LEVEL: u64 = 3;
 /// Feature level from which the membership can change.
 pub(crate) const MEMBERSHIP_LEVEL: u64 = 2;
-/// Feature level from which each delete and each revocation takes one command.
+/// Feature level from which a command may set `is_atomic`.
 pub(crate) const ATOMIC_DELETE_LEVEL: u64 = 3;
 
 const DOWNGRADE: &[u8] = b"downgrade";

@@ -101,7 +101,7 @@ impl AuthService {
     }
 
     /// Waits until this member has applied all logins. If the token is still unknown, for example after a restart, asks
-    /// the other members for it. If that fails, the token stays invalid. A member that lags asks without waiting.
+    /// the other members for it. If that fails, the token stays invalid. A member that lags asks after 200 ms.
     pub async fn look_up(&self, token: &str) {
         let Core { consensus, state, .. } = &self.core;
         if consensus.status().leader == 0 {

@@ -200,7 +200,11 @@ impl Core {
 
     /// Returns a command of the member itself. An expired lease must end, so one that is too large ends in steps.
     fn own_command(&self, request: Request) -> InternalRaftRequest {
-        InternalRaftRequest { is_atomic: self.may_be_atomic(&request).unwrap_or(false), ..command(None, request) }
+        let is_atomic = self.may_be_atomic(&request).unwrap_or_else(|_| {
+            tracing::warn!("lease has too many keys for the memory, revoking it in several revisions");
+            false
+        });
+        InternalRaftRequest { is_atomic, ..command(None, request) }
     }
 
     /// Returns true for a delete or a revocation that all members can apply in one step. Fails if that step would

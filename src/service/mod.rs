@@ -171,12 +171,6 @@ impl Services {
     pub fn has_leader(&self) -> bool {
         self.core.consensus.status().leader != 0
     }
-
-    /// Returns a future that resolves when a stream that requires a leader must end.
-    pub(crate) fn leader_lost(&self) -> impl Future<Output = ()> + use<> {
-        let (consensus, limit) = (self.core.consensus.clone(), self.watch.leaderless_max);
-        async move { consensus.leaderless(limit).await }
-    }
 }
 
 /// The running background tasks of the services. Dropping this stops them without waiting.

@@ -65,8 +65,15 @@ impl LockService {
             let confirmed = service.confirm(&caller, held).await;
             if confirmed.is_err() || disconnected.is_cancelled() {
                 // The client does not get the revision, so no other request would release the lock.
-                let released = service.release(&caller, &request.name, Some(held.revision)).await;
-                return confirmed.and(released).and(Err(ApiError::Canceled));
+                let error = confirmed.err().unwrap_or(ApiError::Canceled);
+                if error != ApiError::LockSessionExpired
+                    && let Err(error) = service.release(&caller, &request.name, Some(held.revision)).await
+                {
+                    tracing::warn!(%error, "failed to release a lock that its client did not receive");
+                    // The lock may still be held, and only this error tells the client that the outcome is unknown.
+                    return Err(ApiError::Timeout);
+                }
+                return Err(error);
             }
             Ok(outcome)
         };

@@ -47,13 +47,16 @@ pub struct WatchService {
 }
 
 impl WatchService {
+    /// Returns a future that resolves when a stream that requires a leader must end.
+    pub(crate) fn leader_lost(&self) -> impl Future<Output = ()> + use<> {
+        let (consensus, limit) = (self.core.consensus.clone(), self.leaderless_max);
+        async move { consensus.leaderless(limit).await }
+    }
+
     /// Opens a stream for one client. Dropping it cancels all its watches. With `requires_leader`, the stream ends
     /// after some time without a leader. `peer` is the address of the client and appears in reports.
     pub fn open(&self, caller: Caller, requires_leader: bool, peer: Option<SocketAddr>) -> WatchSession {
-        let leaderless = requires_leader.then(|| {
-            let (consensus, limit) = (self.core.consensus.clone(), self.leaderless_max);
-            async move { consensus.leaderless(limit).await }.boxed()
-        });
+        let leaderless = requires_leader.then(|| self.leader_lost().boxed());
         WatchSession {
             permitted: PermittedWatches::default(),
             leaderless,

@@ -192,7 +192,7 @@ async fn until_shutdown<T>(api: &Api, work: impl Future<Output = Result<T, End>>
 async fn until_ended<T>(api: &Api, options: CallOptions, work: impl Future<Output = Result<T, End>>) -> Result<T, End> {
     tokio::select! {
         result = until_shutdown(api, work) => result,
-        () = api.services.leader_lost(), if options.requires_leader => Err(End::Failed(ApiError::NoLeader)),
+        () = api.services.watch.leader_lost(), if options.requires_leader => Err(End::Failed(ApiError::NoLeader)),
     }
 }
 

@@ -188,3 +188,21 @@ fn a_follower_notices_the_silence_of_its_leader_while_it_waits_for_a_confirmatio
         assert!(timeout(6 * ELECTION_TIMEOUT, leaderless).await.is_ok(), "streams that require a leader stay open");
     });
 }
+
+#[test]
+fn a_lock_that_can_be_neither_confirmed_nor_released_has_an_unknown_outcome() {
+    scenario(3, async |cluster, leader, followers| {
+        followers[0].pause.apply_times.lock().per_entry = Duration::from_millis(300);
+        let (services, revision) = (followers[0].services.clone(), leader.state.store.revision());
+        let request = HoldRequest { name: "name".into(), holder: "text".into(), ttl: None, wait: Duration::ZERO };
+        let hold = spawn(async move { services.lock.hold(&Caller::default(), request).await });
+        let committed = || leader.consensus.status().committed == followers[0].consensus.status().committed;
+        cluster
+            .run_until("the key is committed", || {
+                (leader.state.store.revision() > revision && committed()).then_some(())
+            })
+            .await;
+        cluster.isolate(followers[0].id);
+        assert_eq!(hold.await.unwrap(), Err(ApiError::Timeout));
+    });
+}
