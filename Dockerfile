@@ -5,7 +5,7 @@
 FROM rust:1-bookworm AS build
 WORKDIR /src
 COPY . .
-# A static binary: the image needs nothing else. Naming the target keeps the flag away from build scripts and macros.
+# A static binary: the image needs no libraries. Naming the target keeps the flag away from build scripts and macros.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
     host=$(rustc -vV | sed -n 's/^host: //p') && \
     RUSTFLAGS='-C target-feature=+crt-static' cargo build --profile dist --locked --bin revgate --target "$host" && \
@@ -13,6 +13,8 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
 
 FROM scratch
 COPY --from=build /out/bin/revgate /usr/local/bin/revgate
+# The continuous backup verifies the certificate of its bucket with these CAs.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 # A volume takes its owner and mode from here when it is first made.
 COPY --from=build --chown=65532:65532 /out/data /data
 USER 65532:65532

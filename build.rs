@@ -56,12 +56,15 @@ fn main() -> Result<(), Box<dyn Error>> {
     compiler.include_imports(true).open_files(PROTO_FILES)?;
     let out_dir = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out_dir.join("descriptors.bin"), compiler.encode_file_descriptor_set())?;
-    fs::write(out_dir.join("rpcs.rs"), rpcs(&compiler.descriptor_pool())?)?;
+    let (table, methods) = rpcs(&compiler.descriptor_pool())?;
+    fs::write(out_dir.join("rpcs.rs"), table)?;
+    fs::write(out_dir.join("methods.rs"), methods)?;
     fs::write(out_dir.join("json.rs"), json(&compiler.descriptor_pool())?)?;
     fs::write(out_dir.join("console.rs"), format!("&[{}]", console_files(Path::new(CONSOLE_DIR))?))?;
     let mut files = compiler.file_descriptor_set();
     files.file.retain(|file| !file.package().starts_with("google."));
     let mut config = prost_build::Config::new();
+    config.boxed(".peerpb.ControlResponse.response.report");
     config.bytes(["."]).skip_debug(SECRETS).enable_type_names().include_file("packages.rs").compile_fds(files)?;
     Ok(())
 }
@@ -84,13 +87,12 @@ fn console_files(dir: &Path) -> Result<String, Box<dyn Error>> {
     Ok(pairs.into_iter().collect())
 }
 
-/// Generates the table of RPCs. Each RPC calls the service method with the same name: `Lease.LeaseGrant` calls
-/// `services.lease.grant`.
-fn rpcs(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
+/// Generates the table of RPCs, and the traits of their messages. Each RPC calls the service method with the same name:
+/// `Lease.LeaseGrant` calls `services.lease.grant`.
+fn rpcs(pool: &DescriptorPool) -> Result<(String, String), Box<dyn Error>> {
     let http = pool.get_extension_by_name("google.api.http").ok_or("no option google.api.http")?;
     let waits = pool.get_extension_by_name("revgate.waits_for_clients").ok_or("no option waits_for_clients")?;
-    let mut table =
-        String::from("/// Adds every RPC of the .proto files.\npub(crate) fn add_all(table: &mut Table) {\n");
+    let mut table = String::from("/// Adds every RPC of the .proto files.\nfn add_all(table: &mut Table) {\n");
     let mut implementations = BTreeSet::new();
     // Clients must not reach the services for other members.
     let services = pool.services().filter(|service| service.package_name() != "peerpb");
@@ -101,7 +103,7 @@ fn rpcs(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
         let (service, name, kind) = (method.parent_service().full_name(), method.name(), kind(&method));
         let definition = format!(
             "Definition {{ service: {service:?}, method: {name:?}, grpc_path: \"/{service}/{name}\", kind: {kind:?}, \
-             paths: &{paths:?}, waits_for_clients: {waits} }}"
+             paths: &{paths:?} }}"
         );
         let (field, function) = (method.parent_service().name().to_snake_case(), function_name(&method));
         if method.is_client_streaming() || LARGE_RESPONSES.contains(&method.full_name()) {
@@ -109,15 +111,23 @@ fn rpcs(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
             continue;
         }
         let (request, response) = (rust_type(&method.input()), rust_type(&method.output()));
-        let call = format!("services.{field}.{function}(caller, request)");
-        // `into` wraps the responses of reads in `Written`. Writes already return a `Written`.
-        let call = if kind == "unary" { format!("async move {{ Ok({call}.await?.into()) }}") } else { call };
+        let call = format!("services.{field}.{function}(caller, self).await");
+        let parameters = "(self, services: &Services, caller: &Caller)";
+        implementations.insert(if kind == "unary" {
+            // `into` wraps the responses of reads in `UnaryResponse`. Writes already return one.
+            format!(
+                "impl Unary for {request} {{ type Response = {response}; const WAITS_FOR_CLIENTS: bool = {waits}; async fn \
+                 execute{parameters} -> Result<UnaryResponse<{response}>, ApiError> {{ Ok({call}?.into()) }} }}"
+            )
+        } else {
+            format!(
+                "impl ServerStream for {request} {{ type Response = {response}; async fn open{parameters} -> \
+                 Result<ResponseStream<{response}>, ApiError> {{ {call} }} }}"
+            )
+        });
         // Messages of services without HTTP paths have no JSON mapping.
         let transport = if paths.is_empty() { "grpc_" } else { "" };
-        writeln!(
-            table,
-            "    table.{transport}{kind}::<{request}, {response}, _>({definition}, |services, caller, request| Box::pin({call}));"
-        )?;
+        writeln!(table, "    table.{transport}{kind}::<{request}>({definition});")?;
         if !IMPLEMENTED_BY_HAND.contains(&method.input().name()) {
             implementations.insert(format!("impl Request for {request} {{}}"));
         }
@@ -128,8 +138,7 @@ fn rpcs(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
         ));
     }
     table.push_str("}\n");
-    implementations.iter().try_for_each(|implementation| writeln!(table, "{implementation}"))?;
-    Ok(table)
+    Ok((table, Vec::from_iter(implementations).join("\n")))
 }
 
 /// Generates the JSON mapping of messages and enums.

@@ -10,6 +10,7 @@ ORIGINAL=${ORIGINAL:-}
 READY_PATH=${READY_PATH:-/readyz}
 PYTEST_SECONDS_MAX=400
 WORK=$(mktemp -d)
+SERVER_LOG=$WORK/server.log
 SERVER_PID=
 PASSED=0
 FAILED=0
@@ -24,21 +25,22 @@ trap 'exit 130' INT TERM
 
 # Starts revgate on a free port, and waits until it is ready. Sets PORT.
 # start_revgate DATA_DIR FLAGS...
-start_revgate() {
-    local log="$WORK/server.log" data="$1"
-    shift
-    : >"$log" # The loop below can run before the server has opened the file.
-    "$REVGATE" serve --data-dir "$data" --listen-client-urls http://127.0.0.1:0 "$@" >"$log" 2>&1 &
+start_revgate() { start_member "$REVGATE" serve --data-dir "$1" --listen-client-urls http://127.0.0.1:0 "${@:2}"; }
+
+# Like start_revgate, with a complete command line. The member must print its URL.
+start_member() {
+    : >"$SERVER_LOG" # The loop below can run before the server has opened the file.
+    "$@" >"$SERVER_LOG" 2>&1 &
     SERVER_PID=$!
     local tries
     for tries in $(seq 600); do
-        PORT=$(sed -nE 's|.*http://127\.0\.0\.1:([1-9][0-9]*).*|\1|p' "$log" | sed -n 1p)
+        PORT=$(sed -nE 's|.*http://127\.0\.0\.1:([1-9][0-9]*).*|\1|p' "$SERVER_LOG" | sed -n 1p)
         if [ -n "$PORT" ] && curl -fsS "http://127.0.0.1:$PORT$READY_PATH" >/dev/null 2>&1; then return 0; fi
         if ! kill -0 "$SERVER_PID" 2>/dev/null; then break; fi
         sleep 0.1
     done
-    echo "revgate is not ready after $tries tries:"
-    cat "$log"
+    echo "the member is not ready after $tries tries:"
+    cat "$SERVER_LOG"
     return 1
 }
 
@@ -49,6 +51,13 @@ stop_revgate() {
     SERVER_PID=
     kill -TERM "$pid" 2>/dev/null || true
     wait "$pid" || [ -n "$ORIGINAL" ] # etcd dies from the signal, so its exit code is not 0.
+}
+
+# Simulates a crash.
+kill_revgate() {
+    kill -KILL "$SERVER_PID"
+    wait "$SERVER_PID" 2>/dev/null || true
+    SERVER_PID=
 }
 
 # Returns true if the input matches a pattern. Unlike `grep -q`, it reads all input, so the writer gets no SIGPIPE.

@@ -3,7 +3,7 @@
 variables:
   REVGATE_ALLOW_SKIPS=1    lets suites skip what cannot run here, instead of failing
   REVGATE_CI_JOBS=N        runs N suites with servers at a time (1); their time limits may then be too short
-  REVGATE_CI_SECONDS=N     limits the time of each suite (1500; a day for slow suites and those that are named)
+  REVGATE_CI_SECONDS=N     limits the time of each suite (1500; 3000 for builds; a day for slow or named suites)
 """
 
 import argparse
@@ -25,10 +25,12 @@ RELEASE = "release"
 # Builds and linters leave processors idle, so they run side by side.
 SOURCE_JOBS = 2
 SUITE_SECONDS_MAX = 1500
+# In a fresh clone, the suites of the sources compile all dependencies, and two of them share the processors.
+BUILD_SECONDS_MAX = 3000
 # A suite that is selected by its name may run for hours, for example with many seeds.
 NAMED_SUITE_SECONDS_MAX = 86_400
 # The default run must report its result before CI ends it after 90 minutes.
-DEFAULT_RUN_SECONDS_MAX = 5100
+DEFAULT_RUN_SECONDS_MAX = 5280
 SHOWN_LINES_MAX = 150
 SUMMARY = re.compile(r"(\d+) passed, (\d+) failed, (\d+) skipped")
 NOTICES = ("skipped: ", "passed only when repeated: ")
@@ -151,14 +153,16 @@ def run_selection(names: list[str], groups: Groups) -> list[Result]:
     """Runs the checks of the sources beside the release build, then the suites that need this build."""
     suites = select(names or ["default"], groups)
     long = groups["slow"] + select([name for name in names if name not in groups], groups)
-    limits: dict[str, float] = {
-        suite: positive_variable("REVGATE_CI_SECONDS", NAMED_SUITE_SECONDS_MAX if suite in long else SUITE_SECONDS_MAX)
-        for suite in [RELEASE, *suites]
-    }
+    first = [suite for suite in suites if suite in groups["quick"] + groups["static"]]
+    defaults = (
+        dict.fromkeys(suites, SUITE_SECONDS_MAX)
+        | dict.fromkeys([RELEASE, *first], BUILD_SECONDS_MAX)
+        | dict.fromkeys(long, NAMED_SUITE_SECONDS_MAX)
+    )
+    limits: dict[str, float] = {name: positive_variable("REVGATE_CI_SECONDS", secs) for name, secs in defaults.items()}
     runner = Runner(limits, float("inf") if names else DEFAULT_RUN_SECONDS_MAX)
     jobs = positive_variable("REVGATE_CI_JOBS", 1)
 
-    first = [suite for suite in suites if suite in groups["quick"] + groups["static"]]
     later = [suite for suite in suites if suite not in [RELEASE, *first]]
     results = runner.run_all([RELEASE] * (first != suites) + first, SOURCE_JOBS)
     if any(result.suite == RELEASE and result.failed for result in results):
@@ -194,6 +198,9 @@ def main() -> int:
         return 0
     LOGS.mkdir(parents=True, exist_ok=True)
     os.environ["CARGO_TERM_COLOR"] = "never"
+    if not arguments.names:
+        # The default run builds everything once, so the caches for later builds would only fill the disk.
+        os.environ.setdefault("CARGO_INCREMENTAL", "0")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         return 0 if summarize(run_selection(arguments.names, groups)) else 1

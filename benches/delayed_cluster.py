@@ -4,17 +4,19 @@ import base64
 import contextlib
 import http.client
 import json
-import os
-import socket
-import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Self, TypeVar
 
 from delay_proxy import HOST, DelayProxy
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
+import launcher
+from launcher import Unavailable as Unavailable
 
 MEMBER_COUNT = 3
 POLL_SECONDS = 0.025
@@ -25,10 +27,6 @@ KEY = base64.b64encode(b"key").decode()
 VALUE = base64.b64encode(bytes(256)).decode()
 
 T = TypeVar("T")
-
-
-class Unavailable(Exception):
-    """A request failed, or a condition did not hold in time."""
 
 
 def wait_for(probe: Callable[[], T | None], seconds: float, failure: str) -> T:
@@ -82,68 +80,42 @@ class Client:
         return json.loads(body)
 
 
-def reserve_port(resources: contextlib.ExitStack) -> int:
-    """Returns a port that a member can listen on, and that no other socket receives while the member is down."""
-    placeholder = resources.enter_context(socket.socket())
-    placeholder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    placeholder.bind((HOST, 0))
-    return int(placeholder.getsockname()[1])
-
-
-class Member:
-    def __init__(self, directory: Path, round_trip_seconds: float, resources: contextlib.ExitStack) -> None:
-        self.name = directory.name
-        self.client_port = reserve_port(resources)
-        peer_port = reserve_port(resources)
-        proxy = resources.enter_context(contextlib.closing(DelayProxy(peer_port, round_trip_seconds)))
+class Member(launcher.Member):
+    def __init__(
+        self, command: list[str], directory: Path, round_trip_seconds: float, resources: contextlib.ExitStack
+    ) -> None:
+        super().__init__(command, directory)
+        proxy = resources.enter_context(contextlib.closing(DelayProxy(self.peer_port, round_trip_seconds)))
         self.peer_url = f"http://{HOST}:{proxy.port}"
-        self._flags = [
-            f"--name={self.name}",
-            f"--data-dir={directory}",
-            f"--listen-client-urls=http://{HOST}:{self.client_port}",
-            f"--advertise-client-urls=http://{HOST}:{self.client_port}",
-            f"--listen-peer-urls=http://{HOST}:{peer_port}",
-            f"--initial-advertise-peer-urls={self.peer_url}",
-        ]
-        self._log = directory.with_suffix(".log")
-        self._process: subprocess.Popen[bytes] | None = None
-        self._status_client = Client(self.client_port, STATUS_TIMEOUT_SECONDS)
+        self._status_client = Client(self.port, STATUS_TIMEOUT_SECONDS)
         # After an interrupt, a measuring thread must not restart a member that the main thread has closed.
         self._lifecycle = threading.Lock()
         self._is_closed = False
-        resources.callback(self._close)
+        resources.callback(self.close)
 
-    def start(self, command: list[str]) -> None:
-        # Both programs also read their flags from the environment.
-        environment = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD_", "REVGATE_"))}
-        with self._lifecycle, self._log.open("ab") as log:
-            if not self._is_closed:
-                self._process = subprocess.Popen([*command, *self._flags], stdout=log, stderr=log, env=environment)
-
-    def kill(self) -> None:
-        if self._process:
-            self._process.kill()
-            self._process.wait()
+    def start(self) -> Self:
+        with self._lifecycle:
+            return self if self._is_closed else super().start()
 
     def exit_report(self) -> str | None:
         """Returns the exit code and the last log line, or None while the process runs."""
-        if self._process is None or self._process.poll() is None:
+        if (code := self.exit_code()) is None:
             return None
-        last_line = self._log.read_text(errors="replace").strip().rpartition("\n")[2]
-        return f"{self.name} exited with {self._process.returncode}: {last_line}"
+        last_line = self.log_text().strip().rpartition("\n")[2]
+        return f"{self.name} exited with {code}: {last_line}"
 
     def status(self) -> Status:
         return self._status_client.status()
 
     def put(self) -> None:
         """Writes on a connection of its own, so that calls can overlap."""
-        with contextlib.closing(Client(self.client_port)) as client:
+        with contextlib.closing(Client(self.port)) as client:
             client.put()
 
-    def _close(self) -> None:
+    def close(self) -> None:
         with self._lifecycle:
             self._is_closed = True
-            self.kill()
+            super().close()
 
 
 class Cluster:
@@ -152,14 +124,11 @@ class Cluster:
     def __init__(
         self, command: list[str], round_trip_seconds: float, directory: Path, resources: contextlib.ExitStack
     ) -> None:
-        self.members = [Member(directory / f"m{n + 1}", round_trip_seconds, resources) for n in range(MEMBER_COUNT)]
-        peers = ",".join(f"{member.name}={member.peer_url}" for member in self.members)
-        self._command = [*command, f"--initial-cluster={peers}"]
+        directories = [directory / f"m{number + 1}" for number in range(MEMBER_COUNT)]
+        self.members = [Member(command, data_dir, round_trip_seconds, resources) for data_dir in directories]
+        launcher.form_cluster(self.members)
         for member in self.members:
-            self.start(member)
-
-    def start(self, member: Member) -> None:
-        member.start(self._command)
+            member.start()
 
     def without(self, excluded: Member) -> list[Member]:
         return [member for member in self.members if member is not excluded]

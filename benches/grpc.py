@@ -13,66 +13,49 @@ import argparse
 import contextlib
 import json
 import operator
-import os
 import re
 import resource
 import shlex
-import socket
 import statistics
 import subprocess
+import sys
 import tempfile
-import time
 import urllib.request
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
+from launcher import Member
 
 WRITE_FLAGS = ["--key-size=32", "--val-size=256", "--key-space-size=100000"]
 WORKLOADS = {"put": ["put", *WRITE_FLAGS], "txn-put": ["txn-put", *WRITE_FLAGS], "range": ["range", "key"]}
 COLUMNS = ["requests/s", "p99, ms", "server CPU, µs", "client CPU, µs"]
-START_SECONDS_MAX = 60
-
-
-def free_url():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return f"http://127.0.0.1:{listener.getsockname()[1]}"
 
 
 @contextlib.contextmanager
 def running(command):
-    """Starts a server, and writes the key that `range` reads. Yields the URL and the process ID."""
-    url = free_url()
-    with tempfile.TemporaryDirectory() as data:
-        flags = [f"--data-dir={data}", f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
-        server = subprocess.Popen([*shlex.split(command), *flags], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        try:
-            deadline = time.monotonic() + START_SECONDS_MAX
-            while not put_key(url):
-                assert server.poll() is None and time.monotonic() < deadline, f"failed to start: {command}"
-                time.sleep(0.02)
-            yield url, server.pid
-        finally:
-            server.kill()
-            server.wait()
+    """Starts a server, and writes the key that `range` reads."""
+    with tempfile.TemporaryDirectory() as work:
+        with contextlib.closing(Member(shlex.split(command), f"{work}/server", has_peers=False)) as server:
+            yield server.start().wait_ready(lambda: put_key(server.url))
 
 
 def put_key(url):
-    with contextlib.suppress(OSError):
-        return urllib.request.urlopen(f"{url}/v3/kv/put", b'{"key":"a2V5","value":"%s"}' % (b"AAAA" * 85), 10).read()
+    return urllib.request.urlopen(f"{url}/v3/kv/put", b'{"key":"a2V5","value":"%s"}' % (b"AAAA" * 85), 10).read()
 
 
-def cpu_seconds(pid):
+def cpu_seconds(server):
     """Returns the CPU time of the server, and of all clients that have exited."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     clients = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK"), clients.ru_utime + clients.ru_stime
+    return server.cpu_seconds(), clients.ru_utime + clients.ru_stime
 
 
 def measure(options, command, workload):
     """Returns a value for each of the columns."""
-    with running(command) as (url, pid):
-        flags = [f"--endpoints={url}", "--clients=64", "--conns=8", f"--total={options.requests}", "--precise"]
-        before = cpu_seconds(pid)
+    with running(command) as server:
+        flags = [f"--endpoints={server.url}", "--clients=64", "--conns=8", f"--total={options.requests}", "--precise"]
+        before = cpu_seconds(server)
         report = subprocess.run([options.tool, *WORKLOADS[workload], *flags], capture_output=True, text=True, check=True).stdout
-        cpu = [(end - start) / options.requests * 1e6 for start, end in zip(before, cpu_seconds(pid))]
+        cpu = [(end - start) / options.requests * 1e6 for start, end in zip(before, cpu_seconds(server))]
     assert "Error distribution" not in report, report
     return [float(re.search(r"Requests/sec:\s+(\S+)", report)[1]), float(re.search(r" 99% in (\S+)", report)[1]) * 1e3, *cpu]
 

@@ -90,7 +90,7 @@ def measure_latency(trial: Trial) -> None:
     leader = trial.settle()
     term = trial.term()
     for role, member in zip(ROLES, [leader, random.choice(trial.cluster.without(leader))], strict=True):
-        with contextlib.closing(Client(member.client_port)) as client:
+        with contextlib.closing(Client(member.port)) as client:
             client.status()  # Keeps the connection setup out of the first sample.
             for name, request in REQUESTS.items():
                 samples = trial.seconds[f"{name} on {role}"]
@@ -113,7 +113,7 @@ def measure_failovers(trial: Trial) -> None:
         time.sleep(random.random())
         leader = wait_for(trial.cluster.agreed_leader, trial.settings.timeout_seconds, "no leader")
         measure_failover(trial, leader)
-        trial.cluster.start(leader)
+        leader.start()
 
 
 def measure_failover(trial: Trial, leader: Member) -> None:

@@ -242,6 +242,47 @@ groups:
           summary: revgate will reach its storage quota within four hours.
           description: "At the growth rate of the last four hours, {{ $labels.instance }} will reach its storage quota within the next four hours."
           runbook_url: grafana/runbook.md#revgatequotafullsoon
+      # Every member sees the keys and the writes of the whole cluster, so the alerts on prefixes have no label instance.
+      - alert: RevgatePrefixFillsStore
+        expr: |
+          min by (job, namespace, prefix) (revgate_prefix_store_full_seconds{job=~".*revgate.*"}) < 6 * 3600
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: A prefix is filling the store of revgate.
+          description: "The keys in {{ $labels.prefix }} grow fastest. At this rate, {{ $labels.job }} is full in {{ $value | humanizeDuration }}."
+          runbook_url: grafana/runbook.md#revgateprefixfillsstore
+      - alert: RevgatePrefixFillsStore
+        expr: |
+          min by (job, namespace, prefix) (revgate_prefix_store_full_seconds{job=~".*revgate.*"}) < 3600
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: A prefix is filling the store of revgate.
+          description: "The keys in {{ $labels.prefix }} grow fastest. At this rate, {{ $labels.job }} is full in {{ $value | humanizeDuration }}."
+          runbook_url: grafana/runbook.md#revgateprefixfillsstore
+      - alert: RevgatePrefixQuotaLow
+        expr: |
+          max by (job, namespace, prefix) (revgate_prefix_quota_used_ratio{job=~".*revgate.*"}) > 0.9
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: A prefix of revgate is close to its quota.
+          description: "The keys in {{ $labels.prefix }} use {{ $value | humanizePercentage }} of their quota in {{ $labels.job }}."
+          runbook_url: grafana/runbook.md#revgateprefixquotalow
+      - alert: RevgatePrefixQuotaExceeded
+        expr: |
+          max by (job, namespace, prefix) (rate(revgate_prefix_quota_violations_total{job=~".*revgate.*", action="refused"}[5m])) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: A quota of revgate refuses writes.
+          description: "The quota for the prefix '{{ $labels.prefix }}' in {{ $labels.job }} has been refusing writes for ten minutes."
+          runbook_url: grafana/runbook.md#revgateprefixquotaexceeded
       - alert: RevgateFileMostlyFree
         expr: |
           etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*revgate.*"} / etcd_mvcc_db_total_size_in_bytes{job=~".*revgate.*"} < 0.5
@@ -320,6 +361,75 @@ groups:
           summary: A revgate member is running out of file descriptors.
           description: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors."
           runbook_url: grafana/runbook.md#revgatefiledescriptorslow
+      - alert: RevgateDamaged
+        expr: |
+          revgate_damaged{job=~".*revgate.*"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The data of a revgate member is damaged.
+          description: "{{ $labels.instance }} has damaged files, or data that differs from that of the other members."
+          runbook_url: grafana/runbook.md#revgatedamaged
+      - alert: RevgateRepaired
+        expr: |
+          (time() - (revgate_repair_started_timestamp_seconds{job=~".*revgate.*"} > 0)) < 6 * 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: A revgate member has replaced damaged data.
+          description: "{{ $labels.instance }} has set damaged files aside. Its disk or its memory may be failing."
+          runbook_url: grafana/runbook.md#revgaterepaired
+      - alert: RevgateRepairStuck
+        expr: |
+          revgate_repairing{job=~".*revgate.*"} == 1
+        for: 30m
+        labels:
+          severity: critical
+        annotations:
+          summary: The repair of a revgate member does not end.
+          description: "{{ $labels.instance }} has been repairing itself for 30 minutes, and does not vote."
+          runbook_url: grafana/runbook.md#revgaterepairstuck
+      - alert: RevgateFollowerLostEntries
+        expr: |
+          increase(revgate_follower_log_reversions_total{job=~".*revgate.*"}[1h]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: A revgate follower has lost acknowledged log entries.
+          description: "The leader {{ $labels.instance }} found a follower without entries that it had acknowledged."
+          runbook_url: grafana/runbook.md#revgatefollowerlostentries
+      - alert: RevgateScrubOverdue
+        expr: |
+          time() - ((revgate_scrub_completed_timestamp_seconds{job=~".*revgate.*"} > 0) or process_start_time_seconds{job=~".*revgate.*"})
+            > 2 * (revgate_scrub_interval_seconds{job=~".*revgate.*"} > 0)
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: A revgate member has not checked its files for too long.
+          description: "{{ $labels.instance }} has completed no scrub for more than two intervals."
+          runbook_url: grafana/runbook.md#revgatescruboverdue
+      - alert: RevgateCertificateExpiring
+        expr: |
+          revgate_certificate_expiry_timestamp_seconds{job=~".*revgate.*"} - time() < 28 * 86400
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: A certificate of a revgate member expires soon.
+          description: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 28 days."
+          runbook_url: grafana/runbook.md#revgatecertificateexpiring
+      - alert: RevgateCertificateExpiring
+        expr: |
+          revgate_certificate_expiry_timestamp_seconds{job=~".*revgate.*"} - time() < 7 * 86400
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: A certificate of a revgate member expires soon.
+          description: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 7 days, or has expired."
+          runbook_url: grafana/runbook.md#revgatecertificateexpiring
       - alert: RevgateBackupFailed
         expr: |
           max by (namespace, cronjob) (kube_cronjob_status_last_schedule_time{cronjob=~".*revgate.*-backup"})
@@ -348,3 +458,77 @@ groups:
           summary: The last backup of revgate is too old.
           description: "{{ $labels.cronjob }} has saved no backup for {{ $value | humanizeDuration }}."
           runbook_url: grafana/runbook.md#revgatebackupold
+      # The upload moves with the leader. Without the label instance, a change of the leader does not reset these alerts.
+      - alert: RevgateBackupBehind
+        expr: |
+          max by (job, namespace) (revgate_backup_lag_seconds{job=~".*revgate.*"}) > 60
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The continuous backup of revgate is behind.
+          description: "The backup of {{ $labels.job }} lacks the changes of the last {{ $value | humanizeDuration }}."
+          runbook_url: grafana/runbook.md#revgatebackupbehind
+      - alert: RevgateBackupBehind
+        expr: |
+          max by (job, namespace) (revgate_backup_lag_seconds{job=~".*revgate.*"}) > 1800
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: The continuous backup of revgate is behind.
+          description: "The backup of {{ $labels.job }} lacks the changes of the last {{ $value | humanizeDuration }}."
+          runbook_url: grafana/runbook.md#revgatebackupbehind
+      - alert: RevgateBackupNotUploading
+        expr: |
+          max by (job, namespace) (revgate_backup_enabled{job=~".*revgate.*"}) == 1
+            unless on (job, namespace)
+          revgate_backup_uploading{job=~".*revgate.*"} == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: No revgate member uploads the continuous backup.
+          description: "{{ $labels.job }} has a backup URL, but no member has been responsible for the upload for five minutes."
+          runbook_url: grafana/runbook.md#revgatebackupnotuploading
+      - alert: RevgateBackupGap
+        expr: |
+          sum by (job, namespace) (increase(revgate_backup_gaps_total{job=~".*revgate.*"}[1h])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: The continuous backup of revgate has a gap.
+          description: "The backup of {{ $labels.job }} missed changes in the last hour. Revisions in the gap cannot be restored."
+          runbook_url: grafana/runbook.md#revgatebackupgap
+      - alert: RevgateFollowUnreachable
+        expr: |
+          revgate_follow_source_reachable{job=~".*revgate.*"} == 0
+            and revgate_follow_active{job=~".*revgate.*"} == 1
+            unless revgate_follow_stopped{job=~".*revgate.*"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: A revgate member cannot reach the etcd that it follows.
+          description: "{{ $labels.instance }} has not reached etcd for one minute. Writes and linearizable reads fail."
+          runbook_url: grafana/runbook.md#revgatefollowunreachable
+      - alert: RevgateFollowStopped
+        expr: |
+          max by (job, namespace) (revgate_follow_stopped{job=~".*revgate.*"}) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: revgate has stopped following etcd.
+          description: "The etcd that {{ $labels.job }} follows was restored or replaced. Writes and linearizable reads fail."
+          runbook_url: grafana/runbook.md#revgatefollowstopped
+      - alert: RevgateFollowBehind
+        expr: |
+          max by (job, namespace) (revgate_follow_lag_revisions{job=~".*revgate.*"}) > 1000
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: revgate is behind the etcd that it follows.
+          description: "{{ $labels.job }} lacks {{ $value }} revisions of etcd."
+          runbook_url: grafana/runbook.md#revgatefollowbehind

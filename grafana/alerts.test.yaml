@@ -1238,3 +1238,655 @@ tests:
       - eval_time: 10m
         alertname: RevgateBackupOld
         exp_alerts: []
+  - name: 'RevgateDamaged fires if the damage stays'
+    interval: 1m
+    input_series:
+      - series: 'revgate_damaged{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0 1x10
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: RevgateDamaged
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: The data of a revgate member is damaged.
+              description: "revgate-0 has damaged files, or data that differs from that of the other members."
+              runbook_url: grafana/runbook.md#revgatedamaged
+  - name: 'RevgateDamaged ignores damage that is repaired at once'
+    interval: 1m
+    input_series:
+      - series: 'revgate_damaged{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0 1 0x10
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: RevgateDamaged
+        exp_alerts: []
+  - name: 'RevgateRepaired fires after a repair'
+    interval: 1m
+    input_series:
+      - series: 'revgate_repair_started_timestamp_seconds{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0 60x20
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateRepaired
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: A revgate member has replaced damaged data.
+              description: "revgate-0 has set damaged files aside. Its disk or its memory may be failing."
+              runbook_url: grafana/runbook.md#revgaterepaired
+  - name: 'RevgateRepaired ignores a member without a repair'
+    interval: 1m
+    input_series:
+      - series: 'revgate_repair_started_timestamp_seconds{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0x20
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateRepaired
+        exp_alerts: []
+  - name: 'RevgateRepaired ends after six hours'
+    interval: 1m
+    input_series:
+      - series: 'revgate_repair_started_timestamp_seconds{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 60x400
+    alert_rule_test:
+      - eval_time: 370m
+        alertname: RevgateRepaired
+        exp_alerts: []
+  - name: 'RevgateRepairStuck fires after 30 minutes'
+    interval: 1m
+    input_series:
+      - series: 'revgate_repairing{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1x40
+    alert_rule_test:
+      - eval_time: 31m
+        alertname: RevgateRepairStuck
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: The repair of a revgate member does not end.
+              description: "revgate-0 has been repairing itself for 30 minutes, and does not vote."
+              runbook_url: grafana/runbook.md#revgaterepairstuck
+  - name: 'RevgateRepairStuck ignores a repair that ends'
+    interval: 1m
+    input_series:
+      - series: 'revgate_repairing{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1x10 0x30
+    alert_rule_test:
+      - eval_time: 31m
+        alertname: RevgateRepairStuck
+        exp_alerts: []
+  - name: 'RevgateFollowerLostEntries fires after one loss'
+    interval: 1m
+    input_series:
+      - series: 'revgate_follower_log_reversions_total{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0 0 1x20
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateFollowerLostEntries
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: A revgate follower has lost acknowledged log entries.
+              description: "The leader revgate-0 found a follower without entries that it had acknowledged."
+              runbook_url: grafana/runbook.md#revgatefollowerlostentries
+  - name: 'RevgateFollowerLostEntries ignores an old loss'
+    interval: 1m
+    input_series:
+      - series: 'revgate_follower_log_reversions_total{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1x20
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateFollowerLostEntries
+        exp_alerts: []
+  - name: 'RevgateScrubOverdue fires if the last scrub is old'
+    interval: 1m
+    input_series:
+      - series: 'revgate_scrub_completed_timestamp_seconds{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 60x100
+      - series: 'revgate_scrub_interval_seconds{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 600x100
+      - series: 'process_start_time_seconds{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0x100
+    alert_rule_test:
+      - eval_time: 90m
+        alertname: RevgateScrubOverdue
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: A revgate member has not checked its files for too long.
+              description: "revgate-0 has completed no scrub for more than two intervals."
+              runbook_url: grafana/runbook.md#revgatescruboverdue
+  - name: 'RevgateScrubOverdue fires if no scrub has ended since the start'
+    interval: 1m
+    input_series:
+      - series: 'revgate_scrub_completed_timestamp_seconds{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0x100
+      - series: 'revgate_scrub_interval_seconds{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 600x100
+      - series: 'process_start_time_seconds{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0x100
+    alert_rule_test:
+      - eval_time: 90m
+        alertname: RevgateScrubOverdue
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: A revgate member has not checked its files for too long.
+              description: "revgate-0 has completed no scrub for more than two intervals."
+              runbook_url: grafana/runbook.md#revgatescruboverdue
+  - name: 'RevgateScrubOverdue ignores a scrub within the interval'
+    interval: 1m
+    input_series:
+      - series: 'revgate_scrub_completed_timestamp_seconds{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 60x100
+      - series: 'revgate_scrub_interval_seconds{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 86400x100
+      - series: 'process_start_time_seconds{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: -900000x100
+    alert_rule_test:
+      - eval_time: 90m
+        alertname: RevgateScrubOverdue
+        exp_alerts: []
+  - name: 'RevgateScrubOverdue ignores a member that does not scrub'
+    interval: 1m
+    input_series:
+      - series: 'revgate_scrub_completed_timestamp_seconds{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0x100
+      - series: 'revgate_scrub_interval_seconds{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0x100
+      - series: 'process_start_time_seconds{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0x100
+    alert_rule_test:
+      - eval_time: 90m
+        alertname: RevgateScrubOverdue
+        exp_alerts: []
+  - name: 'RevgateCertificateExpiring warns 20 days before'
+    interval: 1m
+    input_series:
+      - series: 'revgate_certificate_expiry_timestamp_seconds{job="revgate", namespace="kv", instance="revgate-0", certificate="peer"}'
+        values: 1728000x70
+    alert_rule_test:
+      - eval_time: 65m
+        alertname: RevgateCertificateExpiring
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+              certificate: peer
+            exp_annotations:
+              summary: A certificate of a revgate member expires soon.
+              description: "The peer certificate of revgate-0 expires within 28 days."
+              runbook_url: grafana/runbook.md#revgatecertificateexpiring
+  - name: 'RevgateCertificateExpiring is critical 5 days before'
+    interval: 1m
+    input_series:
+      - series: 'revgate_certificate_expiry_timestamp_seconds{job="revgate", namespace="kv", instance="revgate-0", certificate="peer"}'
+        values: 432000x70
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateCertificateExpiring
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+              certificate: peer
+            exp_annotations:
+              summary: A certificate of a revgate member expires soon.
+              description: "The peer certificate of revgate-0 expires within 7 days, or has expired."
+              runbook_url: grafana/runbook.md#revgatecertificateexpiring
+  - name: 'RevgateCertificateExpiring ignores a certificate with 30 days left'
+    interval: 1m
+    input_series:
+      - series: 'revgate_certificate_expiry_timestamp_seconds{job="revgate", namespace="kv", instance="revgate-0", certificate="peer"}'
+        values: 2592000x70
+    alert_rule_test:
+      - eval_time: 65m
+        alertname: RevgateCertificateExpiring
+        exp_alerts: []
+  - name: 'RevgateBackupBehind warns, and becomes critical, while the bucket fails'
+    interval: 1m
+    input_series:
+      - series: 'revgate_backup_lag_seconds{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0+60x40
+      - series: 'revgate_backup_lag_seconds{job="revgate", namespace="kv", instance="revgate-1"}'
+        values: 0x40
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: RevgateBackupBehind
+        exp_alerts: []
+      - eval_time: 10m
+        alertname: RevgateBackupBehind
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+            exp_annotations:
+              summary: The continuous backup of revgate is behind.
+              description: "The backup of revgate lacks the changes of the last 10m 0s."
+              runbook_url: grafana/runbook.md#revgatebackupbehind
+      - eval_time: 40m
+        alertname: RevgateBackupBehind
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+            exp_annotations:
+              summary: The continuous backup of revgate is behind.
+              description: "The backup of revgate lacks the changes of the last 40m 0s."
+              runbook_url: grafana/runbook.md#revgatebackupbehind
+          - exp_labels:
+              severity: critical
+              job: revgate
+              namespace: kv
+            exp_annotations:
+              summary: The continuous backup of revgate is behind.
+              description: "The backup of revgate lacks the changes of the last 40m 0s."
+              runbook_url: grafana/runbook.md#revgatebackupbehind
+  - name: 'RevgateBackupBehind keeps firing when the leader changes'
+    interval: 1m
+    input_series:
+      - series: 'revgate_backup_lag_seconds{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 120x9 0x10
+      - series: 'revgate_backup_lag_seconds{job="revgate", namespace="kv", instance="revgate-1"}'
+        values: 0x9 120x10
+    alert_rule_test:
+      - eval_time: 11m
+        alertname: RevgateBackupBehind
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+            exp_annotations:
+              summary: The continuous backup of revgate is behind.
+              description: "The backup of revgate lacks the changes of the last 2m 0s."
+              runbook_url: grafana/runbook.md#revgatebackupbehind
+  - name: 'RevgateBackupBehind ignores the lag under load, and a short outage'
+    interval: 1m
+    input_series:
+      - series: 'revgate_backup_lag_seconds{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1x9 60 120 180 240 1x10
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: RevgateBackupBehind
+        exp_alerts: []
+      - eval_time: 13m
+        alertname: RevgateBackupBehind
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: RevgateBackupBehind
+        exp_alerts: []
+  - name: 'RevgateBackupNotUploading fires if the leader has no backup URL, although another cluster uploads'
+    interval: 1m
+    input_series:
+      - series: 'revgate_backup_enabled{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0x10
+      - series: 'revgate_backup_uploading{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0x10
+      - series: 'revgate_backup_enabled{job="revgate", namespace="kv", instance="revgate-1"}'
+        values: 1x10
+      - series: 'revgate_backup_uploading{job="revgate", namespace="kv", instance="revgate-1"}'
+        values: 0x10
+      - series: 'revgate_backup_enabled{job="revgate", namespace="other", instance="revgate-0"}'
+        values: 1x10
+      - series: 'revgate_backup_uploading{job="revgate", namespace="other", instance="revgate-0"}'
+        values: 1x10
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: RevgateBackupNotUploading
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: revgate
+              namespace: kv
+            exp_annotations:
+              summary: No revgate member uploads the continuous backup.
+              description: "revgate has a backup URL, but no member has been responsible for the upload for five minutes."
+              runbook_url: grafana/runbook.md#revgatebackupnotuploading
+  - name: 'RevgateBackupNotUploading ignores a change of the leader'
+    interval: 1m
+    input_series:
+      - series: 'revgate_backup_enabled{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1x20
+      - series: 'revgate_backup_uploading{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1x7 0x12
+      - series: 'revgate_backup_enabled{job="revgate", namespace="kv", instance="revgate-1"}'
+        values: 1x20
+      - series: 'revgate_backup_uploading{job="revgate", namespace="kv", instance="revgate-1"}'
+        values: 0x9 1x10
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: RevgateBackupNotUploading
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: RevgateBackupNotUploading
+        exp_alerts: []
+  - name: 'RevgateBackupNotUploading ignores a cluster without a continuous backup'
+    interval: 1m
+    input_series:
+      - series: 'revgate_backup_enabled{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0x10
+      - series: 'revgate_backup_uploading{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0x10
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateBackupNotUploading
+        exp_alerts: []
+  - name: 'RevgateBackupGap fires for one hour after a gap'
+    interval: 1m
+    input_series:
+      - series: 'revgate_backup_gaps_total{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0x9 1x80
+      - series: 'revgate_backup_gaps_total{job="revgate", namespace="kv", instance="revgate-1"}'
+        values: 0x90
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: RevgateBackupGap
+        exp_alerts: []
+      - eval_time: 11m
+        alertname: RevgateBackupGap
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+            exp_annotations:
+              summary: The continuous backup of revgate has a gap.
+              description: "The backup of revgate missed changes in the last hour. Revisions in the gap cannot be restored."
+              runbook_url: grafana/runbook.md#revgatebackupgap
+      - eval_time: 65m
+        alertname: RevgateBackupGap
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+            exp_annotations:
+              summary: The continuous backup of revgate has a gap.
+              description: "The backup of revgate missed changes in the last hour. Revisions in the gap cannot be restored."
+              runbook_url: grafana/runbook.md#revgatebackupgap
+      - eval_time: 75m
+        alertname: RevgateBackupGap
+        exp_alerts: []
+  - name: 'RevgateBackupGap ignores the restart of a member'
+    interval: 1m
+    input_series:
+      - series: 'revgate_backup_gaps_total{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 2x9 0x10
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: RevgateBackupGap
+        exp_alerts: []
+  - name: 'RevgateFollowUnreachable fires for the member that has lost etcd, until etcd responds'
+    interval: 1m
+    input_series:
+      - series: 'revgate_follow_active{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1x12
+      - series: 'revgate_follow_source_reachable{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1x4 0x4 1x2
+      - series: 'revgate_follow_stopped{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0x12
+      - series: 'revgate_follow_active{job="revgate", namespace="kv", instance="revgate-1"}'
+        values: 1x12
+      - series: 'revgate_follow_source_reachable{job="revgate", namespace="kv", instance="revgate-1"}'
+        values: 1x12
+      - series: 'revgate_follow_stopped{job="revgate", namespace="kv", instance="revgate-1"}'
+        values: 0x12
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: RevgateFollowUnreachable
+        exp_alerts: []
+      - eval_time: 7m
+        alertname: RevgateFollowUnreachable
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: A revgate member cannot reach the etcd that it follows.
+              description: "revgate-0 has not reached etcd for one minute. Writes and linearizable reads fail."
+              runbook_url: grafana/runbook.md#revgatefollowunreachable
+      - eval_time: 11m
+        alertname: RevgateFollowUnreachable
+        exp_alerts: []
+  - name: 'RevgateFollowUnreachable ignores a member that has taken over'
+    interval: 1m
+    input_series:
+      - series: 'revgate_follow_active{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1x2 0x7
+      - series: 'revgate_follow_source_reachable{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1x2 0x7
+      - series: 'revgate_follow_stopped{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0x10
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateFollowUnreachable
+        exp_alerts: []
+  - name: 'RevgateFollowUnreachable leaves a replaced etcd to RevgateFollowStopped'
+    interval: 1m
+    input_series:
+      - series: 'revgate_follow_active{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1x10
+      - series: 'revgate_follow_source_reachable{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0x10
+      - series: 'revgate_follow_stopped{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1x10
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RevgateFollowUnreachable
+        exp_alerts: []
+  - name: 'RevgateFollowStopped fires once for the cluster'
+    interval: 1m
+    input_series:
+      - series: 'revgate_follow_stopped{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0x4 1x5
+      - series: 'revgate_follow_stopped{job="revgate", namespace="kv", instance="revgate-1"}'
+        values: 0x4 1x5
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: RevgateFollowStopped
+        exp_alerts: []
+      - eval_time: 7m
+        alertname: RevgateFollowStopped
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: revgate
+              namespace: kv
+            exp_annotations:
+              summary: revgate has stopped following etcd.
+              description: "The etcd that revgate follows was restored or replaced. Writes and linearizable reads fail."
+              runbook_url: grafana/runbook.md#revgatefollowstopped
+  - name: 'RevgateFollowBehind fires after five minutes, also if the lag moves to another member'
+    interval: 1m
+    input_series:
+      - series: 'revgate_follow_lag_revisions{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 5000x3 0x6
+      - series: 'revgate_follow_lag_revisions{job="revgate", namespace="kv", instance="revgate-1"}'
+        values: 0x3 4000x6
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: RevgateFollowBehind
+        exp_alerts: []
+      - eval_time: 6m
+        alertname: RevgateFollowBehind
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+            exp_annotations:
+              summary: revgate is behind the etcd that it follows.
+              description: "revgate lacks 4000 revisions of etcd."
+              runbook_url: grafana/runbook.md#revgatefollowbehind
+  - name: 'RevgateFollowBehind ignores a burst of writes, and a small lag'
+    interval: 1m
+    input_series:
+      - series: 'revgate_follow_lag_revisions{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0 50000x2 1000x10
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: RevgateFollowBehind
+        exp_alerts: []
+      - eval_time: 12m
+        alertname: RevgateFollowBehind
+        exp_alerts: []
+  - name: 'RevgatePrefixFillsStore names the prefix and the time, once for the cluster'
+    interval: 1m
+    input_series:
+      - series: 'revgate_prefix_store_full_seconds{job="revgate", namespace="kv", instance="revgate-0", prefix="/registry/example.com/reports/"}'
+        values: 7200x14 1800x5
+      - series: 'revgate_prefix_store_full_seconds{job="revgate", namespace="kv", instance="revgate-1", prefix="/registry/example.com/reports/"}'
+        values: 7300x14 1900x5
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: RevgatePrefixFillsStore
+        exp_alerts: []
+      - eval_time: 11m
+        alertname: RevgatePrefixFillsStore
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              prefix: /registry/example.com/reports/
+            exp_annotations:
+              summary: A prefix is filling the store of revgate.
+              description: "The keys in /registry/example.com/reports/ grow fastest. At this rate, revgate is full in 2h 0m 0s."
+              runbook_url: grafana/runbook.md#revgateprefixfillsstore
+      - eval_time: 18m
+        alertname: RevgatePrefixFillsStore
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              prefix: /registry/example.com/reports/
+            exp_annotations:
+              summary: A prefix is filling the store of revgate.
+              description: "The keys in /registry/example.com/reports/ grow fastest. At this rate, revgate is full in 30m 0s."
+              runbook_url: grafana/runbook.md#revgateprefixfillsstore
+          - exp_labels:
+              severity: critical
+              job: revgate
+              namespace: kv
+              prefix: /registry/example.com/reports/
+            exp_annotations:
+              summary: A prefix is filling the store of revgate.
+              description: "The keys in /registry/example.com/reports/ grow fastest. At this rate, revgate is full in 30m 0s."
+              runbook_url: grafana/runbook.md#revgateprefixfillsstore
+  - name: 'RevgatePrefixFillsStore ignores a short import, and slow growth'
+    interval: 1m
+    input_series:
+      - series: 'revgate_prefix_store_full_seconds{job="revgate", namespace="kv", instance="revgate-0", prefix="import/"}'
+        values: 600 600 stale
+      - series: 'revgate_prefix_store_full_seconds{job="revgate", namespace="kv", instance="revgate-0", prefix="/registry/example.com/reports/"}'
+        values: _ _ 86400x15
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: RevgatePrefixFillsStore
+        exp_alerts: []
+      - eval_time: 3m
+        alertname: RevgatePrefixFillsStore
+        exp_alerts: []
+      - eval_time: 15m
+        alertname: RevgatePrefixFillsStore
+        exp_alerts: []
+  - name: 'RevgatePrefixQuotaLow fires for the prefix that is nearly full'
+    interval: 1m
+    input_series:
+      - series: 'revgate_prefix_quota_used_ratio{job="revgate", namespace="kv", instance="revgate-0", prefix="/registry/example.com/reports/"}'
+        values: 0.95x15
+      - series: 'revgate_prefix_quota_used_ratio{job="revgate", namespace="kv", instance="revgate-1", prefix="/registry/example.com/reports/"}'
+        values: 0.95x15
+      - series: 'revgate_prefix_quota_used_ratio{job="revgate", namespace="kv", instance="revgate-0", prefix="app/"}'
+        values: 0.9x15
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: RevgatePrefixQuotaLow
+        exp_alerts: []
+      - eval_time: 11m
+        alertname: RevgatePrefixQuotaLow
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              prefix: /registry/example.com/reports/
+            exp_annotations:
+              summary: A prefix of revgate is close to its quota.
+              description: "The keys in /registry/example.com/reports/ use 95% of their quota in revgate."
+              runbook_url: grafana/runbook.md#revgateprefixquotalow
+  - name: 'RevgatePrefixQuotaExceeded fires while a quota keeps refusing writes'
+    interval: 1m
+    input_series:
+      - series: 'revgate_prefix_quota_violations_total{job="revgate", namespace="kv", instance="revgate-0", prefix="/registry/", action="refused"}'
+        values: 5+60x15 905x10
+      - series: 'revgate_prefix_quota_violations_total{job="revgate", namespace="kv", instance="revgate-1", prefix="/registry/", action="refused"}'
+        values: 5+30x15 455x10
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: RevgatePrefixQuotaExceeded
+        exp_alerts: []
+      - eval_time: 12m
+        alertname: RevgatePrefixQuotaExceeded
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              prefix: /registry/
+            exp_annotations:
+              summary: A quota of revgate refuses writes.
+              description: "The quota for the prefix '/registry/' in revgate has been refusing writes for ten minutes."
+              runbook_url: grafana/runbook.md#revgateprefixquotaexceeded
+      - eval_time: 25m
+        alertname: RevgatePrefixQuotaExceeded
+        exp_alerts: []
+  - name: 'RevgatePrefixQuotaExceeded ignores one burst, and quotas that only report'
+    interval: 1m
+    input_series:
+      - series: 'revgate_prefix_quota_violations_total{job="revgate", namespace="kv", instance="revgate-0", prefix="app/", action="refused"}'
+        values: 1 500x15
+      - series: 'revgate_prefix_quota_violations_total{job="revgate", namespace="kv", instance="revgate-0", prefix="jobs/", action="reported"}'
+        values: 0+60x15
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: RevgatePrefixQuotaExceeded
+        exp_alerts: []
+      - eval_time: 12m
+        alertname: RevgatePrefixQuotaExceeded
+        exp_alerts: []

@@ -9,7 +9,10 @@ mod tls_policy;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 pub use self::settings::Settings;
-pub(crate) use self::{settings::ExtendedConfig, tls_policy::*};
+pub(crate) use self::{
+    settings::{BackupConfig, ExtendedConfig, FollowConfig, IntegrityConfig},
+    tls_policy::*,
+};
 
 // Names of an earlier release.
 #[doc(hidden)]

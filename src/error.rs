@@ -130,6 +130,9 @@ pub enum ApiError {
     FutureRevision,
     #[error("etcdserver: mvcc: database space exceeded")]
     NoSpace,
+    /// The write exceeds the quota of a prefix. The text names the prefix and the limit.
+    #[error("etcdserver: mvcc: database space exceeded for {0}")]
+    QuotaExceeded(String),
     /// A file cannot grow. The text contains the file and the system's error.
     #[error(
         "etcdserver: the disk is full: {0}; writes that need space are refused: free space on the disk, or delete keys \
@@ -299,6 +302,16 @@ pub enum ApiError {
 }
 
 impl ApiError {
+    /// Returns true if a write that failed with this error has changed nothing. After any other error, the outcome is
+    /// unknown: the write may have been applied, or may still be applied.
+    pub(crate) fn is_refusal(&self) -> bool {
+        let is_interrupted = matches!(
+            self,
+            Self::Stopped | Self::LeaderChanged | Self::Timeout | Self::DeadlineExceeded | Self::Canceled
+        );
+        !is_interrupted && !matches!(self, Self::AnswerDropped { .. } | Self::DataLoss(_) | Self::Internal(_))
+    }
+
     /// Returns the HTTP status of the error. This is the status of its code, except where HTTP has a more specific one.
     pub fn http_status(&self) -> u16 {
         match self {
@@ -341,6 +354,7 @@ impl ApiError {
             | ApiError::Malformed(_) => Code::InvalidArgument,
             ApiError::MessageTooLarge { .. }
             | ApiError::NoSpace
+            | ApiError::QuotaExceeded(_)
             | ApiError::BackendBusy
             | ApiError::DefragmentFailed(_)
             // Clients back off after this code (HTTP 429), but give up or fail over after Unknown, which etcd returns.

@@ -13,13 +13,13 @@
 //! | 9 | `main`, [`cli`], [`server`] | command line and tools; start and shutdown of a member, offline work on its files |
 //! | 8 | [`api`] | network API: connections, TLS, JSON over HTTP and WebSocket, gRPC, endpoints for operators |
 //! | 7 | [`service`] | semantics of etcd's API, independent of the transport |
-//! | 6 | [`consensus`] | replication with Raft: proposals, read index requests, leadership |
+//! | 6 | [`consensus`], `backup`, `source` | replication with Raft: proposals, read index requests, leadership; objects of the continuous backup; client of a followed etcd |
 //! | 5 | [`apply`] | replicated state machine: executes committed commands in log order |
 //! | 4 | [`lease`], [`auth`], [`watch`], [`members`] | leases, users and roles, watches, members of the cluster |
 //! | 3 | [`mvcc`] | keys and their history: index, reads at a revision, write transactions, compaction |
 //! | 2 | [`wal`], [`bolt`] | write-ahead log; B+tree file in bbolt's format |
-//! | 1 | [`disk`] | file operations of the storage engine |
-//! | 0 | [`proto`], [`config`], [`error`], [`clock`], [`background`], [`metrics`], `input` | protobuf messages, settings, client errors, time, low-priority threads, metrics, parsers for text that people write |
+//! | 1 | [`disk`], `usage` | file operations of the storage engine; rules and counters for the use of prefixes |
+//! | 0 | [`proto`], [`config`], [`error`], [`clock`], [`background`], [`metrics`], `memory`, `input`, `kubernetes` | protobuf messages, settings, client errors, time, low-priority threads, metrics, limits on memory, parsers for text that people write, decoder for the objects of Kubernetes |
 //!
 //! Code below layer 6 is not `async`. Work that waits for the disk runs on separate threads.
 //!
@@ -37,6 +37,7 @@ pub mod api;
 pub mod apply;
 pub mod auth;
 pub mod background;
+mod backup;
 pub mod bolt;
 pub mod cli;
 pub mod clock;
@@ -45,16 +46,23 @@ pub mod consensus;
 pub mod disk;
 pub mod error;
 mod input;
+mod kubernetes;
 pub mod lease;
 pub mod members;
+mod memory;
 pub mod metrics;
 pub mod mvcc;
 pub mod proto;
 pub mod server;
 pub mod service;
+mod source;
+mod usage;
 pub mod wal;
 pub mod watch;
 
 /// The earlier name of [`api`].
 #[doc(no_inline)]
 pub use self::api as http;
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub use self::kubernetes::fuzz::kubernetes_object as fuzz_kubernetes_object;

@@ -265,6 +265,12 @@ metrics! {
         "revgate_tls_handshake_failures_total",
         "Failed TLS handshakes of incoming connections, by port (client or peer) and reason.", &["port", "reason"]
     );
+    certificate_expiry: IntGaugeVec = gauge_vec(
+        "revgate_certificate_expiry_timestamp_seconds",
+        "Unix time at which a certificate in use, or a CA that has signed it, expires.", &["certificate"]
+    );
+    scrub_interval: IntGauge =
+        gauge("revgate_scrub_interval_seconds", "Configured time between two scrubs; 0 if the member does not scrub.");
     http_requests: IntCounterVec = counter_vec(
         "revgate_http_requests_total",
         "HTTP requests, by route, method and status.", &["route", "method", "status"]
@@ -279,6 +285,51 @@ metrics! {
     range_streamed_bytes: IntCounter = counter(
         "revgate_range_streamed_bytes_total",
         "Bytes of range responses that were sent while the range was read."
+    );
+    damaged: IntGauge =
+        gauge("revgate_damaged", "1 while the files of this member are damaged, or differ from those of the others.");
+    scrub_progress: Gauge =
+        float_gauge("revgate_scrub_progress_ratio", "Part of the current or last scrub that is done, from 0 to 1.");
+    scrub_completed: IntGauge = gauge(
+        "revgate_scrub_completed_timestamp_seconds",
+        "Unix time at which the last scrub ended; 0 if none has ended since the start."
+    );
+    state_agreed: IntGauge = gauge(
+        "revgate_state_agreed_timestamp_seconds",
+        "Unix time at which this member last had the same state as a majority; 0 if not since the start."
+    );
+    repair_started: IntGauge = gauge(
+        "revgate_repair_started_timestamp_seconds",
+        "Unix time at which this member last set damaged files aside; 0 if it keeps no such files."
+    );
+    repairing: IntGauge = gauge("revgate_repairing", "1 from the start of a repair until the member votes again.");
+    backup_enabled: IntGauge = gauge("revgate_backup_enabled", "1 if this member has a URL for the continuous backup.");
+    backup_uploading: IntGauge = gauge("revgate_backup_uploading", "1 while this member is responsible for the backup.");
+    backup_lag: Gauge = float_gauge(
+        "revgate_backup_lag_seconds",
+        "Time for which some change has not been restorable from the backup; 0 unless this member uploads."
+    );
+    backup_revision: IntGauge =
+        gauge("revgate_backup_revision", "Newest revision in the backup; 0 unless this member uploads.");
+    backup_snapshot_time: IntGauge = gauge(
+        "revgate_backup_snapshot_timestamp_seconds",
+        "Unix time of the newest snapshot in the backup; 0 unless this member uploads."
+    );
+    backup_uploaded_bytes: IntCounter = counter("revgate_backup_uploaded_bytes_total", "Bytes uploaded to the backup.");
+    backup_failures: IntCounter = counter("revgate_backup_failures_total", "Failed attempts to continue the backup.");
+    backup_gaps: IntCounter =
+        counter("revgate_backup_gaps_total", "Times that changes were compacted before they were in the backup.");
+    follow_active: IntGauge = gauge("revgate_follow_active", "1 while this member follows an etcd.");
+    follow_reachable: IntGauge =
+        gauge("revgate_follow_source_reachable", "1 while this member reaches the etcd that it follows.");
+    follow_lag: IntGauge = gauge("revgate_follow_lag_revisions", "Revisions of the followed etcd that this member lacks.");
+    follow_stopped: IntGauge = gauge("revgate_follow_stopped", "1 if the followed etcd was restored or replaced.");
+    follow_copies: IntCounter =
+        counter("revgate_follow_copies_total", "Copies of etcd's snapshot that this member has begun as the leader.");
+    follow_forwarded: IntCounter = counter("revgate_follow_forwarded_total", "Writes that this member has sent to etcd.");
+    log_reversions: IntCounter = counter(
+        "revgate_follower_log_reversions_total",
+        "Times that this leader found that a follower had lost entries that it had acknowledged."
     );
     start_time_seconds: Gauge =
         float_gauge("revgate_start_seconds", "Time from the start of the process until it was ready.");

@@ -39,9 +39,7 @@ db="$WORK/data/member/snap/db"
 check "bbolt accepts the file" "$BIN/bbolt" check "$db"
 start_revgate "$WORK/data"
 check "a defragmentation shrinks the file in use" shrink_file
-kill -KILL "$SERVER_PID"
-wait "$SERVER_PID" 2>/dev/null || true
-SERVER_PID=
+kill_revgate
 check "bbolt accepts the file after SIGKILL" "$BIN/bbolt" check "$db"
 start_revgate "$WORK/data"
 check "revgate opens the file again, and stops without an error" stop_revgate

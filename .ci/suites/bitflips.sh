@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Flips 700 single bits of a data file, one at a time. Every operation on the file must then succeed or name the damaged page.
+# Flips 700 single bits of a data file, one at a time. Every read must then return the same data as before, or fail.
 # BITFLIPS sets the number of bits, and BITFLIPS_SEED selects them.
 source "$(dirname "$0")/../lib.sh"
 

@@ -3,10 +3,11 @@
 # containers as processes.
 source "$(dirname "$0")/../lib.sh"
 
-readonly TESTS=135
+readonly TESTS=219
 
 have curl curl && have openssl openssl && python_environment chart --requirement tests/chart/requirements.txt || skip "curl, openssl or the Python packages are not available here"
 conda_tool helm kubernetes-helm=4.2.0 || skip "Helm is not available here"
+conda_tool minio minio-server=2025.01.20 || skip "MinIO is not available here"
 export REVGATE
 # The tests start their own servers.
 PORT=0

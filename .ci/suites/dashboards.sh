@@ -12,7 +12,7 @@ readonly RATE_SECONDS=20
 have curl curl && have python3 python3 || skip "curl or python3 is not available here"
 readonly CHECK="python3 tests/dashboards/check.py"
 
-# Creates load, and waits until the server has noticed that the watches are closed.
+# Creates load, and waits until the server has noticed that the watches are closed, and has measured the quota.
 # load SECONDS
 load() {
     local tries
@@ -21,10 +21,11 @@ load() {
     for tries in $(seq 300); do
         curl -sS "http://127.0.0.1:$PORT/metrics" >"$WORK/metrics"
         grep -q '^etcd_debugging_mvcc_watch_stream_total 0' "$WORK/metrics" &&
+            grep -q '^revgate_prefix_quota_used_ratio' "$WORK/metrics" &&
             grep -q '^revgate_watch_disconnects_total' "$WORK/metrics" && return
         sleep 0.1
     done
-    echo "watches are still open after $tries tries"
+    echo "watches are still open, or the quota has no metric, after $tries tries"
     return 1
 }
 
@@ -94,7 +95,7 @@ if have promtool prometheus; then
     $CHECK rules >"$WORK/dashboard.rules.yaml"
     check "promtool accepts the queries of the dashboard" promtool check rules "$WORK/dashboard.rules.yaml"
     stop_revgate
-    start_revgate "$WORK/scraped"
+    start_revgate "$WORK/scraped" --backup-url "file://$WORK/backup"
     check "Prometheus scrapes the server" start_prometheus
     load_start=$(date +%s)
     check "the server handles $LOAD_SECONDS s of load" load "$LOAD_SECONDS"

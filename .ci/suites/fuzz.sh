@@ -7,7 +7,7 @@ readonly SECONDS_EACH=${FUZZ_SECONDS:-15}
 readonly INPUT_BYTES_MAX=4096
 # An input that takes longer counts as a hang.
 readonly INPUT_SECONDS_MAX=25
-readonly TARGETS=${FUZZ_TARGETS:-json stream headers socket}
+readonly TARGETS=${FUZZ_TARGETS:-json stream headers socket kubernetes}
 
 have c++ g++ || skip "a C++ compiler is not available here"
 triple=$(rustc -vV | sed -n 's/^host: //p')
@@ -25,7 +25,7 @@ import json
 import pathlib
 import sys
 root = pathlib.Path(sys.argv[1])
-for target in ("json", "stream", "headers", "socket"):
+for target in ("json", "stream", "headers", "socket", "kubernetes"):
     (root / target).mkdir(parents=True, exist_ok=True)
 for index, text in enumerate(json.load(open("openapi/operations.json")).values()):
     body = json.dumps(text["request"]).encode()
@@ -38,6 +38,14 @@ cancel = b'{"cancel_request":{"watch_id":7}}'
 (root / "socket" / "raw").write_bytes(b"\4\x81" + bytes([0x80 | len(cancel)]) + bytes(4) + cancel)
 (root / "headers" / "token").write_bytes(b"Bearer abc.5\n100m\ntoken=abc.5\nBearer, abc.5\nabc.5")
 (root / "headers" / "jwt").write_bytes(b"eyJhbGciOiJIUzI1NiJ9.eyJ1c2VybmFtZSI6ImEifQ.c2ln\n5S")
+def field(number, content):
+    return bytes([number << 3 | 2, len(content)]) + content
+for version, kind in [(b"v1", b"Pod"), (b"v1", b"Secret"), (b"apps/v1", b"ControllerRevision"), (b"x/v1", b"New"),
+                      (b"apiextensions.k8s.io/v1", b"CustomResourceDefinition")]:
+    body = field(1, field(1, b"name")) + field(2, field(1, b"{}"))
+    (root / "kubernetes" / kind.decode()).write_bytes(b"k8s\0" + field(1, field(1, version) + field(2, kind)) + field(2, body))
+(root / "kubernetes" / "json").write_bytes(b'{"apiVersion":"v1","kind":"Secret","data":{"a":"YQ=="},"b":[1.5,null]}')
+(root / "kubernetes" / "cbor").write_bytes(b"\xd9\xd9\xf7\xa3\x4aapiVersion\x42v1\x44kind\x41A\x41b\x82\xd6\x41c\x01")
 PY
 
 fuzz() {

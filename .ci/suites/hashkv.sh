@@ -4,32 +4,16 @@
 source "$(dirname "$0")/../lib.sh"
 
 ETCD_PID=
-stop_etcd() {
-    [ -n "$ETCD_PID" ] || return 0
-    kill -TERM "$ETCD_PID" 2>/dev/null || true
-    wait "$ETCD_PID" || true
-    ETCD_PID=
-}
-trap 'stop_etcd; clean_up' EXIT
+trap 'SERVER_PID=$ETCD_PID stop_revgate || true; clean_up' EXIT
 
 have curl curl && have python3 python3 && ETCD=$(.ci/fetch-etcd) || skip "curl, python3 or etcd is not available here"
 
+# The local variables keep the process, the port and the log of revgate apart from those of etcd.
 start_etcd() {
-    ETCD_PORT=$(tests/free-port)
-    local peer tries
-    peer="http://127.0.0.1:$(tests/free-port)"
-    "$ETCD" --data-dir "$WORK/etcd" --listen-client-urls "http://127.0.0.1:$ETCD_PORT" \
-        --advertise-client-urls "http://127.0.0.1:$ETCD_PORT" --listen-peer-urls "$peer" \
-        --initial-advertise-peer-urls "$peer" --initial-cluster "default=$peer" >"$WORK/etcd.log" 2>&1 &
-    ETCD_PID=$!
-    for tries in $(seq 300); do
-        if curl -fsS "http://127.0.0.1:$ETCD_PORT/health" 2>/dev/null | contains '"true"'; then return 0; fi
-        if ! kill -0 "$ETCD_PID" 2>/dev/null; then break; fi
-        sleep 0.1
-    done
-    echo "etcd is not ready after $tries tries:"
-    cat "$WORK/etcd.log"
-    return 1
+    local SERVER_PID PORT SERVER_LOG=$WORK/etcd.log status=0
+    ETCD_BINARY=$ETCD REVGATE=tests/clients/etcd-as-revgate start_revgate "$WORK/etcd" || status=$?
+    ETCD_PID=$SERVER_PID ETCD_PORT=$PORT
+    return "$status"
 }
 
 check "revgate starts" start_revgate "$WORK/data"

@@ -6,6 +6,7 @@ source "$(dirname "$0")/../lib.sh"
 
 readonly IMAGE_BYTES_MAX=30000000
 readonly TREE="$WORK/root"
+readonly CA_BUNDLE=/etc/ssl/certs/ca-certificates.crt
 
 [ "$(id -u)" -eq 0 ] && have curl curl && have python3 python3 || skip "the user is not root, or curl or python3 is not available here"
 
@@ -26,6 +27,7 @@ image_stage() {
     mkdir -p "$TREE/dev" && mknod -m 0666 "$TREE/dev/null" c 1 3 && mknod -m 0666 "$TREE/dev/random" c 1 8 &&
         mknod -m 0666 "$TREE/dev/urandom" c 1 9 &&
         install -D -m 0755 "$WORK/out/bin/revgate" "$TREE/usr/local/bin/revgate" &&
+        grep -qxF "COPY --from=build $CA_BUNDLE $CA_BUNDLE" Dockerfile && install -D -m 0644 "$CA_BUNDLE" "$TREE$CA_BUNDLE" &&
         cp -a "$WORK/out/data" "$TREE/data" && chown -R 65532:65532 "$TREE/data" && chmod 0755 "$WORK" "$TREE"
 }
 
@@ -37,25 +39,15 @@ is_small() {
     echo "the image has $bytes bytes"
     [ "$bytes" -lt "$IMAGE_BYTES_MAX" ]
 }
-contains_only_binary() { [ "$(cd "$TREE" && find . -type f | grep -v '^./data/')" = ./usr/local/bin/revgate ]; }
+has_no_other_files() { [ "$(cd "$TREE" && find . -type f | grep -v '^./data/' | sort | xargs)" = ".$CA_BUNDLE ./usr/local/bin/revgate" ]; }
 
 # Starts the server with the command and the user of the image, and without environment variables. Only the port
 # differs.
 start_image() {
-    local command log="$WORK/server.log" tries
+    local command
     read -ra command <<<"$(words "$(instruction ENTRYPOINT)") $(words "$(instruction CMD)")"
     command=("${command[@]/0.0.0.0:2379/127.0.0.1:0}")
-    : >"$log"
-    env -i "$(command -v chroot)" --userspec="$(instruction USER)" "$TREE" "${command[@]}" >"$log" 2>&1 &
-    SERVER_PID=$!
-    for tries in $(seq 600); do
-        PORT=$(sed -nE 's|.*http://127\.0\.0\.1:([1-9][0-9]*).*|\1|p' "$log" | sed -n 1p)
-        if [ -n "$PORT" ] && curl -fsS "http://127.0.0.1:$PORT/readyz" >/dev/null 2>&1; then return 0; fi
-        kill -0 "$SERVER_PID" 2>/dev/null || break
-        sleep 0.1
-    done
-    cat "$log"
-    return 1
+    start_member env -i "$(command -v chroot)" --userspec="$(instruction USER)" "$TREE" "${command[@]}"
 }
 write_and_read() {
     curl -fsS "http://127.0.0.1:$PORT/v3/kv/put" -d '{"key":"Zm9v","value":"YmFy"}' >/dev/null &&
@@ -66,7 +58,7 @@ write_and_read() {
 resolves_names() {
     local -a command
     read -ra command <<<"$(words "$(instruction ENTRYPOINT)") snapshot save /data/by-name --endpoint http://kv.test:$PORT"
-    mkdir "$TREE/etc" && echo '127.0.0.1 kv.test' >"$TREE/etc/hosts" &&
+    echo '127.0.0.1 kv.test' >"$TREE/etc/hosts" &&
         env -i "$(command -v chroot)" --userspec="$(instruction USER)" "$TREE" "${command[@]}"
 }
 
@@ -78,11 +70,11 @@ else
 fi
 check "the file tree can be created" image_stage
 check "the image is small" is_small
-check "the image contains only the binary and the data directory" contains_only_binary
+check "the image contains only the binary, the CA certificates and the data directory" has_no_other_files
 check "the server starts as an unprivileged user" start_image
 check "the server writes and reads" write_and_read
 check "the server stops without an error" stop_revgate
-check "the server writes only to the data directory" contains_only_binary
+check "the server writes only to the data directory" has_no_other_files
 # A Kubernetes volume belongs to root, is writable for the group, and contains `lost+found`.
 rm -rf "$TREE/data" && install -d -m 2775 -o root -g 65532 "$TREE/data" && install -d -m 0700 -o root "$TREE/data/lost+found"
 check "the server starts on a Kubernetes volume" start_image

@@ -21,7 +21,8 @@ language() {
 }
 
 ruff_accepts() { "$PYTHON" -m ruff check --no-cache --config .ci/lint/ruff.toml "$@"; }
-mypy_accepts() { "$PYTHON" -m mypy --strict --scripts-are-modules --follow-imports=silent --cache-dir "$TOOL_DIR/mypy" "$@"; }
+# The benchmarks import tests/launcher.py.
+mypy_accepts() { MYPYPATH=tests "$PYTHON" -m mypy --strict --scripts-are-modules --follow-imports=silent --cache-dir "$TOOL_DIR/mypy" "$@"; }
 shellcheck_accepts() { shellcheck --external-sources --source-path=. --exclude="$SHELLCHECK_EXCLUDED" "$@"; }
 biome_accepts() { "$NODE_TOOLS/biome" lint --error-on-warnings --config-path .ci/lint/biome.json "$@"; }
 tsc_accepts() {

@@ -15,13 +15,14 @@ run_seeds() {
     step=$(((last - first) / $(nproc) + 1))
     for start in $(seq "$first" "$step" "$last"); do
         echo "$start..$((start + step > last ? last : start + step - 1))"
-    done | xargs -P 0 -I{} env REVGATE_SEEDS={} "${tests[@]}" clusters_stay_consistent -- --nocapture
+    done | xargs -P 0 -I{} env REVGATE_SEEDS={} "${tests[@]}" "$1" -- --nocapture
 }
 
 # Prints only the results, because each detected defect causes a panic.
 detect_defects() { "${tests[@]}" deliberate_defects -- --ignored --nocapture 2>&1 | grep -E 'simulation: |not detected'; }
 
-check "seeds $seeds violate no invariant" run_seeds
+check "seeds $seeds violate no invariant" run_seeds clusters_stay_consistent
+check "the backups of seeds $seeds are right" run_seeds backups_restore_every_state
 if [ -z "${REVGATE_SEEDS:-}" ]; then
     run_cargo_tests 1 "${tests[@]}" a_seed_repeats_a_run
     check "the checks detect deliberate defects" detect_defects

@@ -3,8 +3,8 @@
 # history of the repository, unless REVGATE_OLD_BINARY names a program.
 source "$(dirname "$0")/../lib.sh"
 
-# The releases with feature levels 1 and 2.
-readonly RELEASES=(bb319e8 84c466f)
+# The releases with feature levels 1 to 3. Levels 4 to 7 belong to one release.
+readonly RELEASES=(bb319e8 84c466f 102593b)
 export REVGATE_TEST_BINARY="$REVGATE"
 
 upgrade_from() {

@@ -16,7 +16,7 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# Image with curl and a shell. Used by the helm test, and by the jobs for authentication, backups and restores.
+# Image with curl and a shell. Used by the helm test, and by the jobs for authentication, quotas, backups and restores.
 toolsImage:
   registry: docker.io
   repository: curlimages/curl
@@ -70,6 +70,21 @@ initContainers: []
 sidecars: []
 # Additional Kubernetes objects. Templates in them are evaluated.
 extraObjects: []
+
+# -- Quotas -----------------------------------------------------------------------------------------------------------
+# Limits for the keys with a prefix; see docs/usage.md. A job sets them after install, upgrade and rollback.
+# Removing an entry does not remove its quota from the store: run `revgate quota rm PREFIX`. For example:
+#   - prefix: tenants/
+#     # Set at least one of these three limits.
+#     keys: 100000
+#     bytes: 500MiB
+#     # Writes per second (100), bytes per second (1MiB), or both.
+#     writeRate: [100, 1MiB]
+#     # Limits each child of the prefix separately, instead of their sum.
+#     eachChild: true
+#     # Counts and logs violations, but refuses nothing.
+#     reportOnly: false
+quotas: []
 
 # -- Authentication --------------------------------------------------------------------------------------------------
 auth:
@@ -250,13 +265,14 @@ networkPolicy:
   # Allows all pods to connect to the client port. If false, only pods with the label <fullname>-client: "true" can connect.
   allowExternal: true
   extraIngress: []
-  # Additional egress rules. By default, members can only reach DNS and each other.
+  # Additional egress rules. By default, members can only reach DNS, each other, the bucket of continuousBackup, and follow.endpoints.
   extraEgress: []
 
 # -- Monitoring ------------------------------------------------------------------------------------------------------
 metrics:
   # Serves probes, metrics and /debug on a separate port, over plain HTTP and without authentication. Probes and Prometheus
   # then need no certificate, and still work when clients use all connections. If disabled, they use the client port.
+  # With auth.enabled, Prometheus then gets no metrics by prefix, so their alerts never fire.
   ownPort:
     enabled: true
     port: 2381
@@ -287,6 +303,31 @@ metrics:
     annotations: {}
 
 # -- Backups ---------------------------------------------------------------------------------------------------------
+# The leader uploads every change, so that you can restore any point in time. Each member needs up to 128 MiB more memory.
+continuousBackup:
+  # s3://BUCKET/PREFIX, or file:///backup/NAME with existingClaim. Give each release its own URL. If empty, nothing is uploaded.
+  url: ""
+  # Time for which you can go back, for example 30d. If empty, 7d.
+  retention: ""
+  # Public keys (age1...) for which the backup is encrypted. A restore needs the private key of one of them.
+  recipients: []
+  # PersistentVolumeClaim for file:// URLs, mounted at /backup. Several members need ReadWriteMany.
+  existingClaim: ""
+  # Access to s3:// URLs. Credentials come from existingSecret, from a role in serviceAccount.annotations, or from metadataService.
+  s3:
+    # URL of the storage. If empty, Amazon S3.
+    endpoint: ""
+    region: ""
+    # Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. All its keys become environment variables.
+    existingSecret: ""
+    # Asks the cloud's metadata service for credentials: EKS Pod Identity, or the role of the EC2 node.
+    metadataService: false
+    # Secret with ca.crt, the CA of the endpoint. If empty, the public CAs of the image.
+    caSecret: ""
+    # Destinations of the bucket in the network policy, such as an ipBlock. If empty, the endpoint's port on any host.
+    egressTo: []
+
+# A job saves snapshots on a schedule. It is independent of continuousBackup.
 backup:
   enabled: false
   schedule: "17 3 * * *"
@@ -320,10 +361,37 @@ backup:
 
 # Creates the cluster from a backup. Applies only to helm install, which fails if a member already has a volume.
 restore:
-  # Name of a file in the bucket or the volume of the backups.
+  # Set one of these: the name of a file in the bucket or the volume of `backup`, or the URL of a continuous backup.
+  # The URL uses continuousBackup.s3 or continuousBackup.existingClaim.
   file: ""
+  url: ""
+  # With url, the time (RFC 3339, or -10m) or the revision to restore. By default, the newest state.
+  at: ""
+  revision: 0
+  # With url, a timeline that `revgate backup list` shows. Each restore starts a new one.
+  timeline: ""
+  # With url, a secret whose key `identity` contains the private key of a recipient. Only the restore job reads it.
+  identitySecret: ""
   # Revisions to skip, so that clients never see a revision twice. This discards the history of the keys. 0 keeps the history.
+  # With url, revgate chooses the size of the jump, so only 0 and the default are allowed.
   bumpRevision: 1000000000
+
+# -- Moving from etcd --------------------------------------------------------------------------------------------------
+# The members are a live copy of an etcd until `revgate migrate finish`; see docs/moving-from-etcd.md. Only for a new release with
+# empty volumes. Each volume needs additional space for one snapshot of etcd.
+follow:
+  # Client URLs of etcd with their ports, all http:// or all https://. If empty, the store is independent.
+  endpoints: []
+  # Refuses writes, leases and locks instead of forwarding them to etcd.
+  readOnly: false
+  # Secret with ca.crt, the CA of etcd.
+  tlsSecret: ""
+  # Presents tls.crt and tls.key of that secret to etcd.
+  clientCertificate: false
+  # Secret with the keys username and password, for a user of etcd with the role root.
+  userSecret: ""
+  # Destinations of etcd in the network policy, such as an ipBlock. If empty, the ports of the endpoints on any host.
+  egressTo: []
 
 tests:
   enabled: true

@@ -5,9 +5,8 @@ use std::{sync::Arc, time::Duration};
 use hyper::{HeaderMap, header::HeaderValue};
 
 use super::{
-    json::{mapping::REWRITERS, split::Splitter},
-    request::credentials,
-    request::options,
+    codec::{mapping::REWRITERS, split::Splitter},
+    request::{credentials, options},
 };
 use crate::{auth::JwtTokens, clock::SystemClock, error::Code};
 

@@ -1,11 +1,11 @@
 //! JSON readers and writers for the benchmark in `benches/instructions`.
 
 use super::{
-    json::{
+    codec::range_writer::RangeWriter,
+    codec::{
         mapping::{self, Value as _},
-        messages,
+        stream_messages,
     },
-    range::RangeWriter,
 };
 use crate::{
     error::ApiError,
@@ -47,7 +47,7 @@ pub fn write_range<'a>(header: &pb::ResponseHeader, pairs: impl ExactSizeIterato
 
 /// Writes a watch response up to the end of its only event.
 pub fn write_event(response: &pb::WatchResponse, kv: &mvccpb::KeyValue) -> Vec<u8> {
-    let mut out = messages::events_head(response, 0);
+    let mut out = stream_messages::events_head(response, 0);
     mvccpb::Event { kv: Some(kv.clone()), ..mvccpb::Event::default() }.write(&mut out);
     out
 }

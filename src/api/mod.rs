@@ -8,29 +8,24 @@
 //! there to a service: by way of `json`, `websocket` or `grpc`. Every request gets a response, and the memory
 //! that a client can occupy is limited.
 
+mod codec;
+mod connection;
 mod console;
-mod exchange;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzz;
-mod gateway;
 mod grpc;
 #[cfg(feature = "instructions")]
 #[doc(hidden)]
 pub mod instructions;
 mod json;
-mod messages;
+mod kv;
+mod net;
 mod operator;
 mod peer;
-mod plain;
-mod range;
+mod pipeline;
 mod request;
-mod responses;
-mod router;
-mod rpc;
-mod server;
-mod split;
-mod state;
+mod routing;
 mod telemetry;
 #[cfg(test)]
 mod tests;
@@ -40,31 +35,42 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-pub(crate) use self::server::{
-    pem::read_pem_key,
-    tls::{Port, RevocationList, self_signed::ensure as ensure_self_signed},
+use self::{
+    connection::{connections::Connections, state::Api},
+    net::{
+        descriptors::ConnectionLimits,
+        listener::{Acceptor, Accepts},
+    },
+    routing::accept::{Listener, accept},
+    telemetry::record::CallLog,
 };
-pub(crate) use self::split::ClientRequests;
 pub use self::{
-    peer::PeerServer,
-    server::{
+    net::{
         client_tls::ClientTls,
         listener::{ListenSocket, Protocols, Serves},
         tls::Tls,
         tls_error::TlsError,
         workers::Workers,
     },
+    peer::PeerServer,
     telemetry::trace::{Tracing, TracingError},
 };
-use self::{
-    server::{
-        accept::{Listener, accept},
-        connections::Connections,
-        descriptors::ConnectionLimits,
-        listener::{Acceptor, Accepts},
+pub(crate) use self::{
+    net::{
+        dial::dialer,
+        pem::read_pem_key,
+        tls::{Port, RevocationList, self_signed::ensure as ensure_self_signed},
     },
-    state::Api,
-    telemetry::record::CallLog,
+    routing::split::ClientRequests,
+};
+// Formats that the command line shares with the API.
+pub(crate) use self::{
+    codec::{
+        mapping::{JsonMessage, Value as JsonValue, read_response as read_message},
+        write::{self as json_write, Object as JsonObject},
+    },
+    kv::{entry as entry_json, txn_result},
+    operator::cluster::{ClusterDiagnosis, ClusterJson, MemberJson},
 };
 use crate::{
     config::{SlowRequestLog, Transport},
@@ -168,14 +174,14 @@ impl HttpServer {
         let accepting = CancellationToken::new();
         let workers = Workers::start()?;
         let client_routers = workers.pool().for_each_thread(|| {
-            let router = router::for_clients(&api);
+            let router = routing::table::for_clients(&api);
             #[cfg(test)]
             let router = router.merge(grpc::test_service::routes(&api.metrics));
             router
         });
-        let metrics_routers = workers.pool().for_each_thread(|| router::for_metrics(&api));
+        let metrics_routers = workers.pool().for_each_thread(|| routing::table::for_metrics(&api));
         let wanted = ConnectionLimits { clients: options.connections_max, metrics: METRICS_CONNECTIONS_MAX };
-        let limits = ConnectionLimits::within_process_limit(wanted, peer::DESCRIPTORS, api.services.has_peers());
+        let limits = ConnectionLimits::within_process_limit(wanted, peer::FILE_DESCRIPTORS, api.services.has_peers());
         let of_clients = Arc::new(Connections::new(limits.clients));
         let of_metrics = Arc::new(Connections::new(limits.metrics));
         for (socket, accepts, serves, requests) in bound {
@@ -187,6 +193,9 @@ impl HttpServer {
             let listener = Listener { socket, accepts, serves, routers };
             let (connections, accepting) = (Arc::clone(connections), accepting.clone());
             api.tasks.spawn(accept(listener, Arc::clone(&api), connections, workers.pool(), accepting));
+        }
+        if let Some(tls) = tls {
+            tokio::spawn(accepting.clone().run_until_cancelled_owned(tls.follow_files()));
         }
         let closes = accepting.clone().drop_guard();
         Ok(HttpServer { addresses, metrics_addresses, api, accepting, _closes: closes, workers })

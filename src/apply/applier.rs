@@ -1,7 +1,7 @@
 //! Applies committed log entries.
 //!
-//! Every command passes the same checks in the same order: validation, limits, permissions, the NOSPACE alarm. A client
-//! without permission therefore gets a permission error even if the quota is exceeded.
+//! Every command passes the same checks in the same order: validation, limits, permissions, the NOSPACE alarm, the
+//! quotas of prefixes. A client without permission therefore gets a permission error even if a quota is exceeded.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,13 +14,11 @@ use tokio::sync::oneshot;
 use super::{
     Applied, ApplyFatal, Failure, FatalCause, ReplicatedState,
     alarms::Origin,
-    auth, cluster, header,
-    limits::{
-        COMMAND_KEYS_MAX, DELETED_BYTES_MAX, DELETED_KEYS_MAX, RESPONSES_BYTES_MAX, SMALL_RESPONSE_BYTES, Sizes,
-        check_work, range_of_delete,
-    },
+    attach_keys, auth, cluster, follow, header,
+    limits::{COMMAND_KEYS_MAX, DELETED_BYTES_MAX, DELETED_KEYS_MAX, Sizes, check_work, range_of_delete},
     metrics::ApplyMetrics,
     permissions::authorize_command,
+    prefix_quotas,
     quota::growth_bytes,
     reservation::{Reservation, ReservedBytes},
     snapshot::SnapshotRecords,
@@ -29,18 +27,20 @@ use super::{
 };
 use crate::{
     auth::Identity,
+    clock::Clock,
     config::Config,
     error::ApiError,
-    members::{FEATURE_LEVEL, Members, NewMember},
+    members::{FEATURE_LEVEL, LINEAGE_LEVEL, Lineage, Members, NewMember, STAMP_LEVEL},
+    memory::{RESPONSES_BYTES_MAX, SMALL_WRITE_RESPONSE_BYTES},
     metrics::{Metrics, Time},
-    mvcc::{Callback, ChangeSet, KeyRange, LogPosition, Replacement},
+    mvcc::{Callback, ChangeSet, KeyRange, LogPosition, Replacement, Stamp},
     proto::{
         etcdserverpb::{
             AlarmRequest, AlarmResponse, AlarmType, CompactionRequest, CompactionResponse, DeleteRangeRequest,
             DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse,
             PutRequest, TxnRequest, alarm_request::AlarmAction,
         },
-        revgatepb::{InternalRaftRequest, internal_raft_request::Request},
+        revgatepb::{FollowRequest, InternalRaftRequest, follow_request::Step, internal_raft_request::Request},
     },
 };
 
@@ -57,11 +57,16 @@ pub struct Applier {
     response_bytes: ReservedBytes,
     /// Time spent on passing changes to the watch hub.
     notify_time: Duration,
+    /// Time of the entry that is applied next, in milliseconds since the Unix epoch.
+    entry_millis: Option<u64>,
+    /// Time of the entry in progress.
+    current_millis: Option<u64>,
 }
 
 impl Applier {
     /// Creates an applier that continues after the last entry in the backend file.
     pub fn new(state: ReplicatedState, config: &Config, metrics: &Metrics) -> Applier {
+        state.store.set_gaps_below(state.members.follow.gaps_below());
         Applier {
             metrics: ApplyMetrics::new(config.warning_apply_duration, &state, metrics),
             time: metrics.time.clone(),
@@ -69,6 +74,8 @@ impl Applier {
             is_awaited: true,
             response_bytes: ReservedBytes::default(),
             notify_time: Duration::ZERO,
+            entry_millis: None,
+            current_millis: None,
             state,
         }
     }
@@ -89,11 +96,34 @@ impl Applier {
         // Each member disarms only its own alarm, so a removed member's alarm would block writes forever.
         let ReplicatedState { alarms, members, store, .. } = &self.state;
         for raised in alarms.list().into_iter().filter(|raised| members.is_removed(raised.member_id)) {
-            let (action, alarm) = (AlarmAction::Deactivate.into(), AlarmType::Nospace.into());
+            let alarm = if members.feature_level() >= LINEAGE_LEVEL { raised.alarm } else { AlarmType::Nospace.into() };
+            let action = AlarmAction::Deactivate.into();
             let disarmed = alarms.execute(AlarmRequest { action, member_id: raised.member_id, alarm }, Origin::Client);
             disarmed.into_iter().for_each(|(_, writes)| store.stage(writes));
         }
         self.metrics.set_members(&self.state);
+    }
+
+    /// Sets the lineage if the commands of the entry that is applied next raise the feature level to the one that has it.
+    pub(crate) fn prepare_lineage(&mut self, commands: &[InternalRaftRequest], lineage: Lineage) {
+        let raises =
+            |command: &InternalRaftRequest| matches!(command.request, Some(Request::FeatureLevelSet(LINEAGE_LEVEL..)));
+        if commands.iter().any(raises)
+            && self.state.members.feature_level() < LINEAGE_LEVEL
+            && lineage.index > self.position.index
+        {
+            self.state.store.stage(vec![self.state.members.set_lineage(lineage)]);
+        }
+    }
+
+    /// Returns the clock of the member. Apply itself never reads it.
+    pub(crate) fn clock(&self) -> Arc<dyn Clock> {
+        Arc::clone(self.state.lessor.clock())
+    }
+
+    /// Sets the time of the entry that is applied next, in milliseconds since the Unix epoch.
+    pub(crate) fn set_entry_time(&mut self, millis: Option<u64>) {
+        self.entry_millis = millis;
     }
 
     /// Returns the time spent on passing changes to the watch hub since the last call.
@@ -107,6 +137,7 @@ impl Applier {
         let sizes = Sizes { keys_in: &|range| store.known_and_live_keys(range).0, value_bytes: &|_| 0 };
         let keys = commands.iter().flat_map(|command| &command.request).map(|request| match request {
             Request::LeaseRevoke(revoke) => lessor.key_count(revoke.id),
+            Request::Follow(request) => follow::keys_of(request),
             // This estimate includes deleted keys, so apply may execute a command that exceeds the limit here.
             _ => check_work(request, &sizes).map_or(COMMAND_KEYS_MAX, |work| work.keys),
         });
@@ -123,8 +154,17 @@ impl Applier {
         self.metrics.set_auth_revision(&self.state);
         self.metrics.set_members(&self.state);
         self.position = file.position();
-        let (hub, revision) = (self.state.hub.clone(), file.revision());
-        let notify = move |result: Result<_, _>| done(result.inspect(move |_| hub.skip_to(revision)));
+        let (state, revision) = (self.state.clone(), file.revision());
+        // The store counts as incomplete for as long as either file is.
+        if let gaps_below @ Some(_) = state.members.follow.gaps_below() {
+            state.store.set_gaps_below(gaps_below);
+        }
+        let switched = move || {
+            state.store.set_gaps_below(state.members.follow.gaps_below());
+            state.hub.skip_to(revision);
+            state.members.follow.notify();
+        };
+        let notify = move |result: Result<_, _>| done(result.inspect(move |_| switched()));
         self.state.store.replace(file, Box::new(notify));
         Ok(())
     }
@@ -138,16 +178,31 @@ impl Applier {
         commands: &[InternalRaftRequest],
         is_awaited: bool,
     ) -> Result<Vec<Result<Applied, ApiError>>, ApplyFatal> {
+        let millis = self.entry_millis.take();
         if position.index <= self.position.index {
             return Ok(Vec::new());
         }
-        self.is_awaited = is_awaited;
+        (self.is_awaited, self.current_millis) = (is_awaited, millis);
         let mut outcomes = Vec::with_capacity(commands.len());
         let mut began = Instant::now();
+        // Members of an earlier level would store no stamps, and all members must have the same.
+        let millis =
+            millis.filter(|_| self.state.members.feature_level() >= STAMP_LEVEL || self.state.members.has_one());
+        let mut author = None;
         for command in commands {
+            let user = command.header.as_ref().map_or("", |header| &header.username);
+            if author.replace(user) != Some(user) {
+                self.state.store.set_stamp(millis.map(|millis| Stamp { millis, user: user.into() }));
+            }
             let outcome = match self.apply_command(position, command) {
                 Ok(applied) => Ok(applied),
                 Err(Failure::Refused(error)) => Err(error),
+                // Only a single member may refuse this, and only if no client was told that the command has succeeded.
+                Err(Failure::Fatal(FatalCause::Store(error)))
+                    if error.is_damage() && is_awaited && self.state.members.is_alone() =>
+                {
+                    Err(ApiError::DataLoss(error.to_string()))
+                }
                 Err(Failure::Fatal(source)) => return Err(ApplyFatal { index: position.index, source }),
             };
             let ended = Instant::now();
@@ -173,8 +228,24 @@ impl Applier {
         match request {
             // An operator needs these commands to log in and disarm the alarm.
             Request::Alarm(_) | Request::Authenticate(_) | Request::AuthDisable(_) => {}
+            // A member that replaces a damaged one needs this command to become a voter.
+            Request::ClusterMemberAttrSet(_) if self.state.members.feature_level() >= LINEAGE_LEVEL => {}
+            // A frozen etcd must get its writes back.
+            Request::Follow(FollowRequest { step: Some(Step::Release(_) | Step::Thawed(_)) }) => {}
             _ if self.state.alarms.is_raised(AlarmType::Corrupt) => return Err(ApiError::Corrupt.into()),
             _ => {}
+        }
+        if let Request::Follow(request) = request {
+            follow::execute(&self.state, position.term, request)?;
+            self.metrics.set_auth_revision(&self.state);
+            return Ok(Applied::FeatureLevel);
+        }
+        // The proposing member did not know yet that the cluster follows.
+        if self.state.members.follow.is_active() && follow::authority(request) != follow::Authority::Local {
+            return Err(follow::refused_while_following(
+                "the write was not sent to etcd: start every member with --follow",
+            )
+            .into());
         }
         validate::check(request)?;
         let live_keys = |range: &KeyRange| self.state.store.known_and_live_keys(range).1;
@@ -215,6 +286,7 @@ impl Applier {
             Request::MemberAdd(member) => Ok(cluster::add_member(state, member)?),
             Request::MemberUpdate(request) => Ok(cluster::update_member(state, request)?),
             Request::MemberRemove(request) => Ok(cluster::remove_member(state, *request)?),
+            Request::QuotaSet(request) => Ok(prefix_quotas::set(state, request)?),
             Request::PageKeySet(request) => Ok(cluster::set_page_key(state, request)?),
             Request::ClusterMemberAttrSet(request) => Ok(cluster::set_attributes(state, request)?),
             Request::DowngradeInfoSet(request) => Ok(cluster::set_downgrade(state, request)?),
@@ -234,8 +306,9 @@ impl Applier {
     }
 
     fn put(&mut self, request: &PutRequest) -> Result<Applied, Failure> {
-        let mut execution = Execution::begin(&self.state.store, &self.state.lessor, self.is_awaited);
+        let mut execution = Execution::begin_limited(&self.state, self.is_awaited);
         let response = execution.put(request)?;
+        execution.check_quotas(&self.state, self.current_millis)?;
         let finished = execution.finish();
         Ok(Applied::Put(response, self.publish_and_reserve(finished)?))
     }
@@ -263,8 +336,9 @@ impl Applier {
 
     fn txn(&mut self, request: &TxnRequest) -> Result<Applied, Failure> {
         let compact_revision = self.state.store.compact_revision();
-        let mut execution = Execution::begin(&self.state.store, &self.state.lessor, self.is_awaited);
+        let mut execution = Execution::begin_limited(&self.state, self.is_awaited);
         let (response, operations) = execution.txn(compact_revision, request)?;
+        execution.check_quotas(&self.state, self.current_millis)?;
         let finished = execution.finish();
         self.metrics.count_txn(operations);
         Ok(Applied::Txn(response, self.publish_and_reserve(finished)?))
@@ -320,7 +394,7 @@ impl Applier {
         (changes, response_bytes): (Option<ChangeSet>, u64),
     ) -> Result<Option<Reservation>, ApiError> {
         self.publish(changes);
-        if !self.is_awaited || response_bytes < SMALL_RESPONSE_BYTES {
+        if !self.is_awaited || response_bytes < SMALL_WRITE_RESPONSE_BYTES {
             return Ok(None);
         }
         let (reservation, total_bytes) = self.response_bytes.reserve(response_bytes);
@@ -333,13 +407,7 @@ impl Applier {
     /// Attaches the changed keys to their new leases, and passes the changes to the watch hub.
     fn publish(&mut self, changes: Option<ChangeSet>) {
         let Some(changes) = changes else { return };
-        let lessor = &self.state.lessor;
-        for change in changes.changes.iter() {
-            // A key in a file that was edited by hand can name an unknown lease. Such a key belongs to no lease.
-            if change.tombstone || lessor.attach(&change.kv.key, change.kv.lease).is_err() {
-                lessor.detach(&change.kv.key);
-            }
-        }
+        attach_keys(&self.state.lessor, &changes);
         let began = self.time.now();
         self.state.hub.notify(changes);
         self.notify_time += self.time.now().saturating_sub(began);

@@ -6,6 +6,7 @@
 
 use crate::{
     error::ApiError,
+    memory::RESPONSE_BYTES_MAX,
     mvcc::{KeyRange, KeyValueRef},
     proto::{
         etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op},
@@ -22,15 +23,8 @@ pub const DELETED_KEYS_MAX: u64 = if cfg!(test) { 100 } else { 100_000 };
 pub(super) const DELETED_BYTES_MAX: u64 = if cfg!(test) { 20_000 } else { 16 * 1024 * 1024 };
 /// Maximum size of the stored values that one command may write again with `ignore_value`, in bytes.
 pub(super) const KEPT_BYTES_MAX: u64 = if cfg!(test) { 2 << 20 } else { 16 * 1024 * 1024 };
-/// Maximum size of the response to one command or txn, in bytes.
-pub(super) const RESPONSE_BYTES_MAX: u64 = if cfg!(test) { 200_000 } else { 32 * 1024 * 1024 };
-/// Maximum size of all responses that clients have not received yet, in bytes.
-pub(super) const RESPONSES_BYTES_MAX: u64 = 4 * RESPONSE_BYTES_MAX;
 /// Memory that a pair takes in a response besides its key and its value, in bytes.
 const PAIR_OVERHEAD_BYTES: u64 = 128;
-/// Responses below this size do not count towards [`RESPONSES_BYTES_MAX`]: the limit on concurrent requests bounds
-/// them.
-pub(super) const SMALL_RESPONSE_BYTES: u64 = 16 * 1024;
 
 /// Sizes in the store that the work of a command depends on.
 pub struct Sizes<'s> {

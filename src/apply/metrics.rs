@@ -117,7 +117,7 @@ fn operation(command: &InternalRaftRequest) -> usize {
             | Request::MemberRemove(_)
             | Request::ClusterMemberAttrSet(_),
         ) => 10,
-        Some(Request::Range(_) | Request::PageKeySet(_)) | None => 11,
+        Some(Request::Range(_) | Request::PageKeySet(_) | Request::Follow(_) | Request::QuotaSet(_)) | None => 11,
         // All commands for users and roles share one name.
         Some(_) => 8,
     }

@@ -14,9 +14,11 @@ mod cluster;
 mod compare;
 #[cfg(test)]
 pub(crate) mod fixture;
+mod follow;
 mod limits;
 mod metrics;
 mod permissions;
+mod prefix_quotas;
 mod quota;
 mod reservation;
 mod snapshot;
@@ -42,12 +44,16 @@ pub use self::{
     txn::evaluate_read_only,
     view::range_query,
 };
+pub(crate) use self::{
+    follow::{Authority, authority, refused_while_following},
+    prefix_quotas::{possible_puts, predict_violation},
+};
 use crate::{
     auth::AuthStore,
     error::ApiError,
     lease::Lessor,
     members::{Member, Members},
-    mvcc::{MvccError, Store},
+    mvcc::{ChangeSet, MvccError, Store},
     proto::etcdserverpb as pb,
     watch::Hub,
 };
@@ -94,13 +100,13 @@ pub enum Applied {
     Members(Vec<Member>),
     /// A downgrade that was started or canceled.
     Downgrade,
-    /// The feature level of the cluster was raised.
+    /// The feature level of the cluster was raised, or a step of following an etcd was applied.
     FeatureLevel,
     /// The key for page tokens was set, or it already existed.
     PageKey,
     /// An authenticated user, with its new token.
     Authenticated(pb::AuthenticateResponse),
-    /// A change of users or roles.
+    /// A change of users, roles or quotas.
     AuthChanged(Option<pb::ResponseHeader>),
 }
 
@@ -174,4 +180,14 @@ impl From<MvccError> for Failure {
 /// Returns a header that contains only the revision.
 fn header(revision: i64) -> Option<pb::ResponseHeader> {
     Some(pb::ResponseHeader { revision, ..Default::default() })
+}
+
+/// Attaches changed keys to their new leases.
+fn attach_keys(lessor: &Lessor, changes: &ChangeSet) {
+    for change in changes.changes.iter() {
+        // A key in a file that was edited by hand can name an unknown lease. Such a key belongs to no lease.
+        if change.tombstone || lessor.attach(&change.kv.key, change.kv.lease).is_err() {
+            lessor.detach(&change.kv.key);
+        }
+    }
 }

@@ -24,6 +24,12 @@ impl ReservedBytes {
     }
 }
 
+impl Reservation {
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+}
+
 impl Drop for Reservation {
     fn drop(&mut self) {
         self.counter.0.fetch_sub(self.bytes, Ordering::Relaxed);

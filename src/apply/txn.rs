@@ -6,10 +6,11 @@
 use std::{collections::HashSet, ops::ControlFlow, slice};
 
 use super::{
-    Failure,
+    Failure, ReplicatedState,
     compare::{Path, branch},
     header,
     limits::{DELETED_BYTES_MAX, DELETED_KEYS_MAX, Usage, range_of_delete},
+    prefix_quotas,
     view::{CHUNK_KEYS_MAX, View, range_query},
 };
 use crate::{
@@ -58,6 +59,20 @@ pub(super) struct Execution<'s> {
 impl<'s> Execution<'s> {
     pub(super) fn begin(store: &'s Store, lessor: &'s Lessor, is_awaited: bool) -> Execution<'s> {
         Execution::new(View::Write { txn: store.write(), lessor }, is_awaited)
+    }
+
+    /// Like [`Execution::begin`], for a command that must pass [`Execution::check_quotas`].
+    pub(super) fn begin_limited(state: &'s ReplicatedState, is_awaited: bool) -> Execution<'s> {
+        let mut txn = state.store.write();
+        if state.members.quotas.is_active() {
+            txn.track_sizes();
+        }
+        Execution::new(View::Write { txn, lessor: &state.lessor }, is_awaited)
+    }
+
+    /// Fails if the changes exceed the quota of a prefix. `millis` is the time of the log entry.
+    pub(super) fn check_quotas(&mut self, state: &ReplicatedState, millis: Option<u64>) -> Result<(), ApiError> {
+        prefix_quotas::enforce(state, self.writer()?.0, millis)
     }
 
     fn new(view: View<'s>, is_awaited: bool) -> Execution<'s> {

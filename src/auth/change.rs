@@ -234,7 +234,7 @@ impl AuthStore {
         Ok(vec![tables.role_write(&request.role), tables.next_revision()])
     }
 
-    fn drop_tokens_of(&self, user: &str) {
+    pub(super) fn drop_tokens_of(&self, user: &str) {
         if let Tokens::Simple(tokens) = &self.tokens {
             tokens.drop_user(user);
         }

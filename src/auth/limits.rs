@@ -15,12 +15,12 @@ pub const NAME_BYTES_MAX: usize = 1024;
 pub(super) const PASSWORD_HASH_BYTES_MAX: usize = 256;
 /// Maximum length of the key and of the range end of a permission, in bytes.
 pub(super) const PERMISSION_KEY_BYTES_MAX: usize = 32 * 1024;
-pub(super) const ROLES_PER_USER_MAX: usize = 1_000;
-pub(super) const PERMISSIONS_PER_ROLE_MAX: usize = 10_000;
+pub(crate) const ROLES_PER_USER_MAX: usize = 1_000;
+pub(crate) const PERMISSIONS_PER_ROLE_MAX: usize = 10_000;
 /// Maximum size of the record of a user or a role, in bytes. Each change writes the whole record.
-pub(super) const RECORD_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const RECORD_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum size of all users and roles together, in bytes. Each item counts with an additional [`ITEM_OVERHEAD_BYTES`].
-pub(super) const TOTAL_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(crate) const TOTAL_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Memory overhead of each user, role, granted role and granted permission, in bytes.
 const ITEM_OVERHEAD_BYTES: usize = 256;
 /// Maximum size of the field number and the length that precede a list item in a record, in bytes.
@@ -68,7 +68,7 @@ pub(super) fn check_total(total_bytes: usize, added_bytes: usize) -> Result<(), 
 }
 
 /// Returns the size that a record of `record_bytes` with `items` list items adds to the total.
-pub(super) fn counted_bytes(record_bytes: usize, items: usize) -> usize {
+pub(crate) fn counted_bytes(record_bytes: usize, items: usize) -> usize {
     record_bytes + (1 + items) * ITEM_OVERHEAD_BYTES
 }
 

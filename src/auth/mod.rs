@@ -10,9 +10,10 @@
 //! This module does not know which permissions a request needs; `apply` decides that.
 
 mod change;
+mod import;
 mod jwt;
 mod jwt_keys;
-mod limits;
+pub(crate) mod limits;
 mod password;
 mod permissions;
 mod simple_tokens;
@@ -28,6 +29,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::RwLock;
 
+pub(crate) use self::import::stored_users;
 use self::tables::{RoleEntry, Tables, UserEntry};
 pub use self::{
     jwt::JwtTokens,

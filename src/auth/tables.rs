@@ -121,7 +121,12 @@ impl Tables {
 
     /// Increments the auth revision. Returns the write that stores it.
     pub(super) fn next_revision(&mut self) -> BucketWrite {
-        self.revision += 1;
+        self.set_revision(self.revision + 1)
+    }
+
+    /// Sets the auth revision. Returns the write that stores it.
+    pub(super) fn set_revision(&mut self, revision: u64) -> BucketWrite {
+        self.revision = revision;
         let value = Some(Bytes::copy_from_slice(&self.revision.to_be_bytes()));
         BucketWrite { bucket: buckets::AUTH, key: Bytes::from_static(REVISION_KEY), value }
     }

@@ -26,10 +26,7 @@ pub enum BoltError {
         path: PathBuf,
     },
     /// Both meta pages are damaged.
-    #[error(
-        "{path}: both meta pages are damaged (first, at byte 0: {first}; second, {second}); restore the file from a \
-         snapshot"
-    )]
+    #[error("{path}: both meta pages are damaged (first, at byte 0: {first}; second, {second})")]
     DamagedMetaPages {
         /// The file.
         path: PathBuf,
@@ -39,10 +36,7 @@ pub enum BoltError {
         second: String,
     },
     /// The file is shorter than its meta page requires.
-    #[error(
-        "{path}: the file is truncated: it has {file_bytes} bytes, but its meta page requires {needed_bytes}; restore \
-         the file from a snapshot"
-    )]
+    #[error("{path}: the file is truncated: it has {file_bytes} bytes, but its meta page requires {needed_bytes}")]
     TooShort {
         /// The file.
         path: PathBuf,
@@ -119,6 +113,18 @@ pub enum BoltError {
 }
 
 impl BoltError {
+    /// Returns true if the content of the file is wrong.
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(
+            self,
+            BoltError::DamagedMetaPages { .. }
+                | BoltError::TooShort { .. }
+                | BoltError::DamagedPage { .. }
+                | BoltError::BucketNotFound { .. }
+                | BoltError::IncompatibleValue { .. }
+        )
+    }
+
     #[cold]
     pub(super) fn damaged(path: &Path, page: u64, problem: impl Into<String>) -> BoltError {
         BoltError::DamagedPage { path: path.to_owned(), page, problem: problem.into() }

@@ -173,6 +173,7 @@ impl Freelist {
     }
 
     fn insert(&mut self, run: Run) {
+        debug_assert!(!self.is_free(run), "free runs never overlap: {run:?}");
         self.by_first.insert(run.first, run.count);
         self.by_length.insert((run.count, run.first));
         self.by_class[class_of(run)].insert(run.first);
@@ -180,10 +181,12 @@ impl Freelist {
     }
 
     fn remove(&mut self, run: Run) {
-        self.by_first.remove(&run.first);
+        let count = self.by_first.remove(&run.first);
+        debug_assert_eq!(count, Some(run.count), "only a whole run is removed");
         self.by_length.remove(&(run.count, run.first));
         self.by_class[class_of(run)].remove(&run.first);
         self.free_pages -= run.count;
+        debug_assert_eq!(self.by_first.len(), self.by_length.len(), "both orders contain every run");
     }
 }
 

@@ -3,6 +3,8 @@
 //! Pages 0 and 1 are meta pages. Commits write them alternately, and the valid one with the higher txid is current.
 //! Only these two pages are overwritten in place, so they are read with `pread` and never through the memory map.
 
+use std::num::NonZero;
+
 use super::page::{self, FIRST_DATA_PAGE, HEADER_BYTES};
 
 pub(super) const MAGIC: u32 = 0xED0C_DAED;
@@ -16,6 +18,8 @@ pub(super) const PAGE_BYTES_MAX: u32 = 1024 << 14;
 
 /// Highest txid that is accepted. No real file reaches it, and the next txid cannot overflow.
 const TXID_MAX: u64 = u64::MAX / 2;
+/// In a sealed commit, the lower half of the sequence number is that of the txid XOR this number.
+const SEAL: u32 = u32::from_be_bytes(*b"rvgt");
 const CHECKED_BYTES: usize = 56;
 
 /// The content of a meta page. The number of the page follows from `txid`.
@@ -24,8 +28,10 @@ pub(super) struct Meta {
     pub(super) page_bytes: u32,
     /// Root page of the tree of top-level buckets.
     pub(super) root: u64,
-    /// Sequence number of the root bucket. It is preserved, but not used.
+    /// Sequence number of the root bucket. bbolt preserves it, but does not use it. See [`Meta::seal`].
     pub(super) sequence: u64,
+    /// CRC-32C of the stored freelist, if the commit is sealed. bbolt preserves this field too.
+    pub(super) freelist_crc: u32,
     /// First page of the freelist, or [`NO_FREELIST`].
     pub(super) freelist: u64,
     /// High-water mark: the first page number after the used part of the file.
@@ -54,6 +60,7 @@ impl Meta {
             page_bytes: u32_at(8),
             root: u64_at(16),
             sequence: u64_at(24),
+            freelist_crc: u32_at(12),
             freelist: u64_at(32),
             high_water: u64_at(40),
             txid: u64_at(48),
@@ -95,6 +102,7 @@ impl Meta {
         page::put_u32(body, 0, MAGIC);
         page::put_u32(body, 4, VERSION);
         page::put_u32(body, 8, self.page_bytes);
+        page::put_u32(body, 12, self.freelist_crc);
         page::put_u64(body, 16, self.root);
         page::put_u64(body, 24, self.sequence);
         page::put_u64(body, 32, self.freelist);
@@ -103,6 +111,18 @@ impl Meta {
         let checksum = fnv1a_64(&body[..CHECKED_BYTES]);
         page::put_u64(body, 56, checksum);
         bytes
+    }
+
+    /// Returns the seal of this commit, which is the upper half of the sequence number. A commit of any other program
+    /// breaks the seal, because it increases the txid and keeps the sequence number.
+    pub(super) fn seal(&self) -> Option<NonZero<u32>> {
+        NonZero::new((self.sequence >> u32::BITS) as u32).filter(|_| self.sequence as u32 == self.txid as u32 ^ SEAL)
+    }
+
+    /// Returns this commit with a seal, if there is one.
+    pub(super) fn with_seal(self, seal: Option<NonZero<u32>>) -> Meta {
+        let sequence = seal.map(|seal| u64::from(seal.get()) << u32::BITS | u64::from(self.txid as u32 ^ SEAL));
+        Meta { sequence: sequence.unwrap_or(self.sequence), ..self }
     }
 
     /// Returns the number of the meta page that this commit is written to: 0 or 1.
@@ -128,8 +148,15 @@ mod tests {
         meta.encode()[..META_PAGE_BYTES].try_into().expect("a page is longer than its head")
     }
 
-    const META: Meta =
-        Meta { page_bytes: 4096, root: 3, sequence: 7, freelist: NO_FREELIST, high_water: 9, txid: 0x0102_0304 };
+    const META: Meta = Meta {
+        page_bytes: 4096,
+        root: 3,
+        sequence: 7,
+        freelist_crc: 0,
+        freelist: NO_FREELIST,
+        high_water: 9,
+        txid: 0x0102_0304,
+    };
 
     #[test]
     fn computes_fnv1a_64() {

@@ -24,6 +24,7 @@ mod open;
 mod page;
 mod read;
 mod reclaim;
+mod scrub;
 mod snapshot;
 mod spill;
 #[cfg(test)]

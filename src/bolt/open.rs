@@ -162,6 +162,7 @@ fn new_file() -> Vec<u8> {
         page_bytes: NEW_PAGE_BYTES,
         root: NEW_ROOT_PAGE,
         sequence: 0,
+        freelist_crc: 0,
         freelist: NEW_FREELIST_PAGE,
         high_water: NEW_PAGES,
         txid,
@@ -220,9 +221,14 @@ pub(super) fn read_meta_at(file: &dyn File, path: &Path, offset: u64) -> Result<
 }
 
 /// Returns the freelist, and the pages that store it, if any. If the file does not contain the freelist, because it was
-/// not closed cleanly, the freelist is rebuilt by walking the tree.
+/// not closed cleanly, the freelist is rebuilt by walking the tree. So is a freelist with a wrong checksum.
 fn load_freelist(pages: &Pages<'_>, meta: &Meta) -> Result<(Freelist, Option<Run>), BoltError> {
-    if meta.freelist == NO_FREELIST {
+    let is_intact = || pages.raw(meta.freelist).is_ok_and(|bytes| crc32c::crc32c(bytes) == meta.freelist_crc);
+    let is_damaged = meta.freelist != NO_FREELIST && meta.seal().is_some() && !is_intact();
+    if is_damaged {
+        tracing::warn!(path = %pages.path.display(), page = meta.freelist, "rebuilding the damaged list of free pages");
+    }
+    if meta.freelist == NO_FREELIST || is_damaged {
         let mut freelist = Freelist::default();
         for run in walk::reachable(pages, meta.root)?.gaps(FIRST_DATA_PAGE, meta.high_water) {
             freelist.free(run).map_err(|twice| pages.damaged(twice.0, "is free twice"))?;

@@ -1,6 +1,6 @@
 //! Read transactions and buckets. Values are slices of the memory map and are not copied.
 
-use std::{fmt, path::Path, sync::Arc};
+use std::{fmt, num::NonZero, path::Path, sync::Arc};
 
 use crate::disk::File;
 
@@ -44,6 +44,15 @@ impl ReadTx {
     /// Returns the root bucket, whose keys are the names of the top-level buckets.
     pub fn root(&self) -> Bucket<'_> {
         Bucket { pages: self.pages(), root: BucketRoot::Page(self.meta.root) }
+    }
+
+    /// Returns the seal of the last sealed commit, unless another writer has changed a key since.
+    pub(crate) fn seal(&self) -> Option<NonZero<u32>> {
+        self.meta.seal()
+    }
+
+    pub(crate) fn is_sealed(&self) -> bool {
+        self.seal().is_some()
     }
 
     pub(super) fn pages(&self) -> Pages<'_> {

@@ -43,7 +43,9 @@ impl ReadTx {
     /// so that the first one is current.
     fn meta_page(&self, page: u64) -> Vec<u8> {
         let meta = self.meta();
-        Meta { freelist: NO_FREELIST, txid: meta.txid.saturating_sub(page), ..meta }.encode_at(page)
+        Meta { freelist: NO_FREELIST, txid: meta.txid.saturating_sub(page), ..meta }
+            .with_seal(meta.seal())
+            .encode_at(page)
     }
 }
 

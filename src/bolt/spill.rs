@@ -252,7 +252,7 @@ impl<'s, 'db> Spill<'s, 'db> {
 
     /// Encodes the list of all free pages, including those that this commit frees. Returns the pages of the list. No
     /// other pages can be allocated after this.
-    pub(super) fn spill_freelist(&mut self) -> Run {
+    pub(super) fn spill_freelist(&mut self) -> (Run, u32) {
         let count = |runs: &[Run]| runs.iter().map(|run| run.count).sum::<u64>();
         // Allocating pages for the list can only make the list shorter, so this size is sufficient.
         let ids_max = count(&self.freelist.runs()) + count(&self.freed);
@@ -279,7 +279,7 @@ impl<'s, 'db> Spill<'s, 'db> {
             page::put_u64(out, at, id);
             at += 8;
         }
-        Run { first, count: pages }
+        (Run { first, count: pages }, crc32c::crc32c(out))
     }
 
     /// Allocates pages for `bytes` bytes and fills them with `encode`. Returns the first page.

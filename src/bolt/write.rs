@@ -1,6 +1,6 @@
 //! The write transaction. Collects changes to top-level buckets in memory until the commit.
 
-use std::{collections::BTreeMap, mem, time::Instant};
+use std::{collections::BTreeMap, mem, num::NonZero, time::Instant};
 
 use parking_lot::MutexGuard;
 
@@ -30,6 +30,7 @@ pub struct WriteTx<'db> {
     pub(super) pages: Pages<'db>,
     /// Buckets opened by this transaction.
     buckets: BTreeMap<Vec<u8>, OpenBucket<'db>>,
+    seal: Option<NonZero<u32>>,
 }
 
 #[derive(Debug)]
@@ -52,7 +53,7 @@ impl<'db> WriteTx<'db> {
         let pages = inner.pages(&meta);
         let released = writer.freelist.release(oldest);
         inner.poison_on_error(released.map_err(|twice| pages.damaged(twice.0, "was freed twice")))?;
-        Ok(WriteTx { inner, writer, meta, pages, buckets: BTreeMap::new() })
+        Ok(WriteTx { inner, writer, meta, pages, buckets: BTreeMap::new(), seal: None })
     }
 
     /// Creates a top-level bucket if it does not exist.
@@ -96,6 +97,11 @@ impl<'db> WriteTx<'db> {
         Ok(())
     }
 
+    /// Stores a number in the meta page. It lasts until a commit without a seal changes a key.
+    pub(crate) fn set_seal(&mut self, seal: NonZero<u32>) {
+        self.seal = Some(seal);
+    }
+
     /// Makes the changes durable, and then visible to new read transactions. Writes the data pages, calls `fdatasync`,
     /// writes the meta page, and calls `fdatasync` again.
     ///
@@ -112,7 +118,8 @@ impl<'db> WriteTx<'db> {
 
     /// Commits even if there are no changes. If `with_freelist` is true, the freelist is stored in the file, so that
     /// the next open does not have to rebuild it.
-    pub(super) fn force_commit(self, with_freelist: bool) -> Result<CommitStats, BoltError> {
+    pub(super) fn force_commit(mut self, with_freelist: bool) -> Result<CommitStats, BoltError> {
+        self.seal = self.seal.or(self.meta.seal().filter(|_| !self.buckets.values().any(|bucket| bucket.changed)));
         let root = Child::Page(self.meta.root);
         self.commit_trees(root, Vec::new(), Reserved::new(), with_freelist)
     }
@@ -127,6 +134,8 @@ impl<'db> WriteTx<'db> {
         change: impl FnOnce(&mut Child<'db>, &Pages<'db>) -> Result<Vec<Run>, BoltError>,
     ) -> Result<CommitStats, BoltError> {
         let pages = self.pages;
+        // The keys and values stay the same.
+        self.seal = self.meta.seal();
         let mut root = Child::Page(self.meta.root);
         let changed = match bucket {
             None => change(&mut root, &pages),
@@ -166,15 +175,17 @@ impl<'db> WriteTx<'db> {
                 return Err(error);
             }
         };
-        let new_run = with_freelist.then(|| spill.spill_freelist());
+        let (new_run, crc) = with_freelist.then(|| spill.spill_freelist()).unzip();
         spill.trim();
         let meta = Meta {
             root,
             freelist: new_run.map_or(NO_FREELIST, |run| run.first),
             high_water: spill.high_water,
             txid: self.meta.txid + 1,
+            freelist_crc: self.seal.and(crc).unwrap_or(0),
             ..self.meta
-        };
+        }
+        .with_seal(self.seal);
         let spill_time = start.elapsed();
         let bytes_written = match commit::write(self.inner, &meta, &spill) {
             Ok(bytes) => bytes,

@@ -1,6 +1,8 @@
 //! Layout of the help texts: commands under headings in `revgate --help`, and options under headings in `revgate serve
 //! --help`, with one or two lines each.
 
+pub(super) mod manual;
+
 use clap::{Arg, ArgAction, Command};
 
 use super::admin;
@@ -8,30 +10,38 @@ use super::admin;
 /// Headings, each with the id of its first option. A heading also covers the options that follow in [`ServeFlags`], up
 /// to the next heading.
 ///
-/// [`ServeFlags`]: super::flags::ServeFlags
-const HEADINGS: [(&str, &str); 9] = [
+/// [`ServeFlags`]: super::serve::flags::ServeFlags
+const OPTION_HEADINGS: [(&str, &str); 12] = [
     ("config_file", "Data"),
     ("listen_client_urls", "Listening"),
     ("cert_file", "TLS"),
     ("max_connections", "Limits"),
     ("auto_compaction_mode", "History"),
     ("quota_backend_bytes", "Space"),
+    ("scrub_interval", "Damage"),
+    ("backup_url", "Backup"),
+    ("follow", "Following etcd"),
     ("auth_token", "Auth"),
     ("initial_cluster", "Cluster"),
     ("metrics", "Metrics, logs and traces"),
 ];
 
 /// Commands in the help text of `revgate`, under their headings.
-const COMMAND_GROUPS: [(&str, &[&str]); 3] = [
+const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
     ("Keys", &["get", "put", "del", "ls", "watch", "history", "txn"]),
+    ("Changes and undo", &["log", "diff", "revert", "export", "import"]),
     ("Running programs", &["exec", "lock", "locks"]),
+    ("Usage and quotas", &["du", "top", "quota"]),
     (
         "Operating",
         &[
             "serve",
             "config",
             "snapshot",
+            "backup",
+            "migrate",
             "compact",
+            "status",
             "doctor",
             "check",
             "inspect",
@@ -63,7 +73,8 @@ pub(super) fn arranged(command: Command) -> Command {
         .mut_subcommand("config", |config| config.mut_subcommand("print", arrange));
     // The options of these commands may also follow the name of a subcommand, as in `revgate user ls --json`.
     let share_options = |command: Command| command.mut_args(|arg| arg.global(true));
-    let command = admin::NAMES.iter().fold(command, |command, name| command.mut_subcommand(name, share_options));
+    let names = admin::COMMAND_NAMES.into_iter().chain(["quota"]);
+    let command = names.fold(command, |command, name| command.mut_subcommand(name, share_options));
     with_command_groups(command)
 }
 
@@ -91,7 +102,8 @@ fn with_command_groups(command: Command) -> Command {
 fn under_headings(command: Command) -> Command {
     let mut heading = None;
     command.mut_args(|arg| {
-        heading = HEADINGS.iter().find(|(first, _)| arg.get_id() == first).map(|(_, heading)| *heading).or(heading);
+        heading =
+            OPTION_HEADINGS.iter().find(|(first, _)| arg.get_id() == first).map(|(_, heading)| *heading).or(heading);
         let is_bool = arg.get_value_names().unwrap_or_default().iter().any(|name| name.as_str() == "BOOL");
         arg.hide_possible_values(is_bool).help_heading(heading)
     })
@@ -133,7 +145,7 @@ mod tests {
         let without = serve.get_arguments().filter(|arg| arg.get_help_heading().is_none());
         assert_eq!(without.map(|arg| arg.get_id().as_str()).collect::<Vec<_>>(), ["help"]);
         let used: BTreeSet<_> = serve.get_arguments().filter_map(|arg| arg.get_help_heading()).collect();
-        assert_eq!(used, HEADINGS.iter().map(|(_, heading)| *heading).collect());
+        assert_eq!(used, OPTION_HEADINGS.iter().map(|(_, heading)| *heading).collect());
     }
 
     #[test]

@@ -7,43 +7,34 @@
 //! Each tool has its own submodule. `server::offline` does the work on files, and `server::process` runs a member.
 
 mod admin;
-mod as_etcd;
-mod auth_token;
-mod check;
+mod backup;
 mod client;
-mod config_print;
-mod config_sources;
-mod doctor;
-mod embedding;
-mod etcd_flags;
+mod diagnostics;
 mod exec;
-mod flag_values;
-mod flags;
 mod help;
-mod inspect;
 mod keys;
-mod leading_options;
-mod leases;
-mod logging;
-mod malformed_requests;
-mod manual;
+mod migrate;
 mod output;
-mod settings;
+mod serve;
 mod snapshot;
-mod terminal;
-mod tls_flags;
-mod urls;
+mod usage;
 
 use std::{ffi::OsString, process::ExitCode};
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-pub use self::embedding::InvalidFlags;
+pub use self::serve::embedding::InvalidFlags;
 use self::{
-    config_print::ConfigCommand,
-    config_sources::{MergedFlags, SourcesError},
-    flags::{LogFormat, LogLevel, ServeFlags},
+    client::leading_options,
+    diagnostics::{check, doctor, inspect, status},
+    help::manual,
     output::{EXIT_USAGE, failed},
+    serve::{as_etcd, config_print, config_sources, logging, settings},
+    serve::{
+        config_print::ConfigCommand,
+        config_sources::{MergedFlags, SourcesError},
+        flags::{LogFormat, LogLevel, ServeFlags},
+    },
 };
 use crate::{config::Settings, server};
 
@@ -72,9 +63,18 @@ enum Command {
     /// Save, restore and inspect snapshots. Snapshots are compatible with etcd in both directions.
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
+    /// List, verify and restore the continuous backup of `revgate serve --backup-url`.
+    #[command(subcommand)]
+    Backup(backup::BackupCommand),
+    /// Move from a live etcd, which members follow with `revgate serve --follow`.
+    #[command(subcommand)]
+    Migrate(migrate::MigrateCommand),
     /// Check a data file or snapshot, and list damaged pages and keys. Exits with 0 if it is intact, 1 if it is
     /// damaged, 2 if it cannot be read.
     Check(check::CheckFlags),
+    /// Show all members of the cluster and their state. Exits with 0 if there are no problems, 1 if there are problems,
+    /// 2 if no member can be asked.
+    Status(status::StatusFlags),
     /// Report problems of running members, with evidence and advice. Exits with 0 if there are none, 1 if there are
     /// problems, 2 if a member cannot be reached.
     Doctor(doctor::DoctorFlags),
@@ -82,6 +82,8 @@ enum Command {
     Inspect(inspect::InspectFlags),
     #[command(flatten)]
     Keys(keys::KeyCommand),
+    #[command(flatten)]
+    Usage(usage::UsageCommand),
     #[command(flatten)]
     Exec(exec::ExecCommand),
     #[command(flatten)]
@@ -123,10 +125,14 @@ pub fn run() -> ExitCode {
         },
         Command::Config(ConfigCommand::Print(flags)) => config_print::run(&flags, &merged),
         Command::Snapshot(command) => command.run(),
+        Command::Backup(command) => command.run(),
+        Command::Migrate(command) => command.run(),
         Command::Check(flags) => check::run(&flags),
-        Command::Doctor(flags) => doctor::run(&flags),
+        Command::Status(flags) => client::block_on(doctor::EXIT_UNREACHABLE, status::run(&flags)),
+        Command::Doctor(flags) => client::block_on(doctor::EXIT_UNREACHABLE, doctor::run(&flags)),
         Command::Inspect(flags) => inspect::run(&flags),
         Command::Keys(command) => command.run(),
+        Command::Usage(command) => command.run(),
         Command::Exec(command) => command.run(),
         Command::Admin(command) => command.run(),
         Command::Completions(flags) => manual::completions(&flags, help::arranged(Cli::command())),

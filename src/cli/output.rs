@@ -1,6 +1,9 @@
 //! Output of the tools: tables, readable sizes and JSON.
 //!
-//! All output passes through [`write()`] and [`write_error`]. They escape it only for a terminal.
+//! All output passes through [`write()`], [`write_error`] and [`redraw`]. They escape it only for a terminal.
+
+pub(super) mod progress;
+pub(super) mod terminal;
 
 use std::{
     array,
@@ -10,8 +13,6 @@ use std::{
 };
 
 use serde_json::Value;
-
-use super::terminal;
 
 /// Exit code of a failed command.
 pub(super) const EXIT_FAILED: u8 = 1;
@@ -28,14 +29,35 @@ pub(super) fn write_error(text: &str) -> io::Result<()> {
     write_to(io::stderr().lock(), text.as_bytes())
 }
 
+/// Replaces the screen of the terminal with a text, cut at the right and the bottom edge. Changes no mode of the
+/// terminal, so an interrupted command has nothing to restore.
+pub(super) fn redraw(text: &str) -> io::Result<()> {
+    const HOME: &str = "\x1b[H";
+    const ERASE_LINE: &str = "\x1b[K";
+    const ERASE_BELOW: &str = "\x1b[J";
+    let mut out = io::stdout().lock();
+    let (rows, columns) = rustix::termios::tcgetwinsize(&out).map_or((0, 0), |size| (size.ws_row, size.ws_col));
+    // A terminal of unknown size reports 0. The last row and column stay free, because using them scrolls or wraps.
+    let usable = |count: u16| usize::from(count).checked_sub(1).unwrap_or(usize::MAX);
+    let mut screen = HOME.to_owned();
+    for line in text.lines().take(usable(rows)) {
+        screen.extend(terminal::line(line).chars().take(usable(columns)));
+        screen.extend([ERASE_LINE, "\n"]);
+    }
+    screen.push_str(ERASE_BELOW);
+    out.write_all(screen.as_bytes())?;
+    out.flush()
+}
+
 fn write_to(mut out: impl Write + IsTerminal, bytes: &[u8]) -> io::Result<()> {
     if out.is_terminal() { out.write_all(terminal::lines(bytes).as_bytes()) } else { out.write_all(bytes) }?;
     out.flush()
 }
 
 /// Returns compact JSON as a line for standard output. On a terminal, the line is still valid JSON.
-pub(super) fn json_line(json: String) -> String {
-    let json = if io::stdout().is_terminal() { terminal::json(&json) } else { json };
+pub(super) fn json_line(json: &[u8]) -> String {
+    let json = String::from_utf8_lossy(json);
+    let json = if io::stdout().is_terminal() { terminal::json(&json) } else { json.into_owned() };
     json + "\n"
 }
 
@@ -50,7 +72,7 @@ pub(super) fn print(text: &str) {
 
 /// Prints JSON on one line.
 pub(super) fn print_json(value: &Value) {
-    print(&json_line(value.to_string()));
+    print(&json_line(value.to_string().as_bytes()));
 }
 
 fn print_error(error: impl Display) {
@@ -66,21 +88,26 @@ pub(super) fn failed(error: impl Display, code: u8) -> ExitCode {
 
 /// Formats a table. Each column is as wide as its widest cell. Numbers are right-aligned, except in the first column.
 pub(super) fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
-    let (head, rows) = (head.map(str::to_owned), Vec::from_iter(rows.into_iter().map(fields)));
-    let columns: [(usize, bool); N] = array::from_fn(|column| {
-        let mut cells = rows.iter().map(|row| &row[column]);
-        let width = cells.clone().chain([&head[column]]).map(|cell| cell.chars().count()).max().unwrap_or(0);
-        (width, column > 0 && cells.all(|cell| cell.starts_with(|first: char| first.is_ascii_digit())))
+    let rows = Vec::from_iter([head.map(str::to_owned)].into_iter().chain(rows.into_iter().map(fields)));
+    let is_number = |column: usize| rows[1..].iter().all(|row| row[column].starts_with(|c: char| c.is_ascii_digit()));
+    let layout: [_; N] = array::from_fn(|column| (width(&rows, column), column > 0 && is_number(column)));
+    let line = |row| format!("{}\n", aligned(row, &layout).trim_end());
+    let rule = "-".repeat(layout.iter().map(|(width, _)| width + 2).sum::<usize>().saturating_sub(2));
+    line(&rows[0]) + &rule + "\n" + &rows[1..].iter().map(line).collect::<String>()
+}
+
+/// Returns the width of the widest cell of a column, in characters.
+pub(super) fn width<const N: usize>(rows: &[[String; N]], column: usize) -> usize {
+    rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0)
+}
+
+/// Joins the cells of a row. `layout` has the width of each column, and true for a right-aligned one.
+pub(super) fn aligned<const N: usize>(row: &[String; N], layout: &[(usize, bool); N]) -> String {
+    let cells = row.iter().zip(layout).map(|(cell, (width, is_right))| match is_right {
+        true => format!("{cell:>width$}"),
+        false => format!("{cell:<width$}"),
     });
-    let line = |row: &[String; N]| {
-        let cells = row.iter().zip(&columns).map(|(cell, (width, is_right))| match is_right {
-            true => format!("{cell:>width$}"),
-            false => format!("{cell:<width$}"),
-        });
-        format!("{}\n", cells.collect::<Vec<_>>().join("  ").trim_end())
-    };
-    let rule = "-".repeat(columns.iter().map(|(width, _)| width + 2).sum::<usize>().saturating_sub(2));
-    line(&head) + &rule + "\n" + &rows.iter().map(line).collect::<String>()
+    cells.collect::<Vec<_>>().join("  ")
 }
 
 /// Returns the cells of a row. On a terminal, a cell cannot begin another line.

@@ -23,7 +23,7 @@ const SECONDS_MAX: u64 = 600;
 const SECONDS_MAX_VARIABLE: &str = "REVGATE_TEST_SECONDS_MAX";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Exit code of a test program with a failed test.
-const EXIT_FAILED: i32 = 101;
+const EXIT_TEST_FAILED: i32 = 101;
 
 struct Tests {
     /// Armed tests that still run, with the time of their last call of [`arm`].
@@ -77,7 +77,7 @@ fn watch(limit: Duration) {
     // The harness would capture the output of `eprintln!`. The exit code reports the failure even if the write fails.
     let _ = writeln!(io::stderr(), "\n{report} ({SECONDS_MAX_VARIABLE})");
     kill_children();
-    process::exit(EXIT_FAILED);
+    process::exit(EXIT_TEST_FAILED);
 }
 
 /// Kills the processes that the tests have started, because the exit runs no destructors.

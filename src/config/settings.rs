@@ -6,6 +6,7 @@
 use std::{
     ops::{Deref, DerefMut},
     path::PathBuf,
+    time::Duration,
 };
 
 use super::{Config, ListenUrl, TlsPolicies};
@@ -39,6 +40,63 @@ pub(crate) struct ExtendedConfig {
     pub(crate) is_named_etcd: bool,
     /// Rules for TLS, in addition to the certificate files.
     pub(crate) tls: TlsPolicies,
+    pub(crate) integrity: IntegrityConfig,
+    pub(crate) backup: Option<BackupConfig>,
+    pub(crate) follow: Option<FollowConfig>,
+}
+
+/// The etcd that a member follows.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct FollowConfig {
+    /// Client URLs, each with a scheme, a host and a port.
+    pub(crate) endpoints: Vec<String>,
+    pub(crate) is_read_only: bool,
+    /// File with the trusted authorities; `None` for those of the system.
+    pub(crate) ca: Option<PathBuf>,
+    /// Files with the client certificate and its key.
+    pub(crate) identity: Option<(PathBuf, PathBuf)>,
+    /// Name and password of a user.
+    pub(crate) login: Option<(String, String)>,
+}
+
+impl std::fmt::Debug for FollowConfig {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("FollowConfig").field("endpoints", &self.endpoints).finish_non_exhaustive()
+    }
+}
+
+/// Settings of the continuous backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct BackupConfig {
+    pub(crate) url: String,
+    pub(crate) retention: Duration,
+    /// Public keys of age.
+    pub(crate) recipients: Vec<String>,
+    /// True if credentials may come from the metadata service of a cloud.
+    pub(crate) uses_metadata: bool,
+}
+
+/// Settings for finding and repairing damage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct IntegrityConfig {
+    /// Time between the starts of two scrubs; `None` for no scrubs.
+    pub(crate) scrub_interval: Option<Duration>,
+    pub(crate) scrub_bytes_per_second: u64,
+    /// Time between two comparisons with the other members.
+    pub(crate) comparison_interval: Duration,
+    /// True if a damaged member replaces its files with those of the others.
+    pub(crate) repairs: bool,
+}
+
+impl Default for IntegrityConfig {
+    fn default() -> IntegrityConfig {
+        IntegrityConfig {
+            scrub_interval: Some(Duration::from_secs(24 * 3600)),
+            scrub_bytes_per_second: 8 << 20,
+            comparison_interval: Duration::from_secs(5),
+            repairs: true,
+        }
+    }
 }
 
 impl From<Config> for Settings {

@@ -12,14 +12,15 @@ use tokio::{
 use super::{
     error::ConsensusError,
     leadership::Follower,
+    network::transport::{NoPeers, PeerError, Transport},
     proposer::ProposalCost,
     raft_thread::{self, ConsensusOptions, Member, Parts},
-    transport::{NoPeers, PeerError, Transport},
 };
 use crate::{
     apply::{Applied, Applier, growth_bytes, validate},
     disk::Disk,
     error::ApiError,
+    memory::{IMPORT_BYTES_MAX, UNWRITTEN_BYTES_MAX},
     metrics::{Metrics, StageTimes},
     mvcc::Store,
     proto::{
@@ -33,8 +34,6 @@ const APPLY_LAG_ENTRIES_MAX: u64 = 5_000;
 /// Like [`APPLY_LAG_ENTRIES_MAX`], for requests that revoke leases. The limit is higher because these requests free
 /// space.
 const APPLY_LAG_PRIORITY_ENTRIES_MAX: u64 = 10_000;
-/// Maximum size of applied data that is not yet in the backend file, in bytes. Above it, requests are refused.
-pub(super) const UNWRITTEN_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// Free disk space required per byte of a write. Each write goes to the log and to the backend file.
 const DISK_BYTES_PER_BYTE: u64 = 2;
@@ -120,8 +119,8 @@ impl Consensus {
     ///
     /// # Errors
     ///
-    /// After [`ApiError::Timeout`], [`ApiError::LeaderChanged`] and [`ApiError::Stopped`] the outcome is unknown: the
-    /// command may still be applied. Every other error means that the command was refused.
+    /// An error does not always mean that the command was refused. After a timeout, a change of the leader, a shutdown
+    /// or an internal failure, it may still be applied. After [`ApiError::AnswerDropped`], it was applied.
     pub async fn propose(&self, command: InternalRaftRequest) -> Result<Applied, ApiError> {
         self.propose_timed(command, ProposalCost::default()).await.0
     }
@@ -148,7 +147,11 @@ impl Consensus {
     /// Checks that a command may be proposed, and returns its encoded size in bytes.
     pub(super) fn check(&self, command: &InternalRaftRequest) -> Result<usize, ApiError> {
         let bytes = command.encoded_len();
-        if bytes > self.inner.request_bytes_max {
+        let bytes_max = match command.request {
+            Some(internal_raft_request::Request::Follow(_)) => IMPORT_BYTES_MAX,
+            _ => self.inner.request_bytes_max,
+        };
+        if bytes > bytes_max {
             return Err(ApiError::RequestTooLarge);
         }
         // An invalid command must not get into the log, because it might be impossible to decode.
@@ -220,9 +223,16 @@ impl Consensus {
     /// Waits until a local read sees every write that was acknowledged before this call. Concurrent callers share one
     /// request to the leader.
     pub async fn ensure_linearizable(&self) -> Result<(), ApiError> {
-        if self.inner.member.status.is_ready() {
+        let status = &self.inner.member.status;
+        if status.is_ready() && !status.has_learners() {
             return Ok(());
         }
+        self.catch_up().await?;
+        if self.is_held() { Box::pin(self.wait_for_release()).await } else { Ok(()) }
+    }
+
+    /// Like [`ensure_linearizable`](Self::ensure_linearizable), but does not wait while reads are held.
+    pub(crate) async fn catch_up(&self) -> Result<(), ApiError> {
         self.inner.member.read_indexes.wait().await
     }
 

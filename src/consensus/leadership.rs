@@ -3,6 +3,9 @@
 //! The Raft library keeps reporting the last known leader, even if that leader lost its quorum long ago. This module
 //! reports a leader only while that leader is in contact with the other members, and this member can call it.
 
+pub(super) mod election_timer;
+pub(super) mod elections;
+
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use openraft::{ServerState, async_runtime::watch::WatchReceiver as _};
@@ -12,13 +15,14 @@ use tokio::{
 };
 
 use super::{
-    log_store::LogStore,
+    log::log_store::LogStore,
     member_status::MemberStatus,
-    peers::{Peers, SLOW_CALL_ELECTION_TIMEOUTS},
+    network::peers::{Peers, SLOW_CALL_ELECTION_TIMEOUTS},
     state_machine::RaftHandle,
     types::{is_sole_voter, position_of},
 };
 use crate::{
+    clock::Clock,
     error::ApiError,
     metrics::Metrics,
     proto::peerpb::{Empty, control_request::Request, control_response::Response},
@@ -44,6 +48,7 @@ pub(super) struct Leadership {
     pub(super) raft: RaftHandle,
     pub(super) status: Arc<MemberStatus>,
     pub(super) peers: Peers,
+    pub(super) clock: Arc<dyn Clock>,
     pub(super) heartbeat_interval: Duration,
     pub(super) election_timeout: Duration,
     /// Id of the leader; `None` if there is none.
@@ -56,6 +61,11 @@ pub(super) struct Leadership {
 }
 
 impl Leadership {
+    /// Returns the time for a new log entry, in milliseconds since the Unix epoch.
+    pub(super) fn unix_millis(&self) -> u64 {
+        self.clock.unix_time().as_millis() as u64
+    }
+
     /// Publishes the leader, and the term in which this member is the leader, until the library stops.
     pub(super) async fn publish(&self, led_term: watch::Sender<Option<u64>>, metrics: &Metrics) {
         let (mut server, local_id) = (self.raft.server_metrics(), *self.raft.node_id());

@@ -1,7 +1,8 @@
 //! Status of this member, shared by all parts of the module: readiness for local reads, log positions and failures.
 //!
 //! If the leader is the only voter, it applies each write before the client gets a response. Once the leader has
-//! applied an entry of its own term, its local data is therefore up to date, and reads need no read index.
+//! applied an entry of its own term, its local data is therefore up to date, and reads need no read index. That
+//! does not hold with a learner, which may apply and acknowledge a write first.
 //!
 //! The log storage updates this state itself, because the metrics of the Raft library change too late. Local reads must
 //! stop before an added voter or a new leader takes effect.
@@ -12,12 +13,16 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::{SetOnce, watch},
+    time::Instant,
+};
 
 use super::{
-    election_timer::ElectionTimer,
+    leadership::election_timer::ElectionTimer,
     types::{Membership, Vote, is_sole_voter},
 };
+use crate::mvcc::LogPosition;
 
 #[derive(Debug, Default)]
 pub(super) struct MemberStatus {
@@ -25,9 +30,11 @@ pub(super) struct MemberStatus {
     /// State that determines `ready`. Changing `ready` requires this lock, reading it does not.
     role: Mutex<Role>,
     ready: AtomicBool,
+    has_learners: AtomicBool,
     term: AtomicU64,
     committed: AtomicU64,
     applied: AtomicU64,
+    applied_position: Mutex<LogPosition>,
     last_log: AtomicU64,
     election_timer: Mutex<ElectionTimer>,
     /// Number of times that this member has begun to confirm its leadership for a read.
@@ -37,13 +44,16 @@ pub(super) struct MemberStatus {
     /// Index up to which the log must be purged, even if a follower still needs the entries.
     overdue: AtomicU64,
     is_retiring: AtomicBool,
+    is_condemned: AtomicBool,
+    /// True if reads wait for `released`.
+    pub(super) holds_reads: AtomicBool,
+    pub(super) released: SetOnce<()>,
     failure: watch::Sender<Option<String>>,
 }
 
 #[derive(Debug, Default)]
 struct Role {
     sole_voter: bool,
-    has_learners: bool,
     /// Index of the newest membership in the log.
     membership_index: u64,
     /// Term in which this member is the leader, or 0 if it is not.
@@ -56,7 +66,7 @@ impl MemberStatus {
         MemberStatus { member_id, ..MemberStatus::default() }
     }
 
-    /// Returns true if this member has certainly applied every acknowledged write, so that reads need no read index.
+    /// Returns true if this member is the only voter, and has applied every write that it has acknowledged.
     pub(super) fn is_ready(&self) -> bool {
         self.ready.load(Ordering::Acquire)
     }
@@ -64,11 +74,11 @@ impl MemberStatus {
     /// Returns true if the cluster has no other voter and no learner.
     pub(super) fn is_only_member(&self) -> bool {
         let role = self.role.lock();
-        role.sole_voter && !role.has_learners
+        role.sole_voter && !self.has_learners()
     }
 
     pub(super) fn has_learners(&self) -> bool {
-        self.role.lock().has_learners
+        self.has_learners.load(Ordering::Acquire)
     }
 
     /// Returns the current term if this member was elected in it, even if it has lost its quorum since.
@@ -141,7 +151,7 @@ impl MemberStatus {
     /// Records that a committed membership was applied.
     pub(super) fn membership_applied(&self, index: u64, membership: &Membership) {
         let mut role = self.role.lock();
-        role.has_learners = membership.learner_ids().next().is_some();
+        self.has_learners.store(membership.learner_ids().next().is_some(), Ordering::Release);
         // A newer membership in the log takes precedence.
         if index >= role.membership_index {
             role.sole_voter = is_sole_voter(membership, self.member_id);
@@ -150,7 +160,11 @@ impl MemberStatus {
 
     /// Records that an entry of `term`, and every entry before it, was applied.
     pub(super) fn entry_applied(&self, term: u64, index: u64) {
-        self.applied.store(index, Ordering::Release);
+        debug_assert!(index > self.applied(), "entry {index} is applied once, and in order");
+        // No commit is known while the library applies entries again after a restart.
+        let committed = self.committed.load(Ordering::Acquire);
+        debug_assert!(committed == 0 || index <= committed, "entry {index} is applied, but only {committed} committed");
+        self.set_applied(LogPosition { term, index });
         if !self.is_ready() {
             let role = self.role.lock();
             if role.sole_voter && role.led_term == term && term != 0 && !role.stopped {
@@ -190,8 +204,13 @@ impl MemberStatus {
         self.applied.load(Ordering::Acquire)
     }
 
-    pub(super) fn set_applied(&self, index: u64) {
-        self.applied.store(index, Ordering::Release);
+    pub(super) fn applied_position(&self) -> LogPosition {
+        *self.applied_position.lock()
+    }
+
+    pub(super) fn set_applied(&self, position: LogPosition) {
+        *self.applied_position.lock() = position;
+        self.applied.store(position.index, Ordering::Release);
     }
 
     /// Returns the index of the last entry in the log.
@@ -209,11 +228,25 @@ impl MemberStatus {
         self.failure.send_if_modified(|current| {
             let is_first = current.is_none();
             if is_first {
-                tracing::error!(reason, "fatal failure, the member must stop");
+                if self.is_condemned() {
+                    tracing::error!(reason, "member stops using its files");
+                } else {
+                    tracing::error!(reason, "fatal failure, the member must stop");
+                }
                 *current = Some(reason);
             }
             is_first
         });
+    }
+
+    /// Records a fatal failure after which the files of this member must not be used again.
+    pub(super) fn condemn(&self, reason: String) {
+        self.is_condemned.store(true, Ordering::Release);
+        self.fail(reason);
+    }
+
+    pub(super) fn is_condemned(&self) -> bool {
+        self.is_condemned.load(Ordering::Acquire)
     }
 
     /// Waits for a fatal failure and returns its reason.

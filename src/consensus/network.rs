@@ -1,6 +1,18 @@
 //! Network interface of the Raft library.
 
-use std::{future::ready, iter, sync::Arc, time::Duration};
+pub(super) mod append_stream;
+pub(super) mod heartbeats;
+pub(super) mod incoming;
+pub(super) mod peers;
+pub(super) mod transport;
+pub(super) mod wire;
+
+use std::{
+    future::ready,
+    iter,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use futures_util::{
     Stream, StreamExt as _,
@@ -17,14 +29,17 @@ use openraft::{
     },
 };
 
-use super::{
-    disk_thread::DiskThread,
+use self::{
     heartbeats::HeartbeatSender,
+    peers::{GrantedVote, Peer, Peers, unexpected},
+};
+use super::{
     member_status::MemberStatus,
-    peers::{Peer, Peers, unexpected},
-    snapshot::{self, Snapshot, SnapshotData},
+    state_machine::{
+        disk_thread::DiskThread,
+        snapshot::{self, Snapshot, SnapshotData},
+    },
     types::{TypeConfig, Vote, position_of},
-    wire,
 };
 use crate::{
     members::{Members, NewMember},
@@ -133,7 +148,16 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
 
 impl NetVote<TypeConfig> for RaftClient {
     async fn vote(&mut self, rpc: VoteRequest<TypeConfig>, _: RPCOption) -> RpcResult<VoteResponse<TypeConfig>> {
-        self.request_vote(Request::Vote(wire::write_vote_request(&rpc))).await
+        let confirmations = self.status.confirmations.load(Ordering::SeqCst);
+        let response = self.request_vote(Request::Vote(wire::write_vote_request(&rpc))).await?;
+        if response.vote_granted {
+            let [own, other] = [rpc.last_log_id, response.last_log_id].map(|last| last.as_ref().map(position_of));
+            // One leader has written all entries of a term, so the shorter log is a prefix of the longer one.
+            let matched = own.zip(other).filter(|(own, other)| own.term == other.term);
+            let matched = matched.map_or(0, |(own, other)| own.index.min(other.index));
+            self.peer.record_vote(GrantedVote { term: rpc.vote.leader_id.term, matched, confirmations });
+        }
+        Ok(response)
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest<TypeConfig>, _: RPCOption) -> RpcResult<VoteResponse<TypeConfig>> {

@@ -4,6 +4,10 @@
 //! Every request gets exactly one response: its outcome, a refusal if it was not proposed, or an error if its outcome
 //! is unknown. If a client disconnects before its request is proposed, the request is discarded.
 
+pub(super) mod commit_delay;
+pub(super) mod forwarding;
+pub(super) mod wakeups;
+
 use std::{
     collections::VecDeque,
     future::Future,
@@ -26,27 +30,26 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout_at},
 };
 
-use super::{
+use self::{
     commit_delay::{Backlog, CommitDelay, Trigger},
     forwarding::{Attempt, ForwardedBatches},
+};
+use super::{
     leadership::Leadership,
     member_status::MemberStatus,
-    transport::PeerError,
+    network::{transport::PeerError, wire::read_refusal},
     types::{ProposalBatch, Response, TypeConfig, Waiter},
-    wakeups,
-    wire::read_refusal,
 };
 use crate::{
     apply::Applied,
     error::ApiError,
+    memory::{BATCH_BYTES_MAX, PROPOSALS_BYTES_MAX},
     metrics::{Metrics, StageTimes},
     proto::peerpb::{ForwardRequest, control_request, control_response},
 };
 
 /// Maximum number of requests in one entry.
 const BATCH_REQUESTS_MAX: usize = 1024;
-/// Maximum size of the requests in one entry, in bytes. A larger request gets its own entry.
-const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of entries that are proposed and not yet applied, unless replication is slow. Two keep the disk busy
 /// while the next batch is collected. More would only make the batches smaller.
 const ENTRIES_IN_FLIGHT_MAX: usize = 2;
@@ -59,8 +62,6 @@ const SLOW_ENTRIES_IN_FLIGHT_MAX: usize = 64;
 const PARTS_IN_FLIGHT_MAX: usize = 16;
 /// Maximum number of requests in the queue.
 const QUEUE_REQUESTS_MAX: usize = 65_536;
-/// Maximum size of the requests in the queue, in bytes.
-const QUEUE_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// A request that has no response this long after its deadline fails with a timeout.
 pub(super) const RESPONSE_GRACE: Duration = Duration::from_millis(20);
 /// Time to wait for a forwarded batch after the connection to the leader fails, in election timeouts. This is long
@@ -192,7 +193,7 @@ impl ProposalQueue {
         let (recipient, response) = wakeups::channel();
         let waiter = Waiter { recipient, submitted_at: self.metrics.time.now(), _permit: permit };
         let waiting_bytes = self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let refusal = if waiting_bytes > QUEUE_BYTES_MAX && !self.sender.is_closed() {
+        let refusal = if waiting_bytes > PROPOSALS_BYTES_MAX && !self.sender.is_closed() {
             ApiError::TooManyRequests
         } else {
             match self.sender.try_send(Request { command, bytes, waiter, deadline }) {
@@ -232,7 +233,7 @@ impl Proposer {
                 first = self.wait_for_batch(&leadership.status, not_before), if !is_full || may_overlap => {
                     let Some(first) = first else { return };
                     let (submitted_at, deadline) = (first.waiter.submitted_at, first.deadline);
-                    if let Some((batch, requests, bytes)) = self.pack(first) {
+                    if let Some((batch, requests, bytes)) = self.pack(first, leadership.unix_millis()) {
                         (in_flight_bytes, proposed_at) = (in_flight_bytes + bytes, Instant::now());
                         self.queue.in_flight_since.lock().push_back(submitted_at);
                         let proposal = propose(leadership, forwarded, batch, deadline, &failed);
@@ -260,7 +261,7 @@ impl Proposer {
 
     /// Batches the waiting requests, up to the limits. Returns the batch with the number and the size of its requests,
     /// or `None` if all their clients have disconnected.
-    fn pack(&mut self, first: Request) -> Option<(ProposalBatch, usize, usize)> {
+    fn pack(&mut self, first: Request, millis: u64) -> Option<(ProposalBatch, usize, usize)> {
         let mut bytes = 0;
         let waiting = (self.requests.len() + 1).min(BATCH_REQUESTS_MAX);
         let (mut commands, mut waiters) = (Vec::with_capacity(waiting), Vec::with_capacity(waiting));
@@ -282,7 +283,7 @@ impl Proposer {
             return None;
         }
         self.queue.metrics.proposal_batch_requests.observe(commands.len() as f64);
-        Some((ProposalBatch::new(&commands, waiters), commands.len(), bytes))
+        Some((ProposalBatch::new(&commands, waiters, Some(millis)), commands.len(), bytes))
     }
 }
 

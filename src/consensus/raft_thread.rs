@@ -17,35 +17,38 @@ use tokio::{
 };
 
 use super::{
-    disk_thread::DiskThread,
-    durable_log::DurableLog,
     error::ConsensusError,
-    forwarding::ForwardedBatches,
     leadership::Leadership,
-    log_store::{LogStore, ReplicationOptions},
+    log::{
+        durable_log::DurableLog,
+        log_store::{LogStore, ReplicationOptions},
+        recovery,
+    },
     member_status::MemberStatus,
-    network::Network,
-    peers::{Peers, SLOW_CALL_ELECTION_TIMEOUTS},
-    proposer::{ProposalQueue, proposal_queue},
+    network::{
+        Network,
+        peers::{Peers, SLOW_CALL_ELECTION_TIMEOUTS},
+        transport::Transport,
+    },
+    proposer::{ProposalQueue, forwarding::ForwardedBatches, proposal_queue},
     read_index::{self, ReadIndexQueue},
-    recovery,
-    snapshot::{IncomingName, SnapshotReceiver},
-    state_machine::{RaftHandle, StateMachine},
-    transport::Transport,
+    state_machine::{
+        RaftHandle, StateMachine,
+        disk_thread::DiskThread,
+        snapshot::{IncomingName, SnapshotReceiver},
+    },
     types::{TypeConfig, is_sole_voter},
 };
 use crate::{
     apply::Applier,
     disk::Disk,
     members::{Members, NewMember},
+    memory::WAL_QUEUE_BYTES_MAX,
     metrics::Metrics,
     mvcc::{LogPosition, Store},
     wal::{self, Wal, WalError},
 };
 
-/// Maximum size of the entries queued for the log, in bytes. Far larger than the entries in flight, so that an append
-/// never blocks the library's core task.
-const WAL_QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Minimum number of entries per purge. Each purge writes a record to the log.
 const PURGE_BATCH_ENTRIES: u64 = 64;
 /// Interval between two checks of the free disk space and of the size of the log.
@@ -151,7 +154,7 @@ pub(super) async fn run(
     let (status, forwarded) = (log.status(), ForwardedBatches::default());
     let on_fatal = Arc::clone(&status);
     store.on_fatal(Box::new(move |error| on_fatal.fail(format!("backend file: {error}"))));
-    let members = Arc::clone(applier.members());
+    let (members, clock) = (Arc::clone(applier.members()), applier.clock());
     let last = log.last_position();
     tracing::info!(last_term = last.term, last_index = last.index, "opened the log");
     if options.force_new_cluster {
@@ -179,6 +182,7 @@ pub(super) async fn run(
         raft: raft.clone(),
         status: log.status(),
         peers,
+        clock,
         heartbeat_interval,
         election_timeout,
         leader,

@@ -95,6 +95,9 @@ async fn read_index(leadership: &Leadership, deadline: Instant) -> Result<(), Ap
 
 /// Returns a read index after a quorum has confirmed that this member is the leader.
 pub(super) async fn confirm(leadership: &Leadership) -> Result<u64, ApiError> {
+    if leadership.status.elected_term().is_none() && !leadership.status.has_stopped() {
+        return Err(ApiError::NotLeader);
+    }
     // From now on, the responses to earlier heartbeats do not count.
     leadership.status.confirmations.fetch_add(1, Ordering::SeqCst);
     match leadership.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
@@ -105,7 +108,7 @@ pub(super) async fn confirm(leadership: &Leadership) -> Result<u64, ApiError> {
 }
 
 /// Waits until this member has applied the entry at `index`.
-async fn wait_until_applied(raft: &RaftHandle, index: u64, deadline: Instant) -> Result<(), ApiError> {
+pub(super) async fn wait_until_applied(raft: &RaftHandle, index: u64, deadline: Instant) -> Result<(), ApiError> {
     // The library counts entries from 0, the log from 1.
     let wait = raft.wait(Some(deadline.saturating_duration_since(Instant::now())));
     match wait.applied_index_at_least(index.checked_sub(1), "entry of the read index").await {

@@ -14,12 +14,12 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    disk_thread::DiskThread,
     handle::{Consensus, Inner},
-    log_store::LogStore,
+    log::log_store::LogStore,
+    network::transport::Transport,
     pause::Pause,
     raft_thread::{self, ConsensusOptions, Parts},
-    transport::Transport,
+    state_machine::disk_thread::DiskThread,
 };
 use crate::{
     apply::Applier,

@@ -3,6 +3,9 @@
 //!
 //! The backend file itself is the snapshot. Building a snapshot only waits until the file holds all applied entries.
 
+pub(super) mod disk_thread;
+pub(super) mod snapshot;
+
 use std::{io, sync::Arc, time::Duration};
 
 use futures_util::{Stream, StreamExt};
@@ -13,20 +16,20 @@ use openraft::{
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
+use self::snapshot::{ReceivedSnapshot, Snapshot, SnapshotData};
 use super::{
-    forwarding::ForwardedBatches,
-    log_store::LogStore,
+    log::log_store::LogStore,
     member_status::MemberStatus,
-    snapshot::{self, ReceivedSnapshot, Snapshot, SnapshotData},
+    proposer::{forwarding::ForwardedBatches, wakeups},
     types::{
         Entry, LogId, Membership, Payload, ProposalBatch, SnapshotMeta, StoredMembership, TypeConfig, Waiter,
         log_id_of, membership_write, position_of,
     },
-    wakeups,
 };
 use crate::{
     apply::{Applied, Applier},
     error::ApiError,
+    members::Lineage,
     metrics::{Metrics, Stage, StageTimes},
     mvcc::{Callback, LogPosition, Store},
     proto::revgatepb::InternalRaftRequest,
@@ -70,7 +73,7 @@ impl StateMachine {
 
     /// Publishes the position and the membership of a newly opened backend file.
     fn publish_restored(&self) {
-        self.status.set_applied(self.applier.lock().position().index);
+        self.status.set_applied(self.applier.lock().position());
         let index = self.membership.log_id().as_ref().map_or(0, |id| position_of(id).index);
         self.status.membership_applied(index, self.membership.membership());
     }
@@ -93,9 +96,20 @@ impl StateMachine {
                 Vec::new()
             }
         };
+        if let Some(batch) = batch {
+            let mut applier = self.applier.lock();
+            applier.set_entry_time(batch.millis());
+            applier.prepare_lineage(&commands, Lineage { id: batch.id().max(1), index: position.index });
+        }
         let apply = self.metrics.stages.of(Stage::Apply).begin();
         let began = apply.began();
         let outcomes = self.apply_commands(position, commands, has_waiters).await?;
+        if outcomes.iter().any(|outcome| matches!(outcome, Err(ApiError::DataLoss(_)))) {
+            // The refusal depends on the damage, so the entry must never be applied again.
+            let (done, flushed) = callback();
+            self.store.flush(done);
+            flushed.await?;
+        }
         let notify = self.applier.lock().take_notify_time();
         let applied_at = apply.end_less(notify);
         if let Payload::Membership(membership) = &entry.payload {

@@ -17,14 +17,14 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{entry_times::EntryTimes, wakeups::Recipient};
+use super::{log::entry_times::EntryTimes, proposer::wakeups::Recipient};
 use crate::{
     apply::Applied,
     error::ApiError,
     members::NewMember,
     metrics::StageTimes,
     mvcc::{BucketWrite, LogPosition, buckets},
-    proto::revgatepb::{CommandBatch, InternalRaftRequest},
+    proto::revgatepb::{BatchTime, CommandBatch, InternalRaftRequest},
     wal,
 };
 
@@ -92,6 +92,8 @@ pub(super) struct ProposalBatch(Arc<BatchInner>);
 
 struct BatchInner {
     id: u64,
+    /// Time of the proposal, in milliseconds since the Unix epoch. Entries of earlier releases have none.
+    millis: Option<u64>,
     encoded: Bytes,
     waiters: Mutex<Vec<Waiter>>,
     times: EntryTimes,
@@ -99,20 +101,39 @@ struct BatchInner {
 
 impl ProposalBatch {
     /// Creates a batch to propose from encoded commands. `waiters` has one item per command.
-    pub(super) fn new(commands: &[Vec<u8>], waiters: Vec<Waiter>) -> ProposalBatch {
+    pub(super) fn new(commands: &[Vec<u8>], waiters: Vec<Waiter>, millis: Option<u64>) -> ProposalBatch {
         let id = fastrand::u64(1..);
-        ProposalBatch::from_parts(id, CommandBatch::encode_parts(commands, id).into(), waiters)
+        let mut encoded = CommandBatch::encode_parts(commands, id);
+        BatchTime { millis: millis.unwrap_or(0) }.encode_raw(&mut encoded);
+        ProposalBatch::from_parts((id, millis), encoded.into(), waiters)
     }
 
     /// Creates a batch that was read from the log or received from another member. Fails if it is malformed.
     pub(super) fn decode(encoded: Bytes) -> Result<ProposalBatch, prost::DecodeError> {
         let CommandBatch { commands, id } = CommandBatch::decode(encoded.clone())?;
         commands.into_iter().try_for_each(|command| InternalRaftRequest::decode(command).map(drop))?;
-        Ok(ProposalBatch::from_parts(id, encoded, Vec::new()))
+        let millis = Some(BatchTime::decode(&encoded[..])?.millis).filter(|millis| *millis > 0);
+        Ok(ProposalBatch::from_parts((id, millis), encoded, Vec::new()))
     }
 
-    fn from_parts(id: u64, encoded: Bytes, waiters: Vec<Waiter>) -> ProposalBatch {
-        ProposalBatch(Arc::new(BatchInner { id, encoded, waiters: Mutex::new(waiters), times: EntryTimes::default() }))
+    /// Like [`decode`](Self::decode), for a batch that gets the time of the leader. A follower with a wrong clock could
+    /// otherwise raise the time of all later revisions.
+    pub(super) fn decode_forwarded(encoded: &[u8], millis: u64) -> Result<ProposalBatch, prost::DecodeError> {
+        ProposalBatch::decode([encoded, &BatchTime { millis }.encode_to_vec()].concat().into())
+    }
+
+    fn from_parts((id, millis): (u64, Option<u64>), encoded: Bytes, waiters: Vec<Waiter>) -> ProposalBatch {
+        ProposalBatch(Arc::new(BatchInner {
+            id,
+            millis,
+            encoded,
+            waiters: Mutex::new(waiters),
+            times: EntryTimes::default(),
+        }))
+    }
+
+    pub(super) fn millis(&self) -> Option<u64> {
+        self.0.millis
     }
 
     /// Returns the number that identifies the batch on the member that received its requests.
@@ -145,7 +166,8 @@ impl ProposalBatch {
         }
         let (first, second) = commands.split_at(commands.len() / 2);
         let of_second = waiters.split_off(first.len());
-        Some([ProposalBatch::new(first, std::mem::take(&mut waiters)), ProposalBatch::new(second, of_second)])
+        let halves = [(first, std::mem::take(&mut *waiters)), (second, of_second)];
+        Some(halves.map(|(commands, waiters)| ProposalBatch::new(commands, waiters, self.millis())))
     }
 
     pub(super) fn times(&self) -> &EntryTimes {

@@ -44,6 +44,10 @@ pub trait Disk: Debug + Send + Sync + 'static {
 pub trait File: Debug + Send + Sync + 'static {
     /// Fills `buf` with the bytes at `offset`. Returns an `UnexpectedEof` error if the file is too short.
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()>;
+    /// Like [`read_exact_at`](Self::read_exact_at), but bypasses the cache of the operating system if that is possible.
+    fn read_uncached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        self.read_exact_at(buf, offset)
+    }
     /// Writes all of `buf` at `offset`.
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()>;
     /// Makes the data, and the size needed to read it, durable (`fdatasync`).

@@ -76,6 +76,35 @@ impl File for RealFile {
         self.0.read_exact_at(buf, offset)
     }
 
+    #[cfg(target_os = "linux")]
+    fn read_uncached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        use std::os::fd::AsRawFd as _;
+
+        /// Direct reads need an offset, a length and a buffer that are multiples of the size of a sector.
+        const ALIGNMENT_BYTES: usize = 4096;
+
+        // The flag applies to all copies of a descriptor, so the file is opened again. Its path may have changed.
+        let mut options = fs::OpenOptions::new();
+        options.read(true).custom_flags(rustix::fs::OFlags::DIRECT.bits().cast_signed());
+        let Ok(direct) = options.open(format!("/proc/self/fd/{}", self.0.as_raw_fd())) else {
+            return self.read_exact_at(buf, offset);
+        };
+        let skipped = (offset % ALIGNMENT_BYTES as u64) as usize;
+        let length = (skipped + buf.len()).next_multiple_of(ALIGNMENT_BYTES);
+        let mut memory = vec![0; length + ALIGNMENT_BYTES];
+        let start = memory.as_ptr().addr().wrapping_neg() % ALIGNMENT_BYTES;
+        let aligned = &mut memory[start..start + length];
+        match direct.read_at(aligned, offset - skipped as u64) {
+            Ok(read) if read >= skipped + buf.len() => {
+                buf.copy_from_slice(&aligned[skipped..skipped + buf.len()]);
+                Ok(())
+            }
+            Err(error) if error.kind() != io::ErrorKind::InvalidInput => Err(error),
+            // The file is too short, or its file system needs another alignment.
+            _ => self.read_exact_at(buf, offset),
+        }
+    }
+
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
         self.0.write_all_at(buf, offset)
     }

@@ -53,6 +53,10 @@ impl File for UnsyncedFile {
         self.0.read_exact_at(buf, offset)
     }
 
+    fn read_uncached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        self.0.read_uncached_at(buf, offset)
+    }
+
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
         self.0.write_all_at(buf, offset)
     }

@@ -1,4 +1,4 @@
-//! Parsers for text that people write: files, durations, sizes, booleans, IDs and URL schemes.
+//! Parsers for text that people write: files, times, durations, sizes, booleans, IDs and URL schemes.
 //!
 //! Flags, variables, configuration files, query parameters and commands all use these parsers, so each of them accepts
 //! what another one prints or accepts. An error says what was expected. The caller adds the name of the setting.
@@ -7,11 +7,13 @@ mod boolean;
 mod id;
 mod scheme;
 pub(crate) mod text;
+mod time;
 mod units;
 
 pub(crate) use self::{
     boolean::parse_bool,
     id::Id,
     scheme::lowercase_scheme,
+    time::{format_time, parse_time},
     units::{parse_bytes, parse_duration, parse_duration_in, parse_ttl},
 };

@@ -29,6 +29,8 @@ use crate::{
 const TTL_MIN_SECS: i64 = 1;
 /// Maximum TTL of a lease, in seconds. This is etcd's limit.
 pub const TTL_MAX_SECS: i64 = 9_000_000_000;
+/// TTL of a lease of a followed etcd until its real TTL is known, in seconds. Few clients choose this value.
+pub(crate) const PLACEHOLDER_TTL_SECS: i64 = 59;
 /// Leases can only be granted while fewer than this number exist. A million leases take about 250 MB of memory. A
 /// restore may load more leases.
 pub const LEASES_MAX: usize = if cfg!(test) { 10_000 } else { 1_000_000 };
@@ -53,6 +55,11 @@ struct Pauses {
 }
 
 impl Lessor {
+    /// Returns the clock of the member.
+    pub(crate) fn clock(&self) -> &Arc<dyn Clock> {
+        &self.clock
+    }
+
     /// Creates a lessor without leases that is not the primary.
     pub fn new(clock: Arc<dyn Clock>) -> Lessor {
         Lessor { clock, pauses: Mutex::default(), table: Mutex::new(LeaseTable::default()) }
@@ -103,7 +110,20 @@ impl Lessor {
         let ttl_secs = ttl_secs.max(TTL_MIN_SECS);
         let expiry = if table.primary { self.now() + secs(ttl_secs) } else { Duration::MAX };
         table.insert(id, ttl_secs, expiry);
-        Ok((ttl_secs, BucketWrite { bucket: buckets::LEASE, key: bucket_key(id), value: Some(encode(id, ttl_secs)) }))
+        Ok((ttl_secs, stored(id, ttl_secs)))
+    }
+
+    /// Adds a lease of a followed etcd, or corrects its TTL. A new lease does not count down before
+    /// [`promote`](Self::promote). Returns the write that stores it.
+    pub(crate) fn import(&self, id: i64, ttl_secs: i64) -> BucketWrite {
+        let ttl_secs = ttl_secs.clamp(TTL_MIN_SECS, TTL_MAX_SECS);
+        self.table.lock().set_ttl(id, ttl_secs);
+        stored(id, ttl_secs)
+    }
+
+    /// Returns the TTL with which a lease was granted, in seconds.
+    pub(crate) fn granted_ttl(&self, id: i64) -> Option<i64> {
+        self.table.lock().get(id).map(|lease| lease.ttl_secs)
     }
 
     /// Returns true if the lease exists. An expired lease exists until it is revoked, so that all members agree.
@@ -270,6 +290,11 @@ impl std::fmt::Debug for Lessor {
 
 fn secs(ttl_secs: i64) -> Duration {
     Duration::from_secs(u64::try_from(ttl_secs).unwrap_or(0))
+}
+
+/// Returns the write that stores a lease.
+pub(crate) fn stored(id: i64, ttl_secs: i64) -> BucketWrite {
+    BucketWrite { bucket: buckets::LEASE, key: bucket_key(id), value: Some(encode(id, ttl_secs)) }
 }
 
 fn bucket_key(id: i64) -> Bytes {

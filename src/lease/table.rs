@@ -56,6 +56,14 @@ impl LeaseTable {
         self.set_expiry(id, expiry);
     }
 
+    /// Sets the TTL of a lease, or adds the lease without a countdown.
+    pub(super) fn set_ttl(&mut self, id: i64, ttl_secs: i64) {
+        match self.leases.get_mut(&id) {
+            Some(lease) => lease.ttl_secs = ttl_secs,
+            None => self.insert(id, ttl_secs, Duration::MAX),
+        }
+    }
+
     pub(super) fn remove(&mut self, id: i64) -> Result<(), ApiError> {
         let lease = self.leases.remove(&id).ok_or(ApiError::LeaseNotFound)?;
         self.due.remove(&(lease.due, id));

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Value of every key in the bucket `members_removed`, as in etcd.
-const REMOVED: &[u8] = b"removed";
+const REMOVED_MEMBER: &[u8] = b"removed";
 
 /// Settings with which a member was added. They are part of the Raft membership, and empty for an initial member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,7 +83,7 @@ impl Members {
         let key = Bytes::from(bucket_key(id));
         [
             BucketWrite { bucket: buckets::MEMBERS, key: key.clone(), value: None },
-            BucketWrite { bucket: buckets::MEMBERS_REMOVED, key, value: Some(Bytes::from_static(REMOVED)) },
+            BucketWrite { bucket: buckets::MEMBERS_REMOVED, key, value: Some(Bytes::from_static(REMOVED_MEMBER)) },
         ]
     }
 

@@ -1,10 +1,10 @@
-//! Records of the bucket `cluster`: the downgrade in progress, the feature level, and the secret key for page tokens.
-//! etcd ignores the last two.
+//! Records of the bucket `cluster`: the downgrade in progress, the feature level, the secret key for page tokens, and
+//! the quotas. etcd ignores all but the first.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Members;
+use super::{Members, lineage::LINEAGE};
 use crate::mvcc::{BucketWrite, buckets};
 
 /// Length of the secret key for page tokens, in bytes.
@@ -16,11 +16,19 @@ pub const PAGE_KEY_BYTES: usize = 32;
 /// 1. Replication between fixed voters.
 /// 2. Changes of the membership.
 /// 3. Large deletes and revocations in one revision.
-pub const FEATURE_LEVEL: u64 = 3;
+/// 4. The lineage, and changes of the members during a CORRUPT alarm.
+/// 5. Times and authors of revisions.
+/// 6. Following an etcd.
+/// 7. Quotas of prefixes.
+pub const FEATURE_LEVEL: u64 = 7;
 /// Feature level from which the membership can change.
 pub(crate) const MEMBERSHIP_LEVEL: u64 = 2;
 /// Feature level from which a command may set `is_atomic`.
 pub(crate) const ATOMIC_DELETE_LEVEL: u64 = 3;
+/// Feature level from which on revisions have a time and an author.
+pub(crate) const STAMP_LEVEL: u64 = 5;
+/// Feature level from which on prefixes can have quotas.
+pub(crate) const QUOTA_LEVEL: u64 = 7;
 
 const DOWNGRADE: &[u8] = b"downgrade";
 const PAGE_KEY: &[u8] = b"revgatePageKey";
@@ -77,6 +85,13 @@ impl Members {
 
     /// Loads the pairs of the bucket `cluster`. Fails if a record cannot be decoded.
     pub fn restore_cluster(&self, stored: &[(Bytes, Bytes)]) -> Result<(), String> {
+        self.follow.restore(stored)?;
+        self.quotas.restore(stored)?;
+        // A concurrent call must find the lineage as soon as it finds the feature level.
+        for (key, value) in stored.iter().filter(|(key, _)| key == LINEAGE) {
+            let lineage = serde_json::from_slice(value);
+            self.pasts.write().stored = lineage.map_err(|error| format!("{}: {error}", key.escape_ascii()))?;
+        }
         for (key, value) in stored {
             match key.as_ref() {
                 DOWNGRADE => {
@@ -100,6 +115,6 @@ impl Members {
     }
 }
 
-fn write(key: &'static [u8], value: Bytes) -> BucketWrite {
+pub(super) fn write(key: &'static [u8], value: Bytes) -> BucketWrite {
     BucketWrite { bucket: buckets::CLUSTER, key: Bytes::from_static(key), value: Some(value) }
 }

@@ -5,6 +5,8 @@
 
 mod change;
 mod cluster;
+mod following;
+mod lineage;
 mod peer_urls;
 #[cfg(test)]
 mod tests;
@@ -17,13 +19,20 @@ use serde::{Deserialize, Deserializer, Serialize};
 use sha1::{Digest, Sha1};
 use tokio::sync::SetOnce;
 
-use crate::mvcc::{BucketWrite, buckets};
+use crate::{
+    mvcc::{BucketWrite, buckets},
+    usage::Quotas,
+};
 
-pub(crate) use self::cluster::{ATOMIC_DELETE_LEVEL, MEMBERSHIP_LEVEL};
 pub use self::{
     change::NewMember,
     cluster::{Downgrade, FEATURE_LEVEL, PAGE_KEY_BYTES},
     peer_urls::checked_peer_urls,
+};
+pub(crate) use self::{
+    cluster::{ATOMIC_DELETE_LEVEL, MEMBERSHIP_LEVEL, QUOTA_LEVEL, STAMP_LEVEL},
+    following::{FOLLOW_LEVEL, FollowState, Following, VerifiedHash},
+    lineage::{LINEAGE_LEVEL, Lineage},
 };
 
 /// A member as the `members` bucket stores it (JSON with etcd's field names: id, peerURLs, isLearner, name,
@@ -82,6 +91,9 @@ pub struct Members {
     downgrade: RwLock<Downgrade>,
     page_key: RwLock<Option<[u8; PAGE_KEY_BYTES]>>,
     feature_level: RwLock<u64>,
+    pasts: RwLock<lineage::Pasts>,
+    pub(crate) follow: FollowState,
+    pub(crate) quotas: Quotas,
     /// Peer URLs from log entries that may not be applied yet. Raft uses a membership as soon as it is in the log.
     appended_urls: RwLock<BTreeMap<u64, Vec<String>>>,
     has_peers: SetOnce<()>,
@@ -100,6 +112,9 @@ impl Members {
             downgrade: RwLock::default(),
             page_key: RwLock::default(),
             feature_level: RwLock::new(1),
+            pasts: RwLock::default(),
+            follow: FollowState::default(),
+            quotas: Quotas::default(),
             appended_urls: RwLock::default(),
             has_peers: SetOnce::new(),
             is_local_removed: SetOnce::new(),
@@ -133,6 +148,11 @@ impl Members {
     pub fn is_alone(&self) -> bool {
         let is_only = self.by_id.read().keys().eq([&self.local_id]);
         is_only && !self.voters().is_empty() && self.appended_urls.read().is_empty()
+    }
+
+    /// Returns true if the list has one member. Unlike [`is_alone`](Self::is_alone), this depends only on applied entries.
+    pub(crate) fn has_one(&self) -> bool {
+        self.by_id.read().len() == 1
     }
 
     /// Returns true if any member was ever removed.

@@ -10,6 +10,7 @@
 //! after a crash, the file must not be ahead of the log.
 
 use std::{
+    collections::BTreeMap,
     iter,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
@@ -24,6 +25,8 @@ use super::{
     disk_reserve::{DiskReserve, is_disk_full},
     reclaim::Reclaimer,
     shared::{Revisions, Shared},
+    stamps::{self, RecentStamps},
+    stored_sums::SummedTx,
 };
 use crate::{background::BackgroundThread, bolt};
 
@@ -87,7 +90,7 @@ impl BackendThread {
         let outcome = self.work_until_stopped();
         if let Err(error) = &outcome {
             tracing::error!(%error, "fatal: backend thread failed");
-            self.shared.backend.fail(error.clone());
+            self.shared.backend.fail(self.shared.faults.note(error.clone()));
         }
         self.refuse_callbacks(outcome.as_ref().err().unwrap_or(&MvccError::Closed));
         if let (Err(error), Some(callback)) = (&outcome, &*self.shared.on_fatal.lock()) {
@@ -250,7 +253,10 @@ impl BackendThread {
         self.shared.flushed_revision.store(revision, Ordering::Release);
         // Remove only the changes of earlier commits. Readers that opened the file before this commit still need the
         // others.
-        let removed = self.shared.revisions.write().recent.remove_through(flushed_revision);
+        let mut revisions = self.shared.revisions.write();
+        let removed = revisions.recent.remove_through(flushed_revision);
+        revisions.stamps.remove_through(revision);
+        drop(revisions);
         drop(removed);
         self.shared.backend.pending.lock().durable = position;
         for request in groups.into_iter().filter_map(|group| group.writes.compaction) {
@@ -276,22 +282,23 @@ impl BackendThread {
             };
             changes.filter(is_needed).map(Arc::clone).collect()
         };
-        let mut tx = self.db.write()?;
-        tx.set_fill_percent(buckets::KEY, buckets::KEY_FILL)?;
+        let mut tx = SummedTx::begin(&self.db)?;
+        tx.fill_pages()?;
         for change in &changes {
             self.encoded.clear();
             change.encode(&mut self.encoded);
-            change.revision.with_name(change.tombstone, |name| tx.put(buckets::KEY, name, &self.encoded))?;
+            tx.add_record((change.revision, change.tombstone), &(&change.kv).into(), &self.encoded)?;
         }
-        for ((bucket, key), value) in groups.iter().flat_map(|group| &group.writes.buckets) {
-            match value {
-                Some(value) => tx.put(bucket, key, value)?,
-                None => tx.delete(bucket, key)?,
-            }
+        let runs = self.shared.revisions.read().stamps.through(last.revision);
+        stamps::write(&mut tx, &runs)?;
+        let mut writes = BTreeMap::new();
+        writes.extend(groups.iter().flat_map(|group| &group.writes.buckets));
+        for ((bucket, key), value) in writes {
+            tx.write(bucket, key, value.as_deref())?;
         }
-        tx.put(buckets::META, buckets::CONSISTENT_INDEX, &last.position.index.to_be_bytes())?;
-        tx.put(buckets::META, buckets::TERM, &last.position.term.to_be_bytes())?;
-        tx.commit()
+        tx.write(buckets::META, buckets::CONSISTENT_INDEX, Some(&last.position.index.to_be_bytes()))?;
+        tx.write(buckets::META, buckets::TERM, Some(&last.position.term.to_be_bytes()))?;
+        self.shared.commit(tx)
     }
 
     /// Switches to another file.
@@ -303,9 +310,20 @@ impl BackendThread {
             let mut revisions = revisions.write();
             let old_db = self.shared.db.write().replace(db.clone());
             self.shared.flushed_revision.store(revision, Ordering::Release);
-            let new = Revisions::of_file(contents.index, revision, contents.compact_revision, metrics);
+            let new = Revisions::of_file(
+                (contents.index, contents.key_sums, RecentStamps::of_file(&db)),
+                revision,
+                contents.compact_revision,
+                metrics,
+            );
             (std::mem::replace(&mut *revisions, new), old_db)
         };
+        *self.shared.stored_sums.lock() = contents.stored_sums;
+        *self.shared.digests.lock() = contents.digests;
+        self.shared.record_digest(position);
+        if let Some(journal) = &mut *self.shared.journal.lock() {
+            journal.restart(&db);
+        }
         let mut pending = backend.pending.lock();
         let mut requests = pending.skip_to(position);
         backend.publish_unwritten(&pending);
@@ -344,6 +362,14 @@ impl BackendThread {
             Err(MvccError::Bolt(error)) if is_disk_full(&error) => {
                 tracing::warn!(%error, "disk full: compaction paused until space is available");
                 self.shared.options.commit_interval
+            }
+            // The other keys can still be served. The next compaction, or the next start, tries again.
+            Err(error) if error.is_damage() => {
+                let error = self.shared.faults.note(error);
+                tracing::warn!(%error, "gave up a compaction");
+                let callbacks = self.compaction.take().map(|compaction| compaction.request.callbacks);
+                callbacks.into_iter().flatten().for_each(|done| done(Err(error.clone())));
+                Duration::ZERO
             }
             Err(error) => return Err(error),
         };
@@ -431,7 +457,10 @@ impl BackendThread {
                 return Err(error);
             }
         }
-        match self.db.clone().close() {
+        let is_summed = self.shared.stored_sums.lock().is_written();
+        let summed =
+            if is_summed { Ok(()) } else { SummedTx::begin(&self.db).and_then(|tx| self.shared.commit(tx)).map(drop) };
+        match summed.and_then(|()| self.db.clone().close()) {
             Err(error) if is_disk_full(&error) => {
                 tracing::warn!(%error, "disk full: cannot write the list of free pages, the next start rebuilds it");
                 Ok(())

@@ -21,7 +21,12 @@ pub const AUTH_USERS: &[u8] = b"authUsers";
 /// Roles.
 pub const AUTH_ROLES: &[u8] = b"authRoles";
 
-/// All buckets. Opening a file creates the missing ones.
+/// Checksums of the other buckets. etcd ignores this bucket.
+pub(crate) const CHECKSUMS: &[u8] = b"revgateChecksums";
+/// Times and authors of revisions. etcd ignores this bucket.
+pub(crate) const STAMPS: &[u8] = b"revgateStamps";
+
+/// All buckets of etcd. Opening a file creates the missing ones.
 pub const ALL: [&[u8]; 10] = [KEY, META, LEASE, ALARM, CLUSTER, MEMBERS, MEMBERS_REMOVED, AUTH, AUTH_USERS, AUTH_ROLES];
 
 /// Fill factor of the pages of bucket `key`, which only grows at its end. The value is etcd's.
@@ -37,6 +42,9 @@ pub(super) const STORAGE_VERSION_KEY: &[u8] = b"storageVersion";
 /// Storage version that bucket `meta` contains: the etcd version with the same file format. The format did not change
 /// between 3.6 and 3.7.
 pub const STORAGE_VERSION: &str = "3.7.0";
+
+/// Key of the state of following an etcd, in the bucket `cluster`.
+pub(crate) const FOLLOWING: &[u8] = b"revgateFollowing";
 
 /// Key of the feature level in the bucket `cluster`.
 pub const FEATURE_LEVEL: &[u8] = b"revgateFeatureLevel";

@@ -2,7 +2,11 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use super::{ChangeSet, KeyChange, KeyValueRef, MvccError, Revision, shared::Shared, values::KeyBucket};
+use super::{
+    ChangeSet, KeyChange, KeyValueRef, MvccError, Revision, checksum,
+    shared::{Revisions, Shared},
+    values::KeyBucket,
+};
 use crate::bolt;
 
 /// Reads the changes from main revision `from` on. Uses recent changes if they reach back that far, and the file
@@ -17,7 +21,7 @@ pub(super) fn changes_since(
     loop {
         let mut collector = Collector { sets: Vec::new(), changes: Vec::new(), bytes: 0, revisions_max, bytes_max };
         let revisions = shared.revisions.read();
-        check_not_compacted(from, revisions.compacted)?;
+        check_has_history(shared, &revisions, from)?;
         if from > revisions.recent.removed_through() {
             for change in revisions.recent.between(from, revisions.current) {
                 if !collector.add(change.revision.main, || Ok(Arc::clone(change)))? {
@@ -32,8 +36,17 @@ pub(super) fn changes_since(
         let tx = shared.read_file()?;
         // A compaction refuses new reads before it deletes anything. If `from` is still accepted now, the opened file
         // contains all changes from there on.
-        check_not_compacted(from, shared.revisions.read().compacted)?;
-        scan(&tx, from, flushed_revision, &mut collector)?;
+        check_has_history(shared, &shared.revisions.read(), from)?;
+        let (last, sum) =
+            scan(&tx, from, flushed_revision, &mut collector).map_err(|error| shared.faults.note(error))?;
+        let revisions = shared.revisions.read();
+        check_has_history(shared, &revisions, from)?;
+        // Unlike the checksums of the single records, the sum also shows if one is missing.
+        if revisions.sums.changes(from, last) != sum {
+            let what = format!("the changes from there to revision {last} do not match their checksum");
+            return Err(shared.faults.note(MvccError::damaged(Revision { main: from, sub: 0 }, what)));
+        }
+        drop(revisions);
         let sets = collector.finish();
         if !sets.is_empty() {
             return Ok(sets);
@@ -42,12 +55,17 @@ pub(super) fn changes_since(
     }
 }
 
-fn check_not_compacted(requested: i64, compacted: i64) -> Result<(), MvccError> {
+fn check_has_history(shared: &Shared, revisions: &Revisions, requested: i64) -> Result<(), MvccError> {
+    let compacted = match shared.gaps_below.load(Ordering::Acquire) {
+        0 => revisions.compacted,
+        gaps_below => gaps_below.max(revisions.compacted),
+    };
     if requested < compacted { Err(MvccError::Compacted { requested, compacted }) } else { Ok(()) }
 }
 
-fn scan(tx: &bolt::ReadTx, from: i64, through: i64, collector: &mut Collector) -> Result<(), MvccError> {
-    let mut cursor = KeyBucket::open(tx)?.cursor();
+/// Collects changes from the file. Returns the main revision up to which it has read them, and their sum.
+fn scan(tx: &bolt::ReadTx, from: i64, through: i64, collector: &mut Collector) -> Result<(i64, u32), MvccError> {
+    let (mut cursor, mut sum) = (KeyBucket::open(tx)?.cursor(), 0_u32);
     let mut pair = cursor.seek(&Revision { main: from.max(0), sub: 0 }.encode())?;
     while let Some((name, encoded)) = pair {
         let (revision, tombstone) = Revision::decode(name).ok_or_else(|| MvccError::misnamed(name))?;
@@ -56,12 +74,16 @@ fn scan(tx: &bolt::ReadTx, from: i64, through: i64, collector: &mut Collector) -
             let deletion = tombstone.then(|| KeyChange::deletion(revision, kv.key.clone()));
             Ok(Arc::new(deletion.unwrap_or(KeyChange { revision, tombstone, kv })))
         };
-        if revision.main > through || !collector.add(revision.main, decode)? {
+        if revision.main > through {
             break;
         }
+        if !collector.add(revision.main, decode)? {
+            return Ok((revision.main - 1, sum));
+        }
+        sum = sum.wrapping_add(checksum::term(revision, checksum::of_record(encoded)) as u32);
         pair = cursor.next()?;
     }
-    Ok(())
+    Ok((through, sum))
 }
 
 /// Collects complete revisions, up to a number of revisions and bytes.

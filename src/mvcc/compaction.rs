@@ -22,6 +22,8 @@ use super::{
     key_value::stored_key,
     progress::{CompactionPhase, CompactionProgress},
     shared::Shared,
+    stamps,
+    stored_sums::SummedTx,
     values::KeyBucket,
 };
 use crate::{background::BackgroundThread, bolt};
@@ -130,9 +132,13 @@ impl Compaction {
                 return Ok(Some(shared.options.compaction_sleep.mul_f64(share)));
             }
             Phase::Finish => {
-                let mut tx = db.write()?;
-                tx.put(buckets::META, buckets::FINISHED_COMPACTION, &Revision { main: revision, sub: 0 }.encode())?;
-                tx.commit()?;
+                let (mut tx, mark) = (SummedTx::begin(db)?, Revision { main: revision, sub: 0 }.encode());
+                if !stamps::compact(&db.read()?, &mut tx, revision)? {
+                    shared.commit(tx)?;
+                    return Ok(Some(shared.options.compaction_sleep));
+                }
+                tx.write(buckets::META, buckets::FINISHED_COMPACTION, Some(&mark))?;
+                shared.commit(tx)?;
                 shared.publish_file_metrics(db);
                 let took = shared.metrics.time.now().saturating_sub(self.started);
                 shared.metrics.compaction_total_duration.observe(took.as_secs_f64() * 1_000.0);
@@ -183,13 +189,18 @@ impl FileScan {
     }
 
     /// Deletes the obsolete revisions found so far on the helper thread, and waits for it.
-    fn delete_obsolete(&mut self, shared: &Shared, db: &bolt::Db, helper: &BackgroundThread) -> Result<(), MvccError> {
+    fn delete_obsolete(
+        &mut self,
+        shared: &Arc<Shared>,
+        db: &bolt::Db,
+        helper: &BackgroundThread,
+    ) -> Result<(), MvccError> {
         if self.obsolete.is_empty() {
             return Ok(());
         }
-        let (file, obsolete) = (db.clone(), std::mem::take(&mut self.obsolete));
+        let (store, file, obsolete) = (Arc::clone(shared), db.clone(), std::mem::take(&mut self.obsolete));
         let (obsolete, outcome) = helper.run(move || {
-            let outcome = delete(&file, &obsolete);
+            let outcome = delete(&store, &file, &obsolete);
             (obsolete, outcome)
         });
         // Keep the revisions: if the disk is full, the deletion is repeated later.
@@ -203,15 +214,15 @@ impl FileScan {
 }
 
 /// Deletes revisions from the file in one commit.
-fn delete(db: &bolt::Db, obsolete: &[(Revision, bool)]) -> Result<(), MvccError> {
-    let mut tx = db.write()?;
+fn delete(shared: &Shared, db: &bolt::Db, obsolete: &[(Revision, bool)]) -> Result<(), MvccError> {
+    let mut tx = SummedTx::begin(db)?;
     for part in obsolete.chunks(DELETIONS_PER_PAUSE) {
         for (revision, tombstone) in part {
-            revision.with_name(*tombstone, |name| tx.delete(buckets::KEY, name))?;
+            tx.remove_record(*revision, *tombstone)?;
         }
         thread::sleep(DELETION_PAUSE);
     }
-    tx.commit()?;
+    shared.commit(tx)?;
     Ok(())
 }
 
@@ -227,6 +238,7 @@ pub(super) fn request(shared: &Shared, revision: i64, done: Option<Callback>) ->
         return Err(MvccError::Future { requested: revision, current: revisions.current });
     }
     revisions.compacted = revision;
+    revisions.sums.compact(revision);
     drop(revisions);
     shared.metrics.compact_revision.set(revision);
     let scheduled = BucketWrite {
@@ -234,6 +246,7 @@ pub(super) fn request(shared: &Shared, revision: i64, done: Option<Callback>) ->
         key: Bytes::from_static(buckets::SCHEDULED_COMPACTION),
         value: Some(Bytes::copy_from_slice(&Revision { main: revision, sub: 0 }.encode())),
     };
+    shared.add_to_journal(std::slice::from_ref(&scheduled));
     shared.backend.stage(vec![scheduled]);
     shared.backend.compact(CompactionRequest::new(revision, done));
     Ok(())

@@ -31,7 +31,7 @@ pub enum MvccError {
     #[error(transparent)]
     Bolt(Arc<bolt::BoltError>),
     /// The file contains an invalid record.
-    #[error("damaged record at revision {}.{}: {what}", revision.main, revision.sub)]
+    #[error("damaged record{}: {what}", place(*revision))]
     DamagedRecord {
         /// Revision of the record; 0.0 if the damage does not belong to a revision.
         revision: Revision,
@@ -85,9 +85,27 @@ pub enum MvccError {
     Thread(Arc<std::io::Error>),
 }
 
+fn place(revision: Revision) -> String {
+    if revision == Revision::default() {
+        String::new()
+    } else {
+        format!(" at revision {}.{}", revision.main, revision.sub)
+    }
+}
+
 impl MvccError {
+    /// Returns true if the content of the file is wrong.
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(self, MvccError::DamagedRecord { .. }) || matches!(self, MvccError::Bolt(error) if error.is_damage())
+    }
+
     pub(super) fn damaged(revision: Revision, what: impl Into<String>) -> MvccError {
         MvccError::DamagedRecord { revision, what: what.into() }
+    }
+
+    /// Returns the error for a revision whose value does not match its checksum.
+    pub(super) fn damaged_value(revision: Revision) -> MvccError {
+        MvccError::damaged(revision, "the value does not match its checksum")
     }
 
     /// Adds the page of a damaged record to the error, if the page is known.
@@ -98,6 +116,12 @@ impl MvccError {
             }
             (error, _) => error,
         }
+    }
+
+    /// Adds the key of a damaged record to the error.
+    pub(super) fn with_key(self, key: &[u8]) -> MvccError {
+        let MvccError::DamagedRecord { revision, what } = self else { return self };
+        MvccError::damaged(revision, format!("key {:?}: {what}", String::from_utf8_lossy(key)))
     }
 
     /// Returns the error for a name in bucket `key` that is not a revision.

@@ -129,13 +129,16 @@ impl Rule {
     }
 }
 
-/// Hashes the names and pairs of all buckets of the file. Skips the log position and the storage version, because they
-/// can differ between files with the same data.
+/// Hashes the names and pairs of all buckets of the file. Skips the log position, the storage version, the checksums
+/// and the stamps, because they can differ between files with the same data.
 pub(super) fn file(tx: &bolt::ReadTx) -> Result<u32, MvccError> {
     const SKIPPED: [&[u8]; 3] = [buckets::CONSISTENT_INDEX, buckets::TERM, buckets::STORAGE_VERSION_KEY];
     let mut hash = 0;
     let mut names = tx.root().cursor();
     while let Some((bucket_name, _)) = names.next()? {
+        if [buckets::CHECKSUMS, buckets::STAMPS].contains(&bucket_name) {
+            continue;
+        }
         hash = crc32c::crc32c_append(hash, bucket_name);
         let Some(bucket) = tx.bucket(bucket_name)? else { continue };
         let mut cursor = bucket.cursor();
@@ -148,6 +151,6 @@ pub(super) fn file(tx: &bolt::ReadTx) -> Result<u32, MvccError> {
     Ok(hash)
 }
 
-fn append(hash: u32, name: &[u8], value: &[u8]) -> u32 {
+pub(super) fn append(hash: u32, name: &[u8], value: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(hash, name), value)
 }

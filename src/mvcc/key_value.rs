@@ -44,12 +44,12 @@ impl<'a> KeyValueRef<'a> {
 
     /// Appends the encoded pair. Fields are in ascending order; zero and empty ones are left out.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        put_bytes(out, KEY, self.key);
-        put_int64(out, CREATE_REVISION, self.create_revision);
-        put_int64(out, MOD_REVISION, self.mod_revision);
-        put_int64(out, VERSION, self.version);
-        put_bytes(out, VALUE, self.value);
-        put_int64(out, LEASE, self.lease);
+        put_bytes(out, KEY_FIELD, self.key);
+        put_int64(out, CREATE_REVISION_FIELD, self.create_revision);
+        put_int64(out, MOD_REVISION_FIELD, self.mod_revision);
+        put_int64(out, VERSION_FIELD, self.version);
+        put_bytes(out, VALUE_FIELD, self.value);
+        put_int64(out, LEASE_FIELD, self.lease);
     }
 
     /// Returns the size of the encoded pair, in bytes.
@@ -145,12 +145,12 @@ const WIRE_FIXED64: u64 = 1;
 const WIRE_BYTES: u64 = 2;
 const WIRE_FIXED32: u64 = 5;
 
-const KEY: u64 = 1;
-const CREATE_REVISION: u64 = 2;
-const MOD_REVISION: u64 = 3;
-const VERSION: u64 = 4;
-const VALUE: u64 = 5;
-const LEASE: u64 = 6;
+const KEY_FIELD: u64 = 1;
+const CREATE_REVISION_FIELD: u64 = 2;
+const MOD_REVISION_FIELD: u64 = 3;
+const VERSION_FIELD: u64 = 4;
+const VALUE_FIELD: u64 = 5;
+const LEASE_FIELD: u64 = 6;
 
 fn decode_fields(mut rest: &[u8]) -> Result<KeyValueRef<'_>, &'static str> {
     let mut kv = KeyValueRef::default();
@@ -161,13 +161,13 @@ fn decode_fields(mut rest: &[u8]) -> Result<KeyValueRef<'_>, &'static str> {
             return Err("a field number is out of range");
         }
         match (field, wire) {
-            (KEY, WIRE_BYTES) => kv.key = take_bytes(&mut rest)?,
-            (VALUE, WIRE_BYTES) => kv.value = take_bytes(&mut rest)?,
-            (CREATE_REVISION, WIRE_VARINT) => kv.create_revision = take_int64(&mut rest)?,
-            (MOD_REVISION, WIRE_VARINT) => kv.mod_revision = take_int64(&mut rest)?,
-            (VERSION, WIRE_VARINT) => kv.version = take_int64(&mut rest)?,
-            (LEASE, WIRE_VARINT) => kv.lease = take_int64(&mut rest)?,
-            (KEY..=LEASE, _) => return Err("a field has the wrong wire type"),
+            (KEY_FIELD, WIRE_BYTES) => kv.key = take_bytes(&mut rest)?,
+            (VALUE_FIELD, WIRE_BYTES) => kv.value = take_bytes(&mut rest)?,
+            (CREATE_REVISION_FIELD, WIRE_VARINT) => kv.create_revision = take_int64(&mut rest)?,
+            (MOD_REVISION_FIELD, WIRE_VARINT) => kv.mod_revision = take_int64(&mut rest)?,
+            (VERSION_FIELD, WIRE_VARINT) => kv.version = take_int64(&mut rest)?,
+            (LEASE_FIELD, WIRE_VARINT) => kv.lease = take_int64(&mut rest)?,
+            (KEY_FIELD..=LEASE_FIELD, _) => return Err("a field has the wrong wire type"),
             (_, WIRE_VARINT) => _ = take_varint(&mut rest)?,
             (_, WIRE_FIXED64) => _ = take(&mut rest, 8)?,
             (_, WIRE_BYTES) => _ = take_bytes(&mut rest)?,
@@ -181,7 +181,7 @@ fn decode_fields(mut rest: &[u8]) -> Result<KeyValueRef<'_>, &'static str> {
 /// Returns only the key of the pair stored at `revision`. Both etcd and this module write the key first, so a large
 /// value is not even read.
 pub(super) fn stored_key(revision: Revision, encoded: &[u8]) -> Result<&[u8], MvccError> {
-    match encoded.strip_prefix(&[(KEY << 3 | WIRE_BYTES) as u8]) {
+    match encoded.strip_prefix(&[(KEY_FIELD << 3 | WIRE_BYTES) as u8]) {
         Some(mut rest) => {
             take_bytes(&mut rest).map_err(|what| MvccError::DamagedRecord { revision, what: what.to_owned() })
         }

@@ -10,14 +10,20 @@
 
 mod backend;
 mod backend_thread;
+mod batches;
 pub mod buckets;
 mod change_history;
+mod checksum;
 mod commit_queue;
 mod compaction;
+mod digest;
 mod disk_reserve;
 mod error;
+mod faults;
 mod hash;
+mod import;
 mod index;
+mod journal;
 mod key_sort;
 mod key_value;
 mod offline;
@@ -32,12 +38,19 @@ mod reclaim;
 mod replacement;
 mod restore;
 mod revision;
+mod scrub;
 mod shared;
 mod sorted_range;
+mod stamp_reader;
+mod stamps;
 mod store;
+mod stored_sums;
+mod tables;
 #[cfg(test)]
 mod tests;
+mod usage;
 mod values;
+mod verify;
 mod write_txn;
 
 pub use buckets::STORAGE_VERSION;
@@ -56,10 +69,27 @@ pub use query::{Filter, RangeQuery, SortOrder, SortTarget};
 pub use range_cursor::{LevelEntry, RangeCursor};
 pub use read_view::KeyHistory;
 pub use replacement::Replacement;
-pub use restore::{Restored, misnamed_bucket, position as stored_position};
+pub use restore::{Restored, position as stored_position};
 pub use revision::{KeyRange, REVISION_BYTES, Revision, TOMBSTONE_BYTES, prefix_end};
 pub use store::Store;
+pub use verify::misnamed_bucket;
 pub use write_txn::{DeleteOutcome, PutOutcome, WriteTxn};
+
+pub(crate) use self::{
+    batches::Past,
+    faults::{DamageExtent, Faults},
+    journal::{Batch, Position},
+    offline::rebuild::{
+        append, attached_leases, history_start, stored_range, stored_revision_at, truncate, write_tables,
+    },
+    offline::source_file::SourceFile,
+    scrub::FileScrub,
+    stamp_reader::{RevisionAt, StampReader},
+    stamps::Stamp,
+    tables::{Tables, read_tables, table_of},
+    usage::{ScopeOf, UsageView},
+    verify::{damaged_values, verify_small_buckets},
+};
 
 // Names of an earlier release.
 #[doc(hidden)]

@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{LogPosition, MvccError, restore};
+use super::{Faults, LogPosition, MvccError, Position, history_start, restore, verify::Verifier};
 use crate::{bolt, metrics::Time};
 
 /// Kind of an open read, by the data that the read protects from deletion.
@@ -153,15 +153,23 @@ enum SnapshotState {
 pub struct FileSnapshot {
     state: Arc<Mutex<SnapshotState>>,
     size_bytes: u64,
+    /// The verification, and the number of bytes by which it is ahead of the reads.
+    verification: Mutex<(Verifier, u64)>,
+    faults: Arc<Faults>,
     _guard: ReadGuard,
 }
 
 impl FileSnapshot {
-    pub(super) fn new(tx: bolt::ReadTx, registry: &Arc<ReadRegistry>, revision: i64) -> FileSnapshot {
+    pub(super) fn new(
+        tx: bolt::ReadTx,
+        registry: &Arc<ReadRegistry>,
+        faults: Arc<Faults>,
+        revision: i64,
+    ) -> FileSnapshot {
         let size_bytes = tx.snapshot_bytes();
         let state = Arc::new(Mutex::new(SnapshotState::Open(tx)));
         let guard = registry.register_snapshot(ReadKind::File, revision, Arc::downgrade(&state));
-        FileSnapshot { state, size_bytes, _guard: guard }
+        FileSnapshot { state, size_bytes, verification: Mutex::default(), faults, _guard: guard }
     }
 
     /// Returns the length of the snapshot in bytes.
@@ -174,14 +182,34 @@ impl FileSnapshot {
     ///
     /// # Errors
     ///
-    /// Returns [`MvccError::SnapshotEnded`] if the store ended the snapshot.
+    /// Returns [`MvccError::SnapshotEnded`] if the store ended the snapshot. If the file is damaged, one of the reads
+    /// fails, at the latest the one that reaches the end.
     pub fn read(&self, offset: u64, buf: &mut [u8]) -> Result<usize, MvccError> {
-        self.with_tx(|tx| Ok(tx.read_snapshot(offset, buf)?))
+        let is_last = offset.saturating_add(buf.len() as u64) >= self.size_bytes;
+        self.with_tx(|tx| {
+            let (verifier, ahead) = &mut *self.verification.lock();
+            if is_last || *ahead < buf.len() as u64 {
+                let bytes_min = if is_last { u64::MAX } else { buf.len() as u64 };
+                *ahead += verifier.step(tx, bytes_min)?;
+            }
+            *ahead = ahead.saturating_sub(buf.len() as u64);
+            Ok(tx.read_snapshot(offset, buf)?)
+        })
+    }
+
+    /// Returns the known faults of the store.
+    pub(crate) fn faults(&self) -> &Faults {
+        &self.faults
     }
 
     /// Returns the position of the last log entry in the snapshot.
     pub fn position(&self) -> Result<LogPosition, MvccError> {
         self.with_tx(restore::position)
+    }
+
+    /// Returns the position of the snapshot, and the oldest revision and time of its history.
+    pub(crate) fn extent(&self) -> Result<(Position, (i64, Option<u64>)), MvccError> {
+        self.with_tx(|tx| Ok((Position::of_file(tx)?, history_start(tx)?)))
     }
 
     /// Returns all pairs of a small bucket.
@@ -191,7 +219,7 @@ impl FileSnapshot {
 
     fn with_tx<T>(&self, read: impl FnOnce(&bolt::ReadTx) -> Result<T, MvccError>) -> Result<T, MvccError> {
         match &*self.state.lock() {
-            SnapshotState::Open(tx) => read(tx),
+            SnapshotState::Open(tx) => read(tx).map_err(|error| self.faults.note(error)),
             SnapshotState::Ended { kept_bytes } => Err(MvccError::SnapshotEnded { kept_bytes: *kept_bytes }),
         }
     }

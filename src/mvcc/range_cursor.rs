@@ -12,7 +12,7 @@ use super::{
     read_view::{ReadView, VIEW_VALUES_MAX},
     shared::{Revisions, Shared},
     sorted_range::sorted_keys,
-    values::{KeyBucket, Location},
+    values::Location,
 };
 use crate::bolt;
 
@@ -241,7 +241,7 @@ impl RangeCursor {
         while keys_max > 0 && self.returned < limit {
             let (tx, found, next) = self.find(after, keys_max.min(limit - self.returned).min(VIEW_VALUES_MAX))?;
             after = next;
-            let visited = KeyBucket::open(&tx)?.visit(&found, &mut |kv| {
+            let visited = self.view.shared.visit(&tx, &found, &mut |kv| {
                 let flow = visit(kv);
                 if flow.is_break() {
                     after = Some(kv.key.into());
@@ -283,12 +283,12 @@ impl RangeCursor {
             let next = self.view.scan(revisions, &query.range, direction, after, &mut |key, state| {
                 if query.admits(key, &state) {
                     // The ID of a lease is only stored with the value.
-                    let is_in_index = query.keys_only && !state.leased;
+                    let is_in_index = query.keys_only && !state.is_leased();
                     let in_index = is_in_index.then(|| {
                         copied_bytes += key.len();
                         Location::Index(key.into(), state)
                     });
-                    found.push(in_index.unwrap_or_else(|| revisions.locate(state.revision())));
+                    found.push(in_index.unwrap_or_else(|| revisions.locate(state)));
                 }
                 let is_full = found.len() == keys_max || copied_bytes >= COPIED_BYTES_MAX;
                 if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }

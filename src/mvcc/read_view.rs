@@ -7,7 +7,7 @@ use super::{
     index::{Direction, KeyState, ResumeKey},
     open_reads::ReadKind,
     shared::{Revisions, Shared},
-    values::{KeyBucket, Location},
+    values::Location,
 };
 use crate::proto::mvccpb;
 
@@ -122,10 +122,10 @@ impl ReadView {
         for part in states.chunks(VIEW_VALUES_MAX) {
             let (tx, locations) = self.shared.view(|revisions| {
                 revisions.still_readable(self.revision)?;
-                Ok(part.iter().map(|state| revisions.locate(state.revision())).collect::<Vec<Location>>())
+                Ok(part.iter().map(|state| revisions.locate(*state)).collect::<Vec<Location>>())
             })?;
             let mut flow = ControlFlow::Continue(());
-            visited += KeyBucket::open(&tx)?.visit(&locations, &mut |kv| {
+            visited += self.shared.visit(&tx, &locations, &mut |kv| {
                 flow = visit(kv);
                 flow
             })?;

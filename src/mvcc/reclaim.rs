@@ -29,7 +29,7 @@ const BACKGROUND_INTERVAL: Duration = Duration::from_secs(30);
 const INTERVAL_AFTER_ERROR: Duration = Duration::from_secs(600);
 /// The unused end of the file is cut off after this time without a commit, if it has at least `UNUSED_END_BYTES_MIN`
 /// bytes.
-const IDLE_MIN: Duration = Duration::from_secs(10);
+const STORE_IDLE_MIN: Duration = Duration::from_secs(10);
 const UNUSED_END_BYTES_MIN: u64 = 1 << 20;
 
 /// Reason for a run.
@@ -63,7 +63,7 @@ struct Run {
 impl Reclaimer {
     pub(super) fn new(db: &Db) -> Reclaimer {
         let now = Instant::now();
-        Reclaimer { run: None, background_at: now, idle_at: cut_at(db, now + IDLE_MIN) }
+        Reclaimer { run: None, background_at: now, idle_at: cut_at(db, now + STORE_IDLE_MIN) }
     }
 
     /// Returns the time of the next step, or of the next start of a run.
@@ -86,7 +86,7 @@ impl Reclaimer {
     /// nothing during a compaction, because a run would move pages that the compaction is about to free.
     pub(super) fn after_commit(&mut self, shared: &Shared, db: &Db, is_compacting: bool) {
         let now = Instant::now();
-        self.idle_at = cut_at(db, now + IDLE_MIN);
+        self.idle_at = cut_at(db, now + STORE_IDLE_MIN);
         let ReclaimOptions { free_percent, free_bytes } = shared.options.reclaim;
         if self.run.is_some() || is_compacting || free_percent == 0 || now < self.background_at {
             return;

@@ -20,8 +20,8 @@ pub struct Replacement {
 impl Replacement {
     /// Checks all revisions of the file and builds its key index.
     pub(super) fn load(db: bolt::Db) -> Result<Replacement, MvccError> {
-        restore::prepare(&db)?;
-        Ok(Replacement { contents: restore::read(&db)?, db })
+        let contents = restore::open(&db)?;
+        contents.damage.clone().map_or(Ok(Replacement { db, contents }), Err)
     }
 
     /// Returns the position of the last log entry in the file.

@@ -1,7 +1,7 @@
 //! Opening of a file: creates missing buckets, reads the compaction marks and builds the key index from bucket `key`.
 //!
 //! Several threads scan parts of the bucket, and divide the revisions by key into ranges. Then each thread builds the
-//! index for a range of keys. The scan decodes every record, so damaged records are found here and not on a later read.
+//! index for a range of keys. The scan verifies every record, so damaged records are found here and not on a later read.
 
 use std::{
     iter,
@@ -18,22 +18,26 @@ use parking_lot::Mutex;
 use super::{
     KeyValueRef, LogPosition, MvccError, Revision,
     buckets::{self, STORAGE_VERSION},
+    checksum,
+    digest::{Digests, KeySums},
     index::{Index, KeyState, Part},
     key_sort::{StoredRevision, sort_by_key},
     key_value::stored_key,
     revision::REVISION_MAX,
+    stored_sums::{StoredSums, Sums},
     values::KeyBucket,
+    verify::{self, ScannedBlocks},
 };
 use crate::bolt;
 
 /// Maximum number of threads that scan a file.
-const THREADS_MAX: usize = 8;
+const RESTORE_THREADS_MAX: usize = 8;
 /// Minimum number of parts for each thread. With fewer parts, starting another thread costs more than it saves.
 const PARTS_PER_THREAD_MIN: usize = 16;
 /// Minimum number of parts of a large file: enough for all threads.
-const PARTS_MIN: usize = THREADS_MAX * PARTS_PER_THREAD_MIN;
+const PARTS_MIN: usize = RESTORE_THREADS_MAX * PARTS_PER_THREAD_MIN;
 /// Interval of progress messages in the log.
-const REPORT_INTERVAL: Duration = Duration::from_secs(3);
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(3);
 
 /// State found in the file when it was opened.
 #[derive(Debug)]
@@ -53,14 +57,17 @@ pub(super) struct Contents {
     pub(super) compact_revision: i64,
     /// Revision of a compaction that was scheduled but not finished.
     pub(super) unfinished_compaction: Option<i64>,
+    pub(super) key_sums: KeySums,
+    pub(super) stored_sums: StoredSums,
+    pub(super) digests: Digests,
+    /// The first damaged value, if there is one. The index has a wrong checksum for each of them.
+    pub(super) damage: Option<MvccError>,
 }
 
 /// Creates missing buckets and writes the storage version. Fails if the file is newer than this program.
 pub(super) fn prepare(db: &bolt::Db) -> Result<(), MvccError> {
     let tx = db.read()?;
-    if let Some((page, what)) = misnamed_bucket(&tx)? {
-        return Err(MvccError::damaged(Revision::default(), what).in_page(Some(page)));
-    }
+    verify::check_bucket_names(&tx)?;
     let version = meta(&tx, buckets::STORAGE_VERSION_KEY)?.map(|text| String::from_utf8_lossy(text).into_owned());
     if let Some(found) = version.as_ref().filter(|found| is_too_new(found)) {
         return Err(MvccError::TooNew { found: found.clone() });
@@ -80,33 +87,6 @@ pub(super) fn prepare(db: &bolt::Db) -> Result<(), MvccError> {
     tx.put(buckets::META, buckets::STORAGE_VERSION_KEY, STORAGE_VERSION.as_bytes())?;
     tx.commit()?;
     Ok(())
-}
-
-/// Checks the list of buckets. Returns the page and a description of the damage, if there is any.
-///
-/// An entry that is not a bucket is damage. If a known bucket is missing, an unknown bucket is damage too: it is
-/// probably the missing bucket with a damaged name, and creating the missing bucket anew would hide the damage.
-pub fn misnamed_bucket(tx: &bolt::ReadTx) -> Result<Option<(u64, String)>, MvccError> {
-    let (mut found, mut unknown) = (Vec::new(), None);
-    let mut cursor = tx.root().cursor();
-    let mut name = cursor.first()?;
-    while let Some((bucket, _)) = name {
-        let page = cursor.page().unwrap_or_default();
-        let shown = bucket.escape_ascii();
-        if !cursor.is_bucket() {
-            return Ok(Some((page, format!("{shown} is in the list of buckets, but is not a bucket"))));
-        }
-        if buckets::ALL.contains(&bucket) {
-            found.push(bucket);
-        } else {
-            unknown = Some((page, format!("bucket {shown} is unknown")));
-        }
-        name = cursor.next()?;
-    }
-    let missing = buckets::ALL.into_iter().find(|bucket| !found.contains(bucket));
-    Ok(missing
-        .zip(unknown)
-        .map(|(missing, (page, what))| (page, format!("{what}, and bucket {} is missing", missing.escape_ascii()))))
 }
 
 /// Returns true if the major and minor version are newer than [`STORAGE_VERSION`]. An invalid version counts as old.
@@ -134,9 +114,16 @@ pub(super) fn newest_revision(tx: &bolt::ReadTx) -> Result<i64, MvccError> {
     Ok(newest)
 }
 
-/// Reads the whole file.
-pub(super) fn read(db: &bolt::Db) -> Result<Contents, MvccError> {
+/// Prepares, reads and verifies the whole file.
+pub(super) fn open(db: &bolt::Db) -> Result<Contents, MvccError> {
+    // A write would break the seal, and with it hide the damage.
+    if db.read()?.is_sealed() {
+        verify::verify_small_buckets(&db.read()?)?;
+        KeyBucket::open(&db.read()?)?;
+    }
+    prepare(db)?;
     let tx = db.read()?;
+    let totals = verify::verify_small_buckets(&tx)?;
     let finished = compaction_mark(&tx, buckets::FINISHED_COMPACTION)?;
     let scheduled = compaction_mark(&tx, buckets::SCHEDULED_COMPACTION)?;
     let position = position(&tx)?;
@@ -146,9 +133,18 @@ pub(super) fn read(db: &bolt::Db) -> Result<Contents, MvccError> {
         let what = format!("it is above the highest revision, {REVISION_MAX}");
         return Err(MvccError::damaged(Revision { main: current_revision, sub: 0 }, what));
     }
-    let (index, lease_attachments) = build_index(&tx)?;
+    let (mut scanned, scanned_blocks) = scan(&tx)?;
+    let blocks = if tx.is_sealed() { verify::stored_blocks(&tx, 0..i64::MAX)? } else { scanned_blocks.sums() };
+    let damaged = scanned_blocks.compare(&blocks)?;
+    for stored in scanned.iter_mut().flatten().flatten().take_while(|_| !damaged.is_empty()) {
+        if damaged.binary_search(&stored.state.revision().main).is_ok() {
+            stored.state = stored.state.with_checksum(!stored.state.checksum());
+        }
+    }
     let compact_revision = finished.max(scheduled).unwrap_or(-1);
-    if started.elapsed() >= REPORT_INTERVAL {
+    let (index, lease_attachments, live) = build_index(&scanned);
+    let key_sums = sum_history(&scanned, compact_revision.max(stored_gaps_below(&tx)?.unwrap_or(-1)), live);
+    if started.elapsed() >= PROGRESS_LOG_INTERVAL {
         tracing::info!(keys = index.len(), took = ?started.elapsed(), "key index built");
     }
     Ok(Contents {
@@ -157,7 +153,20 @@ pub(super) fn read(db: &bolt::Db) -> Result<Contents, MvccError> {
         compact_revision,
         unfinished_compaction: scheduled.filter(|scheduled| Some(*scheduled) > finished),
         index,
+        key_sums,
+        stored_sums: StoredSums::new(Sums { blocks, totals }, tx.is_sealed()),
+        digests: Digests::read(&tx)?,
+        damage: damaged.first().map(|main| MvccError::damaged_value(Revision { main: *main, sub: 0 })),
     })
+}
+
+/// Returns the revision below which the history in a file has gaps, if the file is an incomplete copy.
+fn stored_gaps_below(tx: &bolt::ReadTx) -> Result<Option<i64>, MvccError> {
+    let Some(bucket) = tx.bucket(buckets::CLUSTER)? else { return Ok(None) };
+    // `members` owns the record, and reports one that cannot be read.
+    let record =
+        bucket.get(buckets::FOLLOWING)?.and_then(|json| serde_json::from_slice::<serde_json::Value>(json).ok());
+    Ok(record.and_then(|record| record["gaps_below"].as_i64()))
 }
 
 /// Returns the position of the last log entry in the file.
@@ -187,7 +196,7 @@ pub(super) fn meta<'tx>(tx: &'tx bolt::ReadTx, name: &[u8]) -> Result<Option<&'t
     }
 }
 
-fn compaction_mark(tx: &bolt::ReadTx, name: &[u8]) -> Result<Option<i64>, MvccError> {
+pub(super) fn compaction_mark(tx: &bolt::ReadTx, name: &[u8]) -> Result<Option<i64>, MvccError> {
     let Some(stored) = meta(tx, name)? else { return Ok(None) };
     match Revision::decode(stored) {
         Some((revision, false)) => Ok(Some(revision.main)),
@@ -218,8 +227,8 @@ struct Parts<'tx> {
 /// Stored revisions, as one list for each range of keys.
 type Ranges<'tx> = Vec<Vec<StoredRevision<'tx>>>;
 
-/// Builds the index, and lists the existing keys with a lease.
-fn build_index(tx: &bolt::ReadTx) -> Result<(Index, Vec<(i64, Bytes)>), MvccError> {
+/// Reads bucket `key`. Returns the revisions that each thread has found, and the sums of all.
+fn scan(tx: &bolt::ReadTx) -> Result<(Vec<Ranges<'_>>, ScannedBlocks), MvccError> {
     let bucket = KeyBucket::open(tx)?;
     let mut starts = bucket.split_keys(PARTS_MIN)?;
     match starts.first_mut() {
@@ -227,7 +236,7 @@ fn build_index(tx: &bolt::ReadTx) -> Result<(Index, Vec<(i64, Bytes)>), MvccErro
         None => starts.push(&[]),
     }
     let processors = thread::available_parallelism().map_or(1, NonZero::get);
-    let threads = processors.min(THREADS_MAX).min(starts.len() / PARTS_PER_THREAD_MIN).max(1);
+    let threads = processors.min(RESTORE_THREADS_MAX).min(starts.len() / PARTS_PER_THREAD_MIN).max(1);
     let parts = Parts { bucket, starts, taken: AtomicUsize::new(0), reported: Mutex::new(Instant::now()) };
     let bounds = parts.range_bounds(threads);
     let outcomes = run_on_threads(threads, || parts.scan(&bounds));
@@ -236,16 +245,38 @@ fn build_index(tx: &bolt::ReadTx) -> Result<(Index, Vec<(i64, Bytes)>), MvccErro
     {
         return Err(error.clone());
     }
-    let scanned: Vec<Ranges<'_>> = outcomes.into_iter().flatten().collect();
-    let next = AtomicUsize::new(0);
-    let take = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|range| *range <= bounds.len());
-    let built = run_on_threads(threads, || {
-        iter::from_fn(take).map(|range| (range, build_part(&scanned, range))).collect::<Vec<_>>()
+    let (scanned, sums): (Vec<_>, Vec<_>) = outcomes.into_iter().flatten().unzip();
+    let mut blocks = ScannedBlocks::default();
+    sums.into_iter().for_each(|sums| blocks.merge(sums));
+    Ok((scanned, blocks))
+}
+
+/// Builds the index. Also returns the existing keys with a lease, and the sum over all existing keys.
+fn build_index(scanned: &[Ranges<'_>]) -> (Index, Vec<(i64, Bytes)>, u64) {
+    let (ranges, next) = (scanned.first().map_or(0, Vec::len), AtomicUsize::new(0));
+    let take = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|range| *range < ranges);
+    let built = run_on_threads(scanned.len(), || {
+        iter::from_fn(take).map(|range| (range, build_part(scanned, range))).collect::<Vec<_>>()
     });
     let mut built: Vec<_> = built.into_iter().flatten().collect();
     built.sort_by_key(|(range, _)| *range);
-    let (parts, attachments): (Vec<Part>, Vec<_>) = built.into_iter().map(|(_, part)| part).unzip();
-    Ok((Index::from_parts(parts.into_iter()), attachments.concat()))
+    let (parts, attachments, sums): (Vec<Part>, Vec<_>, Vec<u64>) = built.into_iter().map(|(_, part)| part).collect();
+    (Index::from_parts(parts.into_iter()), attachments.concat(), sums.into_iter().fold(0, u64::wrapping_add))
+}
+
+/// Returns the sums over the changes from the compact revision on, and over the existing keys.
+fn sum_history(scanned: &[Ranges<'_>], compact_revision: i64, live: u64) -> KeySums {
+    let (mut sums, main) = (KeySums::default(), |stored: &StoredRevision<'_>| stored.state.revision().main);
+    sums.live = live;
+    // Each list is in the order of the file.
+    for list in scanned.iter().flatten() {
+        let kept = &list[list.partition_point(|stored| main(stored) < compact_revision)..];
+        for block in kept.chunk_by(|a, b| checksum::block_of(main(a)).0 == checksum::block_of(main(b)).0) {
+            let terms = block.iter().map(|stored| (main(stored), stored.state.term()));
+            sums.add_changes(checksum::block_of(main(&block[0])).0, terms);
+        }
+    }
+    sums
 }
 
 /// Runs `work` on several threads, including the calling one, and returns all results. If the system cannot start a
@@ -277,18 +308,19 @@ impl<'tx> Parts<'tx> {
     }
 
     /// Scans parts until none are left. An error contains the number of the part.
-    fn scan(&self, bounds: &[&[u8]]) -> Result<Ranges<'tx>, (usize, MvccError)> {
+    fn scan(&self, bounds: &[&[u8]]) -> Result<(Ranges<'tx>, ScannedBlocks), (usize, MvccError)> {
+        let mut blocks = ScannedBlocks::default();
         let mut ranges: Ranges<'tx> = (0..=bounds.len()).map(|_| Vec::new()).collect();
         loop {
             let part = self.taken.fetch_add(1, Ordering::Relaxed);
-            let Some(start) = self.starts.get(part) else { return Ok(ranges) };
+            let Some(start) = self.starts.get(part) else { return Ok((ranges, blocks)) };
             let end = self.starts.get(part + 1).copied();
             let mut add = |stored: StoredRevision<'tx>| {
                 ranges[bounds.partition_point(|bound| *bound <= stored.key)].push(stored);
             };
-            scan_part(&self.bucket, start, end, &mut add).map_err(|error| (part, error))?;
+            scan_part(&self.bucket, start, end, &mut blocks, &mut add).map_err(|error| (part, error))?;
             if let Some(mut reported) = self.reported.try_lock()
-                && reported.elapsed() >= REPORT_INTERVAL
+                && reported.elapsed() >= PROGRESS_LOG_INTERVAL
             {
                 *reported = Instant::now();
                 tracing::info!(parts_done = part, parts_total = self.starts.len(), "building the key index");
@@ -303,6 +335,7 @@ fn scan_part<'tx>(
     bucket: &KeyBucket<'tx>,
     start: &[u8],
     end: Option<&[u8]>,
+    blocks: &mut ScannedBlocks,
     add: &mut dyn FnMut(StoredRevision<'tx>),
 ) -> Result<(), MvccError> {
     let mut cursor = bucket.cursor();
@@ -321,40 +354,46 @@ fn scan_part<'tx>(
         if cursor.is_bucket() {
             return Err(MvccError::damaged(revision, "is a bucket").in_page(cursor.page()));
         }
-        add(decode(revision, tombstone, encoded).map_err(|error| error.in_page(cursor.page()))?);
+        let kv = KeyValueRef::decode_at(revision, encoded).map_err(|error| error.in_page(cursor.page()))?;
+        let state = state_of(revision, tombstone, &kv, encoded).map_err(|error| error.in_page(cursor.page()))?;
+        let (checksum, lease) = (checksum::of_record(encoded), if tombstone { 0 } else { kv.lease });
+        blocks.add(revision, tombstone, &kv, checksum);
+        let state = state.with_checksum(checksum).with_bytes(kv.key.len() + kv.value.len());
+        add(StoredRevision { key: kv.key, state, lease });
         last_page = cursor.page();
         pair = cursor.next()?;
     }
     Ok(())
 }
 
-/// Builds the index for one range of keys, and lists its existing keys with a lease.
-fn build_part(scanned: &[Ranges<'_>], range: usize) -> (Part, Vec<(i64, Bytes)>) {
+/// Builds the index for one range of keys, with the other results of [`build_index`].
+fn build_part(scanned: &[Ranges<'_>], range: usize) -> (Part, Vec<(i64, Bytes)>, u64) {
     let sorted = sort_by_key(scanned.iter().flat_map(|ranges| &ranges[range]));
-    let mut attachments = Vec::new();
+    let (mut attachments, mut live) = (Vec::new(), 0_u64);
     let part = Part::from_sorted(sorted.chunk_by(|a, b| a.key == b.key).map(|history| {
         let newest = history[history.len() - 1];
         if newest.lease != 0 {
             attachments.push((newest.lease, Bytes::copy_from_slice(newest.key)));
         }
+        if !newest.state.is_tombstone() {
+            live = live.wrapping_add(newest.state.term());
+        }
         (newest.key, history.iter().map(|stored| stored.state))
     }));
-    (part, attachments)
+    (part, attachments, live)
 }
 
-fn decode(revision: Revision, tombstone: bool, encoded: &[u8]) -> Result<StoredRevision<'_>, MvccError> {
-    let kv = KeyValueRef::decode_at(revision, encoded)?;
+fn state_of(revision: Revision, tombstone: bool, kv: &KeyValueRef<'_>, encoded: &[u8]) -> Result<KeyState, MvccError> {
     if tombstone {
-        return Ok(StoredRevision { key: kv.key, state: KeyState::tombstone(revision), lease: 0 });
+        return Ok(KeyState::tombstone(revision));
     }
     if encoded.is_empty() {
         // A revision without a change, written by a restore with a revision bump. Keep and hash it like a change of a
         // key with an empty name, which no request can address.
-        return Ok(StoredRevision { key: kv.key, state: KeyState::after_put(revision, None, false), lease: 0 });
+        return Ok(KeyState::after_put(revision, None, false));
     }
     if kv.mod_revision != revision.main || kv.version < 1 || kv.create_revision < 1 {
         return Err(MvccError::damaged(revision, "invalid revisions or version"));
     }
-    let state = KeyState::new(revision, kv.create_revision, kv.version, kv.lease != 0);
-    Ok(StoredRevision { key: kv.key, state, lease: kv.lease })
+    Ok(KeyState::new(revision, kv.create_revision, kv.version, kv.lease != 0))
 }

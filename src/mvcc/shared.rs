@@ -21,16 +21,22 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 
 use super::{
-    KeyChange, KeyValueRef, MvccError, Revision, StoreOptions,
+    BucketWrite, KeyChange, KeyValueRef, LogPosition, MvccError, StoreOptions,
     backend::Backend,
+    digest::{Digests, KeySums},
     disk_reserve::DiskReserve,
+    faults::Faults,
     index::{Index, KeyState},
+    journal::Journal,
+    key_value::stored_key,
     open_reads::ReadRegistry,
     progress::{CompactionProgress, ReclaimStatus},
     recent_changes::RecentChanges,
+    stamps::{RecentStamps, Stamp},
+    stored_sums::{StoredSums, SummedTx},
     values::{KeyBucket, Location},
 };
-use crate::{bolt, metrics::Metrics, proto::mvccpb};
+use crate::{bolt, metrics::Metrics, proto::mvccpb, usage::Activity};
 
 /// The key index, the recent changes, and the range of revisions that can be read. A write transaction adds its changes
 /// immediately, with a revision that readers cannot request yet.
@@ -38,6 +44,9 @@ use crate::{bolt, metrics::Metrics, proto::mvccpb};
 pub(super) struct Revisions {
     pub(super) index: Index,
     pub(super) recent: RecentChanges,
+    /// Sums as of the last complete write transaction.
+    pub(super) sums: KeySums,
+    pub(super) stamps: RecentStamps,
     /// Revision of the last complete write transaction.
     pub(super) current: i64,
     /// Compact revision. New reads below it are refused.
@@ -49,11 +58,24 @@ pub(super) struct Revisions {
 
 impl Revisions {
     /// Creates the state of a file that was just opened, and sets its metrics.
-    pub(super) fn of_file(index: Index, current: i64, compacted: i64, metrics: &Metrics) -> Revisions {
+    pub(super) fn of_file(
+        (index, sums, stamps): (Index, KeySums, RecentStamps),
+        current: i64,
+        compacted: i64,
+        metrics: &Metrics,
+    ) -> Revisions {
         metrics.current_revision.set(current);
         metrics.compact_revision.set(compacted);
         metrics.keys_total.set(index.len() as i64);
-        Revisions { index, recent: RecentChanges::new(current), current, compacted, deleted_below: compacted }
+        Revisions {
+            index,
+            sums,
+            stamps,
+            recent: RecentChanges::new(current),
+            current,
+            compacted,
+            deleted_below: compacted,
+        }
     }
 
     /// Returns the revision for a new read; `requested` is 0 or less for the current one.
@@ -94,8 +116,8 @@ impl Revisions {
         self.recent.pop();
     }
 
-    pub(super) fn locate(&self, revision: Revision) -> Location {
-        self.recent.get(revision).map_or(Location::File(revision), |change| Location::Memory(Arc::clone(change)))
+    pub(super) fn locate(&self, state: KeyState) -> Location {
+        self.recent.get(state.revision()).map_or(Location::File(state), |change| Location::Memory(Arc::clone(change)))
     }
 }
 
@@ -107,11 +129,22 @@ pub(super) struct Shared {
     /// Main revision up to which the file contains every change. Increased after each commit, before recent changes are
     /// removed.
     pub(super) flushed_revision: AtomicI64,
+    /// While a copy is incomplete, the revision below which the history has gaps; otherwise 0.
+    pub(super) gaps_below: AtomicI64,
     /// `None` once the store is closed.
     pub(super) db: RwLock<Option<bolt::Db>>,
     pub(super) backend: Backend,
-    /// Lock held by the current write transaction.
-    pub(super) writer: Mutex<()>,
+    /// Used only by the thread that writes the file.
+    pub(super) stored_sums: Mutex<StoredSums>,
+    pub(super) digests: Mutex<Digests>,
+    pub(super) activity: Mutex<Activity>,
+    /// Stamp of the next revision.
+    pub(super) next_stamp: Mutex<Option<Stamp>>,
+    /// `None` without a backup.
+    pub(super) journal: Mutex<Option<Journal>>,
+    pub(super) faults: Arc<Faults>,
+    /// Lock and buffer of the current write transaction.
+    pub(super) writer: Mutex<Vec<u8>>,
     pub(super) reads: Arc<ReadRegistry>,
     /// Progress of the compaction and of the run that reclaims space, if there are any, each with its start time by the
     /// clock of the metrics.
@@ -166,25 +199,69 @@ impl Shared {
         self.backend.check_usable()?;
         let find = |revisions: &Revisions| -> Result<Option<Location>, MvccError> {
             let state = revisions.index.get(key, at(revisions)?);
-            Ok(state.map(|state| revisions.locate(state.revision())))
+            Ok(state.map(|state| revisions.locate(state)))
         };
         let location = find(&self.revisions.read())?;
-        let revision = match location {
+        let state = match location {
             Some(Location::Memory(change)) => return Ok(Some(change.kv.clone())),
-            Some(Location::File(revision)) => revision,
+            Some(Location::File(state)) => state,
             _ => return Ok(None),
         };
-        if let Some(kv) = KeyBucket::open(&self.read_file()?)?.get(revision)? {
+        if let Ok(Some(kv)) = KeyBucket::open(&self.read_file()?).and_then(|bucket| bucket.get(state)) {
             return Ok(Some(kv.to_owned()));
         }
-        // A compaction may have deleted the pair since the lookup. Repeat the lookup with the file opened first.
+        // The pair is damaged, or a compaction has deleted it since the lookup. Repeat the lookup with the file opened
+        // first.
         let (tx, location) = self.view(find)?;
         let mut found = None;
-        KeyBucket::open(&tx)?.visit(location.as_slice(), &mut |kv: KeyValueRef<'_>| {
+        self.visit(&tx, location.as_slice(), &mut |kv: KeyValueRef<'_>| {
             found = Some(kv.to_owned());
             ControlFlow::Continue(())
         })?;
         Ok(found)
+    }
+
+    /// Visits pairs as [`KeyBucket::visit`] does, and records damage.
+    pub(super) fn visit(
+        &self,
+        tx: &bolt::ReadTx,
+        locations: &[Location],
+        visit: &mut dyn FnMut(KeyValueRef<'_>) -> ControlFlow<()>,
+    ) -> Result<usize, MvccError> {
+        let visited = KeyBucket::open(tx).and_then(|bucket| bucket.visit(locations, visit));
+        visited.map_err(|error| self.faults.note(self.with_key(tx, error)))
+    }
+
+    /// Adds the key of a damaged record to an error, if the index confirms the key.
+    #[cold]
+    fn with_key(&self, tx: &bolt::ReadTx, error: MvccError) -> MvccError {
+        let MvccError::DamagedRecord { revision, .. } = &error else { return error };
+        let stored = KeyBucket::open(tx).ok().and_then(|bucket| bucket.cursor().seek(&revision.encode()).ok()?);
+        let key = stored.and_then(|(_, encoded)| stored_key(*revision, encoded).ok());
+        match key.filter(|key| self.revisions.read().index.contains(key, *revision)) {
+            Some(key) => error.with_key(key),
+            None => error,
+        }
+    }
+
+    /// Commits a transaction of the thread that writes the file.
+    pub(super) fn commit(&self, tx: SummedTx<'_>) -> Result<bolt::CommitStats, bolt::BoltError> {
+        tx.commit(&mut self.stored_sums.lock(), self.reserve.shortage().is_none())
+    }
+
+    /// Adds writes of the log entry in progress to the journal, if there is one.
+    pub(super) fn add_to_journal(&self, writes: &[BucketWrite]) {
+        let millis = self.next_stamp.lock().as_ref().map_or(0, |stamp| stamp.millis);
+        if let Some(journal) = &mut *self.journal.lock() {
+            journal.add_writes(writes, millis);
+        }
+    }
+
+    /// Records the digest of the state after a log entry, and returns the revision.
+    pub(super) fn record_digest(&self, position: LogPosition) -> i64 {
+        let revisions = self.revisions.read();
+        self.digests.lock().end_entry(position, [revisions.current, revisions.compacted], &revisions.sums);
+        revisions.current
     }
 
     /// Updates the metrics about the size and the open read transactions of the file.

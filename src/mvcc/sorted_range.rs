@@ -9,12 +9,11 @@ use super::{
     index::{Direction, KeyState},
     read_view::ReadView,
 };
+use crate::memory::SORTED_BYTES_MAX;
 
 /// Keys beyond the limit are dropped only after at least this many keys were collected. Small in tests, so that the
 /// model tests reach it.
 const KEPT_KEYS_MIN: usize = if cfg!(test) { 2 } else { 1_024 };
-/// Maximum total size of the values that are kept for sorting, in bytes.
-pub(super) const SORTED_BYTES_MAX: usize = if cfg!(test) { 8 << 20 } else { 64 << 20 };
 /// The values may exceed the maximum by this many bytes before those beyond the limit are dropped. Without this margin,
 /// each further value could require another sort of all keys.
 const EXCESS_BYTES_MAX: usize = SORTED_BYTES_MAX / 4;

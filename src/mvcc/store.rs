@@ -21,10 +21,12 @@ use super::{
     backend_thread::BackendThread,
     change_history, compaction,
     disk_reserve::DiskReserve,
+    faults::Faults,
     hash,
     open_reads::ReadRegistry,
     read_view, restore,
     shared::{FatalCallback, Revisions, Shared},
+    stamps::{self, RecentStamps},
 };
 use crate::{background::BackgroundThread, bolt, disk::Disk, metrics::Metrics, proto::mvccpb};
 
@@ -46,22 +48,28 @@ struct Handle {
 
 impl Store {
     /// Opens a store: reads the file, builds the key index, resumes an unfinished compaction and starts the backend
-    /// thread.
+    /// thread. Damaged values do not prevent this, but reading them fails.
     pub fn open(db: bolt::Db, options: StoreOptions, metrics: &Metrics) -> Result<(Store, Restored), MvccError> {
-        restore::prepare(&db)?;
-        let contents = restore::read(&db)?;
+        let contents = restore::open(&db)?;
         let position = contents.restored.position;
         let shared = Arc::new(Shared {
             revisions: RwLock::new(Revisions::of_file(
-                contents.index,
+                (contents.index, contents.key_sums, RecentStamps::of_file(&db)),
                 contents.current_revision,
                 contents.compact_revision,
                 metrics,
             )),
             flushed_revision: AtomicI64::new(contents.current_revision),
+            gaps_below: AtomicI64::new(0),
             db: RwLock::new(Some(db.clone())),
             backend: Backend::new(position, &options, metrics.unwritten_bytes.clone()),
-            writer: Mutex::new(()),
+            stored_sums: Mutex::new(contents.stored_sums),
+            digests: Mutex::new(contents.digests),
+            faults: Arc::new(Faults::new(metrics.damaged.clone())),
+            activity: Mutex::default(),
+            next_stamp: Mutex::default(),
+            journal: Mutex::default(),
+            writer: Mutex::default(),
             reads: Arc::new(ReadRegistry::new(metrics.time.clone())),
             compaction: Mutex::new(None),
             reclaim: Mutex::new(None),
@@ -71,6 +79,10 @@ impl Store {
             metrics: metrics.clone(),
         });
         shared.publish_file_metrics(&db);
+        shared.record_digest(position);
+        if let Some(damage) = contents.damage.or(stamps::verify(&db.read()?).err()) {
+            shared.faults.note(damage);
+        }
         let no_thread = |error| MvccError::Thread(Arc::new(error));
         let helper = BackgroundThread::start("compaction").map_err(no_thread)?;
         let worker = BackendThread::new(Arc::clone(&shared), db, helper, contents.unfinished_compaction);
@@ -176,13 +188,30 @@ impl Store {
 
     /// Adds writes to other buckets to the log entry in progress. Only the apply loop may call this method.
     pub fn stage(&self, writes: Vec<BucketWrite>) {
+        let mut digests = self.shared().digests.lock();
+        writes.iter().for_each(|write| digests.write(write.bucket, &write.key, write.value.as_deref()));
+        drop(digests);
+        self.shared().add_to_journal(&writes);
         self.shared().backend.stage(writes);
     }
 
     /// Ends a log entry. The backend thread later writes all changes since the last call in one commit, together with
     /// `position` as the consistent index. Does not wait for the disk. Only the apply loop may call this method.
     pub fn end_entry(&self, position: LogPosition) {
-        self.shared().backend.end_entry(position, self.revision());
+        if let Some(journal) = &mut *self.shared().journal.lock() {
+            journal.end_entry(position.index);
+        }
+        self.shared().backend.end_entry(position, self.shared().record_digest(position));
+    }
+
+    /// Returns the index of the last log entry, and the digest of the whole state after it.
+    pub(crate) fn newest_digest(&self) -> (u64, u64) {
+        self.shared().digests.lock().newest()
+    }
+
+    /// Returns the digest of the whole state after a recent log entry.
+    pub(crate) fn digest_at(&self, index: u64) -> Option<u64> {
+        self.shared().digests.lock().at(index)
     }
 
     /// Compacts history below `revision`. New reads below it fail immediately, and the deletions follow later. Calls
@@ -236,7 +265,8 @@ impl Store {
     /// [`StoreOptions::snapshot_kept_bytes_max`], the store ends the oldest one.
     pub fn snapshot(&self) -> Result<FileSnapshot, MvccError> {
         let revision = self.shared().flushed_revision.load(Ordering::Acquire);
-        Ok(FileSnapshot::new(self.shared().read_file()?, &self.shared().reads, revision))
+        let shared = self.shared();
+        Ok(FileSnapshot::new(shared.read_file()?, &shared.reads, Arc::clone(&shared.faults), revision))
     }
 
     /// Returns the number of reads in progress, and the oldest `reads_max` of them.
@@ -373,7 +403,6 @@ impl Store {
     }
 
     /// Closes the file without a commit.
-    #[cfg(test)]
     pub(crate) fn crash(&self) -> Result<(), MvccError> {
         self.handle.shut(Stop::Immediately)
     }

@@ -2,14 +2,14 @@
 
 use std::{ops::ControlFlow, sync::Arc};
 
-use super::{KeyChange, KeyMeta, KeyValueRef, MvccError, Revision, buckets, index::KeyState};
+use super::{KeyChange, KeyMeta, KeyValueRef, MvccError, Revision, buckets, checksum, index::KeyState};
 use crate::bolt;
 
 /// Location of a key-value pair.
 #[derive(Debug)]
 pub(super) enum Location {
     Memory(Arc<KeyChange>),
-    File(Revision),
+    File(KeyState),
     /// The index contains everything that the reader needs: a key without its value.
     Index(Box<[u8]>, KeyState),
 }
@@ -33,8 +33,8 @@ impl<'tx> KeyBucket<'tx> {
     }
 
     /// Returns the pair of a revision, unless a compaction has deleted it.
-    pub(super) fn get(&self, revision: Revision) -> Result<Option<KeyValueRef<'tx>>, MvccError> {
-        self.0.get(&revision.encode())?.map(|encoded| decode(revision, encoded)).transpose()
+    pub(super) fn get(&self, state: KeyState) -> Result<Option<KeyValueRef<'tx>>, MvccError> {
+        self.0.get(&state.revision().encode())?.map(|encoded| decode(state, encoded)).transpose()
     }
 
     /// Visits pairs in order until `visit` breaks. Returns the number of pairs visited. The locations must come from
@@ -49,16 +49,16 @@ impl<'tx> KeyBucket<'tx> {
         for batch in locations.chunks(bolt::BATCH_KEYS) {
             names.clear();
             names.extend(batch.iter().filter_map(|location| match location {
-                Location::File(revision) => Some(revision.encode()),
+                Location::File(state) => Some(state.revision().encode()),
                 Location::Memory(_) | Location::Index(..) => None,
             }));
             let mut values = self.0.get_batch(&names)?.into_iter();
             for location in batch {
                 let kv = match location {
                     Location::Memory(change) => KeyValueRef::from(&change.kv),
-                    Location::File(revision) => {
-                        let missing = || MvccError::damaged(*revision, "missing in the file");
-                        decode(*revision, values.next().ok_or_else(missing)?)?
+                    Location::File(state) => {
+                        let missing = || MvccError::damaged(state.revision(), "missing in the file");
+                        decode(*state, values.next().ok_or_else(missing)?)?
                     }
                     Location::Index(key, state) => {
                         let KeyMeta { create_revision, mod_revision, version } = state.meta();
@@ -75,10 +75,10 @@ impl<'tx> KeyBucket<'tx> {
     }
 }
 
-fn decode(revision: Revision, encoded: &[u8]) -> Result<KeyValueRef<'_>, MvccError> {
-    let kv = KeyValueRef::decode_at(revision, encoded)?;
-    if kv.mod_revision != revision.main {
-        return Err(MvccError::damaged(revision, format!("contains revision {} instead", kv.mod_revision)));
+/// Verifies and decodes a record. The checksum covers its revision too.
+fn decode(state: KeyState, encoded: &[u8]) -> Result<KeyValueRef<'_>, MvccError> {
+    if checksum::of_record(encoded) != state.checksum() {
+        return Err(MvccError::damaged_value(state.revision()));
     }
-    Ok(kv)
+    KeyValueRef::decode_at(state.revision(), encoded)
 }

@@ -10,14 +10,18 @@ use bytes::Bytes;
 use parking_lot::{MutexGuard, RwLockWriteGuard};
 
 use super::{
-    ChangeSet, KeyChange, KeyMeta, KeyRange, KeyValueRef, MvccError, RangeQuery, Revision,
+    ChangeSet, KeyChange, KeyMeta, KeyRange, KeyValueRef, MvccError, RangeQuery, Revision, checksum,
     index::{Direction, KeyState},
     range_cursor::RangeCursor,
     read_view::ReadView,
     revision::REVISION_MAX,
     shared::Shared,
+    usage::UsageView,
 };
-use crate::proto::mvccpb;
+use crate::{
+    proto::mvccpb,
+    usage::{Effect, Scope, Usage},
+};
 
 /// Maximum number of pairs visited at once by [`WriteTxn::range`].
 const RANGE_CHUNK_KEYS: usize = 1_000;
@@ -49,16 +53,32 @@ pub struct WriteTxn<'a> {
     shared: &'a Arc<Shared>,
     base_revision: i64,
     changes: Vec<Arc<KeyChange>>,
+    /// For each change, the size of the version that it replaces; `None` unless sizes are tracked.
+    replaced_bytes: Option<Vec<Option<u64>>>,
     puts: u64,
     deletes: u64,
-    _writer: MutexGuard<'a, ()>,
+    /// Sum over the changes, and the amount by which they change the sum over the current values.
+    changes_sum: u64,
+    live_sum: u64,
+    /// Buffer for the stored form of a change. Its lock admits one transaction at a time.
+    encoded: MutexGuard<'a, Vec<u8>>,
 }
 
 impl<'a> WriteTxn<'a> {
     pub(super) fn begin(shared: &'a Arc<Shared>) -> WriteTxn<'a> {
-        let writer = shared.writer.lock();
+        let encoded = shared.writer.lock();
         let base_revision = shared.revisions.read().current;
-        WriteTxn { shared, base_revision, changes: Vec::new(), puts: 0, deletes: 0, _writer: writer }
+        WriteTxn {
+            shared,
+            base_revision,
+            changes: Vec::new(),
+            replaced_bytes: None,
+            puts: 0,
+            deletes: 0,
+            changes_sum: 0,
+            live_sum: 0,
+            encoded,
+        }
     }
 
     /// Returns the revision of the store before this transaction.
@@ -82,18 +102,36 @@ impl<'a> WriteTxn<'a> {
         self.shared.revisions.read().index.get(key, self.revision()).map(|state| state.meta())
     }
 
+    /// Records what [`effects`](Self::effects) needs. Call this before the first change.
+    pub(crate) fn track_sizes(&mut self) {
+        self.replaced_bytes = Some(Vec::new());
+    }
+
+    /// Returns the changes with their sizes, if those are tracked.
+    pub(crate) fn effects(&self) -> impl Iterator<Item = Effect<'_>> + Clone {
+        self.changes.iter().zip(self.replaced_bytes.iter().flatten()).map(|(change, before)| {
+            let after = (!change.tombstone).then(|| bytes_of(change) as u64);
+            Effect { key: &change.kv.key, before: *before, after }
+        })
+    }
+
+    /// Returns the usage of a scope, including this transaction's changes.
+    pub(crate) fn usage(&self, scope: Scope<'_>) -> Usage {
+        UsageView { index: &self.shared.revisions.read().index, revision: self.revision() }.of(scope)
+    }
+
     /// Sets a key. `lease` is the ID of a lease, or 0 for none. The caller must check that the lease exists.
     pub fn put(&mut self, key: Bytes, value: Bytes, lease: i64, want_previous: bool) -> Result<PutOutcome, MvccError> {
         self.check_writable()?;
         let previous = if want_previous { self.get(&key)? } else { None };
         let revision = self.next_revision();
-        let mut revisions = self.shared.revisions.write();
-        let state = KeyState::after_put(revision, revisions.index.get(&key, revision.main), lease != 0);
+        // Only this transaction changes the key. Readers need not wait for the checksum.
+        let before = self.shared.revisions.read().index.get(&key, revision.main);
+        let state = KeyState::after_put(revision, before, lease != 0);
         let KeyMeta { create_revision, mod_revision, version } = state.meta();
         let kv = mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease };
-        let change = Arc::new(KeyChange { revision, tombstone: false, kv });
-        revisions.add(state, Arc::clone(&change));
-        self.changes.push(change);
+        let (state, change) = self.add(before, state, KeyChange { revision, tombstone: false, kv });
+        self.shared.revisions.write().add(state, change);
         self.puts += 1;
         Ok(PutOutcome { previous })
     }
@@ -119,12 +157,13 @@ impl<'a> WriteTxn<'a> {
                 })?;
             }
             deleted += keys.len() as i64;
-            let mut revisions = self.shared.revisions.write();
-            for key in keys {
+            let shared = self.shared;
+            let mut revisions = shared.revisions.write();
+            for (key, before) in keys.into_iter().zip(states) {
                 let revision = self.next_revision();
-                let change = Arc::new(KeyChange::deletion(revision, key));
-                revisions.add(KeyState::tombstone(revision), Arc::clone(&change));
-                self.changes.push(change);
+                let (state, change) =
+                    self.add(Some(before), KeyState::tombstone(revision), KeyChange::deletion(revision, key));
+                revisions.add(state, change);
             }
             if after.is_none() {
                 break;
@@ -132,6 +171,25 @@ impl<'a> WriteTxn<'a> {
         }
         self.deletes += 1;
         Ok(DeleteOutcome { deleted, previous })
+    }
+
+    /// Adds a change that another store has made. All changes of the transaction must have one main revision, above that
+    /// of the store, and ascending sub revisions.
+    pub(super) fn import(&mut self, change: KeyChange) -> Result<(), MvccError> {
+        let KeyChange { revision, tombstone, ref kv } = change;
+        self.base_revision = revision.main - 1;
+        self.check_writable()?;
+        let before = self.shared.revisions.read().index.get(&kv.key, revision.main);
+        let state = match tombstone {
+            true => KeyState::tombstone(revision),
+            // The record of a revision bump.
+            false if kv.key.is_empty() => KeyState::after_put(revision, None, false),
+            false => KeyState::new(revision, kv.create_revision, kv.version, kv.lease != 0),
+        };
+        *if tombstone { &mut self.deletes } else { &mut self.puts } += 1;
+        let (state, change) = self.add(before, state, change);
+        self.shared.revisions.write().add(state, change);
+        Ok(())
     }
 
     /// Reads a range, including this transaction's changes. If the query asks for an older revision, reads that
@@ -174,10 +232,36 @@ impl<'a> WriteTxn<'a> {
         self.shared.backend.count_changes(changes.len(), bytes);
         let mut revisions = self.shared.revisions.write();
         revisions.current = revision;
+        let stamp = self.shared.next_stamp.lock();
+        let stamp = stamp.as_ref().map(|stamp| (revisions.stamps.push(revision, stamp), &*stamp.user));
+        revisions.sums.live = revisions.sums.live.wrapping_add(self.live_sum);
+        revisions.sums.add_changes(checksum::block_of(revision).0, [(revision, self.changes_sum)]);
         metrics.keys_total.set(revisions.index.len() as i64);
         drop(revisions);
         metrics.current_revision.set(revision);
+        let (mut activity, user) = (self.shared.activity.lock(), stamp.map_or("", |(_, user)| user));
+        changes.iter().for_each(|change| activity.record(&change.kv.key, user, bytes_of(change) as u64));
+        drop(activity);
+        if let Some(journal) = &mut *self.shared.journal.lock() {
+            journal.add_revision(&changes, bytes, stamp);
+        }
         Some(ChangeSet { revision, changes: changes.into() })
+    }
+
+    /// Adds a change to the transaction. Returns its state with the checksum, for the index.
+    fn add(&mut self, before: Option<KeyState>, state: KeyState, change: KeyChange) -> (KeyState, Arc<KeyChange>) {
+        self.encoded.clear();
+        change.encode(&mut self.encoded);
+        let state = state.with_checksum(checksum::of_record(&self.encoded)).with_bytes(bytes_of(&change));
+        if let Some(replaced_bytes) = &mut self.replaced_bytes {
+            replaced_bytes.push(before.map(|before| before.bytes()));
+        }
+        let (term, replaced) = (state.term(), before.map_or(0, |before| before.term()));
+        self.changes_sum = self.changes_sum.wrapping_add(term);
+        self.live_sum = self.live_sum.wrapping_add(if change.tombstone { 0 } else { term }).wrapping_sub(replaced);
+        let change = Arc::new(change);
+        self.changes.push(Arc::clone(&change));
+        (state, change)
     }
 
     fn check_writable(&self) -> Result<(), MvccError> {
@@ -190,6 +274,10 @@ impl<'a> WriteTxn<'a> {
     fn next_revision(&self) -> Revision {
         Revision { main: self.base_revision + 1, sub: self.changes.len() as u32 }
     }
+}
+
+fn bytes_of(change: &KeyChange) -> usize {
+    change.kv.key.len() + change.kv.value.len()
 }
 
 impl Drop for WriteTxn<'_> {

@@ -5,6 +5,7 @@
 
 #![allow(missing_docs, clippy::all, reason = "generated code")]
 
+pub(crate) mod backup;
 mod command_batch;
 mod secrets;
 

@@ -36,7 +36,7 @@ use crate::{
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between the log messages about a member that does not respond.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-const RECORD_BYTES_MAX: u64 = 64 << 10;
+const BOOTSTRAP_BYTES_MAX: u64 = 64 << 10;
 
 /// Passes the record of this member to the peer server. At the first start, waits until all members have responded,
 /// or until a running cluster has accepted this member. In the second case, returns the ids that the member must use.
@@ -51,16 +51,19 @@ pub(super) async fn run(
     let file = RecordFile { disk: &**disk, path: wal_dir.join("bootstrap") };
     let failed =
         |source| ServerError::DataDir { path: wal_dir.to_owned(), action: "use the file `bootstrap` in", source };
-    let stored = file.read().map_err(failed)?;
+    let stored = file.read();
     let is_unused = [LogPosition::default(), LogPosition::RESTORED].contains(&state.store.durable_position());
     if !is_unused
         || !state.members.has_peers()
         || config.peers.force_new_cluster
         || Wal::exists(&**disk, wal_dir).map_err(ConsensusError::Wal)?
     {
-        stored.into_iter().for_each(|record| peers.set_bootstrap_record(record));
+        // Without the record, an empty peer joins the cluster instead of creating it.
+        let stored = stored.inspect_err(|error| tracing::warn!(%error, "ignoring the file `bootstrap` beside the log"));
+        stored.into_iter().flatten().for_each(|record| peers.set_bootstrap_record(record));
         return Ok(None);
     }
+    let stored = stored.map_err(failed)?;
     let local_id = state.members.local_id();
     let own =
         stored.and_then(|record| record.incarnations.get(&local_id).copied()).unwrap_or_else(|| fastrand::u64(..));
@@ -74,7 +77,8 @@ pub(super) async fn run(
         peers.set_bootstrap_record(record.clone());
     }
 
-    let discovery = Discovery { peers, config, mode, local_id, incarnation: own, data_hash: record.data_hash };
+    let discovery =
+        Discovery { peers, config, mode, is_restored, local_id, incarnation: own, data_hash: record.data_hash };
     let others = state.members.list().into_iter().filter(|member| member.id != local_id);
     let mut outcomes: FuturesUnordered<_> = others.map(|member| discovery.wait_for(member)).collect();
     while let Some(outcome) = outcomes.try_next().await? {
@@ -124,6 +128,7 @@ struct Discovery<'a> {
     peers: &'a PeerServer,
     config: &'a Config,
     mode: FirstStart,
+    is_restored: bool,
     local_id: u64,
     incarnation: u64,
     data_hash: u32,
@@ -164,6 +169,7 @@ impl Discovery<'_> {
                 let incarnation = other.incarnations.get(&member.id).copied().unwrap_or_default();
                 Ok(Ok(Outcome::Initial { id: member.id, incarnation }))
             }
+            Ok(_) if self.is_restored => Err(ServerError::RestoredAlone { other: member.name.clone() }),
             Ok(_) if self.mode == FirstStart::Create => Err(ServerError::DataLost { witness: member.name.clone() }),
             Err(error) if self.mode == FirstStart::Create => Ok(Err(error)),
             Ok(_) => Ok(self.join(member).await),
@@ -177,8 +183,14 @@ impl Discovery<'_> {
         let Config { name, initial_cluster, initial_cluster_token, .. } = self.config;
         let peer_urls = initial_cluster.get(name).cloned().unwrap_or_default();
         let listed_urls = initial_cluster.values().flatten().cloned().collect();
-        let request =
-            JoinRequest { listed_urls, name: name.clone(), peer_urls, cluster_token: initial_cluster_token.clone() };
+        let request = JoinRequest {
+            listed_urls,
+            name: name.clone(),
+            peer_urls,
+            cluster_token: initial_cluster_token.clone(),
+            repair: None,
+            incarnation: if self.mode == FirstStart::Join { 0 } else { self.incarnation },
+        };
         match self.call(self.peers.join(via.id, request)).await? {
             Response::Membership(ids) => {
                 Ok(Outcome::Joined(Identity { member_id: ids.member_id, cluster_id: ids.cluster_id }))
@@ -208,7 +220,7 @@ impl RecordFile<'_> {
             return Ok(None);
         }
         let file = self.disk.open(&self.path, OpenMode::Read)?;
-        let mut encoded = vec![0; file.len()?.min(RECORD_BYTES_MAX) as usize];
+        let mut encoded = vec![0; file.len()?.min(BOOTSTRAP_BYTES_MAX) as usize];
         file.read_exact_at(&mut encoded, 0)?;
         Ok(Some(BootstrapRecord::decode(&encoded[..])?))
     }

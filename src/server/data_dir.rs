@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Maximum number of bytes read from the lock file to find the process that holds it.
-const HOLDER_BYTES_MAX: u64 = 16;
+const PROCESS_ID_BYTES_MAX: u64 = 16;
 
 /// A locked data dir, with the directory of its log. The locks are released on drop.
 #[derive(Debug)]
@@ -165,6 +165,11 @@ fn check_restore_finished(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     ))
 }
 
+/// Locks a data dir without looking at its files. Returns `None` if it has no directory `member`.
+pub(super) fn lock_existing(disk: &dyn Disk, path: &Path) -> Result<Option<Box<dyn File>>, ServerError> {
+    disk.exists(&path.join(MEMBER_DIR)).unwrap_or(false).then(|| lock_data_dir(disk, path)).transpose()
+}
+
 fn lock_data_dir(disk: &dyn Disk, path: &Path) -> Result<Box<dyn File>, ServerError> {
     let failed = |source| ServerError::DataDir { path: path.to_owned(), action: "lock", source };
     let lock = open_lock(disk, &path.join(MEMBER_DIR).join(LOCK_FILE)).map_err(failed)?;
@@ -199,7 +204,7 @@ fn write_holder(lock: &dyn File) -> io::Result<()> {
 }
 
 fn read_holder(lock: &dyn File) -> io::Result<Option<u32>> {
-    let mut text = vec![0; usize::try_from(lock.len()?.min(HOLDER_BYTES_MAX)).unwrap_or(0)];
+    let mut text = vec![0; usize::try_from(lock.len()?.min(PROCESS_ID_BYTES_MAX)).unwrap_or(0)];
     lock.read_exact_at(&mut text, 0)?;
     Ok(std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok()))
 }

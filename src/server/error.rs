@@ -43,13 +43,20 @@ pub enum ServerError {
         holder.map(|pid| format!(" (pid {pid})")).unwrap_or_default()
     )]
     DataDirInUse { path: PathBuf, holder: Option<u32> },
+    /// The member should follow an etcd, but has data of its own.
+    #[error(
+        "--follow needs an empty store, but {} has data of its own: remove --follow, or use an empty data dir on all \
+         members",
+        path.display()
+    )]
+    NotEmptyForFollow { path: PathBuf },
     /// The keys of signed tokens could not be read or are invalid.
     #[error("--auth-token: {0}")]
     AuthTokens(String),
     /// The data file lists several members, and there is no log that identifies this one.
     #[error(
         "the data file belongs to a cluster of {count} members, and the log is missing: set --name to the name of \
-         the member that wrote the file, or create a new data dir with revgate snapshot restore"
+         the member that wrote the file; to replace that member, see docs/membership.md"
     )]
     SeveralMembers { count: usize },
     /// The flags describe another cluster than the data dir.
@@ -64,6 +71,12 @@ pub enum ServerError {
          a new id: correct --data-dir, or start with an empty data dir and --initial-cluster-state auto"
     )]
     DataLost { witness: String },
+    /// This member was restored, but another one has data of an earlier cluster.
+    #[error(
+        "this member was restored, but member {other} was not: to restore the cluster, stop all members and restore \
+         the same snapshot on each; to keep the data of the others, start this member with an empty data dir"
+    )]
+    RestoredAlone { other: String },
     /// The member was removed before this start.
     #[error(
         "member was removed from the cluster (id {id:x}): to add it again, start it with --rejoin and with the current \
@@ -112,6 +125,15 @@ pub enum ServerError {
     /// The data file contains invalid records.
     #[error("the data file is damaged: {0}; {DAMAGE_ADVICE}")]
     Damaged(String),
+    /// The data file is intact, but cannot be used.
+    #[error("cannot use the data file: {0}")]
+    Unusable(String),
+    /// The files of a member of a cluster are damaged, and the automatic repair is off.
+    #[error(
+        "{damage}; start this member without --auto-repair=false, so that it replaces its files as soon as the intact \
+         members are a majority"
+    )]
+    NeedsRepair { damage: String },
     /// Log entries are missing between the log and the data file.
     #[error(
         "the log in {} does not match the data file {}: {what}; restore both from the same backup, or restore a snapshot",
@@ -212,6 +234,19 @@ pub struct DamagedLog {
 }
 
 impl ServerError {
+    /// Returns a description without advice if the data file or the log is damaged.
+    pub(super) fn damage(&self) -> Option<String> {
+        match self {
+            ServerError::Bolt(error) if error.is_damage() => Some(error.to_string()),
+            ServerError::Damaged(what) => Some(format!("the data file is damaged: {what}")),
+            ServerError::LogMismatch { what, .. } => Some(format!("the log does not match the data file: {what}")),
+            ServerError::LogDamaged(log) => Some(log.damage.to_string()),
+            ServerError::Consensus(ConsensusError::Wal(error @ WalError::Damaged { .. })) => Some(error.to_string()),
+            ServerError::NeedsRepair { damage } => Some(damage.clone()),
+            _ => None,
+        }
+    }
+
     pub(super) fn damaged_bucket(bucket: &[u8], what: impl Into<String>) -> ServerError {
         ServerError::Damaged(format!("bucket {}: {}", String::from_utf8_lossy(bucket), what.into()))
     }
@@ -227,7 +262,8 @@ impl From<MvccError> for ServerError {
     fn from(error: MvccError) -> Self {
         match error {
             MvccError::Bolt(error) => ServerError::Bolt(error),
-            other => ServerError::Damaged(other.to_string()),
+            damage @ MvccError::DamagedRecord { .. } => ServerError::Damaged(damage.to_string()),
+            other => ServerError::Unusable(other.to_string()),
         }
     }
 }
@@ -266,6 +302,7 @@ fn bolt_text(error: &BoltError) -> String {
             format!("{error} (at offset {offset} with pages of {USUAL_PAGE_BYTES} bytes); {DAMAGE_ADVICE}")
         }
         BoltError::Locked { .. } => format!("{error}: stop that process, or choose another directory with --data-dir"),
+        _ if error.is_damage() => format!("{error}; {DAMAGE_ADVICE}"),
         _ => error.to_string(),
     }
 }

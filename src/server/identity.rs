@@ -9,13 +9,15 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use prost::Message as _;
 
 use crate::{
     bolt::{BoltError, Db, ReadTx},
     config::{Config, InitialCluster},
     consensus::{Identity, restored_voters},
     members::{self, FEATURE_LEVEL, Member, Members},
-    mvcc::{BucketWrite, LogPosition, buckets, reset_log_position, stored_position},
+    mvcc::{BucketWrite, LogPosition, buckets, reset_log_position, stored_position, verify_small_buckets},
+    proto::etcdserverpb::AlarmMember,
 };
 
 use super::error::ServerError;
@@ -72,12 +74,23 @@ pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config)
     if all.feature_level() > FEATURE_LEVEL {
         return Err(ServerError::NewerCluster { level: all.feature_level() });
     }
+    all.set_opened_index(stored_position(&read)?.index);
     let is_of_etcd = is_of_etcd(&read)?;
     drop(read);
     if is_new || stored_cluster_id.is_none() {
         write(db, &all, is_of_etcd)?;
     }
     Ok(all)
+}
+
+/// Returns the members in a data file that may be damaged, if they can be read and include this member.
+pub(super) fn stored(read: &ReadTx, config: &Config) -> Option<Members> {
+    verify_small_buckets(read).ok()?;
+    let all = Members::new(0, 0, Vec::new());
+    all.restore(&pairs(read, buckets::MEMBERS).ok()?).ok()?;
+    let all = all.list();
+    let local = all.iter().find(|member| member.name == config.name || all.len() == 1)?.id;
+    Some(Members::new(stored_cluster_id(read).ok()??, local, all))
 }
 
 /// Returns the member list of a member that has joined a cluster, and still waits for its first snapshot.
@@ -161,7 +174,14 @@ pub(super) fn stored_cluster_id(read: &ReadTx) -> Result<Option<u64>, ServerErro
 /// which begins after the data in the file.
 fn write(db: &Db, members: &Members, is_restored: bool) -> Result<(), BoltError> {
     let former = pairs(&db.read()?, buckets::MEMBERS)?;
+    let alarms = pairs(&db.read()?, buckets::ALARM)?;
     let mut txn = db.write()?;
+    // Each member disarms only its own alarms.
+    for (key, _) in alarms {
+        if AlarmMember::decode(key.clone()).is_ok_and(|alarm| members.get(alarm.member_id).is_none()) {
+            txn.delete(buckets::ALARM, &key)?;
+        }
+    }
     for (key, _) in former {
         txn.delete(buckets::MEMBERS, &key)?;
     }

@@ -8,13 +8,21 @@ pub(super) const MEMBER_DIR: &str = "member";
 pub(super) const UNFINISHED_MEMBER_DIR: &str = "member.part";
 /// Beginning of the name that [`MEMBER_DIR`] gets when its member was removed and joins again.
 pub(super) const REMOVED_MEMBER_PREFIX: &str = "member.removed-";
+/// The plan of a repair in progress, relative to the data dir.
+pub(super) const REPAIR_FILE: &str = "repair.json";
 
+/// A copy of the member list, relative to [`MEMBER_DIR`].
+pub(super) const ROSTER_FILE: &str = "members.json";
+/// Description of the damage, relative to a directory that a repair has set aside.
+pub(super) const DAMAGE_FILE: &str = "damage.txt";
 /// Directory of the data file, relative to [`MEMBER_DIR`].
 pub(super) const SNAP_DIR: &str = "snap";
 /// The data file, relative to [`MEMBER_DIR`].
 pub(super) const DB_FILE: &str = "snap/db";
 /// Directory of the log without `--wal-dir`, relative to [`MEMBER_DIR`].
 pub(super) const WAL_DIR: &str = "wal";
+/// The snapshot of a followed etcd while it is read, relative to [`MEMBER_DIR`].
+pub(super) const SOURCE_SNAPSHOT_FILE: &str = "etcd-snapshot";
 /// The lock of the data dir, relative to [`MEMBER_DIR`]. etcd has no such file.
 pub(super) const LOCK_FILE: &str = "lock";
 

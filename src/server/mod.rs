@@ -3,19 +3,27 @@
 //! [`Server`] starts the layers from the bottom up and stops them from the top down, so that each layer can rely on
 //! those below it. The listeners are bound first, so that an address in use is reported before any file is changed.
 
+mod backup;
 mod bootstrap;
 mod clients;
 mod data_dir;
+mod engine;
 mod error;
+mod follow;
 mod identity;
 mod layout;
 mod listen;
+mod monitor;
 pub(crate) mod offline;
 mod ownership;
 mod peers;
 pub mod process;
-mod snapshot_hash;
+mod repair;
+mod roster;
+mod scrubber;
+pub(crate) mod snapshot_hash;
 mod start_check;
+mod stop_signal;
 mod stored_state;
 mod systemd;
 #[cfg(test)]
@@ -32,28 +40,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tokio_util::task::AbortOnDropHandle;
-
 use crate::{
     api::{HttpServer, Tracing},
-    apply::{Applier, ReplicatedState},
-    auth::AuthStore,
-    bolt::{self, Db},
-    clock::{Clock, SystemClock},
-    config::{Config, FirstStart, QUOTA_DEFAULT_BYTES, Settings},
-    consensus::{Consensus, ConsensusError, ConsensusOptions, Identity},
+    config::{Config, FirstStart, Settings},
+    consensus::ConsensusError,
     disk::{Disk, RealDisk, UnsyncedDisk},
-    lease::Lessor,
     metrics::{Detail, Metrics, Time},
-    mvcc::{LogPosition, ReclaimOptions, Store, StoreOptions},
-    service::{BackgroundTasks, Services, spawn_blocking, start_blocking_threads},
-    wal::{Wal, WalError},
-    watch::{Hub, HubOptions},
+    service::start_blocking_threads,
 };
 
 pub use self::error::{DamagedLog, ServerError, WalDirError};
 use self::{
-    clients::ClientListeners, data_dir::DataDir, listen::SocketFile, peers::PeerPort, stored_state::StoredState,
+    clients::ClientListeners,
+    data_dir::DataDir,
+    engine::{Engine, store_log_position},
+    listen::SocketFile,
+    roster::Roster,
 };
 pub(crate) use self::{data_dir::has_data, ownership::has_own_data};
 
@@ -61,20 +63,8 @@ pub(crate) use self::{data_dir::has_data, ownership::has_own_data};
 #[doc(hidden)]
 pub use self::process::run;
 
-/// Address space reserved for the data file if it has no quota, in bytes.
-const MAP_BYTES_UNLIMITED: u64 = 1 << 40;
-/// Minimum address space reserved for the data file, in bytes. The file may exceed its quota, and the quota may be
-/// raised.
-const MAP_BYTES_MIN: u64 = 64 << 30;
-/// Address space reserved for the data file, as a multiple of its quota.
-const MAP_QUOTAS: u64 = 4;
-/// Maximum size of undelivered events that a watch stream may hold in memory, in bytes.
-const WATCH_STREAM_BYTES_MAX: usize = 512 << 10;
-/// Maximum number of revisions that a watch reads per step while it catches up. Steps are small, because live events
-/// wait while the events of a step are delivered.
-const CATCH_UP_REVISIONS_MAX: usize = 256;
-/// Maximum number of bytes that a watch reads per step while it catches up.
-const CATCH_UP_BYTES_MAX: usize = 64 << 10;
+/// Time for which a member with damaged files waits for its clients before the repair.
+const REPAIR_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 /// Pause before [`Server::ready`] asks the cluster again.
 const READY_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -105,18 +95,8 @@ pub struct Server {
     metrics_urls: Vec<String>,
     _socket_files: Vec<SocketFile>,
     engine: Engine,
-    drain_timeout: Duration,
-}
-
-/// The layers below the client-facing server.
-#[derive(Debug)]
-struct Engine {
-    peers: PeerPort,
-    announcing: AbortOnDropHandle<()>,
-    tasks: BackgroundTasks,
-    consensus: Consensus,
-    state: ReplicatedState,
-    data_dir: DataDir,
+    /// The disk and the settings of the start, for a repair.
+    started_with: (Arc<dyn Disk>, Settings),
 }
 
 impl Server {
@@ -136,14 +116,49 @@ impl Server {
         Server::start_with_on(disk, config.into()).await
     }
 
-    async fn start_with_on(mut disk: Arc<dyn Disk>, mut config: Settings) -> Result<Server, ServerError> {
+    async fn start_with_on(mut disk: Arc<dyn Disk>, config: Settings) -> Result<Server, ServerError> {
         if config.extended.skips_syncs {
             tracing::warn!(
                 "--unsafe-no-fsync is set: a power failure can lose acknowledged writes, or the whole store"
             );
             disk = Arc::new(UnsyncedDisk(disk));
         }
-        match Box::pin(Server::start_once(&disk, &config)).await {
+        Box::pin(Server::start_repaired(disk, config)).await
+    }
+
+    /// Starts a member. If its files are damaged and it belongs to a cluster, replaces them first.
+    async fn start_repaired(disk: Arc<dyn Disk>, config: Settings) -> Result<Server, ServerError> {
+        loop {
+            let repairing = repair::resume(&*disk, &config)?;
+            let is_repairing = repairing.is_some();
+            let used = repairing.unwrap_or_else(|| config.clone());
+            let error = match Server::start_or_rejoin(&disk, used.clone(), is_repairing).await {
+                Ok(server) if is_repairing => {
+                    repair::finish(&*disk, &config.data_dir)?;
+                    return Ok(Server { started_with: (disk, config), ..server });
+                }
+                Ok(server) => return Ok(server),
+                Err(error) => error,
+            };
+            let Some(damage) = error.damage().filter(|_| !config.peers.force_new_cluster) else { return Err(error) };
+            let Some(roster) = Roster::find(&disk, &used).filter(Roster::has_other_voters) else { return Err(error) };
+            if !matches!(error, ServerError::NeedsRepair { .. }) {
+                tracing::error!(what = damage, "found damage");
+            }
+            if is_repairing {
+                // The new files are damaged too, and may be so again.
+                tokio::time::sleep(config.election_timeout).await;
+            }
+            Box::pin(repair::begin(&disk, &config, roster, damage)).await?;
+        }
+    }
+
+    async fn start_or_rejoin(
+        disk: &Arc<dyn Disk>,
+        mut config: Settings,
+        is_repairing: bool,
+    ) -> Result<Server, ServerError> {
+        match Box::pin(Server::start_once(disk, &config, is_repairing)).await {
             Err(removed @ ServerError::Removed { .. })
                 if config.peers.rejoin && !config.extended.first_start_errors.is_empty() =>
             {
@@ -151,22 +166,23 @@ impl Server {
                 Err(ServerError::FirstStart { data_dir: config.data_dir.clone(), reasons })
             }
             Err(ServerError::Removed { id }) if config.peers.rejoin && config.initial_cluster.len() > 1 => {
-                let path = DataDir::open(&disk, &config)?.set_aside(&*disk, id)?;
+                let path = DataDir::open(disk, &config)?.set_aside(&**disk, id)?;
                 tracing::warn!(former_data = %path.display(), "member was removed from the cluster, joining again");
                 config.peers.first_start = FirstStart::Join;
-                Box::pin(Server::start_once(&disk, &config)).await
+                Box::pin(Server::start_once(disk, &config, is_repairing)).await
             }
             started => started,
         }
     }
 
-    async fn start_once(disk: &Arc<dyn Disk>, config: &Settings) -> Result<Server, ServerError> {
+    async fn start_once(disk: &Arc<dyn Disk>, config: &Settings, is_repairing: bool) -> Result<Server, ServerError> {
         let begun = Instant::now();
         start_blocking_threads().map_err(|error| ServerError::Worker(error.to_string()))?;
         let listeners = ClientListeners::bind(config)?;
         let (urls, metrics_urls) = (listeners.urls.clone(), listeners.metrics_urls.clone());
         let detail = if config.extensive_metrics { Detail::Extensive } else { Detail::Basic };
         let metrics = Metrics::with(Time::system(), detail);
+        metrics.repairing.set(is_repairing.into());
         let tls = tls::for_clients(config, &metrics)?;
         let (engine, services) =
             Engine::start(disk, config, listen::advertised_urls(config, &listeners.grpc_urls), &metrics).await?;
@@ -209,7 +225,7 @@ impl Server {
             metrics_urls,
             _socket_files: socket_files,
             engine,
-            drain_timeout: config.drain_timeout,
+            started_with: (Arc::clone(disk), config.clone()),
         })
     }
 
@@ -255,11 +271,38 @@ impl Server {
 
     /// Resolves with the reason if a fatal error occurs, such as a failed sync or a damaged record.
     ///
-    /// The process must then exit immediately. Do not call [`Server::stop`], because it would write to the files after
-    /// a failed write.
+    /// Unless [`Server::can_repair`] returns true, the process must then exit immediately. Do not call
+    /// [`Server::stop`], because it would write to the files after a failed write.
     pub fn failure(&self) -> impl Future<Output = String> + use<> {
         let consensus = self.engine.consensus.clone();
         async move { consensus.failed().await }
+    }
+
+    /// Returns true if the [`failure`](Server::failure) is due to damaged files, and other members have the data.
+    pub fn can_repair(&self) -> bool {
+        self.engine.consensus.is_condemned()
+            && Roster::of(&self.engine.state.members).is_some_and(|all| all.has_other_voters())
+    }
+
+    /// Stops a member for which [`can_repair`](Server::can_repair) returns true, sets its files aside, and starts it with
+    /// the data of the other members. Waits for as long as they are no intact majority.
+    ///
+    /// # Errors
+    /// The member has not failed, `--auto-repair` is off, or the new start fails. The member is then stopped.
+    pub async fn repair(self) -> Result<Server, ServerError> {
+        let roster = Roster::of(&self.engine.state.members).filter(|_| self.can_repair());
+        let Some(roster) = roster else {
+            return Err(ConsensusError::Raft("the member has no damage that other members can repair".into()).into());
+        };
+        let damage = self.failure().await;
+        let Server { http, _socket_files: socket_files, engine, started_with: (disk, config), .. } = self;
+        // Fails the waiting requests. The log may be unable to close cleanly.
+        drop(engine.consensus.shutdown().await);
+        let threads = http.drain(REPAIR_DRAIN_TIMEOUT).await;
+        drop(socket_files);
+        engine.abandon(threads).await;
+        Box::pin(repair::begin(&disk, &config, roster, damage)).await?;
+        Box::pin(Server::start_repaired(disk, config)).await
     }
 
     /// Waits until this member is removed from its cluster. The caller must then stop the server.
@@ -274,177 +317,7 @@ impl Server {
             // Fails the waiting requests, because this member gets no more entries.
             self.engine.consensus.shutdown().await?;
         }
-        let threads = self.http.drain(self.drain_timeout).await;
+        let threads = self.http.drain(self.started_with.1.drain_timeout).await;
         self.engine.stop(threads).await
-    }
-}
-
-impl Engine {
-    /// Opens the files, starts Raft and the services, and waits until the member may serve clients.
-    async fn start(
-        disk: &Arc<dyn Disk>,
-        config: &Settings,
-        client_urls: Vec<String>,
-        metrics: &Metrics,
-    ) -> Result<(Engine, Services), ServerError> {
-        let (data_dir, mut state) = {
-            let (disk, config, metrics) = (disk.clone(), config.clone(), metrics.clone());
-            run_blocking(move || open_files(&disk, &config, &metrics)).await?
-        };
-        let peers = PeerPort::connect(disk, &data_dir.wal_dir(), &mut state, config, metrics).await?;
-        let (options, store) = (consensus_options(config, &state, &data_dir), state.store.clone());
-        let applier = Applier::new(state.clone(), config, metrics);
-        let started =
-            Consensus::start_with_peers(peers.server.transport(), options, disk.clone(), store, applier, metrics).await;
-        let consensus = started.map_err(|error| consensus_error(error, &**disk, &data_dir, &state.store))?;
-        let services = Services::with_settings(config, state.clone(), consensus.clone(), metrics);
-        peers.server.serve(services.peer.clone());
-        let tasks = BackgroundTasks::start(config, &services);
-        let announce = peers::announce(services.cluster.clone(), Config::clone(config), client_urls);
-        let (announcing, members) = (AbortOnDropHandle::new(tokio::spawn(announce)), Arc::clone(&state.members));
-        let mut engine = Engine { peers, announcing, tasks, consensus, state, data_dir };
-        tokio::select! {
-            biased;
-            // A member without data would wait forever. Other members report the error through `Server::failure`.
-            reason = engine.consensus.failed(), if members.voters().is_empty() => Err(ConsensusError::Raft(reason).into()),
-            _ = members.local_removal().wait() => engine.stop(()).await.and(Err(ServerError::Removed { id: members.local_id() })),
-            () = peers::catch_up(&mut engine.announcing, &members, config) => Ok((engine, services)),
-        }
-    }
-
-    /// Closes all layers in order. Dropping `threads` must stop the threads that have served clients.
-    async fn stop(self, threads: impl Sized) -> Result<(), ServerError> {
-        drop(self.announcing);
-        // The worker threads must run until the keys of clients that waited for a lock or an election are deleted.
-        self.tasks.stop().await;
-        drop(threads);
-        self.consensus.shutdown().await?;
-        self.peers.server.close().await;
-        self.state.hub.close();
-        let store = self.state.store.clone();
-        run_blocking(move || Ok(store.close()?)).await?;
-        self.data_dir.release()
-    }
-}
-
-/// Runs `work` on a thread that may wait for the disk.
-async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, ServerError> + Send + 'static,
-) -> Result<T, ServerError> {
-    spawn_blocking(work).await.map_err(|error| ServerError::Worker(error.to_string()))?
-}
-
-/// Opens the files and rebuilds the state in memory. The duration grows with the amount of data.
-fn open_files(
-    disk: &Arc<dyn Disk>,
-    config: &Settings,
-    metrics: &Metrics,
-) -> Result<(DataDir, ReplicatedState), ServerError> {
-    let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-    let tokens = token_provider::token_provider(&config.auth_tokens, clock.clone())?;
-    let data_dir = DataDir::open(disk, config)?;
-    data_dir.log_warnings(config);
-    let db = Db::open(disk.clone(), &data_dir.db_path(), &bolt::Options { map_bytes_max: map_bytes_max(config) })?;
-    if db.is_map_reduced() {
-        tracing::warn!(
-            file_bytes_max = db.map_bytes_max(),
-            "address space is short, using a smaller memory map: writes are refused when the data file reaches this \
-             size; to allow more, raise the limit (ulimit -v, LimitAS)"
-        );
-    }
-    let in_log = Identity::read(&**disk, &data_dir.wal_dir())?;
-    let members = Arc::new(identity::load_or_create(&db, in_log, config)?);
-
-    let lessor = Lessor::new(clock.clone());
-    let StoredState { store, lessor, alarms, auth } =
-        StoredState::load(db, lessor, AuthStore::new(tokens), store_options(config), metrics)?;
-    let hub = Hub::start(store.clone(), hub_options(config), clock, metrics);
-
-    Ok((data_dir, ReplicatedState { store, lessor, members, alarms, auth, hub }))
-}
-
-/// Commits the applied entries before clients can write. A later start, also of an earlier release, then sees in the
-/// data file that an empty directory or an older copy is not this member's log.
-async fn store_log_position(store: &Store, wait_max: Duration) -> Result<(), ServerError> {
-    let (sender, flushed) = tokio::sync::oneshot::channel();
-    store.flush(Box::new(move |result| drop(sender.send(result))));
-    if [LogPosition::default(), LogPosition::RESTORED].contains(&store.durable_position()) {
-        flushed.await.map_err(|error| ServerError::Worker(error.to_string()))??;
-    } else {
-        // A member with data must start on a full disk too. `Server::failure` reports other errors.
-        drop(tokio::time::timeout(wait_max, flushed).await);
-    }
-    Ok(())
-}
-
-/// Adds the paths of the files, and advice, to an error of starting the consensus.
-fn consensus_error(error: ConsensusError, disk: &dyn Disk, data_dir: &DataDir, store: &Store) -> ServerError {
-    match error {
-        ConsensusError::Wal(damage @ (WalError::Damaged { .. } | WalError::Missing { .. })) => {
-            ServerError::LogDamaged(Box::new(DamagedLog {
-                damage,
-                db_path: data_dir.db_path(),
-                new_data_dir: layout::restored_dir(data_dir.path()),
-                has_wal_dir: data_dir.has_separate_log(),
-                revision: store.revision(),
-                entry: store.durable_position().index,
-                last_entry: Wal::last_entry(disk, &data_dir.wal_dir()),
-            }))
-        }
-        ConsensusError::Apart(what) => {
-            ServerError::LogMismatch { wal_dir: data_dir.wal_dir(), db_path: data_dir.db_path(), what }
-        }
-        other => ServerError::Consensus(other),
-    }
-}
-
-fn map_bytes_max(config: &Config) -> u64 {
-    match u64::try_from(config.quota_backend_bytes) {
-        Ok(quota) => quota.saturating_mul(MAP_QUOTAS).clamp(MAP_BYTES_MIN, MAP_BYTES_UNLIMITED),
-        Err(_) => MAP_BYTES_UNLIMITED,
-    }
-}
-
-fn store_options(config: &Config) -> StoreOptions {
-    StoreOptions {
-        commit_interval: config.backend_batch_interval,
-        commit_ops_max: config.backend_batch_limit,
-        compaction_batch_revisions: config.compaction_batch_limit,
-        compaction_sleep: config.compaction_sleep_interval,
-        compaction_reads_wait: config.compaction_reads_wait,
-        reclaim: ReclaimOptions { free_percent: config.reclaim_free_percent, free_bytes: config.reclaim_free_bytes },
-        // This limit is separate from the quota for stored data, so that backups of a nearly full store still succeed.
-        snapshot_kept_bytes_max: match config.quota_backend_bytes {
-            0 => QUOTA_DEFAULT_BYTES as u64,
-            quota => u64::try_from(quota).unwrap_or(u64::MAX),
-        },
-        ..StoreOptions::default()
-    }
-}
-
-fn hub_options(config: &Config) -> HubOptions {
-    HubOptions {
-        stream_bytes_max: WATCH_STREAM_BYTES_MAX,
-        progress_interval: config.watch_progress_notify_interval,
-        catch_up_revisions_max: CATCH_UP_REVISIONS_MAX,
-        catch_up_bytes_max: CATCH_UP_BYTES_MAX,
-    }
-}
-
-fn consensus_options(config: &Config, state: &ReplicatedState, data_dir: &DataDir) -> ConsensusOptions {
-    ConsensusOptions {
-        member_id: state.members.local_id(),
-        cluster_id: state.members.cluster_id(),
-        initial_voters: state.members.voters(),
-        force_new_cluster: config.peers.force_new_cluster,
-        wal_dir: data_dir.wal_dir(),
-        heartbeat_interval: config.heartbeat_interval,
-        election_timeout: config.election_timeout,
-        request_timeout: config.request_timeout(),
-        snapshot_count: config.snapshot_count,
-        snapshot_catchup_entries: config.snapshot_catchup_entries,
-        wal_segment_bytes: config.wal_segment_bytes,
-        wals_max: config.wals_max,
-        request_bytes_max: config.request_bytes_max,
     }
 }

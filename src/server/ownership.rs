@@ -49,6 +49,10 @@ impl DataFile {
             Err(BoltError::Locked { .. }) if !has_lock => return Ok(DataFile::OfEtcd),
             opened => opened?,
         };
+        // Damage could make the file look like one of etcd, or like a new one.
+        if tx.is_sealed() {
+            mvcc::verify_small_buckets(&tx)?;
+        }
         if let Some(cluster_id) = identity::stored_cluster_id(&tx)? {
             return DataFile::of_revgate(&tx, cluster_id);
         }

@@ -74,7 +74,11 @@ impl PeerPort {
     }
 }
 
-fn start_server(members: &Arc<Members>, settings: &Settings, metrics: &Metrics) -> Result<PeerServer, ServerError> {
+pub(super) fn start_server(
+    members: &Arc<Members>,
+    settings: &Settings,
+    metrics: &Metrics,
+) -> Result<PeerServer, ServerError> {
     PeerServer::with_policy(settings, &settings.extended.tls.peers, Arc::clone(members), metrics)
         .map_err(ServerError::Peers)
 }

@@ -5,6 +5,7 @@ use std::{
     process::ExitCode,
 };
 
+use futures_util::FutureExt as _;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::{
     runtime::Builder,
@@ -57,35 +58,44 @@ async fn serve(config: Settings) -> u8 {
         }
     };
     let (transport, is_named_etcd) = (config.transport.clone(), config.extended.is_named_etcd);
-    let server = tokio::select! {
-        started = Server::start_with(config) => match started {
-            Ok(server) => server,
-            Err(error) => {
-                tracing::error!(%error, "failed to start");
-                return EXIT_FAILED;
+    let mut starting = Server::start_with(config).boxed_local();
+    let mut is_first = true;
+    let server = loop {
+        let server = tokio::select! {
+            started = starting => match started {
+                Ok(server) => server,
+                Err(error) => {
+                    tracing::error!(%error, "failed to start");
+                    return EXIT_FAILED;
+                }
+            },
+            // No client is being served. The next start recovers the files as after a crash.
+            code = signals.next() => return code,
+        };
+        if std::mem::take(&mut is_first) {
+            greet(&server, &transport);
+            if is_named_etcd {
+                // Tools that start etcd wait for this line.
+                tracing::info!("ready to serve client requests");
             }
-        },
-        // No client was served yet. The next start recovers the files as after a crash.
-        code = signals.next() => return code,
+            systemd::notify("READY=1");
+        }
+        tokio::select! {
+            reason = server.failure() => if !server.can_repair() {
+                return report_failure(&reason);
+            },
+            () = server.removed() => {
+                tracing::warn!("member was removed from the cluster, stopping");
+                break server;
+            }
+            _ = signals.next() => {
+                tracing::info!("stopping, a second signal exits immediately");
+                break server;
+            }
+        }
+        starting = server.repair().boxed_local();
     };
-    greet(&server, &transport);
-    if is_named_etcd {
-        // Tools that start etcd wait for this line.
-        tracing::info!("ready to serve client requests");
-    }
-    systemd::notify("READY=1");
-
-    let reason = server.failure();
-    let failed = async {
-        tracing::error!(reason = reason.await, "fatal error, exiting without writing to the files");
-        EXIT_FAILED
-    };
-    tokio::pin!(failed);
-    tokio::select! {
-        code = &mut failed => return code,
-        () = server.removed() => tracing::warn!("member was removed from the cluster, stopping"),
-        _ = signals.next() => tracing::info!("stopping, a second signal exits immediately"),
-    }
+    let failure = server.failure();
     systemd::notify("STOPPING=1");
     tokio::select! {
         stopped = server.stop() => match stopped {
@@ -98,9 +108,14 @@ async fn serve(config: Settings) -> u8 {
                 EXIT_FAILED
             }
         },
-        code = &mut failed => code,
+        reason = failure => report_failure(&reason),
         code = signals.next() => code,
     }
+}
+
+fn report_failure(reason: &str) -> u8 {
+    tracing::error!(reason, "fatal error, exiting without writing to the files");
+    EXIT_FAILED
 }
 
 /// Prints the URLs, the data dir and the first steps to standard output.

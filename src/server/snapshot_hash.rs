@@ -7,12 +7,12 @@ use sha2::{Digest, Sha256};
 use crate::disk::File;
 
 /// Length of the hash, in bytes.
-const HASH_BYTES: u64 = 32;
+pub(crate) const HASH_BYTES: u64 = 32;
 /// Every page size is a multiple of this number of bytes. As in etcd, a file ends with a hash if its length exceeds
 /// such a multiple by [`HASH_BYTES`].
-pub(super) const PAGE_MULTIPLE_BYTES: u64 = 512;
+pub(crate) const PAGE_MULTIPLE_BYTES: u64 = 512;
 /// Size of a read, in bytes.
-const CHUNK_BYTES: usize = 1 << 20;
+const HASHED_CHUNK_BYTES: usize = 1 << 20;
 
 /// The hash at the end of a file, and the hash of the bytes before it.
 pub(super) struct Hashes {
@@ -33,10 +33,11 @@ pub(super) fn read(file: &dyn File) -> io::Result<Option<Hashes>> {
     }
     let content_bytes = file_bytes - HASH_BYTES;
     let mut hash = Sha256::new();
-    let mut chunk = vec![0; CHUNK_BYTES];
+    let mut chunk = vec![0; HASHED_CHUNK_BYTES];
     let mut at = 0;
     while at < content_bytes {
-        let length = usize::try_from(content_bytes - at).map_or(CHUNK_BYTES, |left| left.min(CHUNK_BYTES));
+        let length =
+            usize::try_from(content_bytes - at).map_or(HASHED_CHUNK_BYTES, |left| left.min(HASHED_CHUNK_BYTES));
         file.read_exact_at(&mut chunk[..length], at)?;
         hash.update(&chunk[..length]);
         at += length as u64;

@@ -16,10 +16,8 @@ use zeroize::Zeroizing;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 
 use self::passwords::{Passwords, UNKNOWN_USER};
-use super::{
-    caller::Caller,
-    core::{Core, command, wrong_outcome},
-};
+use super::audit::{self, AuditedChange};
+use super::core::{Core, caller::Caller, command, wrong_outcome};
 use crate::{
     apply::Applied,
     auth::{self, Identity, Tokens},
@@ -159,12 +157,14 @@ impl AuthService {
                 // Check the password anyway. Otherwise, the response time would reveal which users exist.
                 Err(refusal) => {
                     self.passwords.check(password, Bytes::new(), Arc::clone(store)).await?;
+                    audit::login_failed(&request.name, &refusal);
                     return Err(refusal);
                 }
             };
             let auth::Credentials { hash, revision } = credentials;
             if matching_hash.as_ref() != Some(&hash) {
                 if !self.passwords.check(Arc::clone(&password), hash.clone(), Arc::clone(store)).await? {
+                    audit::login_failed(&request.name, &ApiError::AuthFailed);
                     return Err(ApiError::AuthFailed);
                 }
                 matching_hash = Some(hash);
@@ -343,8 +343,12 @@ impl AuthService {
 
     /// Proposes a change of users or roles and returns the response header.
     async fn change(&self, caller: &Caller, request: Request) -> Result<Option<pb::ResponseHeader>, ApiError> {
-        let applied = self.core.propose(caller, request).await?.response;
-        let Applied::AuthChanged(mut header) = applied else { return Err(wrong_outcome("change of users or roles")) };
+        let change = AuditedChange::of_auth(&self.core, caller, &request);
+        let applied = self.core.propose(caller, request).await;
+        change.end(None, applied.as_ref().err());
+        let Applied::AuthChanged(mut header) = applied?.response else {
+            return Err(wrong_outcome("change of users or roles"));
+        };
         self.core.complete(&mut header);
         Ok(header)
     }

@@ -1,10 +1,14 @@
 //! The cluster service: lists and changes the members.
 
-use super::{
-    caller::Caller,
-    core::{Core, wrong_outcome},
-    membership::Membership,
-};
+pub(super) mod comparison;
+pub(super) mod integrity;
+pub(super) mod membership;
+pub(super) mod membership_tasks;
+pub(super) mod peer;
+
+use self::membership::Membership;
+use super::audit::AuditedChange;
+use super::core::{Core, caller::Caller, wrong_outcome};
 use crate::{
     apply::Applied,
     error::ApiError,
@@ -65,8 +69,10 @@ impl ClusterService {
         self.core.require_admin(caller)?;
         // etcd does not validate the URLs here, and some invalid URLs prevent it from restarting.
         request.peer_ur_ls = members::checked_peer_urls(&request.peer_ur_ls)?;
-        let applied = self.core.propose(caller, Request::MemberUpdate(request)).await?.response;
-        let Applied::Members(members) = applied else { return Err(wrong_outcome("member update")) };
+        let (change, id) = (AuditedChange::begin(&self.core, caller, "update member"), request.id);
+        let applied = self.core.propose(caller, Request::MemberUpdate(request)).await;
+        change.end(Some(id), applied.as_ref().err());
+        let Applied::Members(members) = applied?.response else { return Err(wrong_outcome("member update")) };
         let members = members.into_iter().map(wire_member).collect();
         Ok(pb::MemberUpdateResponse { header: self.header(), members })
     }
@@ -124,7 +130,15 @@ impl ClusterService {
         consensus.ensure_linearizable().await?;
         self.core.require_admin(caller)?;
         let removes_local = change == Change::Remove(state.members.local_id());
-        let id = self.membership.change(change).await?;
+        let (action, named) = match &change {
+            Change::Remove(id) => ("remove member", Some(*id)),
+            Change::Promote(id) => ("promote member", Some(*id)),
+            _ => ("add member", None),
+        };
+        let audited = AuditedChange::begin(&self.core, caller, action);
+        let id = self.membership.change(change).await;
+        audited.end(named.or(id.as_ref().ok().copied()), id.as_ref().err());
+        let id = id?;
         // A removed member may never receive the entry.
         if !removes_local {
             consensus.ensure_linearizable().await.map_err(|_| ApiError::Timeout)?;

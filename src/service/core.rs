@@ -1,5 +1,12 @@
 //! State that all services share, and the path of a write from the services to the log.
 
+pub(super) mod blocking;
+pub(super) mod caller;
+pub(super) mod fair_semaphore;
+pub(super) mod quota;
+pub(super) mod response;
+pub(super) mod system_memory;
+
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::Either;
@@ -8,11 +15,12 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{caller::Caller, quota::Quota, response::UnaryResponse};
+use self::{caller::Caller, quota::Quota, response::UnaryResponse};
+use super::{backup::status::BackupStatus, follow::link::Link};
 use crate::{
     apply::{self, Applied, ReplicatedState, Sizes, Work},
     auth::{Identity, KeyPermissions},
-    config::Config,
+    config::{IntegrityConfig, Settings},
     consensus::{Consensus, ProposalCost},
     error::ApiError,
     members::ATOMIC_DELETE_LEVEL,
@@ -40,19 +48,27 @@ pub(super) struct Core {
     pub(super) request_timeout: Duration,
     /// Held while this member raises its NOSPACE alarm.
     pub(super) raising_alarm: Arc<Mutex<()>>,
+    pub(super) integrity: IntegrityConfig,
+    pub(super) backup: Arc<BackupStatus>,
+    /// `None` without `--follow`.
+    pub(super) link: Option<Arc<Link>>,
     /// Permit for commands that read many keys. Only one of them is in the log at a time, so that small commands are
     /// applied in between.
     heavy_commands: Arc<Semaphore>,
 }
 
 impl Core {
-    pub(super) fn new(config: &Config, state: ReplicatedState, consensus: Consensus, metrics: &Metrics) -> Core {
+    pub(super) fn new(config: &Settings, state: ReplicatedState, consensus: Consensus, metrics: &Metrics) -> Core {
+        let shared_metrics = Arc::new(metrics.clone());
         Core {
             state,
             consensus,
             quota: Quota::new(config, metrics),
-            metrics: Arc::new(metrics.clone()),
+            backup: Arc::new(BackupStatus::new(Arc::clone(&shared_metrics))),
+            metrics: shared_metrics,
+            link: None,
             raising_alarm: Arc::default(),
+            integrity: config.extended.integrity,
             request_timeout: config.request_timeout(),
             heavy_commands: Arc::new(Semaphore::new(1)),
         }
@@ -66,6 +82,16 @@ impl Core {
             revision,
             raft_term: self.consensus.term(),
         }
+    }
+
+    /// Returns the id of the leader, or 0 if there is none or a followed etcd is unreachable.
+    pub(super) fn leader(&self) -> u64 {
+        if self.lacks_source() { 0 } else { self.consensus.status().leader }
+    }
+
+    /// Returns the time of this member's clock, in milliseconds since the Unix epoch.
+    pub(super) fn unix_millis(&self) -> u64 {
+        u64::try_from(self.state.lessor.clock().unix_time().as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Returns a response header with the current revision.
@@ -82,6 +108,9 @@ impl Core {
     /// certificate. Fails for an invalid token. While authentication is disabled, ignores tokens and returns an empty
     /// identity.
     pub(super) fn identify(&self, caller: &Caller) -> Result<Identity, ApiError> {
+        if self.awaits_copy() {
+            return Err(ApiError::NoLeader);
+        }
         self.state.auth.identify(caller.token.as_deref(), caller.certificate_name.as_deref())
     }
 
@@ -103,12 +132,15 @@ impl Core {
 
     /// Returns the caller's permissions on keys, for reads that do not go through the log.
     pub(super) fn permissions(&self, caller: &Caller) -> Result<KeyPermissions, ApiError> {
+        self.check_not_quarantined()?;
+        self.check_whole()?;
         self.state.auth.permissions(&self.identify(caller)?)
     }
 
     /// Checks that no permissions have changed since `permissions` was read. Call this after the revision of a read is
     /// fixed. Otherwise, a client could read data that was written after its permission was revoked.
     pub(super) fn check_unchanged(&self, permissions: &KeyPermissions) -> Result<(), ApiError> {
+        self.check_whole()?;
         let is_current = self.state.auth.generation() == permissions.generation();
         if is_current { Ok(()) } else { Err(ApiError::AuthOldRevision) }
     }
@@ -149,6 +181,14 @@ impl Core {
     }
 
     async fn propose_once(&self, caller: &Caller, request: Request) -> Result<UnaryResponse<Applied>, ApiError> {
+        // An operator needs these commands to log in and to see the alarms.
+        if !matches!(request, Request::Alarm(_) | Request::Authenticate(_)) {
+            if self.consensus.is_held() {
+                // The response would come from data that is not compared yet.
+                Box::pin(self.consensus.ensure_linearizable()).await?;
+            }
+            self.check_not_quarantined()?;
+        }
         let checked_at = if self.state.members.has_peers() { self.state.auth.revision() } else { 0 };
         let identity = self.identify(caller)?;
         let required_auth_revision = if identity.user.is_empty() { 0 } else { checked_at };
@@ -160,6 +200,12 @@ impl Core {
             // Boxed to keep the future of a request small, because it is moved often and few requests are heavy.
             _ => Some(Box::pin(self.wait_for_heavy_commands()).await?),
         };
+        if self.follows()
+            && let Some(applied) = Box::pin(self.forward(Some(caller), &request)).await?
+        {
+            return Ok(applied.into());
+        }
+        let _within_rates = self.admit_to_prefixes(&identity, &request, permit.is_none()).await?;
         let _admitted = self.admit(&identity, &request, kept_bytes).await?;
         let proposal = {
             let is_atomic = self.may_be_atomic(&request)?;
@@ -175,7 +221,7 @@ impl Core {
         let store = &self.state.store;
         let sizes = Sizes {
             keys_in: &|range| store.known_and_live_keys(range).0,
-            // If the store cannot be read, apply fails as well, and the member stops.
+            // If the store cannot be read, apply fails as well.
             value_bytes: &|key| store.value_bytes(key).unwrap_or(0),
         };
         apply::check_work(request, &sizes)
@@ -189,6 +235,11 @@ impl Core {
 
     /// Proposes a command of the member itself and waits until this member has applied it.
     pub(super) async fn propose_own(&self, request: Request) -> Result<Applied, ApiError> {
+        if self.follows()
+            && let Some(applied) = Box::pin(self.forward(None, &request)).await?
+        {
+            return Ok(applied);
+        }
         self.consensus.propose(self.own_command(request)).await
     }
 

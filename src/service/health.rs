@@ -2,6 +2,10 @@
 //!
 //! Every check has a deadline, so that a probe fails and does not hang if the disk or the cluster hangs.
 
+pub(super) mod diagnosis;
+pub(super) mod pipeline;
+pub(super) mod status;
+
 use std::{
     future::Future,
     sync::Arc,
@@ -14,7 +18,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{blocking::run_blocking, caller::Caller, core::Core, kv::read_error, response::ResponseStream};
+use super::{
+    core::{Core, blocking::run_blocking, caller::Caller, response::ResponseStream},
+    kv::read_error,
+};
 use crate::{
     error::ApiError,
     proto::{
@@ -91,13 +98,16 @@ impl HealthService {
         if let Some(alarm) = alarms.iter().map(|alarm| alarm.alarm().as_str_name()).find(|name| !is_excluded(name)) {
             return Some(format!("ALARM {alarm}"));
         }
+        if self.core.is_quarantined() && !is_excluded(AlarmType::Corrupt.as_str_name()) {
+            return Some(format!("RANGE ERROR:{}", ApiError::Corrupt));
+        }
         // A member with a full disk still serves reads. Probes that check only this member or ignore NOSPACE must
         // therefore pass, because a failure could restart the member.
         let is_full = self.core.consensus.disk_full_reason().is_some();
         if is_full && !serializable && !is_excluded(AlarmType::Nospace.as_str_name()) {
             return Some("DISK FULL".into());
         }
-        if !serializable && self.core.consensus.status().leader == 0 {
+        if !serializable && self.core.leader() == 0 {
             return Some("RAFT NO LEADER".into());
         }
         let read = if serializable { self.read_local().await } else { self.read_linearizable().await };
@@ -182,7 +192,8 @@ impl HealthService {
         match name {
             DATA_CORRUPTION => {
                 let corrupt = self.core.state.alarms.is_raised(AlarmType::Corrupt);
-                corrupt.then(|| "alarm activated: CORRUPT".into())
+                let damaged = || self.core.is_quarantined().then(|| "the data of this member is damaged".into());
+                corrupt.then(|| "alarm activated: CORRUPT".into()).or_else(damaged)
             }
             DISK_SPACE => self.core.consensus.disk_full_reason(),
             SERIALIZABLE_READ => self.read_local().await.err().map(|error| error.to_string()),
@@ -197,7 +208,7 @@ impl HealthService {
     }
 
     async fn read_linearizable(&self) -> Result<(), ApiError> {
-        self.within_timeout(self.core.consensus.ensure_linearizable()).await?;
+        self.within_timeout(self.core.ensure_linearizable()).await?;
         self.read_local().await
     }
 

@@ -3,19 +3,25 @@
 //! Linearizable reads wait for a read index and then read the local store. Writes go through the log. A txn without
 //! writes is handled like a read.
 
+pub(super) mod page_token;
+pub(super) mod response_memory;
+pub(crate) mod simple_txn;
+mod time;
+
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use super::{
+use self::page_token::{PageToken, PageTokenEncoder};
+use super::core::{
+    Core,
     blocking::run_blocking,
     caller::Caller,
-    core::{Core, wrong_outcome},
     fair_semaphore::{ClientKey, FairSemaphore},
-    page_token::{PageToken, PageTokenEncoder},
     response::UnaryResponse,
+    wrong_outcome,
 };
 use crate::{
     apply::{self, Applied, validate},
@@ -123,7 +129,7 @@ impl KvService {
     ) -> Result<RangeRead, ApiError> {
         validate::check_range(request)?;
         if !request.serializable {
-            self.core.consensus.ensure_linearizable().await?;
+            self.core.ensure_linearizable().await?;
         }
         let permissions = self.core.permissions(caller)?;
         apply::authorize_range(&permissions, request)?;
@@ -257,7 +263,7 @@ impl KvService {
 
     async fn read_only_txn(&self, caller: &Caller, request: pb::TxnRequest) -> Result<pb::TxnResponse, ApiError> {
         if !validate::is_serializable(&request) {
-            self.core.consensus.ensure_linearizable().await?;
+            self.core.ensure_linearizable().await?;
         }
         let permissions = self.core.permissions(caller)?;
         apply::authorize_txn(&permissions, &self.core.state.lessor, &request)?;

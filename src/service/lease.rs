@@ -3,6 +3,10 @@
 //! Renewing a lease does not write to the log. Only the leader knows the remaining TTLs, so a new leader restarts every
 //! lease with its full TTL.
 
+pub(super) mod expiry;
+pub(super) mod renewals;
+mod source;
+
 use std::ops::RangeInclusive;
 
 use tokio::{
@@ -10,10 +14,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{
-    caller::Caller,
-    core::{Core, wrong_outcome},
-};
+use super::core::{Core, caller::Caller, wrong_outcome};
 use crate::{
     apply::{self, Applied},
     error::ApiError,
@@ -121,13 +122,19 @@ impl LeaseService {
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, ApiError> {
         self.core.require_user(caller)?;
-        self.core.consensus.ensure_linearizable().await?;
-        let found = self.ask_leader(LeaseRequest { id: request.id, renew: false }).await?;
+        self.core.ensure_linearizable().await?;
+        let on_source =
+            if self.core.follows() { Box::pin(self.time_to_live_on_source(request.id)).await? } else { None };
+        let found = match on_source {
+            Some(found) => found,
+            None => self.ask_leader(LeaseRequest { id: request.id, renew: false }).await?,
+        };
         let permissions = self.core.permissions(caller)?;
         let header = self.core.current_header();
         let keys_max = if request.keys { usize::MAX } else { 0 };
-        let (true, Ok((keys, _))) = (found.found, self.core.state.lessor.first_keys(request.id, keys_max, usize::MAX))
-        else {
+        let keys = self.core.state.lessor.first_keys(request.id, keys_max, usize::MAX).map(|(keys, _)| keys);
+        // A new lease of etcd may be unknown here, but only if it has no keys.
+        let (true, Some(keys)) = (found.found, keys.ok().or(on_source.map(|_| Vec::new()))) else {
             return Ok(pb::LeaseTimeToLiveResponse { header, id: request.id, ttl: -1, ..Default::default() });
         };
         keys.iter().try_for_each(|key| permissions.check_read(&KeyRange::Single(key.clone())))?;
@@ -147,11 +154,12 @@ impl LeaseService {
         caller: &Caller,
         _request: pb::LeaseLeasesRequest,
     ) -> Result<pb::LeaseLeasesResponse, ApiError> {
-        self.core.consensus.ensure_linearizable().await?;
+        self.core.ensure_linearizable().await?;
         let permissions = self.core.permissions(caller)?;
+        let on_source = if self.core.follows() { Box::pin(self.ids_on_source()).await? } else { None };
         let header = self.core.current_header();
         let lessor = &self.core.state.lessor;
-        let ids = lessor.ids();
+        let ids = on_source.unwrap_or_else(|| lessor.ids());
         ids.iter().try_for_each(|id| apply::authorize_lease_read(&permissions, lessor, *id))?;
         self.core.check_unchanged(&permissions)?;
         let leases = ids.into_iter().map(|id| pb::LeaseStatus { id }).collect();

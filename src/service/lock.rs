@@ -3,9 +3,15 @@
 //! A lock is released when its lease ends. As in etcd, a client without a lease gets one with a TTL of 60 seconds that
 //! is never renewed, so it always loses the lock after that time.
 
+pub(super) mod election;
+pub(crate) mod lock_key;
+pub(super) mod simple_lock;
+pub(super) mod waiters;
+
 use bytes::Bytes;
 
-use super::{caller::Caller, lock_key::LockKey, waiters::Waiters};
+use self::{lock_key::LockKey, waiters::Waiters};
+use super::core::caller::Caller;
 use crate::{
     error::ApiError,
     proto::{

@@ -1,6 +1,8 @@
 //! The maintenance service: status, alarms, versions, and operations on the backend file and the cluster.
 
+pub(super) mod auto_compaction;
 mod downgrade;
+pub(super) mod nospace_alarm;
 mod snapshot;
 
 use std::sync::Arc;
@@ -9,11 +11,8 @@ use tokio::sync::{Semaphore, oneshot};
 
 use self::downgrade::ClusterVersion;
 use super::{
-    blocking::run_blocking,
-    caller::Caller,
-    core::{Core, wrong_outcome},
+    core::{Core, blocking::run_blocking, caller::Caller, response::ResponseStream, wrong_outcome},
     kv::read_error,
-    response::ResponseStream,
 };
 use crate::{
     apply::Applied,
@@ -63,7 +62,8 @@ impl MaintenanceService {
         let Core { state, consensus, .. } = &self.core;
         let raft = consensus.status();
         let mut errors = Vec::new();
-        if raft.leader == 0 {
+        let leader = self.core.leader();
+        if leader == 0 {
             errors.push(ApiError::NoLeader.to_string());
         }
         errors.extend(state.alarms.list().iter().map(alarm_text));
@@ -74,7 +74,7 @@ impl MaintenanceService {
             header: self.core.current_header(),
             version: SERVER_VERSION.into(),
             db_size: wire_size(state.store.db_size_bytes()),
-            leader: raft.leader,
+            leader,
             raft_index: raft.committed,
             raft_term: raft.term,
             raft_applied_index: raft.applied,
@@ -122,6 +122,7 @@ impl MaintenanceService {
     /// etcd.
     pub async fn hash_kv(&self, caller: &Caller, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, ApiError> {
         self.core.require_admin(caller)?;
+        self.core.check_whole()?;
         let KeysHash { hash, compact_revision, revision, store_revision } =
             self.hash_store(move |store| store.hash_keys(request.revision)).await?;
         let header = Some(self.core.header(store_revision));
@@ -136,11 +137,13 @@ impl MaintenanceService {
         _request: pb::SnapshotRequest,
     ) -> Result<ResponseStream<pb::SnapshotResponse>, ApiError> {
         self.core.require_admin(caller)?;
-        if self.core.consensus.status().leader != 0 {
-            self.core.consensus.ensure_linearizable().await?;
+        if self.core.leader() != 0 {
+            self.core.ensure_linearizable().await?;
         }
+        self.core.check_whole()?;
         self.flush().await?;
         let file = self.core.state.store.snapshot().map_err(read_error)?;
+        self.core.check_whole()?;
         // The permission may have been revoked in the entries that were applied in the meantime.
         self.core.require_admin(caller)?;
         Ok(snapshot::responses(file, self.core.metrics.backend_snapshot_duration.clone()))

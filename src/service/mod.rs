@@ -6,66 +6,73 @@
 //! This module must not depend on HTTP, JSON or sockets. All transports call the same services and get the same
 //! responses.
 
+mod audit;
 mod auth;
-mod auto_compaction;
-mod blocking;
-mod caller;
+mod backup;
 mod cluster;
 mod core;
-mod diagnosis;
-mod election;
-mod fair_semaphore;
+mod follow;
 mod health;
 mod kv;
 mod lease;
-mod lease_expiry;
 mod lock;
-pub(crate) mod lock_key;
 mod maintenance;
-mod membership;
-mod membership_tasks;
-mod nospace_alarm;
-mod page_token;
-mod peer;
-mod pipeline;
-mod quota;
-mod renewals;
-mod response;
-mod response_memory;
-mod simple_lock;
-pub(crate) mod simple_txn;
-mod system_memory;
 #[cfg(test)]
 mod tests;
-mod waiters;
+mod usage;
 mod watch;
 
 pub use self::{
     auth::AuthService,
-    blocking::{check_thread, run_blocking, spawn_blocking, start_blocking_threads},
-    caller::Caller,
-    cluster::ClusterService,
-    diagnosis::{Finding, Severity, diagnose, format_bytes, format_duration, verdict},
-    election::ElectionService,
-    fair_semaphore::{ClientKey, FairPermit, FairSemaphore},
-    health::{Check, HealthService},
-    kv::{KvService, RangeRead, read_error},
+    cluster::{ClusterService, peer::PeerService},
+    core::{
+        blocking::{check_thread, run_blocking, spawn_blocking, start_blocking_threads},
+        caller::Caller,
+        fair_semaphore::{ClientKey, FairPermit, FairSemaphore},
+        response::{ResponseStream, UnaryResponse},
+    },
+    health::{
+        Check, HealthService,
+        diagnosis::{Finding, Severity, diagnose, format_bytes, format_duration, verdict},
+        pipeline::{Indexes, MemberSummary, PipelineReport, PipelineService, StorageUsage},
+    },
+    kv::{KvService, RangeRead, page_token::PageTokenEncoder, read_error},
     lease::LeaseService,
-    lock::LockService,
+    lock::{
+        LockService,
+        election::ElectionService,
+        simple_lock::{HeldLock, HoldRequest},
+    },
     maintenance::{MaintenanceService, SERVER_VERSION, Versions},
-    page_token::PageTokenEncoder,
-    peer::PeerService,
-    pipeline::{Indexes, MemberSummary, PipelineReport, PipelineService, StorageUsage},
-    response::{ResponseStream, UnaryResponse},
-    simple_lock::{HeldLock, HoldRequest},
     watch::{WatchOutput, WatchService, WatchSession},
 };
-pub(crate) use self::{renewals::Renewals, watch::is_member_full};
+pub(crate) use self::{kv::simple_txn, lease::renewals::Renewals, lock::lock_key, watch::is_member_full};
+
+pub(crate) use self::core::quota::key_memory_bytes_max;
+pub(crate) use self::follow::{
+    link::Link,
+    migration::{MigrationService, MigrationState, MigrationStatus},
+};
+pub(crate) use self::health::{
+    diagnosis::format_age,
+    status::{ClusterFinding, ClusterView, MemberView},
+};
+pub(crate) use self::usage::{QuotaStatus, UsageReport};
+
+use std::sync::Arc;
 
 use tokio::task::JoinSet;
 use tokio_util::task::TaskTracker;
 
-use self::{core::Core, membership::Membership, waiters::Waiters};
+use self::{
+    cluster::membership::Membership,
+    cluster::{integrity, membership_tasks},
+    core::Core,
+    health::{pipeline, status},
+    lease::expiry,
+    lock::waiters::Waiters,
+    maintenance::{auto_compaction, nospace_alarm},
+};
 use crate::{
     apply::ReplicatedState,
     config::{Config, Settings},
@@ -108,13 +115,19 @@ pub struct Services {
     pub pipeline: PipelineService,
     /// Requests of other members.
     pub peer: PeerService,
+    /// Reports on the whole cluster.
+    pub(crate) status: status::StatusService,
+    /// The move from a followed etcd.
+    pub(crate) migration: MigrationService,
+    /// Usage of folders, and quotas of prefixes.
+    pub(crate) usage: usage::UsageService,
     core: Core,
 }
 
 impl Services {
     /// Creates the services of a member. The layers below must be running.
     pub fn new(config: &Config, state: ReplicatedState, consensus: Consensus, metrics: &Metrics) -> Services {
-        Services::with_settings(&config.clone().into(), state, consensus, metrics)
+        Services::with_settings(&config.clone().into(), state, consensus, None, metrics)
     }
 
     /// Like [`Services::new`], with the settings that a [`Config`] cannot hold.
@@ -122,9 +135,11 @@ impl Services {
         config: &Settings,
         state: ReplicatedState,
         consensus: Consensus,
+        link: Option<Link>,
         metrics: &Metrics,
     ) -> Services {
-        let core = Core::new(config, state, consensus, metrics);
+        let mut core = Core::new(config, state, consensus, metrics);
+        core.link = link.map(Arc::new);
         let kv = KvService::new(core.clone(), config);
         let lease = LeaseService::new(core.clone(), config.lease_ttl_min_secs());
         let watch = WatchService {
@@ -141,8 +156,11 @@ impl Services {
         };
         let membership = Membership::new(core.clone(), config);
         let auth = AuthService::new(core.clone(), config.bcrypt_cost);
+        let usage = usage::UsageService { core: core.clone(), membership: membership.clone(), monitor: Arc::default() };
+        let status = status::StatusService::new(core.clone(), Arc::clone(&usage.monitor), config);
         Services {
             peer: PeerService {
+                status: status.clone(),
                 auth: auth.clone(),
                 membership: membership.clone(),
                 core: core.clone(),
@@ -158,6 +176,9 @@ impl Services {
             auth,
             health: HealthService::new(core.clone()),
             pipeline: PipelineService { core: core.clone() },
+            status,
+            migration: MigrationService { core: core.clone() },
+            usage,
             core,
         }
     }
@@ -167,9 +188,9 @@ impl Services {
         self.core.state.members.has_peers()
     }
 
-    /// Returns true if this member knows a leader.
+    /// Returns true if this member knows a leader, and reaches the etcd that it follows.
     pub fn has_leader(&self) -> bool {
-        self.core.consensus.status().leader != 0
+        self.core.leader() != 0
     }
 }
 
@@ -185,11 +206,14 @@ impl BackgroundTasks {
     pub fn start(config: &Config, services: &Services) -> BackgroundTasks {
         let (core, primary) = (&services.core, services.lease.primary.clone());
         let mut tasks = JoinSet::new();
-        tasks.spawn(lease_expiry::revoke_expired(core.clone(), primary.subscribe()));
-        tasks.spawn(lease_expiry::follow_leadership(core.clone(), primary, config.election_timeout));
+        tasks.spawn(expiry::revoke_expired(core.clone(), primary.subscribe()));
+        tasks.spawn(expiry::follow_leadership(core.clone(), primary, config.election_timeout));
         tasks.spawn(membership_tasks::run(services.cluster.membership.clone(), config.election_timeout));
+        tasks.spawn(follow::run(services.cluster.membership.clone()));
+        tasks.spawn(integrity::run(core.clone(), config.election_timeout));
         tasks.spawn(nospace_alarm::maintain(core.clone()));
         tasks.spawn(pipeline::update_ages(core.clone()));
+        tasks.spawn(usage::run(core.clone(), Arc::clone(&services.usage.monitor)));
         tasks.spawn(auto_compaction::run(core.clone(), config.auto_compaction));
         BackgroundTasks { tasks, waiting_requests: services.lock.waiters.requests.clone() }
     }

@@ -17,11 +17,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{FutureExt as _, future::BoxFuture};
+use futures_util::{
+    FutureExt as _,
+    future::{BoxFuture, Either},
+};
 
 use crate::{
     error::ApiError,
-    mvcc::KeyRange,
+    mvcc::{KeyRange, StampReader},
     proto::etcdserverpb::{
         self as pb, WatchCreateRequest, WatchResponse, watch_create_request::FilterType, watch_request::RequestUnion,
     },
@@ -29,7 +32,7 @@ use crate::{
 };
 
 use self::permissions::PermittedWatches;
-use super::{caller::Caller, core::Core};
+use super::core::{Core, caller::Caller};
 
 /// Watch ID of responses that belong to no watch: refusals, and progress notifications for the whole stream.
 const NO_WATCH_ID: i64 = -1;
@@ -49,8 +52,15 @@ pub struct WatchService {
 impl WatchService {
     /// Returns a future that resolves when a stream that requires a leader must end.
     pub(crate) fn leader_lost(&self) -> impl Future<Output = ()> + use<> {
-        let (consensus, limit) = (self.core.consensus.clone(), self.leaderless_max);
-        async move { consensus.leaderless(limit).await }
+        let (core, limit) = (self.core.clone(), self.leaderless_max);
+        if !core.follows() {
+            let consensus = core.consensus;
+            return Either::Left(async move { consensus.leaderless(limit).await });
+        }
+        // Boxed, because each watch stream holds this future.
+        Either::Right(Box::pin(async move {
+            tokio::select! { () = core.consensus.leaderless(limit) => {}, () = core.sourceless(limit) => {} }
+        }))
     }
 
     /// Opens a stream for one client. Dropping it cancels all its watches. With `requires_leader`, the stream ends
@@ -116,7 +126,7 @@ pub struct WatchSession {
     stream: WatchStream,
     response_bytes_max: usize,
     /// Remaining pieces of a split response. They are returned before new deliveries from the hub.
-    waiting: VecDeque<WatchOutput>,
+    waiting: VecDeque<Delivery>,
     /// True if the stream ends after all events in the store are delivered.
     finishing: bool,
     /// Reason why the member ended the stream.
@@ -144,7 +154,7 @@ impl WatchSession {
             }
             // As in etcd, there is no response if the watch does not exist.
             Some(RequestUnion::CancelRequest(cancel)) => drop(self.stream.cancel(cancel.watch_id)),
-            Some(RequestUnion::ProgressRequest(_)) => self.stream.request_progress(),
+            Some(RequestUnion::ProgressRequest(_)) => self.request_progress(),
             None => {}
         }
     }
@@ -170,7 +180,7 @@ impl WatchSession {
 
     /// Creates a watch, or returns the reason why it is refused. As in etcd, only a negative revision is refused before
     /// permissions are checked. The permissions must cover the whole requested range, even if it has no end.
-    fn create(&mut self, spec: WatchSpec) -> Result<(), String> {
+    pub(crate) fn create(&mut self, spec: WatchSpec) -> Result<(), String> {
         if spec.start_revision < 0 {
             return Err(CreateError::NegativeRevision.to_string());
         }
@@ -178,6 +188,16 @@ impl WatchSession {
         self.permitted.create(&self.core, &self.caller, spec.range.clone(), || {
             stream.create(spec).map_err(|refusal| refusal.to_string())
         })
+    }
+
+    /// Returns a reader for the stamps of delivered events.
+    pub(crate) fn stamps(&self) -> StampReader<'_> {
+        self.core.state.store.stamps()
+    }
+
+    /// Requests a progress notification for the whole stream.
+    pub(crate) fn request_progress(&self) {
+        self.stream.request_progress();
     }
 
     /// Ends the session once it has delivered all events that are in the store at the time of this call. Call this
@@ -200,14 +220,25 @@ impl WatchSession {
     /// Returns the size of the next response, in bytes; 0 if none is ready, or if it is a remaining piece of a split
     /// response.
     pub fn next_bytes(&self) -> usize {
-        if self.waiting.is_empty() { self.stream.next_bytes() } else { 0 }
+        self.peek().0
+    }
+
+    /// Returns [`next_bytes`](Self::next_bytes), and false if the next response was read from history.
+    pub(crate) fn peek(&self) -> (usize, bool) {
+        if self.waiting.is_empty() { self.stream.peek() } else { (0, true) }
     }
 
     /// Polls for the next response. Returns `None` when the member shuts down, or when it has ended the stream for the
     /// reason in [`WatchSession::failure`].
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchOutput>> {
-        if let Some(output) = self.waiting.pop_front() {
-            return Poll::Ready(Some(output));
+        self.poll_delivery(context).map(|delivery| Some(self.output(delivery?)))
+    }
+
+    /// Like [`poll_next`](Self::poll_next), without etcd's messages. A large delivery is already split if its watch
+    /// allows it, and `fragment` is true in each piece but the last.
+    pub(crate) fn poll_delivery(&mut self, context: &mut Context<'_>) -> Poll<Option<Delivery>> {
+        if let Some(piece) = self.waiting.pop_front() {
+            return Poll::Ready(Some(piece));
         }
         if let Some(leaderless) = self.leaderless.as_mut()
             && leaderless.poll_unpin(context).is_ready()
@@ -220,7 +251,7 @@ impl WatchSession {
         }
         while let Some(delivery) = ready!(self.stream.poll_next(context)) {
             if let Some(delivery) = self.permit(delivery) {
-                return Poll::Ready(Some(self.output(delivery)));
+                return Poll::Ready(Some(self.split(delivery)));
             }
         }
         Poll::Ready(None)
@@ -242,30 +273,38 @@ impl WatchSession {
     /// Returns the next response if one is ready, so that a transport can combine several responses in one write. It
     /// registers no waker: after `None`, call [`WatchSession::poll_next`] to wait.
     pub fn try_next(&mut self) -> Option<WatchOutput> {
-        match self.poll_next(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(output) => output,
+        self.try_delivery().map(|delivery| self.output(delivery))
+    }
+
+    /// Like [`try_next`](Self::try_next), without etcd's messages.
+    pub(crate) fn try_delivery(&mut self) -> Option<Delivery> {
+        match self.poll_delivery(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(delivery) => delivery,
             Poll::Pending => None,
         }
     }
 
-    fn output(&mut self, delivery: Delivery) -> WatchOutput {
-        let Delivery::Events { watch_id, revision, events, fragment: may_split, applied_at, .. } = delivery else {
+    /// Returns the first piece of a delivery, and queues the others.
+    fn split(&mut self, delivery: Delivery) -> Delivery {
+        let Delivery::Events { watch_id, serial, revision, events, applied_at, fragment: true } = delivery else {
+            return delivery;
+        };
+        let piece = |events, fragment| Delivery::Events { watch_id, serial, revision, events, applied_at, fragment };
+        let pieces = fragment::split(&events, self.response_bytes_max);
+        if let last @ 1.. = pieces.len().saturating_sub(1) {
+            let pieces = pieces.into_iter().map(EventBatch::new).enumerate();
+            self.waiting.extend(pieces.map(|(index, events)| piece(Arc::new(events), index < last)));
+        }
+        self.waiting.pop_front().unwrap_or_else(|| piece(events, false))
+    }
+
+    /// Converts a delivery of [`poll_delivery`](Self::poll_delivery) to etcd's response.
+    pub(crate) fn output(&self, delivery: Delivery) -> WatchOutput {
+        let Delivery::Events { watch_id, revision, events, fragment, applied_at, .. } = delivery else {
             let (revision, response) = control_response(delivery);
             return WatchOutput::Control(WatchResponse { header: Some(self.core.header(revision)), ..response });
         };
-        let header = self.core.header(revision);
-        let pieces = if may_split { fragment::split(&events, self.response_bytes_max) } else { Vec::new() };
-        if pieces.len() <= 1 {
-            return WatchOutput::Events { header, watch_id, fragment: false, events, applied_at };
-        }
-        let last = pieces.len() - 1;
-        let mut outputs = pieces.into_iter().enumerate().map(|(index, piece)| {
-            let events = Arc::new(EventBatch::new(piece));
-            WatchOutput::Events { header, watch_id, fragment: index < last, events, applied_at }
-        });
-        let first = outputs.next();
-        self.waiting.extend(outputs);
-        first.expect("there are at least two pieces")
+        WatchOutput::Events { header: self.core.header(revision), watch_id, fragment, events, applied_at }
     }
 }
 

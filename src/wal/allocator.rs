@@ -29,7 +29,7 @@ use super::{
 use crate::disk::{Disk, File, ZEROS_BYTES_MAX, write_zeros};
 
 /// Delay before the next attempt to create a segment on a full disk. Each attempt briefly uses all free space.
-const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const ALLOCATION_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Bytes of zeros to write to the next segment for each byte written to the current one, if both have the same size.
 const ZEROS_PER_LOG_BYTE: u64 = 2;
 /// Granularity in which zeros are requested, in bytes.
@@ -147,7 +147,7 @@ impl Shared {
                 return job;
             }
             let is_full = matches!(work.next, NextSegment::DiskFull);
-            self.changed.wait_for(&mut work, if is_full { DISK_FULL_RETRY_INTERVAL } else { Duration::MAX });
+            self.changed.wait_for(&mut work, if is_full { ALLOCATION_RETRY_INTERVAL } else { Duration::MAX });
             retry = true;
         }
     }

@@ -13,7 +13,7 @@ use crc32c::crc32c_append;
 use super::record::{LogEntry, LogRecord};
 
 /// Size of the length field before each envelope, in bytes. Frames are aligned to the same size.
-pub(super) const HEADER_BYTES: usize = 8;
+pub(super) const FRAME_HEADER_BYTES: usize = 8;
 
 const LENGTH_BITS: u32 = 56;
 const PADDED: u64 = 0x80;
@@ -91,7 +91,7 @@ impl Encoder {
     fn frame(&mut self, out: &mut Vec<u8>, kind: u64, rest: &[u8]) {
         self.crc = crc32c_append(crc32c_append(self.crc, &self.fields), rest);
         let start = out.len();
-        out.extend_from_slice(&[0; HEADER_BYTES]);
+        out.extend_from_slice(&[0; FRAME_HEADER_BYTES]);
         put_number(out, 1, kind);
         put_number(out, 2, u64::from(self.crc));
         let data_bytes = self.fields.len() + rest.len();
@@ -101,11 +101,11 @@ impl Encoder {
             out.extend_from_slice(rest);
         }
         out.extend_from_slice(&END_FIELD);
-        let length = out.len() - start - HEADER_BYTES;
-        let padding = length.wrapping_neg() % HEADER_BYTES;
+        let length = out.len() - start - FRAME_HEADER_BYTES;
+        let padding = length.wrapping_neg() % FRAME_HEADER_BYTES;
         let flags = if padding == 0 { 0 } else { PADDED | padding as u64 };
         let header = length as u64 | flags << LENGTH_BITS;
-        out[start..start + HEADER_BYTES].copy_from_slice(&header.to_le_bytes());
+        out[start..start + FRAME_HEADER_BYTES].copy_from_slice(&header.to_le_bytes());
         out.resize(out.len() + padding, 0);
     }
 }
@@ -166,7 +166,7 @@ pub(super) struct Frame {
 /// expected value.
 pub(super) fn decode_frame(bytes: &[u8], offset: usize, crc: u32) -> Result<Option<Frame>, Fault> {
     let Some((envelope, padding)) = split_frame(bytes, offset)? else { return Ok(None) };
-    let after = offset + HEADER_BYTES + envelope.len();
+    let after = offset + FRAME_HEADER_BYTES + envelope.len();
     let padding_bytes = bytes.get(after..after + padding).ok_or(Fault("the file ends within the padding"))?;
     if padding_bytes.iter().any(|byte| *byte != 0) {
         return Err(Fault("the padding of the record is not zero"));
@@ -178,11 +178,11 @@ pub(super) fn decode_frame(bytes: &[u8], offset: usize, crc: u32) -> Result<Opti
 /// Returns the envelope of the frame at `offset` and the length of the padding after it.
 fn split_frame(bytes: &[u8], offset: usize) -> Result<Option<(&[u8], usize)>, Fault> {
     let rest = bytes.get(offset..).unwrap_or_default();
-    let Some((header, rest)) = rest.split_first_chunk::<HEADER_BYTES>() else {
+    let Some((header, rest)) = rest.split_first_chunk::<FRAME_HEADER_BYTES>() else {
         let unwritten = rest.iter().all(|byte| *byte == 0);
         return if unwritten { Ok(None) } else { Err(Fault("the file ends within a length field")) };
     };
-    if *header == [0; HEADER_BYTES] {
+    if *header == [0; FRAME_HEADER_BYTES] {
         return Ok(None);
     }
     let (length, padding) = frame_length(*header)?;
@@ -212,16 +212,16 @@ pub(super) fn read_unverified(bytes: &[u8], offset: usize) -> Result<Option<Unve
         data.number(2)?;
         data.number(3).map(Some)
     };
-    let next = offset + HEADER_BYTES + envelope.len() + padding;
+    let next = offset + FRAME_HEADER_BYTES + envelope.len() + padding;
     Ok(Some(UnverifiedFrame { entry_index: entry_index(), next }))
 }
 
 /// Decodes a length field. Returns the lengths of the envelope and of the padding, in bytes.
-pub(super) fn frame_length(header: [u8; HEADER_BYTES]) -> Result<(usize, usize), Fault> {
+pub(super) fn frame_length(header: [u8; FRAME_HEADER_BYTES]) -> Result<(usize, usize), Fault> {
     let header = u64::from_le_bytes(header);
     let flags = header >> LENGTH_BITS;
     let length = usize::try_from(header & ((1 << LENGTH_BITS) - 1)).map_err(|_| Fault("the length is impossible"))?;
-    let padding = length.wrapping_neg() % HEADER_BYTES;
+    let padding = length.wrapping_neg() % FRAME_HEADER_BYTES;
     let expected = if padding == 0 { 0 } else { PADDED | padding as u64 };
     if flags != expected {
         return Err(Fault("the padding does not match the length"));

@@ -58,7 +58,7 @@ impl EntryReader {
         self.extents.lock().first_within(bytes_max)
     }
 
-    fn find(&self, index: u64) -> Option<(Extent, u64)> {
+    pub(super) fn find(&self, index: u64) -> Option<(Extent, u64)> {
         self.extents.lock().find(index)
     }
 
@@ -75,10 +75,12 @@ impl EntryReader {
         let mut bytes = vec![0; (position.end - position.begin) as usize];
         file.read_exact_at(&mut bytes, position.begin).map_err(io_error(&path, "reading a segment"))?;
         let (mut offset, mut crc, mut entries) = (0, position.crc, Vec::new());
-        while let Some(frame) = decode_frame(&bytes, offset, crc).map_err(|fault| damaged(offset, fault.0.into()))? {
+        // Later records of the extent may still be on their way to the disk.
+        while range.start + (entries.len() as u64) < range.end
+            && let Some(frame) = decode_frame(&bytes, offset, crc).map_err(|fault| damaged(offset, fault.0.into()))?
+        {
             if let Decoded::Record(LogRecord::Entry(entry)) = frame.record
                 && entry.index == range.start + entries.len() as u64
-                && entry.index < range.end
             {
                 entries.push(entry);
             }

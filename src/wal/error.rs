@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use rustix::io::Errno;
 use thiserror::Error;
 
 use crate::disk;
@@ -53,6 +54,16 @@ pub enum WalError {
 }
 
 impl WalError {
+    /// Returns true if records are wrong, missing, or unreadable on the disk.
+    pub(crate) fn is_damage(&self) -> bool {
+        match self {
+            WalError::Io { source, .. } => {
+                source.kind() == io::ErrorKind::NotFound || Errno::from_io_error(source) == Some(Errno::IO)
+            }
+            other => matches!(other, WalError::Damaged { .. } | WalError::Missing { .. }),
+        }
+    }
+
     pub(super) fn is_disk_full(&self) -> bool {
         matches!(self, WalError::Io { source, .. } if disk::is_full(source))
     }

@@ -8,7 +8,7 @@ use crc32c::crc32c_append;
 use prost::Message;
 
 use super::{
-    codec::{HEADER_BYTES, frame_length},
+    codec::{FRAME_HEADER_BYTES, frame_length},
     error::{WalError, io_error},
     segment,
 };
@@ -26,7 +26,7 @@ const LIST_ALARMS: i32 = 0;
 /// Maximum size of each of the first two records of a segment, in bytes.
 const START_RECORD_BYTES_MAX: usize = 64;
 /// Maximum size of a record, in bytes. Far larger than etcd's default limit for requests.
-const RECORD_BYTES_MAX: usize = 256 << 20;
+const ETCD_RECORD_BYTES_MAX: usize = 256 << 20;
 
 /// etcd's `walpb.Record`, with the last field of our records.
 #[derive(Message)]
@@ -156,7 +156,7 @@ pub(crate) fn compare(disk: &dyn Disk, dir: &Path, applied: u64) -> Result<Compa
     let (mut last_index, mut writes, mut crc) = (unreadable_index, Vec::new(), None);
     for name in &segments[first..] {
         let path = name.path(dir);
-        let mut records = Records { crc, ..Records::open(disk, &path, RECORD_BYTES_MAX)? };
+        let mut records = Records { crc, ..Records::open(disk, &path, ETCD_RECORD_BYTES_MAX)? };
         while let Some(record) = records.next()? {
             match record.kind {
                 ENTRY => {
@@ -212,9 +212,9 @@ impl<'a> Records<'a> {
         if self.offset >= self.file_bytes {
             return Ok(None);
         }
-        let mut header = [0; HEADER_BYTES];
+        let mut header = [0; FRAME_HEADER_BYTES];
         self.read(&mut header, self.offset)?;
-        if header == [0; HEADER_BYTES] {
+        if header == [0; FRAME_HEADER_BYTES] {
             return Ok(None);
         }
         let (length, padding) = frame_length(header).map_err(|fault| self.damaged(fault.0))?;
@@ -222,7 +222,7 @@ impl<'a> Records<'a> {
             return Err(self.damaged("the record is too long"));
         }
         let mut bytes = vec![0; length];
-        self.read(&mut bytes, self.offset + HEADER_BYTES as u64)?;
+        self.read(&mut bytes, self.offset + FRAME_HEADER_BYTES as u64)?;
         let record = Record::decode(&bytes[..]).ok().filter(|record| record.end.is_none());
         let record = record.ok_or_else(|| self.damaged("not a record of etcd"))?;
         let expected = match record.kind {
@@ -233,7 +233,7 @@ impl<'a> Records<'a> {
             return Err(self.damaged("the checksum does not match"));
         }
         self.crc = Some(record.crc);
-        self.offset += (HEADER_BYTES + length + padding) as u64;
+        self.offset += (FRAME_HEADER_BYTES + length + padding) as u64;
         Ok(Some(record))
     }
 

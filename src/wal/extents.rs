@@ -3,7 +3,7 @@
 //! An extent is a run of consecutive entries in one segment. Only its first entry has a known position. A read decodes
 //! the extent from there.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, ops::Range};
 
 use super::{record::LogRecord, segment::SegmentName};
 
@@ -46,16 +46,26 @@ pub(super) struct Extents {
     next_index: u64,
     /// True if the next entry must begin a new extent, because removed entries precede it in the segment.
     is_interrupted: bool,
+    /// Position of the newest record of any kind.
+    newest: Option<RecordPosition>,
+    /// Position of the newest record that is on the disk. Records are added before they are written.
+    pub(super) durable: Option<RecordPosition>,
 }
 
 impl Extents {
     /// Adds a record that was appended to the log.
     pub(super) fn add(&mut self, record: &LogRecord, position: RecordPosition) {
+        self.newest = Some(position);
         match record {
             LogRecord::Entry(entry) => self.add_entry(entry.index, position),
             LogRecord::Truncate { last_index } => self.truncate(last_index.saturating_add(1)),
             LogRecord::HardState(_) | LogRecord::Purge { .. } => {}
         }
+    }
+
+    /// Records that all added records are on the disk.
+    pub(super) fn mark_durable(&mut self) {
+        self.durable = self.newest;
     }
 
     fn add_entry(&mut self, index: u64, position: RecordPosition) {
@@ -102,6 +112,19 @@ impl Extents {
         {
             self.bytes -= extent.position.bytes();
         }
+    }
+
+    /// Returns the indexes of the entries whose positions are known.
+    pub(super) fn indexes(&self) -> Range<u64> {
+        self.extents.front().map_or(self.next_index, |first| first.first_index)..self.next_index
+    }
+
+    pub(super) fn first_segment(&self) -> Option<SegmentName> {
+        self.extents.front().map(|first| first.position.segment)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// Returns the extent that contains an entry, and the index after the last entry of the extent. Returns `None` if

@@ -139,7 +139,7 @@ impl Wal {
             segment::create_log(disk.as_ref(), dir, &header, segment::first_bytes(options.segment_bytes))?;
             segments = segment::list(disk.as_ref(), dir)?;
         }
-        let Replay { header, entries, extents, crc, last } = replay(disk.as_ref(), dir, &segments, from_index)?;
+        let Replay { header, entries, mut extents, crc, last } = replay(disk.as_ref(), dir, &segments, from_index)?;
         segment::remove_temporary(disk.as_ref(), dir)?;
         let (segment, repaired) = resume(disk.as_ref(), dir, &last, options.segment_bytes)?;
 
@@ -155,6 +155,7 @@ impl Wal {
         let reserve = Arc::new(Reserve::new(metrics.disk_full.with_label_values(&["wal"]), free_bytes));
         let sizes = (segment.bytes, options.segment_bytes);
         let allocator = SegmentAllocator::start(disk.clone(), dir, sizes, queue.clone(), reserve.clone())?;
+        extents.mark_durable();
         let extents = Arc::new(Mutex::new(extents));
         let reader = EntryReader { disk: Arc::clone(&disk), dir: dir.to_owned(), extents: Arc::clone(&extents) };
         let mut writer = Writer {

@@ -21,6 +21,7 @@ mod queue;
 mod reader;
 mod record;
 mod reserve;
+mod scrub;
 mod segment;
 #[cfg(test)]
 mod tests;

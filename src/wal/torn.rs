@@ -9,7 +9,7 @@
 //! record's length. If the length field itself is zero although data follows it, the record is torn only if the rest of
 //! the field's sector is also zero.
 
-use super::codec::{HEADER_BYTES, could_begin_envelope, frame_length};
+use super::codec::{FRAME_HEADER_BYTES, could_begin_envelope, frame_length};
 
 /// Size of a sector, in bytes. A disk writes a sector completely or not at all.
 const SECTOR_BYTES: usize = 512;
@@ -30,13 +30,13 @@ pub(super) fn used_bytes(bytes: &[u8]) -> usize {
 /// segment.
 pub(super) fn is_torn(bytes: &[u8], offset: usize) -> bool {
     let used = used_bytes(bytes);
-    let body = offset + HEADER_BYTES;
+    let body = offset + FRAME_HEADER_BYTES;
     if used <= body {
         return true;
     }
     // The header is always complete here, because `used > body`.
-    let Some(header) = bytes[offset..].first_chunk::<HEADER_BYTES>() else { return true };
-    if *header == [0; HEADER_BYTES] {
+    let Some(header) = bytes[offset..].first_chunk::<FRAME_HEADER_BYTES>() else { return true };
+    if *header == [0; FRAME_HEADER_BYTES] {
         return is_zero(bytes, offset, next_sector(offset));
     }
     let Ok((length, padding)) = frame_length(*header) else { return false };

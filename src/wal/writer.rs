@@ -155,7 +155,9 @@ impl Writer {
             let now = self.metrics.time.now();
             return Ok(WriteTimes { started: now, written: now, synced: now });
         }
-        let ActiveSegment { path, file, offset, reserved_end, .. } = &mut self.segment;
+        let ActiveSegment { path, file, offset, reserved_end, header_end, .. } = &mut self.segment;
+        debug_assert!(*header_end <= *offset, "records follow the header of their segment");
+        debug_assert!(*offset + buffer.len() as u64 <= *reserved_end, "the log writes only to reserved space");
         let write = self.metrics.stages.of(Stage::WalWrite).begin();
         let started = write.began();
         file.write_all_at(buffer, *offset).map_err(io_error(path, "writing"))?;
@@ -163,6 +165,7 @@ impl Writer {
         let sync = self.metrics.stages.of(Stage::Fsync).begin();
         file.sync_data().map_err(io_error(path, "syncing"))?;
         let synced = sync.end();
+        self.extents.lock().mark_durable();
         *offset += buffer.len() as u64;
         self.reserve.set_free_bytes(reserved_end.saturating_sub(*offset));
         self.metrics

@@ -186,6 +186,7 @@ impl Engine {
         let watcher = &mut self.watchers[slot];
         let Some(events) = list.since(watcher.next) else { return true };
         let [first, last] = [0, events.len() - 1].map(|at| events[at].record.revision.main);
+        debug_assert!(events.is_sorted_by_key(|event| event.record.revision), "events are in order");
         let watch = (watcher.key, watcher.fragment);
         let header = self.distributed.max(last);
         if watcher.stream.queue.lock().push_events(watch, header, &events, applied_at, &mut self.wakes) {

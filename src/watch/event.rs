@@ -42,16 +42,30 @@ pub struct EventBatch {
     pub events: Vec<Arc<Event>>,
     /// Memory of the events, in bytes.
     pub(super) bytes: usize,
-    /// Cache for the response in JSON.
+    encodings: Encodings,
+    // Fields of an earlier release. The server does not use them.
+    #[doc(hidden)]
     pub json: ResponseCache,
-    /// Cache for the response in protobuf.
+    #[doc(hidden)]
     pub protobuf: ResponseCache,
-    /// Cache for the plain HTTP API, which stores the encoded batch here, once per format.
+    #[doc(hidden)]
     pub plain_texts: [OnceLock<Bytes>; 4],
 }
 
-/// The first encoded response for a batch, with its header and watch id. Other streams can send the same bytes if they
-/// have the same header and watch id, which is common.
+/// A list with the first encoding of a batch in each format.
+#[derive(Debug, Default)]
+struct Encodings(OnceLock<Box<Encoding>>);
+
+#[derive(Debug)]
+struct Encoding {
+    format: u8,
+    variant: [i64; 3],
+    bytes: Bytes,
+    rest: Encodings,
+}
+
+/// A cache for one encoded response.
+#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct ResponseCache(OnceLock<(ResponseHeader, i64, Bytes)>);
 
@@ -68,6 +82,21 @@ impl EventBatch {
     pub fn new(events: Vec<Arc<Event>>) -> EventBatch {
         let bytes = events.iter().map(|event| event.memory_bytes()).sum();
         EventBatch { events, bytes, ..EventBatch::default() }
+    }
+
+    /// Returns the batch in a format that the caller numbers. Streams share the first encoding in each format if they
+    /// have the same `variant`, which stands for everything besides the events that the encoding contains.
+    pub(crate) fn encoded(&self, format: u8, variant: [i64; 3], encode: impl Fn() -> Vec<u8>) -> Bytes {
+        let mut encodings = &self.encodings;
+        loop {
+            let first = encodings.0.get_or_init(|| {
+                Box::new(Encoding { format, variant, bytes: encode().into(), rest: Encodings::default() })
+            });
+            if first.format == format {
+                return if first.variant == variant { first.bytes.clone() } else { encode().into() };
+            }
+            encodings = &first.rest;
+        }
     }
 
     /// Returns the memory that the events use, in bytes.

@@ -11,13 +11,14 @@ use super::{
     delivery::StreamClient,
     engine::Engine,
     history::History,
-    inbox::{Command, INBOX_BYTES_MAX},
+    inbox::Command,
     report::HubReport,
     shared::{HubOptions, Shared},
     watch_stream::WatchStream,
 };
 use crate::{
     clock::Clock,
+    memory::INBOX_BYTES_MAX,
     metrics::Metrics,
     mvcc::{ChangeSet, Store},
 };

@@ -14,10 +14,6 @@ use super::{
 };
 use crate::mvcc::ChangeSet;
 
-/// Maximum size of the change sets in the inbox, in bytes. Above it, they are dropped and the hub reads them from
-/// history.
-pub(super) const INBOX_BYTES_MAX: usize = 64 * 1024 * 1024;
-
 /// A command for the hub's thread. Commands of one stream arrive in the order in which the stream changed its state.
 /// Their number needs no limit: each one requires a request from a client, and the thread takes all commands in every
 /// round.

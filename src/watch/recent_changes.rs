@@ -4,11 +4,7 @@
 //! every read, and never catch up with a busy writer.
 
 use super::event::changes_bytes;
-use crate::mvcc::ChangeSet;
-
-/// Maximum size of the stored changes, in bytes. The records are shared with the store, which keeps the newest ones in
-/// memory anyway.
-const RECENT_BYTES_MAX: usize = 1024 * 1024;
+use crate::{memory::RECENT_BYTES_MAX, mvcc::ChangeSet};
 
 /// Change sets in revision order, grouped into pieces. A piece is at most as large as one step of distribution.
 pub(super) struct RecentChanges {

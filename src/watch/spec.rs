@@ -2,12 +2,11 @@
 
 use thiserror::Error;
 
-use crate::mvcc::KeyRange;
+use crate::{
+    memory::{ALL_WATCHES_BYTES_MAX, STREAM_WATCHES_BYTES_MAX},
+    mvcc::KeyRange,
+};
 
-/// Maximum memory for the watches of one stream, in bytes: enough for 32,000 watches with short keys.
-pub(super) const STREAM_WATCHES_BYTES_MAX: usize = 32 << 20;
-/// Maximum memory for the watches of all streams, in bytes: enough for 260,000 watches with short keys.
-pub(super) const ALL_WATCHES_BYTES_MAX: usize = 256 << 20;
 /// Approximate memory of a watch besides its keys, in bytes.
 const WATCH_OVERHEAD_BYTES: usize = 1024;
 

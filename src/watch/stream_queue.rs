@@ -62,6 +62,9 @@ pub(super) struct WatchEntry {
     pub(super) serial: u64,
     /// Memory of the watch, in bytes.
     pub(super) bytes: usize,
+    /// Revision of the last queued event.
+    #[cfg(debug_assertions)]
+    pub(super) delivered: i64,
 }
 
 impl StreamQueue {
@@ -114,6 +117,14 @@ impl Queue {
             self.buffered_bytes.add(events.bytes as i64);
             let (revision, events, bytes) = (self.raise_header(header), events.clone(), events.bytes);
             let WatchKey { id: watch_id, serial } = key;
+            #[cfg(debug_assertions)]
+            if let (Some(watch), Some(first), Some(last)) =
+                (self.watches.get_mut(&watch_id), events.first(), events.last())
+                && watch.serial == serial
+            {
+                let before = std::mem::replace(&mut watch.delivered, last.record.revision.main);
+                assert!(before < first.record.revision.main, "a watch gets each revision once, and in order");
+            }
             let delivery = Delivery::Events { watch_id, serial, revision, events, applied_at, fragment };
             wakes.extend(self.push(delivery, bytes));
         }

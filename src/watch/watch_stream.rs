@@ -11,9 +11,10 @@ use super::{
     delivery::{Delivery, StreamClient},
     inbox::Command,
     shared::Shared,
-    spec::{ALL_WATCHES_BYTES_MAX, CreateError, STREAM_WATCHES_BYTES_MAX, WatchKey, WatchSpec},
+    spec::{CreateError, WatchKey, WatchSpec},
     stream_queue::{Queue, StreamQueue, WatchEntry},
 };
+use crate::memory::{ALL_WATCHES_BYTES_MAX, STREAM_WATCHES_BYTES_MAX};
 
 /// Maximum capacity that an empty queue keeps after a burst.
 const IDLE_CAPACITY_DELIVERIES: usize = 8;
@@ -60,7 +61,15 @@ impl WatchStream {
         }
         let watch_id = if spec.watch_id == 0 { queue.next_id() } else { spec.watch_id };
         let serial = self.shared.next_serial();
-        queue.watches.insert(watch_id, WatchEntry { serial, bytes });
+        queue.watches.insert(
+            watch_id,
+            WatchEntry {
+                serial,
+                bytes,
+                #[cfg(debug_assertions)]
+                delivered: 0,
+            },
+        );
         queue.watches_bytes += bytes;
         self.shared.metrics.watcher_total.inc();
         let revision = queue.raise_header((self.shared.history.revision)());
@@ -130,7 +139,14 @@ impl WatchStream {
 
     /// Returns the size of the next delivery, in bytes; 0 if none is ready.
     pub fn next_bytes(&self) -> usize {
-        self.stream.queue.lock().deliveries.front().map_or(0, |(_, bytes)| *bytes)
+        self.peek().0
+    }
+
+    /// Returns [`next_bytes`](Self::next_bytes), and false if the next delivery was read from history.
+    pub(crate) fn peek(&self) -> (usize, bool) {
+        let queue = self.stream.queue.lock();
+        let is_live = |delivery: &Delivery| !matches!(delivery, Delivery::Events { applied_at: None, .. });
+        queue.deliveries.front().map_or((0, true), |(delivery, bytes)| (*bytes, is_live(delivery)))
     }
 
     /// Returns the next delivery, or `None` if the stream has ended. Only one task may poll a stream.

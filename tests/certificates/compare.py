@@ -11,12 +11,13 @@ import pathlib
 import re
 import socket
 import ssl
-import subprocess
 import sys
-import time
 
 import x509
 from cases import all_cases
+
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
+from launcher import Member, Process
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 WAIT_SECONDS_MAX = 30
@@ -81,61 +82,45 @@ def listen():
     return listener, f"https://127.0.0.1:{listener.getsockname()[1]}"
 
 
-@contextlib.contextmanager
-def running(command, log):
-    process = subprocess.Popen(command, env=ENVIRONMENT, stdout=log, stderr=log)
-    try:
-        yield
-    finally:
-        process.kill()
-        process.wait()
-
-
-def member(program, name, others=""):
-    """Returns the command of a member, its client port and its peer port."""
-    client, peer = (int(subprocess.check_output([ROOT / "tests/free-port"])) for _ in range(2))
-    client_url, peer_url = (f"https://127.0.0.1:{port}" for port in (client, peer))
-    flags = f"""--name=m --data-dir={name}.data --listen-client-urls={client_url} --advertise-client-urls={client_url}
-        --listen-peer-urls={peer_url} --initial-advertise-peer-urls={peer_url} --initial-cluster=m={peer_url}{others}
-        --client-crl-file=revoked.der --peer-crl-file=revoked.der --peer-skip-client-san-verification=false""".split()
+def member(program, name):
+    flags = ["--client-crl-file=revoked.der", "--peer-crl-file=revoked.der"]
+    flags += ["--peer-skip-client-san-verification=false"]
     for prefix in ("--", "--peer-"):
         flags += [f"{prefix}cert-file={CONTROL}.crt", f"{prefix}key-file={CONTROL}.key"]
         flags += [f"{prefix}trusted-ca-file=trusted.pem", f"{prefix}client-cert-auth"]
-    return [*program, *flags], client, peer
+    return Member([*program, *flags], f"{name}.data", scheme="https", peer_scheme="https", env=ENVIRONMENT)
 
 
-def as_server(system, program, _, cases, log):
-    command, client, peer = member(program, f"{system}-server")
+def as_server(system, program, _, cases):
+    server = member(program, f"{system}-server")
+    client, peer = server.port, server.peer_port
     tls12, tls13 = ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3
     roles = {"client": (client, tls13), "client-tls1.2": (client, tls12), "peer": (peer, tls13)}
-    with running(command, log):
-        deadline = time.monotonic() + WAIT_SECONDS_MAX
-        while not all(answers(port, CONTROL, tls13) for port in (client, peer)):
-            assert time.monotonic() < deadline, f"{system} does not start"
-            time.sleep(0.05)
+    with contextlib.closing(server.start()):
+        server.wait_ready(lambda: all(answers(port, CONTROL, tls13) for port in (client, peer)), WAIT_SECONDS_MAX)
         return {(label, role) for label in cases for role, (port, tls) in roles.items() if answers(port, label, tls)}
 
 
-def as_dialing_member(system, program, _, cases, log):
+def as_dialing_member(system, program, _, cases):
     """The member keeps dialing its peers, and meets another certificate each time."""
     listeners, urls = zip(*(listen() for _ in range(8)), strict=True)
-    others = "".join(f",other{number}={url}" for number, url in enumerate(urls))
-    command, *_ = member(program, f"{system}-dialer", others)
+    dialer = member([*program, "--heartbeat-interval=100", "--election-timeout=10000"], f"{system}-dialer")
+    dialer.cluster += "".join(f",other{number}={url}" for number, url in enumerate(urls))
 
     def serve(number):
         share = list(cases)[number :: len(listeners)]
         return {(label, "dial") for label in share if completes(listeners[number], label)}
 
-    patient = ["--heartbeat-interval=100", "--election-timeout=10000"]
-    with running([*command, *patient], log), concurrent.futures.ThreadPoolExecutor(len(listeners)) as pool:
+    with contextlib.closing(dialer.start()), concurrent.futures.ThreadPoolExecutor(len(listeners)) as pool:
         return set().union(*pool.map(serve, range(len(listeners))))
 
 
-def as_command(_, __, tool, cases, log):
+def as_command(system, _, tool, cases):
     accepted = set()
     for label in cases:
         listener, url = listen()
-        with listener, running([tool, "get", "a", f"--endpoints={url}", "--cacert=trusted.pem"], log):
+        command = [tool, "get", "a", f"--endpoints={url}", "--cacert=trusted.pem"]
+        with listener, contextlib.closing(Process(command, f"{system}-command.log", ENVIRONMENT).start()):
             if completes(listener, label):
                 accepted.add((label, "command"))
     return accepted
@@ -147,9 +132,9 @@ def accepted_by_each(cases):
         "revgate": ([os.environ["REVGATE"], "serve"], os.environ["REVGATE"]),
         "etcd": ([os.environ["ETCD"]], os.environ["ETCDCTL"]),
     }
-    with open("log", "a") as log, concurrent.futures.ThreadPoolExecutor(6) as pool:
+    with concurrent.futures.ThreadPoolExecutor(6) as pool:
         parts = (as_server, as_dialing_member, as_command)
-        runs = [[pool.submit(part, name, *system, cases, log) for part in parts] for name, system in systems.items()]
+        runs = [[pool.submit(part, name, *system, cases) for part in parts] for name, system in systems.items()]
         return [set().union(*(run.result() for run in system)) for system in runs]
 
 

@@ -9,12 +9,14 @@ import shutil
 import socket
 import ssl
 import subprocess
+import sys
 import tempfile
-import time
-import urllib.error
 import urllib.request
 
 import yaml
+
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
+from launcher import Process, free_port
 
 ROOT = pathlib.Path(__file__).parents[2]
 CHART = ROOT / "charts" / "revgate"
@@ -92,6 +94,15 @@ def notes(*values):
         return find(objects(*values, chart=chart), "Notes", "notes")["text"]
 
 
+def chart_without_lookup(work):
+    """Returns a copy of the chart that renders a restore without an API server."""
+    chart = shutil.copytree(CHART, work / "chart")
+    template = chart / "templates" / "restore.yaml"
+    lookup = '(lookup "v1" "ServiceAccount" .Release.Namespace "default")'
+    template.write_text(template.read_text().replace(lookup, "1"))
+    return chart
+
+
 def find(all_objects, kind, name=FULLNAME):
     """Returns the object with this kind and name."""
     (found,) = [each for each in all_objects if each["kind"] == kind and each["metadata"]["name"] == name]
@@ -103,10 +114,10 @@ def settings(all_objects):
     return yaml.safe_load(find(all_objects, "ConfigMap", f"{FULLNAME}-config")["data"]["revgate.yaml"])
 
 
-def error_of(*values, kubernetes=None):
+def error_of(*values, chart=CHART, kubernetes=None):
     """Returns the error of Helm for invalid values, or None."""
     try:
-        objects(*values, kubernetes=kubernetes)
+        objects(*values, chart=chart, kubernetes=kubernetes)
     except HelmError as error:
         return str(error)
     return None
@@ -128,13 +139,9 @@ def containers(pod):
     return pod.get("initContainers", []) + pod["containers"]
 
 
-def free_port():
-    return int(subprocess.check_output(pathlib.Path(__file__).resolve().parents[1] / "free-port"))
-
-
 def environment(container, pod_name, entries=None):
     """Returns the environment of a container. `entries` contains the values of secrets and ConfigMaps by key."""
-    result = {}
+    result = dict(entries) if "envFrom" in container else {}
     for variable in container.get("env", []):
         source = variable.get("valueFrom")
         if source is None:
@@ -149,35 +156,38 @@ def environment(container, pod_name, entries=None):
 
 
 def expanded(argument, variables):
-    """Replaces $(NAME) like the kubelet."""
-    return re.sub(r"\$\((\w+)\)", lambda match: variables[match[1]], argument)
+    """Replaces $(NAME) and $$ like the kubelet."""
+    return re.sub(r"\$\$|\$\((\w+)\)", lambda match: variables[match[1]] if match[1] else "$", argument)
 
 
-class Pod:
+class Pod(Process):
     """Runs the container of a member as a process, with the same arguments and environment, but free ports and other paths."""
 
-    def __init__(self, work, all_objects):
+    def __init__(self, work, all_objects, secrets=None):
         (_, spec) = next((name, spec) for name, spec in pods(all_objects) if name == FULLNAME)
         (self.container,) = spec["containers"]
         self.ports = {port["name"]: free_port() for port in self.container["ports"]}
         name = f"{FULLNAME}-0"
         (work / "etc" / "config").mkdir(parents=True, exist_ok=True)
         for file, text in find(all_objects, "ConfigMap", f"{FULLNAME}-config")["data"].items():
-            (work / "etc" / "config" / file).write_text(text)
+            (work / "etc" / "config" / file).write_text(self.here(text, work))
         (work / "etc" / "peer").mkdir(exist_ok=True)
         for file, text in find(all_objects, "Secret", f"{FULLNAME}-peer")["data"].items():
             (work / "etc" / "peer" / file).write_bytes(base64.b64decode(text))
-        variables = environment(self.container, name, find(all_objects, "ConfigMap", f"{FULLNAME}-members")["data"])
+        entries = find(all_objects, "ConfigMap", f"{FULLNAME}-members")["data"] | (secrets or {})
+        variables = environment(self.container, name, entries)
         arguments = [self.here(expanded(argument, variables), work) for argument in self.container["args"]]
-        self.log = open(work / "revgate.log", "w")
-        self.process = subprocess.Popen(
-            [REVGATE, *arguments], env=variables, cwd="/", stdin=subprocess.DEVNULL, stdout=self.log, stderr=self.log
-        )
+        variables = {variable: self.here(value, work) for variable, value in variables.items()}
+        super().__init__([REVGATE, *arguments], work / "revgate.log", variables, "/")
+        # `wait_until_ready` must not read the lines of an earlier pod.
+        self.log.write_text("")
+        self.start()
 
     def here(self, argument, work):
         for port in self.container["ports"]:
             argument = argument.replace(f"0.0.0.0:{port['containerPort']}", f"127.0.0.1:{self.ports[port['name']]}")
-        return argument.replace("/data", f"{work}/data").replace("/etc/revgate", f"{work}/etc")
+        argument = argument.replace("/data", f"{work}/data").replace("/etc/revgate", f"{work}/etc")
+        return argument.replace("file:///backup", f"file://{work}/backup")
 
     def probe(self, name):
         """Runs a probe of the container like the kubelet, which does not verify certificates."""
@@ -194,36 +204,20 @@ class Pod:
             return 200 <= response.status < 400
 
     def wait_until_ready(self):
-        end = time.monotonic() + READY_SECONDS_MAX
-        while True:
-            try:
-                # A TCP probe succeeds before the server is ready, so also check the log.
-                is_served = f":{self.ports['client']}" in self.log_text()
-                if is_served and self.probe("startupProbe") and self.probe("readinessProbe"):
-                    return
-            except (OSError, urllib.error.URLError):
-                pass
-            assert self.process.poll() is None and time.monotonic() < end, self.log_text()
-            time.sleep(0.05)
+        def is_ready():
+            # A TCP probe succeeds before the server is ready, so also check the log.
+            return f":{self.ports['client']}" in self.log_text() and self.probe("startupProbe") and self.probe("readinessProbe")
 
-    def log_text(self):
-        return pathlib.Path(self.log.name).read_text()
+        self.wait_ready(is_ready, READY_SECONDS_MAX)
 
     def stop(self):
-        """Sends SIGTERM. Returns the exit code."""
-        self.process.terminate()
-        try:
-            return self.process.wait(STOP_SECONDS_MAX)
-        finally:
-            self.process.kill()
-            self.log.close()
+        return super().stop(seconds=STOP_SECONDS_MAX)
 
     def __enter__(self):
         return self
 
     def __exit__(self, *_):
-        if self.process.poll() is None:
-            self.stop()
+        self.stop()
 
 
 def run_script(container, pod, work, secrets=None):

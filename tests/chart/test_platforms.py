@@ -1,9 +1,20 @@
 """Tests the objects for other platforms: OpenShift, service meshes, cloud identities, and old Kubernetes versions."""
 
-import shutil
-
 import pytest
-from support import AUTH, CHART, FULLNAME, NAMESPACE, RELEASE, ROUTES, S3, SECRET_TLS, error_of, find, objects, pods
+from support import (
+    AUTH,
+    FULLNAME,
+    NAMESPACE,
+    RELEASE,
+    ROUTES,
+    S3,
+    SECRET_TLS,
+    chart_without_lookup,
+    error_of,
+    find,
+    objects,
+    pods,
+)
 
 HOOK = "helm.sh/hook"
 ROLE = {"eks.amazonaws.com/role-arn": "arn:aws:iam::111122223333:role/backups"}
@@ -34,12 +45,7 @@ def test_services_do_not_limit_the_client_port_to_one_version_of_http(values, cl
 
 @pytest.fixture(scope="module")
 def offline_chart(tmp_path_factory):
-    """Returns a copy of the chart that renders a restore without an API server."""
-    chart = shutil.copytree(CHART, tmp_path_factory.mktemp("offline") / "chart")
-    template = chart / "templates" / "restore.yaml"
-    lookup = '(lookup "v1" "ServiceAccount" .Release.Namespace "default")'
-    template.write_text(template.read_text().replace(lookup, "1"))
-    return chart
+    return chart_without_lookup(tmp_path_factory.mktemp("offline"))
 
 
 def accounts(rendered):

@@ -1,7 +1,12 @@
 // Runs all scenarios in one process, so that they share one browser.
 import "./scenarios/keys.js";
 import "./scenarios/writes.js";
+import "./scenarios/undo.js";
+import "./scenarios/times.js";
 import "./scenarios/access.js";
 import "./scenarios/screens.js";
+import "./scenarios/usage.js";
+import "./scenarios/objects.js";
+import "./scenarios/cluster.js";
 import "./scenarios/scale.js";
 import "./scenarios/pictures.js";

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 import { after, test } from "node:test";
-import { Member, TIMEOUT_MS } from "./member.js";
+import { createMembers, TIMEOUT_MS } from "./member.js";
 
 /** Loads packages from NODE_PATH, which `import` ignores. */
 export const require = createRequire(import.meta.url);
@@ -90,13 +90,16 @@ function collectProblems(context, origin, expected) {
   return problems;
 }
 
-/** Defines a test. `options.failures` matches the requests that are expected to fail, which Chromium logs as errors. */
+/**
+ * Defines a test. `options.failures` matches the requests that are expected to fail, which Chromium logs as errors.
+ * `options.size` starts a cluster. `options.zone` is the time zone of the browser.
+ */
 export function scenario(name, options, run) {
   test(name, { skip: options.skip }, async t => {
     browser ??= await require("playwright-core").chromium.launch({ executablePath: process.env.CHROMIUM });
-    const context = await browser.newContext({ viewport: { width: 1440, height: 800 } });
+    const context = await browser.newContext({ viewport: { width: 1440, height: 800 }, timezoneId: options.zone });
     context.setDefaultTimeout(TIMEOUT_MS);
-    const member = new Member(options);
+    const [member, ...peers] = createMembers(options);
     const problems = collectProblems(context, member.url, options.failures);
     async function open(path) {
       const tab = new Tab(await context.newPage(), member.url);
@@ -104,8 +107,8 @@ export function scenario(name, options, run) {
       return tab;
     }
     try {
-      await member.start();
-      await run({ member, open, browser, figure: text => t.diagnostic(`figure: ${text}`) });
+      await Promise.all([member, ...peers].map(each => each.start()));
+      await run({ member, peers, open, browser, figure: text => t.diagnostic(`figure: ${text}`) });
       assert.deepEqual(problems, []);
     } catch (error) {
       const texts = await Promise.all(context.pages().map(page => page.innerText("body")));
@@ -113,7 +116,7 @@ export function scenario(name, options, run) {
       throw error;
     } finally {
       await context.close();
-      await member.remove();
+      for (const each of [member, ...peers]) await each.remove();
     }
   });
 }

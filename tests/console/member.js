@@ -7,6 +7,7 @@ import { tmpdir } from "node:os";
 import { resolve } from "node:path";
 import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
+import { PeerProxy } from "./proxy.js";
 
 export const TIMEOUT_MS = Number(process.env.CONSOLE_TIMEOUT_MS ?? 60_000);
 const FREE_PORT = fileURLToPath(new URL("../free-port", import.meta.url));
@@ -21,9 +22,23 @@ export async function until(condition) {
   }
 }
 
+const freeUrl = () => `http://127.0.0.1:${Number(execFileSync(FREE_PORT))}`;
+
+/** Returns a single member, or with `options.size` the members of a new cluster. */
+export function createMembers(options) {
+  if (!options.size) return [new Member(options)];
+  const urls = Array.from({ length: options.size }, freeUrl);
+  const all = `--initial-cluster=${urls.map((url, i) => `revgate-${i}=${url}`)}`;
+  return urls.map((url, i) => {
+    const own = freeUrl();
+    const identity = [`--name=revgate-${i}`, `--listen-peer-urls=${own}`, `--initial-advertise-peer-urls=${url}`, all];
+    return Object.assign(new Member({ flags: [...identity, ...options.flags] }), { proxy: new PeerProxy(url, own) });
+  });
+}
+
 export class Member {
   directory = mkdtempSync(`${tmpdir()}/member-`);
-  url = `http://127.0.0.1:${Number(execFileSync(FREE_PORT))}`;
+  url = freeUrl();
   headers = {};
 
   /** `wrapper` is a command that runs the member. */
@@ -46,13 +61,14 @@ export class Member {
     });
   }
 
-  async kill() {
-    this.process.kill("SIGKILL");
+  async kill(signal = "SIGKILL") {
+    this.process.kill(signal);
     await this.exited;
   }
 
   async remove() {
     await this.kill();
+    this.proxy?.server.close();
     rmSync(this.directory, { recursive: true, maxRetries: 5 });
   }
 

@@ -7,26 +7,44 @@ import { test } from "node:test";
 import { gzipSync } from "node:zlib";
 
 // Each file is compressed on its own, as in a response. Comments and long names then cost little.
-const COMPRESSED_BYTES_MAX = 50_000;
+const START_BYTES_MAX = 50_000;
+const ON_DEMAND_BYTES_MAX = 15_000;
+/** Screens that `main.js` imports when they are opened. */
+const ON_DEMAND = ["usage.js", "leases.js", "users.js"];
 const WEB = new URL("../../src/api/console/web/", import.meta.url);
 const files = readdirSync(WEB, { recursive: true }).filter(name => statSync(new URL(name, WEB)).isFile());
 const source = name => readFileSync(new URL(name, WEB), "utf8");
+
+process.env.TZ = "Europe/Berlin";
 
 // Node.js needs a package.json to load the files as modules.
 const copy = mkdtempSync(`${tmpdir()}/web-`);
 cpSync(WEB, copy, { recursive: true });
 writeFileSync(`${copy}/package.json`, '{"type":"module"}');
-const [{ collapse, diff, summary }, format, { points }, { formatUrl, parseUrl }, tree] =
-  await Promise.all(["diff", "format", "spark", "state", "tree"].map(name => import(`${copy}/${name}.js`)));
+const [{ collapse, diff, summary }, format, { points }, { formatUrl, parseUrl }, time, tree, objects, { layout }] =
+  await Promise.all(["diff", "format", "spark", "state", "time", "tree", "objects", "treemap"]
+    .map(name => import(`${copy}/${name}.js`)));
 
 /** Returns all concatenations of up to `length` parts. */
 const combinations = (parts, length) =>
   length ? ["", ...combinations(parts, length - 1).flatMap(start => parts.map(part => start + part))] : [""];
 
-test("all files together are smaller than 50 KB with gzip", t => {
-  const bytes = files.reduce((sum, name) => sum + gzipSync(source(name)).length, 0);
-  t.diagnostic(`figure: ${bytes} compressed bytes in ${files.length} files`);
-  assert.ok(bytes < COMPRESSED_BYTES_MAX, `${bytes} bytes`);
+/** Returns a module and all modules that it imports. Fails on a cycle. */
+function withImports(name, path = []) {
+  assert.ok(!path.includes(name), [...path, name].join(" → "));
+  const imported = [...source(name).matchAll(/from "\.\/(.+)";/g)].map(match => match[1]);
+  return [...new Set([name, ...imported.flatMap(each => withImports(each, [...path, name]))])];
+}
+
+test("with gzip, the first view needs less than 50 KB, and the other screens less than 15 KB", t => {
+  const atStart = withImports("main.js");
+  const later = files.filter(name => name.endsWith(".js") && !atStart.includes(name) || name === "usage.css");
+  const first = files.filter(name => !later.includes(name));
+  for (const [when, names, max] of [["at the start", first, START_BYTES_MAX], ["later", later, ON_DEMAND_BYTES_MAX]]) {
+    const bytes = names.reduce((sum, name) => sum + gzipSync(source(name)).length, 0);
+    t.diagnostic(`figure: ${bytes} compressed bytes in ${names.length} files ${when}`);
+    assert.ok(bytes < max, `${bytes} bytes ${when}`);
+  }
 });
 
 test("lit-html is as published", () => {
@@ -41,12 +59,9 @@ test("lines have at most 120 characters", () => {
   assert.deepEqual(lines.filter(line => line.replaceAll("\t", "  ").length > 120), []);
 });
 
-test("imports have no cycles", () => {
-  function visit(name, path) {
-    assert.ok(!path.includes(name), [...path, name].join(" → "));
-    for (const [, imported] of source(name).matchAll(/from "\.\/(.+)";/g)) visit(imported, [...path, name]);
-  }
-  visit("main.js", []);
+test("imports have no cycles, and reach every module", () => {
+  const reached = new Set(["main.js", ...ON_DEMAND].flatMap(name => withImports(name)));
+  assert.deepEqual(files.filter(name => name.endsWith(".js") && !reached.has(name)), []);
 });
 
 test("only api.js sends requests", () => {
@@ -66,6 +81,37 @@ test("every name survives a URL", () => {
 test("ordinary views have short URLs", () => {
   assert.equal(formatUrl({ screen: "keys", folder: "a/", key: "a/b", mode: "edit" }), "/console/keys/a/b?edit");
   assert.equal(formatUrl({ screen: "changes", folder: "a/", since: 8 }), "/console/changes/a/?since=8");
+});
+
+test("a URL with a time omits its revision", () => {
+  const at = "2025-12-25T09:30:00+01:00";
+  const url = formatUrl({ screen: "keys", at, revision: 7 });
+  assert.equal(url, "/console/keys/?at=2025-12-25T09:30:00%2b01:00");
+  assert.equal(parseUrl(new URL(url, "http://host")).at, at);
+});
+
+test("times appear in the zone of the viewer, and missing ones do not appear", () => {
+  assert.deepEqual(["2025-12-25T23:30:00.999Z", "2025-07-01T09:30:00Z", undefined, "", "soon"].map(time.localTime),
+    ["2025-12-26 00:30:00", "2025-07-01 11:30:00", "", "", ""]);
+});
+
+test("a typed time is in the zone of the viewer unless it has its own", () => {
+  const cases = {
+    "09:30": "2025-12-26T08:30:00.000Z",
+    "2025-07-01 09:30:15": "2025-07-01T07:30:15.000Z",
+    "2025-07-01T09:30:15.25": "2025-07-01T07:30:15.250Z",
+    "2025-07-01t09:30z": "2025-07-01T09:30:00Z",
+    "2025-07-01 09:30:15.123456-05:00": "2025-07-01T09:30:15.123456-05:00",
+    "-1h30m": "-1h30m",
+  };
+  const now = new Date("2025-12-25T23:30:00Z");
+  for (const [text, expected] of Object.entries(cases)) assert.equal(time.parseTime(text, now), expected);
+  for (const text of ["", "-5", "10m", "1.5", "yesterday", "2025-07-01", "09:30Z"]) {
+    assert.throws(() => time.parseTime(text), /neither a revision nor a time/, text);
+  }
+  for (const text of ["2025-02-30 09:30", "2025-03-30 02:30", "25:00", "24:00"]) {
+    assert.throws(() => time.parseTime(text), /does not exist in Europe.Berlin/, text);
+  }
 });
 
 test("every value survives a text area", () => {
@@ -117,4 +163,66 @@ test("ranges follow the rules of etcd", () => {
 
 test("graphs scale to their largest value", () => {
   assert.deepEqual([[], [0], [0, 4]].map(points), ["", "0,19", "0,19 100,1"]);
+});
+
+test("the boxes of a treemap are proportional, and do not overlap", () => {
+  for (const weights of [[1], [6, 6, 4, 3, 2, 2, 1], [1e9, 5, 1], Array(101).fill(3)]) {
+    const boxes = layout(weights, 900, 300);
+    const sum = weights.reduce((a, b) => a + b);
+    const shared = (a, b, start, size) =>
+      Math.min(a[start] + a[size], b[start] + b[size]) - Math.max(a[start], b[start]) > 1e-6;
+    assert.equal(boxes.length, weights.length);
+    boxes.forEach((box, i) => {
+      assert.ok(Math.abs(box.width * box.height / 270_000 - weights[i] / sum) < 1e-9);
+      assert.ok(box.x + box.width < 900.01 && box.y + box.height < 300.01);
+      assert.ok(!boxes.slice(0, i).some(old => shared(box, old, "x", "width") && shared(box, old, "y", "height")));
+    });
+  }
+  assert.deepEqual(layout([1, 1, 1], 900, 300).map(box => box.width), [300, 300, 300]);
+});
+
+test("YAML has sorted names, blocks for files, and quotes where a text could be misread", () => {
+  const object = {
+    texts: ["shop:1.9", "3", "no", "", "a: b", "a #b", "a\n\n", "\u001b"],
+    list: [{ b: [[1, 2]], a: null }, {}, "x\ny"],
+    file: "one\n two\n",
+    big: 9223372036854775807n,
+  };
+  assert.equal(objects.toYaml(object), String.raw`big: 9223372036854775807
+file: |
+  one
+   two
+list:
+- a: null
+  b:
+  - - 1
+    - 2
+- {}
+- |-
+  x
+  y
+texts:
+- shop:1.9
+- "3"
+- "no"
+- ""
+- "a: b"
+- "a #b"
+- "a\n\n"
+- "\u001b"`);
+});
+
+test("excerpts and summaries show only the kind of an object of Kubernetes", () => {
+  const secret = data => JSON.stringify({ data, apiVersion: "v1", kind: "Secret" });
+  assert.equal(format.excerpt(secret("a")), "Secret, 46 B");
+  assert.equal(summary(secret("a"), secret("bb")), "Secret, 46 B → 47 B");
+  const values = ["k8s\0\n\x0c\n\x02v1\x12\x06Secret\x12\0", "k8s:enc:kms:v2:", "k8s\0", '{"apiVersion":1}', "k8s", ""];
+  assert.deepEqual(values.map(format.kindOf), ["Secret", "encrypted (kms)", "object", "", "", ""]);
+});
+
+test("the manager of an object is in the newest entry of its managed fields", () => {
+  const fields = [{ manager: "new", time: "2026-02-01" }, null, { manager: "old", time: "2026-01-01" }];
+  const managers = [fields, [], "text"]
+    .map(managedFields => objects.managerOf({ object: { metadata: { managedFields } } }));
+  assert.deepEqual(managers, ["new", "", ""]);
 });

@@ -22,14 +22,14 @@ async function findProblems() {
 }
 
 /** Saves the wide, light picture and the variants in `extras`, or all variants if CONSOLE_ALL_PICTURES is set. */
-export async function inspect({ page }, name, extras = []) {
+export async function inspect({ page }, name, extras = [], height = 800) {
   if (!await page.evaluate(() => "axe" in window)) await page.evaluate(require("axe-core").source);
   await page.mouse.move(0, 0);
   const saved = process.env.CONSOLE_ALL_PICTURES ? Object.keys(VARIANTS) : ["", ...extras];
   // The wide, light variant is last, so that the scenario continues with it.
   for (const variant of [...new Set([...CHECKED, ...saved])].reverse()) {
     const { width, colorScheme } = VARIANTS[variant];
-    await page.setViewportSize({ width, height: 800 });
+    await page.setViewportSize({ width, height });
     await page.emulateMedia({ colorScheme });
     const path = `${process.env.CONSOLE_PICTURES}/${name}${variant}.png`;
     if (saved.includes(variant)) await page.screenshot({ path, caret: "initial", animations: "disabled" });

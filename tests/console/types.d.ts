@@ -17,6 +17,8 @@ interface Route {
   /** "new", "edit" or "history". */
   mode: string;
   search: Bytes;
+  /** Earlier time of the store. It determines `revision`, which is 0 until the member has resolved the time. */
+  at: string;
   /** Earlier revision of the store. */
   revision: number;
   /** Revision that is selected in the history of the key. */
@@ -30,6 +32,8 @@ interface App {
   /** Current revision of the store. */
   revision: number;
   isOnline: boolean;
+  /** True if the latest load of Cluster or Health has found no quorum. */
+  lacksQuorum: boolean;
   isReadOnly: boolean;
   /** Error of the latest load. */
   error: string;
@@ -89,24 +93,56 @@ interface Dialog {
 
 // State of the screens
 
-type Entry = { key: Bytes; value: Bytes; revision: number; version?: number; lease?: string; deleted?: boolean };
-type OpenKey = { key: Bytes; entry: Entry | null; text: string | null; versions: Entry[]; more?: boolean };
+/** Time (RFC 3339) and author of a revision. Each is missing if the store has not recorded it. */
+type Stamp = { time?: string; user?: string };
+/** An earlier state: the requested time if there is one, its revision, and the time of that revision. */
+type Moment = { at?: string; revision: number; time?: string };
+/** The result of `?decode`. An ordinary value has none of these fields. */
+type Decoded = { object?: any; encrypted?: string; decode_error?: string };
+type Entry = Stamp & Decoded & { key: Bytes; value: Bytes; revision: number; version?: number; lease?: string; deleted?: boolean };
+type OpenKey = { key: Bytes; entry: Entry | null; text: string | null; versions: Entry[]; more?: boolean; secrets: boolean };
 type Editable = { text: string; isHex?: boolean; bom?: string; newline?: string };
 type Draft = Editable & { url: string; key: Bytes; name: string; base: Entry | null; isChanged?: boolean };
 /** A planned write. Without `from`, it creates the key. Without `to`, it deletes the key. */
-type Step = { key: Bytes; from?: Entry | null; to?: Entry | null };
+type Step = {
+  key: Bytes;
+  from?: Entry | null;
+  to?: Entry | null;
+  /** Group in the preview of an undo, if the key has changed again. */
+  conflict?: string;
+};
+/** Revisions of the written keys, with 0 for a deleted key. */
+type Written = Map<Bytes, number>;
 /** Offers to restore the written keys to an earlier revision. */
-type Undo = (revision: number, isWritten: (step: Step) => boolean) => unknown;
+type Undo = (revision: number, written: Written) => unknown;
 type LeasesData = { leases: Lease[]; locks: KeyValue[][]; more: boolean; isPartial: boolean } | undefined;
 type UsersData = { enabled: boolean; version: string; users: User[]; roles: User[] } | undefined;
 type Connection = { watch: Watch; socket: WebSocket } | null;
 type Groups = Record<string, Step[]>;
 type Level = { rows: Row[]; more: boolean };
-type Change = { revision: number; key: Bytes; type: string; text: string; time: number };
 type Lease = { ID: string; ttl: number; granted: number; keys: Bytes[] };
 /** A permission. Without `end`, it covers one key. */
 type Grant = { type: string; start: Bytes; end: Bytes };
 type User = { name: string; roles?: string[]; grants: Grant[] };
+
+interface Change {
+  revision: number;
+  /** The key, or the folder that contains all keys of a mass delete. */
+  key: Bytes;
+  type: string;
+  text: string;
+  arrivedAt: number;
+  stamp?: Stamp;
+  /** Number of keys of a mass delete. */
+  count?: number;
+  /** True if `count` may be too low. */
+  isPartial?: boolean;
+  /** True if the member was asked for the total. */
+  isCounted?: boolean;
+}
+
+type Box = { x: number; y: number; width: number; height: number };
+type UsageData = { folder: Bytes; usage: Usage | null; user: User | null; activity: Activity | null; quotas: Quota[] };
 
 interface Row {
   key: Bytes;
@@ -147,6 +183,10 @@ interface Feed {
   shown: Change[];
   /** Time in milliseconds until which the rows stay in place. */
   heldUntil: number;
+  /** Deletions of the latest revision that has any. */
+  deletes?: Change & { first: Bytes; count: number };
+  /** True if older changes may have been dropped. */
+  isFull?: boolean;
   paused?: boolean;
   hasGaps?: boolean;
   limitedUser?: User | null;
@@ -165,6 +205,39 @@ type TxnResponse = { responses?: { response_range: RangeResponse }[] };
 type Role = { perm?: Record<string, string>[] };
 type Finding = { severity: string; code: string; sentence: string; evidence: string[]; advice: string };
 
+type Sizes = { keys: number; bytes: number; history_bytes: number };
+type Child = Sizes & { name: string; name64?: string };
+type Usage = Sizes & { children: Child[]; other: Sizes; complete: boolean };
+
+interface Writer {
+  prefix: string | null;
+  user: string | null;
+  last_key: string | null;
+  writes_per_second: number;
+  bytes_per_second: number;
+  /** Field manager of `last_key`, added by the console. */
+  manager?: string;
+}
+
+interface Activity {
+  used_bytes: number;
+  quota_bytes: number | null;
+  full_in_seconds: number | null;
+  growing_prefix: string | null;
+  writers: Writer[];
+  prefixes: { prefix: string; growth_bytes_per_second: number }[];
+}
+
+type Limit = "keys" | "bytes" | "writes_per_second" | "bytes_per_second";
+type Quota = Partial<Record<Limit, number>> & {
+  prefix: string;
+  prefix64?: string;
+  each_child?: boolean;
+  report_only?: boolean;
+  used?: Child;
+  violations?: number;
+};
+
 interface WatchResponse {
   header: { revision?: string };
   events?: WatchEvent[];
@@ -172,7 +245,42 @@ interface WatchResponse {
   compact_revision?: string;
 }
 
+interface ClusterMember {
+  id: string;
+  name: string;
+  role: string;
+  state: string;
+  detail: string;
+  peer_urls: string[];
+  alarms: string[];
+  /** Null if the member has sent no report. */
+  version: string | null;
+  lag_entries: number | null;
+  round_trip_seconds: number | null;
+  size_bytes: number | null;
+  scrub_age_seconds: number | null;
+  agreement_age_seconds: number | null;
+  repair_age_seconds: number | null;
+  certificate_days: number | null;
+  snapshot: { received_bytes: number; total_bytes: number } | null;
+}
+
+interface Cluster {
+  verdict: string;
+  findings: Finding[];
+  cluster_id: string;
+  seen_from: string | null;
+  leader: string | null;
+  has_quorum: boolean;
+  voters: number;
+  healthy_voters: number;
+  failures_tolerated: number;
+  following?: string;
+  members: ClusterMember[];
+}
+
 interface Pipeline {
+  cluster: { has_quorum: boolean; following?: string };
   /** Time of arrival in seconds, added by the console. */
   time: number;
   verdict: string;
@@ -195,11 +303,10 @@ interface Pipeline {
 // Signatures of functions
 
 type RestoreKey = (key: Bytes, revision: number, isUndo?: boolean) => Promise<void>;
-type RestoreFolder = (folder: Bytes, revision: number, isWanted?: (step: Step) => boolean) => Promise<void>;
+type RestoreFolder = (folder: Bytes, moment: Moment, select?: (steps: Step[]) => Step[]) => Promise<void>;
 /** The tile is marked if `codes` matches the code of a finding. */
 type Tile = (title: string, value: string, rest: unknown, codes?: RegExp, kind?: string) => unknown;
-type Transact = (compare: object[], success: object[]) => Promise<number>;
-type Preview = (verb: string, subject: string, all: Step[], undo: Undo, warning?: string) => Promise<void>;
+type Preview = (verb: string, subject: string, all: Step[], undo: Undo, warning?: unknown) => Promise<void>;
 type StepsTo = (folder: Bytes, wanted: Entry[]) => Promise<Step[]>;
 type JsonField = (name: string, bytes: Bytes) => object;
 type ParseUpload = (folder: Bytes, json: any) => Entry[];
@@ -208,6 +315,19 @@ type NextMatch = (a: string[], b: string[], i: number, j: number) => number[];
 type KeyUrl = (key: Bytes, query: Query, isFolder?: boolean) => string;
 type ToEntry = (entry: PlainEntry) => Entry;
 type ReadPage = (folder: Bytes, query: Query) => Promise<Omit<Page, "keys"> & { keys: Entry[] }>;
+type ReadLines = (url: string, isLast: (item: any, count: number) => boolean) => Promise<any[]>;
+type ReadDecoded = (key: Bytes, revision?: number, secrets?: boolean) => Promise<Entry | null>;
+type ReadUsage = (folder: Bytes, limit: number) => Promise<Usage>;
+type Reviver = (name: string, value: unknown, context?: { source?: string }) => unknown;
+type Merge = (event: WatchEvent) => WatchEvent | Change | [];
+type ChangeText = (before: Entry | undefined, after: Entry) => string;
+type YamlLines = (value: any) => string[];
+type Layout = (weights: number[], width: number, height: number) => Box[];
+type TableView = (name: string, headings: string[], rows: unknown[][]) => unknown;
+type MeterView = (used: number, limit: number | undefined, format: (value: number) => string) => unknown;
+type ReadLatest = (key: Bytes) => Promise<PlainEntry | null>;
+type ReadStamps = (folder: Bytes, first: number, last: number) => Promise<Map<number, Stamp>>;
+type ReadMoment = (text: string) => Promise<Moment>;
 type ReadRanges = (ranges: object[]) => Promise<RangeResponse[]>;
 type ReadLevel = (folder: Bytes, revision?: number, from?: Bytes) => Promise<Level>;
 type ScanLevel = (

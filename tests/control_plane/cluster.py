@@ -7,7 +7,7 @@ import ssl
 import threading
 from pathlib import Path
 
-from processes import UNAVAILABLE, Process, shell, until
+from processes import UNAVAILABLE, shell, start, until
 
 TOKEN = "secret"
 PROTOBUF = "application/vnd.kubernetes.protobuf"
@@ -66,7 +66,7 @@ class ControlPlane:
 
     def __init__(self, store):
         self.api = Client()
-        self.processes = [Process("apiserver", f"""env KUBE_WATCHCACHE_CONSISTENCY_CHECKER=true kube-apiserver
+        self.processes = [start("apiserver", f"""env KUBE_WATCHCACHE_CONSISTENCY_CHECKER=true kube-apiserver
             --etcd-servers={",".join(store.urls)} --etcd-cafile=ca.crt --etcd-certfile=store.crt --etcd-keyfile=store.key
             --etcd-compaction-interval=30s --cert-dir=certificates --bind-address=127.0.0.1 --advertise-address=192.0.2.1
             --service-cluster-ip-range=10.0.0.0/24 --service-account-issuer=https://kubernetes.default.svc
@@ -79,10 +79,10 @@ class ControlPlane:
         common = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0 --kube-api-qps=100 --kube-api-burst=100"
         stages = " ".join(f"--config={os.environ['KWOK_STAGES']}/{stage}.yaml" for stage in STAGES)
         self.processes += [
-            Process("kwok", f"kwok --kubeconfig=kubeconfig --manage-all-nodes --node-lease-duration-seconds=40 --cidr=10.4.0.0/14 {stages}"),
+            start("kwok", f"kwok --kubeconfig=kubeconfig --manage-all-nodes --node-lease-duration-seconds=40 --cidr=10.4.0.0/14 {stages}"),
             # On a busy machine, heartbeats come late. The node's pods would become unready, and kwok does not undo that.
-            Process("controllers", f"kube-controller-manager {common} --node-monitor-grace-period=1h"),
-            Process("scheduler", f"kube-scheduler {common}"),
+            start("controllers", f"kube-controller-manager {common} --node-monitor-grace-period=1h"),
+            start("scheduler", f"kube-scheduler {common}"),
         ]
         until(lambda: self.api.request("/api/v1/namespaces/default/serviceaccounts/default"), "the controllers are running")
 

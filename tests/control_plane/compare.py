@@ -1,9 +1,11 @@
 """Runs the same control plane on etcd and on revgate, and prints a table. STORES=revgate measures only revgate."""
 
 import os
+import re
 import statistics
 import time
 from base64 import b64decode, b64encode
+from pathlib import Path
 
 from cluster import PROTOBUF, ControlPlane, create_credentials
 from processes import log
@@ -19,6 +21,11 @@ def seconds_of(action):
     began = time.monotonic()
     action()
     return time.monotonic() - began
+
+
+def memory_mib(server, field):
+    """Returns a field of /proc/PID/status."""
+    return int(re.search(rf"{field}:\s+(\d+)", Path(f"/proc/{server.child.pid}/status").read_text())[1]) / 1024
 
 
 def measure_creation(api, server):
@@ -40,8 +47,8 @@ def measure_traffic(api, server):
         percentiles = statistics.quantiles(seconds, n=100)
         yield f"{name}, median, ms", percentiles[49] * 1e3
         yield f"{name}, p99, ms", percentiles[98] * 1e3
-    yield "store memory, peak resident, MiB", server.memory_mib("VmHWM")
-    yield "store memory without mapped files, MiB", server.memory_mib("RssAnon")
+    yield "store memory, peak resident, MiB", memory_mib(server, "VmHWM")
+    yield "store memory without mapped files, MiB", memory_mib(server, "RssAnon")
     lists = [seconds_of(lambda: api.request("/api/v1/pods", accept=PROTOBUF)) for _ in range(7)]
     yield f"list of {PODS:,} pods, ms", statistics.median(lists) * 1e3
 

@@ -2,11 +2,13 @@
 
 import contextlib
 import http.client
-import os
-import re
 import subprocess
+import sys
 import time
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[1]))
+import launcher
 
 WAIT_SECONDS_MAX = 900
 UNAVAILABLE = (OSError, http.client.HTTPException)
@@ -32,29 +34,6 @@ def until(condition, what, interval=0.1):
         time.sleep(interval)
 
 
-class Process:
-    """A running program that appends its output to NAME.log."""
-
-    def __init__(self, name, command):
-        self.name, self.command = name, command
-        self.start()
-
-    def start(self):
-        with open(f"{self.name}.log", "a") as output:
-            self.child = subprocess.Popen(self.command.split(), stdout=output, stderr=output)
-
-    def assert_running(self):
-        assert self.child.poll() is None, f"{self.name} has exited, see {self.name}.log"
-
-    def kill(self):
-        self.assert_running()
-        self.child.kill()
-        self.child.wait()
-
-    def cpu_seconds(self):
-        fields = Path(f"/proc/{self.child.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-    def memory_mib(self, field):
-        """Returns a field of /proc/PID/status."""
-        return int(re.search(rf"{field}:\s+(\d+)", Path(f"/proc/{self.child.pid}/status").read_text())[1]) / 1024
+def start(name, command):
+    """Starts a program that appends its output to NAME.log."""
+    return launcher.Process(command.split(), f"{name}.log").start()

@@ -4,11 +4,12 @@ import json
 import os
 import urllib.request
 
-from processes import Process, shell, until
+from processes import launcher, shell, until
 
 REVGATE = os.environ["REVGATE"]
-SERVERS = {"etcd": os.environ["ETCD_BINARY"], "revgate": f"{REVGATE} serve"}
+SERVERS = {"etcd": [os.environ["ETCD_BINARY"]], "revgate": [REVGATE, "serve"]}
 RESTORE_TOOLS = {"etcd": "etcdutl", "revgate": REVGATE}
+FLAGS = "--cert-file=store.crt --key-file=store.key --trusted-ca-file=ca.crt --client-cert-auth --watch-progress-notify-interval=5s"
 
 
 def create_certificates():
@@ -29,20 +30,16 @@ class Store:
     """A new cluster, empty or restored from a snapshot."""
 
     def __init__(self, kind, size=1, snapshot=None):
-        self.urls = [f"https://127.0.0.1:{2200 + member}" for member in range(size)]
-        peers = [f"http://127.0.0.1:{2300 + member}" for member in range(size)]
-        cluster = ",".join(f"m{member}={peer}" for member, peer in enumerate(peers))
-        self.members = []
-        for member, (url, peer) in enumerate(zip(self.urls, peers)):
-            name = f"{kind}-{member + 1}-of-{size}"
-            identity = f"--name=m{member} --data-dir={name} --initial-cluster={cluster} --initial-advertise-peer-urls={peer}"
-            shell(f"rm -rf {name}")
+        command = [*SERVERS[kind], *FLAGS.split()]
+        self.members = [launcher.Member(command, f"{kind}-{number + 1}-of-{size}", scheme="https") for number in range(size)]
+        self.urls = [member.url for member in self.members]
+        launcher.form_cluster(self.members)
+        for number, member in enumerate(self.members):
+            member.listen_urls += f",{plain_url(number)}"
+            shell(f"rm -rf {member.data_dir}")
             if snapshot:
-                shell(f"{RESTORE_TOOLS[kind]} snapshot restore {snapshot} {identity}")
-            self.members.append(Process(name, f"""{SERVERS[kind]} {identity} --listen-peer-urls={peer}
-                --listen-client-urls={url},{plain_url(member)} --advertise-client-urls={url}
-                --cert-file=store.crt --key-file=store.key --trusted-ca-file=ca.crt --client-cert-auth
-                --watch-progress-notify-interval=5s"""))
+                shell(f"{RESTORE_TOOLS[kind]} snapshot restore {snapshot} --name={member.name} {' '.join(member.identity())}")
+            member.start()
         until(self.leader, "the store has a leader")
 
     def call(self, path, request, member=0):

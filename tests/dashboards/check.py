@@ -41,6 +41,10 @@ EXTERNAL_METRICS = {
     "up", "kube_cronjob_created", "kube_cronjob_status_active", "kube_cronjob_status_last_schedule_time",
     "kube_cronjob_status_last_successful_time",
 }
+# Metrics that only a member with TLS has.
+TLS_METRICS = {"revgate_certificate_expiry_timestamp_seconds"}
+# Metrics that exist only while the store grows, as it does at the start of the load.
+GROWTH_METRICS = {"revgate_prefix_store_full_seconds"}
 KEYWORDS = {"and", "or", "unless", "on", "ignoring", "group_left", "group_right", "by", "without", "bool", "offset", "inf", "nan"}
 VARIABLES = {"datasource", "job", "namespace", "instance"}
 # Height of a screen with 1080 pixels, in units of Grafana's grid.
@@ -158,7 +162,7 @@ def check_metrics(path):
             named.setdefault(metric, where)
     yield len(named) > 50, f"the dashboard and the rules use more than 50 metrics: {len(named)}"
     for metric, where in sorted(named.items()):
-        yield metric in live | recorded, f"the server has {metric}, which {where} uses"
+        yield metric in live | recorded | TLS_METRICS | GROWTH_METRICS, f"the server has {metric}, which {where} uses"
     for metric in MIXIN:
         yield metric in live or metric in MIXIN_ABSENT, f"the server has {metric}, which etcd's mixin uses"
 
@@ -172,7 +176,11 @@ def query_result(prometheus, query):
 def check_data(prometheus, span):
     queries = [*targets(), *((name, name) for kind, name, _, _ in rules() if kind == "record")]
     for where, query in queries:
+        if metrics_named(query) & TLS_METRICS:
+            continue
         query = re.sub(r"\$(job|namespace|instance)\b", ".*", query.replace("$__rate_interval", span))
+        if metrics_named(query) & GROWTH_METRICS:
+            query = f"last_over_time(({query})[30m:1s])"
         yield bool(query_result(prometheus, query)), f"{where}: the query returns data: {query}"
     firing = {series["metric"]["alertname"] for series in query_result(prometheus, 'ALERTS{alertstate="firing"}')}
     yield not firing, f"no alert fires for a healthy server: {sorted(firing)}"

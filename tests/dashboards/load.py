@@ -17,6 +17,7 @@ import sys
 import threading
 import time
 import urllib.parse
+import urllib.request
 
 ANSWER_SECONDS_MAX = 30
 WRITERS = 4
@@ -152,7 +153,15 @@ def watch_frames(address, ended):
                     pass
 
 
+def set_quota(server: str) -> None:
+    """Sets a quota that the writers exceed. It only reports, so all puts succeed."""
+    body = json.dumps({"keys": 1, "report_only": True}).encode()
+    request = urllib.request.Request(f"{server}/quota/load/", body, {"Content-Type": "application/json"}, method="PUT")
+    urllib.request.urlopen(request, timeout=ANSWER_SECONDS_MAX).close()
+
+
 def main(server, seconds):
+    set_quota(server)
     address = urllib.parse.urlsplit(server)
     tally, until = Tally(), time.monotonic() + float(seconds)
     failures = []

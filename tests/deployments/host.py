@@ -4,8 +4,11 @@ import os
 import pathlib
 import socket
 import string
-import subprocess
+import sys
 import time
+
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
+from launcher import Process, free_port
 
 HERE = pathlib.Path(__file__).resolve().parent
 PROGRAM = pathlib.Path(os.environ["REVGATE"]).resolve()
@@ -24,23 +27,18 @@ def until(what, attempt):
             time.sleep(0.2)
 
 
-def free_port():
-    return int(subprocess.check_output(HERE.parent / "free-port"))
-
-
-class Host:
+class Host(Process):
     def __init__(self, work, number):
-        self.name, self.address = f"node{number}", f"127.0.0.{10 + number}"
-        self.root = work / self.name
+        self.root = work / f"node{number}"
+        self.working_directory = self.root / "empty"
+        super().__init__([], self.root / "log", cwd=self.working_directory)
+        self.name, self.address = self.root.name, f"127.0.0.{10 + number}"
         self.client_port, self.peer_port, self.metrics_port, self.http_port = (free_port() for _ in range(4))
         self.client_url = f"https://{self.address}:{self.client_port}"
         self.peer_url = f"https://{self.address}:{self.peer_port}"
-        self.log = self.root / "log"
-        self.working_directory = self.root / "empty"
         self.working_directory.mkdir(parents=True)
         self.log.touch()
         (self.root / "etcd").symlink_to(PROGRAM)
-        self.process = None
         self.notifications = None
 
     def lines(self, template, members, **values):
@@ -50,12 +48,9 @@ class Host:
         lines = text.substitute(vars(self), cluster=cluster, **values).splitlines()
         return [line for line in lines if line and not line.startswith("#")]
 
-    def start(self, arguments, variables=None):
-        with self.log.open("a") as log:
-            self.process = subprocess.Popen(
-                [self.root / "etcd", *arguments], env=variables or {}, cwd=self.working_directory,
-                stdin=subprocess.DEVNULL, stdout=log, stderr=log,
-            )
+    def run(self, arguments, variables=None):
+        self.command, self.env = [self.root / "etcd", *arguments], variables or {}
+        self.start()
 
     def start_service(self, arguments, variables):
         """Starts the program like a systemd unit with Type=notify."""
@@ -64,7 +59,7 @@ class Host:
         self.notifications = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self.notifications.bind(str(path))
         self.notifications.setblocking(False)
-        self.start(arguments, variables | {"NOTIFY_SOCKET": str(path)})
+        self.run(arguments, variables | {"NOTIFY_SOCKET": str(path)})
 
     def receive(self, state):
         """Reads notifications up to one with this state. Raises an OSError if it has not arrived."""
@@ -75,21 +70,15 @@ class Host:
         """Like `until`, but fails as soon as the program has ended."""
 
         def while_running():
-            assert self.process.poll() is None, f"{self.name} ended with exit code {self.process.returncode}"
+            self.assert_running()
             return attempt()
 
         return until(f"{self.name} {what}", while_running)
 
-    def stop(self):
-        self.process.terminate()
-        code = self.process.wait(WAIT_SECONDS_MAX)
+    def shut_down(self):
+        code = self.stop(seconds=WAIT_SECONDS_MAX)
         # etcd dies from the signal, and does not report that it stops.
         if not ORIGINAL:
             assert code == 0, f"{self.name} stopped with exit code {code}"
             if self.notifications:
                 until(f"{self.name} sends STOPPING=1", lambda: self.receive("STOPPING=1"))
-
-    def kill(self):
-        if self.process:
-            self.process.kill()
-            self.process.wait()

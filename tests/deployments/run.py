@@ -80,7 +80,7 @@ def run(tool, hosts):
         check_ports(tool, host)
 
     for host, other in zip(hosts, hosts[1:] + hosts[:1], strict=True):
-        host.stop()
+        host.shut_down()
         key = f"without-{host.name}"
         other.wait_until("accepts a write", lambda other=other, key=key: client.etcdctl(other, "put", key, "value"))
         keys.add(key)
@@ -108,7 +108,7 @@ def main(name, directory):
         raise
     finally:
         for host in hosts:
-            host.kill()
+            host.close()
 
 
 if __name__ == "__main__":

@@ -59,7 +59,7 @@ class Kubeadm(Tool):
 
     def start(self, host, members):
         state = ["--initial-cluster-state=existing"] if len(members) > 1 else []
-        host.start(host.lines("kubeadm.args", members) + state)
+        host.run(host.lines("kubeadm.args", members) + state)
 
     def restart(self, host, members):
         # An upgrade writes the manifest of `kubeadm init` on each host.
@@ -84,7 +84,7 @@ class KubeadmExternal(Kubeadm):
             arguments.remove("--watch-progress-notify-interval=5s")
             arguments.append("--experimental-initial-corrupt-check=true")
             arguments.append("--experimental-watch-progress-notify-interval=5s")
-        host.start(arguments)
+        host.run(arguments)
 
     restart = start
 
@@ -176,7 +176,7 @@ class K3s(Tool):
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         (directory / "name").write_text(host.name)
         (directory / "config").write_text("".join(f"{line}\n" for line in lines if not line.startswith(omit)))
-        host.start([f"--config-file={directory / 'config'}"])
+        host.run([f"--config-file={directory / 'config'}"])
 
     def wait_until_ready(self, host):
         host.wait_until("is healthy", lambda: probe(host.metrics_port, "/health?serializable=false"))

@@ -1,7 +1,6 @@
 """Compares two responses by path. Masks values that always differ."""
 
 import re
-from pathlib import Path
 
 ABSENT = "(absent)"
 # Fields whose values differ between servers or runs. Their presence and type are compared.
@@ -76,17 +75,18 @@ def _flat(path, value):
 
 
 class Intended:
-    """The table in intended.md. Each row has patterns of cases, patterns of differences, and a reason. Patterns are in backticks,
+    """The tables of intended differences. Each row has patterns of cases, patterns of differences, and a reason. Patterns are in backticks,
     and `*` matches everything."""
 
-    def __init__(self, path):
+    def __init__(self, paths):
         self.rows = []
-        for number, line in enumerate(Path(path).read_text(encoding="utf-8").splitlines(), 1):
-            cells = [cell.strip() for cell in line.strip().strip("|").split(" | ")]
-            if not line.startswith("| `") or len(cells) != 3:
-                continue
-            cases, lines = (re.findall(r"`([^`]+)`", cell) for cell in cells[:2])
-            self.rows.append((number, cases, lines, cells[2]))
+        for path in paths:
+            for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), 1):
+                cells = [cell.strip() for cell in line.strip().strip("|").split(" | ")]
+                if not line.startswith("| `") or len(cells) != 3:
+                    continue
+                cases, lines = (re.findall(r"`([^`]+)`", cell) for cell in cells[:2])
+                self.rows.append(((path, number), cases, lines, cells[2]))
         self.used = set()
 
     def unexpected(self, case_id, lines):
@@ -94,11 +94,11 @@ class Intended:
         left = []
         for line in lines:
             known = False
-            for number, cases, patterns, _ in self.rows:
+            for place, cases, patterns, _ in self.rows:
                 for case in cases:
                     if _matches(case, case_id) and any(line.matches(pattern) for pattern in patterns):
-                        self.used.add((number, case))
-                        self.used.update((number, pattern) for pattern in patterns if line.matches(pattern))
+                        self.used.add((place, case))
+                        self.used.update((place, pattern) for pattern in patterns if line.matches(pattern))
                         known = True
             if not known:
                 left.append(line)
@@ -111,14 +111,14 @@ class Intended:
             for _, cases, lines, _ in self.rows
         )
 
-    def unneeded(self, themes):
-        """Returns errors for rows of these themes that match no difference."""
-        for number, cases, patterns, _ in self.rows:
-            if not all(case.split("/")[0] in themes for case in cases if "/" in case):
+    def unneeded(self, page, themes):
+        """Returns errors for the rows of a page that belong to these themes and match no difference."""
+        for (path, number), cases, patterns, _ in self.rows:
+            if path != page or not all(case.split("/")[0] in themes for case in cases if "/" in case):
                 continue
             for pattern in [*cases, *patterns]:
-                if (number, pattern) not in self.used:
-                    yield f"intended.md:{number}: `{pattern}` is listed but does not occur"
+                if ((path, number), pattern) not in self.used:
+                    yield f"{path.name}:{number}: `{pattern}` is listed but does not occur"
 
 
 def _matches(pattern, text):

@@ -1,12 +1,13 @@
 #!/usr/bin/env python3
 """Sends the same requests to a new etcd and a new revgate, and compares the responses.
 
-    run.py --etcd PROGRAM --revgate PROGRAM [--at-once NUMBER] [THEME…]
+    run.py --etcd PROGRAM --revgate PROGRAM [--follow] [--at-once NUMBER] [THEME…]
 
 README.md describes the format of the cases. intended.md lists the accepted differences. Needs only the standard library.
 """
 
 import argparse
+import contextlib
 import difflib
 import json
 import queue
@@ -17,7 +18,8 @@ from pathlib import Path
 
 from cases import METHODS, Theme, escaped, expand
 from compare import Intended, differences, masked, masked_text
-from servers import Server
+from following import Source
+from servers import READY_SECONDS_MAX, Server
 from wire import HttpStream, WebSocket, as_json, raw, request
 
 HERE = Path(__file__).resolve().parent
@@ -213,18 +215,27 @@ class Report:
         self.failures = []
 
 
-def run_theme(theme, programs, intended):
-    """Runs a theme on two new servers."""
+def run_theme(theme, given, intended):
+    """Runs a theme on new servers."""
     began, report = time.monotonic(), Report()
-    servers = [Server(name, command, [*theme.flags, *extra]) for name, command, extra in programs]
-    try:
+    etcd_command = [given.etcd, *theme.flags, "--log-level", "error", "--unsafe-no-fsync"]
+    with contextlib.ExitStack() as started:
+        source = started.enter_context(contextlib.closing(Source(etcd_command))) if given.follow else None
+        revgate_command = [given.revgate, "serve", *theme.flags, *(source.follow_flags() if source else [])]
+        reference = started.enter_context(contextlib.closing(Server("etcd", etcd_command)))
+        revgate = started.enter_context(contextlib.closing(Server("revgate", revgate_command)))
+        servers = [reference, revgate]
         for server in servers:
-            server.wait_ready()
+            server.wait_ready(server.is_ready, READY_SECONDS_MAX)
         for case in theme.cases:
+            if source and (missing := source.wait_for_users(revgate)):
+                report.failures.append(f"users and roles before {case.id} (line {case.line})\n    {missing}")
             report.requests += case.verb in METHODS or case.verb in ("RAW", "OPEN", "CHUNKED", "WS", "SEND")
             etcd, ours = (
                 response_or_failure(server, case, server.name == "etcd" and intended.is_silence(case.id)) for server in servers
             )
+            if source:
+                source.repeat(case, response_to)
             if case.verb in NOTHING_TO_COMPARE and etcd == ours:
                 continue
             left = intended.unexpected(case.id, differences(etcd, ours))
@@ -233,9 +244,6 @@ def run_theme(theme, programs, intended):
                 report.failures.append(f"{what}\n{side_by_side(etcd, ours, left)}")
             else:
                 report.passed += 1
-    finally:
-        for server in servers:
-            server.stop()
     seconds = time.monotonic() - began
     for text in report.failures:
         print(f"DIFFERS: {text}", flush=True)
@@ -268,6 +276,7 @@ def main():
     arguments = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     arguments.add_argument("--etcd", required=True, help="path of etcd")
     arguments.add_argument("--revgate", required=True, help="path of revgate")
+    arguments.add_argument("--follow", action="store_true", help="make revgate follow a second etcd")
     arguments.add_argument("--at-once", type=int, default=4, help="number of themes to run at a time")
     arguments.add_argument("themes", nargs="*", help="themes to run (default: all)")
     given = arguments.parse_args()
@@ -275,16 +284,13 @@ def main():
     all_names = {theme.name for theme in themes}
     if given.themes:
         themes = [theme for theme in themes if theme.name in given.themes]
-    programs = [
-        ("etcd", [given.etcd], ["--log-level", "error", "--unsafe-no-fsync"]),
-        ("revgate", [given.revgate, "serve"], []),
-    ]
-    intended = Intended(HERE / "intended.md")
+    pages = [HERE / "intended.md", *([HERE / "following.md"] if given.follow else [])]
+    intended = Intended(pages)
     # Themes mostly wait, so several run at a time.
     with ThreadPoolExecutor(given.at_once) as pool:
-        running = [pool.submit(run_theme, theme, programs, intended) for theme in themes]
+        running = [pool.submit(run_theme, theme, given, intended) for theme in themes]
         reports = [done.result() for done in as_completed(running)]
-    unneeded = [] if given.themes else list(intended.unneeded(all_names))
+    unneeded = [] if given.themes else list(intended.unneeded(pages[-1], all_names))
     for text in unneeded:
         print(f"DIFFERS: {text}", flush=True)
     failed = len(unneeded) + sum(len(report.failures) for report in reports)

@@ -16,14 +16,14 @@ from dataclasses import dataclass
 from pages import ROOT, SHELLS, blocks, files, inline_code, simple_commands
 
 PROGRAMS = set(
-    """base64 bash bbolt cargo cat cd cp curl date docker echo etcd etcdctl etcdutl export git go grep head helm
-    journalctl jq k3s kill kubeadm kubectl mkdir mv node opa openssl otelcol pngquant printf python3 revgate rm sleep
-    systemctl terraform wait xargs""".split()
+    """age-keygen base64 bash bbolt cargo cat cd cp curl date docker echo etcd etcdctl etcdutl export git go grep head
+    helm journalctl jq k3s kill kubeadm kubectl mkdir mv node opa openssl otelcol pngquant printf python3 revgate rm
+    sleep systemctl terraform wait xargs""".split()
 )
 # Flags of other programs that the manual names without their program.
 FOREIGN_FLAGS = set(
     """--etcd-cafile --etcd-certfile --etcd-keyfile --etcd-servers --kube-version --no-hooks --proxy
-    --reuse-values""".split()
+    --reuse-values --set-json""".split()
 )
 # In these files, a flag without a program is a flag of revgate. The suite etcd_flags checks the page of etcd's flags.
 MANUAL = re.compile(r"docs/(?!etcd-flags).*|README\.md|CHANGELOG\.md|grafana/runbook\.md")

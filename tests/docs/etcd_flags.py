@@ -16,7 +16,9 @@ FLAGS_MIN = 100
 # The help text describes these defaults instead of giving them.
 DESCRIBED = {"${name}.etcd": "default.etcd", "math.MaxUint32": "4294967295"}
 # A value that turns a flag on, if `true` does not.
-ENABLING = {"feature-gates": "InitialCorruptCheck=true"}
+ENABLING = {"feature-gates": "LeaseCheckpoint=true"}
+# These flags ask for checks that always run, so they are no settings.
+ALWAYS_ON = {"compact-hash-check-enabled", "initial-corrupt-check"}
 
 
 def flags_of_etcd(help_text):
@@ -54,7 +56,9 @@ def check_classes(revgate, defaults):
     works = {setting["name"] for setting in json.loads(config_print(revgate, {}, "flag").stdout)["settings"]}
     for name in defaults:
         found = "Works"
-        if name not in works:
+        if name in ALWAYS_ON:
+            assert not json.loads(config_print(revgate, {name: "true"}, "flag").stdout)["warnings"], f"--{name} warns"
+        elif name not in works:
             done = config_print(revgate, {name: ENABLING.get(name, "true")}, "flag")
             assert "unexpected argument" not in done.stderr, f"revgate does not know --{name}"
             found = "Refused" if done.returncode else "Harmless"

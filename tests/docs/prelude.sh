@@ -18,13 +18,26 @@ serve() {
     done
 }
 
+# Replaces the running server with one that stands in for etcd, and keeps running beside later servers.
+start_etcd() {
+    kill "$server" && wait "$server"
+    server=
+    "$PROGRAM" serve --data-dir etcd.data --listen-client-urls http://localhost:2379 --listen-peer-urls http://localhost:22380 &
+    until command curl -fs -o /dev/null localhost:2379/readyz; do
+        kill -0 "$!"
+        sleep 0.05
+    done
+}
+
 revgate() {
     case " $* " in
     # A page starts the members of a cluster in the background itself.
     " serve "*" --initial-cluster "*) "$PROGRAM" "$@" ;;
     " serve "*) serve "${@:2}" ;;
+    # The reader confirms on a terminal.
+    " migrate finish "*) "$PROGRAM" "$@" --yes ;;
     # Exit code 1 is a finding, such as a busy processor.
-    " doctor "*) "$PROGRAM" "$@" || [ $? -eq 1 ] ;;
+    " doctor "* | " status "*) "$PROGRAM" "$@" || [ $? -eq 1 ] ;;
     *) "$PROGRAM" "$@" ;;
     esac
 }

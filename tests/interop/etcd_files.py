@@ -47,11 +47,6 @@ def restore(root, *flags):
     return run(REVGATE, "snapshot", "restore", root / "data", "--data-dir", f"{root}.restored", *flags)
 
 
-def kill(member):
-    member.process.kill()
-    member.stop()
-
-
 def check_layout(root, has_wal_dir):
     """Follows the advice of the errors from a killed etcd to a restored member, which it returns."""
     root.mkdir()
@@ -63,20 +58,22 @@ def check_layout(root, has_wal_dir):
     result = run(REVGATE, "serve", "--data-dir", root / "data", "--listen-client-urls=http://127.0.0.1:0")
     is_refused = "belongs to etcd" in result.stderr and not (root / "data/member/lock").exists()
     check(f"{root.name}, running: the start is refused", is_refused, result.stderr)
-    kill(etcd)
+    etcd.kill()
 
     expect_refusal(f"{root.name}, killed", root)
     expect_refusal(f"{root.name}, killed, with --wal-dir", root, f"--wal-dir={root / 'wal'}")
     result = restore(root, *source)
     check(f"{root.name}, killed: the restore is refused", "only in the log of etcd in" in result.stderr, result)
 
-    etcd.start().stop()
+    # etcd is ready shortly before it handles SIGTERM, and an earlier signal ends it like a crash.
+    etcd.log.unlink()
+    etcd.start().wait_ready(lambda: "notifying init daemon" in etcd.log_text()).stop()
     if has_wal_dir:
         check("a restore asks for the separate log", "--source-wal-dir" in restore(root).stderr)
     before = contents(root)
     result = restore(root, *source)
     check(f"{root.name}, stopped: the restore succeeds", result.returncode == 0 and contents(root) == before, result)
-    revgate = Member("revgate", [REVGATE, "serve"], f"{root}.restored", own_urls=False)
+    revgate = Member("revgate", [REVGATE, "serve"], f"{root}.restored", has_peers=False)
     check(f"{root.name}: all keys are restored", len(everything(revgate, 0)) == KEYS)
     shutil.rmtree(root / "data/member/snap")
     expect_refusal(f"{root.name}, only the log", root, *flags)

@@ -187,14 +187,13 @@ def restore_revgate(work, path, name, *flags):
     data = os.path.join(work, name)
     print(run(REVGATE, "snapshot", "restore", path, "--data-dir", data, *flags), end="")
     run(REVGATE, "snapshot", "restore", path, "--data-dir", data, *flags, code=1)
-    return Member(name, [REVGATE, "serve"], data, own_urls=False).log_in(USER, PASSWORD)
+    return Member(name, [REVGATE, "serve"], data, has_peers=False).log_in(USER, PASSWORD)
 
 
 def restore_etcd(work, path, name, *flags):
     data = os.path.join(work, name)
     member = Member(name, [ETCD], data, start=False)
-    run(ETCDUTL, "snapshot", "restore", path, "--data-dir", data, "--initial-cluster", member.cluster,
-        "--initial-advertise-peer-urls", member.peer_url, *flags)
+    run(ETCDUTL, "snapshot", "restore", path, *member.identity(), *flags)
     return member.start().log_in(USER, PASSWORD)
 
 
@@ -213,16 +212,16 @@ def etcd_to_revgate(work):
         member.call("kv/deleterange", {"key": b64("/big")})
     compare(etcd, revgate, "and after more writes to both")
     revgate.stop()
-    revgate = Member("again", [REVGATE, "serve"], revgate.data, own_urls=False).log_in(USER, PASSWORD)
+    revgate = Member("again", [REVGATE, "serve"], revgate.data_dir, has_peers=False).log_in(USER, PASSWORD)
     compare(etcd, revgate, "and after a restart")
 
-    locked = os.path.join(revgate.data, "member/snap/db")
+    locked = os.path.join(revgate.data_dir, "member/snap/db")
     if "in use by a running member" not in subprocess.run(
             [REVGATE, "check", locked], capture_output=True, text=True).stderr:
         raise SystemExit("FAILED: a file in use is checked")
     run(REVGATE, "check", locked, code=2)
     etcd.stop()
-    bare = os.path.join(etcd.data, "member/snap/db")
+    bare = os.path.join(etcd.data_dir, "member/snap/db")
     compare_status(bare)
     from_bare = restore_revgate(work, bare, "from-bare-file")
     compare(revgate, from_bare, "etcd's data file in revgate")
@@ -253,7 +252,7 @@ def revgate_to_etcd(work):
     etcd.stop()
     revgate.stop()
 
-    bare = os.path.join(revgate.data, "member/snap/db")
+    bare = os.path.join(revgate.data_dir, "member/snap/db")
     compare_status(bare)
     etcd = restore_etcd(work, bare, "from-revgates-file", "--skip-hash-check")
     compare_file_hash(bare, etcd, first, last)
@@ -283,7 +282,7 @@ def bumped(work, snapshot):
     compare(*both, "and after the next compaction")
     for member in both:
         member.stop()
-    file = os.path.join(both[1].data, "member/snap/db")
+    file = os.path.join(both[1].data_dir, "member/snap/db")
     compare_status(file)
     member = restore_revgate(work, file, "bumped-etcd-in-revgate")
     member.stop()

@@ -3,11 +3,13 @@ import base64
 import http.client
 import json
 import pathlib
-import subprocess
+import sys
 import time
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
+import launcher
+
 READY_SECONDS_MAX = 90
-STOP_SECONDS_MAX = 60
 ANSWER_SECONDS_MAX = 60
 LOOK_SECONDS = 0.05
 PAGE_KEYS = 2000
@@ -23,10 +25,6 @@ def b64(text):
     return base64.b64encode(text.encode()).decode()
 
 
-def free_port():
-    return int(subprocess.check_output(pathlib.Path(__file__).resolve().parents[1] / "free-port"))
-
-
 def everything(member, revision):
     """Returns all key-value pairs at a revision."""
     pairs, start = [], b"\0"
@@ -40,57 +38,25 @@ def everything(member, revision):
         start = base64.b64decode(pairs[-1]["key"]) + b"\0"
 
 
-class Member:
-    """A running member. `own_urls=False` omits the flags for peer URLs and the cluster, which a restored member does not need."""
+class Member(launcher.Member):
+    """A running member. A restored member of revgate needs no peers."""
 
-    running = []
+    created = []
 
-    def __init__(self, name, command, data, own_urls=True, start=True):
-        self.name, self.command, self.data = name, command, data
-        self.port, peer_port = free_port(), free_port()
-        self.url = f"http://127.0.0.1:{self.port}"
-        self.peer_url = f"http://127.0.0.1:{peer_port}"
-        self.cluster = f"default={self.peer_url}"
-        self.own_urls = own_urls
-        self.process = self.connection = None
-        self.token = {}
+    def __init__(self, name, command, data, has_peers=True, start=True):
+        super().__init__(command, data, has_peers=has_peers)
+        self.name, self.connection, self.token = name, None, {}
+        Member.created.append(self)
         if start:
             self.start()
 
     def start(self):
-        flags = ["--data-dir", self.data, "--listen-client-urls", self.url, "--advertise-client-urls", self.url]
-        if self.own_urls:
-            flags += ["--listen-peer-urls", self.peer_url, "--initial-advertise-peer-urls", self.peer_url,
-                      "--initial-cluster", self.cluster]
-        self.log = open(self.data + ".log", "ab")
-        self.process = subprocess.Popen([*self.command, *flags], stdout=self.log, stderr=self.log)
-        Member.running.append(self)
-        deadline = time.monotonic() + READY_SECONDS_MAX
-        while True:
-            try:
-                connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=ANSWER_SECONDS_MAX)
-                connection.request("GET", "/readyz")
-                if connection.getresponse().status == 200:
-                    return self
-            except OSError:
-                pass
-            if self.process.poll() is not None or time.monotonic() > deadline:
-                with open(self.data + ".log", "rb") as log:
-                    log_tail = log.read()[-4000:].decode(errors="replace")
-                raise SystemExit(f"FAILED: {self.name} is not ready:\n{log_tail}")
-            time.sleep(LOOK_SECONDS)
-
-    def stop(self):
-        self.process.terminate()
-        self.process.wait(STOP_SECONDS_MAX)
-        self.log.close()
-        Member.running.remove(self)
+        return super().start().wait_ready(self.is_ready)
 
     @classmethod
     def end_all(cls):
-        for member in cls.running:
-            member.process.kill()
-            member.process.wait()
+        for member in cls.created:
+            member.close()
 
     def log_in(self, name, password):
         self.token = {}

@@ -1,7 +1,7 @@
 //! Checks the sources against the architecture of the crate.
 //!
-//! Every top-level module belongs to a layer, and may only import from lower layers. Import cycles between files are
-//! not allowed.
+//! Every top-level module belongs to a layer, and may only import from lower layers. The same holds for the modules
+//! inside `api`. Import cycles between files are not allowed.
 //!
 //! The test also checks that there is no async code below `consensus`, that each library is used only in its module,
 //! that `unsafe` is used in one file only, that files are short and start with a module comment, and that the comment
@@ -21,8 +21,8 @@ use std::{
 use self::{
     cycles::CircularImport,
     layers::{
-        ASYNC_LAYER_MIN, FILE_LINES_MAX, LIBRARIES, MODULES, Module, PROST_NAMES_FOR_ALL, UNSAFE_FILE, layer_of,
-        may_import,
+        API_MODULES, ASYNC_LAYER_MIN, FILE_LINES_MAX, LIBRARIES, MODULES, Module, PROST_NAMES_FOR_ALL, UNSAFE_FILE,
+        layer_of, may_import,
     },
     scan::{PathFound, Token},
 };
@@ -175,7 +175,10 @@ fn check_code(source: &Source, violations: &mut Vec<Violation>) {
         }
     }
     for path in scan::paths(&code) {
-        if let Some(what) = wrong_import(module, &source.file, &path).or_else(|| wrong_library(&source.file, &path)) {
+        if let Some(what) = wrong_import(module, &source.file, &path)
+            .or_else(|| wrong_api_import(&source.file, &path))
+            .or_else(|| wrong_library(&source.file, &path))
+        {
             report(path.line, what);
         }
     }
@@ -207,6 +210,23 @@ fn wrong_import(module: &Module, file: &str, path: &PathFound) -> Option<String>
         Some(_) => format!("imports `{to}`, which is in the same layer ({here})"),
         None => format!("imports `{to}`, which has no layer"),
     })
+}
+
+/// Returns a description of the violation if a path is a forbidden import inside `api`.
+fn wrong_api_import(file: &str, path: &PathFound) -> Option<String> {
+    let from = file.strip_prefix("api/")?.split(['/', '.']).next().filter(|name| *name != "mod")?;
+    let climbs = path.parts.iter().take_while(|part| *part == "super").count();
+    let to = match path.parts.as_slice() {
+        [root, api, to, ..] if root == "crate" && api == "api" => to,
+        parts if climbs > 0 && climbs + 1 == depth_of(file) => parts.get(climbs)?,
+        _ => return None,
+    };
+    let layer_of = |name: &str| API_MODULES.iter().find(|module| module.name == name).map(|module| module.layer);
+    match (layer_of(from), layer_of(to)) {
+        (None, _) => Some(format!("`api::{from}` has no layer: add it to tests/it/architecture/layers.rs")),
+        (here, there @ Some(_)) if from == to || there < here => None,
+        _ => Some(format!("imports `api::{to}`, which is not below `api::{from}`")),
+    }
 }
 
 /// Returns the module depth of a file: 1 for `wal/mod.rs`, 2 for `wal/reader.rs`.

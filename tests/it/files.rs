@@ -96,7 +96,7 @@ fn check_has_exit_codes_for_intact_damaged_and_missing_files() {
     assert!(code == 0 && said.contains("largest keys"), "{said}");
     let (code, said, _) = revgate(&["inspect", "--json", text(&file)]);
     let inspected: Value = serde_json::from_str(&said).unwrap();
-    assert!(code == 0 && inspected["buckets"].as_array().unwrap().len() == 10, "{said}");
+    assert!(code == 0 && inspected["buckets"].as_array().unwrap().len() == 12, "{said}");
 
     let mut bytes = fs::read(&file).unwrap();
     bytes[4096 + 24] ^= 1;

@@ -9,6 +9,7 @@ use std::{
     io::{ErrorKind, Write},
     path::{Path, PathBuf},
     process::Command,
+    sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
 
@@ -21,6 +22,8 @@ const VALUE_BYTES: usize = 10_000;
 const SEGMENT: &str = "--wal-segment-bytes=1048576";
 /// Maximum time until a member detects that there is free space again.
 const NOTICED_MAX: Duration = Duration::from_secs(30);
+/// Maximum time for filling a small disk.
+const FILLED_MAX: Duration = Duration::from_secs(120);
 
 /// A member, and the keys whose puts it has acknowledged.
 struct Member {
@@ -66,13 +69,17 @@ impl Member {
 
     /// Puts keys until one is refused because a file with this name cannot grow.
     fn put_until_refused(&mut self, file: &str) {
-        let puts_max = self.next + 5_000;
-        let refusal = loop {
-            assert!(self.next < puts_max, "no put was refused");
-            if let Err(refusal) = self.put() {
-                break refusal;
-            }
-        };
+        let puts_max = self.acknowledged.len() + 5_000;
+        let refusal = wait_until("a refusal that lasts", FILLED_MAX, || {
+            let refusal = loop {
+                assert!(self.acknowledged.len() < puts_max, "no put was refused");
+                if let Err(refusal) = self.put() {
+                    break refusal;
+                }
+            };
+            // A member also refuses puts while those in progress could fill the disk, which ends with the next commit.
+            (self.client.get("/readyz").unwrap().status == 503).then_some(refusal)
+        });
         let text = refusal["message"].as_str().unwrap();
         assert!(text.starts_with("etcdserver: the disk is full: ") && text.contains(file), "{text}");
         assert!(text.ends_with("free space on the disk, or delete keys and compact"), "{text}");
@@ -265,6 +272,7 @@ fn survives_concurrent_large_puts_on_a_full_disk() {
     let disk = SmallDisk::mount(&data_dir, 80 << 20);
     let mut member = Member::start(&data_dir);
     let value = base64(vec![b'v'; VALUE_BYTES]);
+    let acknowledged = &AtomicUsize::new(0);
     std::thread::scope(|scope| {
         for number in 0..CLIENTS {
             let (mut client, value) = (member.server.client(), &value);
@@ -272,13 +280,18 @@ fn survives_concurrent_large_puts_on_a_full_disk() {
                 let answer =
                     client.post("/v3/kv/put", json!({"key": key(number), "value": value}).to_string()).unwrap();
                 assert!([200, 429, 503].contains(&answer.status), "{}", answer.text());
+                acknowledged.fetch_add(usize::from(answer.status == 200), Ordering::Relaxed);
             });
         }
     });
     disk.fill();
-    member.delete_and_compact();
+    // With values of this size, a compaction may need more contiguous space than the reserve has. It then waits.
+    let count = json!({"key": base64("\0"), "range_end": base64("\0"), "count_only": true});
+    let stored: usize = member.client.call("/v3/kv/range", &count)["count"].as_str().unwrap().parse().unwrap();
+    assert!(stored >= acknowledged.load(Ordering::Relaxed), "{stored} keys after {acknowledged:?} puts");
     disk.make_room();
     member.wait_ready();
+    member.delete_and_compact();
     member.put().unwrap();
     member.kill_and_restart(&data_dir);
 }
@@ -318,7 +331,8 @@ fn accepts_deletes_while_the_log_disk_is_full() {
     // requests for a short time.
     let client = &mut member.client;
     for number in 0..DELETES {
-        if number % 100 == 0 {
+        // While it is not ready, the log may be between removing a segment and creating the next one.
+        if number % 100 == 0 && client.get("/readyz").unwrap().status == 200 {
             disk.fill();
         }
         let body = json!({"key": base64(vec![b'x'; KEY_BYTES])}).to_string();

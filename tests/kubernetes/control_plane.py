@@ -2,11 +2,16 @@
 
 import json
 import os
+import pathlib
 import ssl
 import subprocess
+import sys
 import time
 import urllib.error
 import urllib.request
+
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
+from launcher import Member
 
 REVGATE = os.environ["REVGATE"]
 SERVER = "https://127.0.0.1:6443"
@@ -74,8 +79,9 @@ def start():
         kubectl config set-context test --cluster=test --user=test
         kubectl config use-context test
     """)
-    start_daemon("store", '"$REVGATE" serve --data-dir store')
-    start_daemon("apiserver", """kube-apiserver --etcd-servers=http://127.0.0.1:2379 --cert-dir=certificates \
+    store = Member([REVGATE, "serve"], "store", has_peers=False)
+    store.start().wait_ready(store.is_ready)
+    start_daemon("apiserver", f"""kube-apiserver --etcd-servers={store.url} --cert-dir=certificates \
         --bind-address=127.0.0.1 --advertise-address=192.0.2.1 --service-cluster-ip-range=10.0.0.0/24,fd00:1::/112 \
         --service-account-issuer=https://kubernetes.default.svc --service-account-key-file=accounts.key \
         --service-account-signing-key-file=accounts.key --token-auth-file=tokens.csv --authorization-mode=RBAC""")

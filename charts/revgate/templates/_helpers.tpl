@@ -177,6 +177,8 @@ console-title: {{ .title | quote }}
 {{/* The complete configuration file. Helm reads numbers as floats, so they are converted to integers. */}}
 {{- define "revgate.configFile" -}}
 {{- include "revgate.configOwn" . }}
+{{- include "revgate.continuousConfig" . }}
+{{- include "revgate.followConfig" . }}
 {{- range $name, $value := .Values.config.settings }}
 {{ $name }}: {{ if kindIs "float64" $value }}{{ $value | int64 }}{{ else }}{{ $value | toJson }}{{ end }}
 {{- end }}

@@ -33,6 +33,9 @@
 {{- if and .Values.restore.file (not .Values.persistence.enabled) -}}
 {{- fail "restore.file needs persistence.enabled." -}}
 {{- end -}}
+{{- include "revgate.validateContinuous" . -}}
+{{- include "revgate.validateFollow" . -}}
+{{- include "revgate.validateQuotas" . -}}
 {{- if le (int .Values.terminationGracePeriodSeconds) (int .Values.config.drainTimeoutSeconds) -}}
 {{- fail (printf "terminationGracePeriodSeconds is %d, but config.drainTimeoutSeconds is %d: a member would be killed while it waits for its clients. Make the first longer." (int .Values.terminationGracePeriodSeconds) (int .Values.config.drainTimeoutSeconds)) -}}
 {{- end -}}

@@ -17,6 +17,8 @@ data:
   {{- end }}
 ---
 {{- end }}
+{{- /* Members that follow etcd have its users, and refuse to change them. */}}
+{{- if not (include "revgate.followUrls" .) }}
 # Creates the user root and enables authentication. If it is already enabled, checks or changes the password.
 apiVersion: batch/v1
 kind: Job
@@ -81,4 +83,5 @@ spec:
       volumes:
         {{- . | nindent 8 }}
       {{- end }}
+{{- end }}
 {{- end }}

@@ -49,6 +49,12 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "revgate.memberLabels" . | nindent 14 }}
+    {{- with include "revgate.continuousEgress" . }}
+    {{- . | nindent 4 }}
+    {{- end }}
+    {{- with include "revgate.followEgress" . }}
+    {{- . | nindent 4 }}
+    {{- end }}
     {{- with .Values.networkPolicy.extraEgress }}
     {{- toYaml . | nindent 4 }}
     {{- end }}

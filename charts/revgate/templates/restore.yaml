@@ -2,16 +2,19 @@
 Restores a backup into the volume of the first member, before any pod exists. The other members then join that member.
 The restore is not part of the pod template, so a pod that is replaced or added later never repeats it.
 */}}
-{{- if and .Values.restore.file .Release.IsInstall }}
+{{- if and (or .Values.restore.file .Values.restore.url) .Release.IsInstall }}
+{{- $url := .Values.restore.url | default "" }}
+{{- $value := ternary "restore.file" "restore.url" (empty $url) }}
+{{- $access := include "revgate.continuousAccess" (dict "root" . "url" $url "readOnly" true) | fromYaml }}
 {{- $fullname := include "revgate.fullname" . }}
 {{- $member := printf "%s-0" $fullname }}
 {{- /* Helm deletes an existing object before it creates a hook. These two checks prevent the deletion of a volume with data. */}}
 {{- if not (lookup "v1" "ServiceAccount" .Release.Namespace "default") }}
-{{- fail "restore.file is set, but the chart cannot look for existing volumes. Use helm install in an existing namespace, not helm template." }}
+{{- fail (printf "%s is set, but the chart cannot look for existing volumes. Use helm install in an existing namespace, not helm template." $value) }}
 {{- end }}
 {{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
 {{- if regexMatch (printf "^data-%s-[0-9]+$" $fullname) .metadata.name }}
-{{- fail (printf "restore.file is set, but the volume %s exists. Delete the volumes of all members, use another release name, or remove restore.file." .metadata.name) }}
+{{- fail (printf "%s is set, but the volume %s exists. Delete the volumes of all members, use another release name, or remove %s." $value .metadata.name $value) }}
 {{- end }}
 {{- end }}
 {{- if .Values.serviceAccount.create }}
@@ -54,7 +57,7 @@ spec:
           {{- toYaml . | nindent 10 }}
       {{- end }}
       initContainers:
-        {{- if .Values.backup.s3.bucket }}
+        {{- if and .Values.restore.file .Values.backup.s3.bucket }}
         - name: download
           {{- include "revgate.rcloneContainer" . | nindent 10 }}
           args: [copyto, --error-on-no-transfer, "$(REMOTE)/{{ .Values.restore.file }}", /backup/{{ .Values.restore.file }}]
@@ -63,9 +66,37 @@ spec:
           image: {{ include "revgate.serverImage" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args:
+            {{- if $url }}
+            - backup
+            - restore
+            - {{ $url | quote }}
+            {{- with .Values.restore.at }}
+            - {{ printf "--at=%s" . | quote }}
+            {{- end }}
+            {{- with .Values.restore.revision }}
+            - --revision={{ . | int64 }}
+            {{- end }}
+            {{- with .Values.restore.timeline }}
+            - {{ printf "--timeline=%s" . | quote }}
+            {{- end }}
+            {{- if .Values.restore.identitySecret }}
+            - --identity=/etc/revgate/identity/identity
+            {{- end }}
+            {{- if and (hasPrefix "s3://" $url) (include "revgate.continuous" . | fromYaml).s3.metadataService }}
+            - --metadata-service
+            {{- end }}
+            {{- if not .Values.restore.bumpRevision }}
+            - --keep-revision
+            {{- end }}
+            {{- else }}
             - snapshot
             - restore
             - /backup/{{ .Values.restore.file }}
+            {{- with .Values.restore.bumpRevision }}
+            - --bump-revision={{ . | int64 }}
+            - --mark-compacted
+            {{- end }}
+            {{- end }}
             # The directory must be empty, but a new volume can contain lost+found.
             - --data-dir=/data/restored
             - --name={{ $member }}
@@ -73,10 +104,14 @@ spec:
             {{- with get .Values.config.settings "initial-cluster-token" }}
             - --initial-cluster-token={{ . }}
             {{- end }}
-            {{- with .Values.restore.bumpRevision }}
-            - --bump-revision={{ . | int64 }}
-            - --mark-compacted
-            {{- end }}
+          {{- with $access.env }}
+          env:
+            {{- toYaml . | nindent 12 }}
+          {{- end }}
+          {{- with $access.envFrom }}
+          envFrom:
+            {{- toYaml . | nindent 12 }}
+          {{- end }}
           securityContext:
             {{- toYaml .Values.containerSecurityContext | nindent 12 }}
           resources:
@@ -84,9 +119,19 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /data
+            {{- if .Values.restore.file }}
             - name: backup
               mountPath: /backup
               readOnly: true
+            {{- end }}
+            {{- with $access.volumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+            {{- if .Values.restore.identitySecret }}
+            - name: identity
+              mountPath: /etc/revgate/identity
+              readOnly: true
+            {{- end }}
       containers:
         - name: move
           image: {{ include "revgate.toolsImage" . }}
@@ -102,5 +147,19 @@ spec:
         - name: data
           persistentVolumeClaim:
             claimName: data-{{ $member }}
+        {{- if .Values.restore.file }}
         {{- include "revgate.backupVolume" . | nindent 8 }}
+        {{- end }}
+        {{- with $access.volumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- with .Values.restore.identitySecret }}
+        - name: identity
+          secret:
+            secretName: {{ . | quote }}
+            defaultMode: 0440
+            items:
+              - key: identity
+                path: identity
+        {{- end }}
 {{- end }}

@@ -3,6 +3,9 @@
 {{- $domain := include "revgate.headlessDomain" . -}}
 {{- $scheme := include "revgate.scheme" . -}}
 {{- $address := include "revgate.listenAddress" . -}}
+{{- $backupUrl := (include "revgate.continuous" . | fromYaml).url -}}
+{{- $backup := include "revgate.continuousAccess" (dict "root" . "url" $backupUrl) | fromYaml -}}
+{{- $follow := include "revgate.followAccess" . | fromYaml -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -144,9 +147,19 @@ spec:
                 configMapKeyRef:
                   name: {{ $fullname }}-members
                   key: force-new-cluster
+            {{- with $backup.env }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+            {{- with $follow.env }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+          {{- with $backup.envFrom }}
+          envFrom:
+            {{- toYaml . | nindent 12 }}
+          {{- end }}
           ports:
             - name: client
               containerPort: 2379
@@ -197,6 +210,12 @@ spec:
               mountPath: /etc/revgate/jwt
               readOnly: true
             {{- end }}
+            {{- with $backup.volumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+            {{- with $follow.volumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -226,6 +245,12 @@ spec:
           secret:
             secretName: {{ .Values.auth.token.jwt.existingSecret }}
             defaultMode: 0440
+        {{- end }}
+        {{- with $backup.volumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- with $follow.volumes }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}

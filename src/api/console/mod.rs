@@ -1,4 +1,4 @@
-//! Serves the web console, a client of `/kv`, `/v3` and `/debug/pipeline`.
+//! Serves the web console, a client of `/kv`, `/v3` and `/debug`.
 //!
 //! `build.rs` embeds all files of `web/` unchanged. They are served below `/console/assets/`. Every other path below
 //! `/console/` returns `index.html`, which selects the view from the URL. The files contain no stored data, so
@@ -22,11 +22,15 @@ use hyper::{
 };
 use sha2::{Digest as _, Sha256};
 
-use super::{exchange::Exchange, operator, state::Api, telemetry::meter::Meter};
+use super::{
+    connection::{exchange::Exchange, state::Api},
+    telemetry::meter::Meter,
+};
+use crate::api::codec::reply;
 use crate::config::ConsoleConfig;
 
 /// Path of the console's start page.
-pub(crate) const ROOT: &str = "/console/";
+pub(crate) const CONSOLE_PATH: &str = "/console/";
 const ASSETS_PREFIX: &str = "/console/assets/";
 /// Embedded files as `(path, content)` pairs. Paths are relative to `web/`.
 const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/console.rs"));
@@ -37,23 +41,23 @@ const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 
 
 /// Returns true if a path belongs to the console. Such a path can contain a key, so it must not be rewritten.
 pub(crate) fn owns(path: &str) -> bool {
-    path.starts_with(ROOT)
+    path.starts_with(CONSOLE_PATH)
 }
 
 /// Returns the routes of the console, or no routes if it is turned off.
 pub(crate) fn routes(api: &Api) -> Router {
     let Some(config) = &api.access.console else { return Router::new() };
     let assets: HashMap<_, _> = FILES.iter().map(|&(name, text)| (name, Asset::new(name, text, config))).collect();
-    let (assets, meter) = (Arc::new(assets), Arc::new(Meter::new(ROOT, &api.metrics)));
+    let (assets, meter) = (Arc::new(assets), Arc::new(Meter::new(CONSOLE_PATH, &api.metrics)));
     let files = get(async move |Extension(exchange): Extension<Exchange>, request: Request| {
         let name = request.uri().path().strip_prefix(ASSETS_PREFIX).unwrap_or(PAGE);
-        let response = assets.get(name).map_or_else(operator::not_found, |asset| asset.respond(request.headers()));
+        let response = assets.get(name).map_or_else(reply::not_found, |asset| asset.respond(request.headers()));
         meter.record(&exchange.arrival, response.status());
         response
     });
     Router::new()
-        .route("/console", get(Redirect::temporary(ROOT)))
-        .route(ROOT, files.clone())
+        .route("/console", get(Redirect::temporary(CONSOLE_PATH)))
+        .route(CONSOLE_PATH, files.clone())
         .route("/console/{*path}", files)
 }
 

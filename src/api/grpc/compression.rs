@@ -5,13 +5,7 @@ use std::io::{self, Read as _, Write};
 use flate2::bufread::MultiGzDecoder;
 use hyper::{HeaderMap, header::HeaderName};
 
-use crate::{
-    api::{
-        request::{headers::find, limits::MEMORY_PER_BODY_BYTE},
-        server::budget::{Memory, SMALL_BYTES_MAX, SMALL_HTTP2_BYTES_MAX},
-    },
-    error::ApiError,
-};
+use crate::error::ApiError;
 
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 /// Value of the header `grpc-accept-encoding`.
@@ -27,7 +21,7 @@ pub(super) enum Compression {
 impl Compression {
     /// Reads the header `grpc-encoding`.
     pub(super) fn of(headers: &HeaderMap) -> Result<Compression, ApiError> {
-        match find(headers, &ENCODING).map(|value| value.as_bytes()) {
+        match headers.get(&ENCODING).map(|value| value.as_bytes()) {
             None | Some(b"") => Ok(Compression::Identity),
             Some(name) if name.eq_ignore_ascii_case(b"identity") => Ok(Compression::Identity),
             Some(name) if name.eq_ignore_ascii_case(b"gzip") => Ok(Compression::Gzip),
@@ -59,24 +53,5 @@ impl Compression {
             Ok(received) => Ok(received as usize),
             Err(error) => Err(malformed(&format!("failed to decompress the message: {error}"))),
         }
-    }
-
-    /// Decompresses a message that may be large. The first pass only measures it, so that its memory is reserved
-    /// before it is used.
-    pub(super) async fn inflate_within(
-        self,
-        flag: u8,
-        message: &[u8],
-        bytes_max: usize,
-        memory: &mut Memory<'_>,
-    ) -> Result<Vec<u8>, ApiError> {
-        let bytes = self.inflate(flag, message, bytes_max, &mut io::sink())?;
-        if bytes > SMALL_HTTP2_BYTES_MAX {
-            // `reserve` ignores amounts of up to `SMALL_BYTES_MAX` bytes, so reserve at least one more.
-            memory.reserve(bytes.saturating_mul(MEMORY_PER_BODY_BYTE).max(SMALL_BYTES_MAX + 1)).await?;
-        }
-        let mut plain = Vec::with_capacity(bytes);
-        self.inflate(flag, message, bytes, &mut plain)?;
-        Ok(plain)
     }
 }

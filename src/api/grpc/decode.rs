@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-use crate::{api::messages::Request, error::ApiError};
+use crate::{api::pipeline::messages::Request, error::ApiError};
 
 /// Smallest size of an encoded field, in bytes.
 const FIELD_BYTES_MIN: usize = 2;

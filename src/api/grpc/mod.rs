@@ -3,34 +3,58 @@
 //! [`requests`] reads streams of requests. [`message`] does the framing of all other messages, so that memory for a large
 //! request can be reserved as soon as its length is known, and a large range can be sent while it is read.
 
-mod call;
 mod compression;
 mod decode;
+mod handlers;
 mod message;
 mod range;
 mod requests;
-mod streams;
+mod status;
 #[cfg(test)]
 pub(crate) mod test_service;
-mod unary;
 mod watch;
 
-use axum::response::Response;
-use hyper::{HeaderMap, Request, StatusCode, Version, header::CONTENT_TYPE};
+use std::sync::Arc;
+
+use axum::{body::Body, http::request::Parts, response::Response};
+use hyper::{Request, StatusCode, Version, header::CONTENT_TYPE};
 use tonic::Status;
 
-use crate::error::ApiError;
-
-use self::call::{GRPC_CONTENT_TYPE, status, stream_status};
 pub(crate) use self::{
+    handlers::{keep_alive, server_stream, unary},
     range::{range, range_stream},
-    streams::{keep_alive, server_stream},
-    unary::unary,
     watch::watch,
 };
+use self::{
+    message::GRPC_CONTENT_TYPE,
+    status::{status, stream_status},
+};
+use crate::{
+    api::{
+        connection::exchange::Exchange,
+        pipeline::call::{self, Call, Step},
+        request::FrontEnd,
+        telemetry::meter::Meter,
+    },
+    error::ApiError,
+};
+
+/// Decodes the request of an RPC, and encodes its responses.
+pub(crate) type Handler = for<'a> fn(&'a mut Call, Parts, Body) -> Step<'a, Response>;
 
 /// Methods that respond with a stream.
 const STREAMING_METHODS: [&str; 5] = ["Watch", "LeaseKeepAlive", "Observe", "RangeStream", "Snapshot"];
+
+/// Responds to a call.
+pub(crate) fn serve(
+    meter: &Arc<Meter>,
+    (handler, is_stream): (Handler, bool),
+    exchange: Exchange,
+    request: Request<Body>,
+) -> impl Future<Output = Response> + use<> {
+    let call = Call::begin(FrontEnd::Grpc, meter, exchange, &request);
+    call::serve(call, request, handler, move |call, error| status::fail(call, error, is_stream))
+}
 
 /// Returns true if a request is a gRPC call.
 ///
@@ -39,14 +63,10 @@ const STREAMING_METHODS: [&str; 5] = ["Watch", "LeaseKeepAlive", "Observe", "Ran
 pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
     // A gRPC path begins with `/package.Service/`. No other route matches `/*.*/`.
     let service = || request.uri().path().strip_prefix('/')?.split_once('/');
+    let content_type = request.headers().get(CONTENT_TYPE);
     request.version() == Version::HTTP_2
         && service().is_some_and(|(service, _)| service.contains('.'))
-        && has_content_type(request.headers())
-}
-
-/// Returns true if the headers of a request or response contain gRPC's content type.
-pub(crate) fn has_content_type(headers: &HeaderMap) -> bool {
-    headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(GRPC_CONTENT_TYPE.as_bytes()))
+        && content_type.is_some_and(|value| value.as_bytes().starts_with(GRPC_CONTENT_TYPE.as_bytes()))
 }
 
 /// Returns the response to a call of an unknown service or method.

@@ -3,20 +3,27 @@
 //! A request that is malformed or too large is reported and skipped, so the requests after it can still be read. At
 //! most one request and one piece of the body are in memory.
 
-use axum::body::Body;
+use axum::{body::Body, http::request::Parts};
 use bytes::{Buf as _, Bytes};
 use http_body_util::BodyExt as _;
+use prometheus::IntCounter;
 use prost::Message;
 use tonic::{Code, Status};
 
 use super::{compression::Compression, message::PREFIX_BYTES};
-use crate::error::ApiError;
+use crate::{
+    api::pipeline::{
+        call::Call,
+        stream::{Decoded, Requests},
+    },
+    error::ApiError,
+};
 
 /// Largest request of a streaming call, in bytes. These requests contain keys or a lease, but no values.
 pub(super) const STREAM_REQUEST_BYTES_MAX: usize = 16 * 1024;
 
 /// The remaining requests of a call.
-pub(super) struct Requests {
+pub(super) struct BodyRequests {
     body: Body,
     compression: Compression,
     /// Unread part of the last piece of the body.
@@ -25,18 +32,11 @@ pub(super) struct Requests {
     current: Vec<u8>,
     /// Remaining bytes of a request that is too large.
     skipped_bytes: usize,
+    received: IntCounter,
 }
 
-impl Requests {
-    pub(super) fn new(body: Body, compression: Compression) -> Requests {
-        Requests { body, compression, piece: Bytes::new(), current: Vec::new(), skipped_bytes: 0 }
-    }
-
-    /// Returns the next request or the reason why it is unreadable; `None` after the last one. Cancel safe.
-    ///
-    /// # Errors
-    /// The stream is broken.
-    pub(super) async fn next<M: Message + Default>(&mut self) -> Result<Option<Result<M, ApiError>>, ApiError> {
+impl<M: Message + Default> Requests<M> for BodyRequests {
+    async fn next(&mut self) -> Result<Option<Decoded<M>>, ApiError> {
         loop {
             if let Some(request) = self.next_of_piece() {
                 return Ok(Some(request));
@@ -44,7 +44,10 @@ impl Requests {
             // An empty piece would still keep the read buffer of the connection in memory.
             self.piece = Bytes::new();
             match self.body.frame().await {
-                Some(Ok(frame)) => self.piece = frame.into_data().unwrap_or_default(),
+                Some(Ok(frame)) => {
+                    self.piece = frame.into_data().unwrap_or_default();
+                    self.received.inc_by(self.piece.len() as u64);
+                }
                 Some(Err(error)) => {
                     let status = Status::from_error(error.into_inner());
                     return match status.code() {
@@ -59,6 +62,17 @@ impl Requests {
                 }
             }
         }
+    }
+}
+
+impl BodyRequests {
+    /// Returns the requests of a call. Fails if their compression is not supported.
+    pub(super) fn of(call: &Call, head: &Parts, body: Body) -> Result<BodyRequests, ApiError> {
+        Ok(BodyRequests::new(body, Compression::of(&head.headers)?, call.api().metrics.client_received_bytes.clone()))
+    }
+
+    fn new(body: Body, compression: Compression, received: IntCounter) -> BodyRequests {
+        BodyRequests { body, compression, piece: Bytes::new(), current: Vec::new(), skipped_bytes: 0, received }
     }
 
     /// Returns `None` if the piece ends before the next request does.
@@ -112,9 +126,11 @@ mod tests {
         let body = [&b"\0\0\0\0\x02\x08\x01"[..], &large, b"\0\0\0\0\x01\xff", b"\0\0\0\0\0", b"\0\0"].concat();
         for piece_bytes in [1, 3, 7, 4096, body.len()] {
             let pieces: Vec<_> = body.chunks(piece_bytes).map(|piece| Ok::<_, ApiError>(piece.to_vec())).collect();
-            let mut requests = Requests::new(Body::from_stream(stream::iter(pieces)), Compression::Identity);
+            let received = IntCounter::new("received", "received").unwrap();
+            let mut requests =
+                BodyRequests::new(Body::from_stream(stream::iter(pieces)), Compression::Identity, received);
             let mut read = Vec::new();
-            while let Some(request) = requests.next::<LeaseKeepAliveRequest>().await.unwrap() {
+            while let Some(request) = Requests::<LeaseKeepAliveRequest>::next(&mut requests).await.unwrap() {
                 read.push(request.map(|request| request.id).map_err(|error| error.code().number()));
             }
             assert_eq!(read, [Ok(1), Err(8), Err(3), Ok(0), Err(3)], "{piece_bytes}");

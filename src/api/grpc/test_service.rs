@@ -21,25 +21,26 @@ use tonic::{Streaming, codec::Codec as _};
 use tonic_prost::ProstCodec;
 
 use super::{
-    call::read_metadata,
-    streams::{encode, respond, server_stream},
-    unary::unary,
+    Handler,
+    handlers::{respond, server_stream, unary},
 };
 use crate::{
     api::{
-        exchange::Exchange,
-        messages::{Request, Response},
-        responses::StreamLimits,
+        connection::exchange::Exchange,
+        pipeline::{
+            call::{Call, Step},
+            messages::{Request, Response, ServerStream, Unary},
+        },
         telemetry::meter::Meter,
     },
     error::ApiError,
     metrics::Metrics,
     proto::etcdserverpb::ResponseHeader,
-    service::ResponseStream,
+    service::{Caller, ResponseStream, Services, UnaryResponse},
 };
 
 /// Largest request in a stream, in bytes. The interop client sends larger requests than the streams of the API accept.
-const STREAM_REQUEST_BYTES_MAX: usize = 1 << 20;
+const INTEROP_REQUEST_BYTES_MAX: usize = 1 << 20;
 /// Metadata that the client expects to get back.
 const INITIAL_METADATA: &str = "x-grpc-test-echo-initial";
 const TRAILING_METADATA: &str = "x-grpc-test-echo-trailing-bin";
@@ -103,100 +104,75 @@ message!(StreamingOutputCallResponse {
     payload: Option<Payload>,
 });
 
+impl Unary for Empty {
+    type Response = Empty;
+    const WAITS_FOR_CLIENTS: bool = false;
+
+    async fn execute(self, _: &Services, _: &Caller) -> Result<UnaryResponse<Empty>, ApiError> {
+        Ok(self.into())
+    }
+}
+
+impl Unary for SimpleRequest {
+    type Response = SimpleResponse;
+    const WAITS_FOR_CLIENTS: bool = false;
+
+    async fn execute(self, _: &Services, _: &Caller) -> Result<UnaryResponse<SimpleResponse>, ApiError> {
+        fail(self.response_status)?;
+        Ok(SimpleResponse { payload: payload(self.response_size), server_id: "revgate".into() }.into())
+    }
+}
+
+impl ServerStream for StreamingOutputCallRequest {
+    type Response = StreamingOutputCallResponse;
+
+    async fn open(self, _: &Services, _: &Caller) -> Result<ResponseStream<Self::Response>, ApiError> {
+        Ok(stream::iter(outputs(self)).boxed())
+    }
+}
+
 /// Returns the routes of the service.
 pub(crate) fn routes(metrics: &Metrics) -> Router {
     let meter = Arc::new(Meter::new("grpc.testing.TestService", metrics));
-    let route = |answer: fn(Arc<Meter>, Exchange, HttpRequest) -> BoxFuture| {
+    let handlers: [(&str, Handler); 5] = [
+        ("EmptyCall", unary::<Empty>),
+        ("UnaryCall", unary::<SimpleRequest>),
+        ("StreamingOutputCall", server_stream::<StreamingOutputCallRequest>),
+        ("StreamingInputCall", |call, _, body| {
+            stream_of_requests(call, body, |requests| stream::once(total_size(requests)).boxed())
+        }),
+        ("FullDuplexCall", |call, _, body| stream_of_requests(call, body, full_duplex)),
+    ];
+    let routes = handlers.into_iter().fold(Router::new(), |routes, (method, handler)| {
         let meter = Arc::clone(&meter);
-        any(move |Extension(exchange): Extension<Exchange>, request: HttpRequest| {
-            answer(Arc::clone(&meter), exchange, request)
-        })
-    };
-    Router::new()
-        .route(
-            "/grpc.testing.TestService/EmptyCall",
-            route(|meter, exchange, request| {
-                let (head, body) = request.into_parts();
-                Box::pin(unary::<Empty, Empty, _>(
-                    (meter, false),
-                    |_, _, request| Box::pin(async { Ok(request.into()) }),
-                    exchange,
-                    head.headers,
-                    body,
-                ))
-            }),
-        )
-        .route(
-            "/grpc.testing.TestService/UnaryCall",
-            route(|meter, exchange, request| {
-                let (head, body) = request.into_parts();
-                Box::pin(unary::<SimpleRequest, SimpleResponse, _>(
-                    (meter, false),
-                    |_, _, request| {
-                        Box::pin(async move {
-                            fail(request.response_status)?;
-                            let server_id = "revgate".into();
-                            Ok(SimpleResponse { payload: payload(request.response_size), server_id }.into())
-                        })
-                    },
-                    exchange,
-                    head.headers,
-                    body,
-                ))
-            }),
-        )
-        .route(
-            "/grpc.testing.TestService/StreamingOutputCall",
-            route(|meter, exchange, request| {
-                Box::pin(server_stream::<StreamingOutputCallRequest, StreamingOutputCallResponse, _>(
-                    meter,
-                    |_, _, request| Box::pin(async { Ok(stream::iter(outputs(request)).boxed()) }),
-                    exchange,
-                    request,
-                ))
-            }),
-        )
-        .route(
-            "/grpc.testing.TestService/StreamingInputCall",
-            route(|meter, exchange, request| {
-                Box::pin(stream_of_requests(meter, exchange, request, |requests| {
-                    stream::once(total_size(requests)).boxed()
-                }))
-            }),
-        )
-        .route(
-            "/grpc.testing.TestService/FullDuplexCall",
-            route(|meter, exchange, request| {
-                Box::pin(stream_of_requests(meter, exchange, request, |requests| {
-                    let outputs = stream::try_unfold(requests, async |mut requests| {
-                        let request = next_request(&mut requests).await?;
-                        Ok::<_, ApiError>(request.map(|request| (stream::iter(outputs(request)), requests)))
-                    });
-                    outputs.try_flatten().boxed()
-                }))
-            }),
-        )
-        .layer(from_fn(echo_metadata))
+        let route = any(move |Extension(exchange): Extension<Exchange>, request: HttpRequest| {
+            super::serve(&meter, (handler, false), exchange, request)
+        });
+        routes.route(&format!("/grpc.testing.TestService/{method}"), route)
+    });
+    routes.layer(from_fn(echo_metadata))
 }
 
-type BoxFuture = futures_util::future::BoxFuture<'static, HttpResponse>;
+fn full_duplex(requests: Streaming<StreamingOutputCallRequest>) -> ResponseStream<StreamingOutputCallResponse> {
+    let outputs = stream::try_unfold(requests, async |mut requests| {
+        let request = next_request(&mut requests).await?;
+        Ok::<_, ApiError>(request.map(|request| (stream::iter(outputs(request)), requests)))
+    });
+    outputs.try_flatten().boxed()
+}
 
 /// Answers a call with a stream of requests.
-async fn stream_of_requests<Req: Request, Res: Response>(
-    meter: Arc<Meter>,
-    exchange: Exchange,
-    request: HttpRequest,
+fn stream_of_requests<Req: Request, Res: Response>(
+    call: &mut Call,
+    body: Body,
     responses: fn(Streaming<Req>) -> ResponseStream<Res>,
-) -> HttpResponse {
-    let api = exchange.connection.api();
-    let call = meter.start(exchange.arrival);
-    let (head, body) = request.into_parts();
-    let (options, ..) = read_metadata(&exchange, &head.headers).unwrap();
-    exchange.connection.acquire_stream_permit().unwrap();
-    let decoder = ProstCodec::<(), Req>::default().decoder();
-    let requests = Streaming::new_request(decoder, body, None, Some(STREAM_REQUEST_BYTES_MAX));
-    let limits = StreamLimits::of_call(api, options, &api.grpc_streams);
-    respond(encode(responses(requests)), limits, call)
+) -> Step<'_, HttpResponse> {
+    Box::pin(async move {
+        call.begin_waiting()?;
+        let decoder = ProstCodec::<(), Req>::default().decoder();
+        let requests = Streaming::new_request(decoder, body, None, Some(INTEROP_REQUEST_BYTES_MAX));
+        Ok(respond(call, responses(requests)))
+    })
 }
 
 /// Returns the next request; `None` after the last one.

@@ -9,52 +9,66 @@ use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use prometheus::IntCounter;
 
-use super::{
-    mapping::{self, JsonMessage},
-    split::Splitter,
+use crate::{
+    api::{
+        codec::{
+            mapping::{self, JsonMessage},
+            split::Splitter,
+        },
+        pipeline::{
+            call::Call,
+            stream::{Decoded, Requests},
+        },
+    },
+    error::ApiError,
 };
-use crate::error::ApiError;
+
+/// Maximum size of one request on a stream, in bytes. Such requests only name a range of keys or a lease.
+const STREAM_VALUE_BYTES_MAX: usize = 128 * 1024;
 
 /// The remaining requests in a body.
 #[derive(Debug)]
-pub(crate) struct Requests {
+pub(super) struct BodyRequests {
     /// `None` after the end of the body.
     body: Option<Body>,
     splitter: Splitter,
     /// Beginning of the body, until it is converted to UTF-8.
     beginning: Option<Vec<u8>>,
-    text_bytes_max: usize,
     received: IntCounter,
 }
 
-impl Requests {
-    /// Reads values of up to `text_bytes_max` bytes from `body`. `received` counts the bytes of the body.
-    pub(crate) fn new(body: Body, text_bytes_max: usize, received: IntCounter) -> Requests {
-        Requests {
-            body: Some(body),
-            splitter: Splitter::new(text_bytes_max),
-            beginning: Some(Vec::new()),
-            text_bytes_max,
-            received,
-        }
+impl BodyRequests {
+    pub(super) fn of(call: &Call, body: Body) -> BodyRequests {
+        let (splitter, received) =
+            (Splitter::new(STREAM_VALUE_BYTES_MAX), call.api().metrics.client_received_bytes.clone());
+        BodyRequests { body: Some(body), splitter, beginning: Some(Vec::new()), received }
     }
 
     /// Returns true if the client has announced the length of the body. Such a client sends the body without waiting
     /// for a response.
-    pub(crate) fn is_announced(&self) -> bool {
+    pub(super) fn is_announced(&self) -> bool {
         self.body.as_ref().is_none_or(|body| body.size_hint().exact().is_some())
     }
 
-    /// Returns the next request, or `None` after the last one. Cancel safe.
-    pub(crate) async fn next<M: JsonMessage>(&mut self) -> Result<Option<M>, ApiError> {
-        self.next_or_bad().await?.transpose()
+    /// Passes a piece to the splitter. A file with a byte order mark is collected first, and converted as a whole.
+    fn push(&mut self, piece: &[u8]) -> Result<(), ApiError> {
+        let Some(mut text) = self.beginning.take() else {
+            self.splitter.push(piece);
+            return Ok(());
+        };
+        text.extend_from_slice(piece);
+        let has_more = self.body.as_ref().and_then(|body| body.size_hint().exact()).is_some_and(|bytes| bytes > 0);
+        if text.first().is_none_or(|first| !first.is_ascii() && has_more && text.len() <= STREAM_VALUE_BYTES_MAX) {
+            self.beginning = Some(text);
+        } else {
+            self.splitter.push(&mapping::as_utf8(&text)?);
+        }
+        Ok(())
     }
+}
 
-    /// Returns the next request or the reason why it is unreadable; `None` after the last one. Cancel safe.
-    ///
-    /// # Errors
-    /// The stream is broken.
-    pub(crate) async fn next_or_bad<M: JsonMessage>(&mut self) -> Result<Option<Result<M, ApiError>>, ApiError> {
+impl<M: JsonMessage> Requests<M> for BodyRequests {
+    async fn next(&mut self) -> Result<Option<Decoded<M>>, ApiError> {
         loop {
             if let Some(text) = self.splitter.next_value(self.body.is_none()).transpose() {
                 return Ok(Some(text.and_then(mapping::read)));
@@ -74,21 +88,5 @@ impl Requests {
                 None => self.body = None,
             }
         }
-    }
-
-    /// Passes a piece to the splitter. A file with a byte order mark is collected first, and converted as a whole.
-    fn push(&mut self, piece: &[u8]) -> Result<(), ApiError> {
-        let Some(mut text) = self.beginning.take() else {
-            self.splitter.push(piece);
-            return Ok(());
-        };
-        text.extend_from_slice(piece);
-        let has_more = self.body.as_ref().and_then(|body| body.size_hint().exact()).is_some_and(|bytes| bytes > 0);
-        if text.first().is_none_or(|first| !first.is_ascii() && has_more && text.len() <= self.text_bytes_max) {
-            self.beginning = Some(text);
-        } else {
-            self.splitter.push(&mapping::as_utf8(&text)?);
-        }
-        Ok(())
     }
 }

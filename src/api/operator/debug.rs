@@ -3,7 +3,7 @@
 //! The response is text, or JSON with `?format=json`. It names users and their addresses, so it requires the role
 //! `root` if authentication is enabled. Listeners for metrics never require a user.
 
-use std::{fmt::Write as _, sync::Arc};
+use std::sync::Arc;
 
 use axum::{
     Json,
@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use super::values;
 use crate::{
-    api::{json::reply, request::credentials::Observer, state::Api},
+    api::{codec::reply, connection::state::Api, operator::observer::Observer},
     error::ApiError,
     watch::{HubReport, StreamReport},
 };
@@ -35,36 +35,14 @@ pub(super) async fn watchers(
     let limit = limit.map_err(|_| ApiError::Malformed("limit is not a number".into()))?;
     let report = api.services.watch.report(&caller, limit.min(STREAMS_MAX)).await?;
     if values(&query, "format").iter().any(|format| format == "json") {
-        return Ok(Json(Watchers::of(&report)).into_response());
+        return Ok(Json(json(&report)).into_response());
     }
     Ok(reply::text(StatusCode::OK, text(&report)))
 }
 
-/// The report as JSON.
-#[derive(Serialize)]
-struct Watchers<'a> {
-    /// A string, like all 64-bit numbers in the JSON API.
-    revision: String,
-    streams_total: usize,
-    streams: Vec<Stream<'a>>,
-}
-
-#[derive(Serialize)]
-struct Stream<'a> {
-    stream: u64,
-    peer: String,
-    user: &'a str,
-    age_seconds: u64,
-    watches: usize,
-    lagging: usize,
-    lag_revisions: i64,
-    queued_deliveries: usize,
-    queued_bytes: usize,
-}
-
-impl Watchers<'_> {
-    fn of(report: &HubReport) -> Watchers<'_> {
-        let streams = report.streams.iter().map(|stream| Stream {
+fn json(report: &HubReport) -> impl Serialize {
+    let streams = report.streams.iter().map(|stream| {
+        object! {
             stream: stream.number,
             peer: peer(stream),
             user: &stream.client.user,
@@ -74,12 +52,13 @@ impl Watchers<'_> {
             lag_revisions: stream.lag_revisions,
             queued_deliveries: stream.queued_deliveries,
             queued_bytes: stream.queued_bytes,
-        });
-        Watchers {
-            revision: report.revision.to_string(),
-            streams_total: report.streams_total,
-            streams: streams.collect(),
         }
+    });
+    object! {
+        // A string, like all 64-bit numbers in the JSON API.
+        revision: report.revision.to_string(),
+        streams_total: report.streams_total,
+        streams: Vec::from_iter(streams),
     }
 }
 
@@ -101,9 +80,8 @@ fn text(report: &HubReport) -> String {
         "queued bytes"
     );
     for stream in &report.streams {
-        let written = writeln!(
-            text,
-            "{:>10} {:<24} {:<16} {:>8} {:>8} {:>8} {:>12} {:>10} {:>12}",
+        text += &format!(
+            "{:>10} {:<24} {:<16} {:>8} {:>8} {:>8} {:>12} {:>10} {:>12}\n",
             stream.number,
             peer(stream),
             stream.client.user.escape_debug().to_string(),
@@ -114,7 +92,6 @@ fn text(report: &HubReport) -> String {
             stream.queued_deliveries,
             stream.queued_bytes
         );
-        written.expect("a string takes everything");
     }
     text
 }

@@ -1,7 +1,24 @@
-//! Endpoints for operators: versions, health, metrics, debugging, and the OpenAPI document. GET only, as in etcd.
+//! Endpoints for operators: versions, health, metrics, debugging, the move from etcd, and the OpenAPI document.
 
+/// Returns a value that serializes as an object with these fields. Unlike `json!`, it keeps their order.
+macro_rules! object {
+    ($($name:ident: $value:expr),* $(,)?) => {{
+        #[allow(non_camel_case_types, reason = "each field has a type parameter with its own name")]
+        let object = {
+            #[derive(serde::Serialize)]
+            struct Object<$($name),*> { $($name: $name),* }
+            Object { $($name: $value),* }
+        };
+        object
+    }};
+}
+
+pub(super) mod cluster;
 mod debug;
+pub(super) mod migration;
+mod observer;
 mod pipeline;
+mod usage;
 
 use std::sync::Arc;
 
@@ -15,10 +32,10 @@ use axum::{
 use bytes::Bytes;
 use hyper::{StatusCode, header::HeaderValue};
 
+use self::observer::Observer;
 use super::{
-    exchange::Exchange,
-    json::{reply, write},
-    state::Api,
+    codec::{reply, write},
+    connection::{exchange::Exchange, state::Api},
     telemetry::meter::Meter,
 };
 use crate::service::Check;
@@ -30,10 +47,10 @@ const LIVE_CHECKS: [&str; 1] = ["serializable_read"];
 const READY_CHECKS: [&str; 5] =
     ["data_corruption", "serializable_read", "linearizable_read", "non_learner", "disk_space"];
 
-/// Returns the routes that every listener serves.
+/// Returns the routes that every listener serves. They accept only GET, as in etcd.
 pub(crate) fn routes(api: &Arc<Api>) -> Router {
     let mut routes = Router::new();
-    let endpoints: [(&[&str], MethodRouter<Arc<Api>>); 7] = [
+    let endpoints: [(&[&str], MethodRouter<Arc<Api>>); 10] = [
         (&["/version"], get(version)),
         (&["/health"], get(health)),
         (&["/metrics"], get(metrics)),
@@ -41,6 +58,9 @@ pub(crate) fn routes(api: &Arc<Api>) -> Router {
         (&["/readyz", "/readyz/{check}"], get(ready)),
         (&["/debug/watchers"], get(debug::watchers)),
         (&["/debug/pipeline"], get(pipeline::pipeline)),
+        (&["/debug/cluster"], get(cluster::cluster)),
+        (&["/debug/usage"], get(usage::usage)),
+        (&["/migration"], get(migration::status)),
     ];
     for (paths, endpoint) in endpoints {
         let endpoint = counted(api, paths[0], endpoint);
@@ -76,11 +96,6 @@ async fn count(
     response
 }
 
-/// Returns the response for a path that does not exist.
-pub(crate) fn not_found() -> Response {
-    reply::text(StatusCode::NOT_FOUND, "404 page not found\n")
-}
-
 async fn version(State(api): State<Arc<Api>>) -> Response {
     let versions = api.services.maintenance.versions();
     let mut body = Vec::new();
@@ -107,8 +122,8 @@ async fn health(State(api): State<Arc<Api>>, RawQuery(query): RawQuery) -> Respo
     reply::text(status, body)
 }
 
-async fn metrics(State(api): State<Arc<Api>>) -> Response {
-    match api.metrics.render() {
+async fn metrics(State(api): State<Arc<Api>>, Observer(caller): Observer) -> Response {
+    match api.metrics.render().and_then(|text| Ok([text, api.services.usage.metrics(&caller)?].concat())) {
         Ok(text) => {
             let content_type = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
             reply::whole(StatusCode::OK, content_type, Bytes::from(text))
@@ -119,13 +134,13 @@ async fn metrics(State(api): State<Arc<Api>>) -> Response {
 
 async fn live(State(api): State<Arc<Api>>, check: Option<Path<String>>, RawQuery(query): RawQuery) -> Response {
     let query = query.unwrap_or_default();
-    let Some(excluded) = excluded(&LIVE_CHECKS, check.as_deref(), &query) else { return not_found() };
+    let Some(excluded) = excluded(&LIVE_CHECKS, check.as_deref(), &query) else { return reply::not_found() };
     report(&api.services.health.live_checks(&excluded).await, is_verbose(&query))
 }
 
 async fn ready(State(api): State<Arc<Api>>, check: Option<Path<String>>, RawQuery(query): RawQuery) -> Response {
     let query = query.unwrap_or_default();
-    let Some(excluded) = excluded(&READY_CHECKS, check.as_deref(), &query) else { return not_found() };
+    let Some(excluded) = excluded(&READY_CHECKS, check.as_deref(), &query) else { return reply::not_found() };
     report(&api.services.health.ready_checks(&excluded, check.is_some()).await, is_verbose(&query))
 }
 

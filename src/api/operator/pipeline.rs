@@ -1,10 +1,12 @@
 //! `GET /debug/pipeline`: the progress of writes through the member, problems that were found, and how to solve them.
 //!
+//! The verdict and the findings cover the whole cluster.
+//!
 //! The response is JSON, or text with `?format=text` or `Accept: text/plain`. It contains addresses of clients, so it
 //! requires the role `root` if authentication is enabled. The module `service` interprets the figures; this module only
 //! formats them.
 
-use std::{collections::BTreeMap, fmt::Write as _, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{
     Json,
@@ -14,13 +16,13 @@ use axum::{
 use hyper::{HeaderMap, StatusCode, header::ACCEPT};
 use serde::Serialize;
 
-use super::{debug::peer, values};
+use super::{cluster::ClusterJson, debug::peer, values};
 use crate::{
-    api::{json::reply, request::credentials::Observer, state::Api},
+    api::{codec::reply, connection::state::Api, operator::observer::Observer},
     error::ApiError,
     metrics::Recent,
     mvcc::{CompactionPhase, CompactionProgress, ReadKind, ReclaimStatus},
-    service::{Finding, MemberSummary, PipelineReport, StorageUsage, diagnose, format_bytes, format_duration, verdict},
+    service::{ClusterFinding, ClusterView, PipelineReport, StorageUsage, format_bytes, format_duration},
 };
 
 /// Responds to `GET /debug/pipeline`.
@@ -30,12 +32,12 @@ pub(super) async fn pipeline(
     RawQuery(query): RawQuery,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let report = api.services.pipeline.report(&caller).await?;
-    let findings = diagnose(&report);
+    let (report, view) = api.services.status.cluster(&caller).await?;
+    let findings = view.findings(false);
     if wants_text(&query.unwrap_or_default(), &headers) {
-        return Ok(reply::text(StatusCode::OK, text(&report, &findings)));
+        return Ok(reply::text(StatusCode::OK, text(&report, &view, &findings)));
     }
-    Ok(Json(Pipeline::of(&report, &findings)).into_response())
+    Ok(Json(json(&report, &view, &findings)).into_response())
 }
 
 /// Returns true if the client wants text. The format in the query takes precedence over the `Accept` header.
@@ -46,259 +48,96 @@ fn wants_text(query: &str, headers: &HeaderMap) -> bool {
     }
 }
 
-/// The report as JSON. Durations are in seconds.
-#[derive(Serialize)]
-struct Pipeline<'a> {
-    verdict: String,
-    findings: Vec<FindingJson<'a>>,
-    member: MemberJson<'a>,
-    /// A string, like all ids in the API, because JSON numbers can lose some of the 64 bits.
-    leader: String,
-    is_leader: bool,
-    term: u64,
-    proposed_index: u64,
-    committed_index: u64,
-    applied_index: u64,
-    written_index: u64,
-    missing_entries: u64,
-    followers: Vec<FollowerJson>,
-    uncommitted_entries: u64,
-    unapplied_entries: u64,
-    unwritten_entries: u64,
-    pending_writes: u64,
-    oldest_write_seconds: Option<f64>,
-    revision: i64,
-    compact_revision: i64,
-    last_minute: BTreeMap<&'static str, RecentJson>,
-    room: StorageJson<'a>,
-    watches: Option<WatchesJson>,
-    open_reads: ReadsJson,
-    compaction: Option<CompactionJson>,
-    reclaim: Option<ReclaimJson>,
-}
-
-#[derive(Serialize)]
-struct MemberJson<'a> {
-    name: &'a str,
-    version: &'static str,
-    uptime_seconds: u64,
-    puts_total: u64,
-    ranges_total: u64,
-    disk_free_bytes: Option<u64>,
-}
-
-impl MemberJson<'_> {
-    fn of(member: &MemberSummary) -> MemberJson<'_> {
-        MemberJson {
-            name: &member.name,
+/// Returns the report as JSON. Durations are in seconds.
+fn json(report: &PipelineReport, view: &ClusterView, findings: &[ClusterFinding]) -> impl Serialize {
+    let [uncommitted, unapplied, unwritten] = report.indexes.lags();
+    let durations = named_durations(report).into_iter().map(|(name, recent)| (name, recent_json(recent)));
+    object! {
+        verdict: view.verdict(findings),
+        findings: Vec::from_iter(findings.iter().map(ClusterFinding::to_json)),
+        member: object! {
+            name: &report.member.name,
             version: env!("CARGO_PKG_VERSION"),
-            uptime_seconds: member.uptime.as_secs(),
-            puts_total: member.puts,
-            ranges_total: member.ranges,
-            disk_free_bytes: member.disk_free_bytes,
-        }
-    }
-}
-
-#[derive(Serialize)]
-struct FollowerJson {
-    id: String,
-    matched_index: u64,
-    is_reachable: bool,
-}
-
-#[derive(Serialize)]
-struct FindingJson<'a> {
-    severity: &'static str,
-    code: &'static str,
-    sentence: &'a str,
-    evidence: &'a [String],
-    advice: &'a str,
-}
-
-#[derive(Serialize)]
-struct RecentJson {
-    count: u64,
-    p50_seconds: f64,
-    p90_seconds: f64,
-    p99_seconds: f64,
-    max_seconds: f64,
-    running_seconds: Option<f64>,
-}
-
-#[derive(Serialize)]
-struct StorageJson<'a> {
-    used_bytes: u64,
-    quota_bytes: Option<u64>,
-    unwritten_bytes: u64,
-    nospace: bool,
-    shortage: Option<&'a str>,
-}
-
-#[derive(Serialize)]
-struct WatchesJson {
-    streams_total: usize,
-    streams: Vec<StreamJson>,
-}
-
-#[derive(Serialize)]
-struct StreamJson {
-    stream: u64,
-    peer: String,
-    watches: usize,
-    lagging: usize,
-    lag_revisions: i64,
-    queued_bytes: usize,
-}
-
-#[derive(Serialize)]
-struct ReadsJson {
-    total: usize,
-    oldest: Vec<ReadJson>,
-}
-
-#[derive(Serialize)]
-struct ReadJson {
-    kind: &'static str,
-    revision: i64,
-    age_seconds: f64,
-}
-
-#[derive(Serialize)]
-struct CompactionJson {
-    phase: &'static str,
-    done_revision: i64,
-    target_revision: i64,
-    waiting: usize,
-    age_seconds: f64,
-}
-
-#[derive(Serialize)]
-struct ReclaimJson {
-    is_asked: bool,
-    is_held: bool,
-    pages_moved: u64,
-    given_back_bytes: u64,
-    age_seconds: f64,
-}
-
-impl Pipeline<'_> {
-    fn of<'a>(report: &'a PipelineReport, findings: &'a [Finding]) -> Pipeline<'a> {
-        let [uncommitted_entries, unapplied_entries, unwritten_entries] = lags(report);
-        let findings_json = findings.iter().map(|finding| FindingJson {
-            severity: finding.severity.name(),
-            code: finding.code,
-            sentence: &finding.sentence,
-            evidence: &finding.evidence,
-            advice: finding.advice,
-        });
-        let durations = named_durations(report).into_iter().map(|(name, recent)| (name, recent.into()));
-        let followers = report.followers.iter().map(|follower| FollowerJson {
+            uptime_seconds: report.member.uptime.as_secs(),
+            puts_total: report.member.puts,
+            ranges_total: report.member.ranges,
+            disk_free_bytes: report.member.disk_free_bytes,
+        },
+        cluster: ClusterJson::of(view),
+        // A string, like all ids in the API, because JSON numbers can lose some of the 64 bits.
+        leader: report.leader.to_string(),
+        is_leader: report.is_leader,
+        term: report.term,
+        proposed_index: report.indexes.proposed,
+        committed_index: report.indexes.committed,
+        applied_index: report.indexes.applied,
+        written_index: report.indexes.written,
+        missing_entries: report.missing_entries,
+        followers: Vec::from_iter(report.followers.iter().map(|follower| object! {
             id: follower.id.to_string(),
             matched_index: follower.matched,
             is_reachable: follower.is_reachable,
-        });
-        Pipeline {
-            member: MemberJson::of(&report.member),
-            verdict: verdict(findings),
-            findings: findings_json.collect(),
-            leader: report.leader.to_string(),
-            is_leader: report.is_leader,
-            term: report.term,
-            proposed_index: report.indexes.proposed,
-            committed_index: report.indexes.committed,
-            applied_index: report.indexes.applied,
-            written_index: report.indexes.written,
-            missing_entries: report.missing_entries,
-            followers: followers.collect(),
-            uncommitted_entries,
-            unapplied_entries,
-            unwritten_entries,
-            pending_writes: report.pending,
-            oldest_write_seconds: report.oldest_write.as_ref().map(Duration::as_secs_f64),
-            revision: report.revision,
-            compact_revision: report.compact_revision,
-            last_minute: durations.collect(),
-            room: StorageJson {
-                used_bytes: report.storage.used_bytes,
-                quota_bytes: report.storage.quota_bytes,
-                unwritten_bytes: report.storage.unwritten_bytes,
-                nospace: report.storage.nospace,
-                shortage: report.storage.shortage.as_deref(),
-            },
-            watches: watches_json(report),
-            open_reads: reads_json(report),
-            compaction: report.compaction.map(Into::into),
-            reclaim: report.reclaim.map(Into::into),
-        }
-    }
-}
-
-impl From<Recent> for RecentJson {
-    fn from(recent: Recent) -> RecentJson {
-        RecentJson {
-            count: recent.count,
-            p50_seconds: recent.p50.as_secs_f64(),
-            p90_seconds: recent.p90.as_secs_f64(),
-            p99_seconds: recent.p99.as_secs_f64(),
-            max_seconds: recent.max.as_secs_f64(),
-            running_seconds: recent.running.as_ref().map(Duration::as_secs_f64),
-        }
-    }
-}
-
-impl From<CompactionProgress> for CompactionJson {
-    fn from(compaction: CompactionProgress) -> CompactionJson {
-        CompactionJson {
+        })),
+        uncommitted_entries: uncommitted,
+        unapplied_entries: unapplied,
+        unwritten_entries: unwritten,
+        pending_writes: report.pending,
+        oldest_write_seconds: report.oldest_write.map(|age| age.as_secs_f64()),
+        revision: report.revision,
+        compact_revision: report.compact_revision,
+        last_minute: BTreeMap::from_iter(durations),
+        room: object! {
+            used_bytes: report.storage.used_bytes,
+            quota_bytes: report.storage.quota_bytes,
+            unwritten_bytes: report.storage.unwritten_bytes,
+            nospace: report.storage.nospace,
+            shortage: &report.storage.shortage,
+        },
+        watches: report.watches.as_ref().map(|watches| object! {
+            streams_total: watches.streams_total,
+            streams: Vec::from_iter(watches.streams.iter().map(|stream| object! {
+                stream: stream.number,
+                peer: peer(stream),
+                watches: stream.watches,
+                lagging: stream.lagging,
+                lag_revisions: stream.lag_revisions,
+                queued_bytes: stream.queued_bytes,
+            })),
+        }),
+        open_reads: object! {
+            total: report.open_reads.total,
+            oldest: Vec::from_iter(report.open_reads.oldest.iter().map(|read| object! {
+                kind: read_kind(read.kind),
+                revision: read.revision,
+                age_seconds: read.age.as_secs_f64(),
+            })),
+        },
+        compaction: report.compaction.map(|compaction| object! {
             phase: phase(compaction.phase),
             done_revision: compaction.done_revision,
             target_revision: compaction.target_revision,
             waiting: compaction.waiting,
             age_seconds: compaction.age.as_secs_f64(),
-        }
-    }
-}
-
-impl From<ReclaimStatus> for ReclaimJson {
-    fn from(reclaim: ReclaimStatus) -> ReclaimJson {
-        ReclaimJson {
+        }),
+        reclaim: report.reclaim.map(|reclaim| object! {
             is_asked: reclaim.is_requested,
             is_held: reclaim.is_blocked,
             pages_moved: reclaim.pages_moved,
             given_back_bytes: reclaim.reclaimed_bytes,
             age_seconds: reclaim.age.as_secs_f64(),
-        }
+        }),
     }
 }
 
-fn watches_json(report: &PipelineReport) -> Option<WatchesJson> {
-    let watches = report.watches.as_ref()?;
-    let streams = watches.streams.iter().map(|stream| StreamJson {
-        stream: stream.number,
-        peer: peer(stream),
-        watches: stream.watches,
-        lagging: stream.lagging,
-        lag_revisions: stream.lag_revisions,
-        queued_bytes: stream.queued_bytes,
-    });
-    Some(WatchesJson { streams_total: watches.streams_total, streams: streams.collect() })
-}
-
-fn reads_json(report: &PipelineReport) -> ReadsJson {
-    let oldest = report.open_reads.oldest.iter().map(|read| ReadJson {
-        kind: read_kind(read.kind),
-        revision: read.revision,
-        age_seconds: read.age.as_secs_f64(),
-    });
-    ReadsJson { total: report.open_reads.total, oldest: oldest.collect() }
-}
-
-/// Returns the numbers of log entries that are proposed but not committed, committed but not applied, and applied but
-/// not written to the database file.
-fn lags(report: &PipelineReport) -> [u64; 3] {
-    let at = report.indexes;
-    [(at.proposed, at.committed), (at.committed, at.applied), (at.applied, at.written)]
-        .map(|(ahead, behind)| ahead.saturating_sub(behind))
+fn recent_json(recent: Recent) -> impl Serialize {
+    object! {
+        count: recent.count,
+        p50_seconds: recent.p50.as_secs_f64(),
+        p90_seconds: recent.p90.as_secs_f64(),
+        p99_seconds: recent.p99.as_secs_f64(),
+        max_seconds: recent.max.as_secs_f64(),
+        running_seconds: recent.running.map(|time| time.as_secs_f64()),
+    }
 }
 
 fn named_durations(report: &PipelineReport) -> Vec<(&'static str, Recent)> {
@@ -329,15 +168,16 @@ fn replication_text(report: &PipelineReport) -> String {
     format!("this member is {} behind{}", report.missing_entries, followers.collect::<String>())
 }
 
-fn text(report: &PipelineReport, findings: &[Finding]) -> String {
-    let mut text = format!("{}\n", verdict(findings));
+fn text(report: &PipelineReport, view: &ClusterView, findings: &[ClusterFinding]) -> String {
+    let mut text = format!("{}\n", view.verdict(findings));
+    text.extend(view.following.iter().map(|summary| format!("{summary}\n")));
     for finding in findings {
         text += &format!("\n{}: {}\n", finding.severity.name(), finding.sentence);
         finding.evidence.iter().for_each(|line| text += &format!("    {line}\n"));
         text += &format!("    What to do: {}\n", finding.advice);
     }
     let at = report.indexes;
-    let [uncommitted, unapplied, unwritten] = lags(report);
+    let [uncommitted, unapplied, unwritten] = report.indexes.lags();
     let leader = match report.leader {
         0 => "none".to_owned(),
         _ if report.is_leader => "this member".to_owned(),
@@ -366,8 +206,7 @@ fn text(report: &PipelineReport, findings: &[Finding]) -> String {
     for (name, Recent { count, p50, p90, p99, max, running }) in named_durations(report) {
         let [p50, p90, p99, max] = [p50, p90, p99, max].map(format_duration);
         let running = running.map_or_else(|| "-".to_owned(), format_duration);
-        let line = writeln!(text, "{name:<17} {count:>8} {p50:>9} {p90:>9} {p99:>9} {max:>9} {running:>9}");
-        line.expect("a string takes everything");
+        text += &format!("{name:<17} {count:>8} {p50:>9} {p90:>9} {p99:>9} {max:>9} {running:>9}\n");
     }
     text
 }

@@ -15,10 +15,7 @@ use tower::ServiceExt as _;
 
 use super::routes::Identified;
 use crate::{
-    api::server::{
-        accept::{ACCEPT_PAUSE_MIN, next},
-        listener::{Acceptor, Accepts, Stream, speaks_tls},
-    },
+    api::net::listener::{ACCEPT_PAUSE_MIN, Acceptor, Accepts, Stream, next, speaks_tls},
     config::Config,
 };
 

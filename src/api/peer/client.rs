@@ -4,7 +4,6 @@
 use std::{collections::HashMap, error::Error, io, iter, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream::BoxStream};
-use http_body_util::BodyExt as _;
 use hyper::{Response, Uri, http::uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -35,6 +34,7 @@ use crate::{
     members::Members,
     proto::peerpb as pb,
     service::spawn_blocking,
+    source::without_status_details,
 };
 
 /// Minimum time between two attempts to open a connection. Calls fail at once in between.
@@ -116,6 +116,7 @@ impl GrpcTransport {
             if result.as_ref().is_err_and(|status| status.message() == protocol::REMOVED) {
                 members.set_local_removed();
             }
+            members.set_other_past(to, result.as_ref().is_err_and(|status| status.message() == protocol::OTHER_PAST));
             Ok(result.map_err(peer_error)?.into_inner())
         })
     }
@@ -149,20 +150,6 @@ impl Transport for GrpcTransport {
     fn reconnect(&self, to: u64) {
         self.channels.lock().retain(|(id, traffic), _| *id != to || *traffic == Traffic::Control);
     }
-}
-
-/// Removes the details of the status from headers and trailers. Members send no details, and tonic panics if they are
-/// not valid base64.
-fn without_status_details(mut response: Response<Body>) -> Response<Body> {
-    response.headers_mut().remove(Status::GRPC_STATUS_DETAILS);
-    response.map(|body| {
-        Body::new(body.map_frame(|mut frame| {
-            if let Some(trailers) = frame.trailers_mut() {
-                trailers.remove(Status::GRPC_STATUS_DETAILS);
-            }
-            frame
-        }))
-    })
 }
 
 fn peer_error(status: Status) -> PeerError {
@@ -220,28 +207,5 @@ impl Connector {
             }
             _ => Err(io::Error::other("the URL must use http or https")),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-
-    use http_body_util::Full;
-    use hyper::HeaderMap;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn malformed_status_details_do_not_reach_tonic() {
-        crate::clock::watchdog::arm();
-        let status = [(Status::GRPC_STATUS, "3"), (Status::GRPC_STATUS_DETAILS, "!")];
-        let headers: HeaderMap = status.into_iter().map(|(name, value)| (name, value.parse().unwrap())).collect();
-        let body = Full::from("x").with_trailers(std::future::ready(Some(Ok(headers.clone()))));
-        let mut response = Response::new(Body::new(body));
-        *response.headers_mut() = headers;
-        let (head, body) = without_status_details(response).into_parts();
-        assert!(Status::from_header_map(&head.headers).is_some());
-        assert!(Status::from_header_map(body.collect().await.unwrap().trailers().unwrap()).is_some());
     }
 }

@@ -15,7 +15,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::{accept::PeerListener, client::GrpcTransport, routes::Handlers, tls::PeerTls};
-use super::server::listener::{Acceptor, ListenSocket, Protocols};
+use super::net::listener::{Acceptor, ListenSocket, Protocols};
 use crate::{
     config::{Config, TlsPolicy},
     consensus::{PeerCall, Transport},
@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// File descriptors for the incoming and the outgoing connections.
-pub(super) const DESCRIPTORS: usize = 2 * accept::CONNECTIONS_MAX;
+pub(super) const FILE_DESCRIPTORS: usize = 2 * accept::CONNECTIONS_MAX;
 
 /// The connections to and from the other members. Dropping this closes them.
 #[derive(Debug)]
@@ -72,9 +72,9 @@ impl PeerServer {
     /// # Errors
     /// Fails if the certificates are missing or invalid.
     pub fn listen(&self, sockets: Vec<(ListenSocket, Protocols)>, config: &Config) -> io::Result<()> {
+        let _context = self.runtime.enter();
         let accepts = self.tls.for_listeners(&sockets, &config.peers)?;
         let listener = Arc::new(PeerListener::new(routes::router(&self.handlers), config));
-        let _context = self.runtime.enter();
         for ((socket, _), accepts) in sockets.into_iter().zip(accepts) {
             self.runtime.spawn(Arc::clone(&listener).accept(Acceptor::new(socket)?, accepts));
         }

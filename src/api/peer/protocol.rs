@@ -3,7 +3,7 @@
 use hyper::HeaderMap;
 use tonic::{Status, metadata::MetadataMap};
 
-use crate::members::{FEATURE_LEVEL, Members};
+use crate::members::{FEATURE_LEVEL, Lineage, Members};
 
 pub(super) const CONTROL_PATH: &str = "/peerpb.PeerControl/Call";
 pub(super) const JOIN_PATH: &str = "/peerpb.PeerControl/Join";
@@ -14,7 +14,10 @@ pub(super) const SNAPSHOT_PATH: &str = "/peerpb.PeerSnapshot/Send";
 const USED_LEVEL: &str = "revgate-protocol";
 const SUPPORTED_LEVEL: &str = "revgate-protocol-max";
 const IDS: [&str; 3] = ["revgate-cluster", "revgate-from", "revgate-to"];
+const LINEAGE_HEADERS: [&str; 2] = ["revgate-lineage", "revgate-lineage-index"];
 
+/// Status message for a sender whose lineage contradicts that of the receiver.
+pub(super) const OTHER_PAST: &str = "the members have different pasts: one data dir is from before a restore";
 /// Status message that tells a member to stop.
 pub(super) const REMOVED: &str = "the sender was removed from the cluster";
 
@@ -23,6 +26,10 @@ pub(super) fn identify(metadata: &mut MetadataMap, members: &Members, to: u64) {
     metadata.insert(USED_LEVEL, members.feature_level().into());
     metadata.insert(SUPPORTED_LEVEL, FEATURE_LEVEL.into());
     for (name, value) in IDS.into_iter().zip([members.cluster_id(), members.local_id(), to]) {
+        metadata.insert(name, value.into());
+    }
+    let Lineage { id, index } = members.lineage();
+    for (name, value) in LINEAGE_HEADERS.into_iter().zip([id, index]) {
         metadata.insert(name, value.into());
     }
 }
@@ -49,13 +56,18 @@ pub(super) fn check_feature_level(headers: &HeaderMap, members: &Members) -> Res
 pub(super) fn check(headers: &HeaderMap, members: &Members) -> Result<u64, Status> {
     check_feature_level(headers, members)?;
     let [cluster_id, from, to] = IDS.map(|name| number(headers, name).unwrap_or(0));
+    let [id, index] = LINEAGE_HEADERS.map(|name| number(headers, name).unwrap_or(0));
+    // A removal in another past says nothing about the sender, which may have got the same id from a restore.
+    let is_other_past = members.lineage().contradicts(Lineage { id, index });
     let problem = if cluster_id != members.cluster_id() {
         format!(
             "the receiver belongs to cluster {:x}, not {cluster_id:x}: compare --initial-cluster and --initial-cluster-token",
             members.cluster_id()
         )
-    } else if members.is_removed(from) {
+    } else if members.is_removed(from) && (id == 0 || !is_other_past) {
         REMOVED.to_owned()
+    } else if is_other_past {
+        OTHER_PAST.to_owned()
     } else if to != members.local_id() {
         format!("the address belongs to member {:x}, not {to:x}", members.local_id())
     } else if members.is_alone() {
@@ -82,6 +94,28 @@ mod tests {
         assert_eq!(levels.map(|level| accepts(level, &receiver)), [true, true, false]);
         receiver.raise_feature_level(FEATURE_LEVEL);
         assert_eq!(levels.map(|level| accepts(level, &receiver)), [false, true, false]);
+    }
+
+    #[test]
+    fn a_removal_in_another_past_does_not_stop_the_sender() {
+        let member = |id, lineage| {
+            let members = Members::new(7, id, vec![]);
+            members.raise_feature_level(FEATURE_LEVEL);
+            members.set_lineage(Lineage { id: lineage, index: 5 });
+            members
+        };
+        let receiver = member(1, 100);
+        assert_eq!(receiver.restore_removed(&[("3".into(), "removed".into())]), Ok(()));
+        let refusal = |sender| {
+            let mut metadata = MetadataMap::new();
+            identify(&mut metadata, &sender, 1);
+            check(&metadata.into_headers(), &receiver).err().map(|status| status.message().to_owned())
+        };
+        let refusals = [member(2, 100), member(2, 200), member(3, 100), member(3, 200)].map(refusal);
+        assert_eq!(
+            refusals,
+            [None, Some(OTHER_PAST), Some(REMOVED), Some(OTHER_PAST)].map(|text| text.map(Into::into))
+        );
     }
 
     #[test]

@@ -65,6 +65,17 @@ impl Handlers {
         self.service.get().ok_or_else(|| Status::unavailable("the member is starting"))
     }
 
+    /// Refuses a new id to an initial member that is only slow. Its next request for the record will succeed.
+    fn check_not_initial(&self, request: &pb::JoinRequest) -> Result<(), Status> {
+        let is_sender = |(id, incarnation): (&u64, &u64)| {
+            *incarnation != 0 && *incarnation == request.incarnation && self.members.get(*id).is_some()
+        };
+        match self.bootstrap.lock().as_ref().is_some_and(|record| record.incarnations.iter().any(is_sender)) {
+            true => Err(Status::unavailable("the sender is an initial member")),
+            false => Ok(()),
+        }
+    }
+
     /// Counts the frames of a request as they arrive, so that its sender can tell a slow transfer from a stalled one.
     fn follow_progress(self: &Arc<Self>, sender: &Sender, request: Request) -> Request {
         let (handlers, id) = (Arc::clone(self), sender.id);
@@ -150,6 +161,7 @@ async fn join(
         let (handlers, (metadata, _, request)) = (Arc::clone(&handlers), request.into_parts());
         async move {
             protocol::check_feature_level(&metadata.into_headers(), &handlers.members)?;
+            handlers.check_not_initial(&request)?;
             Ok(tonic::Response::new(handlers.service()?.join(request).await))
         }
     });
@@ -176,4 +188,22 @@ async fn snapshot(State(handlers): State<Arc<Handlers>>, sender: Sender, request
         async { task.await.map_err(|error| Status::internal(error.to_string()))? }
     });
     Grpc::new(ProstCodec::default()).unary(method, request).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::members::Member;
+
+    #[test]
+    fn an_initial_member_that_starts_slowly_gets_no_new_id() {
+        let members = Members::new(1, 1, Vec::from([1, 2].map(|id| Member { id, ..Member::default() })));
+        let handlers = Handlers::new(Arc::new(members), &Metrics::new());
+        *handlers.bootstrap.lock() =
+            Some(pb::BootstrapRecord { incarnations: [(1, 10), (2, 20), (3, 30)].into(), data_hash: 0 });
+        let may_join =
+            |incarnation| handlers.check_not_initial(&pb::JoinRequest { incarnation, ..Default::default() }).is_ok();
+        // The last three senders have a new data dir, were removed, and send no incarnation.
+        assert_eq!([20, 21, 30, 0].map(may_join), [false, true, true, true]);
+    }
 }

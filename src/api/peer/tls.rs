@@ -5,7 +5,7 @@
 use std::{io, sync::Arc};
 
 use crate::{
-    api::server::{
+    api::net::{
         client_tls::ClientTls,
         listener::{Accepts, ListenSocket, Protocols},
         tls::{Port, RevocationList, Tls},
@@ -46,7 +46,8 @@ impl PeerTls {
         ClientTls::for_peer(self.files.as_ref(), self.min_version, &self.policy, self.revocations.clone())
     }
 
-    /// Returns the protocols of each socket, with the certificates.
+    /// Returns the protocols of each socket, with the certificates. Starts a task that follows the files for as
+    /// long as the current runtime exists.
     pub(super) fn for_listeners(
         &self,
         sockets: &[(ListenSocket, Protocols)],
@@ -78,6 +79,9 @@ impl PeerTls {
             tracing::warn!("--listen-peer-urls has an http URL, which accepts every peer in spite of the certificates");
         } else if tls.is_some() && !has_authority {
             tracing::warn!("the peer port is encrypted, but accepts every peer: set --peer-trusted-ca-file");
+        }
+        if let Some(tls) = tls {
+            tokio::spawn(tls.follow_files());
         }
         Ok(accepts)
     }

@@ -17,8 +17,10 @@ use hyper::{
 
 use axum::response::Response;
 
-use crate::api::json::reply;
-use crate::config::{Allowed, ConsoleConfig, Transport};
+use crate::{
+    api::codec::reply,
+    config::{Allowed, ConsoleConfig, Transport},
+};
 
 /// Rules for requests of browsers, from the configuration.
 #[derive(Debug)]

@@ -4,18 +4,10 @@
 //! or else `authorization`. Browsers cannot set headers on a WebSocket, so they send the token as a subprotocol or in a
 //! cookie.
 
-use axum::{
-    Extension,
-    extract::{FromRequestParts, rejection::ExtensionRejection},
-    http::request::Parts,
-};
 use hyper::header::{AUTHORIZATION, COOKIE, HeaderMap, HeaderName, SEC_WEBSOCKET_PROTOCOL};
 
-use super::headers::find;
-use crate::{
-    api::{exchange::Exchange, server::listener::Serves},
-    service::Caller,
-};
+use super::FrontEnd;
+use crate::service::Caller;
 
 /// Optional scheme before a token. etcd's own clients send only the token.
 const BEARER_PREFIX: &str = "Bearer ";
@@ -33,16 +25,24 @@ static TOKEN_HEADERS: [HeaderName; 3] = [
 static GRPC_TOKEN_HEADERS: [HeaderName; 2] = [HeaderName::from_static("token"), AUTHORIZATION];
 
 /// Returns the credentials of a request. `certificate_name` is the common name in the client's certificate.
+pub(crate) fn of(front_end: FrontEnd, headers: &HeaderMap, certificate_name: Option<&str>) -> Caller {
+    match front_end {
+        FrontEnd::Grpc => of_grpc(headers, certificate_name),
+        FrontEnd::WebSocket => of_socket(headers, certificate_name),
+        FrontEnd::Json | FrontEnd::Kv => of_request(headers, certificate_name),
+    }
+}
+
+/// Returns the credentials of a request over plain HTTP.
 pub(crate) fn of_request(headers: &HeaderMap, certificate_name: Option<&str>) -> Caller {
     // An unreadable token counts as invalid, not as missing, because its client meant to authenticate.
-    let token =
-        TOKEN_HEADERS.iter().find_map(|name| find(headers, name)).map(|value| value.to_str().unwrap_or_default());
+    let token = TOKEN_HEADERS.iter().find_map(|name| headers.get(name)).map(|value| value.to_str().unwrap_or_default());
     caller(token, certificate_name)
 }
 
 /// Returns the credentials of a gRPC request.
-pub(crate) fn of_grpc(headers: &HeaderMap, certificate_name: Option<&str>) -> Caller {
-    let token = GRPC_TOKEN_HEADERS.iter().find_map(|name| find(headers, name));
+fn of_grpc(headers: &HeaderMap, certificate_name: Option<&str>) -> Caller {
+    let token = GRPC_TOKEN_HEADERS.iter().find_map(|name| headers.get(name));
     caller(token.map(|value| value.to_str().unwrap_or_default()), certificate_name)
 }
 
@@ -79,21 +79,6 @@ fn token_protocol(headers: &HeaderMap) -> Option<&str> {
     let mut protocols = lists.flat_map(|list| list.split(',')).map(str::trim);
     protocols.find(|protocol| protocol.eq_ignore_ascii_case(TOKEN_PROTOCOL))?;
     protocols.next()
-}
-
-/// Credentials for an endpoint that only observes the member. Listeners for metrics require no user.
-pub(crate) struct Observer(pub(crate) Caller);
-
-impl<S: Send + Sync> FromRequestParts<S> for Observer {
-    type Rejection = ExtensionRejection;
-
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Observer, ExtensionRejection> {
-        let Extension(Exchange { connection, .. }) = Extension::from_request_parts(parts, state).await?;
-        Ok(Observer(match connection.serves() {
-            Serves::Everything => of_request(&parts.headers, connection.certificate_name()),
-            Serves::Metrics => Caller::operator(),
-        }))
-    }
 }
 
 #[cfg(test)]

@@ -3,16 +3,16 @@
 use std::{fmt::Display, time::Duration};
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 use http_body::Body;
 use http_body_util::BodyExt as _;
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
-    api::server::budget::{Memory, SMALL_BYTES_MAX},
+    api::net::budget::Memory,
     apply::validate::TXN_DEPTH_MAX,
     error::ApiError,
+    memory::{SMALL_BYTES_MAX, SMALL_HTTP2_BYTES_MAX},
 };
 
 /// Bytes that a message may have in addition to the largest proposal. Same as in etcd.
@@ -27,7 +27,7 @@ const REFUSED_BODY_READ_MAX: Duration = Duration::from_secs(10);
 pub(crate) const BODY_READ_MAX: Duration = Duration::from_secs(60);
 /// Memory that a large request needs until its response begins, per byte of its body: the text, the message, and the
 /// log entry.
-pub(crate) const MEMORY_PER_BODY_BYTE: usize = 4;
+const MEMORY_PER_BODY_BYTE: usize = 4;
 /// Number of lists in a txn: one for compares and two for operations.
 const LISTS_PER_TXN: usize = 3;
 /// Lower bound for `items_max`, regardless of `--max-txn-ops`.
@@ -95,7 +95,7 @@ impl Limits {
         &self,
         mut body: B,
         asks_first: bool,
-        memory: &mut Memory<'_>,
+        memory: &mut Memory,
     ) -> Result<Bytes, ApiError>
     where
         B: Body<Data = Bytes, Error: Display> + Unpin,
@@ -105,7 +105,7 @@ impl Limits {
         let announced = body.size_hint().lower();
         if announced > text_bytes_max {
             if !asks_first {
-                Box::pin(drain(&mut body)).await;
+                drain(&mut body).await;
             }
             return Err(self.too_large(announced));
         }
@@ -117,7 +117,7 @@ impl Limits {
         while let Some(data) = next_piece(&mut body, &mut deadline).await? {
             let received = first.len() + joined.len() + data.len();
             if received as u64 > text_bytes_max {
-                Box::pin(drain(&mut body)).await;
+                drain(&mut body).await;
                 return Err(self.too_large(received as u64));
             }
             if received > SMALL_BYTES_MAX && received.saturating_mul(MEMORY_PER_BODY_BYTE) > memory.bytes() {
@@ -141,13 +141,22 @@ impl Limits {
 }
 
 /// Reserves memory for a body of `body_bytes`, and marks it as held by the client.
-async fn reserve(memory: &mut Memory<'_>, body_bytes: usize) -> Result<(), ApiError> {
+async fn reserve(memory: &mut Memory, body_bytes: usize) -> Result<(), ApiError> {
     memory.reserve(body_bytes.saturating_mul(MEMORY_PER_BODY_BYTE)).await?;
     memory.set_held_by_client(true);
     Ok(())
 }
 
-/// Returns the next part of a body. If `deadline` is `None`, the first wait for the client sets it.
+/// Reserves memory for a gRPC message, unless it is small.
+pub(crate) async fn reserve_message(memory: &mut Memory, message_bytes: usize) -> Result<(), ApiError> {
+    if message_bytes <= SMALL_HTTP2_BYTES_MAX {
+        return Ok(());
+    }
+    // `reserve` ignores amounts of up to `SMALL_BYTES_MAX` bytes, so reserve at least one more.
+    memory.reserve(message_bytes.saturating_mul(MEMORY_PER_BODY_BYTE).max(SMALL_BYTES_MAX + 1)).await
+}
+
+/// Returns the next part of a body. If `deadline` is `None`, the first call sets it.
 pub(crate) async fn next_piece<B>(body: &mut B, deadline: &mut Option<Instant>) -> Result<Option<Bytes>, ApiError>
 where
     B: Body<Data = Bytes, Error: Display> + Unpin,
@@ -156,16 +165,8 @@ where
         if body.is_end_stream() {
             return Ok(None);
         }
-        // Most bodies have already arrived, so they need no timer.
-        let received = match body.frame().now_or_never() {
-            Some(frame) => Ok(frame),
-            None => {
-                let deadline = *deadline.get_or_insert_with(|| Instant::now() + BODY_READ_MAX);
-                // Boxed to keep the future of a request small.
-                Box::pin(timeout_at(deadline, body.frame())).await
-            }
-        };
-        let frame = match received {
+        let deadline = *deadline.get_or_insert_with(|| Instant::now() + BODY_READ_MAX);
+        let frame = match timeout_at(deadline, body.frame()).await {
             Ok(Some(Ok(frame))) => frame,
             Ok(Some(Err(error))) => return Err(ApiError::Malformed(format!("malformed request: {error}"))),
             Ok(None) => return Ok(None),
@@ -200,7 +201,7 @@ mod tests {
     use http_body_util::StreamBody;
 
     use super::*;
-    use crate::api::server::{
+    use crate::api::net::{
         budget::{Account, Budget},
         control::ConnectionControl,
     };

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Maximum number of stored tokens. When it is reached, all tokens are removed.
-const TOKENS_MAX: usize = 10_000;
+const LOGINS_MAX: usize = 10_000;
 
 /// The tokens of clients that send their password.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ impl Logins {
             Err(error) => return Err(error),
         };
         let mut tokens = self.tokens.lock();
-        if tokens.len() >= TOKENS_MAX {
+        if tokens.len() >= LOGINS_MAX {
             tokens.clear();
         }
         tokens.insert(hash, token.clone());

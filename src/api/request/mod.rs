@@ -3,10 +3,18 @@
 pub(crate) mod access;
 pub(crate) mod credentials;
 pub(crate) mod digests;
-pub(crate) mod headers;
 pub(crate) mod limits;
 pub(crate) mod login;
 pub(crate) mod options;
 pub(crate) mod path;
 pub(crate) mod spelling;
 pub(crate) mod writes;
+
+/// The front ends that serve calls. Each has its own headers for options and credentials.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FrontEnd {
+    Grpc,
+    Json,
+    WebSocket,
+    Kv,
+}

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use hyper::{HeaderMap, header::HeaderName};
 
-use super::headers::find;
-use crate::{api::state::Api, error::ApiError};
+use super::FrontEnd;
+use crate::error::ApiError;
 
 /// Metadata key that a client sets to `true` to get an error instead of waiting for a leader.
 static LEADER_METADATA: HeaderName = HeaderName::from_static("hasleader");
@@ -27,33 +27,15 @@ pub(crate) struct CallOptions {
 }
 
 impl CallOptions {
-    /// Reads the options of a JSON request or a WebSocket.
-    ///
-    /// # Errors
-    /// Returns an error if the timeout is malformed, or if the client requires a leader and there is none.
-    pub(crate) fn of_json(api: &Api, headers: &HeaderMap) -> Result<CallOptions, ApiError> {
-        CallOptions::read(api, headers, &LEADER_HEADER)
-    }
-
-    /// Reads the options of a gRPC request.
-    ///
-    /// # Errors
-    /// Returns an error if the timeout is malformed or 0, or if the client requires a leader and there is none.
-    pub(crate) fn of_grpc(api: &Api, headers: &HeaderMap) -> Result<CallOptions, ApiError> {
-        let options = CallOptions::read(api, headers, &LEADER_METADATA)?;
+    /// Reads the options of a request. Fails if the timeout is malformed, or 0 over gRPC.
+    pub(crate) fn read(front_end: FrontEnd, headers: &HeaderMap) -> Result<CallOptions, ApiError> {
+        let (timeout, is_grpc) = (client_timeout(headers)?, front_end == FrontEnd::Grpc);
         // Only etcd's JSON gateway treats 0 and an empty value as no deadline.
-        if options.timeout.map_or_else(|| find(headers, &TIMEOUT_HEADER).is_some(), |timeout| timeout.is_zero()) {
+        if is_grpc && timeout.map_or_else(|| headers.contains_key(&TIMEOUT_HEADER), |timeout| timeout.is_zero()) {
             return Err(ApiError::DeadlineExceeded);
         }
-        Ok(options)
-    }
-
-    fn read(api: &Api, headers: &HeaderMap, leader_header: &HeaderName) -> Result<CallOptions, ApiError> {
-        let requires_leader = find(headers, leader_header).is_some_and(|value| value == "true");
-        if requires_leader && !api.services.has_leader() {
-            return Err(ApiError::NoLeader);
-        }
-        Ok(CallOptions { timeout: client_timeout(headers)?, requires_leader })
+        let leader = headers.get(if is_grpc { &LEADER_METADATA } else { &LEADER_HEADER });
+        Ok(CallOptions { timeout, requires_leader: leader.is_some_and(|value| value == "true") })
     }
 }
 
@@ -71,7 +53,7 @@ pub(crate) fn preferences(headers: &HeaderMap) -> impl Iterator<Item = &str> {
 /// Reads the header `Grpc-Timeout`: digits and a unit. As in etcd, an empty value and 0 set no deadline, and a negative
 /// timeout has already expired.
 pub(crate) fn client_timeout(headers: &HeaderMap) -> Result<Option<Duration>, ApiError> {
-    let Some(value) = find(headers, &TIMEOUT_HEADER) else { return Ok(None) };
+    let Some(value) = headers.get(&TIMEOUT_HEADER) else { return Ok(None) };
     let text = value.to_str().unwrap_or("not text");
     if text.is_empty() {
         return Ok(None);

@@ -24,9 +24,6 @@ pub(crate) enum Target {
 /// Returns the target of a request for `uri`.
 pub(crate) fn resolve(uri: &Uri) -> Target {
     let path = uri.path();
-    if is_canonical(path) {
-        return Target::Route(None);
-    }
     let decoded = if path.contains('%') {
         match decoded(path) {
             Some(decoded) => Cow::Owned(decoded),
@@ -44,13 +41,6 @@ pub(crate) fn resolve(uri: &Uri) -> Target {
         (true, Cow::Owned(current)) => Target::Route(Some(location(&current, uri.query()))),
         (false, current) => Target::Redirect(location(&clean(&current), uri.query())),
     }
-}
-
-/// Returns true if the path certainly needs no change. This shortcut saves 2 % of the instructions of a get.
-fn is_canonical(path: &str) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte == b'_';
-    let mut segments = path.strip_prefix("/v3/").unwrap_or_default().split('/');
-    segments.all(|segment| !segment.is_empty() && segment.bytes().all(is_plain))
 }
 
 /// Replaces the prefix `/v3beta/` that old clients use.

@@ -21,7 +21,7 @@ use crate::{
 const METHODS: [&str; 7] = ["POST", "GET", "PUT", "DELETE", "HEAD", "OPTIONS", "CONNECT"];
 const OTHER_METHOD: &str = "other";
 /// Status classes, used as labels of response times.
-const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
+const STATUS_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
 /// The method and arrival time of a request.
 #[derive(Clone, Copy, Debug)]
@@ -131,17 +131,17 @@ impl Meter {
     }
 
     fn durations_of(&self, method: &str, status: StatusCode) -> Histogram {
-        let class = usize::from(status.as_u16() / 100).clamp(1, CLASSES.len()) - 1;
-        self.durations.with_label_values(&[self.route, method, CLASSES[class]])
+        let class = usize::from(status.as_u16() / 100).clamp(1, STATUS_CLASSES.len()) - 1;
+        self.durations.with_label_values(&[self.route, method, STATUS_CLASSES[class]])
     }
 
     /// Counts the start of a call. Dropping the returned value counts its end.
-    pub(crate) fn start(self: &Arc<Self>, arrival: Arrival) -> Call {
+    pub(crate) fn start(self: &Arc<Self>, arrival: Arrival) -> CallMeter {
         if let Some(rpc) = &self.rpc {
             rpc.started.inc();
             rpc.client_requests.inc();
         }
-        Call { meter: Arc::clone(self), arrival, status: StatusCode::OK, code: Code::Canceled, duration: None }
+        CallMeter { meter: Arc::clone(self), arrival, status: None, code: Code::Canceled, duration: None }
     }
 }
 
@@ -149,26 +149,22 @@ fn is_successful_post(arrival: &Arrival, status: StatusCode) -> bool {
     arrival.method == "POST" && status == StatusCode::OK
 }
 
-/// A call in progress.
+/// Metrics of a call in progress.
 #[derive(Debug)]
-pub(crate) struct Call {
+pub(crate) struct CallMeter {
     meter: Arc<Meter>,
     arrival: Arrival,
-    status: StatusCode,
+    /// HTTP status, once the response is counted.
+    status: Option<StatusCode>,
     code: Code,
     /// Duration of the call, once it is recorded.
     duration: Option<Duration>,
 }
 
-impl Call {
-    /// Returns the arrival time of the request.
-    pub(crate) fn arrived_at(&self) -> Instant {
-        self.arrival.at
-    }
-
-    /// Returns the path of the route in metrics and logs.
-    pub(crate) fn route(&self) -> &'static str {
-        self.meter.route
+impl CallMeter {
+    /// Measures the duration from now on.
+    pub(crate) fn restart(&mut self) {
+        self.arrival.at = Instant::now();
     }
 
     /// Records the result of the call. Without a result, the call counts as cancelled.
@@ -176,10 +172,12 @@ impl Call {
         self.code = failure.map_or(Code::Ok, ApiError::code);
     }
 
-    /// Counts the HTTP response.
+    /// Counts the HTTP response, unless it is counted already.
     pub(crate) fn count_response(&mut self, status: StatusCode) {
-        self.status = status;
-        self.meter.count(&self.arrival, status);
+        if self.status.is_none() {
+            self.status = Some(status);
+            self.meter.count(&self.arrival, status);
+        }
     }
 
     /// Records the time until the whole response was handed to the connection. Not used for streams, because their
@@ -187,22 +185,15 @@ impl Call {
     pub(crate) fn observe_duration(&mut self) {
         let duration = self.arrival.at.elapsed();
         self.duration = Some(duration);
-        self.meter.observe(&self.arrival, self.status, duration);
+        self.meter.observe(&self.arrival, self.status.unwrap_or_default(), duration);
         if let Some(rpc) = &self.meter.rpc {
             let histogram = if self.code == Code::Ok { &rpc.succeeded } else { &rpc.failed };
             histogram.observe(duration.as_secs_f64());
         }
     }
-
-    /// Records the result, the response and the duration of a unary call.
-    pub(crate) fn complete(&mut self, status: StatusCode, failure: Option<&ApiError>) {
-        self.set_result(failure);
-        self.count_response(status);
-        self.observe_duration();
-    }
 }
 
-impl Drop for Call {
+impl Drop for CallMeter {
     fn drop(&mut self) {
         let Some(rpc) = &self.meter.rpc else { return };
         let [kind, service, method] = rpc.labels;

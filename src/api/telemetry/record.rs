@@ -46,15 +46,16 @@ impl CallLog {
     }
 
     /// Begins the record of a call. Dropping the record logs and traces the call, however it ended.
-    pub(crate) fn begin(&self, route: &'static str, began: Instant) -> CallRecord<'_> {
+    pub(crate) fn begin(&self, route: &'static str, began: Instant, headers: &HeaderMap) -> CallRecord {
         CallRecord {
-            call_log: self,
+            slow: self.slow,
+            logs_key_prefixes: self.logs_key_prefixes,
             route,
             began,
             read: None,
             parsed: None,
             executed: None,
-            trace: None,
+            trace: self.tracing.as_ref().and_then(|tracing| tracing.begin(headers)),
             code: Code::Canceled,
             status: CLIENT_GONE,
             waits_for_clients: false,
@@ -68,8 +69,9 @@ impl CallLog {
 
 /// The record of one call.
 #[derive(Debug)]
-pub(crate) struct CallRecord<'a> {
-    call_log: &'a CallLog,
+pub(crate) struct CallRecord {
+    slow: Duration,
+    logs_key_prefixes: bool,
     route: &'static str,
     began: Instant,
     /// Time when the body was received.
@@ -106,15 +108,19 @@ struct Details {
     revision: Option<i64>,
 }
 
-impl CallRecord<'_> {
+impl CallRecord {
     /// Marks the call as one that waits for other clients, so it is never logged as slow.
     pub(crate) fn set_waits_for_clients(&mut self) {
         self.waits_for_clients = true;
     }
 
-    /// Reads from the headers which trace the call belongs to.
-    pub(crate) fn join_trace(&mut self, headers: &HeaderMap) {
-        self.trace = self.call_log.tracing.as_ref().and_then(|tracing| tracing.begin(headers));
+    pub(crate) fn began(&self) -> Instant {
+        self.began
+    }
+
+    /// Begins the call again, after a wait for its request.
+    pub(crate) fn restart(&mut self) {
+        (self.began, self.waits_for_clients) = (Instant::now(), false);
     }
 
     pub(crate) fn body_received(&mut self, bytes: usize) {
@@ -127,26 +133,27 @@ impl CallRecord<'_> {
     }
 
     /// Records that the service has executed the request.
-    pub(crate) fn request_executed(&mut self) {
+    pub(crate) fn request_executed(&mut self, header: Option<&pb::ResponseHeader>) {
+        self.details.revision = header.map(|header| header.revision);
         self.executed = Some(Instant::now());
     }
 
     /// Records the stages of a write, if the call is slow enough to be logged.
     pub(crate) fn set_write_stages(&mut self, stages: Box<StageTimes>) {
         let executed = self.executed.unwrap_or_else(Instant::now);
-        if !self.call_log.slow.is_zero() && executed.saturating_duration_since(self.began) > self.call_log.slow {
+        if !self.slow.is_zero() && executed.saturating_duration_since(self.began) > self.slow {
             self.write = Some(stages);
         }
     }
 
     /// Records the result of the call. Without a result, the call counts as cancelled.
-    pub(crate) fn set_result(&mut self, answer: Result<usize, &ApiError>) {
-        match answer {
-            Ok(bytes) => {
-                (self.code, self.status, self.answer_bytes) = (Code::Ok, StatusCode::OK.as_u16(), bytes);
-            }
-            Err(error) => (self.code, self.status) = (error.code(), error.http_status()),
-        }
+    pub(crate) fn set_result(&mut self, error: Option<&ApiError>) {
+        let succeeded = (Code::Ok, StatusCode::OK.as_u16());
+        (self.code, self.status) = error.map_or(succeeded, |error| (error.code(), error.http_status()));
+    }
+
+    pub(crate) fn set_response_bytes(&mut self, bytes: usize) {
+        self.answer_bytes = bytes;
     }
 
     pub(crate) fn range(&mut self, request: &pb::RangeRequest) {
@@ -174,14 +181,10 @@ impl CallRecord<'_> {
         self.details.count = Some(count);
     }
 
-    pub(crate) fn set_revision(&mut self, header: Option<&pb::ResponseHeader>) {
-        self.details.revision = header.map(|header| header.revision);
-    }
-
     fn key(&mut self, key: &[u8], range_end: &[u8]) {
         self.details.key_bytes = Some(key.len());
         self.details.is_range = Some(!range_end.is_empty());
-        if self.call_log.logs_key_prefixes {
+        if self.logs_key_prefixes {
             let begin = key.get(..KEY_PREFIX_BYTES_MAX).unwrap_or(key);
             self.details.key_prefix = Some(begin.escape_ascii().to_string().into());
         }
@@ -219,7 +222,7 @@ impl CallRecord<'_> {
             route = self.route,
             code = self.code.name(),
             ?took,
-            expected = ?self.call_log.slow,
+            expected = ?self.slow,
             read = shown(read),
             parse = shown(parse),
             execute = shown(execute),
@@ -246,9 +249,7 @@ impl CallRecord<'_> {
             "a request took longer than expected"
         );
     }
-}
 
-impl CallRecord<'_> {
     fn export_trace(&self, trace: &Trace, ended: Instant) {
         let [read, parse, execute, respond] = self.stages(ended);
         let size = |size: usize| i64::try_from(size).ok();
@@ -275,9 +276,9 @@ impl CallRecord<'_> {
     }
 }
 
-impl Drop for CallRecord<'_> {
+impl Drop for CallRecord {
     fn drop(&mut self) {
-        let slow = if self.waits_for_clients { Duration::ZERO } else { self.call_log.slow };
+        let slow = if self.waits_for_clients { Duration::ZERO } else { self.slow };
         if slow.is_zero() && self.trace.is_none() {
             return;
         }
@@ -302,7 +303,7 @@ mod tests {
     fn measures_each_stage_until_the_next_begins() {
         let call_log = CallLog::default();
         let began = Instant::now();
-        let mut record = call_log.begin("/r", began);
+        let mut record = call_log.begin("/r", began, &HeaderMap::new());
         let now = began + 10 * MILLI;
         assert_eq!(record.stages(now), [Some(10 * MILLI), None, None, None]);
         record.read = Some(began + MILLI);
@@ -316,10 +317,10 @@ mod tests {
     fn keeps_write_stages_only_of_slow_calls() {
         let call_log = CallLog { slow: MILLI, ..CallLog::default() };
         let stages = StageTimes { fsync: 7 * MILLI, ..StageTimes::default() };
-        let mut quick = call_log.begin("/r", Instant::now() + Duration::from_secs(60));
+        let mut quick = call_log.begin("/r", Instant::now() + Duration::from_secs(60), &HeaderMap::new());
         quick.set_write_stages(Box::new(stages));
         assert!(quick.write.is_none());
-        let mut slow = call_log.begin("/r", Instant::now() - 2 * MILLI);
+        let mut slow = call_log.begin("/r", Instant::now() - 2 * MILLI, &HeaderMap::new());
         slow.set_write_stages(Box::new(stages));
         assert_eq!(slow.write.as_ref().map(|stages| stages.fsync), Some(7 * MILLI));
     }
@@ -328,11 +329,11 @@ mod tests {
     fn logs_key_prefixes_only_if_enabled() {
         let request = pb::PutRequest { key: b"\xffsecret-key-of-somebody"[..].into(), ..Default::default() };
         let quiet = CallLog::default();
-        let mut record = quiet.begin("/r", Instant::now());
+        let mut record = quiet.begin("/r", Instant::now(), &HeaderMap::new());
         record.put(&request);
         assert_eq!((record.details.key_bytes, record.details.key_prefix.as_deref()), (Some(23), None));
         let telling = CallLog { logs_key_prefixes: true, ..CallLog::default() };
-        let mut record = telling.begin("/r", Instant::now());
+        let mut record = telling.begin("/r", Instant::now(), &HeaderMap::new());
         record.put(&request);
         assert_eq!(record.details.key_prefix.as_deref(), Some("\\xffsecret-key-of-s"));
     }

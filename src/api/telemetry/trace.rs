@@ -25,8 +25,7 @@ use opentelemetry_sdk::{
 use thiserror::Error;
 
 use self::export::Collector;
-use crate::api::server::client_tls::ClientTls;
-use crate::{config::TracingConfig, service::spawn_blocking};
+use crate::{api::net::client_tls::ClientTls, config::TracingConfig, service::spawn_blocking};
 
 /// Maximum number of spans that wait for the collector. Above it, new spans are dropped.
 const QUEUE_SPANS_MAX: usize = 2048;

@@ -105,7 +105,7 @@ async fn debug_reports_require_root() {
     let ann = r#"{"name":"ann","password":"secret"}"#;
     let answer = member.connect().await.request("POST", "/v3/auth/user/add", &headers, ann).await;
     assert_eq!(answer.status, 200, "{answer:?}");
-    for path in ["/debug/watchers", "/debug/pipeline"] {
+    for path in ["/debug/watchers", "/debug/pipeline", "/debug/cluster", "/migration"] {
         let answer = member.get(path).await;
         assert!(answer.body.contains("etcdserver: user name is empty"), "{answer:?}");
     }
@@ -113,7 +113,7 @@ async fn debug_reports_require_root() {
         [(r#"{"name":"ann","password":"secret"}"#, 403), (r#"{"name":"root","password":"sesame"}"#, 200)]
     {
         let headers = format!("Authorization: {}\r\n", token_of(&member, user).await);
-        for path in ["/debug/watchers", "/debug/pipeline"] {
+        for path in ["/debug/watchers", "/debug/pipeline", "/debug/cluster", "/migration"] {
             let answer = member.connect().await.request("GET", path, &headers, "").await;
             assert_eq!(answer.status, status, "{user}: {answer:?}");
         }

@@ -36,14 +36,14 @@ async fn put(mut sender: Sender) -> hyper::Result<Response<Incoming>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_responses_except_those_of_grpc_contain_the_date() {
+async fn all_responses_contain_the_date() {
     let member = Member::start().await;
     let (sender, _connection) = connect(&member).await;
     for path in ["/version", "/none"] {
         let response = get(sender.clone(), path).await;
         assert!(httpdate::parse_http_date(response.headers()["date"].to_str().unwrap()).is_ok(), "{path}");
     }
-    assert_eq!(put(sender).await.unwrap().headers().get("date"), None);
+    assert!(put(sender).await.unwrap().headers().contains_key("date"));
     member.stop().await;
 }
 

@@ -1,19 +1,13 @@
 //! Tests that long reads do not delay short ones.
 
-use std::{pin::pin, time::Instant};
+use std::pin::pin;
 
 use futures_util::poll;
 use tokio::runtime::Builder;
 
-use super::{harness::Member, ranges::account};
+use super::harness::Member;
 use crate::{
-    api::{
-        json::methods::{range, unary},
-        rpc::{CallContext, TextRpc},
-        server::budget::Memory,
-        telemetry::record::CallLog,
-    },
-    proto::etcdserverpb::{TxnRequest, TxnResponse},
+    api::codec::mapping::read,
     service::{Caller, ClientKey},
 };
 
@@ -44,26 +38,13 @@ fn long_reads_do_not_delay_short_ones() {
         let (turns, turns_max) = member.server.api.services.kv.long_reads();
         let held: Vec<_> = (0..turns_max).map(|_| turns.try_acquire(ClientKey::default()).unwrap()).collect();
 
-        let range = range();
-        let txn = unary::<TxnRequest, TxnResponse>(|services, caller, request| {
-            Box::pin(async move { services.kv.txn(caller, request).await })
-        });
         let call = |method: &'static str, body: String| {
-            let (api, rpc) = (&member.server.api, if method == "Range" { &range } else { &txn });
+            let kv = &member.server.api.services.kv;
             Box::pin(async move {
-                let (call_log, account) = (CallLog::default(), account(1 << 30));
-                let mut record = call_log.begin("/", Instant::now());
-                let context = CallContext {
-                    can_write: false,
-                    api,
-                    caller: &Caller::default(),
-                    record: &mut record,
-                    memory: &mut Memory::new(&account),
-                    is_strict: false,
-                    unknown_field: &mut None,
-                };
-                let TextRpc::Unary(call) = rpc else { panic!("not a unary RPC") };
-                call(context, body.to_string().into()).await.map(drop)
+                match method {
+                    "Range" => kv.range(&Caller::default(), &read(body.as_bytes()).unwrap()).await.map(drop),
+                    _ => kv.txn(&Caller::default(), read(body.as_bytes()).unwrap()).await.map(drop),
+                }
             })
         };
         let long = [

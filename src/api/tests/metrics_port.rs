@@ -28,6 +28,7 @@ async fn serves_only_endpoints_for_operators() {
         "/version",
         "/debug/watchers",
         "/debug/pipeline",
+        "/debug/cluster",
     ] {
         let (own, client) = (get(&member, path).await, member.get(path).await);
         assert_eq!((own.status, client.status), (200, 200), "{path}: {own:?}");
@@ -69,7 +70,7 @@ async fn metrics_listeners_serve_no_websockets() {
 async fn debug_endpoints_require_root_only_on_the_client_port() {
     crate::clock::watchdog::arm();
     let member = with_authentication().await;
-    for path in ["/debug/watchers", "/debug/pipeline"] {
+    for path in ["/debug/watchers", "/debug/pipeline", "/debug/cluster"] {
         assert_eq!(member.get(path).await.status, 401, "{path}");
         assert_eq!(get(&member, path).await.status, 200, "{path}");
     }

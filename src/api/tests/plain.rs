@@ -8,6 +8,14 @@ async fn ask(client: &mut Client, method: &str, path: &str) -> (u16, String) {
     (answer.status, answer.body)
 }
 
+/// Replaces the time of each change with `T`.
+fn mask_times(text: &str) -> String {
+    const FIELD: &str = r#""time":""#;
+    let mut parts = text.split(FIELD);
+    let first = parts.next().unwrap().to_owned();
+    parts.fold(first, |masked, part| masked + FIELD + "T" + &part["2026-12-25T09:30:00.000Z".len()..])
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_and_writes_keys() {
     let member = Member::start().await;
@@ -229,13 +237,13 @@ async fn streams_changes() {
     assert_eq!(header(&browser.head().await, "content-type"), Some("text/event-stream"));
 
     client.request("DELETE", "/kv/app/?recursive", "", "").await;
-    let deleted = r#""type":"delete","key":"app/name","revision":4"#;
+    let deleted = r#""type":"delete","key":"app/name","revision":4,"time":"T""#;
     let events = format!(
         "{{{deleted},\"prev\":{{{name}}},\"more\":true}}\n\
-         {{\"type\":\"delete\",\"key\":\"app/port\",\"revision\":4,\"prev\":{{{port}}}}}\n"
+         {{\"type\":\"delete\",\"key\":\"app/port\",\"revision\":4,\"time\":\"T\",\"prev\":{{{port}}}}}\n"
     );
-    assert_eq!(lines.chunk().await.unwrap(), events);
-    assert_eq!(browser.chunk().await.unwrap(), format!("id: 4\ndata: {{{deleted}}}\n\n"));
+    assert_eq!(mask_times(&lines.chunk().await.unwrap()), events);
+    assert_eq!(mask_times(&browser.chunk().await.unwrap()), format!("id: 4\ndata: {{{deleted}}}\n\n"));
 
     member.post("/v3/kv/compaction", r#"{"revision":"4"}"#).await;
     let (status, body) = ask(client, "GET", "/kv/app/?watch&since=1").await;
@@ -280,9 +288,9 @@ async fn waits_for_changes() {
     assert_eq!(ask(client, "GET", "/kv/?watch&wait=0").await, (200, nothing));
     // A client that comes from a member that is ahead must not resume at an older revision.
     assert_eq!(ask(client, "GET", "/kv/?watch&wait=0&since=9").await.1, "{\"revision\":9,\"events\":[]}\n");
-    let put = r#"{"type":"put","key":"b","revision":2,"created":2,"version":1}"#;
+    let put = r#"{"type":"put","key":"b","revision":2,"created":2,"version":1,"time":"T"}"#;
     let events = format!("{{\"revision\":2,\"events\":[{put}]}}\n");
-    assert_eq!(ask(client, "GET", "/kv/b?watch&wait=9&since=1&values=false").await, (200, events));
+    assert_eq!(mask_times(&ask(client, "GET", "/kv/b?watch&wait=9&since=1&values=false").await.1), events);
     assert_eq!(ask(client, "GET", "/kv/a?wait=11m").await.0, 400);
     member.stop().await;
 }
@@ -411,20 +419,22 @@ async fn returns_the_history_of_a_key() {
     client.request("DELETE", "/kv/a", "", "").await;
     client.request("PUT", "/kv/a", "", "3").await;
     let version = |value: u8, revision: u8, created: u8, version: u8| {
-        format!(r#"{{"key":"a","value":"{value}","revision":{revision},"created":{created},"version":{version}}}"#)
+        format!(
+            r#"{{"key":"a","value":"{value}","revision":{revision},"created":{created},"version":{version},"time":"T"}}"#
+        )
     };
-    let (deletion, newest) = (r#"{"key":"a","revision":4,"deleted":true}"#, version(3, 5, 5, 1));
+    let (deletion, newest) = (r#"{"key":"a","revision":4,"deleted":true,"time":"T"}"#, version(3, 5, 5, 1));
     let all = format!("{newest},{deletion},{},{}", version(2, 3, 2, 2), version(1, 2, 2, 1));
     let history = |compacted: u8, versions: &str| {
-        (200, format!("{{\"revision\":5,\"compact_revision\":{compacted},\"history\":[{versions}]}}\n"))
+        format!("{{\"revision\":5,\"compact_revision\":{compacted},\"history\":[{versions}]}}\n")
     };
-    assert_eq!(ask(client, "GET", "/kv/a?history").await, history(0, &all));
+    assert_eq!(mask_times(&ask(client, "GET", "/kv/a?history").await.1), history(0, &all));
     let more = r#""more":true,"next":"?history&limit=2&continue=4""#;
     let cut = format!("{{\"revision\":5,\"compact_revision\":0,\"history\":[{newest},{deletion}],{more}}}\n");
-    assert_eq!(ask(client, "GET", "/kv/a?history&limit=2").await, (200, cut));
+    assert_eq!(mask_times(&ask(client, "GET", "/kv/a?history&limit=2").await.1), cut);
     member.post("/v3/kv/compaction", r#"{"revision":"3"}"#).await;
     let rest = format!("{newest},{deletion},{}", version(2, 3, 2, 2));
-    assert_eq!(ask(client, "GET", "/kv/a?history").await, history(3, &rest));
+    assert_eq!(mask_times(&ask(client, "GET", "/kv/a?history").await.1), history(3, &rest));
     assert_eq!(ask(client, "GET", "/kv/none?history").await.0, 404);
     member.stop().await;
 }

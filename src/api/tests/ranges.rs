@@ -1,21 +1,20 @@
 //! Tests of ranges that are sent in several pieces: complete, compressed, or cut off so that clients notice.
 
-use std::{io::Read as _, sync::Arc, time::Instant};
+use std::{io::Read as _, time::Instant};
 
 use futures_util::StreamExt as _;
-use hyper::Method;
+use hyper::HeaderMap;
 use serde_json::Value;
 
 use super::harness::{Client, Member, header, status};
 use crate::{
     api::{
-        json::encoding::Encoding,
-        range::{EncodedResponse, FirstPart, RangeBody, RangeWriter, StreamResources, range_pieces},
-        server::{
+        codec::{compression::Encoding, range_writer::RangeWriter},
+        net::{
             budget::{Account, Budget, Memory},
             control::ConnectionControl,
         },
-        telemetry::meter::{Arrival, Meter},
+        pipeline::range::{EncodedResponse, FirstPart, RangeBody, StreamResources, range_pieces},
     },
     proto::etcdserverpb as pb,
     service::{Caller, ClientKey, FairSemaphore},
@@ -251,16 +250,14 @@ async fn does_not_wait_for_a_turn_while_the_client_does_not_read() {
     let account = account(100 << 20);
     let mut memory = Memory::new(&account);
     memory.reserve(1 << 20).await.unwrap();
-    let mut record = api.call_log.begin("/r", Instant::now());
+    let mut record = api.call_log.begin("/r", Instant::now(), &HeaderMap::new());
     let begun = RangeBody::new(answer, RangeWriter::json, 0).begin(&mut record, &mut memory).await.unwrap();
     let FirstPart::Encoded(EncodedResponse::Partial(first, rest)) = begun else { panic!("a small answer") };
     drop(record);
     let (turns, share) = (FairSemaphore::new(1), ClientKey::default());
-    let call = Arc::new(Meter::new("/r", &member.metrics)).start(Arrival::of(&Method::POST));
-    let streamed = member.metrics.range_streamed_bytes.clone();
     let resources =
-        StreamResources { turns: turns.clone(), share, account: account.clone(), memory: memory.into_grant() };
-    let mut pieces = range_pieces((first, rest), Encoding::Identity, resources, None, call, streamed);
+        StreamResources { turns: turns.clone(), share, account: account.clone(), memory: memory.take_grant() };
+    let mut pieces = range_pieces((first, rest), Encoding::Identity, resources);
     assert!(pieces.next().await.is_some());
     // The response releases its permit after each batch of four pieces.
     let others = turns.acquire(share).await;

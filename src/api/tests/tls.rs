@@ -24,7 +24,7 @@ use super::harness::{Member, MemberOptions};
 use crate::{
     api::{
         Tls,
-        server::tls::{HANDSHAKE_MAX, common_name},
+        net::tls::{HANDSHAKE_MAX, common_name},
     },
     config::{TlsFiles, TlsVersion},
 };

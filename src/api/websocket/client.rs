@@ -4,7 +4,10 @@ use std::{io::ErrorKind, time::Duration};
 
 use bytes::{Buf as _, Bytes};
 use hyper::upgrade::Upgraded;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
+use tokio::{
+    task::coop::consume_budget,
+    time::{Instant, Interval, MissedTickBehavior, interval_at, timeout},
+};
 use tokio_tungstenite::tungstenite::{
     Error, Message,
     error::ProtocolError,
@@ -13,23 +16,30 @@ use tokio_tungstenite::tungstenite::{
 
 use super::frames::Socket;
 use crate::{
-    api::{json::messages, server::connections::Connection, state::Api},
-    error::ApiError,
-    service::{WatchOutput, WatchSession},
+    api::{
+        codec::{
+            mapping::{self, JsonMessage},
+            reply,
+            shared_text::SharedText,
+            split::Splitter,
+        },
+        connection::{connections::Connection, state::Api},
+        pipeline::stream::{Decoded, Disconnect, Requests},
+    },
+    error::{ApiError, Code},
+    service::is_member_full,
 };
 
 /// Largest message, as a multiple of the largest request. Up to this size, a request that is too large gets an error
 /// response. A larger message is a protocol error, which closes the connection.
 const MESSAGE_TEXTS_MAX: usize = 2;
-/// Responses are collected up to this size, in bytes, and written together.
-const GATHERED_BYTES: usize = 32 * 1024;
 /// Longest time that a client may take to respond to a close frame.
-pub(super) const CLOSE_WAIT_MAX: Duration = Duration::from_secs(2);
+const CLOSE_FRAME_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Longest reason in a close frame, in bytes.
 const CLOSE_REASON_BYTES_MAX: usize = 120;
 
-/// The reason for the early end of a call.
-pub(super) enum End {
+/// The reason why a client can no longer be served.
+enum End {
     /// The connection ended or broke.
     ConnectionLost,
     /// The client did not respond to pings.
@@ -38,63 +48,46 @@ pub(super) enum End {
     ClosedByClient,
     /// The client violated the WebSocket protocol.
     ProtocolError(String),
-    /// The call failed. The client receives the error.
-    Failed(ApiError),
 }
 
-impl From<ApiError> for End {
-    fn from(error: ApiError) -> End {
-        End::Failed(error)
-    }
-}
-
-impl From<Error> for End {
-    /// Most clients disconnect without a close frame, so a missing close frame is not a protocol error.
-    fn from(error: Error) -> End {
-        match error {
-            Error::Io(error) if error.kind() == ErrorKind::OutOfMemory => End::Failed(ApiError::TooManyRequests),
-            Error::Io(_)
-            | Error::ConnectionClosed
-            | Error::AlreadyClosed
-            | Error::Protocol(ProtocolError::ResetWithoutClosingHandshake) => End::ConnectionLost,
-            error => End::ProtocolError(error.to_string()),
-        }
-    }
-}
-
-/// The server's side of a WebSocket connection.
+/// The server's side of a WebSocket connection. Once the socket has ended, its methods fail with
+/// [`ApiError::Canceled`].
 pub(super) struct Client<'a> {
     api: &'a Api,
     socket: Socket,
     pings: Interval,
     is_ping_due: bool,
     received_at: Instant,
+    /// Remaining requests of the last message.
+    requests: Option<Splitter>,
+    end: Option<End>,
 }
 
 impl<'a> Client<'a> {
     pub(super) async fn new(upgraded: Upgraded, connection: &'a Connection) -> Client<'a> {
         let api = connection.api();
+        connection.control().expect_pongs();
         let message_bytes_max = api.limits.text_bytes_max.saturating_mul(MESSAGE_TEXTS_MAX);
         let socket = Socket::new(upgraded, message_bytes_max, connection.account().clone()).await;
         let mut pings = interval_at(Instant::now() + api.ping_interval, api.ping_interval);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Client { api, socket, pings, is_ping_due: false, received_at: Instant::now() }
+        Client { api, socket, pings, is_ping_due: false, received_at: Instant::now(), requests: None, end: None }
     }
 
     /// Returns the next message that is not empty. Sends pings while it waits. Cancel safe.
-    pub(super) async fn receive(&mut self) -> Result<Bytes, End> {
+    pub(super) async fn receive(&mut self) -> Result<Bytes, ApiError> {
         loop {
             if self.is_ping_due {
-                self.socket.send_control(Message::Ping(Bytes::new())).await?;
+                self.socket.send_control(Message::Ping(Bytes::new())).await.map_err(|error| self.broke(error))?;
                 self.is_ping_due = false;
             }
             tokio::select! {
                 message = self.socket.recv() => {
                     self.received_at = Instant::now();
-                    let text = match message.ok_or(End::ConnectionLost)?? {
+                    let text = match message.unwrap_or(Err(Error::ConnectionClosed)).map_err(|error| self.broke(error))? {
                         Message::Text(text) => text.into(),
                         Message::Binary(bytes) => bytes,
-                        Message::Close(_) => return Err(End::ClosedByClient),
+                        Message::Close(_) => return Err(self.ended(End::ClosedByClient)),
                         Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => continue,
                     };
                     if !text.is_empty() {
@@ -104,7 +97,7 @@ impl<'a> Client<'a> {
                 }
                 _ = self.pings.tick() => {
                     if self.received_at.elapsed() >= self.api.stall_timeout {
-                        return Err(End::PingTimeout);
+                        return Err(self.ended(End::PingTimeout));
                     }
                     self.is_ping_due = true;
                 }
@@ -112,51 +105,136 @@ impl<'a> Client<'a> {
         }
     }
 
+    /// Discards messages until the socket ends. Cancel safe.
+    pub(super) async fn closed(&mut self) -> ApiError {
+        loop {
+            if let Err(error) = self.receive().await {
+                return error;
+            }
+        }
+    }
+
+    /// Returns the next request of the last message.
+    pub(super) fn buffered_request<M: JsonMessage>(&mut self) -> Option<Decoded<M>> {
+        let request = self.requests.as_mut()?.next_value(true).transpose().map(|text| text.and_then(mapping::read));
+        self.requests.take_if(|_| request.is_none());
+        request
+    }
+
     /// Sends a text message.
-    pub(super) async fn send(&mut self, text: Bytes) -> Result<(), End> {
-        self.api.metrics.client_sent_bytes.inc_by(text.len() as u64);
-        self.socket.feed(text.into());
+    pub(super) async fn send(&mut self, text: impl Into<Bytes>) -> Result<(), ApiError> {
+        self.feed(text.into().into());
         self.flush().await
     }
 
-    /// Sends a response of a watch session together with others that are ready, up to a limit.
-    pub(super) async fn send_outputs(&mut self, session: &mut WatchSession, first: WatchOutput) -> Result<(), End> {
-        let (mut gathered_bytes, mut next) = (0, Some(first));
-        while let Some(output) = next {
-            let text = messages::encode(self.api, output, messages::watch_message).await?;
-            gathered_bytes += text.remaining();
-            self.socket.feed(text);
-            next = if gathered_bytes < GATHERED_BYTES { session.try_next() } else { None };
-        }
-        self.api.metrics.client_sent_bytes.inc_by(gathered_bytes as u64);
-        self.flush().await
+    /// Queues a text message for the next flush.
+    pub(super) fn feed(&mut self, text: SharedText) {
+        self.api.metrics.client_sent_bytes.inc_by(text.remaining() as u64);
+        self.socket.feed(text);
     }
 
     /// Writes the queued messages. The duration does not count towards the ping timeout, because no pongs are read
     /// during a write. If the client does not read, the write timeout of the connection ends the write.
-    async fn flush(&mut self) -> Result<(), End> {
+    pub(super) async fn flush(&mut self) -> Result<(), ApiError> {
         let began = Instant::now();
-        self.socket.flush().await.map_err(|_| End::ConnectionLost)?;
+        self.socket.flush().await.map_err(|_| self.ended(End::ConnectionLost))?;
         self.received_at += began.elapsed();
         Ok(())
     }
 
-    /// Sends a close frame, and waits a limited time for the client's close frame.
-    pub(super) async fn close(&mut self, code: CloseCode, mut reason: String) {
+    /// Most clients disconnect without a close frame, so a missing close frame is not a protocol error.
+    fn broke(&mut self, error: Error) -> ApiError {
+        match error {
+            Error::Io(error) if error.kind() == ErrorKind::OutOfMemory => ApiError::TooManyRequests,
+            Error::Io(_)
+            | Error::ConnectionClosed
+            | Error::AlreadyClosed
+            | Error::Protocol(ProtocolError::ResetWithoutClosingHandshake) => self.ended(End::ConnectionLost),
+            error => self.ended(End::ProtocolError(error.to_string())),
+        }
+    }
+
+    fn ended(&mut self, end: End) -> ApiError {
+        self.end = Some(end);
+        ApiError::Canceled
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.end.is_some()
+    }
+
+    /// Returns the reason for the end of the socket, unless its connection was lost.
+    pub(super) fn disconnect(&self) -> Option<Disconnect> {
+        match self.end.as_ref()? {
+            End::ConnectionLost => None,
+            End::PingTimeout => Some(Disconnect::Silent),
+            End::ClosedByClient => Some(Disconnect::Closed),
+            End::ProtocolError(_) => Some(Disconnect::Refused),
+        }
+    }
+
+    /// Sends the error of a call that failed, and a close frame. Waits a limited time for the client's close frame.
+    pub(super) async fn close(&mut self, result: Result<(), ApiError>) {
+        let (code, mut reason) = match (self.end.take(), result) {
+            (Some(End::ConnectionLost | End::PingTimeout), _) => return,
+            (Some(End::ClosedByClient), _) => return self.finish_close().await,
+            (Some(End::ProtocolError(problem)), _) => (CloseCode::Protocol, problem),
+            (None, Ok(())) => (CloseCode::Normal, String::new()),
+            (None, Err(error)) => {
+                let mut message = Vec::new();
+                reply::write_stream_error(&mut message, &error, self.api.advice(&error).as_deref());
+                if !matches!(timeout(CLOSE_FRAME_WAIT_MAX, self.send(message)).await, Ok(Ok(()))) {
+                    return;
+                }
+                (close_code(&error), if error == ApiError::Stopped { "going away".into() } else { error.to_string() })
+            }
+        };
         while reason.len() > CLOSE_REASON_BYTES_MAX {
             reason.pop();
         }
         let frame = Message::Close(Some(CloseFrame { code, reason: reason.into() }));
-        if let Ok(Ok(())) = timeout(CLOSE_WAIT_MAX, self.socket.send_control(frame)).await {
+        if let Ok(Ok(())) = timeout(CLOSE_FRAME_WAIT_MAX, self.socket.send_control(frame)).await {
             self.finish_close().await;
         }
     }
 
     /// Reads until both sides have sent a close frame. tungstenite responds to the client's close frame during the
     /// read.
-    pub(super) async fn finish_close(&mut self) {
+    async fn finish_close(&mut self) {
         let exchange = async { while let Some(Ok(_)) = self.socket.recv().await {} };
         // If the client does not respond in time, the connection closes without the client's close frame.
-        let _ = timeout(CLOSE_WAIT_MAX, exchange).await;
+        let _ = timeout(CLOSE_FRAME_WAIT_MAX, exchange).await;
+    }
+}
+
+impl<M: JsonMessage> Requests<M> for Client<'_> {
+    async fn next(&mut self) -> Result<Option<Decoded<M>>, ApiError> {
+        loop {
+            if self.requests.is_some() {
+                // A message can contain a hundred thousand requests, which must not delay other connections.
+                consume_budget().await;
+            }
+            if let Some(request) = self.buffered_request() {
+                return Ok(Some(request));
+            }
+            let text = self.receive().await?;
+            // A text that cannot be converted to UTF-8 fails when its requests are read.
+            let utf8 = mapping::as_utf8(&text);
+            self.requests =
+                Some(Splitter::of_message(utf8.as_deref().unwrap_or(&text), self.api.limits.text_bytes_max));
+        }
+    }
+}
+
+fn close_code(error: &ApiError) -> CloseCode {
+    match error {
+        ApiError::Stopped => CloseCode::Away,
+        ApiError::Malformed(_) => CloseCode::Invalid,
+        ApiError::MessageTooLarge { .. } => CloseCode::Size,
+        ApiError::TooManyRequests | ApiError::BackendBusy => CloseCode::Again,
+        ApiError::WatchRefused(reason) if is_member_full(reason) => CloseCode::Again,
+        _ if error.code() == Code::Unavailable => CloseCode::Again,
+        _ if error.code() == Code::Internal => CloseCode::Error,
+        _ => CloseCode::Policy,
     }
 }

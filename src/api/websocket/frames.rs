@@ -39,15 +39,15 @@ use tokio_tungstenite::{
 };
 
 use super::inbound::Inbound;
-use crate::api::{json::shared_text::SharedText, server::budget::Account};
+use crate::api::{codec::shared_text::SharedText, net::budget::Account};
 
 /// Size of a socket's read buffer, in bytes. Every open socket has such a buffer, so the size is much smaller than
 /// tungstenite's default of 128 KiB.
 const READ_BUFFER_BYTES: usize = 512;
 /// Largest buffer of unwritten control frames, in bytes. While it is full, only the latest pong is kept.
-const CONTROL_BYTES_MAX: usize = 4 * 1024;
+const CONTROL_FRAMES_BYTES_MAX: usize = 4 * 1024;
 /// Longest header of a frame without a mask, in bytes. Servers do not mask their frames.
-const HEAD_BYTES_MAX: usize = 10;
+const UNMASKED_HEAD_BYTES_MAX: usize = 10;
 /// Largest number of slices in one vectored write.
 const SLICES_MAX: usize = 64;
 /// Largest capacity that an empty queue of frames keeps.
@@ -64,11 +64,11 @@ pub(super) struct Socket<C = Inbound<TokioIo<Upgraded>>> {
 }
 
 /// A text message with the header of its frame.
-type Frame = Chain<Take<Cursor<[u8; HEAD_BYTES_MAX]>>, SharedText>;
+type Frame = Chain<Take<Cursor<[u8; UNMASKED_HEAD_BYTES_MAX]>>, SharedText>;
 
 fn frame(text: SharedText) -> Frame {
     let header = FrameHeader { opcode: OpCode::Data(Data::Text), ..FrameHeader::default() };
-    let mut head = Cursor::new([0; HEAD_BYTES_MAX]);
+    let mut head = Cursor::new([0; UNMASKED_HEAD_BYTES_MAX]);
     header.format(text.remaining() as u64, &mut head).expect("the buffer is large enough for any header");
     let head_bytes = head.position() as usize;
     head.set_position(0);
@@ -89,7 +89,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Socket<C> {
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BUFFER_BYTES)
             .write_buffer_size(0)
-            .max_write_buffer_size(CONTROL_BYTES_MAX)
+            .max_write_buffer_size(CONTROL_FRAMES_BYTES_MAX)
             .max_message_size(Some(message_bytes_max))
             .max_frame_size(Some(message_bytes_max));
         let stream = WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await;

@@ -17,7 +17,7 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use crate::error::ApiError;
 
 /// Supported version of the WebSocket protocol.
-const VERSION: &str = "13";
+const WEBSOCKET_VERSION: &str = "13";
 const WEBSOCKET: &str = "websocket";
 
 /// A valid request for a WebSocket.
@@ -54,7 +54,7 @@ impl Handshake {
             }
             None
         };
-        if headers.get(SEC_WEBSOCKET_VERSION).is_none_or(|version| version != VERSION) {
+        if headers.get(SEC_WEBSOCKET_VERSION).is_none_or(|version| version != WEBSOCKET_VERSION) {
             return refused("its `Sec-WebSocket-Version` is not 13");
         }
         // Clients require the spelling that they have offered.

@@ -13,7 +13,10 @@ use std::{
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::tungstenite::protocol::frame::{FrameHeader, coding::OpCode};
 
-use crate::api::server::budget::{Account, Grant, SMALL_BYTES_MAX};
+use crate::{
+    api::net::budget::{Account, Grant},
+    memory::SMALL_BYTES_MAX,
+};
 
 /// Longest header of a frame, in bytes.
 const HEAD_BYTES_MAX: usize = 14;
@@ -151,7 +154,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::api::server::{budget::Budget, control::ConnectionControl};
+    use crate::api::net::{budget::Budget, control::ConnectionControl};
 
     const LARGE_BYTES: usize = 100_000;
 

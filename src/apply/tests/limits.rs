@@ -6,12 +6,13 @@ use super::{
     super::{
         Applied, DELETED_KEYS_MAX, evaluate_read_only,
         fixture::{Fixture, command, put_leased},
-        limits::{COMMAND_KEYS_MAX, DELETED_BYTES_MAX, KEPT_BYTES_MAX, RESPONSE_BYTES_MAX},
+        limits::{COMMAND_KEYS_MAX, DELETED_BYTES_MAX, KEPT_BYTES_MAX},
     },
     script::parse,
 };
 use crate::{
     error::ApiError,
+    memory::RESPONSE_BYTES_MAX,
     proto::{
         etcdserverpb as pb,
         revgatepb::{InternalRaftRequest, internal_raft_request::Request},

@@ -156,7 +156,6 @@ fn rejects_a_file_with_two_damaged_meta_pages() {
     assert!(text.starts_with(&format!("{}: both meta pages are damaged", file.path.display())), "{text}");
     assert!(text.contains("first, at byte 0: magic is 0xed0cda00, not 0xed0cdaed"), "{text}");
     assert!(text.contains("second, at byte 4096: format version is 9, not 2"), "{text}");
-    assert!(text.contains("restore the file from a snapshot"), "{text}");
 }
 
 #[test]

@@ -92,7 +92,8 @@ fn number_key(number: u64) -> [u8; 8] {
 /// Returns the content of a file with the given page size and without buckets.
 fn empty_file(page_bytes: u32) -> Vec<u8> {
     let size = page_bytes as usize;
-    let meta = |txid| Meta { page_bytes, root: 3, sequence: 0, freelist: NO_FREELIST, high_water: 4, txid };
+    let meta =
+        |txid| Meta { page_bytes, root: 3, sequence: 0, freelist_crc: 0, freelist: NO_FREELIST, high_water: 4, txid };
     let mut bytes = [meta(0).encode(), meta(1).encode(), vec![0; 2 * size]].concat();
     page::put_header(&mut bytes[3 * size..], 3, page::LEAF, 0, 0);
     bytes

@@ -2,14 +2,20 @@
 
 use std::ffi::OsString;
 
+use base64_simd::STANDARD;
 use clap::{Subcommand, ValueEnum};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::cli::{
-    client::{Bytes, Client, CommandError, Empty, base64, read_password, read_piped_password},
-    keys::{Target, columns, shown, write, write_json},
-    terminal,
+use crate::{
+    cli::{
+        client::{Client, CommandError, read_password, read_piped_password},
+        keys::{Target, columns, shown, write_json},
+        output::{terminal, write},
+    },
+    proto::{
+        authpb::{self, UserAddOptions},
+        etcdserverpb as pb,
+    },
 };
 
 #[derive(Clone, Debug, Subcommand)]
@@ -66,131 +72,90 @@ pub(in crate::cli) enum AuthAction {
     Disable,
 }
 
-#[derive(Clone, Copy, Debug, Default, Deserialize, ValueEnum)]
-#[serde(rename_all = "UPPERCASE")]
+#[derive(Clone, Copy, Debug, ValueEnum)]
 #[value(rename_all = "lower")]
 pub(in crate::cli) enum Permission {
-    #[default]
-    Read,
-    Write,
-    ReadWrite,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Names {
-    users: Vec<String>,
-    roles: Vec<String>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Role {
-    perm: Vec<RolePermission>,
-}
-
-#[derive(Deserialize)]
-#[serde(default)]
-struct RolePermission {
-    #[serde(rename = "permType")]
-    kind: Permission,
-    key: Bytes,
-    range_end: Bytes,
-}
-
-impl Default for RolePermission {
-    fn default() -> RolePermission {
-        RolePermission { kind: Permission::Read, key: Bytes(Vec::new()), range_end: Bytes(Vec::new()) }
-    }
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct AuthStatus {
-    enabled: bool,
-}
-
-impl Permission {
-    fn name(self) -> &'static str {
-        match self {
-            Permission::Read => "read",
-            Permission::Write => "write",
-            Permission::ReadWrite => "readwrite",
-        }
-    }
+    Read = authpb::permission::Type::Read as isize,
+    Write = authpb::permission::Type::Write as isize,
+    ReadWrite = authpb::permission::Type::Readwrite as isize,
 }
 
 pub(super) async fn run_user(client: &Client, action: UserAction, is_json: bool) -> Result<(), CommandError> {
-    let (path, body) = match action {
+    match action {
         UserAction::Ls { name: None } => {
-            let users: Names = client.call("/v3/auth/user/list", &json!({})).await?;
-            return list("user", &users.users, is_json);
+            let all: pb::AuthUserListResponse = client.call("/v3/auth/user/list", &pb::AuthUserListRequest {}).await?;
+            list("user", &all.users, is_json)?;
         }
         UserAction::Ls { name: Some(name) } => {
-            let user: Names = client.call("/v3/auth/user/get", &json!({ "name": name })).await?;
-            return list("role", &user.roles, is_json);
+            let user: pb::AuthUserGetResponse =
+                client.call("/v3/auth/user/get", &pb::AuthUserGetRequest { name }).await?;
+            list("role", &user.roles, is_json)?;
         }
-        UserAction::Add { name, no_password: true } => {
-            ("/v3/auth/user/add", json!({ "name": name, "options": { "no_password": true } }))
-        }
-        UserAction::Add { name, .. } => {
-            let password = new_password(&name)?;
-            ("/v3/auth/user/add", json!({ "name": name, "password": password }))
+        UserAction::Add { name, no_password } => {
+            let password = if no_password { String::new() } else { new_password(&name)? };
+            let options = no_password.then_some(UserAddOptions { no_password });
+            let request = pb::AuthUserAddRequest { name, password, options, ..Default::default() };
+            client.change("/v3/auth/user/add", &request).await?;
         }
         UserAction::Password { name } => {
-            let password = new_password(&name)?;
-            ("/v3/auth/user/changepw", json!({ "name": name, "password": password }))
+            let request =
+                pb::AuthUserChangePasswordRequest { password: new_password(&name)?, name, ..Default::default() };
+            client.change("/v3/auth/user/changepw", &request).await?;
         }
-        UserAction::Del { name } => ("/v3/auth/user/delete", json!({ "name": name })),
-        UserAction::Grant { name, role } => ("/v3/auth/user/grant", json!({ "user": name, "role": role })),
-        UserAction::Revoke { name, role } => ("/v3/auth/user/revoke", json!({ "name": name, "role": role })),
-    };
-    change(client, path, &body).await
+        UserAction::Del { name } => client.change("/v3/auth/user/delete", &pb::AuthUserDeleteRequest { name }).await?,
+        UserAction::Grant { name, role } => {
+            client.change("/v3/auth/user/grant", &pb::AuthUserGrantRoleRequest { user: name, role }).await?;
+        }
+        UserAction::Revoke { name, role } => {
+            client.change("/v3/auth/user/revoke", &pb::AuthUserRevokeRoleRequest { name, role }).await?;
+        }
+    }
+    Ok(())
 }
 
 pub(super) async fn run_role(client: &Client, action: RoleAction, is_json: bool) -> Result<(), CommandError> {
-    let (path, body) = match action {
+    match action {
         RoleAction::Ls { name: None } => {
-            let roles: Names = client.call("/v3/auth/role/list", &json!({})).await?;
-            return list("role", &roles.roles, is_json);
+            let all: pb::AuthRoleListResponse = client.call("/v3/auth/role/list", &pb::AuthRoleListRequest {}).await?;
+            list("role", &all.roles, is_json)?;
         }
-        RoleAction::Ls { name: Some(name) } => {
-            let role: Role = client.call("/v3/auth/role/get", &json!({ "role": name })).await?;
-            return list_permissions(&role.perm, is_json);
+        RoleAction::Ls { name: Some(role) } => {
+            let role: pb::AuthRoleGetResponse =
+                client.call("/v3/auth/role/get", &pb::AuthRoleGetRequest { role }).await?;
+            list_permissions(&role.perm, is_json)?;
         }
-        RoleAction::Add { name } => ("/v3/auth/role/add", json!({ "name": name })),
-        RoleAction::Del { name } => ("/v3/auth/role/delete", json!({ "role": name })),
+        RoleAction::Add { name } => client.change("/v3/auth/role/add", &pb::AuthRoleAddRequest { name }).await?,
+        RoleAction::Del { name } => {
+            client.change("/v3/auth/role/delete", &pb::AuthRoleDeleteRequest { role: name }).await?
+        }
         RoleAction::Grant { name, permission, target } => {
-            let mut granted = Target::new(&target).range_json();
-            granted["permType"] = permission.name().to_uppercase().into();
-            ("/v3/auth/role/grant", json!({ "name": name, "perm": granted }))
+            let (key, range_end) = Target::new(&target).range();
+            let perm = Some(authpb::Permission { perm_type: permission as i32, key, range_end });
+            client.change("/v3/auth/role/grant", &pb::AuthRoleGrantPermissionRequest { name, perm }).await?;
         }
-        RoleAction::Revoke { name, target } => {
-            let mut revoked = Target::new(&target).range_json();
-            revoked["role"] = name.into();
-            ("/v3/auth/role/revoke", revoked)
+        RoleAction::Revoke { name: role, target } => {
+            let (key, range_end) = Target::new(&target).range();
+            client
+                .change("/v3/auth/role/revoke", &pb::AuthRoleRevokePermissionRequest { role, key, range_end })
+                .await?;
         }
-    };
-    change(client, path, &body).await
+    }
+    Ok(())
 }
 
 pub(super) async fn run_auth(client: &Client, action: AuthAction, is_json: bool) -> Result<(), CommandError> {
     match action {
         AuthAction::Ls => {
-            let AuthStatus { enabled } = client.call("/v3/auth/status", &json!({})).await?;
+            let pb::AuthStatusResponse { enabled, .. } =
+                client.call("/v3/auth/status", &pb::AuthStatusRequest {}).await?;
             if is_json {
                 return Ok(write_json(&json!({ "enabled": enabled }))?);
             }
             Ok(write(if enabled { b"enabled\n" } else { b"disabled\n" })?)
         }
-        AuthAction::Enable => change(client, "/v3/auth/enable", &json!({})).await,
-        AuthAction::Disable => change(client, "/v3/auth/disable", &json!({})).await,
+        AuthAction::Enable => Ok(client.change("/v3/auth/enable", &pb::AuthEnableRequest {}).await?),
+        AuthAction::Disable => Ok(client.change("/v3/auth/disable", &pb::AuthDisableRequest {}).await?),
     }
-}
-
-async fn change(client: &Client, path: &str, body: &Value) -> Result<(), CommandError> {
-    let Empty {} = client.call_once(path, body).await?;
-    Ok(())
 }
 
 fn list(kind: &str, names: &[String], is_json: bool) -> Result<(), CommandError> {
@@ -200,14 +165,15 @@ fn list(kind: &str, names: &[String], is_json: bool) -> Result<(), CommandError>
     Ok(())
 }
 
-fn list_permissions(permissions: &[RolePermission], is_json: bool) -> Result<(), CommandError> {
+fn list_permissions(permissions: &[authpb::Permission], is_json: bool) -> Result<(), CommandError> {
     let mut rows = Vec::new();
-    for RolePermission { kind, key, range_end } in permissions {
+    for permission @ authpb::Permission { key, range_end, .. } in permissions {
+        let kind = permission.perm_type().as_str_name().to_lowercase();
         if is_json {
-            let range = json!({ "permission": kind.name(), "key64": base64(key), "range_end64": base64(range_end) });
-            write_json(&range)?;
+            let [key, range_end] = [key, range_end].map(|bytes| STANDARD.encode_to_string(bytes));
+            write_json(&json!({ "permission": kind, "key64": key, "range_end64": range_end }))?;
         } else {
-            rows.push([kind.name().to_owned(), range_name(key, range_end)]);
+            rows.push([kind, range_name(key, range_end)]);
         }
     }
     Ok(write(columns(["PERMISSION", "KEY"], rows).as_bytes())?)
@@ -218,7 +184,7 @@ fn range_name(key: &[u8], range_end: &[u8]) -> String {
     let (all_keys, all_end) = Target::all().range();
     if range_end.is_empty() || Target::of(key).range().1 == range_end {
         shown(key)
-    } else if (key, range_end) == (&all_keys, &all_end) {
+    } else if (key, range_end) == (&all_keys[..], &all_end[..]) {
         "(all keys)".to_owned()
     } else {
         format!("{} … {}", shown(key), shown(range_end))

@@ -1,16 +1,17 @@
 //! `revgate member` and `revgate alarm`.
 
 use clap::{Subcommand, ValueEnum};
-use serde::Deserialize;
 use serde_json::json;
 
-use crate::cli::{
-    client::{Client, CommandError, Empty, number},
-    keys::{columns, write, write_json},
+use crate::{
+    cli::{
+        client::{Client, CommandError},
+        keys::{columns, write_json},
+        output::write,
+    },
+    input::{Id, lowercase_scheme},
+    proto::etcdserverpb::{self as pb, AlarmType, Member, alarm_request::AlarmAction as Action},
 };
-use crate::input::{Id, lowercase_scheme};
-
-const REMOVE_PATH: &str = "/v3/cluster/member/remove";
 
 #[derive(Clone, Debug, Subcommand)]
 pub(in crate::cli) enum MemberAction {
@@ -57,90 +58,29 @@ pub(in crate::cli) enum AlarmAction {
     Del { alarm: Alarm },
 }
 
-#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, ValueEnum)]
-#[serde(rename_all = "UPPERCASE")]
+#[derive(Clone, Copy, Debug, ValueEnum)]
 pub(in crate::cli) enum Alarm {
-    #[default]
-    #[value(skip)]
-    None,
     /// The storage quota or the disk was full.
-    Nospace,
+    Nospace = AlarmType::Nospace as isize,
     /// The data of the members differs.
-    Corrupt,
+    Corrupt = AlarmType::Corrupt as isize,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Header {
-    #[serde(deserialize_with = "number")]
-    member_id: u64,
+/// Returns true if the text is the ID, the name or a peer URL of the member.
+fn matches(member: &Member, text: &str) -> bool {
+    text.parse::<Id>().is_ok_and(|id| id.is_member(member.id))
+        || (!text.is_empty() && member.name == text)
+        || member.peer_ur_ls.contains(&lowercase_scheme(text))
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Members {
-    header: Header,
-    member: Option<Member>,
-    members: Vec<Member>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Member {
-    #[serde(rename = "ID", deserialize_with = "number")]
-    id: u64,
-    name: String,
-    #[serde(rename = "peerURLs")]
-    peer_urls: Vec<String>,
-    #[serde(rename = "clientURLs")]
-    client_urls: Vec<String>,
-    #[serde(rename = "isLearner")]
-    is_learner: bool,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Alarms {
-    alarms: Vec<AlarmMember>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct AlarmMember {
-    #[serde(rename = "memberID", deserialize_with = "number")]
-    member: u64,
-    alarm: Alarm,
-}
-
-impl Alarm {
-    fn name(self) -> &'static str {
-        match self {
-            Alarm::None => "none",
-            Alarm::Nospace => "nospace",
-            Alarm::Corrupt => "corrupt",
-        }
-    }
-}
-
-impl Member {
-    /// Returns true if the text is the ID, the name or a peer URL of this member.
-    fn matches(&self, text: &str) -> bool {
-        text.parse::<Id>().is_ok_and(|id| id.is_member(self.id))
-            || (!text.is_empty() && self.name == text)
-            || self.peer_urls.contains(&lowercase_scheme(text))
-    }
-}
-
-/// Returns the current members, and the ID of the member that has responded.
-async fn current_members(client: &Client) -> Result<(Vec<Member>, u64), CommandError> {
-    let response: Members = client.call("/v3/cluster/member/list", &json!({ "linearizable": true })).await?;
-    Ok((response.members, response.header.member_id))
+async fn member_list(client: &Client, linearizable: bool) -> Result<pb::MemberListResponse, CommandError> {
+    Ok(client.call("/v3/cluster/member/list", &pb::MemberListRequest { linearizable }).await?)
 }
 
 /// Returns the ID of the only member that matches the text.
 async fn find_member(client: &Client, text: &str) -> Result<u64, CommandError> {
-    let (mut members, _) = current_members(client).await?;
-    members.retain(|member| member.matches(text));
+    let mut members = member_list(client, true).await?.members;
+    members.retain(|member| matches(member, text));
     match &members[..] {
         [member] => Ok(member.id),
         [] => Err(CommandError::No(format!("member not found: {text}; `revgate member ls` lists the members"))),
@@ -150,10 +90,10 @@ async fn find_member(client: &Client, text: &str) -> Result<u64, CommandError> {
 
 /// Removes all members that match no item of `kept`, and prints the removed IDs.
 async fn retain_members(client: &Client, kept: &[String]) -> Result<(), CommandError> {
-    let (members, endpoint) = current_members(client).await?;
-    let unknown = kept.iter().find(|text| !members.iter().any(|member| member.matches(text)));
+    let pb::MemberListResponse { header, members } = member_list(client, true).await?;
+    let unknown = kept.iter().find(|text| !members.iter().any(|member| matches(member, text)));
     let (kept, mut others): (Vec<_>, Vec<_>) =
-        members.into_iter().partition(|member| kept.iter().any(|text| member.matches(text)));
+        members.into_iter().partition(|member| kept.iter().any(|text| matches(member, text)));
     if kept.iter().all(|member| member.is_learner) {
         return Err(CommandError::No("none of these members is a voter; `revgate member ls` lists the members".into()));
     }
@@ -163,11 +103,11 @@ async fn retain_members(client: &Client, kept: &[String]) -> Result<(), CommandE
             "member not found: {text}, so no member was removed; `revgate member ls` lists the members"
         )));
     }
-    others.sort_by_key(|member| member.id == endpoint);
+    others.sort_by_key(|member| member.id == header.unwrap_or_default().member_id);
     // The cluster may refuse to remove a running member until a stopped one is removed.
     let mut next = 0;
     while let Some(Member { id, .. }) = others.get(next) {
-        match change_member(client, REMOVE_PATH, *id).await {
+        match remove_member(client, *id).await {
             Ok(()) => write(format!("{:x}\n", others.remove(std::mem::take(&mut next)).id).as_bytes())?,
             Err(error) if next + 1 == others.len() => return Err(error),
             Err(_) => next += 1,
@@ -178,24 +118,22 @@ async fn retain_members(client: &Client, kept: &[String]) -> Result<(), CommandE
 
 pub(super) async fn run_member(client: &Client, action: MemberAction, is_json: bool) -> Result<(), CommandError> {
     match action {
-        MemberAction::Ls => {
-            let response: Members = client.call("/v3/cluster/member/list", &json!({})).await?;
-            list_members(&response.members, is_json)
-        }
+        MemberAction::Ls => list_members(&member_list(client, false).await?.members, is_json),
         MemberAction::Add { peer_urls, learner } => {
-            let body = json!({ "peerURLs": with_lowercase_schemes(&peer_urls), "isLearner": learner });
-            let response: Members = client.call_once("/v3/cluster/member/add", &body).await?;
+            let request = pb::MemberAddRequest { peer_ur_ls: with_lowercase_schemes(&peer_urls), is_learner: learner };
+            let response: pb::MemberAddResponse = client.call_once("/v3/cluster/member/add", &request).await?;
             let id = response.member.unwrap_or_default().id;
             Ok(write(format!("{id:x}\n").as_bytes())?)
         }
-        MemberAction::Del { member } => change_member(client, REMOVE_PATH, find_member(client, &member).await?).await,
+        MemberAction::Del { member } => remove_member(client, find_member(client, &member).await?).await,
         MemberAction::Promote { member } => {
-            change_member(client, "/v3/cluster/member/promote", find_member(client, &member).await?).await
+            let id = find_member(client, &member).await?;
+            Ok(client.change("/v3/cluster/member/promote", &pb::MemberPromoteRequest { id }).await?)
         }
         MemberAction::Update { member, peer_urls } => {
             let id = find_member(client, &member).await?;
-            let body = json!({ "ID": id.to_string(), "peerURLs": with_lowercase_schemes(&peer_urls) });
-            let Empty {} = client.call("/v3/cluster/member/update", &body).await?;
+            let request = pb::MemberUpdateRequest { id, peer_ur_ls: with_lowercase_schemes(&peer_urls) };
+            let _: pb::MemberUpdateResponse = client.call("/v3/cluster/member/update", &request).await?;
             Ok(())
         }
         MemberAction::Retain { members } => retain_members(client, &members).await,
@@ -206,14 +144,13 @@ fn with_lowercase_schemes(urls: &[String]) -> Vec<String> {
     urls.iter().map(|url| lowercase_scheme(url)).collect()
 }
 
-async fn change_member(client: &Client, path: &str, id: u64) -> Result<(), CommandError> {
-    let Empty {} = client.call_once(path, &json!({ "ID": id.to_string() })).await?;
-    Ok(())
+async fn remove_member(client: &Client, id: u64) -> Result<(), CommandError> {
+    Ok(client.change("/v3/cluster/member/remove", &pb::MemberRemoveRequest { id }).await?)
 }
 
 fn list_members(members: &[Member], is_json: bool) -> Result<(), CommandError> {
     let mut rows = Vec::new();
-    for Member { id, name, peer_urls, client_urls, is_learner } in members {
+    for Member { id, name, peer_ur_ls: peer_urls, client_ur_ls: client_urls, is_learner } in members {
         if is_json {
             write_json(&json!({
                 "id": format!("{id:x}"),
@@ -234,11 +171,12 @@ fn list_members(members: &[Member], is_json: bool) -> Result<(), CommandError> {
 
 pub(super) async fn run_alarm(client: &Client, action: AlarmAction, is_json: bool) -> Result<(), CommandError> {
     const PATH: &str = "/v3/maintenance/alarm";
-    let current: Alarms = client.call(PATH, &json!({ "action": "GET" })).await?;
+    let name = |alarm: i32| AlarmType::try_from(alarm).unwrap_or_default().as_str_name().to_lowercase();
+    let current: pb::AlarmResponse = client.call(PATH, &pb::AlarmRequest::default()).await?;
     match action {
         AlarmAction::Ls => {
-            for AlarmMember { member, alarm } in current.alarms {
-                let (member, alarm) = (format!("{member:x}"), alarm.name());
+            for pb::AlarmMember { member_id, alarm } in current.alarms {
+                let (member, alarm) = (format!("{member_id:x}"), name(alarm));
                 if is_json {
                     write_json(&json!({ "member": member, "alarm": alarm }))?;
                 } else {
@@ -247,14 +185,12 @@ pub(super) async fn run_alarm(client: &Client, action: AlarmAction, is_json: boo
             }
         }
         AlarmAction::Del { alarm } => {
-            let raised: Vec<_> = current.alarms.into_iter().filter(|raised| raised.alarm == alarm).collect();
+            let raised: Vec<_> = current.alarms.into_iter().filter(|raised| raised.alarm == alarm as i32).collect();
             if raised.is_empty() {
-                return Err(CommandError::No(format!("there is no alarm {}", alarm.name())));
+                return Err(CommandError::No(format!("there is no alarm {}", name(alarm as i32))));
             }
-            for AlarmMember { member, .. } in raised {
-                let alarm = alarm.name().to_uppercase();
-                let body = json!({ "action": "DEACTIVATE", "memberID": member.to_string(), "alarm": alarm });
-                let Empty {} = client.call_once(PATH, &body).await?;
+            for pb::AlarmMember { member_id, alarm } in raised {
+                client.change(PATH, &pb::AlarmRequest { action: Action::Deactivate.into(), member_id, alarm }).await?;
             }
         }
     }

@@ -3,12 +3,14 @@
 use clap::Subcommand;
 use serde_json::json;
 
-use crate::cli::{
-    client::{Client, CommandError},
-    keys::{NameJson, columns, shown, write, write_json},
-    leases,
+use crate::{
+    cli::{
+        client::{Client, CommandError, leases},
+        keys::{columns, shown, write_json, write_name},
+        output::write,
+    },
+    input::{Id, parse_ttl},
 };
-use crate::input::{Id, parse_ttl};
 
 #[derive(Clone, Debug, Subcommand)]
 pub(in crate::cli) enum LeaseAction {
@@ -30,11 +32,11 @@ pub(super) async fn run(client: &Client, action: LeaseAction, is_json: bool) -> 
         LeaseAction::Ls { id: Some(id) } => {
             let id = leases::resolve(client, id).await?;
             let status = leases::status(client, id, true).await?;
-            if !status.exists() {
-                return Err(missing(id));
+            if !leases::exists(&status) {
+                return Err(leases::missing(id));
             }
             for key in &status.keys {
-                if is_json { write_json(&NameJson::new(key)) } else { write((shown(key) + "\n").as_bytes()) }?;
+                if is_json { write_name(key) } else { write((shown(key) + "\n").as_bytes()) }?;
             }
         }
         LeaseAction::Ls { id: None } => list(client, is_json).await?,
@@ -45,7 +47,7 @@ pub(super) async fn run(client: &Client, action: LeaseAction, is_json: bool) -> 
         LeaseAction::Renew { id } => {
             let id = leases::resolve(client, id).await?;
             match leases::renew(client, id).await? {
-                0 => return Err(missing(id)),
+                0 => return Err(leases::missing(id)),
                 ttl => write(format!("{ttl}\n").as_bytes())?,
             }
         }
@@ -66,8 +68,4 @@ async fn list(client: &Client, is_json: bool) -> Result<(), CommandError> {
         }
     }
     Ok(write(columns(["LEASE", "TTL", "FULL TTL", "KEYS"], rows).as_bytes())?)
-}
-
-fn missing(id: i64) -> CommandError {
-    CommandError::No(format!("the lease {id} does not exist. To list all leases, run: revgate lease ls"))
 }

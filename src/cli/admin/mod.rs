@@ -31,7 +31,7 @@ pub(super) enum AdminCommand {
 }
 
 /// Names of the commands in [`AdminCommand`]. Their subcommands accept the same options.
-pub(super) const NAMES: [&str; 6] = ["lease", "user", "role", "auth", "member", "alarm"];
+pub(super) const COMMAND_NAMES: [&str; 6] = ["lease", "user", "role", "auth", "member", "alarm"];
 
 /// Flags of a command with subcommands.
 #[derive(Args, Clone, Debug)]
@@ -65,8 +65,5 @@ fn run<A: Subcommand, F>(flags: AdminFlags<A>, action: F) -> ExitCode
 where
     F: AsyncFnOnce(&client::Client, A, bool) -> Result<(), CommandError>,
 {
-    client::run(&flags.client, async |client| {
-        action(&client, flags.action, flags.json).await?;
-        Ok(ExitCode::SUCCESS)
-    })
+    client::run(&flags.client, async |client| action(&client, flags.action, flags.json).await)
 }

@@ -1,6 +1,9 @@
 //! Runs a client command: creates the client, waits for the result, and selects the exit code.
 
-use std::{io, process::ExitCode};
+use std::{
+    io,
+    process::{ExitCode, Termination},
+};
 
 use thiserror::Error;
 
@@ -40,24 +43,24 @@ impl CommandError {
 }
 
 /// Runs `action` with a client for the members of `flags`. Returns the exit code.
-pub(in crate::cli) fn run<F>(flags: &ClientFlags, action: F) -> ExitCode
+pub(in crate::cli) fn run<F, T: Termination>(flags: &ClientFlags, action: F) -> ExitCode
 where
-    F: AsyncFnOnce(Client) -> Result<ExitCode, CommandError>,
+    F: AsyncFnOnce(Client) -> Result<T, CommandError>,
 {
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return failed(error, EXIT_ERROR),
-    };
-    let result = runtime.block_on(async {
-        let client = Client::new(flags).await?;
-        action(client).await
-    });
-    match result {
-        Ok(code) => code,
-        // The reader has closed the pipe, as in `revgate watch app/ | head`.
-        Err(CommandError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
-        Err(error) => failed(format!("{error}{}", advice(&error)), error.exit_code()),
-    }
+    block_on(EXIT_ERROR, async {
+        match async { action(Client::new(flags).await?).await }.await {
+            Ok(outcome) => outcome.report(),
+            // The reader has closed the pipe, as in `revgate watch app/ | head`.
+            Err(CommandError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
+            Err(error) => failed(format!("{error}{}", advice(&error)), error.exit_code()),
+        }
+    })
+}
+
+/// Runs a command on this thread. Exits with `failure` if the runtime cannot be started.
+pub(in crate::cli) fn block_on(failure: u8, command: impl Future<Output = ExitCode>) -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_or_else(|error| failed(error, failure), |runtime| runtime.block_on(command))
 }
 
 /// Returns the value of an option that limits a write. If the last value won, a limit would be ignored.

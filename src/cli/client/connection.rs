@@ -19,7 +19,6 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use rustix::net::sockopt;
 use serde::{Deserialize, de::DeserializeOwned};
-use serde_json::{Value, json};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
@@ -28,13 +27,16 @@ use tokio::{
 
 use super::{
     error::{ClientError, StatusBody},
-    flags::{ClientFlags, Login},
-    messages::RangeResponse,
+    flags::ClientFlags,
+    messages::{decode, encode},
 };
-use crate::api::ClientTls;
+use crate::{
+    api::{ClientTls, JsonMessage, JsonObject, JsonValue},
+    proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse},
+};
 
 /// Maximum size of a response that is read into memory, in bytes.
-const RESPONSE_BYTES_MAX: usize = 1 << 30;
+const BUFFERED_RESPONSE_BYTES_MAX: usize = 1 << 30;
 /// Maximum time to wait for a member before the request is sent to the next one.
 const FAILOVER_MAX: Duration = Duration::from_secs(5);
 
@@ -51,22 +53,24 @@ pub(in crate::cli) struct Client {
     /// Index of the member that gets the next request.
     current: AtomicUsize,
     tls: Option<ClientTls>,
-    login: Option<Login>,
+    login: Option<AuthenticateRequest>,
     token: Mutex<Option<String>>,
     timeout: Duration,
     /// True if [`Client::range`] reads without a quorum.
     has_stale_reads: bool,
 }
 
-#[derive(Deserialize)]
-struct Authenticated {
-    token: String,
-}
-
 impl Client {
     /// Creates a client. Logs in if the flags name a user.
     pub(in crate::cli) async fn new(flags: &ClientFlags) -> Result<Client, ClientError> {
-        let client = Client {
+        let client = Client::logged_out(flags)?;
+        client.authenticate().await?;
+        Ok(client)
+    }
+
+    /// Creates a client that has not logged in yet.
+    pub(in crate::cli) fn logged_out(flags: &ClientFlags) -> Result<Client, ClientError> {
+        Ok(Client {
             authorities: flags.authorities()?,
             current: AtomicUsize::new(0),
             tls: flags.tls()?,
@@ -74,9 +78,7 @@ impl Client {
             token: Mutex::new(None),
             timeout: flags.command_timeout,
             has_stale_reads: false,
-        };
-        client.authenticate().await?;
-        Ok(client)
+        })
     }
 
     /// Selects if [`Client::range`] reads from one member without a quorum.
@@ -84,39 +86,57 @@ impl Client {
         Client { has_stale_reads, ..self }
     }
 
-    /// Reads keys. The request is a JSON object.
-    pub(in crate::cli) async fn range(&self, mut request: Value) -> Result<RangeResponse, ClientError> {
-        request["serializable"] = self.has_stale_reads.into();
-        self.call("/v3/kv/range", &request).await
+    /// Replaces the value of `--command-timeout`.
+    pub(in crate::cli) fn with_timeout(self, timeout: Duration) -> Client {
+        Client { timeout, ..self }
+    }
+
+    pub(in crate::cli) fn has_stale_reads(&self) -> bool {
+        self.has_stale_reads
+    }
+
+    /// Reads keys. The client sets the field `serializable`, which must be false in `request`.
+    pub(in crate::cli) async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, ClientError> {
+        let mut body = Vec::new();
+        let mut object = JsonObject::begin(&mut body);
+        request.write_fields(&mut object);
+        JsonValue::write(&self.has_stale_reads, object.name("serializable"));
+        object.end();
+        decode(&self.read_body(self.open("/v3/kv/range", body.into()).await?).await?)
     }
 
     /// Sends a request that can be repeated, and decodes its response. If a member fails, sends the request to the next
     /// one.
-    pub(in crate::cli) async fn call<T: DeserializeOwned>(&self, path: &str, body: &Value) -> Result<T, ClientError> {
-        let response = self.open(path, body).await?;
-        self.decode(response).await
+    pub(in crate::cli) async fn call<M: JsonMessage>(
+        &self,
+        path: &str,
+        request: &impl JsonMessage,
+    ) -> Result<M, ClientError> {
+        decode(&self.read_body(self.open(path, encode(request)).await?).await?)
     }
 
     /// Sends a request that may change the store, and decodes its response. Does not repeat the request after a lost
     /// connection, because the member may already have executed it.
-    pub(in crate::cli) async fn call_once<T: DeserializeOwned>(
+    pub(in crate::cli) async fn call_once<M: JsonMessage>(
         &self,
         path: &str,
-        body: &Value,
-    ) -> Result<T, ClientError> {
-        let response = self.post(path, body).await?;
-        self.decode(response).await
+        request: &impl JsonMessage,
+    ) -> Result<M, ClientError> {
+        decode(&self.read_body(self.post(path, encode(request)).await?).await?)
+    }
+
+    /// Like [`Client::call_once`], for a request whose response is not needed.
+    pub(in crate::cli) async fn change(&self, path: &str, request: &impl JsonMessage) -> Result<(), ClientError> {
+        #[derive(Deserialize)]
+        struct Empty {}
+        let Empty {} = serde_json::from_slice(&self.read_body(self.post(path, encode(request)).await?).await?)?;
+        Ok(())
     }
 
     /// Sends a request that can be repeated, and returns its response as soon as it begins. If a member fails, sends
     /// the request to the next one.
-    pub(in crate::cli) async fn open(
-        &self,
-        path: &str,
-        body: impl ToString,
-    ) -> Result<Response<Incoming>, ClientError> {
-        let body = body.to_string();
-        self.try_members(|| self.post(path, &body)).await
+    pub(super) async fn open(&self, path: &str, body: Bytes) -> Result<Response<Incoming>, ClientError> {
+        self.try_members(|| self.post(path, body.clone())).await
     }
 
     /// Sends a request. If the member fails or does not respond, sends the request to the next one. It must be safe to
@@ -141,26 +161,50 @@ impl Client {
     ///
     /// # Errors
     /// The request failed, or the member refused it. The error for a refusal contains the member's message.
-    pub(in crate::cli) async fn post(
+    pub(in crate::cli) async fn post(&self, path: &str, body: Bytes) -> Result<Response<Incoming>, ClientError> {
+        self.request(Method::POST, path, body).await
+    }
+
+    /// Like [`Client::open`], for a GET request.
+    pub(in crate::cli) async fn open_get(&self, path: &str) -> Result<Response<Incoming>, ClientError> {
+        self.try_members(|| self.request(Method::GET, path, Bytes::new())).await
+    }
+
+    /// Like [`Client::call`], for a GET request.
+    pub(in crate::cli) async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
+        Ok(serde_json::from_slice(&self.read_body(self.open_get(path).await?).await?)?)
+    }
+
+    /// Like [`Client::call_once`], for a request without a body to a path outside etcd's API.
+    pub(in crate::cli) async fn post_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
+        self.send_json(Method::POST, path, Bytes::new()).await
+    }
+
+    /// Like [`Client::post_json`], for a request with any method and a body.
+    pub(in crate::cli) async fn send_json<T: DeserializeOwned>(
         &self,
+        method: Method,
         path: &str,
-        body: impl ToString,
-    ) -> Result<Response<Incoming>, ClientError> {
-        let body = Bytes::from(body.to_string());
-        match self.post_once(path, body.clone()).await {
+        body: Bytes,
+    ) -> Result<T, ClientError> {
+        Ok(serde_json::from_slice(&self.read_body(self.request(method, path, body).await?).await?)?)
+    }
+
+    async fn request(&self, method: Method, path: &str, body: Bytes) -> Result<Response<Incoming>, ClientError> {
+        match self.request_once(method.clone(), path, body.clone()).await {
             // Tokens expire, and become invalid when users or roles change.
             Err(ClientError::Refused { status, message })
                 if self.login.is_some() && (status == 401 || message.contains("revision of auth store is old")) =>
             {
                 self.authenticate().await?;
-                self.post_once(path, body).await
+                self.request_once(method, path, body).await
             }
             answer => answer,
         }
     }
 
-    async fn post_once(&self, path: &str, body: Bytes) -> Result<Response<Incoming>, ClientError> {
-        let response = self.send(Method::POST, path, body).await?;
+    async fn request_once(&self, method: Method, path: &str, body: Bytes) -> Result<Response<Incoming>, ClientError> {
+        let response = self.send(method, path, body).await?;
         if response.status().is_success() {
             return Ok(response);
         }
@@ -228,23 +272,18 @@ impl Client {
     }
 
     /// Logs in, if the flags name a user.
-    async fn authenticate(&self) -> Result<(), ClientError> {
-        let Some(Login { name, password }) = &self.login else { return Ok(()) };
+    pub(in crate::cli) async fn authenticate(&self) -> Result<(), ClientError> {
+        let Some(login) = &self.login else { return Ok(()) };
         *self.token.lock() = None;
-        let body = Bytes::from(json!({ "name": name, "password": password }).to_string());
-        let response = self.try_members(|| self.post_once("/v3/auth/authenticate", body.clone())).await?;
-        let Authenticated { token } = self.decode(response).await?;
+        let response =
+            self.try_members(|| self.request_once(Method::POST, "/v3/auth/authenticate", encode(login))).await?;
+        let AuthenticateResponse { token, .. } = decode(&self.read_body(response).await?)?;
         *self.token.lock() = Some(token);
         Ok(())
     }
 
-    async fn decode<T: DeserializeOwned>(&self, response: Response<Incoming>) -> Result<T, ClientError> {
-        let body = self.read_body(response).await?;
-        serde_json::from_slice(&body).map_err(|error| ClientError::InvalidResponse(error.to_string()))
-    }
-
-    async fn read_body(&self, response: Response<Incoming>) -> Result<Bytes, ClientError> {
-        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect();
+    pub(super) async fn read_body(&self, response: Response<Incoming>) -> Result<Bytes, ClientError> {
+        let body = Limited::new(response.into_body(), BUFFERED_RESPONSE_BYTES_MAX).collect();
         let body = time::timeout(self.timeout, body).await.map_err(|_| self.timed_out(self.timeout))?;
         let failed = |error: Box<dyn Error + Send + Sync>| match error.downcast::<hyper::Error>() {
             Ok(error) => ClientError::Http(*error),
@@ -307,14 +346,28 @@ where
 pub(in crate::cli) fn refusal(status: StatusCode, body: &[u8]) -> ClientError {
     // A call with a stream of responses nests its status.
     let status_body = serde_json::from_slice::<serde_json::Value>(body).ok().and_then(|json| {
-        serde_json::from_value(json.get("error").filter(|nested| nested.is_object()).unwrap_or(&json).clone()).ok()
+        StatusBody::deserialize(json.get("error").filter(|nested| nested.is_object()).unwrap_or(&json)).ok()
     });
     let message = match status_body {
         Some(StatusBody { message, advice: Some(advice), .. }) => format!("{message}: {advice}"),
         Some(StatusBody { message, .. }) => message,
-        None => String::from_utf8_lossy(body).trim().to_owned(),
+        None => problem_detail(body).unwrap_or_else(|| String::from_utf8_lossy(body).trim().to_owned()),
     };
     ClientError::Refused { status: status.as_u16(), message }
+}
+
+/// Returns the text of an error in the format of `/kv`.
+fn problem_detail(body: &[u8]) -> Option<String> {
+    Some(serde_json::from_slice::<serde_json::Value>(body).ok()?.get("detail")?.as_str()?.to_owned())
+}
+
+/// Percent-encodes the value of a query parameter.
+pub(in crate::cli) fn query_value(value: &[u8]) -> String {
+    let encoded = |byte: &u8| match byte.is_ascii_alphanumeric() {
+        true => char::from(*byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    value.iter().map(encoded).collect()
 }
 
 #[cfg(test)]

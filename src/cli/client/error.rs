@@ -5,7 +5,7 @@ use std::{io, time::Duration};
 use serde::Deserialize;
 use thiserror::Error;
 
-use crate::{api::ClientTls, cli::terminal, error::Code};
+use crate::{api::ClientTls, cli::output::terminal, error::Code};
 
 /// An error of a request to a member. Texts of the member are escaped, because errors also appear in warnings.
 #[derive(Debug, Error)]
@@ -52,6 +52,12 @@ pub(in crate::cli) enum ClientError {
     },
 }
 
+impl From<serde_json::Error> for ClientError {
+    fn from(error: serde_json::Error) -> ClientError {
+        ClientError::InvalidResponse(error.to_string())
+    }
+}
+
 impl ClientError {
     /// Replaces the error of a connection with its explanation, if TLS or the lack of it is the cause.
     pub(super) fn explained(self, authority: &str, tls: Option<&ClientTls>) -> ClientError {
@@ -76,6 +82,11 @@ impl ClientError {
             ClientError::Refused { status, .. } => *status >= 500 || self.is_overload(),
             ClientError::Flags(_) | ClientError::InvalidResponse(_) => false,
         }
+    }
+
+    /// Returns true if the member refused the request with this text. etcd's API has no codes for single errors.
+    pub(in crate::cli) fn mentions(&self, text: &str) -> bool {
+        matches!(self, ClientError::Refused { message, .. } if message.contains(text))
     }
 
     /// Returns true if the member responds, but cannot accept the request at the moment.

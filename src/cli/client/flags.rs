@@ -12,8 +12,10 @@ use clap::{Args, ValueHint};
 use super::{error::ClientError, password::read_password};
 use crate::{
     api::ClientTls,
-    cli::urls,
+    cli::serve::urls,
+    config::FollowConfig,
     input::{lowercase_scheme, parse_duration},
+    proto::etcdserverpb::AuthenticateRequest,
 };
 
 /// Heading of these options in the help text.
@@ -67,20 +69,7 @@ pub(in crate::cli) struct ClientFlags {
         value_parser = parse_duration,
         help_heading = HEADING
     )]
-    pub(super) command_timeout: Duration,
-}
-
-/// Name and password of a user.
-#[derive(Clone)]
-pub(super) struct Login {
-    pub(super) name: String,
-    pub(super) password: String,
-}
-
-impl std::fmt::Debug for Login {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Login").field("name", &self.name).finish_non_exhaustive()
-    }
+    pub(in crate::cli) command_timeout: Duration,
 }
 
 impl ClientFlags {
@@ -113,13 +102,8 @@ impl ClientFlags {
         if https < endpoints.len() {
             return Err(ClientError::Flags("--endpoint mixes http and https: use one of them for all members".into()));
         }
-        let cert = first_set(&self.cert, "ETCDCTL_CERT").map(PathBuf::from);
-        let key = first_set(&self.key, "ETCDCTL_KEY").map(PathBuf::from);
-        let identity = match (cert.as_deref(), key.as_deref()) {
-            (Some(_), None) => return Err(ClientError::Flags("--cert needs --key with its private key".into())),
-            (None, Some(_)) => return Err(ClientError::Flags("--key needs --cert with its certificate".into())),
-            (cert, key) => cert.zip(key),
-        };
+        let identity = self.identity()?;
+        let identity = identity.as_ref().map(|(cert, key)| (&**cert, &**key));
         let tls = match self.cacert() {
             Some(ca) => ClientTls::load(&ca, identity),
             None => ClientTls::with_system_roots(identity),
@@ -127,12 +111,38 @@ impl ClientFlags {
         tls.map(Some).map_err(|error| ClientError::Flags(error.to_string()))
     }
 
+    /// Returns the settings for calls to an etcd over gRPC.
+    pub(in crate::cli) fn to_follow_config(&self) -> Result<FollowConfig, ClientError> {
+        let endpoints = urls::source_urls(&self.endpoints().join(",")).map_err(ClientError::Flags)?;
+        let is_tls = endpoints.iter().any(|url| url.starts_with("https://"));
+        let (ca, identity) = if is_tls { (self.cacert(), self.identity()?) } else { (None, None) };
+        let login = self.login()?.map(|AuthenticateRequest { name, password }| (name, password));
+        Ok(FollowConfig { endpoints, is_read_only: true, ca, identity, login })
+    }
+
+    /// Returns the files of the client certificate and of its key.
+    fn identity(&self) -> Result<Option<(PathBuf, PathBuf)>, ClientError> {
+        match (first_set(&self.cert, "ETCDCTL_CERT"), first_set(&self.key, "ETCDCTL_KEY")) {
+            (Some(_), None) => Err(ClientError::Flags("--cert needs --key with its private key".into())),
+            (None, Some(_)) => Err(ClientError::Flags("--key needs --cert with its certificate".into())),
+            (cert, key) => Ok(cert.map(PathBuf::from).zip(key.map(PathBuf::from))),
+        }
+    }
+
     fn cacert(&self) -> Option<PathBuf> {
         first_set(&self.cacert, "ETCDCTL_CACERT").map(PathBuf::from)
     }
 
+    /// Returns flags that contain the password, so that the clients of several members ask for it only once.
+    pub(in crate::cli) fn with_password(&self) -> Result<ClientFlags, ClientError> {
+        let Some(AuthenticateRequest { name, password }) = self.login()? else { return Ok(self.clone()) };
+        let is_missing = first_set(&self.password, "ETCDCTL_PASSWORD").is_none();
+        let user = is_missing.then(|| format!("{name}:{password}")).or_else(|| self.user.clone());
+        Ok(ClientFlags { user, ..self.clone() })
+    }
+
     /// Returns the user to log in as. Asks for a missing password on a terminal.
-    pub(super) fn login(&self) -> Result<Option<Login>, ClientError> {
+    pub(super) fn login(&self) -> Result<Option<AuthenticateRequest>, ClientError> {
         let Some(user) = first_set(&self.user, "ETCDCTL_USER") else {
             let has_password = self.password.as_ref().is_some_and(|password| !password.is_empty());
             let problem = || ClientError::Flags("--password needs --user".into());
@@ -151,7 +161,7 @@ impl ClientFlags {
                 (user, asked.ok_or_else(missing)?)
             }
         };
-        Ok(Some(Login { name, password }))
+        Ok(Some(AuthenticateRequest { name, password }))
     }
 }
 

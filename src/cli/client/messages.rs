@@ -1,179 +1,87 @@
-//! Messages of etcd's JSON API: 64-bit numbers are strings, bytes are base64, and default values are omitted.
+//! The API's messages in the JSON mapping of etcd's gateway.
 
-use std::{borrow::Cow, fmt::Display, str::FromStr};
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::value::RawValue;
 
-use serde::{Deserialize, Deserializer, de::Error as _};
+use super::error::{ClientError, StatusBody};
+use crate::{
+    api::{JsonMessage, JsonValue, read_message},
+    proto::{
+        etcdserverpb::{
+            Compare, PutRequest, RangeRequest, TxnRequest,
+            compare::{CompareTarget, TargetUnion},
+            request_op::Request,
+        },
+        mvccpb::{Event, KeyValue, event::EventType},
+    },
+    service::simple_txn::operation,
+};
 
-/// Encodes bytes for a request.
-pub(in crate::cli) fn base64(bytes: &[u8]) -> String {
-    base64_simd::STANDARD.encode_to_string(bytes)
+pub(in crate::cli) fn encode(message: &impl JsonMessage) -> Bytes {
+    let mut text = Vec::new();
+    JsonValue::write(message, &mut text);
+    text.into()
 }
 
-/// Decodes the bytes of a response.
-fn decode_base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
-    let text = Cow::<str>::deserialize(deserializer)?;
-    base64_simd::STANDARD.decode_to_vec(text.as_bytes()).map_err(D::Error::custom)
+/// Decodes a response. Unlike a request, it must be exactly one JSON value.
+pub(super) fn decode<M: JsonMessage>(text: &[u8]) -> Result<M, ClientError> {
+    decode_value(serde_json::from_slice(text)?)
 }
 
-/// Bytes that are base64 in JSON.
-#[derive(Clone, Debug, Deserialize)]
-pub(in crate::cli) struct Bytes(#[serde(deserialize_with = "decode_base64")] pub(in crate::cli) Vec<u8>);
+fn decode_value<M: JsonMessage>(value: &RawValue) -> Result<M, ClientError> {
+    read_message(value.get().as_bytes())
+        .map_err(|error| ClientError::InvalidResponse(error.to_string().replace("malformed request: ", "")))
+}
 
-impl std::ops::Deref for Bytes {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        &self.0
+/// Decodes a line of a stream of responses. A valid line has either a message or an error.
+pub(in crate::cli) fn decode_line<M: JsonMessage>(text: &[u8]) -> Result<(Option<M>, Option<StatusBody>), ClientError> {
+    #[derive(Deserialize)]
+    struct Line<'a> {
+        #[serde(borrow)]
+        result: Option<&'a RawValue>,
+        error: Option<StatusBody>,
     }
+    let Line { result, error } = serde_json::from_slice(text)?;
+    Ok((result.map(decode_value).transpose()?, error))
 }
 
-/// Decodes a number, or a string with a number.
-pub(in crate::cli) fn number<'de, D, T>(deserializer: D) -> Result<T, D::Error>
-where
-    D: Deserializer<'de>,
-    T: FromStr<Err: Display> + Deserialize<'de>,
-{
-    NumberText::<T>::deserialize(deserializer)?.parse().map_err(D::Error::custom)
-}
-
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum NumberText<T> {
-    Number(T),
-    Text(String),
-}
-
-impl<T: FromStr<Err: Display>> NumberText<T> {
-    fn parse(self) -> Result<T, String> {
-        match self {
-            NumberText::Number(number) => Ok(number),
-            NumberText::Text(text) => text.parse().map_err(|error: T::Err| format!("{text:?}: {error}")),
-        }
-    }
-}
-
-/// Header of a response.
-#[derive(Clone, Copy, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(in crate::cli) struct Header {
-    /// Revision of the store.
-    #[serde(deserialize_with = "number")]
-    pub(in crate::cli) revision: i64,
-}
-
-/// A key with its value and metadata.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(in crate::cli) struct Entry {
-    #[serde(deserialize_with = "decode_base64")]
-    pub(in crate::cli) key: Vec<u8>,
-    #[serde(deserialize_with = "decode_base64")]
-    pub(in crate::cli) value: Vec<u8>,
-    #[serde(deserialize_with = "number")]
-    pub(in crate::cli) create_revision: i64,
-    #[serde(deserialize_with = "number")]
-    pub(in crate::cli) mod_revision: i64,
-    /// Number of writes since the creation.
-    #[serde(deserialize_with = "number")]
-    pub(in crate::cli) version: i64,
-    /// ID of the lease, or 0.
-    #[serde(deserialize_with = "number")]
-    pub(in crate::cli) lease: i64,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(in crate::cli) struct RangeResponse {
-    pub(in crate::cli) header: Header,
-    pub(in crate::cli) kvs: Vec<Entry>,
-    /// True if the range has more keys than the response.
-    pub(in crate::cli) more: bool,
-    /// Number of keys in the range.
-    #[serde(deserialize_with = "number")]
-    pub(in crate::cli) count: u64,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(in crate::cli) struct DeleteResponse {
-    pub(in crate::cli) header: Header,
-    #[serde(deserialize_with = "number")]
-    pub(in crate::cli) deleted: u64,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(in crate::cli) struct TxnResponse {
-    pub(in crate::cli) header: Header,
-    pub(in crate::cli) succeeded: bool,
-    pub(in crate::cli) responses: Vec<OpResponse>,
-}
-
-/// Response to one operation of a transaction. At most one field is set.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(in crate::cli) struct OpResponse {
-    pub(in crate::cli) response_range: Option<RangeResponse>,
-    pub(in crate::cli) response_delete_range: Option<DeleteResponse>,
-}
-
-/// Response to the creation or the renewal of a lease.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(in crate::cli) struct LeaseResponse {
-    #[serde(rename = "ID", deserialize_with = "number")]
-    pub(in crate::cli) id: i64,
-    /// Remaining lifetime, in seconds. In the response to a renewal, 0 means that the lease does not exist.
-    #[serde(rename = "TTL", deserialize_with = "number")]
-    pub(in crate::cli) ttl: i64,
-}
-
-/// A response whose fields are not used.
-#[derive(Debug, Deserialize)]
-pub(in crate::cli) struct Empty {}
-
-#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq)]
-pub(in crate::cli) enum ChangeKind {
-    #[default]
-    #[serde(rename = "PUT")]
-    Put,
-    #[serde(rename = "DELETE")]
-    Delete,
-}
-
-impl ChangeKind {
-    /// Returns the name of the command that makes such a change.
-    pub(in crate::cli) fn name(self) -> &'static str {
-        match self {
-            ChangeKind::Put => "put",
-            ChangeKind::Delete => "del",
-        }
+/// Returns a transaction that writes a key if it is at `revision`, and otherwise reads it. A missing key is at
+/// revision 0.
+pub(in crate::cli) fn put_if(put: PutRequest, revision: Option<i64>) -> TxnRequest {
+    let compare = revision.map(|revision| {
+        let (target, operand) = match revision {
+            0 => (CompareTarget::Create, TargetUnion::CreateRevision(0)),
+            _ => (CompareTarget::Mod, TargetUnion::ModRevision(revision)),
+        };
+        Compare { key: put.key.clone(), target: target.into(), target_union: Some(operand), ..Default::default() }
+    });
+    TxnRequest {
+        compare: Vec::from_iter(compare),
+        failure: vec![operation(Request::RequestRange(RangeRequest { key: put.key.clone(), ..Default::default() }))],
+        success: vec![operation(Request::RequestPut(put))],
     }
 }
 
 /// A change of a key.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[derive(Clone, Debug)]
 pub(in crate::cli) struct Change {
-    #[serde(rename = "type")]
-    pub(in crate::cli) kind: ChangeKind,
+    pub(in crate::cli) is_deletion: bool,
     /// The entry after the change. After a deletion, only the key and the revision of the deletion are set.
-    #[serde(rename = "kv")]
-    pub(in crate::cli) entry: Entry,
+    pub(in crate::cli) entry: KeyValue,
 }
 
-/// A message of a watch.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(in crate::cli) struct WatchResponse {
-    pub(in crate::cli) header: Header,
-    pub(in crate::cli) created: bool,
-    pub(in crate::cli) canceled: bool,
-    /// Oldest available revision, if the watch was canceled because its start revision was compacted. Otherwise 0.
-    #[serde(deserialize_with = "number")]
-    pub(in crate::cli) compact_revision: i64,
-    pub(in crate::cli) cancel_reason: String,
-    pub(in crate::cli) events: Vec<Change>,
+impl Change {
+    /// Returns the name of the command that makes such a change.
+    pub(in crate::cli) fn command(&self) -> &'static str {
+        if self.is_deletion { "del" } else { "put" }
+    }
+}
+
+impl From<Event> for Change {
+    fn from(event: Event) -> Change {
+        Change { is_deletion: event.r#type() == EventType::Delete, entry: event.kv.unwrap_or_default() }
+    }
 }
 
 #[cfg(test)]
@@ -181,20 +89,28 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
+    use crate::proto::etcdserverpb::{RangeResponse, WatchResponse};
 
     #[test]
     fn decodes_numbers_as_text_and_omitted_fields() {
-        let text = r#"{"header":{"revision":"7"},"kvs":[{"key":"YQ==","mod_revision":"3","version":2}],"count":"1"}"#;
-        let response: RangeResponse = serde_json::from_str(text).unwrap();
+        let text = br#"{"header":{"revision":"7"},"kvs":[{"key":"YQ==","mod_revision":"3","version":2}],"count":"1"}"#;
+        let response: RangeResponse = decode(text).unwrap();
         let entry = &response.kvs[0];
-        assert_eq!((response.header.revision, response.count, response.more), (7, 1, false));
+        assert_eq!((response.header.unwrap().revision, response.count, response.more), (7, 1, false));
         assert_eq!((&entry.key[..], &entry.value[..], entry.mod_revision, entry.version), (&b"a"[..], &b""[..], 3, 2));
-        assert!(serde_json::from_str::<RangeResponse>(r#"{"count":"many"}"#).is_err());
-        let watch = r#"{"events":[{"type":"DELETE","kv":{"key":"YQ==","mod_revision":"4"}},{"kv":{"key":"Yg=="}}]}"#;
-        let watch: WatchResponse = serde_json::from_str(watch).unwrap();
-        assert_eq!(
-            watch.events.iter().map(|event| event.kind).collect::<Vec<_>>(),
-            [ChangeKind::Delete, ChangeKind::Put]
-        );
+        let watch = br#"{"events":[{"type":"DELETE","kv":{"key":"YQ==","mod_revision":"4"}},{"kv":{"key":"Yg=="}}]}"#;
+        let watch: WatchResponse = decode(watch).unwrap();
+        assert_eq!(Vec::from_iter(watch.events.into_iter().map(|event| Change::from(event).command())), ["del", "put"]);
+    }
+
+    #[test]
+    fn rejects_a_response_that_is_not_one_message() {
+        for text in ["", "<html>", "{} {}", "7", "null", r#"{"count":"many"}"#] {
+            let error = decode::<RangeResponse>(text.as_bytes()).unwrap_err().to_string();
+            assert!(
+                error.starts_with("the member sent an invalid response: ") && !error.contains("request"),
+                "{error}"
+            );
+        }
     }
 }

@@ -4,19 +4,20 @@ mod command;
 mod connection;
 mod error;
 mod flags;
+pub(super) mod leading_options;
+pub(super) mod leases;
+mod lines;
 mod messages;
 mod password;
 mod watch;
 
 pub(super) use self::{
-    command::{CommandError, only_one, run},
-    connection::{Client, refusal},
-    error::{ClientError, StatusBody},
+    command::{CommandError, block_on, only_one, run},
+    connection::{Client, query_value, refusal},
+    error::ClientError,
     flags::ClientFlags,
-    messages::{
-        Bytes, Change, ChangeKind, DeleteResponse, Empty, Entry, LeaseResponse, OpResponse, RangeResponse, TxnResponse,
-        base64, number,
-    },
+    lines::Lines,
+    messages::{Change, decode_line, encode, put_if},
     password::{read_password, read_piped_password},
     watch::{Changes, WatchError, WatchStream, despite_overload, watch_request},
 };

@@ -3,18 +3,20 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::body::Incoming;
-use serde::Deserialize;
-use serde_json::{Value, json};
 use thiserror::Error;
 use tokio::time;
 
 use super::{
-    connection::{Client, next_data},
-    error::{ClientError, StatusBody},
-    messages::{Change, WatchResponse, base64},
+    connection::Client,
+    error::ClientError,
+    lines::Lines,
+    messages::{Change, decode_line, encode},
 };
-use crate::{cli::terminal, error::Code};
+use crate::{
+    cli::output::terminal,
+    error::Code,
+    proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion},
+};
 
 /// Time before each attempt to connect again.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
@@ -32,24 +34,15 @@ pub(in crate::cli) enum WatchError {
 /// A stream of messages from one connection.
 #[derive(Debug)]
 pub(in crate::cli) struct WatchStream {
-    body: Incoming,
-    /// Received data that has not been decoded yet.
-    buffer: Vec<u8>,
-}
-
-/// A line of the stream.
-#[derive(Deserialize)]
-struct Line {
-    result: Option<WatchResponse>,
-    error: Option<StatusBody>,
+    lines: Lines,
 }
 
 impl WatchStream {
     /// Opens a stream with several requests.
-    pub(in crate::cli) async fn open(client: &Client, requests: &[Value]) -> Result<WatchStream, ClientError> {
-        let requests: Vec<String> = requests.iter().map(Value::to_string).collect();
-        let response = client.open("/v3/watch", requests.join("\n")).await?;
-        Ok(WatchStream { body: response.into_body(), buffer: Vec::new() })
+    pub(in crate::cli) async fn open(client: &Client, requests: &[RequestUnion]) -> Result<WatchStream, ClientError> {
+        let lines = requests.iter().map(|request| encode(&WatchRequest { request_union: Some(request.clone()) }));
+        let response = client.open("/v3/watch", Vec::from_iter(lines.map(Vec::from)).join(&b'\n').into()).await?;
+        Ok(WatchStream { lines: Lines::of(response) })
     }
 
     /// Waits for the next message. Returns `None` at the end of the stream. Can be canceled without losing data.
@@ -57,21 +50,8 @@ impl WatchStream {
     /// # Errors
     /// The connection was lost, or the member canceled the watch.
     pub(in crate::cli) async fn next(&mut self) -> Result<Option<WatchResponse>, WatchError> {
-        let line = loop {
-            if let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
-                let line: Vec<u8> = self.buffer.drain(..=end).collect();
-                if !line.trim_ascii().is_empty() {
-                    break line;
-                }
-            } else {
-                let data: Option<Bytes> = next_data(&mut self.body).await?;
-                let Some(data) = data else { return Ok(None) };
-                self.buffer.extend_from_slice(&data);
-            }
-        };
-        let line: Line =
-            serde_json::from_slice(&line).map_err(|error| ClientError::InvalidResponse(error.to_string()))?;
-        let response = match (line.result, line.error) {
+        let Some(line) = self.lines.next().await? else { return Ok(None) };
+        let response = match decode_line::<WatchResponse>(&line)? {
             (Some(response), _) => response,
             (None, Some(error)) if error.is_interruption() => {
                 let status = Code::Unavailable.http_status();
@@ -93,13 +73,9 @@ impl WatchStream {
 }
 
 /// Returns the request for a watch on a range. A start at revision 0 means now.
-pub(in crate::cli) fn watch_request(key: &[u8], range_end: &[u8], start_revision: i64) -> Value {
-    json!({ "create_request": {
-        "key": base64(key),
-        "range_end": base64(range_end),
-        "start_revision": start_revision.to_string(),
-        "progress_notify": true,
-    }})
+pub(in crate::cli) fn watch_request((key, range_end): (Bytes, Bytes), start_revision: i64) -> RequestUnion {
+    let create = WatchCreateRequest { key, range_end, start_revision, progress_notify: true, ..Default::default() };
+    RequestUnion::CreateRequest(create)
 }
 
 /// Repeats a request for as long as the members are overloaded.
@@ -127,8 +103,7 @@ pub(in crate::cli) async fn despite_overload<T>(
 #[derive(Debug)]
 pub(in crate::cli) struct Changes<'a> {
     client: &'a Client,
-    key: Vec<u8>,
-    range_end: Vec<u8>,
+    range: (Bytes, Bytes),
     /// Revision at which the watch continues after a reconnect; 0 means the current revision.
     next_revision: i64,
     stream: Option<WatchStream>,
@@ -138,13 +113,12 @@ impl<'a> Changes<'a> {
     /// Watches a range from a revision on. Revision 0 means now. Waits while the members are overloaded.
     pub(in crate::cli) async fn open(
         client: &'a Client,
-        (key, range_end): (&[u8], &[u8]),
+        range: (Bytes, Bytes),
         start_revision: i64,
     ) -> Result<Changes<'a>, WatchError> {
-        let requests = [watch_request(key, range_end, start_revision)];
+        let requests = [watch_request(range.clone(), start_revision)];
         let stream = despite_overload(client, async || WatchStream::open(client, &requests).await).await?;
-        let (key, range_end) = (key.to_owned(), range_end.to_owned());
-        Ok(Changes { client, key, range_end, next_revision: start_revision, stream: Some(stream) })
+        Ok(Changes { client, range, next_revision: start_revision, stream: Some(stream) })
     }
 
     /// Waits for the next changes.
@@ -159,16 +133,18 @@ impl<'a> Changes<'a> {
             };
             match stream.next().await {
                 Ok(Some(response)) => {
+                    let changes = Vec::from_iter(response.events.into_iter().map(Change::from));
                     // If the watch started without a revision, its first message contains the current revision. After a
                     // reconnect, the watch continues from there.
-                    let revision =
-                        response.events.last().map_or(response.header.revision, |last| last.entry.mod_revision);
+                    let revision = changes
+                        .last()
+                        .map_or(response.header.unwrap_or_default().revision, |last| last.entry.mod_revision);
                     let is_behind = response.created && self.next_revision > 0;
                     if !is_behind {
                         self.next_revision = self.next_revision.max(revision.saturating_add(1));
                     }
-                    if !response.events.is_empty() {
-                        return Ok(response.events);
+                    if !changes.is_empty() {
+                        return Ok(changes);
                     }
                 }
                 Ok(None) => self.stream = None,
@@ -184,7 +160,7 @@ impl<'a> Changes<'a> {
     async fn reconnect(&mut self) -> Result<&mut WatchStream, WatchError> {
         loop {
             time::sleep(RECONNECT_INTERVAL).await;
-            let request = watch_request(&self.key, &self.range_end, self.next_revision);
+            let request = watch_request(self.range.clone(), self.next_revision);
             match WatchStream::open(self.client, &[request]).await {
                 Ok(stream) => return Ok(self.stream.insert(stream)),
                 Err(error) if error.is_transient() => self.client.leave_member(self.client.member()),

@@ -7,9 +7,12 @@ use std::{collections::BTreeMap, ffi::OsString, os::unix::ffi::OsStringExt as _}
 use clap::Args;
 
 use super::protected::is_protected;
-use crate::cli::{
-    client::{Client, CommandError, Entry},
-    keys::{Pages, Target, shown},
+use crate::{
+    cli::{
+        client::{Client, CommandError},
+        keys::{Pages, Target, shown},
+    },
+    proto::mvccpb::KeyValue,
 };
 
 /// Options of `revgate exec` that set variables.
@@ -40,7 +43,7 @@ impl EnvOptions {
     /// Reads the variables of all folders.
     pub(super) async fn variables(&self, client: &Client) -> Result<Vec<(OsString, OsString)>, CommandError> {
         self.check()?;
-        let mut all: BTreeMap<String, Entry> = BTreeMap::new();
+        let mut all: BTreeMap<String, KeyValue> = BTreeMap::new();
         let mut empty = Vec::new();
         for folder in self.env.iter().map(|name| Target::new(name)) {
             let variables = self.read_folder(client, &folder).await?;
@@ -63,11 +66,11 @@ impl EnvOptions {
             }
             eprintln!("warning: {problem}");
         }
-        Ok(all.into_iter().map(|(name, entry)| (name.into(), OsString::from_vec(entry.value))).collect())
+        Ok(all.into_iter().map(|(name, entry)| (name.into(), OsString::from_vec(entry.value.into()))).collect())
     }
 
     /// Returns the entries of a folder by the names of their variables.
-    async fn read_folder(&self, client: &Client, folder: &Target) -> Result<BTreeMap<String, Entry>, CommandError> {
+    async fn read_folder(&self, client: &Client, folder: &Target) -> Result<BTreeMap<String, KeyValue>, CommandError> {
         let mut pages = Pages::new(client, folder, 0, false);
         let mut variables = BTreeMap::new();
         while let Some(entries) = pages.next().await? {
@@ -86,7 +89,7 @@ impl EnvOptions {
         Ok(variables)
     }
 
-    fn check_variable(&self, name: &str, entry: &Entry) -> Result<(), CommandError> {
+    fn check_variable(&self, name: &str, entry: &KeyValue) -> Result<(), CommandError> {
         let key = shown(&entry.key);
         if entry.value.contains(&0) {
             return Err(CommandError::Failed(format!("{key} contains a zero byte, so it cannot be a variable")));
@@ -100,7 +103,7 @@ impl EnvOptions {
     }
 }
 
-fn collision(name: &str, first: &Entry, second: &Entry, advice: &str) -> CommandError {
+fn collision(name: &str, first: &KeyValue, second: &KeyValue, advice: &str) -> CommandError {
     let (first, second) = (shown(&first.key), shown(&second.key));
     CommandError::Failed(format!("{first} and {second} both set the variable {name}. {advice}"))
 }

@@ -51,15 +51,7 @@ fn own_program() -> io::Result<PathBuf> {
 }
 
 /// Runs the guard.
-pub(super) fn run(flags: &GuardFlags) -> ExitCode {
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return failed(error, EXIT_NOT_STARTED),
-    };
-    runtime.block_on(guard(flags))
-}
-
-async fn guard(flags: &GuardFlags) -> ExitCode {
+pub(super) async fn run(flags: &GuardFlags) -> ExitCode {
     let mut signals = match Signals::receive().and_then(|signals| notice_end_of_parent().map(|()| signals)) {
         Ok(signals) => signals,
         Err(error) => return failed(format!("failed to register for signals: {error}"), EXIT_NOT_STARTED),

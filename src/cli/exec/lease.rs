@@ -11,27 +11,21 @@ use tokio::{
     time::{self, Instant, MissedTickBehavior},
 };
 
-use crate::cli::{
-    client::{Client, ClientError, LeaseResponse},
-    leases,
+use crate::{
+    cli::client::{Client, ClientError, leases},
+    proto::etcdserverpb::LeaseGrantResponse,
 };
 
 /// Number of renewals during the lifetime of a lease. A failed renewal is not repeated before the next regular one.
 const RENEWALS_PER_TTL: u32 = 10;
-
-/// State of the lease.
-#[derive(Clone, Copy, Debug)]
-struct Renewal {
-    /// Time at which the last successful renewal was sent; `None` if the lease does not exist any more.
-    sent_at: Option<Instant>,
-}
 
 /// A lease of this process.
 #[derive(Debug)]
 pub(super) struct Lease {
     pub(super) id: i64,
     ttl: Duration,
-    renewal: watch::Receiver<Renewal>,
+    /// Time at which the last successful renewal was sent; `None` if the lease does not exist any more.
+    renewal: watch::Receiver<Option<Instant>>,
     renewing: AbortHandle,
 }
 
@@ -39,9 +33,9 @@ impl Lease {
     /// Creates a lease and begins to renew it.
     pub(super) async fn grant(client: &Arc<Client>, seconds: i64) -> Result<Lease, ClientError> {
         let sent_at = Some(Instant::now());
-        let LeaseResponse { id, ttl } = leases::grant(client, seconds).await?;
+        let LeaseGrantResponse { id, ttl, .. } = leases::grant(client, seconds).await?;
         let ttl = Duration::from_secs(u64::try_from(ttl).unwrap_or(0).max(1));
-        let (sender, renewal) = watch::channel(Renewal { sent_at });
+        let (sender, renewal) = watch::channel(sent_at);
         let renewing = tokio::spawn(renew(client.clone(), id, ttl, sender)).abort_handle();
         Ok(Lease { id, ttl, renewal, renewing })
     }
@@ -62,7 +56,7 @@ impl Lease {
     }
 
     fn sent_at(&self) -> Option<Instant> {
-        self.renewal.borrow().sent_at
+        *self.renewal.borrow()
     }
 
     /// Returns the time between two renewals. A waiting client also checks the queue of a lock at this interval.
@@ -103,7 +97,7 @@ impl Drop for Lease {
 ///
 /// A renewal is sent even if earlier ones have no response yet. These are not canceled, because a slow member may still
 /// answer them in time.
-async fn renew(client: Arc<Client>, id: i64, ttl: Duration, state: watch::Sender<Renewal>) {
+async fn renew(client: Arc<Client>, id: i64, ttl: Duration, state: watch::Sender<Option<Instant>>) {
     let mut ticks = time::interval(ttl / RENEWALS_PER_TTL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut requests: JoinSet<(Instant, Result<i64, ClientError>)> = JoinSet::new();
@@ -124,10 +118,10 @@ async fn renew(client: Arc<Client>, id: i64, ttl: Duration, state: watch::Sender
             Some(Ok((sent_at, renewed))) = requests.join_next() => match renewed {
                 Ok(1..) => {
                     is_failing = false;
-                    state.send_modify(|renewal| renewal.sent_at = renewal.sent_at.max(Some(sent_at)));
+                    state.send_modify(|last| *last = Some(sent_at).max(*last));
                 }
                 Ok(_) => {
-                    state.send_modify(|renewal| renewal.sent_at = None);
+                    state.send_replace(None);
                     return;
                 }
                 Err(error) => {

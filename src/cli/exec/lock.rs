@@ -6,19 +6,30 @@
 
 use std::{process, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use tokio::time::{self, Instant};
 
 use super::lease::Lease;
-use crate::cli::{
-    client::{ChangeKind, Changes, Client, ClientError, CommandError, Entry, TxnResponse, base64},
-    keys::{Target, shown},
-    leases, terminal,
+use crate::{
+    cli::{
+        client::{Changes, Client, ClientError, CommandError, leases, put_if},
+        keys::{Target, shown},
+        output::terminal,
+    },
+    proto::{
+        etcdserverpb::{
+            PutRequest, RangeRequest, TxnRequest, TxnResponse,
+            range_request::{SortOrder, SortTarget},
+            request_op::Request,
+        },
+        mvccpb::KeyValue,
+    },
+    service::simple_txn::{first_entry, operation},
 };
 
 /// Time between two attempts to reach the store.
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Extra time after the deadline for requests that are still in flight.
 const WAIT_EXTRA: Duration = Duration::from_secs(5);
 /// Timeout for releasing a lock. If the release fails, the lock ends when its lease expires.
@@ -39,7 +50,7 @@ pub(super) struct Queue {
 #[derive(Debug)]
 pub(super) struct Lock {
     pub(super) lease: Lease,
-    pub(super) key: Vec<u8>,
+    pub(super) key: Bytes,
     /// Revision at which the key was created. Each holder has a higher revision than all earlier holders.
     pub(super) revision: i64,
 }
@@ -82,7 +93,7 @@ impl Queue {
                 // that lease expires.
                 let _ = leases::revoke(&self.client, earlier).await;
             }
-            let key = [&self.name[..], format!("/{:x}", lease.id).as_bytes()].concat();
+            let key = Bytes::from([&self.name[..], format!("/{:x}", lease.id).as_bytes()].concat());
             let acquired = tokio::select! {
                 revision = self.wait_in_queue(&lease, &key, deadline) => revision?,
                 () = lease.expired() => None,
@@ -99,10 +110,11 @@ impl Queue {
     async fn wait_in_queue(
         &self,
         lease: &Lease,
-        key: &[u8],
+        key: &Bytes,
         deadline: Option<Instant>,
     ) -> Result<Option<i64>, CommandError> {
-        let enter = enter_request(key, lease.id);
+        let put = PutRequest { key: key.clone(), value: holder_name().into(), lease: lease.id, ..Default::default() };
+        let enter = put_if(put, Some(0));
         let mut revision = None;
         let mut is_reported = false;
         loop {
@@ -152,31 +164,26 @@ impl Queue {
     }
 
     /// Returns the position of a key in the queue, and the revision of the store for which this position is valid.
-    async fn position(&self, key: &[u8], revision: i64) -> Result<(Position, i64), ClientError> {
-        let (first, end) = Target::folder(&self.name).range();
-        let txn = json!({ "success": [
-            { "request_range": { "key": base64(key) } },
-            { "request_range": {
-                "key": base64(&first),
-                "range_end": base64(&end),
-                "max_create_revision": (revision - 1).to_string(),
-                "sort_target": "CREATE",
-                "sort_order": "DESCEND",
-                "limit": "1",
-            }},
-        ]});
-        let response: TxnResponse = self.client.call("/v3/kv/txn", &txn).await?;
-        let mut entries = response
-            .responses
-            .into_iter()
-            .map(|response| response.response_range.and_then(|mut range| range.kvs.pop()));
+    async fn position(&self, key: &Bytes, revision: i64) -> Result<(Position, i64), ClientError> {
+        let own = RangeRequest { key: key.clone(), ..Default::default() };
+        let before = RangeRequest {
+            max_create_revision: revision - 1,
+            sort_target: SortTarget::Create.into(),
+            sort_order: SortOrder::Descend.into(),
+            limit: 1,
+            ..Target::folder(&self.name).request()
+        };
+        let success = [own, before].map(Request::RequestRange).map(operation).into();
+        let response: TxnResponse =
+            self.client.call("/v3/kv/txn", &TxnRequest { success, ..Default::default() }).await?;
+        let mut entries = response.responses.iter().map(first_entry);
         let (own, before) = (entries.next().flatten(), entries.next().flatten());
         let position = match (own.filter(|own| own.create_revision == revision), before) {
-            (Some(_), Some(holder)) => Position::After(holder),
+            (Some(_), Some(holder)) => Position::After(holder.clone()),
             (Some(_), None) => Position::First,
             (None, _) => Position::Removed,
         };
-        Ok((position, response.header.revision))
+        Ok((position, response.header.unwrap_or_default().revision))
     }
 
     /// Waits before the next attempt. Fails if the error is permanent or the deadline has passed.
@@ -187,11 +194,11 @@ impl Queue {
         let lock = terminal::line(&shown(&self.name));
         tracing::warn!(%error, %lock, "interrupted while waiting for the lock, trying again");
         self.client.leave_member(self.client.member());
-        time::sleep(RETRY_INTERVAL).await;
+        time::sleep(LOCK_RETRY_INTERVAL).await;
         Ok(())
     }
 
-    fn still_held(&self, holder: &Entry) -> CommandError {
+    fn still_held(&self, holder: &KeyValue) -> CommandError {
         let value = if holder.value.is_empty() { &holder.key } else { &holder.value };
         CommandError::No(format!(
             "{} was not acquired in time: {} is ahead in the queue",
@@ -209,7 +216,7 @@ impl Queue {
                     return Err(error);
                 }
                 self.client.leave_member(self.client.member());
-                time::sleep(RETRY_INTERVAL).await;
+                time::sleep(LOCK_RETRY_INTERVAL).await;
             }
             Ok(())
         };
@@ -244,25 +251,15 @@ impl Queue {
 enum Position {
     First,
     /// Other clients are ahead. Contains the entry directly before the key.
-    After(Entry),
+    After(KeyValue),
     /// The key was deleted.
     Removed,
 }
 
-/// Returns the request that adds a key to the queue, unless it already exists.
-fn enter_request(key: &[u8], lease: i64) -> Value {
-    let put = json!({ "key": base64(key), "value": base64(holder_name().as_bytes()), "lease": lease.to_string() });
-    json!({
-        "compare": [{ "key": base64(key), "target": "CREATE", "create_revision": "0" }],
-        "success": [{ "request_put": put }],
-        "failure": [{ "request_range": { "key": base64(key) } }],
-    })
-}
-
 /// Returns the revision at which the key entered the queue.
 fn entered_at(response: &TxnResponse) -> i64 {
-    let existing = response.responses.first().and_then(|response| response.response_range.as_ref()?.kvs.first());
-    existing.map_or(response.header.revision, |entry| entry.create_revision)
+    let existing = response.responses.first().and_then(first_entry);
+    existing.map_or(response.header.unwrap_or_default().revision, |entry| entry.create_revision)
 }
 
 /// Returns the name of this process in the queue: host name and process ID. Other clients see it as the value of the
@@ -274,14 +271,14 @@ fn holder_name() -> String {
 }
 
 /// Waits until a key is deleted after a revision, or until the watch fails.
-async fn deleted(client: &Client, key: &[u8], revision: i64) {
-    if let Ok(mut changes) = Changes::open(client, (key, b""), revision + 1).await {
+async fn deleted(client: &Client, key: &Bytes, revision: i64) {
+    if let Ok(mut changes) = Changes::open(client, (key.clone(), Bytes::new()), revision + 1).await {
         while let Ok(changes) = changes.next().await {
-            if changes.iter().any(|change| change.kind == ChangeKind::Delete) {
+            if changes.iter().any(|change| change.is_deletion) {
                 return;
             }
         }
     }
     // The caller tries again, but not immediately.
-    time::sleep(RETRY_INTERVAL).await;
+    time::sleep(LOCK_RETRY_INTERVAL).await;
 }

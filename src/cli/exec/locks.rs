@@ -3,21 +3,18 @@
 //! The store has no list of locks. This command finds them through the leases, and through the names of all keys,
 //! because a lock of `/lock` need not have a lease.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    process::ExitCode,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
-use serde::Serialize;
-use serde_json::json;
 
 use crate::{
+    api::{entry_json, json_write},
     cli::{
-        client::{self, Client, ClientError, ClientFlags, Entry, RangeResponse, base64},
-        keys::{NameJson, Pages, Target, columns, shown, write, write_json},
-        leases,
+        client::{Client, ClientError, ClientFlags, CommandError, leases},
+        keys::{Pages, Target, columns, shown, write_object},
+        output::write,
     },
+    proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
     service::lock_key::{LockKey, LockProof},
 };
 
@@ -29,45 +26,31 @@ pub(in crate::cli) struct LocksFlags {
     json: bool,
 
     #[command(flatten)]
-    client: ClientFlags,
+    pub(super) client: ClientFlags,
 }
 
-/// A lock with its holder.
-#[derive(Serialize)]
-struct LockJson<'a> {
-    #[serde(flatten)]
-    name: NameJson<'a>,
-    holder: String,
-    lease: String,
-    revision: i64,
-    waiting: usize,
-}
-
-pub(super) fn run(flags: &LocksFlags) -> ExitCode {
-    client::run(&flags.client, async |client| {
-        let mut rows = Vec::new();
-        for (name, keys) in candidates(&client).await? {
-            let queue = queue(&client, keys).await?;
-            // The lock may have been released in the meantime.
-            let Some((holder, waiting)) = queue.split_first() else { continue };
-            let holder_name = if holder.value.is_empty() { "-".to_owned() } else { shown(&holder.value) };
-            if flags.json {
-                write_json(&LockJson {
-                    name: NameJson::new(&name),
-                    holder: holder_name,
-                    lease: holder.lease.to_string(),
-                    revision: holder.create_revision,
-                    waiting: waiting.len(),
-                })?;
-            } else {
-                let numbers = [holder.create_revision.to_string(), waiting.len().to_string()];
-                let [revision, waiting] = numbers;
-                rows.push([revision, waiting, holder.lease.to_string(), holder_name, shown(&name)]);
-            }
+pub(super) async fn run(client: Client, flags: &LocksFlags) -> Result<(), CommandError> {
+    let mut rows = Vec::new();
+    for (name, keys) in candidates(&client).await? {
+        let queue = queue(&client, keys).await?;
+        // The lock may have been released in the meantime.
+        let Some((holder, waiting)) = queue.split_first() else { continue };
+        let holder_name = if holder.value.is_empty() { "-".to_owned() } else { shown(&holder.value) };
+        if flags.json {
+            write_object(|lock| {
+                entry_json::write_key(lock, &name);
+                lock.string("holder", &holder_name);
+                json_write::quoted_number(lock.name("lease"), holder.lease);
+                json_write::number(lock.name("revision"), holder.create_revision);
+                json_write::number(lock.name("waiting"), waiting.len());
+            })?;
+        } else {
+            let (revision, waiting) = (holder.create_revision.to_string(), waiting.len().to_string());
+            rows.push([revision, waiting, holder.lease.to_string(), holder_name, shown(&name)]);
         }
-        write(columns(["REVISION", "WAITING", "LEASE", "HOLDER", "LOCK"], rows).as_bytes())?;
-        Ok(ExitCode::SUCCESS)
-    })
+    }
+    write(columns(["REVISION", "WAITING", "LEASE", "HOLDER", "LOCK"], rows).as_bytes())?;
+    Ok(())
 }
 
 /// Returns the keys that may belong to locks, by the name of the lock.
@@ -96,7 +79,7 @@ async fn candidates(client: &Client) -> Result<BTreeMap<Vec<u8>, BTreeSet<Vec<u8
 }
 
 /// Returns the entries of the keys that belong to a lock. The first one belongs to the holder.
-async fn queue(client: &Client, keys: BTreeSet<Vec<u8>>) -> Result<Vec<Entry>, ClientError> {
+async fn queue(client: &Client, keys: BTreeSet<Vec<u8>>) -> Result<Vec<KeyValue>, ClientError> {
     let mut queue = Vec::new();
     for key in keys {
         if let Some(entry) = read(client, &key, 0).await?
@@ -109,7 +92,7 @@ async fn queue(client: &Client, keys: BTreeSet<Vec<u8>>) -> Result<Vec<Entry>, C
     Ok(queue)
 }
 
-async fn is_lock(client: &Client, entry: &Entry) -> Result<bool, ClientError> {
+async fn is_lock(client: &Client, entry: &KeyValue) -> Result<bool, ClientError> {
     match LockKey::parse(&entry.key).and_then(|key| key.proof(entry.lease, entry.version)) {
         None => Ok(false),
         Some(LockProof::Complete) => Ok(true),
@@ -122,8 +105,7 @@ async fn is_lock(client: &Client, entry: &Entry) -> Result<bool, ClientError> {
 }
 
 /// Reads a key at a revision. Revision 0 is the current one.
-async fn read(client: &Client, key: &[u8], revision: i64) -> Result<Option<Entry>, ClientError> {
-    let request = json!({ "key": base64(key), "revision": revision.to_string() });
-    let response: RangeResponse = client.call("/v3/kv/range", &request).await?;
-    Ok(response.kvs.into_iter().next())
+async fn read(client: &Client, key: &[u8], revision: i64) -> Result<Option<KeyValue>, ClientError> {
+    let request = RangeRequest { key: key.to_vec().into(), revision, ..Default::default() };
+    Ok(client.range(&request).await?.kvs.into_iter().next())
 }

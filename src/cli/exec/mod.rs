@@ -14,6 +14,8 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
+use super::client;
+
 /// Commands for programs that use the store.
 #[derive(Debug, Subcommand)]
 pub(super) enum ExecCommand {
@@ -31,10 +33,10 @@ impl ExecCommand {
     /// Runs the command and returns the exit code.
     pub(super) fn run(self) -> ExitCode {
         match self {
-            ExecCommand::Exec(flags) => run::exec(&flags),
-            ExecCommand::Lock(flags) => run::lock(&flags),
-            ExecCommand::Locks(flags) => locks::run(&flags),
-            ExecCommand::Guard(flags) => guard::run(&flags),
+            ExecCommand::Exec(flags) => client::run(&flags.client, async |client| run::exec(client, &flags).await),
+            ExecCommand::Lock(flags) => client::run(&flags.client, async |client| run::lock(client, &flags).await),
+            ExecCommand::Locks(flags) => client::run(&flags.client, async |client| locks::run(client, &flags).await),
+            ExecCommand::Guard(flags) => client::block_on(child::EXIT_NOT_STARTED, guard::run(&flags)),
         }
     }
 }

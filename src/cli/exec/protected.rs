@@ -8,7 +8,7 @@ const PREFIXES: &str = "LD_ DYLD_ _RLD BASH_ MALLOC_ GLIBC_ GCONV_ OPENSSL_ PYTH
     LUA_CPATH GIT_CONFIG GIT_SSH GIT_SSL_ NPM_CONFIG_ DOTNET_STARTUP_ CORECLR_ COMPLUS_ XDG_ SUDO_ REVGATE_ ETCDCTL_";
 
 /// Protected names, by the programs that read them.
-const NAMES: [&str; 6] = [
+const PROTECTED_NAMES: [&str; 6] = [
     // Shells
     "PATH HOME SHELL ENV IFS CDPATH FPATH ZDOTDIR SHELLOPTS BASHOPTS GLOBIGNORE PS0 PS1 PS2 PS4 PROMPT_COMMAND",
     // C library and loaders
@@ -31,7 +31,7 @@ const NAMES: [&str; 6] = [
 /// Returns true if a variable is protected. The name is in upper case.
 pub(super) fn is_protected(name: &str) -> bool {
     PREFIXES.split(' ').any(|prefix| name.starts_with(prefix))
-        || NAMES.iter().flat_map(|names| names.split(' ')).any(|protected| protected == name)
+        || PROTECTED_NAMES.iter().flat_map(|names| names.split(' ')).any(|protected| protected == name)
 }
 
 #[cfg(test)]

@@ -14,7 +14,6 @@ use std::{
 
 use clap::Args;
 use rustix::process::Signal;
-use serde::Serialize;
 use tokio::time::{self, Instant};
 
 use super::{
@@ -24,11 +23,15 @@ use super::{
     lock::{Lock, Queue},
     signals::Signals,
 };
-use crate::cli::{
-    client::{self, Client, ClientFlags, CommandError, only_one},
-    keys::{NameJson, shown, write, write_json},
+use crate::{
+    api::{entry_json, json_write},
+    cli::{
+        client::{Client, ClientFlags, CommandError, only_one},
+        keys::{shown, write_object},
+        output::write,
+    },
+    input::{parse_duration, parse_ttl},
 };
-use crate::input::{parse_duration, parse_ttl};
 
 /// Lifetime of the lease of a lock without `--ttl`, in seconds.
 const TTL_DEFAULT: i64 = 30;
@@ -51,7 +54,7 @@ pub(in crate::cli) struct ExecFlags {
     lock_options: LockOptions,
 
     #[command(flatten)]
-    client: ClientFlags,
+    pub(super) client: ClientFlags,
 
     /// Program with its arguments.
     #[arg(last = true, required = true, value_name = "CMD")]
@@ -72,7 +75,7 @@ pub(in crate::cli) struct LockFlags {
     json: bool,
 
     #[command(flatten)]
-    client: ClientFlags,
+    pub(super) client: ClientFlags,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -87,57 +90,50 @@ struct LockOptions {
     ttl: Option<i64>,
 }
 
-pub(super) fn exec(flags: &ExecFlags) -> ExitCode {
-    client::run(&flags.client, async |client| {
-        let Some(name) = only_one("--lock", &flags.lock)?.or(only_one("--leader", &flags.leader)?) else {
-            if flags.lock_options.wait.is_some() || flags.lock_options.ttl.is_some() {
-                let problem = "--wait and --ttl apply to a lock: add --lock NAME, or leave them out";
-                return Err(CommandError::Failed(problem.into()));
-            }
-            return replace_by_program(&client, flags).await;
+pub(super) async fn exec(client: Client, flags: &ExecFlags) -> Result<ExitCode, CommandError> {
+    let Some(name) = only_one("--lock", &flags.lock)?.or(only_one("--leader", &flags.leader)?) else {
+        if flags.lock_options.wait.is_some() || flags.lock_options.ttl.is_some() {
+            let problem = "--wait and --ttl apply to a lock: add --lock NAME, or leave them out";
+            return Err(CommandError::Failed(problem.into()));
+        }
+        return replace_by_program(&client, flags).await;
+    };
+    flags.env_options.check()?;
+    with_lock(client, name, &flags.lock_options, async |client, queue, lock, signals| {
+        // The program must not start after the lock was lost.
+        let mut variables = tokio::select! {
+            variables = flags.env_options.variables(client) => variables?,
+            () = lock.lease.endangered() => return Err(lost("its lease was not renewed in time")),
         };
-        flags.env_options.check()?;
-        with_lock(client, name, &flags.lock_options, async |client, queue, lock, signals| {
-            // The program must not start after the lock was lost.
-            let mut variables = tokio::select! {
-                variables = flags.env_options.variables(client) => variables?,
-                () = lock.lease.endangered() => return Err(lost("its lease was not renewed in time")),
-            };
-            variables.push(("REVGATE_LOCK_KEY".into(), OsString::from_vec(lock.key.clone())));
-            variables.push(("REVGATE_LOCK_REVISION".into(), lock.revision.to_string().into()));
-            if !io::stdin().is_terminal() {
-                signals.add(Signal::TSTP).map_err(no_signals)?;
-            }
-            let child = guard::spawn(&flags.program, &variables)
-                .map_err(|error| CommandError::Failed(format!("failed to start a process: {error}")))?;
-            supervise(&child, queue, lock, signals).await
-        })
-        .await
+        variables.push(("REVGATE_LOCK_KEY".into(), OsString::from_vec(lock.key.to_vec())));
+        variables.push(("REVGATE_LOCK_REVISION".into(), lock.revision.to_string().into()));
+        if !io::stdin().is_terminal() {
+            signals.add(Signal::TSTP).map_err(no_signals)?;
+        }
+        let child = guard::spawn(&flags.program, &variables)
+            .map_err(|error| CommandError::Failed(format!("failed to start a process: {error}")))?;
+        supervise(&child, queue, lock, signals).await
     })
+    .await
 }
 
-pub(super) fn lock(flags: &LockFlags) -> ExitCode {
-    #[derive(Serialize)]
-    struct Acquired<'a> {
-        #[serde(flatten)]
-        name: NameJson<'a>,
-        revision: i64,
-    }
-    client::run(&flags.client, async |client| {
-        with_lock(client, &flags.name, &flags.options, async |_, queue, lock, signals| {
-            if flags.json {
-                write_json(&Acquired { name: NameJson::new(&lock.key), revision: lock.revision })?;
-            } else {
-                write(format!("{}\n", shown(&lock.key)).as_bytes())?;
-            }
-            tokio::select! {
-                _ = signals.end() => Ok(ExitCode::SUCCESS),
-                () = lock.lease.endangered() => Err(lost("its lease was not renewed in time")),
-                () = queue.removed(lock) => Err(lost("its key was deleted")),
-            }
-        })
-        .await
+pub(super) async fn lock(client: Client, flags: &LockFlags) -> Result<ExitCode, CommandError> {
+    with_lock(client, &flags.name, &flags.options, async |_, queue, lock, signals| {
+        if flags.json {
+            write_object(|object| {
+                entry_json::write_key(object, &lock.key);
+                json_write::number(object.name("revision"), lock.revision);
+            })?;
+        } else {
+            write(format!("{}\n", shown(&lock.key)).as_bytes())?;
+        }
+        tokio::select! {
+            _ = signals.end() => Ok(ExitCode::SUCCESS),
+            () = lock.lease.endangered() => Err(lost("its lease was not renewed in time")),
+            () = queue.removed(lock) => Err(lost("its key was deleted")),
+        }
     })
+    .await
 }
 
 /// Runs `action` while holding a lock, and releases the lock at the end.

@@ -1,19 +1,27 @@
 //! `revgate compact`: removes old versions of keys.
 
-use std::process::ExitCode;
-
 use clap::Args;
 use serde_json::json;
 
-use super::text::write_json;
-use crate::cli::client::{self, ClientFlags, Empty};
+use super::{
+    moment::{revision_at, time_text},
+    text::write_json,
+};
+use crate::{
+    cli::client::{Client, ClientFlags, CommandError},
+    proto::etcdserverpb::CompactionRequest,
+};
 
 /// Flags of `revgate compact`.
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct CompactFlags {
     /// Oldest revision that stays readable.
-    #[arg(value_parser = clap::value_parser!(i64).range(1..))]
-    revision: i64,
+    #[arg(value_parser = clap::value_parser!(i64).range(1..), required_unless_present = "at")]
+    revision: Option<i64>,
+
+    /// Oldest time that stays readable, such as 2026-12-25T09:30:00Z, or -1h for one hour ago.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = time_text, conflicts_with = "revision")]
+    at: Option<String>,
 
     /// Wait until the old versions are removed from the data file.
     #[arg(long)]
@@ -24,16 +32,18 @@ pub(in crate::cli) struct CompactFlags {
     json: bool,
 
     #[command(flatten)]
-    client: ClientFlags,
+    pub(super) client: ClientFlags,
 }
 
-pub(super) fn run(flags: &CompactFlags) -> ExitCode {
-    client::run(&flags.client, async |client| {
-        let request = json!({ "revision": flags.revision.to_string(), "physical": flags.physical });
-        let Empty {} = client.call_once("/v3/kv/compaction", &request).await?;
-        if flags.json {
-            write_json(&json!({ "compacted": flags.revision }))?;
-        }
-        Ok(ExitCode::SUCCESS)
-    })
+pub(super) async fn run(client: Client, flags: &CompactFlags) -> Result<(), CommandError> {
+    let revision = match flags.revision {
+        Some(revision) => revision,
+        None => revision_at(&client, flags.at.as_deref().unwrap_or_default()).await?,
+    };
+    let request = CompactionRequest { revision, physical: flags.physical };
+    client.change("/v3/kv/compaction", &request).await?;
+    if flags.json {
+        write_json(&json!({ "compacted": revision }))?;
+    }
+    Ok(())
 }

@@ -3,7 +3,6 @@
 use std::{
     ffi::OsString,
     io::{self, BufRead as _, IsTerminal as _},
-    process::ExitCode,
 };
 
 use clap::Args;
@@ -11,15 +10,18 @@ use serde_json::json;
 
 use super::{
     target::Target,
-    text::{shown, write, write_json},
+    text::{shown, write_json},
 };
-use crate::cli::{
-    client::{self, Client, ClientFlags, CommandError, DeleteResponse},
-    output::write_error,
+use crate::{
+    cli::{
+        client::{Client, ClientFlags, CommandError},
+        output::{write, write_error},
+    },
+    proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest},
 };
 
 /// A deletion of at least this many keys asks for confirmation on a terminal.
-const LARGE_DELETION: u64 = 10;
+const LARGE_DELETION: i64 = 10;
 
 /// Flags of `revgate del`.
 #[derive(Args, Clone, Debug)]
@@ -41,29 +43,29 @@ pub(in crate::cli) struct DelFlags {
     json: bool,
 
     #[command(flatten)]
-    client: ClientFlags,
+    pub(super) client: ClientFlags,
 }
 
-pub(super) fn run(flags: &DelFlags) -> ExitCode {
-    client::run(&flags.client, async |client| {
-        let targets: Vec<Target> = flags.names.iter().map(|name| Target::new(name)).collect();
-        // All names are checked before the first deletion.
-        for target in &targets {
-            check(&client, flags, target).await?;
-        }
-        let (mut deleted, mut revision) = (0, 0);
-        for target in &targets {
-            let response: DeleteResponse = client.call_once("/v3/kv/deleterange", &target.range_json()).await?;
-            deleted += response.deleted;
-            revision = response.header.revision;
-        }
-        if flags.json {
-            write_json(&json!({ "deleted": deleted, "revision": revision }))?;
-        } else {
-            write(format!("{deleted}\n").as_bytes())?;
-        }
-        Ok(ExitCode::SUCCESS)
-    })
+pub(super) async fn run(client: Client, flags: &DelFlags) -> Result<(), CommandError> {
+    let targets: Vec<Target> = flags.names.iter().map(|name| Target::new(name)).collect();
+    // All names are checked before the first deletion.
+    for target in &targets {
+        check(&client, flags, target).await?;
+    }
+    let (mut deleted, mut revision) = (0, 0);
+    for target in &targets {
+        let (key, range_end) = target.range();
+        let request = DeleteRangeRequest { key, range_end, prev_kv: false };
+        let response: DeleteRangeResponse = client.call_once("/v3/kv/deleterange", &request).await?;
+        deleted += response.deleted;
+        revision = response.header.unwrap_or_default().revision;
+    }
+    if flags.json {
+        write_json(&json!({ "deleted": deleted, "revision": revision }))?;
+    } else {
+        write(format!("{deleted}\n").as_bytes())?;
+    }
+    Ok(())
 }
 
 /// Fails unless a deletion is clearly intended: a folder needs `--recursive`, and a large folder also a confirmation.
@@ -76,27 +78,23 @@ async fn check(client: &Client, flags: &DelFlags, target: &Target) -> Result<(),
     if !target.is_folder() || (flags.recursive && (flags.yes || !is_terminal)) {
         return Ok(());
     }
-    let mut request = target.range_json();
-    request["count_only"] = true.into();
-    let response = client.range(request).await?;
+    let response = client.range(&RangeRequest { count_only: true, ..target.request() }).await?;
     let (name, count) = (shown(target.name()), response.count);
     if !flags.recursive {
         return Err(CommandError::Failed(format!(
             "{name} is a folder with {count} keys. To delete them, run: revgate del -r {name}"
         )));
     }
-    if count < LARGE_DELETION
-        || confirm(&format!("Delete {count} keys in {name}? [y/N] "))
-            .map_err(|error| CommandError::Failed(format!("failed to ask for confirmation: {error}")))?
-    {
+    if count < LARGE_DELETION || confirm(&format!("Delete {count} keys in {name}? [y/N] "))? {
         return Ok(());
     }
     Err(CommandError::No("nothing was deleted".into()))
 }
 
-fn confirm(question: &str) -> io::Result<bool> {
-    write_error(question)?;
+/// Asks a question on the terminal. Returns true if the answer is yes.
+pub(in crate::cli) fn confirm(question: &str) -> Result<bool, CommandError> {
     let mut answer = String::new();
-    io::stdin().lock().read_line(&mut answer)?;
+    let asked = write_error(question).and_then(|()| io::stdin().lock().read_line(&mut answer));
+    asked.map_err(|error| CommandError::Failed(format!("failed to ask for confirmation: {error}")))?;
     Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }

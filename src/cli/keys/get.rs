@@ -4,7 +4,6 @@ use std::{
     ffi::OsString,
     io::{self, IsTerminal as _},
     os::unix::ffi::OsStrExt as _,
-    process::ExitCode,
     time::Duration,
 };
 
@@ -12,13 +11,22 @@ use clap::Args;
 use tokio::time;
 
 use super::{
+    decode::{DecodeFlags, Readable, hint},
     missing::missing,
+    moment::Moment,
     pages::Pages,
     target::Target,
-    text::{EntryJson, shown, write, write_json},
+    text::{shown, write_entry, write_json, write_object},
 };
-use crate::cli::client::{self, ChangeKind, Changes, Client, ClientFlags, CommandError, Entry};
-use crate::input::parse_duration;
+use crate::{
+    api::entry_json,
+    cli::{
+        client::{Changes, Client, ClientFlags, CommandError},
+        output::write,
+    },
+    input::parse_duration,
+    proto::mvccpb::KeyValue,
+};
 
 /// Flags of `revgate get`.
 #[derive(Args, Clone, Debug)]
@@ -31,9 +39,8 @@ pub(in crate::cli) struct GetFlags {
     #[arg(short, long)]
     long: bool,
 
-    /// Read the store as of this revision.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
-    revision: Option<i64>,
+    #[command(flatten)]
+    moment: Moment,
 
     /// Read from one member without a quorum. The result may be out of date.
     #[arg(long)]
@@ -44,54 +51,68 @@ pub(in crate::cli) struct GetFlags {
     or: Option<OsString>,
 
     /// Wait up to this time for a key to exist.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "revision")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with_all = ["revision", "at"])]
     wait: Option<Duration>,
 
-    /// Print each entry as JSON, with its metadata.
+    /// Print each entry as JSON, with its metadata. With --decode, print an object of Kubernetes alone.
     #[arg(long, conflicts_with = "long")]
     json: bool,
 
     #[command(flatten)]
-    client: ClientFlags,
+    decoding: DecodeFlags,
+
+    #[command(flatten)]
+    pub(super) client: ClientFlags,
 }
 
-pub(super) fn run(flags: &GetFlags) -> ExitCode {
-    client::run(&flags.client, async |client| {
-        let client = client.with_stale_reads(flags.stale);
-        let mut problems = Vec::new();
-        for name in &flags.names {
-            match (get(&client, flags, &Target::new(name)).await, &flags.or) {
-                (Err(CommandError::No(_)), Some(default)) => print_default(flags, name, default)?,
-                (Err(CommandError::No(problem)), None) => problems.push(problem),
-                (result, _) => result?,
-            }
+pub(super) async fn run(client: Client, flags: &GetFlags) -> Result<(), CommandError> {
+    let client = client.with_stale_reads(flags.stale);
+    let revision = flags.moment.revision(&client).await?;
+    let mut problems = Vec::new();
+    for name in &flags.names {
+        match (get(&client, flags, &Target::new(name), revision, &mut problems).await, &flags.or) {
+            (Err(CommandError::No(_)), Some(default)) => print_default(flags, name, default)?,
+            (Err(CommandError::No(problem)), None) => problems.push(problem),
+            (result, _) => result?,
         }
-        if problems.is_empty() { Ok(ExitCode::SUCCESS) } else { Err(CommandError::No(problems.join("\nerror: "))) }
-    })
+    }
+    if problems.is_empty() { Ok(()) } else { Err(CommandError::No(problems.join("\nerror: "))) }
 }
 
-/// Prints a key or all keys of a folder.
-async fn get(client: &Client, flags: &GetFlags, target: &Target) -> Result<(), CommandError> {
-    let mut pages = Pages::new(client, target, flags.revision.unwrap_or(0), false);
+/// Prints a key or all keys of a folder. Adds the values that cannot be decoded to `problems`.
+async fn get(
+    client: &Client,
+    flags: &GetFlags,
+    target: &Target,
+    revision: i64,
+    problems: &mut Vec<String>,
+) -> Result<(), CommandError> {
+    let is_list = target.is_folder() || flags.names.len() > 1;
+    let mut pages = Pages::new(client, target, revision, false);
     let mut found = false;
     while let Some(entries) = pages.next().await? {
         found |= !entries.is_empty();
-        entries.iter().try_for_each(|entry| print(flags, entry))?;
+        entries.iter().try_for_each(|entry| print(flags, entry, is_list, problems))?;
     }
     match flags.wait {
         _ if found => Ok(()),
-        Some(limit) => print(flags, &wait_for_key(client, target, pages.revision(), limit).await?).map_err(Into::into),
+        Some(limit) => print(flags, &wait_for_key(client, target, pages.revision(), limit).await?, is_list, problems)
+            .map_err(Into::into),
         None => Err(missing(client, target.name()).await),
     }
 }
 
 /// Waits until a key is written after `revision`.
-async fn wait_for_key(client: &Client, target: &Target, revision: i64, limit: Duration) -> Result<Entry, CommandError> {
+async fn wait_for_key(
+    client: &Client,
+    target: &Target,
+    revision: i64,
+    limit: Duration,
+) -> Result<KeyValue, CommandError> {
     let written = async {
-        let (key, end) = target.range();
-        let mut changes = Changes::open(client, (&key, &end), revision.saturating_add(1)).await?;
+        let mut changes = Changes::open(client, target.range(), revision.saturating_add(1)).await?;
         loop {
-            let put = changes.next().await?.into_iter().find(|change| change.kind == ChangeKind::Put);
+            let put = changes.next().await?.into_iter().find(|change| !change.is_deletion);
             if let Some(change) = put {
                 return Ok(change.entry);
             }
@@ -101,9 +122,19 @@ async fn wait_for_key(client: &Client, target: &Target, revision: i64, limit: Du
     time::timeout(limit, written).await.unwrap_or_else(|_| Err(late()))
 }
 
-fn print(flags: &GetFlags, entry: &Entry) -> io::Result<()> {
+fn print(flags: &GetFlags, entry: &KeyValue, is_list: bool, problems: &mut Vec<String>) -> io::Result<()> {
+    let decoded = flags.decoding.read(entry);
+    if let Some(Readable::Damaged(reason)) = &decoded {
+        problems.push(format!("{} cannot be decoded: {reason}", shown(&entry.key)));
+    }
     if flags.json {
-        return write_json(&EntryJson::new(entry));
+        return match &decoded {
+            Some(Readable::Object { object, .. }) => write_json(object),
+            _ => write_object(|object| entry_json::write_fields(object, entry.into(), flags.decoding.values())),
+        };
+    }
+    if flags.decoding.decode && is_list {
+        write(format!("--- # {}\n", shown(&entry.key)).as_bytes())?;
     }
     if flags.long {
         let lease = if entry.lease == 0 { "-".to_owned() } else { entry.lease.to_string() };
@@ -116,14 +147,24 @@ fn print(flags: &GetFlags, entry: &Entry) -> io::Result<()> {
         );
         write(text.as_bytes())?;
     }
-    print_value(&entry.value)
+    match decoded {
+        Some(Readable::Damaged(_)) => Ok(()),
+        Some(decoded) => write(decoded.text().as_bytes()),
+        // The next separator must begin a line.
+        None if flags.decoding.decode && is_list && !entry.value.ends_with(b"\n") => {
+            write(&[&entry.value[..], b"\n"].concat())
+        }
+        None if is_list => print_value(&entry.value),
+        None => print_value(&entry.value).and_then(|()| hint(&entry.value)),
+    }
 }
 
 /// Prints the text for a key that does not exist.
 fn print_default(flags: &GetFlags, name: &OsString, default: &OsString) -> io::Result<()> {
     // The revision 0 shows that the key does not exist.
-    let entry = Entry { key: name.as_bytes().to_owned(), value: default.as_bytes().to_owned(), ..Entry::default() };
-    if flags.json { write_json(&EntryJson::new(&entry)) } else { print_value(&entry.value) }
+    let [key, value] = [name, default].map(|text| text.as_bytes().to_vec().into());
+    let entry = KeyValue { key, value, ..KeyValue::default() };
+    if flags.json { write_entry(&entry, true) } else { print_value(&entry.value) }
 }
 
 /// Prints the bytes of a value. On a terminal, adds a newline if there is none at the end.

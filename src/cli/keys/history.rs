@@ -1,25 +1,35 @@
 //! `revgate history`: lists the versions of a key that are still stored.
 
-use std::{ffi::OsString, io, process::ExitCode, str, time::Duration};
+use std::{
+    ffi::OsString,
+    io::{self, IsTerminal as _},
+    str,
+    time::Duration,
+};
 
+use bytes::Bytes;
 use clap::Args;
-use serde_json::json;
 use tokio::time;
 
 use super::{
-    changes::{write_change, write_change_json, write_change_without_value},
+    changes::{write_change, write_change_json, write_change_without_value, write_decoded_change},
+    decode::{DecodeFlags, hint},
     missing::missing,
-    target::single_key,
-    text::write,
+    stamps::{Stamp, Stamps},
+    target::{Target, single_key},
+    text::changed_lines,
 };
-use crate::cli::client::{
-    self, Change, ChangeKind, Client, ClientFlags, CommandError, RangeResponse, WatchError, WatchStream, base64,
-    despite_overload, watch_request,
+use crate::{
+    cli::{
+        client::{Change, Client, ClientFlags, CommandError, WatchError, WatchStream, despite_overload, watch_request},
+        output::{self, write},
+    },
+    proto::etcdserverpb::{RangeRequest, WatchProgressRequest, watch_request::RequestUnion},
 };
 
 /// Time without a message after which the history of a deleted key counts as complete. Needed because etcd does not
 /// answer every progress request.
-const QUIET: Duration = Duration::from_secs(2);
+pub(super) const QUIET: Duration = Duration::from_secs(2);
 
 /// Flags of `revgate history`.
 #[derive(Args, Clone, Debug)]
@@ -28,68 +38,84 @@ pub(in crate::cli) struct HistoryFlags {
     #[arg(value_name = "KEY")]
     name: OsString,
 
+    /// Begin each version with its time and author. On a terminal, this is the default if the member has times.
+    #[arg(short, long, conflicts_with = "json")]
+    long: bool,
+
     /// Print each version as JSON.
     #[arg(long)]
     json: bool,
 
     #[command(flatten)]
-    client: ClientFlags,
+    decoding: DecodeFlags,
+
+    #[command(flatten)]
+    pub(super) client: ClientFlags,
 }
 
-pub(super) fn run(flags: &HistoryFlags) -> ExitCode {
-    client::run(&flags.client, async |client| {
-        let key = single_key(&flags.name)?;
-        let history = history(&client, &key).await?;
-        if history.is_empty() {
-            return Err(missing(&client, &key).await);
+pub(super) async fn run(client: Client, flags: &HistoryFlags) -> Result<(), CommandError> {
+    let key = single_key(&flags.name)?;
+    let history = history(&client, &key).await?;
+    if history.is_empty() {
+        return Err(missing(&client, &key).await);
+    }
+    let mut stamps = vec![Stamp::default(); history.len()];
+    if flags.json || flags.long || flags.decoding.decode || io::stdout().is_terminal() {
+        let target = Target::of(&key);
+        let mut source = Stamps::new(&client, &target, client.timeout());
+        for (stamp, change) in stamps.iter_mut().zip(&history) {
+            *stamp = source.of(change.entry.mod_revision).await;
         }
-        let mut previous: &[u8] = b"";
-        for change in &history {
-            if flags.json { write_change_json(change) } else { write_version(change, previous) }?;
-            previous = &change.entry.value;
+    }
+    let is_long = flags.long || stamps.iter().any(|stamp| stamp.time.is_some());
+    let cells = Vec::from_iter(stamps.iter().map(|stamp| output::fields(stamp.cells())));
+    let layout = [0, 1].map(|column| (output::width(&cells, column), false));
+    let mut previous: &[u8] = b"";
+    let mut previous_object = None;
+    for ((change, stamp), cells) in history.iter().zip(&stamps).zip(&cells) {
+        let begin = if is_long { output::aligned(cells, &layout) + "  " } else { String::new() };
+        if flags.json {
+            write_change_json(change, stamp, flags.decoding.values())?;
+            continue;
         }
-        Ok(ExitCode::SUCCESS)
-    })
+        let object = flags.decoding.read(&change.entry);
+        match &object {
+            Some(object) => write_decoded_change(&begin, change, previous_object.as_ref(), object),
+            None => write_version(&begin, change, previous),
+        }?;
+        // The bytes of a decoded version must not appear in the next difference: they may contain a Secret.
+        previous = if object.is_some() { &[][..] } else { &change.entry.value[..] };
+        previous_object = object;
+    }
+    if !flags.json {
+        hint(previous)?;
+    }
+    Ok(())
 }
 
 /// Writes a version. A value with several lines is shown by its differences from the previous version.
-fn write_version(change: &Change, previous: &[u8]) -> io::Result<()> {
+fn write_version(begin: &str, change: &Change, previous: &[u8]) -> io::Result<()> {
     let texts = str::from_utf8(previous).ok().zip(str::from_utf8(&change.entry.value).ok());
     match texts {
         Some((old, new)) if new.lines().count() > 1 => {
-            write_change_without_value(change)?;
+            write_change_without_value(begin, change)?;
             write(changed_lines(old, new).as_bytes())
         }
-        _ => write_change("", change),
+        _ => write_change(begin, change),
     }
-}
-
-/// Returns the lines between the common beginning and the common end of two texts: first the old ones, then the new
-/// ones.
-fn changed_lines<'a>(old: &'a str, new: &'a str) -> String {
-    // Unlike `str::lines`, this keeps carriage returns.
-    let lines = |text: &'a str| text.split_terminator('\n').collect();
-    let (mut old, mut new): (Vec<&str>, Vec<&str>) = (lines(old), lines(new));
-    while !old.is_empty() && old.last() == new.last() {
-        old.pop();
-        new.pop();
-    }
-    let common = old.iter().zip(&new).take_while(|(old, new)| old == new).count();
-    let removed = old[common..].iter().map(|line| format!("-{line}\n"));
-    removed.chain(new[common..].iter().map(|line| format!("+{line}\n"))).collect()
 }
 
 /// Returns the stored changes of a key, oldest first.
-async fn history(client: &Client, key: &[u8]) -> Result<Vec<Change>, CommandError> {
-    let current: RangeResponse = client.call("/v3/kv/range", &json!({ "key": base64(key) })).await?;
+async fn history(client: &Client, key: &Bytes) -> Result<Vec<Change>, CommandError> {
+    let at = |revision| RangeRequest { key: key.clone(), revision, ..Default::default() };
+    let current = client.range(&at(0)).await?;
     let last_revision = current.kvs.first().map(|entry| entry.mod_revision);
     match changes_since(client, key, 1, last_revision).await {
         Err(WatchError::Compacted(oldest)) => {
             // A compaction keeps the version that was current at its revision.
-            let request = json!({ "key": base64(key), "revision": oldest.to_string() });
-            let kept: RangeResponse = client.call("/v3/kv/range", &request).await?;
+            let kept = client.range(&at(oldest)).await?;
             let kept = kept.kvs.into_iter().filter(|entry| entry.mod_revision < oldest);
-            let mut history: Vec<Change> = kept.map(|entry| Change { kind: ChangeKind::Put, entry }).collect();
+            let mut history: Vec<Change> = kept.map(|entry| Change { is_deletion: false, entry }).collect();
             if history.last().map(|change| change.entry.mod_revision) != last_revision || last_revision.is_none() {
                 history.extend(changes_since(client, key, oldest, last_revision).await?);
             }
@@ -103,11 +129,12 @@ async fn history(client: &Client, key: &[u8]) -> Result<Vec<Change>, CommandErro
 /// `None`, which means the current revision.
 async fn changes_since(
     client: &Client,
-    key: &[u8],
+    key: &Bytes,
     start_revision: i64,
     last_revision: Option<i64>,
 ) -> Result<Vec<Change>, WatchError> {
-    let requests = [watch_request(key, b"", start_revision), json!({ "progress_request": {} })];
+    let create = watch_request((key.clone(), Bytes::new()), start_revision);
+    let requests = [create, RequestUnion::ProgressRequest(WatchProgressRequest {})];
     let opened =
         time::timeout(client.timeout(), despite_overload(client, async || WatchStream::open(client, &requests).await));
     let mut stream = opened.await.map_err(|_| client.timed_out(client.timeout()))??;
@@ -124,7 +151,7 @@ async fn changes_since(
             return Err(WatchError::Canceled("the stream ended before the history was complete: try again".into()));
         };
         let is_progress = !response.created && response.events.is_empty();
-        changes.extend(response.events);
+        changes.extend(response.events.into_iter().map(Change::from));
         let is_complete = match last_revision {
             Some(last) => changes.last().is_some_and(|change| change.entry.mod_revision >= last),
             None => is_progress,
@@ -132,19 +159,5 @@ async fn changes_since(
         if is_complete {
             return Ok(changes);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::changed_lines;
-
-    #[test]
-    fn shows_only_lines_that_differ() {
-        assert_eq!(changed_lines("", "a\nb\n"), "+a\n+b\n");
-        assert_eq!(changed_lines("a\nb\nc\n", "a\nB\nc\n"), "-b\n+B\n");
-        assert_eq!(changed_lines("a\na\n", "a\na\na\n"), "+a\n");
-        assert_eq!(changed_lines("a\nb\n", "a\nb\n"), "");
-        assert_eq!(changed_lines("a\nb\n", "a\r\nb\n"), "-a\n+a\r\n");
     }
 }

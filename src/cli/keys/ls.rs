@@ -3,7 +3,6 @@
 use std::{
     ffi::OsString,
     io::{self, IsTerminal as _},
-    process::ExitCode,
 };
 
 use clap::Args;
@@ -11,11 +10,18 @@ use serde_json::json;
 
 use super::{
     missing::missing,
+    moment::Moment,
     pages::Pages,
-    target::{Target, folder_end},
-    text::{EntryJson, NameJson, columns, shown, write, write_json},
+    target::Target,
+    text::{columns, shown, write_entry, write_json, write_name},
 };
-use crate::cli::client::{self, Client, ClientFlags, CommandError, Entry};
+use crate::{
+    cli::{
+        client::{Client, ClientFlags, CommandError},
+        output::write,
+    },
+    proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+};
 
 /// Indentation of each level of a tree.
 const INDENTATION: &str = "  ";
@@ -43,9 +49,8 @@ pub(in crate::cli) struct LsFlags {
     #[arg(long, conflicts_with = "long")]
     count: bool,
 
-    /// Read the store as of this revision.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
-    revision: Option<i64>,
+    #[command(flatten)]
+    moment: Moment,
 
     /// Read from one member without a quorum. The result may be out of date.
     #[arg(long)]
@@ -56,59 +61,56 @@ pub(in crate::cli) struct LsFlags {
     json: bool,
 
     #[command(flatten)]
-    client: ClientFlags,
+    pub(super) client: ClientFlags,
 }
 
 /// A line of the list.
 enum Item {
-    Key(Entry),
+    Key(KeyValue),
     /// Name of a folder on the next level.
     Folder(Vec<u8>),
 }
 
-pub(super) fn run(flags: &LsFlags) -> ExitCode {
-    client::run(&flags.client, async |client| {
-        let client = client.with_stale_reads(flags.stale);
-        let target = Target::folder_or_all(flags.folder.as_ref());
-        if flags.count {
-            return count(&client, flags, &target).await;
+pub(super) async fn run(client: Client, flags: &LsFlags) -> Result<(), CommandError> {
+    let client = client.with_stale_reads(flags.stale);
+    let target = Target::new(flags.folder.as_deref().unwrap_or_default());
+    let revision = flags.moment.revision(&client).await?;
+    if flags.count {
+        return count(&client, flags, &target, revision).await;
+    }
+    let mut pages = Pages::new(&client, &target, revision, !flags.long);
+    let mut list = List { flags, folder: target.name(), last: Vec::new(), rows: Vec::new() };
+    let mut is_empty = true;
+    while let Some(entries) = pages.next().await? {
+        is_empty &= entries.is_empty();
+        let items = if flags.recursive || flags.tree {
+            entries.into_iter().map(Item::Key).collect()
+        } else {
+            list.one_level(entries)
+        };
+        list.print(&items)?;
+        if let Some(Item::Folder(folder)) = items.last() {
+            pages.skip_to(Target::of(folder).range().1);
         }
-        let mut pages = Pages::new(&client, &target, flags.revision.unwrap_or(0), !flags.long);
-        let mut list = List { flags, folder: target.name(), last: Vec::new(), rows: Vec::new() };
-        let mut is_empty = true;
-        while let Some(entries) = pages.next().await? {
-            is_empty &= entries.is_empty();
-            let items = if flags.recursive || flags.tree {
-                entries.into_iter().map(Item::Key).collect()
-            } else {
-                list.one_level(entries)
-            };
-            list.print(&items)?;
-            if let Some(Item::Folder(folder)) = items.last() {
-                pages.skip_to(folder_end(folder));
-            }
-        }
-        if is_empty && !target.name().is_empty() {
-            return Err(missing(&client, target.name()).await);
-        }
-        if flags.long && !flags.json {
-            write(columns(["REVISION", "VERSION", "SIZE", "LEASE", "KEY"], list.rows).as_bytes())?;
-        }
-        Ok(ExitCode::SUCCESS)
-    })
+    }
+    if is_empty && !target.name().is_empty() {
+        return Err(missing(&client, target.name()).await);
+    }
+    if flags.long && !flags.json {
+        write(columns(["REVISION", "VERSION", "SIZE", "LEASE", "KEY"], list.rows).as_bytes())?;
+    }
+    Ok(())
 }
 
-async fn count(client: &Client, flags: &LsFlags, target: &Target) -> Result<ExitCode, CommandError> {
-    let mut request = target.range_json();
-    request["count_only"] = true.into();
-    request["revision"] = flags.revision.unwrap_or(0).to_string().into();
-    let response = client.range(request).await?;
+async fn count(client: &Client, flags: &LsFlags, target: &Target, revision: i64) -> Result<(), CommandError> {
+    let request = RangeRequest { count_only: true, revision, ..target.request() };
+    let response = client.range(&request).await?;
     if flags.json {
         write_json(&json!({ "count": response.count }))?;
     } else {
         write(format!("{}\n", response.count).as_bytes())?;
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 struct List<'a> {
@@ -122,7 +124,7 @@ struct List<'a> {
 
 impl List<'_> {
     /// Replaces the keys of each folder on the next level by the name of the folder.
-    fn one_level(&self, entries: Vec<Entry>) -> Vec<Item> {
+    fn one_level(&self, entries: Vec<KeyValue>) -> Vec<Item> {
         let mut items: Vec<Item> = Vec::new();
         for entry in entries {
             let below = entry.key.get(self.folder.len()..).unwrap_or_default();
@@ -142,11 +144,14 @@ impl List<'_> {
 
     fn print(&mut self, items: &[Item]) -> io::Result<()> {
         let name = |item: &Item| match item {
-            Item::Key(entry) => entry.key.clone(),
+            Item::Key(entry) => entry.key.to_vec(),
             Item::Folder(folder) => folder.clone(),
         };
         if self.flags.json {
-            items.iter().try_for_each(|item| self.print_json(item))?;
+            items.iter().try_for_each(|item| match item {
+                Item::Key(entry) => write_entry(entry, self.flags.long),
+                Item::Folder(folder) => write_name(folder),
+            })?;
         } else if self.flags.long {
             self.rows.extend(items.iter().map(row));
         } else if self.flags.tree {
@@ -160,14 +165,6 @@ impl List<'_> {
             write(&lines.flat_map(|line| [&line[..], b"\n"].concat()).collect::<Vec<u8>>())?;
         }
         Ok(())
-    }
-
-    fn print_json(&self, item: &Item) -> io::Result<()> {
-        match item {
-            Item::Key(entry) if self.flags.long => write_json(&EntryJson::new(entry)),
-            Item::Key(entry) => write_json(&EntryJson::without_value(entry)),
-            Item::Folder(folder) => write_json(&NameJson::new(folder)),
-        }
     }
 
     /// Prints a key below its folders. Folders that contain the previous key are already printed.

@@ -1,12 +1,15 @@
 //! Errors for keys that do not exist. They name a similar key if there is one.
 
-use serde_json::json;
+use bytes::Bytes;
 
-use super::{target::folder_end, text::shown};
-use crate::cli::client::{Client, ClientError, CommandError, base64};
+use super::{target::Target, text::shown};
+use crate::{
+    cli::client::{Client, ClientError, CommandError},
+    proto::etcdserverpb::RangeRequest,
+};
 
 /// Maximum number of keys that are compared with the missing key.
-const COMPARED_KEYS_MAX: u32 = 1_000;
+const COMPARED_KEYS_MAX: i64 = 1_000;
 /// Minimum similarity of a suggestion, from 0 to 1.
 const SIMILARITY_MIN: f64 = 0.7;
 
@@ -30,18 +33,19 @@ async fn suggestion(client: &Client, name: &[u8]) -> Result<Option<String>, Clie
     let parent_end = name.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
     let keys = keys(client, &name[..parent_end], COMPARED_KEYS_MAX).await?;
     let name = String::from_utf8_lossy(name);
-    let similarity = |key: &Vec<u8>| strsim::normalized_damerau_levenshtein(&name, &String::from_utf8_lossy(key));
+    let similarity = |key: &Bytes| strsim::normalized_damerau_levenshtein(&name, &String::from_utf8_lossy(key));
     let best = keys.iter().map(|key| (similarity(key), key)).max_by(|(a, _), (b, _)| a.total_cmp(b));
+    // The key exists now, but not at the revision that was read.
+    if best.is_some_and(|(_, key)| String::from_utf8_lossy(key) == name) {
+        return Ok(Some("It exists at the current revision.".into()));
+    }
     Ok(best
         .filter(|(similarity, _)| *similarity >= SIMILARITY_MIN)
         .map(|(_, key)| format!("Did you mean {}?", shown(key))))
 }
 
 /// Returns the first keys of a folder. The empty name is the folder of all keys.
-async fn keys(client: &Client, folder: &[u8], limit: u32) -> Result<Vec<Vec<u8>>, ClientError> {
-    let (start, end) =
-        if folder.is_empty() { (b"\0".to_vec(), b"\0".to_vec()) } else { (folder.to_owned(), folder_end(folder)) };
-    let request = json!({ "key": base64(&start), "range_end": base64(&end), "limit": limit, "keys_only": true });
-    let response = client.range(request).await?;
+async fn keys(client: &Client, folder: &[u8], limit: i64) -> Result<Vec<Bytes>, ClientError> {
+    let response = client.range(&RangeRequest { limit, keys_only: true, ..Target::of(folder).request() }).await?;
     Ok(response.kvs.into_iter().map(|entry| entry.key).collect())
 }

@@ -1,28 +1,37 @@
-//! Commands that read, write, delete, list and watch keys.
+//! Commands that read, write, delete, list and watch keys, and that show and revert their changes.
 
 mod changes;
 mod compact;
+mod decode;
 mod del;
+mod fields;
 mod get;
 mod history;
+mod log;
 mod ls;
 mod missing;
+mod moment;
 mod pages;
 mod put;
+mod stamps;
 mod target;
 mod text;
 mod txn;
+mod undo;
 mod watch;
 
 use std::process::ExitCode;
 
 use clap::Subcommand;
 
+pub(super) use self::del::confirm;
+use self::undo::{diff, export, import, revert};
 pub(super) use self::{
     pages::Pages,
     target::Target,
-    text::{NameJson, columns, shown, write, write_json},
+    text::{columns, shown, write_json, write_name, write_object},
 };
+use super::client::run;
 
 /// Commands for keys.
 #[derive(Debug, Subcommand)]
@@ -39,6 +48,18 @@ pub(super) enum KeyCommand {
     Watch(watch::WatchFlags),
     /// List all versions of a key that are still stored, with their differences.
     History(history::HistoryFlags),
+    /// List the changes in a folder, with their times and authors.
+    Log(log::LogFlags),
+    /// Show how a folder has changed since a revision or a time.
+    Diff(diff::DiffFlags),
+    /// Take a folder back to a revision or a time. Shows the changes and asks first. Exits with 1 if a key was changed
+    /// meanwhile, and leaves that key as it is.
+    Revert(revert::RevertFlags),
+    /// Print a folder as JSON lines. All lines show the same revision of the store.
+    Export(export::ExportFlags),
+    /// Write the keys of an exported file. Shows the changes and asks first. Exits with 1 if a key was changed
+    /// meanwhile, and leaves that key as it is.
+    Import(import::ImportFlags),
     /// Run a transaction, in the JSON format of `POST /kv`: {"if":[…],"do":[…]}.
     Txn(txn::TxnFlags),
     /// Remove the history before a revision. The current values stay.
@@ -50,14 +71,19 @@ impl KeyCommand {
     /// Runs the command and returns the exit code.
     pub(super) fn run(self) -> ExitCode {
         match self {
-            KeyCommand::Get(flags) => get::run(&flags),
-            KeyCommand::Put(flags) => put::run(&flags),
-            KeyCommand::Del(flags) => del::run(&flags),
-            KeyCommand::Ls(flags) => ls::run(&flags),
-            KeyCommand::Watch(flags) => watch::run(&flags),
-            KeyCommand::History(flags) => history::run(&flags),
-            KeyCommand::Txn(flags) => txn::run(&flags),
-            KeyCommand::Compact(flags) => compact::run(&flags),
+            KeyCommand::Get(flags) => run(&flags.client, async |client| get::run(client, &flags).await),
+            KeyCommand::Put(flags) => run(&flags.client, async |client| put::run(client, &flags).await),
+            KeyCommand::Del(flags) => run(&flags.client, async |client| del::run(client, &flags).await),
+            KeyCommand::Ls(flags) => run(&flags.client, async |client| ls::run(client, &flags).await),
+            KeyCommand::Watch(flags) => run(&flags.client, async |client| watch::run(client, &flags).await),
+            KeyCommand::History(flags) => run(&flags.client, async |client| history::run(client, &flags).await),
+            KeyCommand::Log(flags) => run(&flags.client, async |client| log::run(client, &flags).await),
+            KeyCommand::Diff(flags) => run(&flags.client, async |client| diff::run(client, &flags).await),
+            KeyCommand::Revert(flags) => run(&flags.client, async |client| revert::run(client, &flags).await),
+            KeyCommand::Export(flags) => run(&flags.client, async |client| export::run(client, &flags).await),
+            KeyCommand::Import(flags) => run(&flags.client, async |client| import::run(client, &flags).await),
+            KeyCommand::Txn(flags) => run(&flags.client, async |client| txn::run(client, &flags).await),
+            KeyCommand::Compact(flags) => run(&flags.client, async |client| compact::run(client, &flags).await),
         }
     }
 }

@@ -4,21 +4,21 @@ use std::{
     ffi::OsString,
     io::{self, Read as _},
     os::unix::ffi::OsStrExt as _,
-    process::ExitCode,
 };
 
 use clap::Args;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{
     target::single_key,
     text::{shown, write_json},
 };
-use crate::cli::{
-    client::{self, Client, ClientFlags, CommandError, TxnResponse, base64, only_one},
-    leases,
+use crate::{
+    cli::client::{Client, ClientFlags, CommandError, leases, only_one, put_if},
+    input::{Id, parse_ttl},
+    proto::etcdserverpb::{PutRequest, TxnResponse},
+    service::simple_txn::first_entry,
 };
-use crate::input::{Id, parse_ttl};
 
 /// Flags of `revgate put`.
 #[derive(Args, Clone, Debug)]
@@ -51,40 +51,39 @@ pub(in crate::cli) struct PutFlags {
     json: bool,
 
     #[command(flatten)]
-    client: ClientFlags,
+    pub(super) client: ClientFlags,
 }
 
-pub(super) fn run(flags: &PutFlags) -> ExitCode {
-    client::run(&flags.client, async |client| {
-        let key = single_key(&flags.name)?;
-        let if_revision = only_one("--if-revision", &flags.if_revision)?.copied();
-        let value = match &flags.value {
-            Some(value) => value.as_bytes().to_owned(),
-            None => read_stdin()?,
-        };
-        let lease = match flags.ttl {
-            Some(ttl) => Some(leases::grant(&client, ttl).await?),
-            None => None,
-        };
-        let id = match flags.lease {
-            Some(id) => Some(leases::resolve(&client, id).await?),
-            None => lease.as_ref().map(|lease| lease.id),
-        };
-        let written = put(&client, (flags.new, if_revision), &key, &value, id).await;
-        if let (Err(_), Some(lease)) = (&written, &lease) {
-            // An error is ignored: the lease expires anyway, and the user needs to see the error of the write.
-            let _ = leases::revoke(&client, lease.id).await;
-        }
-        let mut result = json!({ "revision": written? });
-        if let Some(lease) = &lease {
-            result["lease"] = lease.id.to_string().into();
-            result["ttl"] = lease.ttl.into();
-        }
-        if flags.json {
-            write_json(&result)?;
-        }
-        Ok(ExitCode::SUCCESS)
-    })
+pub(super) async fn run(client: Client, flags: &PutFlags) -> Result<(), CommandError> {
+    let key = single_key(&flags.name)?;
+    let if_revision = only_one("--if-revision", &flags.if_revision)?.copied();
+    let value = match &flags.value {
+        Some(value) => value.as_bytes().to_owned(),
+        None => read_stdin()?,
+    };
+    let lease = match flags.ttl {
+        Some(ttl) => Some(leases::grant(&client, ttl).await?),
+        None => None,
+    };
+    let id = match flags.lease {
+        Some(id) => Some(leases::resolve(&client, id).await?),
+        None => lease.as_ref().map(|lease| lease.id),
+    };
+    let request = PutRequest { key, value: value.into(), lease: id.unwrap_or(0), ..Default::default() };
+    let written = put(&client, request, flags.new, if_revision).await;
+    if let (Err(_), Some(lease)) = (&written, &lease) {
+        // An error is ignored: the lease expires anyway, and the user needs to see the error of the write.
+        let _ = leases::revoke(&client, lease.id).await;
+    }
+    let mut result = json!({ "revision": written? });
+    if let Some(lease) = &lease {
+        result["lease"] = lease.id.to_string().into();
+        result["ttl"] = lease.ttl.into();
+    }
+    if flags.json {
+        write_json(&result)?;
+    }
+    Ok(())
 }
 
 fn read_stdin() -> Result<Vec<u8>, CommandError> {
@@ -95,33 +94,14 @@ fn read_stdin() -> Result<Vec<u8>, CommandError> {
 }
 
 /// Writes the key if its condition holds. Returns the new revision of the store.
-async fn put(
-    client: &Client,
-    (is_new, if_revision): (bool, Option<i64>),
-    key: &[u8],
-    value: &[u8],
-    lease: Option<i64>,
-) -> Result<i64, CommandError> {
-    let name = base64(key);
-    let put = json!({ "key": name, "value": base64(value), "lease": lease.unwrap_or(0).to_string() });
-    let conditions: Vec<Value> = match (is_new, if_revision) {
-        (true, _) => vec![json!({ "key": name, "target": "CREATE", "create_revision": "0" })],
-        (_, Some(revision)) => vec![json!({ "key": name, "target": "MOD", "mod_revision": revision.to_string() })],
-        _ => Vec::new(),
-    };
-    let txn = json!({
-        "compare": conditions,
-        "success": [{ "request_put": put }],
-        "failure": [{ "request_range": { "key": name } }],
-    });
+async fn put(client: &Client, put: PutRequest, is_new: bool, if_revision: Option<i64>) -> Result<i64, CommandError> {
+    let key = shown(&put.key);
+    let txn = put_if(put, if is_new { Some(0) } else { if_revision });
     let response: TxnResponse = client.call_once("/v3/kv/txn", &txn).await?;
     if response.succeeded {
-        return Ok(response.header.revision);
+        return Ok(response.header.unwrap_or_default().revision);
     }
-    let range = response.responses.into_iter().next().and_then(|response| response.response_range);
-    let current = range.and_then(|range| range.kvs.into_iter().next());
-    let key = shown(key);
-    Err(CommandError::No(match (current, if_revision) {
+    Err(CommandError::No(match (response.responses.first().and_then(first_entry), if_revision) {
         (Some(entry), None) => {
             format!("{key} already exists, at revision {}. To overwrite it, leave out --new", entry.mod_revision)
         }

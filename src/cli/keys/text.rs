@@ -5,24 +5,57 @@ use std::{
     str,
 };
 
-use serde::Serialize;
+use serde_json::Value;
 
-use crate::cli::{
-    client::{Entry, base64},
-    output, terminal,
+use crate::{
+    api::{
+        JsonObject,
+        entry_json::{self, Values},
+    },
+    cli::output::{self, terminal, write},
+    proto::mvccpb::KeyValue,
 };
 
 /// Minimum width of a value at the end of a line on a narrow terminal.
 const VALUE_COLUMNS_MIN: usize = 10;
 
-/// Writes bytes to standard output. A pipe or a file gets them unchanged; a terminal gets them as text with escapes.
-pub(in crate::cli) fn write(bytes: &[u8]) -> io::Result<()> {
-    output::write(bytes)
+/// Writes one JSON object on a line.
+pub(in crate::cli) fn write_json(value: &Value) -> io::Result<()> {
+    write(output::json_line(value.to_string().as_bytes()).as_bytes())
 }
 
-/// Writes one JSON object on a line.
-pub(in crate::cli) fn write_json(value: &impl Serialize) -> io::Result<()> {
-    write(output::json_line(serde_json::to_string(value)?).as_bytes())
+/// Writes one JSON object on a line, with its fields in the order in which `fields` adds them.
+pub(in crate::cli) fn write_object(fields: impl FnOnce(&mut JsonObject<'_>)) -> io::Result<()> {
+    let mut text = Vec::new();
+    let mut object = JsonObject::begin(&mut text);
+    fields(&mut object);
+    object.end();
+    write(output::json_line(&text).as_bytes())
+}
+
+/// Writes an entry in the JSON format of `/kv`.
+pub(super) fn write_entry(entry: &KeyValue, with_value: bool) -> io::Result<()> {
+    write_object(|object| entry_json::write_fields(object, entry.into(), Values::raw_if(with_value)))
+}
+
+/// Returns the lines between the common beginning and the common end of two texts: first the old ones, then the new
+/// ones.
+pub(super) fn changed_lines<'a>(old: &'a str, new: &'a str) -> String {
+    // Unlike `str::lines`, this keeps carriage returns.
+    let lines = |text: &'a str| text.split_terminator('\n').collect();
+    let (mut old, mut new): (Vec<&str>, Vec<&str>) = (lines(old), lines(new));
+    while !old.is_empty() && old.last() == new.last() {
+        old.pop();
+        new.pop();
+    }
+    let common = old.iter().zip(&new).take_while(|(old, new)| old == new).count();
+    let removed = old[common..].iter().map(|line| format!("-{line}\n"));
+    removed.chain(new[common..].iter().map(|line| format!("+{line}\n"))).collect()
+}
+
+/// Writes a name in the JSON format of `/kv`.
+pub(in crate::cli) fn write_name(name: &[u8]) -> io::Result<()> {
+    write_object(|object| entry_json::write_key(object, name))
 }
 
 /// Returns the width of the terminal, or `None` if standard output is a file or a pipe.
@@ -66,75 +99,10 @@ pub(in crate::cli) fn columns<const N: usize>(heading: [&str; N], rows: Vec<[Str
     let has_heading = !rows.is_empty() && io::stdout().is_terminal();
     let heading = has_heading.then(|| heading.map(str::to_owned));
     let rows: Vec<[String; N]> = heading.into_iter().chain(rows.into_iter().map(output::fields)).collect();
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let widths: [usize; N] = std::array::from_fn(width);
-    let line = |row: &[String; N]| {
-        let cells = row.iter().enumerate().map(|(column, cell)| match (column + 1 == N, is_right[column]) {
-            (true, _) => cell.clone(),
-            (_, true) => format!("{cell:>width$}", width = widths[column]),
-            (_, false) => format!("{cell:<width$}", width = widths[column]),
-        });
-        cells.collect::<Vec<_>>().join("  ") + "\n"
-    };
+    let mut layout: [_; N] = std::array::from_fn(|column| (output::width(&rows, column), is_right[column]));
+    layout[N - 1].0 = 0;
+    let line = |row| output::aligned(row, &layout) + "\n";
     rows.iter().map(line).collect()
-}
-
-/// Returns bytes as text, or as base64 if they are not text. Each form has its own field in JSON.
-fn text_or_base64(bytes: &[u8]) -> (Option<&str>, Option<String>) {
-    match str::from_utf8(bytes) {
-        Ok(text) => (Some(text), None),
-        Err(_) => (None, Some(base64(bytes))),
-    }
-}
-
-/// A name as JSON, with the field names of `/kv`.
-#[derive(Debug, Default, Serialize)]
-pub(in crate::cli) struct NameJson<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key64: Option<String>,
-}
-
-impl<'a> NameJson<'a> {
-    pub(in crate::cli) fn new(name: &'a [u8]) -> NameJson<'a> {
-        let (key, key64) = text_or_base64(name);
-        NameJson { key, key64 }
-    }
-}
-
-/// An entry as JSON, with the field names of `/kv`.
-#[derive(Debug, Default, Serialize)]
-pub(super) struct EntryJson<'a> {
-    #[serde(flatten)]
-    name: NameJson<'a>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value64: Option<String>,
-    revision: i64,
-    created: i64,
-    version: i64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    lease: Option<String>,
-}
-
-impl<'a> EntryJson<'a> {
-    pub(super) fn new(entry: &'a Entry) -> EntryJson<'a> {
-        let (value, value64) = text_or_base64(&entry.value);
-        EntryJson { value, value64, ..EntryJson::without_value(entry) }
-    }
-
-    pub(super) fn without_value(entry: &'a Entry) -> EntryJson<'a> {
-        EntryJson {
-            name: NameJson::new(&entry.key),
-            revision: entry.mod_revision,
-            created: entry.create_revision,
-            version: entry.version,
-            lease: (entry.lease != 0).then(|| entry.lease.to_string()),
-            ..EntryJson::default()
-        }
-    }
 }
 
 #[cfg(test)]
@@ -153,6 +121,15 @@ mod tests {
         assert_eq!(fitted(&[b'a'; 40], Some(20)), "aaaaaaaa… (40 bytes)");
         assert_eq!(fitted(&[b'a'; 40], None), "a".repeat(40));
         assert_eq!(fitted(b"\x00\xff", None), "\\x00\\xff (2 bytes)");
+    }
+
+    #[test]
+    fn shows_only_lines_that_differ() {
+        assert_eq!(changed_lines("", "a\nb\n"), "+a\n+b\n");
+        assert_eq!(changed_lines("a\nb\nc\n", "a\nB\nc\n"), "-b\n+B\n");
+        assert_eq!(changed_lines("a\na\n", "a\na\na\n"), "+a\n");
+        assert_eq!(changed_lines("a\nb\n", "a\nb\n"), "");
+        assert_eq!(changed_lines("a\nb\n", "a\r\nb\n"), "-a\n+a\r\n");
     }
 
     #[test]

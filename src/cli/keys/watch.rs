@@ -6,20 +6,27 @@ use std::{
     future,
     io::{self, Write as _},
     os::{fd::AsFd as _, unix::ffi::OsStrExt as _},
-    process::{Command, ExitCode, Stdio},
+    process::{Command, Stdio},
+    time::Duration,
 };
 
-use chrono::Local;
+use chrono::{DateTime, Local};
 use clap::Args;
 use tokio::{io::Interest, net::unix::pipe};
 
 use super::{
-    changes::{write_change, write_change_json},
+    changes::{write_change, write_change_json, write_decoded_change},
+    decode::DecodeFlags,
+    moment::Since,
     pages::Pages,
+    stamps::{Stamp, Stamps},
     target::Target,
     text::shown,
 };
-use crate::cli::client::{self, Change, ChangeKind, Changes, Client, ClientFlags, CommandError, despite_overload};
+use crate::cli::client::{Change, Changes, Client, ClientFlags, CommandError, despite_overload};
+
+/// Maximum time for which a change waits for its time and author.
+const STAMP_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Flags of `revgate watch`.
 #[derive(Args, Clone, Debug)]
@@ -28,9 +35,9 @@ pub(in crate::cli) struct WatchFlags {
     #[arg(value_name = "KEY")]
     name: OsString,
 
-    /// Start with the changes after this revision.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
-    since: Option<i64>,
+    /// Start with the changes after this revision, after this time (2026-12-25T09:30:00Z), or of this duration (1h).
+    #[arg(long, visible_alias = "at", value_name = "WHEN", allow_hyphen_values = true, value_parser = Since::parse)]
+    since: Option<Since>,
 
     /// Print the current keys first.
     #[arg(long, conflicts_with = "since")]
@@ -41,29 +48,37 @@ pub(in crate::cli) struct WatchFlags {
     json: bool,
 
     #[command(flatten)]
-    client: ClientFlags,
+    decoding: DecodeFlags,
+
+    #[command(flatten)]
+    pub(super) client: ClientFlags,
 
     /// Program to run for each change. It gets the new value on standard input, and REVGATE_EVENT (put or del),
     /// REVGATE_EVENT_KEY and REVGATE_EVENT_REVISION.
-    #[arg(last = true, value_name = "CMD")]
+    #[arg(last = true, value_name = "CMD", conflicts_with = "decode")]
     command: Vec<OsString>,
 }
 
-pub(super) fn run(flags: &WatchFlags) -> ExitCode {
-    client::run(&flags.client, async |client| {
-        let target = Target::new(&flags.name);
-        let since = if flags.initial { Some(report_current(&client, flags, &target).await?) } else { flags.since };
-        let (key, end) = target.range();
-        let mut changes =
-            Changes::open(&client, (&key, &end), since.map_or(0, |since| since.saturating_add(1))).await?;
-        loop {
-            let next = tokio::select! {
-                next = changes.next() => next?,
-                () = output_closed() => return Ok(ExitCode::SUCCESS),
-            };
-            next.iter().try_for_each(|change| report(flags, change))?;
+pub(super) async fn run(client: Client, flags: &WatchFlags) -> Result<(), CommandError> {
+    let target = Target::new(&flags.name);
+    let since = match &flags.since {
+        Some(since) => Some(since.revision(&client).await?),
+        None if flags.initial => Some(report_current(&client, flags, &target).await?),
+        None => None,
+    };
+    let mut stamps = Stamps::new(&client, &target, client.timeout().min(STAMP_WAIT_MAX));
+    let mut changes = Changes::open(&client, target.range(), since.map_or(0, |since| since.saturating_add(1))).await?;
+    loop {
+        let next = tokio::select! {
+            next = changes.next() => next?,
+            () = output_closed() => return Ok(()),
+        };
+        for change in &next {
+            let is_printed = flags.command.is_empty();
+            let stamp = if is_printed { stamps.of(change.entry.mod_revision).await } else { Stamp::default() };
+            report(flags, change, &stamp)?;
         }
-    })
+    }
 }
 
 /// Waits until the reader of standard output has closed the pipe, as in `revgate watch app/ | head -n 1`.
@@ -81,13 +96,13 @@ async fn report_current(client: &Client, flags: &WatchFlags, target: &Target) ->
     let mut pages = Pages::new(client, target, 0, false);
     while let Some(entries) = despite_overload(client, async || pages.next().await).await? {
         for entry in entries {
-            report(flags, &Change { kind: ChangeKind::Put, entry })?;
+            report(flags, &Change { is_deletion: false, entry }, &Stamp::default())?;
         }
     }
     Ok(pages.revision())
 }
 
-fn report(flags: &WatchFlags, change: &Change) -> Result<(), CommandError> {
+fn report(flags: &WatchFlags, change: &Change, stamp: &Stamp) -> Result<(), CommandError> {
     if let Some((program, args)) = flags.command.split_first() {
         return run_program(program, args, change).map_err(|error| {
             CommandError::Failed(format!(
@@ -98,16 +113,23 @@ fn report(flags: &WatchFlags, change: &Change) -> Result<(), CommandError> {
         });
     }
     if flags.json {
-        return Ok(write_change_json(change)?);
+        return Ok(write_change_json(change, stamp, flags.decoding.values())?);
     }
-    Ok(write_change(&Local::now().format("%H:%M:%S  ").to_string(), change)?)
+    let time = stamp.time.as_deref().and_then(|time| DateTime::parse_from_rfc3339(time).ok());
+    let time = time.map(|time| time.with_timezone(&Local).format("%H:%M:%S  ").to_string());
+    // The placeholder keeps the positions of the other fields.
+    let begin = time.as_deref().unwrap_or("--:--:--  ");
+    match flags.decoding.read(&change.entry) {
+        Some(object) => Ok(write_decoded_change(begin, change, None, &object)?),
+        None => Ok(write_change(begin, change)?),
+    }
 }
 
 /// Runs the program for a change, and waits until it has ended. A failure of the program only causes a warning.
 fn run_program(program: &OsStr, args: &[OsString], change: &Change) -> io::Result<()> {
     let mut child = Command::new(program)
         .args(args)
-        .env("REVGATE_EVENT", change.kind.name())
+        .env("REVGATE_EVENT", change.command())
         .env("REVGATE_EVENT_KEY", OsStr::from_bytes(&change.entry.key))
         .env("REVGATE_EVENT_REVISION", change.entry.mod_revision.to_string())
         .stdin(Stdio::piped())

@@ -1,6 +1,7 @@
 //! `revgate snapshot`: saves, restores and inspects snapshots.
 
 mod compression;
+pub(super) mod member;
 mod restore;
 mod save;
 mod status;

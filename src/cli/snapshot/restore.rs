@@ -2,16 +2,11 @@
 
 use std::{path::PathBuf, process::ExitCode, sync::Arc};
 
-use clap::{
-    Args,
-    builder::{OsStringValueParser, TypedValueParser as _},
-};
+use clap::Args;
 
+use super::member::{self, MemberFlags};
 use crate::{
-    cli::{
-        output::{self, EXIT_FAILED, EXIT_USAGE},
-        settings, urls,
-    },
+    cli::output::{self, EXIT_FAILED, EXIT_USAGE, progress::Bar},
     disk::{Disk, RealDisk},
     server::offline::{RestoreOptions, RestoreReport, input_name, restore_file},
 };
@@ -22,33 +17,12 @@ pub(in crate::cli) struct RestoreFlags {
     /// Snapshot or data file to restore, also compressed with gzip or zstd; - means standard input.
     file: PathBuf,
 
-    /// Data dir to create. It must not exist, or be empty except for lost+found.
-    #[arg(long, value_name = "DIR", default_value = "./revgate.data")]
-    data_dir: PathBuf,
-
-    /// Directory for the log of the new member, which must be empty too. Start the member with the same flag.
-    #[arg(long, value_name = "DIR", value_parser = OsStringValueParser::new().map(PathBuf::from))]
-    wal_dir: Option<PathBuf>,
+    #[command(flatten)]
+    member: MemberFlags,
 
     /// Directory of etcd's log, if the file is a data file of etcd that ran with --wal-dir.
     #[arg(long, value_name = "DIR", conflicts_with = "skip_log_check")]
     source_wal_dir: Option<PathBuf>,
-
-    /// Name of the member.
-    #[arg(long, default_value = "default")]
-    name: String,
-
-    /// Peer URLs of the member, separated by commas.
-    #[arg(long, value_name = "URLS", default_value = "http://localhost:2380")]
-    initial_advertise_peer_urls: String,
-
-    /// Members of the cluster as NAME=URL, separated by commas. Default: only this member.
-    #[arg(long, value_name = "MEMBERS")]
-    initial_cluster: Option<String>,
-
-    /// Token of the cluster. The ids of member and cluster depend on it and on the peer URLs.
-    #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
-    initial_cluster_token: String,
 
     /// Number of revisions to skip, so that clients that saw newer revisions than the file contains never see a
     /// revision twice.
@@ -74,7 +48,10 @@ pub(super) fn run(flags: &RestoreFlags) -> ExitCode {
         Err(error) => return output::failed(error, EXIT_USAGE),
     };
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    match restore_file(&disk, &options) {
+    let bar = Bar::new("restoring");
+    let restored = restore_file(&disk, &options, &|done, total| bar.show(done, total));
+    drop(bar);
+    match restored {
         Ok(report) => {
             output::print(&to_text(&options, &report));
             ExitCode::SUCCESS
@@ -84,26 +61,12 @@ pub(super) fn run(flags: &RestoreFlags) -> ExitCode {
 }
 
 fn options(flags: &RestoreFlags) -> Result<RestoreOptions, String> {
-    let invalid = |flag: &'static str| move |problem: String| format!("--{flag}: {problem}");
-    settings::check_name(&flags.name).map_err(invalid("name"))?;
-    let peer_urls =
-        urls::url_list(&flags.initial_advertise_peer_urls).map_err(invalid("initial-advertise-peer-urls"))?;
-    let members = urls::initial_cluster(flags.initial_cluster.as_deref(), &flags.name, peer_urls)
-        .map_err(invalid("initial-cluster"))?;
-    // As in etcdutl, an empty value means the default.
-    let wal_dir = flags.wal_dir.as_ref().filter(|dir| !dir.as_os_str().is_empty());
     Ok(RestoreOptions {
-        file: flags.file.clone(),
-        // The parent directory must be synced, but a relative path such as `data` does not contain it.
-        data_dir: std::path::absolute(&flags.data_dir).map_err(|error| format!("--data-dir: {error}"))?,
-        wal_dir: wal_dir.map(std::path::absolute).transpose().map_err(|error| format!("--wal-dir: {error}"))?,
         source_wal_dir: flags.source_wal_dir.clone(),
-        name: flags.name.clone(),
-        members,
-        cluster_token: flags.initial_cluster_token.clone(),
         bump: flags.bump_revision,
         skip_hash_check: flags.skip_hash_check,
         skip_log_check: flags.skip_log_check,
+        ..flags.member.options(flags.file.clone())?
     })
 }
 
@@ -119,21 +82,6 @@ fn to_text(options: &RestoreOptions, report: &RestoreReport) -> String {
         (false, false) => " Writes that its member had only in its log are missing.",
     };
     let data_dir = options.data_dir.display();
-    let mut text = format!("restored {} into {data_dir}. {checked}{log}\n", input_name(&options.file).display());
-    let revisions = &report.revisions;
-    text += &format!("revision: {}", revisions.before);
-    if revisions.before != revisions.after {
-        text += &format!(", raised to {}; all earlier revisions are marked as compacted", revisions.after);
-    }
-    text += &format!("\nmember {:x} of cluster {:x}\n", report.member_id, report.cluster_id);
-    if report.alarms > 0 {
-        text += &format!("alarms that are still raised: {}; see /v3/maintenance/alarm\n", report.alarms);
-    }
-    if options.members.len() > 1 {
-        return text
-            + "next, restore the same file for the other members, and start all members as in docs/cluster.md\n";
-    }
-    let name = if options.name == "default" { String::new() } else { format!(" --name {}", options.name) };
-    let wal_dir = options.wal_dir.as_ref().map(|dir| format!(" --wal-dir {}", dir.display())).unwrap_or_default();
-    text + &format!("next, run: revgate serve --data-dir {data_dir}{wal_dir}{name}\n")
+    format!("restored {} into {data_dir}. {checked}{log}\n", input_name(&options.file).display())
+        + &member::to_text(options, report, "the same file for the other members")
 }

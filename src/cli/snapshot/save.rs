@@ -2,7 +2,6 @@
 //! appears when it is complete.
 
 use std::{
-    borrow::Cow,
     io::{self, IsTerminal as _, Write},
     path::{Path, PathBuf},
     process::ExitCode,
@@ -10,24 +9,20 @@ use std::{
 };
 
 use clap::Args;
-use serde::Deserialize;
-use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 
 use super::compression::Encoder;
 use crate::{
     cli::{
-        client::{Client, ClientError, ClientFlags, StatusBody},
-        output::{self, EXIT_FAILED},
+        client::{Client, ClientError, ClientFlags, decode_line, encode},
+        output::{self, EXIT_FAILED, progress::Bar},
     },
     disk::{Disk, File, OpenMode, RealDisk, durable_rename},
+    proto::etcdserverpb::{SnapshotRequest, SnapshotResponse},
+    server::snapshot_hash::{HASH_BYTES, PAGE_MULTIPLE_BYTES},
 };
 
-/// Length of the SHA-256 at the end of the stream, in bytes.
-const HASH_BYTES: usize = 32;
-/// Every page size is a multiple of this number of bytes, and so is the length of a complete snapshot without its hash.
-const PAGE_MULTIPLE_BYTES: u64 = 512;
 /// Maximum length of a line in the stream, in bytes. etcd and revgate send 32 KiB of the file per line, as base64.
 const LINE_BYTES_MAX: usize = 16 << 20;
 /// Suffix of the file name until the file is complete.
@@ -66,6 +61,11 @@ enum SaveError {
     Incomplete { bytes: u64 },
 }
 
+/// Returns a function that adds the action and the file to an I/O error.
+fn failed(action: &'static str, path: &Path) -> impl Fn(io::Error) -> SaveError {
+    move |source| SaveError::Io { path: path.to_owned(), action, source }
+}
+
 pub(super) fn run(flags: &SaveFlags) -> ExitCode {
     let began = Instant::now();
     let is_piped = flags.file.as_os_str() == "-";
@@ -73,7 +73,7 @@ pub(super) fn run(flags: &SaveFlags) -> ExitCode {
         save_to_standard_output(flags)
     } else {
         std::path::absolute(&flags.file)
-            .map_err(|source| SaveError::Io { path: flags.file.clone(), action: "resolve the path", source })
+            .map_err(failed("resolve the path", &flags.file))
             .and_then(|path| save(&path, flags))
     };
     let summary = match saved {
@@ -99,7 +99,7 @@ fn save_to_standard_output(flags: &SaveFlags) -> Result<u64, SaveError> {
 /// Writes the snapshot to `out`, whose name is `path`. Returns the length of the snapshot.
 fn download(flags: &SaveFlags, out: &mut dyn Write, path: &Path) -> Result<u64, SaveError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|source| SaveError::Io { path: path.to_owned(), action: "download to", source })?;
+    let runtime = runtime.map_err(failed("download to", path))?;
     let mut writer = SnapshotWriter::new(out, path);
     runtime.block_on(receive(flags, &mut writer))?;
     writer.finish()
@@ -112,16 +112,15 @@ fn save(path: &Path, flags: &SaveFlags) -> Result<u64, SaveError> {
     let mut unfinished = path.as_os_str().to_owned();
     unfinished.push(UNFINISHED_SUFFIX);
     let unfinished = PathBuf::from(unfinished);
-    let failed = |action| move |source| SaveError::Io { path: path.to_owned(), action, source };
 
     let file = open_unfinished(&disk, &unfinished)?;
-    let received = Encoder::new(&*file, path).map_err(failed("compress")).and_then(|mut encoder| {
+    let received = Encoder::new(&*file, path).map_err(failed("compress", path)).and_then(|mut encoder| {
         download(flags, encoder.writer(), &unfinished)?;
-        encoder.finish().map_err(failed("write"))
+        encoder.finish().map_err(failed("write", path))
     });
     let renamed = received.and_then(|bytes| {
         check_does_not_exist(&disk, path)?;
-        durable_rename(&disk, &unfinished, path).map_err(failed("rename the downloaded file to"))?;
+        durable_rename(&disk, &unfinished, path).map_err(failed("rename the downloaded file to", path))?;
         Ok(bytes)
     });
     if renamed.is_err()
@@ -134,33 +133,29 @@ fn save(path: &Path, flags: &SaveFlags) -> Result<u64, SaveError> {
 }
 
 fn check_does_not_exist(disk: &dyn Disk, path: &Path) -> Result<(), SaveError> {
-    match disk.exists(path) {
-        Ok(false) => Ok(()),
-        Ok(true) => Err(SaveError::Exists(path.to_owned())),
-        Err(source) => Err(SaveError::Io { path: path.to_owned(), action: "check for", source }),
-    }
+    let exists = disk.exists(path).map_err(failed("check for", path))?;
+    if exists { Err(SaveError::Exists(path.to_owned())) } else { Ok(()) }
 }
 
 /// Opens the file for the incomplete snapshot. Overwrites a file that an interrupted save has left, but fails if
 /// another process is still writing to the file.
 fn open_unfinished(disk: &dyn Disk, path: &Path) -> Result<Box<dyn File>, SaveError> {
-    let failed = |action| move |source| SaveError::Io { path: path.to_owned(), action, source };
     let file = match disk.open(path, OpenMode::CreateNew) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => disk.open(path, OpenMode::ReadWrite),
         opened => opened,
     };
-    let file = file.map_err(failed("create"))?;
-    if !file.try_lock_exclusive().map_err(failed("lock"))? {
+    let file = file.map_err(failed("create", path))?;
+    if !file.try_lock_exclusive().map_err(failed("lock", path))? {
         return Err(SaveError::InProgress(path.to_owned()));
     }
-    file.set_len(0).map_err(failed("truncate"))?;
+    file.set_len(0).map_err(failed("truncate", path))?;
     Ok(file)
 }
 
 async fn receive(flags: &SaveFlags, writer: &mut SnapshotWriter<'_>) -> Result<(), SaveError> {
     let client = Client::new(&flags.client).await?;
-    let mut body = client.post("/v3/maintenance/snapshot", json!({})).await?.into_body();
-    let mut line = Vec::new();
+    let mut body = client.post("/v3/maintenance/snapshot", encode(&SnapshotRequest {})).await?.into_body();
+    let (mut line, bar) = (Vec::new(), Bar::new("saving"));
     while let Some(chunk) = client.next_chunk(&mut body).await? {
         for piece in chunk.split_inclusive(|byte| *byte == b'\n') {
             line.extend_from_slice(piece);
@@ -171,25 +166,12 @@ async fn receive(flags: &SaveFlags, writer: &mut SnapshotWriter<'_>) -> Result<(
             }
             if piece.ends_with(b"\n") {
                 writer.take_line(&line)?;
+                bar.show(writer.bytes, writer.bytes.saturating_add(writer.remaining_bytes));
                 line.clear();
             }
         }
     }
     writer.take_line(&line)
-}
-
-/// The relevant part of a line in the stream.
-#[derive(Deserialize)]
-struct Line<'a> {
-    #[serde(borrow)]
-    result: Option<Message<'a>>,
-    error: Option<StatusBody>,
-}
-
-#[derive(Deserialize)]
-struct Message<'a> {
-    #[serde(borrow, default)]
-    blob: Cow<'a, str>,
 }
 
 /// Writes the snapshot and verifies its hash.
@@ -202,34 +184,35 @@ struct SnapshotWriter<'a> {
     held_back: Vec<u8>,
     sha256: Sha256,
     bytes: u64,
+    /// Bytes that the member has announced.
+    remaining_bytes: u64,
 }
 
 impl<'a> SnapshotWriter<'a> {
     fn new(out: &'a mut dyn Write, path: &'a Path) -> SnapshotWriter<'a> {
-        SnapshotWriter { out, path, held_back: Vec::new(), sha256: Sha256::new(), bytes: 0 }
+        SnapshotWriter { out, path, held_back: Vec::new(), sha256: Sha256::new(), bytes: 0, remaining_bytes: 0 }
     }
 
     fn take_line(&mut self, line: &[u8]) -> Result<(), SaveError> {
         if line.trim_ascii().is_empty() {
             return Ok(());
         }
-        let invalid = |problem: String| SaveError::Client(ClientError::InvalidResponse(problem));
-        let line: Line<'_> = serde_json::from_slice(line).map_err(|error| invalid(error.to_string()))?;
-        if let Some(error) = line.error {
-            return Err(SaveError::Failed(error.message));
+        match decode_line::<SnapshotResponse>(line)? {
+            (_, Some(error)) => return Err(SaveError::Failed(error.message)),
+            (Some(message), None) => {
+                self.held_back.extend_from_slice(&message.blob);
+                self.remaining_bytes = message.remaining_bytes;
+            }
+            (None, None) => return Err(ClientError::InvalidResponse("a line has no result".into()).into()),
         }
-        let Some(message) = line.result else { return Err(invalid("a line has no result".into())) };
-        let blob = base64_simd::STANDARD.decode_to_vec(message.blob.as_bytes());
-        self.held_back.extend(blob.map_err(|error| invalid(error.to_string()))?);
-        let hashed = self.held_back.len().saturating_sub(HASH_BYTES);
+        let hashed = self.held_back.len().saturating_sub(HASH_BYTES as usize);
         let content: Vec<u8> = self.held_back.drain(..hashed).collect();
         self.sha256.update(&content);
         self.write(&content)
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), SaveError> {
-        let failed = |source| SaveError::Io { path: self.path.to_owned(), action: "write", source };
-        self.out.write_all(bytes).map_err(failed)?;
+        self.out.write_all(bytes).map_err(failed("write", self.path))?;
         self.bytes += bytes.len() as u64;
         Ok(())
     }
@@ -242,7 +225,7 @@ impl<'a> SnapshotWriter<'a> {
             return Err(SaveError::Incomplete { bytes: self.bytes + hash.len() as u64 });
         }
         self.write(&hash)?;
-        self.out.flush().map_err(|source| SaveError::Io { path: self.path.to_owned(), action: "write", source })?;
+        self.out.flush().map_err(failed("write", self.path))?;
         Ok(self.bytes)
     }
 }

@@ -11,14 +11,13 @@ use openraft::{
 use tempfile::TempDir;
 
 use super::super::{
-    durable_log::DurableLog,
-    log_store::LogStore,
     member_status::MemberStatus,
     types::{
         CommittedLeaderId, Entry, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig, log_id_of, position_of,
     },
 };
 use crate::{
+    consensus::log::{durable_log::DurableLog, log_store::LogStore},
     disk::RealDisk,
     members::NewMember,
     metrics::Metrics,

@@ -347,8 +347,8 @@ async fn a_disconnected_client_does_not_affect_others() {
     let member = Member::start().await;
     for n in 0..20 {
         let mut abandoned = Box::pin(member.propose(put("abandoned", &n.to_string())));
-        // Polling once puts the request into the queue.
-        assert!(futures_util::poll!(&mut abandoned).is_pending());
+        // Polling once puts the request into the queue. If this thread is preempted, the response may be ready too.
+        drop(futures_util::poll!(&mut abandoned));
         drop(abandoned);
         member.propose(put("k", &n.to_string())).await.unwrap();
     }

@@ -101,7 +101,19 @@ fn log_positions_start_at_one() {
 }
 
 fn batch_of(commands: &[InternalRaftRequest]) -> ProposalBatch {
-    ProposalBatch::new(&commands.iter().map(Message::encode_to_vec).collect::<Vec<_>>(), Vec::new())
+    ProposalBatch::new(&commands.iter().map(Message::encode_to_vec).collect::<Vec<_>>(), Vec::new(), None)
+}
+
+#[test]
+fn a_forwarded_batch_gets_the_time_of_the_leader() {
+    let commands = [command(put("a", "1"))];
+    let sent = ProposalBatch::new(&[commands[0].encode_to_vec()], Vec::new(), Some(9_000));
+    assert_eq!(ProposalBatch::decode(sent.encoded().clone()).unwrap().millis(), Some(9_000));
+    let logged = ProposalBatch::decode_forwarded(sent.encoded(), 7).unwrap();
+    let replicated = ProposalBatch::decode(logged.encoded().clone()).unwrap();
+    assert_eq!((replicated.millis(), replicated.id()), (Some(7), sent.id()));
+    assert_eq!(replicated.commands().unwrap(), commands);
+    assert_eq!(ProposalBatch::decode(batch_of(&commands).encoded().clone()).unwrap().millis(), None);
 }
 
 #[test]
@@ -121,7 +133,7 @@ fn a_batch_encodes_its_commands_as_nested_messages() {
 
 #[test]
 fn a_batch_with_a_malformed_command_fails_to_decode() {
-    let batch = ProposalBatch::new(&[b"\xff\xff".to_vec()], Vec::new());
+    let batch = ProposalBatch::new(&[b"\xff\xff".to_vec()], Vec::new(), None);
     assert!(ProposalBatch::decode(batch.encoded().clone()).is_err());
 }
 

@@ -1,6 +1,19 @@
 //! The revisions of one key.
 
-use crate::mvcc::{KeyMeta, Revision};
+use std::num::NonZero;
+
+use crate::{
+    mvcc::{
+        KeyMeta, Revision,
+        checksum::{self, CHECKSUM_BITS},
+    },
+    usage::Usage,
+};
+
+const CHECKSUM_MASK: u32 = (1 << CHECKSUM_BITS) - 1;
+const LEASED: u32 = 1 << CHECKSUM_BITS;
+/// A bit that is always set, so that [`KeyIndex`] needs no space for its variant.
+const PRESENT: NonZero<u32> = NonZero::new(LEASED << 1).expect("the bit is within the word");
 
 /// State of a key after one of its revisions, as stored in the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -8,17 +21,26 @@ pub(in crate::mvcc) struct KeyState {
     // Main and sub revision are separate fields, because a `Revision` would take 8 more bytes.
     main: i64,
     sub: u32,
-    /// True if a lease is attached to the key. The ID of the lease is only stored with the value.
-    pub(in crate::mvcc) leased: bool,
+    /// Checksum of the stored record, and flags.
+    bits: NonZero<u32>,
     /// Main revision that created the key; 0 in a tombstone.
     pub(in crate::mvcc) created: i64,
     /// Version of the key; 0 in a tombstone.
     pub(in crate::mvcc) version: i64,
+    /// Size of the name and the value; 0 in a tombstone.
+    bytes: u32,
 }
 
 impl KeyState {
     pub(in crate::mvcc) fn new(revision: Revision, created: i64, version: i64, leased: bool) -> KeyState {
-        KeyState { main: revision.main, sub: revision.sub, leased, created, version }
+        KeyState {
+            main: revision.main,
+            sub: revision.sub,
+            bits: PRESENT | (u32::from(leased) * LEASED),
+            created,
+            version,
+            bytes: 0,
+        }
     }
 
     /// Returns the state after a put at `revision`, given the previous state.
@@ -29,6 +51,33 @@ impl KeyState {
 
     pub(in crate::mvcc) fn tombstone(revision: Revision) -> KeyState {
         KeyState::new(revision, 0, 0, false)
+    }
+
+    pub(in crate::mvcc) fn with_checksum(self, checksum: u32) -> KeyState {
+        KeyState { bits: PRESENT | (self.bits.get() & LEASED) | (checksum & CHECKSUM_MASK), ..self }
+    }
+
+    /// Sets the size of the name and the value. A record has less than 2 GiB.
+    pub(in crate::mvcc) fn with_bytes(self, bytes: usize) -> KeyState {
+        KeyState { bytes: if self.is_tombstone() { 0 } else { u32::try_from(bytes).unwrap_or(u32::MAX) }, ..self }
+    }
+
+    pub(in crate::mvcc) fn bytes(&self) -> u64 {
+        self.bytes.into()
+    }
+
+    pub(in crate::mvcc) fn checksum(&self) -> u32 {
+        self.bits.get() & CHECKSUM_MASK
+    }
+
+    /// Returns the term that this revision adds to a sum.
+    pub(in crate::mvcc) fn term(&self) -> u64 {
+        checksum::term(self.revision(), self.checksum())
+    }
+
+    /// Returns true if a lease is attached to the key. The ID of the lease is only stored with the value.
+    pub(in crate::mvcc) fn is_leased(&self) -> bool {
+        self.bits.get() & LEASED != 0
     }
 
     pub(in crate::mvcc) fn revision(&self) -> Revision {
@@ -51,9 +100,11 @@ impl KeyState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum KeyIndex {
     One(KeyState),
-    /// At least two states, oldest first.
-    Many(Vec<KeyState>),
+    /// At least two states, oldest first, and the size of all but the newest.
+    Many(Vec<KeyState>, u64),
 }
+
+const _: () = assert!(size_of::<KeyIndex>() == 40, "the memory for each key is part of the limits");
 
 impl KeyIndex {
     pub(super) fn new(first: KeyState) -> Self {
@@ -64,7 +115,7 @@ impl KeyIndex {
     pub(super) fn states(&self) -> &[KeyState] {
         match self {
             KeyIndex::One(only) => std::slice::from_ref(only),
-            KeyIndex::Many(states) => states,
+            KeyIndex::Many(states, _) => states,
         }
     }
 
@@ -72,12 +123,21 @@ impl KeyIndex {
         self.states().last().expect("a key has at least one state")
     }
 
+    pub(super) fn usage(&self) -> Usage {
+        let history_bytes = if let KeyIndex::Many(_, bytes) = self { *bytes } else { 0 };
+        Usage { keys: u64::from(!self.newest().is_tombstone()), bytes: self.newest().bytes(), history_bytes }
+    }
+
     /// Adds the newest state.
     pub(super) fn push(&mut self, state: KeyState) {
         debug_assert!(state.revision() > self.newest().revision(), "revisions of a key only grow");
+        let replaced_bytes = self.newest().bytes();
         match self {
-            KeyIndex::One(first) => *self = KeyIndex::Many(vec![*first, state]),
-            KeyIndex::Many(states) => states.push(state),
+            KeyIndex::One(first) => *self = KeyIndex::Many(vec![*first, state], replaced_bytes),
+            KeyIndex::Many(states, history_bytes) => {
+                states.push(state);
+                *history_bytes += replaced_bytes;
+            }
         }
     }
 
@@ -85,8 +145,9 @@ impl KeyIndex {
     pub(super) fn pop(&mut self) -> bool {
         match self {
             KeyIndex::One(_) => false,
-            KeyIndex::Many(states) => {
+            KeyIndex::Many(states, history_bytes) => {
                 states.pop();
+                *history_bytes -= states.last().map_or(0, KeyState::bytes);
                 self.shrink();
                 true
             }
@@ -121,9 +182,10 @@ impl KeyIndex {
         if removed == states.len() {
             return false;
         }
-        if let KeyIndex::Many(states) = self
+        if let KeyIndex::Many(states, history_bytes) = self
             && removed > 0
         {
+            *history_bytes -= states[..removed].iter().map(KeyState::bytes).sum::<u64>();
             *states = states.split_off(removed);
             self.shrink();
         }

@@ -14,9 +14,10 @@ use std::ops::{Bound, ControlFlow};
 
 use key_index::KeyIndex;
 use tree::{Compaction, Level, Node};
-use walk::Count;
+use walk::{Bounds, Count};
 
 use super::{KeyRange, Revision};
+use crate::usage::Usage;
 
 pub(super) use key_index::KeyState;
 pub(super) use walk::Direction;
@@ -24,7 +25,7 @@ pub(super) use walk::Direction;
 /// Memory of a key in the index in addition to its own bytes, including the overhead of the allocator.
 const KEY_START_BYTES: u64 = 64;
 /// Memory of a revision while the store sorts all revisions by key on startup.
-const REVISION_START_BYTES: u64 = 96;
+const REVISION_START_BYTES: u64 = 112;
 
 /// Key after which a scan continues; `None` at its end.
 pub(super) type ResumeKey = Option<Box<[u8]>>;
@@ -77,6 +78,25 @@ impl Index {
             count.total
         };
         if range.is_empty() { (0, 0) } else { (count(None), count(Some(i64::MAX))) }
+    }
+
+    /// Returns the newest main revision in the index.
+    pub(super) fn newest(&self) -> i64 {
+        self.root.totals().newest
+    }
+
+    /// Returns the usage of a range, with the newest revision of each key. Takes time proportional to the height of the
+    /// tree.
+    pub(super) fn usage(&self, bounds: Bounds<'_>) -> Usage {
+        let mut sum = Usage::default();
+        walk::add_usage(&self.root, bounds, &mut sum);
+        sum
+    }
+
+    /// Visits the keys of a range in order until `visit` breaks, deleted keys included.
+    pub(super) fn visit_usage(&self, bounds: Bounds<'_>, visit: &mut dyn FnMut(&[u8], Usage) -> ControlFlow<()>) {
+        let _ =
+            walk::scan(&self.root, bounds, Direction::Ascending, i64::MIN, &mut |key, index| visit(key, index.usage()));
     }
 
     /// Adds the newest revision of a key.

@@ -41,8 +41,8 @@ fn text(index: &KeyIndex) -> String {
 }
 
 #[test]
-fn a_key_with_one_revision_takes_32_bytes() {
-    assert_eq!(size_of::<KeyIndex>(), 32);
+fn a_key_with_one_revision_takes_40_bytes() {
+    assert_eq!(size_of::<KeyIndex>(), 40);
 }
 
 #[test]

@@ -8,7 +8,10 @@ use super::{
     key_index::{KeyIndex, KeyState},
     packed::{PackedKeys, reserve},
 };
+use crate::usage::Usage;
 
+/// Debug builds recount the totals of a node after every so many changes.
+const CHECKED_TOTALS_INTERVAL: u64 = 16;
 /// Maximum number of keys in a leaf and of children in a branch.
 pub(super) const NODE_ITEMS_MAX: usize = 64;
 /// Maximum size of the keys in a node, in bytes. A larger node is split if it has more than two items.
@@ -30,16 +33,24 @@ pub(super) struct Totals {
     pub(super) newest: i64,
     /// Size of all keys, in bytes.
     pub(super) key_bytes: u64,
+    /// Size of the names and values of the live keys, and of all other revisions.
+    live_bytes: u64,
+    history_bytes: u64,
 }
 
 impl Totals {
-    const NOTHING: Totals = Totals { keys: 0, live: 0, revisions: 0, newest: i64::MIN, key_bytes: 0 };
+    const NOTHING: Totals =
+        Totals { keys: 0, live: 0, revisions: 0, newest: i64::MIN, key_bytes: 0, live_bytes: 0, history_bytes: 0 };
 
     /// Returns the totals of a single key, without its size.
     fn of_key(key: &KeyIndex) -> Totals {
-        let newest = key.newest();
-        let live = u64::from(!newest.is_tombstone());
-        Totals { keys: 1, live, revisions: key.states().len() as u64, newest: newest.revision().main, key_bytes: 0 }
+        let Usage { keys: live, bytes: live_bytes, history_bytes } = key.usage();
+        let (revisions, newest) = (key.states().len() as u64, key.newest().revision().main);
+        Totals { keys: 1, live, revisions, newest, key_bytes: 0, live_bytes, history_bytes }
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        Usage { keys: self.live, bytes: self.live_bytes, history_bytes: self.history_bytes }
     }
 
     fn plus(self, other: Totals) -> Totals {
@@ -49,6 +60,8 @@ impl Totals {
             revisions: self.revisions + other.revisions,
             newest: self.newest.max(other.newest),
             key_bytes: self.key_bytes + other.key_bytes,
+            live_bytes: self.live_bytes + other.live_bytes,
+            history_bytes: self.history_bytes + other.history_bytes,
         }
     }
 
@@ -59,6 +72,9 @@ impl Totals {
         self.revisions = self.revisions + after.revisions - before.revisions;
         self.newest = self.newest.max(after.newest);
         self.key_bytes = self.key_bytes + after.key_bytes - before.key_bytes;
+        self.live_bytes = self.live_bytes + after.live_bytes - before.live_bytes;
+        self.history_bytes = self.history_bytes + after.history_bytes - before.history_bytes;
+        debug_assert!(self.live <= self.keys && self.keys <= self.revisions, "impossible totals: {self:?}");
     }
 
     /// Returns true if no key can exist at main revision `at`: all keys are deleted, and none has changed since.
@@ -271,6 +287,10 @@ impl Branch {
         let (before, after, split) = child.node.record(key, state);
         let Some((bound, right)) = split else {
             child.totals.changed(before, after);
+            debug_assert!(
+                !child.totals.revisions.is_multiple_of(CHECKED_TOTALS_INTERVAL) || child.totals == child.node.totals(),
+                "totals follow their node"
+            );
             return (before, after, None);
         };
         child.totals = child.node.totals();

@@ -1,4 +1,4 @@
-//! Scans and counts of a range of the tree.
+//! Scans, counts and sizes of a range of the tree.
 
 use std::ops::{Bound, ControlFlow, Range};
 
@@ -6,6 +6,7 @@ use super::{
     key_index::KeyIndex,
     tree::{Branch, Leaf, Node},
 };
+use crate::usage::Usage;
 
 /// Lower and upper bound of a range of keys.
 pub(super) type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
@@ -49,6 +50,21 @@ pub(super) fn scan(
 
 fn in_direction<T>(mut items: impl DoubleEndedIterator<Item = T>, direction: Direction) -> impl Iterator<Item = T> {
     std::iter::from_fn(move || if direction == Direction::Ascending { items.next() } else { items.next_back() })
+}
+
+/// Adds the usage of a range to `sum`. Descends only along the bounds.
+pub(super) fn add_usage(node: &Node, bounds: Bounds<'_>, sum: &mut Usage) {
+    match node {
+        Node::Leaf(leaf) => leaf.values[leaf.places(bounds)].iter().for_each(|key| *sum += key.usage()),
+        Node::Branch(branch) => {
+            for (child, bounds) in branch.parts(bounds) {
+                match (&branch.children[child], bounds) {
+                    (child, (Bound::Unbounded, Bound::Unbounded)) => *sum += child.totals.usage(),
+                    (child, bounds) => add_usage(&child.node, bounds, sum),
+                }
+            }
+        }
+    }
 }
 
 /// A count of keys. It uses the totals of subtrees where possible.

@@ -1,8 +1,10 @@
 //! Offline tools for the file of a store: checks, statistics, and preparation for a new member. No function here starts
-//! a thread or keeps the file open.
+//! a thread.
 
 mod audit;
 mod new_member;
+pub(super) mod rebuild;
+pub(super) mod source_file;
 mod status;
 mod usage;
 

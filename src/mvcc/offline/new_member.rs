@@ -23,8 +23,7 @@ pub struct RevisionBump {
     pub after: i64,
 }
 
-/// Prepares the file for a new member, in one commit. If `bump` is set, skips this many revisions. Keeps the alarms,
-/// like etcd, because their causes may still exist.
+/// Prepares the file for a new member, in one commit. If `bump` is set, skips this many revisions. Keeps the alarms.
 pub fn prepare_new_member(db: &bolt::Db, bump: Option<i64>) -> Result<RevisionBump, MvccError> {
     restore::prepare(db)?;
     let tx = db.read()?;
@@ -42,7 +41,9 @@ pub fn prepare_new_member(db: &bolt::Db, bump: Option<i64>) -> Result<RevisionBu
     for key in [buckets::CONSISTENT_INDEX, buckets::TERM, CONF_STATE] {
         tx.delete(buckets::META, key)?;
     }
-    tx.delete(buckets::CLUSTER, buckets::FEATURE_LEVEL)?;
+    for key in [buckets::FEATURE_LEVEL, buckets::FOLLOWING] {
+        tx.delete(buckets::CLUSTER, key)?;
+    }
     for (bucket, key) in &members {
         tx.delete(bucket, key)?;
     }

@@ -12,7 +12,7 @@ const KEPT_PER_REPORTED: usize = 64;
 /// Minimum number of keys or prefixes kept in memory.
 const KEPT_MIN: usize = 100_000;
 /// Maximum length of a reported key, in bytes.
-const NAME_BYTES_MAX: usize = 1_024;
+const SHOWN_NAME_BYTES_MAX: usize = 1_024;
 
 /// The space used by a key, or by all keys with a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl SpaceUsage {
         let (revision, tombstone) = Revision::decode(name).ok_or_else(|| MvccError::misnamed(name))?;
         let kv = KeyValueRef::decode_at(revision, encoded)?;
         let bytes = (name.len() + encoded.len()) as u64;
-        let key = &kv.key[..kv.key.len().min(NAME_BYTES_MAX)];
+        let key = &kv.key[..kv.key.len().min(SHOWN_NAME_BYTES_MAX)];
         let kept_max = (self.reported_max * KEPT_PER_REPORTED).max(KEPT_MIN);
         let usage = self.keys.add(key, bytes, kept_max);
         usage.newest_value_bytes = if tombstone { 0 } else { kv.value.len() as u64 };

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that fails panics")]
 
+mod checksums;
 mod compaction;
 mod concurrency;
 mod crash;
@@ -14,6 +15,7 @@ mod model;
 mod reclaim;
 mod scale;
 mod semantics;
+mod stamps;
 
 use std::{
     ops::ControlFlow,

@@ -302,7 +302,7 @@ fn returns_changes_from_the_compact_revision_on() {
 fn refuses_to_sort_values_that_are_too_large() {
     let dir = tempfile::tempdir().unwrap();
     let (store, _) = open(&dir.path().join("db"));
-    let value_bytes = sorted_range::SORTED_BYTES_MAX / 10;
+    let value_bytes = crate::memory::SORTED_BYTES_MAX / 10;
     for (number, letter) in (b'a'..=b'l').enumerate() {
         let mut txn = store.write();
         txn.put(Bytes::from(vec![letter]), Bytes::from(vec![number as u8; value_bytes]), 0, false).unwrap();

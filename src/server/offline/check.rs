@@ -99,10 +99,22 @@ pub(super) fn check_contents(input: &InputFile) -> Result<CheckReport, OfflineEr
     if let Err(what) = keys.finish() {
         records.add(Finding { page: None, what, place: None });
     }
+    // Anything found so far would only be repeated, in less detail.
+    if report.findings_total + records.findings_total == 0 {
+        check_checksums(input).into_iter().for_each(|what| records.add(Finding { page: None, what, place: None }));
+    }
     // Damaged pages come first, because they may have caused the errors in records.
     let findings_total = report.findings_total + records.findings_total;
     records.findings.into_iter().for_each(|finding| report.add(finding));
     Ok(CheckReport { findings_total, pairs, ..report })
+}
+
+/// Compares the records with their checksums, if the file has any. Returns a description of each problem.
+pub(super) fn check_checksums(input: &InputFile) -> Vec<String> {
+    match mvcc::damaged_values(&input.tx, FINDINGS_MAX) {
+        Ok(errors) => errors.iter().map(ToString::to_string).collect(),
+        Err(error) => vec![error.to_string()],
+    }
 }
 
 fn check_record(keys: &mut KeyAudit, pair: &CheckedPair<'_>) -> Result<(), String> {

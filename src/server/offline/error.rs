@@ -4,7 +4,7 @@ use std::{io, path::PathBuf, sync::Arc};
 
 use thiserror::Error;
 
-use crate::{bolt::BoltError, mvcc::MvccError, wal::WalError};
+use crate::{backup::BackupError, bolt::BoltError, mvcc::MvccError, wal::WalError};
 
 /// Advice for a data file of etcd that may lack writes.
 const ETCD_ADVICE: &str = "start etcd with its files, and restore a snapshot of it (revgate snapshot save), or stop it \
@@ -99,6 +99,9 @@ pub(crate) enum OfflineError {
     /// The structure of the file is damaged, or the file cannot be read.
     #[error(transparent)]
     Bolt(Arc<BoltError>),
+    /// A continuous backup cannot be read or restored.
+    #[error(transparent)]
+    Backup(#[from] BackupError),
     /// A record in the file is damaged.
     #[error(transparent)]
     Mvcc(MvccError),

@@ -100,7 +100,7 @@ impl InputFile {
     }
 
     /// Copies the data file to `file`, up to the last used page and without the hash.
-    pub(super) fn copy_to(&self, file: &dyn File, to: &Path) -> Result<(), OfflineError> {
+    pub(super) fn copy_to(&self, file: &dyn File, to: &Path, progress: &dyn Fn(u64, u64)) -> Result<(), OfflineError> {
         let failed = |source| OfflineError::Io { path: to.to_owned(), action: "write", source };
         let mut chunk = vec![0; CHUNK_BYTES];
         let mut at = 0;
@@ -111,6 +111,7 @@ impl InputFile {
             }
             file.write_all_at(&chunk[..length], at).map_err(failed)?;
             at += length as u64;
+            progress(at, self.tx.snapshot_bytes());
         }
     }
 }

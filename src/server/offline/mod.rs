@@ -10,12 +10,15 @@ mod etcd_source;
 mod input_file;
 mod inspect;
 mod restore;
+mod restore_backup;
 #[cfg(test)]
 mod tests;
 mod unpack;
 
 pub(crate) use check::{CheckReport, check_file};
+pub(crate) use error::OfflineError;
 pub(crate) use input_file::snapshot_status;
 pub(crate) use inspect::{Inspected, inspect_file};
 pub(crate) use restore::{RestoreOptions, RestoreReport, restore_file};
+pub(crate) use restore_backup::{Jump, read_backup, restore_backup};
 pub(crate) use unpack::input_name;

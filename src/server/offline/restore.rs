@@ -4,13 +4,21 @@
 //! incomplete member. After an interrupted restore, the module `data_dir` refuses to start a member.
 
 use std::{
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use super::{check::check_contents, error::OfflineError, etcd_source, input_file::InputFile, unpack::input_name};
+use super::{
+    check::{check_checksums, check_contents},
+    error::OfflineError,
+    etcd_source,
+    input_file::InputFile,
+    unpack::input_name,
+};
 use crate::{
     auth::{AuthStore, SimpleTokens, Tokens},
+    backup::Progress,
     bolt::{self, Db},
     clock::{Clock, SystemClock},
     config::{AUTH_TOKEN_TTL_DEFAULT, InitialCluster},
@@ -19,7 +27,7 @@ use crate::{
     metrics::Metrics,
     mvcc::{self, RevisionBump, StoreOptions, buckets},
     server::{
-        MAP_BYTES_MIN,
+        engine::MAP_BYTES_MIN,
         error::ServerError,
         identity,
         layout::{self, MEMBER_DIR, UNFINISHED_MEMBER_DIR},
@@ -65,16 +73,17 @@ pub(crate) struct RestoreReport {
     pub(crate) has_hash: bool,
     /// True if the file was compared with the log of etcd, and contains all its writes.
     pub(crate) matches_log: bool,
-    /// Number of alarms in the file. They stay raised.
+    /// Number of alarms of the new members in the file. They stay raised.
     pub(crate) alarms: u64,
 }
 
 /// Creates a data dir with which `revgate serve` can start. All files are synced when this returns.
-pub(crate) fn restore_file(disk: &Arc<dyn Disk>, options: &RestoreOptions) -> Result<RestoreReport, OfflineError> {
-    check_target(&**disk, &options.data_dir)?;
-    let wal_dir = start_check::separate_wal_dir(&options.data_dir, options.wal_dir.as_deref())
-        .map_err(|error| OfflineError::WalDir(error.to_string()))?;
-    wal_dir.map_or(Ok(()), |dir| check_target(&**disk, dir))?;
+pub(crate) fn restore_file(
+    disk: &Arc<dyn Disk>,
+    options: &RestoreOptions,
+    progress: Progress<'_>,
+) -> Result<RestoreReport, OfflineError> {
+    check_targets(&**disk, options)?;
     // The file system of the data dir has space for the data. The temporary directory is often small, or in memory.
     let scratch = options.data_dir.ancestors().find(|dir| disk.exists(dir).unwrap_or(false));
     let input = InputFile::open_with_scratch(disk, &options.file, scratch.unwrap_or(Path::new(".")))?;
@@ -88,21 +97,37 @@ pub(crate) fn restore_file(disk: &Arc<dyn Disk>, options: &RestoreOptions) -> Re
         input.check_hash()?;
         if !input.has_hash {
             check_structure(&input, input_name(&options.file))?;
+        } else if let all @ [first, ..] = &check_checksums(&input)[..] {
+            // The hash shows only that the file is unchanged since it was saved.
+            let path = input_name(&options.file).to_owned();
+            return Err(OfflineError::DamagedContents { path, first: first.clone(), findings: all.len() as u64 });
         }
     }
-    // The directory `member` must not exist before the restore is complete.
-    let member_dir = layout::resolve(&options.data_dir.join(MEMBER_DIR));
-    if let Some(dir) = wal_dir.filter(|dir| !layout::resolve(dir).starts_with(&member_dir)) {
-        create_dir_durably(&**disk, dir).map_err(|source| OfflineError::Io {
-            path: dir.to_owned(),
-            action: "create",
-            source,
-        })?;
+    let copy = |path: &Path| {
+        let file = disk.open(path, OpenMode::CreateNew).map_err(failed(path, "create"))?;
+        input.copy_to(&*file, path, progress).map(|()| ((), options.bump))
+    };
+    match build(disk, options, copy) {
+        Ok(((), report)) => Ok(RestoreReport { has_hash: input.has_hash, matches_log, ..report }),
+        Err(error) if !disk.exists(&options.data_dir.join(UNFINISHED_MEMBER_DIR)).unwrap_or(true) => Err(error),
+        Err(error) => Err(OfflineError::Unfinished { unfinished: options.data_dir.clone(), source: Box::new(error) }),
     }
-    let unfinished = options.data_dir.join(UNFINISHED_MEMBER_DIR);
-    build(disk, &input, &unfinished, options)
-        .map(|report| RestoreReport { matches_log, ..report })
-        .map_err(|error| OfflineError::Unfinished { unfinished: options.data_dir.clone(), source: Box::new(error) })
+}
+
+/// Checks that the directories of the new member are empty.
+pub(super) fn check_targets(disk: &dyn Disk, options: &RestoreOptions) -> Result<(), OfflineError> {
+    check_target(disk, &options.data_dir)?;
+    separate_wal_dir(options)?.map_or(Ok(()), |dir| check_target(disk, dir))
+}
+
+fn separate_wal_dir(options: &RestoreOptions) -> Result<Option<&Path>, OfflineError> {
+    start_check::separate_wal_dir(&options.data_dir, options.wal_dir.as_deref())
+        .map_err(|error| OfflineError::WalDir(error.to_string()))
+}
+
+fn failed(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> OfflineError + use<> {
+    let path = path.to_owned();
+    move |source| OfflineError::Io { path, action, source }
 }
 
 fn check_target(disk: &dyn Disk, dir: &Path) -> Result<(), OfflineError> {
@@ -125,26 +150,25 @@ fn check_structure(input: &InputFile, path: &Path) -> Result<(), OfflineError> {
     })
 }
 
-fn build(
+/// Creates the data dir. `write` creates the data file, and returns a result and the number of revisions to skip.
+pub(super) fn build<T>(
     disk: &Arc<dyn Disk>,
-    input: &InputFile,
-    unfinished: &Path,
     options: &RestoreOptions,
-) -> Result<RestoreReport, OfflineError> {
-    let failed = |path: &Path, action| {
-        let path = path.to_owned();
-        move |source| OfflineError::Io { path, action, source }
-    };
+    write: impl FnOnce(&Path) -> Result<(T, Option<i64>), OfflineError>,
+) -> Result<(T, RestoreReport), OfflineError> {
+    // The directory `member` must not exist before the restore is complete.
+    let member_dir = layout::resolve(&options.data_dir.join(MEMBER_DIR));
+    if let Some(dir) = separate_wal_dir(options)?.filter(|dir| !layout::resolve(dir).starts_with(&member_dir)) {
+        create_dir_durably(&**disk, dir).map_err(failed(dir, "create"))?;
+    }
+    let unfinished = &options.data_dir.join(UNFINISHED_MEMBER_DIR);
     let snap_dir = unfinished.join("snap");
     for dir in [&snap_dir, &unfinished.join("wal")] {
         create_dir_durably(&**disk, dir).map_err(failed(dir, "create"))?;
     }
     let db_path = snap_dir.join("db");
-    let file = disk.open(&db_path, OpenMode::CreateNew).map_err(failed(&db_path, "create"))?;
-    input.copy_to(&*file, &db_path)?;
-    drop(file);
-
-    let report = prepare(disk, &db_path, input.has_hash, options)?;
+    let (written, bump) = write(&db_path)?;
+    let report = prepare(disk, &db_path, bump, options)?;
     let file = disk.open(&db_path, OpenMode::ReadWrite).map_err(failed(&db_path, "open"))?;
     file.sync_all().map_err(failed(&db_path, "sync"))?;
     for dir in [&snap_dir, unfinished] {
@@ -153,18 +177,18 @@ fn build(
     let member_dir = options.data_dir.join(MEMBER_DIR);
     disk.rename(unfinished, &member_dir).map_err(failed(&member_dir, "rename the new files to"))?;
     disk.sync_dir(&options.data_dir).map_err(failed(&options.data_dir, "sync"))?;
-    Ok(report)
+    Ok((written, report))
 }
 
 /// Turns the copied data file into the data file of a new member.
 fn prepare(
     disk: &Arc<dyn Disk>,
     db_path: &Path,
-    has_hash: bool,
+    bump: Option<i64>,
     options: &RestoreOptions,
 ) -> Result<RestoreReport, OfflineError> {
     let db = Db::open(Arc::clone(disk), db_path, &bolt::Options { map_bytes_max: MAP_BYTES_MIN })?;
-    let revisions = mvcc::prepare_new_member(&db, options.bump)?;
+    let revisions = mvcc::prepare_new_member(&db, bump)?;
     let (member_id, cluster_id) = identity::create(&db, &options.name, &options.members, &options.cluster_token)?;
     let tx = db.read()?;
     let mut alarms = 0;
@@ -180,7 +204,7 @@ fn prepare(
         reason: error.to_string(),
     })?;
     db.close()?;
-    Ok(RestoreReport { member_id, cluster_id, revisions, has_hash, matches_log: false, alarms })
+    Ok(RestoreReport { member_id, cluster_id, revisions, has_hash: false, matches_log: false, alarms })
 }
 
 /// Checks that a member can start with the file, by loading it in the same way.
@@ -188,5 +212,7 @@ fn check_start(db: &Db) -> Result<(), ServerError> {
     identity::check_records(db)?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let auth = AuthStore::new(Tokens::Simple(SimpleTokens::new(clock.clone(), AUTH_TOKEN_TTL_DEFAULT)));
-    StoredState::load(db.clone(), Lessor::new(clock), auth, StoreOptions::default(), &Metrics::new()).map(drop)
+    let state = StoredState::load(db.clone(), Lessor::new(clock), auth, StoreOptions::default(), &Metrics::new())?;
+    // Stores the checksums.
+    Ok(state.store.close()?)
 }

@@ -111,7 +111,7 @@ fn restore(file: &Path, change: impl FnOnce(&mut RestoreOptions)) -> Result<bool
     let target = temp_dir();
     let mut options = restore_options(file, target.path());
     change(&mut options);
-    let restored = offline::restore_file(&disk(), &options);
+    let restored = offline::restore_file(&disk(), &options, &|_, _| ());
     assert_eq!(restored.is_ok(), target.path().join("member").exists());
     restored.map(|report| report.matches_log).map_err(|error| error.to_string())
 }
@@ -147,7 +147,7 @@ fn a_snapshot_of_revgate_that_etcdutl_restored_is_refused_and_unchanged() {
     write_data_file(source.path(), Some(2));
     let data_dir = root.path().join("data");
     let options = RestoreOptions { skip_log_check: true, ..restore_options(source.path(), &data_dir) };
-    offline::restore_file(&disk(), &options).unwrap();
+    offline::restore_file(&disk(), &options, &|_, _| ()).unwrap();
     fs::write(data_dir.join("member/snap/0000000000000001-0000000000000001.snap"), "raft").unwrap();
     assert_refused_and_unchanged(root.path());
     assert!(restore(&data_dir, |_| ()).unwrap_err().contains("--source-wal-dir"));
@@ -258,7 +258,7 @@ fn a_restored_member_starts_with_another_token_but_not_with_other_members() {
     settings.initial_cluster.insert("b".into(), vec!["http://b:1".into()]);
     let mut options = restore_options(&source.join("member/snap/db"), &target);
     (options.members, options.cluster_token) = (settings.initial_cluster.clone(), "of-the-restore".into());
-    let restored = offline::restore_file(&disk(), &options).unwrap();
+    let restored = offline::restore_file(&disk(), &options, &|_, _| ()).unwrap();
     let cluster_id = |settings: &Settings| {
         open_files(&disk(), settings, &Metrics::new()).map(|(_, state)| state.members.cluster_id())
     };

@@ -258,7 +258,7 @@ async fn errors_of_a_damaged_log_contain_the_restore_command() {
         skip_log_check: false,
     };
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    offline::restore_file(&disk, &options).expect("a sound data file");
+    offline::restore_file(&disk, &options, &|_, _| ()).expect("a sound data file");
     let server = start(&restored).await;
     let found = ok(server.addresses()[0], "/v3/kv/range", json!({"key": "aw=="})).await;
     assert_eq!(found["kvs"][0]["value"], "dg==");

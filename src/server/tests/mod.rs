@@ -9,8 +9,13 @@ mod unsynced;
 
 use std::path::Path;
 
-use super::*;
-use crate::config::{AUTH_TOKEN_TTL_DEFAULT, AuthTokens, AutoCompaction, ListenAddress, ListenUrl};
+use super::{engine::open_files, *};
+use crate::{
+    bolt::{self, Db},
+    config::{AUTH_TOKEN_TTL_DEFAULT, AuthTokens, AutoCompaction, ListenAddress, ListenUrl},
+    consensus::Identity,
+    wal::Wal,
+};
 
 fn config(data_dir: &Path) -> Config {
     crate::clock::watchdog::arm();

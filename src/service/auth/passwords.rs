@@ -16,7 +16,7 @@ use zeroize::Zeroizing;
 use crate::{
     auth::{self, AuthStore},
     error::ApiError,
-    service::{
+    service::core::{
         blocking::run_blocking,
         fair_semaphore::{ClientKey, FairSemaphore},
     },

@@ -10,7 +10,7 @@ use crate::{
     error::ApiError,
     mvcc::{FileSnapshot, MvccError, STORAGE_VERSION},
     proto::etcdserverpb::SnapshotResponse,
-    service::{blocking::run_blocking, response::ResponseStream},
+    service::core::{blocking::run_blocking, response::ResponseStream},
 };
 
 /// Size of a part in bytes, as in etcd.

@@ -32,7 +32,7 @@ use crate::{
     error::ApiError,
     members::{self, Members},
     metrics::Metrics,
-    mvcc::{KeyChange, buckets},
+    mvcc::{FileScrub, KeyChange, buckets},
     proto::etcdserverpb::{self as pb, watch_request::RequestUnion},
     service::{BackgroundTasks, Caller, Services, WatchOutput, WatchSession},
     wal::LogRecord,
@@ -183,6 +183,13 @@ fn key_and_value(change: &KeyChange) -> (String, String) {
     [&change.kv.key, &change.kv.value].map(|bytes| String::from_utf8_lossy(bytes).into_owned()).into()
 }
 
+/// Further tasks of each member.
+pub(super) trait Extension: Send + Sync {
+    /// Runs before the member applies its first entry.
+    fn prepare(&self, state: &ReplicatedState);
+    fn start(&self, services: &Services, metrics: &Metrics, power: &CancellationToken);
+}
+
 pub(super) struct Cluster {
     /// The initial members have the ids from 1 to this number.
     pub(super) size: u64,
@@ -203,6 +210,7 @@ pub(super) struct Cluster {
     pub(super) creations: Mutex<BTreeMap<String, i64>>,
     pub(super) deletions: Mutex<BTreeMap<String, Deletion>>,
     members: Mutex<BTreeMap<u64, Arc<Member>>>,
+    extension: Option<Arc<dyn Extension>>,
     dir: TempDir,
 }
 
@@ -212,6 +220,18 @@ impl Cluster {
     }
 
     pub(super) async fn start_in(conditions: Conditions, size: u64, defect: Option<Defect>) -> Arc<Cluster> {
+        let cluster = Cluster::new(conditions, size, defect, None);
+        cluster.repair().await;
+        cluster
+    }
+
+    /// Creates a cluster without starting its members.
+    pub(super) fn new(
+        conditions: Conditions,
+        size: u64,
+        defect: Option<Defect>,
+        extension: Option<Arc<dyn Extension>>,
+    ) -> Arc<Cluster> {
         let follows_wall_clock = defect == Some(Defect::LeasesByWallClock);
         let cluster = Arc::new(Cluster {
             size,
@@ -227,10 +247,10 @@ impl Cluster {
             history: Mutex::default(),
             deletions: Mutex::default(),
             members: Mutex::default(),
+            extension,
             dir: tempfile::tempdir().unwrap(),
         });
         cluster.network.lock().hides_unknown_outcomes = defect == Some(Defect::UnknownOutcomesRepeated);
-        cluster.repair().await;
         cluster
     }
 
@@ -300,6 +320,7 @@ impl Cluster {
         let mut state = fixture::open_state_with_clock(disk.clone(), &dir, self.clock.clone(), &metrics).unwrap();
         state.members = Arc::new(self.stored_members(id, &state));
         state.hub.run_in_lockstep();
+        self.extension.iter().for_each(|extension| extension.prepare(&state));
         let pause = Pause::default();
         let (power, sync_time, revision) =
             (CancellationToken::new(), watch::Sender::new(self.conditions.lock().sync_time), state.store.revision());
@@ -314,6 +335,7 @@ impl Cluster {
         let consensus =
             Consensus::start_simulated(self.options(id), transport, disks, engine, metrics.clone(), &pause).await;
         let services = Services::new(&config, state.clone(), consensus.clone(), &metrics);
+        self.extension.iter().for_each(|extension| extension.start(&services, &metrics, &power));
 
         let mut network = self.network.lock();
         let later_votes = network.votes.range((id, consensus.term() + 1)..(id + 1, 0));
@@ -405,6 +427,9 @@ impl Cluster {
         assert_eq!(self.network.lock().violations, [""; 0]);
         for member in self.members() {
             assert_eq!(member.consensus.failed().now_or_never(), None, "member {} has failed", member.id);
+            let faults = member.state.store.faults();
+            assert!(!faults.is_any(), "I17: false alarm: {:?} {:?}", faults.damage(), faults.difference());
+            assert_eq!(member.metrics.log_reversions.get(), 0, "I17: false report of lost entries");
             assert!(
                 member.consensus.unsynced_bytes() <= UNSYNCED_BYTES_MAX,
                 "I9: the backlog of member {} is too large",
@@ -511,7 +536,9 @@ impl Cluster {
             let (list, raft) = (member.state.members.list(), member.consensus.membership().unwrap());
             assert!(list.iter().map(|member| &member.id).eq(raft.members.keys()), "{list:?} differs from {raft:?}");
             assert_eq!(member.state.members.voters(), raft.voters);
-            (member.state.store.hash_keys(0).unwrap(), leases, list)
+            let (store, mut scrub) = (&member.state.store, FileScrub::new());
+            while scrub.step(store, 1 << 20).expect("I17: false alarm").is_some() {}
+            (store.hash_keys(0).unwrap(), store.newest_digest(), member.state.members.lineage(), leases, list)
         };
         self.current_members()
             .iter()

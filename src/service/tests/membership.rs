@@ -43,6 +43,8 @@ impl Member {
     /// Asks for an id on behalf of the initial member `id`.
     async fn join_as(&self, id: u64, token: &str) -> Result<u64, String> {
         let request = JoinRequest {
+            repair: None,
+            incarnation: 0,
             name: id.to_string(),
             peer_urls: vec![format!("http://m{id}:1")],
             cluster_token: token.into(),
@@ -253,5 +255,17 @@ fn a_removal_disarms_the_quota_alarm_of_the_member() {
         assert_eq!(leader.put("key", "refused").await, Err(ApiError::NoSpace));
         leader.remove(followers[0].id).await.unwrap();
         leader.put("key", "new").await.unwrap();
+    });
+}
+
+#[test]
+fn a_sole_voter_reads_a_write_that_its_learner_has_acknowledged_first() {
+    scenario(1, async |cluster, leader, _| {
+        let learner = cluster.start_new(leader.add(true).await.unwrap()).await;
+        cluster.settle().await;
+        leader.pause.apply_times.lock().per_entry = Duration::from_millis(300);
+        let revision = learner.put("key", "new").await.unwrap();
+        assert!(leader.state.store.revision() < revision);
+        assert_eq!(leader.get("key", false).await.unwrap().1, "new");
     });
 }

@@ -6,8 +6,10 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod backup;
 mod clients;
 mod cluster;
+mod differences;
 mod episodes;
 mod followers;
 mod history;

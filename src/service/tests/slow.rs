@@ -63,6 +63,25 @@ fn a_slow_cluster_replaces_its_leader_in_one_election() {
 }
 
 #[test]
+fn a_new_leader_commits_a_write_within_two_round_trips_whatever_the_length_of_the_log() {
+    scenario(3, async |cluster, leader, _| {
+        // More than two requests of the library can hold.
+        for number in 0..700 {
+            leader.put("key", &number.to_string()).await.unwrap();
+        }
+        cluster.conditions.lock().round_trip = SLOW;
+        cluster.repair().await;
+        cluster.settle().await;
+        cluster.crash_leader().await;
+        let elected = || cluster.members().into_iter().find(|member| member.consensus.elected_term().is_some());
+        let (leader, began) = (cluster.run_until("a member is elected", elected).await, Instant::now());
+        cluster.run_within(SLOW / 5, "the leader is reported", || cluster.leader()).await;
+        leader.put("key", "new").await.unwrap();
+        assert!(began.elapsed() < SLOW * 5 / 2, "{:?}", began.elapsed());
+    });
+}
+
+#[test]
 fn a_leader_stays_while_all_disks_are_slow() {
     in_conditions(Conditions { sync_time: Duration::from_millis(700), ..BOTH_SLOW }, async |cluster| {
         let leader = cluster.settle().await;
@@ -278,5 +297,16 @@ fn a_revocation_that_would_exhaust_the_memory_is_refused_unless_the_lease_has_ex
         assert_eq!(leader.state.lessor.key_count(id), keys - DELETED_KEYS_MAX);
         core.propose(&Caller::default(), revoke()).await.unwrap();
         assert!(!leader.state.lessor.contains(id));
+    });
+}
+
+#[test]
+fn the_first_leader_raises_the_feature_level_at_once() {
+    simulate(1, async {
+        let cluster = Cluster::start(3, None).await;
+        let leader = cluster.run_until("a leader", || cluster.leader()).await;
+        let is_raised = || (leader.state.members.feature_level() == crate::members::FEATURE_LEVEL).then_some(());
+        cluster.run_within(ELECTION_TIMEOUT / 4, "the level is raised", is_raised).await;
+        cluster.finish().await;
     });
 }

@@ -11,7 +11,7 @@ use crate::{
     auth::Identity,
     error::ApiError,
     mvcc::KeyRange,
-    service::{caller::Caller, core::Core},
+    service::core::{Core, caller::Caller},
     watch::WatchKey,
 };
 
@@ -42,6 +42,8 @@ impl PermittedWatches {
         create: impl FnOnce() -> Result<WatchKey, String>,
     ) -> Result<(), String> {
         let permit = || {
+            core.check_not_quarantined()?;
+            core.check_whole()?;
             let identity = core.identify(caller)?;
             let permissions = core.state.auth.permissions(&identity)?;
             permissions.check_read(&range)?;
@@ -66,10 +68,11 @@ impl PermittedWatches {
         self.watches.remove(&serial);
     }
 
-    /// Removes the watches whose permission was revoked. Returns them, with the reason for the client.
+    /// Removes the watches whose permission was revoked, or all if their events may be wrong. Returns them, with the
+    /// reason for the client.
     pub(super) fn take_revoked(&mut self, core: &Core, caller: &Caller) -> Vec<(WatchKey, String)> {
         let generation = core.state.auth.generation();
-        if generation == self.generation {
+        if generation == self.generation && !core.differs() {
             return Vec::new();
         }
         self.generation = generation;
@@ -87,6 +90,9 @@ impl PermittedWatches {
 
 impl PermittedWatch {
     fn check(&mut self, core: &Core, caller: &Caller) -> Result<(), ApiError> {
+        if core.differs() {
+            return Err(ApiError::Corrupt);
+        }
         if self.identity.user.is_empty() {
             // The watch was created while authentication was off.
             self.identity = core.identify(caller)?;

@@ -6,6 +6,7 @@ mod blocked_disk;
 mod crash;
 mod disk_full;
 mod model;
+mod scrub;
 mod torn;
 mod zeros;
 

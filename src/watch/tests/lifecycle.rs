@@ -2,12 +2,9 @@
 
 use super::rig::*;
 use crate::{
+    memory::{ALL_WATCHES_BYTES_MAX, STREAM_WATCHES_BYTES_MAX},
     mvcc::KeyRange,
-    watch::{
-        CreateError, WatchSpec, WatchStream,
-        engine::NextStep,
-        spec::{ALL_WATCHES_BYTES_MAX, STREAM_WATCHES_BYTES_MAX},
-    },
+    watch::{CreateError, WatchSpec, WatchStream, engine::NextStep},
 };
 
 #[test]

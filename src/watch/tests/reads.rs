@@ -6,7 +6,10 @@ use std::{
 };
 
 use super::{rig::*, threads::wait_next};
-use crate::watch::{Delivery, Hub, HubOptions, StreamClient, WatchSpec, inbox::INBOX_BYTES_MAX, shared::Shared};
+use crate::{
+    memory::INBOX_BYTES_MAX,
+    watch::{Delivery, Hub, HubOptions, StreamClient, WatchSpec, shared::Shared},
+};
 
 /// Returns a rig with revisions 2 to 4 in its history, all of key `a`.
 fn rig_with_history(options: HubOptions) -> Rig {

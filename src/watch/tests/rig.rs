@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 
 use crate::{
     clock::ManualClock,
+    memory::INBOX_BYTES_MAX,
     metrics::Metrics,
     mvcc::{ChangeSet, KeyChange, KeyRange, MvccError, Revision},
     proto::mvccpb::KeyValue,
@@ -24,7 +25,6 @@ use crate::{
         engine::{Engine, NextStep},
         history::{History, LargeEvents},
         history_read::HistoryRequest,
-        inbox::INBOX_BYTES_MAX,
         shared::Shared,
     },
 };

@@ -7,8 +7,9 @@ use std::{
 };
 
 use super::rig::*;
-use crate::watch::{
-    Delivery, Hub, HubOptions, StreamClient, WatchSpec, WatchStream, inbox::INBOX_BYTES_MAX, shared::Shared,
+use crate::{
+    memory::INBOX_BYTES_MAX,
+    watch::{Delivery, Hub, HubOptions, StreamClient, WatchSpec, WatchStream, shared::Shared},
 };
 
 struct Unpark(Thread);

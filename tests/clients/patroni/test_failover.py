@@ -6,7 +6,6 @@ import http.client
 import json
 import os
 import pathlib
-import subprocess
 import sys
 import time
 import urllib.request
@@ -14,6 +13,9 @@ import urllib.request
 import psycopg
 import pytest
 from support import b64, unb64, until
+
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[2]))
+import launcher
 
 # The smallest TTL that Patroni accepts.
 TTL_SECONDS = 20
@@ -23,26 +25,18 @@ UNSHARE = ["unshare", "--map-user=65534", "--map-group=65534", "--ipc", "--pid",
 
 
 def free_address():
-    return f"127.0.0.1:{int(subprocess.check_output(pathlib.Path(__file__).parents[2] / 'free-port'))}"
+    return f"127.0.0.1:{launcher.free_port()}"
 
 
 def wait(condition, what):
     return until(condition, what, WAIT_SECONDS_MAX)
 
 
-class Member:
-    def __init__(self, spawn, name, peers):
-        self.address = free_address()
-        self.process = spawn(name, [
-            os.environ["REVGATE"], "serve", f"--name={name}", f"--data-dir={name}", f"--listen-client-urls=http://{self.address}",
-            f"--listen-peer-urls={peers[name]}", f"--initial-advertise-peer-urls={peers[name]}",
-            "--initial-cluster=" + ",".join(f"{peer}={url}" for peer, url in peers.items()),
-        ])
-
+class Member(launcher.Member):
     def post(self, path, body):
         """Returns the response, or None if the request fails."""
         with contextlib.suppress(OSError, http.client.HTTPException):
-            with urllib.request.urlopen(f"http://{self.address}/v3/{path}", json.dumps(body).encode(), 10) as response:
+            with urllib.request.urlopen(f"{self.url}/v3/{path}", json.dumps(body).encode(), 10) as response:
                 return json.load(response)
 
     def is_leader(self):
@@ -62,7 +56,7 @@ class Database:
         (work / f"{name}.yaml").write_text(json.dumps({
             "scope": "test",
             "name": name,
-            "etcd3": {"hosts": [member.address for member in members]},
+            "etcd3": {"hosts": [f"{launcher.HOST}:{member.port}" for member in members]},
             "restapi": {"listen": api, "connect_address": api},
             "watchdog": {"mode": "off"},
             "bootstrap": {"dcs": settings, "initdb": ["no-sync", {"encoding": "UTF8"}, {"locale": "C"}]},
@@ -77,7 +71,7 @@ class Database:
                 "parameters": {"unix_socket_directories": "", "dynamic_shared_memory_type": "mmap"},
             },
         }))
-        self.process = spawn(name, [*UNSHARE, sys.executable, "-m", "patroni", f"{name}.yaml"])
+        self.process = spawn(launcher.Process([*UNSHARE, sys.executable, "-m", "patroni", f"{name}.yaml"], work / f"{name}.log", cwd=work))
 
     def query(self, statement):
         """Returns the rows of the first statement, or None if the server is not available."""
@@ -94,25 +88,18 @@ def primary_of(databases):
 
 
 @pytest.fixture
-def spawn(tmp_path):
+def spawn():
     """Returns a function that starts a process for the duration of the test."""
-    processes = []
-
-    def start(name, command):
-        with open(tmp_path / f"{name}.log", "w") as log:
-            processes.append(subprocess.Popen(command, cwd=tmp_path, stdout=log, stderr=log))
-        return processes[-1]
-
-    yield start
-    for process in processes:
-        process.kill()
-        process.wait()
+    with contextlib.ExitStack() as resources:
+        yield lambda process: resources.enter_context(contextlib.closing(process)).start()
 
 
 @pytest.mark.parametrize("moment", ["the primary crashes", "the leader key expires", "a replica takes the leader key"])
 def test_one_replica_takes_over_with_all_rows(spawn, tmp_path, moment):
-    peers = {f"member{number}": f"http://{free_address()}" for number in range(3)}
-    members = [Member(spawn, name, peers) for name in peers]
+    members = [Member([os.environ["REVGATE"], "serve"], tmp_path / f"member{number}") for number in range(3)]
+    launcher.form_cluster(members)
+    for member in members:
+        spawn(member)
     wait(lambda: any(map(Member.is_leader, members)), "revgate has a leader")
     databases = [Database(spawn, tmp_path, f"database{number}", members) for number in range(3)]
     # Both replicas must be synchronous, so that both compete for the leader key.
@@ -128,7 +115,7 @@ def test_one_replica_takes_over_with_all_rows(spawn, tmp_path, moment):
     elif moment == "a replica takes the leader key":
         wait(lambda: members[0].read("leader") not in (old.name, None), moment)
     leader = wait(lambda: next(filter(Member.is_leader, members), None), "revgate has a leader")
-    leader.process.kill()
+    leader.kill()
     members.remove(leader)
 
     new = wait(lambda: primary_of(databases), "a replica is promoted")

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { scenario } from "../harness.js";
 
-const WRITES = /^(New key|Create|Edit|Review|Delete|Upload|Restore|Undo|Revoke|Compact|Turn on)/;
+const WRITES = /^(New key|Create|Edit|Review|Delete|Upload|Restore|Undo|Revoke|Compact|Turn on|Set a quota)/;
 
 /** Writes two versions of a key with a lease, in revisions 2 and 3. */
 async function prepare(member) {
@@ -16,6 +16,7 @@ async function assertNoWrites(tab, query = "") {
     "keys/app/key?history&version=2": "Compare with current",
     "keys/none/?new": "No keys here",
     "leases?": "app/key",
+    "usage/?": "Quotas",
     "health?": "Database",
     "users?": "Roles",
     "changes/?until=3": "app/key",
@@ -87,6 +88,36 @@ scenario("a user with one prefix continues after the token ends", refusals, asyn
   assert.deepEqual(await tab.page.context().storageState(), { cookies: [], origins: [] });
   await tab.click("anna", "Log out");
   await tab.sees("Password");
+});
+
+scenario("a user is offered only the writes that the roles allow", refusals, async ({ member, open }) => {
+  await prepare(member);
+  await member.put("app/flags/a", "on");
+  await member.addUser("anna", "developer", ["READ", "app/"], ["WRITE", "app/flags/"]);
+  await member.enableAuthentication();
+  const tab = await open("keys/app/");
+  await tab.logIn("anna");
+  await tab.row("key").waitFor();
+  const offers = () => tab.page.locator("a, button").getByText(WRITES).allTextContents();
+  const views = {
+    "keys/app/key?edit": "Copy",
+    "keys/app/key?history&version=2": "Compare with current",
+    "keys/app/none/?new": "No keys here",
+    "usage/app/": "Growth and writers need the role root",
+    "usage/": "anna cannot list this folder",
+    "changes/app/": "old → new",
+  };
+  for (const [path, text] of Object.entries(views)) {
+    await tab.goto(path);
+    await tab.sees(text);
+    assert.deepEqual(await offers(), [], path);
+  }
+  await tab.click(/old → new/);
+  await tab.sees("+ new");
+  assert.deepEqual(await offers(), []);
+  await tab.goto("keys/app/flags/a");
+  await tab.row("a").waitFor();
+  assert.deepEqual(await offers(), ["Upload…", "Restore…", "Delete folder…", "New key", "Edit", "Delete"]);
 });
 
 scenario("Users explains permissions and turns authentication on", refusals, async ({ member, open }) => {

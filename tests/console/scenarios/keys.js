@@ -90,7 +90,9 @@ scenario("the page recovers after a restart", { failures: /net::|503|WebSocket/ 
   }
 });
 
-scenario("a hidden tab closes its watch, and recovers after a compaction", {}, async ({ member, open }) => {
+// The time of the first change may be requested only after the compaction.
+const compacted = { failures: /410/ };
+scenario("a hidden tab closes its watch, and recovers after a compaction", compacted, async ({ member, open }) => {
   const streams = async () => (await (await fetch(`${member.url}/debug/pipeline`)).json()).watches?.streams_total;
   await member.put("key", "first");
   const tab = await open("changes/");

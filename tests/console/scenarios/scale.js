@@ -82,7 +82,7 @@ scenario("a million keys can be opened, searched and scrolled", {}, async ({ mem
   const tab = await open();
   figure(`first list of a million keys: ${await timesToList(tab, "keys/big/")}`);
   async function browse() {
-    await tab.click("store", "big/ 1,000,000 keys");
+    await tab.click("store", /^big\/ 1,000,000 keys/);
     await tab.fill("Search", "765432");
     await tab.sees("1 found in 1,000,000 names", "value 765432");
     await tab.fill("Search", "");

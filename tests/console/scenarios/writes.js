@@ -180,7 +180,9 @@ scenario("the undo of a folder delete keeps later writes", {}, async ({ member, 
   await tab.click("Delete");
   await tab.sees("Deleted 2 keys");
   for (const key of ["app/b", "app/c"]) await member.put(key, "new");
-  await tab.click("Undo", "Restore");
+  await tab.click("Undo");
+  await tab.sees("1 new", "1 skipped (changed since)");
+  await tab.click("Restore");
   await tab.sees("Changed 1 key");
   assert.deepEqual(await member.content(), { "app/a": "old", "app/b": "new", "app/c": "new" });
 });

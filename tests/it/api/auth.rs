@@ -500,7 +500,9 @@ fn an_operator_can_log_in_while_the_disk_is_full() {
 /// depend on other processes.
 #[test]
 fn failed_logins_take_the_same_work_for_every_user_and_password() {
-    const LOGINS: usize = 4;
+    const LOGINS: usize = 2;
+    // The speed of a shared processor varies, so the cases take turns.
+    const ROUNDS: usize = 6;
 
     if is_omitted() {
         return;
@@ -518,19 +520,19 @@ fn failed_logins_take_the_same_work_for_every_user_and_password() {
     client.call("/v3/auth/user/add", &json!({"name": "root", "password": PASSWORD}));
     client.call("/v3/auth/user/grant", &json!({"user": "root", "role": "root"}));
     client.call("/v3/auth/enable", &json!({}));
-    let mut work = Vec::new();
-    for name in ["root", "cheap", "cert", "unknown"] {
+    let mut work = std::collections::BTreeMap::new();
+    for name in ["root", "cheap", "cert", "unknown"].repeat(ROUNDS) {
         for password in ["wrong".to_owned(), "w".repeat(73)] {
             let body = json!({"name": name, "password": password}).to_string();
             let before = server.cpu_ticks();
             for _ in 0..LOGINS {
                 assert_eq!(client.post("/v3/auth/authenticate", &body).unwrap().status, 400);
             }
-            work.push((server.cpu_ticks() - before, name, password.len()));
+            *work.entry((name, password.len())).or_insert(0) += server.cpu_ticks() - before;
         }
     }
-    let (least, most) = (work.iter().min().unwrap(), work.iter().max().unwrap());
-    assert!(least.0 > 0 && most.0 < 2 * least.0, "{work:?}");
+    let (&least, &most) = (work.values().min().unwrap(), work.values().max().unwrap());
+    assert!(least > 0 && most < 2 * least, "{work:?}");
 }
 
 /// CVE-2021-28235: the password remained in memory in clear text after the user had authenticated.

@@ -13,13 +13,15 @@ const fn module(name: &'static str, layer: u32) -> Module {
 }
 
 /// All top-level modules, from the highest layer to the lowest.
-pub(super) const MODULES: [Module; 22] = [
+pub(super) const MODULES: [Module; 27] = [
     module("main", 9),
     module("cli", 9),
     module("server", 9),
     module("api", 8),
     module("service", 7),
     module("consensus", 6),
+    module("backup", 6),
+    module("source", 6),
     module("apply", 5),
     module("lease", 4),
     module("auth", 4),
@@ -29,13 +31,36 @@ pub(super) const MODULES: [Module; 22] = [
     module("wal", 2),
     module("bolt", 2),
     module("disk", 1),
+    module("usage", 1),
     module("proto", 0),
     module("config", 0),
     module("error", 0),
     module("clock", 0),
     module("background", 0),
     module("metrics", 0),
+    module("memory", 0),
     module("input", 0),
+    module("kubernetes", 0),
+];
+
+/// The modules of `api`, from its highest layer to its lowest.
+pub(super) const API_MODULES: [Module; 16] = [
+    module("fuzz", 7),
+    module("instructions", 7),
+    module("routing", 6),
+    module("grpc", 5),
+    module("json", 5),
+    module("websocket", 5),
+    module("kv", 5),
+    module("console", 5),
+    module("operator", 5),
+    module("peer", 5),
+    module("pipeline", 4),
+    module("connection", 3),
+    module("request", 2),
+    module("telemetry", 2),
+    module("codec", 1),
+    module("net", 0),
 ];
 
 /// Allowed imports within the top layer, as (importing module, imported module). In all other layers, modules may not
@@ -46,27 +71,26 @@ pub(super) const TOP_LAYER_IMPORTS: [(&str, &str); 3] = [("main", "cli"), ("main
 pub(super) const ASYNC_LAYER_MIN: u32 = 6;
 
 /// Libraries, and the paths relative to `src` where each may be used. A path that ends in `/` is a whole directory.
-pub(super) const LIBRARIES: [(&str, &[&str]); 15] = [
+pub(super) const LIBRARIES: [(&str, &[&str]); 20] = [
     ("openraft", &["consensus/"]),
     ("axum", &["api/"]),
-    ("tonic", &["api/grpc/", "api/peer/"]),
-    ("tonic_prost", &["api/grpc/", "api/peer/"]),
+    ("tonic", &["api/grpc/", "api/peer/", "source/"]),
+    ("tonic_prost", &["api/grpc/", "api/peer/", "source/"]),
     ("tokio_tungstenite", &["api/websocket/"]),
+    ("object_store", &["backup/"]),
+    ("age", &["backup/"]),
+    ("indicatif", &["cli/output/progress.rs"]),
     ("memmap2", &["bolt/map.rs"]),
     ("prost", &["proto/", "api/"]),
     (
         "tokio_rustls",
-        &[
-            "api/server/tls.rs",
-            "api/server/tls/",
-            "api/server/client_tls.rs",
-            "api/server/pem.rs",
-            "api/server/tls_failure.rs",
-        ],
+        &["api/net/tls.rs", "api/net/tls/", "api/net/client_tls.rs", "api/net/pem.rs", "api/net/tls_failure.rs"],
     ),
-    ("x509_parser", &["api/server/tls.rs", "api/server/tls/", "auth/jwt_keys.rs"]),
-    ("x509_validator", &["api/server/tls/"]),
-    ("saphyr_parser", &["cli/config_sources/yaml.rs"]),
+    ("x509_parser", &["api/net/tls.rs", "api/net/tls/", "auth/jwt_keys.rs"]),
+    ("x509_validator", &["api/net/tls/"]),
+    ("saphyr_parser", &["cli/serve/config_sources/yaml.rs"]),
+    ("serde_saphyr", &["kubernetes/yaml.rs"]),
+    ("minicbor", &["kubernetes/cbor.rs"]),
     ("opentelemetry", &["api/telemetry/trace.rs", "api/telemetry/trace/"]),
     ("opentelemetry_sdk", &["api/telemetry/trace.rs", "api/telemetry/trace/"]),
     ("opentelemetry_otlp", &["api/telemetry/trace.rs", "api/telemetry/trace/"]),

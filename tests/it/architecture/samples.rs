@@ -55,6 +55,19 @@ fn import_from_above_is_found() {
 }
 
 #[test]
+fn import_against_the_order_of_api_is_found() {
+    for (file, import, expected) in [
+        ("api/codec/reply.rs", "crate::api::{json::serve, net::tls}", "`api::json`, which is not below `api::codec`"),
+        ("api/kv/mod.rs", "super::{console, pipeline::call}", "`api::console`, which is not below `api::kv`"),
+        ("api/net/tls/path.rs", "super::super::super::routing::table", "`api::routing`, which is not below `api::net`"),
+        ("api/net/tls.rs", "crate::api::HttpServer", "`api::HttpServer`, which is not below `api::net`"),
+    ] {
+        let found = violation_of(file, &format!("//! Sample.\nuse {import};\n"));
+        assert_eq!(found, format!("src/{file}:2: imports {expected}"));
+    }
+}
+
+#[test]
 fn import_within_a_layer_is_found() {
     let expected = "src/wal/reader.rs:2: imports `bolt`, which is in the same layer (2)";
     assert_eq!(violation_of("wal/reader.rs", "//! Reads.\nfn f(db: &crate::bolt::Db) {}\n"), expected);

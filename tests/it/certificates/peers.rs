@@ -164,3 +164,23 @@ fn checks_the_address_of_a_peer_only_if_asked_to() {
     pair.issue(1, |params| params.subject_alt_names.push(SanType::DnsName("localhost".try_into().unwrap())));
     pair.wait_for_writes();
 }
+
+#[test]
+fn the_status_shows_the_expiry_of_a_replaced_certificate_without_a_new_connection() {
+    let mut pair = Pair::new("https");
+    (0..2).for_each(|member| pair.start(member, "https", PEER));
+    let mut client = crate::support::Client::new((pair.hosts[0], CLIENT_PORT).into());
+    let mut wait_for = |what, is_expected: fn(&serde_json::Value) -> bool| {
+        wait_until(what, ANSWER_MAX, || {
+            let response = client.get("/debug/cluster").ok().filter(|response| response.status == 200)?;
+            Some(response.json()).filter(|status| is_expected(&status["members"][1]["certificate_days"]))
+        })
+    };
+    let status = wait_for("a distant expiry", |days| days.as_i64() > Some(1_000));
+    assert_eq!(status["members"][1]["certificates"][1]["name"], "peer_ca");
+
+    let in_five_days = std::time::SystemTime::now() + std::time::Duration::from_secs(5 * 86_400 + 3_600);
+    pair.issue(1, |params| params.not_after = in_five_days.into());
+    let status = wait_for("the new expiry", |days| days == 5);
+    assert!(status["findings"].to_string().contains("The certificate for peers of m1 expires in 5 days."), "{status}");
+}

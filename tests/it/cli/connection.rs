@@ -77,7 +77,6 @@ fn a_watch_continues_after_its_stream_was_canceled() {
             let length = line.len() + 1;
             write!(connection, "HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{line}\n").unwrap();
         }
-        listener
     });
     let mut watch = Running::start(revgate(&server, &["watch", "a", "--endpoint", &url]));
     assert!(watch.line().ends_with("2  put  a  x"));
@@ -188,4 +187,17 @@ fn a_misspelled_name_removes_no_member() {
     let member = Mock::start(vec![(200, r#"{"members":[{"ID":"1","name":"m1"},{"ID":"2","name":"m2"}]}"#.into())]);
     let output = revgate(&server, &["member", "retain", "m1", "n2", "--endpoint", &member.url]).output().unwrap();
     assert!(error(&output).contains("member not found: n2, so no member was removed"), "{}", error(&output));
+}
+
+#[test]
+fn a_response_that_is_not_json_is_no_success() {
+    let (_dir, server) = server();
+    for args in [&["del", "a"][..], &["ls"], &["role", "add", "r"], &["lease", "add", "1m"]] {
+        for body in ["", "<html>", "{} {}"] {
+            let member = Mock::start(vec![(200, body.into())]);
+            let output = revgate(&server, args).args(["--endpoint", &member.url]).output().unwrap();
+            assert_eq!(output.status.code(), Some(2), "{args:?} {body:?}");
+            assert!(error(&output).contains("the member sent an invalid response"), "{args:?}: {}", error(&output));
+        }
+    }
 }

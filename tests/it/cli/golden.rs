@@ -1,4 +1,4 @@
-//! Compares the output of commands with the expected output in `golden/` and in `docs/command-line.md`.
+//! Compares the output of commands with the expected output in `golden/` and in the manual.
 
 use std::{env, fs, path::Path, process::Stdio};
 
@@ -66,6 +66,23 @@ fn changes() {
 }
 
 #[test]
+fn undo() {
+    check_file("undo.txt");
+}
+
+#[test]
+fn import() {
+    check_file("import.txt");
+}
+
+#[test]
+fn times() {
+    if !crate::support::is_omitted() {
+        check_file("times.txt");
+    }
+}
+
+#[test]
 fn transactions() {
     check_file("transactions.txt");
 }
@@ -92,7 +109,18 @@ fn administration() {
 
 #[test]
 fn the_page_for_users() {
-    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/command-line.md")).unwrap();
+    check_page("docs/command-line.md");
+}
+
+#[test]
+fn the_page_on_undo() {
+    if !crate::support::is_omitted() {
+        check_page("docs/undo.md");
+    }
+}
+
+fn check_page(path: &str) {
+    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap();
     let blocks = page.split("```console\n").skip(1).map(|rest| rest.split("```").next().unwrap());
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path());

@@ -1,6 +1,8 @@
 //! Tests of the client commands with real servers. They also pass against etcd, see `.ci/suites/cli.sh`.
 
+mod backup;
 mod connection;
+mod decode;
 mod exec;
 mod golden;
 mod mock;
@@ -8,6 +10,8 @@ mod names;
 mod options;
 mod proxy;
 mod terminal;
+mod undo;
+mod usage;
 
 use std::{
     ffi::OsStr,

@@ -45,6 +45,10 @@ fn stored_text_is_escaped_only_on_a_terminal() {
         r#"history "$HOSTILE""#,
         r#"history "$HOSTILE" --json"#,
         r#"get "$HOSTILE"x"#,
+        r#"log "$HOSTILE""#,
+        "export ''",
+        "diff '' --revision 1",
+        "revert '' --all-keys --revision 1 --dry-run",
         "role ls",
         r#"role ls "$HOSTILE""#,
         "user ls --json",
@@ -67,12 +71,18 @@ fn stored_text_is_escaped_only_on_a_terminal() {
 fn text_of_the_member_is_escaped() {
     let (_dir, server) = server();
     let report = json!({ "verdict": HOSTILE, "findings": [] });
+    let status = json!({
+        "verdict": HOSTILE, "findings": [], "cluster_id": "1", "leader": HOSTILE, "has_quorum": true, "voters": 1,
+        "healthy_voters": 1, "failures_tolerated": 0,
+        "members": [{ "name": HOSTILE, "role": "leader", "state": "healthy", "alarms": [] }],
+    });
     let event = json!({ "kv": { "key": crate::support::base64(HOSTILE), "value": "mw==" } });
     let canceled = json!({ "result": { "canceled": true, "cancel_reason": HOSTILE } });
     for (args, responses) in [
         ("get a", vec![(400, json!({ "message": HOSTILE }).to_string())]),
         ("member ls", vec![(200, json!({ "members": [{ "name": HOSTILE, "peerURLs": [HOSTILE] }] }).to_string())]),
         ("watch a", vec![(200, format!("{}\n{canceled}", json!({ "result": { "events": [event] } })))]),
+        ("status", vec![(200, status.to_string())]),
         ("doctor", vec![(200, String::new()), (200, report.to_string())]),
         ("doctor --json", vec![(200, String::new()), (200, report.to_string())]),
     ] {

@@ -1,5 +1,6 @@
 //! Tests of clusters of real processes.
 
+mod damage;
 mod faults;
 mod harness;
 #[path = "../../../src/service/tests/history.rs"]
@@ -9,6 +10,9 @@ mod load;
 mod membership;
 mod network;
 mod slow;
+mod status;
+mod times;
+mod usage;
 
 use std::{fs, thread};
 

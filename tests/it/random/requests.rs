@@ -211,6 +211,8 @@ fn operator_path(atoms: &mut Atoms) -> String {
         "/metrics",
         "/debug/watchers",
         "/debug/pipeline",
+        "/debug/cluster",
+        "/migration",
         "/openapi.json",
         "/",
     ];

@@ -39,7 +39,8 @@ def settings(program, source):
     table = subprocess.check_output([program, "config", "print"], text=True, env={})
     names = [line.split()[0] for line in table.splitlines()[2:]]
     yield from (f"setting {name}" for name in names)
-    code = (source / "src/cli/flags.rs").read_text()
+    paths = (source / "src/cli/serve/flags.rs", source / "src/cli/flags.rs")
+    code = next(path for path in paths if path.exists()).read_text()
     for alias, field in re.findall(r'\balias = "([\w-]+)"(?:(?!///).)*?pub\S* (\w+):', code, re.DOTALL):
         yield f"spelling {field.replace('_', '-')} --{alias}=1"
     for enum, body in re.findall(r"enum (\w+) \{(.*?)\n}", code, re.DOTALL):

@@ -28,10 +28,15 @@ spec:
           }
           # "revgate-helm-test" and "works" in base64.
           key=cmV2Z2F0ZS1oZWxtLXRlc3Q=
+          {{- if include "revgate.followUrls" . }}
+          # A write would change etcd, so the test only reads.
+          as_user "$ENDPOINT/v3/kv/range" -d "{\"key\":\"$key\"}" | grep '"revision"'
+          {{- else }}
           value=d29ya3M=
           as_user "$ENDPOINT/v3/kv/put" -d "{\"key\":\"$key\",\"value\":\"$value\"}"
           as_user "$ENDPOINT/v3/kv/range" -d "{\"key\":\"$key\"}" | grep "\"value\":\"$value\""
           as_user "$ENDPOINT/v3/kv/deleterange" -d "{\"key\":\"$key\"}" | grep '"deleted":"1"'
+          {{- end }}
       env:
         {{- include "revgate.curlEnv" . | nindent 8 }}
       securityContext:

@@ -10,7 +10,12 @@ export const session = { user: sessionStorage.user ?? "", token: sessionStorage.
 
 /** The reads of the current view as curl commands, by URL. @type {Map<string, string>} */
 export const commands = new Map();
+/** True for the URLs that the user may write, according to their latest `Allow` header. @type {Map<string, boolean>} */
+export const writable = new Map();
 let view = new AbortController();
+
+/** Keeps the 64-bit numbers of Kubernetes' objects exact, if the browser provides their text. @type {Reviver} */
+const exact = (_, value, { source = "" } = {}) => /^-?\d{16,}$/.test(source) ? BigInt(source) : value;
 
 /** Aborts all reads, so that a late response cannot reach the next view. Writes continue. */
 export function abortReads() {
@@ -19,19 +24,26 @@ export function abortReads() {
 	commands.clear();
 }
 
-/** Sends a request once. Errors have the `status` of the response. @type {Send} */
+/** Sends a request once. Errors have the `status` of the response, and with 410 the `oldest` revision. @type {Send} */
 async function send(url, init) {
 	// On plain HTTP, status 401 would otherwise open the browser's own password dialog.
 	const credentials = isSecureContext ? "same-origin" : "omit";
 	const response = await fetch(url, { ...init, credentials, cache: "no-store" }).catch(error => {
 		throw init.signal?.aborted ? error : new Error("The member did not respond.");
 	});
-	if (response.ok) return response.headers.get("content-type")?.includes("json") ? response.json() : null;
+	if (!init.method && response.status !== 401) {
+		const resource = url.replace(/^(\/kv\?[^&]*|[^?]*).*/, "$1");
+		writable.set(resource, response.headers.get("allow")?.includes("DELETE") ?? writable.get(resource) ?? true);
+	}
+	const type = response.headers.get("content-type") ?? "";
+	if (response.ok && type.includes("ndjson")) return response.body;
+	if (response.ok && !type.includes("json")) return null;
 	const text = await response.text();
-	const { detail, message = text } = text.startsWith("{") ? JSON.parse(text) : {};
+	if (response.ok) return JSON.parse(text, /[?&]decode/.test(url) ? exact : undefined);
+	const { detail, message = text, compact_revision: oldest } = text.startsWith("{") ? JSON.parse(text) : {};
 	const reason = (detail ?? message).replace("etcdserver: ", "")
 		.replace(/^mvcc: .*compacted.*/, "A compaction has removed this part of the history.");
-	throw Object.assign(new Error(reason), { status: response.status });
+	throw Object.assign(new Error(reason), { status: response.status, oldest });
 }
 
 /** Sends a request, and repeats it after a login if necessary. @type {Send} */
@@ -61,6 +73,24 @@ export function curl(url, body) {
 export function read(url, body) {
 	if (commands.size < 8 && !commands.has(url)) commands.set(url, curl(url, body));
 	return request(url, { ...body && post(body), signal: view.signal });
+}
+
+/** Reads a stream of JSON lines until `isLast` accepts one. @type {ReadLines} */
+export async function readLines(url, isLast) {
+	const body = await request(url, { signal: view.signal });
+	const reader = body.pipeThrough(new TextDecoderStream()).getReader();
+	/** @type {object[]} */
+	const items = [];
+	for (let rest = ""; ;) {
+		const { value, done } = await reader.read();
+		if (done) throw new Error("The member has ended the response early.");
+		const lines = (rest + value).split("\n");
+		rest = lines.pop() ?? "";
+		for (const line of lines) {
+			const item = JSON.parse(line);
+			if (isLast(item, items.push(item))) return reader.cancel().then(() => items);
+		}
+	}
 }
 
 /** @param {string} url */

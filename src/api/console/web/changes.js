@@ -1,15 +1,19 @@
 // The Changes screen. It keeps summaries of the latest changes, and reads values on demand.
 import { commands, curl, session, tolerate } from "./api.js";
 import { summary } from "./diff.js";
-import { label, number } from "./format.js";
-import { canWrite, here, link, route } from "./state.js";
-import { readKey, readPage, readUser } from "./store.js";
-import { range } from "./tree.js";
+import { label, number, plural } from "./format.js";
+import { managerOf, shownValue } from "./objects.js";
+import { here, link, route } from "./state.js";
+import { mayWrite, readDecoded, readPage, readRanges, readStamps, readUser } from "./store.js";
+import { ZONE } from "./time.js";
+import { folderOf, range } from "./tree.js";
 import * as ui from "./ui.js";
 import { restoreKey } from "./writes.js";
 
 const { html, when } = ui;
 const CHANGES_MAX = 200;
+/** More deletions in one revision appear as one row. */
+const DELETE_ROWS_MAX = 10;
 const BACKLOG_REVISIONS = 1000;
 const BUCKET_MS = 10_000;
 const HOLD_MS = 2000;
@@ -29,7 +33,8 @@ export async function load() {
 	// This read also detects an expired token, which a WebSocket cannot renew.
 	const page = await readPage(route.folder, { limit: 1, values: "false" }).catch(tolerate(403));
 	feed.limitedUser = page ? null : await readUser(session.user);
-	if (!page || feed.openedAt) return;
+	if (!page) return;
+	if (feed.openedAt) return loadStamps().then(loadTotals);
 	const until = route.until || route.revision;
 	feed.openedAt = page.revision;
 	feed.since = route.since || Math.max(1, (until || page.revision) - BACKLOG_REVISIONS);
@@ -37,16 +42,73 @@ export async function load() {
 	commands.set("watch", curl("/v3/watch", { create_request: { ...watch.request, start_revision: feed.since + 1 } }));
 }
 
+/** Adds the times and authors, which the events of /v3/watch lack. */
+async function loadStamps() {
+	let pending = [...feed.shown, ...feed.changes.values()].filter(change => !change.stamp)
+		.sort((a, b) => a.revision - b.revision);
+	for (let oldest = (watch?.compacted ?? 0) + 1; ;) {
+		pending = pending.filter(change => !change.stamp && change.revision >= oldest);
+		if (!pending.length) return;
+		const first = pending[0].revision;
+		const stamps = await readStamps(route.folder, first, pending[pending.length - 1].revision).catch(error => {
+			if (error.status !== 410) throw error;
+			for (const change of pending) if (change.revision < error.oldest) change.stamp = {};
+		});
+		for (const change of pending) change.stamp ??= stamps?.get(change.revision);
+		oldest = first + 1;
+	}
+}
+
+/** Counts the keys of the mass deletes whose events were cut off by a flood. */
+async function loadTotals() {
+	for (const change of [...feed.changes.values()].filter(change => change.isPartial && !change.isCounted)) {
+		const counts = [change.revision - 1, change.revision]
+			.map(revision => ({ ...range(route.folder), count_only: true, revision }));
+		// The history may be compacted.
+		const [before, after] = await readRanges(counts).catch(tolerate(400)) ?? [];
+		const count = Number(before?.count ?? 0) - Number(after?.count ?? 0);
+		change.isCounted = true;
+		if (count > (change.count ?? 0)) change.key = route.folder;
+		if (count >= (change.count ?? 0)) Object.assign(change, { count, isPartial: false });
+	}
+}
+
+/** Returns the event, or one row for all events of a mass delete, which can span responses. @type {Merge} */
+function mergeDeletes(event) {
+	if (!event.type) return event;
+	const [key, revision] = [atob(event.kv.key), Number(event.kv.mod_revision)];
+	// After a lost connection, an incomplete revision starts again.
+	if (feed.deletes?.revision !== revision || feed.deletes.first === key) {
+		feed.deletes = { revision, key, first: key, count: 0, type: "delete", text: "", arrivedAt: 0 };
+	}
+	const { deletes } = feed;
+	while (!key.startsWith(deletes.key)) deletes.key = folderOf(deletes.key.slice(0, -1));
+	deletes.isPartial = watch?.isFlooded;
+	if (++deletes.count <= DELETE_ROWS_MAX) return event;
+	return deletes.count === DELETE_ROWS_MAX + 1 ? deletes : [];
+}
+
+/** @param {WatchEvent | Change} item */
+function addRow(item) {
+	if ("kv" in item) {
+		const { type = "put", kv, prev_kv } = item;
+		const text = summary(atob(prev_kv?.value ?? ""), atob(kv.value ?? ""));
+		item = { revision: Number(kv.mod_revision), key: atob(kv.key), type: type.toLowerCase(), text, arrivedAt: 0 };
+	}
+	const { revision, key, count } = item;
+	for (const [id, old] of count ? feed.changes : []) {
+		if (old.revision === revision && old.type === "delete") feed.changes.delete(id);
+	}
+	if (revision > feed.openedAt) item.arrivedAt = Date.now();
+	feed.changes.set(count ? `${revision}` : `${revision} ${key}`, item);
+	feed.isFull ||= feed.changes.size >= CHANGES_MAX;
+	if (feed.changes.size > CHANGES_MAX) feed.changes.delete(feed.changes.keys().next().value ?? "");
+}
+
 /** @param {WatchEvent[]} events */
 function onEvents(events) {
 	const wanted = events.filter(({ kv }) => Number(kv.mod_revision) <= (watch?.until || Infinity));
-	for (const { type = "put", kv, prev_kv } of wanted.slice(-CHANGES_MAX)) {
-		const revision = Number(kv.mod_revision);
-		const text = summary(atob(prev_kv?.value ?? ""), atob(kv.value ?? ""));
-		const time = revision > feed.openedAt ? Date.now() : 0;
-		feed.changes.set(`${revision} ${kv.key}`, { revision, key: atob(kv.key), type: type.toLowerCase(), text, time });
-		if (feed.changes.size > CHANGES_MAX) feed.changes.delete(feed.changes.keys().next().value ?? "");
-	}
+	wanted.flatMap(mergeDeletes).slice(-CHANGES_MAX).forEach(addRow);
 	const live = wanted.filter(({ kv }) => Number(kv.mod_revision) > feed.openedAt);
 	const bucket = Math.floor(Date.now() / BUCKET_MS);
 	feed.counts.set(bucket, (feed.counts.get(bucket) ?? 0) + live.length);
@@ -66,38 +128,50 @@ export const togglePause = () => feed.paused = !feed.paused;
 const hold = () => feed.heldUntil = Date.now() + HOLD_MS;
 
 /** @param {Change} change */
-async function showChange({ key, revision }) {
-	const after = await readKey(key, revision);
-	const before = await readKey(key, revision - 1).then(entry => ({ ...entry }), tolerate(410));
+const totalText = ({ count = 0, isPartial }) => when(isPartial, "at least ") + plural(count);
+
+/** @param {Change} change */
+const showMassDelete = change => ui.dialog({
+	title: `Revision ${number(change.revision)}`,
+	body: html`<p>Deleted ${totalText(change)} in ${label(change.key) || "the store"}.</p>${ui.stampView(change.stamp)}
+		<a href=${link({ folder: change.key, at: "", revision: change.revision - 1 })}>Show the folder before</a>`,
+});
+
+/** @param {Change} change */
+async function showChange({ key, revision, stamp }) {
+	const after = await readDecoded(key, revision);
+	const before = await readDecoded(key, revision - 1).then(entry => ({ entry }), tolerate(410));
 	ui.dialog({
 		title: `Revision ${number(revision)}`,
-		body: [ui.keyLink(key), ui.diffView(before?.value, after?.value),
-			when(!before, "The previous version is compacted.")],
+		body: [ui.keyLink(key), ui.stampView(stamp, managerOf(after)),
+			ui.diffView(shownValue(before?.entry), shownValue(after)), when(!before, "The previous version is compacted.")],
 		cancel: "Close",
-		confirm: before && canWrite() ? "Undo this change…" : "",
+		confirm: before && mayWrite(key) ? "Undo this change…" : "",
 		submit: () => restoreKey(key, revision - 1, true),
 	});
 }
 
 /** @type {ChangeView} */
 function changeView(change, i, all) {
-	const { revision, key, type, text, time } = change;
-	return html`<li class=${Date.now() - time < 1000 ? "changed" : ""} @pointermove=${hold} @pointerdown=${hold}>
+	const { revision, key, type, text, arrivedAt, stamp, count } = change;
+	const url = link({ folder: route.folder, at: "", revision });
+	return html`<li class=${Date.now() - arrivedAt < 1000 ? "changed" : ""} @pointermove=${hold} @pointerdown=${hold}>
 		${all[i - 1]?.revision === revision
 			? html`<span title="Same transaction">└</span>`
-			: html`<a href=${link({ folder: route.folder, revision })} title="Open this revision">${number(revision)}</a>`}
-		<time>${time ? new Date(time).toTimeString().slice(0, 8) : ""}</time>
-		<button data-row="${revision} ${key}" @click=${ui.handler(() => showChange(change))}>
-			<i class="tag ${type}">${type}</i> <b>${label(key)}</b> <span>${text}</span>
+			: html`<a href=${url} title="Open this revision">${number(revision)}</a>`}
+		${ui.stampView(stamp)}
+		<button data-row="${revision} ${key}" @click=${ui.handler(() => (count ? showMassDelete : showChange)(change))}>
+			<i class="tag ${type}">${type}</i> <b>${label(key) || "store"}</b>
+			<span>${count ? totalText(change) : text}</span>
 		</button>
 	</li>`;
 }
 
 /** @param {Change[]} changes */
 function earlierView(changes) {
-	const isFull = changes.length === CHANGES_MAX;
+	const isFull = feed.isFull && changes.length;
 	if (!isFull && watch?.compacted) return html`<p>Earlier changes are compacted.</p>`;
-	const until = isFull ? Math.min(changes[CHANGES_MAX - 1].revision, changes[0].revision - 1) : feed.since;
+	const until = isFull ? Math.min(changes[changes.length - 1].revision, changes[0].revision - 1) : feed.since;
 	return when(until > 1, html`<a href=${here({ since: 0, until })}>Earlier changes</a>`);
 }
 
@@ -115,7 +189,8 @@ export function view() {
 		${when(changes.some(change => change.revision <= compacted),
 			ui.problem(`Changes up to revision ${number(compacted)} were compacted, so some may be missing.`))}
 		${feed.limitedUser ? ui.accessView(feed.limitedUser) : html`
-			<small>The store keeps no times, so only changes since you opened this view have one.</small>
+			<small>Times are in ${ZONE}.
+				${when(changes.some(({ stamp }) => stamp && !stamp.time), "The store has no time for some changes.")}</small>
 			<ol class="card feed" data-empty="No changes since revision ${feed.since}.">${changes.map(changeView)}</ol>
 			${earlierView(changes)}`}
 	</div>`;

@@ -1,5 +1,5 @@
 // Differences between values.
-import { excerpt, size, toHex, toText } from "./format.js";
+import { excerpt, kindOf, size, toHex, toText } from "./format.js";
 
 const LOOKAHEAD_LINES = 50;
 
@@ -39,7 +39,8 @@ export function collapse(lines) {
 export function summary(before = "", after = "") {
 	if (!before || !after || before === after) return excerpt(after || before);
 	const values = [before, after];
-	if (values.map(toText).includes(null)) return `binary, ${size(before.length)} → ${size(after.length)}`;
+	const kind = kindOf(after) || kindOf(before) || values.map(toText).includes(null) && "binary";
+	if (kind) return `${kind}, ${size(before.length)} → ${size(after.length)}`;
 	const [a, b] = values.map(value => value.split("\n"));
 	const i = [...a, null].findIndex((line, i) => line !== b[i]);
 	const lines = [a[i] ?? "", b[i] ?? ""];

@@ -31,7 +31,7 @@ export const toUrl = bytes => bytes.replace(/[^\w./~-]/g, byte => `%${hexByte(by
 /** Returns a query without the empty parameters. @param {Query} parameters */
 export function toQuery(parameters) {
 	const pairs = Object.entries(parameters).filter(([, value]) => value)
-		.map(([name, value]) => value === true ? name : `${name}=${toUrl(String(value))}`);
+		.map(([name, value]) => value === true ? name : `${name}=${toUrl(String(value)).replaceAll("%3a", ":")}`);
 	return pairs.length ? `?${pairs.join("&")}` : "";
 }
 
@@ -41,8 +41,19 @@ export function label(key) {
 	return text === null || /\p{C}/u.test(text) ? key.replace(/[^ -~]/g, byte => `\\x${hexByte(byte)}`) : text;
 }
 
-/** Returns the start of a value as one line. @param {Bytes} value */
+/** Returns the kind of an object of Kubernetes, or "" for another value. @param {Bytes} value */
+export function kindOf(value) {
+	const [, provider] = value.match(/^k8s:enc:(\w+):/) ?? [];
+	if (provider) return `encrypted (${provider})`;
+	if (/^(k8s\0|\xd9\xd9\xf7)/.test(value)) return value.match(/^k8s\0\n.\n.[\w./-]+\x12.(\w+)/s)?.[1] ?? "object";
+	const { apiVersion, kind } = value[0] === "{" && value.includes('"apiVersion"') && isJson(value) && JSON.parse(value);
+	return typeof apiVersion === "string" && typeof kind === "string" ? label(kind.slice(0, 100)) : "";
+}
+
+/** Returns the start of a value as one line, or only the kind of an object of Kubernetes. @param {Bytes} value */
 export function excerpt(value) {
+	const kind = kindOf(value);
+	if (kind) return `${kind}, ${size(value.length)}`;
 	const [start] = value.match(/^.{0,100}[\x80-\xbf]{0,3}/s) ?? [""];
 	const text = toText(start)?.replace(/\s+/g, " ").trim();
 	return text?.concat(start === value ? "" : "…") ?? `binary, ${size(value.length)}`;

@@ -1,9 +1,10 @@
 // The header and the notices around each screen.
 import { session } from "./api.js";
-import { label, number, plural, toBytes } from "./format.js";
+import { label, number, toBytes } from "./format.js";
 import { promptLogout } from "./login.js";
-import { app, canWrite, here, link, navigate, route } from "./state.js";
-import { button, dialog, field, find, html, problem, when } from "./ui.js";
+import { bannerView, isUnresolved, promptMoment } from "./past.js";
+import { app, canWrite, isPast, link, navigate, route } from "./state.js";
+import { button, dialog, find, html, problem, when } from "./ui.js";
 
 export const title = find("meta[name=console-title]")?.getAttribute("content") ?? "";
 // The offset makes "production" red.
@@ -17,6 +18,7 @@ const SHORTCUTS = {
 	"/": "Search",
 	"e": "Edit the open key",
 	"h": "Show its history",
+	"t": "Go to a revision or a time",
 	"Ctrl+Enter": "Review, then save",
 	"Space": "Pause Changes",
 };
@@ -27,13 +29,6 @@ export const showHelp = () => dialog({
 		.map(([keys, text]) => html`<div class="bar">${text}<kbd class="tag end">${keys}</kbd></div>`),
 });
 
-const promptRevision = () => dialog({
-	title: "Show an earlier revision",
-	body: field(`Revision, up to ${app.revision}`, "revision", "number"),
-	confirm: "Show",
-	submit: ({ revision }) => navigate(here({ revision, mode: "" })),
-});
-
 /** @param {FieldEvent} event */
 const onSearch = ({ target }) =>
 	navigate(link({ folder: route.folder, search: toBytes(target.value) }), !!route.search);
@@ -41,27 +36,29 @@ const onSearch = ({ target }) =>
 /** @param {string} name */
 function tab(name) {
 	const screen = name.toLowerCase();
-	const folder = ["keys", "changes"].includes(screen) ? route.folder : "";
+	const folder = ["keys", "changes", "usage"].includes(screen) ? route.folder : "";
 	return html`<a href=${link({ screen, folder })} aria-current=${screen === route.screen}>${name}</a>`;
 }
+
+/** Returns true if the member responds, but cannot tell the current revision. */
+const isWithoutQuorum = () => app.lacksQuorum && !app.error;
+
+const connectionView = () => app.isOnline && !isWithoutQuorum()
+	? when(!isPast(), html`<p class="dot">live</p>`)
+	: html`<p class="dot bad">${isWithoutQuorum() ? "no quorum" : "offline"}</p>`;
 
 const headerView = () => html`<header .style=${`--hue: ${hue}`}>
 	<img src="/console/assets/icon.svg" alt="" width="22">
 	<b class=${title && "environment"}>${title || "revgate"}</b>
 	${when(app.isReadOnly, html`<i class="tag">read-only</i>`)}
-	<nav aria-label="Screens">${["Keys", "Changes", "Leases", "Health", "Users"].map(tab)}</nav>
-	${button(`rev ${number(route.revision || app.revision)}`, promptRevision, "quiet end")}
-	${app.isOnline ? when(!route.revision, html`<p class="dot">live</p>`) : html`<p class="dot bad">offline</p>`}
+	<nav aria-label="Screens">${["Keys", "Changes", "Usage", "Leases", "Cluster", "Health", "Users"].map(tab)}</nav>
+	${button(`rev ${isUnresolved() ? "?" : number(route.revision || app.revision)}`, promptMoment, "quiet end")}
+	${connectionView()}
 	<input type="search" aria-label="Search" placeholder="Search keys  /"
 		.value=${label(route.search)} @input=${onSearch}>
 	${session.user && button(session.user, promptLogout, "quiet")}
 	<button class="quiet" aria-label="Help" @click=${showHelp}>?</button>
 </header>`;
-
-const pastView = () => html`<div class="banner">
-	Keys at revision ${number(route.revision)} · ${plural(Math.max(0, app.revision - route.revision), "change")} since ·
-	<a href=${here({ revision: 0 })}>back to current</a>
-</div>`;
 
 /** @param {Notice} notice */
 const noticeView = ({ text, undo }) => html`<div class="notice card bar">
@@ -70,9 +67,9 @@ const noticeView = ({ text, undo }) => html`<div class="notice card bar">
 
 /** @param {unknown} screen */
 export const frameView = screen => html`${headerView()}
-	<main class=${when(route.revision, "past")}>
-		${when(route.revision, pastView())}
-		${problem(app.isOnline ? app.error : "The member is unavailable. Reconnecting…")}
+	<main class=${when(isPast(), "past")}>
+		${when(isPast(), bannerView())}
+		${problem(app.isOnline || isWithoutQuorum() ? app.error : "The member is unavailable. Reconnecting…")}
 		${screen}
 		<div role="status">${app.notice && noticeView(app.notice)}</div>
 		<div class="unseen" aria-live="polite">${app.announcement}</div>

@@ -2,22 +2,26 @@
 import { read, write } from "./api.js";
 import { duration, number, plural, size } from "./format.js";
 import { app, canWrite } from "./state.js";
-import { button, code, curlButton, dialog, field, html, notify, spark, when } from "./ui.js";
+import { button, curlButton, dialog, field, findingView, html, notify, spark, when } from "./ui.js";
 
 /** The stages of a write, each with the codes of the findings that concern it. */
 const STAGES = [
-	{ id: "queue", name: "Queue", codes: /processor/ },
-	{ id: "wal_write", name: "WAL", codes: /log_stuck/ },
+	{ id: "queue", name: "Queue", codes: /^processor/ },
+	{ id: "wal_write", name: "WAL", codes: /^log_stuck/ },
 	{ id: "fsync", name: "fsync", codes: /^log_/ },
-	{ id: "replicate", name: "Replicate", codes: /leader|follower|replication/ },
+	{ id: "replicate", name: "Replicate", codes: /leader|quorum|follower|replication/ },
 	{ id: "apply", name: "Apply", codes: /^apply|^backend/ },
 	{ id: "respond", name: "Respond" },
 ];
 const GRAPH_SECONDS = 300;
+/** After a critical finding, the readiness checks get this time. Without a quorum, they would hang much longer. */
+const READY_WAIT_MS = 1400;
 
 export const isPolled = true;
 /** @type {Pipeline[]} */
 let reports = [];
+/** Loads share a request that hangs, because browsers open few connections. @type {Promise<string> | null} */
+let pendingChecks = null;
 
 /** Adds a failed readiness check, as `revgate doctor` does. @type {AddReadiness} */
 function addReadiness(report, checks) {
@@ -30,8 +34,14 @@ function addReadiness(report, checks) {
 }
 
 export async function load() {
+	const late = new Promise(resolve => setTimeout(resolve, READY_WAIT_MS, "[-]/readyz did not respond in time"));
+	pendingChecks ??= read("/readyz?verbose").then(() => "", error => error.message).finally(() => pendingChecks = null);
+	const checks = pendingChecks;
+	/** @type {Pipeline} */
 	const report = { ...await read("/debug/pipeline"), time: Date.now() / 1000 };
-	await read("/readyz?verbose").catch(error => addReadiness(report, error.message));
+	const isCritical = report.findings.some(finding => finding.severity === "critical");
+	addReadiness(report, await (isCritical ? Promise.race([checks, late]) : checks));
+	app.lacksQuorum = !report.cluster.has_quorum;
 	reports = [...reports.filter(({ time }) => report.time - time < GRAPH_SECONDS), report];
 }
 
@@ -43,12 +53,6 @@ const compact = () => dialog({
 	kind: "danger",
 	submit: ({ revision }) => write("/v3/kv/compaction", { revision }).then(() => notify("Compacted the history.")),
 });
-
-/** @param {Finding} finding */
-const findingView = ({ severity, sentence, evidence, advice }) => html`<section class="card tile">
-	<h2><i class="tag delete">${severity}</i> ${sentence}</h2>
-	${code(evidence.join("\n"))}<div><b>What to do:</b> ${advice}</div>
-</section>`;
 
 /** @type {Tile} */
 function tile(title, value, rest, codes, kind = "card") {
@@ -91,11 +95,12 @@ export function view() {
 	const report = reports.at(-1);
 	// An outdated "All is well" would be misleading.
 	if (!report || app.error) return "";
-	const { verdict, findings, member, is_leader } = report;
+	const { verdict, findings, member, is_leader, cluster: { following } } = report;
 	return html`<div class="page">
 		<div class="bar"><h1 class="dot ${when(findings.length, "bad")}">${verdict}</h1>${curlButton()}</div>
 		<p>member ${member.name} · up ${duration(member.uptime_seconds)} · ${member.version} ·
 			${is_leader ? "leader" : "not the leader"}</p>
+		${following && html`<p>${following}</p>`}
 		${findings.map(findingView)}
 		<h2>Path of a write <small>p99 of the last minute</small></h2>
 		<ol class="card stages">${stagesView(report)}</ol>

@@ -1,11 +1,11 @@
 // The open key: its value, history or editor.
 import { read, tolerate } from "./api.js";
-import { summary } from "./diff.js";
 import { dropUnchangedDrafts, editorView } from "./edit.js";
 import { indent, isJson, label, leaseText, number, size, toArray, toHex, toText } from "./format.js";
-import { canWrite, here, route } from "./state.js";
-import { keyUrl, readKey, toEntry } from "./store.js";
-import { button, code, dialog, diffView, download, empty, find, html, notify, when } from "./ui.js";
+import { changeText, managerOf, shownValue } from "./objects.js";
+import { here, reload, route } from "./state.js";
+import { keyUrl, mayWrite, readDecoded, toEntry } from "./store.js";
+import { button, code, dialog, diffView, download, empty, find, html, notify, problem, stampView, when } from "./ui.js";
 import { deleteKey, restoreKey } from "./writes.js";
 
 // Requiring the closing quote would take quadratic time.
@@ -14,20 +14,25 @@ const TOKENS = /("(?:\\.|[^"\\\n])*"?:?|[\w./:-]+)/;
 /** @type {OpenKey | null} */
 let open = null;
 let isFormatted = false;
+/** Choices for an object of Kubernetes. They end when another key is opened. */
+let shows = { stored: false, secrets: false };
 
 /** @param {Route} previous */
 export function enter({ revision }) {
+	if (open?.key !== route.key) shows = { stored: false, secrets: false };
 	if (open?.key !== route.key || revision !== route.revision || route.mode === "edit") open = null;
 	dropUnchangedDrafts();
 }
 
 export async function load({ key, mode, revision } = route) {
 	if (!key) return;
-	const entry = await readKey(key, revision);
+	const { secrets } = shows;
+	const entry = await readDecoded(key, revision, secrets);
+	const url = keyUrl(key, { history: true, decode: true, secrets });
 	/** @type {KeyHistory} */
-	const past = mode === "history" ? await read(keyUrl(key, { history: true })).catch(tolerate(404)) : null;
+	const past = mode === "history" ? await read(url).catch(tolerate(404)) : null;
 	const versions = past?.history.map(toEntry).filter(version => !revision || version.revision <= revision);
-	open = { key, entry, text: toText(entry?.value ?? ""), versions: versions ?? [], more: past?.more };
+	open = { key, entry, text: toText(entry?.value ?? ""), versions: versions ?? [], more: past?.more, secrets };
 }
 
 /** Highlights the names and literals of JSON or YAML. @param {string} text */
@@ -44,27 +49,46 @@ async function copy(text) {
 	notify(navigator.clipboard ? "Copied." : "Press Ctrl+C to copy.");
 }
 
+function toggleSecrets() {
+	shows.secrets = !open?.secrets;
+	reload();
+}
+
+/** @param {Entry} entry */
+const secretsButton = ({ object }) =>
+	when(object?.kind === "Secret", button(open?.secrets ? "Hide data" : "Show data", toggleSecrets));
+
+/** @param {Entry} entry */
+const encryptedView = ({ encrypted }) =>
+	html`<p>The API server has encrypted this value with ${encrypted}. The store cannot read it.</p>`;
+
 /** @param {OpenKey} open */
 function valueView({ key, entry, text }) {
 	if (!entry) return empty("This key does not exist", "If it was deleted, you can restore it from its history.");
-	const shown = text ?? toHex(entry.value.slice(0, 2 ** 16));
-	const canFormat = text && text.length < 1e5 && (/\.ya?ml$/.test(key) || /^\s*[{[]/.test(text));
+	const yaml = entry.object && !shows.stored ? toText(shownValue(entry)) : null;
+	const shown = yaml ?? text ?? toHex(entry.value.slice(0, 2 ** 16));
+	const canFormat = !yaml && text && text.length < 1e5 && (/\.ya?ml$/.test(key) || /^\s*[{[]/.test(text));
 	return html`
-		${canFormat && isFormatted
+		${when(entry.encrypted, encryptedView(entry))}
+		${problem(entry.decode_error && `Cannot decode this object: ${entry.decode_error}`)}
+		${(yaml ? yaml.length < 1e5 : canFormat && isFormatted)
 			? code(highlight(shown))
 			: html`<textarea aria-label="Value" readonly .value=${shown}></textarea>`}
-		${when(text === null, html`<p>Binary value. Up to 64 KiB are shown in hexadecimal.</p>`)}
+		${when(text === null && !yaml, html`<p>Binary value. Up to 64 KiB are shown in hexadecimal.</p>`)}
 		<div class="bar">
 			${when(canFormat, button(isFormatted ? "Original" : "Format", () => isFormatted = !isFormatted))}
-			${button("Copy", () => copy(text ?? toHex(entry.value)))}
+			${when(yaml, secretsButton(entry))}
+			${when(entry.object, button(yaml ? "Stored value" : "As YAML", () => shows.stored = !shows.stored))}
+			${button("Copy", () => copy(yaml ?? text ?? toHex(entry.value)))}
 			${button("Download", () => download(label(key), toArray(entry.value)))}
-			${when(canWrite(), button("Delete", () => deleteKey(entry), "quiet bad end"))}
+			${when(mayWrite(key), button("Delete", () => deleteKey(entry), "quiet bad end"))}
 		</div>`;
 }
 
 /** @param {Entry} version */
-async function compareWithCurrent({ key, value, revision }) {
-	dialog({ title: `From revision ${number(revision)} to current`, body: diffView(value, (await readKey(key))?.value) });
+async function compareWithCurrent(version) {
+	const body = diffView(shownValue(version), shownValue(await readDecoded(version.key, 0, shows.secrets)));
+	dialog({ title: `From revision ${number(version.revision)} to current`, body });
 }
 
 /** @param {OpenKey} open */
@@ -74,11 +98,13 @@ function historyView({ key, versions, more }) {
 		<a href=${here({ version: version.revision })} aria-current=${version === selected} data-row=${version.revision}>
 			<b>${number(version.revision)}</b>
 			<span>${version.deleted ? "deleted" : [when(version.version === 1, "created: "),
-				summary(versions[i + 1]?.value, version.value)]}</span>
+				changeText(versions[i + 1], version)]}</span>
+			${stampView(version, managerOf(version))}
 		</a>
-		${version === selected ? html`${diffView(versions[i + 1]?.value, version.value)}<div class="bar">
+		${version === selected ? html`${diffView(shownValue(versions[i + 1]), shownValue(version))}<div class="bar">
+			${secretsButton(version.deleted && versions[i + 1] || version)}
 			${when(i || route.revision, button("Compare with current", () => compareWithCurrent(version)))}
-			${when(canWrite(), i
+			${when(mayWrite(key), i
 				? button("Restore this version…", () => restoreKey(key, version.revision), "primary")
 				: button("Undo this change…", () => restoreKey(key, version.revision - 1, true)))}
 		</div>` : ""}
@@ -94,17 +120,18 @@ const tab = (text = "", mode = "") =>
 
 /** @param {OpenKey} open */
 function contentView(open) {
-	if (route.mode === "edit" && canWrite()) return editorView(open.entry);
+	if (route.mode === "edit" && mayWrite(open.key)) return editorView(open.entry);
 	return html`<nav aria-label="Key">${tab("Value")}${tab("History", "history")}</nav>
 		${route.mode === "history" ? historyView(open) : valueView(open)}`;
 }
 
 export function view({ key, mode } = route) {
-	if (!key && !(mode === "new" && canWrite())) return "";
+	if (!key && !(mode === "new" && mayWrite(route.folder, true))) return "";
 	return html`<section class="detail">
 		<div class="bar">
 			<h1>${label(key) || "New key"}</h1>
-			${when(key && canWrite() && mode !== "edit", html`<a class="button" href=${here({ mode: "edit" })}>Edit</a>`)}
+			${when(key && mayWrite(key) && mode !== "edit",
+				html`<a class="button" href=${here({ mode: "edit" })}>Edit</a>`)}
 			<a class="button quiet" href=${here({ key: "", mode: "", version: 0 })} aria-label="Close key">✕</a>
 		</div>
 		${open?.entry && facts(open.entry)}

@@ -3,8 +3,8 @@ import { session } from "./api.js";
 import { number, plural } from "./format.js";
 import * as detail from "./key.js";
 import * as names from "./list.js";
-import { canWrite, here, link, route } from "./state.js";
-import { readUser } from "./store.js";
+import { here, link, route } from "./state.js";
+import { mayWrite, readUser } from "./store.js";
 import { range } from "./tree.js";
 import { accessView, announce, breadcrumbs, button, curlButton, empty, html, when } from "./ui.js";
 import { deleteFolder, downloadFolder, promptRestore, promptUpload } from "./writes.js";
@@ -16,8 +16,8 @@ let limitedUser = null;
 
 /** @param {Route} previous */
 export function enter(previous) {
-	const { screen, folder, search, revision } = previous;
-	if (limitedUser || here({ screen, folder, search, revision }) !== here({})) {
+	const { screen, folder, search, at, revision } = previous;
+	if (limitedUser || here({ screen, folder, search, at, revision }) !== here({})) {
 		names.reset();
 		watch = limitedUser = null;
 	}
@@ -40,16 +40,18 @@ export async function load({ folder, key, revision } = route) {
 	if (request && !revision) watch ??= { request, after: 0, onEvents };
 }
 
+const mayChange = () => mayWrite(route.folder, true);
+
 /** @param {string} text */
 const newLink = text =>
-	when(canWrite(), html`<a class="button primary" href=${link({ folder: route.folder, mode: "new" })}>${text}</a>`);
+	when(mayChange(), html`<a class="button primary" href=${link({ folder: route.folder, mode: "new" })}>${text}</a>`);
 
 const menuView = () => html`<details class="menu">
 	<summary class="button" aria-label="Folder menu">⋯</summary>
 	<div>
 		${button("Download as JSON", downloadFolder)}
-		${when(canWrite(), [button("Upload…", promptUpload), button("Restore…", promptRestore)])}
-		${when(canWrite() && route.folder, button("Delete folder…", deleteFolder, "bad"))}
+		${when(mayChange(), [button("Upload…", promptUpload), button("Restore…", promptRestore)])}
+		${when(mayChange() && route.folder, button("Delete folder…", deleteFolder, "bad"))}
 	</div>
 </details>`;
 

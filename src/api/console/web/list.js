@@ -1,8 +1,8 @@
 // The list of a folder or a search. It holds a window of 1,000 names, which moves as the user scrolls.
 // Only the visible rows are rendered, and only their values are read.
-import { excerpt, label, plural } from "./format.js";
+import { excerpt, label, plural, size } from "./format.js";
 import { here, link, redraw, reload, route } from "./state.js";
-import { PAGE_NAMES, readLevel, readPage, readRanges, scanLevel } from "./store.js";
+import { PAGE_NAMES, readLevel, readPage, readRanges, readUsage, scanLevel } from "./store.js";
 import { childOf, folderOf, range } from "./tree.js";
 import { find, html, when } from "./ui.js";
 
@@ -77,16 +77,33 @@ function scrollTo(pixels) {
 	redraw();
 }
 
-/** Reads the values and key counts of the visible rows, a few at a time because values can be large. */
+/** Returns the bytes of the folders among some rows. Sizes exist only for the current revision. @param {Row[]} rows */
+async function readSizes(rows) {
+	const folders = rows.filter(row => row.isFolder && !route.revision);
+	/** @type {Map<Bytes, number>} */
+	const sizes = new Map();
+	for (const parent of new Set(folders.map(row => row.parent).filter(parent => folderOf(parent) === parent))) {
+		for (const { name, bytes } of (await readUsage(parent, PAGE_NAMES)).children) sizes.set(name, bytes);
+	}
+	// The response omits the smallest children of a large folder.
+	await Promise.all(folders.map(async ({ key }) => sizes.has(key) || sizes.set(key, (await readUsage(key, 1)).bytes)));
+	return sizes;
+}
+
+/** Reads the values, key counts and sizes of the visible rows, a few at a time because values can be large. */
 async function loadDetails({ revision } = route) {
 	if (list.details.size > PAGE_NAMES) list.details.clear();
 	const stale = viewport().rows.filter(row => row.isFolder || list.details.get(idOf(row))?.revision !== row.revision);
+	const sizes = await readSizes(stale);
 	while (stale.length) {
 		const rows = stale.splice(0, 16);
 		const responses = await readRanges(rows.map(({ key, isFolder }) =>
 			isFolder ? { ...range(key), count_only: true, revision } : { key: btoa(key), revision }));
 		responses.forEach(({ count = 0, kvs }, i) => {
-			const text = rows[i].isFolder ? plural(Number(count)) : excerpt(atob(kvs?.[0].value ?? ""));
+			const bytes = sizes.get(rows[i].key);
+			const text = rows[i].isFolder
+				? plural(Number(count)) + when(bytes, ` · ${size(bytes)}`)
+				: excerpt(atob(kvs?.[0].value ?? ""));
 			list.details.set(idOf(rows[i]), { text, revision: rows[i].revision });
 		});
 		redraw();

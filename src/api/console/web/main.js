@@ -2,27 +2,39 @@
 // The shared types are declared in tests/console/types.d.ts.
 import { abortReads, follow, ping, session } from "./api.js";
 import * as changes from "./changes.js";
+import * as cluster from "./cluster.js";
 import { hasChangedDrafts } from "./edit.js";
 import { label } from "./format.js";
 import { frameView, showHelp, title } from "./frame.js";
 import * as health from "./health.js";
 import * as keys from "./keys.js";
-import * as leases from "./leases.js";
 import { jumpTo } from "./list.js";
 import { promptLogin } from "./login.js";
+import * as past from "./past.js";
 import { app, canWrite, here, link, navigate, parseUrl, route } from "./state.js";
 import { folderOf } from "./tree.js";
 import { find, render } from "./ui.js";
-import * as users from "./users.js";
 
 const POLL_MS = 2000;
 const PAUSE_MS_MIN = 100;
-const screens = new Map(Object.entries({ keys, changes, leases, health, users }));
+/** @type {Map<string, ScreenModule>} */
+const screens = new Map(Object.entries({ keys, changes, cluster, health }));
+// Cluster and Health are not loaded on demand, because they are needed when the member is in trouble.
+for (const name of ["usage", "leases", "users"]) screens.set(name, { load: () => importScreen(name), view: () => "" });
 
 /** @type {ScreenModule} */
 let screen = keys;
 let loader = { isBusy: false, isStale: false };
 let focusedRow = "";
+
+/** Replaces the placeholder of a screen with its module. @param {string} name */
+async function importScreen(name) {
+	screens.set(name, await import(`./${name}.js`).catch(() => {
+		// Browsers do not repeat a failed import.
+		throw new Error("Its script did not arrive. Reload the page.");
+	}));
+	if (route.screen === name) enter();
+}
 
 function draw() {
 	const hadEditor = find(".detail form");
@@ -55,15 +67,18 @@ async function load() {
 function enter() {
 	const previous = { ...route };
 	Object.assign(route, parseUrl(location));
-	Object.assign(app, { error: "", notice: null });
+	past.enter();
+	Object.assign(app, { error: "", notice: null, lacksQuorum: false });
 	document.title = `${title || "revgate"} · ${label(route.key || route.folder) || route.screen}`;
 	document.querySelectorAll("dialog").forEach(dialog => dialog.close());
 	abortReads();
 	loader = { isBusy: false, isStale: false };
 	screen = screens.get(route.screen) ?? keys;
 	screen.enter?.(previous);
+	if (past.isUnresolved()) screen = past.resolver;
 	follow(screen.watch ?? null);
 	load();
+	past.loadTime();
 	draw();
 }
 
@@ -107,6 +122,7 @@ function shortcuts(target) {
 		" ": screen === changes && !target.matches("button:not([data-row])") && changes.togglePause,
 		e: () => route.key && canWrite() && navigate(here({ mode: "edit" })),
 		h: () => route.key && navigate(here({ mode: "history" })),
+		t: past.promptMoment,
 	};
 }
 

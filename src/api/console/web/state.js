@@ -16,6 +16,7 @@ export function parseUrl({ pathname, search }) {
 		folder: "prefix" in query ? query.prefix ?? "" : folderOf(path),
 		mode: ["new", "edit", "history"].find(mode => mode in query) ?? "",
 		search: query.search ?? "",
+		at: query.at ?? "",
 		key, revision, version, since, until,
 	};
 }
@@ -24,21 +25,25 @@ export function parseUrl({ pathname, search }) {
 export function formatUrl({ screen, folder = "", key = "", mode = "", ...rest }) {
 	const path = fitsPath(key || folder, !key) ? key || folder : "";
 	const names = { key: key !== path && key, prefix: folder !== folderOf(path) && (folder || true) };
+	if (rest.at) rest.revision = 0;
 	return `/console/${screen}/${toUrl(path)}${toQuery({ ...names, [mode]: mode !== "", ...rest })}`;
 }
 
 export const route = parseUrl({ pathname: "", search: "" });
 
 /** @type {App} */
-export const app = { revision: 0, isOnline: true, isReadOnly: false, error: "", announcement: "", notice: null };
+export const app = {
+	revision: 0, isOnline: true, lacksQuorum: false, isReadOnly: false, error: "", announcement: "", notice: null,
+};
 
-export const canWrite = () => !app.isReadOnly && !route.revision;
+export const isPast = () => Boolean(route.revision || route.at);
+export const canWrite = () => !app.isReadOnly && !isPast();
 
 /** Returns the URL of this view with some changes. @param {Partial<Route>} changes */
 export const here = changes => formatUrl({ ...route, ...changes });
 
-/** Returns the URL of another view at the same revision. @param {Partial<Route>} view */
-export const link = view => formatUrl({ screen: "keys", revision: route.revision, ...view });
+/** Returns the URL of another view at the same revision or time. @param {Partial<Route>} view */
+export const link = view => formatUrl({ screen: "keys", at: route.at, revision: route.revision, ...view });
 
 // main.js handles these events.
 export const redraw = () => dispatchEvent(new Event("redraw"));

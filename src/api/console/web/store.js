@@ -1,9 +1,12 @@
 // Reads of keys, folders and permissions. Revision 0 is the current revision.
-import { read, tolerate } from "./api.js";
-import { toBytes, toQuery, toUrl } from "./format.js";
+import { read, readLines, tolerate, writable } from "./api.js";
+import { kindOf, toBytes, toQuery, toUrl } from "./format.js";
+import { canWrite } from "./state.js";
 import { childOf, fitsPath, prefixEnd, range } from "./tree.js";
 
 export const PAGE_NAMES = 1000;
+/** One transaction can change any number of keys, so a read of times ends after this many events. */
+const STAMP_EVENTS_MAX = 1000;
 
 /** @type {KeyUrl} */
 export const keyUrl = (key, query, isFolder = false) => fitsPath(key, isFolder)
@@ -16,6 +19,40 @@ export const toEntry = ({ key = "", key64 = "", value = "", value64 = "", ...res
 
 /** Returns null if the key does not exist. @param {Bytes} key */
 export const readKey = (key, revision = 0) => read(keyUrl(key, { meta: true, revision })).then(toEntry, tolerate(404));
+
+/** Reads a key, and its decoded form if it is an object of Kubernetes. `value` stays as stored. @type {ReadDecoded} */
+export async function readDecoded(key, revision = 0, secrets = false) {
+	const entry = await readKey(key, revision);
+	if (!entry || !kindOf(entry.value)) return entry;
+	const decoded = await read(keyUrl(key, { decode: true, secrets, revision })).catch(error => {
+		if (error.status !== 422) return tolerate(404)(error);
+		entry.decode_error = error.message;
+	});
+	return { ...entry, ...decoded?.kind ? { object: decoded } : { encrypted: decoded?.encrypted } };
+}
+
+/** Returns true if the user may write a key or a whole folder. It must have been read. @param {Bytes} key */
+export const mayWrite = (key, isFolder = false) => canWrite() && writable.get(keyUrl(key, {}, isFolder));
+
+/** Returns the current size of a folder and of its largest children. @type {ReadUsage} */
+export async function readUsage(folder, limit) {
+	/** @type {Usage} */
+	const usage = await read(keyUrl(folder, { usage: true, limit }, true));
+	for (const child of usage.children) child.name = atob(child.name64 ?? "") || toBytes(child.name);
+	return usage;
+}
+
+/** Returns the latest put or deletion of a key without its value, if the history has one. @type {ReadLatest} */
+export const readLatest = key =>
+	read(keyUrl(key, { history: true, limit: 1, values: "false" })).then(page => page.history[0], tolerate(404));
+
+/** Returns the times and authors of a folder's changes by revision. May end before `last`. @type {ReadStamps} */
+export async function readStamps(folder, first, last) {
+	const url = keyUrl(folder, { watch: true, since: String(first - 1), values: "false" }, true);
+	const events = await readLines(url, ({ revision }, count) => revision >= last || count === STAMP_EVENTS_MAX);
+	return new Map(events.filter(event => ["put", "delete"].includes(event.type))
+		.map(({ revision, time, user }) => [revision, { time, user }]));
+}
 
 /** @type {ReadPage} */
 export async function readPage(folder, query) {

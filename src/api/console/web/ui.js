@@ -2,9 +2,10 @@
 import { html, render } from "./vendor/lit-html.js";
 import { commands } from "./api.js";
 import { collapse, diff } from "./diff.js";
-import { label, number } from "./format.js";
+import { label, number, toBytes } from "./format.js";
 import { points } from "./spark.js";
 import { app, link, redraw, reload, route } from "./state.js";
+import { localTime } from "./time.js";
 import { folderOf, prefixEnd } from "./tree.js";
 
 export { html, render };
@@ -72,7 +73,7 @@ export function dialog({ title, body, confirm, submit, kind = "primary", cancel 
 	return new Promise(resolve => element.onclose = resolve).then(() => element.remove());
 }
 
-/** @param {string} text */
+/** @param {unknown} text */
 export const problem = text => text && html`<p class="problem" role="alert">${text}</p>`;
 
 /** @type {Empty} */
@@ -80,6 +81,12 @@ export const empty = (title, text, action) => html`<div class="empty"><h2>${titl
 
 /** @param {unknown} content */
 export const code = content => html`<pre tabindex="0">${content}</pre>`;
+
+/** @param {Finding} finding */
+export const findingView = ({ severity, sentence, evidence, advice }) => html`<section class="card tile">
+	<h2><i class="tag ${severity === "critical" ? "delete" : "caution"}">${severity}</i> ${sentence}</h2>
+	${code(evidence.join("\n"))}<div><b>What to do:</b> ${advice}</div>
+</section>`;
 
 /** Renders up to 1,000 items. @type {Limited} */
 export const limited = (items, view) =>
@@ -93,6 +100,15 @@ export const diffView = (before = "", after = "") => before === after
 export const spark = values => html`<svg viewBox="0 0 100 20" preserveAspectRatio="none" aria-hidden="true">
 	<polyline points=${points(values)}/>
 </svg>`;
+
+/** Shows a time of the store in the viewer's zone, and its exact value on hover. */
+export const timeView = (time = "") =>
+	localTime(time) && html`<time datetime=${time} title=${time}>${localTime(time)}</time>`;
+
+/** Shows when, by whom and with which program a change was made, as far as it is known. @param {Stamp} stamp */
+export const stampView = ({ time, user = "" } = {}, manager = "") => html`<small class="stamp">${timeView(time)}
+	${user && html`<bdi title=${label(toBytes(user))}>by ${label(toBytes(user))}</bdi>`}
+	${manager && html`<bdi title="Latest field manager">via ${manager}</bdi>`}</small>`;
 
 /** @param {Bytes} key */
 export const keyLink = key => html`<a href=${link({ folder: folderOf(key), key })}>${label(key)}</a>`;

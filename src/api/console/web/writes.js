@@ -2,21 +2,20 @@
 import { read, write } from "./api.js";
 import { summary } from "./diff.js";
 import { label, leaseText, number, plural, toText } from "./format.js";
+import { shownValue } from "./objects.js";
+import { momentField, parseMoment } from "./past.js";
 import { route } from "./state.js";
-import { readFolder, readKey, readPage, toEntry } from "./store.js";
+import { readDecoded, readFolder, readLatest, readPage, readRanges, toEntry } from "./store.js";
+import { localTime } from "./time.js";
 import { range } from "./tree.js";
-import { code, dialog, diffView, download, field, html, limited, notify, problem, when } from "./ui.js";
+import { code, dialog, diffView, download, field, html, limited, notify, problem, stampView, when } from "./ui.js";
 
 const TXN_KEYS = 128;
 const TXN_BYTES = 1e6;
 export const STALE_PREVIEW = "Another client has changed a key since the preview. Cancel and try again.";
-
-/** Runs a transaction, and returns the revision before it. @type {Transact} */
-async function transact(compare, success) {
-	const { succeeded, header } = await write("/v3/kv/txn", { compare, success });
-	if (!succeeded) throw new Error(STALE_PREVIEW);
-	return header.revision - 1;
-}
+/** Groups of an undo's preview, for keys that have changed again since the write that it undoes. */
+const OVERWRITTEN = "overwritten (changed since)";
+const KEPT = "skipped (changed since)";
 
 /** Returns the first steps that fit into one transaction. @param {Step[]} steps */
 function firstBatch(steps) {
@@ -27,13 +26,25 @@ function firstBatch(steps) {
 	});
 }
 
-/** @param {Step[]} steps */
-const applyBatch = steps => transact(
-	steps.map(({ key, from }) => ({ key: btoa(key), target: "MOD", mod_revision: from?.revision ?? 0 })),
-	steps.map(({ key, to }) => to
-		? { request_put: { key: btoa(key), value: btoa(to.value), lease: to.lease } }
-		: { request_delete_range: { key: btoa(key) } }),
-);
+/** Writes the steps in one transaction, and returns its revision. @param {Step[]} steps */
+async function applyBatch(steps) {
+	const { succeeded, header } = await write("/v3/kv/txn", {
+		compare: steps.map(({ key, from }) => ({ key: btoa(key), target: "MOD", mod_revision: from?.revision ?? 0 })),
+		success: steps.map(({ key, to }) => to
+			? { request_put: { key: btoa(key), value: btoa(to.value), lease: to.lease } }
+			: { request_delete_range: { key: btoa(key) } }),
+	});
+	if (!succeeded) throw new Error(await staleText(steps).catch(() => STALE_PREVIEW));
+	return Number(header.revision);
+}
+
+/** Names the keys that have changed since the preview. @param {Step[]} steps */
+async function staleText(steps) {
+	const current = await readRanges(steps.map(({ key }) => ({ key: btoa(key), keys_only: true })));
+	const stale = steps.filter(({ from }, i) => Number(current[i].kvs?.[0].mod_revision ?? 0) !== (from?.revision ?? 0));
+	const others = when(stale.length > 1, ` and ${plural(stale.length - 1, "other key")}`);
+	return stale.length ? STALE_PREVIEW.replace("a key", () => label(stale[0].key) + others) : STALE_PREVIEW;
+}
 
 /** If the lease of `to` has ended, an existing key keeps its current lease. @param {Step} step */
 async function classify({ from, to }) {
@@ -61,34 +72,51 @@ const groupsView = groups => Object.entries(groups).map(([kind, steps]) => html`
 async function preview(verb, subject, all, undo, warning = "") {
 	/** @type {Groups} */
 	const groups = {};
-	for (const step of all) (groups[await classify(step)] ??= []).push(step);
-	const steps = ["new", "changed", "deleted"].flatMap(kind => groups[kind] ?? []);
-	const [single] = all.length === 1 && verb !== "Upload" ? steps : [];
-	let written = 0;
-	let before = 0;
-	async function submit() {
-		while (written < steps.length) {
-			const batch = firstBatch(steps.slice(written));
-			const revision = await applyBatch(batch).catch(error => {
-				throw new Error(`Stopped after ${written} of ${plural(steps.length)}: ${error.message}`);
-			});
-			before ||= revision;
-			written += batch.length;
-		}
-		const keys = new Set(steps.map(step => step.key));
-		notify(`Changed ${plural(written)}.`, () => undo(before, ({ key }) => keys.has(key)));
+	for (const step of all) {
+		const kind = await classify(step);
+		(groups[/^(new|changed|deleted)/.test(kind) && step.conflict || kind] ??= []).push(step);
 	}
-	const body = [problem(warning), groupsView(groups), single && diffView(single.from?.value, single.to?.value)];
-	const kind = groups.deleted && "danger";
-	dialog({ title: `${verb} ${subject}`, body, confirm: steps.length ? verb : "", kind, submit });
+	const { [OVERWRITTEN]: conflicts = [], ...rest } = groups;
+	const safe = ["new", "changed", "deleted"].flatMap(kind => groups[kind] ?? []);
+	const steps = [...safe, ...conflicts];
+	const [single] = all.length === 1 && verb !== "Upload" ? steps : [];
+	/** @type {Written} */
+	const written = new Map();
+	let before = 0;
+	/** @param {Step[]} chosen */
+	async function apply(chosen) {
+		for (const left = chosen.filter(step => !written.has(step.key)); left.length;) {
+			const batch = left.splice(0, firstBatch(left).length);
+			const revision = await applyBatch(batch).catch(error => {
+				throw new Error(`Stopped after ${written.size} of ${plural(chosen.length)}: ${error.message}`);
+			});
+			before ||= revision - 1;
+			for (const { key, to } of batch) written.set(key, to ? revision : 0);
+		}
+		notify(`Changed ${plural(written.size)}.`, () => undo(before, written));
+	}
+	dialog({
+		title: `${verb} ${subject}`,
+		body: [
+			problem(conflicts.length ? `This also undoes later changes of ${plural(conflicts.length)}.` : warning),
+			groupsView(conflicts.length ? { [OVERWRITTEN]: conflicts, ...rest } : rest),
+			single && diffView(shownValue(single.from), shownValue(single.to)),
+		],
+		other: conflicts.length && safe.length ? { text: "Skip these keys", action: () => apply(safe) } : undefined,
+		confirm: steps.length ? verb : "",
+		kind: groups.deleted || conflicts.length || warning ? "danger" : "primary",
+		submit: () => apply(steps),
+	});
 }
 
 /** An undo warns if the key has changed again after `revision + 1`. @type {RestoreKey} */
 export async function restoreKey(key, revision, isUndo) {
-	const step = { key, from: await readKey(key), to: await readKey(key, revision) };
-	const hasChanged = isUndo && step.from?.revision !== (await readKey(key, revision + 1))?.revision;
-	const warning = hasChanged ? "This also undoes later changes of the key." : "";
-	await preview("Restore", `${label(key)} to revision ${number(revision)}`, [step], undoKey(key), warning);
+	const step = { key, from: await readDecoded(key), to: await readDecoded(key, revision) };
+	// Only the history shows that a missing key was created and deleted again.
+	const latest = isUndo ? await readLatest(key) : null;
+	const warning = latest && latest.revision > revision + 1 && html`This also undoes later changes of the key,
+		up to revision ${number(latest.revision)}. ${stampView(latest)}`;
+	await preview("Restore", `${label(key)} to revision ${number(revision)}`, [step], undoKey(key), warning || "");
 }
 
 /** @type {(key: Bytes) => Undo} */
@@ -106,18 +134,26 @@ async function stepsTo(folder, wanted) {
 }
 
 /** @type {RestoreFolder} */
-async function restoreFolder(folder, revision, isWanted = () => true) {
-	if (revision < 1) throw new Error("The first revision is 1.");
-	const steps = (await stepsTo(folder, await readFolder(folder, revision))).filter(isWanted);
-	const subject = `${label(folder) || "the store"} to revision ${number(revision)}`;
-	await preview("Restore", subject, steps, restoreFolder.bind(null, folder));
+async function restoreFolder(folder, { revision, at }, select) {
+	const steps = await stepsTo(folder, await readFolder(folder, revision));
+	const time = localTime(at);
+	const subject = `${label(folder) || "the store"} to revision ${number(revision)}${time && ` (${time})`}`;
+	await preview("Restore", subject, select?.(steps) ?? steps, undoFolder(folder));
 }
+
+/** @type {(folder: Bytes) => Undo} */
+const undoFolder = folder => (revision, written) => restoreFolder(folder, { revision }, steps => steps
+	.filter(({ key }) => written.has(key))
+	.map(step => (step.from?.revision ?? 0) === written.get(step.key) ? step : { ...step, conflict: OVERWRITTEN }));
+
+/** Selects the deleted keys, and keeps those that exist again. @param {Step[]} steps */
+const onlyMissing = steps => steps.filter(step => step.to).map(step => step.from ? { ...step, conflict: KEPT } : step);
 
 export const promptRestore = ({ folder } = route) => dialog({
 	title: `Restore ${label(folder) || "the store"}`,
-	body: field("Revision, as listed in Changes", "revision", "number"),
+	body: momentField(),
 	confirm: "Preview",
-	submit: ({ revision }) => restoreFolder(folder, Number(revision)),
+	submit: async ({ moment }) => restoreFolder(folder, await parseMoment(moment)),
 });
 
 export async function deleteFolder({ folder } = route) {
@@ -134,8 +170,13 @@ export async function deleteFolder({ folder } = route) {
 		async submit({ name }) {
 			if (needsName && name !== label(folder)) throw new Error("The name does not match.");
 			const unchanged = { ...range(folder), target: "MOD", result: "LESS", mod_revision: revision + 1 };
-			const before = await transact([unchanged], [{ request_delete_range: range(folder) }]);
-			notify(`Deleted ${plural(count)}.`, () => restoreFolder(folder, before, step => !step.from));
+			const { succeeded, header, responses } =
+				await write("/v3/kv/txn", { compare: [unchanged], success: [{ request_delete_range: range(folder) }] });
+			if (!succeeded) throw new Error(STALE_PREVIEW);
+			const deleted = Number(responses[0].response_delete_range.deleted ?? 0);
+			// A delete without keys has no revision, so an undo would revert the write of another client.
+			const undo = () => restoreFolder(folder, { revision: header.revision - 1 }, onlyMissing);
+			notify(`Deleted ${plural(deleted)}.`, deleted ? undo : undefined);
 		},
 	});
 }
@@ -168,6 +209,6 @@ export const promptUpload = ({ folder } = route) => dialog({
 	async submit({ file }) {
 		const steps = await stepsTo(folder, parseUpload(folder, JSON.parse(await file.text())));
 		for (const { from, to } of steps) if (to) to.lease = from?.lease;
-		await preview("Upload", file.name, steps.filter(step => step.to), restoreFolder.bind(null, folder));
+		await preview("Upload", file.name, steps.filter(step => step.to), undoFolder(folder));
 	},
 });

@@ -26,10 +26,10 @@ use tokio::{
     runtime::Handle,
 };
 
-use crate::api::server::client_tls::ClientTls;
+use crate::api::net::client_tls::ClientTls;
 
 /// Largest response of a collector, in bytes.
-const RESPONSE_BYTES_MAX: usize = 64 * 1024;
+const COLLECTOR_RESPONSE_BYTES_MAX: usize = 64 * 1024;
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
 
@@ -116,7 +116,7 @@ async fn exchange(
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let response = async {
         let (head, body) = sender.send_request(request.map(Full::new)).await?.into_parts();
-        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes();
+        let body = Limited::new(body, COLLECTOR_RESPONSE_BYTES_MAX).collect().await?.to_bytes();
         Ok::<_, HttpError>(Response::from_parts(head, body))
     };
     // The connection must be polled until the response is complete. It is then dropped.

@@ -10,7 +10,7 @@ use super::{
     texts::Texts,
 };
 use crate::{
-    api::json::reply,
+    api::codec::reply,
     error::{ApiError, Code},
     proto::DESCRIPTORS,
 };
@@ -74,6 +74,7 @@ pub(super) fn make(texts: &Texts) -> Made<'_> {
     paths.extend(frame["paths"].as_object().unwrap().clone());
     let mut all = schemas.all();
     all.extend(error_schemas());
+    all.extend(texts.plain["schemas"].as_object().unwrap().clone());
     let mut parameters = frame["parameters"].as_object().unwrap().clone();
     parameters.extend(frame["sideParameters"].as_object().unwrap().clone());
     let mut responses = error_responses(&errors);
@@ -249,7 +250,7 @@ fn variant(error: &ApiError) -> String {
 fn body(error: &ApiError, streams: bool) -> Value {
     let mut text = Vec::new();
     if streams {
-        reply::write_stream_error(&mut text, error);
+        reply::write_stream_error(&mut text, error, None);
     } else {
         text = reply::error_body(error);
     }

@@ -16,7 +16,7 @@ use self::{
     texts::Texts,
 };
 use crate::{
-    api::{json::reply, operator::OPENAPI_DOCUMENT as DOCUMENT},
+    api::{codec::reply, operator::OPENAPI_DOCUMENT as DOCUMENT},
     error::{ApiError, Code},
 };
 
@@ -48,8 +48,10 @@ fn documents_exactly_the_paths_that_exist() {
     let routes = routes();
     let mut expected: BTreeSet<&str> = routes.iter().flat_map(|route| &route.paths).map(String::as_str).collect();
     expected.extend(["/version", "/health", "/metrics", "/livez", "/livez/{check}", "/readyz", "/readyz/{check}"]);
-    expected.extend(["/debug/watchers", "/debug/pipeline", "/openapi.json"]);
-    expected.extend(["/kv", "/kv/{key}", "/kv/{folder}/", "/lock/{name}"]);
+    expected.extend(["/debug/watchers", "/debug/pipeline", "/debug/cluster", "/debug/usage", "/openapi.json"]);
+    expected.extend(["/migration", "/migration/finish", "/migration/abort"]);
+    expected.extend(["/kv", "/kv/{key}", "/kv/{folder}/", "/lock/{name}", "/revision"]);
+    expected.extend(["/quota", "/quota/{prefix}"]);
     assert_eq!(paths, expected);
     for route in &routes {
         for path in &route.paths {

@@ -15,7 +15,7 @@ pub(super) struct Texts {
     fields: Value,
     /// Parts of the document that are not generated from the schema.
     pub(super) frame: Value,
-    /// Paths and responses of the plain HTTP API.
+    /// Paths, responses and schemas of the plain HTTP API.
     pub(super) plain: Value,
 }
 

@@ -79,7 +79,8 @@ fn verifies_the_hash_at_the_end() {
     let error = snapshot_status(&disk(), &path).unwrap_err();
     assert!(error.is_damage() && error.to_string().contains("SHA-256"), "{error}");
     let checked = check_file(&disk(), &path).unwrap();
-    assert_eq!((checked.findings_total, checked.findings[0].page), (1, None));
+    let [value, hash] = &checked.findings[..] else { panic!("{checked:?}") };
+    assert!(value.what.contains("does not match its checksum") && hash.what.contains("SHA-256"), "{checked:?}");
     std::fs::write(&path, &bytes[..bytes.len() - 5]).unwrap();
     assert!(matches!(check_file(&disk(), &path).unwrap_err(), OfflineError::OddLength { .. }));
 }

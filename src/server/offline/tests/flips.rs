@@ -1,14 +1,7 @@
 //! Tests with single flipped bits in a data file. Every operation on the file must terminate. The file must either read
-//! as before, or fail with an error, and the error or `check` must name the page.
+//! as before, or fail with an error. After an error, `check` must report damage too.
 //!
-//! The format has no checksums for data pages, so reads may not notice a flip inside a key or value. Such a flip
-//! changes the hashes (`snapshot status`, hashkv), and `check` reports it if the record becomes invalid. The same holds
-//! for the lengths of the last element in a page, because there is no next element to compare them with.
-//!
-//! A flip anywhere else must not change what is read, with two exceptions. `check` names the page in both cases:
-//!
-//! - If the newest meta page is damaged, the previous commit is read.
-//! - The root page of a bucket can become another page of the same bucket. Only a scan of all pages detects this.
+//! The one exception is a damaged newest meta page: the previous commit is read, and `check` names the page.
 //!
 //! `REVGATE_BITFLIPS` is the number of flips, and `REVGATE_BITFLIPS_SEED` the seed that selects them.
 
@@ -94,11 +87,8 @@ struct Sample {
     truth: Reading,
     /// Contents after the previous commit.
     before: Option<Reading>,
-    hash: u32,
     /// True for bytes of a key or value, and for the lengths of the last element in a page.
     is_pair: Vec<bool>,
-    /// True for bytes that store the root page of a bucket.
-    is_root: Vec<bool>,
 }
 
 impl Sample {
@@ -107,9 +97,7 @@ impl Sample {
         let bytes = std::fs::read(&path).unwrap();
         let checked = check_file(&disk(), &path).unwrap();
         assert_eq!(checked.findings, []);
-        let hash = snapshot_status(&disk(), &path).unwrap().file.hash;
         let is_pair = pair_bytes(&path, &bytes);
-        let is_root = root_bytes(&path, &bytes);
         let reading = |bytes: &[u8]| {
             std::fs::write(&path, bytes).unwrap();
             read_all(&path).map(|(_, reading)| reading)
@@ -119,7 +107,7 @@ impl Sample {
         let mut without = bytes.clone();
         without[newest + 16] ^= 1;
         let before = reading(&without).ok();
-        Sample { name, bytes, truth, before, hash, is_pair, is_root }
+        Sample { name, bytes, truth, before, is_pair }
     }
 
     /// Returns a random bit, preferably one in the structure of a page.
@@ -145,11 +133,11 @@ impl Sample {
             Err(error) => error.to_string().contains("page"),
         };
         let _ = inspect_file(&disk(), path, 5, 2);
-        let status = snapshot_status(&disk(), path);
+        let _ = snapshot_status(&disk(), path);
         let (end, store) = match read_all(path) {
             Err(error) => {
-                let is_named = named || error.contains("page") || self.is_pair[at];
-                assert!(is_named, "{what}: {error}: names no page, nor does check: {checked:?}");
+                let is_reported = checked.as_ref().map_or(true, |checked| !checked.findings.is_empty());
+                assert!(is_reported, "{what}: {error}: check reports nothing");
                 ("an error", None)
             }
             Ok((store, reading)) if reading == self.truth => ("as before", Some(store)),
@@ -160,19 +148,10 @@ impl Sample {
                 );
                 ("the commit before", Some(store))
             }
-            Ok((store, _)) if self.is_root[at] => {
-                assert!(named, "{what}: another page of the bucket is taken for its root, and check does not see it");
-                ("another root, seen by check", Some(store))
-            }
-            Ok((store, _)) => {
-                assert!(self.is_pair[at], "{what}: something else is read, without an error");
-                let is_seen = named || status.as_ref().map_or(true, |status| status.file.hash != self.hash);
-                assert!(is_seen, "{what}: nothing shows that something else is read");
-                ("other bytes of a key or value", Some(store))
-            }
+            Ok(_) => panic!("{what}: something else is read, without an error"),
         };
         *ends.entry(end).or_default() += 1;
-        *ends.entry(if named { "named by check" } else { "not seen by check" }).or_default() += 1;
+        *ends.entry(if named { "page named by check" } else { "no page named" }).or_default() += 1;
         // All reads gave an expected result, so writes must terminate too.
         if let Some(store) = store {
             let _ = write_on(&store, path);
@@ -203,24 +182,6 @@ fn pair_bytes(path: &Path, bytes: &[u8]) -> Vec<bool> {
     };
     tx.check_file(&mut on_pair, &mut |damage| panic!("{damage}")).unwrap();
     is_pair
-}
-
-/// Marks the bytes that store the root pages of buckets. They follow the names of the buckets in the root page of the
-/// file.
-fn root_bytes(path: &Path, bytes: &[u8]) -> Vec<bool> {
-    let mut is_root = vec![false; bytes.len()];
-    let tx = Db::open_read_only(&disk(), path).unwrap();
-    let mut cursor = tx.root().cursor();
-    let mut pair = cursor.first().unwrap();
-    let mut reached = cursor.page().unwrap() as usize * PAGE_BYTES + 16 + 16 * 10;
-    while let Some((name, _)) = pair {
-        let found = bytes[reached..].windows(name.len()).position(|window| window == name).unwrap() + reached;
-        reached = found + name.len();
-        let value = u64::from_le_bytes(bytes[reached..reached + 8].try_into().unwrap());
-        is_root[reached..reached + 8].fill(value != 0);
-        pair = cursor.next().unwrap();
-    }
-    is_root
 }
 
 fn number(name: &str) -> Option<u64> {

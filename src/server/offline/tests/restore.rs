@@ -27,13 +27,18 @@ fn keeps_keys_leases_and_users_but_not_the_old_identity() {
     let dir = temp_dir();
     let path = sample(dir.path(), true);
     let (store, before) = open(&path).unwrap();
-    store.stage(vec![write(buckets::ALARM, alarm_key(), "")]);
+    let member_id = members::member_id(&["http://b:1".into()], "token");
+    let own_alarm = crate::proto::etcdserverpb::AlarmMember { member_id, alarm: 1 }.encode_to_vec();
+    store.stage(vec![write(buckets::ALARM, own_alarm, "")]);
     store.end_entry(LogPosition { term: 1, index: 4 });
     flush(&store).unwrap();
     let (expected_hash, revision) = (hash(&store), store.revision());
     let kept: Vec<_> = [buckets::LEASE, buckets::AUTH, buckets::AUTH_USERS, buckets::AUTH_ROLES, buckets::ALARM]
         .map(|bucket| store.bucket_pairs(bucket).unwrap())
         .into();
+    // The new cluster does not have the member of this alarm.
+    store.stage(vec![write(buckets::ALARM, alarm_key(), "")]);
+    store.end_entry(LogPosition { term: 1, index: 5 });
     store.close().unwrap();
 
     // Restore from a data file and from a snapshot.
@@ -41,10 +46,9 @@ fn keeps_keys_leases_and_users_but_not_the_old_identity() {
     std::fs::write(&snapshot, with_hash(&path)).unwrap();
     for (number, (file, has_hash)) in [(&path, false), (&snapshot, true)].into_iter().enumerate() {
         let data_dir = dir.path().join(format!("new/{number}"));
-        let report = restore_file(&disk(), &options(file, &data_dir)).unwrap();
+        let report = restore_file(&disk(), &options(file, &data_dir), &|_, _| ()).unwrap();
         assert_eq!((report.has_hash, report.alarms), (has_hash, 1));
         assert_eq!((report.revisions.before, report.revisions.after), (revision, revision));
-        let member_id = members::member_id(&["http://b:1".into()], "token");
         assert_eq!((report.member_id, report.cluster_id), (member_id, members::cluster_id(&[member_id])));
 
         let db = data_dir.join("member/snap/db");
@@ -66,7 +70,7 @@ fn keeps_keys_leases_and_users_but_not_the_old_identity() {
         let voters =
             meta.iter().find(|(name, _)| name == "confState").map(|(_, voters)| String::from_utf8_lossy(voters));
         assert!(voters.is_some_and(|voters| voters.contains(&format!(r#""voters":[{member_id}]"#))));
-        let error = restore_file(&disk(), &options(file, &data_dir)).unwrap_err();
+        let error = restore_file(&disk(), &options(file, &data_dir), &|_, _| ()).unwrap_err();
         assert!(matches!(error, OfflineError::NotEmpty { .. }), "{error}");
     }
 }
@@ -78,7 +82,7 @@ fn a_bump_raises_the_revision_and_compacts_the_history() {
     let revision = snapshot_status(&disk(), &path).unwrap().file.revision;
     let data_dir = dir.path().join("data");
     let options = RestoreOptions { bump: Some(1000), ..options(&path, &data_dir) };
-    let report = restore_file(&disk(), &options).unwrap();
+    let report = restore_file(&disk(), &options, &|_, _| ()).unwrap();
     assert_eq!(report.revisions.after, revision + 1000);
     let db = data_dir.join("member/snap/db");
     assert_eq!(check_file(&disk(), &db).unwrap().findings, []);
@@ -91,7 +95,7 @@ fn a_bump_raises_the_revision_and_compacts_the_history() {
     // The file of a restored member can be restored again, with another bump.
     store.close().unwrap();
     let again = RestoreOptions { file: db, data_dir: dir.path().join("again"), ..options };
-    assert_eq!(restore_file(&disk(), &again).unwrap().revisions.after, revision + 2001);
+    assert_eq!(restore_file(&disk(), &again, &|_, _| ()).unwrap().revisions.after, revision + 2001);
 }
 
 #[test]
@@ -101,7 +105,7 @@ fn refuses_a_bump_that_leaves_too_few_revisions() {
     let data_dir = dir.path().join("data");
     for revisions in [i64::MAX, i64::MAX - 10_000, i64::MAX / 2, 0, -1] {
         let options = RestoreOptions { bump: Some(revisions), ..options(&path, &data_dir) };
-        let error = restore_file(&disk(), &options).unwrap_err().to_string();
+        let error = restore_file(&disk(), &options, &|_, _| ()).unwrap_err().to_string();
         assert!(error.contains(&format!("cannot jump ahead by {revisions}: choose a number from 1 to ")), "{error}");
         assert!(!data_dir.exists(), "no file was created");
     }
@@ -124,7 +128,7 @@ fn refuses_a_snapshot_with_which_no_member_can_start() {
         tx.commit().unwrap();
         drop(db);
         std::fs::write(&path, with_hash(&path)).unwrap();
-        let error = restore_file(&disk(), &options(&path, &dir.path().join("data"))).unwrap_err();
+        let error = restore_file(&disk(), &options(&path, &dir.path().join("data")), &|_, _| ()).unwrap_err();
         assert!(!dir.path().join("data/member").exists(), "{}: {error}", bucket.escape_ascii());
     }
 }
@@ -139,17 +143,17 @@ fn refuses_a_damaged_file_unless_the_check_is_skipped() {
     let snapshot = dir.path().join("snapshot");
     std::fs::write(&snapshot, &bytes).unwrap();
     let data_dir = dir.path().join("data");
-    let refused = restore_file(&disk(), &options(&snapshot, &data_dir)).unwrap_err();
+    let refused = restore_file(&disk(), &options(&snapshot, &data_dir), &|_, _| ()).unwrap_err();
     assert!(matches!(refused, OfflineError::WrongHash { .. }), "{refused}");
     assert!(!data_dir.exists(), "no file was created");
     let insisting = RestoreOptions { skip_hash_check: true, ..options(&snapshot, &data_dir) };
-    restore_file(&disk(), &insisting).unwrap();
+    restore_file(&disk(), &insisting, &|_, _| ()).unwrap();
 
     // A file without a hash must have a valid structure.
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[4096 + 20] ^= 1;
     std::fs::write(&path, &bytes).unwrap();
-    let refused = restore_file(&disk(), &options(&path, &dir.path().join("other"))).unwrap_err();
+    let refused = restore_file(&disk(), &options(&path, &dir.path().join("other")), &|_, _| ()).unwrap_err();
     assert!(matches!(refused, OfflineError::DamagedContents { findings: 1, .. }), "{refused}");
     assert!(refused.to_string().contains("page 1:") && refused.to_string().contains("--skip-hash-check"), "{refused}");
 }

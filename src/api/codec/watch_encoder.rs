@@ -1,0 +1,26 @@
+//! The interface between the watch driver and the formats of watches.
+
+use super::shared_text::SharedText;
+use crate::{error::ApiError, service::WatchSession, watch::Delivery};
+
+/// A format of watches.
+pub(crate) trait WatchEncoder: Send + 'static {
+    /// Returns the bytes of a batch that a stream needs for itself. Streams share the text of live events, but each
+    /// reads its own history.
+    fn copied_bytes(batch_bytes: usize, is_live: bool) -> usize {
+        if is_live { 0 } else { batch_bytes }
+    }
+
+    fn encode(&self, session: &WatchSession, delivery: Delivery) -> Result<SharedText, ApiError>;
+}
+
+/// Formats under which a batch of events caches its text.
+#[derive(Clone, Copy)]
+pub(crate) enum Format {
+    Protobuf,
+    Json,
+    Lines,
+    LinesWithValues,
+    ServerSent,
+    ServerSentWithValues,
+}

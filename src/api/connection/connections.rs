@@ -1,0 +1,318 @@
+//! Client connections, with a separate limit for each kind of listener.
+//!
+//! A new connection waits while the limit is reached. Idle connections are then closed, the longest idle first, so that
+//! clients that send nothing cannot lock others out. Streams may use only part of the limit. The rest is reserved for
+//! short requests, such as health probes.
+
+use std::{
+    collections::HashMap,
+    net::{IpAddr, SocketAddr},
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
+
+use super::state::Api;
+use crate::{
+    api::net::{
+        budget::Account, control::ConnectionControl, detach::BodySlot, listener::Serves, workers,
+        write_timeout::Stalled,
+    },
+    error::ApiError,
+    service::ClientKey,
+};
+
+/// Reserves `1 / SHORT_REQUESTS_SHARE` of the connections for short requests.
+const SHORT_REQUESTS_SHARE: usize = 8;
+/// A search for idle connections closes at most `1 / CLOSED_TOGETHER_SHARE` of the open ones. It closes several at
+/// once, because each search has to check every connection.
+const CLOSED_TOGETHER_SHARE: usize = 4;
+/// A connection counts as idle after this time without a request. A new client needs a moment to send its request.
+const IDLE_MIN: Duration = Duration::from_millis(50);
+/// A closing connection that is still idle after this time is dropped.
+const CLOSE_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Pause between two searches for idle connections while a new connection waits.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Transport security of a connection.
+#[derive(Debug)]
+pub(crate) enum Security {
+    None,
+    /// TLS, with the common name of the client's certificate if one was required.
+    Tls {
+        certificate_name: Option<String>,
+    },
+}
+
+/// Permits, client address and routes of an admitted connection.
+#[derive(Debug)]
+pub(crate) struct Admission {
+    /// Open connections of the same kind of listener.
+    pub(crate) connections: Arc<Connections>,
+    /// Permit that counts the connection towards the limit of its kind of listener.
+    pub(crate) _permit: OwnedSemaphorePermit,
+    /// Guard that counts the connection on its worker thread.
+    pub(crate) _assignment: workers::Assignment,
+    /// Address of the client.
+    pub(crate) peer: SocketAddr,
+    /// Routes that the listener serves.
+    pub(crate) serves: Serves,
+}
+
+/// One client connection. Requests, streams and sockets hold references to it.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    api: Arc<Api>,
+    admission: Admission,
+    security: Security,
+    stalled: Stalled,
+    body_slot: BodySlot,
+    id: u64,
+    opened_at: Instant,
+    /// Start of the last request, in milliseconds after the connection was opened; 0 before the first.
+    active_after_ms: AtomicU64,
+    control: ConnectionControl,
+    /// Memory for large requests until their response begins.
+    account: Account,
+    /// Memory for the later parts of long responses.
+    long_answers: Account,
+    /// Permit for connections that carry streams. Acquired with the first stream.
+    stream_permit: OnceLock<OwnedSemaphorePermit>,
+}
+
+impl Connection {
+    /// Registers a connection that was accepted.
+    pub(crate) fn open(api: Arc<Api>, admission: Admission, security: Security) -> Arc<Connection> {
+        api.metrics.http_connections.inc();
+        let control = ConnectionControl::with_member(&api.shutting_down, &api.abort);
+        let connection = Arc::new(Connection {
+            id: admission.connections.next_id(),
+            opened_at: Instant::now(),
+            active_after_ms: AtomicU64::new(0),
+            account: Account::new(api.budget.clone(), control.clone()),
+            long_answers: Account::new(api.long_answers_budget.clone(), control.clone()),
+            control,
+            stream_permit: OnceLock::new(),
+            stalled: Stalled::default(),
+            body_slot: BodySlot::default(),
+            api,
+            admission,
+            security,
+        });
+        connection.admission.connections.register(&connection);
+        connection
+    }
+
+    /// Returns the state that all connections share.
+    pub(crate) fn api(&self) -> &Arc<Api> {
+        &self.api
+    }
+
+    /// Returns the start of the last request, or of the connection if there was none.
+    fn active_at(&self) -> Instant {
+        self.opened_at + Duration::from_millis(self.active_after_ms.load(Ordering::Relaxed))
+    }
+
+    /// Records the arrival of a request.
+    pub(crate) fn note_request(&self, at: Instant) {
+        let after = at.saturating_duration_since(self.opened_at).as_millis();
+        self.active_after_ms.store((after as u64).max(1), Ordering::Relaxed);
+    }
+
+    /// Returns true once a request has arrived.
+    fn has_had_requests(&self) -> bool {
+        self.active_after_ms.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns the handle that closes the connection from other tasks.
+    pub(crate) fn control(&self) -> &ConnectionControl {
+        &self.control
+    }
+
+    /// Returns the memory account for large requests, until their response begins.
+    pub(crate) fn account(&self) -> &Account {
+        &self.account
+    }
+
+    /// Returns the memory account for the later parts of long responses.
+    pub(crate) fn long_answers(&self) -> &Account {
+        &self.long_answers
+    }
+
+    /// Acquires the permit for carrying streams, unless the connection has it already. Fails if too many connections
+    /// carry streams.
+    pub(crate) fn acquire_stream_permit(&self) -> Result<(), ApiError> {
+        if self.stream_permit.get().is_none() {
+            // If two streams begin at the same time, `set` fails for the second one and drops its permit.
+            let _ = self.stream_permit.set(self.admission.connections.acquire_stream()?);
+        }
+        Ok(())
+    }
+
+    /// Returns the routes of the listener.
+    pub(crate) fn serves(&self) -> Serves {
+        self.admission.serves
+    }
+
+    /// Returns the address of the client.
+    pub(crate) fn peer(&self) -> SocketAddr {
+        self.admission.peer
+    }
+
+    /// Returns the flag that is set if the connection failed because its client did not read.
+    pub(crate) fn stalled(&self) -> &Stalled {
+        &self.stalled
+    }
+
+    pub(crate) fn body_slot(&self) -> &BodySlot {
+        &self.body_slot
+    }
+
+    pub(crate) fn is_tls(&self) -> bool {
+        matches!(self.security, Security::Tls { .. })
+    }
+
+    /// Returns the common name of the client's certificate, if one was required.
+    pub(crate) fn certificate_name(&self) -> Option<&str> {
+        match &self.security {
+            Security::Tls { certificate_name } => certificate_name.as_deref(),
+            Security::None => None,
+        }
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.admission.connections.remove(self.id);
+        self.api.metrics.http_connections.dec();
+    }
+}
+
+/// Open connections of one kind of listener, and their limits.
+#[derive(Debug)]
+pub(crate) struct Connections {
+    permits: Arc<Semaphore>,
+    stream_permits: Arc<Semaphore>,
+    open: Mutex<HashMap<u64, Weak<Connection>>>,
+    last_id: AtomicU64,
+}
+
+impl Connections {
+    /// Allows `connections_max` connections at once, at least one.
+    pub(crate) fn new(connections_max: usize) -> Connections {
+        let permits = connections_max.clamp(1, Semaphore::MAX_PERMITS);
+        let stream_permits = permits - permits.div_ceil(SHORT_REQUESTS_SHARE).min(permits - 1);
+        Connections {
+            permits: Arc::new(Semaphore::new(permits)),
+            stream_permits: Arc::new(Semaphore::new(stream_permits)),
+            open: Mutex::default(),
+            last_id: AtomicU64::new(0),
+        }
+    }
+
+    /// Waits until the limit allows another connection. Meanwhile, closes idle connections.
+    pub(crate) async fn acquire(&self) -> OwnedSemaphorePermit {
+        loop {
+            if let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() {
+                return permit;
+            }
+            self.close_idle();
+            if let Ok(Ok(permit)) = timeout(SEARCH_INTERVAL, Arc::clone(&self.permits).acquire_owned()).await {
+                return permit;
+            }
+        }
+    }
+
+    /// Returns a permit for a connection that carries streams. Fails if too many connections carry streams.
+    pub(crate) fn acquire_stream(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+        Arc::clone(&self.stream_permits).try_acquire_owned().map_err(|_| ApiError::TooManyRequests)
+    }
+
+    pub(crate) fn next_id(&self) -> u64 {
+        self.last_id.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Registers a connection, so that it can be closed while it is idle.
+    pub(crate) fn register(&self, connection: &Arc<Connection>) {
+        self.open.lock().insert(connection.id, Arc::downgrade(connection));
+    }
+
+    /// Removes a connection that has ended.
+    pub(crate) fn remove(&self, id: u64) {
+        self.open.lock().remove(&id);
+    }
+
+    /// Closes the connections that have been idle for the longest time.
+    fn close_idle(&self) {
+        let open = self.open.lock();
+        let closed_max = open.len().div_ceil(CLOSED_TOGETHER_SHARE);
+        let mut idle: Vec<_> =
+            open.values().filter(|connection| is_idle(connection)).filter_map(Weak::upgrade).collect();
+        // Release the lock, because dropping the last reference to a connection takes it again.
+        drop(open);
+        idle.retain(|connection| connection.active_at().elapsed() >= IDLE_MIN);
+        idle.sort_by_cached_key(|connection| connection.active_at());
+        for connection in idle.iter().take(closed_max) {
+            if connection.has_had_requests() {
+                // Close gracefully, because the end of the last response may still be in transit.
+                connection.control().close();
+            } else {
+                connection.control().close_now();
+            }
+        }
+    }
+}
+
+/// Returns true if no request is open on the connection. The task that serves the connection holds one reference, and
+/// each open request or stream holds another.
+fn is_idle(connection: &Weak<Connection>) -> bool {
+    connection.strong_count() <= 1
+}
+
+/// Returns the key for sharing the capacity for heavy work: first between addresses, then between the connections of an
+/// address.
+pub(crate) fn share(connection: &Connection) -> ClientKey {
+    let group = match connection.peer().ip().to_canonical() {
+        IpAddr::V4(address) => u64::from(address.to_bits()),
+        // A client usually controls a whole /64 network.
+        IpAddr::V6(address) => (address.to_bits() >> 64) as u64,
+    };
+    ClientKey { group, member: connection.id }
+}
+
+/// Resolves when a closing connection is still idle after `CLOSE_WAIT_MAX`. Without this limit, a client that has sent
+/// half a request would keep the connection open for minutes.
+pub(crate) async fn stays_idle(connection: &Arc<Connection>) {
+    loop {
+        tokio::time::sleep(CLOSE_WAIT_MAX).await;
+        if is_idle(&Arc::downgrade(connection)) {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn reserves_connections_for_short_requests() {
+        for (connections_max, streams_max) in [(0, 1), (1, 1), (2, 1), (8, 7), (64, 56), (1000, 875)] {
+            let connections = Connections::new(connections_max);
+            let streams: Vec<_> = (0..streams_max).map(|_| connections.acquire_stream().unwrap()).collect();
+            assert_eq!(connections.acquire_stream().unwrap_err(), ApiError::TooManyRequests, "{connections_max}");
+            drop(streams);
+            assert!(connections.acquire_stream().is_ok());
+        }
+    }
+}

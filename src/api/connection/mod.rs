@@ -1,0 +1,5 @@
+//! Client connections, and the state that they share.
+
+pub(crate) mod connections;
+pub(crate) mod exchange;
+pub(crate) mod state;

@@ -1,0 +1,153 @@
+//! Decodes the requests and encodes the responses of the JSON gateway.
+//!
+//! A stream is a chunked body of JSON lines. An error before the first response sets the HTTP status; a later error is
+//! the last line. If a client sends a stream of requests without announcing its length, the response headers are sent
+//! at once, because the client may wait for them.
+
+use axum::{body::Body, extract::Request, http::request::Parts, response::Response};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use hyper::header::{HeaderValue, WARNING};
+use tokio::time::timeout;
+
+use super::requests::BodyRequests;
+use crate::{
+    api::{
+        codec::{
+            compression::Encoding,
+            mapping::JsonMessage,
+            reply,
+            shared_text::SharedText,
+            stream_messages::{self, JsonEncoder},
+        },
+        connection::exchange::Exchange,
+        pipeline::{
+            call::{self, Call},
+            range,
+            stream::{Requests as _, StreamKind},
+            text::{RequestReader, TextMethod, TextRpc, UnaryMethod},
+            watch::Watcher,
+        },
+        request::{FrontEnd, limits::BODY_READ_MAX},
+    },
+    error::ApiError,
+    proto::etcdserverpb::WatchRequest,
+    service::{ResponseStream, WatchSession},
+};
+
+/// Responds to a call.
+pub(crate) fn serve(rpc: &TextRpc, exchange: Exchange, request: Request) -> impl Future<Output = Response> + use<> {
+    let (method, can_write) = (rpc.method, rpc.can_write);
+    let fail = move |call: &Call, error: &ApiError| match method {
+        TextMethod::Unary { .. } => reply::failure(error, call.api().advice(error).as_deref()),
+        _ if call.is_waiting() => reply::stream_error(error),
+        _ => reply::failure(error, None),
+    };
+    let call = Call::begin(FrontEnd::Json, &rpc.meter, exchange, &request);
+    call::serve(call, request, move |call, head, body| Box::pin(handle(call, method, can_write, head, body)), fail)
+}
+
+async fn handle(
+    call: &mut Call,
+    method: TextMethod,
+    can_write: bool,
+    head: Parts,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let reader = RequestReader::new(call.api(), can_write, &head)?;
+    match method {
+        TextMethod::Unary { call: method, .. } => unary(call, method, reader, head, body).await,
+        TextMethod::ServerStream(method) => {
+            call.begin_waiting()?;
+            let text = call.read_body(&head.headers, body).await?;
+            let responses = method(call, text).await?;
+            Ok(lines(call, after_first(call, responses).await?))
+        }
+        TextMethod::KeepAlive => {
+            call.begin_waiting()?;
+            call.check_deadline()?;
+            let mut requests = BodyRequests::of(call, body);
+            let first = announced_request(&mut requests).await?;
+            let responses = call.renew(first, requests).map_ok(|response| stream_messages::result(&response)).boxed();
+            let responses = if first.is_some() { after_first(call, responses).await? } else { responses };
+            Ok(lines(call, responses))
+        }
+        TextMethod::Watch => {
+            let mut watch = Watcher::of(call)?.open(JsonEncoder { is_line: true });
+            let mut requests = BodyRequests::of(call, body);
+            begin_watches(&mut watch.session, &mut requests).await?;
+            Ok(stream_of_lines(call.open_stream(StreamKind::Watch).send(watch.serve(requests))))
+        }
+    }
+}
+
+async fn unary(
+    call: &mut Call,
+    method: UnaryMethod,
+    mut reader: RequestReader,
+    head: Parts,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let (text, encoding) = (call.read_body(&head.headers, body).await?, Encoding::accepted(&head.headers));
+    // The headers and the body share the read buffer of the connection. hyper allocates a new buffer unless both are
+    // dropped before the call waits.
+    drop(head);
+    let response = method(call, &mut reader, text).await?;
+    let mut response = reply::of_rpc(range::respond(call, response, encoding));
+    if let Some(name) = reader.unknown_field
+        && let Ok(warning) = HeaderValue::from_str(&format!("299 - \"unknown field {}\"", name.escape_default()))
+    {
+        response.headers_mut().insert(WARNING, warning);
+    }
+    Ok(response)
+}
+
+/// Waits for the first response, so that an error can still set the HTTP status. Returns all responses.
+async fn after_first(call: &Call, mut responses: ResponseStream<Vec<u8>>) -> Result<ResponseStream<Vec<u8>>, ApiError> {
+    tokio::select! {
+        first = responses.try_next() => Ok(stream::iter(first?.map(Ok)).chain(responses).boxed()),
+        error = call.stream_end(StreamKind::Responses) => Err(error),
+    }
+}
+
+fn lines(call: &mut Call, responses: ResponseStream<Vec<u8>>) -> Response {
+    let lines = responses.map_ok(|response| stream_messages::line(response).into());
+    stream_of_lines(call.open_stream(StreamKind::Responses).send(lines))
+}
+
+/// Sends each line as a chunk of its own, because some clients parse each chunk separately. Chunks that are ready at
+/// the same time are still written together.
+fn stream_of_lines(lines: ResponseStream<SharedText>) -> Response {
+    reply::lines(lines.map(|line| line.unwrap_or_else(|error| stream_messages::error_line(&error).into())))
+}
+
+/// Passes the first request of a body with an announced length to the session. An unreadable request sets the HTTP
+/// status, unless a valid one follows it.
+async fn begin_watches(session: &mut WatchSession, requests: &mut BodyRequests) -> Result<(), ApiError> {
+    match announced_request(requests).await {
+        Ok(Some(WatchRequest { request_union: None })) => return Err(no_create_request()),
+        Ok(Some(request)) => session.receive(Ok(request)),
+        Ok(None) => {}
+        Err(ApiError::DeadlineExceeded) => return Err(ApiError::DeadlineExceeded),
+        Err(error) => {
+            let Ok(Some(next @ WatchRequest { request_union: Some(_) })) = announced_request(requests).await else {
+                return Err(error);
+            };
+            session.receive(Err(error));
+            session.receive(Ok(next));
+        }
+    }
+    Ok(())
+}
+
+fn no_create_request() -> ApiError {
+    ApiError::Malformed(r#"the request has no create_request: send {"create_request":{"key":"Zm9v"}}"#.into())
+}
+
+/// Reads the first request if the client has announced the length of the body. An invalid request can then still set
+/// the HTTP status.
+async fn announced_request<M: JsonMessage>(requests: &mut BodyRequests) -> Result<Option<M>, ApiError> {
+    if !requests.is_announced() {
+        return Ok(None);
+    }
+    timeout(BODY_READ_MAX, requests.next()).await.unwrap_or(Err(ApiError::DeadlineExceeded))?.transpose()
+}

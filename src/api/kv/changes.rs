@@ -1,0 +1,147 @@
+//! Changes of a key or a folder, as the watch driver delivers them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::{
+    decode::{self, PART_BYTES},
+    events::EventWriter,
+};
+use crate::{
+    api::pipeline::{
+        call::within,
+        watch::{Watch, Watcher},
+    },
+    error::ApiError,
+    mvcc::KeyRange,
+    proto::etcdserverpb::RangeRequest,
+    watch::{Delivery, EventBatch, WatchSpec},
+};
+
+/// Maximum number of events in a decoded part.
+const PART_EVENTS_MAX: usize = 256;
+
+/// The keys that a client follows.
+pub(super) struct WatchedKeys {
+    pub(super) watcher: Watcher,
+    pub(super) writer: EventWriter,
+    pub(super) key: Bytes,
+    /// End of the range; empty for a single key.
+    pub(super) range_end: Bytes,
+    /// True if events contain the previous state of the key.
+    pub(super) with_previous: bool,
+}
+
+/// A running watch.
+pub(super) struct Changes {
+    /// Revision of the store when the watch began.
+    pub(super) began_at: i64,
+    watch: Watch<EventWriter>,
+    writer: EventWriter,
+    /// A batch that is not completely decoded yet, and the position of its next event.
+    undecoded: Option<(Arc<EventBatch>, usize)>,
+    /// Revision that the client has already seen, possibly on a member that is ahead of this one.
+    since: i64,
+}
+
+impl WatchedKeys {
+    /// Checks that the client may read the keys.
+    pub(super) async fn check(&self) -> Result<(), ApiError> {
+        let (key, range_end) = (self.key.clone(), self.range_end.clone());
+        let read = RangeRequest { key, range_end, limit: 1, serializable: true, ..Default::default() };
+        self.watcher.connection.api().services.kv.range(&self.watcher.caller, &read).await.map(drop)
+    }
+
+    /// Starts a watch for the changes after a revision. Fails if the client may not read the keys.
+    pub(super) async fn changes_after(&self, since: i64) -> Result<Changes, ApiError> {
+        let mut watch = self.watcher.open(self.writer);
+        let spec = WatchSpec {
+            range: KeyRange::new(self.key.clone(), self.range_end.clone()),
+            start_revision: since.saturating_add(1),
+            prev_kv: self.with_previous,
+            progress_notify: false,
+            no_put: false,
+            no_delete: false,
+            fragment: false,
+            watch_id: 0,
+        };
+        watch.session.create(spec).map_err(ApiError::WatchRefused)?;
+        match watch.next(&mut ()).await? {
+            Delivery::Created { revision, .. } => {
+                Ok(Changes { began_at: revision, watch, writer: self.writer, undecoded: None, since })
+            }
+            _ => Err(ApiError::Internal("a watch began without its confirmation".into())),
+        }
+    }
+}
+
+impl Changes {
+    /// Waits for changes until `deadline`, and after that for the current progress.
+    ///
+    /// # Errors
+    /// [`ApiError::Compacted`] if changes that the watch has not delivered are compacted.
+    pub(super) async fn wait(&mut self, deadline: Instant) -> Result<Delivered, ApiError> {
+        if let Some((events, start)) = self.undecoded.take() {
+            return Box::pin(self.decode_part(events, start)).await;
+        }
+        let mut deadline = Some(deadline);
+        let delivery = loop {
+            match within(deadline.take(), self.watch.next(&mut ())).await {
+                // The session reports no progress until this member reaches that revision.
+                Err(ApiError::DeadlineExceeded) if self.since > self.watch.connection.api().services.kv.revision() => {
+                    break Delivery::Progress { watch_id: 0, revision: self.since };
+                }
+                Err(ApiError::DeadlineExceeded) => self.watch.session.request_progress(),
+                delivery => break delivery?,
+            }
+        };
+        if let Delivery::Events { events, .. } = &delivery
+            && self.writer.values.are_decoded()
+        {
+            let events = Arc::clone(events);
+            // Records the delivery, and releases the memory that the driver has reserved for it.
+            self.watch.encode(delivery)?;
+            // Boxed, because every idle watch holds this future.
+            return Box::pin(self.decode_part(events, 0)).await;
+        }
+        let (revision, has_changes) = match delivery {
+            Delivery::Events { ref events, .. } => (events.last().map_or(0, |event| event.record.revision.main), true),
+            Delivery::Progress { revision, .. } | Delivery::Created { revision, .. } => (revision, false),
+            Delivery::Canceled { compact_revision: 1.., .. } => return Err(ApiError::Compacted),
+            Delivery::Canceled { reason, .. } | Delivery::Refused { reason, .. } => {
+                return Err(ApiError::WatchRefused(reason));
+            }
+        };
+        Ok(Delivered { revision, has_changes, is_partial: false, text: self.watch.encode(delivery)?.into_bytes() })
+    }
+
+    /// Decodes the next events of a batch. One revision can have any number of events, so its text comes in parts.
+    async fn decode_part(&mut self, events: Arc<EventBatch>, start: usize) -> Result<Delivered, ApiError> {
+        let positions = start..events.len().min(start + PART_EVENTS_MAX);
+        let largest = events[positions.clone()]
+            .iter()
+            .map(|event| event.record.kv.value.len() + event.previous.as_ref().map_or(0, |kv| kv.value.len()))
+            .max();
+        let (writer, batch) = (self.writer, Arc::clone(&events));
+        let (text, end) = decode::part(&self.watch.connection, largest.unwrap_or(0), move |connection, out| {
+            writer.changes(out, &batch, positions, PART_BYTES, connection.api().services.kv.stamps())
+        })
+        .await?;
+        let revision = events[..end].last().map_or(0, |event| event.record.revision.main);
+        let is_partial = events.get(end).is_some_and(|next| next.record.revision.main == revision);
+        self.undecoded = (end < events.len()).then_some((events, end));
+        Ok(Delivered { revision, has_changes: true, is_partial, text })
+    }
+}
+
+/// Changes, or a report of progress.
+pub(super) struct Delivered {
+    /// Revision up to which the client has all changes, unless `is_partial` is set.
+    pub(super) revision: i64,
+    pub(super) has_changes: bool,
+    /// True if more changes of this revision follow.
+    pub(super) is_partial: bool,
+    pub(super) text: Bytes,
+}

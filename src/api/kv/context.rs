@@ -1,0 +1,134 @@
+//! A request with everything that its handler needs, and the reads and responses that handlers share.
+
+use std::{pin::pin, time::Instant};
+
+use axum::{body::Body, response::Response};
+use bytes::Bytes;
+use hyper::{
+    Method, StatusCode,
+    header::{
+        CACHE_CONTROL, CONTENT_SECURITY_POLICY, ETAG, HeaderMap, HeaderName, HeaderValue, X_CONTENT_TYPE_OPTIONS,
+    },
+    http::request::Parts,
+};
+use serde::Serialize;
+use tokio::time::interval;
+
+use super::{
+    parameters::Parameters,
+    problem::{Failure, bad_request, unavailable},
+};
+use crate::{
+    api::{codec::reply, connection::state::Api, pipeline::call::Call},
+    error::ApiError,
+    proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+    service::{RangeRead, read_error},
+};
+
+/// Header with the current revision of the store.
+const REVISION_HEADER: HeaderName = HeaderName::from_static("revgate-revision");
+
+/// Headers that prevent browsers from running values as scripts, and make caches check for changes.
+pub(super) const SAFE_HEADERS: [(HeaderName, HeaderValue); 3] = [
+    (CACHE_CONTROL, HeaderValue::from_static("no-cache")),
+    (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
+    (CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox")),
+];
+
+/// A request whose URL and headers were read.
+pub(super) struct Context<'a> {
+    pub(super) call: &'a mut Call,
+    pub(super) api: &'a Api,
+    pub(super) head: &'a Parts,
+    pub(super) parameters: Parameters,
+    /// Revision at the time of the parameter `at`.
+    pub(super) resolved_revision: Option<i64>,
+}
+
+impl<'a> Context<'a> {
+    pub(super) fn method(&self) -> &'a Method {
+        &self.head.method
+    }
+
+    pub(super) fn headers(&self) -> &'a HeaderMap {
+        &self.head.headers
+    }
+
+    /// Returns the query for links to further pages. It names a revision, because a time such as `-10m` moves on.
+    pub(super) fn query(&self) -> String {
+        let query = self.head.uri.query().unwrap_or_default();
+        let Some(revision) = self.resolved_revision else { return query.to_owned() };
+        let others = query.split('&').filter(|pair| !pair.starts_with("at="));
+        others.flat_map(|pair| [pair, "&"]).collect::<String>() + &format!("revision={revision}")
+    }
+
+    /// Reads the whole request body.
+    pub(super) async fn read_body(&mut self, body: Body) -> Result<Bytes, Failure> {
+        self.call.read_body(&self.head.headers, body).await.map_err(|error| match error {
+            // Nothing was written yet, so the client can safely repeat the request.
+            ApiError::Stopped => unavailable(error.to_string()),
+            error => error.into(),
+        })
+    }
+
+    /// Fails if a write that takes no body has one. The client may believe that the body limits the write.
+    pub(super) async fn refuse_body(&mut self, body: Body) -> Result<(), Failure> {
+        if self.read_body(body).await?.is_empty() {
+            return Ok(());
+        }
+        Err(bad_request("This request takes no body. To set a value, use PUT. For conditions, use If-Match."))
+    }
+
+    /// Waits for a change or a lock. Regularly uses the client's token, so that the token does not expire.
+    pub(super) async fn wait<T>(&self, wait: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
+        let wait = self.call.wait(wait);
+        let auth = &self.api.services.auth;
+        let Some(ttl) = auth.token_ttl().filter(|_| self.call.caller.token.is_some()) else { return wait.await };
+        let mut uses = interval(ttl / 2);
+        let mut wait = pin!(wait);
+        loop {
+            tokio::select! {
+                outcome = &mut wait => return outcome,
+                _ = uses.tick() => auth.is_known(&self.call.caller),
+            };
+        }
+    }
+
+    /// Reads one key. Returns the current revision of the store as well.
+    pub(super) async fn read_key(&mut self, request: RangeRequest) -> Result<(i64, Option<KeyValue>), Failure> {
+        self.call.record.request_parsed();
+        self.call.record.range(&request);
+        let read = self.api.services.kv.range(&self.call.caller, &request).await?;
+        let RangeRead { header, mut cursor, mut timer, .. } = read;
+        let (began, mut found) = (Instant::now(), None);
+        let outcome = cursor.next_chunk(1, &mut |kv| found = Some(kv.to_owned()));
+        timer.end(began, outcome.is_ok());
+        outcome.map_err(read_error)?;
+        self.call.record.request_executed(Some(&header));
+        self.call.memory.reserve(found.as_ref().map_or(0, |kv| kv.value.len())).await?;
+        Ok((header.revision, found))
+    }
+
+    /// Returns a response with the revision of the store.
+    pub(super) fn respond(self, content_type: HeaderValue, body: impl Into<Bytes>, revision: i64) -> Response {
+        let mut response = reply::whole(StatusCode::OK, content_type, body.into());
+        response.headers_mut().insert(REVISION_HEADER, revision.into());
+        response.headers_mut().extend(SAFE_HEADERS);
+        response
+    }
+
+    /// Returns a JSON response.
+    pub(super) fn json(self, status: StatusCode, body: &impl Serialize, revision: i64) -> Result<Response, Failure> {
+        let mut text = serde_json::to_vec(body).map_err(|error| ApiError::Internal(error.to_string()))?;
+        text.push(b'\n');
+        let mut response = self.respond(HeaderValue::from_static("application/json"), text, revision);
+        *response.status_mut() = status;
+        Ok(response)
+    }
+}
+
+/// Adds the entity tag of a key, which is the revision of its last change.
+pub(super) fn set_etag(response: &mut Response, revision: i64) {
+    let tag = HeaderValue::from_str(&format!("\"{revision}\"")).expect("a number is a valid header value");
+    response.headers_mut().insert(ETAG, tag);
+}

@@ -1,0 +1,24 @@
+//! Rules for the `EventSource` of browsers, which watches keys as server-sent events.
+
+use axum::response::Response;
+use hyper::{
+    HeaderMap, Method, StatusCode,
+    header::{ACCEPT, HeaderValue},
+};
+
+use crate::api::codec::reply;
+
+/// Content type of server-sent events.
+pub(super) const CONTENT_TYPE: &str = "text/event-stream";
+
+/// Returns true if a request asks for server-sent events.
+pub(crate) fn is_client(method: &Method, headers: &HeaderMap) -> bool {
+    let mut accepted = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    method == Method::GET && accepted.any(|types| types.to_ascii_lowercase().contains(CONTENT_TYPE))
+}
+
+/// Returns a stream that ends at once, in place of a temporary error. A browser reconnects after the end of a stream,
+/// but never after an error status.
+pub(crate) fn reconnect_later() -> Response {
+    reply::whole(StatusCode::OK, HeaderValue::from_static(CONTENT_TYPE), "retry: 1000\n\n".into())
+}

@@ -1,0 +1,118 @@
+//! Folders: lists and deletes all keys with a prefix.
+
+use axum::{body::Body, response::Response};
+use bytes::Bytes;
+use hyper::{StatusCode, header::CONTENT_TYPE};
+
+use super::{
+    conditions,
+    context::{Context, SAFE_HEADERS},
+    decode,
+    formats::{FolderWriter, Format},
+    page::{Content, page},
+    problem::{Failure, bad_request},
+    target::Target,
+    time,
+    value::{Written, revision_of},
+};
+use crate::{
+    api::{
+        codec::{compression::Encoding, range_writer::RangeWriter},
+        pipeline::range,
+    },
+    proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, ResponseHeader},
+};
+
+/// Number of keys on a page, unless the client sets a limit.
+const LIMIT_DEFAULT: i64 = 1_000;
+const LIMIT_MAX: i64 = 10_000;
+
+/// Returns the keys of a folder: a page of entries, or the whole folder in another format.
+pub(super) async fn list(mut context: Context<'_>, prefix: Bytes) -> Result<Response, Failure> {
+    let revision = time::revision(&mut context, "revision", 1).await?.unwrap_or_default();
+    let parameters = &mut context.parameters;
+    let limit = parameters.number("limit", 1)?;
+    let with_values = parameters.switch("values", true)?;
+    let values = decode::requested(parameters, with_values)?;
+    let format = parameters.text("as")?.map(|text| Format::parse(&text)).transpose()?;
+    let delimiter = parameters.take("delimiter");
+    let name_contains = parameters.take("contains").unwrap_or_default();
+    let request = RangeRequest {
+        revision,
+        serializable: parameters.switch("stale", false)?,
+        r#continue: parameters.text("continue")?.unwrap_or_default(),
+        keys_only: !with_values || format == Some(Format::Keys),
+        ..all_keys(&prefix)
+    };
+    parameters.finish()?;
+    if limit.is_some_and(|limit| limit > LIMIT_MAX) {
+        return Err(bad_request(format!("The parameter 'limit' exceeds {LIMIT_MAX}.")));
+    }
+    if !with_values && matches!(format, Some(Format::Map | Format::Values)) {
+        return Err(bad_request("?as=map and ?as=values need the values. To list only the names, use ?as=keys"));
+    }
+    if values.are_decoded() && format.is_some() {
+        return Err(bad_request("Use either 'decode' or 'as'."));
+    }
+    let is_search = !name_contains.is_empty();
+    let format = format.map(|format| FolderWriter::new(format, prefix.len(), with_values, is_search));
+    let content = match (delimiter, format) {
+        (None, None) => Content::Entries { values, with_count: !is_search },
+        (None, Some(format)) if limit.is_none() => return whole(context, request, name_contains, format).await,
+        (None, Some(format)) => Content::Formatted(format),
+        (Some(delimiter), None) if !delimiter.is_empty() => {
+            Content::Level { prefix_bytes: prefix.len(), delimiter, values }
+        }
+        (Some(_), None) => return Err(bad_request("The parameter 'delimiter' is empty.")),
+        (Some(_), Some(_)) => return Err(bad_request("Use either 'delimiter' or 'as'.")),
+    };
+    if matches!(content, Content::Level { .. }) && is_search {
+        return Err(bad_request("Use either 'delimiter' or 'contains'."));
+    }
+    let request = RangeRequest { limit: limit.unwrap_or(LIMIT_DEFAULT), ..request };
+    page(context, request, name_contains, content).await
+}
+
+/// Returns the range of all keys with a prefix.
+fn all_keys(prefix: &Bytes) -> RangeRequest {
+    let (key, range_end) = Target::Folder(prefix.clone()).range();
+    RangeRequest { key, range_end, ..Default::default() }
+}
+
+/// Returns the whole folder. The response of a large folder is sent while the folder is read.
+async fn whole(
+    context: Context<'_>,
+    request: RangeRequest,
+    name_contains: Bytes,
+    format: FolderWriter,
+) -> Result<Response, Failure> {
+    let (content_type, revision) = (format.content_type(), request.revision);
+    let writer = |header: ResponseHeader| {
+        let revision = if revision > 0 { revision } else { header.revision };
+        RangeWriter::list(header, Box::new(format.at(revision)))
+    };
+    let text = range::read(context.call, &request, name_contains, writer).await?;
+    let mut response = range::respond(context.call, text, Encoding::accepted(context.headers()));
+    response.headers_mut().insert(CONTENT_TYPE, content_type);
+    response.headers_mut().extend(SAFE_HEADERS);
+    Ok(response)
+}
+
+/// Deletes all keys of a folder.
+pub(super) async fn delete(mut context: Context<'_>, prefix: Bytes, body: Body) -> Result<Response, Failure> {
+    let is_recursive = context.parameters.switch("recursive", false)?;
+    context.parameters.finish()?;
+    if prefix.is_empty() {
+        return Err(bad_request("This would delete all keys. Name a folder: /kv/FOLDER/?recursive"));
+    }
+    if !is_recursive {
+        return Err(bad_request("This would delete a folder with all its keys. If you want that, add ?recursive."));
+    }
+    conditions::refuse(context.headers(), "A folder has no revision. For conditions on keys, use POST /kv.")?;
+    context.refuse_body(body).await?;
+    let RangeRequest { key, range_end, .. } = all_keys(&prefix);
+    let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
+    let response = context.call.execute(delete).await?;
+    let revision = revision_of(response.header);
+    context.json(StatusCode::OK, &Written::deleted(revision, response.deleted), revision)
+}

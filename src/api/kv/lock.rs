@@ -1,0 +1,132 @@
+//! Locks: `PUT /lock/{name}` acquires a lock, `GET` shows its holder, and `DELETE` releases it.
+
+use axum::{body::Body, response::Response};
+use bytes::Bytes;
+use hyper::{StatusCode, header::HeaderValue};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    conditions::{self, Condition},
+    context::{Context, SAFE_HEADERS, set_etag},
+    entry::{data, write_key},
+    problem::{Failure, bad_request, changed, not_held},
+};
+use crate::{
+    api::codec::{
+        reply,
+        write::{self, Object},
+    },
+    service::{HeldLock, HoldRequest},
+};
+
+/// Maximum size of the text that identifies a holder, in bytes. The text stays in memory while the client waits for the
+/// lock.
+const HOLDER_BYTES_MAX: usize = 4 << 10;
+
+/// Response to a client that has acquired a lock.
+#[derive(Debug, Serialize)]
+struct Acquired<'a> {
+    key: &'a str,
+    revision: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl: Option<i64>,
+}
+
+#[derive(Debug, Serialize)]
+struct Released {
+    released: bool,
+}
+
+/// Acquires a lock. The request body identifies the holder.
+pub(super) async fn acquire(mut context: Context<'_>, name: Bytes, body: Body) -> Result<Response, Failure> {
+    let ttl = context.parameters.ttl()?;
+    let wait = context.parameters.wait()?.unwrap_or_default();
+    context.parameters.finish()?;
+    conditions::refuse(context.headers(), "A lock is acquired only if it is free.")?;
+    if std::str::from_utf8(&name).is_err() {
+        return Err(bad_request("The name of a lock must be valid UTF-8."));
+    }
+    let holder = context.read_body(body).await?;
+    if holder.len() > HOLDER_BYTES_MAX {
+        let bytes = holder.len();
+        return Err(bad_request(format!(
+            "The request body has {bytes} bytes. For a lock, at most {HOLDER_BYTES_MAX} are allowed."
+        )));
+    }
+    if !wait.is_zero() {
+        context.call.begin_waiting()?;
+    }
+    let hold = context.api.services.lock.hold(&context.call.caller, HoldRequest { name, holder, ttl, wait });
+    match context.wait(hold).await? {
+        Ok(HeldLock { key, revision, ttl }) => {
+            let key = String::from_utf8_lossy(&key);
+            context.json(StatusCode::OK, &Acquired { key: &key, revision, ttl }, revision)
+        }
+        // Terraform expects the text of the holder as the whole body.
+        Err(holder) => {
+            let mut response = reply::text(StatusCode::LOCKED, holder);
+            response.headers_mut().extend(SAFE_HEADERS);
+            Ok(response)
+        }
+    }
+}
+
+/// Returns the holder of a lock.
+pub(super) async fn show(context: Context<'_>, name: Bytes) -> Result<Response, Failure> {
+    context.parameters.finish()?;
+    let (revision, holder) = context.api.services.lock.holder(&context.call.caller, &name).await?;
+    let holder = holder.ok_or_else(|| not_held(&name))?;
+    context.call.memory.reserve(holder.value.len()).await?;
+    let mut text = Vec::new();
+    let mut object = Object::begin(&mut text);
+    write_key(&mut object, &holder.key);
+    data(&mut object, ["holder", "holder64"], &holder.value);
+    write::number(object.name("revision"), holder.mod_revision);
+    if holder.lease != 0 {
+        write::quoted_number(object.name("lease"), holder.lease);
+    }
+    object.end();
+    text.push(b'\n');
+    let mut response = context.respond(HeaderValue::from_static("application/json"), text, revision);
+    set_etag(&mut response, holder.mod_revision);
+    Ok(response)
+}
+
+/// Releases a lock. `If-Match` and a request body limit the release to one holder.
+pub(super) async fn release(mut context: Context<'_>, name: Bytes, body: Body) -> Result<Response, Failure> {
+    context.parameters.finish()?;
+    let condition = Condition::for_write(context.headers())?;
+    let mut revision = match condition {
+        None | Some(Condition::Exists) => None,
+        Some(Condition::Revision(revision)) => Some(revision),
+        Some(Condition::Missing) => return Err(bad_request("A lock supports only If-Match with its revision.")),
+    };
+    let claimed = context.read_body(body).await?;
+    let services = &context.api.services;
+    let held_by_other = |other| changed(format!("Another client holds the lock, at revision {other}."), other);
+    let released = 'release: {
+        if !claimed.is_empty() {
+            let Some(holder) = services.lock.holder(&context.call.caller, &name).await?.1 else { break 'release false };
+            if !is_same_holder(&claimed, &holder.value) {
+                return Err(held_by_other(holder.mod_revision));
+            }
+            revision.get_or_insert(holder.mod_revision);
+        }
+        services.lock.release(&context.call.caller, &name, revision).await?.map_err(held_by_other)?
+    };
+    if !released && condition.is_some() {
+        return Err(changed("No client holds the lock.".into(), 0));
+    }
+    context.json(StatusCode::OK, &Released { released }, services.kv.revision())
+}
+
+/// Returns true if two texts identify the same holder. For Terraform's texts, the field `ID` decides.
+fn is_same_holder(claimed: &[u8], holder: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct LockInfo {
+        #[serde(rename = "ID")]
+        id: String,
+    }
+    let id = |text| serde_json::from_slice(text).ok().map(|LockInfo { id }| id);
+    claimed.trim_ascii() == holder.trim_ascii() || id(claimed).is_some_and(|claimed| Some(claimed) == id(holder))
+}

@@ -1,0 +1,227 @@
+//! Errors of the plain HTTP API, as `application/problem+json` (RFC 9457).
+
+use axum::{
+    extract::Request,
+    response::{IntoResponse, Response},
+};
+use hyper::{
+    Method, StatusCode,
+    header::{
+        ACCEPT_ENCODING, ALLOW, CONTENT_ENCODING, HeaderName, HeaderValue, RETRY_AFTER, TRANSFER_ENCODING,
+        WWW_AUTHENTICATE,
+    },
+};
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+use crate::{
+    api::{codec::reply, connection::state::Api},
+    error::{ApiError, Code},
+};
+
+/// Seconds after which a client should repeat a request that the server could not process.
+const RETRY_AFTER_SECS: HeaderValue = HeaderValue::from_static("1");
+
+/// Reason why a request failed.
+#[derive(Debug)]
+pub(super) enum Failure {
+    /// A service refused the request.
+    Service(ApiError),
+    /// The request does not fit this API, or the key is not in the expected state.
+    Problem(Box<Problem>),
+}
+
+/// An error response.
+#[derive(Debug, Serialize)]
+pub(super) struct Problem {
+    title: &'static str,
+    #[serde(serialize_with = "status_number")]
+    status: StatusCode,
+    code: &'static str,
+    detail: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revision: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    compact_revision: Option<i64>,
+    /// Entries of the keys whose conditions failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    failed: Option<Box<RawValue>>,
+    #[serde(skip)]
+    header: Option<(HeaderName, HeaderValue)>,
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn status_number<S: serde::Serializer>(status: &StatusCode, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_u16(status.as_u16())
+}
+
+impl Problem {
+    fn new(status: StatusCode, code: &'static str, detail: impl Into<String>) -> Problem {
+        let title = status.canonical_reason().unwrap_or_default();
+        let (revision, compact_revision, failed, header) = (None, None, None, None);
+        Problem { title, status, code, detail: detail.into(), revision, compact_revision, failed, header }
+    }
+
+    fn with_header(self, name: HeaderName, value: HeaderValue) -> Problem {
+        Problem { header: Some((name, value)), ..self }
+    }
+}
+
+impl From<ApiError> for Failure {
+    fn from(error: ApiError) -> Failure {
+        Failure::Service(error)
+    }
+}
+
+impl From<Problem> for Failure {
+    fn from(problem: Problem) -> Failure {
+        Failure::Problem(Box::new(problem))
+    }
+}
+
+/// Properties of a request that select its error response.
+#[derive(Clone, Copy)]
+pub(super) struct RequestKind {
+    is_read: bool,
+    /// True if a script in a browser has sent the request.
+    is_script: bool,
+}
+
+impl RequestKind {
+    pub(super) fn of(request: &Request) -> RequestKind {
+        let is_script = request.headers().get("sec-fetch-dest").is_some_and(|target| target == "empty");
+        RequestKind { is_read: matches!(*request.method(), Method::GET | Method::HEAD), is_script }
+    }
+}
+
+/// Returns the response to an error of the pipeline or of a service.
+pub(super) fn of_service(error: &ApiError, api: &Api, RequestKind { is_read, is_script }: RequestKind) -> Problem {
+    let (status, code) = match (error, error.code()) {
+        (ApiError::NoSpace | ApiError::DiskFull(_), _) => (StatusCode::INSUFFICIENT_STORAGE, "no_space"),
+        (ApiError::QuotaExceeded(_), _) => (StatusCode::INSUFFICIENT_STORAGE, "quota_exceeded"),
+        (ApiError::Compacted | ApiError::PageExpired { .. }, _) => (StatusCode::GONE, "compacted"),
+        (ApiError::RequestTooLarge | ApiError::MessageTooLarge { .. } | ApiError::LimitExceeded(_), _) => {
+            (StatusCode::PAYLOAD_TOO_LARGE, "too_large")
+        }
+        (ApiError::CredentialsMissing | ApiError::AuthFailed, _) | (_, Code::Unauthenticated) => {
+            (StatusCode::UNAUTHORIZED, "unauthenticated")
+        }
+        (_, Code::PermissionDenied) => (StatusCode::FORBIDDEN, "forbidden"),
+        (_, Code::NotFound) => (StatusCode::NOT_FOUND, "not_found"),
+        (error, Code::Unavailable) if !is_read && !error.is_refusal() => (StatusCode::GATEWAY_TIMEOUT, "timeout"),
+        (_, Code::DeadlineExceeded) => (StatusCode::GATEWAY_TIMEOUT, "timeout"),
+        (ApiError::AuthOldRevision, _) | (_, Code::Unavailable | Code::ResourceExhausted) => {
+            (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
+        }
+        (_, Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange) => {
+            (StatusCode::BAD_REQUEST, "bad_request")
+        }
+        _ => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
+    };
+    let problem = Problem::new(status, code, detail(error, api));
+    match status {
+        StatusCode::GONE => Problem { compact_revision: Some(api.services.kv.compact_revision()), ..problem },
+        StatusCode::SERVICE_UNAVAILABLE => problem.with_header(RETRY_AFTER, RETRY_AFTER_SECS),
+        StatusCode::UNAUTHORIZED => {
+            // `Basic` would make a browser open its login dialog, even for a request of a script.
+            let scheme = if is_script { "Bearer" } else { "Basic realm=\"revgate\"" };
+            problem.with_header(WWW_AUTHENTICATE, HeaderValue::from_static(scheme))
+        }
+        _ => problem,
+    }
+}
+
+/// Returns the text of an error. For a limit, adds its value and its flag to etcd's text.
+fn detail(error: &ApiError, api: &Api) -> String {
+    match (error, api.advice(error)) {
+        // The text of gRPC names a size that is not the limit.
+        (ApiError::MessageTooLarge { .. }, Some(advice)) => format!("{}: {advice}", ApiError::RequestTooLarge),
+        (_, Some(advice)) => format!("{error}: {advice}"),
+        (_, None) => error.to_string(),
+    }
+}
+
+/// Returns the error for a header that a write does not support.
+pub(super) fn unsupported_header(name: &HeaderName, advice: &str) -> Failure {
+    let detail = format!("A write does not support the header {name}: {advice}.");
+    if name != CONTENT_ENCODING && name != TRANSFER_ENCODING {
+        return bad_request(detail);
+    }
+    let problem = Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "bad_request", detail);
+    problem.with_header(ACCEPT_ENCODING, HeaderValue::from_static("identity")).into()
+}
+
+/// Returns the error for a lock that is free.
+pub(super) fn not_held(name: &[u8]) -> Failure {
+    let detail = format!("No client holds the lock '{}'.", name.escape_ascii());
+    Problem::new(StatusCode::NOT_FOUND, "not_found", detail).into()
+}
+
+/// Returns the error for a request that the member cannot serve at the moment.
+pub(super) fn unavailable(detail: impl Into<String>) -> Failure {
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail)
+        .with_header(RETRY_AFTER, RETRY_AFTER_SECS)
+        .into()
+}
+
+/// Returns the error for a request that is invalid.
+pub(super) fn bad_request(detail: impl Into<String>) -> Failure {
+    Problem::new(StatusCode::BAD_REQUEST, "bad_request", detail).into()
+}
+
+/// Returns the error for a key that does not exist.
+pub(super) fn not_found(key: &[u8]) -> Failure {
+    Problem::new(StatusCode::NOT_FOUND, "not_found", format!("'{}' does not exist.", key.escape_ascii())).into()
+}
+
+/// Returns the error for a prefix without a quota.
+pub(super) fn no_quota(prefix: &[u8]) -> Failure {
+    let detail = format!("The prefix '{}' has no quota.", prefix.escape_ascii());
+    Problem::new(StatusCode::NOT_FOUND, "not_found", detail).into()
+}
+
+/// Returns the error for a value that cannot be decoded.
+pub(super) fn undecodable(detail: impl Into<String>) -> Failure {
+    Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "undecodable", detail).into()
+}
+
+/// Returns the error for a method that the target does not support. `allowed` lists the supported methods.
+pub(super) fn method_not_allowed(allowed: &'static str) -> Failure {
+    let detail = format!("This URL supports only {allowed}.");
+    let problem = Problem::new(StatusCode::METHOD_NOT_ALLOWED, "not_allowed", detail);
+    problem.with_header(ALLOW, HeaderValue::from_static(allowed)).into()
+}
+
+/// Returns the error for a condition that does not hold. `revision` is the revision of the key's last change, or 0 if
+/// the key does not exist.
+pub(super) fn changed(detail: String, revision: i64) -> Failure {
+    let problem = Problem::new(StatusCode::PRECONDITION_FAILED, "changed", detail);
+    Problem { revision: Some(revision), ..problem }.into()
+}
+
+/// Returns the error for a transaction whose conditions do not hold. `failed` is a JSON array.
+pub(super) fn conditions_failed(failed: Vec<u8>) -> Failure {
+    let problem =
+        Problem::new(StatusCode::PRECONDITION_FAILED, "changed", "A condition does not hold. Nothing was written.");
+    let failed = String::from_utf8(failed).ok().and_then(|text| RawValue::from_string(text).ok());
+    Problem { failed, ..problem }.into()
+}
+
+/// Returns the error for a key whose value cannot be increased.
+pub(super) fn not_a_number(key: &[u8], reason: &str) -> Failure {
+    let detail = format!("The value of '{}' {reason}.", key.escape_ascii());
+    Problem::new(StatusCode::CONFLICT, "not_a_number", detail).into()
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let mut body = serde_json::to_vec(&self).unwrap_or_default();
+        body.push(b'\n');
+        let content_type = HeaderValue::from_static("application/problem+json");
+        let mut response = reply::whole(self.status, content_type, body.into());
+        if let Some((name, value)) = self.header {
+            response.headers_mut().insert(name, value);
+        }
+        response
+    }
+}

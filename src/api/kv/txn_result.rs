@@ -1,0 +1,67 @@
+//! The result of a transaction as JSON, for `POST /kv` and `revgate txn`.
+
+use super::entry::{write_entry, write_key};
+use crate::{
+    api::codec::write::{self, Array, Object},
+    proto::etcdserverpb::{Compare, ResponseOp, TxnResponse, response_op::Response as OpResponse},
+    service::simple_txn,
+};
+
+/// Returns the revision and the results of a transaction whose conditions held. `reads_folder` has an item for each
+/// step.
+pub(crate) fn results(response: &TxnResponse, reads_folder: &[bool]) -> Vec<u8> {
+    let mut text = Vec::new();
+    let mut object = Object::begin(&mut text);
+    write::number(object.name("revision"), response.header.unwrap_or_default().revision);
+    let mut results = Array::begin(object.name("results"));
+    for (op, reads_folder) in response.responses.iter().zip(reads_folder) {
+        write_result(results.item(), op, *reads_folder);
+    }
+    results.end();
+    object.end();
+    text
+}
+
+/// Writes the result of a step: the entries of a folder, the entry of a key or `null`, the number of deleted keys, or
+/// an empty object.
+fn write_result(out: &mut Vec<u8>, op: &ResponseOp, reads_folder: bool) {
+    match &op.response {
+        Some(OpResponse::ResponseRange(range)) if reads_folder => {
+            let mut object = Object::begin(out);
+            let mut keys = Array::begin(object.name("keys"));
+            range.kvs.iter().for_each(|kv| write_entry(keys.item(), kv.into(), true));
+            keys.end();
+            object.end();
+        }
+        Some(OpResponse::ResponseRange(range)) => match range.kvs.first() {
+            Some(kv) => write_entry(out, kv.into(), true),
+            None => out.extend_from_slice(b"null"),
+        },
+        Some(OpResponse::ResponseDeleteRange(delete)) => {
+            let mut object = Object::begin(out);
+            write::number(object.name("deleted"), delete.deleted);
+            object.end();
+        }
+        _ => out.extend_from_slice(b"{}"),
+    }
+}
+
+/// Returns the entries of the keys whose conditions failed, as a JSON array. The first key of a folder stands for the
+/// folder. A missing key has the revision 0.
+pub(super) fn failed_entries(compare: &[Compare], responses: &[ResponseOp]) -> Vec<u8> {
+    let mut entries = Vec::new();
+    let mut array = Array::begin(&mut entries);
+    for (compare, first) in simple_txn::failed_conditions(compare, responses) {
+        match first {
+            Some(kv) => write_entry(array.item(), kv.into(), true),
+            None => {
+                let mut entry = Object::begin(array.item());
+                write_key(&mut entry, &compare.key);
+                write::number(entry.name("revision"), 0);
+                entry.end();
+            }
+        }
+    }
+    array.end();
+    entries
+}

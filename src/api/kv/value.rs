@@ -1,0 +1,269 @@
+//! One key: reads, writes and deletes its value.
+
+use std::{convert::Infallible, time::Duration};
+
+use axum::{body::Body, response::Response};
+use bytes::Bytes;
+use futures_util::stream;
+use hyper::{
+    StatusCode,
+    header::{HeaderName, HeaderValue},
+};
+use serde::Serialize;
+use tokio::time::Instant;
+
+use super::{
+    changes::WatchedKeys,
+    conditions::{self, Condition},
+    content_type,
+    context::{Context, set_etag},
+    decode,
+    entry::{Values, write_entry},
+    events::{EventFormat, EventWriter},
+    history,
+    parameters::WAIT_MAX,
+    problem::{Failure, bad_request, not_found},
+    time,
+};
+use crate::{
+    api::{
+        codec::compression::{self, OmitsLargeBody},
+        pipeline::watch::Watcher,
+        request::options::preferences,
+    },
+    input::parse_duration,
+    proto::etcdserverpb::{
+        DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader,
+        TxnRequest, TxnResponse, request_op::Request, response_op::Response as OpResponse,
+    },
+};
+
+const LEASE_HEADER: HeaderName = HeaderName::from_static("revgate-lease");
+
+/// Response to a write.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Written {
+    revision: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<String>,
+    /// TTL of the lease, in seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted: Option<i64>,
+}
+
+impl Written {
+    pub(super) fn deleted(revision: i64, deleted: i64) -> Written {
+        Written { revision, deleted: Some(deleted), ..Written::default() }
+    }
+}
+
+/// Returns the value of a key, or its entry.
+pub(super) async fn get(mut context: Context<'_>, key: Bytes) -> Result<Response, Failure> {
+    if context.parameters.switch("history", false)? {
+        return history::get(context, key).await;
+    }
+    let revision = time::revision(&mut context, "revision", 1).await?.unwrap_or_default();
+    let serializable = context.parameters.switch("stale", false)?;
+    let as_entry = context.parameters.switch("meta", false)?;
+    let requested_type = context.parameters.text("type")?.map(|text| content_type::parse(&text)).transpose()?;
+    let deadline = wait_requested(&mut context)?.map(|wait| Instant::now() + wait);
+    let values = decode::requested(&mut context.parameters, true)?;
+    context.parameters.finish()?;
+    if values.are_decoded() && requested_type.is_some() {
+        return Err(bad_request("Use either 'decode' or 'type'."));
+    }
+
+    let request = RangeRequest { key, revision, serializable, ..Default::default() };
+    let (store_revision, kv, is_known) = loop {
+        let (store_revision, found) = context.read_key(request.clone()).await?;
+        let known_revision = found.as_ref().map(|kv| conditions::is_known(context.headers(), kv.mod_revision));
+        let is_known = known_revision.transpose()?.unwrap_or(false);
+        // A client that sends `If-None-Match` waits for a change. Without the header, it waits until the key exists.
+        let has_news = if conditions::names_known(context.headers())? { !is_known } else { found.is_some() };
+        if !has_news && let Some(deadline) = deadline.filter(|deadline| Instant::now() < *deadline) {
+            // A client that waits must not hold memory.
+            drop(found);
+            context.call.memory.release();
+            wait_for_change(&mut context, &request.key, store_revision, deadline).await?;
+            continue;
+        }
+        break (store_revision, found.ok_or_else(|| not_found(&request.key))?, is_known);
+    };
+    conditions::check_read(context.headers(), &kv.key, kv.mod_revision)?;
+    let decoded = match values {
+        Values::Decoded { show_secrets } => decode::key(context.call, kv.clone(), show_secrets, as_entry).await?,
+        _ => None,
+    };
+    let mut response = if let Some(text) = decoded {
+        context.respond(HeaderValue::from_static("application/json"), text, store_revision)
+    } else if as_entry {
+        let mut entry = Vec::new();
+        write_entry(&mut entry, (&kv).into(), true);
+        entry.push(b'\n');
+        context.respond(HeaderValue::from_static("application/json"), entry, store_revision)
+    } else {
+        let content_type = requested_type.unwrap_or_else(|| content_type::of_value(&kv.key, &kv.value));
+        context.respond(content_type, kv.value, store_revision)
+    };
+    set_etag(&mut response, kv.mod_revision);
+    if is_known {
+        set_not_modified(&mut response);
+    }
+    if kv.lease != 0 {
+        response.headers_mut().insert(LEASE_HEADER, kv.lease.into());
+    }
+    Ok(response)
+}
+
+/// Turns a response into status 304.
+fn set_not_modified(response: &mut Response) {
+    if !compression::is_small(response) {
+        response.extensions_mut().insert(OmitsLargeBody);
+    }
+    *response.status_mut() = StatusCode::NOT_MODIFIED;
+    // For an empty body, axum would announce the length 0, which a cache could apply to its stored value.
+    *response.body_mut() = Body::from_stream(stream::empty::<Result<Bytes, Infallible>>());
+}
+
+/// Returns the maximum time to wait for a change, from the parameter `wait` or the header `Prefer`.
+fn wait_requested(context: &mut Context<'_>) -> Result<Option<Duration>, Failure> {
+    if let Some(wait) = context.parameters.wait()? {
+        return Ok(Some(wait));
+    }
+    let wait =
+        preferences(context.headers()).find_map(|preference| parse_duration(preference.strip_prefix("wait=")?).ok());
+    Ok(wait.map(|wait| wait.min(WAIT_MAX)))
+}
+
+/// Waits for a change of the key after a revision, until the deadline.
+async fn wait_for_change(
+    context: &mut Context<'_>,
+    key: &Bytes,
+    revision: i64,
+    deadline: Instant,
+) -> Result<(), Failure> {
+    let (watcher, writer) =
+        (Watcher::of(context.call)?, EventWriter { format: EventFormat::Lines, values: Values::Omitted });
+    let keys = WatchedKeys { watcher, writer, key: key.clone(), range_end: Bytes::new(), with_previous: false };
+    let mut changes = keys.changes_after(revision).await?;
+    context.wait(changes.wait(deadline)).await?;
+    Ok(())
+}
+
+/// Sets the value of a key to the request body.
+pub(super) async fn put(mut context: Context<'_>, key: Bytes, body: Body) -> Result<Response, Failure> {
+    let leases = &context.api.services.lease;
+    let lease = context.parameters.parsed("lease", |text| match leases.resolve(text.parse()?)? {
+        0 => Err("no lease has the ID 0".into()),
+        lease => Ok(lease),
+    })?;
+    let ttl = context.parameters.ttl()?;
+    context.parameters.finish()?;
+    if lease.is_some() && ttl.is_some() {
+        return Err(bad_request("Use either 'lease' or 'ttl'."));
+    }
+    let condition = Condition::for_write(context.headers())?;
+    let value = context.read_body(body).await?;
+
+    let put = PutRequest { key, value, lease: lease.unwrap_or_default(), ..Default::default() };
+    context.call.record.put(&put);
+    let Some(ttl) = ttl else {
+        let (revision, is_new) = write(&mut context, put, condition).await?;
+        return written(context, Written { revision, ..Written::default() }, is_new);
+    };
+    let granted = leases.grant(&context.call.caller, LeaseGrantRequest { id: 0, ttl }).await?;
+    match write(&mut context, PutRequest { lease: granted.id, ..put }, condition).await {
+        Ok((revision, is_new)) => {
+            let lease = Some(granted.id.to_string());
+            written(context, Written { revision, lease, ttl: Some(granted.ttl), deleted: None }, is_new)
+        }
+        Err(failure) => {
+            // If the key may have been written, the lease must stay until it expires: revoking it would delete the key.
+            if !matches!(&failure, Failure::Service(error) if !error.is_refusal()) {
+                let _ = leases.revoke(&context.call.caller, LeaseRevokeRequest { id: granted.id }).await;
+            }
+            Err(failure)
+        }
+    }
+}
+
+/// Executes a put. Returns its revision, and true if it has created the key.
+async fn write(
+    context: &mut Context<'_>,
+    put: PutRequest,
+    condition: Option<Condition>,
+) -> Result<(i64, bool), Failure> {
+    let (kv, key) = (&context.api.services.kv, put.key.clone());
+    match condition {
+        None => {
+            let revision = revision_of(context.call.execute(put).await?.header);
+            Ok((revision, kv.was_created(&key, revision)))
+        }
+        Some(condition) => {
+            let header = write_if(context, condition, key, Request::RequestPut(put)).await?.header;
+            Ok((revision_of(header), condition == Condition::Missing))
+        }
+    }
+}
+
+fn written(context: Context<'_>, written: Written, is_new: bool) -> Result<Response, Failure> {
+    let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
+    let revision = written.revision;
+    let mut response = context.json(status, &written, revision)?;
+    set_etag(&mut response, revision);
+    Ok(response)
+}
+
+/// Deletes a key. A missing key is an error only if `If-Match` requires the key.
+pub(super) async fn delete(mut context: Context<'_>, key: Bytes, body: Body) -> Result<Response, Failure> {
+    if context.parameters.contains("recursive") {
+        return Err(bad_request("?recursive deletes a folder, whose name ends with a slash: /kv/FOLDER/?recursive"));
+    }
+    context.parameters.finish()?;
+    let condition = Condition::for_write(context.headers())?;
+    context.refuse_body(body).await?;
+    let delete = DeleteRangeRequest { key: key.clone(), ..Default::default() };
+    context.call.record.delete_range(&delete);
+    let (header, deleted) = match condition {
+        None => {
+            let response = context.call.execute(delete).await?;
+            (response.header, response.deleted)
+        }
+        Some(condition) => {
+            let response = write_if(&mut context, condition, key, Request::RequestDeleteRange(delete)).await?;
+            (response.header, i64::from(condition != Condition::Missing))
+        }
+    };
+    let revision = revision_of(header);
+    context.json(StatusCode::OK, &Written::deleted(revision, deleted), revision)
+}
+
+/// Executes a write if the condition holds for the key.
+async fn write_if(
+    context: &mut Context<'_>,
+    condition: Condition,
+    key: Bytes,
+    write: Request,
+) -> Result<TxnResponse, Failure> {
+    let current = RangeRequest { key: key.clone(), keys_only: true, ..Default::default() };
+    let txn = TxnRequest {
+        compare: vec![condition.compare(key.clone())],
+        success: vec![RequestOp { request: Some(write) }],
+        failure: vec![RequestOp { request: Some(Request::RequestRange(current)) }],
+    };
+    let response = context.call.execute(txn).await?;
+    if response.succeeded {
+        return Ok(response);
+    }
+    let found = response.responses.into_iter().find_map(|op| match op.response? {
+        OpResponse::ResponseRange(range) => range.kvs.into_iter().next(),
+        _ => None,
+    });
+    Err(condition.failed(&key, found.map_or(0, |kv| kv.mod_revision)))
+}
+
+pub(super) fn revision_of(header: Option<ResponseHeader>) -> i64 {
+    header.map_or(0, |header| header.revision)
+}

@@ -1,0 +1,282 @@
+//! Watches: streams the changes of a key or a folder, or returns the next change.
+
+use std::{convert::Infallible, future::ready, ops::ControlFlow, time::Duration};
+
+use axum::{body::Body, response::Response};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use hyper::{
+    Version,
+    header::{CACHE_CONTROL, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue},
+};
+use tokio::time::Instant;
+
+use super::{
+    changes::{Changes, Delivered, WatchedKeys},
+    context::Context,
+    decode::{self, PART_BYTES},
+    entry::Values,
+    event_source,
+    events::{EventFormat, EventWriter},
+    problem::{Failure, bad_request},
+    time,
+};
+use crate::{
+    api::pipeline::{stream::StreamKind, watch::Watcher},
+    error::ApiError,
+    proto::etcdserverpb::RangeRequest,
+    service::read_error,
+};
+
+/// After this time without a change, the server sends `progress`. This message also keeps proxies from closing the
+/// connection.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
+/// Number of keys of the initial state that are read at a time.
+const INITIAL_KEYS: i64 = 100;
+/// A part of the initial state ends when its keys and values reach this size, in bytes.
+const INITIAL_BYTES: usize = 256 << 10;
+/// Maximum size of the decoded changes in the response to a long poll, in bytes.
+const DECODED_POLL_BYTES_MAX: usize = 8 << 20;
+const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+/// Tells nginx to pass on events at once.
+const BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
+
+/// Returns the event format if the request starts a watch, or `None` if it reads the current state.
+pub(super) fn requested(context: &mut Context<'_>) -> Result<Option<EventFormat>, Failure> {
+    let is_watch = context.parameters.switch("watch", false)?;
+    if event_source::is_client(context.method(), context.headers()) {
+        return Ok(Some(EventFormat::ServerSent));
+    }
+    Ok(is_watch.then_some(EventFormat::Lines))
+}
+
+/// Returns the revision after which an `EventSource` resumes.
+fn last_event(headers: &HeaderMap) -> Result<Option<i64>, Failure> {
+    let Some(value) = headers.get(LAST_EVENT_ID).filter(|value| !value.is_empty()) else { return Ok(None) };
+    let revision = value.to_str().ok().and_then(|text| text.parse().ok()).filter(|revision| *revision >= 0);
+    revision.map(Some).ok_or_else(|| bad_request("Last-Event-ID is not a revision. Send the id of the last event."))
+}
+
+/// Watches the keys from `key` to `range_end`; an empty `range_end` stands for a single key.
+pub(super) async fn watch(
+    mut context: Context<'_>,
+    (key, range_end): (Bytes, Bytes),
+    format: EventFormat,
+) -> Result<Response, Failure> {
+    let last_event = last_event(context.headers())?;
+    if last_event.is_some() {
+        // The time of the first request may be compacted by now.
+        context.parameters.take("at");
+    }
+    let since = match time::revision(&mut context, "since", 0).await {
+        // Revision 0 is compacted too, which each format reports in its own way.
+        Err(failure) if time::is_compacted(&failure) => Some(0),
+        since => last_event.or(since?),
+    };
+    let with_initial = context.parameters.switch("initial", false)?;
+    let with_values = context.parameters.switch("values", true)?;
+    let writer = EventWriter { format, values: decode::requested(&mut context.parameters, with_values)? };
+    let with_previous = context.parameters.switch("prev", false)?;
+    let wait = context.parameters.wait()?;
+    context.parameters.finish()?;
+
+    let compacted = context.api.services.kv.compact_revision();
+    let is_compacted = since.is_some_and(|since| since.saturating_add(1) < compacted);
+    if is_compacted && format == EventFormat::Lines {
+        return Err(ApiError::Compacted.into());
+    }
+    let keys = WatchedKeys { watcher: Watcher::of(context.call)?, writer, key, range_end, with_previous };
+    if let Some(wait) = wait {
+        if with_initial {
+            return Err(bad_request("Use either 'initial' or 'wait'."));
+        }
+        return next_change(context, keys, since, wait).await;
+    }
+    keys.check().await?;
+    let phase = match since {
+        Some(_) if is_compacted => Phase::Reset,
+        None if with_initial => Phase::Initial { revision: 0, next_key: keys.key.clone() },
+        since => Phase::Changes(Box::new(keys.changes_after(since.unwrap_or(NOW)).await?)),
+    };
+    let began_at = match &phase {
+        Phase::Changes(changes) if since.is_none() => Some(changes.began_at),
+        _ => None,
+    };
+    let stream = Box::new(WatchStream { keys, with_initial, began_at, phase });
+    let parts = stream::unfold(stream, async |mut stream| Some((stream.next().await, stream))).boxed();
+    // The format has no message for an error: the stream just ends.
+    let parts = context
+        .call
+        .open_stream(StreamKind::Watch)
+        .send(parts)
+        .filter_map(|part| ready(part.ok().map(Ok::<_, Infallible>)));
+    let mut response = Response::new(Body::from_stream(parts));
+    let content_type = match format {
+        EventFormat::Lines => "application/x-ndjson",
+        EventFormat::ServerSent => event_source::CONTENT_TYPE,
+    };
+    response.headers_mut().extend([
+        (CONTENT_TYPE, HeaderValue::from_static(content_type)),
+        (CACHE_CONTROL, HeaderValue::from_static("no-cache")),
+        (BUFFERING, HeaderValue::from_static("no")),
+    ]);
+    Ok(if context.head.version == Version::HTTP_11 {
+        context.call.connection.body_slot().detach(response, context.api.metrics.client_sent_bytes.clone())
+    } else {
+        response
+    })
+}
+
+/// Stands for the current revision in [`WatchedKeys::changes_after`].
+const NOW: i64 = -1;
+
+/// A streamed watch.
+struct WatchStream {
+    keys: WatchedKeys,
+    with_initial: bool,
+    /// Revision at which the watch began, if the client must still receive this revision.
+    began_at: Option<i64>,
+    phase: Phase,
+}
+
+enum Phase {
+    /// Changes are missing, because they are compacted.
+    Reset,
+    /// The initial state is sent from `next_key` on. The revision is 0 before the first read.
+    Initial {
+        revision: i64,
+        next_key: Bytes,
+    },
+    Changes(Box<Changes>),
+}
+
+impl WatchStream {
+    /// Returns the next part of the text.
+    async fn next(&mut self) -> Result<Bytes, ApiError> {
+        let mut text = Vec::new();
+        if let Some(revision) = self.began_at.take() {
+            self.keys.writer.resume_point(&mut text, revision);
+        }
+        while text.is_empty() {
+            match &mut self.phase {
+                // The rare phases are boxed, because every idle watch holds this future.
+                Phase::Reset => Box::pin(self.reset(&mut text)).await?,
+                Phase::Initial { revision, next_key } => {
+                    let (revision, next_key) = (*revision, next_key.clone());
+                    Box::pin(self.send_initial(&mut text, revision, next_key)).await?;
+                }
+                Phase::Changes(changes) => match changes.wait(Instant::now() + PROGRESS_INTERVAL).await {
+                    Err(ApiError::Compacted) => self.phase = Phase::Reset,
+                    delivered => return Ok(delivered?.text),
+                },
+            }
+        }
+        Ok(text.into())
+    }
+
+    /// Tells the client that changes are missing, and continues with the initial state or with new changes.
+    async fn reset(&mut self, text: &mut Vec<u8>) -> Result<(), ApiError> {
+        self.phase = if self.with_initial {
+            Phase::Initial { revision: 0, next_key: self.keys.key.clone() }
+        } else {
+            Phase::Changes(Box::new(self.keys.changes_after(NOW).await?))
+        };
+        self.keys.writer.reset(
+            text,
+            self.keys.watcher.connection.api().services.kv.compact_revision(),
+            self.with_initial,
+        );
+        Ok(())
+    }
+
+    /// Sends a part of the initial state, and `synced` after the last one.
+    async fn send_initial(&mut self, text: &mut Vec<u8>, revision: i64, next_key: Bytes) -> Result<(), ApiError> {
+        let request = RangeRequest {
+            key: next_key,
+            range_end: self.keys.range_end.clone(),
+            revision,
+            limit: INITIAL_KEYS,
+            keys_only: self.keys.writer.values == Values::Omitted,
+            ..Default::default()
+        };
+        let mut read =
+            self.keys.watcher.connection.api().services.kv.range(&self.keys.watcher.caller, &request).await?;
+        let revision = read.cursor.revision();
+        let (mut last_key, mut bytes) = (None, 0);
+        let (writer, mut undecoded) = (self.keys.writer, Vec::new());
+        read.cursor
+            .next_chunk_while(INITIAL_KEYS as usize, &mut |kv| {
+                if writer.values.are_decoded() {
+                    undecoded.push(kv.to_owned());
+                } else {
+                    writer.initial(text, kv);
+                }
+                last_key = Some(Bytes::copy_from_slice(kv.key));
+                bytes += kv.key.len() + kv.value.len();
+                if bytes < INITIAL_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })
+            .map_err(read_error)?;
+        drop(read);
+        if let Some(largest) = undecoded.iter().map(|kv| kv.value.len()).max() {
+            let mut keys = Vec::from_iter(undecoded.iter().map(|kv| kv.key.clone()));
+            let (part, written) = decode::part(&self.keys.watcher.connection, largest, move |_, out| {
+                for (position, kv) in undecoded.iter().enumerate() {
+                    if out.len() >= PART_BYTES {
+                        return position;
+                    }
+                    writer.initial(out, kv.into());
+                }
+                undecoded.len()
+            })
+            .await?;
+            text.extend_from_slice(&part);
+            keys.truncate(written);
+            last_key = keys.pop();
+        }
+        match last_key {
+            Some(last_key) if !self.keys.range_end.is_empty() => {
+                self.phase = Phase::Initial { revision, next_key: [&last_key[..], b"\0"].concat().into() };
+            }
+            _ => {
+                self.keys.writer.control(text, "synced", revision);
+                self.phase = Phase::Changes(Box::new(self.keys.changes_after(revision).await?));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the next changes, or none if nothing changes in time.
+async fn next_change(
+    context: Context<'_>,
+    mut keys: WatchedKeys,
+    since: Option<i64>,
+    wait: Duration,
+) -> Result<Response, Failure> {
+    keys.writer.format = EventFormat::Lines;
+    let mut changes = keys.changes_after(since.unwrap_or(NOW)).await?;
+    let deadline = Instant::now() + wait;
+    let mut lines = Vec::new();
+    let revision = loop {
+        let Delivered { revision, has_changes, is_partial, text } = context.wait(changes.wait(deadline)).await?;
+        if has_changes {
+            lines.extend_from_slice(&text);
+        }
+        if !is_partial {
+            break revision;
+        }
+        if lines.len() > DECODED_POLL_BYTES_MAX {
+            let detail = format!(
+                "the decoded changes of revision {revision} exceed {DECODED_POLL_BYTES_MAX} bytes: omit 'wait'"
+            );
+            return Err(ApiError::LimitExceeded(detail).into());
+        }
+    };
+    let mut text = format!("{{\"revision\":{revision},\"events\":[").into_bytes();
+    // Makes an array of the lines. No event contains a newline.
+    text.extend(
+        lines.strip_suffix(b"\n").unwrap_or_default().iter().map(|byte| if *byte == b'\n' { b',' } else { *byte }),
+    );
+    text.extend_from_slice(b"]}\n");
+    Ok(context.respond(HeaderValue::from_static("application/json"), text, revision))
+}

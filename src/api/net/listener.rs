@@ -1,0 +1,174 @@
+//! Sockets that clients connect to: TCP or Unix sockets that accept connections with TLS, without TLS, or both.
+
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    os::{fd::AsFd, unix},
+    sync::Arc,
+    time::Duration,
+};
+
+use rustix::net::RecvFlags;
+use tokio::{
+    io::Interest,
+    net::{TcpListener, TcpStream, UnixListener, UnixStream},
+};
+use tokio_util::either::Either;
+
+use super::{reset::Reset, tls::Tls};
+
+/// First byte of every TLS connection: the type of a handshake record. No HTTP request begins with this byte.
+const TLS_HANDSHAKE: u8 = 0x16;
+/// Pause after the first failed accept, for example when no file descriptor is free. Each further failure doubles it,
+/// up to `ACCEPT_PAUSE_MAX`.
+pub(crate) const ACCEPT_PAUSE_MIN: Duration = Duration::from_millis(5);
+const ACCEPT_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// Routes that a listener serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Serves {
+    /// Everything, for clients.
+    Everything,
+    /// Probes, metrics, versions and debugging, for the tools of operators. Requests need no credentials.
+    Metrics,
+}
+
+/// A bound socket.
+#[derive(Debug)]
+pub enum ListenSocket {
+    /// A TCP port.
+    Tcp(std::net::TcpListener),
+    /// A Unix socket.
+    Unix(unix::net::UnixListener),
+}
+
+impl From<std::net::TcpListener> for ListenSocket {
+    fn from(socket: std::net::TcpListener) -> ListenSocket {
+        ListenSocket::Tcp(socket)
+    }
+}
+
+/// Connections that a listener accepts: without TLS, with TLS, or both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocols {
+    /// Without TLS.
+    Plain,
+    /// With TLS.
+    Tls,
+    /// Both; the first byte of a connection decides.
+    Both,
+}
+
+/// The [`Protocols`] of a listener, with the certificates for TLS.
+#[derive(Clone, Debug)]
+pub(crate) enum Accepts {
+    Plain,
+    Tls(Arc<Tls>),
+    Both(Arc<Tls>),
+}
+
+/// A connection that is registered with a runtime.
+pub(crate) type Stream = Either<TcpStream, UnixStream>;
+/// A connection that is not registered with a runtime, so that it can move to another thread.
+pub(crate) type Detached = Either<std::net::TcpStream, unix::net::UnixStream>;
+
+impl Reset for Stream {
+    fn reset_on_close(&self) {
+        // The client of a Unix socket always sees the close.
+        if let Either::Left(stream) = self
+            && let Err(error) = rustix::net::sockopt::set_socket_linger(stream, Some(Duration::ZERO))
+        {
+            tracing::debug!(%error, "failed to reset a connection");
+        }
+    }
+}
+
+/// A socket that accepts connections.
+#[derive(Debug)]
+pub(crate) enum Acceptor {
+    Tcp(TcpListener),
+    Unix(UnixListener),
+}
+
+impl Acceptor {
+    pub(crate) fn new(socket: ListenSocket) -> io::Result<Acceptor> {
+        match socket {
+            ListenSocket::Tcp(socket) => {
+                socket.set_nonblocking(true)?;
+                TcpListener::from_std(socket).map(Acceptor::Tcp)
+            }
+            ListenSocket::Unix(socket) => {
+                socket.set_nonblocking(true)?;
+                UnixListener::from_std(socket).map(Acceptor::Unix)
+            }
+        }
+    }
+
+    /// Accepts a connection and returns it with the client's address. Clients of a Unix socket have no address; they
+    /// count as local.
+    pub(crate) async fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
+        match self {
+            Acceptor::Tcp(socket) => socket.accept().await.map(|(stream, peer)| (Either::Left(stream), peer)),
+            Acceptor::Unix(socket) => {
+                let (stream, _) = socket.accept().await?;
+                Ok((Either::Right(stream), SocketAddr::from((Ipv4Addr::LOCALHOST, 0))))
+            }
+        }
+    }
+}
+
+/// Deregisters a connection from the current runtime.
+pub(crate) fn detach(stream: Stream) -> io::Result<Detached> {
+    match stream {
+        Either::Left(stream) => stream.into_std().map(Either::Left),
+        Either::Right(stream) => stream.into_std().map(Either::Right),
+    }
+}
+
+/// Registers a connection with the current runtime.
+pub(crate) fn attach(stream: Detached) -> io::Result<Stream> {
+    match stream {
+        Either::Left(stream) => TcpStream::from_std(stream).map(Either::Left),
+        Either::Right(stream) => UnixStream::from_std(stream).map(Either::Right),
+    }
+}
+
+/// Waits for the first byte of a connection without consuming it. True if the client speaks TLS.
+pub(crate) async fn speaks_tls(stream: &Stream) -> io::Result<bool> {
+    match stream {
+        Either::Left(stream) => stream.async_io(Interest::READABLE, || begins_tls(stream)).await,
+        Either::Right(stream) => stream.async_io(Interest::READABLE, || begins_tls(stream)).await,
+    }
+}
+
+fn begins_tls(stream: impl AsFd) -> io::Result<bool> {
+    let mut first = [0];
+    rustix::net::recv(stream, &mut first, RecvFlags::PEEK)?;
+    Ok(first == [TLS_HANDSHAKE])
+}
+
+/// Waits for the next connection. `pause` is the time to wait after the next failure.
+pub(crate) async fn next(listener: &Acceptor, pause: &mut Duration) -> (Stream, SocketAddr) {
+    loop {
+        match listener.accept().await {
+            Ok((stream, peer)) => {
+                *pause = ACCEPT_PAUSE_MIN;
+                return (stream, peer);
+            }
+            Err(error) if is_client_disconnect(&error) => {}
+            Err(error) => {
+                // There is no notification when descriptors or memory become available again.
+                tracing::warn!(%error, "failed to accept a connection, retrying after a pause");
+                tokio::time::sleep(*pause).await;
+                *pause = (*pause * 2).min(ACCEPT_PAUSE_MAX);
+            }
+        }
+    }
+}
+
+/// Returns true if an accept failed because the client had already disconnected, or because a signal interrupted the
+/// call.
+fn is_client_disconnect(error: &io::Error) -> bool {
+    use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
+    matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)
+}

@@ -1,0 +1,284 @@
+//! The steps of a call, in every front end: metering, options, credentials, deadline, memory, the guard against a
+//! shutdown, stage times, and the log record.
+//!
+//! A step that every call needs belongs in [`Call::admit`], [`Call::execute`] or [`Call::finish`].
+
+use std::sync::Arc;
+
+use axum::{body::Body, extract::Request, http::request::Parts, response::Response};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http_body::Body as _;
+use hyper::{HeaderMap, StatusCode, Version, header::EXPECT};
+use tokio::time::{Instant, timeout_at};
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use super::messages::{Response as _, Unary};
+use crate::{
+    api::{
+        codec::compression::Reserved,
+        connection::{
+            connections::{self, Connection},
+            exchange::Exchange,
+            state::Api,
+        },
+        net::budget::{Grant, Memory, uncounted_bytes_max},
+        request::{FrontEnd, credentials, digests, options::CallOptions},
+        telemetry::{
+            meter::{CallMeter, Meter},
+            record::CallRecord,
+        },
+    },
+    apply::Reservation,
+    error::ApiError,
+    metrics::{Stage, StageTimes},
+    service::{Caller, UnaryResponse},
+};
+
+/// The pending result of a step that borrows its call.
+pub(crate) type Step<'a, T> = BoxFuture<'a, Result<T, ApiError>>;
+
+/// A call in progress. If it is dropped before [`Call::finish`], it counts as cancelled.
+pub(crate) struct Call {
+    pub(crate) connection: Arc<Connection>,
+    pub(crate) caller: Caller,
+    pub(crate) record: CallRecord,
+    pub(crate) memory: Memory,
+    /// True if a stream must end when this member has no leader.
+    pub(super) requires_leader: bool,
+    pub(super) front_end: FrontEnd,
+    pub(super) version: Version,
+    pub(super) deadline: Option<Instant>,
+    /// `None` once a stream has taken over the metrics.
+    pub(super) meter: Option<CallMeter>,
+    /// Guard that keeps watches open during a shutdown, until they can deliver the writes of this call.
+    guard: Option<TaskTrackerToken>,
+    is_waiting: bool,
+    write: Option<AppliedWrite>,
+}
+
+/// The last write of a call.
+struct AppliedWrite {
+    revision: i64,
+    stages: Box<StageTimes>,
+    /// Memory of a large response, until the budget of requests counts it.
+    reservation: Option<Reservation>,
+}
+
+/// Runs a call over HTTP. `handle` decodes the request and encodes the response, and `fail` encodes an error.
+pub(crate) async fn serve(
+    mut call: Call,
+    request: Request,
+    handle: impl for<'a> FnOnce(&'a mut Call, Parts, Body) -> Step<'a, Response>,
+    fail: impl FnOnce(&Call, &ApiError) -> Response,
+) -> Response {
+    let (head, body) = request.into_parts();
+    let result = async {
+        call.admit(&head.headers).await?;
+        let mut response = within(call.deadline, handle(&mut call, head, body)).await?;
+        if let Some(bytes) = response.body().size_hint().exact()
+            && let Some(grant) = call.reserve_response(usize::try_from(bytes).unwrap_or(usize::MAX)).await?
+        {
+            response.extensions_mut().insert(Reserved(Arc::new(grant)));
+        }
+        Ok(response)
+    };
+    let (response, error) = match result.await {
+        Ok(response) => (response, None),
+        Err(error) => (fail(&call, &error), Some(error)),
+    };
+    call.finish(response.status(), error.as_ref());
+    response
+}
+
+/// Returns the credentials of a client. Other members are asked for a token that this member does not know yet.
+pub(crate) async fn identify(connection: &Connection, front_end: FrontEnd, headers: &HeaderMap) -> Caller {
+    let mut caller = credentials::of(front_end, headers, connection.certificate_name());
+    caller.client_key = connections::share(connection);
+    let services = &connection.api().services;
+    if let Some(token) = &caller.token
+        && services.has_peers()
+        && credentials::without_scheme(token, "Basic ").is_none()
+        && services.auth.needs_lookup(token)
+    {
+        services.auth.look_up(token).await;
+    }
+    caller
+}
+
+/// Waits for a result, at most until the client's deadline.
+pub(crate) async fn within<T>(
+    deadline: Option<Instant>,
+    work: impl Future<Output = Result<T, ApiError>>,
+) -> Result<T, ApiError> {
+    match deadline {
+        None => work.await,
+        Some(deadline) => timeout_at(deadline, work).await.unwrap_or(Err(ApiError::DeadlineExceeded)),
+    }
+}
+
+impl Call {
+    /// Counts the start of a call, and begins its log record.
+    pub(crate) fn begin(front_end: FrontEnd, meter: &Arc<Meter>, exchange: Exchange, request: &Request) -> Call {
+        let Exchange { connection, arrival } = exchange;
+        Call {
+            record: connection.api().call_log.begin(meter.route(), arrival.at(), request.headers()),
+            memory: Memory::new(connection.account()),
+            meter: Some(meter.start(arrival)),
+            version: request.version(),
+            caller: Caller::default(),
+            requires_leader: false,
+            deadline: None,
+            guard: None,
+            is_waiting: false,
+            write: None,
+            connection,
+            front_end,
+        }
+    }
+
+    /// Reads the options and the credentials of the client.
+    pub(crate) async fn admit(&mut self, headers: &HeaderMap) -> Result<(), ApiError> {
+        let api = self.connection.api();
+        let CallOptions { timeout, requires_leader } = CallOptions::read(self.front_end, headers)?;
+        if requires_leader && !api.services.has_leader() {
+            return Err(ApiError::NoLeader);
+        }
+        self.requires_leader = requires_leader;
+        self.deadline = timeout.map(|timeout| Instant::from_std(self.record.began()) + timeout);
+        let caller = async {
+            let mut caller = identify(&self.connection, self.front_end, headers).await;
+            if self.front_end == FrontEnd::Kv {
+                api.logins.log_in(&api.services.auth, headers, &mut caller).await?;
+            }
+            Ok(caller)
+        };
+        self.caller = within(self.deadline, caller).await?;
+        Ok(())
+    }
+
+    pub(crate) fn api(&self) -> &Api {
+        self.connection.api()
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    /// Fails if the client's deadline has passed.
+    pub(crate) fn check_deadline(&self) -> Result<(), ApiError> {
+        let has_passed = self.deadline.is_some_and(|deadline| deadline <= Instant::now());
+        if has_passed { Err(ApiError::DeadlineExceeded) } else { Ok(()) }
+    }
+
+    /// Reads the whole body of a request, and checks it against the checksums in the headers.
+    pub(crate) async fn read_body(&mut self, headers: &HeaderMap, body: Body) -> Result<Bytes, ApiError> {
+        let api = self.connection.api();
+        let body = api.limits.read_body(body, headers.contains_key(EXPECT), &mut self.memory).await?;
+        api.metrics.client_received_bytes.inc_by(body.len() as u64);
+        self.request_received(body.len())?;
+        if digests::are_present(headers) {
+            digests::check(headers, &body)?;
+        }
+        Ok(body)
+    }
+
+    /// Accepts a complete request, unless the member shuts down. Only such a request delays a shutdown: a slow upload
+    /// must not.
+    pub(crate) fn request_received(&mut self, bytes: usize) -> Result<(), ApiError> {
+        self.record.body_received(bytes);
+        self.check_deadline()?;
+        self.guard = Some(self.api().begin_call()?);
+        Ok(())
+    }
+
+    /// Marks a call whose duration is up to clients: a stream, a long poll, or the wait for a lock. Such a call is
+    /// never logged as slow. Fails if too many connections carry such calls.
+    pub(crate) fn begin_waiting(&mut self) -> Result<(), ApiError> {
+        self.is_waiting = true;
+        self.record.set_waits_for_clients();
+        self.connection.acquire_stream_permit()
+    }
+
+    /// Returns true after [`Call::begin_waiting`].
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.is_waiting
+    }
+
+    /// Waits for other clients, until the member shuts down.
+    pub(crate) async fn wait<T>(&self, work: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
+        self.api().shutting_down.run_until_cancelled(work).await.unwrap_or(Err(ApiError::Stopped))
+    }
+
+    /// Passes a request to its service.
+    pub(crate) async fn execute<R: Unary>(&mut self, request: R) -> Result<R::Response, ApiError> {
+        request.check_conditions()?;
+        self.record.request_parsed();
+        request.describe(&mut self.record);
+        if R::WAITS_FOR_CLIENTS {
+            self.begin_waiting()?;
+        }
+        self.memory.reserve(request.response_memory(&self.connection.api().services.kv)).await?;
+        let execution = request.execute(&self.api().services, &self.caller);
+        let UnaryResponse { response, stages, memory: reservation } =
+            if R::WAITS_FOR_CLIENTS { self.wait(execution).await? } else { execution.await? };
+        self.record.request_executed(response.header());
+        if let Some(stages) = stages {
+            let revision = response.header().map_or(0, |header| header.revision);
+            let reservation = reservation.filter(|reserved| reserved.bytes() > self.memory.bytes() as u64);
+            self.write = Some(AppliedWrite { revision, stages, reservation });
+        }
+        Ok(response)
+    }
+
+    /// Returns an encoded response that holds its memory until the client has read it.
+    pub(crate) async fn hold(&mut self, response: Vec<u8>) -> Result<Bytes, ApiError> {
+        Ok(match self.reserve_response(response.len()).await? {
+            Some(grant) => grant.attach_response(response, self.connection.account()),
+            None => response.into(),
+        })
+    }
+
+    /// Returns the memory for a complete response, or `None` if the response is too small to be counted.
+    async fn reserve_response(&mut self, bytes: usize) -> Result<Option<Grant>, ApiError> {
+        self.record.set_response_bytes(bytes);
+        let grant = match self.memory.take_grant() {
+            None if bytes > uncounted_bytes_max(self.version) => self.connection.account().take(bytes).await.map(Some),
+            grant => Ok(grant),
+        };
+        let Some(write) = &mut self.write else { return grant };
+        write.reservation = None;
+        // The error of the budget would tell the client that its write was refused.
+        grant.map_err(|_| ApiError::AnswerDropped { revision: write.revision })
+    }
+
+    /// Counts the HTTP response of a WebSocket, whose call continues after the handshake.
+    pub(crate) fn upgrade(&mut self) {
+        if let Some(meter) = &mut self.meter {
+            meter.count_response(StatusCode::SWITCHING_PROTOCOLS);
+        }
+    }
+
+    /// Measures the duration of the call from now on. A WebSocket can be open long before its request arrives.
+    pub(crate) fn restart(&mut self) {
+        self.record.restart();
+        if let Some(meter) = &mut self.meter {
+            meter.restart();
+        }
+    }
+
+    /// Records the result and the duration of the call. A stream records its own when it ends.
+    pub(crate) fn finish(mut self, status: StatusCode, error: Option<&ApiError>) {
+        self.record.set_result(error);
+        if let Some(AppliedWrite { stages, .. }) = self.write {
+            let metrics = &self.connection.api().metrics;
+            metrics.stages.of(Stage::Respond).observe(metrics.time.now().saturating_sub(stages.applied_at));
+            self.record.set_write_stages(stages);
+        }
+        if let Some(meter) = &mut self.meter {
+            meter.set_result(error);
+            meter.count_response(status);
+            meter.observe_duration();
+        }
+    }
+}

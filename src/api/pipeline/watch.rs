@@ -1,0 +1,145 @@
+//! Drives a watch session for every front end: passes on requests, reserves memory, encodes deliveries, and finishes
+//! at a shutdown.
+//!
+//! A delivery is encoded only when the connection can take it, so a slow client delays only its own stream.
+
+use std::{future::poll_fn, sync::Arc, task::Poll};
+
+use futures_util::{StreamExt as _, stream};
+use tokio::task::yield_now;
+
+use super::{call::Call, stream::Requests};
+use crate::{
+    api::{
+        codec::{shared_text::SharedText, watch_encoder::WatchEncoder},
+        connection::connections::Connection,
+        net::budget::{Grant, uncounted_bytes_max},
+    },
+    error::ApiError,
+    proto::etcdserverpb::WatchRequest,
+    service::{Caller, ResponseStream, WatchSession},
+    watch::Delivery,
+};
+
+/// The client of a call, which can open watches after the call has ended.
+#[derive(Clone)]
+pub(crate) struct Watcher {
+    pub(crate) connection: Arc<Connection>,
+    pub(crate) caller: Caller,
+    requires_leader: bool,
+    uncounted_bytes_max: usize,
+}
+
+impl Watcher {
+    /// Returns the client of a call. Fails if too many connections carry streams.
+    pub(crate) fn of(call: &mut Call) -> Result<Watcher, ApiError> {
+        call.begin_waiting()?;
+        Ok(Watcher {
+            connection: Arc::clone(&call.connection),
+            caller: call.caller.clone(),
+            requires_leader: call.requires_leader,
+            uncounted_bytes_max: uncounted_bytes_max(call.version),
+        })
+    }
+
+    /// Opens a session without watches.
+    pub(crate) fn open<E: WatchEncoder>(&self, encoder: E) -> Watch<E> {
+        let (connection, uncounted_bytes_max) = (Arc::clone(&self.connection), self.uncounted_bytes_max);
+        let service = &connection.api().services.watch;
+        let session = service.open(self.caller.clone(), self.requires_leader, Some(connection.peer()));
+        Watch { session, connection, encoder, has_requests: true, must_yield: false, uncounted_bytes_max, memory: None }
+    }
+}
+
+/// A watch session with the encoder of its client.
+pub(crate) struct Watch<E> {
+    pub(crate) session: WatchSession,
+    pub(crate) connection: Arc<Connection>,
+    encoder: E,
+    /// False after the client's last request.
+    has_requests: bool,
+    /// True after a delivery of history. More is always ready, and would delay the live watches of the thread.
+    must_yield: bool,
+    uncounted_bytes_max: usize,
+    /// Memory for the next delivery, and the size of that delivery in bytes.
+    memory: Option<(Grant, usize)>,
+}
+
+impl<E: WatchEncoder> Watch<E> {
+    /// Waits for the next delivery, and handles requests meanwhile. A watch always ends with an error. Cancel safe.
+    pub(crate) async fn next(&mut self, requests: &mut impl Requests<WatchRequest>) -> Result<Delivery, ApiError> {
+        if std::mem::take(&mut self.must_yield) {
+            yield_now().await;
+        }
+        let connection = Arc::clone(&self.connection);
+        loop {
+            let takes_requests = self.has_requests && self.session.takes_requests();
+            let is_finishing = self.session.is_finishing();
+            // A delivery stays in the queue of the session until its memory is reserved.
+            let delivery = poll_fn(|context| match self.unreserved_bytes() {
+                Some(bytes) => Poll::Ready(Err(bytes)),
+                None => self.session.poll_delivery(context).map(Ok),
+            });
+            tokio::select! {
+                delivery = delivery => match delivery {
+                    Ok(delivery) => return delivery.ok_or_else(|| self.session.failure().unwrap_or(ApiError::Stopped)),
+                    // Boxed, because every idle watch holds this future.
+                    Err(bytes) => Box::pin(self.reserve(bytes)).await?,
+                },
+                request = requests.next(), if takes_requests => match request? {
+                    Some(request) => self.session.receive(request),
+                    None => self.has_requests = false,
+                },
+                () = connection.api().watches_end.cancelled(), if !is_finishing => self.session.finish(),
+            }
+        }
+    }
+
+    /// Returns the next delivery if it is ready, so that a front end can write several together.
+    pub(crate) fn try_next(&mut self) -> Option<Delivery> {
+        if self.must_yield || self.unreserved_bytes().is_some() { None } else { self.session.try_delivery() }
+    }
+
+    /// Returns the bytes that the encoder copies for the next delivery, if no memory is reserved for them yet.
+    fn unreserved_bytes(&self) -> Option<usize> {
+        let (batch_bytes, is_live) = self.session.peek();
+        let reserved_bytes = self.memory.as_ref().map_or(self.uncounted_bytes_max, |(_, bytes)| *bytes);
+        Some(E::copied_bytes(batch_bytes, is_live)).filter(|bytes| *bytes > reserved_bytes)
+    }
+
+    async fn reserve(&mut self, bytes: usize) -> Result<(), ApiError> {
+        // Waiting for memory while holding some could block other streams.
+        self.memory = None;
+        // Memory for the events, and for the message that contains them.
+        let mut memory = self.connection.account().take(bytes.saturating_mul(2)).await?;
+        memory.hold_by_client(self.connection.account());
+        self.memory = Some((memory, bytes));
+        Ok(())
+    }
+
+    /// Encodes a delivery. A large one holds its memory until the client has read it.
+    pub(crate) fn encode(&mut self, delivery: Delivery) -> Result<SharedText, ApiError> {
+        match &delivery {
+            Delivery::Events { applied_at: Some(applied_at), .. } => {
+                self.connection.api().metrics.watch_delivery_duration.observe(applied_at.elapsed().as_secs_f64());
+            }
+            Delivery::Events { applied_at: None, .. } => self.must_yield = true,
+            _ => {}
+        }
+        let text = self.encoder.encode(&self.session, delivery)?;
+        Ok(match self.memory.take() {
+            Some((memory, _)) => text.holding(memory),
+            None => text,
+        })
+    }
+
+    /// Returns the encoded deliveries.
+    pub(crate) fn serve(self, requests: impl Requests<WatchRequest> + 'static) -> ResponseStream<SharedText> {
+        let texts = stream::unfold(Box::new((self, requests)), |mut state| async move {
+            let (watch, requests) = &mut *state;
+            let text = watch.next(requests).await.and_then(|delivery| watch.encode(delivery));
+            Some((text, state))
+        });
+        texts.boxed()
+    }
+}

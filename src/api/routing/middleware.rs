@@ -1,0 +1,154 @@
+//! Middleware around all routes: rules for browsers, canonical paths, compression.
+//!
+//! The middleware rewrites paths, so it must run before the routing. An axum layer runs after the routing, unless a
+//! second router wraps the first one, which cost 6 % more CPU time per get.
+
+use std::{convert::Infallible, future::ready, sync::Arc};
+
+use axum::{
+    Router,
+    body::Body,
+    extract::Request,
+    response::{IntoResponse as _, Response},
+};
+use futures_util::future::Either;
+use hyper::{
+    Method, StatusCode, Uri, Version,
+    body::Incoming,
+    header::{CACHE_CONTROL, HeaderValue, LOCATION},
+};
+use tower::Service as _;
+
+use crate::{
+    api::{
+        codec::{
+            compression::{self, Encoding},
+            reply,
+        },
+        connection::{
+            connections::Connection,
+            exchange::{Exchange, ResponseBody},
+        },
+        console, grpc,
+        kv::{self, event_source},
+        net::listener::Serves,
+        request::{
+            access::refuse_host_headers,
+            path::{self, Target},
+        },
+        telemetry::meter::Arrival,
+        websocket,
+    },
+    error::ApiError,
+};
+
+/// Prefixes of the paths of RPCs. Only responses to RPCs and to `/kv` count in the metric of sent bytes.
+const API_PREFIXES: [&str; 2] = ["/v3", "/etcdserverpb."];
+
+/// Responds to a request of a connection.
+pub(crate) fn respond(
+    mut routes: Router,
+    connection: Arc<Connection>,
+    request: hyper::Request<Incoming>,
+) -> impl Future<Output = Result<hyper::Response<ResponseBody>, Infallible>> {
+    let (arrival, version) = (Arrival::of(request.method()), request.version());
+    connection.note_request(arrival.at());
+    let mut request = request.map(Body::new);
+    request.extensions_mut().insert(Exchange { connection: Arc::clone(&connection), arrival });
+    let (path, api, is_grpc) = (request.uri().path(), connection.api(), grpc::is_grpc(&request));
+    let is_plain = kv::owns(path);
+    let is_api = is_plain || API_PREFIXES.iter().any(|prefix| path.starts_with(prefix));
+    let encoding = Encoding::accepted(request.headers());
+    let allowed_origin = api.access.origins(is_plain).allowed(request.headers());
+    // Acquire the permit here and not in the future: thousands of requests can arrive before the first future is
+    // polled.
+    let permit = (version == Version::HTTP_2).then(|| Arc::clone(&api.http2_requests).try_acquire_owned()).transpose();
+    let mut has_cors = connection.serves() == Serves::Everything;
+    let refusal = match (&permit, connection.serves()) {
+        (Err(_), _) => Some(overloaded(&request)),
+        (Ok(_), Serves::Everything) if is_grpc => None,
+        (Ok(_), Serves::Everything) => refuse_page(&connection, &request).inspect(|_| has_cors = false).or_else(|| {
+            if request.method() == Method::OPTIONS {
+                Some(Response::new(Body::empty()))
+            } else {
+                canonical(&mut request)
+            }
+        }),
+        // Probes use the address of a pod, and no browser page uses a listener for metrics.
+        (Ok(_), Serves::Metrics) => refuse_host_headers(&request)
+            .or_else(|| canonical(&mut request).map(|_| ApiError::NoSuchPath(String::new()).into_response())),
+    };
+    let response = match refusal {
+        None => Either::Left(routes.call(request)),
+        Some(refusal) => {
+            api.other_requests.record(&arrival, refusal.status());
+            Either::Right(ready(Ok(refusal)))
+        }
+    };
+    async move {
+        let Ok(mut response) = response.await;
+        if !is_grpc {
+            if has_cors {
+                connection.api().access.origins(is_plain).allow(allowed_origin, response.headers_mut());
+            }
+            if is_plain {
+                kv::allow_headers(response.headers_mut());
+            }
+            let encoded = compression::encode(response, (encoding, version), connection.account()).await;
+            response = encoded.unwrap_or_else(ApiError::into_response);
+            // Without this header, a cache may reuse an old health report or error.
+            response.headers_mut().entry(CACHE_CONTROL).or_insert(const { HeaderValue::from_static("no-store") });
+        }
+        let (mut head, body) = response.into_parts();
+        let body = ResponseBody::new(body, &mut head.extensions, is_api, (connection, permit.unwrap_or_default()));
+        Ok(hyper::Response::from_parts(head, body))
+    }
+}
+
+/// Returns the response to a request above the limit on open requests. An `EventSource` reconnects after it.
+fn overloaded(request: &Request) -> Response {
+    if grpc::is_grpc(request) {
+        grpc::refuse(request.uri().path(), &ApiError::TooManyRequests)
+    } else if kv::owns(request.uri().path()) && event_source::is_client(request.method(), request.headers()) {
+        event_source::reconnect_later()
+    } else {
+        ApiError::TooManyRequests.into_response()
+    }
+}
+
+/// Refuses a request for another host, or from a web page whose origin is not allowed.
+fn refuse_page(connection: &Connection, request: &Request) -> Option<Response> {
+    let access = &connection.api().access;
+    let can_write =
+        websocket::wants_upgrade(request) || !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
+    refuse_host_headers(request)
+        .or_else(|| access.refuse_host(connection.is_tls(), request))
+        .or_else(|| access.origins(kv::owns(request.uri().path())).refuse(can_write, request))
+}
+
+/// Rewrites the path of a request to its canonical form. Returns a response if the path is malformed, or if the client
+/// must be redirected.
+fn canonical(request: &mut Request) -> Option<Response> {
+    if kv::owns(request.uri().path()) || console::owns(request.uri().path()) {
+        return None;
+    }
+    match path::resolve(request.uri()) {
+        Target::Route(None) => None,
+        Target::Route(Some(path)) => {
+            let uri = Uri::try_from(path).ok()?;
+            // Refuse a rewritten path of the plain API: the origin rules were chosen for the original path.
+            if kv::owns(uri.path()) {
+                return Some(reply::not_found());
+            }
+            *request.uri_mut() = uri;
+            None
+        }
+        Target::Redirect(location) => {
+            let mut response = StatusCode::TEMPORARY_REDIRECT.into_response();
+            let location = HeaderValue::from_str(&location).expect("a location is percent-encoded");
+            response.headers_mut().insert(LOCATION, location);
+            Some(response)
+        }
+        Target::Malformed => Some(reply::text(StatusCode::BAD_REQUEST, "400 Bad Request")),
+    }
+}

@@ -1,0 +1,98 @@
+//! Sets quotas of prefixes, and checks commands against them.
+
+use std::time::Duration;
+
+use super::{
+    Applied, ReplicatedState,
+    compare::{Path, branch},
+    header,
+    view::View,
+};
+use crate::{
+    error::ApiError,
+    members::QUOTA_LEVEL,
+    mvcc::{BucketWrite, WriteTxn, buckets},
+    proto::{
+        etcdserverpb::{PutRequest, TxnRequest, request_op},
+        revgatepb::{QuotaSetRequest, internal_raft_request::Request},
+    },
+    usage::{Effect, Quota, Quotas, Scope, Violation},
+};
+
+impl ReplicatedState {
+    /// Returns the quotas if there are any in force. A restored cluster has quotas before it has a feature level, and a
+    /// member of an earlier level would ignore them.
+    pub(crate) fn active_quotas(&self) -> Option<&Quotas> {
+        let members = &*self.members;
+        let is_active = members.quotas.is_active() && (members.feature_level() >= QUOTA_LEVEL || members.has_one());
+        is_active.then_some(&members.quotas)
+    }
+}
+
+pub(super) fn set(state: &ReplicatedState, request: &QuotaSetRequest) -> Result<Applied, ApiError> {
+    let bytes = state.store.write().usage(Scope::Prefix(&request.prefix)).bytes;
+    let (key, value) = state.members.quotas.set(&request.prefix, request.limits.map(Quota::from), bytes)?;
+    state.store.stage(vec![BucketWrite { bucket: buckets::CLUSTER, key, value }]);
+    Ok(Applied::AuthChanged(header(state.store.revision())))
+}
+
+/// Checks the changes of a transaction that tracks their sizes. `millis` is the time of its log entry.
+pub(super) fn enforce(state: &ReplicatedState, txn: &WriteTxn<'_>, millis: Option<u64>) -> Result<(), ApiError> {
+    let Some(quotas) = state.active_quotas() else { return Ok(()) };
+    // The time affects no outcome. It keeps old entries from using up the rates of a member that catches up.
+    let at = || {
+        let clock = state.lessor.clock();
+        let age = millis.map(|millis| clock.unix_time().saturating_sub(Duration::from_millis(millis)));
+        clock.monotonic().checked_sub(age.unwrap_or_default())
+    };
+    quotas.enforce(txn.effects(), |scope| txn.usage(scope), at)
+}
+
+/// Returns the effects of the puts in all branches of a command.
+pub(crate) fn possible_puts<'r>(state: &ReplicatedState, request: &'r Request) -> Vec<Effect<'r>> {
+    fn collect<'r>(txn: &'r TxnRequest, add: &mut impl FnMut(&'r PutRequest)) {
+        for operation in branch(txn, true).iter().chain(branch(txn, false)) {
+            match &operation.request {
+                Some(request_op::Request::RequestPut(put)) => add(put),
+                Some(request_op::Request::RequestTxn(nested)) => collect(nested, add),
+                _ => {}
+            }
+        }
+    }
+    let mut effects = Vec::new();
+    let mut add = |put: &'r PutRequest| effects.push(effect(put, state.store.key_bytes(&put.key)));
+    match request {
+        Request::Put(put) => add(put),
+        Request::Txn(txn) => collect(txn, &mut add),
+        _ => {}
+    }
+    effects
+}
+
+/// Returns the violation for which apply would refuse a command now. Returns `None` if that is not certain.
+pub(crate) fn predict_violation(state: &ReplicatedState, request: &Request) -> Option<Violation> {
+    let (quotas, store) = (state.active_quotas()?, &state.store);
+    let (revision, mut puts) = (store.revision(), Vec::new());
+    match request {
+        Request::Put(put) => puts.push(put),
+        Request::Txn(txn) => {
+            for operation in Path::choose(&View::Read { store, revision }, txn).ok()?.operations {
+                match operation {
+                    request_op::Request::RequestPut(put) => puts.push(put),
+                    request_op::Request::RequestRange(_) => {}
+                    _ => return None,
+                }
+            }
+        }
+        _ => return None,
+    }
+    store.read_usage(|view| {
+        let effects = Vec::from_iter(puts.iter().map(|put| effect(put, view.key_bytes(&put.key))));
+        (view.revision == revision).then(|| quotas.predict(&effects, |scope| view.of(scope)))?
+    })?
+}
+
+fn effect(put: &PutRequest, before: Option<u64>) -> Effect<'_> {
+    let after = if put.ignore_value { before } else { Some((put.key.len() + put.value.len()) as u64) };
+    Effect { key: &put.key, before, after }
+}

@@ -1,0 +1,156 @@
+//! Requests to the place of a backup. Each has a time limit, so a bucket that stops responding causes an error.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream, stream::BoxStream};
+use object_store::{GetResult, MultipartUpload, ObjectStore, ObjectStoreExt as _, path::Path};
+use tokio::time::timeout;
+
+use super::{
+    error::{BackupError, with_causes},
+    names::{Kind, Object, Timeline, index_prefix},
+};
+
+/// Time limit of a request, without the time for its body.
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(20);
+/// Slowest upload that stays within its time limit.
+const UPLOAD_BYTES_PER_SECOND_MIN: usize = 32 << 10;
+/// Maximum number of objects in one request to delete. It is the limit of S3.
+const DELETED_OBJECTS_MAX: usize = 1_000;
+/// Maximum number of objects in a list: more than a year of changes.
+const LISTED_OBJECTS_MAX: usize = 40_000_000;
+
+/// A folder in an object store. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Bucket {
+    store: Arc<dyn ObjectStore>,
+    folder: Path,
+    url: Arc<str>,
+}
+
+impl Bucket {
+    pub(crate) fn new(store: Arc<dyn ObjectStore>, folder: Path, url: String) -> Bucket {
+        Bucket { store, folder, url: url.into() }
+    }
+
+    pub(crate) fn url(&self) -> &str {
+        &self.url
+    }
+
+    pub(crate) fn url_of(&self, timeline: Timeline, object: &Object) -> String {
+        format!("{}/{timeline}/{}/{}", self.url, object.kind.folder(), object.name())
+    }
+
+    /// Returns all timelines, ordered by lineage and branch.
+    pub(crate) async fn timelines(&self) -> Result<Vec<Timeline>, BackupError> {
+        let listed = self.request("list", 0, self.store.list_with_delimiter(Some(&self.folder))).await?;
+        let folders = listed.common_prefixes.iter().filter_map(|folder| folder.filename()?.parse().ok());
+        let mut timelines: Vec<Timeline> = folders.collect();
+        timelines.sort_unstable();
+        Ok(timelines)
+    }
+
+    /// Returns the objects that end at a log index or later, in order.
+    pub(crate) async fn list(&self, timeline: Timeline, kind: Kind, index: u64) -> Result<Vec<Object>, BackupError> {
+        let mut objects: Vec<_> =
+            self.objects(timeline, kind, index).take(LISTED_OBJECTS_MAX + 1).try_collect().await?;
+        if objects.len() > LISTED_OBJECTS_MAX {
+            return Err(self.failure("list", format!("it has more than {LISTED_OBJECTS_MAX} objects")));
+        }
+        objects.sort_unstable();
+        Ok(objects)
+    }
+
+    /// Deletes the objects that end at or below a log index. Returns their number.
+    pub(crate) async fn delete_through(
+        &self,
+        timeline: Timeline,
+        kind: Kind,
+        index: u64,
+    ) -> Result<usize, BackupError> {
+        let old = self.objects(timeline, kind, 0).try_filter(|object| std::future::ready(object.to.index <= index));
+        let (mut groups, mut count) = (old.try_chunks(DELETED_OBJECTS_MAX), 0);
+        while let Some(group) = groups.try_next().await.map_err(|error| error.1)? {
+            let paths = Vec::from_iter(group.iter().map(|object| Ok(self.path_of(timeline, object))));
+            // Another member may delete the same objects.
+            let deleted = self.store.delete_stream(stream::iter(paths).boxed());
+            let deleted = deleted.filter(|result| std::future::ready(!is_not_found(result)));
+            count += self.request("delete from", 0, deleted.try_collect::<Vec<_>>()).await?.len();
+        }
+        Ok(count)
+    }
+
+    pub(super) async fn put(&self, timeline: Timeline, object: &Object, data: Vec<u8>) -> Result<(), BackupError> {
+        let path = self.path_of(timeline, object);
+        self.request("upload to", data.len(), self.store.put(&path, data.into())).await.map(drop)
+    }
+
+    pub(super) async fn begin_parts(
+        &self,
+        timeline: Timeline,
+        object: &Object,
+    ) -> Result<Box<dyn MultipartUpload>, BackupError> {
+        self.request("upload to", 0, self.store.put_multipart(&self.path_of(timeline, object))).await
+    }
+
+    pub(super) async fn get(&self, timeline: Timeline, object: &Object) -> Result<GetResult, BackupError> {
+        let path = self.path_of(timeline, object);
+        match self.request("read from", 0, async { Ok(self.store.get(&path).await) }).await? {
+            result if is_not_found(&result) => {
+                Err(BackupError::Damaged { url: self.url_of(timeline, object), what: "is missing".into() })
+            }
+            result => result.map_err(|error| self.failure("read from", with_causes(&error))),
+        }
+    }
+
+    /// Waits for a request that sends this many bytes.
+    pub(super) async fn request<T>(
+        &self,
+        action: &'static str,
+        bytes: usize,
+        request: impl Future<Output = object_store::Result<T>>,
+    ) -> Result<T, BackupError> {
+        let limit = RESPONSE_TIME_MAX + Duration::from_secs((bytes / UPLOAD_BYTES_PER_SECOND_MIN) as u64);
+        match timeout(limit, request).await {
+            Ok(result) => result.map_err(|error| self.failure(action, with_causes(&error))),
+            Err(_) => Err(self.failure(action, format!("no response within {limit:?}"))),
+        }
+    }
+
+    pub(super) fn failure(&self, action: &'static str, reason: String) -> BackupError {
+        BackupError::Bucket { action, url: self.url.to_string(), reason }
+    }
+
+    /// Returns the objects that end at a log index or later, in any order.
+    fn objects(&self, timeline: Timeline, kind: Kind, index: u64) -> BoxStream<'_, Result<Object, BackupError>> {
+        let folder = self.folder_of(timeline, kind);
+        let files = self.store.list_with_offset(Some(&folder), &folder.clone().join(index_prefix(index)));
+        let files = stream::try_unfold(files, move |mut files| async move {
+            Ok(self.request("list", 0, files.try_next()).await?.map(|file| (file, files)))
+        });
+        let parse = move |file: object_store::ObjectMeta| {
+            let object = file.location.filename().and_then(|name| Object::parse(kind, name, file.size));
+            std::future::ready(Ok(object.filter(|object| self.path_of(timeline, object) == file.location)))
+        };
+        files.try_filter_map(parse).boxed()
+    }
+
+    fn folder_of(&self, timeline: Timeline, kind: Kind) -> Path {
+        self.folder.clone().join(timeline.to_string()).join(kind.folder())
+    }
+
+    fn path_of(&self, timeline: Timeline, object: &Object) -> Path {
+        self.folder_of(timeline, object.kind).join(object.name())
+    }
+}
+
+/// Shows no credentials.
+impl fmt::Debug for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.url)
+    }
+}
+
+fn is_not_found<T>(result: &object_store::Result<T>) -> bool {
+    matches!(result, Err(object_store::Error::NotFound { .. }))
+}

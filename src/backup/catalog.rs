@@ -1,0 +1,172 @@
+//! The objects of a timeline, and the states that they can restore according to their names.
+
+use std::fmt;
+
+use super::{
+    bucket::Bucket,
+    error::BackupError,
+    names::{Kind, Object, Timeline},
+};
+use crate::{input::format_time, mvcc::Position};
+
+/// The state to restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Target {
+    Newest,
+    /// The state just before the next revision.
+    Revision(i64),
+    /// The state at a time, in milliseconds since the Unix epoch.
+    Time(u64),
+}
+
+impl Target {
+    /// Returns true if a revision with this time is later than the target.
+    pub(super) fn excludes(self, Position { revision, millis, .. }: Position) -> bool {
+        match self {
+            Target::Newest => false,
+            Target::Revision(target) => revision > target,
+            Target::Time(target) => millis > target,
+        }
+    }
+
+    /// Returns true if a snapshot may contain changes after the target.
+    pub(super) fn precedes(self, snapshot: &Object) -> bool {
+        self.excludes(Position { millis: snapshot.created_millis, ..snapshot.to })
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Target::Newest => f.write_str("the newest state"),
+            Target::Revision(revision) => write!(f, "revision {revision}"),
+            Target::Time(millis) => write!(f, "the state at {}", format_time(*millis)),
+        }
+    }
+}
+
+/// The objects that restore a target.
+#[derive(Debug)]
+pub(super) struct RestorePlan {
+    pub(super) snapshot: Object,
+    pub(super) changes: Vec<Object>,
+}
+
+/// The objects of a timeline, in order.
+#[derive(Clone, Debug)]
+pub(crate) struct Catalog {
+    pub(crate) timeline: Timeline,
+    pub(crate) snapshots: Vec<Object>,
+    pub(crate) changes: Vec<Object>,
+    /// Position after the last listed object, even if that object is damaged.
+    pub(crate) end: Position,
+}
+
+impl Catalog {
+    /// Lists the snapshots, and only the changes after the newest one.
+    pub(crate) async fn recent(bucket: &Bucket, timeline: Timeline) -> Result<Catalog, BackupError> {
+        let snapshots = bucket.list(timeline, Kind::Snapshot, 0).await?;
+        let index = snapshots.last().map_or(0, |snapshot| snapshot.to.index.saturating_add(1));
+        Ok(Catalog::new(timeline, snapshots, bucket.list(timeline, Kind::Changes, index).await?))
+    }
+
+    pub(crate) async fn complete(bucket: &Bucket, timeline: Timeline) -> Result<Catalog, BackupError> {
+        let snapshots = bucket.list(timeline, Kind::Snapshot, 0).await?;
+        Ok(Catalog::new(timeline, snapshots, bucket.list(timeline, Kind::Changes, 0).await?))
+    }
+
+    fn new(timeline: Timeline, snapshots: Vec<Object>, changes: Vec<Object>) -> Catalog {
+        let end = snapshots.iter().chain(&changes).map(|object| object.to).fold(Position::default(), Position::merged);
+        Catalog { timeline, snapshots, changes, end }
+    }
+
+    pub(crate) fn objects(&self) -> impl Iterator<Item = &Object> {
+        self.snapshots.iter().chain(&self.changes)
+    }
+
+    /// Returns the times of the first snapshot and of the last upload.
+    pub(crate) fn lifetime(&self) -> Option<(u64, u64)> {
+        let first = self.snapshots.first().or(self.changes.first())?.created_millis;
+        Some((first, self.objects().map(|object| object.created_millis).max()?))
+    }
+
+    pub(super) fn remove(&mut self, object: &Object) {
+        let objects = if object.kind == Kind::Snapshot { &mut self.snapshots } else { &mut self.changes };
+        if let Ok(place) = objects.binary_search(object) {
+            objects.remove(place);
+        }
+    }
+
+    /// Returns the changes that continue a position without a gap, each with the position after it.
+    pub(crate) fn chain(&self, mut position: Position) -> impl Iterator<Item = (&Object, Position)> {
+        let later = &self.changes[self.changes.partition_point(|object| object.to.index <= position.index)..];
+        later.iter().filter_map(move |object| {
+            let is_other_past = object.from.revision == position.revision && object.from.millis != position.millis;
+            let continues = position.covers(object.from) && !position.covers(object.to) && !is_other_past;
+            continues.then(|| {
+                position = position.merged(object.to);
+                (object, position)
+            })
+        })
+    }
+
+    /// Returns the first and the last position of each range of revisions that can be restored.
+    pub(crate) fn ranges(&self) -> Vec<(Position, Position)> {
+        let mut ranges: Vec<(Position, Position)> = Vec::new();
+        for snapshot in &self.snapshots {
+            if ranges.last().is_some_and(|(_, last)| last.covers(snapshot.to)) {
+                continue;
+            }
+            let end = self.chain(snapshot.to).last().map_or(snapshot.to, |(_, end)| end);
+            match ranges.last_mut() {
+                Some((_, last)) if snapshot.from.revision <= last.revision + 1 => *last = last.merged(end),
+                _ => ranges.push((snapshot.from, end)),
+            }
+        }
+        ranges
+    }
+
+    /// Returns the best way to a target. The history inside a later snapshot is the last choice, because it lacks the
+    /// earlier leases, users and roles.
+    pub(super) fn plan(&self, target: Target) -> Option<RestorePlan> {
+        let earlier = self.snapshots.iter().rev().filter(|snapshot| !target.precedes(snapshot));
+        let later =
+            self.snapshots.iter().filter(|snapshot| target.precedes(snapshot) && !target.excludes(snapshot.from));
+        earlier.chain(later).find_map(|snapshot| self.plan_from(snapshot, target))
+    }
+
+    fn plan_from(&self, snapshot: &Object, target: Target) -> Option<RestorePlan> {
+        let (mut chain, mut position, mut changes) = (self.chain(snapshot.to), snapshot.to, Vec::new());
+        while !target.excludes(position)
+            && let Some((object, after)) = chain.next()
+        {
+            changes.push(*object);
+            position = after;
+        }
+        let is_reached = match target {
+            Target::Revision(revision) => position.revision >= revision,
+            _ => target.excludes(position) || position.covers(self.end),
+        };
+        is_reached.then_some(RestorePlan { snapshot: *snapshot, changes })
+    }
+
+    /// Describes the revisions that no object restores, except those before the first snapshot.
+    pub(super) fn gaps(&self, bucket: &Bucket) -> Vec<String> {
+        let ranges = self.ranges();
+        let next = ranges.iter().skip(1).map(|(first, _)| first.revision - 1).chain([self.end.revision]);
+        let gaps =
+            ranges.iter().zip(next).filter(|((_, last), _)| !last.covers(self.end)).map(|((_, last), through)| {
+                let following = self.changes.iter().find(|object| !last.covers(object.from));
+                let place = following.map(|object| format!(" before {}", bucket.url_of(self.timeline, object)));
+                let lost = following.map_or(through, |object| object.from.revision.min(through));
+                let what = match lost - last.revision {
+                    ..=0 => format!("changes of leases, users or roles after revision {}", last.revision),
+                    1 => format!("the changes of revision {lost}"),
+                    _ => format!("the changes of revisions {} to {lost}", last.revision + 1),
+                };
+                format!("{what} are missing{}", place.unwrap_or_default())
+            });
+        let no_snapshot = format!("{}/{}/snapshots has no usable snapshot", bucket.url(), self.timeline);
+        gaps.chain(ranges.is_empty().then_some(no_snapshot)).collect()
+    }
+}

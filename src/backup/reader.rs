@@ -1,0 +1,194 @@
+//! Downloads and decodes objects, for commands. The functions block, while another thread reads ahead.
+
+use std::{
+    collections::VecDeque,
+    io::{self, Read},
+};
+
+use bytes::{Buf as _, Bytes};
+use futures_util::TryStreamExt as _;
+use object_store::GetResultPayload;
+use sha2::{Digest as _, Sha256};
+use tokio::{runtime::Runtime, sync::mpsc};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{
+    bucket::Bucket,
+    catalog::Catalog,
+    changes::{self, Change, OBJECT_BYTES_MAX},
+    encoding::{damaged, decoder},
+    error::BackupError,
+    keys::Identities,
+    names::{Object, Timeline},
+};
+
+/// Limits for the objects that are downloaded before their turn. They hide the round trips to the bucket.
+const PREFETCHED_OBJECTS_MAX: usize = 32;
+const PREFETCHED_BYTES_MAX: u64 = 32 << 20;
+const PREFETCHED_CHUNKS_MAX: usize = 16;
+const DECODED_CHUNK_BYTES: usize = 1 << 20;
+
+/// A function that gets the bytes done and the bytes in total.
+pub(crate) type Progress<'a> = &'a dyn Fn(u64, u64);
+
+/// The reading side of a backup.
+pub(crate) struct Reader {
+    pub(super) bucket: Bucket,
+    identities: Identities,
+    runtime: Runtime,
+}
+
+impl Reader {
+    pub(crate) fn new(bucket: Bucket, identities: Identities) -> io::Result<Reader> {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        Ok(Reader { bucket, identities, runtime })
+    }
+
+    /// Returns all timelines, in the order in which they began. Unless `is_complete`, they lack the older changes.
+    pub(crate) fn catalogs(&self, is_complete: bool) -> Result<Vec<Catalog>, BackupError> {
+        let timelines = self.runtime.block_on(self.bucket.timelines())?.into_iter();
+        let mut catalogs =
+            timelines.map(|timeline| self.catalog(timeline, is_complete)).collect::<Result<Vec<_>, _>>()?;
+        catalogs.retain(|catalog| catalog.lifetime().is_some());
+        catalogs.sort_by_key(Catalog::lifetime);
+        if catalogs.is_empty() {
+            let url = self.bucket.url();
+            return Err(BackupError::Refused(format!("{url} contains no backup: use the URL of --backup-url")));
+        }
+        Ok(catalogs)
+    }
+
+    pub(super) fn catalog(&self, timeline: Timeline, is_complete: bool) -> Result<Catalog, BackupError> {
+        match is_complete {
+            true => self.runtime.block_on(Catalog::complete(&self.bucket, timeline)),
+            false => self.runtime.block_on(Catalog::recent(&self.bucket, timeline)),
+        }
+    }
+
+    /// Passes the data file in a snapshot to `write`, in chunks with their offsets. The data is valid only if this
+    /// function succeeds.
+    pub(super) fn read_snapshot(
+        &self,
+        (timeline, object): (Timeline, &Object),
+        write: &mut impl FnMut(&[u8], u64) -> Result<(), BackupError>,
+    ) -> Result<(), BackupError> {
+        let url = self.bucket.url_of(timeline, object);
+        let mut download = self.download(timeline, object)?;
+        let mut read = || {
+            let mut content = decoder(&mut download, (object, &url), &self.identities)?;
+            let (mut sha256, mut chunk, mut offset) = (Sha256::new(), vec![0; DECODED_CHUNK_BYTES], 0);
+            let file_bytes = object.bytes.saturating_sub(Sha256::output_size() as u64);
+            while offset < file_bytes {
+                let chunk = &mut chunk[..(file_bytes - offset).min(DECODED_CHUNK_BYTES as u64) as usize];
+                content.read_exact(chunk).map_err(|error| damaged(&url, error))?;
+                sha256.update(&chunk);
+                write(chunk, offset)?;
+                offset += chunk.len() as u64;
+            }
+            let mut hash = Vec::new();
+            content.take(Sha256::output_size() as u64 + 1).read_to_end(&mut hash).map_err(|e| damaged(&url, e))?;
+            if sha256.finalize()[..] == hash { Ok(()) } else { Err(damaged(&url, "its SHA-256 does not match")) }
+        };
+        let result = read();
+        // The decoders cannot tell a broken connection from damage.
+        download.failure.map_or(result, Err)
+    }
+
+    /// Returns the content of each object, in order.
+    pub(super) fn read_changes<'a>(
+        &'a self,
+        timeline: Timeline,
+        objects: &'a [Object],
+    ) -> impl Iterator<Item = (&'a Object, Result<Vec<Change>, BackupError>)> {
+        let (mut waiting, mut started, mut bytes) = (objects.iter().peekable(), VecDeque::new(), 0_u64);
+        std::iter::from_fn(move || {
+            while let Some(object) = waiting.next_if(|next| {
+                let fits = bytes.saturating_add(next.stored_bytes) <= PREFETCHED_BYTES_MAX;
+                started.is_empty() || (fits && started.len() < PREFETCHED_OBJECTS_MAX)
+            }) {
+                bytes += object.stored_bytes;
+                let task = self.runtime.spawn(fetch(self.bucket.clone(), timeline, *object));
+                started.push_back((object, AbortOnDropHandle::new(task)));
+            }
+            let (object, task) = started.pop_front()?;
+            bytes -= object.stored_bytes;
+            let stored = self.runtime.block_on(task);
+            let stored = stored.unwrap_or_else(|error| Err(self.bucket.failure("read from", error.to_string())));
+            let url = self.bucket.url_of(timeline, object);
+            Some((
+                object,
+                stored.and_then(|stored| changes::decode(&stored, (timeline, object, &url), &self.identities)),
+            ))
+        })
+    }
+
+    fn download(&self, timeline: Timeline, object: &Object) -> Result<Download<'_>, BackupError> {
+        let source = match self.runtime.block_on(self.bucket.get(timeline, object))?.payload {
+            GetResultPayload::File(file, _) => Source::File(file),
+            GetResultPayload::Stream(mut body) => {
+                let (bucket, (sender, chunks)) = (self.bucket.clone(), mpsc::channel(PREFETCHED_CHUNKS_MAX));
+                self.runtime.spawn(async move {
+                    while let Some(chunk) = bucket.request("read from", 0, body.try_next()).await.transpose() {
+                        if sender.send(chunk).await.is_err() {
+                            return;
+                        }
+                    }
+                });
+                Source::Chunks(chunks, Bytes::new())
+            }
+        };
+        Ok(Download { bucket: &self.bucket, source, failure: None })
+    }
+}
+
+async fn fetch(bucket: Bucket, timeline: Timeline, object: Object) -> Result<Vec<u8>, BackupError> {
+    let response = bucket.get(timeline, &object).await?;
+    if response.meta.size > object.bytes.min(OBJECT_BYTES_MAX) * 2 + DECODED_CHUNK_BYTES as u64 {
+        return Err(damaged(&bucket.url_of(timeline, &object), "it is too large"));
+    }
+    if let GetResultPayload::File(..) = response.payload {
+        // As a stream, a file would come in small chunks, each from another thread.
+        return bucket.request("read from", object.stored_bytes as usize, response.bytes()).await.map(Vec::from);
+    }
+    let (mut stored, mut body) = (Vec::with_capacity(response.meta.size as usize), response.into_stream());
+    while let Some(chunk) = bucket.request("read from", 0, body.try_next()).await? {
+        stored.extend_from_slice(&chunk);
+    }
+    Ok(stored)
+}
+
+/// The stored bytes of a large object.
+struct Download<'a> {
+    bucket: &'a Bucket,
+    source: Source,
+    failure: Option<BackupError>,
+}
+
+enum Source {
+    File(std::fs::File),
+    /// The coming chunks, and the rest of the current one.
+    Chunks(mpsc::Receiver<Result<Bytes, BackupError>>, Bytes),
+}
+
+impl Read for Download<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let result = match &mut self.source {
+            Source::File(file) => {
+                file.read(buffer).map_err(|error| self.bucket.failure("read from", error.to_string()))
+            }
+            Source::Chunks(chunks, rest) => loop {
+                if rest.has_remaining() {
+                    let length = rest.len().min(buffer.len());
+                    rest.copy_to_slice(&mut buffer[..length]);
+                    break Ok(length);
+                }
+                match chunks.blocking_recv() {
+                    Some(Ok(chunk)) => *rest = chunk,
+                    Some(Err(error)) => break Err(error),
+                    None => break Ok(0),
+                }
+            },
+        };
+        result.map_err(|error| io::Error::other(self.failure.insert(error).to_string()))
+    }
+}

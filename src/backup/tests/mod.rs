@@ -1,0 +1,8 @@
+//! Tests of the format and of restores, with a real store and a bucket in memory.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+pub(crate) mod faulty_store;
+mod restores;
+pub(crate) mod state;
+mod texts;

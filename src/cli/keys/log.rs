@@ -1,0 +1,194 @@
+//! `revgate log`: lists the stored changes of a key or a folder, with their times and authors.
+
+use std::{
+    ffi::OsString,
+    io::{self, IsTerminal as _},
+    time::Duration,
+};
+
+use clap::Args;
+use tokio::time;
+
+use super::{
+    changes::write_change_json,
+    decode::DecodeFlags,
+    history::QUIET,
+    moment::{Since, stored_revision_at},
+    stamps::{Stamp, Stamps, kv_path},
+    target::Target,
+    text::shown,
+};
+use crate::{
+    cli::{
+        client::{Change, Client, ClientError, ClientFlags, CommandError, WatchError, WatchStream, watch_request},
+        output::{self, write, write_error},
+    },
+    proto::etcdserverpb::{RangeRequest, WatchProgressRequest, watch_request::RequestUnion},
+};
+
+/// Flags of `revgate log`.
+#[derive(Args, Clone, Debug)]
+pub(in crate::cli) struct LogFlags {
+    /// Folder, which ends in a slash, or a key. Without it, the changes of all keys are listed.
+    #[arg(value_name = "FOLDER/")]
+    name: Option<OsString>,
+
+    /// List only the changes of this duration (1h), after this time (2026-12-25T09:30:00Z), or after this revision.
+    #[arg(long, value_name = "WHEN", allow_hyphen_values = true, value_parser = Since::parse)]
+    since: Option<Since>,
+
+    /// Print each change as JSON, with its value.
+    #[arg(long)]
+    json: bool,
+
+    #[command(flatten)]
+    decoding: DecodeFlags,
+
+    #[command(flatten)]
+    pub(super) client: ClientFlags,
+}
+
+pub(super) async fn run(client: Client, flags: &LogFlags) -> Result<(), CommandError> {
+    let target = Target::new(flags.name.as_deref().unwrap_or_default());
+    let since = match &flags.since {
+        Some(Since::Revision(revision)) => Some(*revision),
+        Some(Since::Time(time)) => stored_revision_at(&client, time).await?,
+        None => None,
+    };
+    let current = client.range(&RangeRequest { count_only: true, ..target.request() }).await?;
+    let end = current.header.unwrap_or_default().revision;
+    if let Some(since) = since.filter(|since| *since > end) {
+        return Err(CommandError::Failed(format!("revision {since} does not exist yet: the store is at {end}")));
+    }
+    let mut log = Log {
+        client: &client,
+        target: &target,
+        stamps: Stamps::new(&client, &target, client.timeout()),
+        table: (!flags.json).then(|| Table::new(end)),
+        decoding: flags.decoding,
+        listed: since.unwrap_or(0),
+        end,
+    };
+    match log.list().await {
+        // Only a revision asks for an exact start. Otherwise, the stored part of the history is still useful.
+        Err(CommandError::Watch(WatchError::Compacted(oldest))) if log.listed == 0 => {
+            if flags.since.is_some() {
+                write_error(&format!("warning: the changes before revision {oldest} are compacted\n"))?;
+            }
+            log.listed = oldest - 1;
+            log.list().await
+        }
+        listed => listed,
+    }
+}
+
+struct Log<'a> {
+    client: &'a Client,
+    target: &'a Target,
+    stamps: Stamps<'a>,
+    /// `None` if the output is JSON.
+    table: Option<Table>,
+    decoding: DecodeFlags,
+    /// Revision up to which the changes are printed or omitted.
+    listed: i64,
+    /// Revision of the store when the command began.
+    end: i64,
+}
+
+impl Log<'_> {
+    async fn list(&mut self) -> Result<(), CommandError> {
+        let create = watch_request(self.target.range(), self.listed + 1);
+        let requests = [create, RequestUnion::ProgressRequest(WatchProgressRequest {})];
+        let mut stream = WatchStream::open(self.client, &requests).await?;
+        let mut waited = Duration::ZERO;
+        while self.listed < self.end {
+            let Ok(response) = time::timeout(QUIET, stream.next()).await else {
+                waited += QUIET;
+                if self.is_complete_without_progress().await? {
+                    break;
+                } else if waited >= self.client.timeout() {
+                    return Err(self.client.timed_out(self.client.timeout()).into());
+                }
+                continue;
+            };
+            waited = Duration::ZERO;
+            let ended = || WatchError::Canceled("the stream ended before the log was complete: try again".into());
+            let response = response?.ok_or_else(ended)?;
+            if !response.created {
+                let changes = Vec::from_iter(response.events.into_iter().map(Change::from));
+                let progress = response.header.unwrap_or_default().revision;
+                self.listed = changes.last().map_or(progress, |last| last.entry.mod_revision);
+                self.print(&changes).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns true if the member is etcd, which does not report the end of old changes, and the listed changes lead
+    /// to the final keys.
+    async fn is_complete_without_progress(&self) -> Result<bool, ClientError> {
+        let (status, _) = self.client.get(&format!("{}&values=false", kv_path(self.target))).await?;
+        if status != 404 {
+            return Ok(false);
+        }
+        let keys = |revision| RangeRequest { revision, keys_only: true, limit: 1, ..self.target.request() };
+        let later = self.client.range(&RangeRequest { min_mod_revision: self.listed + 1, ..keys(self.end) }).await?;
+        match self.client.range(&keys(self.listed.max(1))).await {
+            Ok(listed) => Ok(later.kvs.is_empty() && later.count == listed.count),
+            // The list begins at the oldest revision, and has no changes so far.
+            Err(error) if error.mentions("has been compacted") => Ok(later.kvs.is_empty()),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn print(&mut self, changes: &[Change]) -> io::Result<()> {
+        let mut stamped = Vec::new();
+        for change in changes.iter().filter(|change| change.entry.mod_revision <= self.end) {
+            stamped.push((change, self.stamps.of(change.entry.mod_revision).await));
+        }
+        let decoding = self.decoding;
+        match &mut self.table {
+            Some(table) => table.print(&stamped, decoding),
+            None => stamped.iter().try_for_each(|(change, stamp)| write_change_json(change, stamp, decoding.values())),
+        }
+    }
+}
+
+/// A table that is printed in parts. A later part can widen a column.
+struct Table {
+    /// Width of each column, and true for a right-aligned one.
+    layout: [(usize, bool); 5],
+    needs_heading: bool,
+}
+
+impl Table {
+    fn new(last_revision: i64) -> Table {
+        let mut layout = [(0, false); 5];
+        layout[0] = (last_revision.to_string().len(), true);
+        Table { layout, needs_heading: io::stdout().is_terminal() }
+    }
+
+    fn print(&mut self, changes: &[(&Change, Stamp)], decoding: DecodeFlags) -> io::Result<()> {
+        let mut rows = Vec::new();
+        if !changes.is_empty() && std::mem::take(&mut self.needs_heading) {
+            rows.push(["REVISION", "TIME", "USER", "CHANGE", "KEY"].map(str::to_owned));
+        }
+        rows.extend(changes.iter().map(|(change, stamp)| {
+            let [time, user] = stamp.cells();
+            let revision = change.entry.mod_revision.to_string();
+            output::fields([revision, time, user, change.command().to_owned(), shown(&change.entry.key)])
+        }));
+        // The last column is not padded.
+        for (column, (width, _)) in self.layout[..4].iter_mut().enumerate() {
+            *width = output::width(&rows, column).max(*width);
+        }
+        let mut text = String::new();
+        let headings = rows.len() - changes.len();
+        for (position, row) in rows.iter().enumerate() {
+            text += &output::aligned(row, &self.layout);
+            let object = position.checked_sub(headings).and_then(|position| decoding.read(&changes[position].0.entry));
+            text += &object.map_or("\n".to_owned(), |object| format!("{}\n{}", object.author(), object.since(None)));
+        }
+        write(text.as_bytes())
+    }
+}

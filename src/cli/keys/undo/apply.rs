@@ -1,0 +1,194 @@
+//! Writes a plan in transactions. Each write requires that its key is still at the revision in the plan.
+//!
+//! etcd's API does not report the limits of a member, so a transaction that is refused for its size is split. A key
+//! that cannot be written is reported, and the other keys are still written.
+
+use std::io;
+
+use super::plan::{Action, Plan, Step};
+use crate::{
+    cli::client::{Client, ClientError, CommandError},
+    proto::etcdserverpb::{
+        Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, TxnResponse,
+        compare::{CompareResult, CompareTarget, TargetUnion},
+        request_op::Request,
+    },
+    service::simple_txn::operation,
+};
+
+/// Maximum number of steps in a transaction: the default of `--max-txn-ops`.
+const BATCH_STEPS_MAX: usize = 128;
+/// Maximum size of a transaction with several steps, in bytes: less than the default of `--max-request-bytes`.
+const TXN_BYTES_MAX: usize = 1 << 20;
+
+/// Reason why a step was not written.
+#[derive(Debug)]
+pub(super) enum Obstacle {
+    /// The key was written after the plan, at this revision.
+    Changed(i64),
+    /// The key was deleted after the plan.
+    Deleted,
+    /// The lease of the key ended after the plan.
+    LeaseEnded,
+    /// The step alone exceeds a limit of the member.
+    TooLarge(ClientError),
+}
+
+/// Progress of a plan.
+#[derive(Debug, Default)]
+pub(super) struct Outcome {
+    /// Number of keys that have the planned state.
+    pub(super) written: u64,
+    /// Number of keys that changed after the plan.
+    pub(super) conflicts: u64,
+    /// Number of keys that exceed a limit.
+    pub(super) too_large: u64,
+    /// Revision of the store after the last transaction.
+    pub(super) revision: i64,
+}
+
+/// Writes steps, and passes those that it cannot write to `report`.
+pub(super) struct Writer<'a, Report> {
+    client: &'a Client,
+    report: Report,
+    steps_max: usize,
+    bytes_max: usize,
+    pub(super) outcome: Outcome,
+}
+
+impl<'a, Report: FnMut(&Step, &Obstacle) -> io::Result<()>> Writer<'a, Report> {
+    pub(super) fn new(client: &'a Client, report: Report) -> Self {
+        Writer { client, report, steps_max: BATCH_STEPS_MAX, bytes_max: TXN_BYTES_MAX, outcome: Outcome::default() }
+    }
+
+    /// Writes all steps of a plan. After an error, the outcome of the last transaction may be unknown.
+    pub(super) async fn write_plan(&mut self, plan: &mut Plan<'_>) -> Result<(), CommandError> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while let Some(step) = plan.next_write().await? {
+            if batch.len() >= self.steps_max || bytes + step.bytes() > self.bytes_max {
+                self.write_batch(std::mem::take(&mut batch)).await?;
+                bytes = 0;
+            }
+            bytes += step.bytes();
+            batch.push(step);
+        }
+        self.write_batch(batch).await
+    }
+
+    async fn write_batch(&mut self, batch: Vec<Step>) -> Result<(), CommandError> {
+        // The last part is the next one. Each attempt finishes or shortens a part.
+        let mut parts = vec![batch];
+        while let Some(mut steps) = parts.pop() {
+            if steps.is_empty() {
+                continue;
+            }
+            let obstacle = match self.client.call_once::<TxnResponse>("/v3/kv/txn", &transaction(&steps)).await {
+                Ok(response) => {
+                    let count = steps.len();
+                    self.outcome.revision = response.header.unwrap_or_default().revision;
+                    if response.succeeded {
+                        self.outcome.written += count as u64;
+                        continue;
+                    }
+                    steps = self.without_conflicts(steps).await?;
+                    if steps.len() < count {
+                        parts.push(steps);
+                        continue;
+                    }
+                    // A key was created, and is already deleted again.
+                    Obstacle::Deleted
+                }
+                Err(error) => self.obstacle(error, &steps)?,
+            };
+            if let [step] = &steps[..] {
+                self.give_up(step, &obstacle)?;
+            } else {
+                let second_half = steps.split_off(steps.len() / 2);
+                parts.extend([second_half, steps]);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the obstacle behind a refusal, and lowers the limit that it reveals. Other errors are returned.
+    fn obstacle(&mut self, error: ClientError, steps: &[Step]) -> Result<Obstacle, ClientError> {
+        if error.mentions("requested lease not found") {
+            return Ok(Obstacle::LeaseEnded);
+        }
+        if error.mentions("too many operations") {
+            self.steps_max = self.steps_max.min(steps.len().div_ceil(2));
+        } else if !is_too_large(&error) {
+            return Err(error);
+        } else if steps.len() > 1 {
+            self.bytes_max = self.bytes_max.min(steps.iter().map(Step::bytes).sum::<usize>() / 2);
+        }
+        Ok(Obstacle::TooLarge(error))
+    }
+
+    /// Returns the steps whose keys are unchanged, and reports the others. The reads are not part of the transaction,
+    /// because a member would reserve memory for their values in every transaction.
+    async fn without_conflicts(&mut self, steps: Vec<Step>) -> Result<Vec<Step>, CommandError> {
+        let mut unchanged = Vec::new();
+        for step in steps {
+            let read = RangeRequest { key: step.key.clone(), keys_only: true, ..Default::default() };
+            match self.client.range(&read).await?.kvs.first().map_or(0, |entry| entry.mod_revision) {
+                revision if revision == step.revision => unchanged.push(step),
+                0 if step.action == Action::Delete => self.outcome.written += 1,
+                0 => self.give_up(&step, &Obstacle::Deleted)?,
+                revision => self.give_up(&step, &Obstacle::Changed(revision))?,
+            }
+        }
+        Ok(unchanged)
+    }
+
+    fn give_up(&mut self, step: &Step, obstacle: &Obstacle) -> io::Result<()> {
+        match obstacle {
+            Obstacle::TooLarge(_) => self.outcome.too_large += 1,
+            _ => self.outcome.conflicts += 1,
+        }
+        (self.report)(step, obstacle)
+    }
+}
+
+/// Fails if the member would refuse a step. Writes nothing, because the condition of the request never holds.
+pub(super) async fn try_out(client: &Client, step: &Step) -> Result<(), ClientError> {
+    let mut request = transaction(std::slice::from_ref(step));
+    request.compare = vec![condition(step, CompareResult::Less, 0)];
+    client.call_once::<TxnResponse>("/v3/kv/txn", &request).await.map(drop)
+}
+
+fn is_too_large(error: &ClientError) -> bool {
+    // Status 413 comes from a proxy.
+    matches!(error, ClientError::Refused { status: 413, .. })
+        || error.mentions("request is too large")
+        || error.mentions("larger than max")
+}
+
+/// Returns a transaction that writes all steps if none of their keys has changed.
+fn transaction(steps: &[Step]) -> TxnRequest {
+    let write = |Step { action, key, value, lease, .. }: &Step| match action {
+        Action::Delete => Request::RequestDeleteRange(DeleteRangeRequest { key: key.clone(), ..Default::default() }),
+        _ => Request::RequestPut(PutRequest {
+            key: key.clone(),
+            value: value.clone(),
+            lease: *lease,
+            ..Default::default()
+        }),
+    };
+    TxnRequest {
+        compare: steps.iter().map(|step| condition(step, CompareResult::Equal, step.revision)).collect(),
+        success: steps.iter().map(write).map(operation).collect(),
+        failure: Vec::new(),
+    }
+}
+
+/// Compares the revision of a key. A missing key is at revision 0.
+fn condition(step: &Step, result: CompareResult, revision: i64) -> Compare {
+    Compare {
+        result: result.into(),
+        target: CompareTarget::Mod.into(),
+        key: step.key.clone(),
+        target_union: Some(TargetUnion::ModRevision(revision)),
+        ..Default::default()
+    }
+}

@@ -1,0 +1,125 @@
+//! `revgate diff`: shows how a folder has changed since a past state.
+
+use std::{ffi::OsString, io, str};
+
+use clap::{ArgGroup, Args};
+
+use super::{
+    comparison::{Comparison, Difference},
+    past::PastFlags,
+};
+use crate::{
+    api::{
+        JsonObject,
+        entry_json::{self, Values},
+    },
+    cli::{
+        client::{Client, ClientFlags, CommandError},
+        keys::{
+            decode::{DecodeFlags, Readable},
+            target::Target,
+            text::{changed_lines, shown, write_object},
+        },
+        output::{terminal, write},
+    },
+    proto::mvccpb::KeyValue,
+};
+
+/// Flags of `revgate diff`.
+#[derive(Args, Clone, Debug)]
+#[command(group(ArgGroup::new("when").required(true).args(["revision", "at"])))]
+pub(in crate::cli) struct DiffFlags {
+    /// Folder, which ends in a slash, or a key. An empty name stands for all keys.
+    #[arg(value_name = "FOLDER/")]
+    name: OsString,
+
+    #[command(flatten)]
+    past: PastFlags,
+
+    /// Omit the values.
+    #[arg(long, conflicts_with = "decode")]
+    keys_only: bool,
+
+    /// Print each difference as JSON, with the old and the new entry.
+    #[arg(long)]
+    json: bool,
+
+    #[command(flatten)]
+    decoding: DecodeFlags,
+
+    #[command(flatten)]
+    pub(in crate::cli::keys) client: ClientFlags,
+}
+
+pub(in crate::cli::keys) async fn run(client: Client, flags: &DiffFlags) -> Result<(), CommandError> {
+    let target = Target::new(&flags.name);
+    let past = flags.past.read(&client, &target).await?;
+    let mut comparison = Comparison::new(&client, &target, past.source(), 0);
+    while let Some(difference) = comparison.next().await? {
+        match &difference {
+            Difference::OnlyInSource(old) => print(flags, "deleted", &old.key, Some(old), None),
+            Difference::OnlyCurrent(new) => print(flags, "created", &new.key, None, Some(new)),
+            Difference::Changed { source, current } => {
+                print(flags, "changed", &source.key, Some(source), Some(current))
+            }
+        }?;
+    }
+    comparison.check_name().await
+}
+
+fn print(flags: &DiffFlags, kind: &str, key: &[u8], old: Option<&KeyValue>, new: Option<&KeyValue>) -> io::Result<()> {
+    if flags.json {
+        let values = if flags.keys_only { Values::Omitted } else { flags.decoding.values() };
+        return write_object(|object| {
+            object.string("type", kind);
+            entry_json::write_key(object, key);
+            for (name, entry) in [("old", old), ("new", new)] {
+                if let Some(entry) = entry {
+                    let mut fields = JsonObject::begin(object.name(name));
+                    entry_json::write_fields(&mut fields, entry.into(), values);
+                    fields.end();
+                }
+            }
+        });
+    }
+    let mut text = format!("{kind}  {}", terminal::field(&shown(key)));
+    if let Some((old, new)) = old.zip(new).filter(|(old, new)| old.lease != new.lease) {
+        let lease = |id: i64| if id == 0 { "none".to_owned() } else { id.to_string() };
+        text += &format!("  (lease: {}, was {})", lease(new.lease), lease(old.lease));
+    }
+    let [old_object, new_object] = [old, new].map(|entry| flags.decoding.read(entry?));
+    text += &new_object.as_ref().map(Readable::author).unwrap_or_default();
+    text += "\n";
+    let [old, new] = [old, new].map(|entry| entry.map_or(&[][..], |entry| &entry.value));
+    if !flags.keys_only && old != new {
+        text += &match (&old_object, &new_object) {
+            (None, None) => changed_values(old, new),
+            (Some(old @ Readable::Object { .. }), Some(new @ Readable::Object { .. })) => new.since(Some(old)),
+            _ => {
+                old_object.as_ref().map_or_else(|| whole('-', old), |object| object.lines("-"))
+                    + &new_object.as_ref().map_or_else(|| whole('+', new), |object| object.lines("+"))
+            }
+        };
+    }
+    write(text.as_bytes())
+}
+
+/// Returns the lines that differ. A value that is not text is shown by its size.
+fn changed_values(old: &[u8], new: &[u8]) -> String {
+    if let Some((old, new)) = as_text(old).zip(as_text(new)) {
+        let lines = changed_lines(old, new);
+        return if lines.is_empty() { "(only the newline at the end differs)\n".to_owned() } else { lines };
+    }
+    whole('-', old) + &whole('+', new)
+}
+
+fn whole(sign: char, value: &[u8]) -> String {
+    match as_text(value) {
+        Some(text) => text.split_terminator('\n').map(|line| format!("{sign}{line}\n")).collect(),
+        None => format!("{sign}(binary, {} bytes)\n", value.len()),
+    }
+}
+
+fn as_text(value: &[u8]) -> Option<&str> {
+    str::from_utf8(value).ok().filter(|text| !text.contains('\0'))
+}

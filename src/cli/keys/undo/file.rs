@@ -1,0 +1,135 @@
+//! Parses the file of `revgate import`: entries in the JSON format of `/kv`.
+//!
+//! The entries may be on lines, indented, or in an array. The last line of `?as=ndjson`, with the number of keys, is
+//! checked. Any other text is an error that names its line.
+
+use base64_simd::STANDARD;
+use bytes::Bytes;
+use serde::{Deserialize, de::IgnoredAny};
+use serde_json::{Value, value::RawValue};
+
+use crate::{
+    cli::{
+        keys::{target::Target, text::shown},
+        output::terminal,
+    },
+    input::Id,
+    proto::mvccpb::KeyValue,
+};
+
+const EXPECTED: &str = r#"expected JSON lines such as {"key":"app/name","value":"shop"}"#;
+
+/// An entry, or the last line of `?as=ndjson`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Record {
+    key: Option<String>,
+    key64: Option<String>,
+    value: Option<String>,
+    value64: Option<String>,
+    lease: Option<Value>,
+    count: Option<usize>,
+    // The store assigns new numbers.
+    #[serde(rename = "revision")]
+    _revision: IgnoredAny,
+    #[serde(rename = "created")]
+    _created: IgnoredAny,
+    #[serde(rename = "version")]
+    _version: IgnoredAny,
+}
+
+/// Returns the entries of a text, sorted by key. All of them must belong to `target`.
+pub(super) fn parse(text: &str, target: &Target) -> Result<Vec<KeyValue>, String> {
+    // `part` is a slice of the text.
+    let line = |part: &str| text[..part.as_ptr().addr() - text.as_ptr().addr()].matches('\n').count() + 1;
+    let invalid = |error: serde_json::Error| format!("line {}: {}: {EXPECTED}", error.line(), cause(&error));
+    let mut entries: Vec<(KeyValue, &str)> = Vec::new();
+    let mut counted = 0;
+    for item in serde_json::Deserializer::from_str(text).into_iter::<&RawValue>() {
+        let item = item.map_err(invalid)?;
+        let is_array = item.get().starts_with('[');
+        let records = if is_array { serde_json::from_str(item.get()).map_err(invalid)? } else { vec![item] };
+        for json in records.into_iter().map(RawValue::get) {
+            let at_line = |problem: String| format!("line {}: {problem}", line(json));
+            match Record::parse(json).map_err(at_line)? {
+                Record { count: Some(count), key: None, key64: None, value: None, value64: None, .. } => {
+                    let found = entries.len() - std::mem::replace(&mut counted, entries.len());
+                    if count != found {
+                        let advice = "if you have edited the file, remove this line";
+                        return Err(at_line(format!("the count is {count}, but {found} keys precede it: {advice}")));
+                    }
+                }
+                record => entries.push((record.entry(target).map_err(at_line)?, json)),
+            }
+        }
+    }
+    if entries.is_empty() {
+        // A failed export leaves an empty file, with which --delete would delete the whole folder.
+        return Err(format!("it contains no keys: {EXPECTED}"));
+    }
+    entries.sort_by(|(a, _), (b, _)| a.key.cmp(&b.key));
+    entries.dedup_by(|(a, _), (b, _)| a == b);
+    match entries.iter().zip(&entries[1..]).find(|((a, _), (b, _))| a.key == b.key) {
+        Some(((entry, first), (_, second))) => Err(format!(
+            "line {}: {} differs from the same key in line {}: remove one of them",
+            line(second),
+            shown(&entry.key),
+            line(first)
+        )),
+        None => Ok(entries.into_iter().map(|(entry, _)| entry).collect()),
+    }
+}
+
+impl Record {
+    fn parse(json: &str) -> Result<Record, String> {
+        // serde would also fill the fields from an array.
+        if !json.starts_with('{') {
+            return Err(EXPECTED.into());
+        }
+        serde_json::from_str(json).map_err(|error| format!("{}: {EXPECTED}", cause(&error)))
+    }
+
+    fn entry(self, target: &Target) -> Result<KeyValue, String> {
+        let key = data("key", self.key, self.key64)?.filter(|key| !key.is_empty());
+        let key = key.ok_or_else(|| format!("the key is missing or empty: {EXPECTED}"))?;
+        let name = shown(&key);
+        if self.count.is_some() {
+            return Err(format!("{name} has the unknown field `count`: {EXPECTED}"));
+        }
+        if !(if target.is_folder() { key.starts_with(target.name()) } else { key == target.name() }) {
+            let advice = match target.is_folder() {
+                true => "the file must contain the full names of the keys, and only keys of this folder",
+                false => "the name of a folder ends in a slash",
+            };
+            return Err(format!("{name} is not in {}: {advice}", shown(target.name())));
+        }
+        let value = data("value", self.value, self.value64)?;
+        let value = value.ok_or_else(|| format!("{name} has no value: for an empty one, write \"\""))?;
+        let lease = match self.lease {
+            None => Some(0),
+            Some(Value::String(text)) => text.parse().and_then(Id::lease).ok(),
+            Some(number) => number.as_i64(),
+        };
+        let lease = lease.ok_or_else(|| format!("the lease of {name} is not an ID: correct or remove it"))?;
+        Ok(KeyValue { key, value, lease, ..Default::default() })
+    }
+}
+
+/// Returns the bytes of a field that is given as text or as base64.
+fn data(field: &str, text: Option<String>, base64: Option<String>) -> Result<Option<Bytes>, String> {
+    match (text, base64) {
+        (Some(_), Some(_)) => Err(format!("use either {field} or {field}64, not both")),
+        (text, None) => Ok(text.map(Bytes::from)),
+        (None, Some(base64)) => match STANDARD.decode_to_vec(base64) {
+            Ok(bytes) => Ok(Some(bytes.into())),
+            Err(_) => Err(format!("{field}64 is not base64")),
+        },
+    }
+}
+
+/// Returns the message of an error without its position and without a list of fields.
+fn cause(error: &serde_json::Error) -> String {
+    let message = error.to_string();
+    let cause = message.rsplit_once(" at line ").map_or(&*message, |(cause, _)| cause);
+    terminal::line(cause.split_once(", expected one of").map_or(cause, |(cause, _)| cause))
+}

@@ -1,0 +1,51 @@
+//! `revgate import`: writes the keys of a file.
+
+use std::{ffi::OsString, io, path::PathBuf};
+
+use clap::Args;
+
+use super::{comparison::Source, file, restore::RestoreFlags};
+use crate::{
+    cli::{
+        client::{Client, ClientFlags, CommandError},
+        keys::target::Target,
+    },
+    input::text,
+};
+
+/// Maximum size of a file, in bytes. The whole file is checked in memory before the first write.
+const FILE_BYTES_MAX: u64 = 1 << 30;
+
+/// Flags of `revgate import`.
+#[derive(Args, Clone, Debug)]
+pub(in crate::cli) struct ImportFlags {
+    /// Folder, which ends in a slash, or a key. All keys of the file must be in it.
+    #[arg(value_name = "FOLDER/")]
+    name: OsString,
+
+    /// File from `revgate export`, or `-` for standard input.
+    file: PathBuf,
+
+    /// Delete the keys of the folder that are not in the file.
+    #[arg(long)]
+    delete: bool,
+
+    #[command(flatten)]
+    restore: RestoreFlags,
+
+    #[command(flatten)]
+    pub(in crate::cli::keys) client: ClientFlags,
+}
+
+pub(in crate::cli::keys) async fn run(client: Client, flags: &ImportFlags) -> Result<(), CommandError> {
+    let target = Target::new(&flags.name);
+    let is_stdin = flags.file.as_os_str() == "-";
+    flags.restore.check(&target, is_stdin)?;
+    let (name, text) = match is_stdin {
+        true => ("standard input".to_owned(), text::read(io::stdin().lock(), FILE_BYTES_MAX)),
+        false => (flags.file.display().to_string(), text::read_file(&flags.file, FILE_BYTES_MAX)),
+    };
+    let entries = text.map_err(|error| error.to_string()).and_then(|text| file::parse(&text, &target));
+    let entries = entries.map_err(|error| CommandError::Failed(format!("failed to read {name}: {error}")))?;
+    flags.restore.restore(&client, &target, Source::File(&entries), flags.delete).await
+}

@@ -1,0 +1,16 @@
+//! Commands that compare a folder with another state, save it, or write that state: `diff`, `export`, `revert` and
+//! `import`.
+//!
+//! `comparison` finds the keys that differ, `plan` turns them into steps, and `apply` writes the steps. `restore` runs
+//! these stages for `revert` and `import`. They use only etcd's API.
+
+mod apply;
+mod comparison;
+pub(super) mod diff;
+pub(super) mod export;
+mod file;
+pub(super) mod import;
+mod past;
+mod plan;
+mod restore;
+pub(super) mod revert;

@@ -1,0 +1,199 @@
+//! The steps that give a folder the state of a source.
+//!
+//! A key whose lease has ended is skipped by default: such keys are locks and registrations of programs that are gone,
+//! and without a lease they would stay forever.
+
+use std::{collections::HashMap, io, vec};
+
+use bytes::Bytes;
+
+use super::comparison::{Comparison, Difference, Source};
+use crate::{
+    cli::{
+        client::{Client, CommandError, leases},
+        keys::target::Target,
+    },
+    proto::mvccpb::KeyValue,
+};
+
+/// Maximum size of the steps that stay in memory, in bytes. A larger plan is computed again from the same revisions,
+/// which fails if they are compacted in between.
+const KEPT_STEPS_BYTES_MAX: usize = 16 << 20;
+
+/// Effect of a step on its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Create,
+    Update,
+    Delete,
+    Skip,
+}
+
+impl Action {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Action::Create => "create",
+            Action::Update => "update",
+            Action::Delete => "delete",
+            Action::Skip => "skip",
+        }
+    }
+}
+
+/// The planned change of one key.
+#[derive(Clone, Debug)]
+pub(super) struct Step {
+    pub(super) action: Action,
+    pub(super) key: Bytes,
+    pub(super) value: Bytes,
+    pub(super) lease: i64,
+    /// Revision of the key in the plan, or 0 if it does not exist. The write requires that it is unchanged.
+    pub(super) revision: i64,
+    /// True if the key has a lease in the source, and that lease no longer exists.
+    pub(super) has_ended_lease: bool,
+}
+
+impl Step {
+    /// Returns an upper limit for the size of the step, in a request and in memory.
+    pub(super) fn bytes(&self) -> usize {
+        // A request names the key in the condition and in the write.
+        2 * self.key.len() + self.value.len() + size_of::<Step>()
+    }
+}
+
+/// The state that a command writes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Goal<'a> {
+    pub(super) target: &'a Target,
+    pub(super) source: Source<'a>,
+    /// True if keys that the source lacks are deleted.
+    pub(super) deletes: bool,
+    /// True if keys whose lease has ended are written without a lease.
+    pub(super) drops_ended_leases: bool,
+}
+
+/// A complete plan.
+#[derive(Debug)]
+pub(super) struct Plan<'a> {
+    /// Revision of the store that the plan is based on.
+    pub(super) revision: i64,
+    /// Number of steps for each [`Action`].
+    counts: [u64; 4],
+    /// Largest step that writes.
+    pub(super) largest: Option<Step>,
+    /// Remaining steps, unless they exceed [`KEPT_STEPS_BYTES_MAX`].
+    kept: Option<vec::IntoIter<Step>>,
+    planner: Planner<'a>,
+}
+
+impl<'a> Plan<'a> {
+    /// Compares the current keys with the goal, and passes each step to `show`.
+    pub(super) async fn new(
+        client: &'a Client,
+        goal: Goal<'a>,
+        mut show: impl FnMut(&Step) -> io::Result<()>,
+    ) -> Result<Plan<'a>, CommandError> {
+        let comparison = Comparison::new(client, goal.target, goal.source, 0);
+        let mut planner = Planner { client, goal, comparison, live_leases: HashMap::new() };
+        let (mut counts, mut largest, mut kept, mut bytes) = ([0; 4], None::<Step>, Some(Vec::new()), 0);
+        while let Some(step) = planner.next().await? {
+            show(&step)?;
+            counts[step.action as usize] += 1;
+            if step.action == Action::Skip {
+                continue;
+            }
+            if largest.as_ref().is_none_or(|largest| largest.bytes() < step.bytes()) {
+                largest = Some(step.clone());
+            }
+            bytes = step.bytes().saturating_add(bytes);
+            kept = kept.filter(|_| bytes <= KEPT_STEPS_BYTES_MAX);
+            if let Some(kept) = &mut kept {
+                kept.push(step);
+            }
+        }
+        planner.comparison.check_name().await?;
+        let revision = planner.comparison.revision();
+        if kept.is_none() {
+            planner.comparison = Comparison::new(client, goal.target, goal.source, revision);
+        }
+        Ok(Plan { revision, counts, largest, kept: kept.map(Vec::into_iter), planner })
+    }
+
+    pub(super) fn count(&self, action: Action) -> u64 {
+        self.counts[action as usize]
+    }
+
+    /// Returns the number of steps that write.
+    pub(super) fn writes(&self) -> u64 {
+        self.counts.iter().sum::<u64>() - self.count(Action::Skip)
+    }
+
+    /// Returns the next step that writes, or `None` after the last one.
+    pub(super) async fn next_write(&mut self) -> Result<Option<Step>, CommandError> {
+        if let Some(kept) = &mut self.kept {
+            return Ok(kept.next());
+        }
+        loop {
+            match self.planner.next().await? {
+                Some(Step { action: Action::Skip, .. }) => {}
+                step => return Ok(step),
+            }
+        }
+    }
+}
+
+/// Converts differences to steps.
+#[derive(Debug)]
+struct Planner<'a> {
+    client: &'a Client,
+    goal: Goal<'a>,
+    comparison: Comparison<'a>,
+    /// True for each lease that existed when it was first needed. A second pass must give the same steps.
+    live_leases: HashMap<i64, bool>,
+}
+
+impl Planner<'_> {
+    async fn next(&mut self) -> Result<Option<Step>, CommandError> {
+        while let Some(difference) = self.comparison.next().await? {
+            let step = match difference {
+                Difference::OnlyInSource(source) => self.put(source, None).await?,
+                Difference::Changed { source, current } => self.put(source, Some(current)).await?,
+                Difference::OnlyCurrent(current) => self.goal.deletes.then(|| Step {
+                    action: Action::Delete,
+                    key: current.key,
+                    value: Bytes::new(),
+                    lease: 0,
+                    revision: current.mod_revision,
+                    has_ended_lease: false,
+                }),
+            };
+            if step.is_some() {
+                return Ok(step);
+            }
+        }
+        Ok(None)
+    }
+
+    async fn put(&mut self, source: KeyValue, current: Option<KeyValue>) -> Result<Option<Step>, CommandError> {
+        let has_ended_lease = source.lease != 0 && !self.is_live(source.lease).await?;
+        let action = match &current {
+            // Only the lease differs, and the old one cannot return.
+            Some(current) if has_ended_lease && current.value == source.value => return Ok(None),
+            _ if has_ended_lease && !self.goal.drops_ended_leases => Action::Skip,
+            Some(_) => Action::Update,
+            None => Action::Create,
+        };
+        let lease = if has_ended_lease { 0 } else { source.lease };
+        let revision = current.map_or(0, |current| current.mod_revision);
+        Ok(Some(Step { action, key: source.key, value: source.value, lease, revision, has_ended_lease }))
+    }
+
+    async fn is_live(&mut self, lease: i64) -> Result<bool, CommandError> {
+        if let Some(is_live) = self.live_leases.get(&lease) {
+            return Ok(*is_live);
+        }
+        let is_live = leases::exists(&leases::status(self.client, lease, false).await?);
+        self.live_leases.insert(lease, is_live);
+        Ok(is_live)
+    }
+}

@@ -1,0 +1,17 @@
+//! The command line of a member: flags, their sources, and their conversion to settings.
+
+pub(super) mod as_etcd;
+pub(super) mod auth_token;
+mod backup_flags;
+pub(super) mod config_print;
+pub(super) mod config_sources;
+pub(super) mod embedding;
+pub(super) mod etcd_flags;
+pub(super) mod flag_values;
+pub(super) mod flags;
+mod follow_flags;
+pub(super) mod logging;
+pub(super) mod malformed_requests;
+pub(super) mod settings;
+pub(super) mod tls_flags;
+pub(super) mod urls;

@@ -1,0 +1,144 @@
+//! `revgate du`: shows the size of each child of a folder.
+
+use std::{cmp::Reverse, ffi::OsString};
+
+use clap::{Args, value_parser};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{
+    member::{NamedSize, StoredSize, explained},
+    text::{folder_of, name_cell, table},
+};
+use crate::{
+    cli::{
+        client::{Client, ClientFlags, CommandError, query_value},
+        keys::{Target, shown, write_json},
+        output::{bytes, percent, write},
+    },
+    proto::etcdserverpb::RangeRequest,
+};
+
+/// Width of the bar of the largest row, in characters.
+const BAR_COLUMNS: usize = 20;
+/// Lowest number of children to ask for. A child beyond `--limit` moves up if a larger one is split into parts.
+const READ_CHILDREN_MIN: u16 = 1_000;
+
+/// Flags of `revgate du`.
+#[derive(Args, Clone, Debug)]
+pub(in crate::cli) struct DuFlags {
+    /// Folder, with or without its last slash. The default is the whole store.
+    prefix: Option<OsString>,
+
+    /// Number of rows. Smaller ones are added up in one more row.
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 20)]
+    #[arg(value_parser = value_parser!(u16).range(1..=10_000))]
+    limit: u16,
+
+    /// Read from one member without a quorum. The result may be out of date.
+    #[arg(long)]
+    stale: bool,
+
+    /// Print one JSON object with the total and the rows.
+    #[arg(long)]
+    json: bool,
+
+    #[command(flatten)]
+    pub(super) client: ClientFlags,
+}
+
+/// Response to `GET /kv/FOLDER/?usage`.
+#[derive(Debug, Deserialize, Serialize)]
+struct FolderUsage {
+    revision: i64,
+    #[serde(flatten)]
+    total: StoredSize,
+    children: Vec<NamedSize>,
+    other: StoredSize,
+    complete: bool,
+}
+
+pub(super) async fn run(client: &Client, flags: &DuFlags) -> Result<(), CommandError> {
+    let folder = folder_of(flags.prefix.as_deref());
+    let usage = read_resources(client, flags, &folder).await?;
+    if usage.children.is_empty() && !folder.is_empty() {
+        return Err(empty_folder(client, &folder).await);
+    }
+    Ok(if flags.json { write_json(&json!(usage)) } else { write(to_text(&usage).as_bytes()) }?)
+}
+
+async fn read(client: &Client, flags: &DuFlags, folder: &[u8]) -> Result<FolderUsage, CommandError> {
+    let stale = if flags.stale { "&stale" } else { "" };
+    let path = format!("/kv/{}?usage&limit={}{stale}", query_value(folder), flags.limit.max(READ_CHILDREN_MIN));
+    client.get_json(&path).await.map_err(|error| explained("du", error))
+}
+
+/// Reads the usage of a folder, and replaces each child that is only a container with its own children.
+async fn read_resources(client: &Client, flags: &DuFlags, folder: &[u8]) -> Result<FolderUsage, CommandError> {
+    let mut usage = read(client, flags, folder).await?;
+    let mut pending = vec![(folder.to_vec(), std::mem::take(&mut usage.children))];
+    while let Some((parent, children)) = pending.pop() {
+        for child in children {
+            let name = child.name();
+            // A key may have the name of its folder.
+            if name.len() > parent.len() && is_container(&name) {
+                let below = read(client, flags, &name).await?;
+                usage.other.include(below.other);
+                usage.complete &= below.complete;
+                pending.push((name, below.children));
+            } else {
+                usage.children.push(child);
+            }
+        }
+    }
+    usage.children.sort_by_cached_key(|child| (Reverse(child.size.stored_bytes()), child.name()));
+    for child in usage.children.split_off(usage.children.len().min(flags.limit.into())) {
+        usage.other.include(child.size);
+    }
+    Ok(usage)
+}
+
+/// Returns true for a leading slash, and for the folders above the resources of Kubernetes, such as API groups.
+fn is_container(name: &[u8]) -> bool {
+    match name.strip_prefix(b"/registry/") {
+        Some([]) => true,
+        Some([group @ .., b'/']) => group == b"services" || (group.contains(&b'.') && !group.contains(&b'/')),
+        _ => name == b"/",
+    }
+}
+
+/// Returns the error for a folder that has neither keys nor history.
+async fn empty_folder(client: &Client, folder: &[u8]) -> CommandError {
+    let key = folder.strip_suffix(b"/").unwrap_or(folder);
+    let request = RangeRequest { keys_only: true, ..Target::of(key).request() };
+    let is_key = !Target::of(key).is_folder() && client.range(&request).await.is_ok_and(|found| !found.kvs.is_empty());
+    CommandError::No(match is_key {
+        true => format!("{0} is a key, not a folder. To see its size, run: revgate ls -l {0}", shown(key)),
+        false => format!("{} has no keys and no history. To see all folders, run: revgate du", shown(folder)),
+    })
+}
+
+fn to_text(usage: &FolderUsage) -> String {
+    let row = |name: String, size: StoredSize, bar: String| {
+        let share = percent(size.stored_bytes(), usage.total.stored_bytes());
+        [name, size.keys.to_string(), bytes(size.bytes), bytes(size.history_bytes), share, bar]
+    };
+    let mut sizes = Vec::from_iter(usage.children.iter().map(|child| (name_cell(&child.name()), child.size)));
+    if usage.other.stored_bytes() > 0 {
+        sizes.push(("(other)".to_owned(), usage.other));
+    }
+    let largest = sizes.iter().map(|(_, size)| size.stored_bytes()).max().unwrap_or(0);
+    let mut rows = Vec::from_iter(sizes.into_iter().map(|(name, size)| row(name, size, bar(size, largest))));
+    rows.push(row("total".to_owned(), usage.total, String::new()));
+    let mut text = table(["NAME", "KEYS", "BYTES", "HISTORY", "SHARE", "█ bytes ░ history"], 1..5, rows);
+    if !usage.complete {
+        text += "\nThe folder has too many children to compare them all: (other) may hide larger ones.\n";
+    }
+    text
+}
+
+fn bar(size: StoredSize, largest_bytes: u64) -> String {
+    let columns = |count: u64| (BAR_COLUMNS as f64 * count as f64 / largest_bytes.max(1) as f64).round() as usize;
+    let live = columns(size.bytes);
+    "█".repeat(live) + &"░".repeat(columns(size.stored_bytes()) - live)
+}

@@ -1,0 +1,99 @@
+//! Stops a member whose files are damaged, or whose past contradicts that of its leader.
+
+use std::sync::atomic::Ordering;
+
+use tokio::time::{Instant, timeout};
+
+use super::{handle::Consensus, network::peers::SLOW_CALL_ELECTION_TIMEOUTS, read_index::wait_until_applied};
+use crate::{error::ApiError, mvcc::LogPosition, proto::peerpb as pb, wal::EntryReader};
+
+/// Returns true if no log can contain both positions.
+fn contradicts(applied: LogPosition, other: pb::Position) -> bool {
+    (other.index <= applied.index && other.term > applied.term)
+        || (other.index >= applied.index && other.term < applied.term)
+}
+
+impl Consensus {
+    /// Stops the member as after a fatal failure. Its files must not be used again.
+    pub(crate) fn condemn(&self, reason: String) {
+        self.inner.member.status.condemn(reason);
+    }
+
+    /// Returns true if the member has failed because of the content of its files.
+    pub(crate) fn is_condemned(&self) -> bool {
+        let status = &self.inner.member.status;
+        status.is_condemned() || (status.has_stopped() && self.inner.store.faults().damage().is_some())
+    }
+
+    /// Makes linearizable reads wait until [`release_reads`](Self::release_reads) is called. Works only once.
+    pub(crate) fn hold_reads(&self) {
+        self.inner.member.status.holds_reads.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn release_reads(&self) {
+        // Fails if they are already released.
+        let _ = self.inner.member.status.released.set(());
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        let status = &self.inner.member.status;
+        status.holds_reads.load(Ordering::Acquire) && !status.released.initialized()
+    }
+
+    pub(super) async fn wait_for_release(&self) -> Result<(), ApiError> {
+        let member = &self.inner.member;
+        let limit = SLOW_CALL_ELECTION_TIMEOUTS * member.leadership.election_timeout;
+        timeout(limit, member.status.released.wait()).await.map(drop).map_err(|_| ApiError::TimeoutWaitApplied)
+    }
+
+    /// Stops the member and returns false if the log of a leader lacks entries that this member has applied. `positions`
+    /// are in the log of the leader of `term`.
+    ///
+    /// That happens only if other members have lost entries. The Raft library would skip the applied positions without
+    /// a comparison, and so join two different logs.
+    pub(super) fn check_past(&self, term: u64, positions: impl IntoIterator<Item = pb::Position>) -> bool {
+        let status = &self.inner.member.status;
+        // In this order, the entry was committed in the term that is read next, or earlier.
+        let applied = status.applied_position();
+        if term < status.term() || !positions.into_iter().any(|position| contradicts(applied, position)) {
+            return true;
+        }
+        status.condemn(format!(
+            "the leader of term {term} lacks entry {} of term {}, which this member has applied: other members have \
+             lost writes, or have started from older copies",
+            applied.index, applied.term
+        ));
+        false
+    }
+
+    /// Returns the digest of the state after a log entry. Waits a short time for the entry.
+    pub(crate) async fn state_after(&self, index: u64) -> pb::StateResponse {
+        let (member, store) = (&self.inner.member, &self.inner.store);
+        let deadline = Instant::now() + member.leadership.election_timeout / 2;
+        // After a timeout, the digest is missing.
+        drop(wait_until_applied(&member.raft, index, deadline).await);
+        pb::StateResponse { digest: store.digest_at(index), is_damaged: store.faults().damage().is_some() }
+    }
+
+    /// Returns a reader of the log on the disk, and the index of the last purged entry.
+    pub(crate) fn stored_log(&self) -> (EntryReader, u64) {
+        self.inner.member.log.stored()
+    }
+
+    /// Returns true while a snapshot arrives or replaces the data file.
+    pub(crate) fn is_installing_snapshot(&self) -> bool {
+        self.inner.member.snapshots.try_lock().is_err()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_terms_of_one_log_never_decrease() {
+        let applied = LogPosition { term: 3, index: 10 };
+        let found = [2, 3, 4].map(|term| [9, 10, 11].map(|index| contradicts(applied, pb::Position { term, index })));
+        assert_eq!(found, [[false, true, true], [false, false, false], [true, true, false]]);
+    }
+}

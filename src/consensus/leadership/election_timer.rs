@@ -1,0 +1,75 @@
+//! Computes when a member without a leader starts its next election.
+//!
+//! An election takes two round trips and three syncs, so the timer leaves it more time if the disk is slow or if
+//! earlier elections have failed. On a slow network, several members start at nearly the same time, and would split the
+//! votes. All but one of them therefore yield once.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Highest factor by which failed elections lengthen the wait of a candidate.
+const BACKOFF_MAX: u32 = 4;
+
+/// The events that delay an election.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::consensus) struct ElectionTimer {
+    /// Arrival time of the last request of a leader.
+    pub(in crate::consensus) heard_at: Option<Instant>,
+    /// Start of the last pre-vote of this member.
+    pub(super) campaigned_at: Option<Instant>,
+    /// Time at which this member last gave way to another candidate.
+    yielded_at: Option<Instant>,
+    /// Start of the sync of a vote, while it lasts.
+    voting_since: Option<Instant>,
+    /// End and duration of the sync of the last vote.
+    voted: Option<(Instant, Duration)>,
+    /// Number of consecutive terms in which this member was a candidate; 0 if it is none.
+    candidacies: u32,
+}
+
+impl ElectionTimer {
+    /// Records that a vote is being stored.
+    pub(in crate::consensus) fn begin_vote(&mut self, is_candidate: bool) {
+        self.voting_since = Some(Instant::now());
+        self.candidacies = if is_candidate { self.candidacies.saturating_add(1) } else { 0 };
+    }
+
+    /// Records that the vote is durable.
+    pub(in crate::consensus) fn end_vote(&mut self) {
+        self.voted = self.voting_since.take().map(|since| (Instant::now(), since.elapsed()));
+    }
+
+    /// Records that this member has granted a pre-vote. `is_preferred` is true if that candidate ranks above this
+    /// member.
+    pub(super) fn grant_pre_vote(&mut self, is_preferred: bool) {
+        let active_at = self.heard_at.max(self.voted.map(|(at, _)| at));
+        // Yielding again would let a candidate that receives no responses prevent all elections.
+        if self.yielded_at <= active_at && (is_preferred || self.campaigned_at <= active_at) {
+            self.yielded_at = Some(Instant::now());
+        }
+    }
+
+    /// Returns true if this member has given way to another candidate since its last pre-vote began.
+    pub(in crate::consensus) fn has_yielded(&self) -> bool {
+        self.yielded_at.is_some() && self.yielded_at >= self.campaigned_at
+    }
+
+    /// Returns the earliest time of the next election. `jitter` is a random part of a fifth of the timeout.
+    pub(in crate::consensus) fn due(&self, timeout: Duration, jitter: Duration) -> Option<Instant> {
+        let retry = timeout * 2 / 5;
+        let after_vote = match self.candidacies {
+            0 => timeout,
+            candidacies => retry * candidacies.min(BACKOFF_MAX),
+        };
+        let ends = [
+            self.heard_at.map(|at| at + timeout),
+            self.campaigned_at.map(|at| at + retry),
+            self.yielded_at.filter(|at| Some(*at) > self.heard_at).map(|at| at + timeout * 3 / 2),
+            self.voting_since.map(|_| Instant::now() + retry),
+            // The other members probably need as long for their syncs.
+            self.voted.map(|(at, took)| at + after_vote + 2 * took.min(timeout)),
+        ];
+        ends.into_iter().flatten().max().map(|end| end + jitter)
+    }
+}

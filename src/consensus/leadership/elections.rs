@@ -1,0 +1,87 @@
+//! Starts elections, and decides if this member still protects its leader from them.
+//!
+//! The Raft library derives three things from one setting: the start of an election, the deadline of a vote, and the
+//! leader's lease. A failed leader must be replaced within about one election timeout, but a vote or a heartbeat may
+//! take longer. The library therefore gets long deadlines and no timer, and this module detects a failed leader. Safety
+//! depends on none of these times.
+
+use openraft::{
+    ServerState,
+    async_runtime::watch::WatchReceiver as _,
+    errors::Fatal,
+    raft::{TransferLeaderRequest, VoteRequest, VoteResponse},
+};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::Leadership;
+use crate::{consensus::types::TypeConfig, error::ApiError};
+
+impl Leadership {
+    /// Starts an election whenever the timer expires. Ends when the library stops.
+    pub(in crate::consensus) async fn hold_elections(&self) -> Result<(), Fatal<TypeConfig>> {
+        let mut server = self.raft.server_metrics();
+        let random_jitter = || (self.election_timeout / 5).mul_f64(fastrand::f64());
+        sleep(self.election_timeout * 2 / 5 + random_jitter()).await;
+        let mut jitter = random_jitter();
+        loop {
+            while server.borrow_and_update().state == ServerState::Leader {
+                server.changed().await.map_err(|_| Fatal::Stopped)?;
+            }
+            let due = self.status.election_timer().due(self.election_timeout, jitter);
+            if let Some(due) = due.filter(|due| *due > Instant::now()) {
+                // A later event can shorten the wait.
+                sleep_until(due.min(Instant::now() + self.election_timeout / 2)).await;
+            } else if self.status.is_retiring() {
+                return Ok(());
+            } else {
+                self.status.election_timer().campaigned_at = Some(Instant::now());
+                self.campaign().await?;
+                jitter = random_jitter();
+            }
+        }
+    }
+
+    /// Starts a pre-vote, unless this member is no voter.
+    async fn campaign(&self) -> Result<(), Fatal<TypeConfig>> {
+        let vote = self.raft.server_metrics().borrow_watched().vote;
+        let leader = vote.leader_id.voted_for;
+        if vote.committed && leader != self.status.member_id {
+            // The library starts no pre-vote during the lease of its leader. A transfer to another member ends the
+            // lease, and has no other effect.
+            let end_lease = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, leader, None));
+            drop(timeout(self.heartbeat_interval, end_lease).await);
+        }
+        self.raft.trigger().elect(true).await
+    }
+
+    /// Returns true if this member is in contact with a leader, or is a leader with a quorum. It then grants no vote.
+    fn protects_leader(&self) -> bool {
+        // Shorter than the timer, because the last heartbeat may have reached only some members.
+        self.status.has_heard_within(self.election_timeout * 3 / 5)
+            || (self.status.elected_term().is_some() && self.has_quorum())
+    }
+
+    pub(in crate::consensus) async fn vote(
+        &self,
+        mut request: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, ApiError> {
+        // This flag makes the library ignore the lease.
+        request.leadership_transfer |= !self.protects_leader();
+        self.raft.vote(request).await.map_err(|_| ApiError::Stopped)
+    }
+
+    pub(in crate::consensus) async fn pre_vote(
+        &self,
+        request: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, ApiError> {
+        let (vote, last) = (request.vote, request.last_log_id);
+        let mut response = self.raft.pre_vote(request).await.map_err(|_| ApiError::Stopped)?;
+        // The library has no flag to ignore the lease here. A pre-vote binds this member to nothing.
+        response.vote_granted |= !self.protects_leader() && vote > response.vote && last >= response.last_log_id;
+        if response.vote_granted {
+            let is_preferred = (last, vote.leader_id.voted_for) > (response.last_log_id, self.status.member_id);
+            self.status.election_timer().grant_pre_vote(is_preferred);
+        }
+        Ok(response)
+    }
+}

@@ -1,0 +1,118 @@
+//! The part of the log that is in memory.
+
+use std::{
+    collections::VecDeque,
+    ops::{Range, RangeBounds},
+};
+
+use crate::{
+    consensus::types::{Entry, LogId, Vote, log_id_of, memory_bytes, position_of},
+    memory::CACHE_BYTES_MAX,
+    mvcc::LogPosition,
+};
+
+/// The newest entries, and the vote.
+#[derive(Debug, Default)]
+pub(in crate::consensus) struct EntryCache {
+    pub(in crate::consensus) entries: VecDeque<Entry>,
+    /// Memory of the entries, in bytes.
+    pub(in crate::consensus) bytes: usize,
+    pub(in crate::consensus) purged: Option<LogId>,
+    /// Library index of the oldest entry that was removed from memory and left on the disk.
+    evicted_from: Option<u64>,
+    pub(in crate::consensus) vote: Option<Vote>,
+    /// Position of the last snapshot that this member has begun to install.
+    pub(in crate::consensus) snapshot: Option<LogPosition>,
+}
+
+impl EntryCache {
+    pub(in crate::consensus) fn last_log_id(&self) -> Option<LogId> {
+        self.entries.back().map(|entry| entry.log_id).or(self.purged)
+    }
+
+    pub(in crate::consensus) fn push(&mut self, entry: Entry) {
+        self.bytes += memory_bytes(&entry);
+        self.entries.push_back(entry);
+    }
+
+    /// Removes the entries at these offsets.
+    pub(in crate::consensus) fn remove(&mut self, offsets: impl RangeBounds<usize>) {
+        self.bytes -= self.entries.drain(offsets).map(|entry| memory_bytes(&entry)).sum::<usize>();
+    }
+
+    /// Removes the oldest entries from memory, up to the library's index `last`, until half of the cache is free. Keeps
+    /// the newest entry.
+    pub(super) fn evict(&mut self, last: u64) {
+        while self.bytes > CACHE_BYTES_MAX / 2
+            && self.entries.len() > 1
+            && let Some(oldest) = self.entries.front().map(|entry| entry.log_id.index).filter(|oldest| *oldest <= last)
+        {
+            self.evicted_from.get_or_insert(oldest);
+            self.remove(..1);
+        }
+    }
+
+    /// Returns the part of `start..end` whose entries are only on the disk. All indexes are those of the library.
+    pub(super) fn on_disk(&self, start: u64, end: u64) -> Option<Range<u64>> {
+        let first = self.purged.map_or(0, |purged| purged.index + 1).max(self.evicted_from?).max(start);
+        let end = self.entries.front()?.log_id.index.min(end);
+        (first < end).then_some(first..end)
+    }
+
+    /// Returns the offset of the first entry whose library index is at least `index`.
+    pub(in crate::consensus) fn offset(&self, index: u64) -> usize {
+        let first = self.entries.front().map_or(index, |entry| entry.log_id.index);
+        usize::try_from(index.saturating_sub(first)).unwrap_or(usize::MAX).min(self.entries.len())
+    }
+
+    /// Returns the entries in memory whose library indexes are in `start..end`.
+    pub(in crate::consensus) fn slice(&self, start: u64, end: u64) -> impl Iterator<Item = &Entry> {
+        self.entries.range(self.offset(start)..self.offset(end.max(start)))
+    }
+
+    /// Returns true if the entry with this library index is purged.
+    pub(super) fn is_purged(&self, index: u64) -> bool {
+        self.purged.is_some_and(|purged| index <= purged.index)
+    }
+}
+
+/// Returns the position of the last purged entry.
+///
+/// If its term is not known, the first entry of the cache counts as purged too, and is removed.
+pub(super) fn purged_position(
+    cache: &mut EntryCache,
+    purged: Option<(u64, u64)>,
+    applied: LogPosition,
+) -> Result<Option<LogId>, String> {
+    let purged = purged.map_or_else(LogPosition::default, |(index, term)| LogPosition { term, index });
+    let positions = cache.entries.front().zip(cache.entries.back());
+    let positions = positions.map(|(first, last)| (position_of(&first.log_id), position_of(&last.log_id)));
+    // Entries are purged only after the backend file holds them durably. A gap therefore means that the backend file is
+    // an older copy, or belongs to another log.
+    let first_index = positions.map_or(purged.index + 1, |(first, _)| first.index);
+    if first_index > applied.index + 1 {
+        let applied = applied.index;
+        return Err(format!(
+            "the log begins at entry {first_index}, but the backend file holds entries only up to {applied}"
+        ));
+    }
+    let Some((first, last)) = positions else {
+        if purged.index < applied.index && applied != LogPosition::RESTORED {
+            return Err(format!("the log is empty, but the backend file holds entries up to {}", applied.index));
+        }
+        return Ok(log_id_of(applied));
+    };
+    if last.index < applied.index {
+        let (last, applied) = (last.index, applied.index);
+        return Err(format!("the log ends at entry {last}, but the backend file holds entries up to {applied}"));
+    }
+    if first.index == 1 {
+        return Ok(None);
+    }
+    if let Some(before) = [applied, purged].into_iter().find(|position| position.index + 1 == first.index) {
+        return Ok(log_id_of(before));
+    }
+    // The backend file already holds the first entry. Only its term is needed here.
+    cache.remove(..1);
+    Ok(log_id_of(first))
+}

@@ -1,0 +1,7 @@
+//! The Raft log: its storage in the write-ahead log, its part in memory, and the recovery of a lost quorum.
+
+pub(super) mod durable_log;
+pub(super) mod entry_cache;
+pub(super) mod entry_times;
+pub(super) mod log_store;
+pub(super) mod recovery;

@@ -1,0 +1,166 @@
+//! Requests that other members send to this one.
+
+use std::{future::ready, io, pin::pin, sync::Arc};
+
+use futures_util::{
+    Stream, StreamExt as _,
+    stream::{self, BoxStream},
+};
+use openraft::{
+    async_runtime::watch::WatchReceiver as _,
+    errors::ClientWriteError,
+    impls::OneshotResponder,
+    raft::{AppendEntriesRequest, TransferLeaderRequest},
+    vote::RaftLeaderId as _,
+};
+
+use super::wire;
+use crate::{
+    consensus::{
+        handle::{Consensus, LOG_KEPT_BYTES},
+        read_index,
+        types::{LeaderId, ProposalBatch, TypeConfig},
+    },
+    error::ApiError,
+    members::FEATURE_LEVEL,
+    memory::UNWRITTEN_BYTES_MAX,
+    proto::peerpb::{self as pb, control_request::Request, control_response::Response, snapshot_response::Outcome},
+};
+
+const DONE: Response = Response::Done(pb::Empty {});
+
+impl Consensus {
+    /// Executes a control request. For a forwarded batch, an error guarantees that it was not appended to any log.
+    pub async fn receive_control(&self, request: Request) -> Result<Response, ApiError> {
+        let member = &self.inner.member;
+        let vote = |result: Result<_, _>| result.map(wire::write_vote_response);
+        match request {
+            Request::Heartbeat(request) => {
+                let response = pin!(self.receive_entries(stream::iter([request]))).next().await;
+                response.map(Response::Append).ok_or(ApiError::Stopped)
+            }
+            Request::Vote(request) => vote(member.leadership.vote(wire::read_vote_request(request)).await),
+            Request::PreVote(request) => vote(member.leadership.pre_vote(wire::read_vote_request(request)).await),
+            Request::Transfer(pb::TransferRequest { vote, target, last }) => {
+                let request =
+                    TransferLeaderRequest::new(wire::read_vote(vote), target, last.and_then(wire::read_position));
+                let result = member.raft.handle_transfer_leader(request).await.map_err(|_| ApiError::Stopped)?;
+                result.map(|()| DONE).map_err(|error| ApiError::Internal(error.to_string()))
+            }
+            Request::Forward(request) => self.receive_batch(request).await,
+            Request::ReadIndex(_) => read_index::confirm(&member.leadership).await.map(Response::ReadIndex),
+            Request::CanLead(_) if member.status.is_retiring() => Err(ApiError::Stopped),
+            Request::CanLead(_) if self.inner.store.faults().is_any() => Err(ApiError::Corrupt),
+            Request::State(index) => Ok(Response::State(self.state_after(index).await)),
+            Request::CanLead(_) => self.disk_full_reason().map_or(Ok(DONE), |reason| Err(ApiError::DiskFull(reason))),
+            Request::FeatureLevel(_) => Ok(Response::FeatureLevel(FEATURE_LEVEL)),
+            // The layers above handle these requests.
+            Request::Lease(_)
+            | Request::Renewal(_)
+            | Request::Report(_)
+            | Request::ReceivedBytes(_)
+            | Request::Token(_)
+            | Request::Bootstrap(_)
+            | Request::Membership(_)
+            | Request::Removed(_) => Err(ApiError::UnknownMethod),
+        }
+    }
+
+    /// Proposes the batch of a follower, without retries. The follower reads the outcome from its own log.
+    async fn receive_batch(
+        &self,
+        pb::ForwardRequest { term, batch }: pb::ForwardRequest,
+    ) -> Result<Response, ApiError> {
+        let raft = &self.inner.member.raft;
+        if *self.inner.member.led_term.borrow() != Some(term) {
+            return Err(ApiError::NotLeader);
+        }
+        let malformed = |error: prost::DecodeError| ApiError::Malformed(error.to_string());
+        let batch =
+            ProposalBatch::decode_forwarded(&batch, self.inner.member.leadership.unix_millis()).map_err(malformed)?;
+        for command in &batch.commands().map_err(malformed)? {
+            // A command of a newer version would stop this member when it is applied.
+            command.request.as_ref().ok_or(ApiError::UnknownMethod)?;
+            self.check(command)?;
+        }
+        let (responder, response) = OneshotResponder::<TypeConfig, _>::new_pair();
+        let leader = LeaderId { term, voted_for: *raft.node_id() }.to_committed();
+        raft.write(batch).with_leader(leader).responder(responder).await.map_err(|_| ApiError::NotLeader)?;
+        match response.await {
+            Ok(Err(ClientWriteError::ForwardToLeader(_))) => Err(ApiError::NotLeader),
+            _ => Ok(DONE),
+        }
+    }
+
+    /// Appends the entries of the leader. Ends the stream at the first request that this member cannot accept.
+    pub fn receive_entries(
+        &self,
+        requests: impl Stream<Item = pb::AppendRequest> + Send + 'static,
+    ) -> BoxStream<'static, pb::AppendResponse> {
+        let admitted = requests.scan(self.clone(), |consensus, request| ready(consensus.admit(request)));
+        let results = self.inner.member.raft.stream_append(admitted);
+        results.scan((), |(), result| ready(result.ok().map(wire::write_append_result))).boxed()
+    }
+
+    /// Decodes a request. Returns `None` if it is invalid, or if there is no memory or disk space for its entries.
+    fn admit(&self, request: pb::AppendRequest) -> Option<AppendEntriesRequest<TypeConfig>> {
+        let member = &self.inner.member;
+        member.status.heard_from_leader(request.vote?.term, request.committed.unwrap_or_default().index);
+        // Initial members write the first entry themselves. A member that joins later must wait for a snapshot.
+        if member.status.last_log() == 0 && request.previous.is_none() && !request.entries.is_empty() {
+            return None;
+        }
+        let bytes: u64 = request.entries.iter().map(|entry| entry.data.len() as u64).sum();
+        // A follower needs less free disk space to accept an entry than the leader needs to propose it. Replication
+        // therefore continues when all disks are nearly full.
+        let is_full = || {
+            member.reserve.disk_full_reason().is_some()
+                && member.reserve.free_bytes() < bytes + member.log.unsynced_bytes() + LOG_KEPT_BYTES / 2
+        };
+        if bytes > 0
+            && (is_full() || member.log.has_backlog() || self.inner.store.unwritten_bytes() > UNWRITTEN_BYTES_MAX)
+        {
+            return None;
+        }
+        let request = wire::read_append(request)
+            .inspect_err(|error| tracing::warn!(%error, "rejected an invalid append request"))
+            .ok()?;
+        let entries = request.entries.iter().map(|entry| entry.log_id);
+        let positions = entries.chain(request.prev_log_id).chain(request.leader_commit).map(wire::write_position);
+        self.check_past(request.vote.leader_id.term, positions).then_some(request)
+    }
+
+    /// Stores a part of a snapshot. Installs the snapshot after the last part.
+    pub async fn receive_snapshot(&self, chunk: pb::SnapshotChunk) -> pb::SnapshotResponse {
+        let outcome = self.receive_chunk(chunk).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to receive a snapshot");
+            Outcome::Failed(error.to_string())
+        });
+        pb::SnapshotResponse { outcome: Some(outcome) }
+    }
+
+    async fn receive_chunk(&self, chunk: pb::SnapshotChunk) -> io::Result<Outcome> {
+        let member = &self.inner.member;
+        let mut receiver = Arc::clone(&member.snapshots).lock_owned().await;
+        let (vote, position) = (wire::read_vote(chunk.vote), chunk.position.unwrap_or_default());
+        if vote.committed && chunk.position.is_some() && !self.check_past(vote.leader_id.term, [position]) {
+            return Err(io::Error::other("the follower has applied entries that the snapshot lacks"));
+        }
+        let own_vote = member.raft.metrics().borrow_watched().vote;
+        // The second condition holds if the response to the last chunk was lost.
+        if own_vote > vote || (own_vote == vote && self.inner.store.durable_position().index >= position.index) {
+            return Ok(Outcome::Finished(wire::write_vote(own_vote)));
+        }
+        let (snapshot, _receiver) =
+            member.log.snapshot_thread().run(move || Ok((receiver.receive(&chunk)?, receiver))).await?;
+        let Some(snapshot) = snapshot else { return Ok(Outcome::Stored(pb::Empty {})) };
+        if !vote.committed
+            || position.term > vote.leader_id.term
+            || snapshot.meta.last_log_id != wire::read_position(position)
+        {
+            return Err(io::Error::other("the log position of the snapshot does not match the request"));
+        }
+        let response = member.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
+        Ok(Outcome::Finished(wire::write_vote(response.vote)))
+    }
+}

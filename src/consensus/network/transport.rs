@@ -1,0 +1,75 @@
+//! Interface of the network between members. `api` implements it with gRPC, tests implement it in memory.
+
+use std::{fmt::Debug, future::ready};
+
+use futures_util::{
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
+use thiserror::Error;
+
+use crate::proto::peerpb::{
+    AppendRequest, AppendResponse, ControlRequest, ControlResponse, SnapshotChunk, SnapshotResponse,
+};
+
+/// Maximum size of a control request that may delay other control requests, in bytes.
+pub(crate) const CONTROL_BYTES_MAX: usize = 16 << 10;
+
+/// A failed call to another member.
+#[derive(Clone, Debug, Error)]
+pub enum PeerError {
+    /// The request has certainly not reached the member.
+    #[error("{0}")]
+    NotSent(String),
+    /// The member may have executed the request.
+    #[error("{0}")]
+    Unknown(String),
+}
+
+/// An in-flight call to another member. Dropping it cancels the call.
+pub type PeerCall<T> = BoxFuture<'static, Result<T, PeerError>>;
+
+/// Sends requests to the member with the id `to`. A transport never repeats a request, and sets no deadlines.
+pub trait Transport: Debug + Send + Sync + 'static {
+    /// Sends a request that must not wait behind log entries or snapshots.
+    fn control(&self, to: u64, request: ControlRequest) -> PeerCall<ControlResponse>;
+
+    /// Sends log entries in order, without waiting for responses.
+    fn append(
+        &self,
+        to: u64,
+        requests: BoxStream<'static, AppendRequest>,
+    ) -> BoxStream<'static, Result<AppendResponse, PeerError>>;
+
+    /// Sends a part of a snapshot.
+    fn snapshot(&self, to: u64, chunk: SnapshotChunk) -> PeerCall<SnapshotResponse>;
+
+    /// Makes later entries, snapshots and large requests use new connections, because a transfer has stalled.
+    fn reconnect(&self, _to: u64) {}
+}
+
+/// The transport of a cluster with a single voter.
+#[derive(Debug)]
+pub(in crate::consensus) struct NoPeers;
+
+fn no_peer<T: Send + 'static>() -> PeerCall<T> {
+    Box::pin(ready(Err(PeerError::NotSent("this member was started without peers".into()))))
+}
+
+impl Transport for NoPeers {
+    fn control(&self, _: u64, _: ControlRequest) -> PeerCall<ControlResponse> {
+        no_peer()
+    }
+
+    fn append(
+        &self,
+        _: u64,
+        _: BoxStream<'static, AppendRequest>,
+    ) -> BoxStream<'static, Result<AppendResponse, PeerError>> {
+        Box::pin(stream::once(no_peer()))
+    }
+
+    fn snapshot(&self, _: u64, _: SnapshotChunk) -> PeerCall<SnapshotResponse> {
+        no_peer()
+    }
+}

@@ -1,0 +1,275 @@
+//! Transfer of the backend file to a follower whose next log entries are purged.
+//!
+//! The leader sends one chunk at a time, and repeats it after a network error. The follower checks the hash, opens the
+//! file and builds the key index before it passes the file to the Raft library, because the library handles no other
+//! request during an installation.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
+use tokio::time::{Instant, sleep};
+
+use super::disk_thread::DiskThread;
+use crate::{
+    apply::SnapshotRecords,
+    consensus::{
+        network::{
+            peers::{Peer, unexpected},
+            wire,
+        },
+        types::{CommittedLeaderId, Vote, snapshot_meta},
+    },
+    disk::{self, Disk, File, OpenMode},
+    members::NewMember,
+    mvcc::{FileSnapshot, Replacement, Store, buckets},
+    proto::peerpb::{SnapshotChunk, snapshot_response::Outcome},
+};
+
+/// Size of a chunk, in bytes. The follower syncs each chunk, because one large sync would delay the syncs of its log.
+/// With chunks of 1 MiB, the p99 of puts during a transfer was 1.8 times the normal value; with this size, 1.2 times.
+const SMALL_CHUNK_BYTES: usize = 128 << 10;
+/// Size of a chunk if even the fastest chunk took longer than [`FAST_CHUNK_MAX`], in bytes. Each chunk costs a round
+/// trip and a sync, so small chunks would make such a transfer too slow.
+const LARGE_CHUNK_BYTES: usize = 1 << 20;
+const FAST_CHUNK_MAX: Duration = Duration::from_millis(2);
+/// After a chunk that took longer than this, the next one is small, because the follower drops a transfer if a chunk
+/// takes a minute.
+const SLOW_CHUNK_MIN: Duration = Duration::from_secs(5);
+/// Time for which the leader waits for a chunk that does not advance, and for which it repeats a chunk that fails.
+const CHUNK_WAIT_MAX: Duration = Duration::from_secs(30);
+/// Time that the follower may take to check and install the file.
+const INSTALL_WAIT_MAX: Duration = Duration::from_secs(600);
+
+pub(in crate::consensus) type Snapshot = openraft::Snapshot<CommittedLeaderId, u64, NewMember, SnapshotData>;
+
+pub(in crate::consensus) enum SnapshotData {
+    /// One commit of this member's backend file.
+    Local(FileSnapshot),
+    Received(Box<ReceivedSnapshot>),
+}
+
+/// A complete, checked and open snapshot.
+pub(in crate::consensus) struct ReceivedSnapshot {
+    pub(in crate::consensus) name: IncomingName,
+    pub(in crate::consensus) file: Replacement,
+    pub(in crate::consensus) records: SnapshotRecords,
+}
+
+/// Returns the last commit of the backend file.
+pub(in crate::consensus) fn open(store: &Store) -> io::Result<Snapshot> {
+    let file = store.snapshot().map_err(io::Error::other)?;
+    let pairs = file.bucket_pairs(buckets::META).map_err(io::Error::other)?;
+    let meta = snapshot_meta(&pairs, file.position().map_err(io::Error::other)?)?;
+    Ok(Snapshot { meta, snapshot: SnapshotData::Local(file) })
+}
+
+/// Sends a snapshot, and returns the vote of the follower.
+pub(in crate::consensus) async fn send(
+    peer: &Peer,
+    disk_thread: &DiskThread,
+    vote: Vote,
+    snapshot: Snapshot,
+) -> io::Result<Vote> {
+    let SnapshotData::Local(file) = snapshot.snapshot else { return Err(io::Error::other("not a local snapshot")) };
+    if let Some(difference) = file.faults().difference() {
+        return Err(io::Error::other(difference));
+    }
+    let (member, bytes, started) = (&peer.name, file.size_bytes(), Instant::now());
+    let offer = SnapshotChunk {
+        vote: Some(wire::write_vote(vote)),
+        transfer_id: fastrand::u64(..),
+        position: snapshot.meta.last_log_id.map(wire::write_position),
+        total_bytes: bytes,
+        ..SnapshotChunk::default()
+    };
+    // The first chunk is empty and is not repeated, so that an unreachable member does not keep the snapshot open.
+    let response = peer.send_chunk(CHUNK_WAIT_MAX, offer.clone()).await.map_err(io::Error::other)?;
+    let _keeps_log = peer.snapshot_transfers.token();
+    tracing::info!(member, bytes, "sending a snapshot");
+    let result =
+        send_chunks(peer, disk_thread, ChunkReader { file, chunk: offer, sha256: Sha256::new() }, response.outcome)
+            .await;
+    match &result {
+        Ok(_) => {
+            peer.snapshots_sent.inc();
+            tracing::info!(member, bytes, took = ?started.elapsed(), "sent a snapshot");
+        }
+        Err(error) => {
+            peer.snapshots_failed.inc();
+            tracing::warn!(member, %error, "failed to send a snapshot, will retry");
+        }
+    }
+    result
+}
+
+async fn send_chunks(
+    peer: &Peer,
+    disk_thread: &DiskThread,
+    mut reader: ChunkReader,
+    mut outcome: Option<Outcome>,
+) -> io::Result<Vote> {
+    let (mut bytes, mut fastest) = (SMALL_CHUNK_BYTES, Duration::MAX);
+    loop {
+        match outcome {
+            Some(Outcome::Stored(_)) if reader.chunk.sha256.is_empty() => {}
+            Some(Outcome::Finished(vote)) => return Ok(wire::read_vote(Some(vote))),
+            Some(Outcome::Failed(reason)) => return Err(io::Error::other(reason)),
+            _ => return Err(io::Error::other(unexpected())),
+        }
+        reader = disk_thread.run(move || reader.advance(bytes)).await?;
+        let limit = if reader.chunk.sha256.is_empty() { CHUNK_WAIT_MAX } else { INSTALL_WAIT_MAX };
+        let (started, mut failed_at) = (Instant::now(), None);
+        outcome = loop {
+            match peer.send_chunk(limit, reader.chunk.clone()).await {
+                Ok(response) => break response.outcome,
+                Err(error) if failed_at.get_or_insert_with(Instant::now).elapsed() >= CHUNK_WAIT_MAX => {
+                    return Err(io::Error::other(error));
+                }
+                Err(_) => sleep(peer.election_timeout / 4).await,
+            }
+        };
+        // The first chunk can be slow by chance, so decide only after several chunks.
+        fastest = fastest.min(started.elapsed());
+        let is_large = reader.chunk.offset >= LARGE_CHUNK_BYTES as u64 && fastest > FAST_CHUNK_MAX;
+        bytes = if is_large && started.elapsed() < SLOW_CHUNK_MIN { LARGE_CHUNK_BYTES } else { SMALL_CHUNK_BYTES };
+    }
+}
+
+struct ChunkReader {
+    file: FileSnapshot,
+    chunk: SnapshotChunk,
+    sha256: Sha256,
+}
+
+impl ChunkReader {
+    /// Replaces the chunk with the next one.
+    fn advance(mut self, bytes: usize) -> io::Result<ChunkReader> {
+        self.chunk.offset += self.chunk.data.len() as u64;
+        let mut data = vec![0; bytes];
+        let read = self.file.read(self.chunk.offset, &mut data).map_err(io::Error::other)?;
+        data.truncate(read);
+        self.sha256.update(&data);
+        self.chunk.data = data.into();
+        if read < bytes {
+            self.chunk.sha256 = Bytes::copy_from_slice(&self.sha256.finalize_reset());
+        }
+        Ok(self)
+    }
+}
+
+/// The temporary name of a snapshot. Dropping it removes the file, unless the file was renamed.
+pub(in crate::consensus) struct IncomingName {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    db_path: PathBuf,
+}
+
+impl IncomingName {
+    const PREFIX: &str = "incoming-";
+
+    /// Durably renames the snapshot to the name of the backend file.
+    pub(in crate::consensus) fn rename(self) -> io::Result<()> {
+        disk::durable_rename(&*self.disk, &self.path, &self.db_path)
+    }
+
+    /// Removes the incomplete snapshots that a crash has left beside the backend file.
+    pub(in crate::consensus) fn remove_all(disk: &dyn Disk, db_path: &Path) -> io::Result<()> {
+        let is_incoming =
+            |path: &&PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(Self::PREFIX));
+        disk.list(&db_path.with_file_name(""))?.iter().filter(is_incoming).try_for_each(|path| disk.remove(path))
+    }
+}
+
+impl Drop for IncomingName {
+    fn drop(&mut self) {
+        if let Err(error) = self.disk.remove(&self.path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(path = %self.path.display(), %error, "failed to remove an unused snapshot");
+        }
+    }
+}
+
+/// Receives one snapshot at a time. A new transfer replaces an incomplete one.
+pub(in crate::consensus) struct SnapshotReceiver {
+    disk: Arc<dyn Disk>,
+    store: Store,
+    transfer: Option<Transfer>,
+}
+
+struct Transfer {
+    id: u64,
+    name: IncomingName,
+    last_chunk_at: Instant,
+    file: Box<dyn File>,
+    received_bytes: u64,
+    sha256: Sha256,
+}
+
+impl SnapshotReceiver {
+    pub(in crate::consensus) fn new(disk: Arc<dyn Disk>, store: Store) -> SnapshotReceiver {
+        SnapshotReceiver { disk, store, transfer: None }
+    }
+
+    /// Stores a chunk, and returns the snapshot if it is complete. Waits for the disk. An error ends the transfer.
+    pub(in crate::consensus) fn receive(&mut self, chunk: &SnapshotChunk) -> io::Result<Option<Snapshot>> {
+        let mut transfer = match self.transfer.take().filter(|transfer| transfer.id == chunk.transfer_id) {
+            Some(transfer) => transfer,
+            None if chunk.offset == 0 => self.begin(chunk)?,
+            None => return Err(io::Error::other("the follower no longer has the earlier chunks")),
+        };
+        // A repeated chunk has a lower offset. The hash detects a missing chunk.
+        if chunk.offset == transfer.received_bytes {
+            transfer.file.write_all_at(&chunk.data, chunk.offset)?;
+            transfer.file.sync_data()?;
+            transfer.sha256.update(&chunk.data);
+            transfer.received_bytes += chunk.data.len() as u64;
+        }
+        if chunk.sha256.is_empty() {
+            self.transfer = Some(Transfer { last_chunk_at: Instant::now(), ..transfer });
+            return Ok(None);
+        }
+        if transfer.sha256.finalize()[..] != chunk.sha256 {
+            return Err(io::Error::other("the received snapshot has a wrong SHA-256"));
+        }
+        self.load(transfer.name).map(Some)
+    }
+
+    /// Removes a transfer that its leader has given up. Dropping the result deletes the file.
+    pub(in crate::consensus) fn take_abandoned(&mut self) -> Option<impl Send + use<>> {
+        self.transfer.take_if(|transfer| transfer.last_chunk_at.elapsed() > 2 * CHUNK_WAIT_MAX)
+    }
+
+    fn begin(&self, chunk: &SnapshotChunk) -> io::Result<Transfer> {
+        let db_path = self.store.path().map_err(io::Error::other)?;
+        let path = db_path.with_file_name(format!("{}{:016x}", IncomingName::PREFIX, chunk.transfer_id));
+        let file = self.disk.open(&path, OpenMode::CreateNew)?;
+        let name = IncomingName { disk: Arc::clone(&self.disk), path, db_path };
+        // The margin leaves space for the log.
+        let (needed, free) = (chunk.total_bytes.saturating_add(chunk.total_bytes / 8), file.free_disk_bytes()?);
+        if needed > free {
+            return Err(io::Error::other(format!("the follower needs {needed} bytes of disk space, {free} are free")));
+        }
+        Ok(Transfer {
+            id: chunk.transfer_id,
+            name,
+            last_chunk_at: Instant::now(),
+            file,
+            received_bytes: 0,
+            sha256: Sha256::new(),
+        })
+    }
+
+    fn load(&self, name: IncomingName) -> io::Result<Snapshot> {
+        let mut file = self.store.open_replacement(&*self.disk, &name.path).map_err(io::Error::other)?;
+        let meta = snapshot_meta(&file.bucket_pairs(buckets::META).map_err(io::Error::other)?, file.position())?;
+        let records = SnapshotRecords::read(&mut file).map_err(io::Error::other)?;
+        Ok(Snapshot { meta, snapshot: SnapshotData::Received(Box::new(ReceivedSnapshot { name, file, records })) })
+    }
+}

@@ -1,0 +1,97 @@
+//! The limits on the memory of a member, and the rules between them.
+//!
+//! A response is in one account at a time. Apply counts the large response to a write until its call has memory from
+//! the budget of requests, which then counts it until the client has read it. `docs/limits.md` lists the limits that
+//! clients can reach.
+
+// Requests and responses
+
+/// Memory for requests until their response begins, in bytes. A member has to fit into a container of 1 GiB.
+pub(crate) const REQUESTS_BYTES_MAX: usize = 160 << 20;
+/// Memory for the later parts of long responses, in bytes. This budget is separate, because a request that waits for it
+/// still holds memory for the first part. With one budget, such requests could wait for each other.
+pub(crate) const LONG_RESPONSES_BYTES_MAX: usize = 96 << 20;
+/// One connection may hold at most `1 / CONNECTION_SHARE` of a budget.
+pub(crate) const CONNECTION_SHARE: usize = 5;
+/// Largest request or response that is not counted, in bytes.
+pub(crate) const SMALL_BYTES_MAX: usize = 32 << 10;
+/// Largest response over HTTP/2 that is not counted, in bytes. The limit is lower, because one connection can have
+/// thousands of responses.
+pub(crate) const SMALL_HTTP2_BYTES_MAX: usize = 4 << 10;
+/// Size at which the first part of a long response is sent, in bytes. Shorter responses are sent whole.
+pub(crate) const WHOLE_BYTES_MAX: usize = 256 * 1024;
+/// Largest response to a range in one WebSocket message, in bytes.
+pub(crate) const SOCKET_RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// Maximum total size of the values that are kept for sorting, in bytes.
+pub(crate) const SORTED_BYTES_MAX: usize = if cfg!(test) { 8 << 20 } else { 64 << 20 };
+/// Maximum memory that is assumed for the response to one txn or delete, in bytes. It covers the message and its text,
+/// which exist at the same time.
+pub(crate) const RESERVED_RESPONSE_BYTES_MAX: u64 = 64 << 20;
+/// Maximum size of the response to one command or txn, in bytes.
+pub(crate) const RESPONSE_BYTES_MAX: u64 = if cfg!(test) { 200_000 } else { 32 * 1024 * 1024 };
+/// Maximum size of all responses that clients have not received yet, in bytes.
+pub(crate) const RESPONSES_BYTES_MAX: u64 = 4 * RESPONSE_BYTES_MAX;
+/// Responses to writes below this size do not count towards [`RESPONSES_BYTES_MAX`]: the limit on concurrent requests
+/// bounds them.
+pub(crate) const SMALL_WRITE_RESPONSE_BYTES: u64 = 16 * 1024;
+
+// Writes
+
+/// Maximum size of the requests that wait for a log entry, in bytes.
+pub(crate) const PROPOSALS_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// Maximum size of a message from a followed etcd, and of one of its revisions in the log, in bytes.
+pub(crate) const IMPORT_BYTES_MAX: usize = 200 << 20;
+/// Maximum size of the requests in one entry, in bytes. A larger request gets its own entry.
+pub(crate) const BATCH_BYTES_MAX: usize = 1024 * 1024;
+/// Maximum size of the entries queued for the log, in bytes. Far larger than the entries in flight, so that an append
+/// never blocks the Raft library's core task.
+pub(crate) const WAL_QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Maximum size of the log entries in memory, in bytes. Above it, the oldest ones are removed until half of it is free.
+pub(crate) const CACHE_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Maximum size of the requests that a follower has not answered, in bytes. The last request may exceed it.
+pub(crate) const UNANSWERED_BYTES_MAX: usize = 16 << 20;
+/// A follower refuses more entries while this many bytes wait for the disk, or wait to be applied.
+pub(crate) const BACKLOG_BYTES_MAX: usize = 24 * 1024 * 1024;
+/// Maximum size of applied data that is not yet in the backend file, in bytes. Above it, requests are refused.
+pub(crate) const UNWRITTEN_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// Maximum size of the changes that each member keeps for the backup, in bytes.
+pub(crate) const JOURNAL_BYTES_MAX: usize = 64 << 20;
+
+// Watches
+
+/// Maximum memory for the watches of one stream, in bytes: enough for 32,000 watches with short keys.
+pub(crate) const STREAM_WATCHES_BYTES_MAX: usize = 32 << 20;
+/// Maximum memory for the watches of all streams, in bytes: enough for 260,000 watches with short keys.
+pub(crate) const ALL_WATCHES_BYTES_MAX: usize = 256 << 20;
+/// Maximum size of the change sets in the watch hub's inbox, in bytes. Above it, they are dropped and the hub reads
+/// them from history.
+pub(crate) const INBOX_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Maximum size of the changes that the watch hub keeps, in bytes. The records are shared with the store, which keeps the newest ones in
+/// memory anyway.
+pub(crate) const RECENT_BYTES_MAX: usize = 1024 * 1024;
+/// Maximum size of undelivered events that a watch stream may hold in memory, in bytes.
+pub(crate) const WATCH_STREAM_BYTES_MAX: usize = 512 << 10;
+/// Maximum number of bytes that a watch reads per step while it catches up.
+pub(crate) const CATCH_UP_BYTES_MAX: usize = 64 << 10;
+
+const _: () = {
+    assert!(SMALL_HTTP2_BYTES_MAX <= SMALL_BYTES_MAX && SMALL_BYTES_MAX < WHOLE_BYTES_MAX);
+    assert!(SORTED_BYTES_MAX + WHOLE_BYTES_MAX <= REQUESTS_BYTES_MAX, "a sorted range must fit into the budget");
+    assert!(
+        SOCKET_RESPONSE_BYTES_MAX <= REQUESTS_BYTES_MAX / CONNECTION_SHARE,
+        "a response over a WebSocket must fit into the share of its connection"
+    );
+    assert!(WHOLE_BYTES_MAX <= LONG_RESPONSES_BYTES_MAX / CONNECTION_SHARE);
+    assert!(2 * RESPONSE_BYTES_MAX <= RESERVED_RESPONSE_BYTES_MAX, "a response exists as a message and as text");
+    assert!(RESERVED_RESPONSE_BYTES_MAX <= REQUESTS_BYTES_MAX as u64);
+    assert!(SMALL_WRITE_RESPONSE_BYTES < RESPONSE_BYTES_MAX);
+
+    assert!(2 * BATCH_BYTES_MAX <= CACHE_BYTES_MAX, "the entries in flight must stay in the cache");
+    assert!(UNANSWERED_BYTES_MAX < BACKLOG_BYTES_MAX, "a follower must accept all that its leader sends at once");
+    assert!(BACKLOG_BYTES_MAX < WAL_QUEUE_BYTES_MAX, "a follower must refuse entries before an append blocks");
+    assert!(IMPORT_BYTES_MAX < PROPOSALS_BYTES_MAX, "a revision must fit into the queue");
+    assert!(REQUESTS_BYTES_MAX <= PROPOSALS_BYTES_MAX, "large requests must wait for memory, and not be refused");
+
+    assert!(2 * CATCH_UP_BYTES_MAX <= WATCH_STREAM_BYTES_MAX, "a step of history must fit into a half-empty queue");
+    assert!(RECENT_BYTES_MAX <= INBOX_BYTES_MAX && STREAM_WATCHES_BYTES_MAX <= ALL_WATCHES_BYTES_MAX);
+};

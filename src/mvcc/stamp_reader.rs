@@ -1,0 +1,85 @@
+//! Finds the stamp of a revision, and the revision at a time.
+
+use super::{
+    MvccError, Store,
+    stamps::{self, Stamp, StampRun},
+};
+
+/// The state of the store at a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RevisionAt {
+    /// The newest revision whose time is not later.
+    Known(i64),
+    /// The state is older than the history.
+    Compacted,
+    /// A revision without a time may be older or newer. Contains the time of the next revision that has one.
+    Unknown(Option<u64>),
+}
+
+/// A reader of stamps. It keeps the last record of the file, because revisions are usually read in order.
+pub(crate) struct StampReader<'s> {
+    store: &'s Store,
+    record: Vec<StampRun>,
+}
+
+impl Store {
+    /// Sets the stamp of the revisions that are written from now on.
+    pub(crate) fn set_stamp(&self, stamp: Option<Stamp>) {
+        *self.shared().next_stamp.lock() = stamp;
+    }
+
+    pub(crate) fn stamps(&self) -> StampReader<'_> {
+        StampReader { store: self, record: Vec::new() }
+    }
+}
+
+impl StampReader<'_> {
+    /// Returns the stamp of a revision in the history. A damaged stamp is reported as a fault, and counts as missing.
+    pub(crate) fn of(&mut self, revision: i64) -> Option<Stamp> {
+        let run = self.run_from(revision).ok()?.filter(|run| run.first <= revision)?;
+        // Members delete compacted records at different times.
+        (revision >= self.store.compact_revision()).then_some(run.stamp)
+    }
+
+    /// Returns the state at a time, in milliseconds since the Unix epoch.
+    pub(crate) fn revision_at(&mut self, millis: u64) -> Result<RevisionAt, MvccError> {
+        // Revision 1 is the empty store, which has no time.
+        let (oldest, current) = (self.store.compact_revision().max(2), self.store.revision());
+        // Finds the first revision from which on no known time is early enough.
+        let (mut next, mut end) = (oldest, current + 1);
+        while next < end {
+            let middle = next + (end - next) / 2;
+            match self.run_from(middle)? {
+                Some(run) if run.stamp.millis <= millis => next = run.last.min(current) + 1,
+                _ => end = middle,
+            }
+        }
+        let (later, compacted) = (self.run_from(next)?, self.store.compact_revision());
+        let is_next_later = next > current || later.as_ref().is_some_and(|run| run.first <= next);
+        // A restore that skips revisions compacts at a revision without a time.
+        let is_before_history = next == compacted && later.as_ref().is_some_and(|run| run.first == next + 1);
+        Ok(match next - 1 {
+            revision if revision < compacted && (is_next_later || is_before_history || next > oldest) => {
+                RevisionAt::Compacted
+            }
+            revision if is_next_later => RevisionAt::Known(revision),
+            _ => RevisionAt::Unknown(later.map(|run| run.stamp.millis)),
+        })
+    }
+
+    /// Returns the first run that ends at `revision` or later.
+    fn run_from(&mut self, revision: i64) -> Result<Option<StampRun>, MvccError> {
+        let find = |runs: &[StampRun]| runs.get(runs.partition_point(|run| run.last < revision)).cloned();
+        if let Some(run) = find(&self.record).filter(|run| run.first <= revision) {
+            return Ok(Some(run));
+        }
+        // The memory comes first: a run leaves it only after it is in the file.
+        let shared = self.store.shared();
+        let recent = shared.revisions.read().stamps.from(revision).cloned();
+        if recent.as_ref().is_some_and(|run| run.first <= revision) {
+            return Ok(recent);
+        }
+        self.record = stamps::record_from(&shared.read_file()?, revision).map_err(|error| shared.faults.note(error))?;
+        Ok(find(&self.record).into_iter().chain(recent).min_by_key(|run| run.first))
+    }
+}

@@ -1,0 +1,37 @@
+//! The state that has no revision and belongs into a backup: leases, users, roles, quotas, and the compact revision.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::{MvccError, buckets, restore};
+use crate::{bolt, proto::backup::Row, usage::QUOTA_KEY_PREFIX};
+
+const BUCKETS: [&[u8]; 6] =
+    [buckets::LEASE, buckets::AUTH, buckets::AUTH_USERS, buckets::AUTH_ROLES, buckets::META, buckets::CLUSTER];
+
+/// Values by bucket and key.
+pub(crate) type Tables = BTreeMap<(&'static [u8], Bytes), Bytes>;
+
+/// Returns the name of the bucket if the pair is part of the tables.
+pub(crate) fn table_of(bucket: &[u8], key: &[u8]) -> Option<&'static [u8]> {
+    let is_local = match bucket {
+        buckets::META => key != buckets::SCHEDULED_COMPACTION,
+        buckets::CLUSTER => !key.starts_with(QUOTA_KEY_PREFIX),
+        _ => false,
+    };
+    BUCKETS.into_iter().find(|name| *name == bucket && !is_local)
+}
+
+pub(crate) fn read_tables(tx: &bolt::ReadTx) -> Result<Tables, MvccError> {
+    let mut tables = Tables::new();
+    for bucket in BUCKETS {
+        let pairs = restore::bucket_pairs(tx, bucket)?.into_iter();
+        tables.extend(pairs.filter_map(|(key, value)| Some(((table_of(bucket, &key)?, key), value))));
+    }
+    Ok(tables)
+}
+
+pub(super) fn row(bucket: &'static [u8], key: Bytes, value: Option<Bytes>) -> Row {
+    Row { bucket: Bytes::from_static(bucket), key, value }
+}

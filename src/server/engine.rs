@@ -1,0 +1,293 @@
+//! Starts and stops the layers below the server for clients: the files, Raft and the services.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::{FutureExt as _, future};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{
+    backup::BackupThreads,
+    data_dir::DataDir,
+    error::{DamagedLog, ServerError},
+    follow, identity, layout,
+    monitor::Monitor,
+    peers::{self, PeerPort},
+    stored_state::StoredState,
+    token_provider,
+};
+use crate::{
+    apply::{Applier, ReplicatedState},
+    auth::AuthStore,
+    bolt::{self, Db},
+    clock::{Clock, SystemClock},
+    config::{Config, QUOTA_DEFAULT_BYTES, Settings},
+    consensus::{Consensus, ConsensusError, ConsensusOptions, Identity},
+    disk::Disk,
+    lease::Lessor,
+    memory::{CATCH_UP_BYTES_MAX, JOURNAL_BYTES_MAX, WATCH_STREAM_BYTES_MAX},
+    metrics::Metrics,
+    mvcc::{LogPosition, ReclaimOptions, Store, StoreOptions},
+    service::{BackgroundTasks, Services, spawn_blocking},
+    wal::{Wal, WalError},
+    watch::{Hub, HubOptions},
+};
+
+/// Address space reserved for the data file if it has no quota, in bytes.
+const MAP_BYTES_UNLIMITED: u64 = 1 << 40;
+/// Minimum address space reserved for the data file, in bytes. The file may exceed its quota, and the quota may be
+/// raised.
+pub(super) const MAP_BYTES_MIN: u64 = 64 << 30;
+/// Address space reserved for the data file, as a multiple of its quota.
+const MAP_QUOTAS: u64 = 4;
+/// Maximum number of revisions that a watch reads per step while it catches up. Steps are small, because live events
+/// wait while the events of a step are delivered.
+const CATCH_UP_REVISIONS_MAX: usize = 256;
+
+/// The layers below the client-facing server.
+#[derive(Debug)]
+pub(super) struct Engine {
+    peers: PeerPort,
+    announcing: AbortOnDropHandle<()>,
+    tasks: BackgroundTasks,
+    monitor: Monitor,
+    backup: BackupThreads,
+    pub(super) consensus: Consensus,
+    pub(super) state: ReplicatedState,
+    pub(super) data_dir: DataDir,
+}
+
+impl Engine {
+    /// Opens the files, starts Raft and the services, and waits until the member may serve clients.
+    pub(super) async fn start(
+        disk: &Arc<dyn Disk>,
+        config: &Settings,
+        client_urls: Vec<String>,
+        metrics: &Metrics,
+    ) -> Result<(Engine, Services), ServerError> {
+        let link = follow::link(config)?;
+        let (data_dir, mut state) = {
+            let (disk, config, metrics) = (disk.clone(), config.clone(), metrics.clone());
+            run_blocking(move || open_files(&disk, &config, &metrics)).await?
+        };
+        follow::remove_snapshot(config);
+        let peers = PeerPort::connect(disk, &data_dir.wal_dir(), &mut state, config, metrics).await?;
+        let (options, store) = (consensus_options(config, &state, &data_dir), state.store.clone());
+        let applier = Applier::new(state.clone(), config, metrics);
+        let started =
+            Consensus::start_with_peers(peers.server.transport(), options, disk.clone(), store, applier, metrics).await;
+        let consensus = started.map_err(|error| consensus_error(error, &**disk, &data_dir, &state.store))?;
+        let services = Services::with_settings(config, state.clone(), consensus.clone(), link, metrics);
+        peers.server.serve(services.peer.clone());
+        let tasks = BackgroundTasks::start(config, &services);
+        let announce = peers::announce(services.cluster.clone(), Config::clone(config), client_urls);
+        let announce = future::join(announce, services.compare_at_start()).map(drop);
+        let (announcing, members) = (AbortOnDropHandle::new(tokio::spawn(announce)), Arc::clone(&state.members));
+        let monitor = Monitor::start(disk, config, (&state, &consensus, &services), metrics)
+            .map_err(|error| ServerError::Worker(error.to_string()))?;
+        let backup = config.extended.backup.as_ref().map(|backup| BackupThreads::start(backup, &services));
+        let backup = backup.transpose()?.unwrap_or_default();
+        let mut engine =
+            Engine { peers, announcing, tasks, monitor, backup, consensus: consensus.clone(), state, data_dir };
+        let condemned = async {
+            let reason = consensus.failed().await;
+            // A member without data would wait forever. Other members report the error through `Server::failure`.
+            if !consensus.is_condemned() && !members.voters().is_empty() {
+                std::future::pending::<()>().await;
+            }
+            reason
+        };
+        let catch_up = async {
+            peers::catch_up(&mut engine.announcing, &members, config).await;
+            if consensus.is_condemned() {
+                std::future::pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            reason = condemned => {
+                let is_repairable = consensus.is_condemned() && members.voters() != [members.local_id()].into();
+                engine.abandon(()).await;
+                Err(if is_repairable { ServerError::NeedsRepair { damage: reason } } else { ConsensusError::Raft(reason).into() })
+            }
+            _ = members.local_removal().wait() => engine.stop(()).await.and(Err(ServerError::Removed { id: members.local_id() })),
+            () = catch_up => match follow::check_store(config, &engine.state) {
+                Ok(()) => Ok((engine, services)),
+                Err(error) => {
+                    drop(services);
+                    engine.stop(()).await.and(Err(error))
+                }
+            },
+        }
+    }
+
+    /// Closes all layers after a failure, without a further commit.
+    pub(super) async fn abandon(self, threads: impl Sized) {
+        drop((self.announcing, self.tasks, threads));
+        drop(self.consensus.shutdown().await);
+        self.peers.server.close().await;
+        self.state.hub.close();
+        let (monitor, backup, store) = (self.monitor, self.backup, self.state.store.clone());
+        let close = move || {
+            monitor.stop();
+            backup.stop();
+            Ok(store.crash()?)
+        };
+        // The failure is already reported.
+        drop(run_blocking(close).await);
+    }
+
+    /// Closes all layers in order. Dropping `threads` must stop the threads that have served clients.
+    pub(super) async fn stop(self, threads: impl Sized) -> Result<(), ServerError> {
+        drop(self.announcing);
+        // The worker threads must run until the keys of clients that waited for a lock or an election are deleted.
+        self.tasks.stop().await;
+        drop(threads);
+        let (monitor, backup) = (self.monitor, self.backup);
+        let stop_threads = move || {
+            monitor.stop();
+            backup.stop();
+            Ok(())
+        };
+        run_blocking(stop_threads).await?;
+        self.consensus.shutdown().await?;
+        self.peers.server.close().await;
+        self.state.hub.close();
+        let store = self.state.store.clone();
+        run_blocking(move || Ok(store.close()?)).await?;
+        self.data_dir.release()
+    }
+}
+
+/// Runs `work` on a thread that may wait for the disk.
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, ServerError> + Send + 'static,
+) -> Result<T, ServerError> {
+    spawn_blocking(work).await.map_err(|error| ServerError::Worker(error.to_string()))?
+}
+
+/// Opens the files and rebuilds the state in memory. The duration grows with the amount of data.
+pub(super) fn open_files(
+    disk: &Arc<dyn Disk>,
+    config: &Settings,
+    metrics: &Metrics,
+) -> Result<(DataDir, ReplicatedState), ServerError> {
+    let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
+    let tokens = token_provider::token_provider(&config.auth_tokens, clock.clone())?;
+    let data_dir = DataDir::open(disk, config)?;
+    data_dir.log_warnings(config);
+    let db = Db::open(disk.clone(), &data_dir.db_path(), &bolt::Options { map_bytes_max: map_bytes_max(config) })?;
+    if db.is_map_reduced() {
+        tracing::warn!(
+            file_bytes_max = db.map_bytes_max(),
+            "address space is short, using a smaller memory map: writes are refused when the data file reaches this \
+             size; to allow more, raise the limit (ulimit -v, LimitAS)"
+        );
+    }
+    let in_log = Identity::read(&**disk, &data_dir.wal_dir())?;
+    let members = identity::load_or_create(&db, in_log, config).or_else(|error| {
+        // The identity is missing if the beginning of the log is damaged.
+        if in_log.is_none() {
+            Wal::last_index(&**disk, &data_dir.wal_dir(), u64::MAX).map_err(ConsensusError::Wal)?;
+        }
+        Err(error)
+    });
+    let members = Arc::new(members?);
+
+    let lessor = Lessor::new(clock.clone());
+    let StoredState { store, lessor, alarms, auth } =
+        StoredState::load(db, lessor, AuthStore::new(tokens), store_options(config), metrics)?;
+    if config.extended.backup.is_some() {
+        store.start_journal(JOURNAL_BYTES_MAX)?;
+    }
+    let hub = Hub::start(store.clone(), hub_options(config), clock, metrics);
+
+    Ok((data_dir, ReplicatedState { store, lessor, members, alarms, auth, hub }))
+}
+
+/// Commits the applied entries before clients can write. A later start, also of an earlier release, then sees in the
+/// data file that an empty directory or an older copy is not this member's log.
+pub(super) async fn store_log_position(store: &Store, wait_max: Duration) -> Result<(), ServerError> {
+    let (sender, flushed) = tokio::sync::oneshot::channel();
+    store.flush(Box::new(move |result| drop(sender.send(result))));
+    if [LogPosition::default(), LogPosition::RESTORED].contains(&store.durable_position()) {
+        flushed.await.map_err(|error| ServerError::Worker(error.to_string()))??;
+    } else {
+        // A member with data must start on a full disk too. `Server::failure` reports other errors.
+        drop(tokio::time::timeout(wait_max, flushed).await);
+    }
+    Ok(())
+}
+
+/// Adds the paths of the files, and advice, to an error of starting the consensus.
+fn consensus_error(error: ConsensusError, disk: &dyn Disk, data_dir: &DataDir, store: &Store) -> ServerError {
+    match error {
+        ConsensusError::Wal(damage @ (WalError::Damaged { .. } | WalError::Missing { .. })) => {
+            ServerError::LogDamaged(Box::new(DamagedLog {
+                damage,
+                db_path: data_dir.db_path(),
+                new_data_dir: layout::restored_dir(data_dir.path()),
+                has_wal_dir: data_dir.has_separate_log(),
+                revision: store.revision(),
+                entry: store.durable_position().index,
+                last_entry: Wal::last_entry(disk, &data_dir.wal_dir()),
+            }))
+        }
+        ConsensusError::Apart(what) => {
+            ServerError::LogMismatch { wal_dir: data_dir.wal_dir(), db_path: data_dir.db_path(), what }
+        }
+        // Applying the log again has read a damaged value.
+        ConsensusError::Raft(reason) if store.faults().damage().is_some() => ServerError::Damaged(reason),
+        other => ServerError::Consensus(other),
+    }
+}
+
+fn map_bytes_max(config: &Config) -> u64 {
+    match u64::try_from(config.quota_backend_bytes) {
+        Ok(quota) => quota.saturating_mul(MAP_QUOTAS).clamp(MAP_BYTES_MIN, MAP_BYTES_UNLIMITED),
+        Err(_) => MAP_BYTES_UNLIMITED,
+    }
+}
+
+fn store_options(config: &Config) -> StoreOptions {
+    StoreOptions {
+        commit_interval: config.backend_batch_interval,
+        commit_ops_max: config.backend_batch_limit,
+        compaction_batch_revisions: config.compaction_batch_limit,
+        compaction_sleep: config.compaction_sleep_interval,
+        compaction_reads_wait: config.compaction_reads_wait,
+        reclaim: ReclaimOptions { free_percent: config.reclaim_free_percent, free_bytes: config.reclaim_free_bytes },
+        // This limit is separate from the quota for stored data, so that backups of a nearly full store still succeed.
+        snapshot_kept_bytes_max: match config.quota_backend_bytes {
+            0 => QUOTA_DEFAULT_BYTES as u64,
+            quota => u64::try_from(quota).unwrap_or(u64::MAX),
+        },
+        ..StoreOptions::default()
+    }
+}
+
+fn hub_options(config: &Config) -> HubOptions {
+    HubOptions {
+        stream_bytes_max: WATCH_STREAM_BYTES_MAX,
+        progress_interval: config.watch_progress_notify_interval,
+        catch_up_revisions_max: CATCH_UP_REVISIONS_MAX,
+        catch_up_bytes_max: CATCH_UP_BYTES_MAX,
+    }
+}
+
+fn consensus_options(config: &Config, state: &ReplicatedState, data_dir: &DataDir) -> ConsensusOptions {
+    ConsensusOptions {
+        member_id: state.members.local_id(),
+        cluster_id: state.members.cluster_id(),
+        initial_voters: state.members.voters(),
+        force_new_cluster: config.peers.force_new_cluster,
+        wal_dir: data_dir.wal_dir(),
+        heartbeat_interval: config.heartbeat_interval,
+        election_timeout: config.election_timeout,
+        request_timeout: config.request_timeout(),
+        snapshot_count: config.snapshot_count,
+        snapshot_catchup_entries: config.snapshot_catchup_entries,
+        wal_segment_bytes: config.wal_segment_bytes,
+        wals_max: config.wals_max,
+        request_bytes_max: config.request_bytes_max,
+    }
+}

@@ -1,0 +1,84 @@
+//! The service for the other members of the cluster.
+
+use futures_util::{Stream, stream::BoxStream};
+
+use super::membership::Membership;
+use crate::{
+    consensus::refusal,
+    error::ApiError,
+    proto::peerpb::{self as pb, control_request::Request, control_response::Response, membership_request::Change},
+    service::{
+        auth::AuthService,
+        core::{Core, caller::Caller},
+        lease::LeaseService,
+    },
+};
+
+/// Executes the requests of other members. The transport must authenticate them. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct PeerService {
+    pub(in crate::service) core: Core,
+    pub(in crate::service) auth: AuthService,
+    pub(in crate::service) status: crate::service::health::status::StatusService,
+    pub(in crate::service) lease: LeaseService,
+    pub(in crate::service) membership: Membership,
+}
+
+impl PeerService {
+    /// Executes a control request.
+    pub async fn control(&self, request: pb::ControlRequest) -> pb::ControlResponse {
+        let result = match request.request {
+            Some(Request::Lease(request)) => self.lease.serve_as_leader(request).await.map(Response::Lease),
+            Some(Request::Renewal(request)) => Box::pin(self.renew(request)).await.map(Response::Renewal),
+            Some(Request::Report(_)) => Ok(Response::Report(Box::new(Box::pin(self.status.report_for_peer()).await))),
+            Some(Request::Token(token)) => {
+                let identity = self.core.state.auth.identify(Some(&token), None).unwrap_or_default();
+                Ok(Response::Token(pb::TokenResponse { user: identity.user, auth_revision: identity.revision }))
+            }
+            Some(Request::Membership(pb::MembershipRequest { change: Some(change) })) => {
+                Box::pin(self.membership.change_as_leader(change)).await.map(|id| self.changed(id))
+            }
+            Some(Request::Removed(done)) => {
+                self.core.state.members.set_local_removed();
+                Ok(Response::Done(done))
+            }
+            Some(request) => self.core.consensus.receive_control(request).await,
+            None => Err(ApiError::UnknownMethod),
+        };
+        pb::ControlResponse { response: Some(result.unwrap_or_else(refusal)) }
+    }
+
+    async fn renew(&self, request: pb::RenewalRequest) -> Result<pb::RenewalResponse, ApiError> {
+        // A token expires on the members where its client does not use it.
+        if let Some(token) = request.token.as_ref().filter(|token| self.auth.needs_lookup(token)) {
+            self.auth.look_up(token).await;
+        }
+        let caller = Caller::new(request.token, request.certificate_name);
+        let ttls = self.lease.renew_as_leader(&caller, &request.ids, request.condition.as_ref()).await?;
+        Ok(pb::RenewalResponse { ttls: ttls.into_iter().collect::<Result<_, _>>()? })
+    }
+
+    /// Assigns a member id to a process with an empty data dir.
+    pub async fn join(&self, request: pb::JoinRequest) -> pb::ControlResponse {
+        let result = self.membership.change(Change::Join(request)).await;
+        pb::ControlResponse { response: Some(result.map_or_else(refusal, |id| self.changed(id))) }
+    }
+
+    fn changed(&self, member_id: u64) -> Response {
+        Response::Membership(pb::MembershipResponse { cluster_id: self.core.state.members.cluster_id(), member_id })
+    }
+
+    /// Appends log entries of the leader.
+    pub fn append(
+        &self,
+        requests: impl Stream<Item = pb::AppendRequest> + Send + 'static,
+    ) -> BoxStream<'static, pb::AppendResponse> {
+        self.core.consensus.receive_entries(requests)
+    }
+
+    /// Stores a part of a snapshot.
+    pub async fn snapshot(&self, chunk: pb::SnapshotChunk) -> pb::SnapshotResponse {
+        self.status.record_chunk(&chunk);
+        self.core.consensus.receive_snapshot(chunk).await
+    }
+}

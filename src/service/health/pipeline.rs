@@ -1,0 +1,233 @@
+//! Reports on the progress of writes through this member, and on what delays them.
+//!
+//! A client cannot tell if its write waits for the commit or for apply, but the causes differ. A report therefore
+//! combines log indexes, the durations of all stages of a write and of backend commits, and space usage. `diagnosis`
+//! interprets it. Creating a report never waits for the disk or the cluster, because reports are needed most when these
+//! hang.
+
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use prometheus::Gauge;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+
+use crate::{
+    consensus::Follower,
+    error::ApiError,
+    metrics::{Recent, Stage},
+    mvcc::{CompactionProgress, OpenReads, ReclaimStatus},
+    proto::etcdserverpb::AlarmType,
+    service::core::{Core, caller::Caller},
+    watch::HubReport,
+};
+
+/// Maximum number of watch streams, and of open reads, that a report lists.
+const LISTED_MAX: usize = 5;
+/// Longest time to wait for the report of the watch thread, in milliseconds. The thread usually responds within a
+/// millisecond.
+const WATCHES_WAIT_MAX_MILLIS: u64 = 2_000;
+/// Interval at which the metrics for operations in progress are updated, in milliseconds.
+const UPDATE_INTERVAL_MILLIS: u64 = 1_000;
+
+/// Progress of this member in the log, as indexes of log entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Indexes {
+    /// The last entry in the log.
+    pub proposed: u64,
+    /// The last entry that a quorum has stored.
+    pub committed: u64,
+    /// The last entry that is applied here.
+    pub applied: u64,
+    /// The last entry whose effects are in the backend file.
+    pub written: u64,
+}
+
+impl Indexes {
+    /// Returns the numbers of log entries that are proposed but not committed, committed but not applied, and applied
+    /// but not written to the data file.
+    pub(crate) fn lags(self) -> [u64; 3] {
+        [(self.proposed, self.committed), (self.committed, self.applied), (self.applied, self.written)]
+            .map(|(ahead, behind)| ahead.saturating_sub(behind))
+    }
+}
+
+/// Space usage of this member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StorageUsage {
+    /// Size that counts towards the quota, in bytes.
+    pub used_bytes: u64,
+    /// The quota in bytes; `None` if there is no limit.
+    pub quota_bytes: Option<u64>,
+    /// True if a NOSPACE alarm is raised in the cluster.
+    pub nospace: bool,
+    /// File of this member that cannot grow, and the reason; `None` if all files can grow.
+    pub shortage: Option<String>,
+    /// Applied bytes that are not in the backend file yet.
+    pub unwritten_bytes: u64,
+}
+
+/// Name and activity of this member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberSummary {
+    /// Name in the cluster; empty until the member has published it.
+    pub name: String,
+    /// Time since the start of the process.
+    pub uptime: Duration,
+    /// Number of applied puts since the start.
+    pub puts: u64,
+    /// Number of range reads since the start.
+    pub ranges: u64,
+    /// Disk space that was available at the last commit, in bytes; `None` if it is unknown or the disk is full.
+    pub disk_free_bytes: Option<u64>,
+}
+
+/// State of this member at one moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PipelineReport {
+    /// Name and activity.
+    pub member: MemberSummary,
+    /// The leader's id, 0 if there is none.
+    pub leader: u64,
+    /// True if this member is the leader.
+    pub is_leader: bool,
+    /// The Raft term.
+    pub term: u64,
+    /// Progress in the log.
+    pub indexes: Indexes,
+    /// Number of committed entries that this member has not received yet.
+    pub missing_entries: u64,
+    /// The followers, if this member is the leader.
+    pub followers: Vec<Follower>,
+    /// Number of writes that wait for their outcome.
+    pub pending: u64,
+    /// Age of the oldest write that is in a log entry and still waits for its outcome.
+    pub oldest_write: Option<Duration>,
+    /// Durations of each stage of a write in the last minute, in the order of the stages.
+    pub stages: Vec<(Stage, Recent)>,
+    /// Durations of backend commits in the last minute.
+    pub backend_commit: Recent,
+    /// Revision of the newest change.
+    pub revision: i64,
+    /// Revision of the last compaction.
+    pub compact_revision: i64,
+    /// The watch streams, those with the largest lag first; `None` if the watch thread did not respond.
+    pub watches: Option<HubReport>,
+    /// Space usage.
+    pub storage: StorageUsage,
+    /// True if a CORRUPT alarm is raised in the cluster.
+    pub corrupt: bool,
+    /// Reads in progress, the oldest first.
+    pub open_reads: OpenReads,
+    /// The compaction in progress, if any.
+    pub compaction: Option<CompactionProgress>,
+    /// Progress of returning unused space to the file system, if that is running.
+    pub reclaim: Option<ReclaimStatus>,
+}
+
+impl PipelineReport {
+    /// Returns the durations of one stage.
+    pub fn stage(&self, stage: Stage) -> Recent {
+        self.stages.iter().find(|(known, _)| *known == stage).map(|(_, recent)| *recent).unwrap_or_default()
+    }
+}
+
+/// The service for reports on this member. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct PipelineService {
+    pub(in crate::service) core: Core,
+}
+
+impl PipelineService {
+    fn summary(&self) -> MemberSummary {
+        let Core { state, consensus, metrics, .. } = &self.core;
+        // While writes are refused, no commit updates the measurement.
+        let free_bytes = consensus.disk_full_reason().is_none().then(|| state.store.free_bytes());
+        MemberSummary {
+            name: state.members.get(state.members.local_id()).map(|member| member.name).unwrap_or_default(),
+            uptime: metrics.time.now(),
+            puts: metrics.put_total.get(),
+            ranges: metrics.range_total.get(),
+            disk_free_bytes: free_bytes.filter(|bytes| *bytes != u64::MAX),
+        }
+    }
+
+    /// Returns the state of this member. Only operators and users with the role `root` may call this, because the
+    /// report lists connected clients.
+    pub async fn report(&self, caller: &Caller) -> Result<PipelineReport, ApiError> {
+        self.core.require_observer(caller)?;
+        Ok(self.report_with(self.watches(Duration::from_millis(WATCHES_WAIT_MAX_MILLIS)).await))
+    }
+
+    /// Returns the report of the watch thread, or `None` if it does not respond in time.
+    pub(in crate::service) async fn watches(&self, wait_max: Duration) -> Option<HubReport> {
+        timeout(wait_max, self.core.hub_report(LISTED_MAX)).await.ok()?.ok()
+    }
+
+    pub(super) fn report_with(&self, watches: Option<HubReport>) -> PipelineReport {
+        let Core { state, consensus, quota, metrics, .. } = &self.core;
+        let status = consensus.status();
+        let stages = Stage::ALL.map(|stage| (stage, metrics.stages.of(stage).recent()));
+        PipelineReport {
+            member: self.summary(),
+            leader: status.leader,
+            is_leader: status.is_leader,
+            term: status.term,
+            indexes: Indexes {
+                proposed: status.last_log_index,
+                committed: status.committed,
+                applied: status.applied,
+                written: state.store.durable_position().index,
+            },
+            missing_entries: status.cluster_committed.saturating_sub(status.committed),
+            followers: consensus.followers(),
+            pending: u64::try_from(metrics.proposals_pending.get()).unwrap_or(0),
+            oldest_write: consensus.oldest_write_age(),
+            stages: stages.to_vec(),
+            backend_commit: metrics.backend_commit.recent(),
+            // Read from the metrics, because the values in the store are behind a lock that apply may hold.
+            revision: metrics.current_revision.get(),
+            compact_revision: metrics.compact_revision.get(),
+            watches,
+            storage: StorageUsage {
+                used_bytes: state.store.used_bytes(),
+                quota_bytes: quota.bytes_max,
+                nospace: state.alarms.is_raised(AlarmType::Nospace),
+                shortage: consensus.disk_full_reason(),
+                unwritten_bytes: state.store.unwritten_bytes(),
+            },
+            corrupt: state.alarms.is_raised(AlarmType::Corrupt),
+            open_reads: state.store.open_reads(LISTED_MAX),
+            compaction: state.store.compaction(),
+            reclaim: state.store.reclaim(),
+        }
+    }
+}
+
+/// Updates the metrics for the age of operations in progress, until the task is stopped.
+pub(in crate::service) async fn update_ages(core: Core) {
+    let metrics = &core.metrics;
+    let running = |name: &str| metrics.stage_running.with_label_values(&[name]);
+    let mut steps: Vec<_> = [Stage::WalWrite, Stage::Fsync, Stage::Apply]
+        .map(|stage| (metrics.stages.of(stage).clone(), running(stage.name())))
+        .to_vec();
+    steps.push((metrics.backend_commit.clone(), running("backend_commit")));
+    let mut ticks = interval(Duration::from_millis(UPDATE_INTERVAL_MILLIS));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        for (timed, gauge) in &steps {
+            set_age(gauge, timed.recent().running);
+        }
+        let status = core.consensus.status();
+        metrics.replication_lag_entries.set(status.cluster_committed.saturating_sub(status.committed) as i64);
+        set_age(&metrics.oldest_write_age, core.consensus.oldest_write_age());
+        let oldest_read = core.state.store.open_reads(1).oldest.first().map(|read| read.age);
+        set_age(&metrics.oldest_read_age, oldest_read);
+    }
+}
+
+fn set_age(gauge: &Gauge, age: Option<Duration>) {
+    gauge.set(age.unwrap_or_default().as_secs_f64());
+}

@@ -1,0 +1,164 @@
+//! The status of the whole cluster, as seen from this member.
+//!
+//! The member asks all others at once for their own reports. This needs neither a leader nor a quorum, and ends at a
+//! deadline. Concurrent callers share one round of requests, and nothing runs between rounds.
+
+mod findings;
+mod following;
+mod report;
+#[cfg(test)]
+mod tests;
+mod text;
+mod view;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::{
+    FutureExt as _,
+    future::{BoxFuture, Shared, join_all},
+};
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
+
+pub(crate) use self::{
+    findings::ClusterFinding,
+    view::{ClusterView, MemberView},
+};
+use self::{report::IncomingSnapshot, view::Answer};
+use super::pipeline::{PipelineReport, PipelineService};
+use crate::{
+    config::Settings,
+    consensus::Consensus,
+    error::ApiError,
+    members::Member,
+    proto::peerpb::{self as pb, control_request::Request, control_response::Response},
+    service::{
+        core::{Core, caller::Caller},
+        usage::Monitor,
+    },
+};
+
+/// Longest time to wait for the other members. It leaves a client enough time to have its answer within 2 s.
+const ROUND_MAX: Duration = Duration::from_millis(1_200);
+/// Longest time that a report for another member waits for the watch thread. It must be well below [`ROUND_MAX`].
+const PEER_WATCHES_WAIT_MAX: Duration = Duration::from_millis(700);
+
+/// Requests to all other members. The result has an entry for each member that was asked.
+type Round = Shared<BoxFuture<'static, Arc<BTreeMap<u64, Answer>>>>;
+
+/// The service for reports on the cluster. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct StatusService {
+    core: Core,
+    usage: Arc<Monitor>,
+    inner: Arc<Inner>,
+}
+
+#[derive(Debug)]
+struct Inner {
+    name: String,
+    /// Peer URLs by name, from `--initial-cluster`. They name a member that has not published its name yet.
+    listed: BTreeMap<String, Vec<String>>,
+    /// The round in progress.
+    round: Mutex<Option<(Instant, Round)>>,
+    snapshot: Mutex<Option<IncomingSnapshot>>,
+}
+
+impl StatusService {
+    pub(in crate::service) fn new(core: Core, usage: Arc<Monitor>, config: &Settings) -> StatusService {
+        let scrub_secs = config.extended.integrity.scrub_interval.map_or(0, |interval| interval.as_secs().max(1));
+        core.metrics.scrub_interval.set(i64::try_from(scrub_secs).unwrap_or(i64::MAX));
+        let listed = config.initial_cluster.iter().map(|(name, urls)| (name.clone(), urls.clone())).collect();
+        let inner = Inner { name: config.name.clone(), listed, round: Mutex::default(), snapshot: Mutex::default() };
+        StatusService { core, usage, inner: Arc::new(inner) }
+    }
+
+    /// Returns the details of this member, and the view of the cluster. Only operators and users with the role `root`
+    /// may call this.
+    pub(crate) async fn cluster(&self, caller: &Caller) -> Result<(PipelineReport, ClusterView), ApiError> {
+        self.core.require_observer(caller)?;
+        let (pipeline, members) = (self.pipeline(), &self.core.state.members);
+        let (watches, answers) = tokio::join!(pipeline.watches(ROUND_MAX), self.round());
+        let details = pipeline.report_with(watches);
+        let own = Answer::Report { report: Box::new(self.own_report(&details)), round_trip: None };
+        let alarms = self.core.state.alarms.list();
+        let is_auto_promoted = {
+            let membership = self.core.consensus.membership().map(|draft| draft.members).unwrap_or_default();
+            move |id| membership.get(&id).is_some_and(|added| added.is_auto_promoted)
+        };
+        let mut list = members.list();
+        // The list of a member that joins, or that was removed, lacks the member itself.
+        if list.iter().all(|member| member.id != members.local_id()) {
+            list.push(Member { id: members.local_id(), is_learner: true, ..Member::default() });
+        }
+        let views = list.into_iter().map(|member| {
+            let is_local = member.id == members.local_id();
+            let answer = if is_local { Some(&own) } else { answers.get(&member.id) };
+            let own_alarms = alarms.iter().filter(|alarm| alarm.member_id == member.id);
+            MemberView {
+                is_local,
+                is_auto_promoted: is_auto_promoted(member.id),
+                alarms: own_alarms.map(|alarm| alarm.alarm()).collect(),
+                ..MemberView::new(member, answer.cloned().unwrap_or(Answer::Missing), &self.inner.listed)
+            }
+        });
+        let following = following::summary(&self.core.migration_status());
+        Ok((details, ClusterView { following, ..ClusterView::new(members.cluster_id(), views.collect()) }))
+    }
+
+    /// Returns the report of this member for another one.
+    pub(in crate::service) async fn report_for_peer(&self) -> pb::MemberReport {
+        let pipeline = self.pipeline();
+        self.own_report(&pipeline.report_with(pipeline.watches(PEER_WATCHES_WAIT_MAX).await))
+    }
+
+    /// Records the arrival of a part of a snapshot.
+    pub(in crate::service) fn record_chunk(&self, chunk: &pb::SnapshotChunk) {
+        *self.inner.snapshot.lock() = Some(IncomingSnapshot::after(chunk));
+    }
+
+    fn pipeline(&self) -> PipelineService {
+        PipelineService { core: self.core.clone() }
+    }
+
+    fn own_report(&self, details: &PipelineReport) -> pb::MemberReport {
+        let snapshot = *self.inner.snapshot.lock();
+        report::create((&self.core, &self.usage), &self.inner.name, details, snapshot)
+    }
+
+    /// Returns the round in progress, or starts one.
+    fn round(&self) -> Round {
+        let members = &self.core.state.members;
+        let others: Vec<u64> =
+            members.list().iter().map(|member| member.id).filter(|id| *id != members.local_id()).collect();
+        if others.is_empty() {
+            return async { Arc::default() }.boxed().shared();
+        }
+        let mut current = self.inner.round.lock();
+        // The age matters only if the task of a round was dropped with its runtime.
+        if let Some((_, round)) = current.as_ref().filter(|(started, _)| started.elapsed() < 2 * ROUND_MAX) {
+            return round.clone();
+        }
+        let (consensus, inner) = (self.core.consensus.clone(), Arc::clone(&self.inner));
+        // A task of its own completes the round even if the first caller disconnects.
+        let task = tokio::spawn(async move {
+            let answers = join_all(others.iter().map(|id| ask(&consensus, *id))).await;
+            *inner.round.lock() = None;
+            Arc::new(others.into_iter().zip(answers).collect())
+        });
+        let round = task.map(Result::unwrap_or_default).boxed().shared();
+        *current = Some((Instant::now(), round.clone()));
+        round
+    }
+}
+
+async fn ask(consensus: &Consensus, id: u64) -> Answer {
+    let sent = Instant::now();
+    match timeout(ROUND_MAX, consensus.ask(id, Request::Report(pb::Empty {}))).await {
+        Ok(Some(Response::Report(report))) => {
+            Answer::Report { report: Box::new(report::bounded(*report)), round_trip: Some(sent.elapsed()) }
+        }
+        Ok(Some(_)) => Answer::Refused { round_trip: sent.elapsed() },
+        Ok(None) | Err(_) => Answer::Missing,
+    }
+}

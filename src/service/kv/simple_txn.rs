@@ -1,0 +1,230 @@
+//! The JSON format of `POST /kv` and `revgate txn`: conditions in `if`, and steps in `do`.
+//!
+//! A name that ends with a slash is a folder, in a condition as in a step. This module converts the text to a
+//! request, and finds the conditions that failed. The caller executes the request, and `api::kv::txn_result`
+//! writes the result.
+
+use base64_simd::STANDARD;
+use bytes::Bytes;
+use serde::{
+    Deserialize, Deserializer,
+    de::{Error as _, IgnoredAny},
+};
+use serde_json::Value;
+
+use crate::{
+    input::{Id, text},
+    mvcc,
+    proto::{
+        etcdserverpb::{
+            Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest,
+            compare::{CompareResult, CompareTarget, TargetUnion},
+            request_op::Request,
+            response_op::Response,
+        },
+        mvccpb::KeyValue,
+    },
+};
+
+const EXAMPLE: &str = r#"{"if":[{"key":"a","revision":2}],"do":[{"put":"a","value":"x"}]}"#;
+
+/// Reason why a text is not a transaction.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum TxnError {
+    /// The text has more conditions and steps than the caller accepts.
+    TooManyItems,
+    /// The text says what is wrong.
+    Invalid(String),
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Transaction<C = Condition, S = Step> {
+    #[serde(default = "Vec::new", rename = "if")]
+    conditions: Vec<C>,
+    #[serde(rename = "do")]
+    steps: Vec<S>,
+}
+
+/// A condition. Exactly one of `revision`, `exists`, `value` and `value64` is set.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Condition {
+    key: Option<String>,
+    key64: Option<String>,
+    #[serde(deserialize_with = "not_null")]
+    revision: Option<i64>,
+    #[serde(deserialize_with = "not_null")]
+    exists: Option<bool>,
+    #[serde(deserialize_with = "not_null")]
+    value: Option<String>,
+    #[serde(deserialize_with = "not_null")]
+    value64: Option<String>,
+}
+
+/// A step. Exactly one of `put`, `delete` and `get` is set. That field contains the key, or is empty if `key64`
+/// contains the key.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Step {
+    put: Option<String>,
+    delete: Option<String>,
+    get: Option<String>,
+    key64: Option<String>,
+    value: Option<String>,
+    value64: Option<String>,
+    #[serde(deserialize_with = "not_null")]
+    lease: Option<Lease>,
+}
+
+/// The ID of a lease.
+#[derive(Debug, Deserialize)]
+#[serde(untagged, expecting = "a lease is a string or a whole number")]
+enum Lease {
+    Number(i64),
+    Text(String),
+}
+
+/// Refuses `null` in a field that limits a write. jq writes `null` for a value that is missing.
+fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
+    let value = Option::deserialize(deserializer)?;
+    value.map(Some).ok_or_else(|| D::Error::custom("a condition or a lease is null: set it, or omit the field"))
+}
+
+/// Converts a text to a request. If a condition fails, the request reads the first key of each condition. `lease`
+/// returns the lease that an ID stands for.
+pub(crate) fn parse(
+    bytes: &[u8],
+    items_max: usize,
+    lease: impl Fn(Id) -> Result<i64, String>,
+) -> Result<TxnRequest, TxnError> {
+    let text = text::decode(bytes).map_err(|error| TxnError::Invalid(error.to_string()))?;
+    let malformed = |error| TxnError::Invalid(format!("expected JSON such as {EXAMPLE}: {error}"));
+    // Counts the items first. Ignored items take no memory.
+    let outline: Transaction<IgnoredAny, IgnoredAny> = serde_json::from_str(&text).map_err(malformed)?;
+    if outline.conditions.len() + outline.steps.len() > items_max {
+        return Err(TxnError::TooManyItems);
+    }
+    let Transaction::<Condition, Step> { conditions, steps } = serde_json::from_str(&text).map_err(malformed)?;
+    let compare: Result<Vec<_>, _> = conditions.into_iter().map(Condition::compare).collect();
+    let compare = compare.map_err(TxnError::Invalid)?;
+    let success: Result<_, _> = steps.into_iter().map(|step| step.request(&lease).map(operation)).collect();
+    let current = compare.iter().map(|Compare { key, range_end, .. }| {
+        let (key, range_end) = (key.clone(), range_end.clone());
+        operation(Request::RequestRange(RangeRequest { key, range_end, limit: 1, ..Default::default() }))
+    });
+    Ok(TxnRequest { failure: current.collect(), success: success.map_err(TxnError::Invalid)?, compare })
+}
+
+pub(crate) fn operation(request: Request) -> RequestOp {
+    RequestOp { request: Some(request) }
+}
+
+/// Returns the first entry that a step has read.
+pub(crate) fn first_entry(step: &ResponseOp) -> Option<&KeyValue> {
+    if let Some(Response::ResponseRange(range)) = &step.response { range.kvs.first() } else { None }
+}
+
+/// Returns the conditions of [`parse`] that failed, each with its key or the first key of its folder.
+pub(crate) fn failed_conditions<'a>(
+    conditions: &'a [Compare],
+    responses: &'a [ResponseOp],
+) -> impl Iterator<Item = (&'a Compare, Option<&'a KeyValue>)> {
+    conditions.iter().zip(responses.iter().map(first_entry)).filter(|(compare, first)| !holds(compare, *first))
+}
+
+fn holds(compare: &Compare, first: Option<&KeyValue>) -> bool {
+    match &compare.target_union {
+        Some(TargetUnion::ModRevision(revision)) => first.is_some_and(|kv| kv.mod_revision == *revision),
+        Some(TargetUnion::Value(value)) => first.is_some_and(|kv| kv.value == *value),
+        _ => first.is_some() == (compare.result == CompareResult::Greater as i32),
+    }
+}
+
+/// Returns true if a step of [`parse`] reads a folder.
+pub(crate) fn reads_folder(step: &RequestOp) -> bool {
+    matches!(&step.request, Some(Request::RequestRange(range)) if !range.range_end.is_empty())
+}
+
+impl Condition {
+    fn compare(self) -> Result<Compare, String> {
+        use {CompareResult::*, CompareTarget as Target};
+        let (key, range_end) = range(self.key.unwrap_or_default(), self.key64)?;
+        let (result, target, operand) = match (self.revision, self.exists, data(self.value, self.value64)?) {
+            (Some(0), None, None) | (None, Some(false), None) => {
+                (Equal, Target::Create, TargetUnion::CreateRevision(0))
+            }
+            (None, Some(true), None) => (Greater, Target::Create, TargetUnion::CreateRevision(0)),
+            (Some(_), None, None) | (None, None, Some(_)) if !range_end.is_empty() => {
+                return Err(format!("{} is a folder, which has no revision or value: use exists", quoted(&key)));
+            }
+            (Some(revision), None, None) => (Equal, Target::Mod, TargetUnion::ModRevision(revision)),
+            (None, None, Some(value)) => (Equal, Target::Value, TargetUnion::Value(value)),
+            _ => return Err("a condition has a key, and one of revision, exists, value and value64".into()),
+        };
+        Ok(Compare { result: result.into(), target: target.into(), key, range_end, target_union: Some(operand) })
+    }
+}
+
+impl Step {
+    fn request(self, lease: impl Fn(Id) -> Result<i64, String>) -> Result<Request, String> {
+        let value = data(self.value, self.value64)?;
+        if self.put.is_none() && (value.is_some() || self.lease.is_some()) {
+            return Err("only a put has a value or a lease".into());
+        }
+        match (self.put, self.delete, self.get) {
+            (Some(key), None, None) => {
+                let (key, range_end) = range(key, self.key64)?;
+                if !range_end.is_empty() {
+                    return Err(format!("{} is a folder, because it ends in a slash: a put needs a key", quoted(&key)));
+                }
+                let missing = || format!("the put of {} has no value: for an empty one, write \"\"", quoted(&key));
+                let value = value.ok_or_else(missing)?;
+                let lease = match self.lease {
+                    None => 0,
+                    Some(Lease::Number(id)) => id,
+                    Some(Lease::Text(text)) => {
+                        let invalid = |error| format!("the lease {} is invalid: {error}", quoted(text.as_bytes()));
+                        text.parse().and_then(lease).map_err(invalid)?
+                    }
+                };
+                Ok(Request::RequestPut(PutRequest { key, value, lease, ..Default::default() }))
+            }
+            (None, Some(key), None) => {
+                let (key, range_end) = range(key, self.key64)?;
+                Ok(Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false }))
+            }
+            (None, None, Some(key)) => {
+                let (key, range_end) = range(key, self.key64)?;
+                Ok(Request::RequestRange(RangeRequest { key, range_end, ..Default::default() }))
+            }
+            _ => Err("a step is one of put, delete and get".into()),
+        }
+    }
+}
+
+/// Returns the range of a name. Its end is empty unless the name is a folder.
+fn range(text: String, base64: Option<String>) -> Result<(Bytes, Bytes), String> {
+    let name = data(Some(text).filter(|text| !text.is_empty()), base64)?;
+    let name = name.filter(|name| !name.is_empty()).ok_or("a key is empty")?;
+    let end = name.ends_with(b"/").then(|| mvcc::prefix_end(&name)).flatten();
+    Ok((name, end.unwrap_or_default()))
+}
+
+/// Returns bytes that are given as text or as base64.
+fn data(text: Option<String>, base64: Option<String>) -> Result<Option<Bytes>, String> {
+    match (text, base64) {
+        (Some(_), Some(_)) => Err("use either the text or its base64, not both".into()),
+        (text, None) => Ok(text.map(Bytes::from)),
+        (None, Some(base64)) => match STANDARD.decode_to_vec(&base64) {
+            Ok(bytes) => Ok(Some(bytes.into())),
+            Err(_) => Err(format!("{} is not base64", quoted(base64.as_bytes()))),
+        },
+    }
+}
+
+/// Returns the beginning of a text for an error message, as a JSON string.
+fn quoted(text: &[u8]) -> Value {
+    const QUOTED_BYTES_MAX: usize = 200;
+    String::from_utf8_lossy(&text[..text.len().min(QUOTED_BYTES_MAX)]).into()
+}

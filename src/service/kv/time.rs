@@ -1,0 +1,73 @@
+//! Times and authors of revisions.
+
+use std::time::Duration;
+
+use super::{KvService, read_error};
+use crate::{
+    error::ApiError,
+    input::format_time,
+    mvcc::{RevisionAt, StampReader},
+    service::core::caller::Caller,
+};
+
+/// A client's clock may be ahead of this member's by this much.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);
+/// The time of a change may be ahead of this member's clock by this much. Beyond it, one of the clocks is wrong.
+const STAMP_SKEW_MAX: Duration = Duration::from_secs(1);
+
+impl KvService {
+    /// Returns the time of this member's clock.
+    pub(crate) fn unix_time(&self) -> Duration {
+        self.core.state.lessor.clock().unix_time()
+    }
+
+    /// Returns a reader of stamps. It checks no permissions, so show a stamp only with a change that the client may read.
+    pub(crate) fn stamps(&self) -> StampReader<'_> {
+        self.core.state.store.stamps()
+    }
+
+    /// Returns the newest revision whose time is not later than `millis`, or the current revision.
+    pub(crate) async fn revision_at(
+        &self,
+        caller: &Caller,
+        millis: Option<u64>,
+        serializable: bool,
+    ) -> Result<i64, ApiError> {
+        if !serializable {
+            self.core.ensure_linearizable().await?;
+        }
+        self.core.check_not_quarantined()?;
+        self.core.check_whole()?;
+        self.core.require_user(caller)?;
+        let Some(millis) = millis else { return Ok(self.revision()) };
+        let (now, time) = (self.unix_time(), format_time(millis));
+        // The clock of the leader may be ahead, and a client may ask for a time that it has read from a change.
+        let newest = self.stamps().of(self.revision()).map_or(0, |stamp| stamp.millis);
+        if millis > newest && Duration::from_millis(millis) > now + CLOCK_SKEW_MAX {
+            let now = format_time(now.as_millis() as u64);
+            return Err(ApiError::Malformed(format!("{time} is in the future: the clock of the member shows {now}")));
+        }
+        let (result, next) = match self.stamps().revision_at(millis).map_err(read_error)? {
+            RevisionAt::Known(revision) => (Ok(revision), revision + 1),
+            RevisionAt::Compacted => (Err(ApiError::Compacted), self.compact_revision()),
+            RevisionAt::Unknown(next) => {
+                let advice = next.map(|next| format!(", or a time from {} on", format_time(next))).unwrap_or_default();
+                return Err(ApiError::Malformed(format!(
+                    "the revision at {time} is unknown, because changes around that time were stored without a time: use \
+                     a revision{advice}"
+                )));
+            }
+        };
+        // A change that is dated in the future has been made already, possibly before the requested time.
+        let (next_millis, now) = (self.stamps().of(next).map_or(0, |stamp| stamp.millis), self.unix_time());
+        if Duration::from_millis(next_millis) > now + STAMP_SKEW_MAX {
+            return Err(ApiError::Malformed(format!(
+                "the revision at {time} is unknown, because revision {next} is dated {}, but the clock of the member shows \
+                 {}: use a revision, and check the clocks of all members",
+                format_time(next_millis),
+                format_time(now.as_millis() as u64)
+            )));
+        }
+        result
+    }
+}

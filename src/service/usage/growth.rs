@@ -1,0 +1,156 @@
+//! Estimates from samples how fast each group grows, and when the store is full.
+//!
+//! History grows until the next compaction, in every store. Its growth therefore counts only if compactions have
+//! stopped, or if it would fill the store before the next one.
+
+use std::{collections::VecDeque, time::Duration};
+
+use bytes::Bytes;
+
+use crate::usage::Usage;
+
+/// Time over which growth is measured.
+const WINDOW: Duration = Duration::from_secs(60);
+/// Shortest time from which a growth follows. A store that has not grown for this time no longer grows.
+const SPAN_MIN: Duration = Duration::from_secs(10);
+/// Time without a compaction after which history counts as growth. Kubernetes compacts every five minutes.
+const COMPACTION_AGE_MAX: Duration = Duration::from_secs(900);
+/// History counts as growth if it fills the store in this time, in seconds.
+const HISTORY_HORIZON_SECS: f64 = 600.0;
+/// Largest assumed ratio of the size in the file to that of names and values.
+const OVERHEAD_MAX: f64 = 8.0;
+
+/// The sizes of the store at one time.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sample {
+    /// Time of a monotonic clock.
+    pub(super) at: Duration,
+    pub(super) compact_revision: i64,
+    /// Size that counts towards the quota of the store.
+    pub(super) used_bytes: u64,
+    pub(super) total: Usage,
+    /// The largest groups first.
+    pub(crate) groups: Vec<(Bytes, Usage)>,
+    /// Sum of all other groups.
+    pub(super) other: Usage,
+}
+
+/// The estimate at the newest sample. Rates are in bytes per second.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Forecast {
+    /// Growth of each group of the sample.
+    pub(crate) rates: Vec<f64>,
+    pub(super) total_rate: f64,
+    /// The group that grows fastest, with its rate.
+    pub(crate) growing: Option<(Bytes, f64)>,
+    pub(crate) full_in_secs: Option<u64>,
+    /// Time for which the store has been growing.
+    pub(super) growing_for: Duration,
+}
+
+/// The recent samples.
+#[derive(Debug, Default)]
+pub(super) struct Growth {
+    samples: VecDeque<Sample>,
+    /// Time of the last compaction, or of the first sample.
+    compacted_at: Duration,
+    growing_since: Option<Duration>,
+}
+
+impl Growth {
+    /// Adds the newest sample. `quota_bytes` is the quota of the store.
+    pub(super) fn add(&mut self, sample: Sample, quota_bytes: Option<u64>) -> Forecast {
+        let is_compacted = |last: &Sample| {
+            last.compact_revision != sample.compact_revision || last.total.history_bytes > sample.total.history_bytes
+        };
+        if self.samples.back().is_none_or(is_compacted) {
+            self.compacted_at = sample.at;
+        }
+        while self.samples.get(1).is_some_and(|second| second.at + WINDOW <= sample.at) {
+            self.samples.pop_front();
+        }
+        let mut forecast = self.forecast(&sample, quota_bytes);
+        self.growing_since = forecast.growing.as_ref().and(self.growing_since.or(Some(sample.at)));
+        forecast.growing_for = self.growing_since.map_or(Duration::ZERO, |since| sample.at - since + SPAN_MIN);
+        self.samples.push_back(sample);
+        forecast
+    }
+
+    fn forecast(&self, now: &Sample, quota_bytes: Option<u64>) -> Forecast {
+        let old_enough = || self.samples.iter().filter(|sample| sample.at + SPAN_MIN <= now.at);
+        let (oldest, uncompacted) = (old_enough().next(), old_enough().find(|sample| sample.at >= self.compacted_at));
+        let rate = |group: Option<&Bytes>, with_history: bool| {
+            let of = |from: Option<&Sample>, bytes: fn(Usage) -> u64| {
+                let Some(from) = from else { return 0.0 };
+                let (Some(before), Some(after)) = (from.usage_of(group), now.usage_of(group)) else { return 0.0 };
+                (bytes(after) as f64 - bytes(before) as f64) / (now.at - from.at).as_secs_f64()
+            };
+            of(oldest, |usage| usage.bytes) + of(uncompacted.filter(|_| with_history), |usage| usage.history_bytes)
+        };
+        let overhead = (now.used_bytes as f64 / now.total.stored_bytes().max(1) as f64).clamp(1.0, OVERHEAD_MAX);
+        let full_in = |rate: f64| {
+            let free_bytes = quota_bytes.filter(|_| rate > 0.0)?.saturating_sub(now.used_bytes);
+            Some(free_bytes as f64 / (rate * overhead))
+        };
+        let with_history = now.at >= self.compacted_at + COMPACTION_AGE_MAX
+            || full_in(rate(None, true)).is_some_and(|secs| secs < HISTORY_HORIZON_SECS);
+        let rates = Vec::from_iter(now.groups.iter().map(|(name, _)| rate(Some(name), with_history)));
+        let total_rate = rate(None, with_history);
+        let has_stopped = old_enough().next_back().is_some_and(|recent| recent.total == now.total);
+        let fastest = now.groups.iter().zip(&rates).max_by(|(_, a), (_, b)| a.total_cmp(b));
+        let growing = fastest.filter(|(_, rate)| **rate > 0.0 && total_rate > 0.0 && !has_stopped);
+        let growing = growing.map(|((name, _), rate)| (name.clone(), *rate));
+        let full_in_secs = full_in(total_rate).filter(|_| growing.is_some()).map(|secs| secs as u64);
+        Forecast { rates, total_rate, growing, full_in_secs, growing_for: Duration::ZERO }
+    }
+}
+
+impl Sample {
+    /// Returns the usage of a group, or that of the store. A group that is not listed is empty, or at most as large as
+    /// the smallest listed one.
+    fn usage_of(&self, group: Option<&Bytes>) -> Option<Usage> {
+        let Some(group) = group else { return Some(self.total) };
+        match self.groups.iter().find(|(name, _)| name == group) {
+            None if self.other == Usage::default() => Some(Usage::default()),
+            found => found.or(self.groups.last()).map(|(_, usage)| *usage),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const QUOTA_BYTES: u64 = 10_000_000;
+
+    /// Returns the forecast after `secs` seconds, for a group with the live bytes and the history that `sizes` returns.
+    fn after(secs: u64, sizes: impl Fn(u64) -> [u64; 2]) -> Forecast {
+        let mut growth = Growth::default();
+        let forecasts = (0..=secs).step_by(2).map(|secs| {
+            let [bytes, history_bytes] = sizes(secs);
+            let total = Usage { keys: 1, bytes, history_bytes };
+            let groups = Vec::from_iter((total.stored_bytes() > 0).then_some(("a/".into(), total)));
+            let (at, used_bytes) = (Duration::from_secs(secs), total.stored_bytes());
+            growth.add(Sample { at, used_bytes, total, groups, ..Sample::default() }, Some(QUOTA_BYTES))
+        });
+        forecasts.fold(Forecast::default(), |_, newest| newest)
+    }
+
+    #[test]
+    fn names_the_group_that_grows_and_the_remaining_time() {
+        assert_eq!(after(8, |secs| [secs * 1_000, 0]).full_in_secs, None);
+        let forecast = after(100, |secs| [secs * 1_000, 0]);
+        assert_eq!((forecast.growing, forecast.full_in_secs), (Some(("a/".into(), 1_000.0)), Some(9_900)));
+        assert_eq!(forecast.growing_for, Duration::from_secs(100));
+        assert_eq!(after(100, |secs| [secs.min(88) * 1_000, 0]).full_in_secs, None, "the growth has stopped");
+    }
+
+    #[test]
+    fn history_counts_only_if_no_compaction_comes_in_time() {
+        for secs in (0..1_000).step_by(26) {
+            assert_eq!(after(secs, |secs| [1, secs % 300 * 1_000]).full_in_secs, None, "{secs}");
+        }
+        assert_eq!(after(1_000, |secs| [0, secs * 1_000]).full_in_secs, Some(9_000));
+        assert_eq!(after(20, |secs| [0, secs * 100_000]).full_in_secs, Some(80));
+    }
+}

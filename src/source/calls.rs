@@ -1,0 +1,154 @@
+//! The questions that a follower asks etcd. All of them work from etcd 3.4 on.
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream, stream::BoxStream};
+
+use super::{Session, SourceError, session::AUTHENTICATE};
+use crate::{
+    error::ApiError,
+    proto::{
+        authpb::{Role, User},
+        etcdserverpb::{self as pb, alarm_request::AlarmAction, watch_request::RequestUnion},
+    },
+};
+
+/// The upper half of the member id of each alarm that freezes etcd: "revg".
+const FREEZE_MARK: u64 = 0x7265_7667;
+/// The lowest key. As the end of a range, it means all keys.
+const FIRST_KEY: Bytes = Bytes::from_static(&[0]);
+/// Maximum number of concurrent calls for users and roles.
+const CALLS_IN_FLIGHT_MAX: usize = 16;
+const RANGE: &str = "/etcdserverpb.KV/Range";
+
+/// Returns the alarm with which a cluster freezes etcd. Each attempt has its own, so that the late end of one attempt
+/// cannot thaw etcd during the next.
+pub(crate) fn freeze_alarm(base: u32, attempt: u32) -> pb::AlarmMember {
+    let member_id = FREEZE_MARK << 32 | u64::from(base.wrapping_add(attempt));
+    pb::AlarmMember { member_id, alarm: pb::AlarmType::Corrupt.into() }
+}
+
+/// Returns true if some cluster of revgate has raised this alarm.
+pub(crate) fn is_freeze(alarm: &pb::AlarmMember) -> bool {
+    alarm.alarm() == pb::AlarmType::Corrupt && alarm.member_id >> 32 == FREEZE_MARK
+}
+
+impl Session {
+    /// Returns the header of a linearizable read.
+    pub(crate) async fn header(&self) -> Result<pb::ResponseHeader, SourceError> {
+        let request = pb::RangeRequest { key: FIRST_KEY, count_only: true, ..Default::default() };
+        self.call::<pb::RangeResponse>(RANGE, request).await?.header.ok_or_else(|| malformed("it has no header"))
+    }
+
+    /// Returns the compact revision if it is above `known`.
+    pub(crate) async fn compaction_after(&self, known: i64) -> Result<Option<i64>, SourceError> {
+        let revision = known.max(1);
+        let read =
+            pb::RangeRequest { key: FIRST_KEY, count_only: true, serializable: true, revision, ..Default::default() };
+        match self.call::<pb::RangeResponse>(RANGE, read).await {
+            // Only the end of a watch names the revision. A watch that is not compacted would scan the whole history.
+            Err(SourceError::Refused(ApiError::Compacted)) => {}
+            other => return other.map(|_| None),
+        }
+        let mut responses = self.watch(revision).await?;
+        while let Some(response) = responses.try_next().await? {
+            if response.canceled {
+                return Ok(Some(response.compact_revision).filter(|revision| *revision > known));
+            }
+        }
+        Err(malformed("the watch has ended early"))
+    }
+
+    /// Watches all keys. Large responses arrive in fragments.
+    pub(crate) async fn watch(
+        &self,
+        start_revision: i64,
+    ) -> Result<BoxStream<'static, Result<pb::WatchResponse, SourceError>>, SourceError> {
+        let (key, range_end) = (FIRST_KEY, FIRST_KEY);
+        let create = pb::WatchCreateRequest { key, range_end, start_revision, fragment: true, ..Default::default() };
+        let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        self.open("/etcdserverpb.Watch/Watch", vec![request], true).await
+    }
+
+    pub(crate) async fn alarms(&self) -> Result<Vec<pb::AlarmMember>, SourceError> {
+        self.alarm(AlarmAction::Get, pb::AlarmMember::default()).await
+    }
+
+    /// Lists, raises or disarms alarms.
+    pub(crate) async fn alarm(
+        &self,
+        action: AlarmAction,
+        pb::AlarmMember { member_id, alarm }: pb::AlarmMember,
+    ) -> Result<Vec<pb::AlarmMember>, SourceError> {
+        let request = pb::AlarmRequest { action: action.into(), member_id, alarm };
+        Ok(self.call::<pb::AlarmResponse>("/etcdserverpb.Maintenance/Alarm", request).await?.alarms)
+    }
+
+    /// Returns the ids of all leases that were granted before the call, and have not ended.
+    pub(crate) async fn lease_ids(&self) -> Result<Vec<i64>, SourceError> {
+        // A member lists its own leases, without asking the leader.
+        self.header().await?;
+        let response: pb::LeaseLeasesResponse =
+            self.call("/etcdserverpb.Lease/LeaseLeases", pb::LeaseLeasesRequest {}).await?;
+        Ok(response.leases.into_iter().map(|lease| lease.id).collect())
+    }
+
+    pub(crate) async fn time_to_live(&self, id: i64) -> Result<pb::LeaseTimeToLiveResponse, SourceError> {
+        self.call("/etcdserverpb.Lease/LeaseTimeToLive", pb::LeaseTimeToLiveRequest { id, keys: false }).await
+    }
+
+    /// Renews leases. Returns the TTL of each, or 0 if it has ended.
+    pub(crate) async fn renew(&self, ids: &[i64]) -> Result<Vec<i64>, SourceError> {
+        let requests = ids.iter().map(|&id| pb::LeaseKeepAliveRequest { id }).collect();
+        let responses = self.open::<pb::LeaseKeepAliveResponse>("/etcdserverpb.Lease/LeaseKeepAlive", requests, false);
+        let ttls: Vec<i64> = responses.await?.take(ids.len()).map_ok(|response| response.ttl).try_collect().await?;
+        if ttls.len() == ids.len() { Ok(ttls) } else { Err(malformed("renewals are missing")) }
+    }
+
+    /// Returns the state of authentication, or `None` for etcd 3.4, which has no such call.
+    pub(crate) async fn auth_status(&self) -> Result<Option<pb::AuthStatusResponse>, SourceError> {
+        match self.call::<pb::AuthStatusResponse>("/etcdserverpb.Auth/AuthStatus", pb::AuthStatusRequest {}).await {
+            Ok(status) => Ok(Some(pb::AuthStatusResponse { header: None, ..status })),
+            Err(SourceError::Refused(ApiError::Unimplemented(_))) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(crate) async fn is_auth_enabled(&self) -> Result<bool, SourceError> {
+        if let Some(status) = self.auth_status().await? {
+            return Ok(status.enabled);
+        }
+        // No user has an empty name, so this login fails in one of two ways.
+        match self.unary::<pb::AuthenticateResponse>(AUTHENTICATE, pb::AuthenticateRequest::default(), None).await {
+            Err(SourceError::Refused(ApiError::AuthNotEnabled)) => Ok(false),
+            Ok(_) | Err(SourceError::Refused(ApiError::AuthFailed)) => Ok(true),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns all users, without passwords, and all roles. Fails if one is deleted meanwhile.
+    pub(crate) async fn users(&self) -> Result<(Vec<User>, Vec<Role>), SourceError> {
+        let users: pb::AuthUserListResponse =
+            self.call("/etcdserverpb.Auth/UserList", pb::AuthUserListRequest {}).await?;
+        let roles: pb::AuthRoleListResponse =
+            self.call("/etcdserverpb.Auth/RoleList", pb::AuthRoleListRequest {}).await?;
+        let users = stream::iter(users.users).map(|name| self.user(name)).buffered(CALLS_IN_FLIGHT_MAX);
+        let roles = stream::iter(roles.roles).map(|name| self.role(name)).buffered(CALLS_IN_FLIGHT_MAX);
+        Ok((users.try_collect().await?, roles.try_collect().await?))
+    }
+
+    async fn user(&self, name: String) -> Result<User, SourceError> {
+        let request = pb::AuthUserGetRequest { name: name.clone() };
+        let response: pb::AuthUserGetResponse = self.call("/etcdserverpb.Auth/UserGet", request).await?;
+        Ok(User { name: name.into(), roles: response.roles, ..User::default() })
+    }
+
+    async fn role(&self, name: String) -> Result<Role, SourceError> {
+        let request = pb::AuthRoleGetRequest { role: name.clone() };
+        let response: pb::AuthRoleGetResponse = self.call("/etcdserverpb.Auth/RoleGet", request).await?;
+        Ok(Role { name: name.into(), key_permission: response.perm })
+    }
+}
+
+fn malformed(what: &str) -> SourceError {
+    SourceError::Unknown(format!("unexpected response: {what}"))
+}

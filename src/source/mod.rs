@@ -1,0 +1,43 @@
+//! The gRPC client for the etcd that a cluster follows.
+//!
+//! A [`Session`] is one connection, and never connects again by itself. The caller thus knows that each call reaches the
+//! etcd that it has checked. No call is repeated, except after a refusal that a login removes.
+
+mod calls;
+mod session;
+mod status;
+
+use std::{io, sync::Arc};
+
+use futures_util::future::BoxFuture;
+use thiserror::Error;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+pub(crate) use self::{
+    calls::{freeze_alarm, is_freeze},
+    session::{Session, Source},
+    status::without_status_details,
+};
+use crate::error::ApiError;
+
+/// A connection, with or without TLS.
+pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+
+/// A function that connects to a URL.
+pub(crate) type Dial = Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> + Send + Sync>;
+
+/// A failed call.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub(crate) enum SourceError {
+    /// etcd has not received the request.
+    #[error("{0}")]
+    NotSent(String),
+    /// etcd may have executed the request.
+    #[error("{0}")]
+    Unknown(String),
+    /// etcd has responded with an error.
+    #[error("{0}")]
+    Refused(ApiError),
+}

@@ -1,0 +1,332 @@
+//! All quotas of the store, and the checks of a command against them.
+//!
+//! The checks of keys and bytes depend only on replicated state, so all members refuse the same commands. Rates and
+//! counters are local.
+
+use std::{
+    collections::BTreeMap,
+    ops::Bound,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+
+use super::{
+    Usage,
+    activity::WriteCounts,
+    quota::{Growth, Limit, PREFIX_BYTES_MAX, QUOTA_KEY_PREFIX, Quota, StoredQuota},
+    rate::{Accounts, RateReservation},
+    scope::Scope,
+};
+use crate::error::ApiError;
+
+/// Maximum number of quotas.
+const QUOTAS_MAX: usize = 10_000;
+/// Kubernetes compacts only after it has written this key.
+const COMPACTION_KEY: &[u8] = b"compact_rev_key";
+/// Kubernetes renews its leases by updating keys with these prefixes.
+const LEASE_PREFIXES: [&[u8]; 2] = [b"/registry/leases/", b"/registry/masterleases/"];
+
+/// The change of one key, with its sizes. A key that does not exist has no size.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Effect<'k> {
+    pub(crate) key: &'k [u8],
+    pub(crate) before: Option<u64>,
+    pub(crate) after: Option<u64>,
+}
+
+/// A quota in force.
+#[derive(Debug)]
+pub(crate) struct Rule {
+    pub(crate) prefix: Bytes,
+    stored: StoredQuota,
+    accounts: Accounts,
+    /// Number of writes that exceeded the quota.
+    violations: AtomicU64,
+    /// Number of these writes that are not reported yet, and the description of the last one.
+    unreported: Mutex<Option<(u64, String)>>,
+}
+
+/// A write that exceeds a quota.
+#[derive(Debug)]
+pub(crate) struct Violation {
+    rule: Arc<Rule>,
+    scope: String,
+    limit: Limit,
+}
+
+/// The quotas, by prefix. Thread-safe.
+#[derive(Debug, Default)]
+pub(crate) struct Quotas {
+    rules: RwLock<Rules>,
+    /// False while there is no quota. Every write reads this, so it takes no lock.
+    is_active: AtomicBool,
+    /// True if a full prefix has refused a write recently.
+    is_refusing: AtomicBool,
+}
+
+type Rules = BTreeMap<Bytes, Arc<Rule>>;
+
+/// The sums of a command for each quota and scope that it puts keys into.
+type Tallies<'a> = BTreeMap<(&'a [u8], Scope<'a>), Tally<'a>>;
+
+struct Tally<'a> {
+    rule: &'a Arc<Rule>,
+    growth: Growth,
+    rated: WriteCounts,
+}
+
+impl Rule {
+    fn new(prefix: Bytes, stored: StoredQuota) -> Arc<Rule> {
+        let (accounts, violations, unreported) = Default::default();
+        Arc::new(Rule { prefix, stored, accounts, violations, unreported })
+    }
+
+    pub(crate) fn quota(&self) -> &Quota {
+        &self.stored.limits
+    }
+
+    pub(crate) fn violations(&self) -> u64 {
+        self.violations.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of violations since the previous call, and the description of the last one.
+    pub(crate) fn take_violations(&self) -> Option<(u64, String)> {
+        self.unreported.lock().take()
+    }
+}
+
+impl Violation {
+    fn new(rule: &Arc<Rule>, scope: Scope<'_>, limit: Limit) -> Violation {
+        let name = &scope.name()[..scope.name().len().min(PREFIX_BYTES_MAX)];
+        let scope = String::from_utf8_lossy(name).escape_debug().to_string();
+        Violation { rule: Arc::clone(rule), scope, limit }
+    }
+
+    /// Counts the violation, and returns the error for the client.
+    pub(crate) fn record(self) -> ApiError {
+        let size = |bytes: u64| match bytes {
+            0..1_024 => format!("{bytes} bytes"),
+            1_024..1_048_576 => format!("{:.1} KiB", bytes as f64 / 1_024.0),
+            _ => format!("{:.1} MiB", bytes as f64 / 1_048_576.0),
+        };
+        let (allowed, advice) = match self.limit {
+            Limit::Keys(keys) => (format!("{keys} key{}", if keys == 1 { "" } else { "s" }), "delete keys"),
+            Limit::Bytes(bytes) => (size(bytes), "delete keys"),
+            Limit::WritesPerSecond(writes) => (format!("{writes} writes per second"), "write less often"),
+            Limit::BytesPerSecond(bytes) => (format!("{} per second", size(bytes)), "write less often"),
+        };
+        let description = format!("'{}': its quota allows {allowed}", self.scope);
+        let text = format!("{description}: {advice}, or raise the limit with revgate quota set");
+        self.rule.violations.fetch_add(1, Ordering::Relaxed);
+        let mut unreported = self.rule.unreported.lock();
+        *unreported = Some((unreported.as_ref().map_or(0, |(count, _)| *count) + 1, description));
+        ApiError::QuotaExceeded(text)
+    }
+}
+
+impl Quotas {
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Acquire)
+    }
+
+    /// Returns true if a write is likely to meet a full prefix.
+    pub(crate) fn is_refusing(&self) -> bool {
+        self.is_refusing.load(Ordering::Relaxed)
+    }
+
+    /// Returns the quotas whose prefix starts with `prefix`, in order.
+    pub(crate) fn list(&self, prefix: &[u8]) -> Vec<Arc<Rule>> {
+        let rules = self.rules.read();
+        let later = rules.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+        later.take_while(|(name, _)| name.starts_with(prefix)).map(|(_, rule)| Arc::clone(rule)).collect()
+    }
+
+    /// Returns true if a child has a quota of its own, which replaces the rule for each child.
+    pub(crate) fn is_overridden(&self, child: Scope<'_>) -> bool {
+        is_overridden(&self.rules.read(), child)
+    }
+
+    /// Sets the quota of a prefix that has `bytes` bytes, or removes it. Returns the key and the value to store.
+    pub(crate) fn set(
+        &self,
+        prefix: &[u8],
+        quota: Option<Quota>,
+        bytes: u64,
+    ) -> Result<(Bytes, Option<Bytes>), ApiError> {
+        let mut rules = self.rules.write();
+        let stored = quota.map(|limits| StoredQuota { limits, bytes_when_set: bytes });
+        match (stored, rules.contains_key(prefix)) {
+            (None, false) => return Err(ApiError::NoSuchPath(format!(": '{}' has no quota", prefix.escape_ascii()))),
+            (None, true) => drop(rules.remove(prefix)),
+            (Some(_), false) if rules.len() >= QUOTAS_MAX => {
+                return Err(ApiError::Malformed(format!(
+                    "there are {QUOTAS_MAX} quotas already: remove some, or replace them with one for each child"
+                )));
+            }
+            (Some(stored), _) => {
+                let prefix = Bytes::copy_from_slice(prefix);
+                rules.insert(prefix.clone(), Rule::new(prefix, stored));
+            }
+        }
+        self.is_active.store(!rules.is_empty(), Ordering::Release);
+        let json = stored.map(|stored| serde_json::to_vec(&stored).expect("numbers always have a JSON form").into());
+        Ok(([QUOTA_KEY_PREFIX, prefix].concat().into(), json))
+    }
+
+    /// Replaces all quotas with those in the pairs of the bucket `cluster`.
+    pub(crate) fn restore(&self, pairs: &[(Bytes, Bytes)]) -> Result<(), String> {
+        let mut restored = Rules::new();
+        for (key, value) in pairs.iter().filter(|(key, _)| key.starts_with(QUOTA_KEY_PREFIX)) {
+            let stored = serde_json::from_slice(value).map_err(|error| format!("{}: {error}", key.escape_ascii()))?;
+            let prefix = key.slice(QUOTA_KEY_PREFIX.len()..);
+            restored.insert(prefix.clone(), Rule::new(prefix, stored));
+        }
+        let mut rules = self.rules.write();
+        self.is_active.store(!restored.is_empty(), Ordering::Release);
+        *rules = restored;
+        Ok(())
+    }
+
+    /// Decides on a command whose effects are in the usage that `usage` returns. If the command passes, charges it to
+    /// the rates at the time that `at` returns, if any.
+    pub(crate) fn enforce<'k>(
+        &self,
+        effects: impl Iterator<Item = Effect<'k>> + Clone,
+        usage: impl Fn(Scope<'_>) -> Usage,
+        at: impl Fn() -> Option<Duration>,
+    ) -> Result<(), ApiError> {
+        let rules = self.rules.read();
+        let tallies = tally(&rules, effects);
+        let mut reported = Vec::new();
+        for (&(_, scope), Tally { rule, growth, .. }) in &tallies {
+            let Some(limit) = rule.stored.exceeded_by(*growth, || usage(scope)) else { continue };
+            if !rule.quota().report_only {
+                self.is_refusing.store(true, Ordering::Relaxed);
+                return Err(Violation::new(rule, scope, limit).record());
+            }
+            reported.push(Violation::new(rule, scope, limit));
+        }
+        reported.into_iter().for_each(|violation| drop(violation.record()));
+        for ((_, scope), Tally { rule, rated, .. }) in tallies.into_iter().filter(|(_, tally)| tally.is_rated()) {
+            let Some(at) = at() else { break };
+            rule.accounts.charge((rule.quota(), scope.name()), rated, at);
+        }
+        Ok(())
+    }
+
+    /// Returns the reason why [`enforce`](Self::enforce) would refuse a command whose effects are not in the usage yet.
+    pub(crate) fn predict(&self, effects: &[Effect<'_>], usage: impl Fn(Scope<'_>) -> Usage) -> Option<Violation> {
+        let rules = self.rules.read();
+        let enforced = tally(&rules, effects.iter().copied()).into_iter();
+        enforced.filter(|(_, tally)| !tally.rule.quota().report_only).find_map(
+            |((_, scope), Tally { rule, growth, .. })| {
+                let after = || {
+                    let before = usage(scope);
+                    let keys = before.keys.saturating_add_signed(growth.keys);
+                    Usage { keys, bytes: before.bytes.saturating_add_signed(growth.bytes), ..before }
+                };
+                Some(Violation::new(rule, scope, rule.stored.exceeded_by(growth, after)?))
+            },
+        )
+    }
+
+    /// Admits a command within the rates. Calls `is_permitted` only if a rate applies: a command without permission
+    /// must neither use up a rate nor reveal it, and apply refuses such a command.
+    pub(crate) fn reserve(
+        &self,
+        effects: &[Effect<'_>],
+        is_permitted: impl FnOnce() -> bool,
+        now: Duration,
+    ) -> Result<Vec<RateReservation>, ApiError> {
+        let rules = self.rules.read();
+        let (tallies, mut reservations) = (tally(&rules, effects.iter().copied()), Vec::new());
+        if !tallies.values().any(Tally::is_rated) || !is_permitted() {
+            return Ok(reservations);
+        }
+        for ((_, scope), Tally { rule, rated, .. }) in tallies.into_iter().filter(|(_, tally)| tally.is_rated()) {
+            match rule.accounts.reserve((rule.quota(), scope.name()), rated, now) {
+                Ok(reservation) => reservations.extend(reservation),
+                Err(limit) if rule.quota().report_only => drop(Violation::new(rule, scope, limit).record()),
+                Err(limit) => return Err(Violation::new(rule, scope, limit).record()),
+            }
+        }
+        Ok(reservations)
+    }
+
+    /// Drops the state that only recent writes need.
+    pub(crate) fn forget_settled(&self, now: Duration) {
+        self.is_refusing.store(false, Ordering::Relaxed);
+        self.list(b"").iter().for_each(|rule| rule.accounts.close_settled(now));
+    }
+}
+
+impl Tally<'_> {
+    fn is_rated(&self) -> bool {
+        self.rated.writes > 0 && self.rule.quota().has_rate()
+    }
+}
+
+fn tally<'a, 'k: 'a>(rules: &'a Rules, effects: impl Iterator<Item = Effect<'k>> + Clone) -> Tallies<'a> {
+    let mut tallies = Tallies::new();
+    let effects = effects.filter(|effect| effect.key != COMPACTION_KEY);
+    let (puts, deletes) =
+        (effects.clone().filter(|put| put.after.is_some()), effects.filter(|put| put.after.is_none()));
+    for Effect { key, before, after } in puts.chain(deletes) {
+        // A delete matters only in a scope with a put.
+        if after.is_none() && tallies.is_empty() {
+            break;
+        }
+        for (rule, scope) in matching(rules, key) {
+            let name = (&rule.prefix[..], scope);
+            let tally = match after {
+                Some(_) => {
+                    let (growth, rated) = Default::default();
+                    Some(tallies.entry(name).or_insert(Tally { rule, growth, rated }))
+                }
+                None => tallies.get_mut(&name),
+            };
+            let Some(tally) = tally else { continue };
+            tally.growth.keys += i64::from(after.is_some()) - i64::from(before.is_some());
+            tally.growth.bytes += after.unwrap_or(0).cast_signed() - before.unwrap_or(0).cast_signed();
+            let is_renewal = before.is_some() && LEASE_PREFIXES.iter().any(|prefix| key.starts_with(prefix));
+            if let Some(bytes) = after.filter(|_| !is_renewal) {
+                tally.rated.add(WriteCounts { writes: 1, bytes });
+            }
+        }
+    }
+    tallies
+}
+
+/// Returns the quotas that apply to a key, each with the scope that it limits, the longest prefix first.
+fn matching<'a>(rules: &'a Rules, key: &'a [u8]) -> impl Iterator<Item = (&'a Arc<Rule>, Scope<'a>)> {
+    let mut rest = Some(key);
+    std::iter::from_fn(move || {
+        loop {
+            // No prefix of the key lies between its predecessor and the key, so the others are prefixes of both.
+            let (prefix, rule) = rules.range::<[u8], _>((Bound::Unbounded, Bound::Included(rest?))).next_back()?;
+            let common = prefix.iter().zip(rest?).take_while(|(a, b)| a == b).count();
+            if common < prefix.len() {
+                rest = Some(&key[..common]);
+                continue;
+            }
+            rest = common.checked_sub(1).map(|shorter| &key[..shorter]);
+            if !rule.quota().each_child {
+                return Some((rule, Scope::Prefix(&key[..common])));
+            }
+            let child = Scope::resource(common, key);
+            if !is_overridden(rules, child) {
+                return Some((rule, child));
+            }
+        }
+    })
+}
+
+fn is_overridden(rules: &Rules, child: Scope<'_>) -> bool {
+    rules.get(child.name()).is_some_and(|own| !own.quota().each_child)
+}

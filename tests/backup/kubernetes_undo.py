@@ -1,0 +1,163 @@
+"""Runs the commands of docs/kubernetes-undo.md against Kubernetes, in the current directory.
+
+The port of the API server is fixed, because the suite has its own network.
+"""
+
+import base64
+import contextlib
+import json
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+from block import block
+from bucket import BUCKET, Minio, s3_environment
+from launcher import WAIT_SECONDS_MAX, Process
+from store import REVGATE, REVISION_JUMP_MIN, Backup, Member, revgate, until
+
+PAGE = Path(__file__).resolve().parents[2] / "docs/kubernetes-undo.md"
+URL = f"s3://{BUCKET}/prod"
+KINDS = "deployments,replicasets,services,secrets,configmaps,serviceaccounts"
+SET_UP = """
+    openssl genrsa -out accounts.key 2048
+    echo 'secret,admin,1,system:masters' >tokens.csv
+    kubectl config set-cluster test --server=https://127.0.0.1:6443 --insecure-skip-tls-verify
+    kubectl config set-credentials test --token=secret
+    kubectl config set-context test --cluster=test --user=test
+    kubectl config use-context test
+"""
+API_SERVER = """kube-apiserver --cert-dir=certificates --bind-address=127.0.0.1 --advertise-address=192.0.2.1
+    --endpoint-reconciler-type=none --service-cluster-ip-range=10.0.0.0/24 --token-auth-file=tokens.csv
+    --service-account-issuer=https://kubernetes.default.svc --service-account-key-file=accounts.key
+    --service-account-signing-key-file=accounts.key --authorization-mode=RBAC --etcd-compaction-interval=5s"""
+CONTROLLERS = "kube-controller-manager --kubeconfig=kubeconfig --leader-elect=false --secure-port=0"
+# The ConfigMap comes before its owner in the order of the keys. The finalizer of the Secret delays the deletion.
+CREATE_SHOP = """
+    kubectl create namespace shop
+    kubectl -n shop create deployment web --image=web:1 --replicas=2
+    kubectl -n shop expose deployment web --port=80
+    kubectl -n shop create secret generic database --from-literal=password=opensesame
+    kubectl -n shop patch secret database --patch '{"metadata":{"finalizers":["example.com/hold"]}}'
+    kubectl -n shop create configmap owned
+    kubectl -n shop patch configmap owned --patch "$(kubectl -n shop get deployment web -o json |
+        jq '{metadata: {ownerReferences: [{apiVersion, kind, name: .metadata.name, uid: .metadata.uid}]}}')"
+    kubectl create configmap bystander --from-literal=state=old
+"""
+
+
+class Cluster:
+    def __init__(self, resources: contextlib.ExitStack) -> None:
+        self.resources, work = resources, Path.cwd()
+        minio = resources.enter_context(contextlib.closing(Minio(work / "minio")))
+        minio.start_with_bucket()
+        self.backup = Backup(URL, s3_environment(minio.port))
+        self.store = Member(work / "store", f"--backup-url={URL}", env=self.backup.env)
+        resources.callback(self.store.close)
+        self.store.run()
+        (work / "bin").mkdir()
+        (work / "bin/revgate").symlink_to(REVGATE)
+        self.env = self.backup.env | {"HOME": str(work), "KUBECONFIG": str(work / "kubeconfig")}
+        self.env |= {"PATH": f"{work}/bin:{os.environ['PATH']}", "REVGATE_ENDPOINT": self.store.url}
+        self.shell(SET_UP)
+        self.start("apiserver", f"{API_SERVER} --etcd-servers={self.store.url}").wait_ready(self.is_ready)
+        self.start("controllers", CONTROLLERS)
+
+    def start(self, name: str, command: str) -> Process:
+        process = Process(command.split(), f"{name}.log", self.env).start()
+        return self.resources.enter_context(contextlib.closing(process))
+
+    def is_ready(self) -> bool:
+        return self.shell("kubectl get --raw /readyz || true").strip() == "ok"
+
+    def shell(self, script: str) -> str:
+        command = ["bash", "-eo", "pipefail", "-c", script]
+        done = subprocess.run(command, env=self.env, capture_output=True, text=True, timeout=WAIT_SECONDS_MAX)
+        assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
+        return done.stdout
+
+    def follow(self, at: str, heading: str, index: int = 0) -> str:
+        """Runs a block of the page."""
+        return self.shell(f"{block(PAGE, 'Choose the time', 'sh')}AT={at}\n{block(PAGE, heading, 'sh', index)}")
+
+    def items(self, kinds: str, namespace: str = "shop") -> dict[str, dict]:
+        items = json.loads(self.shell(f"kubectl get {kinds} -n {namespace} -o json"))["items"]
+        return {f"{item['kind']}/{item['metadata']['name']}": item for item in items}
+
+    def contents(self) -> dict[str, tuple]:
+        return {
+            name: (item["metadata"]["uid"], item["metadata"].get("finalizers"), item.get("spec"), item.get("data"))
+            for name, item in self.items(KINDS).items()
+        }
+
+    def mark(self) -> str:
+        """Returns a time after all previous changes, once the backup has passed it."""
+        self.store.put("mark")
+        at = json.loads(self.store.request("GET", "/revision?at=-0s"))["time"]
+        self.backup.wait_for(self.store.put("mark"))
+        return at
+
+
+def recover_namespace(cluster: Cluster) -> None:
+    cluster.shell(CREATE_SHOP)
+    until(lambda: len(cluster.items("pods")) == 2, "the deployment has its pods")
+    until(lambda: "ConfigMap/kube-root-ca.crt" in cluster.items("configmaps"), "the namespace is complete")
+    before, at = cluster.contents(), cluster.mark()
+
+    cluster.shell("kubectl delete namespace shop --wait=false")
+    until(lambda: list(cluster.contents()) == ["Secret/database"], "only the finalizer delays the deletion")
+    too_late = cluster.mark()
+    cluster.shell("""
+        kubectl -n shop patch secret database --patch '{"metadata":{"finalizers":null}}'
+        kubectl patch configmap bystander --patch '{"data":{"state":"new"}}'
+    """)
+    history = ("export", "/registry/", "--at", too_late, "--endpoint", cluster.store.url)
+    until(lambda: "compacted" in revgate(*history, status=None).stderr, "the API server has compacted the history")
+
+    heading = "Recover a deleted namespace"
+    assert cluster.follow(too_late, heading).split() == ["Terminating"]
+    assert cluster.follow(at, heading).split() == ["Active"]
+    print(cluster.follow(at, heading, 1), cluster.follow(at, heading, 2), sep="")
+
+    until(lambda: len(cluster.items("pods")) == 2, "the deployment has new pods")
+    after = cluster.contents()
+    assert after == before, f"{after}\ninstead of\n{before}"
+    assert base64.b64decode(cluster.items("secrets")["Secret/database"]["data"]["password"]) == b"opensesame"
+    assert cluster.items("configmaps", "default")["ConfigMap/bystander"]["data"] == {"state": "new"}
+    print(f"recovered with their UIDs: {', '.join(after)}")
+
+
+def restore_store(cluster: Cluster) -> None:
+    before, at = cluster.contents(), cluster.mark()
+    cluster.shell("""
+        kubectl create configmap abandoned
+        kubectl patch configmap bystander --patch '{"data":{"state":"abandoned"}}'
+    """)
+    watch = cluster.start("watch", "kubectl get configmaps --watch --output-watch-events")
+    watch.wait_ready(lambda: "abandoned" in watch.log_text())
+    wait = cluster.start("wait", "kubectl wait configmap/bystander --for=jsonpath={.data.state}=new --timeout=1h -v=6")
+    wait.wait_ready(lambda: "watch=true" in wait.log_text())
+    cluster.mark()
+
+    cluster.store.kill()
+    shutil.rmtree(cluster.store.data_dir)
+    cluster.follow(at, "Restore the whole store")
+    Path("restored").rename(cluster.store.data_dir)
+    assert cluster.store.run().revision() > REVISION_JUMP_MIN
+
+    until(lambda: wait.exit_code() is not None, "kubectl wait sees the restored value")
+    assert wait.exit_code() == 0, wait.log_text()
+    until(lambda: watch.exit_code() is not None, "the API server ends the watch")
+    print(f"kubectl get --watch exited with {watch.exit_code()}:\n{watch.log_text()}")
+    assert "ConfigMap/abandoned" not in cluster.items("configmaps", "default")
+    assert cluster.contents() == before
+    cluster.shell("kubectl -n shop scale deployment web --replicas=3")
+    until(lambda: len(cluster.items("pods")) == 3, "the controllers continue")
+    until(lambda: len(cluster.backup.timelines()) == 2, "the backup has a new timeline")
+
+
+if __name__ == "__main__":
+    with contextlib.ExitStack() as stack:
+        kubernetes = Cluster(stack)
+        recover_namespace(kubernetes)
+        restore_store(kubernetes)

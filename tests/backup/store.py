@@ -1,0 +1,161 @@
+"""Starts members, calls their JSON API, and runs the commands of `revgate backup`."""
+
+import base64
+import contextlib
+import http.client
+import json
+import os
+import re
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, NamedTuple, Self, TypeVar
+
+import launcher
+from bucket import plain_environment
+from launcher import HOST, POLL_SECONDS, WAIT_SECONDS_MAX, Unavailable
+
+REVGATE = os.environ["REVGATE"]
+FLAGS = ("--heartbeat-interval=100", "--election-timeout=1000", "--bcrypt-cost=4", "--drain-timeout=1s")
+REVISION_JUMP_MIN = 1_000_000_000
+
+Json = dict[str, Any]
+T = TypeVar("T")
+
+
+class Pair(NamedTuple):
+    value: bytes
+    create_revision: int
+    mod_revision: int
+    version: int
+    lease: int
+
+
+def encode(data: str | bytes) -> str:
+    return base64.b64encode(data.encode() if isinstance(data, str) else data).decode()
+
+
+def revision_of(reply: Json) -> int:
+    return int(reply["header"]["revision"])
+
+
+def until(condition: Callable[[], T], what: str) -> T:
+    """Waits until `condition()` returns a true value, and returns it. Failed requests count as false."""
+    deadline = time.monotonic() + WAIT_SECONDS_MAX
+    while True:
+        with contextlib.suppress(Unavailable):
+            if found := condition():
+                return found
+        assert time.monotonic() < deadline, f"timed out waiting until {what}"
+        time.sleep(POLL_SECONDS)
+
+
+def revgate(*arguments: object, env: dict[str, str] | None = None, status: int | None = 0):
+    """Runs a command, and checks its exit code unless `status` is None."""
+    command = [REVGATE, *map(str, arguments)]
+    options = {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True, "timeout": WAIT_SECONDS_MAX}
+    done = subprocess.run(command, env=env or plain_environment(), **options)
+    assert status in (None, done.returncode), f"{command} exited with {done.returncode}:\n{done.stdout}{done.stderr}"
+    return done
+
+
+class Member(launcher.Member):
+    def __init__(self, data_dir: Path, *flags: str, env: dict[str, str] | None = None) -> None:
+        super().__init__([REVGATE, "serve", *FLAGS, *flags], data_dir, env=env or plain_environment())
+        self.headers: dict[str, str] = {}
+
+    def run(self) -> Self:
+        return self.start().wait_ready(self.is_ready)
+
+    def request(self, verb: str, path: str, body: bytes | None = None) -> bytes:
+        connection = http.client.HTTPConnection(HOST, self.port, timeout=WAIT_SECONDS_MAX)
+        try:
+            connection.request(verb, path, body, self.headers)
+            response = connection.getresponse()
+            content = response.read()
+        except (OSError, http.client.HTTPException) as error:
+            raise Unavailable(f"{path}: {error!r}") from error
+        finally:
+            connection.close()
+        if response.status != http.HTTPStatus.OK:
+            raise Unavailable(f"{path}: {response.status} {content[:300]!r}")
+        return content
+
+    def call(self, method: str, **request: object) -> Json:
+        return json.loads(self.request("POST", f"/v3/{method}", json.dumps(request).encode()))
+
+    def put(self, key: str, value: str | bytes = "value", lease: int = 0) -> int:
+        return revision_of(self.call("kv/put", key=encode(key), value=encode(value), lease=lease))
+
+    def revision(self) -> int:
+        return revision_of(self.call("kv/range", key="AA=="))
+
+    def compact(self) -> None:
+        self.call("kv/compaction", revision=self.revision(), physical=True)
+
+    def pairs(self, revision: int = 0) -> dict[str, Pair]:
+        return {
+            base64.b64decode(kv["key"]).decode(): Pair(
+                base64.b64decode(kv.get("value", "")), *(int(kv.get(name, 0)) for name in Pair._fields[1:])
+            )
+            for kv in self.call("kv/range", key="AA==", range_end="AA==", revision=revision).get("kvs", [])
+        }
+
+    def facts(self) -> set[tuple]:
+        """Returns the state that has no revisions: leases, users, roles and their grants."""
+        found: set[tuple] = set()
+        for lease in self.call("lease/leases").get("leases", []):
+            found.add(("lease", int(lease["ID"])))
+        for user in self.call("auth/user/list").get("users", []):
+            found.add(("user", user))
+            found |= {("grant", user, role) for role in self.call("auth/user/get", name=user).get("roles", [])}
+        for role in self.call("auth/role/list").get("roles", []):
+            found.add(("role", role))
+            found |= {("permission", role, p["key"]) for p in self.call("auth/role/get", role=role).get("perm", [])}
+        return found
+
+    def metric(self, name: str) -> float:
+        match = re.search(rf"^revgate_backup_{name} (\S+)$", self.request("GET", "/metrics").decode(), re.MULTILINE)
+        assert match, f"the metric revgate_backup_{name} is missing"
+        return float(match[1])
+
+    def is_leader(self) -> bool:
+        status = self.call("maintenance/status")
+        return status.get("leader") == status["header"]["member_id"]
+
+
+def leader_of(members: list[Member]) -> Member:
+    return until(lambda: next((m for m in members if m.child and m.is_leader()), None), "a member is the leader")
+
+
+@dataclass
+class Backup:
+    url: str
+    env: dict[str, str] | None = None
+
+    def command(self, name: str, *arguments: object, status: int | None = 0):
+        return revgate("backup", name, self.url, *arguments, env=self.env, status=status)
+
+    def timelines(self) -> list[Json]:
+        """Returns nothing if the backup cannot be listed yet."""
+        done = self.command("list", "--json", status=None)
+        return json.loads(done.stdout)["timelines"] if done.stdout else []
+
+    def ranges(self) -> list[tuple[int, int]]:
+        """Returns the restorable revisions of the newest timeline."""
+        return [(r["first_revision"], r["last_revision"]) for t in self.timelines()[-1:] for r in t["ranges"]]
+
+    def last_revision(self) -> int:
+        return max((last for _, last in self.ranges()), default=0)
+
+    def wait_for(self, revision: int) -> None:
+        until(lambda: self.last_revision() >= revision, f"the backup has revision {revision}")
+
+    @contextlib.contextmanager
+    def restored(self, data_dir: Path, *arguments: object) -> Iterator[Member]:
+        """Restores and starts a single member without a backup of its own."""
+        with contextlib.closing(Member(data_dir)) as member:
+            self.command("restore", *member.identity(), *arguments)
+            yield member.run()

@@ -1,0 +1,107 @@
+"""Finds the bytes in use in a data file and in a log segment. See docs/internals/storage.md for the formats."""
+
+import struct
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+PAGE = 4096
+PAGE_HEADER = 16
+ELEMENT = 16
+BUCKET_HEADER = 16
+META = struct.Struct("<IIIIQQQQQQ")
+BRANCH, LEAF = 1, 2
+NO_FREELIST = 2**64 - 1
+ENTRY_RECORD = 2
+
+
+class Unreadable(Exception):
+    """The structure of a file is invalid."""
+
+
+@dataclass(frozen=True)
+class Region:
+    label: str
+    start: int
+    end: int
+
+
+def fnv1a(data: bytes) -> int:
+    digest = 0xCBF29CE484222325
+    for byte in data:
+        digest = ((digest ^ byte) * 0x100000001B3) % 2**64
+    return digest
+
+
+class DataFile:
+    """The regions and records of the current commit."""
+
+    def __init__(self, content: bytes) -> None:
+        self.regions: list[Region] = []
+        self.records: dict[str, dict[bytes, bytes]] = {}
+        self._content = content
+        self._visited: set[int] = set()
+        try:
+            self._read_commit()
+        except (struct.error, OverflowError) as error:
+            raise Unreadable(str(error)) from error
+
+    def revision(self) -> int:
+        return max((int.from_bytes(key[:8]) for key in self.records.get("key", {})), default=1)
+
+    def _read_commit(self) -> None:
+        commits = []
+        for start in (PAGE_HEADER, PAGE + PAGE_HEADER):
+            *_, root, _, freelist, _, transaction, checksum = META.unpack_from(self._content, start)
+            if checksum == fnv1a(self._content[start : start + META.size - 8]):
+                commits.append((transaction, start, root, freelist))
+        if not commits:
+            raise Unreadable("no valid meta page")
+        _, start, root, freelist = max(commits)
+        self._add("meta page", start, META.size)
+        if freelist != NO_FREELIST:
+            (count,) = struct.unpack_from("<H", self._content, freelist * PAGE + 10)
+            self._add("free list", freelist * PAGE, PAGE_HEADER + 8 * count)
+        self._walk("root", root * PAGE)
+
+    def _add(self, label: str, start: int, length: int) -> None:
+        if length:
+            self.regions.append(Region(label, start, start + length))
+
+    def _walk(self, bucket: str, page: int) -> None:
+        flags, count = struct.unpack_from("<HH", self._content, page + 8)
+        if page in self._visited or flags not in (BRANCH, LEAF):
+            raise Unreadable(f"invalid page at offset {page}")
+        self._visited.add(page)
+        self._add("branch page" if flags == BRANCH else "leaf header", page, PAGE_HEADER + count * ELEMENT)
+        for element in range(page + PAGE_HEADER, page + PAGE_HEADER + count * ELEMENT, ELEMENT):
+            if flags == BRANCH:
+                position, key_size, child = struct.unpack_from("<IIQ", self._content, element)
+                self._add("branch page", element + position, key_size)
+                self._walk(bucket, child * PAGE)
+            else:
+                self._read_leaf_element(bucket, element)
+
+    def _read_leaf_element(self, bucket: str, element: int) -> None:
+        is_bucket, position, key_size, value_size = struct.unpack_from("<IIII", self._content, element)
+        start, value = element + position, element + position + key_size
+        key = self._content[start:value]
+        if is_bucket:
+            self._add("bucket header", start, key_size + BUCKET_HEADER)
+            (root,) = struct.unpack_from("<Q", self._content, value)
+            self._walk(key.decode(errors="replace"), root * PAGE if root else value + BUCKET_HEADER)
+        else:
+            self._add(f"{bucket}: key", start, key_size)
+            self._add(f"{bucket}: {'large value' if value_size > PAGE else 'value'}", value, value_size)
+            self.records.setdefault(bucket, {})[key] = self._content[value : value + value_size]
+
+
+def log_records(segment: bytes) -> Iterator[Region]:
+    """Yields the records of an intact segment, without their padding."""
+    start = 0
+    while frame := int.from_bytes(segment[start : start + 8], "little"):
+        end = start + 8 + frame % 2**56
+        if end > len(segment):
+            return
+        # The envelope begins with the tag and the value of its field `type`.
+        yield Region("log entry" if segment[start + 9] == ENTRY_RECORD else "log record", start, end)
+        start = end + -end % 8

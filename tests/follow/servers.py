@@ -1,0 +1,146 @@
+"""Members of etcd and of revgate, each with a client of its own port. ETCD and REVGATE name the programs."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Self, TypeVar
+
+import launcher
+from client import Client, Json, refusal, span, until
+from launcher import WAIT_SECONDS_MAX
+
+REVGATE, ETCD = os.environ["REVGATE"], os.environ["ETCD"]
+ETCD_VERSION = re.search(r"Version: (\S+)", subprocess.check_output([ETCD, "--version"], text=True))[1]
+ETCD_MINOR = int(ETCD_VERSION.split(".")[1])
+FLAGS = ("--heartbeat-interval=100", "--election-timeout=1000", "--bcrypt-cost=4")
+ROOT_PASSWORD = "root-secret"
+# The member id of the alarm with which revgate freezes etcd begins with these hexadecimal digits.
+FREEZE_PREFIX = "72657667"
+
+
+def execute(*command: object, status: int | None = 0) -> subprocess.CompletedProcess[str]:
+    """Runs a command, and checks its exit code unless `status` is None."""
+    env = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD", "REVGATE_"))}
+    options = {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True, "timeout": WAIT_SECONDS_MAX}
+    done = subprocess.run(list(map(str, command)), env=env, **options)
+    assert status in (None, done.returncode), f"{command} exited with {done.returncode}:\n{done.stdout}{done.stderr}"
+    return done
+
+
+class Server(launcher.Member, Client):
+    def __init__(self, command: Sequence[str], data_dir: Path) -> None:
+        launcher.Member.__init__(self, command, data_dir)
+        Client.__init__(self, self.port)
+
+    def run(self) -> Self:
+        return self.start().wait_ready(self.is_ready)
+
+    def is_leader(self) -> bool:
+        return self.metric("etcd_server_is_leader") == 1
+
+
+class Etcd(Server):
+    def __init__(self, data_dir: Path, *flags: str) -> None:
+        super().__init__([ETCD, *FLAGS, *flags], data_dir)
+
+    def is_ready(self) -> bool:
+        # etcd 3.4 has no /readyz, and an alarm makes /health fail.
+        try:
+            Client(self.port).alarms()
+        except launcher.Unavailable as error:
+            return "user name" in str(error)
+        return True
+
+    def hash(self) -> tuple[int, int]:
+        if ETCD_MINOR >= 6:
+            return super().hash()
+        # Older gateways have no path for HashKV.
+        user = [f"--user=root:{ROOT_PASSWORD}"] if self.headers else []
+        done = execute("etcdctl", f"--endpoints={self.url}", *user, "endpoint", "hashkv", "-wjson", status=None)
+        if done.returncode:
+            raise launcher.Unavailable(done.stderr)
+        reply = json.loads(done.stdout)[0]["HashKV"]
+        return reply["hash"], max(reply.get("compact_revision", 0), 0)
+
+    def is_frozen(self) -> bool:
+        return any(kind == "CORRUPT" and f"{member:x}".startswith(FREEZE_PREFIX) for kind, member in self.alarms())
+
+    def add_user(self, name: str, password: str, **permissions: str) -> None:
+        """Adds a user with a role of the same name. `READ="app/"` lets the role read that folder."""
+        self.call("auth/role/add", name=name)
+        for kind, key in permissions.items():
+            self.call("auth/role/grant", name=name, perm={"permType": kind, **span(key)})
+        self.call("auth/user/add", name=name, password=password)
+        self.call("auth/user/grant", user=name, role=name)
+
+    def enable_auth(self) -> None:
+        self.add_user("root", ROOT_PASSWORD)
+        self.call("auth/enable")
+        self.log_in("root", ROOT_PASSWORD)
+
+    def save(self) -> Path:
+        """Returns a copy of the data directory. Restarts the member."""
+        self.stop()
+        copy = shutil.copytree(self.data_dir, f"{self.data_dir}-saved", ignore=shutil.ignore_patterns("*.tmp"))
+        self.run()
+        return Path(copy)
+
+    def restore(self, saved: Path, bump: int = 0) -> None:
+        """Restarts the member with the saved data, and with the same cluster id."""
+        self.stop()
+        shutil.rmtree(self.data_dir)
+        if bump:
+            flags = ("--skip-hash-check", f"--bump-revision={bump}", "--mark-compacted", *self.identity())
+            execute("etcdutl", "snapshot", "restore", saved / "member/snap/db", *flags)
+        else:
+            saved.rename(self.data_dir)
+        self.run()
+
+
+class Revgate(Server):
+    def __init__(self, data_dir: Path, *flags: str) -> None:
+        super().__init__([REVGATE, "serve", *FLAGS, "--drain-timeout=1s", *flags], data_dir)
+
+    def start_unready(self) -> Self:
+        """Starts the member, and waits only until its port is open."""
+        self.start()
+        until(lambda: self.assert_running() or not refusal(self.request, "GET", "/livez"), "the member is live")
+        return self
+
+    def migration(self) -> Json:
+        return json.loads(self.request("GET", "/migration"))
+
+    def wait_state(self, state: str) -> Json:
+        found: Json = {}
+        try:
+            until(lambda: found.update(self.migration()) or found["state"] == state, f"the state is {state}")
+        except AssertionError as error:
+            raise AssertionError(f"{error}; {found}") from None
+        return found
+
+    def finish(self) -> Json:
+        return json.loads(self.request("POST", "/migration/finish"))
+
+    def abort(self) -> Json:
+        return json.loads(self.request("POST", "/migration/abort"))
+
+    def cli(self, *arguments: object, status: int | None = 0) -> subprocess.CompletedProcess[str]:
+        return execute(REVGATE, *arguments, f"--endpoint={self.url}", status=status)
+
+
+S = TypeVar("S", bound=Server)
+
+
+def leader_of(members: Sequence[S]) -> S:
+    return until(lambda: next((m for m in members if m.child and m.is_leader()), None), "a member is the leader")
+
+
+def start_all(members: Sequence[Server]) -> None:
+    for member in members:
+        member.start()
+    for member in members:
+        member.wait_ready(member.is_ready)

@@ -1,0 +1,5 @@
+//! Decodes stored objects of Kubernetes. The result must be bounded, and safe to print.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| revgate::fuzz_kubernetes_object(data));

@@ -1,0 +1,70 @@
+//! Tests of `revgate status` and `revgate doctor` with clusters.
+
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::harness::{Cluster, WAIT_MAX};
+use crate::{files::revgate, support::wait_until};
+
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+
+fn endpoints(cluster: &Cluster, members: &[usize]) -> String {
+    members.iter().map(|member| format!("http://{}", cluster.addresses[*member])).collect::<Vec<_>>().join(",")
+}
+
+/// Returns the exit code and all output of the first run that ends in time. A busy test machine can delay any run.
+fn run_in_time(args: &[&str]) -> (i32, String) {
+    wait_until("an answer within 2 s", WAIT_MAX, || {
+        let (started, (code, out, error)) = (Instant::now(), revgate(args));
+        (started.elapsed() < ANSWER_TIME_MAX).then(|| (code, out + &error))
+    })
+}
+
+fn wait_for_status(cluster: &Cluster, member: usize, is_expected: impl Fn(&Value) -> bool) -> Value {
+    wait_until("the expected status", WAIT_MAX, || {
+        let (code, out, _) = revgate(&["status", "--json", "--endpoint", &endpoints(cluster, &[member])]);
+        let status: Value = serde_json::from_str(&out).ok()?;
+        assert_eq!(code, i32::from(status["findings"] != json!([])), "{status}");
+        is_expected(&status).then_some(status)
+    })
+}
+
+#[test]
+fn a_follower_names_a_dead_member_and_answers_without_a_quorum() {
+    let mut cluster = Cluster::start(3, &[]);
+    let leader = cluster.leader();
+    let (asked, dead) = ((leader + 1) % 3, (leader + 2) % 3);
+    let status = wait_for_status(&cluster, asked, |status| status["failures_tolerated"] == 1);
+    for (number, member) in status["members"].as_array().unwrap().iter().enumerate() {
+        assert_eq!(
+            (&member["name"], &member["version"]),
+            (&json!(format!("m{number}")), &json!(env!("CARGO_PKG_VERSION")))
+        );
+        assert_eq!(member["round_trip_seconds"].is_number(), number != asked, "{member}");
+        assert!(member["size_bytes"].as_u64() > Some(0) && member["certificate_days"].is_null(), "{member}");
+    }
+
+    let metrics = cluster.client(asked).get("/metrics").unwrap().text();
+    assert!(metrics.contains("\nrevgate_scrub_interval_seconds 86400\n"));
+
+    cluster.kill(dead);
+    let endpoint = endpoints(&cluster, &[asked]);
+    let (code, said) = run_in_time(&["doctor", "--endpoint", &endpoint]);
+    assert!(code == 1 && said.contains(&format!("Member m{dead} does not respond")), "{code} {said}");
+
+    cluster.members[&leader].send(Signal::STOP);
+    wait_for_status(&cluster, asked, |status| status["has_quorum"] == false);
+    let all = endpoints(&cluster, &[leader, dead, asked]);
+    for (args, expected) in [
+        (["doctor", "--endpoint", &endpoint], 1),
+        (["doctor", "--endpoints", &all], 2),
+        (["status", "--endpoint", &all], 1),
+    ] {
+        let (code, said) = run_in_time(&args);
+        assert!(code == expected && said.contains("There is no quorum without"), "{args:?}: {code} {said}");
+    }
+    let (code, said) = run_in_time(&["status", "--endpoint", &endpoint, "--user", "root:secret"]);
+    assert!(code == 2 && said.contains("a login needs a quorum"), "{code} {said}");
+}
