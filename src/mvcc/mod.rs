@@ -49,6 +49,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 mod usage;
+mod usage_view;
 mod values;
 mod verify;
 mod write_txn;
@@ -87,7 +88,7 @@ pub(crate) use self::{
     stamp_reader::{RevisionAt, StampReader},
     stamps::Stamp,
     tables::{Tables, read_tables, table_of},
-    usage::{ScopeOf, UsageView},
+    usage_view::{ScopeOf, UsageView},
     verify::{damaged_values, verify_small_buckets},
 };
 

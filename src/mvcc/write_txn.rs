@@ -16,7 +16,7 @@ use super::{
     read_view::ReadView,
     revision::REVISION_MAX,
     shared::Shared,
-    usage::UsageView,
+    usage_view::UsageView,
 };
 use crate::{
     proto::mvccpb,

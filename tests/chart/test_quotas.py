@@ -61,7 +61,7 @@ def run_job(rendered: list, pod: Pod, work: Path) -> dict:
     assert done.returncode == 0, done
     for container in setters:
         run_client(container, pod, work)
-    return {quota["prefix"]: quota for quota in json.loads(run_client(listing, pod, work, "--json"))["quotas"]}
+    return {quota["prefix"]: quota for quota in map(json.loads, run_client(listing, pod, work, "--json").splitlines())}
 
 
 def test_quotas_add_only_a_job() -> None:

@@ -194,6 +194,7 @@ pub(crate) mod tests {
                  delete keys and compact",
             ),
             (ApiError::NoSpace, 8, 429, "etcdserver: mvcc: database space exceeded"),
+            (ApiError::QuotaExceeded("'a/'".into()), 8, 429, "etcdserver: mvcc: database space exceeded for 'a/'"),
             (ApiError::LeaseNotFound, 5, 404, "etcdserver: requested lease not found"),
             (ApiError::LeaseExists, 9, 400, "etcdserver: lease already exists"),
             (ApiError::LeaseTtlTooLarge, 11, 400, "etcdserver: too large lease TTL"),

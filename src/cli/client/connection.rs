@@ -348,7 +348,8 @@ pub(in crate::cli) fn refusal(status: StatusCode, body: &[u8]) -> ClientError {
     let status_body = serde_json::from_slice::<serde_json::Value>(body).ok().and_then(|json| {
         StatusBody::deserialize(json.get("error").filter(|nested| nested.is_object()).unwrap_or(&json)).ok()
     });
-    let message = match status_body {
+    // Every field has a default, so any object passes for a status.
+    let message = match status_body.filter(|status| !status.message.is_empty()) {
         Some(StatusBody { message, advice: Some(advice), .. }) => format!("{message}: {advice}"),
         Some(StatusBody { message, .. }) => message,
         None => problem_detail(body).unwrap_or_else(|| String::from_utf8_lossy(body).trim().to_owned()),

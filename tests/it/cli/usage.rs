@@ -129,10 +129,10 @@ fn prefixes_may_have_any_bytes() {
         output
     };
     with("put", b"\xff?%/a", "1");
-    assert!(with("du", b"\xff?%", "").contains("\n\\xff?%/a 1 7 B"));
+    assert!(with("du", b"\xff?%", "").contains("\n\\xff?%/a 1 6 B"));
     with("quota set", b"\xff?%/", "--keys 2");
     with("quota set", b"", "--keys 4");
-    let listed = "(all keys) 1 of 4 (25.0 %) 7 B - 0 enforced\n\\xff?%/ 1 of 2 (50.0 %) 7 B - 0 enforced\n";
+    let listed = "(all keys) 1 of 4 (25.0 %) 6 B - 0 enforced\n\\xff?%/ 1 of 2 (50.0 %) 6 B - 0 enforced\n";
     assert_eq!(text(&server, "quota ls"), listed);
     with("quota rm", b"\xff?%/", "");
     with("quota rm", b"", "");
