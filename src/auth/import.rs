@@ -35,6 +35,19 @@ pub(crate) fn stored_users([auth, users, roles]: &[Vec<(Bytes, Bytes)>; 3]) -> R
 }
 
 impl AuthStore {
+    /// Returns an import that changes nothing. It has no passwords.
+    pub(crate) fn export(&self) -> ImportedUsers {
+        let tables = self.tables.read();
+        let without_password = |user: &UserEntry| User { password: Bytes::new(), ..user.record.clone() };
+        ImportedUsers {
+            is_enabled: tables.enabled,
+            auth_revision: tables.revision,
+            has_passwords: false,
+            users: tables.users.values().map(without_password).collect(),
+            roles: tables.roles.values().map(|role| role.record.clone()).collect(),
+        }
+    }
+
     /// Returns true if an import would change anything.
     pub(crate) fn differs_from(&self, imported: &ImportedUsers) -> bool {
         let tables = self.tables.read();

@@ -75,7 +75,10 @@ impl Follower<'_> {
 
     /// Stops the following for good, because the copy is no earlier state of etcd. Returns the error for the caller.
     async fn stop(&self, what: &str) -> Failure {
-        let reason = format!("{what}: etcd was restored or replaced; to follow it, start again with empty data dirs");
+        let reason = format!(
+            "{what}: etcd was restored or replaced; to follow it, save a snapshot of this copy, and start again with \
+             empty data dirs"
+        );
         tracing::error!(reason, "stopping to follow etcd");
         self.propose(Step::Stop(reason.clone())).await.map_or_else(Into::into, |()| reason.into())
     }

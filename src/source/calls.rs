@@ -14,6 +14,8 @@ use crate::{
 
 /// The upper half of the member id of each alarm that freezes etcd: "revg".
 const FREEZE_MARK: u64 = 0x7265_7667;
+/// Number of attempts whose alarms a member takes for those of its cluster. It may not have applied the last attempt.
+const OWN_ATTEMPTS_MAX: u32 = 10_000;
 /// The lowest key. As the end of a range, it means all keys.
 const FIRST_KEY: Bytes = Bytes::from_static(&[0]);
 /// Maximum number of concurrent calls for users and roles.
@@ -30,6 +32,12 @@ pub(crate) fn freeze_alarm(base: u32, attempt: u32) -> pb::AlarmMember {
 /// Returns true if some cluster of revgate has raised this alarm.
 pub(crate) fn is_freeze(alarm: &pb::AlarmMember) -> bool {
     alarm.alarm() == pb::AlarmType::Corrupt && alarm.member_id >> 32 == FREEZE_MARK
+}
+
+/// Returns true if etcd is frozen, but not by the cluster with this base. If both have frozen it, neither can take over.
+pub(crate) fn is_frozen_by_another(alarms: &[pb::AlarmMember], base: Option<u32>) -> bool {
+    let is_own = |id: u32| base.is_some_and(|base| id.wrapping_sub(base) <= OWN_ATTEMPTS_MAX);
+    alarms.iter().any(is_freeze) && !alarms.iter().any(|alarm| is_freeze(alarm) && is_own(alarm.member_id as u32))
 }
 
 impl Session {

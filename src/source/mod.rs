@@ -14,7 +14,7 @@ use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub(crate) use self::{
-    calls::{freeze_alarm, is_freeze},
+    calls::{freeze_alarm, is_freeze, is_frozen_by_another},
     session::{Session, Source},
     status::without_status_details,
 };
@@ -34,10 +34,21 @@ pub(crate) enum SourceError {
     /// etcd has not received the request.
     #[error("{0}")]
     NotSent(String),
+    /// etcd has refused the name or the password, and has not executed the request.
+    #[error("cannot log in as {0}: {error}", error = ApiError::AuthFailed)]
+    LoginRefused(String),
     /// etcd may have executed the request.
     #[error("{0}")]
     Unknown(String),
     /// etcd has responded with an error.
     #[error("{0}")]
     Refused(ApiError),
+}
+
+impl SourceError {
+    /// Returns true if etcd has refused the credentials, which proves that its authentication is enabled.
+    pub(crate) fn is_denial(&self) -> bool {
+        use ApiError::{CredentialsMissing, PermissionDenied};
+        matches!(self, SourceError::LoginRefused(_) | SourceError::Refused(CredentialsMissing | PermissionDenied))
+    }
 }

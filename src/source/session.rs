@@ -183,6 +183,9 @@ impl Session {
         let token = match self.unary::<pb::AuthenticateResponse>(AUTHENTICATE, login.clone(), None).await {
             Ok(response) => response.token.parse().ok(),
             Err(SourceError::Refused(ApiError::AuthNotEnabled)) => None,
+            Err(SourceError::Refused(ApiError::AuthFailed)) => {
+                return Err(SourceError::LoginRefused(login.name.clone()));
+            }
             Err(error) => return Err(SourceError::NotSent(format!("cannot log in as {}: {error}", login.name))),
         };
         *self.0.token.lock() = token;

@@ -147,6 +147,24 @@ class Finish(Scenario):
         member.run().put("own")
 
     @central
+    @central
+    def test_other_clusters_do_not_serve_the_frozen_etcd(self) -> None:
+        etcd = self.etcd()
+        etcd.put("key", "old")
+        member, earlier = self.follower(etcd), self.follower(etcd)
+        member.finish()
+        member.put("key", "new")
+        later = self.revgate(f"--follow={etcd.url}").start_unready()
+        for other in (earlier, later):
+            self.assertIn("has frozen it", other.wait_state("stopped")["problem"])
+            self.refused("", other.get, "key")
+            self.assertFalse(other.is_ready())
+        self.assertEqual(later.migration()["revision"], 1)
+        [(alarm, member_id)] = etcd.alarms()
+        etcd.call("maintenance/alarm", action="DEACTIVATE", alarm=alarm, memberID=member_id)
+        for other in (earlier, later):
+            self.assert_follows(other, etcd)
+
     def test_leaves_a_foreign_alarm_alone(self) -> None:
         etcd = self.etcd()
         member = self.follower(etcd)

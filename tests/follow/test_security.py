@@ -156,6 +156,31 @@ class Users(Scenario):
             self.assert_follows(member, etcd)
 
     @central
+    def test_demands_a_user_if_etcd_begins_to_refuse_the_member(self) -> None:
+        etcd = self.etcd()
+        etcd.add_user("reader", "secret")
+        etcd.call("auth/role/grant", name="reader", perm={"permType": "READ", **ALL_KEYS})
+        etcd.put("key")
+        logins = ([], ["--follow-user=root:wrong"], ["--follow-user=reader:secret"])
+        members = [self.follower(etcd, *flags) for flags in logins]
+        watches = [self.watch(member) for member in members]
+        etcd.enable_auth()
+        for member, watch in zip(members, watches, strict=True):
+            until(lambda m=member: refusal(m.get, "key", serializable=True), "the member demands a user")
+            until(watch.has_ended, "the watch without a user ends")
+            self.assertIsNotNone(member.as_user("reader", "secret").get("key", serializable=True))
+        members[0].stop()
+        etcd.kill()
+        member = members[0].start_unready()
+        self.refused("user name is empty", member.get, "key", serializable=True)
+        member.stop()
+        etcd.run().log_in("root", ROOT_PASSWORD)
+        member.command.append(AS_ROOT)
+        member.run()
+        until(lambda: member.log_in("root", ROOT_PASSWORD) is None, "root can log in")
+        self.assert_follows(member, etcd)
+
+    @central
     def test_logs_in_again_after_a_restart_of_etcd(self) -> None:
         etcd, member = self.protected()
         etcd.kill()

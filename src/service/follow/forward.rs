@@ -123,7 +123,11 @@ impl Core {
                 .map_err(|_| ApiError::Timeout)?
             {
                 Ok(response) => return Ok(Some(response)),
-                Err(error @ (SourceError::NotSent(_) | SourceError::Refused(ApiError::NoLeader))) => {
+                Err(
+                    error @ (SourceError::NotSent(_)
+                    | SourceError::LoginRefused(_)
+                    | SourceError::Refused(ApiError::NoLeader)),
+                ) => {
                     link.fail(&session, &error);
                 }
                 Err(SourceError::Refused(ApiError::Corrupt)) => {

@@ -53,7 +53,11 @@ async fn lead(membership: &Membership, link: &Link) {
         let lead = async {
             let Some(term) = term else { return pending().await };
             let follower = Follower { core, link, term };
-            tokio::join!(Box::pin(follower.follow(membership)), Box::pin(follower.drive_takeover()));
+            tokio::join!(
+                Box::pin(follower.follow(membership)),
+                Box::pin(follower.drive_takeover()),
+                Box::pin(follower.protect_when_denied())
+            );
         };
         tokio::select! {
             () = lead => {}

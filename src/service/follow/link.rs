@@ -8,18 +8,20 @@ use std::{
 };
 
 use tokio::{
-    sync::{Mutex, watch},
+    sync::{Mutex, Notify, watch},
     time::{sleep, timeout},
 };
 
 use crate::{
     config::{FollowConfig, Settings},
     members::Members,
-    source::{Dial, Session, Source, SourceError},
+    source::{Dial, Session, Source, SourceError, is_frozen_by_another},
 };
 
 /// Interval at which a member asks etcd for its revision, even without reads.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval at which a member lists the alarms of etcd. Each list is an entry in etcd's log.
+const ALARMS_INTERVAL: Duration = Duration::from_secs(5);
 /// Time after which an endpoint that does not respond is given up, in election timeouts.
 const PROBE_ELECTION_TIMEOUTS: u32 = 3;
 /// Pause after all endpoints have failed.
@@ -29,7 +31,7 @@ const CONNECT_PAUSE: Duration = Duration::from_millis(200);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Outage {
     pub(super) reason: String,
-    /// True if an endpoint belongs to another cluster.
+    /// True if an endpoint belongs to another cluster, or if another cluster has frozen it.
     pub(super) is_foreign: bool,
 }
 
@@ -53,6 +55,8 @@ pub(crate) struct Link {
     /// The last attempt to take over that this member has given up, with the reason.
     pub(super) last_release: parking_lot::Mutex<Option<(u32, String)>>,
     pub(super) probe_timeout: Duration,
+    /// Signals each time that etcd refuses the credentials of this member.
+    pub(super) denied: Notify,
     state: watch::Sender<Result<Session, Outage>>,
     /// Newest revision that etcd has reported; 0 before the first.
     source_revision: AtomicI64,
@@ -73,6 +77,7 @@ impl Link {
             problem: parking_lot::Mutex::default(),
             last_release: parking_lot::Mutex::default(),
             probe_timeout: PROBE_ELECTION_TIMEOUTS * settings.election_timeout.max(Duration::from_secs(1)),
+            denied: Notify::new(),
             state: watch::Sender::new(Err(Outage::from("connecting to etcd".to_owned()))),
             source_revision: AtomicI64::new(0),
             requests: AtomicU64::new(0),
@@ -171,8 +176,9 @@ impl Link {
     }
 
     async fn connect(&self, members: &Members, url: &str) -> Result<Session, Outage> {
-        let session = self.source.connect(url).await.map_err(|error| explained(&error))?;
-        self.probe(members, &session).await.map(|_| session)
+        let session = self.source.connect(url).await.map_err(|error| self.explain(&error))?;
+        self.probe(members, &session).await?;
+        self.check_freeze(members, &session).await.map(|()| session)
     }
 
     /// Offers a connection until it fails.
@@ -187,13 +193,33 @@ impl Link {
                 self.revision(members).await;
             }
         };
-        tokio::select! { () = self.lost(&session) => {}, () = probes => {} }
+        let freezes = async {
+            loop {
+                sleep(ALARMS_INTERVAL).await;
+                if let Err(Outage { reason, is_foreign: true }) = self.check_freeze(members, &session).await {
+                    return self.fail(&session, &reason);
+                }
+            }
+        };
+        tokio::select! { () = self.lost(&session) => {}, () = probes => {}, () = freezes => {} }
+    }
+
+    /// Checks that no other cluster has taken over. etcd would still answer reads, with outdated data.
+    async fn check_freeze(&self, members: &Members, session: &Session) -> Result<(), Outage> {
+        let alarms = timeout(self.probe_timeout, session.alarms()).await.map_err(|_| "no response".to_owned())?;
+        let alarms = alarms.map_err(|error| self.explain(&error))?;
+        if is_frozen_by_another(&alarms, members.follow.get().map(|record| record.freeze_base)) {
+            let reason = "another cluster of revgate has frozen it to take over, so it may lack later writes: use that \
+                          cluster, or restore its backup";
+            return Err(Outage { reason: reason.into(), is_foreign: true });
+        }
+        Ok(())
     }
 
     /// Returns the revision of etcd, after a check of its cluster id.
     async fn probe(&self, members: &Members, session: &Session) -> Result<i64, Outage> {
         let header = timeout(self.probe_timeout, session.header()).await.map_err(|_| "no response".to_owned())?;
-        let header = header.map_err(|error| explained(&error))?;
+        let header = header.map_err(|error| self.explain(&error))?;
         let followed = members.follow.get().map(|record| record.source_cluster_id);
         if let Some(followed) = followed.filter(|followed| *followed != header.cluster_id) {
             let reason = format!(
@@ -206,15 +232,13 @@ impl Link {
         self.source_revision.store(header.revision, Ordering::Relaxed);
         Ok(header.revision)
     }
-}
 
-/// Adds advice to an error.
-fn explained(error: &SourceError) -> Outage {
-    use crate::error::ApiError::{CredentialsMissing, PermissionDenied};
-    match error {
-        SourceError::Refused(CredentialsMissing | PermissionDenied) => {
-            format!("{error}: name a user with the role root in --follow-user, or in the certificate").into()
+    /// Adds advice to an error, and signals a denial.
+    pub(super) fn explain(&self, error: &SourceError) -> Outage {
+        if !error.is_denial() {
+            return error.to_string().into();
         }
-        _ => error.to_string().into(),
+        self.denied.notify_waiters();
+        format!("{error}: name a user with the role root in --follow-user, or in the certificate").into()
     }
 }

@@ -24,7 +24,7 @@ pub(crate) enum MigrationState {
     Following,
     /// A takeover is in progress, or is being undone.
     Finishing,
-    /// etcd was restored or replaced.
+    /// etcd was restored or replaced, or another cluster has frozen it.
     Stopped,
     Finished,
 }
@@ -199,7 +199,8 @@ impl Follower<'_> {
         if let Some(alarm) = core.state.alarms.list().first() {
             return Err(format!("this cluster has the alarm {}", alarm.alarm().as_str_name()).into());
         }
-        let session = self.session().await?;
+        let session = self.session().await;
+        let session = session.map_err(|error| format!("{error}; see docs/moving-from-etcd.md#if-following-stops"))?;
         let alarms = timeout(core.request_timeout, session.alarms()).await.map_err(|_| "etcd does not respond")??;
         self.check_alarms(&alarms, self.record()?.attempt)?;
         tracing::info!(step = %"verify", "migration step");

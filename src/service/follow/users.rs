@@ -28,6 +28,25 @@ const VERIFY_INTERVAL_MILLIS: u64 = 3_600_000;
 /// Shortest and longest pause after a comparison. It doubles with each failure.
 const VERIFY_PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(600)];
 
+impl Follower<'_> {
+    /// Enables authentication when etcd refuses this member. The member cannot import that change, and the copy would
+    /// stay open to all clients.
+    pub(super) async fn protect_when_denied(&self) {
+        let auth = &self.core.state.auth;
+        loop {
+            self.link.denied.notified().await;
+            let users = auth.export();
+            if users.is_enabled || !self.record().is_ok_and(|record| record.stop_reason.is_none()) {
+                continue;
+            }
+            match self.propose_at(users.auth_revision, Step::Users(ImportedUsers { is_enabled: true, ..users })).await {
+                Ok(()) => tracing::warn!("enabled authentication, because etcd requires it: set --follow-user"),
+                Err(error) => tracing::warn!(%error, "failed to enable authentication as on etcd, will retry"),
+            }
+        }
+    }
+}
+
 /// The users of one connection to etcd.
 pub(super) struct UserSync<'a> {
     follower: Follower<'a>,
@@ -56,7 +75,8 @@ impl<'a> UserSync<'a> {
 
     async fn import(&self) -> Result<(), Failure> {
         let auth = &self.follower.core.state.auth;
-        let (before, status) = (auth.revision(), self.session.auth_status().await?);
+        let failed = |error| format!("cannot list etcd's users: {}", self.follower.link.explain(&error).reason);
+        let (before, status) = (auth.revision(), self.session.auth_status().await.map_err(failed)?);
         let copied = self.follower.record()?.password_revision;
         let is_known = |status: AuthStatusResponse| {
             status.enabled == auth.is_enabled()
@@ -68,8 +88,7 @@ impl<'a> UserSync<'a> {
                 // While authentication is on, etcd 3.4 would log each such question as a failed login.
                 None => auth.is_enabled() || self.session.is_auth_enabled().await?,
             };
-            let (users, roles) =
-                self.session.users().await.map_err(|error| format!("cannot list etcd's users: {error}"))?;
+            let (users, roles) = self.session.users().await.map_err(failed)?;
             let auth_revision = status.map_or(0, |status| status.auth_revision);
             let users = ImportedUsers { is_enabled, auth_revision, has_passwords: false, users, roles };
             if auth.differs_from(&users) {

@@ -34,8 +34,9 @@ pub(super) fn finding(status: &MigrationStatus) -> Option<Finding> {
             true,
             "follow_stopped",
             "Following etcd has stopped: only serializable reads work, and their data is outdated.".to_owned(),
-            "Send the clients to etcd. If --follow names another cluster, correct it. If etcd was restored or \
-             replaced, start all members again with empty data directories.",
+            "Send the clients to etcd, or to the cluster that has taken over from it. If --follow names another \
+             cluster, correct it. If etcd was restored or replaced, save a snapshot of this copy, and start all \
+             members again with empty data directories.",
         ),
         _ if !status.is_reachable => (
             true,
