@@ -37,6 +37,8 @@ pub(crate) struct Rebuilt {
     pub(crate) revision: i64,
     /// Time of the revision, in milliseconds since the Unix epoch.
     pub(crate) millis: Option<u64>,
+    /// True if the last object was encrypted.
+    pub(crate) is_encrypted: bool,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -69,7 +71,7 @@ impl Reader {
             let Some(plan) = plan else { break };
             match self.follow(catalog.timeline, (&plan, *target), (&disk, path), progress) {
                 Ok(mut rebuilt) => {
-                    let skipped = problems.iter().map(|(error, _)| format!("{error}; other objects have replaced it"));
+                    let skipped = problems.iter().map(|(error, _)| format!("{error}; the restore did not use it"));
                     rebuilt.warnings.extend(skipped);
                     rebuilt.warnings.extend((*others > 0).then(|| {
                         format!("the backup has {} timelines: to use another one, see revgate backup list", others + 1)
@@ -108,8 +110,16 @@ impl Reader {
         } else if problems.is_empty() {
             reasons.extend(catalog.gaps(&self.bucket));
         }
-        let reasons = reasons.join("; ");
-        BackupError::Refused(format!("cannot restore {target} from timeline {}: {reasons}. {advice}", catalog.timeline))
+        // An earlier revision would drop changes that are probably intact.
+        let lacks_key = problems.iter().any(|(error, _)| matches!(error, BackupError::Encrypted { .. }));
+        let first_advice = match lacks_key {
+            true => "If the recipients have changed, give --identity once for each key. Only if that key is lost: ",
+            false => "",
+        };
+        let (timeline, reasons) = (catalog.timeline, reasons.join("; "));
+        BackupError::Refused(format!(
+            "cannot restore {target} from timeline {timeline}: {reasons}. {first_advice}{advice}"
+        ))
     }
 
     fn follow(
@@ -154,7 +164,14 @@ impl Reader {
             let Position { revision, millis, .. } = replay.position;
             let warnings = write_tables(&db, replay.into_tables(), revision)?;
             db.close()?;
-            Ok(Rebuilt { timeline, revision, millis: Some(millis).filter(|millis| *millis > 0), warnings })
+            let is_encrypted = current.get().recipients != 0;
+            Ok(Rebuilt {
+                timeline,
+                revision,
+                millis: Some(millis).filter(|millis| *millis > 0),
+                is_encrypted,
+                warnings,
+            })
         };
         write().map_err(|error| Box::new((error, *current.get())))
     }

@@ -43,7 +43,9 @@ class Restore(Scenario):
         for path in self.objects("*"):
             self.assertTrue(run("zstd", "-d", data=run("age", "-d", "-i", identity, path)), path)
         self.assertIn("--identity", self.refused_restore())
-        self.assertIn("identity", self.refused_restore("--identity", self.new_identity()[0]))
+        self.assertIn("once for each key", self.refused_restore("--identity", self.new_identity()[0]))
+        restored = self.backup.command("restore", "--identity", identity, "--data-dir", self.new_path())
+        self.assertIn("add --backup-url, and --backup-recipient", restored.stdout)
         self.backup.command("verify", "--identity", identity)
         self.assertEqual(self.restored_pairs("--identity", identity), member.pairs())
 

@@ -80,6 +80,9 @@ fn to_text(target: Target, options: &RestoreOptions, rebuilt: &Rebuilt, report: 
         Target::Newest | Target::Revision(_) => format!("--revision {}", rebuilt.revision),
     };
     let (timeline, data_dir) = (rebuilt.timeline, options.data_dir.display());
+    let encryption =
+        if rebuilt.is_encrypted { ", and --backup-recipient, without which it is not encrypted" } else { "" };
     format!("restored revision {}{time} of timeline {timeline} into {data_dir}\n", rebuilt.revision)
         + &member::to_text(options, report, &format!("the other members with --timeline {timeline} {state}"))
+        + &format!("to continue the backup, add --backup-url{encryption}\n")
 }
