@@ -15,8 +15,10 @@ pub(super) fn placeholder(bytes: usize, budget: &mut Budget) -> Result<Value, De
     budget.string(&format!("(hidden, {bytes} bytes)"), 0).map(Value::String)
 }
 
-pub(super) fn hide(value: &mut Value, budget: &mut Budget) -> Result<(), DecodeError> {
-    if value["kind"].as_str().is_some_and(is_secret_kind) {
+/// Hides all Secrets in a value. Returns true if there are any.
+pub(super) fn hide(value: &mut Value, budget: &mut Budget) -> Result<bool, DecodeError> {
+    let is_secret = value["kind"].as_str().is_some_and(is_secret_kind);
+    if is_secret {
         hide_data(value, budget)?;
         // The items of a list have no kind.
         for item in value.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten() {
@@ -25,11 +27,19 @@ pub(super) fn hide(value: &mut Value, budget: &mut Budget) -> Result<(), DecodeE
             }
         }
     }
-    match value {
-        Value::Array(list) => list.iter_mut().try_for_each(|value| hide(value, budget)),
-        Value::Object(map) => map.values_mut().try_for_each(|value| hide(value, budget)),
-        _ => Ok(()),
+    let hide_part = |found: bool, part: &mut Value| hide(part, budget).map(|is_here| found || is_here);
+    let contains_secret = match value {
+        Value::Array(list) => list.iter_mut().try_fold(false, hide_part)?,
+        Value::Object(map) => map.values_mut().try_fold(false, hide_part)?,
+        _ => false,
+    };
+    if contains_secret
+        && !is_secret
+        && let Some(copy) = value.pointer_mut(LAST_APPLIED)
+    {
+        replace(copy, false, budget)?;
     }
+    Ok(is_secret || contains_secret)
 }
 
 fn hide_data(secret: &mut Value, budget: &mut Budget) -> Result<(), DecodeError> {

@@ -104,6 +104,9 @@ fn hides_secrets_in_every_form() {
         stored("v2", "Secret", &[field(2, "hello")]),
         stored("v1", "SecretList", &[field(2, "hello")]),
         CBOR_SECRET.to_vec(),
+        br#"{"apiVersion":"x.io/v1","kind":"Object","spec":{"manifests":[{"kind":"Secret"}]},
+            "metadata":{"annotations":{"kubectl.kubernetes.io/last-applied-configuration":"hello"}}}"#
+            .to_vec(),
         br#"{"apiVersion":"v1","kind":"Secret","stringData":{"a":"hello"}}"#.to_vec(),
         br#"{"apiVersion":"v1","kind":"SecretList","items":[{"data":{"a":"aGVsbG8="}}]}"#.to_vec(),
         br#"{"apiVersion":"v1","kind":"List","items":[{"kind":"Secret","data":"aGVsbG8="}]}"#.to_vec(),
