@@ -11,13 +11,16 @@ use super::{
 use crate::{
     error::ApiError,
     members::QUOTA_LEVEL,
-    mvcc::{BucketWrite, WriteTxn, buckets},
+    mvcc::{BucketWrite, UsageView, WriteTxn, buckets},
     proto::{
         etcdserverpb::{PutRequest, TxnRequest, request_op},
         revgatepb::{QuotaSetRequest, internal_raft_request::Request},
     },
-    usage::{Effect, Quota, Quotas, Scope, Violation},
+    usage::{Baseline, Effect, Quota, Quotas, Scope, Violation},
 };
+
+/// Maximum number of children that a new quota measures. It affects outcomes, so a change needs a feature level.
+const MEASURED_CHILDREN_MAX: usize = 50_000;
 
 impl ReplicatedState {
     /// Returns the quotas if there are any in force. A restored cluster has quotas before it has a feature level, and a
@@ -30,10 +33,37 @@ impl ReplicatedState {
 }
 
 pub(super) fn set(state: &ReplicatedState, request: &QuotaSetRequest) -> Result<Applied, ApiError> {
-    let bytes = state.store.write().usage(Scope::Prefix(&request.prefix)).bytes;
-    let (key, value) = state.members.quotas.set(&request.prefix, request.limits.map(Quota::from), bytes)?;
+    let quota = request.limits.map(Quota::from);
+    let baseline = state.store.write().read_usage(|view| measure(view, &request.prefix, quota));
+    let (key, value) = state.members.quotas.set(&request.prefix, quota, baseline)?;
     state.store.stage(vec![BucketWrite { bucket: buckets::CLUSTER, key, value }]);
     Ok(Applied::AuthChanged(header(state.store.revision())))
+}
+
+/// Returns the baseline of a new quota.
+fn measure(view: UsageView<'_>, prefix: &[u8], quota: Option<Quota>) -> Baseline {
+    let mut unmeasured_bytes = view.of(Scope::Prefix(prefix)).bytes;
+    let Some(Quota { each_child: true, bytes: Some(limit), .. }) = quota else {
+        return Baseline::new(unmeasured_bytes);
+    };
+    let (mut baseline, mut left, mut next) = (Baseline::default(), MEASURED_CHILDREN_MAX, Some(prefix.to_vec()));
+    while let Some(first) = next.filter(|_| left > 0) {
+        next = view.visit_scopes(
+            (prefix, &first),
+            &|key| Scope::resource(prefix.len(), key),
+            left,
+            &mut |child, usage| {
+                // Each member drops deleted keys from its index at its own pace, so these must not count.
+                left -= usize::from(usage.keys > 0);
+                unmeasured_bytes = unmeasured_bytes.saturating_sub(usage.bytes);
+                if usage.bytes > limit {
+                    baseline.add_oversized(child.name(), usage.bytes);
+                }
+            },
+        );
+    }
+    baseline.add_unlisted(unmeasured_bytes);
+    baseline
 }
 
 /// Checks the changes of a transaction that tracks their sizes. `millis` is the time of its log entry.
@@ -45,7 +75,7 @@ pub(super) fn enforce(state: &ReplicatedState, txn: &WriteTxn<'_>, millis: Optio
         let age = millis.map(|millis| clock.unix_time().saturating_sub(Duration::from_millis(millis)));
         clock.monotonic().checked_sub(age.unwrap_or_default())
     };
-    quotas.enforce(txn.effects(), |scope| txn.usage(scope), at)
+    quotas.enforce(txn.effects(), |scope| txn.read_usage(|view| view.of(scope)), at)
 }
 
 /// Returns the effects of the puts in all branches of a command.

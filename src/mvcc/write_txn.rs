@@ -18,10 +18,7 @@ use super::{
     shared::Shared,
     usage_view::UsageView,
 };
-use crate::{
-    proto::mvccpb,
-    usage::{Effect, Scope, Usage},
-};
+use crate::{proto::mvccpb, usage::Effect};
 
 /// Maximum number of pairs visited at once by [`WriteTxn::range`].
 const RANGE_CHUNK_KEYS: usize = 1_000;
@@ -115,9 +112,9 @@ impl<'a> WriteTxn<'a> {
         })
     }
 
-    /// Returns the usage of a scope, including this transaction's changes.
-    pub(crate) fn usage(&self, scope: Scope<'_>) -> Usage {
-        UsageView { index: &self.shared.revisions.read().index, revision: self.revision() }.of(scope)
+    /// Reads sizes, including this transaction's changes.
+    pub(crate) fn read_usage<T>(&self, read: impl FnOnce(UsageView<'_>) -> T) -> T {
+        read(UsageView { index: &self.shared.revisions.read().index, revision: self.revision() })
     }
 
     /// Sets a key. `lease` is the ID of a lease, or 0 for none. The caller must check that the lease exists.

@@ -4,6 +4,7 @@
 //! and `service` those on rates.
 
 mod activity;
+mod baseline;
 mod quota;
 mod quotas;
 mod rate;
@@ -17,10 +18,11 @@ use serde::Serialize;
 
 pub(crate) use self::{
     activity::{Activity, WriteCounts, Writer},
+    baseline::Baseline,
     quota::{PREFIX_BYTES_MAX, QUOTA_KEY_PREFIX, Quota},
     quotas::{Effect, Quotas, Violation},
     rate::RateReservation,
-    scope::Scope,
+    scope::{Scope, name_text},
 };
 
 /// Sizes of some keys. Bytes count names and values.

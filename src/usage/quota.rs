@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Usage;
+use super::{Usage, baseline::Baseline, scope::Scope};
 use crate::proto::revgatepb::QuotaLimits;
 
 /// Start of the key of a quota in the bucket `cluster`. The prefix of the quota follows.
@@ -34,11 +34,11 @@ pub(crate) struct Quota {
 }
 
 /// A quota as the data file stores it, in JSON.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct StoredQuota {
     pub(super) limits: Quota,
-    /// Size of the prefix when the quota was set. A prefix that was larger than its limit then still takes small updates.
-    pub(super) bytes_when_set: u64,
+    #[serde(flatten)]
+    pub(super) baseline: Baseline,
 }
 
 /// The limit that a write exceeds.
@@ -89,7 +89,7 @@ impl Quota {
 
 impl StoredQuota {
     /// Returns the limit on keys or bytes that a command exceeds. `after` returns the usage with the command.
-    pub(super) fn exceeded_by(&self, growth: Growth, after: impl FnOnce() -> Usage) -> Option<Limit> {
+    pub(super) fn exceeded_by(&self, scope: Scope<'_>, growth: Growth, after: impl FnOnce() -> Usage) -> Option<Limit> {
         let keys_max = self.limits.keys.filter(|_| growth.keys > 0);
         let bytes_max = self.limits.bytes.filter(|_| growth.bytes > 0);
         keys_max.or(bytes_max)?;
@@ -98,9 +98,9 @@ impl StoredQuota {
             return Some(Limit::Keys(keys_max));
         }
         let mut ceiling = bytes_max?;
-        if growth.keys <= 0 && growth.bytes.unsigned_abs() <= SMALL_UPDATE_BYTES_MAX {
+        if after.bytes > ceiling && growth.keys <= 0 && growth.bytes.unsigned_abs() <= SMALL_UPDATE_BYTES_MAX {
             let slack = SMALL_UPDATE_BYTES_MAX + after.keys * SLACK_BYTES_PER_KEY;
-            ceiling = ceiling.max(self.bytes_when_set).saturating_add(slack);
+            ceiling = ceiling.max(self.baseline.bytes_of(scope.name())).saturating_add(slack);
         }
         bytes_max.filter(|_| after.bytes > ceiling).map(Limit::Bytes)
     }

@@ -19,9 +19,10 @@ use parking_lot::{Mutex, RwLock};
 use super::{
     Usage,
     activity::WriteCounts,
+    baseline::Baseline,
     quota::{Growth, Limit, PREFIX_BYTES_MAX, QUOTA_KEY_PREFIX, Quota, StoredQuota},
     rate::{Accounts, RateReservation},
-    scope::Scope,
+    scope::{Scope, name_text},
 };
 use crate::error::ApiError;
 
@@ -104,7 +105,7 @@ impl Rule {
 impl Violation {
     fn new(rule: &Arc<Rule>, scope: Scope<'_>, limit: Limit) -> Violation {
         let name = &scope.name()[..scope.name().len().min(PREFIX_BYTES_MAX)];
-        let scope = String::from_utf8_lossy(name).escape_debug().to_string();
+        let scope = name_text(name).escape_debug().to_string();
         Violation { rule: Arc::clone(rule), scope, limit }
     }
 
@@ -116,6 +117,8 @@ impl Violation {
             _ => format!("{:.1} MiB", bytes as f64 / 1_048_576.0),
         };
         let (allowed, advice) = match self.limit {
+            Limit::Keys(0) | Limit::Bytes(0) => ("no growth".to_owned(), "use another prefix"),
+            Limit::WritesPerSecond(1) => ("1 write per second".to_owned(), "write less often"),
             Limit::Keys(keys) => (format!("{keys} key{}", if keys == 1 { "" } else { "s" }), "delete keys"),
             Limit::Bytes(bytes) => (size(bytes), "delete keys"),
             Limit::WritesPerSecond(writes) => (format!("{writes} writes per second"), "write less often"),
@@ -147,21 +150,21 @@ impl Quotas {
         later.take_while(|(name, _)| name.starts_with(prefix)).map(|(_, rule)| Arc::clone(rule)).collect()
     }
 
-    /// Returns true if a child has a quota of its own, which replaces the rule for each child.
+    /// Returns true if a child has an enforced quota of its own, which replaces the rule for each child.
     pub(crate) fn is_overridden(&self, child: Scope<'_>) -> bool {
         is_overridden(&self.rules.read(), child)
     }
 
-    /// Sets the quota of a prefix that has `bytes` bytes, or removes it. Returns the key and the value to store.
+    /// Sets the quota of a prefix, or removes it. Returns the key and the value to store.
     pub(crate) fn set(
         &self,
         prefix: &[u8],
         quota: Option<Quota>,
-        bytes: u64,
+        baseline: Baseline,
     ) -> Result<(Bytes, Option<Bytes>), ApiError> {
         let mut rules = self.rules.write();
-        let stored = quota.map(|limits| StoredQuota { limits, bytes_when_set: bytes });
-        match (stored, rules.contains_key(prefix)) {
+        let stored = quota.map(|limits| StoredQuota { limits, baseline });
+        match (stored.clone(), rules.contains_key(prefix)) {
             (None, false) => return Err(ApiError::NoSuchPath(format!(": '{}' has no quota", prefix.escape_ascii()))),
             (None, true) => drop(rules.remove(prefix)),
             (Some(_), false) if rules.len() >= QUOTAS_MAX => {
@@ -205,7 +208,7 @@ impl Quotas {
         let tallies = tally(&rules, effects);
         let mut reported = Vec::new();
         for (&(_, scope), Tally { rule, growth, .. }) in &tallies {
-            let Some(limit) = rule.stored.exceeded_by(*growth, || usage(scope)) else { continue };
+            let Some(limit) = rule.stored.exceeded_by(scope, *growth, || usage(scope)) else { continue };
             if !rule.quota().report_only {
                 self.is_refusing.store(true, Ordering::Relaxed);
                 return Err(Violation::new(rule, scope, limit).record());
@@ -231,7 +234,7 @@ impl Quotas {
                     let keys = before.keys.saturating_add_signed(growth.keys);
                     Usage { keys, bytes: before.bytes.saturating_add_signed(growth.bytes), ..before }
                 };
-                Some(Violation::new(rule, scope, rule.stored.exceeded_by(growth, after)?))
+                Some(Violation::new(rule, scope, rule.stored.exceeded_by(scope, growth, after)?))
             },
         )
     }
@@ -328,5 +331,5 @@ fn matching<'a>(rules: &'a Rules, key: &'a [u8]) -> impl Iterator<Item = (&'a Ar
 }
 
 fn is_overridden(rules: &Rules, child: Scope<'_>) -> bool {
-    rules.get(child.name()).is_some_and(|own| !own.quota().each_child)
+    rules.get(child.name()).is_some_and(|own| !own.quota().each_child && !own.quota().report_only)
 }

@@ -54,3 +54,8 @@ impl<'k> Scope<'k> {
         }
     }
 }
+
+/// Returns a name as text. Bytes that are not UTF-8 become escapes, so that such names stay distinct.
+pub(crate) fn name_text(name: &[u8]) -> String {
+    name.utf8_chunks().map(|chunk| chunk.valid().to_owned() + &chunk.invalid().escape_ascii().to_string()).collect()
+}

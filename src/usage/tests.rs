@@ -6,7 +6,7 @@ use std::{cell::RefCell, collections::BTreeSet, time::Duration};
 
 use proptest::prelude::*;
 
-use super::{Activity, Effect, Quota, Quotas, Scope, Usage};
+use super::{Activity, Baseline, Effect, Quota, Quotas, Scope, Usage, name_text};
 
 fn put(key: &str, before: Option<u64>, after: u64) -> Effect<'_> {
     Effect { key: key.as_bytes(), before, after: Some(after) }
@@ -14,7 +14,7 @@ fn put(key: &str, before: Option<u64>, after: u64) -> Effect<'_> {
 
 fn with(prefix: &str, quota: Quota, bytes_when_set: u64) -> Quotas {
     let quotas = Quotas::default();
-    quotas.set(prefix.as_bytes(), Some(quota), bytes_when_set).unwrap();
+    quotas.set(prefix.as_bytes(), Some(quota), Baseline::new(bytes_when_set)).unwrap();
     quotas
 }
 
@@ -99,7 +99,7 @@ fn a_rate_counts_applied_writes_and_those_in_flight() {
 #[test]
 fn a_restore_replaces_all_quotas() {
     let quota = Quota { keys: Some(1), report_only: true, ..Quota::default() };
-    let (key, value) = Quotas::default().set(b"a/", Some(quota), 7).unwrap();
+    let (key, value) = Quotas::default().set(b"a/", Some(quota), Baseline::new(7)).unwrap();
     let stored = br#"{"limits":{"keys":1,"each_child":false,"report_only":true},"bytes_when_set":7}"#;
     assert_eq!((&key[..], value.as_deref()), (&b"revgateQuota:a/"[..], Some(&stored[..])));
     let quotas = with("b/", quota, 0);
@@ -109,12 +109,25 @@ fn a_restore_replaces_all_quotas() {
     assert_eq!(rules, [("a/".into(), 1)]);
 }
 
+#[test]
+fn a_stored_baseline_covers_every_oversized_child() {
+    let mut baseline = Baseline::default();
+    (1..=100u8).for_each(|child| baseline.add_oversized(&[child], child.into()));
+    let baseline: Baseline = serde_json::from_slice(&serde_json::to_vec(&baseline).unwrap()).unwrap();
+    assert_eq!([100, 37, 36, 1, 0].map(|child| baseline.bytes_of(&[child])), [100, 37, 36, 36, 36]);
+}
+
+#[test]
+fn names_that_are_not_text_stay_distinct() {
+    assert_eq!([name_text(b"\xff/"), name_text(b"\xfe/"), name_text("é/".as_bytes())], ["\\xff/", "\\xfe/", "é/"]);
+}
+
 proptest! {
     #[test]
     fn every_prefix_of_a_key_applies(prefixes in prop::collection::btree_set("[ab/]{0,4}", 0..30), key in "[ab/]{1,5}") {
         let quotas = Quotas::default();
         for prefix in &prefixes {
-            quotas.set(prefix.as_bytes(), Some(Quota { keys: Some(1), ..Quota::default() }), 0).unwrap();
+            quotas.set(prefix.as_bytes(), Some(Quota { keys: Some(1), ..Quota::default() }), Baseline::default()).unwrap();
         }
         let asked = RefCell::new(BTreeSet::new());
         let usage = |scope: Scope<'_>| {

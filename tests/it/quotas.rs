@@ -272,8 +272,10 @@ fn each_child_limits_folders_and_resources_separately() {
     assert_eq!(transact(&mut client, &["/registry/a", "/registry/b", "/registry/c"], &[]), 200);
     assert_eq!(transact(&mut client, &["/registry/pods/new"], &["/registry/services/specs/one/a"]), 507);
 
-    // Only a quota on exactly the child replaces the rule.
+    // Only an enforced quota on exactly the child replaces the rule.
     set(&mut client, "/registry/pods/one/", &json!({"keys": 9}));
+    refused(&mut client, "/registry/pods/one/b", 0);
+    set(&mut client, "/registry/pods/", &json!({"keys": 3, "report_only": true}));
     refused(&mut client, "/registry/pods/one/b", 0);
     set(&mut client, "/registry/pods/", &json!({"keys": 3}));
     put(&mut client, "/registry/pods/one/b", 0);
@@ -312,6 +314,39 @@ fn a_full_prefix_accepts_small_updates_up_to_a_bound() {
         put(&mut client, &keys[2], 4996);
         delete(&mut client, &format!("/kv/{}", keys[3]));
     }
+}
+
+#[test]
+fn small_updates_of_a_child_count_from_its_own_size() {
+    if is_omitted() {
+        return;
+    }
+    let (_member, mut client) = start();
+    let children = [("t/a/", 1_000), ("t/b/", 9_000), ("t/c/", 30_000)];
+    for (child, bytes) in children {
+        put(&mut client, &format!("{child}a"), bytes - 5);
+    }
+    set(&mut client, "t/", &json!({"bytes": 2_000, "each_child": true}));
+    put(&mut client, "t/new/a", 0);
+    for (child, bytes) in children.into_iter().chain([("t/new/", 0)]) {
+        assert_small_updates_end(&mut client, child, bytes.max(2_000) as u64);
+    }
+}
+
+#[test]
+fn a_revert_makes_room_first_and_waits_for_a_rate() {
+    if is_omitted() {
+        return;
+    }
+    let (member, mut client) = start();
+    let [old, new] = ["a", "z"].map(|name| Vec::from_iter((0..200).map(|number| format!("i/{name}{number}"))));
+    let [old, new] = [&old, &new].map(|keys| Vec::from_iter(keys.iter().map(String::as_str)));
+    old.chunks(50).for_each(|old| assert_eq!(transact(&mut client, old, &[]), 200));
+    old.chunks(50).zip(new.chunks(50)).for_each(|(old, new)| assert_eq!(transact(&mut client, new, old), 200));
+    set(&mut client, "i/", &json!({"keys": 200, "writes_per_second": 60}));
+    let endpoint = format!("--endpoint=http://{}", member.server.address());
+    let (code, output, error) = revgate(&["revert", "i/", "--revision=5", "--yes", &endpoint]);
+    assert!(code == 0 && output.contains("Wrote 400 changes"), "{error}");
 }
 
 #[test]

@@ -18,7 +18,7 @@ use crate::{
 
 pub(super) async fn usage(State(api): State<Arc<Api>>, Observer(caller): Observer) -> Result<Response, ApiError> {
     let UsageReport { window, activity, used_bytes, quota_bytes, sizes, .. } = api.services.usage.report(&caller)?;
-    let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
+    let text = crate::usage::name_text;
     let row = |writer: Option<Writer<'_>>, WriteCounts { writes, bytes }| {
         object! {
             prefix: writer.map(|writer| text(writer.group)),

@@ -60,6 +60,9 @@ pub(super) async fn run(client: Client, flags: &LogFlags) -> Result<(), CommandE
     if let Some(since) = since.filter(|since| *since > end) {
         return Err(CommandError::Failed(format!("revision {since} does not exist yet: the store is at {end}")));
     }
+    if current.count == 0 && !target.is_folder() {
+        warn_about_folder(&client, target.name()).await?;
+    }
     let mut log = Log {
         client: &client,
         target: &target,
@@ -80,6 +83,15 @@ pub(super) async fn run(client: Client, flags: &LogFlags) -> Result<(), CommandE
         }
         listed => listed,
     }
+}
+
+/// Warns if a missing key has the name of a folder, because an empty list would read as "no changes".
+async fn warn_about_folder(client: &Client, key: &[u8]) -> io::Result<()> {
+    let request = RangeRequest { count_only: true, ..Target::folder(key).request() };
+    if client.range(&request).await.is_ok_and(|folder| folder.count > 0) {
+        write_error(&format!("warning: {0} names a key. For the folder, run: revgate log {0}/\n", shown(key)))?;
+    }
+    Ok(())
 }
 
 struct Log<'a> {

@@ -96,7 +96,7 @@ struct WriteSum<'a> {
 pub(super) async fn run(client: Client, flags: &TopFlags) -> Result<(), CommandError> {
     // The command must also work without a quorum.
     let client = client.with_stale_reads(true);
-    let folder = String::from_utf8_lossy(&folder_of(flags.prefix.as_deref())).into_owned();
+    let folder = crate::usage::name_text(&folder_of(flags.prefix.as_deref()));
     let activity = read(&client, &folder).await.map_err(|error| explained("top", error))?;
     if flags.json {
         return Ok(write_json(&json!(activity))?);

@@ -3,7 +3,7 @@
 use prometheus::{Encoder as _, GaugeVec, IntCounterVec, Opts, Registry, TextEncoder};
 
 use super::monitor::{Sizes, UsageReport};
-use crate::usage::Usage;
+use crate::usage::{Usage, name_text};
 
 /// Label of all prefixes without a series of their own.
 const OTHER: &str = "(other)";
@@ -66,7 +66,7 @@ pub(super) fn render(report: &UsageReport) -> Result<Vec<u8>, prometheus::Error>
 }
 
 fn label(group: &[u8]) -> String {
-    if group.is_empty() { "(no folder)".into() } else { String::from_utf8_lossy(group).into_owned() }
+    if group.is_empty() { "(no folder)".into() } else { name_text(group) }
 }
 
 fn quota_label(prefix: &[u8]) -> String {

@@ -135,7 +135,7 @@ impl Monitor {
         let Sizes { sample, forecast, .. } = &*self.sizes.lock();
         let ((group, rate), secs) = forecast.growing.as_ref().zip(forecast.full_in_secs)?;
         let horizon_secs = FULL_WARNING_SECS.min(forecast.growing_for.as_secs() * EXTRAPOLATION_MAX);
-        let name = String::from_utf8_lossy(group);
+        let name = crate::usage::name_text(group);
         let subject = if name.is_empty() { "The keys in no folder grow".into() } else { format!("'{name}' grows") };
         (secs <= horizon_secs).then(|| Finding {
             is_critical: secs <= FULL_CRITICAL_SECS,

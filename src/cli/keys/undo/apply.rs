@@ -3,7 +3,9 @@
 //! etcd's API does not report the limits of a member, so a transaction that is refused for its size is split. A key
 //! that cannot be written is reported, and the other keys are still written.
 
-use std::io;
+use std::{io, time::Duration};
+
+use tokio::time::{Instant, sleep};
 
 use super::plan::{Action, Plan, Step};
 use crate::{
@@ -20,6 +22,10 @@ use crate::{
 const BATCH_STEPS_MAX: usize = 128;
 /// Maximum size of a transaction with several steps, in bytes: less than the default of `--max-request-bytes`.
 const TXN_BYTES_MAX: usize = 1 << 20;
+/// Pause after a quota has refused a transaction for its rate.
+const RATE_PAUSE: Duration = Duration::from_millis(250);
+/// Longest wait for a rate. At one write per second, a full transaction takes 128 s.
+const RATE_WAIT_MAX: Duration = Duration::from_secs(150);
 
 /// Reason why a step was not written.
 #[derive(Debug)]
@@ -82,7 +88,7 @@ impl<'a, Report: FnMut(&Step, &Obstacle) -> io::Result<()>> Writer<'a, Report> {
             if steps.is_empty() {
                 continue;
             }
-            let obstacle = match self.client.call_once::<TxnResponse>("/v3/kv/txn", &transaction(&steps)).await {
+            let obstacle = match send(self.client, &transaction(&steps)).await {
                 Ok(response) => {
                     let count = steps.len();
                     self.outcome.revision = response.header.unwrap_or_default().revision;
@@ -154,7 +160,20 @@ impl<'a, Report: FnMut(&Step, &Obstacle) -> io::Result<()>> Writer<'a, Report> {
 pub(super) async fn try_out(client: &Client, step: &Step) -> Result<(), ClientError> {
     let mut request = transaction(std::slice::from_ref(step));
     request.compare = vec![condition(step, CompareResult::Less, 0)];
-    client.call_once::<TxnResponse>("/v3/kv/txn", &request).await.map(drop)
+    send(client, &request).await.map(drop)
+}
+
+/// Sends a transaction. Repeats it only while a quota refuses it for its rate.
+async fn send(client: &Client, request: &TxnRequest) -> Result<TxnResponse, ClientError> {
+    let deadline = Instant::now() + RATE_WAIT_MAX;
+    loop {
+        match client.call_once("/v3/kv/txn", request).await {
+            Err(error) if error.mentions("per second: write less often") && Instant::now() < deadline => {
+                sleep(RATE_PAUSE).await;
+            }
+            outcome => return outcome,
+        }
+    }
 }
 
 fn is_too_large(error: &ClientError) -> bool {

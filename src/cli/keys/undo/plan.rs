@@ -51,6 +51,8 @@ pub(super) struct Step {
     pub(super) revision: i64,
     /// True if the key has a lease in the source, and that lease no longer exists.
     pub(super) has_ended_lease: bool,
+    /// True if the step makes the folder smaller. These steps come first, so that the others fit into its quota.
+    frees_space: bool,
 }
 
 impl Step {
@@ -83,6 +85,8 @@ pub(super) struct Plan<'a> {
     pub(super) largest: Option<Step>,
     /// Remaining steps, unless they exceed [`KEPT_STEPS_BYTES_MAX`].
     kept: Option<vec::IntoIter<Step>>,
+    /// Number of remaining steps that free space, in a plan that is computed again.
+    freeing_steps: u64,
     planner: Planner<'a>,
 }
 
@@ -96,12 +100,14 @@ impl<'a> Plan<'a> {
         let comparison = Comparison::new(client, goal.target, goal.source, 0);
         let mut planner = Planner { client, goal, comparison, live_leases: HashMap::new() };
         let (mut counts, mut largest, mut kept, mut bytes) = ([0; 4], None::<Step>, Some(Vec::new()), 0);
+        let mut freeing_steps = 0;
         while let Some(step) = planner.next().await? {
             show(&step)?;
             counts[step.action as usize] += 1;
             if step.action == Action::Skip {
                 continue;
             }
+            freeing_steps += u64::from(step.frees_space);
             if largest.as_ref().is_none_or(|largest| largest.bytes() < step.bytes()) {
                 largest = Some(step.clone());
             }
@@ -113,10 +119,11 @@ impl<'a> Plan<'a> {
         }
         planner.comparison.check_name().await?;
         let revision = planner.comparison.revision();
-        if kept.is_none() {
-            planner.comparison = Comparison::new(client, goal.target, goal.source, revision);
+        match &mut kept {
+            Some(kept) => kept.sort_by_key(|step| !step.frees_space),
+            None => planner.restart(revision),
         }
-        Ok(Plan { revision, counts, largest, kept: kept.map(Vec::into_iter), planner })
+        Ok(Plan { revision, counts, largest, kept: kept.map(Vec::into_iter), freeing_steps, planner })
     }
 
     pub(super) fn count(&self, action: Action) -> u64 {
@@ -136,6 +143,14 @@ impl<'a> Plan<'a> {
         loop {
             match self.planner.next().await? {
                 Some(Step { action: Action::Skip, .. }) => {}
+                Some(step) if step.frees_space != (self.freeing_steps > 0) => {}
+                Some(step) if step.frees_space => {
+                    self.freeing_steps -= 1;
+                    if self.freeing_steps == 0 {
+                        self.planner.restart(self.revision);
+                    }
+                    return Ok(Some(step));
+                }
                 step => return Ok(step),
             }
         }
@@ -153,6 +168,10 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
+    fn restart(&mut self, revision: i64) {
+        self.comparison = Comparison::new(self.client, self.goal.target, self.goal.source, revision);
+    }
+
     async fn next(&mut self) -> Result<Option<Step>, CommandError> {
         while let Some(difference) = self.comparison.next().await? {
             let step = match difference {
@@ -165,6 +184,7 @@ impl Planner<'_> {
                     lease: 0,
                     revision: current.mod_revision,
                     has_ended_lease: false,
+                    frees_space: true,
                 }),
             };
             if step.is_some() {
@@ -184,8 +204,9 @@ impl Planner<'_> {
             None => Action::Create,
         };
         let lease = if has_ended_lease { 0 } else { source.lease };
+        let frees_space = current.as_ref().is_some_and(|current| current.value.len() > source.value.len());
         let revision = current.map_or(0, |current| current.mod_revision);
-        Ok(Some(Step { action, key: source.key, value: source.value, lease, revision, has_ended_lease }))
+        Ok(Some(Step { action, key: source.key, value: source.value, lease, revision, has_ended_lease, frees_space }))
     }
 
     async fn is_live(&mut self, lease: i64) -> Result<bool, CommandError> {
