@@ -21,6 +21,7 @@ ATTEMPTS_MAX = 5
 DIFFERENCES_SHOWN = 30
 KINDS_MIN = 40
 ABSENT = "(absent)"
+CLAIM_TEMPLATE = "StatefulSet.spec.volumeClaimTemplates[]"
 
 # Keys that cannot be compared with a response of the API server, by prefix.
 EXCEPTIONS = {
@@ -29,9 +30,12 @@ EXCEPTIONS = {
     "/registry/masterleases/": "addresses of the API servers, without an API; must have the kind and no unknown field",
     "/registry/ranges/": "bitmaps of allocated ports, without an API; must have the kind and no unknown field",
 }
-# Differences that are allowed, because the API server adds a default when it reads the object.
+# Differences that are allowed, because the API server adds a default when it reads the object, or has older types.
 DEFAULTS = {
     f'PersistentVolumeClaim.status.phase: decoded "{ABSENT}", expected "Pending"': "a new claim has no stored phase",
+    f'{CLAIM_TEMPLATE}.apiVersion: decoded "{ABSENT}", expected "v1"': "protobuf stores no type of a nested object",
+    f'{CLAIM_TEMPLATE}.kind: decoded "{ABSENT}", expected "PersistentVolumeClaim"': "the same",
+    f'CSINode.status: decoded {{}}, expected "{ABSENT}"': "the table has the types of 1.37, and 1.34 lacks this field",
 }
 
 

@@ -163,11 +163,12 @@ class Users(Scenario):
         etcd.put("key")
         logins = ([], ["--follow-user=root:wrong"], ["--follow-user=reader:secret"])
         members = [self.follower(etcd, *flags) for flags in logins]
-        watches = [self.watch(member) for member in members]
         etcd.enable_auth()
-        for member, watch in zip(members, watches, strict=True):
+        for member in members:
             until(lambda m=member: refusal(m.get, "key", serializable=True), "the member demands a user")
+            watch = self.watch(member, ALL_KEYS | {"start_revision": 1})
             until(watch.has_ended, "the watch without a user ends")
+            self.assertEqual(watch.events, [])
             self.assertIsNotNone(member.as_user("reader", "secret").get("key", serializable=True))
         members[0].stop()
         etcd.kill()
