@@ -17,6 +17,6 @@ pub fn kubernetes_object(value: &[u8]) {
         let yaml = to_yaml(&object);
         assert!(!yaml.starts_with('#'), "{yaml}");
         assert!(yaml.chars().all(|c| !c.is_control() || matches!(c, '\n' | '\t')), "{yaml:?}");
-        assert!(last_manager(&object).is_none_or(|manager| manager.len() < json.len()));
+        assert!(last_manager(&object, Some(&object)).is_none_or(|manager| manager.len() < json.len()));
     }
 }

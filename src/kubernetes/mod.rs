@@ -18,6 +18,8 @@ mod tests;
 mod wire;
 mod yaml;
 
+use std::collections::HashSet;
+
 use memchr::memmem;
 use serde_json::Value;
 
@@ -92,11 +94,24 @@ fn mentions_a_kind(value: &[u8]) -> bool {
     memmem::find(value, b"apiVersion").is_some() && memmem::find(value, b"kind").is_some()
 }
 
-/// Returns the manager of the newest entry in `managedFields`, which suggests the program that wrote last. Times have
-/// whole seconds, so the later entry wins a tie.
-pub(crate) fn last_manager(object: &Value) -> Option<&str> {
+/// Returns the manager in `managedFields` that has probably written an object.
+///
+/// Times do not suffice: they have whole seconds, and the entry of a scaling has none. The subresource that has changed
+/// since the previous version therefore counts first.
+pub(crate) fn last_manager<'a>(object: &'a Value, previous: Option<&Value>) -> Option<&'a str> {
     let entries = object["metadata"]["managedFields"].as_array()?;
-    // Times are in UTC and have a fixed width, so their texts sort in the order of time.
-    let managers = entries.iter().filter_map(|entry| Some((entry["time"].as_str(), entry["manager"].as_str()?)));
-    managers.max_by_key(|(time, _)| *time).map(|(_, manager)| manager)
+    if previous.is_none() && entries.iter().any(|entry| entry["subresource"] == "scale") {
+        return None;
+    }
+    let has_changed = |path| previous.is_some_and(|previous| previous.pointer(path) != object.pointer(path));
+    let subresource =
+        if has_changed("/spec/replicas") { Some("scale") } else { has_changed("/status").then_some("status") };
+    let earlier = previous.and_then(|previous| previous["metadata"]["managedFields"].as_array());
+    let earlier = HashSet::<_>::from_iter(earlier.into_iter().flatten().map(Value::to_string));
+    let rank = |entry: &&'a Value| {
+        let is_concerned = subresource.is_some_and(|name| entry["subresource"] == name);
+        // Times are in UTC and have a fixed width, so their texts sort in the order of time.
+        (is_concerned, entry["time"].as_str(), !earlier.contains(&entry.to_string()))
+    };
+    entries.iter().filter(|entry| entry["manager"].is_string()).max_by_key(rank)?["manager"].as_str()
 }

@@ -71,8 +71,8 @@ fn keeps_and_omits_zero_values_as_kubernetes_does() {
         },
     });
     assert_eq!(found, expected);
-    assert_eq!(last_manager(&found), Some("new"));
-    assert_eq!(last_manager(&json!({"metadata": 1})), None);
+    assert_eq!(last_manager(&found, None), Some("new"));
+    assert_eq!(last_manager(&json!({"metadata": 1}), None), None);
 }
 
 #[test]
@@ -88,6 +88,22 @@ fn shows_unknown_kinds_and_fields_by_number() {
 fn reads_cbor() {
     let found = object(CBOR_SECRET, DecodeOptions { mod_revision: 0, show_secrets: true });
     assert_eq!((&found["data"], &found["n"]), (&json!({"a": "aGVsbG8="}), &json!([-1, -1.5, 3, null, true, "x"])));
+}
+
+#[test]
+fn the_manager_is_that_of_the_changed_subresource() {
+    let version = |replicas: u8, ready: u8| {
+        let managers = json!([
+            {"manager": "kubectl", "subresource": "scale"},
+            {"manager": "controller", "subresource": "status", "time": "2026-01-01T00:00:00Z"},
+            {"manager": "helm", "time": "2026-01-01T00:00:00Z"},
+        ]);
+        json!({"metadata": {"managedFields": managers}, "spec": {"replicas": replicas}, "status": {"ready": ready}})
+    };
+    assert_eq!(last_manager(&version(5, 3), Some(&version(3, 3))), Some("kubectl"));
+    assert_eq!(last_manager(&version(5, 5), Some(&version(5, 3))), Some("controller"));
+    assert_eq!(last_manager(&version(5, 5), Some(&version(5, 5))), Some("helm"));
+    assert_eq!(last_manager(&version(5, 5), None), None);
 }
 
 #[test]

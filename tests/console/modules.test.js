@@ -226,3 +226,21 @@ test("the manager of an object is in the newest entry of its managed fields", ()
     .map(managedFields => objects.managerOf({ object: { metadata: { managedFields } } }));
   assert.deepEqual(managers, ["new", "", ""]);
 });
+
+test("the manager of a change is that of the changed subresource", () => {
+  const time = "2026-01-01T00:00:00Z";
+  const managedFields = [
+    { manager: "kubectl", subresource: "scale" },
+    { manager: "controller", subresource: "status", time },
+    { manager: "helm", time },
+  ];
+  const version = (replicas, ready) => ({ object: { metadata: { managedFields }, spec: { replicas }, status: { ready } } });
+  const managers = [version(3, 5), version(5, 3), version(5, 5), null].map(old => objects.managerOf(version(5, 5), old));
+  assert.deepEqual(managers, ["kubectl", "controller", "helm", ""]);
+  assert.equal(objects.changeText(version(3, 3), version(5, 3)), "replicas: 3 → 5");
+});
+
+test("a difference cuts only long lines that are unchanged", () => {
+  const long = "x".repeat(200);
+  assert.deepEqual(collapse([`  ${long}`, `+ ${long}`]), [`  ${long.slice(0, 119)}…`, `+ ${long}`]);
+});

@@ -320,6 +320,7 @@ type ReadDecoded = (key: Bytes, revision?: number, secrets?: boolean) => Promise
 type ReadUsage = (folder: Bytes, limit: number) => Promise<Usage>;
 type Reviver = (name: string, value: unknown, context?: { source?: string }) => unknown;
 type Merge = (event: WatchEvent) => WatchEvent | Change | [];
+type ManagerOf = (entry: Decoded | null, before?: Decoded | null) => string;
 type ChangeText = (before: Entry | undefined, after: Entry) => string;
 type YamlLines = (value: any) => string[];
 type Layout = (weights: number[], width: number, height: number) => Box[];

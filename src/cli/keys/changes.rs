@@ -61,7 +61,7 @@ pub(super) fn write_decoded_change(
     previous: Option<&Readable>,
     current: &Readable,
 ) -> io::Result<()> {
-    write(format!("{begin}{}{}\n{}", summary(change), current.author(), current.since(previous)).as_bytes())
+    write(format!("{begin}{}{}\n{}", summary(change), current.author(previous), current.since(previous)).as_bytes())
 }
 
 fn summary(change: &Change) -> String {

@@ -103,9 +103,10 @@ impl Readable {
         Some((object, revealed.as_ref().unwrap_or(object)))
     }
 
-    /// Returns the newest field manager for the end of a line, or nothing.
-    pub(super) fn author(&self) -> String {
-        let manager = self.forms().and_then(|(object, _)| kubernetes::last_manager(object));
+    /// Returns the field manager that wrote this version, for the end of a line, or nothing.
+    pub(super) fn author(&self, previous: Option<&Readable>) -> String {
+        let previous = previous.and_then(Readable::forms).map(|(object, _)| object);
+        let manager = self.forms().and_then(|(object, _)| kubernetes::last_manager(object, previous));
         manager.map(|manager| format!("  by {}", shown(manager.as_bytes()))).unwrap_or_default()
     }
 }

@@ -199,7 +199,8 @@ impl Table {
         for (position, row) in rows.iter().enumerate() {
             text += &output::aligned(row, &self.layout);
             let object = position.checked_sub(headings).and_then(|position| decoding.read(&changes[position].0.entry));
-            text += &object.map_or("\n".to_owned(), |object| format!("{}\n{}", object.author(), object.since(None)));
+            text +=
+                &object.map_or("\n".to_owned(), |object| format!("{}\n{}", object.author(None), object.since(None)));
         }
         write(text.as_bytes())
     }

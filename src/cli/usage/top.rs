@@ -139,7 +139,7 @@ async fn read_manager(client: &Client, key: Option<&str>) -> Option<String> {
     let key = key.filter(|key| key.starts_with('/') && !key.ends_with('/'))?;
     let entry = client.range(&Target::of(key.as_bytes()).request()).await.ok()?.kvs.pop()?;
     match decode(&entry.value, DecodeOptions { mod_revision: 0, show_secrets: false }) {
-        Ok(Decoded::Object(object)) => last_manager(&object).map(str::to_owned),
+        Ok(Decoded::Object(object)) => last_manager(&object, None).map(str::to_owned),
         _ => None,
     }
 }

@@ -14,7 +14,7 @@ scenario("pictures and differences of a Deployment", {}, async ({ member, open }
   await tab.sees("kind: Deployment", "replicas: 5", /^Deployment, \d+ B$/);
   await inspect(tab, "object");
   await tab.click("History");
-  await tab.sees("replicas: 3 → replicas: 5", "via kubectl", "via helm", /^\+ +replicas: 5/);
+  await tab.sees("replicas: 3 → 5", "via kubectl", "via helm", /^\+ +replicas: 5/);
   await inspect(tab, "object-history");
   await tab.click(/created: Deployment/, "Compare with current");
   await tab.sees(/^- .*image: shop:1.8/, /^\+ .*image: shop:1.9/);

@@ -25,7 +25,8 @@ scenario("sizes appear beside folders, and Usage descends into them", {}, async 
   await tab.row("small").click();
   await tab.seesValue("x".repeat(1024 - 9));
   await tab.goto("usage/");
-  await tab.click(markup, "\\xff/");
+  await tab.row(markup).click();
+  await tab.row("\\xff/").click();
   await tab.row("a").waitFor();
   assert.equal(await tab.page.locator("main img").count(), 0);
 });

@@ -143,7 +143,7 @@ async function showChange({ key, revision, stamp }) {
 	const before = await readDecoded(key, revision - 1).then(entry => ({ entry }), tolerate(410));
 	ui.dialog({
 		title: `Revision ${number(revision)}`,
-		body: [ui.keyLink(key), ui.stampView(stamp, managerOf(after)),
+		body: [ui.keyLink(key), ui.stampView(stamp, managerOf(after, before?.entry)),
 			ui.diffView(shownValue(before?.entry), shownValue(after)), when(!before, "The previous version is compacted.")],
 		cancel: "Close",
 		confirm: before && mayWrite(key) ? "Undo this change…" : "",

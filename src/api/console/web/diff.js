@@ -29,10 +29,11 @@ export function diff(before = "", after = "") {
 	return lines;
 }
 
-/** Replaces lines that are far from any change with an ellipsis. @param {string[]} lines */
+/** Replaces lines that are far from any change, and long ends, with an ellipsis. @param {string[]} lines */
 export function collapse(lines) {
 	const isNear = lines.map((_, i) => lines.slice(Math.max(0, i - 5), i + 6).some(line => line[0] !== " "));
-	return lines.flatMap((line, i) => isNear[i] ? line : isNear[i - 1] === false ? [] : "  …");
+	return lines.flatMap((line, i) => isNear[i] ? line : isNear[i - 1] === false ? [] : "  …")
+		.map(line => line.replace(/^( .{120}).+/u, "$1…"));
 }
 
 /** Describes a change by the first line that differs. */

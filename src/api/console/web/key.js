@@ -99,7 +99,7 @@ function historyView({ key, versions, more }) {
 			<b>${number(version.revision)}</b>
 			<span>${version.deleted ? "deleted" : [when(version.version === 1, "created: "),
 				changeText(versions[i + 1], version)]}</span>
-			${stampView(version, managerOf(version))}
+			${stampView(version, managerOf(version, versions[i + 1]))}
 		</a>
 		${version === selected ? html`${diffView(shownValue(versions[i + 1]), shownValue(version))}<div class="bar">
 			${secretsButton(version.deleted && versions[i + 1] || version)}

@@ -48,15 +48,22 @@ export function changeText(before, after) {
 	if (!before?.object) return label(toBytes(String(after.object.kind)));
 	if (!summaries.has(after)) {
 		const [a, b] = [before, after].map(({ object }) => toYaml({ ...object, metadata: undefined }));
-		summaries.set(after, a === b ? summary(shownValue(before), shownValue(after)) : summary(a, b));
+		summaries.set(after, a === b ? summary(shownValue(before), shownValue(after)) : summary(a, b)
+			.replace(/^(\S+: )(.* → )\1/, "$1$2"));
 	}
 	return summaries.get(after);
 }
 
-/** Returns the program in the newest entry of the managed fields, or "". @param {Decoded | null} entry */
-export function managerOf(entry) {
-	const fields = entry?.object?.metadata?.managedFields;
-	if (!Array.isArray(fields)) return "";
-	const newest = fields.reduce((a, b) => (b?.time ?? "") >= (a?.time ?? "") ? b : a, null);
-	return typeof newest?.manager === "string" ? label(toBytes(newest.manager)) : "";
+/** Returns the program that wrote an entry, or "". See `last_manager` in the member. @type {ManagerOf} */
+export function managerOf(entry, before) {
+	const [a, b] = [before?.object, entry?.object];
+	const fields = b?.metadata?.managedFields;
+	if (!Array.isArray(fields) || !a && fields.some(field => field?.subresource === "scale")) return "";
+	const part = !!a
+		&& (a.spec?.replicas !== b.spec?.replicas ? "scale" : scalar(a.status) !== scalar(b.status) && "status");
+	const old = new Set([a?.metadata?.managedFields].flat().map(scalar));
+	const ranks = fields
+		.map(field => [field?.subresource === part, scalar(field?.time ?? ""), !old.has(scalar(field))].join());
+	const manager = fields[ranks.lastIndexOf([...ranks].sort().pop() ?? "")]?.manager;
+	return typeof manager === "string" ? label(toBytes(manager)) : "";
 }

@@ -147,7 +147,7 @@ function storeView({ used_bytes, quota_bytes, full_in_seconds: seconds, growing_
 			: html`<p>It has no storage quota.</p>`}</li>
 		<li class="card tile ${when(seconds !== null && seconds < WARNING_SECONDS, "delete")}">
 			<h2>${seconds === null ? "Not filling up" : `Full${when(seconds, ` in ${duration(seconds)} at this rate`)}`}</h2>
-			<p>${fastest || "No prefix has grown towards a storage quota in the last minute."}</p>
+			<p>${fastest || "No prefix has grown in the last minute, apart from history that a compaction removes."}</p>
 		</li>
 	</ul>`;
 }

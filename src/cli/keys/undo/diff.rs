@@ -88,7 +88,7 @@ fn print(flags: &DiffFlags, kind: &str, key: &[u8], old: Option<&KeyValue>, new:
         text += &format!("  (lease: {}, was {})", lease(new.lease), lease(old.lease));
     }
     let [old_object, new_object] = [old, new].map(|entry| flags.decoding.read(entry?));
-    text += &new_object.as_ref().map(Readable::author).unwrap_or_default();
+    text += &new_object.as_ref().map(|new| new.author(old_object.as_ref())).unwrap_or_default();
     text += "\n";
     let [old, new] = [old, new].map(|entry| entry.map_or(&[][..], |entry| &entry.value));
     if !flags.keys_only && old != new {
