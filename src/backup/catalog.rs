@@ -135,6 +135,12 @@ impl Catalog {
         earlier.chain(later).find_map(|snapshot| self.plan_from(snapshot, target))
     }
 
+    /// Returns the end of the last chain that ends before a target.
+    pub(super) fn last_end_before(&self, target: Target) -> Option<Position> {
+        let end_of = |snapshot: &Object| self.chain(snapshot.to).last().map_or(snapshot.to, |(_, end)| end);
+        self.snapshots.iter().rev().map(end_of).find(|end| !target.excludes(*end))
+    }
+
     fn plan_from(&self, snapshot: &Object, target: Target) -> Option<RestorePlan> {
         let (mut chain, mut position, mut changes) = (self.chain(snapshot.to), snapshot.to, Vec::new());
         while !target.excludes(position)
@@ -168,5 +174,25 @@ impl Catalog {
             });
         let no_snapshot = format!("{}/{}/snapshots has no usable snapshot", bucket.url(), self.timeline);
         gaps.chain(ranges.is_empty().then_some(no_snapshot)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_between_a_chain_and_the_history_of_a_snapshot_has_no_plan() {
+        let at =
+            |number: u8| Position { index: number.into(), revision: number.into(), millis: 10 * u64::from(number) };
+        let object = |kind: Kind, from: u8, to: u8| {
+            let (from, to) = (at(from), at(to));
+            Object { kind, from, to, created_millis: to.millis, bytes: 0, recipients: 0, stored_bytes: 0 }
+        };
+        let snapshots = vec![object(Kind::Snapshot, 1, 1), object(Kind::Snapshot, 4, 9)];
+        let catalog = Catalog::new(Timeline { lineage: 1, branch: 1 }, snapshots, vec![object(Kind::Changes, 1, 3)]);
+        assert_eq!(catalog.ranges(), [(at(1), at(9))]);
+        assert_eq!([29, 35, 40].map(|millis| catalog.plan(Target::Time(millis)).is_some()), [true, false, true]);
+        assert_eq!(catalog.last_end_before(Target::Time(35)), Some(at(3)));
     }
 }

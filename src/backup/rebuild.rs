@@ -98,7 +98,11 @@ impl Reader {
         let advice = match ranges.iter().rfind(|(first, _)| !target.excludes(*first)) {
             _ if problems.len() >= UNUSABLE_OBJECTS_MAX => "Run revgate backup verify to see what is left".into(),
             Some((_, last)) => {
-                format!("The last revision that can be restored is {}: use --revision {}", shown(*last), last.revision)
+                // A range continues in the history of a later snapshot, whose first revision may have no time.
+                let seam = catalog.last_end_before(target).filter(|_| target.excludes(*last));
+                reasons.extend(seam.map(|_| "the uploaded changes are interrupted at that time".to_owned()));
+                let (last, which) = seam.map_or((*last, "revision"), |end| (end, "earlier revision"));
+                format!("The last {which} that can be restored is {}: use --revision {}", shown(last), last.revision)
             }
             None if ranges.is_empty() => "No revision can be restored".into(),
             None => format!("The first revision that can be restored is {}", shown(ranges[0].0)),

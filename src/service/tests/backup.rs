@@ -193,7 +193,12 @@ async fn run(threat: Threat) -> Outcome {
 impl Outcome {
     /// Restores a target, and compares the result with a revision.
     fn check_restore(&self, reader: &Reader, target: Target, revision: i64) -> RestoredState {
-        let state = restore(reader, target).unwrap_or_else(|error| panic!("{error}"));
+        let state = restore(reader, target).unwrap_or_else(|error| {
+            // After lost changes, a time may be uncertain. The advice must then name the right revision.
+            let may_refuse = self.backup.threat == Threat::Both && matches!(target, Target::Time(_));
+            assert!(may_refuse && error.to_string().ends_with(&format!("use --revision {revision}")), "{error}");
+            restore(reader, Target::Revision(revision)).unwrap()
+        });
         let mut expected = BTreeMap::new();
         for (number, (key, value)) in self.changes.range(..=revision) {
             expected.insert(key.as_bytes(), (value.as_bytes(), *number));
