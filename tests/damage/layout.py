@@ -10,6 +10,7 @@ ELEMENT = 16
 BUCKET_HEADER = 16
 META = struct.Struct("<IIIIQQQQQQ")
 BRANCH, LEAF = 1, 2
+BUCKET_FLAG = 1
 NO_FREELIST = 2**64 - 1
 ENTRY_RECORD = 2
 
@@ -82,10 +83,11 @@ class DataFile:
                 self._read_leaf_element(bucket, element)
 
     def _read_leaf_element(self, bucket: str, element: int) -> None:
-        is_bucket, position, key_size, value_size = struct.unpack_from("<IIII", self._content, element)
+        flags, position, key_size, value_size = struct.unpack_from("<IIII", self._content, element)
         start, value = element + position, element + position + key_size
         key = self._content[start:value]
-        if is_bucket:
+        # Like bbolt, a member ignores the other bits, so one that an earlier seed has flipped can remain.
+        if flags & BUCKET_FLAG:
             self._add("bucket header", start, key_size + BUCKET_HEADER)
             (root,) = struct.unpack_from("<Q", self._content, value)
             self._walk(key.decode(errors="replace"), root * PAGE if root else value + BUCKET_HEADER)
