@@ -5,7 +5,7 @@
 use super::core::{Core, caller::Caller};
 use crate::{error::ApiError, proto::revgatepb::internal_raft_request::Request};
 
-/// Maximum number of characters that are logged of a name that nobody has checked.
+/// Maximum length of an unverified name in the log, in characters.
 const LOGGED_NAME_CHARS_MAX: usize = 100;
 
 /// A change that is about to be made. Dropping it logs the change, so a client cannot hide one by disconnecting.

@@ -144,7 +144,7 @@ fn counts(server: &Server) -> [f64; 4] {
     ]
 }
 
-/// Returns the bytes that clients have sent, and those that they have received.
+/// Returns the numbers of bytes that clients have sent and received.
 fn traffic(server: &Server) -> [f64; 2] {
     let metrics = server.client().get("/metrics").unwrap().text();
     ["received", "sent"].map(|way| sum(&metrics, &format!("etcd_network_client_grpc_{way}_bytes_total"), ""))

@@ -53,7 +53,7 @@ pub(super) struct Outcome {
     pub(super) revision: i64,
 }
 
-/// Writes steps, and passes those that it cannot write to `report`.
+/// Writes steps, and passes each failed step to `report`.
 pub(super) struct Writer<'a, Report> {
     client: &'a Client,
     report: Report,

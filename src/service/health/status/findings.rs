@@ -213,7 +213,7 @@ impl ClusterView {
         Some(ClusterFinding::warning("follower_unreachable", sentence, evidence, advice))
     }
 
-    /// Returns the findings that a member has reported. Omits those that a finding about the cluster already covers.
+    /// Returns the findings of a member, unless a finding about the cluster already covers them.
     fn reported(&self, view: &MemberView, report: &MemberReport, names_local: bool) -> Vec<ClusterFinding> {
         let has_local = |code: &str| {
             let local = self.local().and_then(MemberView::report);
