@@ -1,12 +1,16 @@
 #!/usr/bin/env python3
 """Compares servers over gRPC with etcd's `benchmark` tool: 64 clients on 8 connections. Prints medians.
 
-    go build -C tests/etcd -o "$PWD/target/ci/bin/" go.etcd.io/etcd/v3/tools/benchmark
+    go build -C tests/etcd -o "$PWD/target/ci/bin/" go.etcd.io/etcd/v3/tools/benchmark ./empty
     benches/grpc.py "$(.ci/fetch-etcd)" "target/release/revgate serve"
 
 Measurements alternate between the servers, and each uses a new store. Ratios are relative to the first server in the
 same round, because the speed of a shared machine changes between rounds. `cargo bench --bench gateway` runs this script
-for its row `grpc`.
+for its rows `grpc`, `grpc-k8s` and `grpc-k8s-tls`.
+
+--kubernetes measures three members (rows `cluster-*`), values of 4 KiB, lists and watches instead. Rows with the same
+number of members share a store, and server CPU is the sum over the members. Each ratio has its lowest and highest round.
+The limit of a row follows from an empty gRPC service, a round trip between two processes, and fdatasync.
 """
 
 import argparse
@@ -24,11 +28,13 @@ import urllib.request
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
+import grpc_rows
+from grpc_rows import COLUMNS, profile_name
+from grpc_servers import recording
 from launcher import Member
 
 WRITE_FLAGS = ["--key-size=32", "--val-size=256", "--key-space-size=100000"]
 WORKLOADS = {"put": ["put", *WRITE_FLAGS], "txn-put": ["txn-put", *WRITE_FLAGS], "range": ["range", "key"]}
-COLUMNS = ["requests/s", "p99, ms", "server CPU, µs", "client CPU, µs"]
 
 
 @contextlib.contextmanager
@@ -49,9 +55,10 @@ def cpu_seconds(server):
     return server.cpu_seconds(), clients.ru_utime + clients.ru_stime
 
 
-def measure(options, command, workload):
+def measure(options, index, workload, number):
     """Returns a value for each of the columns."""
-    with running(command) as server:
+    name = profile_name(workload, options.servers, index, number)
+    with running(options.servers[index]) as server, recording(options.perf, name, options.perf_flags, [server.child.pid]):
         flags = [f"--endpoints={server.url}", "--clients=64", "--conns=8", f"--total={options.requests}", "--precise"]
         before = cpu_seconds(server)
         report = subprocess.run([options.tool, *WORKLOADS[workload], *flags], capture_output=True, text=True, check=True).stdout
@@ -64,7 +71,7 @@ def measure_round(options, workload, number):
     """Returns the values of each server. The order of the servers changes from round to round."""
     count = len(options.servers)
     order = [(turn + number) % count for turn in range(count)]
-    results = {index: measure(options, options.servers[index], workload) for index in order}
+    results = {index: measure(options, index, workload, number) for index in order}
     return [results[index] for index in range(count)]
 
 
@@ -83,7 +90,15 @@ def main():
     parser.add_argument("--requests", type=int, default=100_000)
     parser.add_argument("--workload", action="append", choices=WORKLOADS)
     parser.add_argument("--json", action="store_true", help="print a line of JSON for each round instead of medians")
+    parser.add_argument("--perf", type=Path, metavar="DIR", help="record the servers in DIR/ROW.SERVER.ROUND.data; *.pids starts with the leader")
+    parser.add_argument("--perf-flags", default="-e cpu-clock -F 1999 -g", help="flags of `perf record` (default: %(default)s)")
+    grpc_rows.add_arguments(parser)
     options = parser.parse_args()
+    if options.kubernetes or options.row:
+        if options.workload:
+            parser.error("--workload cannot be combined with --kubernetes or --row")
+        grpc_rows.run(options)
+        return
     if options.json:
         print_json(options)
         return
