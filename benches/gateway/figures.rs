@@ -9,7 +9,7 @@ pub(crate) enum Side {
     Etcd,
     /// The build of revgate that `--against` names.
     Other,
-    /// The axum route that returns a constant, or `fdatasync` in a loop.
+    /// The axum route that returns a constant, `fdatasync` in a loop, or the limit of a gRPC load.
     Baseline,
 }
 

@@ -49,6 +49,12 @@ pub(crate) enum Row {
     ClusterSnapshot,
     /// Puts, transactions and gets over gRPC, with etcd's benchmark tool
     Grpc,
+    /// Loads of a Kubernetes control plane over gRPC: three members, values of 4 KiB, lists and watches
+    #[value(name = "grpc-k8s")]
+    Kubernetes,
+    /// The loads of grpc-k8s, with TLS for clients and peers
+    #[value(name = "grpc-k8s-tls")]
+    KubernetesTls,
     /// Not in the report: ten concurrent lists, paging through all keys, and a slow reader
     Lists,
     /// Not in the report: memory of idle WebSocket watchers
@@ -74,7 +80,7 @@ impl Row {
         match self {
             Row::ClusterSnapshot => 1,
             Row::FanOut | Row::Compaction | Row::Defragment | Row::Cluster | Row::Grpc => 3,
-            Row::Memory | Row::Restart | Row::List | Row::Page => 3,
+            Row::Memory | Row::Restart | Row::List | Row::Page | Row::Kubernetes | Row::KubernetesTls => 3,
             _ => 5,
         }
     }
@@ -115,7 +121,7 @@ pub(crate) struct Options {
     /// etcd's benchmark tool [default: target/ci/bin/benchmark, built with Go if it is missing]
     #[arg(long, value_name = "PATH")]
     pub(crate) grpc_tool: Option<PathBuf>,
-    /// Number of requests in each measurement over gRPC
+    /// Number of requests in each measurement of the row grpc
     #[arg(long, default_value_t = 40_000)]
     pub(crate) grpc_requests: usize,
     /// Directory for the data, on the disk to be measured

@@ -64,7 +64,7 @@ fn conditions(options: &Options, targets: &[Target], took: Duration) -> String {
         writeln!(text, "- {name}: {value}").unwrap();
     }
     let (seconds, requests, minutes) = (options.seconds, options.grpc_requests, took.as_secs_f64() / 60.0);
-    writeln!(text, "- length of a load: {seconds} s over HTTP, {requests} requests over gRPC").unwrap();
+    writeln!(text, "- length of a load: {seconds} s over HTTP, {requests} requests in the row grpc").unwrap();
     writeln!(text, "- length of the run: {minutes:.0} min").unwrap();
     text
 }

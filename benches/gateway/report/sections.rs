@@ -25,7 +25,25 @@ impl Section {
     }
 }
 
-pub(super) const SECTIONS: [Section; 4] = [
+/// Figures of the rows in `benches/grpc_rows.py`.
+const KUBERNETES: &[&str] = &[
+    "cluster-get-1 requests/s",
+    "cluster-get-1 CPU µs/request",
+    "cluster-get-64 requests/s",
+    "cluster-get-64 CPU µs/request",
+    "cluster-put-1 requests/s",
+    "cluster-put-1 CPU µs/request",
+    "cluster-put-4k requests/s",
+    "cluster-put-4k CPU µs/request",
+    "put-4k requests/s",
+    "put-4k CPU µs/request",
+    "list-4k requests/s",
+    "list-4k CPU µs/request",
+    "watch requests/s",
+    "watch CPU µs/request",
+];
+
+pub(super) const SECTIONS: [Section; 6] = [
     Section {
         title: "One member over HTTP",
         rows: &[
@@ -47,6 +65,8 @@ pub(super) const SECTIONS: [Section; 4] = [
             (Row::Grpc, &["range requests/s", "range p99 ms", "range CPU µs/request"]),
         ],
     },
+    Section { title: "Kubernetes loads over gRPC", rows: &[(Row::Kubernetes, KUBERNETES)] },
+    Section { title: "Kubernetes loads over gRPC with TLS", rows: &[(Row::KubernetesTls, KUBERNETES)] },
     Section {
         title: "Large stores",
         rows: &[
@@ -68,8 +88,11 @@ pub(super) const SECTIONS: [Section; 4] = [
 ];
 
 /// Title, row and figure of each baseline.
-pub(super) const BASELINES: [(&str, Row, &str); 3] = [
+pub(super) const BASELINES: [(&str, Row, &str); 6] = [
     ("axum route, put-64 requests/s", Row::Put64, PER_SECOND),
     ("axum route, get requests/s", Row::Get, PER_SECOND),
     ("sync loop, syncs/s", Row::Put1, SYNCS_PREALLOCATED),
+    ("round trip between two processes, µs", Row::Kubernetes, "cluster-get-1 round trip µs"),
+    ("fdatasync of 256 bytes, µs", Row::Kubernetes, "cluster-put-1 fdatasync µs"),
+    ("fdatasync of 256 KiB, µs", Row::Kubernetes, "put-4k fdatasync µs"),
 ];

@@ -3,6 +3,7 @@
 use super::sections::BASELINES;
 use crate::{
     figures::{Figure, Figures, Side, Spread, format_value},
+    options::Row,
     server::Target,
 };
 
@@ -10,10 +11,13 @@ use crate::{
 /// spread is that of its values. Returns `None` if revgate has none of the figures.
 pub(super) fn comparison<'a>(targets: &[Target], figures: impl IntoIterator<Item = &'a Figure>) -> Option<String> {
     let other = targets.get(1).map(|target| target.side);
+    let figures: Vec<&Figure> = figures.into_iter().collect();
+    let has_limits = figures.iter().any(|figure| matches!(figure.row, Row::Kubernetes | Row::KubernetesTls));
     let mut titles = vec!["row", "value"];
     titles.extend(targets.iter().map(|target| target.name));
     titles.extend(other.map(|_| "ratio"));
     titles.extend(["spread", "rounds"]);
+    titles.extend(has_limits.then_some("limit"));
     let line = |figure: &Figure| {
         let rounds = figure.rounds(Side::Revgate).len();
         let last = other.map_or_else(|| figure.spread(Side::Revgate), |side| figure.ratio(side));
@@ -21,6 +25,7 @@ pub(super) fn comparison<'a>(targets: &[Target], figures: impl IntoIterator<Item
         cells.extend(targets.iter().map(|target| median_cell(figure.spread(target.side))));
         cells.extend(other.map(|_| median_cell(last)));
         cells.extend([spread_cell(last, rounds), rounds.to_string()]);
+        cells.extend(has_limits.then(|| median_cell(figure.spread(Side::Baseline))));
         (rounds > 0).then_some(cells)
     };
     markdown(&titles, figures.into_iter().filter_map(line).collect())

@@ -30,8 +30,12 @@ pub(crate) const P99_MILLIS: &str = "p99 ms";
 type Measure = fn(&Options, &[Target], &mut Figures);
 
 /// All measurements, in the order in which they run. gRPC is first, so that a missing tool shows at once.
-const MEASUREMENTS: [(&[Row], Measure); 12] = [
+const MEASUREMENTS: [(&[Row], Measure); 14] = [
     (&[Row::Grpc], grpc::run),
+    (&[Row::Kubernetes], |options, targets, figures| grpc::run_kubernetes(Row::Kubernetes, options, targets, figures)),
+    (&[Row::KubernetesTls], |options, targets, figures| {
+        grpc::run_kubernetes(Row::KubernetesTls, options, targets, figures)
+    }),
     (&single_requests::ROWS, single_requests::run),
     (&[Row::FanOut], fan_out::run),
     (&large_store::ROWS, large_store::run),
