@@ -5,6 +5,7 @@
 
 pub(super) mod election_timer;
 pub(super) mod elections;
+pub(super) mod log_survey;
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
@@ -14,6 +15,7 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
+use self::log_survey::LogSurvey;
 use super::{
     log::log_store::LogStore,
     member_status::MemberStatus,
@@ -55,6 +57,7 @@ pub(super) struct Leadership {
     pub(super) leader: watch::Sender<Option<u64>>,
     /// Term whose leader is not reported until it confirms that it has a quorum.
     pub(super) doubted_term: parking_lot::Mutex<Option<u64>>,
+    pub(super) log_survey: parking_lot::Mutex<LogSurvey>,
     /// Held while a transfer starts, and while the membership changes. A transfer to a member that has just been
     /// removed would never end.
     pub(super) reconfiguring: Mutex<()>,

@@ -18,7 +18,7 @@ use tokio::{
 
 use super::{
     error::ConsensusError,
-    leadership::Leadership,
+    leadership::{Leadership, log_survey::LogSurvey},
     log::{
         durable_log::DurableLog,
         log_store::{LogStore, ReplicationOptions},
@@ -178,6 +178,7 @@ pub(super) async fn run(
     let config = Arc::new(raft_config(&options)?);
     let raft = RaftHandle::new(member_id, config, network, log.clone(), state_machine).await.map_err(raft_error)?;
     let leader = watch::Sender::new(None);
+    let is_new = [LogPosition::default(), LogPosition::RESTORED].contains(&last);
     let leadership = Arc::new(Leadership {
         raft: raft.clone(),
         status: log.status(),
@@ -187,6 +188,7 @@ pub(super) async fn run(
         election_timeout,
         leader,
         doubted_term: Default::default(),
+        log_survey: if is_new { LogSurvey::Ended } else { LogSurvey::Pending }.into(),
         reconfiguring: Mutex::default(),
     });
     let snapshots = Arc::new(Mutex::new(SnapshotReceiver::new(disk, store.clone())));
@@ -343,7 +345,8 @@ impl Tasks {
                 proposer.run(&self.leadership, &self.forwarded),
                 read_index::serve(readers, &self.leadership, options.request_timeout, &self.metrics),
                 self.leadership.send_heartbeats(),
-                self.leadership.hold_elections(),
+                self.leadership.hold_elections(&self.log),
+                self.leadership.survey_logs(),
                 self.leadership.publish(led_term_sender, &self.metrics),
                 async {
                     self.members.first_peer().wait().await;

@@ -135,9 +135,6 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=8, help="clusters that run at the same time (default: 8)")
     parser.add_argument("--heal-seconds", type=float, default=90, help="limit for a repair (default: 90)")
     parser.add_argument("--no-scrubber", action="store_true", help="for releases without --scrub-interval")
-    parser.add_argument(
-        "--two-log-ends", action="store_true", help="two killed members lose their last records, which can lose writes"
-    )
     parser.add_argument("--verbose", action="store_true", help="print each seed")
     arguments = parser.parse_args()
     if not os.access(arguments.binary, os.X_OK):
@@ -145,7 +142,7 @@ def main() -> int:
     if arguments.jobs < 1:
         parser.error("--jobs must be at least 1")
     binary = os.path.abspath(arguments.binary)
-    options = Options(binary, not arguments.no_scrubber, arguments.heal_seconds, arguments.two_log_ends)
+    options = Options(binary, not arguments.no_scrubber, arguments.heal_seconds)
 
     started = time.monotonic()
     results = run_all(options, [plan(seed) for seed in arguments.seeds], arguments.jobs, arguments.verbose)

@@ -2,7 +2,7 @@
 
 import itertools
 import random
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 from layout import PAGE, DataFile, Region, Unreadable, log_records
@@ -78,12 +78,6 @@ class Damage:
     def __str__(self) -> str:
         end = ", the end of the log" if self.ends_log else ""
         return f"{self.path.name} at {self.offset} ({self.target.label}{end}), {len(self.hits)} regions in use changed"
-
-    def undo(self) -> "Damage":
-        """Restores the file, and returns a damage without effect."""
-        self.path.write_bytes(self.before)
-        target = replace(self.target, label="undone second end of a log")
-        return replace(self, target=target, after=self.before, hits=[], ends_log=False)
 
     def remains(self) -> bool:
         """Returns true if damaged bytes are still in the file, and still in use."""

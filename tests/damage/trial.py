@@ -38,7 +38,6 @@ class Options:
     binary: str
     has_scrubber: bool
     heal_seconds: float
-    damages_two_log_ends: bool
 
 
 @dataclass
@@ -191,10 +190,6 @@ class Trial:
                 frozen.enter_context(member.frozen())
             for member in victims:
                 damage = inflict(plan.kind, read_files(member.data_dir, plan.file), earlier[member], self._rng)
-                is_second_end = damage.ends_log and any(other.ends_log for other in self._damages.values())
-                if is_second_end and plan.state == "killed" and not self._bed.options.damages_two_log_ends:
-                    # A known limit: the cluster can then lose an acknowledged write. See docs/damage.md.
-                    damage = damage.undo()
                 self._damages[member] = damage
                 member.note(f"{plan}: {damage}")
                 self.result.damages.append(f"{member.name}: {damage}")

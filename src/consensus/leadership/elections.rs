@@ -14,11 +14,17 @@ use openraft::{
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Leadership;
-use crate::{consensus::types::TypeConfig, error::ApiError};
+use crate::{
+    consensus::{
+        log::log_store::LogStore,
+        types::{TypeConfig, log_id_of},
+    },
+    error::ApiError,
+};
 
 impl Leadership {
     /// Starts an election whenever the timer expires. Ends when the library stops.
-    pub(in crate::consensus) async fn hold_elections(&self) -> Result<(), Fatal<TypeConfig>> {
+    pub(in crate::consensus) async fn hold_elections(&self, log: &LogStore) -> Result<(), Fatal<TypeConfig>> {
         let mut server = self.raft.server_metrics();
         let random_jitter = || (self.election_timeout / 5).mul_f64(fastrand::f64());
         sleep(self.election_timeout * 2 / 5 + random_jitter()).await;
@@ -33,6 +39,8 @@ impl Leadership {
                 sleep_until(due.min(Instant::now() + self.election_timeout / 2)).await;
             } else if self.status.is_retiring() {
                 return Ok(());
+            } else if !self.may_elect(log_id_of(log.last_position())) {
+                sleep(self.heartbeat_interval + random_jitter()).await;
             } else {
                 self.status.election_timer().campaigned_at = Some(Instant::now());
                 self.campaign().await?;
@@ -65,6 +73,12 @@ impl Leadership {
         &self,
         mut request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, ApiError> {
+        // The target of a transfer has the log of its leader.
+        if !request.leadership_transfer && !self.may_elect(request.last_log_id) {
+            // A pre-vote gives the content of the refusal, and changes nothing.
+            let response = self.raft.pre_vote(request).await.map_err(|_| ApiError::Stopped)?;
+            return Ok(VoteResponse::new(response.vote, response.last_log_id, false));
+        }
         // This flag makes the library ignore the lease.
         request.leadership_transfer |= !self.protects_leader();
         self.raft.vote(request).await.map_err(|_| ApiError::Stopped)
@@ -78,6 +92,7 @@ impl Leadership {
         let mut response = self.raft.pre_vote(request).await.map_err(|_| ApiError::Stopped)?;
         // The library has no flag to ignore the lease here. A pre-vote binds this member to nothing.
         response.vote_granted |= !self.protects_leader() && vote > response.vote && last >= response.last_log_id;
+        response.vote_granted = response.vote_granted && vote.leader_id.term > 0 && self.may_elect(last);
         if response.vote_granted {
             let is_preferred = (last, vote.leader_id.voted_for) > (response.last_log_id, self.status.member_id);
             self.status.election_timer().grant_pre_vote(is_preferred);

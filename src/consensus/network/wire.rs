@@ -26,7 +26,7 @@ pub(in crate::consensus) fn write_position(log_id: LogId) -> pb::Position {
     pb::Position { term, index }
 }
 
-pub(super) fn read_position(pb::Position { term, index }: pb::Position) -> Option<LogId> {
+pub(in crate::consensus) fn read_position(pb::Position { term, index }: pb::Position) -> Option<LogId> {
     log_id_of(LogPosition { term, index })
 }
 

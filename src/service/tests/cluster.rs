@@ -274,6 +274,10 @@ impl Cluster {
         self.members().into_iter().find(|member| member.consensus.status().is_leader)
     }
 
+    pub(super) fn data_dir(&self, id: u64) -> std::path::PathBuf {
+        self.dir.path().join(id.to_string())
+    }
+
     fn options(&self, member_id: u64) -> ConsensusOptions {
         let Flags { heartbeat_interval, election_timeout, request_bytes_max } = *self.flags.lock();
         ConsensusOptions {
@@ -313,7 +317,7 @@ impl Cluster {
         if self.member(id).is_some() {
             return;
         }
-        let (dir, metrics, mut config) = (self.dir.path().join(id.to_string()), Metrics::new(), fixture::config(-1));
+        let (dir, metrics, mut config) = (self.data_dir(id), Metrics::new(), fixture::config(-1));
         config.peers.learners_max = 1;
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::default());
         disk.create_dir_all(&dir).unwrap();

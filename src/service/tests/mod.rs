@@ -14,6 +14,7 @@ mod episodes;
 mod followers;
 mod history;
 mod locks;
+mod lost_log_ends;
 mod membership;
 mod network;
 mod random;

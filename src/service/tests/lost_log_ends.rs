@@ -1,0 +1,87 @@
+//! Members whose disks lose acknowledged entries without a trace.
+
+use std::{fs, path::Path};
+
+use super::{cluster::Cluster, scenarios::scenario};
+
+fn copy_dir(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let target = to.join(entry.file_name());
+        if entry.path().is_dir() {
+            copy_dir(&entry.path(), &target);
+        } else if let Err(error) = fs::copy(entry.path(), target) {
+            // The log prepares its next segment in the background.
+            assert_eq!(error.kind(), std::io::ErrorKind::NotFound);
+        }
+    }
+}
+
+/// Writes a value, and then crashes members whose files lose it.
+async fn lose_last_write(cluster: &Cluster, ids: &[u64]) {
+    let copy = |id| cluster.data_dir(id).with_extension("copy");
+    ids.iter().for_each(|id| copy_dir(&cluster.data_dir(*id), &copy(*id)));
+    cluster.settle().await.put("key", "acknowledged").await.unwrap();
+    cluster.settle().await;
+    for &id in ids {
+        cluster.crash(id).await;
+        fs::remove_dir_all(cluster.data_dir(id)).unwrap();
+        fs::rename(copy(id), cluster.data_dir(id)).unwrap();
+    }
+}
+
+#[test]
+fn the_only_member_with_a_write_becomes_the_leader() {
+    for (size, restarts_too) in [(3, false), (3, true), (5, false)] {
+        scenario(size, move |cluster, _, followers| async move {
+            let intact = followers[0].id;
+            drop(followers);
+            lose_last_write(&cluster, &Vec::from_iter(cluster.ids().into_iter().filter(|id| *id != intact))).await;
+            if restarts_too {
+                cluster.crash(intact).await;
+            }
+            cluster.repair().await;
+            assert_eq!(cluster.settle().await.id, intact);
+            for member in cluster.members() {
+                assert_eq!(member.get("key", false).await.unwrap().1, "acknowledged");
+            }
+        });
+    }
+}
+
+#[test]
+fn a_member_that_has_lost_a_write_does_not_elect_one_that_never_had_it() {
+    scenario(3, async |cluster, leader, followers| {
+        let (former, intact, behind) = (leader.id, followers[0].id, followers[1].id);
+        let copy = cluster.data_dir(former).with_extension("copy");
+        copy_dir(&cluster.data_dir(former), &copy);
+        cluster.isolate(behind);
+        // The member that is behind now campaigns all the time.
+        cluster.run_until("it has no leader", || (!followers[1].services.has_leader()).then_some(())).await;
+        leader.put("key", "acknowledged").await.unwrap();
+        drop(leader);
+        cluster.crash(former).await;
+        fs::remove_dir_all(cluster.data_dir(former)).unwrap();
+        fs::rename(copy, cluster.data_dir(former)).unwrap();
+        cluster.repair().await;
+        let leader = cluster.settle().await;
+        assert_eq!((leader.id, leader.get("key", false).await.unwrap().1.as_str()), (intact, "acknowledged"));
+    });
+}
+
+#[test]
+fn a_member_with_a_longer_log_that_cannot_win_only_delays_the_election() {
+    scenario(3, async |cluster, leader, followers| {
+        let ids = Vec::from_iter(followers.into_iter().map(|member| member.id));
+        for &id in &ids {
+            cluster.network.lock().refused.insert((leader.id, id));
+            cluster.crash(id).await;
+        }
+        leader.put("key", "uncommitted").await.unwrap_err();
+        for &id in &ids {
+            Box::pin(cluster.restart(id)).await;
+        }
+        let other = cluster.run_until("another member leads", || cluster.leader().filter(|new| new.id != leader.id));
+        assert_eq!(other.await.get("key", false).await.unwrap().1, "old");
+    });
+}
