@@ -78,7 +78,7 @@ pub(super) fn enforce(state: &ReplicatedState, txn: &WriteTxn<'_>, millis: Optio
     quotas.enforce(txn.effects(), |scope| txn.read_usage(|view| view.of(scope)), at)
 }
 
-/// Returns the effects of the puts in all branches of a command.
+/// Returns the effects of the puts in all branches of a command. They have a previous size only if a rate needs it.
 pub(crate) fn possible_puts<'r>(state: &ReplicatedState, request: &'r Request) -> Vec<Effect<'r>> {
     fn collect<'r>(txn: &'r TxnRequest, add: &mut impl FnMut(&'r PutRequest)) {
         for operation in branch(txn, true).iter().chain(branch(txn, false)) {
@@ -90,7 +90,10 @@ pub(crate) fn possible_puts<'r>(state: &ReplicatedState, request: &'r Request) -
         }
     }
     let mut effects = Vec::new();
-    let mut add = |put: &'r PutRequest| effects.push(effect(put, state.store.key_bytes(&put.key)));
+    let mut add = |put: &'r PutRequest| {
+        let needs_size = put.ignore_value || Effect::may_renew(&put.key);
+        effects.push(effect(put, needs_size.then(|| state.store.key_bytes(&put.key)).flatten()));
+    };
     match request {
         Request::Put(put) => add(put),
         Request::Txn(txn) => collect(txn, &mut add),

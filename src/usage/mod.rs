@@ -5,6 +5,7 @@
 
 mod activity;
 mod baseline;
+mod prefix_map;
 mod quota;
 mod quotas;
 mod rate;

@@ -4,8 +4,6 @@
 //! counters are local.
 
 use std::{
-    collections::BTreeMap,
-    ops::Bound,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -20,6 +18,7 @@ use super::{
     Usage,
     activity::WriteCounts,
     baseline::Baseline,
+    prefix_map::PrefixMap,
     quota::{Growth, Limit, PREFIX_BYTES_MAX, QUOTA_KEY_PREFIX, Quota, StoredQuota},
     rate::{Accounts, RateReservation},
     scope::{Scope, name_text},
@@ -39,6 +38,13 @@ pub(crate) struct Effect<'k> {
     pub(crate) key: &'k [u8],
     pub(crate) before: Option<u64>,
     pub(crate) after: Option<u64>,
+}
+
+impl Effect<'_> {
+    /// Returns true if an update of the key renews a lease of Kubernetes, and so counts towards no rate.
+    pub(crate) fn may_renew(key: &[u8]) -> bool {
+        LEASE_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
+    }
 }
 
 /// A quota in force.
@@ -71,10 +77,10 @@ pub(crate) struct Quotas {
     is_refusing: AtomicBool,
 }
 
-type Rules = BTreeMap<Bytes, Arc<Rule>>;
+type Rules = PrefixMap<Arc<Rule>>;
 
-/// The sums of a command for each quota and scope that it puts keys into.
-type Tallies<'a> = BTreeMap<(&'a [u8], Scope<'a>), Tally<'a>>;
+/// The sums of a command for each quota and scope that it puts keys into, in the order of both.
+type Tallies<'a> = Vec<((&'a [u8], Scope<'a>), Tally<'a>)>;
 
 struct Tally<'a> {
     rule: &'a Arc<Rule>,
@@ -145,9 +151,10 @@ impl Quotas {
 
     /// Returns the quotas whose prefix starts with `prefix`, in order.
     pub(crate) fn list(&self, prefix: &[u8]) -> Vec<Arc<Rule>> {
-        let rules = self.rules.read();
-        let later = rules.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
-        later.take_while(|(name, _)| name.starts_with(prefix)).map(|(_, rule)| Arc::clone(rule)).collect()
+        let mut rules =
+            Vec::from_iter(self.rules.read().values().filter(|rule| rule.prefix.starts_with(prefix)).cloned());
+        rules.sort_unstable_by(|left, right| left.prefix.cmp(&right.prefix));
+        rules
     }
 
     /// Returns true if a child has an enforced quota of its own, which replaces the rule for each child.
@@ -164,9 +171,9 @@ impl Quotas {
     ) -> Result<(Bytes, Option<Bytes>), ApiError> {
         let mut rules = self.rules.write();
         let stored = quota.map(|limits| StoredQuota { limits, baseline });
-        match (stored.clone(), rules.contains_key(prefix)) {
+        match (stored.clone(), rules.get(prefix).is_some()) {
             (None, false) => return Err(ApiError::NoSuchPath(format!(": '{}' has no quota", prefix.escape_ascii()))),
-            (None, true) => drop(rules.remove(prefix)),
+            (None, true) => rules.remove(prefix),
             (Some(_), false) if rules.len() >= QUOTAS_MAX => {
                 return Err(ApiError::Malformed(format!(
                     "there are {QUOTAS_MAX} quotas already: remove some, or replace them with one for each child"
@@ -177,21 +184,21 @@ impl Quotas {
                 rules.insert(prefix.clone(), Rule::new(prefix, stored));
             }
         }
-        self.is_active.store(!rules.is_empty(), Ordering::Release);
+        self.is_active.store(rules.len() > 0, Ordering::Release);
         let json = stored.map(|stored| serde_json::to_vec(&stored).expect("numbers always have a JSON form").into());
         Ok(([QUOTA_KEY_PREFIX, prefix].concat().into(), json))
     }
 
     /// Replaces all quotas with those in the pairs of the bucket `cluster`.
     pub(crate) fn restore(&self, pairs: &[(Bytes, Bytes)]) -> Result<(), String> {
-        let mut restored = Rules::new();
+        let mut restored = Rules::default();
         for (key, value) in pairs.iter().filter(|(key, _)| key.starts_with(QUOTA_KEY_PREFIX)) {
             let stored = serde_json::from_slice(value).map_err(|error| format!("{}: {error}", key.escape_ascii()))?;
             let prefix = key.slice(QUOTA_KEY_PREFIX.len()..);
             restored.insert(prefix.clone(), Rule::new(prefix, stored));
         }
         let mut rules = self.rules.write();
-        self.is_active.store(!restored.is_empty(), Ordering::Release);
+        self.is_active.store(restored.len() > 0, Ordering::Release);
         *rules = restored;
         Ok(())
     }
@@ -207,8 +214,8 @@ impl Quotas {
         let rules = self.rules.read();
         let tallies = tally(&rules, effects);
         let mut reported = Vec::new();
-        for (&(_, scope), Tally { rule, growth, .. }) in &tallies {
-            let Some(limit) = rule.stored.exceeded_by(scope, *growth, || usage(scope)) else { continue };
+        for &((_, scope), Tally { rule, growth, .. }) in &tallies {
+            let Some(limit) = rule.stored.exceeded_by(scope, growth, || usage(scope)) else { continue };
             if !rule.quota().report_only {
                 self.is_refusing.store(true, Ordering::Relaxed);
                 return Err(Violation::new(rule, scope, limit).record());
@@ -249,7 +256,7 @@ impl Quotas {
     ) -> Result<Vec<RateReservation>, ApiError> {
         let rules = self.rules.read();
         let (tallies, mut reservations) = (tally(&rules, effects.iter().copied()), Vec::new());
-        if !tallies.values().any(Tally::is_rated) || !is_permitted() {
+        if !tallies.iter().any(|(_, tally)| tally.is_rated()) || !is_permitted() {
             return Ok(reservations);
         }
         for ((_, scope), Tally { rule, rated, .. }) in tallies.into_iter().filter(|(_, tally)| tally.is_rated()) {
@@ -265,7 +272,7 @@ impl Quotas {
     /// Drops the state that only recent writes need.
     pub(crate) fn forget_settled(&self, now: Duration) {
         self.is_refusing.store(false, Ordering::Relaxed);
-        self.list(b"").iter().for_each(|rule| rule.accounts.close_settled(now));
+        self.rules.read().values().for_each(|rule| rule.accounts.close_settled(now));
     }
 }
 
@@ -287,17 +294,19 @@ fn tally<'a, 'k: 'a>(rules: &'a Rules, effects: impl Iterator<Item = Effect<'k>>
         }
         for (rule, scope) in matching(rules, key) {
             let name = (&rule.prefix[..], scope);
-            let tally = match after {
-                Some(_) => {
+            let at = match tallies.binary_search_by_key(&name, |(name, _)| *name) {
+                Ok(at) => at,
+                Err(_) if after.is_none() => continue,
+                Err(at) => {
                     let (growth, rated) = Default::default();
-                    Some(tallies.entry(name).or_insert(Tally { rule, growth, rated }))
+                    tallies.insert(at, (name, Tally { rule, growth, rated }));
+                    at
                 }
-                None => tallies.get_mut(&name),
             };
-            let Some(tally) = tally else { continue };
+            let tally = &mut tallies[at].1;
             tally.growth.keys += i64::from(after.is_some()) - i64::from(before.is_some());
             tally.growth.bytes += after.unwrap_or(0).cast_signed() - before.unwrap_or(0).cast_signed();
-            let is_renewal = before.is_some() && LEASE_PREFIXES.iter().any(|prefix| key.starts_with(prefix));
+            let is_renewal = before.is_some() && Effect::may_renew(key);
             if let Some(bytes) = after.filter(|_| !is_renewal) {
                 tally.rated.add(WriteCounts { writes: 1, bytes });
             }
@@ -308,25 +317,12 @@ fn tally<'a, 'k: 'a>(rules: &'a Rules, effects: impl Iterator<Item = Effect<'k>>
 
 /// Returns the quotas that apply to a key, each with the scope that it limits, the longest prefix first.
 fn matching<'a>(rules: &'a Rules, key: &'a [u8]) -> impl Iterator<Item = (&'a Arc<Rule>, Scope<'a>)> {
-    let mut rest = Some(key);
-    std::iter::from_fn(move || {
-        loop {
-            // No prefix of the key lies between its predecessor and the key, so the others are prefixes of both.
-            let (prefix, rule) = rules.range::<[u8], _>((Bound::Unbounded, Bound::Included(rest?))).next_back()?;
-            let common = prefix.iter().zip(rest?).take_while(|(a, b)| a == b).count();
-            if common < prefix.len() {
-                rest = Some(&key[..common]);
-                continue;
-            }
-            rest = common.checked_sub(1).map(|shorter| &key[..shorter]);
-            if !rule.quota().each_child {
-                return Some((rule, Scope::Prefix(&key[..common])));
-            }
-            let child = Scope::resource(common, key);
-            if !is_overridden(rules, child) {
-                return Some((rule, child));
-            }
+    rules.prefixes_of(key).filter_map(move |rule| {
+        if !rule.quota().each_child {
+            return Some((rule, Scope::Prefix(&key[..rule.prefix.len()])));
         }
+        let child = Scope::resource(rule.prefix.len(), key);
+        (!is_overridden(rules, child)).then_some((rule, child))
     })
 }
 

@@ -29,13 +29,20 @@ struct Account {
 
 /// The accounts of one quota, by the hash of their scope. A key can be too long to be kept.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Accounts(Arc<Mutex<HashMap<u64, Account>>>);
+pub(super) struct Accounts(Arc<Mutex<Ledger>>);
+
+#[derive(Debug, Default)]
+struct Ledger {
+    /// The only account of a quota without children. Most quotas thus need no lookup.
+    own: Account,
+    children: HashMap<u64, Account>,
+}
 
 /// The cost of a write in flight. Dropping it releases the cost, which apply has charged if the write took effect.
 #[derive(Debug)]
 pub(crate) struct RateReservation {
     accounts: Accounts,
-    account: u64,
+    account: Option<u64>,
     cost: Cost,
 }
 
@@ -47,7 +54,7 @@ impl Accounts {
         counts: WriteCounts,
         now: Duration,
     ) -> Result<Option<RateReservation>, Limit> {
-        let (id, cost) = (xxhash_rust::xxh3::xxh3_64(scope), cost(quota, counts));
+        let (id, cost) = (id_of(quota, scope), cost(quota, counts));
         let limits =
             [quota.writes_per_second.map(Limit::WritesPerSecond), quota.bytes_per_second.map(Limit::BytesPerSecond)];
         let mut accounts = self.0.lock();
@@ -65,7 +72,7 @@ impl Accounts {
     /// Charges a write that took effect at time `at`.
     pub(super) fn charge(&self, (quota, scope): (&Quota, &[u8]), counts: WriteCounts, at: Duration) {
         let mut accounts = self.0.lock();
-        let Some(account) = open(&mut accounts, xxhash_rust::xxh3::xxh3_64(scope)) else { return };
+        let Some(account) = open(&mut accounts, id_of(quota, scope)) else { return };
         // No refusal pays off the writes beyond a quota that only reports.
         let latest = if quota.report_only { at + 2 * BURST } else { Duration::MAX };
         for (paid_at, cost) in account.paid_at.iter_mut().zip(cost(quota, counts)) {
@@ -77,19 +84,24 @@ impl Accounts {
     pub(super) fn close_settled(&self, now: Duration) {
         let is_open =
             |account: &Account| account.in_flight != Cost::default() || account.paid_at.iter().any(|at| *at > now);
-        self.0.lock().retain(|_, account| is_open(account));
+        self.0.lock().children.retain(|_, account| is_open(account));
     }
 }
 
 impl Drop for RateReservation {
     fn drop(&mut self) {
-        if let Some(account) = self.accounts.0.lock().get_mut(&self.account) {
+        if let Some(account) = open(&mut self.accounts.0.lock(), self.account) {
             account.in_flight = [0, 1].map(|kind| account.in_flight[kind].saturating_sub(self.cost[kind]));
         }
     }
 }
 
-fn open(accounts: &mut HashMap<u64, Account>, id: u64) -> Option<&mut Account> {
+fn id_of(quota: &Quota, scope: &[u8]) -> Option<u64> {
+    quota.each_child.then(|| xxhash_rust::xxh3::xxh3_64(scope))
+}
+
+fn open(Ledger { own, children: accounts }: &mut Ledger, id: Option<u64>) -> Option<&mut Account> {
+    let Some(id) = id else { return Some(own) };
     if accounts.len() < ACCOUNTS_MAX { Some(accounts.entry(id).or_default()) } else { accounts.get_mut(&id) }
 }
 
