@@ -25,6 +25,7 @@ use tonic_prost::ProstCodec;
 use tower::{service_fn, util::MapResponse};
 
 use super::{
+    heartbeats::{AppendResponses, HeartbeatStream, is_accepted},
     protocol::{self, CONTROL_PATH, LOG_PATH, SNAPSHOT_PATH},
     tls::PeerTls,
 };
@@ -61,12 +62,20 @@ pub(super) struct GrpcTransport {
     election_timeout: Duration,
     runtime: Handle,
     channels: Mutex<HashMap<(u64, Traffic), Channel>>,
+    idle_heartbeats: Arc<Mutex<HashMap<u64, HeartbeatStream>>>,
 }
 
 impl GrpcTransport {
     pub(super) fn new(members: Arc<Members>, config: &Config, tls: Arc<PeerTls>, runtime: Handle) -> GrpcTransport {
         let election_timeout = config.election_timeout;
-        GrpcTransport { members, tls, election_timeout, runtime, channels: Mutex::default() }
+        GrpcTransport {
+            members,
+            tls,
+            election_timeout,
+            runtime,
+            channels: Mutex::default(),
+            idle_heartbeats: Arc::default(),
+        }
     }
 
     fn new_channel(&self, id: u64, traffic: Traffic) -> Channel {
@@ -120,27 +129,53 @@ impl GrpcTransport {
             Ok(result.map_err(peer_error)?.into_inner())
         })
     }
-}
 
-impl Transport for GrpcTransport {
-    fn control(&self, to: u64, request: pb::ControlRequest) -> PeerCall<pb::ControlResponse> {
-        self.unary(to, CONTROL_PATH, request)
-    }
-
-    fn append(
-        &self,
-        to: u64,
-        mut requests: BoxStream<'static, pb::AppendRequest>,
-    ) -> BoxStream<'static, Result<pb::AppendResponse, PeerError>> {
+    fn stream(&self, channel: (u64, Traffic), mut requests: BoxStream<'static, pb::AppendRequest>) -> AppendResponses {
         // Without this wrapper, the compiler cannot prove that the future is `Send`.
         let requests = futures_util::stream::poll_fn(move |context| requests.poll_next_unpin(context));
-        let (mut client, request, path) = self.prepare((to, Traffic::Log), LOG_PATH, requests);
+        let (mut client, request, path) = self.prepare(channel, LOG_PATH, requests);
         let responses = async move {
             client.ready().await.map_err(|error| PeerError::NotSent(error.to_string()))?;
             let responses = client.streaming(request, path, ProstCodec::default()).await.map_err(peer_error)?;
             Ok(responses.into_inner().map_err(peer_error))
         };
         responses.try_flatten_stream().boxed()
+    }
+
+    fn heartbeat(&self, to: u64, request: pb::AppendRequest) -> PeerCall<pb::ControlResponse> {
+        let idle = Arc::clone(&self.idle_heartbeats);
+        let stream = {
+            let mut idle = idle.lock();
+            idle.retain(|_, stream| stream.is_recent());
+            idle.remove(&to)
+        };
+        let call: PeerCall<_> = match stream {
+            Some(stream) => Box::pin(stream.send(request)),
+            None => {
+                let stream = HeartbeatStream::new(|requests| self.stream((to, Traffic::Control), requests));
+                let request = pb::ControlRequest { request: Some(pb::control_request::Request::Heartbeat(request)) };
+                Box::pin(self.unary(to, CONTROL_PATH, request).map_ok(|response| (response, stream)))
+            }
+        };
+        Box::pin(call.map_ok(move |(response, stream)| {
+            if is_accepted(&response) {
+                idle.lock().insert(to, stream);
+            }
+            response
+        }))
+    }
+}
+
+impl Transport for GrpcTransport {
+    fn control(&self, to: u64, request: pb::ControlRequest) -> PeerCall<pb::ControlResponse> {
+        match request.request {
+            Some(pb::control_request::Request::Heartbeat(heartbeat)) => self.heartbeat(to, heartbeat),
+            _ => self.unary(to, CONTROL_PATH, request),
+        }
+    }
+
+    fn append(&self, to: u64, requests: BoxStream<'static, pb::AppendRequest>) -> AppendResponses {
+        self.stream((to, Traffic::Log), requests)
     }
 
     fn snapshot(&self, to: u64, chunk: pb::SnapshotChunk) -> PeerCall<pb::SnapshotResponse> {

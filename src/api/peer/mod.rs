@@ -5,6 +5,7 @@
 
 mod accept;
 mod client;
+mod heartbeats;
 mod protocol;
 mod routes;
 mod tls;
