@@ -5,6 +5,9 @@ use crate::{error::ApiError, service::WatchSession, watch::Delivery};
 
 /// A format of watches.
 pub(crate) trait WatchEncoder: Send + 'static {
+    /// True if several messages may share a frame. Some clients of JSON expect one in each chunk.
+    const SHARES_FRAMES: bool = false;
+
     /// Returns the bytes of a batch that a stream needs for itself. Streams share the text of live events, but each
     /// reads its own history.
     fn copied_bytes(batch_bytes: usize, is_live: bool) -> usize {
@@ -18,6 +21,8 @@ pub(crate) trait WatchEncoder: Send + 'static {
 #[derive(Clone, Copy)]
 pub(crate) enum Format {
     Protobuf,
+    /// Only the field `events` of a response.
+    ProtobufEvents,
     Json,
     Lines,
     LinesWithValues,

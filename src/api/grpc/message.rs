@@ -85,10 +85,16 @@ pub(super) fn prefix(message_bytes: usize) -> Result<[u8; PREFIX_BYTES], ApiErro
 
 /// Encodes a message, with its prefix.
 pub(super) fn encode(message: &impl Message) -> Result<Vec<u8>, ApiError> {
-    let message_bytes = message.encoded_len();
+    encode_with_fields(message, &[])
+}
+
+/// Like [`encode`], with further fields that are already encoded.
+pub(super) fn encode_with_fields(message: &impl Message, fields: &[u8]) -> Result<Vec<u8>, ApiError> {
+    let message_bytes = message.encoded_len() + fields.len();
     let mut out = Vec::with_capacity(PREFIX_BYTES + message_bytes);
     out.extend_from_slice(&prefix(message_bytes)?);
     message.encode_raw(&mut out);
+    out.extend_from_slice(fields);
     Ok(out)
 }
 

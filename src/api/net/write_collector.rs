@@ -13,8 +13,11 @@ use std::{
 use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Maximum number of bytes that are kept for the next write. Larger writes go directly to the connection.
-const COLLECTED_BYTES_MAX: usize = 16 * 1024;
+/// Maximum number of bytes that are kept for the next write. Larger writes go directly to the connection. Three
+/// full frames fit, and the fourth one takes them along.
+const COLLECTED_BYTES_MAX: usize = 52 * 1024;
+/// Largest buffer that an idle connection keeps, in bytes.
+const KEPT_BYTES_MAX: usize = 16 * 1024;
 /// First bytes of every HTTP/2 connection. No request of HTTP/1.1 begins with them.
 const HTTP2_PREFACE_START: &[u8] = b"PRI";
 
@@ -49,6 +52,9 @@ impl<C: AsyncWrite + Unpin> WriteCollector<C> {
                 bytes => self.collected.advance(bytes),
             }
         }
+        if self.collected.try_reclaim(KEPT_BYTES_MAX + 1) {
+            self.collected = BytesMut::new();
+        }
         Poll::Ready(Ok(()))
     }
 }
@@ -82,10 +88,26 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for WriteCollector<C> {
     ) -> Poll<io::Result<usize>> {
         let bytes = slices.iter().map(|slice| slice.len()).sum();
         if self.collects(bytes) {
+            let collected = self.collected.len();
+            self.collected.reserve(if bytes > KEPT_BYTES_MAX { COLLECTED_BYTES_MAX - collected } else { bytes });
             slices.iter().for_each(|slice| self.collected.extend_from_slice(slice));
             return Poll::Ready(Ok(bytes));
         }
-        ready!(self.write_collected(context))?;
+        let WriteCollector { connection, collected, is_blocked, .. } = &mut *self;
+        while !collected.is_empty() {
+            let all = [&[IoSlice::new(collected)], slices].concat();
+            let written = Pin::new(&mut *connection).poll_write_vectored(context, &all);
+            *is_blocked = written.is_pending();
+            match ready!(written)? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written if written <= collected.len() => collected.advance(written),
+                written => {
+                    let new_bytes = written - collected.len();
+                    collected.clear();
+                    return Poll::Ready(Ok(new_bytes));
+                }
+            }
+        }
         Pin::new(&mut self.connection).poll_write_vectored(context, slices)
     }
 
@@ -149,6 +171,24 @@ mod tests {
         let mut rest = Vec::new();
         client.read_to_end(&mut rest).await.unwrap();
         assert!(rest.starts_with(b"threex") && rest.ends_with(b"xfour"));
+    }
+
+    #[tokio::test]
+    async fn large_frames_arrive_in_order_and_leave_no_buffer() {
+        crate::clock::watchdog::arm();
+        let sent = Vec::from_iter((0..400_000_u32).map(|number| (number % 251) as u8));
+        for buffer_bytes in [1_000, 3 * 16_393, 60_000, 1 << 20] {
+            let (mut connection, mut client) = connection(b"PRI * HTTP/2.0", buffer_bytes).await;
+            let mut received = Vec::new();
+            let write = async {
+                for frame in sent.chunks(16_393) {
+                    connection.write_all_buf(&mut bytes::Buf::chain(&frame[..9], &frame[9..])).await.unwrap();
+                }
+                connection.shutdown().await.unwrap();
+            };
+            tokio::join!(write, client.read_to_end(&mut received)).1.unwrap();
+            assert!(received == sent && !connection.collected.try_reclaim(KEPT_BYTES_MAX + 1), "{buffer_bytes}");
+        }
     }
 
     #[tokio::test]

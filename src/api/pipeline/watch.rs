@@ -5,6 +5,7 @@
 
 use std::{future::poll_fn, sync::Arc, task::Poll};
 
+use bytes::{Buf as _, BufMut as _};
 use futures_util::{StreamExt as _, stream};
 use tokio::task::yield_now;
 
@@ -133,11 +134,28 @@ impl<E: WatchEncoder> Watch<E> {
         })
     }
 
+    /// Encodes a delivery, and appends further small ones that are ready. Each frame costs both sides more than a small
+    /// message.
+    fn encode_frame(&mut self, delivery: Delivery) -> Result<SharedText, ApiError> {
+        let (mut last, mut earlier) = (self.encode(delivery)?, Vec::new());
+        while E::SHARES_FRAMES
+            && earlier.len() + last.remaining() < self.uncounted_bytes_max
+            && let Some(delivery) = self.try_next()
+        {
+            earlier.put(std::mem::replace(&mut last, self.encode(delivery)?));
+        }
+        if earlier.is_empty() {
+            return Ok(last);
+        }
+        earlier.put(last);
+        Ok(earlier.into())
+    }
+
     /// Returns the encoded deliveries.
     pub(crate) fn serve(self, requests: impl Requests<WatchRequest> + 'static) -> ResponseStream<SharedText> {
         let texts = stream::unfold(Box::new((self, requests)), |mut state| async move {
             let (watch, requests) = &mut *state;
-            let text = watch.next(requests).await.and_then(|delivery| watch.encode(delivery));
+            let text = watch.next(requests).await.and_then(|delivery| watch.encode_frame(delivery));
             Some((text, state))
         });
         texts.boxed()
