@@ -15,6 +15,10 @@ pub const BATCH_KEYS: usize = 32;
 const CACHE_LINE_BYTES: usize = 64;
 /// Maximum number of bytes to prefetch from the start of each value.
 const PREFETCH_BYTES_MAX: usize = 512;
+/// Pages whose numbers differ by at most this are neighbours.
+const NEIGHBOUR_PAGES_MAX: u64 = 16;
+/// So many neighbours in a batch indicate that the next batch continues behind them.
+const SEQUENCE_PAGES_MIN: usize = 3;
 
 /// A binary search in one page. The result is one of the `remaining` elements from `index` on.
 struct Search<'tx> {
@@ -32,10 +36,14 @@ pub(super) fn find_all<'tx, const N: usize>(
 ) -> Option<Vec<&'tx [u8]>> {
     let start = |key| Search { key: as_numbers(key), page: root, index: 0, remaining: root.count() };
     let mut searches: Vec<_> = keys.iter().map(start).collect();
+    let is_checked = pages.map.residency.begin_lookup();
     for _ in 0..DEPTH_LEVELS_MAX {
         search_pages::<N>(&mut searches)?;
         if searches.iter().any(|search| search.page.is_leaf) {
             return values(&searches, keys);
+        }
+        if is_checked {
+            request_children(pages, &searches);
         }
         searches.iter().for_each(|search| pages.prefetch(search.page.child_id(search.index)));
         for search in &mut searches {
@@ -44,6 +52,24 @@ pub(super) fn find_all<'tx, const N: usize>(
         }
     }
     None
+}
+
+/// Lets the disk read scattered pages in parallel. Neighbours are left to a page fault, which also reads ahead.
+fn request_children(pages: &Pages<'_>, searches: &[Search<'_>]) {
+    let mut ids: Vec<u64> = searches.iter().map(|search| search.page.child_id(search.index)).collect();
+    ids.sort_unstable();
+    ids.dedup();
+    let mut scattered = Vec::new();
+    for run in ids.chunk_by(|left, right| right - left <= NEIGHBOUR_PAGES_MAX) {
+        if run.len() < SEQUENCE_PAGES_MIN {
+            scattered.extend(run);
+        } else {
+            // The check notes a missing page.
+            pages.is_cached(run[run.len() - 1]);
+        }
+    }
+    scattered.iter().for_each(|id| pages.request_start(*id));
+    scattered.iter().for_each(|id| pages.request(*id));
 }
 
 /// Moves each search to the last element of its page whose key is not above the wanted key.

@@ -57,12 +57,32 @@ impl<'tx> BucketRoot<'tx> {
 
     /// Returns the only leaf that can contain a key.
     fn leaf_for(&self, pages: &Pages<'tx>, key: &[u8]) -> Result<Page<'tx>, BoltError> {
-        let mut page = self.page(pages)?;
+        let (mut page, is_checked) = (self.page(pages)?, pages.map.residency.begin_lookup());
         for _ in 0..DEPTH_LEVELS_MAX {
             if page.is_leaf {
                 return Ok(page);
             }
-            page = pages.child(&page, page.child_for(key)?)?;
+            let index = page.child_for(key)?;
+            if is_checked {
+                pages.request(page.child_id(index));
+            }
+            page = pages.child(&page, index)?;
+        }
+        Err(pages.too_deep(page.id))
+    }
+
+    /// Returns true if all pages between the root and a key are in the page cache.
+    pub(super) fn is_cached(&self, pages: &Pages<'tx>, key: &[u8]) -> Result<bool, BoltError> {
+        let mut page = self.page(pages)?;
+        for _ in 0..DEPTH_LEVELS_MAX {
+            if page.is_leaf {
+                return Ok(true);
+            }
+            let child = page.child_id(page.child_for(key)?);
+            if !pages.is_cached(child) {
+                return Ok(false);
+            }
+            page = pages.page(child)?;
         }
         Err(pages.too_deep(page.id))
     }

@@ -31,9 +31,14 @@ fn write_pages(inner: &Inner, meta: &Meta, spill: &Spill<'_, '_>) -> Result<u64,
     dirty.sort_unstable_by_key(|page| page.id);
     let mut buffer = Vec::new();
     for pages in adjacent(&dirty, page_bytes) {
-        buffer.clear();
-        pages.iter().for_each(|page| buffer.extend_from_slice(&spill.buffer[page.start..page.start + page.bytes]));
-        inner.file.write_all_at(&buffer, pages[0].id * page_bytes).map_err(failed("writing pages"))?;
+        let bytes = if pages.is_sorted_by(|left, right| left.start + left.bytes == right.start) {
+            &spill.buffer[pages[0].start..][..pages.iter().map(|page| page.bytes).sum::<usize>()]
+        } else {
+            buffer.clear();
+            pages.iter().for_each(|page| buffer.extend_from_slice(&spill.buffer[page.start..page.start + page.bytes]));
+            &buffer
+        };
+        inner.file.write_all_at(bytes, pages[0].id * page_bytes).map_err(failed("writing pages"))?;
     }
     inner.file.sync_data().map_err(failed("syncing pages"))?;
     let meta_page = meta.encode();

@@ -13,13 +13,19 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use memmap2::{MmapOptions, MmapRaw};
+use memmap2::{Advice, MmapOptions, MmapRaw};
+
+use super::residency::Residency;
+
+/// Maximum number of the system's pages that [`Map::is_resident`] checks.
+const CHECKED_PAGES_MAX: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct Map {
     raw: MmapRaw,
     /// Length of the readable part, from the start of the file. Never exceeds the length of `raw`.
     readable_bytes: AtomicU64,
+    pub(super) residency: Residency,
 }
 
 impl Map {
@@ -28,7 +34,7 @@ impl Map {
         let too_large = || io::Error::new(io::ErrorKind::InvalidInput, "larger than the address space");
         let len = usize::try_from(reserve_bytes.max(readable_bytes)).map_err(|_| too_large())?;
         let raw = MmapOptions::new().len(len).no_reserve_swap().map_raw_read_only(&file)?;
-        Ok(Map { raw, readable_bytes: AtomicU64::new(readable_bytes) })
+        Ok(Map { raw, readable_bytes: AtomicU64::new(readable_bytes), residency: Residency::new() })
     }
 
     /// Extends the readable part after the file has grown. The first `bytes` bytes must be allocated and durable.
@@ -41,6 +47,34 @@ impl Map {
     /// transaction may need the removed bytes, and no new transaction may need them until the file has grown again.
     pub(super) fn truncate(&self, bytes: u64) {
         self.readable_bytes.fetch_min(bytes, Ordering::Release);
+    }
+
+    /// Returns false if reading a range would wait for the disk. Checks only the start of a long range.
+    pub(super) fn is_resident(&self, offset: u64, len: u64) -> bool {
+        let Some((offset, len)) = self.readable_part(offset, len) else { return true };
+        // SAFETY: `sysconf` has no preconditions.
+        let Ok(page_bytes @ 1..) = usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }) else { return true };
+        let start = offset - offset % page_bytes;
+        let len = (offset + len - start).min(CHECKED_PAGES_MAX * page_bytes);
+        let mut flags = [1_u8; CHECKED_PAGES_MAX];
+        // SAFETY: the range lies inside the mapping, and `mincore` does not access it. The call writes one byte for each
+        // page of the range, and `flags` has at least as many.
+        let result = unsafe { libc::mincore(self.raw.as_mut_ptr().add(start).cast(), len, flags.as_mut_ptr().cast()) };
+        result != 0 || flags.iter().all(|flags| flags & 1 == 1)
+    }
+
+    /// Starts to read a range into the page cache.
+    pub(super) fn will_need(&self, offset: u64, len: u64) {
+        if let Some((offset, len)) = self.readable_part(offset, len) {
+            // After a failure, a page fault reads the range.
+            let _ = self.raw.advise_range(Advice::WillNeed, offset, len);
+        }
+    }
+
+    /// Returns the offset and the length of the part of a range that the file holds, if there is one.
+    fn readable_part(&self, offset: u64, len: u64) -> Option<(usize, usize)> {
+        let len = len.min(self.readable_bytes.load(Ordering::Acquire).checked_sub(offset)?);
+        usize::try_from(offset).ok().zip(usize::try_from(len).ok().filter(|len| *len > 0))
     }
 
     /// Returns `len` bytes at `offset`, or `None` if the file does not hold all of them.

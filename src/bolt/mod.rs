@@ -24,6 +24,7 @@ mod open;
 mod page;
 mod read;
 mod reclaim;
+mod residency;
 mod scrub;
 mod snapshot;
 mod spill;
@@ -208,6 +209,11 @@ impl Db {
         let mut db = open::open(disk, path, &Options { map_bytes_max: self.inner.wanted_map_bytes })?;
         Arc::get_mut(&mut db.inner).expect("a new handle has no clones").path = self.inner.path.clone();
         Ok(db)
+    }
+
+    /// Returns true if a recent lookup had to wait for the disk.
+    pub(crate) fn is_cold(&self) -> bool {
+        self.inner.map.residency.is_cold()
     }
 
     /// Returns the path of the file.

@@ -98,6 +98,11 @@ impl<'tx> Bucket<'tx> {
         Ok(found.filter(|(_, element)| !element.is_bucket()).map(|(_, element)| element.value()))
     }
 
+    /// Returns true if [`get`](Self::get) would not wait for the disk.
+    pub(crate) fn is_cached(&self, key: &[u8]) -> Result<bool, BoltError> {
+        self.root.is_cached(&self.pages, key)
+    }
+
     /// Returns the values of keys in the same order, up to the first key that does not exist. Faster than a call of
     /// [`get`](Self::get) for each key. All keys have the same length of 16 to 24 bytes.
     pub fn get_batch<const N: usize>(&self, keys: &[[u8; N]]) -> Result<Vec<&'tx [u8]>, BoltError> {

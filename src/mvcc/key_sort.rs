@@ -4,7 +4,7 @@
 //! therefore compares words that were copied out of the keys. The next word of a key is copied only if the key equals
 //! another key so far.
 
-use super::index::KeyState;
+use super::index::{COPIED_KEY_BYTES_MAX, KeyState, LARGE_PAIR_BYTES_MIN};
 
 /// Number of key bytes in a word. The last byte of the word contains the length of the key from this word on, at most
 /// 8.
@@ -12,13 +12,45 @@ const WORD_KEY_BYTES: usize = 7;
 /// Keys that are equal in this many words are compared directly.
 const WORDS_MAX: usize = 24;
 
-/// A stored revision of a key, without its value. The key is borrowed from the file: copies would use memory that the
+/// A stored revision of a key, without its value. The key is borrowed: single copies would use memory that the
 /// allocator hardly returns to the system later.
 #[derive(Debug)]
 pub(super) struct StoredRevision<'tx> {
     pub(super) key: &'tx [u8],
     pub(super) state: KeyState,
     pub(super) lease: i64,
+}
+
+/// Revisions in the order of a scan, with copies of the keys of large values.
+///
+/// Such keys lie on separate pages of the file. If it exceeds the page cache, a sort would read all of it for each word.
+#[derive(Debug, Default)]
+pub(super) struct ScannedRevisions<'tx> {
+    revisions: Vec<StoredRevision<'tx>>,
+    keys: Vec<u8>,
+}
+
+impl<'tx> ScannedRevisions<'tx> {
+    pub(super) fn push(&mut self, stored: StoredRevision<'tx>) {
+        if is_copied(&stored) {
+            self.keys.extend_from_slice(stored.key);
+        }
+        self.revisions.push(stored);
+    }
+
+    /// Takes the revisions, which then refer to the copies.
+    pub(super) fn take(&mut self) -> Vec<StoredRevision<'_>> {
+        let mut revisions: Vec<StoredRevision<'_>> = std::mem::take(&mut self.revisions);
+        let mut keys = &self.keys[..];
+        for stored in revisions.iter_mut().filter(|stored| is_copied(stored)) {
+            (stored.key, keys) = keys.split_at(stored.key.len());
+        }
+        revisions
+    }
+}
+
+fn is_copied(stored: &StoredRevision<'_>) -> bool {
+    stored.key.len() as u64 <= COPIED_KEY_BYTES_MAX && stored.state.bytes() >= LARGE_PAIR_BYTES_MIN
 }
 
 struct Item<'r, 'tx> {

@@ -54,14 +54,19 @@ impl<'a> KeyValueRef<'a> {
 
     /// Returns the size of the encoded pair, in bytes.
     pub fn encoded_len(&self) -> usize {
-        let bytes = |bytes: &[u8]| match bytes.len() {
+        self.encoded_len_with(self.value.len())
+    }
+
+    /// Returns the size that the encoded pair would have with a value of `value_bytes`.
+    pub(super) fn encoded_len_with(&self, value_bytes: usize) -> usize {
+        let bytes = |len: usize| match len {
             0 => 0,
             len => 1 + varint_len(len as u64) + len,
         };
         let numbers = [self.create_revision, self.mod_revision, self.version, self.lease];
         let numbers =
             numbers.iter().filter(|number| **number != 0).map(|number| 1 + varint_len(number.cast_unsigned()));
-        bytes(self.key) + bytes(self.value) + numbers.sum::<usize>()
+        bytes(self.key.len()) + bytes(value_bytes) + numbers.sum::<usize>()
     }
 
     /// Returns an owned copy.

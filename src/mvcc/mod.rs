@@ -14,6 +14,7 @@ mod batches;
 pub mod buckets;
 mod change_history;
 mod checksum;
+mod cold_reads;
 mod commit_queue;
 mod compaction;
 mod digest;

@@ -131,6 +131,31 @@ impl RangeCursor {
         Ok(!matches!(self.rest, Rest::Done))
     }
 
+    /// Visits the encoded sizes of all remaining pairs. A result in key order takes most of them from the index, unless
+    /// the store has damaged values, which must fail the read.
+    pub(crate) fn measure(&mut self, visit: &mut dyn FnMut(usize)) -> Result<(), MvccError> {
+        if !self.query.keys_only && matches!(self.rest, Rest::Scan(_)) && self.view.shared.faults.damage().is_none() {
+            self.query.keys_only = true;
+            let limit = self.query.limit().unwrap_or(usize::MAX);
+            while self.returned < limit
+                && let Rest::Scan(after) = std::mem::replace(&mut self.rest, Rest::Done)
+            {
+                let (tx, found, next) = self.find(after, (limit - self.returned).min(VIEW_VALUES_MAX))?;
+                let mut locations = found.iter();
+                self.returned += self.view.shared.visit(&tx, &found, &mut |kv| {
+                    visit(match locations.next() {
+                        Some(Location::Index(key, state)) => kv.encoded_len_with(state.bytes() as usize - key.len()),
+                        _ => kv.encoded_len(),
+                    });
+                    ControlFlow::Continue(())
+                })?;
+                self.rest = if next.is_some() { Rest::Scan(next) } else { Rest::Done };
+            }
+        }
+        while self.next_chunk(VIEW_VALUES_MAX, &mut |kv| visit(kv.encoded_len()))? {}
+        Ok(())
+    }
+
     /// Ends a result in key order after the pairs returned so far, as if the limit were reached. At least one pair must
     /// have been returned.
     pub fn end_page(&mut self) -> Result<(), MvccError> {

@@ -21,7 +21,7 @@ use super::{
     checksum,
     digest::{Digests, KeySums},
     index::{Index, KeyState, Part},
-    key_sort::{StoredRevision, sort_by_key},
+    key_sort::{ScannedRevisions, StoredRevision, sort_by_key},
     key_value::stored_key,
     revision::REVISION_MAX,
     stored_sums::{StoredSums, Sums},
@@ -133,7 +133,9 @@ pub(super) fn open(db: &bolt::Db) -> Result<Contents, MvccError> {
         let what = format!("it is above the highest revision, {REVISION_MAX}");
         return Err(MvccError::damaged(Revision { main: current_revision, sub: 0 }, what));
     }
-    let (mut scanned, scanned_blocks) = scan(&tx)?;
+    let (mut lists, scanned_blocks) = scan(&tx)?;
+    let mut scanned: Vec<Ranges<'_>> =
+        lists.iter_mut().map(|ranges| ranges.iter_mut().map(ScannedRevisions::take).collect()).collect();
     let blocks = if tx.is_sealed() { verify::stored_blocks(&tx, 0..i64::MAX)? } else { scanned_blocks.sums() };
     let damaged = scanned_blocks.compare(&blocks)?;
     for stored in scanned.iter_mut().flatten().flatten().take_while(|_| !damaged.is_empty()) {
@@ -228,7 +230,7 @@ struct Parts<'tx> {
 type Ranges<'tx> = Vec<Vec<StoredRevision<'tx>>>;
 
 /// Reads bucket `key`. Returns the revisions that each thread has found, and the sums of all.
-fn scan(tx: &bolt::ReadTx) -> Result<(Vec<Ranges<'_>>, ScannedBlocks), MvccError> {
+fn scan(tx: &bolt::ReadTx) -> Result<(Vec<Vec<ScannedRevisions<'_>>>, ScannedBlocks), MvccError> {
     let bucket = KeyBucket::open(tx)?;
     let mut starts = bucket.split_keys(PARTS_MIN)?;
     match starts.first_mut() {
@@ -308,9 +310,9 @@ impl<'tx> Parts<'tx> {
     }
 
     /// Scans parts until none are left. An error contains the number of the part.
-    fn scan(&self, bounds: &[&[u8]]) -> Result<(Ranges<'tx>, ScannedBlocks), (usize, MvccError)> {
+    fn scan(&self, bounds: &[&[u8]]) -> Result<(Vec<ScannedRevisions<'tx>>, ScannedBlocks), (usize, MvccError)> {
         let mut blocks = ScannedBlocks::default();
-        let mut ranges: Ranges<'tx> = (0..=bounds.len()).map(|_| Vec::new()).collect();
+        let mut ranges = Vec::from_iter((0..=bounds.len()).map(|_| ScannedRevisions::default()));
         loop {
             let part = self.taken.fetch_add(1, Ordering::Relaxed);
             let Some(start) = self.starts.get(part) else { return Ok((ranges, blocks)) };

@@ -37,6 +37,11 @@ impl<'tx> KeyBucket<'tx> {
         self.0.get(&state.revision().encode())?.map(|encoded| decode(state, encoded)).transpose()
     }
 
+    /// Returns true if [`get`](Self::get) would not wait for the disk.
+    pub(super) fn is_cached(&self, state: KeyState) -> Result<bool, MvccError> {
+        Ok(self.0.is_cached(&state.revision().encode())?)
+    }
+
     /// Visits pairs in order until `visit` breaks. Returns the number of pairs visited. The locations must come from
     /// the same call of [`view`](super::shared::Shared::view) that opened this file.
     pub(super) fn visit(

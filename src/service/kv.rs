@@ -46,6 +46,9 @@ const LONG_READS_MIN: usize = 2;
 /// not delay other requests.
 const SHORT_READ_KEYS_MAX: u64 = 1_000;
 
+/// Maximum number of reads of single keys that wait for the disk at the same time.
+const COLD_READS_MAX: usize = 16;
+
 /// A range read in progress. The transport sends the header first, then the pairs from the cursor, then `more` and
 /// `count`.
 #[derive(Debug)]
@@ -70,6 +73,7 @@ pub struct KvService {
     /// Maximum size of a request, and therefore of a value, in bytes.
     pub(super) value_bytes_max: u64,
     long_reads: FairSemaphore,
+    cold_reads: FairSemaphore,
 }
 
 impl KvService {
@@ -79,6 +83,7 @@ impl KvService {
             txn_ops_max: config.txn_ops_max,
             value_bytes_max: config.request_bytes_max as u64,
             long_reads: FairSemaphore::new(long_reads_max()),
+            cold_reads: FairSemaphore::new(COLD_READS_MAX),
         }
     }
 
@@ -144,7 +149,7 @@ impl KvService {
                     (token.revision, Some(token.after), Some(token.count));
             }
             let store = self.core.state.store.clone();
-            let is_long = is_long(&store, std::slice::from_ref(&query));
+            let is_long = self.prepare(caller.client_key, std::slice::from_ref(&query)).await;
             let error = if is_next_page { page_error } else { read_error };
             (move || store.range(&query).map_err(error), is_long)
         };
@@ -268,11 +273,27 @@ impl KvService {
         let permissions = self.core.permissions(caller)?;
         apply::authorize_txn(&permissions, &self.core.state.lessor, &request)?;
         let store = self.core.state.store.clone();
-        let is_long = is_long(&store, &queries_of(&request));
+        let is_long = self.prepare(caller.client_key, &queries_of(&request)).await;
         let read = move || apply::evaluate_read_only(&store, &request);
         let response = self.read(caller.client_key, is_long, read).await?;
         self.core.check_unchanged(&permissions)?;
         Ok(response)
+    }
+
+    /// Brings single keys into the page cache. Returns true if the queries still take long.
+    async fn prepare(&self, client: ClientKey, queries: &[RangeQuery]) -> bool {
+        let store = &self.core.state.store;
+        for query in queries {
+            if !store.is_cold(query) {
+                continue;
+            }
+            let KeyRange::Single(key) = &query.range else { return true };
+            let (store, key, revision) = (store.clone(), key.clone(), query.revision);
+            // The read itself reports errors.
+            let load = move || Ok(store.get(&key, revision).is_ok());
+            drop(Box::pin(async { run_blocking(self.cold_reads.acquire(client).await, load).await }).await);
+        }
+        is_long(store, queries)
     }
 
     /// Runs a read on the calling thread, or on another one if it takes long.

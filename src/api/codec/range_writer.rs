@@ -180,8 +180,7 @@ fn end_of_response(header: ResponseHeader, more: bool, count: i64) -> RangeRespo
 pub(crate) struct ResponseSize(usize);
 
 impl ResponseSize {
-    pub(crate) fn add_pair(&mut self, kv: KeyValueRef<'_>) {
-        let pair_bytes = kv.encoded_len();
+    pub(crate) fn add_pair(&mut self, pair_bytes: usize) {
         self.0 += 1 + length_delimiter_len(pair_bytes) + pair_bytes;
     }
 

@@ -9,6 +9,8 @@ mod interop;
 mod layout;
 mod model;
 mod reclaim;
+#[cfg(target_os = "linux")]
+mod residency;
 mod snapshot;
 mod split_keys;
 mod transactions;

@@ -2,6 +2,7 @@
 
 use std::num::NonZero;
 
+use super::packed::reserve;
 use crate::{
     mvcc::{
         KeyMeta, Revision,
@@ -111,6 +112,16 @@ impl KeyIndex {
         KeyIndex::One(first)
     }
 
+    /// Returns the history with these states, oldest first, and without spare capacity. Returns `None` without states.
+    pub(super) fn from_states(mut states: impl Iterator<Item = KeyState>) -> Option<KeyIndex> {
+        let first = states.next()?;
+        let Some(second) = states.next() else { return Some(KeyIndex::One(first)) };
+        let mut all = Vec::with_capacity(2 + states.size_hint().0);
+        all.extend([first, second].into_iter().chain(states));
+        let history_bytes = all.iter().rev().skip(1).map(KeyState::bytes).sum();
+        Some(KeyIndex::Many(all, history_bytes))
+    }
+
     /// Returns all states, oldest first.
     pub(super) fn states(&self) -> &[KeyState] {
         match self {
@@ -135,6 +146,9 @@ impl KeyIndex {
         match self {
             KeyIndex::One(first) => *self = KeyIndex::Many(vec![*first, state], replaced_bytes),
             KeyIndex::Many(states, history_bytes) => {
+                // Doubling would leave up to half of the memory unused.
+                let spare = states.len() / 4;
+                reserve(states, 1, spare);
                 states.push(state);
                 *history_bytes += replaced_bytes;
             }

@@ -26,6 +26,9 @@ pub(super) use walk::Direction;
 const KEY_START_BYTES: u64 = 64;
 /// Memory of a revision while the store sorts all revisions by key on startup.
 const REVISION_START_BYTES: u64 = 112;
+/// The start copies the key of a pair with at least this size, in bytes, unless the key is longer than the maximum.
+pub(super) const LARGE_PAIR_BYTES_MIN: u64 = 1_024;
+pub(super) const COPIED_KEY_BYTES_MAX: u64 = 256;
 
 /// Key after which a scan continues; `None` at its end.
 pub(super) type ResumeKey = Option<Box<[u8]>>;
@@ -41,11 +44,7 @@ pub(super) struct Part(Level);
 impl Part {
     /// Builds a part from keys in ascending order, each with all its states, oldest first.
     pub(super) fn from_sorted<'k, S: Iterator<Item = KeyState>>(keys: impl Iterator<Item = (&'k [u8], S)>) -> Part {
-        let histories = keys.filter_map(|(key, mut states)| {
-            let mut index = KeyIndex::new(states.next()?);
-            states.for_each(|state| index.push(state));
-            Some((key, index))
-        });
+        let histories = keys.filter_map(|(key, states)| Some((key, KeyIndex::from_states(states)?)));
         Part(tree::leaves(histories))
     }
 }
@@ -66,7 +65,13 @@ impl Index {
     /// when all other writes are refused.
     pub(super) fn start_bytes(&self) -> u64 {
         let totals = self.root.totals();
-        totals.keys * KEY_START_BYTES + (totals.revisions + totals.live) * REVISION_START_BYTES + totals.key_bytes
+        let Usage { bytes, history_bytes, .. } = totals.usage();
+        let large_pairs = totals.revisions.min((bytes + history_bytes) / LARGE_PAIR_BYTES_MIN);
+        let copied_bytes = large_pairs * (totals.key_bytes / totals.keys.max(1)).min(COPIED_KEY_BYTES_MAX);
+        copied_bytes
+            + totals.keys * KEY_START_BYTES
+            + (totals.revisions + totals.live) * REVISION_START_BYTES
+            + totals.key_bytes
     }
 
     /// Returns the number of keys of a range in the index, and how many of them are not deleted. Takes time

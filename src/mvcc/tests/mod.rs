@@ -10,6 +10,7 @@ mod crash;
 mod damage;
 mod durability;
 mod failures;
+mod large_values;
 mod maintenance;
 mod model;
 mod reclaim;

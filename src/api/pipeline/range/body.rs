@@ -84,7 +84,7 @@ pub(crate) async fn read(
     }
 }
 
-/// Returns the total size of a partly written protobuf response, in bytes. Reads the range once more, at the same
+/// Returns the total size of a partly written protobuf response, in bytes. Scans the range once more, at the same
 /// revision.
 pub(crate) async fn response_bytes(
     call: &mut Call,
@@ -102,7 +102,7 @@ pub(crate) async fn response_bytes(
     let RangeRead { mut cursor, .. } = kv.range(caller, &request).await?;
     run_blocking(move || {
         let mut size = ResponseSize::default();
-        while cursor.next_chunk(STEP_KEYS_MAX, &mut |kv| size.add_pair(kv)).map_err(read_error)? {}
+        cursor.measure(&mut |bytes| size.add_pair(bytes)).map_err(read_error)?;
         let (more, count) = cursor.more_and_count();
         Ok(size.end(header, more, count))
     })
