@@ -48,6 +48,8 @@ pub(crate) const BATCH_BYTES_MAX: usize = 1024 * 1024;
 pub(crate) const WAL_QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum size of the log entries in memory, in bytes. Above it, the oldest ones are removed until half of it is free.
 pub(crate) const CACHE_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// A start loads already applied entries only while all entries have at most this size, in bytes.
+pub(crate) const LOADED_BYTES_MAX: usize = 32 << 20;
 /// Maximum size of the requests that a follower has not answered, in bytes. The last request may exceed it.
 pub(crate) const UNANSWERED_BYTES_MAX: usize = 16 << 20;
 /// A follower refuses more entries while this many bytes wait for the disk, or wait to be applied.

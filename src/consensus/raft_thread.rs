@@ -43,7 +43,7 @@ use crate::{
     apply::Applier,
     disk::Disk,
     members::{Members, NewMember},
-    memory::WAL_QUEUE_BYTES_MAX,
+    memory::{LOADED_BYTES_MAX, WAL_QUEUE_BYTES_MAX},
     metrics::Metrics,
     mvcc::{LogPosition, Store},
     wal::{self, Wal, WalError},
@@ -246,7 +246,8 @@ pub(super) fn open_log(
         queue_bytes_max: WAL_QUEUE_BYTES_MAX,
         purged_segments_kept: options.wals_max,
     };
-    let (wal, recovered) = Wal::open(disk, &options.wal_dir, &metadata, from_index, wal_options, metrics)?;
+    let wanted = wal::Wanted { from_index, needed_index: applied.index, bytes_max: LOADED_BYTES_MAX };
+    let (wal, recovered) = Wal::open_with(disk, &options.wal_dir, &metadata, wanted, wal_options, metrics)?;
     if recovered.metadata != metadata {
         let dir = options.wal_dir.display();
         return Err(ConsensusError::Raft(format!("the log in {dir} belongs to another member or cluster")));

@@ -11,6 +11,10 @@ use super::index::{COPIED_KEY_BYTES_MAX, KeyState, LARGE_PAIR_BYTES_MIN};
 const WORD_KEY_BYTES: usize = 7;
 /// Keys that are equal in this many words are compared directly.
 const WORDS_MAX: usize = 24;
+/// A longer list gets at least [`RESERVED_BYTES`].
+const SHORT_LIST_ITEMS_MAX: usize = 1 << 16;
+/// The allocator returns a block of this size to the system. A smaller one would stay in the heap, below the index.
+const RESERVED_BYTES: usize = 33 << 20;
 
 /// A stored revision of a key, without its value. The key is borrowed: single copies would use memory that the
 /// allocator hardly returns to the system later.
@@ -61,9 +65,14 @@ struct Item<'r, 'tx> {
 
 /// Returns the revisions in ascending order by key and then by revision.
 pub(super) fn sort_by_key<'r, 'tx>(
-    stored: impl Iterator<Item = &'r StoredRevision<'tx>>,
+    stored: impl Iterator<Item = &'r StoredRevision<'tx>> + Clone,
 ) -> Vec<&'r StoredRevision<'tx>> {
-    let mut items: Vec<_> = stored.map(|stored| Item { word: 0, stored }).collect();
+    let (mut items, count) = (Vec::new(), stored.clone().count());
+    if count > SHORT_LIST_ITEMS_MAX {
+        // If this allocation fails, the list grows step by step.
+        let _ = items.try_reserve_exact(count.max(RESERVED_BYTES / size_of::<Item<'_, '_>>()));
+    }
+    items.extend(stored.map(|stored| Item { word: 0, stored }));
     sort(&mut items, 0);
     items.into_iter().map(|item| item.stored).collect()
 }

@@ -16,7 +16,7 @@ use super::{
     entry_reader::EntryReader,
     error::{WalError, io_error},
     queue::{AppendQueue, AppendRequest, OnDurable},
-    reader::{self, LastSegment, Replay, replay},
+    reader::{self, LastSegment, Replay, Wanted, replay},
     record::{LogEntry, LogRecord},
     reserve::Reserve,
     segment::{self, SegmentHeader},
@@ -105,7 +105,7 @@ impl Wal {
         if !Wal::exists(disk, dir)? {
             return Ok(None);
         }
-        let Replay { entries, .. } = replay(disk, dir, &segment::list(disk, dir)?, from_index)?;
+        let Replay { entries, .. } = replay(disk, dir, &segment::list(disk, dir)?, Wanted::all_from(from_index))?;
         Ok(entries.back().map(|entry| (entry.term, entry.index)))
     }
 
@@ -115,7 +115,7 @@ impl Wal {
         if !Wal::exists(disk, dir)? {
             return Ok(0);
         }
-        Ok(replay(disk, dir, &segment::list(disk, dir)?, from_index)?.header.bounds.last)
+        Ok(replay(disk, dir, &segment::list(disk, dir)?, Wanted::all_from(from_index))?.header.bounds.last)
     }
 
     /// Opens the log in `dir`, or creates one with `metadata` if there is none. Skips segments that hold only entries
@@ -130,6 +130,18 @@ impl Wal {
         options: Options,
         metrics: &Metrics,
     ) -> Result<(Wal, Recovered), WalError> {
+        Wal::open_with(disk, dir, metadata, Wanted::all_from(from_index), options, metrics)
+    }
+
+    /// Like [`open`](Self::open), with a limit for the size of old entries.
+    pub(crate) fn open_with(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        metadata: &[u8],
+        wanted: Wanted,
+        options: Options,
+        metrics: &Metrics,
+    ) -> Result<(Wal, Recovered), WalError> {
         create_dir_durably(disk.as_ref(), dir).map_err(io_error(dir, "creating the directory"))?;
         let lock = lock(disk.as_ref(), dir)?;
         let mut segments = segment::list(disk.as_ref(), dir)?;
@@ -139,7 +151,7 @@ impl Wal {
             segment::create_log(disk.as_ref(), dir, &header, segment::first_bytes(options.segment_bytes))?;
             segments = segment::list(disk.as_ref(), dir)?;
         }
-        let Replay { header, entries, mut extents, crc, last } = replay(disk.as_ref(), dir, &segments, from_index)?;
+        let Replay { header, entries, mut extents, crc, last } = replay(disk.as_ref(), dir, &segments, wanted)?;
         segment::remove_temporary(disk.as_ref(), dir)?;
         let (segment, repaired) = resume(disk.as_ref(), dir, &last, options.segment_bytes)?;
 

@@ -31,6 +31,7 @@ mod writer;
 #[cfg(feature = "instructions")]
 #[doc(hidden)]
 pub use self::codec::encode;
+pub(crate) use self::reader::Wanted;
 pub use self::{
     entry_reader::EntryReader,
     error::WalError,

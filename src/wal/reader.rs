@@ -44,22 +44,37 @@ pub(super) struct LastSegment {
     pub(super) torn: bool,
 }
 
-/// Reads the live entries from `from_index` on, and the header for the next segment. `segments` must be in order and
+/// The entries that a caller wants in memory.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wanted {
+    pub(crate) from_index: u64,
+    /// Entries before this index are left out, oldest first, while all entries have more than `bytes_max` bytes.
+    pub(crate) needed_index: u64,
+    pub(crate) bytes_max: usize,
+}
+
+impl Wanted {
+    pub(super) fn all_from(from_index: u64) -> Wanted {
+        Wanted { from_index, needed_index: from_index, bytes_max: usize::MAX }
+    }
+}
+
+/// Reads the wanted live entries, and the header for the next segment. `segments` must be in order and
 /// not empty. Skips entries that were purged before the last segment was created.
 pub(super) fn replay(
     disk: &dyn Disk,
     dir: &Path,
     segments: &[SegmentName],
-    from_index: u64,
+    wanted: Wanted,
 ) -> Result<Replay, WalError> {
     let connected = connected_suffix(dir, segments)?;
     let purged = match connected.last() {
         Some(last) => read_start(disk, &last.path(dir))?.purged_index,
         None => 0,
     };
-    let from_index = from_index.max(purged.saturating_add(1));
+    let from_index = wanted.from_index.max(purged.saturating_add(1));
     let begin = connected.iter().rposition(|name| name.first_index <= from_index).unwrap_or(0);
-    let mut reader = Reader::new(connected[begin], from_index);
+    let mut reader = Reader::new(connected[begin], Wanted { from_index, ..wanted });
     let mut last = None;
     for (number, name) in connected.iter().enumerate().skip(begin) {
         let is_last = number + 1 == connected.len();
@@ -135,19 +150,21 @@ fn connected_suffix<'a>(dir: &Path, segments: &'a [SegmentName]) -> Result<&'a [
 
 struct Reader {
     first: SegmentName,
-    from_index: u64,
+    wanted: Wanted,
     header: SegmentHeader,
     entries: VecDeque<LogEntry>,
+    /// Size of the payloads of `entries`.
+    bytes: usize,
     extents: Extents,
     /// Rolling checksum of all records read so far.
     crc: u32,
 }
 
 impl Reader {
-    fn new(first: SegmentName, from_index: u64) -> Self {
+    fn new(first: SegmentName, wanted: Wanted) -> Self {
         let bounds = LogBounds { last: first.last_before(), purged: None };
         let header = SegmentHeader { bounds, ..SegmentHeader::default() };
-        Reader { first, from_index, header, entries: VecDeque::new(), extents: Extents::default(), crc: 0 }
+        Reader { first, wanted, bytes: 0, header, entries: VecDeque::new(), extents: Extents::default(), crc: 0 }
     }
 
     fn read_segment(
@@ -216,17 +233,24 @@ impl Reader {
             LogRecord::HardState(_) | LogRecord::Purge { .. } => u64::MAX,
         };
         while self.entries.back().is_some_and(|entry| entry.index >= removed_from) {
-            self.entries.pop_back();
+            self.bytes -= self.entries.pop_back().map_or(0, |entry| entry.data.len());
         }
         let purged_index = self.header.bounds.purged_index();
-        while self.entries.front().is_some_and(|entry| entry.index <= purged_index) {
-            self.entries.pop_front();
-        }
         if let LogRecord::Entry(entry) = record
-            && entry.index >= self.from_index
+            && entry.index >= self.wanted.from_index
             && entry.index > purged_index
         {
+            self.bytes += entry.data.len();
             self.entries.push_back(entry);
+        }
+        while let Some(oldest) = self.entries.front() {
+            // The newest entry shows where the log ends.
+            let is_spare = oldest.index < self.wanted.needed_index && self.entries.len() > 1;
+            if oldest.index > purged_index && !(is_spare && self.bytes > self.wanted.bytes_max) {
+                break;
+            }
+            self.bytes -= oldest.data.len();
+            self.entries.pop_front();
         }
         Ok(())
     }
@@ -235,7 +259,7 @@ impl Reader {
     /// segments in `read` starts at or before the first needed entry. Checking only the first segment is not enough:
     /// entries that replace earlier ones can make a segment start at a lower index than the segment before it.
     fn check_complete(&self, dir: &Path, read: &[SegmentName], has_gap: bool) -> Result<(), WalError> {
-        let requested = if has_gap { 0 } else { self.from_index - 1 };
+        let requested = if has_gap { 0 } else { self.wanted.from_index - 1 };
         let not_needed = requested.max(self.header.bounds.purged_index());
         if read.iter().any(|name| name.last_before() <= not_needed) {
             return Ok(());

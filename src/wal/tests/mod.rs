@@ -111,6 +111,22 @@ fn recovers_entries_from_the_requested_index() {
 }
 
 #[test]
+fn a_limit_leaves_out_only_old_entries_that_are_not_needed() {
+    let temp = TempDir::new().unwrap();
+    let (wal, _) = open(temp.path(), 1);
+    fill(&wal, 1..=20);
+    fill(&wal, 12..=16);
+    wal.close().unwrap();
+    for (needed_index, bytes_max, first) in [(15, 3_000, 14), (5, 3_000, 5), (16, 0, 16), (99, 0, 16), (15, 20_000, 2)]
+    {
+        let wanted = Wanted { from_index: 2, needed_index, bytes_max };
+        let (_, recovered) =
+            Wal::open_with(Arc::new(RealDisk), temp.path(), b"", wanted, SMALL, &Metrics::new()).unwrap();
+        assert_eq!(indexes(&recovered), Vec::from_iter(first..=16), "{wanted:?}");
+    }
+}
+
+#[test]
 fn a_purge_above_the_last_entry_moves_the_log_forward() {
     let temp = TempDir::new().unwrap();
     let (wal, _) = open(temp.path(), 1);
