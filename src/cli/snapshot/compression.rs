@@ -9,6 +9,9 @@ use flate2::{Compression, write::GzEncoder};
 
 use crate::disk::File;
 
+/// Bytes between two syncs. One sync of a large file would stall the log of a member on the same disk for seconds.
+const SYNC_INTERVAL_BYTES: u64 = 8 << 20;
+
 /// A writer that fills a file from its beginning.
 pub(super) struct Appender<'a> {
     file: &'a dyn File,
@@ -18,7 +21,11 @@ pub(super) struct Appender<'a> {
 impl Write for Appender<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.write_all_at(bytes, self.at)?;
+        let intervals = self.at / SYNC_INTERVAL_BYTES;
         self.at += bytes.len() as u64;
+        if self.at / SYNC_INTERVAL_BYTES > intervals {
+            self.file.sync_data()?;
+        }
         Ok(bytes.len())
     }
 
