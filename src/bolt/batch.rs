@@ -36,7 +36,7 @@ pub(super) fn find_all<'tx, const N: usize>(
 ) -> Option<Vec<&'tx [u8]>> {
     let start = |key| Search { key: as_numbers(key), page: root, index: 0, remaining: root.count() };
     let mut searches: Vec<_> = keys.iter().map(start).collect();
-    let is_checked = pages.map.residency.begin_lookup();
+    let is_checked = pages.map.cache_misses.begin_lookup();
     for _ in 0..DEPTH_LEVELS_MAX {
         search_pages::<N>(&mut searches)?;
         if searches.iter().any(|search| search.page.is_leaf) {

@@ -57,7 +57,7 @@ impl<'tx> BucketRoot<'tx> {
 
     /// Returns the only leaf that can contain a key.
     fn leaf_for(&self, pages: &Pages<'tx>, key: &[u8]) -> Result<Page<'tx>, BoltError> {
-        let (mut page, is_checked) = (self.page(pages)?, pages.map.residency.begin_lookup());
+        let (mut page, is_checked) = (self.page(pages)?, pages.map.cache_misses.begin_lookup());
         for _ in 0..DEPTH_LEVELS_MAX {
             if page.is_leaf {
                 return Ok(page);

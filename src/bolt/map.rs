@@ -15,7 +15,7 @@ use std::{
 
 use memmap2::{Advice, MmapOptions, MmapRaw};
 
-use super::residency::Residency;
+use super::cache_misses::CacheMisses;
 
 /// Maximum number of the system's pages that [`Map::is_resident`] checks.
 const CHECKED_PAGES_MAX: usize = 64;
@@ -25,7 +25,7 @@ pub(super) struct Map {
     raw: MmapRaw,
     /// Length of the readable part, from the start of the file. Never exceeds the length of `raw`.
     readable_bytes: AtomicU64,
-    pub(super) residency: Residency,
+    pub(super) cache_misses: CacheMisses,
 }
 
 impl Map {
@@ -34,7 +34,7 @@ impl Map {
         let too_large = || io::Error::new(io::ErrorKind::InvalidInput, "larger than the address space");
         let len = usize::try_from(reserve_bytes.max(readable_bytes)).map_err(|_| too_large())?;
         let raw = MmapOptions::new().len(len).no_reserve_swap().map_raw_read_only(&file)?;
-        Ok(Map { raw, readable_bytes: AtomicU64::new(readable_bytes), residency: Residency::new() })
+        Ok(Map { raw, readable_bytes: AtomicU64::new(readable_bytes), cache_misses: CacheMisses::new() })
     }
 
     /// Extends the readable part after the file has grown. The first `bytes` bytes must be allocated and durable.

@@ -10,6 +10,7 @@
 mod address_space;
 mod batch;
 mod bucket_root;
+mod cache_misses;
 mod check;
 mod commit;
 mod cursor;
@@ -213,7 +214,7 @@ impl Db {
 
     /// Returns true if a recent lookup had to wait for the disk.
     pub(crate) fn is_cold(&self) -> bool {
-        self.inner.map.residency.is_cold()
+        self.inner.map.cache_misses.is_cold()
     }
 
     /// Returns the path of the file.

@@ -4,37 +4,10 @@
 //! lookup instead requests only its own pages before it touches them. Finding out that they are missing takes a system
 //! call, so most lookups skip this while the samples find all their pages.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use super::page::{Pages, overflow_of};
 
-/// Number of lookups after a missing page that all check their pages.
-const CHECKED_LOOKUPS: u64 = 20_000;
-/// One in so many other lookups checks its pages. A prime, because lookups of buckets and of keys alternate.
-const SAMPLE_INTERVAL: u64 = 61;
 /// Size that is requested for a page whose length is still unknown, in bytes. It holds a leaf with values of 4 KB.
 const GUESSED_BYTES: u64 = 12 << 10;
-
-/// The number of lookups since one found a page missing.
-#[derive(Debug)]
-pub(super) struct Residency(AtomicU64);
-
-impl Residency {
-    pub(super) fn new() -> Residency {
-        Residency(AtomicU64::new(CHECKED_LOOKUPS))
-    }
-
-    /// Returns true if a recent lookup had to wait for the disk.
-    pub(super) fn is_cold(&self) -> bool {
-        self.0.load(Ordering::Relaxed) < CHECKED_LOOKUPS
-    }
-
-    /// Counts a lookup. Returns true if it should check its pages.
-    pub(super) fn begin_lookup(&self) -> bool {
-        let lookups = self.0.fetch_add(1, Ordering::Relaxed);
-        lookups < CHECKED_LOOKUPS || lookups.is_multiple_of(SAMPLE_INTERVAL)
-    }
-}
 
 impl Pages<'_> {
     /// Returns true if reading a page and its overflow pages would not wait for the disk.
@@ -66,7 +39,7 @@ impl Pages<'_> {
     fn is_missing(&self, first: u64, count: u64) -> bool {
         let is_missing = count > 0 && !self.map.is_resident(self.bytes_of(first), self.bytes_of(count));
         if is_missing {
-            self.map.residency.0.store(0, Ordering::Relaxed);
+            self.map.cache_misses.record();
         }
         is_missing
     }
