@@ -21,7 +21,7 @@ report_is_complete() {
     page_has "$WORK/all" '^- processor: ' '^### One member over HTTP$' '^### One member over gRPC$' '^### Large stores$' \
         '^### Three members$' '^### Baselines$' '^\| axum route' '^\| sync loop' || return 1
     for row in put-1 put-64 put-512 compare-and-put get get-serializable mixed fan-out grpc memory restart list page \
-        compaction defragment cluster cluster-snapshot; do
+        compaction defragment cluster cluster-snapshot grpc-k8s grpc-k8s-tls; do
         page_has "$WORK/all" "^\| $row +\|[^|]+(\| [0-9][0-9.,]* +){2}\|" || return 1
     done
     for plot in throughput latency; do
@@ -35,8 +35,10 @@ failure_is_reported() {
     [ ! -e "$WORK/failed" ] && page_has "$WORK/data/incomplete" 'Incomplete run.*failed to measure grpc' '^\| get '
 }
 
-check "the benchmark writes a report" "${benchmark[@]}" --etcd "$etcd" --out "$WORK/all"
+check "the benchmark writes a report" "${benchmark[@]}" --etcd "$etcd" --older "$REVGATE" --out "$WORK/all"
 check "the report is complete" report_is_complete
+check "the report has limits and the older build" page_has "$WORK/all" '\| limit +\| to older ' \
+    '^\| grpc-k8s-tls .*\| 1 +(\| [0-9][0-9.,]* +){2}\| - +\|$'
 check "measurements outside the report work" "${benchmark[@]}" --against "$REVGATE" --out "$WORK/builds" get lists idle stalled replays
 check "two builds are compared" page_has "$WORK/builds" '\| revgate +\| other +\| ratio +\| spread'
 check "a failed row is reported" failure_is_reported

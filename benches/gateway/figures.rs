@@ -7,7 +7,7 @@ use crate::options::Row;
 pub(crate) enum Side {
     Revgate,
     Etcd,
-    /// The build of revgate that `--against` names.
+    /// The build of revgate that `--against` or `--older` names.
     Other,
     /// The axum route that returns a constant, `fdatasync` in a loop, or the limit of a gRPC load.
     Baseline,

@@ -55,8 +55,10 @@ pub(crate) fn run_kubernetes(row: Row, options: &Options, targets: &[Target], fi
         format!("--scale={}", if options.quick { 0.01 } else { 1.0 }),
         format!("--empty-service={}", empty_service().display()),
     ];
+    let older = options.older.iter().map(|binary| Target::new(Side::Other, binary, options));
+    let targets: Vec<Target> = targets.iter().cloned().chain(older).collect();
     arguments.extend(targets.iter().map(server_command));
-    run_script(row, &arguments, options, targets, figures);
+    run_script(row, &arguments, options, &targets, figures);
 }
 
 fn run_script(row: Row, arguments: &[String], options: &Options, targets: &[Target], figures: &mut Figures) {

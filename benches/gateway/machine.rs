@@ -16,6 +16,8 @@ pub(crate) fn describe(options: &Options, targets: &[Target]) -> Vec<(String, St
     ];
     let versions: Vec<String> = targets.iter().map(|target| target.version().replace(" Version:", "")).collect();
     entries.push(("servers".to_owned(), versions.join(", ")));
+    let older = options.older.as_deref().and_then(Path::file_name);
+    entries.extend(older.map(|name| ("older build (`--older`)".to_owned(), name.display().to_string())));
     entries.push(("command".to_owned(), format!("`{}`", command())));
     entries
 }
@@ -24,7 +26,7 @@ pub(crate) fn describe(options: &Options, targets: &[Target]) -> Vec<(String, St
 fn command() -> String {
     let mut command = "cargo bench --bench gateway".to_owned();
     let arguments: Vec<String> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
-    let paths = ["--etcd", "--revgate", "--against", "--grpc-tool", "--profile", "--dir", "--out"];
+    let paths = ["--etcd", "--revgate", "--against", "--older", "--grpc-tool", "--profile", "--dir", "--out"];
     let mut kept = Vec::new();
     let mut arguments = arguments.into_iter();
     while let Some(argument) = arguments.next() {

@@ -118,6 +118,9 @@ pub(crate) struct Options {
     /// Compare with this other build of revgate instead of etcd
     #[arg(long, value_name = "PATH", conflicts_with_all = ["alone", "etcd"])]
     pub(crate) against: Option<PathBuf>,
+    /// Also measure this older build of revgate in the rows grpc-k8s and grpc-k8s-tls
+    #[arg(long, value_name = "PATH", conflicts_with = "against")]
+    pub(crate) older: Option<PathBuf>,
     /// etcd's benchmark tool [default: target/ci/bin/benchmark, built with Go if it is missing]
     #[arg(long, value_name = "PATH")]
     pub(crate) grpc_tool: Option<PathBuf>,

@@ -21,6 +21,7 @@ const IDLE_PERIOD: Duration = Duration::from_secs(1);
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// A program that can be measured.
+#[derive(Clone)]
 pub(crate) struct Target {
     pub(crate) name: &'static str,
     pub(crate) side: Side,

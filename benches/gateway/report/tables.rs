@@ -13,11 +13,15 @@ pub(super) fn comparison<'a>(targets: &[Target], figures: impl IntoIterator<Item
     let other = targets.get(1).map(|target| target.side);
     let figures: Vec<&Figure> = figures.into_iter().collect();
     let has_limits = figures.iter().any(|figure| matches!(figure.row, Row::Kubernetes | Row::KubernetesTls));
+    let has_older = other != Some(Side::Other) && figures.iter().any(|figure| figure.spread(Side::Other).is_some());
     let mut titles = vec!["row", "value"];
     titles.extend(targets.iter().map(|target| target.name));
     titles.extend(other.map(|_| "ratio"));
     titles.extend(["spread", "rounds"]);
     titles.extend(has_limits.then_some("limit"));
+    if has_older {
+        titles.extend(["to older", "spread"]);
+    }
     let line = |figure: &Figure| {
         let rounds = figure.rounds(Side::Revgate).len();
         let last = other.map_or_else(|| figure.spread(Side::Revgate), |side| figure.ratio(side));
@@ -26,6 +30,10 @@ pub(super) fn comparison<'a>(targets: &[Target], figures: impl IntoIterator<Item
         cells.extend(other.map(|_| median_cell(last)));
         cells.extend([spread_cell(last, rounds), rounds.to_string()]);
         cells.extend(has_limits.then(|| median_cell(figure.spread(Side::Baseline))));
+        if has_older {
+            let ratio = figure.ratio(Side::Other);
+            cells.extend([median_cell(ratio), spread_cell(ratio, rounds)]);
+        }
         (rounds > 0).then_some(cells)
     };
     markdown(&titles, figures.into_iter().filter_map(line).collect())
