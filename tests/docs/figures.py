@@ -12,6 +12,8 @@ SOURCES = {
     "CPU time per put over HTTP, 64 clients": ("put-64", "CPU µs/request"),
     "puts per second over gRPC, 64 clients": ("grpc", "put requests/s"),
     "puts per second over HTTP, 64 clients, three members": ("cluster", "put-64 requests/s"),
+    "gets per second over gRPC and TLS, 64 clients, three members": ("grpc-k8s-tls", "cluster-get-64 requests/s"),
+    "puts of 4 KiB per second over gRPC and TLS, 64 clients, three members": ("grpc-k8s-tls", "cluster-put-4k requests/s"),
     "resident memory with 1,000,000 keys": ("memory", "resident MiB"),
 }
 
