@@ -13,7 +13,7 @@ SOURCES = {
     "puts per second over gRPC, 64 clients": ("grpc", "put requests/s"),
     "puts per second over HTTP, 64 clients, three members": ("cluster", "put-64 requests/s"),
     "gets per second over gRPC and TLS, 64 clients, three members": ("grpc-k8s-tls", "cluster-get-64 requests/s"),
-    "puts of 4 KiB per second over gRPC and TLS, 64 clients, three members": ("grpc-k8s-tls", "cluster-put-4k requests/s"),
+    "4 KiB puts per second over gRPC and TLS, 64 clients, three members": ("grpc-k8s-tls", "cluster-put-4k requests/s"),
     "resident memory with 1,000,000 keys": ("memory", "resident MiB"),
 }
 
