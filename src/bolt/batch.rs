@@ -59,7 +59,7 @@ fn request_children(pages: &Pages<'_>, searches: &[Search<'_>]) {
     let mut ids: Vec<u64> = searches.iter().map(|search| search.page.child_id(search.index)).collect();
     ids.sort_unstable();
     ids.dedup();
-    let mut scattered = Vec::new();
+    let mut scattered = Vec::<u64>::new();
     for run in ids.chunk_by(|left, right| right - left <= NEIGHBOUR_PAGES_MAX) {
         if run.len() < SEQUENCE_PAGES_MIN {
             scattered.extend(run);
@@ -68,8 +68,7 @@ fn request_children(pages: &Pages<'_>, searches: &[Search<'_>]) {
             pages.is_cached(run[run.len() - 1]);
         }
     }
-    scattered.iter().for_each(|id| pages.request_start(*id));
-    scattered.iter().for_each(|id| pages.request(*id));
+    pages.request_all(scattered.iter().copied());
 }
 
 /// Moves each search to the last element of its page whose key is not above the wanted key.

@@ -71,6 +71,23 @@ impl<'tx> BucketRoot<'tx> {
         Err(pages.too_deep(page.id))
     }
 
+    /// Requests all pages between the root and the keys, one level of the tree at a time.
+    pub(super) fn prefetch(&self, pages: &Pages<'tx>, keys: &[impl AsRef<[u8]>]) -> Result<(), BoltError> {
+        let root = self.page(pages)?;
+        let mut level = vec![root; keys.len()];
+        for _ in 0..DEPTH_LEVELS_MAX {
+            // In a valid tree, all leaves have the same depth.
+            if level.is_empty() || level.iter().any(|page| page.is_leaf) {
+                return Ok(());
+            }
+            let children = level.iter().zip(keys).map(|(page, key)| Ok(page.child_id(page.child_for(key.as_ref())?)));
+            let children = children.collect::<Result<Vec<u64>, BoltError>>()?;
+            pages.request_all(children.chunk_by(u64::eq).map(|same| same[0]));
+            level = children.into_iter().map(|id| pages.page(id)).collect::<Result<_, _>>()?;
+        }
+        Err(pages.too_deep(root.id))
+    }
+
     /// Returns true if all pages between the root and a key are in the page cache.
     pub(super) fn is_cached(&self, pages: &Pages<'tx>, key: &[u8]) -> Result<bool, BoltError> {
         let mut page = self.page(pages)?;

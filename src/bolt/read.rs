@@ -103,6 +103,11 @@ impl<'tx> Bucket<'tx> {
         self.root.is_cached(&self.pages, key)
     }
 
+    /// Brings the pages of keys into the page cache. The disk reads them in parallel, and nothing around them.
+    pub(crate) fn prefetch(&self, keys: &[impl AsRef<[u8]>]) -> Result<(), BoltError> {
+        self.root.prefetch(&self.pages, keys)
+    }
+
     /// Returns the values of keys in the same order, up to the first key that does not exist. Faster than a call of
     /// [`get`](Self::get) for each key. All keys have the same length of 16 to 24 bytes.
     pub fn get_batch<const N: usize>(&self, keys: &[[u8; N]]) -> Result<Vec<&'tx [u8]>, BoltError> {

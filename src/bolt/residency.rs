@@ -24,8 +24,14 @@ impl Pages<'_> {
         }
     }
 
+    /// Like [`request`](Self::request), for pages that the disk should read in parallel.
+    pub(super) fn request_all(&self, ids: impl Iterator<Item = u64> + Clone) {
+        ids.clone().for_each(|id| self.request_start(id));
+        ids.for_each(|id| self.request(id));
+    }
+
     /// Starts to read a page if its header is missing.
-    pub(super) fn request_start(&self, id: u64) {
+    fn request_start(&self, id: u64) {
         if self.is_missing(id, 1) {
             self.map.will_need(self.bytes_of(id), GUESSED_BYTES);
         }

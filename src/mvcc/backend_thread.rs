@@ -23,6 +23,7 @@ use super::{
     commit_queue::{CompactionRequest, EntryGroup},
     compaction::Compaction,
     disk_reserve::{DiskReserve, is_disk_full},
+    obsolete::ObsoleteRecords,
     reclaim::Reclaimer,
     shared::{Revisions, Shared},
     stamps::{self, RecentStamps},
@@ -42,6 +43,7 @@ pub(super) struct BackendThread {
     /// Requests that wait for the end of the compaction.
     next_compaction: Option<CompactionRequest>,
     compact_at: Instant,
+    obsolete: ObsoleteRecords,
     /// Low-priority thread for the deletions of compactions.
     helper: BackgroundThread,
     reclaimer: Reclaimer,
@@ -79,6 +81,7 @@ impl BackendThread {
             postponed: None,
             next_compaction: None,
             compact_at: Instant::now(),
+            obsolete: ObsoleteRecords::default(),
             helper,
             reserve_at: Some(Instant::now()),
             encoded: Vec::new(),
@@ -190,6 +193,7 @@ impl BackendThread {
             let mut revisions = self.shared.revisions.write();
             revisions.deleted_below = revisions.deleted_below.max(revision);
             drop(revisions);
+            self.obsolete.allow_omitted_below(revision);
             self.commit_groups(compacted, Some(revision))?;
             if self.postponed.is_none() {
                 return Ok(());
@@ -337,7 +341,7 @@ impl BackendThread {
         self.shared.publish_file_metrics(&db);
         *self.shared.reclaim.lock() = None;
         (self.reclaimer, self.postponed, self.reserve_at) = (Reclaimer::new(&db), None, Some(Instant::now()));
-        self.db = db;
+        (self.db, self.obsolete) = (db, ObsoleteRecords::default());
         self.after_commit();
         self.answer_flushes();
         done(Ok(position));
@@ -347,7 +351,7 @@ impl BackendThread {
     fn compact(&mut self) -> Result<(), MvccError> {
         let Some(compaction) = &mut self.compaction else { return Ok(()) };
         let started = Instant::now();
-        let outcome = compaction.step(&self.shared, &self.db, &self.helper);
+        let outcome = compaction.step(&self.shared, &self.db, &self.helper, &mut self.obsolete);
         // Pause at least as long as the step took, to use no more than half of a processor and half of the disk's
         // syncs. The duration includes waiting for a processor on the low-priority thread, so it is capped.
         let took = started.elapsed().min(STEP_PAUSE_MAX);

@@ -2,7 +2,7 @@
 //!
 //! New reads below the revision are refused immediately. The deletions start once the file contains everything up to
 //! the revision, and reads in progress below it have ended or timed out. First the index drops the old revisions. Then
-//! a scan of bucket `key` deletes every revision that is no longer in the index. Two marks in bucket `meta`, the same
+//! their records are deleted from bucket `key`, whose other pages are not read. Two marks in bucket `meta`, the same
 //! as etcd's, record the last compaction that was scheduled and the last that finished, so that a restart continues an
 //! unfinished compaction.
 //!
@@ -10,7 +10,7 @@
 //! that need the lock of the index run on the backend thread. Deletions run on a low-priority thread, which holds no
 //! such lock.
 
-use std::{sync::Arc, thread, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::RwLockWriteGuard;
@@ -19,28 +19,20 @@ use super::{
     BucketWrite, Callback, MvccError, Revision, buckets,
     commit_queue::CompactionRequest,
     index::ResumeKey,
-    key_value::stored_key,
+    obsolete::ObsoleteRecords,
     progress::{CompactionPhase, CompactionProgress},
     shared::Shared,
     stamps,
     stored_sums::SummedTx,
-    values::KeyBucket,
 };
 use crate::{background::BackgroundThread, bolt};
 
 /// Number of keys compacted in the index in one step.
 const INDEX_STEP_KEYS: usize = 256;
-/// Maximum number of revisions that one step reads from the file and looks up in the index.
-const SCAN_STEP_REVISIONS: usize = 128;
-/// Number of obsolete revisions that a scan collects before one commit deletes them. It limits how long other commits
-/// have to wait.
+/// Maximum number of deletions in one commit. It limits how long other commits have to wait.
 const DELETIONS_PER_COMMIT: usize = 1_500;
-/// After this many batches of revisions, the obsolete ones found so far are deleted, even if there are only a few.
+/// Maximum number of batches of revisions in one commit.
 const BATCHES_PER_COMMIT: usize = 10;
-/// Number of deletions between two pauses. With 64, the pauses made a compaction about 20 % longer.
-const DELETIONS_PER_PAUSE: usize = 192;
-/// Length of a pause between deletions.
-const DELETION_PAUSE: Duration = Duration::from_micros(100);
 /// Interval at which a compaction checks whether the reads that it waits for have ended.
 const READS_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -57,20 +49,10 @@ enum Phase {
     Reads,
     /// Compacts the index, starting after this key.
     Index(ResumeKey),
-    /// Scans the file and deletes revisions that are no longer in the index.
-    File(FileScan),
+    /// Deletes the revisions that are no longer in the index from the file, starting at this main revision.
+    File(i64),
     /// Records the end of the compaction, after all deletions.
     Finish,
-}
-
-struct FileScan {
-    /// Revision at which the scan continues; `None` at the end of the file.
-    next: Option<Revision>,
-    /// Revisions that are no longer in the index and not deleted yet. The flag is true for tombstones.
-    obsolete: Vec<(Revision, bool)>,
-    /// Revisions scanned since the last deletion.
-    scanned: usize,
-    scanned_max: usize,
 }
 
 impl Compaction {
@@ -84,10 +66,7 @@ impl Compaction {
         let (phase, done_revision) = match &self.phase {
             Phase::Reads => (CompactionPhase::Reads, 0),
             Phase::Index(_) => (CompactionPhase::Index, 0),
-            Phase::File(scan) => {
-                let next = scan.obsolete.first().map(|(first, _)| *first).or(scan.next);
-                (CompactionPhase::File, next.map_or(target_revision, |next| next.main))
-            }
+            Phase::File(next) => (CompactionPhase::File, *next),
             Phase::Finish => (CompactionPhase::File, target_revision),
         };
         CompactionProgress { phase, done_revision, target_revision, waiting, age: Duration::ZERO }
@@ -100,6 +79,7 @@ impl Compaction {
         shared: &Arc<Shared>,
         db: &bolt::Db,
         helper: &BackgroundThread,
+        obsolete: &mut ObsoleteRecords,
     ) -> Result<Option<Duration>, MvccError> {
         let revision = self.request.revision;
         match &mut self.phase {
@@ -113,22 +93,23 @@ impl Compaction {
                 self.phase = Phase::Index(None);
             }
             Phase::Index(after) => {
-                let mut revisions = shared.revisions.write();
-                let next = revisions.index.compact_step(after.as_deref(), revision, INDEX_STEP_KEYS);
+                let (mut revisions, mut removed) = (shared.revisions.write(), Vec::new());
+                let next = revisions.index.compact_step(after.as_deref(), revision, INDEX_STEP_KEYS, &mut removed);
                 shared.metrics.keys_total.set(revisions.index.len() as i64);
                 // Pass the lock to the next waiting thread. Otherwise, this thread could take it again before that
                 // thread wakes up.
                 RwLockWriteGuard::unlock_fair(revisions);
-                self.phase = if next.is_some() { Phase::Index(next) } else { Phase::File(FileScan::new(shared)) };
+                obsolete.add(&removed);
+                self.phase = if next.is_some() { Phase::Index(next) } else { Phase::deleting(obsolete) };
             }
-            Phase::File(scan) if scan.must_continue() => scan.step(shared, db, revision)?,
-            Phase::File(scan) => {
-                scan.delete_obsolete(shared, db, helper)?;
-                let share = scan.scanned as f64 / scan.scanned_max as f64;
-                scan.scanned = 0;
-                if scan.next.is_none() {
-                    self.phase = Phase::Finish;
-                }
+            Phase::File(_) => {
+                let per_pause = shared.options.compaction_batch_revisions.max(1).saturating_mul(BATCHES_PER_COMMIT);
+                let (store, file, mut records) = (Arc::clone(shared), db.clone(), mem::take(obsolete));
+                let deleted;
+                (deleted, *obsolete) = helper
+                    .run(move || (records.delete_oldest(&store, &file, per_pause.min(DELETIONS_PER_COMMIT)), records));
+                let share = deleted? as f64 / per_pause as f64;
+                self.phase = Phase::deleting(obsolete);
                 return Ok(Some(shared.options.compaction_sleep.mul_f64(share)));
             }
             Phase::Finish => {
@@ -149,81 +130,11 @@ impl Compaction {
     }
 }
 
-impl FileScan {
-    fn new(shared: &Shared) -> FileScan {
-        let scanned_max = shared.options.compaction_batch_revisions.max(1).saturating_mul(BATCHES_PER_COMMIT);
-        FileScan { next: Some(Revision::default()), obsolete: Vec::new(), scanned: 0, scanned_max }
+impl Phase {
+    /// Returns the next phase once the index is compacted.
+    fn deleting(obsolete: &ObsoleteRecords) -> Phase {
+        obsolete.oldest().map_or(Phase::Finish, Phase::File)
     }
-
-    /// Returns true if the scan should continue before the obsolete revisions found so far are deleted.
-    fn must_continue(&self) -> bool {
-        self.next.is_some() && self.obsolete.len() < DELETIONS_PER_COMMIT && self.scanned < self.scanned_max
-    }
-
-    /// Scans part of the file for obsolete revisions, up to the compacted one. Revisions never return to the index, so
-    /// the result stays valid after the lock is released.
-    fn step(&mut self, shared: &Shared, db: &bolt::Db, compacted: i64) -> Result<(), MvccError> {
-        let Some(first) = self.next.take() else { return Ok(()) };
-        let stored_max = SCAN_STEP_REVISIONS.min(self.scanned_max - self.scanned);
-        let mut stored: Vec<(Revision, bool, &[u8])> = Vec::with_capacity(stored_max);
-        let tx = db.read()?;
-        let mut cursor = KeyBucket::open(&tx)?.cursor();
-        let mut pair = cursor.seek(&first.encode())?;
-        while let Some((name, encoded)) = pair {
-            let (revision, tombstone) = Revision::decode(name).ok_or_else(|| MvccError::misnamed(name))?;
-            if revision.main > compacted {
-                break;
-            }
-            if stored.len() == stored_max {
-                self.next = Some(revision);
-                break;
-            }
-            stored.push((revision, tombstone, stored_key(revision, encoded)?));
-            pair = cursor.next()?;
-        }
-        self.scanned += stored.len();
-        let index = &shared.revisions.read().index;
-        let obsolete = stored.into_iter().filter(|(revision, _, key)| !index.contains(key, *revision));
-        self.obsolete.extend(obsolete.map(|(revision, tombstone, _)| (revision, tombstone)));
-        Ok(())
-    }
-
-    /// Deletes the obsolete revisions found so far on the helper thread, and waits for it.
-    fn delete_obsolete(
-        &mut self,
-        shared: &Arc<Shared>,
-        db: &bolt::Db,
-        helper: &BackgroundThread,
-    ) -> Result<(), MvccError> {
-        if self.obsolete.is_empty() {
-            return Ok(());
-        }
-        let (store, file, obsolete) = (Arc::clone(shared), db.clone(), std::mem::take(&mut self.obsolete));
-        let (obsolete, outcome) = helper.run(move || {
-            let outcome = delete(&store, &file, &obsolete);
-            (obsolete, outcome)
-        });
-        // Keep the revisions: if the disk is full, the deletion is repeated later.
-        self.obsolete = obsolete;
-        outcome?;
-        shared.metrics.compaction_keys.inc_by(self.obsolete.len() as u64);
-        shared.publish_file_metrics(db);
-        self.obsolete.clear();
-        Ok(())
-    }
-}
-
-/// Deletes revisions from the file in one commit.
-fn delete(shared: &Shared, db: &bolt::Db, obsolete: &[(Revision, bool)]) -> Result<(), MvccError> {
-    let mut tx = SummedTx::begin(db)?;
-    for part in obsolete.chunks(DELETIONS_PER_PAUSE) {
-        for (revision, tombstone) in part {
-            tx.remove_record(*revision, *tombstone)?;
-        }
-        thread::sleep(DELETION_PAUSE);
-    }
-    shared.commit(tx)?;
-    Ok(())
 }
 
 /// Refuses new reads below `revision` from now on, and schedules the deletions to start after the commit of the log

@@ -27,6 +27,7 @@ mod index;
 mod journal;
 mod key_sort;
 mod key_value;
+mod obsolete;
 mod offline;
 mod open_reads;
 mod options;

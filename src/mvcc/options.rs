@@ -14,8 +14,8 @@ pub struct StoreOptions {
     pub commit_bytes_max: u64,
     /// The apply loop waits for a commit while more applied bytes than this are not in the file yet (64 MiB).
     pub unwritten_bytes_max: u64,
-    /// Revisions in one batch of a compaction (1,000). A compaction commits its deletions after it has scanned ten
-    /// batches or found about 1,500 revisions to delete.
+    /// Revisions in one batch of a compaction (1,000). One commit deletes up to ten batches, but at most 1,500
+    /// revisions.
     pub compaction_batch_revisions: usize,
     /// Pause of a compaction after ten batches (10 ms). After fewer batches, the pause is proportionally shorter, but
     /// at least as long as the previous step, up to 100 ms.

@@ -9,7 +9,7 @@ pub enum CompactionPhase {
     Reads,
     /// Removes old revisions from the index.
     Index,
-    /// Scans the file and deletes revisions that are no longer in the index.
+    /// Deletes these revisions from the file.
     File,
 }
 

@@ -96,15 +96,15 @@ impl<'db> SummedTx<'db> {
         revision.with_name(tombstone, |name| self.tx.put(buckets::KEY, name, encoded))
     }
 
-    /// Removes a record from bucket `key`.
-    pub(super) fn remove_record(&mut self, revision: Revision, tombstone: bool) -> Result<(), MvccError> {
-        let Some(bucket) = self.before.bucket(buckets::KEY)? else { return Ok(()) };
-        let stored = revision.with_name(tombstone, |name| bucket.get(name))?;
-        let encoded = stored.ok_or_else(|| MvccError::damaged(revision, "missing in the file"))?;
+    /// Removes a record from bucket `key`. Returns false if it is missing.
+    pub(super) fn remove_record(&mut self, revision: Revision, tombstone: bool) -> Result<bool, MvccError> {
+        let Some(bucket) = self.before.bucket(buckets::KEY)? else { return Ok(false) };
+        let Some(encoded) = revision.with_name(tombstone, |name| bucket.get(name))? else { return Ok(false) };
         let kv = KeyValueRef::decode_at(revision, encoded)?;
         let sums = self.change.blocks.entry(checksum::block_of(revision.main).0).or_default();
         *sums = sums.minus(BlockSums::of_record(revision, tombstone, &kv, checksum::of_record(encoded)));
-        Ok(revision.with_name(tombstone, |name| self.tx.delete(buckets::KEY, name))?)
+        revision.with_name(tombstone, |name| self.tx.delete(buckets::KEY, name))?;
+        Ok(true)
     }
 
     /// Sets or deletes a pair of any other bucket. Must be called only once for each key.

@@ -42,6 +42,12 @@ impl<'tx> KeyBucket<'tx> {
         Ok(self.0.is_cached(&state.revision().encode())?)
     }
 
+    /// Lets the disk read the pages of records in parallel. The flag of a revision is true for a tombstone.
+    pub(super) fn prefetch(&self, revisions: impl Iterator<Item = (Revision, bool)>) -> Result<(), MvccError> {
+        let names = revisions.map(|(revision, tombstone)| revision.with_name(tombstone, <[u8]>::to_vec));
+        Ok(self.0.prefetch(&Vec::from_iter(names))?)
+    }
+
     /// Visits pairs in order until `visit` breaks. Returns the number of pairs visited. The locations must come from
     /// the same call of [`view`](super::shared::Shared::view) that opened this file.
     pub(super) fn visit(

@@ -6,6 +6,7 @@ use super::*;
 
 #[test]
 fn lookups_in_a_cold_file_read_only_their_pages() {
+    crate::clock::watchdog::arm();
     // The temporary directory may be in memory, where no page can be evicted.
     let dir = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
     let file = TestFile { path: dir.path().join("db"), _dir: dir };
@@ -23,7 +24,15 @@ fn lookups_in_a_cold_file_read_only_their_pages() {
     assert!(db.is_cold());
     assert_eq!(bucket.get(&keys[4_000]).unwrap().unwrap(), [7; 4_096]);
     assert_eq!(bucket.get_batch(&[keys[2_000], keys[6_000]]).unwrap(), [[7; 4_096]; 2]);
-    for read in [2_000, 4_000, 6_000] {
+    bucket.prefetch(&[keys[1_000], keys[1_001], keys[7_000]]).unwrap();
+    assert!(bucket.prefetch(&keys[..0]).is_ok());
+    for prefetched in [1_000, 7_000] {
+        // A prefetch waits only for the start of a leaf.
+        while !is_cached(prefetched) {
+            std::thread::yield_now();
+        }
+    }
+    for read in [1_000, 2_000, 4_000, 6_000, 7_000] {
         assert_eq!([read - 8, read + 8].map(is_cached), [false; 2], "near {read}");
     }
     // The read of a leaf may end after that of its first value.

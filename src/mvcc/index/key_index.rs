@@ -183,16 +183,18 @@ impl KeyIndex {
         self.states().binary_search_by_key(&revision, KeyState::revision).is_ok()
     }
 
-    /// Removes revisions that no read at `revision` or above needs. Returns false if the key has no revisions left.
+    /// Removes revisions that no read at `revision` or above needs, and adds them to `obsolete`. Returns false if the
+    /// key has no revisions left.
     ///
     /// Keeps everything above `revision`, and all changes at `revision` itself, so that they can still be reported
     /// completely. If there are none at `revision`, also keeps the newest revision below, unless it is a tombstone.
-    pub(super) fn compact(&mut self, revision: i64) -> bool {
+    pub(super) fn compact(&mut self, revision: i64, obsolete: &mut Vec<KeyState>) -> bool {
         let states = self.states();
         let below = states.partition_point(|state| state.main < revision);
         let has_change_at = states.get(below).is_some_and(|state| state.main == revision);
         let is_read = below > 0 && !has_change_at && !states[below - 1].is_tombstone();
         let removed = below - usize::from(is_read);
+        obsolete.extend_from_slice(&states[..removed]);
         if removed == states.len() {
             return false;
         }

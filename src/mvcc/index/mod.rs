@@ -174,8 +174,15 @@ impl Index {
         (i64::try_from(count.total).unwrap_or(i64::MAX), resume)
     }
 
-    /// Compacts up to `keys_max` keys after the key `after`. Skips parts of the tree that a compaction cannot change.
-    pub(super) fn compact_step(&mut self, after: Option<&[u8]>, revision: i64, keys_max: usize) -> ResumeKey {
-        tree::compact(&mut self.root, after, Compaction { revision, budget: keys_max.max(1) })
+    /// Compacts up to `keys_max` keys after the key `after`, and adds the states that it removes to `removed`. Skips
+    /// parts of the tree that a compaction cannot change.
+    pub(super) fn compact_step(
+        &mut self,
+        after: Option<&[u8]>,
+        revision: i64,
+        keys_max: usize,
+        removed: &mut Vec<KeyState>,
+    ) -> ResumeKey {
+        tree::compact(&mut self.root, after, Compaction { revision, budget: keys_max.max(1), removed })
     }
 }

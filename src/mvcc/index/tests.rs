@@ -69,7 +69,7 @@ fn keeps_every_state_until_a_compaction() {
         let main = pushed.revision().main;
         for revision in [main, main + 1] {
             let mut compacted = index.clone();
-            let is_kept = compacted.compact(revision);
+            let is_kept = compacted.compact(revision, &mut Vec::new());
             assert_eq!(is_kept, pushed.version > 0 || revision == main);
             assert!(!is_kept || compacted == KeyIndex::new(*pushed));
         }
@@ -134,8 +134,10 @@ fn compaction_keeps_all_changes_that_later_reads_need() {
         ("2 5.0 5.1t", 6, ""),
     ];
     for (history, revision, left) in cases {
-        let mut index = key_index(history);
-        let remains = index.compact(revision);
+        let (mut index, mut states) = (key_index(history), Vec::new());
+        let remains = index.compact(revision, &mut states);
+        states.extend(index.states().iter().filter(|_| remains));
+        assert_eq!(states, key_index(history).states(), "each state is either removed or left");
         assert_eq!(if remains { text(&index) } else { String::new() }, left, "{history} compacted at {revision}");
     }
 }
@@ -182,7 +184,7 @@ proptest! {
         prop_assert_eq!(walk(&index, &range, at, keys_max), expected.clone());
         let mut after = None;
         loop {
-            after = index.compact_step(after.as_deref(), compacted, keys_max);
+            after = index.compact_step(after.as_deref(), compacted, keys_max, &mut Vec::new());
             if after.is_none() { break }
         }
         if compacted <= at {
@@ -295,7 +297,7 @@ mod against_a_model {
                 compacted = ((main as f64 * share) as i64).max(compacted);
                 let mut after = None;
                 loop {
-                    after = index.compact_step(after.as_deref(), compacted, keys_max);
+                    after = index.compact_step(after.as_deref(), compacted, keys_max, &mut Vec::new());
                     if after.is_none() { break }
                 }
                 check_totals(&index.root);
@@ -408,9 +410,9 @@ mod against_a_model {
             let state = KeyState::after_put(Revision { main: number + 2, sub: 0 }, None, false);
             index.record(format!("/{number:06}").as_bytes(), state);
         }
-        assert_eq!(index.compact_step(None, 20_001, 1), None);
+        assert_eq!(index.compact_step(None, 20_001, 1, &mut Vec::new()), None);
         index.record(b"/010000", KeyState::tombstone(Revision { main: 20_002, sub: 0 }));
-        assert_eq!(index.compact_step(None, 20_003, tree::NODE_ITEMS_MAX + 1), None);
+        assert_eq!(index.compact_step(None, 20_003, tree::NODE_ITEMS_MAX + 1, &mut Vec::new()), None);
         assert_eq!(index.known_and_live(&all()), (19_999, 19_999));
     }
 }
@@ -428,6 +430,6 @@ fn deleting_keys_does_not_increase_the_memory_for_a_start() {
         index.record(&key(number), KeyState::tombstone(Revision { main: 2_000, sub: number as u32 }));
     }
     assert_eq!(index.start_bytes(), full);
-    while index.compact_step(None, 3_000, usize::MAX).is_some() {}
+    while index.compact_step(None, 3_000, usize::MAX, &mut Vec::new()).is_some() {}
     assert_eq!(index.start_bytes(), 0);
 }

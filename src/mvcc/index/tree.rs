@@ -90,10 +90,12 @@ impl Totals {
 }
 
 /// A compaction step.
-pub(super) struct Compaction {
+pub(super) struct Compaction<'a> {
     pub(super) revision: i64,
     /// Number of keys that may still be checked; at least one.
     pub(super) budget: usize,
+    /// States that the step has removed.
+    pub(super) removed: &'a mut Vec<KeyState>,
 }
 
 #[derive(Debug)]
@@ -186,7 +188,7 @@ impl Node {
 
     /// Compacts keys after the key `after` until the budget is used up. Returns the last key checked if there may be
     /// more.
-    fn compact(&mut self, after: Option<&[u8]>, compaction: &mut Compaction) -> Option<Box<[u8]>> {
+    fn compact(&mut self, after: Option<&[u8]>, compaction: &mut Compaction<'_>) -> Option<Box<[u8]>> {
         match self {
             Node::Leaf(leaf) => leaf.compact(after, compaction),
             Node::Branch(branch) => branch.compact(after, compaction),
@@ -256,12 +258,12 @@ impl Leaf {
         Some((bound, Child::new(Node::Leaf(right))))
     }
 
-    fn compact(&mut self, after: Option<&[u8]>, compaction: &mut Compaction) -> Option<Box<[u8]>> {
+    fn compact(&mut self, after: Option<&[u8]>, compaction: &mut Compaction<'_>) -> Option<Box<[u8]>> {
         let mut at = after.map_or(0, |after| self.keys.partition_point(|key| key <= after));
         while at < self.values.len() {
             compaction.budget -= 1;
             let resume = (compaction.budget == 0).then(|| self.keys.get(at).into());
-            if self.values[at].compact(compaction.revision) {
+            if self.values[at].compact(compaction.revision, compaction.removed) {
                 at += 1;
             } else {
                 self.keys.remove(at);
@@ -315,7 +317,7 @@ impl Branch {
         Some((bound, Child::new(Node::Branch(right))))
     }
 
-    fn compact(&mut self, mut after: Option<&[u8]>, compaction: &mut Compaction) -> Option<Box<[u8]>> {
+    fn compact(&mut self, mut after: Option<&[u8]>, compaction: &mut Compaction<'_>) -> Option<Box<[u8]>> {
         let mut at = after.map_or(0, |after| self.child_of(after));
         let mut resume = None;
         while at < self.children.len() && resume.is_none() {
@@ -387,7 +389,7 @@ pub(super) fn undo(root: &mut Node, key: &[u8]) {
 }
 
 /// Compacts keys after the key `after` until the budget is used up. Returns the last key checked if there may be more.
-pub(super) fn compact(root: &mut Node, after: Option<&[u8]>, mut compaction: Compaction) -> Option<Box<[u8]>> {
+pub(super) fn compact(root: &mut Node, after: Option<&[u8]>, mut compaction: Compaction<'_>) -> Option<Box<[u8]>> {
     let last = root.compact(after, &mut compaction);
     collapse(root);
     last

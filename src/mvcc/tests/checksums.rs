@@ -229,14 +229,62 @@ fn a_damaged_list_of_free_pages_is_rebuilt() {
     assert!(store.shared().db().unwrap().check().unwrap().is_empty());
 }
 
+/// Overwrites the page that holds a text with zeros. Returns a function that repairs the page.
+fn erase_page(path: &Path, text: &str) -> impl FnOnce() + use<> {
+    let bytes = fs::read(path).unwrap();
+    let start =
+        bytes.windows(text.len()).position(|window| window == text.as_bytes()).unwrap() / PAGE_BYTES * PAGE_BYTES;
+    let file = fs::OpenOptions::new().write(true).open(path).unwrap();
+    file.write_all_at(&[0; PAGE_BYTES], start as u64).unwrap();
+    move || file.write_all_at(&bytes[start..][..PAGE_BYTES], start as u64).unwrap()
+}
+
+#[test]
+fn a_compaction_reads_only_the_pages_that_it_changes() {
+    let (_dir, path, store) = filled();
+    put(&store, "key-000", "new");
+    commit(&store);
+    let repair = erase_page(&path, "value-300");
+    compact(&store, store.revision()).unwrap();
+    assert!(!store.faults().is_any());
+    repair();
+    assert_eq!(store.bucket_pairs(buckets::KEY).unwrap().len(), 600);
+}
+
+#[test]
+fn the_next_compaction_deletes_the_records_that_a_failed_one_has_left() {
+    let (_dir, path, store) = filled();
+    put(&store, "key-300", "new");
+    commit(&store);
+    let repair = erase_page(&path, "value-300");
+    assert!(compact(&store, store.revision()).unwrap_err().is_damage());
+    repair();
+    delete(&store, "key-300");
+    compact(&store, put(&store, "later", "write")).unwrap();
+    assert_eq!(store.bucket_pairs(buckets::KEY).unwrap().len(), 600);
+    assert_eq!(reopen(&store, &path).unwrap().get(b"key-300", 0).unwrap(), None);
+}
+
+#[test]
+fn a_compaction_keeps_a_tombstone_if_it_cannot_find_the_put() {
+    let (_dir, path, store) = filled();
+    let (mut name, bytes) = (Revision { main: 302, sub: 0 }.encode(), fs::read(&path).unwrap());
+    let start = bytes.windows(name.len()).position(|window| window == name).unwrap();
+    *name.last_mut().unwrap() = 1;
+    fs::OpenOptions::new().write(true).open(&path).unwrap().write_all_at(&name, start as u64).unwrap();
+    delete(&store, "key-300");
+    let error = compact(&store, put(&store, "later", "write")).unwrap_err();
+    assert_eq!(error.to_string(), "damaged record at revision 302.0: missing in the file");
+    assert_eq!(store.bucket_pairs(buckets::KEY).unwrap().len(), 602);
+}
+
 #[test]
 fn a_compaction_that_meets_a_damaged_page_leaves_the_other_keys_readable() {
     let (_dir, path, store) = filled();
-    let bytes = fs::read(&path).unwrap();
-    let page = bytes.windows(9).position(|window| window == b"value-300").unwrap() / PAGE_BYTES;
-    let file = fs::OpenOptions::new().write(true).open(&path).unwrap();
-    file.write_all_at(&[0; PAGE_BYTES], (page * PAGE_BYTES) as u64).unwrap();
-    assert!(compact(&store, 500).unwrap_err().is_damage());
+    put(&store, "key-301", "new");
+    commit(&store);
+    let _repair = erase_page(&path, "value-300");
+    assert!(compact(&store, store.revision()).unwrap_err().is_damage());
     put(&store, "later", "write");
     commit(&store);
     let faults::DamagedKeys { first: keys, extent, .. } = store.find_damaged_keys(&|| false).unwrap();
