@@ -1,6 +1,6 @@
 //! Requests to the place of a backup. Each has a time limit, so a bucket that stops responding causes an error.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream, stream::BoxStream};
 use object_store::{GetResult, MultipartUpload, ObjectStore, ObjectStoreExt as _, path::Path};
@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use super::{
     error::{BackupError, with_causes},
     names::{Kind, Object, Timeline, index_prefix},
+    staged,
 };
 
 /// Time limit of a request, without the time for its body.
@@ -26,11 +27,17 @@ pub(crate) struct Bucket {
     store: Arc<dyn ObjectStore>,
     folder: Path,
     url: Arc<str>,
+    /// The folder, if it is in the file system.
+    directory: Option<Arc<PathBuf>>,
 }
 
 impl Bucket {
     pub(crate) fn new(store: Arc<dyn ObjectStore>, folder: Path, url: String) -> Bucket {
-        Bucket { store, folder, url: url.into() }
+        Bucket { store, folder, url: url.into(), directory: None }
+    }
+
+    pub(super) fn in_directory(self, directory: PathBuf) -> Bucket {
+        Bucket { directory: Some(Arc::new(directory)), ..self }
     }
 
     pub(crate) fn url(&self) -> &str {
@@ -90,7 +97,37 @@ impl Bucket {
         timeline: Timeline,
         object: &Object,
     ) -> Result<Box<dyn MultipartUpload>, BackupError> {
-        self.request("upload to", 0, self.store.put_multipart(&self.path_of(timeline, object))).await
+        let upload = self.request("upload to", 0, self.store.put_multipart(&self.path_of(timeline, object))).await?;
+        // The backup is complete without this.
+        if let Err(error) = self.with_file(timeline, object, 0, staged::remove_abandoned).await {
+            tracing::warn!(%error, "failed to remove abandoned uploads");
+        }
+        Ok(upload)
+    }
+
+    /// Syncs an upload after a part of this size, and returns the bytes on the disk. Only a directory needs this.
+    pub(super) async fn sync_parts(
+        &self,
+        timeline: Timeline,
+        object: &Object,
+        part_bytes: usize,
+    ) -> Result<Option<u64>, BackupError> {
+        self.with_file(timeline, object, part_bytes, staged::sync).await
+    }
+
+    /// Calls `work` with the path of an object on another thread, if the bucket is a directory.
+    async fn with_file<T: Send + 'static>(
+        &self,
+        timeline: Timeline,
+        object: &Object,
+        bytes: usize,
+        work: fn(&std::path::Path) -> io::Result<T>,
+    ) -> Result<Option<T>, BackupError> {
+        let Some(directory) = &self.directory else { return Ok(None) };
+        let path = directory.join(timeline.to_string()).join(object.kind.folder()).join(object.name());
+        let task = tokio::task::spawn_blocking(move || work(&path));
+        let result = self.request("upload to", bytes, async { Ok(task.await?) }).await?;
+        result.map(Some).map_err(|error| self.failure("upload to", error.to_string()))
     }
 
     pub(super) async fn get(&self, timeline: Timeline, object: &Object) -> Result<GetResult, BackupError> {

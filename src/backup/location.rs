@@ -56,7 +56,7 @@ impl Location {
             Location::Directory(dir) => {
                 let folder = Path::from_absolute_path(dir).map_err(|error| with_causes(&error))?;
                 let store = LocalFileSystem::new().with_fsync(true).with_automatic_cleanup(true);
-                Ok(Bucket::new(Arc::new(store), folder, self.to_string()))
+                Ok(Bucket::new(Arc::new(store), folder, self.to_string()).in_directory(dir.clone()))
             }
         }
     }

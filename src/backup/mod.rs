@@ -17,6 +17,7 @@ mod rebuild;
 mod replay;
 mod s3;
 mod selection;
+mod staged;
 #[cfg(test)]
 pub(crate) mod tests;
 mod verify;

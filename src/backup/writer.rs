@@ -94,6 +94,7 @@ impl Writer {
                     None => parts.insert(self.bucket.begin_parts(timeline, object).await?),
                 };
                 self.bucket.request("upload to", part_bytes, upload.put_part(part.into())).await?;
+                self.bucket.sync_parts(timeline, object, part_bytes).await?;
                 sent += part_bytes as u64;
             }
             // Lets `stop` take effect.

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod directory;
 pub(crate) mod faulty_store;
 mod restores;
 pub(crate) mod state;
