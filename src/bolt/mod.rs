@@ -217,6 +217,12 @@ impl Db {
         self.inner.map.cache_misses.is_cold()
     }
 
+    /// Acts as if a lookup had waited for the disk.
+    #[cfg(test)]
+    pub(crate) fn record_cache_miss(&self) {
+        self.inner.map.cache_misses.record();
+    }
+
     /// Returns the path of the file.
     pub fn path(&self) -> &Path {
         &self.inner.path

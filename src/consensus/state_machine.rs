@@ -142,8 +142,10 @@ impl StateMachine {
         commands: Vec<InternalRaftRequest>,
         is_awaited: bool,
     ) -> io::Result<Vec<Result<Applied, ApiError>>> {
-        let keys = if self.status.is_only_member() { 0 } else { self.applier.lock().keys_of(&commands) };
-        let is_inline = keys <= INLINE_KEYS_MAX;
+        let is_only_member = self.status.is_only_member();
+        let keys = if is_only_member { 0 } else { self.applier.lock().keys_of(&commands) };
+        // In a cold file, a single key can take as long as the queue of the disk.
+        let is_inline = is_only_member || (keys <= INLINE_KEYS_MAX && !self.store.is_file_cold());
         #[cfg(test)]
         super::pause::spend_apply_time(keys, is_inline).await;
         let applier = Arc::clone(&self.applier);

@@ -7,9 +7,14 @@ use super::{
 use crate::bolt;
 
 impl Store {
+    /// Returns true if a recent read had to wait for the disk.
+    pub(crate) fn is_file_cold(&self) -> bool {
+        self.shared().db.read().as_ref().is_some_and(bolt::Db::is_cold)
+    }
+
     /// Returns true if a read is likely to wait for the disk. Does not wait for its values.
     pub(crate) fn is_cold(&self, query: &RangeQuery) -> bool {
-        if query.count_only || !self.shared().db.read().as_ref().is_some_and(bolt::Db::is_cold) {
+        if query.count_only || !self.is_file_cold() {
             return false;
         }
         match &query.range {
@@ -17,6 +22,12 @@ impl Store {
             KeyRange::Single(key) => !self.is_cached(key, query.revision).unwrap_or(true),
             _ => true,
         }
+    }
+
+    /// Acts as if a read had waited for the disk.
+    #[cfg(test)]
+    pub(crate) fn record_cache_miss(&self) {
+        self.shared().db.read().iter().for_each(bolt::Db::record_cache_miss);
     }
 
     fn is_cached(&self, key: &[u8], revision: i64) -> Result<bool, MvccError> {

@@ -254,6 +254,20 @@ fn a_long_apply_causes_no_election() {
 }
 
 #[test]
+fn an_apply_that_waits_for_a_cold_file_causes_no_election() {
+    scenario(3, async |cluster, leader, _| {
+        let term = leader.consensus.term();
+        for member in cluster.members() {
+            member.state.store.record_cache_miss();
+        }
+        leader.pause.apply_times.lock().per_key = 3 * ELECTION_TIMEOUT;
+        leader.put("key", "value").await.unwrap();
+        leader.pause.apply_times.lock().per_key = Duration::ZERO;
+        assert_eq!(cluster.settle().await.consensus.term(), term);
+    });
+}
+
+#[test]
 fn a_large_deletion_is_all_or_nothing() {
     for is_revocation in [false, true] {
         in_conditions(Conditions { round_trip: Duration::from_millis(80), ..Conditions::FAST }, async move |cluster| {
