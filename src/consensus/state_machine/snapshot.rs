@@ -43,8 +43,10 @@ const FAST_CHUNK_MAX: Duration = Duration::from_millis(2);
 const SLOW_CHUNK_MIN: Duration = Duration::from_secs(5);
 /// Time for which the leader waits for a chunk that does not advance, and for which it repeats a chunk that fails.
 const CHUNK_WAIT_MAX: Duration = Duration::from_secs(30);
-/// Time that the follower may take to check and install the file.
+/// Time that the follower may take to check and install the file, without the time to read it.
 const INSTALL_WAIT_MAX: Duration = Duration::from_secs(600);
+/// Slowest rate at which a follower can check a file within its time limit.
+const CHECKED_BYTES_PER_SECOND_MIN: u64 = 10 << 20;
 
 pub(in crate::consensus) type Snapshot = openraft::Snapshot<CommittedLeaderId, u64, NewMember, SnapshotData>;
 
@@ -123,7 +125,7 @@ async fn send_chunks(
             _ => return Err(io::Error::other(unexpected())),
         }
         reader = disk_thread.run(move || reader.advance(bytes)).await?;
-        let limit = if reader.chunk.sha256.is_empty() { CHUNK_WAIT_MAX } else { INSTALL_WAIT_MAX };
+        let limit = time_limit(&reader.chunk);
         let (started, mut failed_at) = (Instant::now(), None);
         outcome = loop {
             match peer.send_chunk(limit, reader.chunk.clone()).await {
@@ -139,6 +141,14 @@ async fn send_chunks(
         let is_large = reader.chunk.offset >= LARGE_CHUNK_BYTES as u64 && fastest > FAST_CHUNK_MAX;
         bytes = if is_large && started.elapsed() < SLOW_CHUNK_MIN { LARGE_CHUNK_BYTES } else { SMALL_CHUNK_BYTES };
     }
+}
+
+/// Returns the time for which the leader waits for the response to a chunk that the follower has received.
+fn time_limit(chunk: &SnapshotChunk) -> Duration {
+    if chunk.sha256.is_empty() {
+        return CHUNK_WAIT_MAX;
+    }
+    INSTALL_WAIT_MAX + Duration::from_secs(chunk.total_bytes / CHECKED_BYTES_PER_SECOND_MIN)
 }
 
 struct ChunkReader {
@@ -271,5 +281,18 @@ impl SnapshotReceiver {
         let meta = snapshot_meta(&file.bucket_pairs(buckets::META).map_err(io::Error::other)?, file.position())?;
         let records = SnapshotRecords::read(&mut file).map_err(io::Error::other)?;
         Ok(Snapshot { meta, snapshot: SnapshotData::Received(Box::new(ReceivedSnapshot { name, file, records })) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_follower_has_time_to_check_a_large_file_on_a_slow_disk() {
+        let chunk = SnapshotChunk { total_bytes: 32_000_000_000, ..SnapshotChunk::default() };
+        assert_eq!(time_limit(&chunk), CHUNK_WAIT_MAX);
+        let last = SnapshotChunk { sha256: Bytes::from_static(&[0; 32]), ..chunk };
+        assert!(time_limit(&last).as_secs() > last.total_bytes / 20_000_000);
     }
 }
