@@ -55,6 +55,7 @@ pub mod mvcc;
 pub mod proto;
 pub mod server;
 pub mod service;
+mod sha256;
 mod source;
 mod usage;
 pub mod wal;

@@ -8,7 +8,6 @@ use std::{
 use bytes::{Buf as _, Bytes};
 use futures_util::TryStreamExt as _;
 use object_store::GetResultPayload;
-use sha2::{Digest as _, Sha256};
 use tokio::{runtime::Runtime, sync::mpsc};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -21,6 +20,7 @@ use super::{
     keys::Identities,
     names::{Object, Timeline},
 };
+use crate::sha256::Sha256;
 
 /// Limits for the objects that are downloaded before their turn. They hide the round trips to the bucket.
 const PREFETCHED_OBJECTS_MAX: usize = 32;
@@ -77,17 +77,17 @@ impl Reader {
         let mut read = || {
             let mut content = decoder(&mut download, (object, &url), &self.identities)?;
             let (mut sha256, mut chunk, mut offset) = (Sha256::new(), vec![0; DECODED_CHUNK_BYTES], 0);
-            let file_bytes = object.bytes.saturating_sub(Sha256::output_size() as u64);
+            let file_bytes = object.bytes.saturating_sub(Sha256::BYTES as u64);
             while offset < file_bytes {
                 let chunk = &mut chunk[..(file_bytes - offset).min(DECODED_CHUNK_BYTES as u64) as usize];
                 content.read_exact(chunk).map_err(|error| damaged(&url, error))?;
-                sha256.update(&chunk);
+                sha256.update(chunk);
                 write(chunk, offset)?;
                 offset += chunk.len() as u64;
             }
             let mut hash = Vec::new();
-            content.take(Sha256::output_size() as u64 + 1).read_to_end(&mut hash).map_err(|e| damaged(&url, e))?;
-            if sha256.finalize()[..] == hash { Ok(()) } else { Err(damaged(&url, "its SHA-256 does not match")) }
+            content.take(Sha256::BYTES as u64 + 1).read_to_end(&mut hash).map_err(|e| damaged(&url, e))?;
+            if sha256.finish()[..] == hash { Ok(()) } else { Err(damaged(&url, "its SHA-256 does not match")) }
         };
         let result = read();
         // The decoders cannot tell a broken connection from damage.

@@ -3,7 +3,6 @@
 use std::{io, time::Duration};
 
 use object_store::MultipartUpload;
-use sha2::{Digest as _, Sha256};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -15,7 +14,10 @@ use super::{
     keys::Recipients,
     names::{Kind, Object, Timeline},
 };
-use crate::mvcc::{Batch, FileSnapshot, Position};
+use crate::{
+    mvcc::{Batch, FileSnapshot, Position},
+    sha256::Sha256,
+};
 
 /// Size of a part of a snapshot, in bytes. S3 requires 5 MiB.
 const UPLOAD_PART_BYTES_MIN: usize = if cfg!(test) { 2 << 10 } else { 8 << 20 };
@@ -61,7 +63,7 @@ impl Writer {
         let (to, (revision, millis)) = snapshot.extent()?;
         let now_millis = now_millis.max(to.millis);
         let from = Position { index: 0, revision, millis: millis.unwrap_or(now_millis) };
-        let bytes = snapshot.size_bytes() + Sha256::output_size() as u64;
+        let bytes = snapshot.size_bytes() + Sha256::BYTES as u64;
         let (object, mut parts) = (self.object(Kind::Snapshot, [from, to], bytes, now_millis), None);
         let sent = stop.run_until_cancelled(self.send(timeline, &object, snapshot, &mut parts)).await;
         if let (None | Some(Err(_)), Some(mut parts)) = (&sent, parts) {
@@ -101,7 +103,7 @@ impl Writer {
             tokio::task::yield_now().await;
         }
         drop(snapshot);
-        let rest = encoder.write(&sha256.finalize()).and_then(|()| encoder.finish()).map_err(|e| self.failed(&e))?;
+        let rest = encoder.write(&sha256.finish()).and_then(|()| encoder.finish()).map_err(|e| self.failed(&e))?;
         sent += rest.len() as u64;
         let Some(upload) = parts else { return self.bucket.put(timeline, object, rest).await.map(|()| sent) };
         for part in rest.chunks(part_bytes) {

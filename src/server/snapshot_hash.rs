@@ -2,9 +2,7 @@
 
 use std::io;
 
-use sha2::{Digest, Sha256};
-
-use crate::disk::File;
+use crate::{disk::File, sha256::Sha256};
 
 /// Length of the hash, in bytes.
 pub(crate) const HASH_BYTES: u64 = 32;
@@ -44,5 +42,5 @@ pub(super) fn read(file: &dyn File) -> io::Result<Option<Hashes>> {
     }
     let mut expected = [0; HASH_BYTES as usize];
     file.read_exact_at(&mut expected, content_bytes)?;
-    Ok(Some(Hashes { expected, found: hash.finalize().into() }))
+    Ok(Some(Hashes { expected, found: hash.finish() }))
 }

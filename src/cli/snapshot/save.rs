@@ -9,7 +9,6 @@ use std::{
 };
 
 use clap::Args;
-use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 
 use super::compression::Encoder;
@@ -21,6 +20,7 @@ use crate::{
     disk::{Disk, File, OpenMode, RealDisk, durable_rename},
     proto::etcdserverpb::{SnapshotRequest, SnapshotResponse},
     server::snapshot_hash::{HASH_BYTES, PAGE_MULTIPLE_BYTES},
+    sha256::Sha256,
 };
 
 /// Maximum length of a line in the stream, in bytes. etcd and revgate send 32 KiB of the file per line, as base64.
@@ -221,7 +221,7 @@ impl<'a> SnapshotWriter<'a> {
     fn finish(mut self) -> Result<u64, SaveError> {
         let hash = std::mem::take(&mut self.held_back);
         let is_complete = self.bytes > 0 && self.bytes.is_multiple_of(PAGE_MULTIPLE_BYTES);
-        if !is_complete || self.sha256.finalize_reset().as_slice() != hash {
+        if !is_complete || self.sha256.finish()[..] != hash {
             return Err(SaveError::Incomplete { bytes: self.bytes + hash.len() as u64 });
         }
         self.write(&hash)?;
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn accepts_only_a_stream_that_ends_with_its_hash() {
         let content = [7; 1024];
-        let hash = Sha256::digest(content).to_vec();
+        let hash = <sha2::Sha256 as sha2::Digest>::digest(content).to_vec();
         let whole = [&content[..], &hash].concat();
         // The result does not depend on the length of the lines.
         for size in [1, 31, 32, 33, 500, 2000] {

@@ -12,7 +12,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep};
 
 use super::disk_thread::DiskThread;
@@ -29,6 +28,7 @@ use crate::{
     members::NewMember,
     mvcc::{FileSnapshot, Replacement, Store, buckets},
     proto::peerpb::{SnapshotChunk, snapshot_response::Outcome},
+    sha256::Sha256,
 };
 
 /// Size of a chunk, in bytes. The follower syncs each chunk, because one large sync would delay the syncs of its log.
@@ -167,7 +167,7 @@ impl ChunkReader {
         self.sha256.update(&data);
         self.chunk.data = data.into();
         if read < bytes {
-            self.chunk.sha256 = Bytes::copy_from_slice(&self.sha256.finalize_reset());
+            self.chunk.sha256 = Bytes::copy_from_slice(&self.sha256.finish());
         }
         Ok(self)
     }
@@ -245,7 +245,7 @@ impl SnapshotReceiver {
             self.transfer = Some(Transfer { last_chunk_at: Instant::now(), ..transfer });
             return Ok(None);
         }
-        if transfer.sha256.finalize()[..] != chunk.sha256 {
+        if transfer.sha256.finish()[..] != chunk.sha256 {
             return Err(io::Error::other("the received snapshot has a wrong SHA-256"));
         }
         self.load(transfer.name).map(Some)

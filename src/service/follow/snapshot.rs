@@ -11,7 +11,6 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
-use sha2::{Digest as _, Sha256};
 use tokio::{sync::MutexGuard, time::timeout};
 
 use super::{Failure, Follower};
@@ -25,6 +24,7 @@ use crate::{
         revgatepb::ImportedUsers,
     },
     service::{core::blocking::spawn_blocking, format_bytes},
+    sha256::Sha256,
     source::Session,
 };
 
@@ -115,7 +115,7 @@ impl<'a> Follower<'a> {
                 (output, written) = (output.write(std::mem::take(&mut chunks)).await?, bytes);
             }
         }
-        if output.write(chunks).await?.hash.finalize()[..] != held.blob[..] {
+        if output.write(chunks).await?.hash.finish()[..] != held.blob[..] {
             return Err("it does not match its hash".into());
         }
         Ok(bytes)

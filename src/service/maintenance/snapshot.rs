@@ -4,13 +4,13 @@ use std::time::Instant;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use prometheus::Histogram;
-use sha2::{Digest, Sha256};
 
 use crate::{
     error::ApiError,
     mvcc::{FileSnapshot, MvccError, STORAGE_VERSION},
     proto::etcdserverpb::SnapshotResponse,
     service::core::{blocking::run_blocking, response::ResponseStream},
+    sha256::Sha256,
 };
 
 /// Size of a part in bytes, as in etcd.
@@ -49,7 +49,7 @@ impl Snapshot {
             let left = total_bytes - self.sent_bytes;
             let mut part = vec![0; usize::try_from(left).map_or(PART_BYTES, |left| left.min(PART_BYTES))];
             if part.is_empty() {
-                part = self.sha256.finalize_reset().to_vec();
+                part = self.sha256.finish().to_vec();
                 self.duration.observe(self.began.elapsed().as_secs_f64());
                 self.ended = true;
             } else {

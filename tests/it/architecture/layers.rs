@@ -13,7 +13,7 @@ const fn module(name: &'static str, layer: u32) -> Module {
 }
 
 /// All top-level modules, from the highest layer to the lowest.
-pub(super) const MODULES: [Module; 27] = [
+pub(super) const MODULES: [Module; 28] = [
     module("main", 9),
     module("cli", 9),
     module("server", 9),
@@ -39,6 +39,7 @@ pub(super) const MODULES: [Module; 27] = [
     module("background", 0),
     module("metrics", 0),
     module("memory", 0),
+    module("sha256", 0),
     module("input", 0),
     module("kubernetes", 0),
 ];
