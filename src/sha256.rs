@@ -1,6 +1,6 @@
 //! SHA-256 of snapshots, whose speed it limits.
 //!
-//! AWS-LC has assembly for processors without SHA instructions, where the crate `sha2` is about half as fast.
+//! AWS-LC has assembly for processors without SHA instructions, where the crate `sha2` needs about 60 % more time.
 
 use std::mem;
 

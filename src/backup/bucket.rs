@@ -97,12 +97,12 @@ impl Bucket {
         timeline: Timeline,
         object: &Object,
     ) -> Result<Box<dyn MultipartUpload>, BackupError> {
-        let upload = self.request("upload to", 0, self.store.put_multipart(&self.path_of(timeline, object))).await?;
-        // The backup is complete without this.
-        if let Err(error) = self.with_file(timeline, object, 0, staged::remove_abandoned).await {
-            tracing::warn!(%error, "failed to remove abandoned uploads");
-        }
-        Ok(upload)
+        self.request("upload to", 0, self.store.put_multipart(&self.path_of(timeline, object))).await
+    }
+
+    /// Removes the files that crashes have left in a directory. In S3, a rule of the bucket does this.
+    pub(super) async fn remove_abandoned_uploads(&self) -> Result<(), BackupError> {
+        self.with_directory("delete from", 0, staged::remove_abandoned).await.map(drop)
     }
 
     /// Syncs an upload after a part of this size, and returns the bytes on the disk. Only a directory needs this.
@@ -112,22 +112,24 @@ impl Bucket {
         object: &Object,
         part_bytes: usize,
     ) -> Result<Option<u64>, BackupError> {
-        self.with_file(timeline, object, part_bytes, staged::sync).await
+        let (kind, name) = (object.kind, object.name());
+        self.with_directory("upload to", part_bytes, move |root| {
+            staged::sync(&root.join(timeline.to_string()).join(kind.folder()), &name)
+        })
+        .await
     }
 
-    /// Calls `work` with the path of an object on another thread, if the bucket is a directory.
-    async fn with_file<T: Send + 'static>(
+    /// Calls `work` on another thread, if the bucket is a directory.
+    async fn with_directory<T: Send + 'static>(
         &self,
-        timeline: Timeline,
-        object: &Object,
+        action: &'static str,
         bytes: usize,
-        work: fn(&std::path::Path) -> io::Result<T>,
+        work: impl FnOnce(&std::path::Path) -> io::Result<T> + Send + 'static,
     ) -> Result<Option<T>, BackupError> {
-        let Some(directory) = &self.directory else { return Ok(None) };
-        let path = directory.join(timeline.to_string()).join(object.kind.folder()).join(object.name());
-        let task = tokio::task::spawn_blocking(move || work(&path));
-        let result = self.request("upload to", bytes, async { Ok(task.await?) }).await?;
-        result.map(Some).map_err(|error| self.failure("upload to", error.to_string()))
+        let Some(directory) = self.directory.clone() else { return Ok(None) };
+        let task = tokio::task::spawn_blocking(move || work(&directory));
+        let result = self.request(action, bytes, async { Ok(task.await?) }).await?;
+        result.map(Some).map_err(|error| self.failure(action, error.to_string()))
     }
 
     pub(super) async fn get(&self, timeline: Timeline, object: &Object) -> Result<GetResult, BackupError> {

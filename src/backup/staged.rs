@@ -10,13 +10,15 @@ use std::{
     time::Duration,
 };
 
+use super::names::{Kind, Timeline};
+
 /// Time without a write after which an upload counts as abandoned. It exceeds the time limit of any part.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
 
-/// Syncs the unfinished upload to `path`. Returns its size in bytes.
-pub(super) fn sync(path: &Path) -> io::Result<u64> {
+/// Syncs the unfinished upload of the object `name`. Returns its size in bytes.
+pub(super) fn sync(folder: &Path, name: &str) -> io::Result<u64> {
     let mut bytes = 0;
-    for (_, staged) in list(path)?.into_iter().filter(|(target, _)| target == path) {
+    for staged in list(folder, |file_name| target_of(file_name) == Some(name))? {
         let file = File::open(staged)?;
         file.sync_data()?;
         bytes += file.metadata()?.len();
@@ -24,27 +26,40 @@ pub(super) fn sync(path: &Path) -> io::Result<u64> {
     Ok(bytes)
 }
 
-/// Removes the abandoned uploads in the directory of `path`.
-pub(super) fn remove_abandoned(path: &Path) -> io::Result<()> {
-    for (_, staged) in list(path)? {
-        if fs::metadata(&staged)?.modified()?.elapsed().is_ok_and(|age| age > ABANDONED_AFTER) {
-            fs::remove_file(&staged)?;
-            tracing::info!(path = %staged.display(), "removed an abandoned upload");
+/// Removes the abandoned uploads of all timelines.
+pub(super) fn remove_abandoned(root: &Path) -> io::Result<()> {
+    for timeline in list(root, |name| name.parse::<Timeline>().is_ok())? {
+        for kind in [Kind::Snapshot, Kind::Changes] {
+            for staged in list(&timeline.join(kind.folder()), |name| target_of(name).is_some())? {
+                // A running upload may have ended meanwhile.
+                let Ok(metadata) = fs::metadata(&staged) else { continue };
+                if metadata.modified()?.elapsed().is_ok_and(|age| age > ABANDONED_AFTER) {
+                    fs::remove_file(&staged)?;
+                    tracing::info!(path = %staged.display(), "removed an abandoned upload");
+                }
+            }
         }
     }
     Ok(())
 }
 
-/// Returns the target and the file of each unfinished upload in the directory of `path`.
-fn list(path: &Path) -> io::Result<Vec<(PathBuf, PathBuf)>> {
-    let mut uploads = Vec::new();
-    for entry in fs::read_dir(path.with_file_name(""))? {
+/// Returns the name of the object if a file is an unfinished upload.
+fn target_of(file_name: &str) -> Option<&str> {
+    file_name.split_once('#').filter(|(_, number)| number.parse::<u64>().is_ok()).map(|(target, _)| target)
+}
+
+/// Returns the paths of the entries with a wanted name. A missing directory has none.
+fn list(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> io::Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut paths = Vec::new();
+    for entry in entries {
         let name = entry?.file_name();
-        if let Some((target, number)) = name.to_str().and_then(|name| name.split_once('#'))
-            && number.parse::<u64>().is_ok()
-        {
-            uploads.push((path.with_file_name(target), path.with_file_name(&name)));
+        if name.to_str().is_some_and(&is_wanted) {
+            paths.push(dir.join(name));
         }
     }
-    Ok(uploads)
+    Ok(paths)
 }

@@ -59,6 +59,9 @@ impl Writer {
         now_millis: u64,
         stop: &CancellationToken,
     ) -> Result<Option<Object>, BackupError> {
+        if let Some(Err(error)) = stop.run_until_cancelled(self.bucket.remove_abandoned_uploads()).await {
+            tracing::warn!(%error, "failed to remove abandoned uploads");
+        }
         // The name comes from the snapshot itself, because the store has moved on.
         let (to, (revision, millis)) = snapshot.extent()?;
         let now_millis = now_millis.max(to.millis);

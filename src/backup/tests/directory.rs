@@ -11,7 +11,7 @@ use crate::{
 };
 
 #[tokio::test]
-async fn syncs_the_parts_of_an_upload_and_removes_abandoned_uploads() {
+async fn syncs_the_parts_of_an_upload() {
     crate::clock::watchdog::arm();
     let dir = tempfile::Builder::new().prefix("a b#1").tempdir().unwrap();
     let (bucket, timeline) =
@@ -20,20 +20,35 @@ async fn syncs_the_parts_of_an_upload_and_removes_abandoned_uploads() {
     let object =
         Object { kind: Kind::Snapshot, to, from: to, created_millis: 1, bytes: 1, recipients: 0, stored_bytes: 0 };
     let folder = dir.path().join(format!("{timeline}/snapshots"));
-    fs::create_dir_all(&folder).unwrap();
-    let hours_ago = |hours: u64| SystemTime::now() - Duration::from_secs(hours * 3_600);
-    let others = [("abandoned#1", 2), ("running#1", 0), ("finished", 2), ("notes#a", 2)];
-    for (name, hours) in others {
-        fs::write(folder.join(name), "other").unwrap();
-        File::open(folder.join(name)).unwrap().set_modified(hours_ago(hours)).unwrap();
-    }
-
     let mut upload = bucket.begin_parts(timeline, &object).await.unwrap();
-    assert_eq!(others.map(|(name, _)| folder.join(name).exists()), [false, true, true, true]);
     for synced in [100, 200] {
         upload.put_part(vec![0_u8; 100].into()).await.unwrap();
         assert_eq!(bucket.sync_parts(timeline, &object, 100).await.unwrap(), Some(synced));
     }
     upload.complete().await.unwrap();
     assert_eq!(fs::read(folder.join(object.name())).unwrap().len(), 200);
+}
+
+#[tokio::test]
+async fn removes_the_abandoned_uploads_of_all_timelines() {
+    crate::clock::watchdog::arm();
+    let dir = tempfile::tempdir().unwrap();
+    let bucket = Location::Directory(dir.path().into()).open(false).unwrap();
+    let files = [
+        ("0000000000000001-1/snapshots/abandoned#1", 2, false),
+        ("0000000000000002-1/changes/abandoned#2", 2, false),
+        ("0000000000000001-1/snapshots/running#1", 0, true),
+        ("0000000000000001-1/snapshots/finished", 2, true),
+        ("0000000000000001-1/snapshots/notes#a", 2, true),
+        ("photos/snapshots/holiday#1", 2, true),
+    ];
+    for (name, hours, _) in files {
+        let path = dir.path().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        File::create(path).unwrap().set_modified(SystemTime::now() - Duration::from_secs(hours * 3_600)).unwrap();
+    }
+    bucket.remove_abandoned_uploads().await.unwrap();
+    for (name, _, stays) in files {
+        assert_eq!(dir.path().join(name).exists(), stays, "{name}");
+    }
 }
