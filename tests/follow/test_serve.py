@@ -119,7 +119,10 @@ class Writes(Scenario):
     def test_errors_of_etcd_arrive_unchanged(self) -> None:
         etcd = self.etcd("--max-txn-ops=4", "--max-request-bytes=10000")
         member = self.follower(etcd)
-        etcd.compact(revision := write_history(etcd, "app"))
+        revision = write_history(etcd, "app")
+        # An earlier compaction would start a new copy, during which reads fail.
+        self.assert_copies(member, etcd)
+        etcd.compact(revision)
         lease = etcd.grant()
         calls = {
             "lease not found": lambda server: server.put("key", lease=404),
