@@ -19,7 +19,7 @@
 //! | 3 | [`mvcc`] | keys and their history: index, reads at a revision, write transactions, compaction |
 //! | 2 | [`wal`], [`bolt`] | write-ahead log; B+tree file in bbolt's format |
 //! | 1 | [`disk`], `usage` | file operations of the storage engine; rules and counters for the use of prefixes |
-//! | 0 | [`proto`], [`config`], [`error`], [`clock`], [`background`], [`metrics`], `memory`, `input`, `kubernetes` | protobuf messages, settings, client errors, time, low-priority threads, metrics, limits on memory, parsers for text that people write, decoder for the objects of Kubernetes |
+//! | 0 | [`proto`], [`config`], [`error`], [`clock`], [`background`], [`metrics`], `memory`, `sha256`, `input`, `kubernetes` | protobuf messages, settings, client errors, time, low-priority threads, metrics, limits on memory, the hash of snapshots, parsers for text that people write, decoder for the objects of Kubernetes |
 //!
 //! Code below layer 6 is not `async`. Work that waits for the disk runs on separate threads.
 //!
