@@ -118,7 +118,7 @@ pub(crate) struct Options {
     /// Compare with this other build of revgate instead of etcd
     #[arg(long, value_name = "PATH", conflicts_with_all = ["alone", "etcd"])]
     pub(crate) against: Option<PathBuf>,
-    /// Also measure this older build of revgate in the rows grpc-k8s and grpc-k8s-tls
+    /// Also measure this older build of revgate in the rows grpc-k8s and grpc-k8s-tls; leaves benches/ unchanged
     #[arg(long, value_name = "PATH", conflicts_with = "against")]
     pub(crate) older: Option<PathBuf>,
     /// etcd's benchmark tool [default: target/ci/bin/benchmark, built with Go if it is missing]
@@ -255,9 +255,9 @@ impl Options {
         self.rows.is_empty() && !self.quick && !self.alone && self.against.is_none() && self.processors.is_none()
     }
 
-    /// Returns the directory for the report.
+    /// Returns the directory for the report. A comparison with an older build does not replace the published page.
     pub(crate) fn out(&self) -> PathBuf {
-        self.out.clone().unwrap_or_else(|| match self.is_complete_report() {
+        self.out.clone().unwrap_or_else(|| match self.is_complete_report() && self.older.is_none() {
             true => Path::new(env!("CARGO_MANIFEST_DIR")).join("benches"),
             false => self.dir.join("report"),
         })
