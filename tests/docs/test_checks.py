@@ -8,6 +8,7 @@ from pathlib import Path
 
 import commands
 import execute
+import figures
 import links
 from pages import ROOT
 
@@ -59,6 +60,21 @@ class Checks(unittest.TestCase):
         other = {"docs/other.md": "[itself](other.md)"}
         self.assertEqual(list(links.errors(self.repository("[other](other.md)", other))), [])
         self.assert_finds("docs/other.md: no chain of links", list(links.errors(self.repository("", other))))
+
+    def test_finds_a_readme_with_only_the_better_figures(self):
+        put, get = ("grpc-k8s", "cluster-put-1 requests/s"), ("cluster", "get requests/s")
+        ratios = {put: "1.06", get: "3.60", figures.CATCH_UP: "1.89", ("cluster", "pause ms"): "0.90"}
+        complete = {"weakest": put, "slower": figures.CATCH_UP}
+        self.assertEqual(list(figures.selection_errors(complete, ratios)), [])
+        for sources, changed, error in [
+            ({"weakest": get, "slower": figures.CATCH_UP}, {}, "cluster-put-1"),
+            (complete, {get: "1.01"}, "get requests/s"),
+            ({"weakest": put}, {}, "catch-up s'"),
+            ({"weakest": put, "time": figures.CATCH_UP}, {}, "slower"),
+            (complete, {figures.CATCH_UP: "0.90"}, "slower"),
+        ]:
+            with self.subTest(sources=sources, changed=changed):
+                self.assert_finds(error, list(figures.selection_errors(sources, ratios | changed)))
 
     def command_errors(self, page):
         root = self.repository(page)
