@@ -13,10 +13,10 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use bytes::Bytes;
 use parking_lot::RwLock;
 use serde::{Deserialize, Deserializer, Serialize};
-use sha1::{Digest, Sha1};
 use tokio::sync::SetOnce;
 
 use crate::{
@@ -78,7 +78,7 @@ pub fn cluster_id(member_ids: &[u64]) -> u64 {
 
 /// Returns the first 8 bytes of the SHA-1 hash.
 fn hashed_id(data: &[u8]) -> u64 {
-    Sha1::digest(data).iter().take(8).fold(0, |id, byte| (id << 8) | u64::from(*byte))
+    digest(&SHA1_FOR_LEGACY_USE_ONLY, data).as_ref().iter().take(8).fold(0, |id, byte| (id << 8) | u64::from(*byte))
 }
 
 /// The members of this cluster. Thread-safe.

@@ -6,6 +6,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use axum::{
     Extension, Router,
     extract::Request,
@@ -20,7 +21,6 @@ use hyper::{
         X_CONTENT_TYPE_OPTIONS,
     },
 };
-use sha2::{Digest as _, Sha256};
 
 use super::{
     connection::{exchange::Exchange, state::Api},
@@ -79,7 +79,8 @@ impl Asset {
             Some("svg") => "image/svg+xml",
             _ => "text/plain; charset=utf-8",
         };
-        Asset { content_type, tag: format!("\"{:.16x}\"", Sha256::digest(&content)), content }
+        let hash = digest(&SHA256, &content).as_ref()[..8].iter().fold(0, |hash, byte| (hash << 8) | u64::from(*byte));
+        Asset { content_type, tag: format!("\"{hash:016x}\""), content }
     }
 
     fn respond(&self, request: &HeaderMap) -> Response {

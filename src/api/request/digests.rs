@@ -1,9 +1,9 @@
 //! Checksums of request bodies.
 
+use aws_lc_rs::digest::{SHA256, SHA512, digest};
 use base64_simd::STANDARD;
 use hyper::HeaderMap;
-use md5::Md5;
-use sha2::{Digest as _, Sha256, Sha512};
+use md5::{Digest as _, Md5};
 
 use crate::error::ApiError;
 
@@ -54,8 +54,8 @@ impl Digests<'_> {
         let (body, [md5, sha256, sha512]) = (self.body, &mut self.known);
         Some(match algorithm.to_ascii_lowercase().as_str() {
             "md5" => md5.get_or_insert_with(|| STANDARD.encode_to_string(Md5::digest(body))),
-            "sha-256" => sha256.get_or_insert_with(|| STANDARD.encode_to_string(Sha256::digest(body))),
-            "sha-512" => sha512.get_or_insert_with(|| STANDARD.encode_to_string(Sha512::digest(body))),
+            "sha-256" => sha256.get_or_insert_with(|| STANDARD.encode_to_string(digest(&SHA256, body))),
+            "sha-512" => sha512.get_or_insert_with(|| STANDARD.encode_to_string(digest(&SHA512, body))),
             _ => return None,
         })
     }

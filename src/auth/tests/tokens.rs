@@ -11,7 +11,6 @@ use aws_lc_rs::{
     },
 };
 use jsonwebtoken::{Algorithm, EncodingKey, Header, encode};
-use rsa::pkcs8::{EncodePrivateKey, EncodePublicKey, LineEnding};
 use serde_json::json;
 
 use super::{Rig, TTL};
@@ -80,9 +79,8 @@ fn assigns_no_token_if_users_have_changed_since_the_password_check() {
 
 /// Returns an RSA key pair as PEM texts: the public key and the private key.
 fn rsa_keys() -> (String, String) {
-    let private = rsa::RsaPrivateKey::new(&mut rsa::rand_core::OsRng, 2048).unwrap();
-    let public = private.to_public_key().to_public_key_pem(LineEnding::LF).unwrap();
-    (public, private.to_pkcs8_pem(LineEnding::LF).unwrap().to_string())
+    let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap();
+    (pair.public_key_pem(), pair.serialize_pem())
 }
 
 fn pem(kind: &str, der: &[u8]) -> String {

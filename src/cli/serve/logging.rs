@@ -7,7 +7,8 @@ use std::{
     sync::Arc,
 };
 
-use tracing_subscriber::{EnvFilter, layer::SubscriberExt as _, util::SubscriberInitExt as _};
+use tracing::Level;
+use tracing_subscriber::{filter::Targets, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
 use super::{
     flag_values::items,
@@ -26,22 +27,31 @@ pub(in crate::cli) fn init(level: LogLevel, format: Option<LogFormat>, outputs: 
         parse_outputs(outputs).and_then(|outputs| outputs.into_iter().map(open).collect::<Result<Vec<_>, _>>());
     let outputs = outputs.map_err(|problem| FlagError { flag: "log-outputs", problem })?;
     let level = match level {
-        LogLevel::Debug => "debug",
-        LogLevel::Info => "info",
-        LogLevel::Warn => "warn",
-        LogLevel::Error => "error",
+        LogLevel::Debug => Level::DEBUG,
+        LogLevel::Info => Level::INFO,
+        LogLevel::Warn => Level::WARN,
+        LogLevel::Error => Level::ERROR,
     };
     // Warnings of the Raft library are only useful to its authors. The module `consensus` logs everything that
     // operators need.
-    let filter = EnvFilter::new(format!("{level},openraft=error,{}", malformed_requests::DIRECTIVE));
+    let filter = Targets::new()
+        .with_default(level)
+        .with_target("openraft", Level::ERROR)
+        .with_target(malformed_requests::TARGET, Level::DEBUG);
     let is_terminal = outputs.iter().all(File::is_terminal);
     let format = format.unwrap_or(if is_terminal { LogFormat::Text } else { LogFormat::Json });
     let writer = LogWriter(outputs.into());
-    let builder =
-        tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || writer.clone()).with_ansi(is_terminal);
+    let builder = tracing_subscriber::fmt()
+        .with_max_level(Level::DEBUG)
+        .with_writer(move || writer.clone())
+        .with_ansi(is_terminal);
     let result = match format {
-        LogFormat::Text => builder.with_target(false).finish().with(MalformedRequests::default()).try_init(),
-        LogFormat::Json => builder.json().flatten_event(true).finish().with(MalformedRequests::default()).try_init(),
+        LogFormat::Text => {
+            builder.with_target(false).finish().with(filter).with(MalformedRequests::default()).try_init()
+        }
+        LogFormat::Json => {
+            builder.json().flatten_event(true).finish().with(filter).with(MalformedRequests::default()).try_init()
+        }
     };
     if let Err(error) = result {
         tracing::debug!(%error, "logging is already set up");

@@ -11,9 +11,8 @@ use parking_lot::Mutex;
 use tracing::{Event, Level, Subscriber, field::Field};
 use tracing_subscriber::{Layer, layer::Context};
 
-/// Directive for the log filter that enables the events.
-pub(super) const DIRECTIVE: &str = "h2::server=debug";
-const TARGET: &str = "h2::server";
+/// Target of the events. The log filter must enable its debug level.
+pub(super) const TARGET: &str = "h2::server";
 /// Shortest time between two warnings, so that clients cannot flood the log.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum length of the cause in a warning, in characters. The cause quotes the client's header.
