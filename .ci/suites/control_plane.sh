@@ -13,10 +13,10 @@ readonly UNSHARE=(unshare --net --pid --kill-child --mount-proc)
 have ip iproute2 && have openssl openssl && etcd_tool etcdutl || skip "the tools are not available here"
 build_control_plane
 ETCD_BINARY=$(.ci/fetch-etcd)
-export REVGATE ETCD_BINARY PATH="$PWD/target/ci/bin:$PATH" no_proxy='*' NO_PROXY='*'
+export REVGATE ETCD_BINARY PATH="$TOOL_DIR/bin:$PATH" no_proxy='*' NO_PROXY='*'
 
-rm -rf "${KUBE_BIN:?}/$SCENARIO"
-mkdir "$KUBE_BIN/$SCENARIO"
-check "$SCENARIO" "${UNSHARE[@]}" env --chdir="$KUBE_BIN/$SCENARIO" \
+rm -rf "${KUBE_OUTPUT:?}/$SCENARIO"
+mkdir "$KUBE_OUTPUT/$SCENARIO"
+check "$SCENARIO" "${UNSHARE[@]}" env --chdir="$KUBE_OUTPUT/$SCENARIO" \
     bash -c 'ip link set lo up && python3 -Bu "$0"' "$PWD/tests/control_plane/$SCENARIO.py"
 finish

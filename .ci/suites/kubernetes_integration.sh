@@ -7,7 +7,7 @@ source tests/control_plane/build.sh
 
 ETCD_BINARY=$(.ci/fetch-etcd)
 unshare --net true || skip "network namespaces are not available here"
-mkdir -p "$KUBE_BIN/logs" "$WORK/revgate" "$WORK/etcd"
+mkdir -p "$KUBE_OUTPUT/logs" "$WORK/revgate" "$WORK/etcd"
 # Some tests start further stores with the program `etcd` from PATH.
 printf '#!/bin/sh\nexec "%s" serve "$@"\n' "$REVGATE" >"$WORK/revgate/etcd"
 chmod +x "$WORK/revgate/etcd"
@@ -31,16 +31,16 @@ test_with_store() {
 run_test() {
     local test=$1 name result=ok
     name="${TEST_DIR##*/}-$test"
-    passes_with() { PATH="$WORK/$1:$PATH" isolated bash -c "test_with_store $test" >"$KUBE_BIN/logs/$name-$1.log" 2>&1; }
+    passes_with() { PATH="$WORK/$1:$PATH" isolated bash -c "test_with_store $test" >"$KUBE_OUTPUT/logs/$name-$1.log" 2>&1; }
     if ! passes_with revgate; then
         if passes_with etcd; then result=FAILED; else result="fails with etcd too"; fi
-    elif ! grep -aq -- "--- PASS: $test " "$KUBE_BIN/logs/$name-revgate.log"; then
+    elif ! grep -aq -- "--- PASS: $test " "$KUBE_OUTPUT/logs/$name-revgate.log"; then
         result="skips itself"
     fi
     echo "$result: $name, $SECONDS s"
 }
 export -f run_test test_with_store isolated
-export KUBE_BIN WORK TEST_DIR TEST_PROGRAM
+export KUBE_OUTPUT WORK TEST_DIR TEST_PROGRAM
 
 # The tests read fixtures from the source tree of Kubernetes. Its Go module lacks the directory `staging`.
 kube_go mod download k8s.io/kubernetes k8s.io/api
@@ -59,5 +59,5 @@ done
 cut -d : -f 1 "$WORK/results" | sort | uniq -c
 PASSED=$(grep -c '^ok: ' "$WORK/results" || true)
 FAILED=$(grep -c '^FAILED: ' "$WORK/results" || true)
-check "most tests pass, see $KUBE_BIN/logs" test "$((PASSED * 2))" -gt "$(wc -l <"$WORK/results")"
+check "most tests pass, see $KUBE_OUTPUT/logs" test "$((PASSED * 2))" -gt "$(wc -l <"$WORK/results")"
 finish

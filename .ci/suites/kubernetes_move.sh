@@ -3,7 +3,7 @@
 # Needs root, and micromamba to install Kubernetes. Logs and data stay in target/ci/kubernetes-move.
 source "$(dirname "$0")/../lib.sh"
 
-readonly DIRECTORY="$TOOL_DIR/kubernetes-move"
+readonly DIRECTORY="$OUTPUT_DIR/kubernetes-move"
 # The PID namespace ends all processes of the test when the suite ends.
 readonly UNSHARE=(unshare --net --pid --kill-child --mount-proc)
 

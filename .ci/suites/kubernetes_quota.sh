@@ -8,7 +8,7 @@
 # Logs and data stay in target/ci/kubernetes-quota. There, revgate/store.db is a snapshot with the full resource.
 source "$(dirname "$0")/../lib.sh"
 
-readonly DIRECTORY="$TOOL_DIR/kubernetes-quota"
+readonly DIRECTORY="$OUTPUT_DIR/kubernetes-quota"
 # The PID namespace ends all processes of the test when the suite ends.
 readonly UNSHARE=(unshare --net --pid --kill-child --mount-proc)
 

@@ -11,7 +11,7 @@ fi
 
 # run_package PACKAGE EXPECTED_TESTS
 run_package() {
-    local log="$KUBE_BIN/$1${FOLLOWED_ETCD:+-following}.log" status=0 passed
+    local log="$KUBE_OUTPUT/$1${FOLLOWED_ETCD:+-following}.log" status=0 passed
     build_tests "k8s.io/apiserver/pkg/storage/$1"
     (cd "$TEST_DIR" && REVGATE_BINARY="$REVGATE" TMPDIR="$WORK" "$TEST_PROGRAM" -test.v -test.timeout 20m) >"$log" 2>&1 || status=$?
     grep -aE '^ *--- FAIL|^panic:' "$log" || true

@@ -1,7 +1,8 @@
 # Functions that build Kubernetes from its Go modules. Suites source this file after .ci/lib.sh.
 # The first build takes about 20 minutes on two cores.
 
-readonly KUBE_BIN="$PWD/target/ci/control-plane"
+readonly KUBE_BIN="$TOOL_DIR/control-plane" KUBE_OUTPUT="$OUTPUT_DIR/control-plane"
+mkdir -p "$KUBE_BIN" "$KUBE_OUTPUT"
 
 have go golang-go || skip "Go is not available here"
 
