@@ -11,12 +11,16 @@ from nodes import Nodes, create_network
 
 
 @pytest.fixture(scope="session")
-def kubernetes(tmp_path_factory):
+def store(tmp_path_factory):
     assert os.environ.get("SUITE_IS_ISOLATED"), "these tests change the network and the mounts: run them with `.ci/run kubernetes`"
     os.chdir(tmp_path_factory.mktemp("kubernetes"))
     os.symlink(pathlib.Path(__file__).parents[2] / "charts", "charts")
     create_network()
-    control_plane.start()
+    return control_plane.start()
+
+
+@pytest.fixture(scope="session")
+def kubernetes(store):
     nodes = Nodes()
     nodes.start()
     return nodes

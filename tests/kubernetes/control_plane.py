@@ -17,7 +17,10 @@ REVGATE = os.environ["REVGATE"]
 SERVER = "https://127.0.0.1:6443"
 TOKEN = "secret"
 CORE = "/api/v1/namespaces/default"
-WAIT_SECONDS_MAX = 180
+WAIT_SECONDS_MAX = 300
+PROBE_SECONDS_MAX = 10
+# The API server passes all lists and watches of this resource to the store.
+UNCACHED = "podtemplates"
 UNVERIFIED = ssl._create_unverified_context()
 
 
@@ -43,7 +46,7 @@ def until(condition, what):
 def responds(url):
     """Returns true if a GET request succeeds."""
     try:
-        with urllib.request.urlopen(url, timeout=1, context=UNVERIFIED):
+        with urllib.request.urlopen(url, timeout=PROBE_SECONDS_MAX, context=UNVERIFIED):
             return True
     except OSError:
         return False
@@ -55,7 +58,7 @@ def api(path, method="GET", body=None):
     headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": content_type}
     request = urllib.request.Request(SERVER + path, body and json.dumps(body).encode(), headers, method=method)
     try:
-        with urllib.request.urlopen(request, timeout=60, context=UNVERIFIED) as response:
+        with urllib.request.urlopen(request, timeout=WAIT_SECONDS_MAX, context=UNVERIFIED) as response:
             return json.load(response)
     except urllib.error.HTTPError as error:
         assert error.code in (404, 409), f"{method} {path}: {error.read()}"
@@ -69,7 +72,7 @@ def start_daemon(name, command):
 
 
 def start():
-    """Starts the API server, the controllers and the scheduler in the current directory. revgate stores their objects."""
+    """Starts the API server, the controllers and the scheduler in the current directory. Returns their store."""
     os.environ["KUBECONFIG"] = os.path.abspath("kubeconfig")
     shell(f"""
         openssl genrsa -out accounts.key 2048
@@ -84,7 +87,8 @@ def start():
     start_daemon("apiserver", f"""kube-apiserver --etcd-servers={store.url} --cert-dir=certificates \
         --bind-address=127.0.0.1 --advertise-address=192.0.2.1 --service-cluster-ip-range=10.0.0.0/24,fd00:1::/112 \
         --service-account-issuer=https://kubernetes.default.svc --service-account-key-file=accounts.key \
-        --service-account-signing-key-file=accounts.key --token-auth-file=tokens.csv --authorization-mode=RBAC""")
+        --service-account-signing-key-file=accounts.key --token-auth-file=tokens.csv --authorization-mode=RBAC \
+        --watch-cache-sizes={UNCACHED}#0""")
     until(lambda: responds(f"{SERVER}/readyz"), "the API server is ready")
     common = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0"
     # The simulated nodes send no heartbeats.
@@ -92,3 +96,4 @@ def start():
     start_daemon("scheduler", f"kube-scheduler {common}")
     until(lambda: api(f"{CORE}/serviceaccounts/default"), "the controllers are running")
     shell("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
+    return store

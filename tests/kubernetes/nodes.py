@@ -70,6 +70,8 @@ class Nodes(threading.Thread):
         self.pods = {}
         # Names of pods that must not start yet.
         self.blocked = set()
+        # A test holds this lock while requests to the API server can fail.
+        self.polling = threading.Lock()
         self.hosts = pathlib.Path("hosts").absolute()
         self.hosts.touch()
         self.delayed = collections.deque(maxlen=int(DNS_DELAY_SECONDS / POLL_SECONDS))
@@ -79,10 +81,11 @@ class Nodes(threading.Thread):
     def run(self):
         while True:
             time.sleep(POLL_SECONDS)
-            provision_volumes()
-            for manifest in api(f"{CORE}/pods?fieldSelector=spec.nodeName!=")["items"]:
-                self.sync_pod(manifest)
-            self.sync_dns()
+            with self.polling:
+                provision_volumes()
+                for manifest in api(f"{CORE}/pods?fieldSelector=spec.nodeName!=")["items"]:
+                    self.sync_pod(manifest)
+                self.sync_dns()
 
     def sync_pod(self, manifest):
         name, uid = manifest["metadata"]["name"], manifest["metadata"]["uid"]

@@ -119,6 +119,15 @@ def under_load(nodes, record_property):
     return run
 
 
+def test_installs_a_cluster_that_replicates():
+    # A busy machine must not cause an election during `helm test`.
+    install("--set config.settings.election-timeout=5000")
+    wait_for_members(3)
+    shell("helm test kv")
+    put("written")
+    assert [keys(name) for name in NAMES[:3]] == [{"written"}] * 3
+
+
 def test_installs_in_three_zones_and_reinstalls_with_the_same_data(nodes):
     shell(documented("Install"))
     ids = wait_for_members(3)
