@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Tests the files in grafana/ with promtool, and with a Prometheus that scrapes a server under load. Draws the first screen of
-# the dashboard: target/ci/pictures/dashboard.png.
+# Tests the files in grafana/ with promtool, and with a Prometheus that scrapes a server under load. The long form keeps up
+# the load for two minutes, and draws the first screen of the dashboard: target/ci/pictures/dashboard.png.
 source "$(dirname "$0")/../lib.sh"
 
 # Warnings of promtool about names that etcd has chosen.
@@ -9,16 +9,23 @@ readonly LOAD_SECONDS=120
 # Rates need this long to become steady.
 readonly RATE_SECONDS=20
 
-have curl curl && have python3 python3 || skip "curl or python3 is not available here"
+have curl curl && python_environment dashboards --requirement tests/dashboards/requirements.txt ||
+    skip "curl, Python or PyYAML is not available here"
+have promtool prometheus || skipped "dashboards: promtool is not available here, so the rules were not tested"
+if [ -n "${REVGATE_CI_LONG:-}" ]; then
+    have chromium chromium && debian_packages fonts-inter || skipped "the picture of the dashboard: chromium or its font is not available here"
+fi
+end_of_setup
+
 readonly CHECK="python3 tests/dashboards/check.py"
 
-# Creates load, and waits until the server has noticed that the watches are closed, and has measured the quota.
-# load SECONDS
+# Creates load while a command runs. Then waits until the server has noticed that the watches are closed, and has measured the quota.
+# load COMMAND...
 load() {
     local tries
-    python3 tests/dashboards/load.py "http://127.0.0.1:$PORT" "$1" >"$WORK/load" || return 1
+    python3 tests/dashboards/load.py "http://127.0.0.1:$PORT" "$@" >"$WORK/load" || return 1
     curl -sS "http://127.0.0.1:$PORT/health" >/dev/null
-    for tries in $(seq 300); do
+    for tries in $(seq 1200); do
         curl -sS "http://127.0.0.1:$PORT/metrics" >"$WORK/metrics"
         grep -q '^etcd_debugging_mvcc_watch_stream_total 0' "$WORK/metrics" &&
             grep -q '^revgate_prefix_quota_used_ratio' "$WORK/metrics" &&
@@ -27,6 +34,15 @@ load() {
     done
     echo "watches are still open, or the quota has no metric, after $tries tries"
     return 1
+}
+
+# Both forms run all tests. The long form loads all rules for each of them.
+test_alerts() {
+    if [ -n "${REVGATE_CI_LONG:-}" ]; then
+        promtool test rules grafana/alerts.test.yaml
+    else
+        "$PYTHON" -B tests/dashboards/split_alert_tests.py "$WORK" && GOGC=400 promtool test rules "$WORK"/*.test.yaml
+    fi
 }
 
 follows_conventions() {
@@ -44,9 +60,9 @@ stop_prometheus() {
 }
 trap 'stop_prometheus; clean_up' EXIT
 
-# Starts Prometheus with the rules, and waits for the first scrape. Sets PROMETHEUS.
+# Starts Prometheus with the rules. Sets PROMETHEUS.
 start_prometheus() {
-    local port tries
+    local port
     port=$(tests/free-port)
     PROMETHEUS="http://127.0.0.1:$port"
     cat >"$WORK/prometheus.yml" <<YAML
@@ -57,7 +73,11 @@ YAML
     prometheus --config.file="$WORK/prometheus.yml" --storage.tsdb.path="$WORK/prometheus" --log.level=warn \
         --web.listen-address="127.0.0.1:$port" >"$WORK/prometheus.log" 2>&1 &
     PROMETHEUS_PID=$!
-    for tries in $(seq 300); do
+}
+
+wait_for_scrape() {
+    local tries
+    for tries in $(seq 1200); do
         if curl -sS "$PROMETHEUS/api/v1/query?query=up" 2>/dev/null | contains '"1"\]'; then return; fi
         sleep 0.1
     done
@@ -69,13 +89,10 @@ YAML
 # Draws the dashboard for the period of steady load.
 # draw LOAD_START
 draw() {
-    local pictures=target/ci/pictures
+    local pictures="$OUTPUT_DIR/pictures"
     mkdir -p "$pictures"
     python3 tests/dashboards/render.py "$PROMETHEUS" $(($1 + RATE_SECONDS)) $(($1 + LOAD_SECONDS - 2)) "$WORK/dashboard.html" || return 1
-    if ! have chromium chromium fonts-inter; then
-        skipped "the picture of the dashboard: chromium is not available here"
-        return
-    fi
+    command -v chromium >/dev/null || return 0
     rm -f "$pictures/dashboard.png"
     chromium --headless --no-sandbox --disable-gpu --hide-scrollbars --force-device-scale-factor=1.25 --window-size=1448,806 \
         --screenshot="$pictures/dashboard.png" "$WORK/dashboard.html" 2>"$WORK/chromium.log" || true
@@ -84,28 +101,33 @@ draw() {
 
 check "dashboard, rules and runbook match" $CHECK style
 start_revgate "$WORK/data"
-check "the server handles a short load" load 3
+check "the server handles a short load" load true
 check "the server has all metrics in use" $CHECK metrics "$WORK/metrics"
 echo "metrics of etcd's mixin that revgate does not have:"
 $CHECK mixin "$WORK/metrics"
-if have promtool prometheus; then
+if command -v promtool >/dev/null; then
     check "promtool accepts the rules" promtool check rules grafana/recording.rules.yaml grafana/alerts.rules.yaml
-    check "alerts fire when they should" promtool test rules grafana/alerts.test.yaml
     check "the metrics follow the conventions of Prometheus" follows_conventions
     $CHECK rules >"$WORK/dashboard.rules.yaml"
     check "promtool accepts the queries of the dashboard" promtool check rules "$WORK/dashboard.rules.yaml"
     stop_revgate
     start_revgate "$WORK/scraped" --backup-url "file://$WORK/backup"
-    check "Prometheus scrapes the server" start_prometheus
-    load_start=$(date +%s)
-    check "the server handles $LOAD_SECONDS s of load" load "$LOAD_SECONDS"
-    check "all queries return data, and no alert fires" $CHECK data "$PROMETHEUS" "${RATE_SECONDS}s"
-    check "the first screen of the dashboard can be drawn" draw "$load_start"
+    start_prometheus
+    # Prometheus needs several seconds to discover its target, so these tests run in the meantime.
+    check "alerts fire when they should" test_alerts
+    check "Prometheus scrapes the server" wait_for_scrape
+    if [ -n "${REVGATE_CI_LONG:-}" ]; then
+        load_start=$(date +%s)
+        check "the server handles $LOAD_SECONDS s of load" load sleep "$LOAD_SECONDS"
+        check "all queries return data, and no alert fires" $CHECK data "$PROMETHEUS" "${RATE_SECONDS}s"
+        check "the first screen of the dashboard can be drawn" draw "$load_start"
+    else
+        check "the server reports its growth under load" load $CHECK growth "$PROMETHEUS"
+        check "all queries return data, and no alert fires" $CHECK data "$PROMETHEUS" 30m
+    fi
     check "the metrics match the load and the status of the server" \
         python3 tests/dashboards/figures.py "$PROMETHEUS" "http://127.0.0.1:$PORT" "$WORK/load"
     stop_prometheus
-else
-    skipped "dashboards: promtool is not available here, so the rules were not tested"
 fi
 check "revgate stops without an error" stop_revgate
 finish

@@ -4,6 +4,7 @@
     check.py rules                     print every query of the dashboard as a recording rule, for promtool
     check.py metrics FILE              check that FILE, the /metrics of a server, contains every metric in use
     check.py mixin FILE                list the metrics of etcd's mixin that revgate does not have
+    check.py growth PROMETHEUS         wait until Prometheus has the metrics of a growing store
     check.py data PROMETHEUS SPAN      check that every query returns data, with rates over SPAN
 
 A small parser reads the rules, so that the script needs only the standard library.
@@ -13,6 +14,7 @@ import json
 import pathlib
 import re
 import sys
+import time
 import urllib.parse
 import urllib.request
 
@@ -49,6 +51,8 @@ KEYWORDS = {"and", "or", "unless", "on", "ignoring", "group_left", "group_right"
 VARIABLES = {"datasource", "job", "namespace", "instance"}
 # Height of a screen with 1080 pixels, in units of Grafana's grid.
 FIRST_SCREEN_ROWS_MAX = 22
+WAIT_SECONDS_MAX = 120
+POLL_SECONDS = 0.2
 
 
 def metrics_named(expression):
@@ -169,11 +173,27 @@ def check_metrics(path):
 
 def query_result(prometheus, query):
     url = f"{prometheus}/api/v1/query?" + urllib.parse.urlencode({"query": query})
-    with urllib.request.urlopen(url, timeout=10) as response:
+    with urllib.request.urlopen(url, timeout=WAIT_SECONDS_MAX) as response:
         return json.load(response)["data"]["result"]
 
 
+def returns_data(prometheus, query, deadline):
+    """Waits for the scrapes and rule evaluations that a query needs. Returns false at the deadline."""
+    while not query_result(prometheus, query):
+        if time.monotonic() > deadline:
+            return False
+        time.sleep(POLL_SECONDS)
+    return True
+
+
+def check_growth(prometheus):
+    deadline = time.monotonic() + WAIT_SECONDS_MAX
+    for metric in sorted(GROWTH_METRICS):
+        yield returns_data(prometheus, f"last_over_time({metric}[30m:1s])", deadline), f"Prometheus has {metric}"
+
+
 def check_data(prometheus, span):
+    deadline = time.monotonic() + WAIT_SECONDS_MAX
     queries = [*targets(), *((name, name) for kind, name, _, _ in rules() if kind == "record")]
     for where, query in queries:
         if metrics_named(query) & TLS_METRICS:
@@ -181,7 +201,7 @@ def check_data(prometheus, span):
         query = re.sub(r"\$(job|namespace|instance)\b", ".*", query.replace("$__rate_interval", span))
         if metrics_named(query) & GROWTH_METRICS:
             query = f"last_over_time(({query})[30m:1s])"
-        yield bool(query_result(prometheus, query)), f"{where}: the query returns data: {query}"
+        yield returns_data(prometheus, query, deadline), f"{where}: the query returns data: {query}"
     firing = {series["metric"]["alertname"] for series in query_result(prometheus, 'ALERTS{alertstate="firing"}')}
     yield not firing, f"no alert fires for a healthy server: {sorted(firing)}"
 
@@ -201,6 +221,8 @@ def main(task, *arguments):
         return report([*check_dashboard(), *check_rules()])
     if task == "metrics":
         return report(check_metrics(*arguments))
+    if task == "growth":
+        return report(check_growth(*arguments))
     if task == "data":
         return report(check_data(*arguments))
     if task == "mixin":

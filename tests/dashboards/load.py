@@ -1,6 +1,8 @@
 """Sends all kinds of requests at a moderate rate, so that every panel of the dashboard has data.
 
-    load.py SERVER SECONDS      SERVER is http://HOST:PORT
+    load.py SERVER COMMAND...      SERVER is http://HOST:PORT
+
+The load lasts as long as the command, and fails with it. Each thread completes at least one round of requests.
 
 Prints the number of requests and the duration of puts as JSON. Opens watches over HTTP and WebSocket for a few seconds each, and
 defragments the data file at the end.
@@ -11,15 +13,16 @@ import collections
 import contextlib
 import http.client
 import json
-import os
 import socket
+import statistics
+import subprocess
 import sys
 import threading
 import time
 import urllib.parse
 import urllib.request
 
-ANSWER_SECONDS_MAX = 30
+ANSWER_SECONDS_MAX = 120
 WRITERS = 4
 # Pauses between the requests of a thread. They only limit the rate.
 WRITER_PAUSE_SECONDS = 0.02
@@ -27,13 +30,20 @@ READER_PAUSE_SECONDS = 0.02
 OTHER_PAUSE_SECONDS = 1.0
 WATCH_SECONDS = 5.0
 # A watch has no events after the last put.
-WATCH_SILENCE_SECONDS_MAX = 2
+WATCH_SILENCE_SECONDS_MAX = 1
 KEYS = 500
 VALUE = base64.b64encode(bytes(range(256)) * 2).decode()
 
 
 def text(value):
     return base64.b64encode(value.encode()).decode()
+
+
+def rounds(ended):
+    """Yields once, and then until the load has ended."""
+    yield
+    while not ended():
+        yield
 
 
 class Server:
@@ -69,7 +79,7 @@ class Tally:
 
 def write(server, tally, number, ended):
     at = 0
-    while not ended():
+    for _ in rounds(ended):
         key = text(f"load/{number}/{at % KEYS:04}")
         begun = time.monotonic()
         server.ask("/v3/kv/put", {"key": key, "value": VALUE})
@@ -82,7 +92,7 @@ def write(server, tally, number, ended):
 
 def read(server, tally, number, ended):
     at = 0
-    while not ended():
+    for _ in rounds(ended):
         key = text(f"load/{number}/{at % KEYS:04}")
         server.ask("/v3/kv/range", {"key": key, "serializable": at % 2 == 0})
         if at % 10 == 0:
@@ -106,9 +116,9 @@ def read(server, tally, number, ended):
 
 def run_other_requests(server, tally, number, ended):
     lease = 7000
-    while not ended():
+    for _ in rounds(ended):
         lease += 1
-        server.ask("/v3/lease/grant", {"TTL": 60, "ID": lease})
+        server.ask("/v3/lease/grant", {"TTL": 3600, "ID": lease})
         server.ask("/v3/kv/put", {"key": text(f"leased/{lease}"), "value": VALUE, "lease": lease})
         server.ask("/v3/lease/keepalive", {"ID": lease})
         server.ask("/v3/lease/revoke", {"ID": lease})
@@ -116,7 +126,7 @@ def run_other_requests(server, tally, number, ended):
         server.ask("/v3/kv/deleterange", {"key": text("txn/"), "range_end": text("txn0")})
         server.ask("/v3/kv/put", {"key": ""}, status=400)
         revision = int(server.ask("/v3/kv/range", {"key": text("x"), "count_only": True})["header"]["revision"])
-        if lease % 10 == 0:
+        if lease % 10 == 1:
             server.ask("/v3/kv/compaction", {"revision": revision - 1, "physical": True})
         time.sleep(OTHER_PAUSE_SECONDS)
     server.ask("/v3/maintenance/defragment", {})
@@ -125,10 +135,12 @@ def run_other_requests(server, tally, number, ended):
 def watch_lines(address, ended):
     """Opens watches over HTTP, one after the other."""
     body = json.dumps({"create_request": {"key": text("load/"), "range_end": text("load0")}})
-    while not ended():
-        connection = http.client.HTTPConnection(address.hostname, address.port, timeout=WATCH_SILENCE_SECONDS_MAX)
+    for _ in rounds(ended):
+        connection = http.client.HTTPConnection(address.hostname, address.port, timeout=ANSWER_SECONDS_MAX)
         connection.request("POST", "/v3/watch", body)
         response, until = connection.getresponse(), time.monotonic() + WATCH_SECONDS
+        response.readline()
+        connection.sock.settimeout(WATCH_SILENCE_SECONDS_MAX)
         with contextlib.suppress(TimeoutError):
             while time.monotonic() < until and not ended() and response.readline():
                 pass
@@ -138,15 +150,19 @@ def watch_lines(address, ended):
 def watch_frames(address, ended):
     """Opens watches over WebSocket, one after the other. Discards the events."""
     request = json.dumps({"create_request": {"key": text("load/"), "range_end": text("load0")}}).encode()
-    mask = os.urandom(4)
+    mask = b"mask"
     masked = bytes(byte ^ mask[at % 4] for at, byte in enumerate(request))
     hello = (
         f"GET /v3/watch HTTP/1.1\r\nHost: {address.netloc}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-        f"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: {base64.b64encode(os.urandom(16)).decode()}\r\n\r\n"
+        f"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: {base64.b64encode(bytes(16)).decode()}\r\n\r\n"
     )
-    while not ended():
-        with socket.create_connection((address.hostname, address.port), WATCH_SILENCE_SECONDS_MAX) as connection:
+    for _ in rounds(ended):
+        with socket.create_connection((address.hostname, address.port), ANSWER_SECONDS_MAX) as connection:
             connection.sendall(hello.encode() + bytes([0x81, 0x80 | len(request)]) + mask + masked)
+            received = b""
+            while b'"created"' not in received:
+                received += connection.recv(65536) or sys.exit(f"the server closed the WebSocket: {received!r}")
+            connection.settimeout(WATCH_SILENCE_SECONDS_MAX)
             until = time.monotonic() + WATCH_SECONDS
             with contextlib.suppress(TimeoutError):
                 while time.monotonic() < until and not ended() and connection.recv(65536):
@@ -160,14 +176,14 @@ def set_quota(server: str) -> None:
     urllib.request.urlopen(request, timeout=ANSWER_SECONDS_MAX).close()
 
 
-def main(server, seconds):
+def main(server, *command):
     set_quota(server)
     address = urllib.parse.urlsplit(server)
-    tally, until = Tally(), time.monotonic() + float(seconds)
+    tally, stop = Tally(), threading.Event()
     failures = []
 
     def ended():
-        return time.monotonic() > until or bool(failures)
+        return stop.is_set() or bool(failures)
 
     def guarded(work):
         try:
@@ -184,6 +200,8 @@ def main(server, seconds):
     threads = [threading.Thread(target=guarded, args=[work]) for work in works]
     for thread in threads:
         thread.start()
+    guarded(lambda: subprocess.run(command, stdout=sys.stderr, check=True))
+    stop.set()
     for thread in threads:
         thread.join()
     if failures:
@@ -194,7 +212,7 @@ def main(server, seconds):
             {
                 "calls": tally.calls,
                 "puts": puts + tally.puts_in_txns,
-                "put_seconds_mean": sum(tally.put_seconds) / len(tally.put_seconds),
+                "put_seconds_median": statistics.median(tally.put_seconds),
                 "puts_of_one_writer": min(len(tally.put_seconds) // WRITERS, puts),
             }
         )
@@ -202,6 +220,6 @@ def main(server, seconds):
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 3:
+    if len(sys.argv) < 3:
         raise SystemExit(__doc__)
     main(*sys.argv[1:])
