@@ -1,13 +1,20 @@
 #!/usr/bin/env bash
-# Damages the data file or the log of members while clients read and write. No response may be wrong, and each cluster
-# with an intact majority must heal by itself. DAMAGE_SEEDS selects the seeds, such as 0-999 or 3,17, and DAMAGE_JOBS
-# the number of parallel clusters. The files of failed seeds stay in TMPDIR.
+# Damages the data file or the log of members while clients read and write. No response may be wrong, no damage may stay
+# unnoticed, and each cluster with an intact majority must heal by itself. The files of failed seeds stay in TMPDIR.
+# DAMAGE_SEEDS selects the seeds, such as 0-999 or 3,17, or 0+1+4 for one cluster that gets three damages in turn.
+# DAMAGE_JOBS sets the number of parallel clusters.
 source "$(dirname "$0")/../lib.sh"
 
 have python3 python3 || skip "python3 is not available here"
-export PYTHONDONTWRITEBYTECODE=1
+end_of_setup
+export PYTHONPATH="$PWD/tests" PYTHONDONTWRITEBYTECODE=1
 
-check "the model flags wrong responses" python3 tests/damage/test_model.py
-check "no response is wrong, and the clusters heal" \
-    python3 tests/damage/campaign.py "$REVGATE" --seeds "${DAMAGE_SEEDS:-0-71}" --jobs "${DAMAGE_JOBS:-8}"
+# Each kind of damage in each file, and each kind of victim in each state.
+seeds=0,1,2,3,7,8,9,10,11,15,18,19,22,23,29,30,38,40,68,70
+if [ -n "${REVGATE_CI_LONG:-}" ]; then seeds=0-71,0+1+4+5,24+25+28+29,64+65+68+69,7+23+47; fi
+
+check "the checks flag wrong responses, remaining damage and other exits" \
+    python3 -m unittest discover --start-directory tests/damage
+check "no response is wrong, no damage stays unnoticed, and the clusters heal" \
+    python3 tests/damage/campaign.py "$REVGATE" --seeds "${DAMAGE_SEEDS:-$seeds}" --jobs "${DAMAGE_JOBS:-2}"
 finish

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Damages the files of members while clients read and write, and counts wrong responses and unhealed clusters.
 
-A seed fixes the kind of damage, the file, the victim and its state. The exact bytes also depend on timing. All files
-are in TMPDIR, and those of failed seeds stay there. Times count from the damage, or from the start of a stopped member.
+A seed fixes the history, the kind of damage, the role and the state of the victim, and the damaged record. Only the
+position of pages and the last few writes depend on timing. All files are in TMPDIR, and those of failed seeds stay
+there. Times count from the damage.
 """
 
 import argparse
@@ -19,29 +20,28 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 
 from damages import SIZES, STATES, Plan, plan  # noqa: E402
-from trial import Options, Result, run_batch  # noqa: E402
+from trial import Options, Result, run_series  # noqa: E402
 
-BATCH_SEEDS_MAX = 8
 WRONG_LINES_MAX = 3
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 INTERRUPTED = 130
 
 
-def parse_seeds(text: str) -> list[int]:
-    seeds: list[int] = []
+def parse_seeds(text: str) -> list[list[Plan]]:
+    """Returns the plans of each cluster. Only seeds that are joined by `+` share one."""
+    series: list[list[Plan]] = []
     for part in text.split(","):
         first, _, last = part.partition("-")
-        if int(last or first) < int(first):
+        if not last:
+            series.append([plan(int(seed)) for seed in part.split("+")])
+            if len({SIZES[each.victim] for each in series[-1]}) > 1:
+                raise argparse.ArgumentTypeError(f"the seeds {part} need clusters of different sizes")
+        elif int(last) < int(first):
             raise argparse.ArgumentTypeError(f"the range {part} is empty")
-        seeds += range(int(first), int(last or first) + 1)
-    return seeds
-
-
-def batches(plans: list[Plan], jobs: int) -> list[list[Plan]]:
-    """Groups the plans that can share a cluster. The slowest come first, so that the jobs end together."""
-    length = max(1, min(BATCH_SEEDS_MAX, len(plans) // (2 * jobs)))
-    groups = [[plan for plan in plans if SIZES[plan.victim] == size] for size in (5, 3, 1)]
-    return [group[start : start + length] for group in groups for start in range(0, len(group), length)]
+        else:
+            series += ([plan(seed)] for seed in range(int(first), int(last) + 1))
+    # The largest clusters come first, so that the jobs end together.
+    return sorted(series, key=lambda plans: -SIZES[plans[0].victim])
 
 
 def spread(samples: list[float | None]) -> str:
@@ -52,7 +52,7 @@ def spread(samples: list[float | None]) -> str:
 
 
 def print_result(result: Result, is_verbose: bool) -> None:
-    if not (is_verbose or result.has_failed() or result.effect == "unnoticed"):
+    if not (is_verbose or result.has_failed() or result.effect == "undetectable"):
         return
     lines = [f"{'FAILED: ' if result.has_failed() else ''}{result.plan}: {result.effect}, {result.outcome}"]
     lines += result.damages + result.errors
@@ -105,22 +105,25 @@ def interrupt(*_: object) -> None:
 
 def run_in_worker(options: Options, plans: list[Plan]) -> list[Result]:
     try:
-        return run_batch(options, plans)
+        return run_series(options, plans)
     except SystemExit:
-        # The executor would catch the exception, and start the next batch.
+        # The executor would catch the exception, and start the next series.
         os._exit(INTERRUPTED)
 
 
-def run_all(options: Options, plans: list[Plan], jobs: int, is_verbose: bool) -> list[Result]:
+def run_all(options: Options, series: list[list[Plan]], jobs: int, is_verbose: bool) -> list[Result]:
     for number in STOP_SIGNALS:
         signal.signal(number, interrupt)
     results: list[Result] = []
     with ProcessPoolExecutor(jobs, multiprocessing.get_context("fork")) as pool:
         try:
-            for done in as_completed([pool.submit(run_in_worker, options, batch) for batch in batches(plans, jobs)]):
+            for done in as_completed([pool.submit(run_in_worker, options, plans) for plans in series]):
                 for result in done.result():
                     print_result(result, is_verbose)
                     results.append(result)
+                if any(result.has_failed() for result in done.result()):
+                    seeds = "+".join(str(result.plan.seed) for result in done.result())
+                    print(f"repeat: DAMAGE_SEEDS={seeds} .ci/run damage", flush=True)
         except BaseException:
             for worker in multiprocessing.active_children():
                 worker.terminate()
@@ -131,10 +134,9 @@ def run_all(options: Options, plans: list[Plan], jobs: int, is_verbose: bool) ->
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", help="the revgate program")
-    parser.add_argument("--seeds", type=parse_seeds, default="0-71", help="such as 0-999 or 3,17 (default: 0-71)")
-    parser.add_argument("--jobs", type=int, default=8, help="clusters that run at the same time (default: 8)")
-    parser.add_argument("--heal-seconds", type=float, default=90, help="limit for a repair (default: 90)")
-    parser.add_argument("--no-scrubber", action="store_true", help="for releases without --scrub-interval")
+    parser.add_argument("--seeds", type=parse_seeds, required=True, help="such as 0-999, 3,17 or 0+1+4")
+    parser.add_argument("--jobs", type=int, default=2, help="clusters that run at the same time (default: 2)")
+    parser.add_argument("--heal-seconds", type=float, default=90, help="limit for a report or repair (default: 90)")
     parser.add_argument("--verbose", action="store_true", help="print each seed")
     arguments = parser.parse_args()
     if not os.access(arguments.binary, os.X_OK):
@@ -142,10 +144,10 @@ def main() -> int:
     if arguments.jobs < 1:
         parser.error("--jobs must be at least 1")
     binary = os.path.abspath(arguments.binary)
-    options = Options(binary, not arguments.no_scrubber, arguments.heal_seconds)
+    options = Options(binary, arguments.heal_seconds)
 
     started = time.monotonic()
-    results = run_all(options, [plan(seed) for seed in arguments.seeds], arguments.jobs, arguments.verbose)
+    results = run_all(options, arguments.seeds, arguments.jobs, arguments.verbose)
     print_summary(results)
     cpu_seconds = sum(os.times()[:4]) / len(results)
     print(f"{len(results)} seeds in {time.monotonic() - started:.0f} s, {cpu_seconds:.2f} CPU seconds for each")

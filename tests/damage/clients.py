@@ -12,7 +12,7 @@ from threading import Event
 
 from launcher import Unavailable
 from model import Lease, Model, Pair, Response, Write
-from supervisor import Connection, Json, Member, NotSent
+from supervisor import REQUEST_SECONDS_MAX, Connection, Json, Member, NotSent
 
 # Cold keys are written once, so damage to them stays until it is repaired.
 COLD_KEYS = [b"cold/%d/%d" % (group, number) for group in range(4) for number in range(5)]
@@ -24,6 +24,8 @@ PERMANENT_LEASES = (1, 2)
 LEASE_TTL = 1_000_000
 HISTORY_REVISIONS = 40
 REQUESTS_PER_SECOND = 60
+# Timeout of the requests whose failure has no effect on the verdict.
+OPTIONAL_REQUEST_SECONDS = 2
 AUTH_READS: list[tuple[str, Json]] = [
     ("auth/status", {}),
     ("auth/user/list", {}),
@@ -68,7 +70,7 @@ class Workload:
         """Runs one client for each member."""
         stop = Event()
         with ThreadPoolExecutor(len(members)) as pool:
-            clients = [Client(self, member, random.Random(rng.random())) for member in members]
+            clients = [Client(self, member, random.Random(rng.random()), is_optional=True) for member in members]
             runs = [pool.submit(client.run, stop, len(members) / REQUESTS_PER_SECOND) for client in clients]
             try:
                 yield
@@ -79,14 +81,20 @@ class Workload:
 
 
 class Client:
-    def __init__(self, workload: Workload, member: Member, rng: random.Random) -> None:
+    def __init__(self, workload: Workload, member: Member, rng: random.Random, is_optional: bool = False) -> None:
         self._shared, self._model, self._rng = workload, workload.model, rng
-        self._name, self._connection = member.name, Connection(member.port)
+        seconds = OPTIONAL_REQUEST_SECONDS if is_optional else REQUEST_SECONDS_MAX
+        self._name, self._connection = member.name, Connection(member.port, seconds)
 
     def close(self) -> None:
         self._connection.close()
 
     def run(self, stop: Event, pause: float) -> None:
+        with contextlib.closing(self):
+            while not stop.wait(self._rng.uniform(0, 2 * pause)):
+                self.send_random_request()
+
+    def send_random_request(self) -> None:
         rng = self._rng
         operations: list[tuple[int, Callable[[], object]]] = [
             (20, lambda: self.put(rng.choice(HOT_KEYS))),
@@ -103,12 +111,10 @@ class Client:
             (2, lambda: self.read_auth(*rng.choice(AUTH_READS))),
             (1, self.compact),
         ]
-        with contextlib.closing(self):
-            while not stop.wait(rng.uniform(0, 2 * pause)):
-                ((_, operation),) = rng.choices(operations, [weight for weight, _ in operations])
-                with contextlib.suppress(Unavailable):
-                    operation()
-                self._shared.attempts += 1
+        ((_, operation),) = rng.choices(operations, [weight for weight, _ in operations])
+        with contextlib.suppress(Unavailable):
+            operation()
+        self._shared.attempts += 1
 
     def setup_steps(self) -> list[Callable[[], object]]:
         """Returns the requests that fill all buckets. Each can be repeated after a failure."""

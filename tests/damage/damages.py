@@ -1,11 +1,12 @@
 """Derives a damage from a seed, and applies it to the files of a member."""
 
+import contextlib
 import itertools
 import random
 from dataclasses import dataclass
 from pathlib import Path
 
-from layout import PAGE, DataFile, Region, Unreadable, log_records
+from layout import PAGE, DataFile, Region, Unreadable, log_records, purged_index
 
 SIZES = {"follower": 3, "leader": 3, "single": 1, "two of three": 3, "two of five": 5}
 STATES = ("terminated", "killed", "running")
@@ -63,6 +64,10 @@ def cut(content: bytes, start: int, end: int) -> bytes:
     return content[start:end].ljust(end - start, b"\0")
 
 
+def stored_records(content: bytes) -> set[tuple[str, bytes, bytes]]:
+    return {(bucket, *pair) for bucket, pairs in DataFile(content).records.items() for pair in pairs.items()}
+
+
 @dataclass(frozen=True)
 class Damage:
     path: Path
@@ -77,23 +82,58 @@ class Damage:
 
     def __str__(self) -> str:
         end = ", the end of the log" if self.ends_log else ""
-        return f"{self.path.name} at {self.offset} ({self.target.label}{end}), {len(self.hits)} regions in use changed"
+        target = f"{self.target.label}, {self.target.name}" if self.target.name else self.target.label
+        return f"{self.path.name} at {self.offset} ({target}{end}), {len(self.hits)} regions in use changed"
 
-    def remains(self) -> bool:
-        """Returns true if damaged bytes are still in the file, and still in use."""
+    def proof(self) -> str | None:
+        """Returns the reason why the damage is harmless or gone, if any. No process may write the files meanwhile."""
+        if not self.hits:
+            return "no byte in use changed"
+        if self.path.suffix == ".wal":
+            return self._proof_in_log()
         try:
-            now = self.path.read_bytes()
-        except FileNotFoundError:
-            return False
-        left = {hit for hit in self.hits if cut(now, hit.start, hit.end) == cut(self.after, hit.start, hit.end)}
-        try:
-            return bool(left) and (self.path.suffix == ".wal" or not left.isdisjoint(DataFile(now).regions))
-        except Unreadable:
-            return True
+            return self._proof_in_data_file(self.path.read_bytes())
+        except (Unreadable, FileNotFoundError):
+            return None
+
+    def _left_in(self, now: bytes) -> set[Region]:
+        return {hit for hit in self.hits if cut(now, hit.start, hit.end) == cut(self.after, hit.start, hit.end)}
+
+    def _proof_in_log(self) -> str | None:
+        if later := sorted(path for path in self.path.parent.glob("*.wal") if path > self.path):
+            last_index = int(later[0].stem.partition("-")[2], 16) - 1
+            if last_index <= max(purged_index(path.read_bytes()) for path in later):
+                return "the entries of the segment are purged"
+        if not self.path.exists():
+            return None
+        left = self._left_in(self.path.read_bytes())
+        # A start cuts the log at an incomplete record, so the bytes after that record are no longer in use.
+        if not left or (self.ends_log and self.hits[0] not in left):
+            return "the records are overwritten"
+        return None
+
+    def _proof_in_data_file(self, now: bytes) -> str | None:
+        current, altered = stored_records(now), set()
+        with contextlib.suppress(Unreadable):
+            before, after = stored_records(self.before), stored_records(self.after)
+            if before == after:
+                return "no record changed"
+            # Without its newest meta page, a file has the intact records of the commit before.
+            if all(hit.label != "meta page" for hit in self.hits):
+                altered = after - before
+        # A commit can copy a damaged record to another page.
+        if altered.isdisjoint(current) and self._left_in(now).isdisjoint(DataFile(now).regions):
+            return "the records are overwritten"
+        return None
 
 
-def inflict(kind: str, files: Files, earlier: Files, rng: random.Random) -> Damage:
+def inflict(kind: str, files: Files, earlier: Files, seed: str) -> Damage:
     """Damages one of `files`, which no process may write meanwhile. A lost write restores a page from `earlier`."""
+
+    # Each candidate draws its own number, and the highest wins. Further records therefore rarely change the choice.
+    def draw(subject: str) -> float:
+        return random.Random(f"{seed} {subject}").random()
+
     used = {path: regions(path, content) for path, content in files.items()}
     targets = [(path, region) for path in files for region in used[path]]
     last_path, last = targets[-1]
@@ -104,30 +144,30 @@ def inflict(kind: str, files: Files, earlier: Files, rng: random.Random) -> Dama
             for path, region in targets
             if cut(earlier.get(path, b""), region.start, region.end) != files[path][region.start : region.end]
         ] or targets
-    choice = rng.random()
+    choice = draw("place")
     if choice < ANYWHERE_SHARE:
-        path = rng.choice(list(files))
+        path = list(files)[int(draw("file") * len(files))]
         target = Region("anywhere", 0, len(files[path]))
     elif is_log and choice < ANYWHERE_SHARE + LOG_END_SHARE:
         path, target = last_path, last
     else:
         labels = sorted({region.label for _, region in targets})
-        (label,) = rng.choices(labels, [LABEL_WEIGHTS.get(label, 1) for label in labels])
-        path, target = rng.choice([(path, region) for path, region in targets if region.label == label])
+        label = max(labels, key=lambda label: draw(label) ** (1 / LABEL_WEIGHTS.get(label, 1)))
+        path, target = max((each for each in targets if each[1].label == label), key=lambda each: draw(each[1].name))
 
-    before, offset = files[path], rng.randrange(target.start, target.end)
+    before, offset = files[path], target.start + int(draw("offset") * (target.end - target.start))
     page = offset - offset % PAGE
     with path.open("r+b") as file:
         if kind == "truncation":
-            offset = rng.choice((offset, page))
+            offset = offset if draw("cut") < 0.5 else page
             file.truncate(offset)
         elif kind == "flipped bit":
             file.seek(offset)
-            file.write(bytes([before[offset] ^ 1 << rng.randrange(8)]))
+            file.write(bytes([before[offset] ^ 1 << int(draw("bit") * 8)]))
         else:
             if kind == "misplaced page":
                 others = sorted({region.start - region.start % PAGE for region in used[path]} - {page}) or [page + PAGE]
-                source = rng.choice(others)
+                source = others[int(draw("source") * len(others))]
                 content = cut(before, source, source + PAGE)
             elif kind == "lost write" and is_log and target is last:
                 # The block as it was before its last record.

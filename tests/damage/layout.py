@@ -1,8 +1,9 @@
 """Finds the bytes in use in a data file and in a log segment. See docs/internals/storage.md for the formats."""
 
+import re
 import struct
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 PAGE = 4096
 PAGE_HEADER = 16
@@ -13,6 +14,10 @@ BRANCH, LEAF = 1, 2
 BUCKET_FLAG = 1
 NO_FREELIST = 2**64 - 1
 ENTRY_RECORD = 2
+# The envelope of a purge record, up to its index.
+PURGE_RECORD = re.compile(rb"\x08\x05\x10[\x80-\xff]*.\x1a.\x08([\x80-\xff]*.)", re.DOTALL)
+# A key of the clients, and the serial number of its value.
+WRITE = re.compile(rb"(?:cold|hot)/\d/\d\x12[\x80-\xff]?.(\d+):", re.DOTALL)
 
 
 class Unreadable(Exception):
@@ -24,6 +29,8 @@ class Region:
     label: str
     start: int
     end: int
+    # Identifies the record in each run of a seed, wherever it is stored.
+    name: str = field(default="", compare=False)
 
 
 def fnv1a(data: bytes) -> int:
@@ -64,20 +71,24 @@ class DataFile:
             self._add("free list", freelist * PAGE, PAGE_HEADER + 8 * count)
         self._walk("root", root * PAGE)
 
-    def _add(self, label: str, start: int, length: int) -> None:
+    def _add(self, label: str, start: int, length: int, name: str = "") -> None:
         if length:
-            self.regions.append(Region(label, start, start + length))
+            self.regions.append(Region(label, start, start + length, name))
+
+    def _next_name(self, bucket: str) -> str:
+        return f"{bucket} #{len(self.records.get(bucket, {}))}"
 
     def _walk(self, bucket: str, page: int) -> None:
         flags, count = struct.unpack_from("<HH", self._content, page + 8)
         if page in self._visited or flags not in (BRANCH, LEAF):
             raise Unreadable(f"invalid page at offset {page}")
         self._visited.add(page)
-        self._add("branch page" if flags == BRANCH else "leaf header", page, PAGE_HEADER + count * ELEMENT)
+        name = self._next_name(bucket)
+        self._add("branch page" if flags == BRANCH else "leaf header", page, PAGE_HEADER + count * ELEMENT, name)
         for element in range(page + PAGE_HEADER, page + PAGE_HEADER + count * ELEMENT, ELEMENT):
             if flags == BRANCH:
                 position, key_size, child = struct.unpack_from("<IIQ", self._content, element)
-                self._add("branch page", element + position, key_size)
+                self._add("branch page", element + position, key_size, f"before {self._next_name(bucket)}")
                 self._walk(bucket, child * PAGE)
             else:
                 self._read_leaf_element(bucket, element)
@@ -88,22 +99,36 @@ class DataFile:
         key = self._content[start:value]
         # Like bbolt, a member ignores the other bits, so one that an earlier seed has flipped can remain.
         if flags & BUCKET_FLAG:
-            self._add("bucket header", start, key_size + BUCKET_HEADER)
+            name = key.decode(errors="replace")
+            self._add("bucket header", start, key_size + BUCKET_HEADER, name)
             (root,) = struct.unpack_from("<Q", self._content, value)
-            self._walk(key.decode(errors="replace"), root * PAGE if root else value + BUCKET_HEADER)
+            self._walk(name, root * PAGE if root else value + BUCKET_HEADER)
         else:
-            self._add(f"{bucket}: key", start, key_size)
-            self._add(f"{bucket}: {'large value' if value_size > PAGE else 'value'}", value, value_size)
+            name = f"revision {int.from_bytes(key[:8])}" if bucket == "key" else self._next_name(bucket)
+            self._add(f"{bucket}: key", start, key_size, name)
+            self._add(f"{bucket}: {'large value' if value_size > PAGE else 'value'}", value, value_size, name)
             self.records.setdefault(bucket, {})[key] = self._content[value : value + value_size]
 
 
 def log_records(segment: bytes) -> Iterator[Region]:
     """Yields the records of an intact segment, without their padding."""
-    start = 0
+    start, write, distance = 0, 0, 0
     while frame := int.from_bytes(segment[start : start + 8], "little"):
         end = start + 8 + frame % 2**56
         if end > len(segment):
             return
+        match = WRITE.search(segment, start, end)
+        write, distance = (int(match[1]), 0) if match else (write, distance + 1)
         # The envelope begins with the tag and the value of its field `type`.
-        yield Region("log entry" if segment[start + 9] == ENTRY_RECORD else "log record", start, end)
+        label = "log entry" if segment[start + 9] == ENTRY_RECORD else "log record"
+        yield Region(label, start, end, f"write {write} + {distance}")
         start = end + -end % 8
+
+
+def purged_index(segment: bytes) -> int:
+    """Returns the index of the last entry that an intact segment records as purged, or 0."""
+    index = 0
+    for record in log_records(segment):
+        if match := PURGE_RECORD.match(segment, record.start + 8):
+            index = sum((byte & 0x7F) << 7 * place for place, byte in enumerate(match[1]))
+    return index

@@ -11,25 +11,33 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
 import launcher
 from launcher import HOST, Unavailable
 
-REQUEST_SECONDS = 2
+REQUEST_SECONDS_MAX = 30
 RESTART_PAUSE_SECONDS = 0.5
 FLAGS = (
     "--heartbeat-interval=100",
-    "--election-timeout=500",
     "--wal-segment-bytes=64KiB",
     "--max-wals=1",
     "--drain-timeout=1s",
     "--bcrypt-cost=4",
     "--metrics=basic",
     "--log-format=json",
+    "--scrub-interval=500ms",
 )
-SCRUB_FLAG = "--scrub-interval=1s"
 SCRUB_METRIC = re.compile(rb"^revgate_scrub_completed_timestamp_seconds (\S+)$", re.MULTILINE)
+EXIT_FAILED = 1
+EXIT_MESSAGE = re.compile(rb'"(failed to start|failed to stop cleanly|fatal error, exiting)')
+# The errors that name damage in each file. If one file has lost entries, a member cannot tell which.
+DAMAGE_ERRORS = {
+    "data file": r"the data file is damaged: |damaged record|does not match the data file"
+    r"|snap/db(: page \d+: |: both meta pages are damaged|: the file is truncated| was truncated| was overwritten)"
+    r"|bucket \S+ does not exist|is a bucket where a plain key is needed",
+    "log": r"\.wal: damaged at offset \d+|the write-ahead log is missing|does not match the data file",
+}
 
 Json = dict[str, Any]
 
@@ -39,6 +47,15 @@ def time_of(log_line: bytes) -> float:
     return datetime.datetime.fromisoformat(stamp[0].decode()).timestamp() if stamp else time.time()
 
 
+class Exit(NamedTuple):
+    code: int
+    # The line in which the process gave its reason, or an empty text.
+    message: str
+
+    def names_damage(self, file: str) -> bool:
+        return self.code == EXIT_FAILED and bool(re.search(DAMAGE_ERRORS[file], self.message))
+
+
 class NotSent(Unavailable):
     """The connection failed before the request was sent."""
 
@@ -46,8 +63,8 @@ class NotSent(Unavailable):
 class Connection:
     """A connection to the JSON API, for one thread. It reconnects after a failure."""
 
-    def __init__(self, port: int) -> None:
-        self._http = http.client.HTTPConnection(HOST, port, timeout=REQUEST_SECONDS)
+    def __init__(self, port: int, seconds: float = REQUEST_SECONDS_MAX) -> None:
+        self._http = http.client.HTTPConnection(HOST, port, timeout=seconds)
 
     def close(self) -> None:
         self._http.close()
@@ -90,10 +107,11 @@ class Member(launcher.Member):
         super().__init__(command, data_dir)
         self.connection = resources.enter_context(contextlib.closing(Connection(self.port)))
         self.started = 0.0
-        # Events since the last call of `forget`: times of log lines, and exit codes.
+        # Events since the last call of `forget`: times of log lines, and exits.
         self.found: list[float] = []
         self.repaired: list[float] = []
-        self.exits: list[int] = []
+        self.exits: list[Exit] = []
+        self._exit_message = ""
         self._scrubs: set[float] = set()
         self._log = resources.enter_context(self.log.open("ab", buffering=0))
         self._log_reader = resources.enter_context(self.log.open("rb"))
@@ -101,7 +119,7 @@ class Member(launcher.Member):
         resources.callback(self.close)
 
     def start(self) -> Self:
-        self.started = time.time()
+        self.started, self._exit_message = time.time(), ""
         self.connection.close()
         return super().start()
 
@@ -129,15 +147,27 @@ class Member(launcher.Member):
     def supervise(self) -> None:
         """Reads new log lines, and restarts the process if it exited."""
         code = self.exit_code()
+        self._read_log()
+        if code is not None and time.time() > self.started + RESTART_PAUSE_SECONDS:
+            self.exits.append(Exit(code, self._exit_message))
+            self.note(f"restart after exit code {code}")
+            self.start()
+
+    def end(self, how: signal.Signals) -> None:
+        """Stops the process. Records its exit unless the signal explains it."""
+        code = self.stop(how)
+        self._read_log()
+        if code not in (None, 0, -how, 128 + how):
+            self.exits.append(Exit(code, self._exit_message))
+
+    def _read_log(self) -> None:
         *lines, self._partial_line = (self._partial_line + self._log_reader.read()).split(b"\n")
         for line in lines:
             for text, times in ((b"found damage", self.found), (b"repaired this member", self.repaired)):
                 if text in line:
                     times.append(time_of(line))
-        if code is not None and time.time() > self.started + RESTART_PAUSE_SECONDS:
-            self.exits.append(code)
-            self.note(f"restart after exit code {code}")
-            self.start()
+            if EXIT_MESSAGE.search(line):
+                self._exit_message = line.decode(errors="replace")
 
     def is_repaired(self) -> bool:
         return bool(self.repaired) and self.repaired[-1] >= max(self.found, default=0)
@@ -176,7 +206,7 @@ class Cluster:
             member.supervise()
 
     def exits(self) -> Counter[int]:
-        return Counter(code for member in self.members for code in member.exits)
+        return Counter(code for member in self.members for code, _ in member.exits)
 
     def leader(self) -> Member:
         for member in self.members:

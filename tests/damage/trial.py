@@ -1,9 +1,14 @@
-"""Runs seeds on a cluster: damages it under load, waits for its reaction, and judges the responses."""
+"""Runs seeds on a cluster: damages it under load, waits for its reaction, and judges the responses.
+
+Each victim must report its damage, or its files must prove that the damage is harmless or gone. The one exception is
+in docs/damage.md: a killed single member cannot tell the loss of its last records from an interrupted write.
+"""
 
 import contextlib
 import random
 import shutil
 import signal
+import subprocess
 import tempfile
 import time
 import traceback
@@ -13,22 +18,26 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeVar
 
-from clients import KEYS, Client, Workload
-from damages import SIZES, Damage, Plan, inflict, read_files
+from clients import HOT_KEYS, KEYS, Client, Workload
+from damages import SIZES, Damage, Files, Plan, inflict, read_files
 from launcher import Unavailable
 from layout import DataFile
-from supervisor import FLAGS, SCRUB_FLAG, Cluster, Member
+from supervisor import FLAGS, Cluster, Exit, Member
 
+DATA_FILE = "member/snap/db"
 POLL_SECONDS = 0.1
 START_SECONDS = 120
-# Revisions between the copy that a lost write restores and the damage.
+ELECTION_MILLISECONDS = 1000
+# A member that has lost the end of its log waits only 5 election timeouts for a member with a copy.
+LOG_LOSS_ELECTION_MILLISECONDS = 3000
+# Requests of a single client, which give a seed the same history in each run.
+HISTORY_REQUESTS_MAX = 200
+# Revisions between the copy that a lost write restores and the start of the concurrent clients.
 WARM_UP_REVISIONS = 8
-# Requests that clients send to a damaged cluster that need not heal, or has no scrubber.
+# Revisions of the concurrent clients before the damage.
+CONCURRENT_REVISIONS = 2
+# Requests that clients send to a damaged cluster that need not heal.
 OBSERVED_REQUESTS = 40
-# Time for two damaged members of three to heal. They need not, so a short limit fails no seed.
-MINORITY_SECONDS = 3
-# Time for a comparison between the members to find damage that a scrub did not. They compare every 5 s.
-COMPARISON_SECONDS = 12
 
 T = TypeVar("T")
 
@@ -36,7 +45,6 @@ T = TypeVar("T")
 @dataclass(frozen=True)
 class Options:
     binary: str
-    has_scrubber: bool
     heal_seconds: float
 
 
@@ -45,13 +53,13 @@ class Result:
     plan: Plan
     damages: list[str] = field(default_factory=list)
     labels: list[str] = field(default_factory=list)
-    # "detected"; "harmless" if the damage hit nothing in use or was overwritten; otherwise "unnoticed".
+    # "detected", "harmless" with a proof, "undetectable" at the end of a log, or "unnoticed".
     effect: str = "unfinished"
     outcome: str = "unfinished"
     responses: int = 0
     wrong: list[str] = field(default_factory=list)
     not_healed: str | None = None
-    # False alarms, and steps of the campaign that failed.
+    # Unnoticed damage, false alarms, unexplained exits, and steps of the campaign that failed.
     errors: list[str] = field(default_factory=list)
     # Acknowledged revisions that a killed single member lost with the end of its log.
     lost_at_log_end: int = 0
@@ -61,18 +69,21 @@ class Result:
     kept: Path | None = None
 
     def has_failed(self) -> bool:
-        return bool(self.wrong or self.not_healed or self.errors)
+        return bool(self.wrong or self.not_healed or self.errors) or self.effect == "unnoticed"
 
 
 class Testbed:
     """A cluster with its data and its model."""
 
-    def __init__(self, options: Options, size: int) -> None:
+    def __init__(self, options: Options, plans: list[Plan]) -> None:
         self.options = options
         self.directory = Path(tempfile.mkdtemp(prefix="revgate-damage-"))
         self.workload = Workload()
         self._resources = contextlib.ExitStack()
-        command = [options.binary, "serve", *FLAGS, *([SCRUB_FLAG] if options.has_scrubber else [])]
+        size = SIZES[plans[0].victim]
+        may_lose_log = size > 1 and any((plan.state, plan.file) == ("killed", "log") for plan in plans)
+        election = LOG_LOSS_ELECTION_MILLISECONDS if may_lose_log else ELECTION_MILLISECONDS
+        command = [options.binary, "serve", *FLAGS, f"--election-timeout={election}"]
         self.cluster = Cluster(command, size, self.directory, self._resources)
 
     def close(self, keep_as: str | None = None) -> Path | None:
@@ -101,8 +112,8 @@ class Testbed:
 
         self.retry(step, seconds)
 
-    def client(self, member: Member, rng: random.Random) -> contextlib.closing[Client]:
-        return contextlib.closing(Client(self.workload, member, rng))
+    def client(self, member: Member, rng: random.Random, is_optional: bool = False) -> contextlib.closing[Client]:
+        return contextlib.closing(Client(self.workload, member, rng, is_optional))
 
     def fill(self, rng: random.Random) -> None:
         def require_equal() -> None:
@@ -115,6 +126,17 @@ class Testbed:
             for step in client.setup_steps():
                 self.retry(step)
 
+    def await_commits(self) -> None:
+        """Waits until the data files contain all acknowledged revisions."""
+        members, floor = self.cluster.members, self.workload.model.floor
+        self.wait(lambda: min(map(stored_revision, members)) >= floor, f"a data file lacks revision {floor}")
+
+
+def stored_revision(member: Member) -> int:
+    with member.frozen():
+        content = (member.data_dir / DATA_FILE).read_bytes()
+    return DataFile(content).revision()
+
 
 class Trial:
     """One seed."""
@@ -125,14 +147,17 @@ class Trial:
         self._cluster, self._workload, self._model = testbed.cluster, testbed.workload, testbed.workload.model
         self._limit = testbed.options.heal_seconds
         self._damages: dict[Member, Damage] = {}
+        self._earlier: dict[Member, Files] = {}
+        self._proofs: dict[Member, str] = {}
         self._damaged_at = self._healed_at = 0.0
 
     def run(self) -> None:
         judged = self._model.judged
         try:
             if not self._workload.leases:
-                self._bed.fill(random.Random(self._plan.seed))
+                self._bed.fill(self._generator("fill"))
             self._workload.forget_temporary_leases()
+            self._write_history()
             if self._plan.victim == "single":
                 self._run_single()
             else:
@@ -146,23 +171,49 @@ class Trial:
         if self.result.wrong and self.result.effect == "harmless":
             self.result.effect = "unnoticed"
         self.result.responses = self._model.judged - judged
+        for member in self._cluster.members:
+            if member.exit_code() is not None:
+                member.end(signal.SIGKILL)
         self.result.exits = self._cluster.exits()
         for member in self._cluster.members:
             if member.found and member not in self._damages:
                 self.result.errors.append(f"false alarm: {member.name} found damage, but was not damaged")
+            if unexplained := [each for each in member.exits if not self._explains(member, each)]:
+                self.result.errors.append(f"{member.name} exited without naming its damage: {unexplained[0]}")
             member.forget()
+
+    def _explains(self, member: Member, ended: Exit) -> bool:
+        plan = self._plan
+        # The kernel ends a process that reads a mapped page beyond the end of its file. That is no detection.
+        may_fault = (plan.state, plan.kind, plan.file) == ("running", "truncation", "data file")
+        is_fault = may_fault and ended.code == -signal.SIGBUS and ended is member.exits[0]
+        return member in self._damages and (is_fault or ended.names_damage(plan.file))
 
     def leaves_cluster_intact(self) -> bool:
         """Returns true if no rest of this damage can affect another seed."""
-        if self.result.has_failed() or not self._bed.options.has_scrubber:
+        if self.result.has_failed():
             return False
         if self.result.outcome == "repaired":
             return True
         return self.result.outcome == "healthy" and self.result.effect == "harmless" and self._plan.file == "data file"
 
-    def _clients(self) -> contextlib.AbstractContextManager[None]:
-        # A separate generator keeps the damage independent of the number of client runs.
-        return self._workload.running(self._cluster.members, random.Random(f"{self._plan.seed} {self._model.floor}"))
+    def _generator(self, purpose: str) -> random.Random:
+        """Returns a separate generator, so that a repeated request changes no other choice."""
+        return random.Random(f"{self._plan.seed} {purpose}")
+
+    def _clients(self, phase: str = "damage") -> contextlib.AbstractContextManager[None]:
+        return self._workload.running(self._cluster.members, self._generator(phase))
+
+    def _write_history(self) -> None:
+        members, rng = self._cluster.members, self._generator("history")
+        with self._bed.client(self._bed.retry(self._cluster.leader), rng) as client:
+            for _ in range(rng.randrange(HISTORY_REQUESTS_MAX)):
+                client.send_random_request()
+            self._bed.await_commits()
+            self._earlier = {member: read_files(member.data_dir, self._plan.file) for member in members}
+            for _ in range(WARM_UP_REVISIONS):
+                self._bed.retry(lambda: client.put(rng.choice(HOT_KEYS)))
+            self._bed.await_commits()
 
     def _choose_victims(self) -> list[Member]:
         members = self._cluster.members
@@ -176,20 +227,20 @@ class Trial:
     def _damage(self) -> None:
         """Damages the victims, and leaves them stopped if the plan stops them."""
         plan = self._plan
-        earlier = {member: read_files(member.data_dir, plan.file) for member in self._cluster.members}
-        revision = self._model.floor + WARM_UP_REVISIONS
+        revision = self._model.floor + CONCURRENT_REVISIONS
         self._bed.wait(lambda: self._model.floor >= revision, "the intact cluster accepts no writes")
         victims = self._choose_victims()
-        if any(member.found or member.exits for member in self._cluster.members):
-            raise Unavailable("a member exited or found damage before the damage")
         if plan.state != "running":
             for member in victims:
-                member.stop(signal.SIGTERM if plan.state == "terminated" else signal.SIGKILL)
+                member.end(signal.SIGTERM if plan.state == "terminated" else signal.SIGKILL)
+        if any(member.found or member.exits for member in self._cluster.members):
+            raise Unavailable("a member exited or found damage before the damage")
         with contextlib.ExitStack() as frozen:
             for member in victims:
                 frozen.enter_context(member.frozen())
-            for member in victims:
-                damage = inflict(plan.kind, read_files(member.data_dir, plan.file), earlier[member], self._rng)
+            for number, member in enumerate(victims):
+                files = read_files(member.data_dir, plan.file)
+                damage = inflict(plan.kind, files, self._earlier[member], f"{plan.seed} {number}")
                 self._damages[member] = damage
                 member.note(f"{plan}: {damage}")
                 self.result.damages.append(f"{member.name}: {damage}")
@@ -202,16 +253,33 @@ class Trial:
 
     def _is_verified(self, member: Member) -> bool:
         """Returns true if the member replaced its files, or scrubbed them without a new finding."""
-        if member.is_repaired() or not self._bed.options.has_scrubber:
-            return True
-        return member.has_scrubbed(max([self._damaged_at, *member.found]))
+        return member.is_repaired() or member.has_scrubbed(max([self._damaged_at, *member.found]))
 
-    def _is_all_found(self) -> bool:
-        return all(member.found or not self._remains(member) for member in self._damages)
+    def _has_reported(self, member: Member) -> bool:
+        return bool(member.found) or any(each.names_damage(self._plan.file) for each in member.exits)
 
-    def _remains(self, member: Member) -> bool:
-        with member.frozen():
-            return self._damages[member].remains()
+    def _require_report_or_proof(self) -> None:
+        for member, damage in self._damages.items():
+            if self._has_reported(member) or member in self._proofs:
+                continue
+            copy = self._bed.directory / "checked.db"
+            with member.frozen():
+                if not (proof := damage.proof()):
+                    raise Unavailable(f"{member.name} reported nothing, and the damage is still in use")
+                shutil.copyfile(member.data_dir / DATA_FILE, copy)
+            command = [self._bed.options.binary, "check", copy]
+            done = subprocess.run(command, capture_output=True, text=True, timeout=START_SECONDS)
+            if done.returncode:
+                raise Unavailable(f"{member.name} reported nothing, but fails the check: {done.stdout}{done.stderr}")
+            self._proofs[member] = proof
+
+    def _account_for_damage(self) -> None:
+        """Fails on unnoticed damage. No client may run, because enough writes would remove any damage."""
+        try:
+            self._bed.retry(self._require_report_or_proof, self._limit)
+        except Unavailable:
+            self.result.effect = "unnoticed"
+            raise
 
     def _heal(self) -> None:
         """Raises `Unavailable` unless the members are equal. Notes the first success after the last finding."""
@@ -227,35 +295,28 @@ class Trial:
             raise Unavailable("a member found damage again")
         self._healed_at = time.time()
 
+    def _has_lost_majority(self) -> bool:
+        """Returns true if two members of three have reported damage, and neither is repaired."""
+        if self._plan.victim != "two of three":
+            return False
+        return all(damage.hits and self._has_reported(m) and not m.repaired for m, damage in self._damages.items())
+
     def _run_cluster(self) -> None:
-        result, must_heal = self.result, self._plan.victim != "two of three"
-        is_healed = False
+        result = self.result
         with self._clients():
             self._damage()
             if self._plan.state != "running":
                 for member in self._damages:
                     member.start()
-            if not self._bed.options.has_scrubber:
-                self._observe()
             try:
-                if not must_heal:
-                    self._bed.wait(
-                        lambda: all(m.found or m.exits or self._is_verified(m) for m in self._damages),
-                        "no reaction",
-                        self._limit,
-                    )
-                # With one harmless damage, two members of three are intact.
-                must_heal = must_heal or not all(damage.hits for damage in self._damages.values())
-                limit = self._limit if must_heal else MINORITY_SECONDS
-                self._bed.retry(self._heal, limit)
-                if self._bed.options.has_scrubber:
-                    with contextlib.suppress(Unavailable):
-                        self._bed.wait(self._is_all_found, "damage remains", COMPARISON_SECONDS)
-                self._bed.retry(self._heal, limit)
-                is_healed = True
+                self._bed.retry(lambda: self._has_lost_majority() or self._heal(), self._limit)
             except Unavailable as error:
-                result.not_healed = str(error) if must_heal else None
-        if not is_healed:
+                result.not_healed = str(error)
+            if self._has_lost_majority():
+                self._observe()
+        if not result.not_healed:
+            self._account_for_damage()
+        if result.not_healed or self._has_lost_majority():
             result.outcome = self._describe_unhealed()
             return
         try:
@@ -275,7 +336,7 @@ class Trial:
     def _describe_unhealed(self) -> str:
         serving, alarms = 0, set()
         for member in self._cluster.members:
-            with self._bed.client(member, self._rng) as client, contextlib.suppress(Unavailable):
+            with self._bed.client(member, self._rng, is_optional=True) as client, contextlib.suppress(Unavailable):
                 client.audit()
                 serving += 1
             with contextlib.suppress(Unavailable):
@@ -290,9 +351,10 @@ class Trial:
             if self._plan.state == "running":
                 self._await_reaction(member)
         if self._plan.state == "running":
+            self._account_for_damage()
             # The next start reads the files again, and must not trust them either.
             before_restart = "ended" if member.exits else self._describe_service(member)
-            member.stop(signal.SIGTERM)
+            member.end(signal.SIGTERM)
             self.result.outcome = f"{before_restart}; then {self._start_single(member)}"
         else:
             self.result.outcome = self._start_single(member)
@@ -307,7 +369,7 @@ class Trial:
 
     def _start_single(self, member: Member) -> str:
         may_lose_end = self._plan.state == "killed" and self._damages[member].ends_log
-        stored = DataFile((member.data_dir / "member/snap/db").read_bytes()).revision() if may_lose_end else 0
+        stored = stored_revision(member) if may_lose_end else 0
         exits = len(member.exits)
 
         def read_revision() -> int | None:
@@ -320,45 +382,49 @@ class Trial:
         member.start()
         revision = self._bed.retry(read_revision)
         if revision is None:
-            code = member.exits[-1]
-            return "refused to start" if code == 1 else f"crashed at the start with exit code {code}"
+            return "refused to start" if member.exits[-1].names_damage(self._plan.file) else "crashed at the start"
         if may_lose_end:
             self.result.wrong += self._model.judge()
             self._workload.forget_temporary_leases()
             if stored <= revision < self._model.floor:
                 self.result.lost_at_log_end = self._model.floor - revision
                 self._model.rewind(revision)
-        with self._clients():
+        with self._clients("restart"):
             if self._plan.state == "running":
                 self._observe()
             else:
                 self._await_reaction(member)
+        self._account_for_damage()
         return self._describe_service(member) + (", but lost the end of its log" if self.result.lost_at_log_end else "")
 
     def _describe_service(self, member: Member) -> str:
         with self._bed.client(member, self._rng) as client:
+            # Only a member that has reported damage may refuse a read.
+            self._bed.retry(lambda: self._has_reported(member) or client.audit(), self._limit)
             served = client.count_served_keys()
         return "served all keys" if served == len(KEYS) else "served the other keys" if served else "refused all keys"
 
     def _classify(self) -> None:
         self._cluster.supervise()
         if found := [moment for member in self._damages for moment in member.found]:
-            self.result.effect = "detected"
             self.result.detection_seconds = max(0, min(found) - self._damaged_at)
-        elif any(member.exits for member in self._damages):
+        silent = [member for member in self._damages if not self._has_reported(member)]
+        if any(member not in self._proofs for member in silent):
+            self.result.effect = "unnoticed"
+            return
+        self.result.damages += [f"{member.name} reported nothing: {self._proofs[member]}" for member in silent]
+        if len(silent) < len(self._damages):
             self.result.effect = "detected"
         else:
-            remains = any(map(self._remains, self._damages))
-            is_harmless = not (remains or self.result.lost_at_log_end or self.result.not_healed)
-            self.result.effect = "harmless" if is_harmless else "unnoticed"
+            self.result.effect = "undetectable" if self.result.lost_at_log_end else "harmless"
 
 
-def run_batch(options: Options, plans: list[Plan]) -> list[Result]:
+def run_series(options: Options, plans: list[Plan]) -> list[Result]:
     """Runs seeds with the same cluster size. A cluster serves the next seed if it is intact again."""
     results, testbed = [], None
     try:
         for plan in plans:
-            testbed = testbed or Testbed(options, SIZES[plan.victim])
+            testbed = testbed or Testbed(options, plans)
             trial = Trial(plan, testbed)
             trial.run()
             result = trial.result
