@@ -6,14 +6,16 @@ import hmac
 import http.client
 import http.server
 import os
+import socket
 import threading
 import time
 import urllib.parse
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 from xml.etree import ElementTree
 
-from launcher import HOST, WAIT_SECONDS_MAX, Process, free_port
+from launcher import HOST, WAIT_SECONDS_MAX, Process, reserve_port
 
 ACCESS_KEY = "backup-tests"
 SECRET_KEY = "backup-tests-secret"
@@ -52,11 +54,16 @@ def signed_headers(method: str, host: str, path: str, query: str) -> dict[str, s
 
 class Minio(Process):
     def __init__(self, directory: Path) -> None:
-        self.port = free_port()
+        self._placeholder = reserve_port()
+        self.port = int(self._placeholder.getsockname()[1])
         settings = {"MINIO_UPDATE": "off", "MINIO_BROWSER": "off", "HOME": str(directory.parent)}
         settings |= {"MINIO_ROOT_USER": ACCESS_KEY, "MINIO_ROOT_PASSWORD": SECRET_KEY}
         command = ["minio", "server", f"--address={HOST}:{self.port}", str(directory)]
         super().__init__(command, f"{directory}.log", plain_environment() | settings)
+
+    def close(self) -> None:
+        super().close()
+        self._placeholder.close()
 
     def start_with_bucket(self) -> None:
         self.start().wait_ready(lambda: self.request("GET", "/"))
@@ -105,9 +112,31 @@ class Proxy(http.server.ThreadingHTTPServer):
         self.uploads: list[Upload] = []
         self.fault: str | None = None
         self.faulted_requests = 0
+        self._connections = 0
+        self._closed = threading.Condition()
         self.works = threading.Event()
         self.works.set()
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
+
+    def process_request(self, request: Any, client_address: Any) -> None:
+        with self._closed:
+            self._connections += 1
+        super().process_request(request, client_address)
+
+    def close_request(self, request: Any) -> None:
+        super().close_request(request)
+        with self._closed:
+            self._connections -= 1
+            self._closed.notify_all()
+
+    def drain(self) -> None:
+        """Waits until the last requests of killed clients are handled. No client may be running."""
+        # The proxy accepts connections in order, so it has counted all earlier ones when it closes this one.
+        with socket.create_connection((HOST, self.port), WAIT_SECONDS_MAX) as last:
+            last.shutdown(socket.SHUT_WR)
+            last.recv(1)
+        with self._closed:
+            assert self._closed.wait_for(lambda: not self._connections, WAIT_SECONDS_MAX), "a connection stays open"
 
     def fail(self, fault: str) -> None:
         self.works.clear()

@@ -30,6 +30,14 @@ def free_port() -> int:
     return int(subprocess.check_output(Path(__file__).resolve().with_name("free-port")))
 
 
+def reserve_port() -> socket.socket:
+    """Returns a bound socket that does not listen. Until it is closed, its port stays free for a server."""
+    placeholder = socket.socket()
+    placeholder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    placeholder.bind((HOST, 0))
+    return placeholder
+
+
 class Process:
     """A program that appends its output to a log. It can start again after it has stopped."""
 
@@ -121,11 +129,7 @@ class Member(Process):
     ) -> None:
         super().__init__(command, f"{data_dir}.log", env)
         self.data_dir, self.has_peers = Path(data_dir), has_peers
-        # Sockets that are bound but do not listen keep the ports free for the member, however long it is down.
-        self._placeholders = [socket.socket(), socket.socket()]
-        for placeholder in self._placeholders:
-            placeholder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            placeholder.bind((HOST, 0))
+        self._placeholders = [reserve_port(), reserve_port()]
         self.port, self.peer_port = (int(placeholder.getsockname()[1]) for placeholder in self._placeholders)
         self.url = self.listen_urls = f"{scheme}://{HOST}:{self.port}"
         self.peer_url = self._listen_peer_url = f"{peer_scheme}://{HOST}:{self.peer_port}"

@@ -36,7 +36,7 @@ class Campaign:
         self.proxy = resources.enter_context(contextlib.closing(Proxy(self.minio)))
         self.backup = Backup(URL, s3_environment(self.minio.port))
         env = s3_environment(self.proxy.port)
-        self.members = [Member(work / f"m{number}", f"--backup-url={URL}", env=env) for number in (1, 2, 3)]
+        self.members = [Member(work / f"m{n}", f"--backup-url={URL}", env=env, election_seconds=1) for n in (1, 2, 3)]
         form_cluster(self.members)
         for member in self.members:
             resources.callback(member.start().close)
@@ -51,19 +51,19 @@ class Campaign:
         self.last = 0
 
     def write(self, revisions: int) -> None:
-        target = self.model.watched + revisions
-        until(lambda: self.model.watched >= target, f"the store has revision {target}")
+        first = self.model.watched + 1
+        for number in range(first, first + revisions):
+            until(lambda n=number: self.model.watched >= n, f"the store has revision {number}")
 
     def catch_up(self) -> None:
         target = self.model.watched
         until(lambda: leader_of(self.members).metric("revision") >= target, f"the backup has revision {target}")
 
-    def replace_leader(self) -> None:
+    def kill_leader(self) -> None:
         leader = leader_of(self.members)
         leader.kill()
         self.kills.append(time.time())
         leader_of(self.members)
-        leader.run()
 
     def step(self, fault: str | None, kills_leader: bool) -> None:
         self.write(self.rng.randint(1, STEP_REVISIONS))
@@ -73,13 +73,17 @@ class Campaign:
             until(lambda: self.proxy.faulted_requests, "the fault has hit a request")
             self.write(STEP_REVISIONS)
         if kills_leader:
-            self.replace_leader()
+            self.kill_leader()
         self.proxy.recover()
         recovered = time.time()
         self.catch_up()
         if fault:
             self.outages.append((began, time.time()))
             self.recoveries.append(time.time() - recovered)
+        # A restart empties the journal. If that member were elected before the backup has caught up, a gap is allowed.
+        for member in self.members:
+            if not member.child:
+                member.run()
 
     def run(self, rounds: int) -> None:
         self.backup.wait_for(1)
@@ -87,15 +91,16 @@ class Campaign:
             for _ in range(rounds):
                 for step in self.rng.sample(STEPS, len(STEPS)):
                     self.step(*step)
+            until(lambda: self.workload.compactions, "the history is compacted")
             self.write(self.rng.randint(STEP_REVISIONS, 2 * STEP_REVISIONS))
             for member in self.members:
                 member.assert_running()
                 member.child.send_signal(signal.SIGKILL)
             self.destroyed = time.time()
+        self.proxy.drain()
         for member in self.members:
             shutil.rmtree(member.data_dir)
         self.model.check_acknowledgements()
-        assert self.workload.compactions, "the history was never compacted"
 
     def check_restores(self, count: int) -> None:
         self.backup.command("verify")
@@ -107,7 +112,7 @@ class Campaign:
         self.check_restore(newest, False, *(["--revision", newest] if newest < self.last else []))
         for index in range(count - 1):
             flags = ["--keep-revision"] if self.rng.random() < 0.5 else []
-            number = self.rng.randrange(2, newest)
+            number = 2 + int(self.rng.random() * (newest - 2))
             if index % 2:
                 self.check_restore(number, True, "--revision", number, *flags)
                 continue
@@ -178,11 +183,16 @@ def main() -> None:
     options = parser.parse_args()
     work = Path(tempfile.mkdtemp(prefix="backup-campaign-"))
     print(f"seed {options.seed}; after a failure, the files stay in {work}", flush=True)
-    with contextlib.ExitStack() as resources:
-        campaign = Campaign(work, random.Random(options.seed), resources)
-        campaign.run(options.rounds)
-        campaign.report()
-        campaign.check_restores(options.restores)
+    try:
+        with contextlib.ExitStack() as resources:
+            campaign = Campaign(work, random.Random(options.seed), resources)
+            campaign.run(options.rounds)
+            campaign.report()
+            campaign.check_restores(options.restores)
+    except Exception:
+        size = f"BACKUP_ROUNDS={options.rounds} BACKUP_RESTORES={options.restores}"
+        print(f"repeat: BACKUP_SEED={options.seed} {size} .ci/run backup", flush=True)
+        raise
     print(f"{options.restores} restores equal the model")
     shutil.rmtree(work)
 

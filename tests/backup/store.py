@@ -18,7 +18,11 @@ from bucket import plain_environment
 from launcher import HOST, POLL_SECONDS, WAIT_SECONDS_MAX, Unavailable
 
 REVGATE = os.environ["REVGATE"]
-FLAGS = ("--heartbeat-interval=100", "--election-timeout=1000", "--bcrypt-cost=4", "--drain-timeout=1s")
+FLAGS = ("--heartbeat-interval=100", "--bcrypt-cost=4", "--drain-timeout=1s")
+# Long enough that a slow machine causes no election, and no request times out.
+ELECTION_SECONDS = 10
+# Pause between two attempts that each start a process.
+COMMAND_POLL_SECONDS = 0.2
 REVISION_JUMP_MIN = 1_000_000_000
 
 Json = dict[str, Any]
@@ -41,7 +45,7 @@ def revision_of(reply: Json) -> int:
     return int(reply["header"]["revision"])
 
 
-def until(condition: Callable[[], T], what: str) -> T:
+def until(condition: Callable[[], T], what: str, pause: float = POLL_SECONDS) -> T:
     """Waits until `condition()` returns a true value, and returns it. Failed requests count as false."""
     deadline = time.monotonic() + WAIT_SECONDS_MAX
     while True:
@@ -49,7 +53,7 @@ def until(condition: Callable[[], T], what: str) -> T:
             if found := condition():
                 return found
         assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(POLL_SECONDS)
+        time.sleep(pause)
 
 
 def revgate(*arguments: object, env: dict[str, str] | None = None, status: int | None = 0):
@@ -62,8 +66,11 @@ def revgate(*arguments: object, env: dict[str, str] | None = None, status: int |
 
 
 class Member(launcher.Member):
-    def __init__(self, data_dir: Path, *flags: str, env: dict[str, str] | None = None) -> None:
-        super().__init__([REVGATE, "serve", *FLAGS, *flags], data_dir, env=env or plain_environment())
+    def __init__(
+        self, data_dir: Path, *flags: str, env: dict[str, str] | None = None, election_seconds: int = ELECTION_SECONDS
+    ) -> None:
+        command = [REVGATE, "serve", *FLAGS, f"--election-timeout={1000 * election_seconds}", *flags]
+        super().__init__(command, data_dir, env=env or plain_environment())
         self.headers: dict[str, str] = {}
 
     def run(self) -> Self:
@@ -151,7 +158,7 @@ class Backup:
         return max((last for _, last in self.ranges()), default=0)
 
     def wait_for(self, revision: int) -> None:
-        until(lambda: self.last_revision() >= revision, f"the backup has revision {revision}")
+        until(lambda: self.last_revision() >= revision, f"the backup has revision {revision}", COMMAND_POLL_SECONDS)
 
     @contextlib.contextmanager
     def restored(self, data_dir: Path, *arguments: object) -> Iterator[Member]:

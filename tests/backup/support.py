@@ -50,4 +50,5 @@ class Scenario(unittest.TestCase):
         return done.stderr
 
     def objects(self, kind: str) -> list[Path]:
-        return sorted(self.folder.glob(f"*/{kind}/*"))
+        # The file of an upload, NAME#NUMBER, still exists for a moment after its object has appeared.
+        return sorted(path for path in self.folder.glob(f"*/{kind}/*") if "#" not in path.name)

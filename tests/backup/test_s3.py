@@ -6,7 +6,7 @@ import tempfile
 from pathlib import Path
 
 from bucket import ACCESS_KEY, BUCKET, REGION, SECRET_KEY, Minio, Proxy, s3_environment
-from store import Backup, Member, revgate, until
+from store import COMMAND_POLL_SECONDS, Backup, Member, revgate, until
 from support import Scenario
 
 LARGE_VALUES = 40
@@ -34,7 +34,7 @@ class S3(Scenario):
             done = revgate("doctor", "--endpoint", member.url, status=None)
             return done.stdout if done.returncode == 1 and "backup" in done.stdout else ""
 
-        return until(finding, "doctor reports the backup")
+        return until(finding, "doctor reports the backup", COMMAND_POLL_SECONDS)
 
     def test_uploads_a_large_snapshot_in_parts(self) -> None:
         member, rng = self.member(), random.Random(0)
@@ -46,7 +46,7 @@ class S3(Scenario):
         member.command.append(flag)
         member.run()
         self.backup.wait_for(revision)
-        self.assertTrue([upload for upload in self.proxy.uploads if upload.is_multipart], self.proxy.uploads)
+        until(lambda: any(upload.is_multipart for upload in self.proxy.uploads), "an upload in parts is complete")
         self.backup.command("verify")
         self.assertTrue(self.restored_pairs() == member.pairs(), "the restored keys differ")
 
@@ -91,6 +91,7 @@ class S3(Scenario):
         if compacts:
             member.compact()
         member.kill()
+        self.proxy.drain()
         self.proxy.recover()
         self.save(member.run(), "after")
         return member, missed

@@ -80,7 +80,10 @@ class Writer:
     def run(self) -> None:
         weights = {self.put: 50, self.delete: 8, self.delete_folder: 1, self.transact: 20, self.grant_lease: 5}
         weights |= {self.revoke_lease: 2, self.add_account: 2, self.delete_account: 2, self.compact: 1}
-        while not self.shared.stop.wait(self.rng.uniform(0, PAUSE_SECONDS_MAX)):
+        seeds = self.rng
+        while not self.shared.stop.wait(seeds.uniform(0, PAUSE_SECONDS_MAX)):
+            # Each operation has its own generator, so that a failed request changes no later choice.
+            self.rng = random.Random(seeds.random())
             with contextlib.suppress(Unavailable):
                 self.rng.choices(list(weights), list(weights.values()))[0]()
 
