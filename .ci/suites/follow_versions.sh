@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the scenarios that are too slow for the suite `follow`, and its central ones against older versions of etcd.
-# FOLLOW_VERSIONS selects those versions.
+# FOLLOW_VERSIONS selects the versions, with `current` for the slow scenarios. FOLLOW_SCENARIOS is as in `follow`.
 source "$(dirname "$0")/../lib.sh"
 
 have python3 python3 && have openssl openssl && etcd_tool etcdctl ||
@@ -22,16 +22,19 @@ older_etcd() {
     echo "$TOOL_DIR/bin/etcd-$1"
 }
 
-if etcd=$(.ci/fetch-etcd); then
-    check "the extended scenarios pass" env ETCD="$etcd" python3 tests/follow/run.py --extended --jobs 3
-else
-    skipped "follow_versions: the current etcd is not available here"
-fi
-for version in ${FOLLOW_VERSIONS:-3.4.16 3.5.37 3.6.18}; do
-    if etcd=$(older_etcd "$version"); then
-        check "revgate follows etcd $version" env ETCD="$etcd" python3 tests/follow/run.py --central
-    else
+read -ra versions <<<"${FOLLOW_VERSIONS:-current 3.4.16 3.5.37 3.6.18}"
+declare -A programs
+for version in "${versions[@]}"; do
+    programs[$version]=$(if [ "$version" = current ]; then .ci/fetch-etcd; else older_etcd "$version"; fi) ||
         skipped "follow_versions: etcd $version is not available here"
-    fi
+done
+end_of_setup
+
+read -ra words <<<"${FOLLOW_SCENARIOS:-}"
+for version in "${versions[@]}"; do
+    [ -n "${programs[$version]}" ] || continue
+    if [ "$version" = current ]; then kind=extended; else kind=central; fi
+    check "the $kind scenarios pass with etcd ($version)" env ETCD="${programs[$version]}" python3 tests/follow/run.py \
+        "--$kind" --repeat "FOLLOW_VERSIONS=$version .ci/run follow_versions" "${words[@]}"
 done
 finish

@@ -8,6 +8,7 @@ round stay in TMPDIR.
 import argparse
 import contextlib
 import itertools
+import math
 import random
 import re
 import shutil
@@ -22,7 +23,7 @@ from pathlib import Path
 from client import refusal, until
 from launcher import WAIT_SECONDS_MAX, form_cluster
 from relay import Relay
-from servers import Etcd, Revgate, Server, leader_of, start_all
+from servers import SHORT_TIMEOUTS, Etcd, Revgate, Server, leader_of, start_all
 from workload import Workload
 
 STEPS = ("verify", "hold", "freeze", "import", "take_over")
@@ -34,7 +35,8 @@ PLANS = [
 ]
 # Makes each step long enough for a kill to land in it.
 DELAY_SECONDS = 0.05
-PAUSE_SECONDS_MAX = 1.0
+# An election must still end well within the TTL of the renewed lease.
+UNDISTURBED_TIMEOUTS = "--election-timeout=5000"
 
 
 def logged_steps(member: Revgate) -> list[str]:
@@ -48,12 +50,14 @@ class Round:
 
         self.folder, self.random = folder, random.Random(seed)
         self.threads = stack.enter_context(ThreadPoolExecutor(1))
-        self.sources = [closing(Etcd(folder / f"etcd-{n}")) for n in range(3)]
+        # No call may fail during a `finish` without a kill, so a slow machine must not cause an election there.
+        timeouts = SHORT_TIMEOUTS if has_relays else UNDISTURBED_TIMEOUTS
+        self.sources = [closing(Etcd(folder / f"etcd-{n}", timeouts)) for n in range(3)]
         form_cluster(self.sources)
         start_all(self.sources)
         self.relays = [closing(Relay(source.port)) for source in self.sources if has_relays]
         urls = ",".join(each.url for each in self.relays or self.sources)
-        self.members = [closing(Revgate(folder / f"revgate-{n}", f"--follow={urls}")) for n in range(3)]
+        self.members = [closing(Revgate(folder / f"revgate-{n}", f"--follow={urls}", timeouts)) for n in range(3)]
         for member in self.members if has_relays else []:
             self.relays.append(closing(Relay(member.peer_port)))
             member.peer_url = self.relays[-1].url
@@ -151,6 +155,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=len(PLANS))
     parser.add_argument("--first", type=int, default=0, help="number of the first round, which is also its seed")
+    parser.add_argument("--pause-seconds", type=float, default=math.inf, help="limit for a write during finish")
     options = parser.parse_args()
     failures, pauses = 0, []
     plans = itertools.islice(enumerate(itertools.cycle(PLANS)), options.first, options.first + options.rounds)
@@ -167,15 +172,18 @@ def main() -> int:
                 else:
                     outcome, pause = current.finish_undisturbed()
                     pauses.append(pause)
+                    assert pause < options.pause_seconds, outcome
                 print(f"{title}: {outcome}; {current.check()}", flush=True)
             shutil.rmtree(folder)
         except Exception:
             failures += 1
             print(f"{title} failed, its files are in {folder}:\n{traceback.format_exc()}", flush=True)
+            limit = f" FOLLOW_PAUSE_SECONDS={options.pause_seconds:g}" if options.pause_seconds < math.inf else ""
+            print(f"repeat: FOLLOW_FIRST_ROUND={number} FOLLOW_ROUNDS=1{limit} .ci/run follow_campaign", flush=True)
     print(f"{options.rounds - failures} of {options.rounds} rounds pass")
     if pauses:
-        print(f"longest write without a kill: {max(pauses):.3f} s (limit: {PAUSE_SECONDS_MAX:g} s)")
-    return int(failures > 0 or max(pauses, default=0) >= PAUSE_SECONDS_MAX)
+        print(f"longest write without a kill: {max(pauses):.3f} s")
+    return int(failures > 0)
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@ import time
 
 from client import until
 from launcher import form_cluster
-from servers import Etcd, Revgate, leader_of, start_all
+from servers import SHORT_TIMEOUTS, Etcd, Revgate, leader_of, start_all
 from support import NO_LEADER, Scenario, write_history
 
 KIB = 1 << 10
@@ -17,7 +17,7 @@ class Leaders(Scenario):
     def test_a_leader_that_cannot_reach_etcd_passes_on_its_role(self) -> None:
         etcd = self.etcd()
         relays = [self.relay(etcd) for _ in range(3)]
-        members = [self.revgate(f"--follow={relay.url}") for relay in relays]
+        members = [self.revgate(f"--follow={relay.url}", SHORT_TIMEOUTS) for relay in relays]
         form_cluster(members)
         start_all(members)
         leader = leader_of(members)
@@ -56,7 +56,7 @@ class Copies(Scenario):
         others = [source for source in sources if source is not leader]
         relay = self.relay(others[0])
         relay.hold_responses(lambda delivered: delivered > 250 * KIB)
-        member = self.revgate(f"--follow={relay.url}").start_unready()
+        member = self.revgate(f"--follow={relay.url}", SHORT_TIMEOUTS).start_unready()
         until(lambda: relay.is_holding, "the download has begun")
         copies = member.metric(COPIES)
         # An election delays the probes of the member, but not always beyond their timeout.

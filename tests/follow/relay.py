@@ -36,6 +36,7 @@ class Relay:
         with self._lock:
             self._is_cut = True
             shut_down(*self._sockets)
+            self._sockets.clear()
 
     def mend(self) -> None:
         self._is_cut, self._holds = False, None
@@ -52,17 +53,17 @@ class Relay:
                 threading.Thread(target=self._serve, args=(self._listener.accept()[0],), daemon=True).start()
 
     def _serve(self, client: socket.socket) -> None:
-        with contextlib.suppress(OSError), client, socket.create_connection((HOST, self.target_port)) as server:
+        with contextlib.suppress(OSError), client, socket.socket() as server:
+            # The lock keeps a connection to the old target from outlasting a cut.
             with self._lock:
                 if self._is_cut:
                     return
+                server.connect((HOST, self.target_port))
                 self._sockets |= {client, server}
             requests = threading.Thread(target=self._pump, args=(client, server, False), daemon=True)
             requests.start()
             self._pump(server, client, True)
             requests.join()
-            with self._lock:
-                self._sockets -= {client, server}
 
     def _pump(self, source: socket.socket, sink: socket.socket, is_response: bool) -> None:
         delivered = 0
@@ -70,7 +71,10 @@ class Relay:
             sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while chunk := source.recv(CHUNK_BYTES):
                 while is_response and (holds := self._holds) and holds(delivered):
-                    self.is_holding = True
+                    with self._lock:
+                        if sink not in self._sockets:
+                            break
+                        self.is_holding = True
                     time.sleep(POLL_SECONDS)
                 if is_response and delivered + len(chunk) > self.response_bytes_max:
                     break
@@ -78,7 +82,9 @@ class Relay:
                     time.sleep(self.delay_seconds)
                 sink.sendall(chunk)
                 delivered += len(chunk)
-        shut_down(source, sink)
+        with self._lock:
+            shut_down(source, sink)
+            self._sockets -= {source, sink}
 
 
 def shut_down(*sockets: socket.socket) -> None:

@@ -1,25 +1,37 @@
 """Members of etcd and of revgate, each with a client of its own port. ETCD and REVGATE name the programs."""
 
+import functools
 import json
 import os
 import re
 import shutil
 import subprocess
-from collections.abc import Sequence
+import time
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Self, TypeVar
 
 import launcher
-from client import Client, Json, refusal, span, until
-from launcher import WAIT_SECONDS_MAX
+from client import Client, Json, Refused, refusal, span, until
+from launcher import POLL_SECONDS, WAIT_SECONDS_MAX
 
 REVGATE, ETCD = os.environ["REVGATE"], os.environ["ETCD"]
 ETCD_VERSION = re.search(r"Version: (\S+)", subprocess.check_output([ETCD, "--version"], text=True))[1]
 ETCD_MINOR = int(ETCD_VERSION.split(".")[1])
-FLAGS = ("--heartbeat-interval=100", "--election-timeout=1000", "--bcrypt-cost=4")
+# The timeouts of requests and probes grow with the election timeout. Only a scenario that waits for one of them, or
+# for an election, uses the short one.
+SHORT_TIMEOUTS, LONG_TIMEOUTS = "--election-timeout=1000", "--election-timeout=10000"
+# A single etcd waits for up to one election timeout at each start, and cannot lose its leadership.
+SINGLE_ETCD = ("--heartbeat-interval=20", "--election-timeout=100")
+# No test cuts the power, and a busy disk would make requests time out. In etcd 3.4, the flag can skip writes too.
+NO_SYNC = ("--unsafe-no-fsync",) if ETCD_MINOR > 4 else ()
+ELECTION_ERRORS = re.compile("etcdserver: (leader changed|no leader|request timed out)")
+READS = ("kv/range", "lease/leases", "lease/timetolive", "maintenance/hashkv")
 ROOT_PASSWORD = "root-secret"
 # The member id of the alarm with which revgate freezes etcd begins with these hexadecimal digits.
 FREEZE_PREFIX = "72657667"
+
+T = TypeVar("T")
 
 
 def execute(*command: object, status: int | None = 0) -> subprocess.CompletedProcess[str]:
@@ -39,13 +51,31 @@ class Server(launcher.Member, Client):
     def run(self) -> Self:
         return self.start().wait_ready(self.is_ready)
 
+    def call(self, method: str, **request: object) -> Json:
+        send = functools.partial(super().call, method, **request)
+        return self.across_elections(send) if method in READS or request.get("action") == "GET" else send()
+
+    def across_elections(self, call: Callable[[], T]) -> T:
+        """Sends a request again if an election interrupts it, which can happen at any time in a cluster."""
+        deadline = time.monotonic() + WAIT_SECONDS_MAX
+        while True:
+            try:
+                return call()
+            except Refused as error:
+                if not (self.is_in_cluster() and ELECTION_ERRORS.search(str(error)) and time.monotonic() < deadline):
+                    raise
+            time.sleep(POLL_SECONDS)
+
+    def is_in_cluster(self) -> bool:
+        return "," in self.cluster
+
     def is_leader(self) -> bool:
         return self.metric("etcd_server_is_leader") == 1
 
 
 class Etcd(Server):
     def __init__(self, data_dir: Path, *flags: str) -> None:
-        super().__init__([ETCD, *FLAGS, *flags], data_dir)
+        super().__init__([ETCD, "--bcrypt-cost=4", *NO_SYNC, *flags], data_dir)
 
     def is_ready(self) -> bool:
         # etcd 3.4 has no /readyz, and an alarm makes /health fail.
@@ -103,7 +133,9 @@ class Etcd(Server):
 
 class Revgate(Server):
     def __init__(self, data_dir: Path, *flags: str) -> None:
-        super().__init__([REVGATE, "serve", *FLAGS, "--drain-timeout=1s", *flags], data_dir)
+        if not any(flag.startswith("--election-timeout") for flag in flags):
+            flags = (LONG_TIMEOUTS, *flags)
+        super().__init__([REVGATE, "serve", "--bcrypt-cost=4", "--drain-timeout=1s", *flags], data_dir)
 
     def start_unready(self) -> Self:
         """Starts the member, and waits only until its port is open."""

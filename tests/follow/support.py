@@ -13,7 +13,7 @@ from typing import TypeVar
 from client import ALL_KEYS, Client, Json, Refused, Watch, delete_op, put_op, refusal, until
 from launcher import form_cluster
 from relay import Relay
-from servers import Etcd, Revgate, Server, start_all
+from servers import SHORT_TIMEOUTS, SINGLE_ETCD, Etcd, Revgate, Server, start_all
 
 NO_LEADER = "etcdserver: no leader"
 FAILED_PRECONDITION = 9
@@ -24,6 +24,12 @@ T = TypeVar("T")
 def central(test: T) -> T:
     """Marks a scenario that also runs against older versions of etcd."""
     test.is_central = True
+    return test
+
+
+def long_only(test: T) -> T:
+    """Marks a scenario that the short form of the suite omits."""
+    test.is_long_only = True
     return test
 
 
@@ -61,7 +67,7 @@ class Scenario(unittest.TestCase):
         return self.work / f"{name}-{next(self.serials)}"
 
     def etcd(self, *flags: str) -> Etcd:
-        return self.closing(Etcd(self.new_path("etcd"), *flags)).run()
+        return self.closing(Etcd(self.new_path("etcd"), *SINGLE_ETCD, *flags)).run()
 
     def revgate(self, *flags: str) -> Revgate:
         """Returns a stopped member."""
@@ -80,7 +86,8 @@ class Scenario(unittest.TestCase):
         return etcd, relay, self.follower(relay, *flags)
 
     def followers(self, *sources: Etcd | Relay) -> list[Revgate]:
-        members = [self.revgate("--follow=" + ",".join(source.url for source in sources)) for _ in range(3)]
+        urls = ",".join(source.url for source in sources)
+        members = [self.revgate(f"--follow={urls}", SHORT_TIMEOUTS) for _ in range(3)]
         form_cluster(members)
         start_all(members)
         return members
@@ -123,8 +130,8 @@ class Scenario(unittest.TestCase):
         member.wait_state("finished")
         self.assertTrue(etcd.is_frozen())
         frozen = etcd.revision()
-        self.refused("corrupt", etcd.put, "probe/etcd")
-        self.refused("corrupt", etcd.delete, "probe/")
+        self.refused("corrupt", etcd.across_elections, lambda: etcd.put("probe/etcd"))
+        self.refused("corrupt", etcd.across_elections, lambda: etcd.delete("probe/"))
         self.assertGreater(until(lambda: member.put("probe/revgate"), "the member accepts a write"), frozen)
         self.assertEqual(etcd.revision(), frozen)
         self.assertEqual(member.records(revision=frozen), etcd.records())

@@ -4,7 +4,7 @@ import json
 
 from client import ALL_KEYS, LONG_TTL, delete_op, put_op, refusal, span, until
 from servers import REVGATE, Revgate, execute
-from support import NO_LEADER, Scenario, central, write_history
+from support import NO_LEADER, Scenario, central, long_only, write_history
 
 MIB = 1 << 20
 
@@ -24,6 +24,7 @@ class Copy(Scenario):
         self.assertEqual(member.leases(), etcd.leases())
         ours, theirs = (server.call("maintenance/status")["header"]["cluster_id"] for server in (member, etcd))
         self.assertNotEqual(ours, theirs)
+        until(lambda: member.migration()["equal_hash"], "the member has compared the hashes")
         status = member.wait_state("following")
         self.assertEqual(int(status["source_cluster_id"], 16), int(theirs))
         self.assertEqual((status["equal_hash"]["revision"], status["equal_hash"]["hash"]), (revision, etcd.hash()[0]))
@@ -95,6 +96,7 @@ class Copy(Scenario):
         self.assertEqual([len(record.value) for record in member.records()], [MIB] * 5 + [2 * MIB])
         self.assertEqual(member.metric("revgate_follow_copies_total"), 1)
 
+    @long_only
     def test_imports_a_delete_of_more_than_100000_keys_as_one_revision(self) -> None:
         etcd = self.etcd("--max-txn-ops=10000")
         for batch in range(21):

@@ -1,10 +1,12 @@
 """Tests restarts, missed compactions, and sources that were restored or replaced."""
 
+from pathlib import Path
+
 from client import ALL_KEYS, put_op, refusal, until
 from launcher import form_cluster
 from relay import Relay
-from servers import Etcd, Revgate, leader_of, start_all
-from support import NO_LEADER, Scenario, central, write_history
+from servers import SHORT_TIMEOUTS, Etcd, Revgate, leader_of, start_all
+from support import NO_LEADER, Scenario, central, long_only, write_history
 
 KIB = 1 << 10
 
@@ -21,6 +23,14 @@ def change_and_compact(etcd: Etcd) -> int:
     etcd.delete("app/a")
     write_history(etcd, "missed")
     return compacted
+
+
+def save(etcd: Etcd, relay: Relay) -> Path:
+    """Saves the data of etcd while the relay is cut, because an open stream delays etcd's stop."""
+    relay.cut()
+    saved = etcd.save()
+    relay.mend()
+    return saved
 
 
 class Restarts(Scenario):
@@ -44,7 +54,7 @@ class Restarts(Scenario):
     def test_serves_its_copy_after_a_restart_without_etcd(self) -> None:
         etcd = self.etcd()
         write_history(etcd, "app")
-        member = self.follower(etcd)
+        member = self.follower(etcd, SHORT_TIMEOUTS)
         records = member.records()
         etcd.kill()
         member.kill()
@@ -118,6 +128,8 @@ class Compactions(Scenario):
         member.start_unready()
         until(lambda: relay.is_holding, "the download has begun")
         member.kill()
+        relay.cut()
+        relay.mend()
         relay.hold_responses(lambda delivered: delivered > 500 * KIB)
         member.start_unready()
         until(lambda: relay.is_holding, "the download has begun again")
@@ -136,6 +148,7 @@ class Compactions(Scenario):
         self.assertTrue(member.records() == records, "the keys differ")
         until(lambda: member.hash() == etcd.hash(), "the hashes are equal")
 
+    @long_only
     def test_survives_kills_during_the_first_and_a_later_copy(self) -> None:
         etcd = self.etcd()
 
@@ -169,7 +182,7 @@ class OtherSources(Scenario):
         """Restores etcd to a state 3 revisions before the member's, and writes to it before the member connects."""
         etcd, relay, member = self.relayed()
         write_history(etcd, "app")
-        saved = etcd.save()
+        saved = save(etcd, relay)
         for value in ("one", "two", "three"):
             etcd.put("app/a", value)
         self.assert_copies(member, etcd)
@@ -202,7 +215,7 @@ class OtherSources(Scenario):
 
     def test_does_not_finish_if_only_an_earlier_revision_differs(self) -> None:
         etcd, relay, member = self.relayed()
-        saved = etcd.save()
+        saved = save(etcd, relay)
         etcd.put("key", "abandoned")
         etcd.put("same")
         self.assert_copies(member, etcd)

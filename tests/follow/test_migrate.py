@@ -6,8 +6,8 @@ from concurrent.futures import Future
 from client import LONG_TTL, refusal, until
 from launcher import Unavailable
 from relay import Relay
-from servers import ETCD_VERSION, REVGATE, Etcd, Revgate, execute, leader_of
-from support import FAILED_PRECONDITION, Scenario, central, write_history
+from servers import ETCD_VERSION, REVGATE, SHORT_TIMEOUTS, Etcd, Revgate, execute, leader_of
+from support import FAILED_PRECONDITION, Scenario, central, long_only, write_history
 
 FOREIGN_ALARM = {"alarm": "CORRUPT", "memberID": 1234}
 
@@ -120,8 +120,8 @@ class Finish(Scenario):
 
     def test_leases_expire_afterwards(self) -> None:
         etcd = self.etcd()
-        member = self.follower(etcd)
-        etcd.put("leased", lease=etcd.grant(5))
+        member = self.follower(etcd, SHORT_TIMEOUTS)
+        until(lambda: etcd.put("leased", lease=etcd.grant(5)), "etcd has a key with a lease")
         member.finish()
         until(lambda: not member.get("leased") and not member.leases(), "the lease expires")
 
@@ -147,7 +147,6 @@ class Finish(Scenario):
         member.run().put("own")
 
     @central
-    @central
     def test_other_clusters_do_not_serve_the_frozen_etcd(self) -> None:
         etcd = self.etcd()
         etcd.put("key", "old")
@@ -165,6 +164,7 @@ class Finish(Scenario):
         for other in (earlier, later):
             self.assert_follows(other, etcd)
 
+    @central
     def test_leaves_a_foreign_alarm_alone(self) -> None:
         etcd = self.etcd()
         member = self.follower(etcd)
@@ -194,9 +194,17 @@ class Interruptions(Scenario):
         """Begins to finish. The relay holds back the response to the freeze, so the member cannot take over."""
         write_history(etcd, "app")
         relay.hold_responses(lambda _: until(lambda: [etcd.is_frozen()], "etcd lists its alarms")[0])
-        finishing = self.in_background(member.finish)
-        until(lambda: etcd.is_frozen() or finishing.done() and finishing.result(), "etcd is frozen")
-        return finishing
+
+        def begin() -> Future | None:
+            finishing = self.in_background(member.finish)
+            until(lambda: etcd.is_frozen() or finishing.done(), "etcd is frozen")
+            if etcd.is_frozen():
+                return finishing
+            # In a cluster, an election can end an attempt before the freeze.
+            self.assertTrue(member.is_in_cluster(), f"finish ended early: {finishing.exception()}")
+            return None
+
+        return until(begin, "an attempt freezes etcd")
 
     def assert_rolls_back_and_finishes(self, member: Revgate, etcd: Etcd) -> None:
         until(lambda: not etcd.alarms(), "the member removes its alarm")
@@ -212,8 +220,9 @@ class Interruptions(Scenario):
         relay.mend()
         self.assert_rolls_back_and_finishes(member.start_unready(), etcd)
 
+    @long_only
     def test_rolls_back_if_etcd_does_not_answer(self) -> None:
-        etcd, relay, member = self.relayed()
+        etcd, relay, member = self.relayed(SHORT_TIMEOUTS)
         finishing = self.finish_until_frozen(member, relay, etcd)
         relay.cut()
         self.assertIsInstance(finishing.exception(), Unavailable)
@@ -231,8 +240,9 @@ class Interruptions(Scenario):
         relay.mend()
         self.assert_rolls_back_and_finishes(next(member for member in members if member.child), etcd)
 
+    @long_only
     def test_either_abort_or_finish_succeeds(self) -> None:
-        etcd, relay, member = self.relayed()
+        etcd, relay, member = self.relayed(SHORT_TIMEOUTS)
         finishing = self.finish_until_frozen(member, relay, etcd)
         aborting = self.in_background(refusal, member.abort)
         until(lambda: aborting.done() or finishing.done() or not etcd.is_frozen(), "the abort has an effect")

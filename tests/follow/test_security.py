@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from client import ALL_KEYS, delete_op, encode, put_op, refusal, span, until
-from launcher import HOST, free_port
-from servers import ETCD_MINOR, REVGATE, ROOT_PASSWORD, Etcd, Revgate, execute
+from launcher import HOST, reserve_port
+from servers import ETCD_MINOR, REVGATE, ROOT_PASSWORD, SINGLE_ETCD, Etcd, Revgate, execute
 from support import FAILED_PRECONDITION, Scenario, central, write_history
 
 AS_ROOT = f"--follow-user=root:{ROOT_PASSWORD}"
@@ -26,9 +26,9 @@ class Tls(Scenario):
         authority = self.certificate("authority")
         server, root = self.certificate("server", authority), self.certificate("root", authority)
         flags = (f"--cert-file={server}", f"--key-file={server}.key", f"--trusted-ca-file={authority}")
-        etcd = self.closing(Etcd(self.new_path("etcd"), *flags, "--client-cert-auth"))
+        etcd = self.closing(Etcd(self.new_path("etcd"), *SINGLE_ETCD, *flags, "--client-cert-auth"))
         # The test uses the plain port, because etcd's gateway does not accept the names of certificates.
-        url = f"https://{HOST}:{free_port()}"
+        url = f"https://{HOST}:{self.enterContext(reserve_port()).getsockname()[1]}"
         etcd.listen_urls += f",{url}"
         write_history(etcd.run(), "app")
         etcd.enable_auth()

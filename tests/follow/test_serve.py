@@ -4,7 +4,7 @@ import json
 import threading
 
 from client import LONG_TTL, Client, delete_op, encode, put_op, refusal, revision_of, span, until
-from servers import Etcd
+from servers import SHORT_TIMEOUTS, Etcd
 from support import FAILED_PRECONDITION, NO_LEADER, Scenario, central, write_history
 
 SHORT_TTL = 3
@@ -42,7 +42,7 @@ class Reads(Scenario):
 
     @central
     def test_serves_stale_reads_while_etcd_is_unreachable(self) -> None:
-        etcd, relay, member = self.relayed()
+        etcd, relay, member = self.relayed(SHORT_TIMEOUTS)
         write_history(etcd, "app")
         records, first = member.records(), etcd.revision() + 1
         watch = self.watch(member)
@@ -187,7 +187,7 @@ class Writes(Scenario):
 
         renewals = self.in_background(renew)
         until(lambda: add_key("copied"), "etcd has a key with a lease")
-        member = self.follower(etcd)
+        member = self.follower(etcd, SHORT_TIMEOUTS)
         until(lambda: add_key("imported"), "etcd has a key with a lease")
         wait_for_expiry(etcd, SHORT_TTL + 2)
         # On a stalled machine, etcd itself can end the leases. It counts them, and the one of `wait_for_expiry`.

@@ -23,7 +23,6 @@ STREAMS, WATCHES_PER_STREAM = 20, 50
 ETCD_WRITERS, REVGATE_WRITERS = 2, 4
 THINK_SECONDS = 0.03
 WRITES_PER_PHASE = 30
-CALL_SECONDS_MAX = 15
 RENEWED_TTL = 20
 
 
@@ -44,10 +43,9 @@ class Call:
 
 class Workload:
     def __init__(self, sources: list[Etcd], members: list[Revgate], seed: int) -> None:
-        self.sources, self.members = (
-            [Client(server.port, seconds=CALL_SECONDS_MAX) for server in side] for side in (sources, members)
-        )
-        self.seed, self.serials = seed, itertools.count()
+        self.sources, self.members = ([Client(server.port) for server in side] for side in (sources, members))
+        self.first_member = members[0]
+        self.seeds, self.serials = random.Random(seed), itertools.count()
         self.calls: list[Call] = []
         # The beginning of the newest call of each thread that writes to revgate. Its earlier calls are in `calls`.
         self.newest_calls: dict[int, int] = {}
@@ -65,7 +63,7 @@ class Workload:
         self.others: list[Future] = []
 
     def spawn(self, function: Callable[..., object], *arguments: object) -> Future:
-        return self.threads.submit(function, random.Random(f"{self.seed}/{next(self.serials)}"), *arguments)
+        return self.threads.submit(function, random.Random(self.seeds.random()), *arguments)
 
     def write_to_etcd(self) -> None:
         self.writers += [self.spawn(self.write, True) for _ in range(ETCD_WRITERS)]
@@ -89,7 +87,9 @@ class Workload:
         seen: dict[str, str] = {}
         while not self.stops_writing.wait(THINK_SECONDS):
             client, kind = rng.choice(self.sources if is_direct else self.members), rng.choice(("get", "put", "swap"))
-            key = rng.choice(list(seen)[-2:] if kind == "swap" and seen else KEYS)
+            keys = list(seen)[-2:] if kind == "swap" and seen else KEYS
+            # Unlike `choice`, this draws one number for any list, so a failed call changes no later choice.
+            key = keys[int(rng.random() * len(keys))]
             call = Call(key, is_direct, time.monotonic_ns(), value=str(next(self.serials)))
             if not is_direct:
                 self.newest_calls[threading.get_ident()] = call.began
@@ -173,15 +173,15 @@ class Workload:
         self.stops_writing.set()
         for writer in self.writers:
             writer.result()
-        member = self.members[0]
+        member = self.first_member
         assert member.get(self.lock.key) == self.lock, "the holder has lost its lock"
         assert not self.contender.done(), f"a second client has the lock: {self.contender.result()}"
         assert (member.granted_ttl(self.renewed), member.granted_ttl(self.idle)) == (RENEWED_TTL, LONG_TTL)
-        member.unlock(self.lock.key)
+        member.across_elections(lambda: member.unlock(self.lock.key))
         until(self.contender.done, "the second client gets the lock")
         assert member.get(self.contender.result()), "the key of the second client is missing"
         # Each watcher gets a last event, so that none can hide a gap at its end.
-        return member.txn(*(put_op(key, "last") for key in KEYS))
+        return member.across_elections(lambda: member.txn(*(put_op(key, "last") for key in KEYS)))
 
     def check(self, history: list[Record], frozen: int, file: Path) -> str:
         """Compares the calls and the watchers with the history. `frozen` is the last revision of etcd."""
