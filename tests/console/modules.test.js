@@ -2,11 +2,14 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { cpSync, mkdtempSync, readdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
+import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
 import { test } from "node:test";
 import { gzipSync } from "node:zlib";
 
-// Each file is compressed on its own, as in a response. Comments and long names then cost little.
+const { transformSync } = createRequire(import.meta.url)("esbuild");
+
+// Each file is compressed on its own, as in a response. Long names then cost little.
 const START_BYTES_MAX = 50_000;
 const ON_DEMAND_BYTES_MAX = 15_000;
 /** Screens that `main.js` imports when they are opened. */
@@ -36,12 +39,24 @@ function withImports(name, path = []) {
   return [...new Set([name, ...imported.flatMap(each => withImports(each, [...path, name]))])];
 }
 
-test("with gzip, the first view needs less than 50 KB, and the other screens less than 15 KB", t => {
+/** Returns the compressed size of a file. Comments and indentation of scripts and style sheets do not count. */
+function codeBytes(name, text = source(name)) {
+  const loader = ["js", "css"].find(extension => name.endsWith(`.${extension}`));
+  const options = { loader, minifyWhitespace: true, legalComments: "none", charset: "utf8" };
+  return gzipSync(loader ? transformSync(text, options).code : text).length;
+}
+
+test("the size counts strings, but no comments", () => {
+  for (const name of ["main.js", "style.css"]) assert.equal(codeBytes(name, `/** Text */${source(name)}`), codeBytes(name));
+  assert.ok(codeBytes("a.js", "show(`/* text */`)") > codeBytes("a.js", "show(``)"));
+});
+
+test("with gzip and without comments, the first view needs less than 50 KB, and the other screens less than 15 KB", t => {
   const atStart = withImports("main.js");
   const later = files.filter(name => name.endsWith(".js") && !atStart.includes(name) || name === "usage.css");
   const first = files.filter(name => !later.includes(name));
   for (const [when, names, max] of [["at the start", first, START_BYTES_MAX], ["later", later, ON_DEMAND_BYTES_MAX]]) {
-    const bytes = names.reduce((sum, name) => sum + gzipSync(source(name)).length, 0);
+    const bytes = names.reduce((sum, name) => sum + codeBytes(name), 0);
     t.diagnostic(`figure: ${bytes} compressed bytes in ${names.length} files ${when}`);
     assert.ok(bytes < max, `${bytes} bytes ${when}`);
   }
