@@ -92,10 +92,15 @@ function collectProblems(context, origin, expected) {
 
 /**
  * Defines a test. `options.failures` matches the requests that are expected to fail, which Chromium logs as errors.
- * `options.size` starts a cluster. `options.zone` is the time zone of the browser.
+ * `options.size` starts a cluster. `options.zone` is the time zone of the browser. `options.skip` is the reason why the
+ * scenario cannot run on this machine.
  */
-export function scenario(name, options, run) {
-  test(name, { skip: options.skip }, async t => {
+export function centralScenario(name, options, run) {
+  test(name, async t => {
+    if (options.skip) {
+      console.log(`skipped: console: ${options.skip}`);
+      return t.skip();
+    }
     browser ??= await require("playwright-core").chromium.launch({ executablePath: process.env.CHROMIUM });
     const context = await browser.newContext({ viewport: { width: 1440, height: 800 }, timezoneId: options.zone });
     context.setDefaultTimeout(TIMEOUT_MS);
@@ -119,4 +124,9 @@ export function scenario(name, options, run) {
       for (const each of [member, ...peers]) await each.remove();
     }
   });
+}
+
+/** Like `centralScenario`, for a test that runs only in the long form or by name. */
+export function scenario(name, options, run) {
+  if (process.env.REVGATE_CI_LONG || process.env.CONSOLE_TESTS) centralScenario(name, options, run);
 }

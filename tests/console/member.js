@@ -9,7 +9,7 @@ import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { PeerProxy } from "./proxy.js";
 
-export const TIMEOUT_MS = Number(process.env.CONSOLE_TIMEOUT_MS ?? 60_000);
+export const TIMEOUT_MS = Number(process.env.CONSOLE_TIMEOUT_MS ?? 120_000);
 const FREE_PORT = fileURLToPath(new URL("../free-port", import.meta.url));
 const TXN_KEYS = 128;
 

@@ -1,6 +1,6 @@
 // Logins, permissions, and the modes without writes.
 import assert from "node:assert/strict";
-import { scenario } from "../harness.js";
+import { centralScenario, scenario } from "../harness.js";
 
 const WRITES = /^(New key|Create|Edit|Review|Delete|Upload|Restore|Undo|Revoke|Compact|Turn on|Set a quota)/;
 
@@ -60,7 +60,7 @@ scenario("a console that is off is not served", { flags: ["--console=off"] }, as
 // A request that overlaps with a change of the users can also fail with status 400 or 503.
 const refusals = { failures: /40[013]|503/ };
 
-scenario("a user with one prefix continues after the token ends", refusals, async ({ member, open }) => {
+centralScenario("a user with one prefix continues after the token ends", refusals, async ({ member, open }) => {
   await member.put("app/key", "old");
   await member.addUser("anna", "developer", ["READWRITE", "app/"]);
   await member.enableAuthentication();

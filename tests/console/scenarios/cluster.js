@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
-import { scenario } from "../harness.js";
+import { centralScenario, scenario } from "../harness.js";
 import { until } from "../member.js";
 import { inspect } from "../picture.js";
 
@@ -16,7 +16,9 @@ async function changeBalance(member) {
   writeFileSync(path, readFileSync(path, "latin1").replaceAll("balance=1000", "balance=9000"), "latin1");
 }
 
-const options = { size: 3, flags: ["--console-title=production", "--scrub-interval=5s"], failures: /50[34]/ };
+// A busy machine must not cause an election, which would fail the writes of a scenario.
+const flags = ["--console-title=production", "--scrub-interval=5s", "--election-timeout=5000"];
+const options = { size: 3, flags, failures: /50[34]/ };
 
 scenario("pictures of Cluster with a dead member and without a quorum", options, async ({ member, peers, open }) => {
   await member.fill(2000, i => [`app/${i}`, "x".repeat(1000)]);
@@ -24,7 +26,7 @@ scenario("pictures of Cluster with a dead member and without a quorum", options,
   await tab.sees("The cluster survives 1 more failure", "3 of 3 voters healthy");
   await until(async () => await tab.page.getByText("healthy", { exact: true }).count() === 3);
   await until(async () => await tab.page.getByText("not yet", { exact: true }).count() === 0);
-  assert.equal(await tab.page.getByText("leader", { exact: true }).count(), 1);
+  await until(async () => await tab.page.getByText("leader", { exact: true }).count() === 1);
   await inspect(tab, "cluster");
 
   await peers[1].kill();
@@ -59,7 +61,7 @@ scenario("pictures of Cluster during a repair", options, async ({ member, peers,
   await tab.sees("3 of 3 voters healthy", "Last repair");
 });
 
-scenario("Cluster, Health and doctor name the damaged keys of a single member", {}, async ({ member, open }) => {
+centralScenario("Cluster, Health and doctor name the damaged keys of a single member", {}, async ({ member, open }) => {
   await member.put("<img src=x>\n", "balance=1000");
   await changeBalance(member);
   await member.start();

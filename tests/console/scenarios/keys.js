@@ -1,10 +1,10 @@
 // Browsing and live updates.
 import assert from "node:assert/strict";
 import { execSync } from "node:child_process";
-import { scenario } from "../harness.js";
+import { centralScenario, scenario } from "../harness.js";
 import { until } from "../member.js";
 
-scenario("a new user creates the first key", {}, async ({ member, open }) => {
+centralScenario("a new user creates the first key", {}, async ({ member, open }) => {
   const tab = await open();
   const response = await tab.page.goto(member.url);
   assert.match(response.headers()["content-security-policy"], /default-src 'none'.*trusted-types lit-html/);
@@ -15,7 +15,7 @@ scenario("a new user creates the first key", {}, async ({ member, open }) => {
   assert.deepEqual(await member.content(), { "app/name": "shop" });
 });
 
-scenario("a key of another client appears and disappears", {}, async ({ member, open, figure }) => {
+centralScenario("a key of another client appears and disappears", {}, async ({ member, open, figure }) => {
   const tab = await open("keys/app/");
   await tab.sees("No keys here");
   const start = Date.now();
@@ -29,7 +29,7 @@ scenario("a key of another client appears and disappears", {}, async ({ member, 
   await tab.sees("No keys here");
 });
 
-scenario("a write between the list and the watch appears", {}, async ({ member, open }) => {
+centralScenario("a write between the list and the watch appears", {}, async ({ member, open }) => {
   const tab = await open();
   let write;
   await tab.page.route(/delimiter/, async route => {
@@ -75,7 +75,7 @@ scenario("a search lists matches in the folder first", {}, async ({ member, open
   assert.deepEqual(await tab.page.locator(".list b").allInnerTexts(), ["app/host", "app/db/host"]);
 });
 
-scenario("the page recovers after a restart", { failures: /net::|503|WebSocket/ }, async ({ member, open }) => {
+centralScenario("the page recovers after a restart", { failures: /net::|503|WebSocket/ }, async ({ member, open }) => {
   await member.put("before", "1");
   const tabs = [await open(""), await open("changes/")];
   for (const tab of tabs) await tab.row("before").waitFor();

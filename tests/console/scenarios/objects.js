@@ -1,6 +1,6 @@
 // Objects of Kubernetes.
 import assert from "node:assert/strict";
-import { scenario } from "../harness.js";
+import { centralScenario, scenario } from "../harness.js";
 import { deployment, report, secret } from "../kubernetes.js";
 import { inspect } from "../picture.js";
 
@@ -39,7 +39,7 @@ scenario("edits and restores of an object write the stored form", {}, async ({ m
   assert.equal((await member.content())[WEB], seven);
 });
 
-scenario("the data of a Secret is hidden until it is asked for", { failures: /404/ }, async ({ member, open }) => {
+centralScenario("the data of a Secret is hidden until it is asked for", { failures: /404/ }, async ({ member, open }) => {
   const folder = "/registry/secrets/shop/";
   await member.put(`${folder}db`, secret("first"));
   await member.put(`${folder}db`, secret("second"));

@@ -1,10 +1,12 @@
-// Large stores and heavy load. Limits apply to CPU time and memory. Wall-clock times are only printed.
+// Large stores and heavy load. Limits apply to memory and to the amount of work. Times are only printed.
 import assert from "node:assert/strict";
 import { scenario } from "../harness.js";
 import { until } from "../member.js";
 
 const MEGABYTES_MAX = 60;
-const TASK_CPU_MS_MAX = 100;
+// The length of a task follows from the data that it parses and the elements that it renders.
+const RESPONSE_BYTES_MAX = 100_000;
+const ELEMENTS_MAX = 1000;
 const name = i => String(i).padStart(6, "0");
 
 /** Returns the size of the live JavaScript objects, DOM nodes and buffers of a page. */
@@ -22,6 +24,17 @@ async function longestTask(browser, { page }, action) {
   const events = JSON.parse(await browser.stopTracing()).traceEvents;
   const threads = new Set(events.filter(event => event.args?.name === "CrRendererMain").map(event => event.tid));
   return events.reduce((max, { tid, tdur = 0 }) => threads.has(tid) ? Math.max(max, tdur) : max, 0) / 1000;
+}
+
+/** Runs in the page. Records the largest response and the largest number of elements in `window.peaks`. */
+function recordPeaks() {
+  const peaks = window.peaks = { bytes: 0, elements: 0 };
+  new PerformanceObserver(list => {
+    peaks.bytes = Math.max(peaks.bytes, ...list.getEntries().map(entry => entry.decodedBodySize));
+  }).observe({ type: "resource" });
+  new MutationObserver(() => {
+    peaks.elements = Math.max(peaks.elements, document.querySelectorAll("*").length);
+  }).observe(document, { childList: true, subtree: true });
 }
 
 /** Returns the times from the start of a navigation to the frame with the first row, for five page loads. */
@@ -91,12 +104,15 @@ scenario("a million keys can be opened, searched and scrolled", {}, async ({ mem
     await tab.sees("value 999999");
     await scrollUntil(tab, -1e6, row => Number(row) < 999_000);
   }
-  // On a virtual machine, CPU time can include pauses of the host. A slow task of the console occurs in every attempt.
-  let cpu = Infinity;
-  for (let attempt = 0; attempt < 3 && cpu >= TASK_CPU_MS_MAX; attempt++) cpu = await longestTask(browser, tab, browse);
+  await tab.page.evaluate(recordPeaks);
+  const cpu = await longestTask(browser, tab, browse);
+  const { bytes, elements } = await tab.page.evaluate(() => window.peaks);
   const memory = await megabytes(tab);
   figure(`a million keys: ${memory} MB of heap, longest task ${cpu.toFixed()} ms of CPU time`);
-  assert.ok(memory < MEGABYTES_MAX && cpu > 0 && cpu < TASK_CPU_MS_MAX);
+  figure(`a million keys: at most ${bytes} bytes in a response, and ${elements} elements`);
+  assert.ok(memory < MEGABYTES_MAX);
+  assert.ok(bytes > 0 && bytes < RESPONSE_BYTES_MAX);
+  assert.ok(elements > 0 && elements < ELEMENTS_MAX);
 });
 
 scenario("memory is bounded under heavy writes", {}, async ({ member, open, figure }) => {

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { scenario } from "../harness.js";
+import { centralScenario, scenario } from "../harness.js";
 import { until } from "../member.js";
 import { inspect } from "../picture.js";
 
@@ -88,8 +88,8 @@ scenario("Leases shows a holder that has waited for its lock", {}, async ({ memb
 
 /** A command that mounts a small file system on the current directory, and then runs its arguments. */
 const onSmallDisk = ["unshare", "-Urm", "sh", "-c", 'mount -t tmpfs -o size=64m - . && cd "$PWD" && exec "$@"', "sh"];
-const skip = spawnSync("env", [...onSmallDisk, "true"], { cwd: tmpdir() }).status !== 0;
-if (skip) console.log("skipped: console: the scenario with a full disk cannot mount a file system here");
+const skip = spawnSync("env", [...onSmallDisk, "true"], { cwd: tmpdir() }).status !== 0 &&
+  "the scenario with a full disk cannot mount a file system here";
 
 const fullDisk = { wrapper: onSmallDisk, skip, failures: /50[37]/ };
 scenario("with a full disk, Health shows the finding of doctor", fullDisk, async ({ member, open }) => {
@@ -116,7 +116,7 @@ async function activate(tab, name) {
   await tab.press("Enter");
 }
 
-scenario("each screen works with the keyboard alone", {}, async ({ member, open }) => {
+centralScenario("each screen works with the keyboard alone", {}, async ({ member, open }) => {
   await member.call("lease/grant", { ID: 1, TTL: 3600 });
   await member.put("app/key", "old");
   const tab = await open("");

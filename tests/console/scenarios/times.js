@@ -1,6 +1,6 @@
 // Times and authors of changes, and views of an earlier time.
 import assert from "node:assert/strict";
-import { scenario } from "../harness.js";
+import { centralScenario, scenario } from "../harness.js";
 import { until } from "../member.js";
 import { inspect } from "../picture.js";
 
@@ -39,7 +39,7 @@ async function travel(tab, text) {
 
 const banner = (tab, text) => tab.page.locator(".banner", { hasText: text }).waitFor();
 
-scenario("History and Changes show times and authors", { zone, failures: /40[14]/ }, async ({ member, open }) => {
+centralScenario("History and Changes show times and authors", { zone, failures: /40[14]/ }, async ({ member, open }) => {
   const markup = "<img src=x onerror=alert(1)>\u202e";
   await member.put("app/key", "anonymous");
   await member.addUser(markup, "developer", ["READWRITE", "app/"]);

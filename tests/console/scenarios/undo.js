@@ -1,6 +1,6 @@
 // An undo shows what it will change, and never overwrites a later change without saying so.
 import assert from "node:assert/strict";
-import { scenario } from "../harness.js";
+import { centralScenario, scenario } from "../harness.js";
 
 /** Uploads an object of names and values to the open folder. */
 async function upload(tab, content) {
@@ -11,7 +11,7 @@ async function upload(tab, content) {
   await tab.sees(`Changed ${Object.keys(content).length} keys`);
 }
 
-scenario("the undo of an upload lists later changes, and can skip them", {}, async ({ member, open }) => {
+centralScenario("the undo of an upload lists later changes, and can skip them", {}, async ({ member, open }) => {
   for (const key of ["changed", "deleted", "quiet"]) await member.put(key, "old");
   const tab = await open("keys/");
   await upload(tab, { changed: "mine", created: "mine", deleted: "mine", quiet: "mine" });

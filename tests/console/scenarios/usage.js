@@ -1,6 +1,6 @@
 // Sizes, growth, writers, quotas and mass deletes.
 import assert from "node:assert/strict";
-import { scenario } from "../harness.js";
+import { centralScenario, scenario } from "../harness.js";
 import { deployment, report, secret } from "../kubernetes.js";
 import { until } from "../member.js";
 import { inspect } from "../picture.js";
@@ -9,7 +9,7 @@ const REPORTS = "/registry/example.com/reports/";
 const quotas = async member => (await (await fetch(`${member.url}/quota`)).json()).quotas;
 const deleteFolder = (member, folder) => fetch(`${member.url}/kv/${folder}?recursive`, { method: "DELETE" });
 
-scenario("sizes appear beside folders, and Usage descends into them", {}, async ({ member, open }) => {
+centralScenario("sizes appear beside folders, and Usage descends into them", {}, async ({ member, open }) => {
   const markup = "<img src=x onerror=alert(1)>/";
   await member.put("app/big/a", "x".repeat(2048 - 9));
   await member.put("app/small", "x".repeat(1024 - 9));

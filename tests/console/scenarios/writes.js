@@ -1,10 +1,10 @@
 // Writes must neither lose nor damage data.
 import assert from "node:assert/strict";
-import { scenario } from "../harness.js";
+import { centralScenario, scenario } from "../harness.js";
 
 const LEASE = "9223372036854775807";
 
-scenario("two tabs edit one key and lose nothing", { failures: /412/ }, async ({ member, open }) => {
+centralScenario("two tabs edit one key and lose nothing", { failures: /412/ }, async ({ member, open }) => {
   await member.put("key", "original");
   const [first, second] = [await open("keys/key?edit"), await open("keys/key?edit")];
   await second.fill("Value", "second text");
@@ -35,7 +35,7 @@ scenario("a new key does not replace an existing one", { failures: /412/ }, asyn
   await tab.seesValue("{}");
 });
 
-scenario("edits keep line endings, byte order marks, binary data and leases", {}, async ({ member, open }) => {
+centralScenario("edits keep line endings, byte order marks, binary data and leases", {}, async ({ member, open }) => {
   await member.call("lease/grant", { ID: LEASE, TTL: 3600 });
   const cases = [
     ["windows", "\xef\xbb\xbfa\r\n", "ä\n", "\xef\xbb\xbfa\r\n\xc3\xa4\r\n"],
@@ -101,7 +101,7 @@ scenario("a folder of 300 keys is deleted and restored", {}, async ({ member, op
   assert.deepEqual(await member.content(), content);
 });
 
-scenario("a change after the preview stops a delete and a restore", {}, async ({ member, open }) => {
+centralScenario("a change after the preview stops a delete and a restore", {}, async ({ member, open }) => {
   await member.call("lease/grant", { ID: LEASE, TTL: 3600 });
   await member.put("app/lock", "", LEASE);
   const revision = await member.put("app/a", "1");
