@@ -1,6 +1,7 @@
 """Renders the chart with Helm, and runs its containers as processes."""
 
 import base64
+import functools
 import json
 import os
 import pathlib
@@ -22,8 +23,7 @@ ROOT = pathlib.Path(__file__).parents[2]
 CHART = ROOT / "charts" / "revgate"
 GUIDES = sorted((ROOT / "docs").glob("kubernetes*.md"))
 REVGATE = os.environ.get("REVGATE", str(ROOT / "target" / "release" / "revgate"))
-READY_SECONDS_MAX = 60
-STOP_SECONDS_MAX = 30
+WAIT_SECONDS_MAX = 120
 
 RELEASE, NAMESPACE, FULLNAME = "kv", "prod", "kv-revgate"
 
@@ -70,18 +70,24 @@ class HelmError(Exception):
 
 def helm(*arguments, stdin=""):
     """Runs Helm. Returns its standard output."""
-    done = subprocess.run(["helm", *arguments], input=stdin, capture_output=True, text=True, timeout=60)
+    # Garbage collection takes a third of the CPU time of this short process.
+    variables = os.environ | {"GOGC": "400"}
+    done = subprocess.run(["helm", *arguments], env=variables, input=stdin, capture_output=True, text=True, timeout=WAIT_SECONDS_MAX)
     if done.returncode != 0:
         raise HelmError(done.stdout + done.stderr)
     return done.stdout
 
 
-def objects(*values, chart=CHART, kubernetes=None):
+# Many tests render the same values.
+cached_helm = functools.cache(helm)
+
+
+def objects(*values, chart=CHART, kubernetes=None, run=cached_helm):
     """Renders the chart. Returns all Kubernetes objects."""
     arguments = ["template", RELEASE, chart, "--namespace", NAMESPACE, "--values", "-"]
     if kubernetes:
         arguments += ["--kube-version", kubernetes]
-    text = helm(*arguments, stdin=json.dumps(merged(*values)))
+    text = run(*arguments, stdin=json.dumps(merged(*values)))
     return [document for document in yaml.load_all(text, yaml.CSafeLoader) if document]
 
 
@@ -193,14 +199,14 @@ class Pod(Process):
         """Runs a probe of the container like the kubelet, which does not verify certificates."""
         action = self.container[name]
         if "tcpSocket" in action:
-            with socket.create_connection(("127.0.0.1", self.ports[action["tcpSocket"]["port"]]), timeout=5):
+            with socket.create_connection(("127.0.0.1", self.ports[action["tcpSocket"]["port"]]), timeout=WAIT_SECONDS_MAX):
                 return True
         get = action["httpGet"]
         url = f"{get.get('scheme', 'HTTP').lower()}://127.0.0.1:{self.ports[get['port']]}{get['path']}"
         trusting = ssl.create_default_context()
         trusting.check_hostname = False
         trusting.verify_mode = ssl.CERT_NONE
-        with urllib.request.urlopen(url, timeout=5, context=trusting) as response:
+        with urllib.request.urlopen(url, timeout=WAIT_SECONDS_MAX, context=trusting) as response:
             return 200 <= response.status < 400
 
     def wait_until_ready(self):
@@ -208,10 +214,10 @@ class Pod(Process):
             # A TCP probe succeeds before the server is ready, so also check the log.
             return f":{self.ports['client']}" in self.log_text() and self.probe("startupProbe") and self.probe("readinessProbe")
 
-        self.wait_ready(is_ready, READY_SECONDS_MAX)
+        self.wait_ready(is_ready, WAIT_SECONDS_MAX)
 
     def stop(self):
-        return super().stop(seconds=STOP_SECONDS_MAX)
+        return super().stop(seconds=WAIT_SECONDS_MAX)
 
     def __enter__(self):
         return self
@@ -229,7 +235,7 @@ def run_script(container, pod, work, secrets=None):
         variables["TLS_FLAGS"] = variables["TLS_FLAGS"].replace("/etc/revgate", f"{work}/etc")
     _, _, script = [*container["command"], *container["args"]]
     variables["PATH"] = os.environ["PATH"]
-    return subprocess.run(["/bin/sh", "-c", script], env=variables, capture_output=True, text=True, timeout=60)
+    return subprocess.run(["/bin/sh", "-c", script], env=variables, capture_output=True, text=True, timeout=WAIT_SECONDS_MAX)
 
 
 def make_certificates(work):

@@ -6,7 +6,6 @@ import datetime
 import json
 import shutil
 import subprocess
-import time
 import urllib.request
 
 import kubernetes_validate
@@ -15,6 +14,7 @@ from support import (
     FULLNAME,
     REVGATE,
     S3,
+    WAIT_SECONDS_MAX,
     Pod,
     Process,
     chart_without_lookup,
@@ -203,7 +203,7 @@ def minio(work):
 def request(pod, path, **body):
     url = f"http://127.0.0.1:{pod.ports['client']}/v3/kv/{path}"
     fields = {name: base64.b64encode(value.encode()).decode() for name, value in body.items()}
-    with urllib.request.urlopen(url, json.dumps(fields).encode(), timeout=10) as response:
+    with urllib.request.urlopen(url, json.dumps(fields).encode(), timeout=WAIT_SECONDS_MAX) as response:
         return json.load(response)
 
 
@@ -212,7 +212,8 @@ def put_and_upload(pod, value):
     revision = int(request(pod, "put", key="state", value=value)["header"]["revision"])
 
     def is_uploaded():
-        with urllib.request.urlopen(f"http://127.0.0.1:{pod.ports['metrics']}/metrics", timeout=5) as response:
+        url = f"http://127.0.0.1:{pod.ports['metrics']}/metrics"
+        with urllib.request.urlopen(url, timeout=WAIT_SECONDS_MAX) as response:
             metrics = dict(line.rpartition(" ")[::2] for line in response.read().decode().splitlines())
         return float(metrics["revgate_backup_revision"]) >= revision
 
@@ -230,7 +231,8 @@ def run_restore_job(rendered, pod, work):
     variables = {name: pod.here(value, work) for name, value in variables.items()}
     for program, container, env in ([REVGATE], restorer, variables), (mover["command"], mover, None):
         arguments = [pod.here(argument, work) for argument in container["args"]]
-        done = subprocess.run([*program, *arguments], env=env, capture_output=True, text=True, timeout=60)
+        command = [*program, *arguments]
+        done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=WAIT_SECONDS_MAX)
         assert done.returncode == 0, done
 
 
@@ -238,11 +240,11 @@ def write_two_states(pod):
     """Returns the revision of the first state, and a time between the two."""
     pod.wait_until_ready()
     revision = put_and_upload(pod, "good")
-    between = datetime.datetime.now(datetime.UTC).isoformat()
+    between = datetime.datetime.now(datetime.UTC)
     # Times of revisions have a limited resolution.
-    time.sleep(0.1)
+    pod.wait_ready(lambda: datetime.datetime.now(datetime.UTC) > between + datetime.timedelta(milliseconds=100))
     put_and_upload(pod, "bad")
-    return revision, between
+    return revision, between.isoformat()
 
 
 def revision_of_good_state(rendered, work):

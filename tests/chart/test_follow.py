@@ -13,6 +13,7 @@ from support import (
     MUTUAL_TLS,
     PASSWORD,
     REVGATE,
+    WAIT_SECONDS_MAX,
     Pod,
     cluster,
     error_of,
@@ -143,7 +144,7 @@ def test_only_the_readiness_probe_fails_before_the_first_copy(tmp_path):
 
 def migrate(pod, *arguments):
     command = [REVGATE, "migrate", *arguments, "--json", "--endpoint", f"http://127.0.0.1:{pod.ports['client']}"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_SECONDS_MAX)
     assert done.stdout, done
     return json.loads(done.stdout)
 

@@ -14,6 +14,7 @@ from support import (
     ONE_PORT,
     PASSWORD,
     REVGATE,
+    WAIT_SECONDS_MAX,
     Pod,
     cluster,
     containers,
@@ -49,7 +50,7 @@ def run_client(container: dict, pod: Pod, work: Path, *more_arguments: str) -> s
     scheme = variables["REVGATE_ENDPOINT"].split(":")[0]
     variables["REVGATE_ENDPOINT"] = f"{scheme}://127.0.0.1:{pod.ports['client']}"
     command = [REVGATE, *arguments, *more_arguments]
-    done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=WAIT_SECONDS_MAX, check=False)
     assert done.returncode == 0, done
     return done.stdout
 

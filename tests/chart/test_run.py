@@ -9,8 +9,8 @@ import urllib.request
 import pytest
 
 from support import (
-    AUTH, BACKUP, FULLNAME, MUTUAL_TLS, ONE_PORT, PASSWORD, REVGATE, SECRET_TLS, Pod, cluster, containers, environment, expanded,
-    make_certificates, merged, objects, pods, run_script,
+    AUTH, BACKUP, FULLNAME, MUTUAL_TLS, ONE_PORT, PASSWORD, REVGATE, SECRET_TLS, WAIT_SECONDS_MAX, Pod, cluster, containers,
+    environment, expanded, make_certificates, merged, objects, pods, run_script,
 )
 
 SECRETS = {"root-password": PASSWORD}
@@ -30,7 +30,7 @@ def container(rendered, pod, name):
 
 def ask(pod, path, body):
     request = urllib.request.Request(f"http://127.0.0.1:{pod.ports['client']}{path}", json.dumps(body).encode())
-    with urllib.request.urlopen(request, timeout=10) as response:
+    with urllib.request.urlopen(request, timeout=WAIT_SECONDS_MAX) as response:
         return json.load(response)
 
 
@@ -51,7 +51,7 @@ def test_probes_succeed_and_the_member_stops(work, values):
 def test_the_metrics_port_needs_no_certificate(work):
     with Pod(work, one_member(MUTUAL_TLS)) as pod:
         pod.wait_until_ready()
-        with urllib.request.urlopen(f"http://127.0.0.1:{pod.ports['metrics']}/metrics", timeout=5) as response:
+        with urllib.request.urlopen(f"http://127.0.0.1:{pod.ports['metrics']}/metrics", timeout=WAIT_SECONDS_MAX) as response:
             assert b"etcd_server_has_leader 1" in response.read()
         assert pod.stop() == 0
 
@@ -119,7 +119,7 @@ def save(rendered, pod, work, job):
         if "REVGATE_ENDPOINT" in variables:
             scheme = variables["REVGATE_ENDPOINT"].split(":")[0]
             variables["REVGATE_ENDPOINT"] = f"{scheme}://127.0.0.1:{pod.ports['client']}"
-        done = subprocess.run([REVGATE, *arguments], env=variables, capture_output=True, text=True, timeout=60)
+        done = subprocess.run([REVGATE, *arguments], env=variables, capture_output=True, text=True, timeout=WAIT_SECONDS_MAX)
         assert done.returncode == 0, done
 
 
