@@ -4,7 +4,7 @@
 //! node owns its loaded children, and refers to all other children by page number. The module `spill` allocates and
 //! encodes the new pages.
 
-use std::{borrow::Cow, mem};
+use std::{borrow::Cow, mem, ptr};
 
 use super::{
     error::BoltError,
@@ -73,6 +73,11 @@ impl<'db> LeafEntry<'db> {
             Cow::Borrowed(pair) => Cow::Borrowed(&pair[..self.key_bytes as usize]),
             Cow::Owned(_) => Cow::Owned(self.key().to_vec()),
         }
+    }
+
+    /// Returns true if the entry was loaded from this leaf, and the leaf contains nothing else.
+    pub(super) fn is_only_element_of(&self, leaf: &Page<'db>) -> bool {
+        leaf.is_leaf && leaf.count() == 1 && leaf.leaf(0).is_ok_and(|element| ptr::eq(element.pair, &*self.pair))
     }
 
     pub(super) fn is_bucket(&self) -> bool {

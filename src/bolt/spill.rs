@@ -9,7 +9,7 @@ use super::{
     error::BoltError,
     freelist::{Freelist, Reserved},
     node::{Body, BranchEntry, Child, LeafEntry, Node, encode_branch, encode_leaf},
-    page::{self, ELEMENTS_MAX, HEADER_BYTES, Pages, Run},
+    page::{self, ELEMENT_BYTES, ELEMENTS_MAX, HEADER_BYTES, Pages, Run},
 };
 
 /// A node smaller than the page size divided by this number is merged with a neighbour.
@@ -21,6 +21,9 @@ const SPLIT_ELEMENTS_MIN: usize = 2;
 /// A page with several elements is always split if it is larger than this number of bytes, because element offsets have
 /// 32 bits.
 const SPLIT_BYTES_MAX: usize = 1 << 30;
+/// An element of more than this number of pages has a leaf of its own, which changes of other elements never copy. A
+/// delete on a full disk therefore needs no long run of free pages.
+const LARGE_ELEMENT_PAGES: usize = 16;
 
 /// The buffer of a commit grows step by step until it needs more than this number of bytes.
 const BUFFER_SMALL_BYTES: usize = 64 << 10;
@@ -138,7 +141,9 @@ impl<'s, 'db> Spill<'s, 'db> {
         });
         let mut index = 0;
         while index < entries.len() && entries.len() > 1 {
-            if self.is_too_small(&entries[index].child) || self.fits_in_previous(entries, index) {
+            let neighbour = &entries[index.checked_sub(1).unwrap_or(1)].child;
+            let is_sparse = self.is_too_small(&entries[index].child) || self.fits_in_previous(entries, index);
+            if is_sparse && !self.has_large_element(neighbour)? {
                 // Merge the child into its left neighbour. The first child has none, so merge its right neighbour into
                 // it. Then check the merged child again.
                 index = index.saturating_sub(1);
@@ -155,6 +160,24 @@ impl<'s, 'db> Spill<'s, 'db> {
         }
         node.unbalanced |= entries.len() < before;
         Ok(())
+    }
+
+    fn is_large(&self, element_bytes: usize) -> bool {
+        element_bytes > LARGE_ELEMENT_PAGES * self.page_bytes
+    }
+
+    /// Returns true if the child is a leaf that begins with a large element.
+    fn has_large_element(&self, child: &Child<'db>) -> Result<bool, BoltError> {
+        Ok(match child {
+            Child::Node(node) => match &node.body {
+                Body::Leaf(entries) => entries.first().is_some_and(|entry| self.is_large(entry.page_bytes())),
+                Body::Branch(_) => false,
+            },
+            Child::Page(id) => {
+                let page = self.pages.page(*id)?;
+                page.is_leaf && page.count() > 0 && self.is_large(ELEMENT_BYTES + page.leaf(0)?.pair.len())
+            }
+        })
     }
 
     fn is_too_small(&self, child: &Child<'db>) -> bool {
@@ -211,10 +234,10 @@ impl<'s, 'db> Spill<'s, 'db> {
     /// Encodes a node and the nodes below it. Returns the entries for the parent, one for each page that the node was
     /// split into.
     fn spill(&mut self, node: Node<'db>, fill: f64) -> Vec<BranchEntry<'db>> {
-        self.freed.extend(node.old);
         match node.body {
-            Body::Leaf(entries) => self.spill_leaf(&entries, fill),
+            Body::Leaf(entries) => self.spill_leaves(&entries, node.old, fill),
             Body::Branch(entries) => {
+                self.freed.extend(node.old);
                 let mut children = Vec::with_capacity(entries.len());
                 for entry in entries {
                     match entry.child {
@@ -225,6 +248,28 @@ impl<'s, 'db> Spill<'s, 'db> {
                 self.spill_branch(&children, fill)
             }
         }
+    }
+
+    /// Encodes the entries of a leaf that was loaded from the pages `old`. Gives each large element a leaf of its own.
+    fn spill_leaves(&mut self, entries: &[LeafEntry<'db>], mut old: Option<Run>, fill: f64) -> Vec<BranchEntry<'db>> {
+        let is_large = |entry: &LeafEntry<'_>| self.is_large(entry.page_bytes());
+        // A defragmentation reserves runs for the leaves that it moves, so these must keep their length.
+        if !self.reserved.is_empty() || !entries.iter().any(is_large) {
+            self.freed.extend(old);
+            return self.spill_leaf(entries, fill);
+        }
+        let mut parents = Vec::new();
+        for part in Vec::from_iter(entries.chunk_by(|left, right| !is_large(left) && !is_large(right))) {
+            let is_unchanged = |run: &mut Run| {
+                part.len() == 1 && self.pages.page(run.first).is_ok_and(|page| part[0].is_only_element_of(&page))
+            };
+            match old.take_if(is_unchanged) {
+                Some(run) => parents.push(BranchEntry { key: part[0].key_cow(), child: Child::Page(run.first) }),
+                None => parents.extend(self.spill_leaf(part, fill)),
+            }
+        }
+        self.freed.extend(old);
+        parents
     }
 
     fn spill_leaf(&mut self, entries: &[LeafEntry<'db>], fill: f64) -> Vec<BranchEntry<'db>> {

@@ -179,7 +179,10 @@ impl BackendThread {
         }
         let groups = pending.queue.take(self.shared.options.commit_bytes_max);
         drop(pending);
-        self.commit_groups(groups, None)
+        match DiskReserve::check_large_commit(&self.db, groups.iter().map(|group| group.writes.bytes()).sum()) {
+            Ok(()) => self.commit_groups(groups, None),
+            Err(error) => self.put_back(groups, error),
+        }
     }
 
     /// Writes as little as possible. If a compaction is waiting, writes only the changes that the compaction would

@@ -54,6 +54,11 @@ impl DiskReserve {
         db.ensure_free_bytes(commit_bytes.saturating_add(RESERVE_BYTES_MIN))
     }
 
+    /// Like [`check_commit`](Self::check_commit), but accepts a commit that cannot use up a complete reserve.
+    pub(super) fn check_large_commit(db: &bolt::Db, commit_bytes: u64) -> Result<(), bolt::BoltError> {
+        if commit_bytes < RESERVE_BYTES_MIN / 2 { Ok(()) } else { DiskReserve::check_commit(db, commit_bytes) }
+    }
+
     /// Allocates the reserve. Returns false if there is not enough space. Any error is fatal.
     pub(super) fn allocate(&self, db: &bolt::Db) -> Result<bool, bolt::BoltError> {
         let bytes = (db.size_in_use_bytes() / RESERVE_DIVISOR).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX);

@@ -5,7 +5,10 @@
 
 use std::{cmp::Reverse, collections::BinaryHeap, iter, thread, time::Duration};
 
-use super::{MvccError, Revision, index::KeyState, shared::Shared, stored_sums::SummedTx, values::KeyBucket};
+use super::{
+    MvccError, Revision, disk_reserve::is_disk_full, index::KeyState, shared::Shared, stored_sums::SummedTx,
+    values::KeyBucket,
+};
 use crate::bolt;
 
 /// Number of deletions between two pauses. With 64, the pauses made a compaction about 20 % longer.
@@ -60,10 +63,14 @@ impl ObsoleteRecords {
         db: &bolt::Db,
         count_max: usize,
     ) -> Result<usize, MvccError> {
-        let oldest = Vec::from_iter(iter::from_fn(|| self.names.pop()).take(count_max).map(|Reverse(name)| name));
-        if let Err(error) = self.delete(shared, db, &oldest) {
-            self.names.extend(oldest.into_iter().map(Reverse));
-            return Err(error);
+        let mut oldest = Vec::from_iter(iter::from_fn(|| self.names.pop()).take(count_max).map(|Reverse(name)| name));
+        while let Err(error) = self.delete(shared, db, &oldest) {
+            // A commit copies the neighbours of its records. On a full disk, a smaller one may still fit.
+            let is_full = matches!(&error, MvccError::Bolt(error) if is_disk_full(error));
+            self.names.extend(oldest.drain(if is_full { oldest.len() / 2 } else { 0 }..).map(Reverse));
+            if oldest.is_empty() {
+                return Err(error);
+            }
         }
         if self.names.is_empty() {
             self.names.shrink_to_fit();

@@ -8,6 +8,8 @@
 //! needs the segment earlier, it waits only for the current piece. The rest of the segment is then reserved, but not
 //! filled with zeros.
 //!
+//! On a full disk, a purged segment becomes the next one. If it were removed, another program could take its space.
+//!
 //! The thread runs at normal priority, because the log may wait for it.
 
 use std::{
@@ -24,9 +26,9 @@ use super::{
     error::{WalError, io_error},
     queue::AppendQueue,
     reserve::Reserve,
-    segment::{SegmentName, create_temporary, discard_temporary, first_bytes, next_bytes, temporary_path},
+    segment::{SegmentName, create_temporary, discard_temporary, first_bytes, next_bytes, reuse, temporary_path},
 };
-use crate::disk::{Disk, File, ZEROS_BYTES_MAX, write_zeros};
+use crate::disk::{Disk, File, OpenMode, ZEROS_BYTES_MAX, write_zeros};
 
 /// Delay before the next attempt to create a segment on a full disk. Each attempt briefly uses all free space.
 const ALLOCATION_RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -287,12 +289,43 @@ impl Worker {
                 Job::Shrink(prepared) => self.shrink(prepared),
                 Job::WriteZeros(prepared, end) => self.write_zeros(prepared, end),
                 Job::Remove(names) => {
-                    if let Err(error) = remove(&*self.disk, &self.dir, &names) {
+                    if let Err(error) = self.remove(&names) {
                         return queue.fail(error);
                     }
                 }
             }
         }
+    }
+
+    /// Removes purged segments. If the disk has no space for the next segment, reuses one of them.
+    fn remove(&mut self, names: &[SegmentName]) -> Result<(), WalError> {
+        let (disk, temporary) = (&*self.disk, temporary_path(&self.dir, self.file_number));
+        let is_full = matches!(self.shared.work.lock().next, NextSegment::DiskFull);
+        // A segment that ended early is too short for the next one.
+        let is_long = |name: &&SegmentName| {
+            let length = disk.open(&name.path(&self.dir), OpenMode::Read).and_then(|file| file.len());
+            length.is_ok_and(|bytes| bytes >= self.least_bytes / 2)
+        };
+        let reused = names.iter().filter(|_| is_full).find(is_long);
+        for name in names {
+            let (path, backup) = (name.path(&self.dir), name.backup_path(&self.dir));
+            let removed = if reused == Some(name) { disk.rename(&path, &temporary) } else { disk.remove(&path) };
+            removed.map_err(io_error(&path, "removing a purged segment"))?;
+            if disk.exists(&backup).map_err(io_error(&backup, "looking for the copy of a torn segment"))? {
+                disk.remove(&backup).map_err(io_error(&backup, "removing the copy of a torn segment"))?;
+            }
+        }
+        // The old name must be durably gone before the content changes.
+        disk.sync_dir(&self.dir).map_err(io_error(&self.dir, "syncing the directory"))?;
+        match reused.map(|_| reuse(disk, &temporary, self.least_bytes)) {
+            Some(Ok((file, bytes))) => {
+                self.file_number = 1 - self.file_number;
+                self.finish(PreparedSegment { path: temporary, file, bytes, zeros_end: bytes });
+            }
+            Some(Err(error)) => self.fail(&temporary, error),
+            None => {}
+        }
+        Ok(())
     }
 
     /// Creates the next segment, with a smaller size if the disk has no space for the full one.
@@ -362,17 +395,6 @@ impl Worker {
         };
         self.shared.update(|work| work.next = next);
     }
-}
-
-fn remove(disk: &dyn Disk, dir: &Path, names: &[SegmentName]) -> Result<(), WalError> {
-    for name in names {
-        let (path, backup) = (name.path(dir), name.backup_path(dir));
-        disk.remove(&path).map_err(io_error(&path, "removing a purged segment"))?;
-        if disk.exists(&backup).map_err(io_error(&backup, "looking for the copy of a torn segment"))? {
-            disk.remove(&backup).map_err(io_error(&backup, "removing the copy of a torn segment"))?;
-        }
-    }
-    disk.sync_dir(dir).map_err(io_error(dir, "syncing the directory"))
 }
 
 #[cfg(test)]

@@ -113,6 +113,21 @@ pub(super) fn create_temporary(disk: &dyn Disk, path: &Path, segment_bytes: u64)
     Ok(file)
 }
 
+/// Durably replaces the content of a purged segment by zeros. Returns the file and its size, which is `bytes` unless the
+/// disk has no space to extend the file.
+pub(super) fn reuse(disk: &dyn Disk, path: &Path, bytes: u64) -> Result<(Box<dyn File>, u64), WalError> {
+    let failed = || io_error(path, "reusing a purged segment");
+    let file = disk.open(path, OpenMode::ReadWrite).map_err(failed())?;
+    let length = file.len().map_err(failed())?;
+    let bytes = match reserve(file.as_ref(), path, length, bytes) {
+        Err(error) if error.is_disk_full() => length,
+        reserved => reserved.map(|()| bytes)?,
+    };
+    file.set_len(bytes).map_err(failed())?;
+    write_zeros(file.as_ref(), 0, bytes).and_then(|()| file.sync_all()).map_err(failed())?;
+    Ok((file, bytes))
+}
+
 /// Extends a file from its end `from` to `to`, with reserved space that reads as zeros. Not durable until synced.
 pub(super) fn reserve(file: &dyn File, path: &Path, from: u64, to: u64) -> Result<(), WalError> {
     if to <= from {

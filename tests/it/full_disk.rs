@@ -285,13 +285,27 @@ fn survives_concurrent_large_puts_on_a_full_disk() {
         }
     });
     disk.fill();
-    // With values of this size, a compaction may need more contiguous space than the reserve has. It then waits.
     let count = json!({"key": base64("\0"), "range_end": base64("\0"), "count_only": true});
     let stored: usize = member.client.call("/v3/kv/range", &count)["count"].as_str().unwrap().parse().unwrap();
     assert!(stored >= acknowledged.load(Ordering::Relaxed), "{stored} keys after {acknowledged:?} puts");
-    disk.make_room();
-    member.wait_ready();
     member.delete_and_compact();
+    // The second round leaves few free pages in the file, whatever the order of the concurrent puts was.
+    member.client.call("/v3/maintenance/defragment", &json!({}));
+    disk.make_room();
+    for number in 0..4 {
+        let body = json!({"key": key(number), "value": value}).to_string();
+        wait_until("space", NOTICED_MAX, || {
+            member.client.post("/v3/kv/put", &body).ok().filter(|put| put.status == 200)
+        });
+    }
+    let revision = member.client.call("/v3/kv/range", &count)["header"]["revision"].clone();
+    member.client.call("/v3/kv/compaction", &json!({"revision": revision, "physical": true}));
+    member.client.call("/v3/maintenance/defragment", &json!({}));
+    // Unlike a full disk, this limit also denies the data file the space that the log frees.
+    member.server.limit_file_bytes(Some(fs::metadata(data_dir.join("member/snap/db")).unwrap().len()));
+    member.delete_and_compact();
+    member.server.limit_file_bytes(None);
+    member.wait_ready();
     member.put().unwrap();
     member.kill_and_restart(&data_dir);
 }
@@ -330,18 +344,21 @@ fn accepts_deletes_while_the_log_disk_is_full() {
     // The log reuses the space of its purged segments, even if other programs use all free space. It may refuse
     // requests for a short time.
     let client = &mut member.client;
-    for number in 0..DELETES {
-        // While it is not ready, the log may be between removing a segment and creating the next one.
-        if number % 100 == 0 && client.get("/readyz").unwrap().status == 200 {
+    let body = json!({"key": base64(vec![b'x'; KEY_BYTES])}).to_string();
+    std::thread::scope(|scope| {
+        let deletes = scope.spawn(|| {
+            for _ in 0..DELETES {
+                wait_until("a delete that is let through", NOTICED_MAX, || {
+                    let answer = client.post("/v3/kv/deleterange", &body).unwrap();
+                    assert!(answer.status == 200 || answer.text().contains("the disk is full"), "{}", answer.text());
+                    (answer.status == 200).then_some(())
+                });
+            }
+        });
+        while !deletes.is_finished() {
             disk.fill();
         }
-        let body = json!({"key": base64(vec![b'x'; KEY_BYTES])}).to_string();
-        wait_until("a delete that is let through", NOTICED_MAX, || {
-            let answer = client.post("/v3/kv/deleterange", &body).unwrap();
-            assert!(answer.status == 200 || answer.text().contains("the disk is full"), "{}", answer.text());
-            (answer.status == 200).then_some(())
-        });
-    }
+    });
     assert_eq!(member.client.get("/livez").unwrap().status, 200);
     disk.make_room();
     member.wait_ready();

@@ -27,7 +27,7 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let bytes = prop_oneof![8 => 0..300usize, 2 => 300..3000usize, 1 => 3000..20_000usize];
+    let bytes = prop_oneof![8 => 0..300usize, 2 => 300..3000usize, 1 => 3000..20_000usize, 1 => 60_000..80_000usize];
     prop_oneof![
         60 => (0..2u8, 0..400u16, bytes).prop_map(|(bucket, key, bytes)| Step::Put { bucket, key, bytes }),
         12 => (0..2u8, 0..400u16, 1..120u16).prop_map(|(bucket, from, count)| Step::Delete { bucket, from, count }),

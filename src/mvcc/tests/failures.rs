@@ -79,6 +79,32 @@ fn deletes_and_compactions_free_space_on_a_full_disk() {
 }
 
 #[test]
+fn a_compaction_on_a_full_disk_keeps_every_second_value_of_any_size() {
+    for (count, value_bytes) in [(8, 1_500_000), (40, 200_000), (200, 40_000), (2_000, 4_000)] {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), SimDisk::default());
+        let options = StoreOptions { compaction_batch_revisions: 1_000, ..options() };
+        let (store, _) = open_on(Arc::new(disk.clone()), &dir.path().join("db"), options).unwrap();
+        let value = "v".repeat(value_bytes);
+        (0..count).for_each(|number| _ = put(&store, &number.to_string(), &value));
+        store.end_entry(at(1));
+        flush(&store).unwrap();
+        // The second flush waits for the allocation of the reserve.
+        flush(&store).unwrap();
+        disk.set_full(true);
+        (0..count).step_by(2).for_each(|number| _ = delete(&store, &number.to_string()));
+        let (done, result) = callback();
+        store.compact(store.revision(), Some(done)).unwrap();
+        store.end_entry(at(2));
+        store.flush(Box::new(drop));
+        assert!(matches!(result.recv_timeout(RESULT_WAIT_MAX), Ok(Ok(_))), "values of {value_bytes} bytes");
+        for number in 0..count {
+            let found = store.get(number.to_string().as_bytes(), 0).unwrap();
+            assert_eq!(found.map(|pair| pair.value == value), (number % 2 == 1).then_some(true));
+        }
+    }
+}
+
+#[test]
 fn a_failed_sync_is_fatal() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("db");

@@ -191,3 +191,21 @@ fn free_space_removes_all_purged_segments() {
     wal.close().unwrap();
     assert_eq!(indexes(&open(temp.path(), 1).1), (21..=25).collect::<Vec<_>>());
 }
+
+#[test]
+fn reuses_purged_segments_if_another_program_takes_all_free_space() {
+    let (temp, disk) = (TempDir::new().unwrap(), FullDisk::default());
+    let options = Options { segment_bytes: 64 << 10, purged_segments_kept: 1, ..SMALL };
+    let (wal, _) = open_on(Arc::new(disk.clone()), temp.path(), 1, options).unwrap();
+    for index in 1..=500 {
+        disk.set_full(index > 200);
+        let (sender, outcome) = mpsc::channel();
+        let records = vec![entry(index, vec![1; 1_000]), LogRecord::Purge { index: index - 1, term: 1 }];
+        wal.append(records, Box::new(move |result| _ = sender.send(result.map(drop))));
+        outcome.recv_timeout(OUTCOME_WAIT_MAX).unwrap().unwrap();
+    }
+    wal.close().unwrap();
+    assert_eq!(indexes(&open(temp.path(), 1).1), [500]);
+    let is_torn = |file: std::fs::DirEntry| file.path().extension().is_some_and(|end| end == "broken");
+    assert!(!std::fs::read_dir(temp.path()).unwrap().flatten().any(is_torn), "old records follow the new ones");
+}
