@@ -1,9 +1,12 @@
 //! Properties of the parsers for the fuzz targets. Each function panics if its property does not hold.
 
+mod socket;
+
 use std::{sync::Arc, time::Duration};
 
 use hyper::{HeaderMap, header::HeaderValue};
 
+pub use self::socket::socket;
 use super::{
     codec::{mapping::REWRITERS, split::Splitter},
     request::{credentials, options},

@@ -11,7 +11,7 @@
 mod codec;
 mod connection;
 mod console;
-#[cfg(fuzzing)]
+#[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzz;
 mod grpc;

@@ -91,7 +91,7 @@ impl JwtTokens {
     }
 
     /// Like `identify`, for the fuzz targets.
-    #[cfg(fuzzing)]
+    #[cfg(any(test, fuzzing))]
     #[doc(hidden)]
     pub fn identify_any(&self, token: &str) -> Result<Identity, ApiError> {
         self.identify(token)

@@ -89,7 +89,7 @@ mod runtime {
         type Sleep = <Tokio as AsyncRuntime>::Sleep;
         type Instant = <Tokio as AsyncRuntime>::Instant;
         type TimeoutError = <Tokio as AsyncRuntime>::TimeoutError;
-        type ThreadLocalRng = <Tokio as AsyncRuntime>::ThreadLocalRng;
+        type ThreadLocalRng = rand::rngs::SmallRng;
         type Mpsc = <Tokio as AsyncRuntime>::Mpsc;
         type Watch = <Tokio as AsyncRuntime>::Watch;
         type Oneshot = <Tokio as AsyncRuntime>::Oneshot;
@@ -127,7 +127,8 @@ mod runtime {
         }
 
         fn thread_rng() -> Self::ThreadLocalRng {
-            Tokio::thread_rng()
+            // The simulation seeds the generator of its thread.
+            rand::SeedableRng::seed_from_u64(fastrand::u64(..))
         }
 
         fn new(threads: usize) -> Self {

@@ -4,11 +4,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use openraft::TokioRuntime;
-use openraft_rt::deterministic_rng::DeterministicRng;
+pub(crate) use tokio::spawn;
 use tokio::{
     sync::{mpsc::UnboundedReceiver, oneshot, watch},
-    task::JoinHandle,
     time::sleep,
 };
 use tokio_util::sync::CancellationToken;
@@ -28,11 +26,6 @@ use crate::{
     mvcc::Store,
     wal::{LogRecord, OnDurable, WriteTimes},
 };
-
-/// Spawns a task in which the Raft library derives its random numbers from the generator of this thread.
-pub(crate) fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-    tokio::spawn(DeterministicRng::<TokioRuntime>::scope(fastrand::u64(..), task))
-}
 
 /// The disk of a log.
 pub(crate) struct LogDisk {

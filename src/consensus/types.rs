@@ -56,10 +56,8 @@ impl RaftTypeConfig for TypeConfig {
     type Entry = Entry;
     #[cfg(not(test))]
     type AsyncRuntime = openraft::TokioRuntime;
-    #[cfg(all(test, not(simulation)))]
+    #[cfg(test)]
     type AsyncRuntime = super::pause::PausableRuntime;
-    #[cfg(all(test, simulation))]
-    type AsyncRuntime = openraft_rt::deterministic_rng::DeterministicRng<super::pause::PausableRuntime>;
     type Responder<T>
         = impls::OneshotResponder<Self, T>
     where

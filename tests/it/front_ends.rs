@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::{SinkExt as _, StreamExt as _, stream};
 use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http1;
+use hyper::http::uri::PathAndQuery;
 use hyper_util::rt::TokioIo;
 use revgate::proto::etcdserverpb::{
     PutRequest, PutResponse, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
@@ -18,7 +19,7 @@ use tokio_tungstenite::{
     client_async,
     tungstenite::{Message, client::IntoClientRequest as _},
 };
-use tonic::{client::Grpc, codegen::http::uri::PathAndQuery, transport::Channel};
+use tonic::{client::Grpc, transport::Channel};
 use tonic_prost::ProstCodec;
 use tower::ServiceExt as _;
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, future::join_all, stream};
 use http_body_util::Full;
 use hyper::Version;
+use hyper::http::uri::PathAndQuery;
 use revgate::proto::{
     etcdserverpb::{
         AlarmRequest, AlarmResponse, AlarmType, AuthEnableRequest, AuthEnableResponse, AuthUserAddRequest,
@@ -21,7 +22,7 @@ use revgate::proto::{
     v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
 };
 use tempfile::TempDir;
-use tonic::{Code, Request, Status, client::Grpc, codegen::http::uri::PathAndQuery, transport::Channel};
+use tonic::{Code, Request, Status, client::Grpc, transport::Channel};
 use tonic_prost::ProstCodec;
 use tower::ServiceExt as _;
 

@@ -1,14 +1,13 @@
 //! Kills the server with SIGKILL at random moments while eight clients write. No acknowledged write is lost, no
 //! revision goes backward, and a watch from the first revision delivers every event once and in order.
 //!
-//! `REVGATE_TEST_SEED` repeats the random choices of a run. No assertion depends on time.
+//! `REVGATE_TEST_SEED` selects other random choices. No assertion depends on time.
 
 mod history;
 mod samples;
 mod writer;
 
 use std::{
-    env,
     path::Path,
     sync::{
         Arc,
@@ -41,12 +40,7 @@ const FLAGS: [&str; 4] = ["--snapshot-count", "500", "--snapshot-catchup-entries
 #[test]
 #[ignore = "takes several seconds: .ci/run long_tests"]
 fn acknowledged_writes_survive_kills() {
-    let seed = match env::var("REVGATE_TEST_SEED") {
-        Ok(seed) => seed.parse().expect("REVGATE_TEST_SEED is a whole number"),
-        Err(_) => fastrand::u64(..),
-    };
-    println!("REVGATE_TEST_SEED={seed}");
-    let mut random = fastrand::Rng::with_seed(seed);
+    let mut random = fastrand::Rng::with_seed(crate::support::seed());
     let data = tempfile::tempdir().unwrap();
     let mut history = History::default();
     let mut writers: Vec<Writer> = (0..WRITERS).map(|number| Writer::new(number, random.fork())).collect();

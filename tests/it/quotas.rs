@@ -1,9 +1,10 @@
 //! Tests of quotas by prefix on a single member: their rules, errors and permissions, and restores.
 
+use hyper::http::uri::PathAndQuery;
 use revgate::proto::etcdserverpb::{PutRequest, PutResponse};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tonic::{Code, Request, client::Grpc, codegen::http::uri::PathAndQuery, transport::Channel};
+use tonic::{Code, Request, client::Grpc, transport::Channel};
 use tonic_prost::ProstCodec;
 
 use crate::{

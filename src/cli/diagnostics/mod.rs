@@ -4,3 +4,5 @@ pub(super) mod check;
 pub(super) mod doctor;
 pub(super) mod inspect;
 pub(super) mod status;
+#[cfg(test)]
+mod tests;

@@ -4,6 +4,7 @@ mod crash;
 mod etcd;
 mod files;
 mod first_start;
+mod fuzz;
 mod life;
 mod unsynced;
 

@@ -252,6 +252,6 @@ fn backups_restore_every_state_after_faults() {
             Err(_) => break,
         }
     }
-    assert!(failed.is_empty(), "seeds {failed:?} have failed; run one with REVGATE_SEEDS=SEED .ci/run simulation");
+    assert!(failed.is_empty(), "seeds {failed:?} have failed");
     println!("simulation of the backup: {} seeds, {gaps} with a reported and closed gap", seeds().count());
 }

@@ -102,7 +102,7 @@ pub(super) fn simulate<T: Send + 'static>(seed: u64, test: impl Future<Output = 
     crate::clock::watchdog::arm();
     fastrand::seed(seed);
     let mut runtime = tokio::runtime::Builder::new_current_thread();
-    #[cfg(simulation)]
+    #[cfg(tokio_unstable)]
     runtime.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
     let result = runtime.enable_time().start_paused(true).build().unwrap().block_on(async { spawn(test).await });
     result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))

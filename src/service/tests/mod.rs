@@ -1,8 +1,8 @@
 //! Simulation of clusters. All members run their services in one thread, with simulated time, network and log disks.
 //!
 //! The files are real. The simulation blocks while a thread of the storage engine works for it, so these threads do not
-//! change the order of events. `.ci/run simulation` also seeds Tokio and the Raft library; only then does a seed repeat
-//! a run exactly.
+//! change the order of events. A seed repeats a run exactly if Tokio can be seeded too, which needs
+//! `--cfg tokio_unstable`. `.ci/cargo` sets it.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -20,3 +20,4 @@ mod network;
 mod random;
 mod scenarios;
 mod slow;
+mod status;

@@ -152,14 +152,14 @@ fn clusters_stay_consistent_and_recover() {
     let started = Instant::now();
     let fails = |seed: &u64| catch_unwind(|| run_seed(*seed)).is_err();
     let failed: Vec<u64> = seeds().filter(fails).take(5).collect();
-    assert!(failed.is_empty(), "seeds {failed:?} have failed; run one with REVGATE_SEEDS=SEED .ci/run simulation");
+    assert!(failed.is_empty(), "seeds {failed:?} have failed");
     println!("simulation: {} seeds in {:?}", seeds().count(), started.elapsed());
 }
 
-#[cfg(simulation)]
+#[cfg(tokio_unstable)]
 #[test]
 fn a_seed_repeats_a_run() {
-    (1..=200).for_each(|seed| assert_eq!(run_seed(seed), run_seed(seed), "seed {seed}"));
+    seeds().for_each(|seed| assert_eq!(run_seed(seed), run_seed(seed), "seed {seed}"));
 }
 
 #[test]

@@ -48,7 +48,7 @@ impl Pair {
         let [first, second, own] = [0, 1, member].map(|member| self.url(member, self.first_scheme));
         let line = format!(
             "--name=m# --initial-cluster=m0={first},m1={second} --initial-advertise-peer-urls={own} \
-             --listen-peer-urls={} --wal-segment-bytes=262144 --heartbeat-interval=50 --election-timeout=500 {flags}",
+             --listen-peer-urls={} --wal-segment-bytes=262144 {flags}",
             self.url(member, scheme)
         );
         let flags = self.pki.arguments(&line.replace('#', &member.to_string()));

@@ -16,6 +16,8 @@ use super::{
 };
 use crate::{files::revgate, full_disk::SmallDisk, support::wait_until};
 
+/// Usual duration of a round of faults. The number of rounds does not depend on the speed of the machine.
+const ROUND_SECONDS: u64 = 4;
 const FAULTS: [&str; 9] =
     ["kill", "pause", "isolate", "deaf", "mute", "slow disk", "hung disk", "full disk", "kill all"];
 
@@ -54,12 +56,18 @@ fn repair(cluster: &mut Cluster, disks: &[SmallDisk]) {
     cluster.start_all();
 }
 
-/// `REVGATE_CLUSTER_SECONDS` sets the duration, and `REVGATE_CLUSTER_HISTORIES` a directory for the history.
+/// `REVGATE_CLUSTER_SECONDS` sets the approximate duration, and `REVGATE_CLUSTER_HISTORIES` a directory for the history.
 fn survive_faults(size: usize) {
     let seconds = env::var("REVGATE_CLUSTER_SECONDS").map_or(20, |seconds| seconds.parse().unwrap());
     let (mut cluster, disks) = with_own_disks(size);
     let (load, started, mut counts) = (Load::start(&cluster), Instant::now(), BTreeMap::new());
-    while started.elapsed().as_secs() < seconds {
+    fastrand::seed(crate::support::seed() + size as u64);
+    // Each kind of fault occurs once before any occurs again.
+    let mut faults = std::iter::repeat(FAULTS).flat_map(|mut faults| {
+        fastrand::shuffle(&mut faults);
+        faults
+    });
+    for _ in 0..u64::div_ceil(seconds, ROUND_SECONDS) {
         crate::support::watchdog::arm();
         // A long run must also check many operations.
         load.wait_for((seconds * 5).clamp(1_000, 3_000));
@@ -67,7 +75,7 @@ fn survive_faults(size: usize) {
         try_call(&mut cluster.client(leader), "/v3/kv/compaction", &json!({"revision": load.watched()}));
         let first = if fastrand::bool() { leader } else { fastrand::usize(..size) };
         for member in (first..first + size / 2).map(|member| member % size) {
-            let fault = fastrand::choice(FAULTS).unwrap();
+            let fault = faults.next().unwrap();
             if cluster.members.contains_key(&member) {
                 println!("{:?}: {fault} on member {member}, the leader is {leader}", started.elapsed());
                 *counts.entry(fault).or_insert(0) += 1;

@@ -127,13 +127,14 @@ impl Cluster {
         ]);
         flags.extend(self.flags.iter().map(|flag| flag.replace("{}", &member.to_string())));
         let (library, delay) = (self.dir.path().join("slow_disk.so"), data_dir.with_extension("delay"));
-        let variables = if library.exists() { vec![("LD_PRELOAD", &*library), ("SLOW_DISK", &*delay)] } else { vec![] };
+        let held = self.held_truncation(member);
+        let variables = [("LD_PRELOAD", &*library), ("SLOW_DISK", &*delay), ("HELD_TRUNCATION", &*held)];
         let server = Server::spawn_at(
             self.program.clone(),
             &data_dir,
             address,
             &flags.iter().map(String::as_str).collect::<Vec<_>>(),
-            &variables,
+            if library.exists() { &variables } else { &[] },
         );
         self.network.processes.lock().unwrap().insert(member, server.process_id());
         self.members.insert(member, server);
@@ -148,6 +149,11 @@ impl Cluster {
 
     pub(super) fn set_sync_delay(&self, member: usize, millis: u64) {
         std::fs::File::create(self.data_dir(member).with_extension("delay")).unwrap().set_len(millis).unwrap();
+    }
+
+    /// Returns the path of the file that holds back truncations of the data file, see `slow_disk.c`.
+    pub(super) fn held_truncation(&self, member: usize) -> PathBuf {
+        self.data_dir(member).with_extension("held")
     }
 
     pub(super) fn kill(&mut self, member: usize) {

@@ -46,9 +46,14 @@ pub(super) struct Load {
 impl Load {
     pub(super) fn start(cluster: &Cluster) -> Load {
         let shared = Arc::new(Shared::default());
-        let spawn = |run: fn(&Shared, usize, SocketAddr), member: usize| {
+        let mut seeds = fastrand::Rng::with_seed(crate::support::seed());
+        let mut spawn = |run: fn(&Shared, usize, SocketAddr), member: usize| {
             let (shared, address) = (Arc::clone(&shared), cluster.addresses[member]);
-            thread::spawn(move || run(&shared, member, address))
+            let seed = seeds.u64(..);
+            thread::spawn(move || {
+                fastrand::seed(seed);
+                run(&shared, member, address);
+            })
         };
         let members = 0..cluster.addresses.len();
         let clients = members

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    env, fs,
+    fs,
     sync::{Arc, Mutex},
     thread,
     time::{Duration, Instant},
@@ -20,12 +20,12 @@ use crate::{
 const WRITE_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A client that writes new keys until it is dropped. After an error, it uses the next member.
-struct Writer {
+pub(super) struct Writer {
     acknowledged: Arc<Mutex<Vec<(String, Instant)>>>,
 }
 
 impl Writer {
-    fn start(cluster: &Cluster) -> Writer {
+    pub(super) fn start(cluster: &Cluster) -> Writer {
         let acknowledged = Arc::new(Mutex::new(Vec::new()));
         let (shared, addresses) = (Arc::downgrade(&acknowledged), cluster.addresses.clone());
         thread::spawn(move || {
@@ -45,14 +45,14 @@ impl Writer {
     }
 
     /// Waits for more writes, and returns the number of all acknowledged writes.
-    fn progress(&self) -> usize {
+    pub(super) fn progress(&self) -> usize {
         let count = || self.acknowledged.lock().unwrap().len();
         let before = count();
         wait_until("writes", WAIT_MAX, || Some(count()).filter(|count| *count > before + 20))
     }
 
     /// Runs a step, checks that all members have all acknowledged writes, and prints the longest pause of the writes.
-    fn step(&self, name: &str, cluster: &mut Cluster, step: impl FnOnce(&mut Cluster)) {
+    pub(super) fn step(&self, name: &str, cluster: &mut Cluster, step: impl FnOnce(&mut Cluster)) {
         let first = self.progress() - 1;
         step(cluster);
         self.progress();
@@ -94,6 +94,13 @@ impl Cluster {
         assert_eq!(self.members.remove(&member).unwrap().wait().code(), Some(exit_code));
     }
 
+    /// Removes the first two of three members.
+    pub(super) fn shrink_to_one(&mut self) {
+        self.run(&["member", "retain", "m2"]);
+        (0..2).for_each(|member| self.wait_for_removal(member, 0));
+        self.size = 1;
+    }
+
     fn restore(&self, member: usize, file: &str) {
         let mut flags = self.identity_flags(member);
         flags.push(format!("--data-dir={}", self.data_dir(member).display()));
@@ -124,7 +131,6 @@ impl Cluster {
     }
 }
 
-/// `REVGATE_OLD_BINARY` names an older version. Without it, the upgrade is only a rolling restart.
 #[test]
 #[ignore = "takes a minute: .ci/run cluster"]
 fn a_day_of_operations_loses_no_acknowledged_write() {
@@ -158,30 +164,10 @@ fn a_day_of_operations_loses_no_acknowledged_write() {
         (0..3).for_each(|member| cluster.restore(member, &backup));
         // The restore discards the writes after the snapshot.
         writer.acknowledged.lock().unwrap()[saved..].iter_mut().for_each(|(key, _)| key.clear());
-        (cluster.flags, cluster.program) = (Vec::new(), env::var_os("REVGATE_OLD_BINARY"));
+        cluster.flags.clear();
         cluster.start_all();
     });
-    writer.step("upgrade", &mut cluster, |cluster| upgrade(cluster, &writer));
-    writer.step("shrink to 1", &mut cluster, |cluster| {
-        cluster.run(&["member", "retain", "m2"]);
-        (0..2).for_each(|member| cluster.wait_for_removal(member, 0));
-        cluster.size = 1;
-    });
-}
-
-/// Upgrades one member after another. Rolls back the first one once, and lets members of both versions lead.
-fn upgrade(cluster: &mut Cluster, writer: &Writer) {
-    let old = cluster.program.take();
-    for (member, program) in [(0, None), (0, old), (1, None), (2, None), (0, None)] {
-        cluster.stop(member);
-        cluster.program = program;
-        cluster.start_all();
-        let target = json!({"targetID": cluster.status(member)["header"]["member_id"]});
-        wait_until("a transfer", WAIT_MAX, || {
-            try_call(&mut cluster.client(cluster.leader()), "/v3/maintenance/transfer-leadership", &target)
-        });
-        writer.progress();
-    }
+    writer.step("shrink to 1", &mut cluster, Cluster::shrink_to_one);
 }
 
 #[test]

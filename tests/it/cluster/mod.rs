@@ -12,6 +12,7 @@ mod network;
 mod slow;
 mod status;
 mod times;
+mod upgrade;
 mod usage;
 
 use std::{fs, thread};
@@ -208,21 +209,34 @@ fn peers_need_an_allowed_certificate_and_load_new_ones() {
 
 #[test]
 #[ignore = "takes several seconds: .ci/run cluster"]
-fn defragmenting_all_members_at_once_causes_no_election() {
-    let cluster = Cluster::start(3, &["--reclaim-free-percent=0", "--election-timeout=4000"]);
+fn members_serve_while_all_of_them_defragment() {
+    let mut cluster = Cluster::new(3, &["--reclaim-free-percent=0"]);
+    cluster.allow_sync_delays();
+    cluster.start_all();
     let revision = (0..40).map(|_| cluster.put(0, "key", &"x".repeat(500_000))).max();
     cluster.call(0, "/v3/kv/compaction", &json!({"revision": revision, "physical": true}));
-    let (before, cluster) = (cluster.status(0), &cluster);
-    thread::scope(|scope| {
-        let runs =
-            [0, 1, 2].map(|member| scope.spawn(move || cluster.call(member, "/v3/maintenance/defragment", &json!({}))));
-        while !runs.iter().all(|run| run.is_finished()) {
-            cluster.put(1, "other", "value");
-        }
+    let size = |member, field| number(&cluster.status(member)[field]);
+    let (before, held) = (size(0, "dbSize"), [0, 1, 2].map(|member| cluster.held_truncation(member)));
+    let runs = [0, 1, 2].map(|member| {
+        wait_until("the compaction", WAIT_MAX, || {
+            (size(member, "dbSizeInUse") < size(member, "dbSize") - 15_000_000).then_some(())
+        });
+        fs::write(&held[member], "").unwrap();
+        let mut client = cluster.client(member);
+        thread::spawn(move || client.call("/v3/maintenance/defragment", &json!({})))
     });
-    let after = cluster.status(0);
-    assert!(number(&after["dbSize"]) < number(&before["dbSize"]), "{before} {after}");
-    assert_eq!(after["raftTerm"], before["raftTerm"]);
+    // Each defragmentation now lasts as long as the test wants, so nothing that waits for it can succeed.
+    for file in &held {
+        wait_until("a truncation", WAIT_MAX, || (fs::metadata(file).unwrap().len() > 0).then_some(()));
+    }
+    for round in 0..30 {
+        cluster.put(round % 3, "other", &round.to_string());
+        assert_eq!(cluster.get((round + 1) % 3, "other"), round.to_string());
+    }
+    assert!(!runs.iter().any(thread::JoinHandle::is_finished));
+    held.iter().for_each(|file| fs::remove_file(file).unwrap());
+    runs.into_iter().for_each(|run| drop(run.join().unwrap()));
+    assert!(size(0, "dbSize") < before / 2);
     cluster.assert_equal();
 }
 

@@ -1,6 +1,4 @@
-//! Tests of `revgate status` and `revgate doctor` with clusters.
-
-use std::time::{Duration, Instant};
+//! Tests of `revgate status` and `revgate doctor` with clusters. `cli::diagnostics::tests` checks their time limit.
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -8,18 +6,14 @@ use serde_json::{Value, json};
 use super::harness::{Cluster, WAIT_MAX};
 use crate::{files::revgate, support::wait_until};
 
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
-
 fn endpoints(cluster: &Cluster, members: &[usize]) -> String {
     members.iter().map(|member| format!("http://{}", cluster.addresses[*member])).collect::<Vec<_>>().join(",")
 }
 
-/// Returns the exit code and all output of the first run that ends in time. A busy test machine can delay any run.
-fn run_in_time(args: &[&str]) -> (i32, String) {
-    wait_until("an answer within 2 s", WAIT_MAX, || {
-        let (started, (code, out, error)) = (Instant::now(), revgate(args));
-        (started.elapsed() < ANSWER_TIME_MAX).then(|| (code, out + &error))
-    })
+/// Returns the exit code and all output of a command.
+fn run(args: &[&str]) -> (i32, String) {
+    let (code, out, error) = revgate(args);
+    (code, out + &error)
 }
 
 fn wait_for_status(cluster: &Cluster, member: usize, is_expected: impl Fn(&Value) -> bool) -> Value {
@@ -51,7 +45,7 @@ fn a_follower_names_a_dead_member_and_answers_without_a_quorum() {
 
     cluster.kill(dead);
     let endpoint = endpoints(&cluster, &[asked]);
-    let (code, said) = run_in_time(&["doctor", "--endpoint", &endpoint]);
+    let (code, said) = run(&["doctor", "--endpoint", &endpoint]);
     assert!(code == 1 && said.contains(&format!("Member m{dead} does not respond")), "{code} {said}");
 
     cluster.members[&leader].send(Signal::STOP);
@@ -62,9 +56,12 @@ fn a_follower_names_a_dead_member_and_answers_without_a_quorum() {
         (["doctor", "--endpoints", &all], 2),
         (["status", "--endpoint", &all], 1),
     ] {
-        let (code, said) = run_in_time(&args);
+        let (code, said) = run(&args);
         assert!(code == expected && said.contains("There is no quorum without"), "{args:?}: {code} {said}");
     }
-    let (code, said) = run_in_time(&["status", "--endpoint", &endpoint, "--user", "root:secret"]);
+    wait_until("the loss of the leader", WAIT_MAX, || {
+        cluster.client(asked).get("/metrics").unwrap().text().find("\netcd_server_has_leader 0\n")
+    });
+    let (code, said) = run(&["status", "--endpoint", &endpoint, "--user", "root:secret"]);
     assert!(code == 2 && said.contains("a login needs a quorum"), "{code} {said}");
 }

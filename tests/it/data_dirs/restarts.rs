@@ -38,8 +38,6 @@ impl Pair {
             format!("--initial-advertise-peer-urls={}", self.peer_url(member)),
             format!("--listen-peer-urls={}", self.peer_url(member)),
             "--wal-segment-bytes=262144".into(),
-            "--heartbeat-interval=50".into(),
-            "--election-timeout=500".into(),
         ];
         let is_kept = |flag: &&str| changes.iter().all(|change| change.split('=').next() != flag.split('=').next());
         let flags: Vec<_> = usual.iter().map(String::as_str).filter(is_kept).chain(changes.iter().copied()).collect();

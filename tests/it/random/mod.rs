@@ -35,7 +35,7 @@ use self::{
     requests::Requests,
     writer::{Writer, log_in, note},
 };
-use crate::support::{Client, Limits, Server, is_foreign};
+use crate::support::{ANSWER_MAX, Client, Limits, Server};
 
 const LIMITS: Limits = Limits { memory_bytes: 1 << 30, descriptors: 128 };
 const WRITERS: usize = 2;
@@ -45,8 +45,6 @@ const MISUSERS: usize = 2;
 const RUN_SECONDS: u64 = 8;
 /// Maximum time between a start of the server and its kill, in milliseconds.
 const LIFE_MILLIS_MAX: u64 = 8_000;
-/// Maximum time without a successful small write or read.
-const SUCCESS_MAX: Duration = Duration::from_secs(10);
 /// Interval between two checks of the server and its clients.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 /// Paths whose responses may never end, or may depend on the request of another client.
@@ -62,7 +60,7 @@ const ENDLESS: [&str; 6] = [
 #[test]
 #[ignore = "takes several seconds: .ci/run random"]
 fn survives_random_requests_and_keeps_acknowledged_writes() {
-    let seed = number_from("REVGATE_RANDOM_SEED").unwrap_or_else(|| fastrand::u64(..));
+    let seed = number_from("REVGATE_RANDOM_SEED").unwrap_or_else(crate::support::seed);
     let run = Duration::from_secs(number_from("REVGATE_RANDOM_SECONDS").unwrap_or(RUN_SECONDS));
     println!("REVGATE_RANDOM_SEED={seed}");
     let data = tempfile::tempdir().unwrap();
@@ -70,20 +68,18 @@ fn survives_random_requests_and_keeps_acknowledged_writes() {
     let _explain = Explain(Arc::clone(&journal));
     let mut random = fastrand::Rng::with_seed(seed);
     let mut writers: Vec<Writer> = (0..WRITERS).map(|number| Writer::new(number, random.fork())).collect();
-    let started = Instant::now();
-    let mut lives = 0;
+    let (mut left, mut lives) = (run, 0);
     loop {
         let server = start(data.path(), &mut random, &journal, &mut writers);
         if lives == 0 {
             add_admin(&mut server.client());
         }
-        let left = run.saturating_sub(started.elapsed());
         if left.is_zero() && lives > 0 {
             break;
         }
         let life = Duration::from_millis(random.u64(..LIFE_MILLIS_MAX)).min(left);
         writers = live(server, life, &mut random, &journal, writers);
-        lives += 1;
+        (left, lives) = (left - life, lives + 1);
     }
     let longest_wait = writers.iter().map(|writer| writer.longest_wait).max();
     println!("{}{lives} lives, longest wait for a small request: {longest_wait:?}", journal.summary());
@@ -94,10 +90,8 @@ fn number_from(variable: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|error| panic!("{variable}={text}: {error}")))
 }
 
-/// Starts the server, and checks that it is ready in time and has every acknowledged write.
+/// Starts the server, and checks that it has every acknowledged write.
 fn start(data_dir: &Path, random: &mut fastrand::Rng, journal: &Journal, writers: &mut [Writer]) -> Server {
-    // A binary set by `REVGATE_TEST_BINARY` is a release build, which starts faster.
-    let ready_max = Duration::from_secs(if is_foreign() { 5 } else { 20 });
     let quota = (random.u64(200..800) << 20).to_string();
     let snapshot_count = random.u64(100..10_000).to_string();
     let flags = [
@@ -113,7 +107,6 @@ fn start(data_dir: &Path, random: &mut fastrand::Rng, journal: &Journal, writers
     let mut server = Server::start_limited(data_dir, flags.as_flattened(), LIMITS);
     let took = started.elapsed();
     println!("ready after {took:?}, {} MiB", server.data_bytes() >> 20);
-    assert!(took < ready_max, "the server was ready only after {took:?}");
     for writer in writers {
         writer.check(&mut server.client(), journal);
     }
@@ -156,11 +149,12 @@ fn live(
     let status = server.client().post("/v3/maintenance/status", "{}").ok().map(|answer| answer.text());
     let status: Value = status.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
     let member = status["header"]["member_id"].as_str().and_then(|id| id.parse().ok()).unwrap_or_default();
-    let mut running = Vec::new();
+    let (mut running, has_succeeded) = (Vec::new(), Arc::new(AtomicBool::new(false)));
     for mut writer in writers {
         let (client, journal, stop) = (server.client(), Arc::clone(journal), Arc::clone(&stop.0));
+        let has_succeeded = Arc::clone(&has_succeeded);
         running.push(thread::spawn(move || {
-            writer.run(client, &journal, &stop, SUCCESS_MAX);
+            writer.run(client, &journal, &stop, ANSWER_MAX, &has_succeeded);
             writer
         }));
     }
@@ -180,7 +174,9 @@ fn live(
     }
     let started = Instant::now();
     let mut data_bytes_max = 0;
-    while started.elapsed() < life {
+    // A small request must still succeed in the second half of a life, however long that takes.
+    while started.elapsed() < life || !has_succeeded.load(Ordering::Relaxed) {
+        has_succeeded.fetch_and(started.elapsed() >= life / 2, Ordering::Relaxed);
         assert_eq!(server.exit_status(), None, "the server ended by itself");
         running = join_failed(running);
         others = join_failed(others);

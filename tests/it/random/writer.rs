@@ -103,7 +103,14 @@ impl Writer {
     }
 
     /// Writes and reads until `stop` is set. Panics if nothing succeeds for `success_max`.
-    pub(super) fn run(&mut self, mut client: Client, journal: &Journal, stop: &AtomicBool, success_max: Duration) {
+    pub(super) fn run(
+        &mut self,
+        mut client: Client,
+        journal: &Journal,
+        stop: &AtomicBool,
+        success_max: Duration,
+        has_succeeded: &AtomicBool,
+    ) {
         self.last_success = Instant::now();
         while !stop.load(Ordering::Relaxed) {
             let is_done = self.step(&mut client, journal);
@@ -114,6 +121,7 @@ impl Writer {
             assert!(waited < success_max, "{}: no small write or read succeeded for {waited:?}", self.name);
             self.longest_wait = self.longest_wait.max(waited);
             if is_done {
+                has_succeeded.store(true, Ordering::Relaxed);
                 self.last_success = Instant::now();
                 self.recoveries = 0;
             }

@@ -14,6 +14,11 @@ pub(crate) use self::{
     server::{ANSWER_MAX, Limits, Server, is_foreign, is_omitted, refusal, wait_until},
 };
 
+/// Returns the seed for the random choices of a test: `REVGATE_TEST_SEED`, or 1.
+pub(crate) fn seed() -> u64 {
+    std::env::var("REVGATE_TEST_SEED").map_or(1, |seed| seed.parse().expect("REVGATE_TEST_SEED is a whole number"))
+}
+
 /// Encodes bytes as base64, as JSON requests need it for keys and values.
 pub(crate) fn base64(bytes: impl AsRef<[u8]>) -> String {
     base64_simd::STANDARD.encode_to_string(bytes)

@@ -32,7 +32,7 @@ const LISTEN_FLAG: &str = "--listen-client-urls";
 /// Returns true if the tests run against another program, such as etcd. Tests then skip the guarantees that only
 /// revgate makes.
 pub(crate) fn is_foreign() -> bool {
-    env::var_os("REVGATE_TEST_BINARY").is_some()
+    !Path::new(&binary()).file_name().unwrap().as_encoded_bytes().starts_with(b"revgate")
 }
 
 /// Returns true if the calling test must return at once, because it applies only to revgate. The harness counts such a

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, env, fs, path::Path};
 
 use super::*;
 
-const BEGIN: &str = "<!-- The rest of this page is generated from src/cli/etcd_flags/table.rs. -->\n";
+const BEGIN: &str = "<!-- The rest of this page is generated from src/cli/serve/etcd_flags/table.rs. -->\n";
 const LINE_CHARS_MAX: usize = 140;
 
 /// Wraps a paragraph, or an item of a list.
