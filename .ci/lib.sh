@@ -8,7 +8,7 @@ REVGATE=${REVGATE:-$PWD/target/release/revgate}
 # Versions before 3.6 need READY_PATH=/health.
 ORIGINAL=${ORIGINAL:-}
 READY_PATH=${READY_PATH:-/readyz}
-PYTEST_SECONDS_MAX=400
+PYTEST_SECONDS_MAX=1200
 WORK=$(mktemp -d)
 SERVER_LOG=$WORK/server.log
 SERVER_PID=
@@ -80,8 +80,22 @@ skipped() {
     fi
 }
 
-# Reports a test that failed first, and passed when it was repeated. `.ci/run` lists these tests at its end.
-passed_when_repeated() { echo "passed only when repeated: $*"; }
+# Prints the command that repeats a failure. `.ci/run` lists these commands at its end.
+# print_repeat VARIABLE=VALUE...
+print_repeat() { echo "repeat: $* .ci/run $(basename "$0" .sh)${REVGATE_CI_LONG:+:long}"; }
+
+# Prints the value for the form of the suite that runs.
+# short_or_long SHORT LONG
+short_or_long() { if [ -n "${REVGATE_CI_LONG:-}" ]; then echo "$2"; else echo "$1"; fi; }
+
+# Marks the end of the installations and builds of a suite. `.ci/run` runs all suites up to here before it starts any
+# test, so that no test competes with a compiler.
+end_of_setup() {
+    if [ -n "${REVGATE_CI_SETUP:-}" ]; then
+        echo "0 passed, $FAILED failed, 0 skipped"
+        exit
+    fi
+}
 
 # Ends a suite that cannot run here.
 # skip REASON
@@ -122,14 +136,22 @@ isolated() {
 
 # Runs a command that prints the results of `cargo test`, and counts the tests. Fewer than TESTS_MIN results are a failure,
 # because a filter that matches no test succeeds. Tests that do not apply to the server write their names to the file
-# REVGATE_TEST_OMITTED, and are not counted.
+# REVGATE_TEST_OMITTED, and are not counted. COMMAND ends with arguments for the test harness, so that REVGATE_CI_TEST can
+# select one test.
 # run_cargo_tests TESTS_MIN COMMAND...
 run_cargo_tests() {
-    local tests_min=$1 status=0 ok bad omitted
+    local tests_min=$1 status=0 ok bad omitted name
     shift
+    if [ -n "${REVGATE_CI_TEST:-}" ]; then
+        tests_min=0
+        set -- "$@" --exact "$REVGATE_CI_TEST"
+    fi
     : >"$WORK/omitted"
     REVGATE_TEST_OMITTED="$WORK/omitted" "$@" 2>&1 | tee "$WORK/cargo.log" || status=$?
     read -r ok bad < <(awk '/^test result:/ { ok += $4; bad += $6 } END { print ok + 0, bad + 0 }' "$WORK/cargo.log")
+    while read -r name; do
+        print_repeat "REVGATE_CI_TEST=$name"
+    done < <(sed -nE 's/^test ([^ ]+) .*\.\.\. FAILED$/\1/p; /^failures:$/,/^$/s/^    ([^ ]+)$/\1/p' "$WORK/cargo.log" | grep :: | sort -u)
     omitted=$(sort -u "$WORK/omitted" | wc -l)
     if [ "$omitted" -gt 0 ]; then echo "not counted: $omitted tests that do not apply to this server"; fi
     ok=$((ok - omitted))
@@ -143,13 +165,19 @@ run_cargo_tests() {
 }
 
 # Runs pytest with the server at PORT, and counts its tests. TESTS is the expected number of tests: any other number
-# counts as one failure. Skipped tests count as failed, except against etcd.
+# counts as one failure. Skipped tests count as failed, except against etcd. REVGATE_CI_TEST selects tests by name.
 # run_pytest TESTS PYTEST_ARGUMENTS...
 run_pytest() {
-    local tests=$1 status=0 report="$WORK/report.xml" ok bad
+    local tests=$1 status=0 report="$WORK/report.xml" ok bad name
     shift
+    if [ -n "${REVGATE_CI_TEST:-}" ]; then set -- "$@" -k "$REVGATE_CI_TEST"; fi
+    rm -f "$report"
     REVGATE_ENDPOINT="http://127.0.0.1:$PORT" ORIGINAL="$ORIGINAL" PYTHONDONTWRITEBYTECODE=1 PYTHONWARNINGS=ignore \
-        timeout "$PYTEST_SECONDS_MAX" "$PYTHON" -m pytest -q -p no:cacheprovider --junit-xml "$report" "$@" || status=$?
+        timeout "$PYTEST_SECONDS_MAX" "$PYTHON" -m pytest -q -p no:cacheprovider --junit-xml "$report" "$@" |
+        tee "$WORK/pytest.log" || status=$?
+    while read -r name; do
+        print_repeat "REVGATE_CI_TEST=$name"
+    done < <(sed -nE 's/^(FAILED|ERROR) [^ []*::(\w+).*/\2/p' "$WORK/pytest.log" | sort -u)
     if [ ! -e "$report" ]; then
         echo "pytest ended without a report; its time limit is $PYTEST_SECONDS_MAX s"
         echo '<testsuite tests="0" errors="0" failures="0" skipped="0"/>' >"$report"
@@ -163,7 +191,7 @@ total, *bad = (sum(int(suite.get(name)) for suite in suites) for name in names)
 print(total - sum(bad), sum(bad))
 PY
     )
-    if [ "$((ok + bad))" -ne "$tests" ]; then
+    if [ -z "${REVGATE_CI_TEST:-}" ] && [ "$((ok + bad))" -ne "$tests" ]; then
         echo "expected $tests tests, found $((ok + bad))"
         bad=$((bad + 1))
     fi

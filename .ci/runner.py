@@ -1,19 +1,26 @@
 """Runs suites of checks, and adds up their results. `tests/README.md` describes the suites.
 
+A suite runs in its short form, and as SUITE:long in its long form.
+
 variables:
+  REVGATE=PATH             tests this program instead of the release build
   REVGATE_ALLOW_SKIPS=1    lets suites skip what cannot run here, instead of failing
-  REVGATE_CI_JOBS=N        runs N suites with servers at a time (1); their time limits may then be too short
-  REVGATE_CI_SECONDS=N     limits the time of each suite (1500; 3000 for builds; a day for slow or named suites)
+  REVGATE_CI_CACHE=DIR     keeps tools and compiled dependencies there (~/.cache/revgate-ci)
+  REVGATE_CI_JOBS=N        runs N suites of the default run at a time (2)
+  REVGATE_CI_SECONDS=N     limits the time of each suite (3000 in the default run, else a day)
 """
 
 import argparse
 import contextlib
+import fcntl
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -21,19 +28,19 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 SUITES = ROOT / ".ci/suites"
 LOGS = ROOT / "target/ci/logs"
-RELEASE = "release"
-# Builds and linters leave processors idle, so they run side by side.
-SOURCE_JOBS = 2
-SUITE_SECONDS_MAX = 1500
-# In a fresh clone, the suites of the sources compile all dependencies, and two of them share the processors.
-BUILD_SECONDS_MAX = 3000
+RELEASE, DEBUG = "release", "debug"
+# One build leaves a processor idle for much of its time, and so does one suite.
+JOBS = 2
+# This limit only ends a suite that hangs. Without a cache, a build takes half of it.
+SUITE_SECONDS_MAX = 3000
 # A suite that is selected by its name may run for hours, for example with many seeds.
 NAMED_SUITE_SECONDS_MAX = 86_400
 # The default run must report its result before CI ends it after 90 minutes.
 DEFAULT_RUN_SECONDS_MAX = 5280
 SHOWN_LINES_MAX = 150
 SUMMARY = re.compile(r"(\d+) passed, (\d+) failed, (\d+) skipped")
-NOTICES = ("skipped: ", "passed only when repeated: ")
+# Variables that select what a suite does. The command that repeats a failure needs them too.
+SELECTING = re.compile(r"\w+_(SEEDS?|SECONDS|STATES|ROUNDS|WITHOUT|BINARY)|BITFLIPS|REVGATE")
 
 Groups = dict[str, list[str]]
 
@@ -47,13 +54,14 @@ class Result:
     failed: int = 0
     skipped: int = 0
     seconds: float = 0
+    cpu_seconds: float = 0
     lines: list[str] = field(default_factory=list)
 
 
 def read_groups() -> Groups:
     """Returns the suites of each group, with nested groups expanded."""
     lines = (line for line in (ROOT / ".ci/groups").read_text().splitlines() if line and not line.startswith("#"))
-    members = {name: rest.split() for name, rest in (line.split(":") for line in lines)}
+    members = {name: rest.split() for name, rest in (line.split(":", 1) for line in lines)}
 
     def expand(name: str) -> list[str]:
         return [suite for member in members[name] for suite in expand(member)] if name in members else [name]
@@ -61,13 +69,22 @@ def read_groups() -> Groups:
     return {name: expand(name) for name in members}
 
 
+def script(suite: str) -> Path:
+    """Returns the file of a suite, whose name may end with forms such as `:long`."""
+    return SUITES / f"{suite.partition(':')[0]}.sh"
+
+
 def select(names: list[str], groups: Groups) -> list[str]:
     """Returns each selected suite once. The former name of a suite is a link to its file."""
-    files = [SUITES / f"{suite}.sh" for name in names for suite in groups.get(name, [name])]
-    for file in files:
-        if not file.is_file():
-            sys.exit(f"no suite or group is called {file.stem}; `.ci/run --list` shows the names")
-    return list(dict.fromkeys(file.resolve().stem for file in files))
+    suites = []
+    for suite in (suite for name in names for suite in groups.get(name, [name])):
+        name, colon, form = suite.partition(":")
+        if not script(name).is_file() or (colon and form != "long"):
+            sys.exit(f"no suite or group is called {suite}; `.ci/run --list` shows the names")
+        if form and not re.search("REVGATE_CI_LONG|short_or_long", script(name).read_text()):
+            sys.exit(f"the suite {name} has only one form; run `.ci/run {name}`")
+        suites.append(script(name).resolve().stem + colon + form)
+    return list(dict.fromkeys(suites))
 
 
 def judge(suite: str, status: int, lines: list[str]) -> Result:
@@ -83,8 +100,8 @@ def judge(suite: str, status: int, lines: list[str]) -> Result:
 class Runner:
     """Runs each suite in its own process group, with a time limit."""
 
-    def __init__(self, limits: dict[str, float], seconds_max: float) -> None:
-        self.limits = limits
+    def __init__(self, suite_seconds_max: float, seconds_max: float) -> None:
+        self.suite_seconds_max = suite_seconds_max
         self.started = time.monotonic()
         self.deadline = self.started + seconds_max
         self.process_groups: set[int] = set()
@@ -107,31 +124,41 @@ class Runner:
 
     def run(self, suite: str, is_live: bool) -> Result:
         started = time.monotonic()
-        seconds = min(self.limits[suite], self.deadline - started)
+        seconds = min(self.suite_seconds_max, self.deadline - started)
         if seconds < 1:
             return Result(suite, failed=1, lines=["FAILED: no time is left for this suite"])
         log = LOGS / f"{suite}.log"
-        command = ["timeout", "--verbose", "--kill-after=10", f"{seconds:.0f}", "bash", f".ci/suites/{suite}.sh"]
+        command = ["timeout", "--verbose", "--kill-after=10", f"{seconds:.0f}", "bash", str(script(suite))]
+        forms = {f"REVGATE_CI_{form.upper()}": "1" for form in suite.split(":")[1:]}
         with log.open("wb") as output:
             process = subprocess.Popen(
-                command, cwd=ROOT, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True
+                command,
+                cwd=ROOT,
+                env=os.environ | forms,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
             )
         self.process_groups.add(process.pid)
         tail = subprocess.Popen(["tail", "-n+1", "-f", "-s0.1", f"--pid={process.pid}", log]) if is_live else None
-        status = process.wait()
+        _, wait_status, usage = os.wait4(process.pid, 0)
+        status = process.returncode = os.waitstatus_to_exitcode(wait_status)
         signal_group(process.pid, signal.SIGKILL)
         self.process_groups.remove(process.pid)
         if tail:
             tail.wait()
         result = judge(suite, status, log.read_text(errors="replace").splitlines())
         result.seconds = time.monotonic() - started
+        result.cpu_seconds = usage.ru_utime + usage.ru_stime
         return result
 
     def report(self, result: Result, is_live: bool) -> None:
         verdict = "FAILED" if result.failed else "incomplete" if result.skipped else "ok"
         clock = time.monotonic() - self.started
         checks = result.passed + result.failed
-        print(f"[{clock:4.0f} s] {verdict}: {result.suite}, {checks} checks in {result.seconds:.0f} s", flush=True)
+        times = f"{result.seconds:.0f} s ({result.cpu_seconds:.0f} s of CPU)"
+        print(f"[{clock:4.0f} s] {verdict}: {result.suite}, {checks} checks in {times}", flush=True)
         if result.failed and not is_live:
             earlier = [line for line in result.lines[:-SHOWN_LINES_MAX] if "FAILED" in line][:SHOWN_LINES_MAX]
             print(*(f"    {line}" for line in earlier + result.lines[-SHOWN_LINES_MAX:]), sep="\n", flush=True)
@@ -149,37 +176,64 @@ def positive_variable(name: str, default: int) -> int:
     return int(text)
 
 
-def run_selection(names: list[str], groups: Groups) -> list[Result]:
-    """Runs the checks of the sources beside the release build, then the suites that need this build."""
-    suites = select(names or ["default"], groups)
-    long = groups["slow"] + select([name for name in names if name not in groups], groups)
-    first = [suite for suite in suites if suite in groups["quick"] + groups["static"]]
-    defaults = (
-        dict.fromkeys(suites, SUITE_SECONDS_MAX)
-        | dict.fromkeys([RELEASE, *first], BUILD_SECONDS_MAX)
-        | dict.fromkeys(long, NAMED_SUITE_SECONDS_MAX)
-    )
-    limits: dict[str, float] = {name: positive_variable("REVGATE_CI_SECONDS", secs) for name, secs in defaults.items()}
-    runner = Runner(limits, float("inf") if names else DEFAULT_RUN_SECONDS_MAX)
-    jobs = positive_variable("REVGATE_CI_JOBS", 1)
+@contextlib.contextmanager
+def lock_cache() -> Iterator[None]:
+    """Waits for other runs, because they would replace the programs in the cache."""
+    home = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
+    cache = Path(os.environ.get("REVGATE_CI_CACHE") or home / "revgate-ci").resolve()
+    os.environ["REVGATE_CI_CACHE"] = str(cache)
+    cache.mkdir(parents=True, exist_ok=True)
+    with (cache / "lock").open("w") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            print(f"waiting for another run that uses {cache}", flush=True)
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
 
-    later = [suite for suite in suites if suite not in [RELEASE, *first]]
-    results = runner.run_all([RELEASE] * (first != suites) + first, SOURCE_JOBS)
-    if any(result.suite == RELEASE and result.failed for result in results):
-        print("not run, because the release build failed:", *later)
+
+def run_selection(names: list[str], groups: Groups) -> list[Result]:
+    """Runs all compilers and installers first, then the suites of the default run in pairs, then the others alone."""
+    suites = select(names or ["default"], groups)
+    seconds = positive_variable("REVGATE_CI_SECONDS", NAMED_SUITE_SECONDS_MAX if names else SUITE_SECONDS_MAX)
+    runner = Runner(seconds, float("inf") if names else DEFAULT_RUN_SECONDS_MAX)
+    jobs = positive_variable("REVGATE_CI_JOBS", JOBS)
+
+    static = [suite for suite in suites if suite in [RELEASE, DEBUG, *groups["static"]]]
+    tests = {suite: script(suite).read_text() for suite in suites if suite not in static}
+    needs_release = not os.environ.get("REVGATE") and any(script(suite).stem not in groups["cargo"] for suite in tests)
+    builds = [RELEASE] * needs_release + [DEBUG] * any(".ci/cargo" in text for text in tests.values())
+    setups = [f"{suite}:setup" for suite, text in tests.items() if "end_of_setup" in text]
+    results = runner.run_all(list(dict.fromkeys(builds + static + setups)), JOBS)
+    if any(result.suite in builds and result.failed for result in results):
+        print("not run, because the build failed:", *tests)
         return results
-    results += runner.run_all([suite for suite in later if suite not in groups["slow"]], jobs)
-    return results + runner.run_all([suite for suite in later if suite in groups["slow"]], 1)
+    ended = [result.suite for result in results if result.failed or result.skipped]
+    ready = [suite for suite in tests if f"{suite}:setup" not in ended]
+    results += runner.run_all([suite for suite in ready if suite in groups["default"]], jobs)
+    return results + runner.run_all([suite for suite in ready if suite not in groups["default"]], 1)
+
+
+def repeat_commands(result: Result) -> list[str]:
+    """Returns the commands that a failed suite has printed, or else the command for the whole suite."""
+    printed = [line.removeprefix("repeat: ") for line in result.lines if line.startswith("repeat: ")]
+    names = [name for name in os.environ if SELECTING.fullmatch(name)]
+    return [
+        "".join(f"{name}={shlex.quote(os.environ[name])} " for name in names if f"{name}=" not in command) + command
+        for command in dict.fromkeys(printed or [f".ci/run {result.suite.removesuffix(':setup')}"])
+    ]
 
 
 def summarize(results: list[Result]) -> bool:
-    """Prints the notices, the failed suites and the totals. Returns true if nothing failed."""
+    """Prints the skipped checks, the failed suites and the totals. Returns true if nothing failed."""
     for result in results:
         for line in result.lines:
-            if line.startswith(NOTICES):
+            if line.startswith("skipped: "):
                 print(line)
         if result.failed:
             print(f"failed: {result.suite} (see {LOGS.relative_to(ROOT)}/{result.suite}.log)")
+            for command in repeat_commands(result):
+                print(f"repeat: {command}")
     failed = sum(result.failed for result in results)
     skipped = sum(result.skipped for result in results)
     print(f"{sum(result.passed for result in results)} passed, {failed} failed, {skipped} skipped")
@@ -198,12 +252,13 @@ def main() -> int:
         return 0
     LOGS.mkdir(parents=True, exist_ok=True)
     os.environ["CARGO_TERM_COLOR"] = "never"
-    if not arguments.names:
-        # The default run builds everything once, so the caches for later builds would only fill the disk.
+    if os.environ.get("CI"):
+        # A fresh clone builds everything once, so the caches for later builds would only fill the disk.
         os.environ.setdefault("CARGO_INCREMENTAL", "0")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        return 0 if summarize(run_selection(arguments.names, groups)) else 1
+        with lock_cache():
+            return 0 if summarize(run_selection(arguments.names, groups)) else 1
     except KeyboardInterrupt:
         return 130
 

@@ -2,8 +2,10 @@
 # Functions that install the programs of others: from Debian, from conda-forge, or from their makers' packages. Each returns
 # false if the program is not available. Expects the root of the repository as the working directory.
 
-readonly TOOL_DIR="$PWD/target/ci"
-mkdir -p "$TOOL_DIR/bin" "$TOOL_DIR/locks"
+# Tools stay outside the clone, so that all clones share them. Logs and the files of failed tests stay in the clone.
+export REVGATE_CI_CACHE=${REVGATE_CI_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/revgate-ci}
+readonly TOOL_DIR="$REVGATE_CI_CACHE/tools" OUTPUT_DIR="$PWD/target/ci"
+mkdir -p "$TOOL_DIR/bin" "$TOOL_DIR/locks" "$OUTPUT_DIR"
 
 # Runs a command while no other suite runs one with the same lock.
 # exclusively LOCK COMMAND...
@@ -37,11 +39,11 @@ conda_tool() {
 # go_modules DIRECTORY
 go_modules() { have go golang-go && go -C "$1" mod download; }
 
-# Builds a package as target/ci/bin/NAME. Go does nothing if the program is up to date.
+# Builds a package as TOOL_DIR/bin/NAME. Go does nothing if the program is up to date.
 # go_program DIRECTORY PACKAGE NAME
-go_program() { exclusively "go-$3" nice go -C "$1" build -trimpath -o "$TOOL_DIR/bin/$3" "$2"; }
+go_program() { exclusively "go-$3" go -C "$1" build -o "$TOOL_DIR/bin/$3" "$2"; }
 
-# Builds target/ci/bin/NAME, where NAME is etcdctl, etcdutl or bbolt.
+# Builds TOOL_DIR/bin/NAME, where NAME is etcdctl, etcdutl or bbolt.
 # etcd_tool NAME
 etcd_tool() {
     local package="go.etcd.io/etcd/$1/v3"
@@ -49,7 +51,7 @@ etcd_tool() {
     go_modules tests/interop/etcd && go_program tests/interop/etcd "$package" "$1"
 }
 
-# Creates a Python environment below target/, or updates it, and installs packages. Sets PYTHON.
+# Creates a Python environment below TOOL_DIR, or updates it, and installs packages. Sets PYTHON.
 # python_environment NAME PIP_ARGUMENTS...
 python_environment() {
     local name="python-$1"
@@ -62,7 +64,7 @@ python_environment() {
     exclusively "$name" "$PYTHON" -m pip install --quiet --disable-pip-version-check "$@"
 }
 
-# Installs the packages that a package.json names into target/ci/NAME.
+# Installs the packages that a package.json names into TOOL_DIR/NAME.
 # node_packages NAME PACKAGE_JSON
 node_packages() {
     have node nodejs && have npm npm && mkdir -p "$TOOL_DIR/$1" && cp "$2" "$TOOL_DIR/$1/package.json" &&

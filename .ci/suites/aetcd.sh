@@ -10,6 +10,7 @@ requirements=tests/clients/aetcd/requirements.txt
 python_environment aetcd --requirement "$requirements" &&
     "$PYTHON" -m pip download --quiet --disable-pip-version-check --no-deps --no-binary aetcd --dest "$WORK" \
         "$(grep '^aetcd==' "$requirements")" || skip "its packages are not available here"
+end_of_setup
 tar -xzf "$WORK"/aetcd-*.tar.gz -C "$WORK"
 tests=$(echo "$WORK"/aetcd-*/tests)
 
@@ -19,7 +20,7 @@ sed -i "s/aetcd\.Client(/&port=$PORT,/" "$tests/integration/test_auth.py"
 # test_cluster.py and test_get_key_with_serializable are left out because they need three members, and test_snapshot
 # because it needs `etcdctl snapshot status`, which etcd removed after version 3.5. The tests of authentication are
 # last, because they enable it for the whole server.
-TEST_ETCD_HTTP_URL="http://127.0.0.1:$PORT" PATH="$PWD/target/ci/bin:$PATH" \
+TEST_ETCD_HTTP_URL="http://127.0.0.1:$PORT" PATH="$TOOL_DIR/bin:$PATH" \
     run_pytest "$TESTS" --override-ini addopts= \
     -k "not test_get_key_with_serializable and not test_snapshot" \
     "$tests"/integration/test_{kv,lease,lock,maintenance,watch,auth}.py

@@ -3,6 +3,7 @@
 source "$(dirname "$0")/../lib.sh"
 
 ETCD_BINARY=$(.ci/fetch-etcd) || skip "etcd is not available here"
+end_of_setup
 export ETCD_BINARY REVGATE_TEST_BINARY="$PWD/tests/clients/etcd-as-revgate"
-run_cargo_tests 40 cargo test --locked --test it -- --include-ignored api:: kill:: startup::
+run_cargo_tests 40 .ci/cargo test --locked --test it -- --include-ignored api:: kill:: startup::
 finish

@@ -4,6 +4,8 @@ source "$(dirname "$0")/../lib.sh"
 
 have curl curl && etcd_tool bbolt && etcd_tool etcdutl && go_modules tests/interop/bolt ||
     skip "curl, bbolt or etcdutl is not available here"
+go_program tests/interop/bolt . interop-bolt
+end_of_setup
 readonly BIN="$TOOL_DIR/bin"
 
 # Writes three keys in ten revisions, deletes one, and compacts the history.
@@ -52,6 +54,5 @@ check "etcdutl hashes the keys" "$BIN/etcdutl" hashkv "$db"
 check "etcdutl shows the status" "$BIN/etcdutl" --write-out table snapshot status "$db"
 
 # These tests need this program, so `cargo test` ignores them.
-go_program tests/interop/bolt . interop-bolt
-REVGATE_INTEROP_BOLT="$BIN/interop-bolt" run_cargo_tests 2 cargo test --locked --lib bolt::tests::interop -- --ignored
+REVGATE_INTEROP_BOLT="$BIN/interop-bolt" run_cargo_tests 2 .ci/cargo test --locked --lib bolt::tests::interop -- --ignored
 finish

@@ -3,7 +3,7 @@
 # saves another release build.
 source "$(dirname "$0")/../lib.sh"
 
-benchmark=(cargo bench --locked --profile dev --bench gateway -- --quick --revgate "$REVGATE" --dir "$WORK/data")
+benchmark=(.ci/cargo bench --locked --profile dev --bench gateway -- --quick --revgate "$REVGATE" --dir "$WORK/data")
 etcd=$(.ci/fetch-etcd) || skip "etcd is not available here"
 
 # True if each pattern matches a line of the page.

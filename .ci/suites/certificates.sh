@@ -5,6 +5,7 @@ source "$(dirname "$0")/../lib.sh"
 
 have python3 python3 && have openssl openssl && etcd_tool etcdctl && ETCD=$(.ci/fetch-etcd) ||
     skip "Python, openssl or etcd is not available here"
+end_of_setup
 REVGATE=$(realpath "$REVGATE")
 export REVGATE ETCD ETCDCTL="$TOOL_DIR/bin/etcdctl" PYTHONDONTWRITEBYTECODE=1
 

@@ -6,6 +6,7 @@ source "$(dirname "$0")/../lib.sh"
 readonly TESTS=40
 
 have curl curl && python_environment shapes --requirement tests/clients/shapes/requirements.txt || skip "curl or the Python packages are not available here"
+end_of_setup
 
 # Vitastor requires these limits.
 start_revgate "$WORK/data" --max-txn-ops 100000 --max-request-bytes 104857600

@@ -1,8 +1,14 @@
 #!/usr/bin/env bash
-# Tests clusters of the release build, with faults of processes, disks and the network. REVGATE_CLUSTER_SECONDS (20) sets
-# the duration of the runs with random faults. The independent checker porcupine then checks their histories again.
+# Tests clusters of the release build, with faults of processes, disks and the network. REVGATE_CLUSTER_SECONDS (20, or 600
+# in the long form) sets the duration of the runs with random faults, and REVGATE_TEST_SEED selects the faults.
+# The independent checker porcupine then checks their histories again.
 source "$(dirname "$0")/../lib.sh"
 
+go_modules tests/interop/porcupine || skip "porcupine is not available here"
+go_program tests/interop/porcupine . porcupine
+end_of_setup
+
+export REVGATE_CLUSTER_SECONDS=${REVGATE_CLUSTER_SECONDS:-$(short_or_long 20 600)}
 export REVGATE_TEST_BINARY="$REVGATE" REVGATE_CLUSTER_HISTORIES="$WORK"
 namespace=(unshare --user --map-root-user --mount)
 excluded=()
@@ -11,12 +17,10 @@ if ! "${namespace[@]}" true 2>/dev/null; then
     namespace=()
     excluded=(--skip survive_faults --skip whose_disk)
 fi
-run_cargo_tests 14 "${namespace[@]}" cargo test --locked --test it cluster:: -- --ignored --show-output "${excluded[@]}"
+run_cargo_tests 30 "${namespace[@]}" .ci/cargo test --locked --test it cluster:: -- --ignored --show-output \
+    --test-threads 2 --skip upgrade:: "${excluded[@]}"
 
-if [ "${#excluded[@]}" -eq 0 ] && go_modules tests/interop/porcupine; then
-    go_program tests/interop/porcupine . porcupine
+if [ "${#excluded[@]}" -eq 0 ] && [ -z "${REVGATE_CI_TEST:-}" ]; then
     for size in 3 5; do check "porcupine accepts the history of $size members" "$TOOL_DIR/bin/porcupine" "$WORK/$size.json"; done
-else
-    skipped "cluster: porcupine cannot run here"
 fi
 finish

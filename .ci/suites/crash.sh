@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# Simulates power failures and disk errors for the B+tree, the log, the store and a whole member. Each test checks
-# REVGATE_CRASH_STATES (1000) disk states that a power failure can leave; tests that start a member check 5 % of this
-# number. REVGATE_CRASH_SEED selects the states. Each disk operation also fails once in every possible way.
+# Simulates power failures and disk errors for the B+tree, the log, the store and a whole member. The short form checks
+# samples of the disk states that a power failure can leave, and of the disk operations that can fail. The long form lets
+# nearly each operation fail in every way. Each of its tests checks REVGATE_CRASH_STATES (1000) states, or 5 % of them if
+# it starts a member. REVGATE_CRASH_SEED selects the states.
 source "$(dirname "$0")/../lib.sh"
 
-export REVGATE_CRASH_STATES=${REVGATE_CRASH_STATES:-1000}
+if [ -n "${REVGATE_CI_LONG:-}" ]; then export REVGATE_CRASH_STATES=${REVGATE_CRASH_STATES:-1000}; fi
 export REVGATE_CRASH_SEED=${REVGATE_CRASH_SEED:-4}
 
-run_cargo_tests 16 cargo test --locked --lib crash:: -- --include-ignored --nocapture
+# `cargo test` runs the short form of the tests that are not ignored.
+run_cargo_tests 10 .ci/cargo test --locked --lib crash:: -- "$(short_or_long --ignored --include-ignored)"
 finish

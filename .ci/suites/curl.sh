@@ -5,6 +5,7 @@ source "$(dirname "$0")/../lib.sh"
 readonly WAIT_SECONDS_MAX=15
 
 have curl curl && have jq jq || skip "curl or jq is not available here"
+end_of_setup
 
 b64() { printf %s "$1" | base64 -w0; }
 # `-d` sets the content type to `application/x-www-form-urlencoded`.

@@ -4,8 +4,9 @@
 source "$(dirname "$0")/../lib.sh"
 
 have python3 python3 && ETCD=$(.ci/fetch-etcd) || skip "python3, go or etcd is not available here"
-readonly BIN="$PWD/target/ci/bin"
+readonly BIN="$TOOL_DIR/bin"
 etcd_tool etcdutl || skip "etcdutl cannot be built here"
+end_of_setup
 
 status=0
 PYTHONDONTWRITEBYTECODE=1 timeout 900 python3 tests/interop/interchange.py "$REVGATE" "$ETCD" "$BIN/etcdutl" |

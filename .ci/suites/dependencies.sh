@@ -6,4 +6,6 @@ conda_tool cargo-deny cargo-deny=0.19.0 || skip "cargo-deny is not available her
 for rules in licenses bans sources; do
     check "cargo deny accepts the $rules" cargo-deny --locked check --config .ci/deny.toml --deny warnings "$rules"
 done
+fuzz_lock_is_current() { cargo tree --locked --manifest-path tests/fuzz/Cargo.toml --depth 0; }
+check "tests/fuzz/Cargo.lock is current" fuzz_lock_is_current
 finish

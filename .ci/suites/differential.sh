@@ -4,6 +4,7 @@
 source "$(dirname "$0")/../lib.sh"
 
 have python3 python3 && etcd=$(.ci/fetch-etcd) || skip "python3 or etcd is not available here"
+end_of_setup
 status=0
 python3 tests/differential/run.py --etcd "$etcd" --revgate "$REVGATE" "$@" | tee "$WORK/log" || status=$?
 read -r PASSED FAILED < <(awk '/^[0-9]+ passed, [0-9]+ failed$/ { ok = $1; bad = $3 } END { print ok + 0, bad + 0 }' \

@@ -5,7 +5,7 @@ source "$(dirname "$0")/../lib.sh"
 
 readonly VERSION=0.21.1
 readonly TESTS=28
-readonly BUILD="$PWD/target/ci/etcd-client"
+readonly BUILD="$TOOL_DIR/etcd-client"
 
 have curl curl && etcd_tool etcdctl || skip "etcdctl cannot be built here"
 # protoc needs include files from a separate package.
@@ -35,7 +35,7 @@ fi
 
 # The tests connect to this port, wait for tokens to expire, and read streams in several parts.
 start_revgate "$WORK/data" --listen-client-urls http://127.0.0.1:2379 --auth-token-ttl 2 --max-request-bytes 10240
-ctl=(target/ci/bin/etcdctl --endpoints "127.0.0.1:$PORT")
+ctl=("$TOOL_DIR/bin/etcdctl" --endpoints "127.0.0.1:$PORT")
 "${ctl[@]}" user add root:rootpwd
 "${ctl[@]}" user grant-role root root
 

@@ -7,6 +7,7 @@ source "$(dirname "$0")/../lib.sh"
 readonly TESTS=57
 
 have curl curl && python_environment etcd3py --requirement tests/clients/etcd3py/requirements.txt || skip "curl or the Python packages are not available here"
+end_of_setup
 
 start_revgate "$WORK/data"
 # The tests of authentication are last, because they enable it for the whole server.

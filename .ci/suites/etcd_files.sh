@@ -4,7 +4,8 @@ source "$(dirname "$0")/../lib.sh"
 
 { have python3 python3 && ETCD=$(.ci/fetch-etcd); } || skip "python3, go or etcd is not available here"
 etcd_tool etcdutl || skip "etcdutl cannot be built here"
+end_of_setup
 
 check "revgate refuses the directories of etcd, and restores them without a loss" \
-    timeout 300 python3 -B tests/interop/etcd_files.py "$REVGATE" "$ETCD" "$PWD/target/ci/bin/etcdutl"
+    timeout 300 python3 -B tests/interop/etcd_files.py "$REVGATE" "$ETCD" "$TOOL_DIR/bin/etcdutl"
 finish

@@ -4,6 +4,7 @@ source "$(dirname "$0")/../lib.sh"
 
 have python3 python3 || skip "python3 is not available here"
 ETCD=$(.ci/fetch-etcd) || skip "etcd is not available here"
+end_of_setup
 
 "$ETCD" --help >"$WORK/help" 2>&1
 for comparison in classes defaults empty; do

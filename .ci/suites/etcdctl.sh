@@ -5,16 +5,17 @@
 #   ORIGINAL=1 ETCD_BINARY="$(.ci/fetch-etcd)" .ci/suites/etcdctl.sh  runs them against a real etcd
 source "$(dirname "$0")/../lib.sh"
 
-readonly BUILD="$PWD/target/ci/etcd-tests"
+readonly BUILD="$TOOL_DIR/etcd-tests"
 readonly MODULE=go.etcd.io/etcd/tests/v3
 
 have curl curl && etcd_tool etcdctl && etcd_tool etcdutl && go_modules tests/etcd || skip "etcd's tools and tests are not available here"
-for package in common e2e; do nice go -C tests/etcd test -c -tags e2e -o "$BUILD/$package.test" "$MODULE/$package"; done
+for package in common e2e; do go -C tests/etcd test -c -tags e2e -o "$BUILD/$package.test" "$MODULE/$package"; done
+end_of_setup
 SOURCE=$(cd tests/etcd && go list -m -f '{{.Dir}}' "$MODULE")
 
 # Directory of the programs that the tests start. Cheap password hashes keep the tests within their time limits.
 mkdir "$WORK/bin" "$WORK/logs"
-ln -s "$PWD"/target/ci/bin/etcd{ctl,utl} "$WORK/bin"
+ln -s "$TOOL_DIR"/bin/etcd{ctl,utl} "$WORK/bin"
 if [ -n "$ORIGINAL" ]; then
     printf '#!/bin/sh\nexec "%s" --bcrypt-cost=4 "$@"\n' "$ETCD_BINARY" >"$WORK/bin/etcd"
     chmod +x "$WORK/bin/etcd"
@@ -43,6 +44,7 @@ run_test() {
 export -f run_test isolated
 export BUILD SOURCE WORK SKIP
 
+if [ -n "${REVGATE_CI_TEST:-}" ]; then set -- "$REVGATE_CI_TEST"; fi
 if [ $# -gt 0 ]; then
     printf '%s\n' "$@" >"$WORK/tests"
 else
@@ -51,17 +53,13 @@ else
         "$BUILD/e2e.test" -test.list '^Test(CtlV3|Curl)' | sed 's|^Test|e2e/&|'
     } | grep -vE "$(grep -v / <<<"$LEFT_OUT" | sed 's|^^|/|')" >"$WORK/tests"
 fi
-# The tests mostly wait, so several run at a time. They use the same ports, so this requires a separate network for
+# The tests mostly wait, so two run at a time. They use the same ports, so this requires a separate network for
 # each test.
 jobs=1
-if unshare --net true 2>/dev/null; then jobs=$(($(nproc) * 2)); fi
+if unshare --net true 2>/dev/null; then jobs=2; fi
 xargs -P "$jobs" -I{} bash -c 'run_test {}' <"$WORK/tests" | tee "$WORK/results"
-# On a busy machine, tests can exceed their time limits, so failed tests run again, one at a time.
-sed -nE 's/^FAILED: ([^,]*),.*/\1/p' "$WORK/results" >"$WORK/failed"
-if [ -s "$WORK/failed" ]; then echo "running failed tests again, one at a time:"; fi
-xargs -I{} bash -c 'run_test {}' <"$WORK/failed" | tee "$WORK/repeated"
-while read -r test; do passed_when_repeated "etcdctl: $test"; done < <(sed -nE 's/^ok: ([^,]*),.*/\1/p' "$WORK/repeated")
-PASSED=$(cat "$WORK/results" "$WORK/repeated" | grep -c '^ok: ' || true)
-FAILED=$(grep -c '^FAILED: ' "$WORK/repeated" || true)
+while read -r test; do print_repeat "REVGATE_CI_TEST=$test"; done < <(sed -nE 's/^FAILED: ([^,]*),.*/\1/p' "$WORK/results")
+PASSED=$(grep -c '^ok: ' "$WORK/results" || true)
+FAILED=$(grep -c '^FAILED: ' "$WORK/results" || true)
 check "all tests ran" test "$((PASSED + FAILED))" -eq "$(wc -l <"$WORK/tests")"
 finish

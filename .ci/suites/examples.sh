@@ -3,6 +3,12 @@
 source "$(dirname "$0")/../lib.sh"
 
 have curl curl && have jq jq && have python3 python3 || skip "curl, jq or python3 is not available here"
+has_election=
+if go_modules examples/election; then
+    go_program examples/election . election
+    has_election=1
+fi
+end_of_setup
 set -m # Starts each example in its own process group.
 # Restores the default action of SIGINT. If this suite was started with SIGINT ignored, the examples would inherit that,
 # and would not react to Ctrl+C.
@@ -76,12 +82,11 @@ else
     skipped "settings.mjs: no Node.js with WebSocket is available here"
 fi
 
-if go_modules examples/election; then
-    nice go -C examples/election build -trimpath -o "$WORK/election" .
-    "${INTERRUPTIBLE[@]}" "$WORK/election" node-1 >"$WORK/node-1" &
+if [ -n "$has_election" ]; then
+    "${INTERRUPTIBLE[@]}" "$TOOL_DIR/bin/election" node-1 >"$WORK/node-1" &
     first=$!
     check "election: the first process is elected" prints node-1 "node-1 is the leader"
-    "${INTERRUPTIBLE[@]}" "$WORK/election" node-2 >"$WORK/node-2" &
+    "${INTERRUPTIBLE[@]}" "$TOOL_DIR/bin/election" node-2 >"$WORK/node-2" &
     second=$!
     check "election: the leader ends on Ctrl+C" interrupt "$first"
     check "election: the second process takes over" prints node-2 "node-2 is the leader"
@@ -92,6 +97,6 @@ fi
 check "revgate stops without an error" stop_revgate
 
 # This command reuses the build of `cargo test`.
-embedded() { [ "$(cargo run --quiet --locked --profile test --example embedded | tail -n 1)" = "app/color = blue" ]; }
+embedded() { [ "$(.ci/cargo run --quiet --locked --profile test --example embedded | tail -n 1)" = "app/color = blue" ]; }
 check "embedded.rs runs a member in its own process" embedded
 finish

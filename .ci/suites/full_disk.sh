@@ -3,5 +3,6 @@
 source "$(dirname "$0")/../lib.sh"
 
 unshare --user --map-root-user --mount true 2>/dev/null || skip "file systems cannot be mounted here"
-run_cargo_tests 5 unshare --user --map-root-user --mount cargo test --locked --test it -- --ignored full_disk --test-threads 1
+export REVGATE_TEST_BINARY="$REVGATE"
+run_cargo_tests 6 unshare --user --map-root-user --mount .ci/cargo test --locked --test it -- --ignored full_disk --test-threads 1
 finish

@@ -1,24 +1,17 @@
 #!/usr/bin/env bash
-# Runs the fuzz targets with libFuzzer: FUZZ_TARGETS (all), for FUZZ_SECONDS (15) each. The corpora and the inputs that fail are in
-# target/ci/fuzz. After a change of the dependencies, run `cargo update --workspace --manifest-path tests/fuzz/Cargo.toml`.
+# Runs the fuzz targets. The short form mutates their first inputs in the build of `cargo test`, as PROPTEST_RNG_SEED selects.
+# The long form uses libFuzzer: FUZZ_TARGETS (all), for FUZZ_SECONDS (60) each, with FUZZ_SEED (1). Its corpora and the
+# inputs that fail are in target/ci/fuzz.
+# After a change of the dependencies, run `cargo update --workspace --manifest-path tests/fuzz/Cargo.toml`.
 source "$(dirname "$0")/../lib.sh"
 
-readonly SECONDS_EACH=${FUZZ_SECONDS:-15}
+readonly SECONDS_EACH=${FUZZ_SECONDS:-60}
 readonly INPUT_BYTES_MAX=4096
 # An input that takes longer counts as a hang.
 readonly INPUT_SECONDS_MAX=25
 readonly TARGETS=${FUZZ_TARGETS:-json stream headers socket kubernetes}
 
-have c++ g++ || skip "a C++ compiler is not available here"
-triple=$(rustc -vV | sed -n 's/^host: //p')
-dir="$PWD/target/ci/fuzz"
-export CARGO_TARGET_DIR="$dir/build"
-# LLVM inserts the code that measures coverage. With `--target`, these flags do not apply to build scripts.
-RUSTC_BOOTSTRAP=1 RUSTFLAGS="--cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
--Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
--Cllvm-args=-sanitizer-coverage-trace-compares" \
-    cargo build --locked --release --manifest-path tests/fuzz/Cargo.toml --target "$triple"
-
+dir=$(short_or_long "$WORK" "$OUTPUT_DIR/fuzz")
 # The corpora start with the example requests of the OpenAPI document.
 python3 - "$dir/corpus" <<'PY'
 import json
@@ -48,13 +41,29 @@ for version, kind in [(b"v1", b"Pod"), (b"v1", b"Secret"), (b"apps/v1", b"Contro
 (root / "kubernetes" / "cbor").write_bytes(b"\xd9\xd9\xf7\xa3\x4aapiVersion\x42v1\x44kind\x41A\x41b\x82\xd6\x41c\x01")
 PY
 
+if [ -z "${REVGATE_CI_LONG:-}" ]; then
+    REVGATE_FUZZ_CORPORA="$dir/corpus" run_cargo_tests 2 .ci/cargo test --locked --lib server::tests::fuzz:: -- --ignored
+    finish
+    exit
+fi
+
+have c++ g++ || skip "a C++ compiler is not available here"
+triple=$(rustc -vV | sed -n 's/^host: //p')
+export CARGO_TARGET_DIR="$OUTPUT_DIR/fuzz/build"
+# LLVM inserts the code that measures coverage. With `--target`, these flags do not apply to build scripts.
+RUSTC_BOOTSTRAP=1 RUSTFLAGS="--cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
+-Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
+-Cllvm-args=-sanitizer-coverage-trace-compares" \
+    cargo build --locked --release --manifest-path tests/fuzz/Cargo.toml --target "$triple"
+
 fuzz() {
     local target=$1
     # 1 GiB of memory is many times what a target needs.
     (cd "$dir" && "$CARGO_TARGET_DIR/$triple/release/$target" "corpus/$target" -max_total_time="$SECONDS_EACH" \
         -max_len="$INPUT_BYTES_MAX" -timeout="$INPUT_SECONDS_MAX" -rss_limit_mb=1024 -print_final_stats=1 \
-        -artifact_prefix="$dir/$target-" -verbosity=1) >"$WORK/$target.log" 2>&1 || {
+        -artifact_prefix="$dir/$target-" -seed="${FUZZ_SEED:-1}" -verbosity=1) >"$WORK/$target.log" 2>&1 || {
         tail -n 40 "$WORK/$target.log"
+        sed -n "s|.*Test unit written to |repeat: $CARGO_TARGET_DIR/$triple/release/$target |p" "$WORK/$target.log"
         return 1
     }
     grep -E '^#[0-9]+\s+DONE' "$WORK/$target.log" | tail -n 1

@@ -3,11 +3,12 @@
 # revgate's connections, limits and gRPC code.
 source "$(dirname "$0")/../lib.sh"
 
-readonly CLIENT="$PWD/target/ci/bin/grpc-interop-client"
+readonly CLIENT="$TOOL_DIR/bin/grpc-interop-client"
 readonly CASE_SECONDS_MAX=30
 
 go_modules tests/interop/grpc || skip "gRPC's client is not available here"
 go_program tests/interop/grpc google.golang.org/grpc/interop/client grpc-interop-client
+end_of_setup
 
 # Cases that do not apply, with reasons.
 cat >"$WORK/left-out" <<'END'
@@ -29,10 +30,9 @@ cut -d ' ' -f 1 "$WORK/left-out" >"$WORK/left-out-names"
     printf '%s\n' rpc_soak channel_soak
 } | grep -vxFf "$WORK/left-out-names" >"$WORK/cases"
 
-cargo test --quiet --locked --lib --no-run
 mkfifo "$WORK/stdin"
 : >"$WORK/server.log"
-cargo test --quiet --locked --lib -- --ignored --exact --nocapture api::tests::interop::serve_until_stdin_closes \
+.ci/cargo test --quiet --locked --lib -- --ignored --exact --nocapture api::tests::interop::serve_until_stdin_closes \
     <"$WORK/stdin" >"$WORK/server.log" 2>&1 &
 SERVER_PID=$!
 exec 3>"$WORK/stdin"

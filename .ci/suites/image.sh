@@ -19,7 +19,7 @@ run = re.search(r"^RUN (.*?[^\\])$", open("Dockerfile").read(), re.MULTILINE | r
 print("set -eu")
 print(re.sub(r"--mount=\S+ ", "", run).replace("\\\n", "").strip().replace("/out/", sys.argv[1] + "/"))
 PY
-    CARGO_TARGET_DIR="$PWD/target/ci/image" sh "$WORK/build.sh"
+    CARGO_TARGET_DIR="$OUTPUT_DIR/image" sh "$WORK/build.sh"
 }
 
 # Copies the files as the last stage does, and creates devices as a container runtime does.

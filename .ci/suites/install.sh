@@ -5,7 +5,7 @@ source "$(dirname "$0")/../lib.sh"
 have curl curl && have git git || skip "curl or git is not available here"
 git clone --quiet . "$WORK/clone"
 # Both installations share the compiled dependencies. Optimization would only take longer.
-export CARGO_TARGET_DIR="$TOOL_DIR/install" CARGO_PROFILE_DEV_DEBUG=0
+export CARGO_TARGET_DIR="$OUTPUT_DIR/install" CARGO_PROFILE_DEV_DEBUG=0
 
 unpack_package() {
     rm -rf "$CARGO_TARGET_DIR/package" && mkdir "$WORK/unpacked" &&

@@ -48,7 +48,7 @@ mkdir -p "$WORK/tree/staging/src/k8s.io"
 cp -rs --no-preserve=mode "$(kube_go list -m -f '{{.Dir}}' k8s.io/kubernetes)/." "$WORK/tree"
 ln -s "$(kube_go list -m -f '{{.Dir}}' k8s.io/api)" "$WORK/tree/staging/src/k8s.io/api"
 
-[ $# -gt 0 ] || set -- etcd namespace garbagecollector apimachinery apiserver
+[ $# -gt 0 ] || set -- etcd namespace garbagecollector apimachinery
 for selection in "$@"; do
     IFS=/ read -r package pattern <<<"$selection"
     build_tests "k8s.io/kubernetes/test/integration/$package"

@@ -4,6 +4,7 @@ source "$(dirname "$0")/../lib.sh"
 
 have curl curl && have jq jq && have openssl openssl && have git git && have python3 python3 ||
     skip "curl, jq, openssl, git or python3 is not available here"
+end_of_setup
 export REVGATE PYTHONDONTWRITEBYTECODE=1
 
 # True if the JavaScript example of the HTTP API opens a watch.

@@ -7,7 +7,7 @@ check "the README names Rust $version" grep -qF "Rust $version " README.md
 have curl curl && conda_tool rustc "rust=$version" || skip "Rust $version is not available here"
 check "the compiler has this version" grep -qF "rustc $version." <(rustc --version)
 
-export CARGO_TARGET_DIR="$TOOL_DIR/msrv" CARGO_PROFILE_DEV_DEBUG=0
+export CARGO_TARGET_DIR="$OUTPUT_DIR/msrv" CARGO_PROFILE_DEV_DEBUG=0
 # The toolchain of conda-forge would otherwise look for the C compiler of conda-forge.
 check "revgate builds" cargo build --locked --config "target.'cfg(unix)'.linker='cc'"
 export REVGATE="$CARGO_TARGET_DIR/debug/revgate"

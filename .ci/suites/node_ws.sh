@@ -5,8 +5,9 @@ source "$(dirname "$0")/../lib.sh"
 
 readonly TESTS=22
 
-modules="$PWD/target/ci/node_ws"
+modules="$TOOL_DIR/node_ws"
 have curl curl && node_packages node_ws tests/clients/node_ws/package.json || skip "curl, Node.js or its package ws is not available here"
+end_of_setup
 cp tests/clients/node_ws/*.js "$modules"
 
 start_revgate "$WORK/data"

@@ -6,6 +6,7 @@ source "$(dirname "$0")/../lib.sh"
 readonly TESTS=21
 
 have curl curl && python_environment patroni --requirement tests/clients/patroni/requirements.txt || skip "curl or the Python packages are not available here"
+end_of_setup
 
 start_revgate "$WORK/data"
 # The tests of authentication are last, because they enable it for the whole server.

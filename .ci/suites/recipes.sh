@@ -26,7 +26,7 @@ eventually() {
     echo "gave up after $tries tries: $*"
     return 1
 }
-request() { curl -fsS --max-time 5 "$@"; }
+request() { curl -fsS --max-time 60 "$@"; }
 returns() { [ "$(request "$2")" = "$1" ]; }
 
 # Prometheus finds a target that registers itself.
@@ -147,15 +147,18 @@ PROMETHEUS_PORT=$(tests/free-port)
 OPA_PORT=$(tests/free-port)
 OPA=${OPA:-}
 if [ -z "$OPA" ] && { command -v opa >/dev/null || conda_tool opa opa=1.17.0; }; then OPA=$(command -v opa); fi
+have prometheus prometheus || true
+command -v terraform >/dev/null || conda_tool terraform terraform=1.15.5 || true
+end_of_setup
 start_revgate "$WORK/data"
-if have prometheus prometheus; then
+if command -v prometheus >/dev/null; then
     check "Prometheus finds targets" prometheus_recipe
     stop_program
 else
     skipped "Prometheus is not available here"
 fi
 check "the OpenTelemetry Collector can read its configuration" collector_recipe
-if command -v terraform >/dev/null || conda_tool terraform terraform=1.15.5; then
+if command -v terraform >/dev/null; then
     check "Terraform stores and locks its state" terraform_recipe
 else
     skipped "Terraform is not available here"

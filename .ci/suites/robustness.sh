@@ -6,14 +6,14 @@
 #   ROBUSTNESS_RATE=120                         requests per second to each of the two stores
 #   ROBUSTNESS_FAILURES=target/ci/robustness    directory that keeps the data, logs and history of failed rounds
 #   ORIGINAL=1 ETCD_BINARY="$(.ci/fetch-etcd)"  runs the rounds against a real etcd
-# To validate a failed round again: target/ci/bin/robustness -revalidate -dir DIRECTORY
+# To validate a failed round again: ~/.cache/revgate-ci/tools/bin/robustness -revalidate -dir DIRECTORY
 # If the validation runs out of memory, the round is undecided. Validate it again with -memory-gib 16 and GOMEMLIMIT=14GiB.
 source "$(dirname "$0")/../lib.sh"
 
 readonly DURATION=${ROBUSTNESS_SECONDS:-1800}
 readonly RATE=${ROBUSTNESS_RATE:-120}
-readonly FAILURES=${ROBUSTNESS_FAILURES:-$PWD/target/ci/robustness}
-readonly PROGRAM="$PWD/target/ci/bin/robustness"
+readonly FAILURES=${ROBUSTNESS_FAILURES:-$OUTPUT_DIR/robustness}
+readonly PROGRAM="$TOOL_DIR/bin/robustness"
 readonly ROUND_SECONDS_MAX=1200
 readonly FAILED_ROUNDS_MAX=5
 

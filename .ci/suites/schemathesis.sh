@@ -9,6 +9,7 @@ readonly REQUESTS_MIN=50
 readonly SECONDS_MAX=1100
 
 have curl curl && python_environment schemathesis --requirement tests/openapi/requirements.txt || skip "curl or the Python packages are not available here"
+end_of_setup
 
 ask() { curl -sS --max-time 60 "http://127.0.0.1:$PORT$1" -d "$2"; }
 

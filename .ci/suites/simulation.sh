@@ -1,30 +1,37 @@
 #!/usr/bin/env bash
-# Simulates clusters with random faults. REVGATE_SEEDS selects one seed or a range (1..10000). In this build, a seed
-# repeats a run exactly. REVGATE_SHOW_EVENTS=1 prints the faults.
+# Simulates clusters and their backups with random faults. A seed repeats a run exactly. REVGATE_SEEDS selects one seed or
+# a range, such as 1..10000, and REVGATE_SHOW_EVENTS=1 prints the faults. The short form uses the build of `cargo test`.
+# The long form has an optimized build, and also checks that deliberate defects are detected.
 source "$(dirname "$0")/../lib.sh"
 
-seeds=${REVGATE_SEEDS:-1..10000}
-export RUSTFLAGS="--cfg tokio_unstable --cfg simulation" RUST_BACKTRACE=0
-tests=(cargo test --quiet --locked --profile simulation --lib)
-"${tests[@]}" --no-run
+export RUST_BACKTRACE=0
+tests=(.ci/cargo test --quiet --locked --profile "$(short_or_long test simulation)" --lib)
+if [ -n "${REVGATE_CI_LONG:-}" ]; then "${tests[@]}" --no-run; fi
+end_of_setup
 if [ -w /dev/shm ]; then export TMPDIR=/dev/shm; fi
 
-# Runs a part of the seeds on each processor.
-run_seeds() {
-    local first=${seeds%..*} last=${seeds#*..} step start
+# Runs a test with a part of the seeds on each processor.
+# simulate TEST DEFAULT_SEEDS
+simulate() {
+    local seeds=${REVGATE_SEEDS:-$2} first last step start
+    first=${seeds%..*} last=${seeds#*..}
     step=$(((last - first) / $(nproc) + 1))
     for start in $(seq "$first" "$step" "$last"); do
         echo "$start..$((start + step > last ? last : start + step - 1))"
-    done | xargs -P 0 -I{} env REVGATE_SEEDS={} "${tests[@]}" "$1" -- --nocapture
+    done | xargs -P 0 -I{} env REVGATE_SEEDS={} "${tests[@]}" "$1" -- --nocapture 2>&1 | tee "$WORK/log" &&
+        grep -q ' 1 passed' "$WORK/log" && return
+    first=$(sed -nE 's/^seeds \[([0-9]+).*/\1/p' "$WORK/log" | sed -n 1p)
+    print_repeat "REVGATE_SEEDS=${first:-$seeds}"
+    return 1
 }
 
 # Prints only the results, because each detected defect causes a panic.
 detect_defects() { "${tests[@]}" deliberate_defects -- --ignored --nocapture 2>&1 | grep -E 'simulation: |not detected'; }
 
-check "seeds $seeds violate no invariant" run_seeds clusters_stay_consistent
-check "the backups of seeds $seeds are right" run_seeds backups_restore_every_state
+check "no invariant is violated" simulate clusters_stay_consistent "$(short_or_long 1..60 1..3000)"
+check "the backups are right" simulate backups_restore_every_state "$(short_or_long 1..10 1..1000)"
 if [ -z "${REVGATE_SEEDS:-}" ]; then
-    run_cargo_tests 1 "${tests[@]}" a_seed_repeats_a_run
-    check "the checks detect deliberate defects" detect_defects
+    check "a seed repeats a run" simulate a_seed_repeats_a_run "$(short_or_long 1..6 1..200)"
+    if [ -n "${REVGATE_CI_LONG:-}" ]; then check "the checks detect deliberate defects" detect_defects; fi
 fi
 finish

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/kubernetes-undo.md against Kubernetes, in the current directory.
+"""Runs the commands of docs/control-plane-undo.md against Kubernetes, in the current directory.
 
 The port of the API server is fixed, because the suite has its own network.
 """
@@ -16,7 +16,7 @@ from bucket import BUCKET, Minio, s3_environment
 from launcher import WAIT_SECONDS_MAX, Process
 from store import REVGATE, REVISION_JUMP_MIN, Backup, Member, revgate, until
 
-PAGE = Path(__file__).resolve().parents[2] / "docs/kubernetes-undo.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/control-plane-undo.md"
 URL = f"s3://{BUCKET}/prod"
 KINDS = "deployments,replicasets,services,secrets,configmaps,serviceaccounts"
 SET_UP = """

@@ -74,7 +74,7 @@ class Checker:
     @functools.cached_property
     def ci_names(self):
         listing = subprocess.run([self.root / ".ci/run", "--list"], check=True, capture_output=True, text=True).stdout
-        return {"--list", "--help", *listing.replace(":", " ").split()}
+        return {"--list", "--help", *listing.replace(": ", " ").split()}
 
     def ci_errors(self, words):
         unknown = [word for word in words if word not in self.ci_names and not PLACEHOLDER.fullmatch(word)]
