@@ -13,7 +13,7 @@ def values_of_chart_0_1():
 
 
 def test_accepts_the_values_file_of_every_release():
-    assert len(FILES) >= 3
+    assert len(FILES) >= 4
     for file in FILES:
         values = yaml.safe_load(file.read_text())
         assert find(objects(values), "StatefulSet")["spec"]["replicas"] == values["replicaCount"], file

@@ -3,8 +3,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod backup;
 mod chart;
 mod command_line;
+mod following;
 mod lists;
 mod metrics;
 mod network;
@@ -13,6 +15,11 @@ mod store;
 #[allow(dead_code, unused_imports, reason = "shared with the tests in tests/it")]
 mod support;
 
+/// The tests that `release!` can name.
+mod checks {
+    pub(crate) use crate::{backup::*, following::*, store::*};
+}
+
 /// Defines a test for each recorded store of a release, and compiles the list of its Rust paths.
 macro_rules! release {
     ($module:ident, $commit:literal, $($store:ident),*) => {
@@ -20,7 +27,7 @@ macro_rules! release {
             $(
                 #[test]
                 fn $store() {
-                    crate::store::$store($commit);
+                    crate::checks::$store($commit);
                 }
             )*
 
@@ -39,3 +46,17 @@ macro_rules! release {
 release!(single_member, "4110aaf", opens_a_stopped_member, recovers_a_killed_member, restores_a_snapshot);
 release!(level_1, "bb319e8", opens_a_stopped_member, recovers_a_killed_member, restores_a_snapshot, opens_a_cluster);
 release!(level_2, "84c466f", opens_a_stopped_member, recovers_a_killed_member, restores_a_snapshot, opens_a_cluster);
+release!(
+    level_7,
+    "4d680eb",
+    opens_a_stopped_member,
+    recovers_a_killed_member,
+    recovers_a_log_in_its_own_directory,
+    restores_a_snapshot,
+    opens_a_cluster,
+    continues_to_follow,
+    stays_independent_after_a_takeover,
+    restores_and_continues_a_backup,
+    restores_and_continues_an_encrypted_backup,
+    imports_an_export
+);

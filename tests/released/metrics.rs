@@ -23,8 +23,8 @@ fn described(text: &str) -> Vec<String> {
     text.lines().filter_map(|line| line.strip_prefix("# TYPE ")).map(describe).collect()
 }
 
-/// Returns the metrics that appear only after an event in a cluster, such as a failed transfer of a snapshot.
-fn metrics_of_peers() -> Vec<String> {
+/// Returns the metrics that appear only with TLS, or after an event in a cluster such as a failed transfer.
+fn metrics_of_peers_and_tls() -> Vec<String> {
     let metrics = Metrics::new();
     let Metrics { snapshots_sent, snapshots_failed, peer_received_bytes, peer_sent_bytes, peer_sent_failures, .. } =
         &metrics;
@@ -33,7 +33,12 @@ fn metrics_of_peers() -> Vec<String> {
     }
     metrics.active_peers.with_label_values(&["1", "2"]).set(1);
     metrics.peer_round_trip_time.with_label_values(&["1"]).observe(0.001);
-    described(&String::from_utf8(metrics.render().unwrap()).unwrap())
+    metrics.tls_handshake_failures.with_label_values(&["client", "expired"]).inc();
+    metrics.certificate_expiry.with_label_values(&["client"]).set(1);
+    let mut found = described(&String::from_utf8(metrics.render().unwrap()).unwrap());
+    let prefixes = ["etcd_network_", "revgate_tls_", "revgate_certificate_"];
+    found.retain(|metric| prefixes.iter().any(|prefix| metric.starts_with(prefix)));
+    found
 }
 
 #[test]
@@ -41,15 +46,17 @@ fn metrics_remain() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path());
     let mut client = server.client();
+    client.request("PUT", "/quota/", br#"{"bytes":1,"report_only":true}"#).unwrap();
     for path in ["/v3/kv/put", "/v3/kv/range"] {
         client.call(path, &json!({"key": base64("key")}));
     }
     let watch = json!({"create_request": {"key": base64("key")}});
     server.client().open_lines("/v3/watch", &watch.to_string()).next_json();
-    let text = wait_until("a metric for the ended watch", ANSWER_MAX, || {
-        Some(client.get("/metrics").unwrap().text()).filter(|text| text.contains("revgate_watch_disconnects_total{"))
+    let late = ["revgate_watch_disconnects_total{", "_quota_used_ratio{", "_quota_violations_total{"];
+    let text = wait_until("the metrics of the ended watch and of the quota", ANSWER_MAX, || {
+        Some(client.get("/metrics").unwrap().text()).filter(|text| late.iter().all(|name| text.contains(name)))
     });
     let mut exported = described(&text);
-    exported.extend(metrics_of_peers().into_iter().filter(|metric| metric.starts_with("etcd_network_")));
+    exported.extend(metrics_of_peers_and_tls());
     assert_all_remain("metric", "etcd_server_id gauge invented", |metric| exported.iter().any(|own| own == metric));
 }

@@ -25,9 +25,13 @@ pub(crate) fn own_address() -> SocketAddr {
 fn routes_remain() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path());
+    assert_eq!(server.client().request("PUT", "/lock/held", b"{}").unwrap().status, 200);
     assert_all_remain("route", "POST /v3/kv/invented", |entry| {
         let ((method, path), mut client) = (entry.split_once(' ').unwrap(), server.client());
         client.call("/v3/kv/put", &json!({"key": base64("folder/key")}));
+        if path.starts_with("/quota/") {
+            client.request("PUT", path, br#"{"keys":0}"#).unwrap();
+        }
         // The body is invalid, so that no call has an effect or waits.
         let body = if matches!(method, "GET" | "DELETE") { "" } else { "{" };
         let status = client.request(method, path, body.as_bytes()).unwrap().status;

@@ -16,10 +16,10 @@ use crate::{
     command_line::revgate,
     lists::releases,
     network::own_address,
-    support::{Client, Response, Server, base64, wait_until},
+    support::{Client, Response, Server, base64, reserve_port, wait_until},
 };
 
-const WAIT_MAX: Duration = Duration::from_secs(90);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(90);
 /// Value of the last put of the release. The recording script has the same constant.
 const LAST_VALUE: &[u8] = b"the last acknowledged write";
 
@@ -28,7 +28,18 @@ pub(crate) fn opens_a_stopped_member(commit: &str) {
 }
 
 pub(crate) fn recovers_a_killed_member(commit: &str) {
-    let store = Store::unpack(commit, "killed");
+    recover(&Store::unpack(commit, "killed"));
+}
+
+pub(crate) fn recovers_a_log_in_its_own_directory(commit: &str) {
+    let store = Store::unpack(commit, "wal_dir");
+    // A member also accepts a log without links, so only this refusal shows that it can read them.
+    let (status, output) = Server::refused(&store.path("default"));
+    assert!(!status.success() && output.contains("/nonexistent/log"), "{output}");
+    recover(&store);
+}
+
+fn recover(store: &Store) {
     let data_file = fs::read(store.path("default/member/snap/db")).unwrap();
     assert!(memchr::memmem::find(&data_file, LAST_VALUE).is_none(), "the last write must be in the log only");
     store.check();
@@ -36,9 +47,7 @@ pub(crate) fn recovers_a_killed_member(commit: &str) {
 
 pub(crate) fn restores_a_snapshot(commit: &str) {
     let store = Store::unpack(commit, "snapshot");
-    let restore = ["snapshot", "restore", "snapshot.db", "--data-dir=default"];
-    let output = revgate().current_dir(&store.dir).args(restore).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
+    store.run(&["snapshot", "restore", "snapshot.db", "--data-dir=default"]);
     store.check();
 }
 
@@ -46,11 +55,15 @@ pub(crate) fn opens_a_cluster(commit: &str) {
     let store = Store::unpack(commit, "cluster");
     // The data contains the peer addresses, which are random loopback addresses. Concurrent runs of this test take
     // turns: the next port on the first address is their lock.
-    let flags = store.flags("m0");
-    let first = flags.iter().find_map(|flag| flag.strip_prefix("--listen-peer-urls=http://")).unwrap();
-    let mut lock_address: SocketAddr = first.parse().unwrap();
+    let addresses = ["m0", "m1", "m2"].map(|member| -> SocketAddr {
+        let flags = store.flags(member);
+        flags.iter().find_map(|flag| flag.strip_prefix("--listen-peer-urls=http://")).unwrap().parse().unwrap()
+    });
+    let mut lock_address = addresses[0];
     lock_address.set_port(lock_address.port() + 1);
     let _lock = wait_until("the end of another run of this test", WAIT_MAX, || TcpListener::bind(lock_address).ok());
+    // If another program listens on a peer address, this fails before a member dials it.
+    let _reserved = addresses.map(reserve_port);
     store.check();
 }
 
@@ -58,14 +71,15 @@ pub(crate) fn opens_a_cluster(commit: &str) {
 pub(crate) struct Store {
     dir: TempDir,
     /// Flags of the members, and the responses of the release.
-    expected: Value,
+    pub(crate) expected: Value,
 }
 
 impl Store {
     pub(crate) fn unpack(commit: &str, name: &str) -> Store {
         let (dir, archive) = (tempfile::tempdir().unwrap(), releases().join(format!("{commit}/{name}.tar.gz")));
         assert!(Command::new("tar").arg("-xzf").arg(archive).current_dir(&dir).status().unwrap().success());
-        let expected = serde_json::from_slice(&fs::read(dir.path().join("expected.json")).unwrap()).unwrap();
+        let text = fs::read_to_string(dir.path().join("expected.json")).unwrap();
+        let expected = serde_json::from_str(&text.replace("{dir}", dir.path().to_str().unwrap())).unwrap();
         Store { dir, expected }
     }
 
@@ -74,11 +88,18 @@ impl Store {
     }
 
     fn flags(&self, member: &str) -> Vec<&str> {
-        list(&self.expected["members"][member]).iter().map(|flag| flag.as_str().unwrap()).collect()
+        texts(&self.expected["members"][member])
+    }
+
+    /// Runs a command in the directory of the store. The command must succeed. Returns its output.
+    pub(crate) fn run(&self, arguments: &[&str]) -> String {
+        let output = revgate().current_dir(&self.dir).args(arguments).output().unwrap();
+        assert!(output.status.success(), "{arguments:?}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
     }
 
     /// Compares all content, writes, restarts, and reads the old and the new content.
-    fn check(&self) {
+    pub(crate) fn check(&self) {
         let revision = self.expected["revision"].as_i64().unwrap();
         let mut members = self.start();
         for member in &mut members {
@@ -88,6 +109,10 @@ impl Store {
         }
         let written = members[0].write();
         assert!(written > revision);
+        for put in self.expected["puts"].as_array().into_iter().flatten() {
+            let response = members[0].send("/v3/kv/put", &put["request"]);
+            assert_eq!(put["status"], response.status, "put of {}: {}", put["request"]["key"], response.text());
+        }
         members.iter().for_each(|member| member.server.terminate());
         members.into_iter().for_each(|member| assert!(member.server.wait().success()));
 
@@ -108,11 +133,15 @@ impl Store {
         }
     }
 
+    /// Starts a member without peers, and waits until it responds.
+    pub(crate) fn start_member(&self, name: &str, flags: &[&str]) -> Member {
+        Member::new(name, Server::start_unready(&self.path(name), flags))
+    }
+
     /// Starts all members, and waits until each has applied its log.
     fn start(&self) -> Vec<Member> {
         let spawn = |name: &String| {
-            let server = Server::spawn_at(None, &self.path(name), own_address(), &self.flags(name), &[]);
-            Member { name: name.clone(), client: server.client(), server, tokens: HashMap::new() }
+            Member::new(name, Server::spawn_at(None, &self.path(name), own_address(), &self.flags(name), &[]))
         };
         let mut members: Vec<Member> = self.expected["members"].as_object().unwrap().keys().map(spawn).collect();
         wait_until("ready members", WAIT_MAX, || {
@@ -127,25 +156,31 @@ impl Store {
 }
 
 /// A running member of a recorded store.
-struct Member {
+pub(crate) struct Member {
     name: String,
-    server: Server,
+    pub(crate) server: Server,
     client: Client,
     /// Tokens by user.
     tokens: HashMap<String, String>,
 }
 
 impl Member {
-    /// Repeats a request while the member is unavailable. A busy test machine can cause an election at any time.
-    fn post(&mut self, path: &str, request: &Value) -> Response {
-        let mut send = || Some(self.client.post(path, request.to_string()).unwrap());
+    fn new(name: &str, server: Server) -> Member {
+        Member { name: name.to_owned(), client: server.client(), server, tokens: HashMap::new() }
+    }
+
+    /// Sends a POST, or a GET if the request is null. Repeats it while the member is unavailable, because a busy test
+    /// machine can cause an election at any time.
+    fn send(&mut self, path: &str, request: &Value) -> Response {
+        let (method, body) = if request.is_null() { ("GET", String::new()) } else { ("POST", request.to_string()) };
+        let mut send = || Some(self.client.request(method, path, body.as_bytes()).unwrap());
         wait_until(path, WAIT_MAX, || send().filter(|response| !matches!(response.status, 503 | 504)))
     }
 
     fn log_in(&mut self, user: &str) {
         if !self.tokens.contains_key(user) {
             let request = json!({"name": user, "password": format!("password of {user}")});
-            let response = self.post("/v3/auth/authenticate", &request);
+            let response = self.send("/v3/auth/authenticate", &request);
             assert_eq!(response.status, 200, "{user}: {}", response.text());
             self.tokens.insert(user.to_owned(), response.json()["token"].as_str().unwrap().to_owned());
         }
@@ -153,21 +188,22 @@ impl Member {
     }
 
     /// Sends a request as root, which must succeed.
-    fn call(&mut self, path: &str, request: &Value) -> Value {
+    pub(crate) fn call(&mut self, path: &str, request: &Value) -> Value {
         self.log_in("root");
-        let response = self.post(path, request);
+        let response = self.send(path, request);
         assert_eq!(response.status, 200, "{path} {request}: {}", response.text());
         response.json()
     }
 
     /// Repeats a recorded call, and compares the responses.
-    fn compare(&mut self, call: &Value, with_revision: bool) {
+    pub(crate) fn compare(&mut self, call: &Value, with_revision: bool) {
         let (user, path, request) = (call["user"].as_str().unwrap(), call["path"].as_str().unwrap(), &call["request"]);
         self.log_in(user);
-        let response = self.post(path, request);
+        let response = self.send(path, request);
         let context = format!("{user} on {}: {path} {request}", self.name);
         assert_eq!(call["status"], response.status, "{context}: {}", response.text());
-        let [found, expected] = [response.json(), call["response"].clone()].map(|body| stable(body, with_revision));
+        let [found, expected] =
+            [response.json(), call["response"].clone()].map(|body| stable(path, body, with_revision));
         assert_same_fields(&found, &expected, &context);
     }
 
@@ -188,24 +224,37 @@ impl Member {
         assert_eq!(listed["ID"], response["header"]["member_id"]);
     }
 
-    /// Ends the recorded alarm, and writes a key. Returns the revision of the write.
-    fn write(&mut self) -> i64 {
-        let alarm = &self.call("/v3/maintenance/alarm", &json!({}))["alarms"][0];
-        let disarm = json!({"action": "DEACTIVATE", "memberID": alarm["memberID"], "alarm": alarm["alarm"]});
-        self.call("/v3/maintenance/alarm", &disarm);
+    /// Ends the recorded alarms, and writes a key. Returns the revision of the write.
+    pub(crate) fn write(&mut self) -> i64 {
+        for alarm in self.call("/v3/maintenance/alarm", &json!({}))["alarms"].as_array().into_iter().flatten() {
+            let disarm = json!({"action": "DEACTIVATE", "memberID": alarm["memberID"], "alarm": alarm["alarm"]});
+            self.call("/v3/maintenance/alarm", &disarm);
+        }
         let put = json!({"key": base64("new"), "value": base64("written by this version")});
         self.call("/v3/kv/put", &put)["header"]["revision"].as_str().unwrap().parse().unwrap()
     }
 }
 
-fn list(value: &Value) -> &[Value] {
+pub(crate) fn texts(value: &Value) -> Vec<&str> {
+    list(value).iter().map(|text| text.as_str().unwrap()).collect()
+}
+
+pub(crate) fn list(value: &Value) -> &[Value] {
     value.as_array().unwrap()
 }
 
 /// Removes the parts of a response that depend on the time, the member or the wording, and sorts unordered lists.
-fn stable(mut response: Value, with_revision: bool) -> Value {
+fn stable(path: &str, mut response: Value, with_revision: bool) -> Value {
     let fields = response.as_object_mut().unwrap();
     fields.retain(|name, _| !matches!(name.as_str(), "TTL" | "message" | "error"));
+    fields.retain(|name, _| name != "revision" || with_revision);
+    if path == "/migration" {
+        fields.retain(|name, _| matches!(name.as_str(), "state" | "source_cluster_id" | "revision"));
+    }
+    for quota in fields.get_mut("quotas").and_then(Value::as_array_mut).into_iter().flatten() {
+        quota["violations"].take();
+        quota["used"]["history_bytes"].take();
+    }
     if let Some(Value::Object(header)) = fields.get_mut("header") {
         header.retain(|name, _| name == "cluster_id" || (name == "revision" && with_revision));
     }

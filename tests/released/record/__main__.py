@@ -8,6 +8,8 @@ import shutil
 import subprocess
 import tempfile
 
+import backups
+import following
 import interfaces
 import rust_paths
 import stores
@@ -24,19 +26,30 @@ def export(commit, source):
 
 
 def build(source):
-    """Returns the program and the description of the library in rustdoc's JSON format."""
+    """Returns the path of the program."""
     target = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target" / "released")).resolve()
-    variables = {**os.environ, "CARGO_TARGET_DIR": str(target), "CARGO_PROFILE_DEV_DEBUG": "0"}
+    directories = {"CARGO_TARGET_DIR": str(target), "CARGO_BUILD_BUILD_DIR": str(target)}
+    variables = {**os.environ, **directories, "CARGO_PROFILE_DEV_DEBUG": "0"}
     subprocess.run(["cargo", "build", "--locked", "--bin", "revgate"], cwd=source, env=variables, check=True)
-    rustdoc = ["cargo", "rustdoc", "--locked", "--lib", "--", "-Z", "unstable-options", "--output-format", "json"]
-    subprocess.run(rustdoc, cwd=source, env={**variables, "RUSTC_BOOTSTRAP": "revgate"}, check=True)
-    return target / "debug" / "revgate", target / "doc" / "revgate.json"
+    return target / "debug" / "revgate"
+
+
+def record_stores(program, work, release):
+    etcd = subprocess.check_output([ROOT / ".ci" / "fetch-etcd"], text=True).strip()
+    stores.record(program, work, release)
+    backups.record(program, work, release)
+    following.record(program, etcd, work, release)
+
+
+def record_rust_api(commit, work, release):
+    subprocess.run([RELEASED / "rustdoc-json", work / "rustdoc.json", commit], check=True)
+    rust_paths.record(json.loads((work / "rustdoc.json").read_text()), release)
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("commit")
-    parser.add_argument("--built", nargs=2, type=pathlib.Path, metavar=("PROGRAM", "JSON"), help="skip the build")
+    parser.add_argument("--program", type=pathlib.Path, help="an existing build of the commit")
     parser.add_argument("--lists-only", action="store_true", help="keep the recorded stores")
     arguments = parser.parse_args()
     commit = subprocess.check_output(["git", "rev-parse", "--short=7", arguments.commit], cwd=ROOT, text=True).strip()
@@ -46,12 +59,13 @@ def main():
         work = pathlib.Path(name)
         source = work / "source"
         export(commit, source)
-        program, rustdoc = (path.resolve() for path in arguments.built or build(source))
+        program = (arguments.program or build(source)).resolve()
         if not arguments.lists_only:
-            stores.record(program, source, work, release)
+            record_stores(program, work, release)
+            (release / "rust_breaks.txt").write_text("# Breaks of the Rust API that a later release contains.\n")
         (release / "interfaces.txt").write_text(interfaces.record(program, source, work))
         shutil.copyfile(source / "charts" / "revgate" / "values.yaml", release / "values.yaml")
-        rust_paths.record(json.loads(rustdoc.read_text()), release)
+        record_rust_api(commit, work, release)
     print(f"recorded {release}; add it to tests/released/main.rs")
 
 

@@ -2,13 +2,26 @@
 
 import json
 
-from member import b64
+from member import b64, wait_until
 
 ALL_KEYS = {"key": b64(b"\0"), "range_end": b64(b"\0")}
 USERS, ROLES = ("root", "alice", "bob", "certificate"), ("root", "reader", "writer")
 LEASES = (7, 8, 2**63 - 1)
 # The test looks for this value in the data file of a killed member.
 LAST_VALUE = "the last acknowledged write"
+# Keys whose times and authors are recorded.
+HISTORIES = ("app/counter", "app/again", "app/unchanged", "leased/9", "leased/moved", "many/110", "last")
+LARGE_VALUE = "v" * 3_000
+# Puts that show the effect of the quotas, with the status of the release. Together, they leave all values unchanged.
+QUOTA_PUTS = [
+    ("tenants/a/second", "", 429),
+    ("full/key", LARGE_VALUE * 2, 429),
+    # A small update is accepted only because the quota has stored the size that its prefix already had.
+    ("full/key", LARGE_VALUE + "more", 200),
+    ("full/key", LARGE_VALUE, 200),
+    ("tenants/a/key", LARGE_VALUE + "more", 200),
+    ("tenants/a/key", LARGE_VALUE, 200),
+]
 
 
 def prefix(text):
@@ -21,7 +34,42 @@ def add_user(member, name, *roles):
         member.call("auth/user/grant", user=name, role=role)
 
 
+def set_quota(member, name, **limits):
+    status, response = member.send("PUT", f"/quota/{name}", limits)
+    assert status in (200, 201), (name, response)
+
+
 def write_first_half(member):
+    """Writes keys, leases, users and quotas. Returns the compacted revision."""
+    # A new cluster refuses quotas, and stores no times, until it has raised its feature level.
+    wait_until("the feature level", lambda: member.send("PUT", "/quota/dropped/", {"keys": 1})[0] in (200, 201))
+    compacted = write_first_half_by_etcd_api(member)
+    for key in ("full/key", "tenants/a/key"):
+        member.put(key, LARGE_VALUE)
+    set_quota(member, "full/", bytes=100)
+    set_quota(member, "app/", keys=1_000)
+    return compacted
+
+
+def write_second_half(member):
+    """Changes all of the first half, and raises an alarm. A killed member has these writes only in its log."""
+    member.log_in("root")
+    set_quota(member, "tenants/", keys=1, bytes=100, each_child=True)
+    set_quota(member, "app/", keys=0, report_only=True)
+    set_quota(member, "rates%FF/", writes_per_second=100, bytes_per_second=2**20)
+    assert member.send("DELETE", "/quota/dropped/")[0] in (200, 204)
+    for put in quota_puts():
+        assert member.post("/v3/kv/put", put["request"])[0] == put["status"], put
+    write_second_half_by_etcd_api(member)
+    member_id = member.call("maintenance/status")["header"]["member_id"]
+    member.call("maintenance/alarm", action="ACTIVATE", memberID=member_id, alarm="NOSPACE")
+
+
+def quota_puts():
+    return [{"request": {"key": b64(key), "value": b64(value)}, "status": status} for key, value, status in QUOTA_PUTS]
+
+
+def write_first_half_by_etcd_api(member):
     """Writes a history, compacts a part of it, and turns authentication on. Returns the compacted revision."""
     for version in range(3):
         member.put("app/counter", str(version))
@@ -48,12 +96,13 @@ def write_first_half(member):
     add_user(member, "dropped")
     member.call("auth/user/add", name="certificate", options={"no_password": True})
     member.call("auth/enable")
+    member.log_in("root")
+    member.put("app/counter", "3")
     return compacted
 
 
-def write_second_half(member):
-    """Writes keys, leases, users and an alarm. A killed member has these writes only in its log."""
-    member.log_in("root")
+def write_second_half_by_etcd_api(member):
+    """Writes keys, leases and users. The client must be logged in as root."""
     member.put("app/again", "second life")
     for lease in LEASES[1:]:
         member.call("lease/grant", ID=lease, TTL=100_000)
@@ -74,13 +123,14 @@ def write_second_half(member):
     member.call("auth/user/add", name="bob", password="replaced")
     member.call("auth/user/changepw", name="bob", password="password of bob")
     member.call("auth/user/grant", user="bob", role="writer")
+    member.log_in("bob")
+    member.put("app/counter", "4")
+    member.log_in("root")
     # Enough keys for a branch page.
     many = [{"request_put": {"key": b64(f"many/{number:03}"), "value": b64("x" * 60)}} for number in range(120)]
     member.call("kv/txn", success=many)
     member.call("kv/deleterange", **prefix("many/11"))
     member.put("last", LAST_VALUE)
-    member_id = member.call("maintenance/status")["header"]["member_id"]
-    member.call("maintenance/alarm", action="ACTIVATE", memberID=member_id, alarm="NOSPACE")
 
 
 def questions(revision):
@@ -112,15 +162,25 @@ def events(member, start_revision, revision):
     return {"request": request, "events": found}
 
 
+def ask(member, user, path, request=None):
+    """Returns a call with its response. A call without a request uses GET, and must succeed."""
+    status, response = member.send("GET" if request is None else "POST", path, request)
+    assert status == 200 or (request is not None and status < 500), (path, request, response)
+    return {"user": user, "path": path, "request": request, "status": status, "response": response}
+
+
 def read(member, compacted):
     """Returns everything that the member reports about its content."""
     member.log_in("root")
     revision = int(member.call("kv/range", key=b64("last"))["header"]["revision"])
-    watch, calls, logged_in = events(member, compacted + 1, revision), [], "root"
+    watch, logged_in = events(member, compacted + 1, revision), "root"
+    quotas = ask(member, "root", "/quota")
+    calls = [quotas, ask(member, "root", "/migration")]
+    calls += [ask(member, "root", f"/kv/{key}?history") for key in HISTORIES]
     for user, path, request in questions(revision):
         if user != logged_in:
             member.log_in(user)
             logged_in = user
-        status, response = member.post(f"/v3/{path}", request)
-        calls.append({"user": user, "path": f"/v3/{path}", "request": request, "status": status, "response": response})
-    return {"revision": revision, "watch": watch, "calls": calls}
+        calls.append(ask(member, user, f"/v3/{path}", request))
+    puts = quota_puts() if quotas["response"]["quotas"] else []
+    return {"revision": revision, "watch": watch, "calls": calls, "puts": puts}

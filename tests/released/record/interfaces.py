@@ -4,11 +4,17 @@ import json
 import re
 import subprocess
 
-from member import Member, b64
+from member import Member, b64, wait_until
 
 # Routes that the OpenAPI document does not list. Those that the release answers are recorded.
 UNLISTED_ROUTES = [("GET", "/"), ("GET", "/console"), ("GET", "/console/"), ("POST", "/v3beta/kv/range")]
-PARAMETERS = {"{key}": "folder/key", "{folder}": "folder", "{name}": "name", "{check}": "serializable_read"}
+PARAMETERS = {
+    "{key}": "folder/key",
+    "{folder}": "folder",
+    "{name}": "name",
+    "{check}": "serializable_read",
+    "{prefix}": "limited/",
+}
 
 
 def command_line(program, words=()):
@@ -41,7 +47,7 @@ def settings(program, source):
     yield from (f"setting {name}" for name in names)
     paths = (source / "src/cli/serve/flags.rs", source / "src/cli/flags.rs")
     code = next(path for path in paths if path.exists()).read_text()
-    for alias, field in re.findall(r'\balias = "([\w-]+)"(?:(?!///).)*?pub\S* (\w+):', code, re.DOTALL):
+    for alias, field in re.findall(r'\balias = "([\w-]+)"(?:(?!///).)*?pub(?:\(.*?\))? (\w+):', code, re.DOTALL):
         yield f"spelling {field.replace('_', '-')} --{alias}=1"
     for enum, body in re.findall(r"enum (\w+) \{(.*?)\n}", code, re.DOTALL):
         for aliases in re.findall(r"#\[value\(alias(?:es)? = (.*)\)]", body):
@@ -55,6 +61,11 @@ def routes(member, source):
     for method, path in listed + UNLISTED_ROUTES:
         example = re.sub(r"{\w+}", lambda match: PARAMETERS[match[0]], path)
         member.put("folder/key", "value")
+        if path.startswith("/quota/"):
+            member.send("PUT", example, {"keys": 0})
+        if (method, path) == ("GET", "/lock/{name}"):
+            member.send("PUT", "/lock/held", {})
+            example = "/lock/held"
         # The body is invalid, so that no call has an effect or waits.
         with member.open(method, example, "" if method in ("GET", "DELETE") else "{") as response:
             if response.status not in (404, 405):
@@ -75,11 +86,19 @@ def rpcs(source):
             yield from (f"{kind} /{package}.{service}/{method}" for method in re.findall(r"\brpc (\w+)", body))
 
 
+def scrape(member):
+    with member.open("GET", "/metrics") as response:
+        return response.read().decode()
+
+
 def metrics(member, source):
     """Yields the exported metrics. Those with labels come from the source too, as they appear only after their use."""
     member.call("kv/range", key=b64("folder/key"))
-    with member.open("GET", "/metrics") as response:
-        text = response.read().decode()
+    if member.send("PUT", "/quota/", {"bytes": 1, "report_only": True})[0] < 300:
+        member.put("beyond the quota", "value")
+        wait_until("the violation of the quota", lambda: "_quota_violations_total{" in scrape(member))
+        wait_until("the use of the quota", lambda: "_quota_used_ratio{" in scrape(member))
+    text = scrape(member)
     for name, kind in re.findall(r"^# TYPE (\S+) (\S+)", text, re.MULTILINE):
         sample = re.search(rf"^{name}(?:_count)?(\{{.*}})? ", text, re.MULTILINE)[1] or ""
         yield " ".join(["metric", name, kind, *sorted(re.findall(r'(\w+)="[^"]*"', sample))])

@@ -30,14 +30,27 @@ def wait_until(what, look):
         time.sleep(0.02)
 
 
+def in_directory(directory, arguments):
+    """Replaces `{dir}`, which stands for the directory of an archive."""
+    return [argument.replace("{dir}", str(directory)) for argument in arguments]
+
+
+def run(program, directory, *arguments):
+    """Runs a command that must succeed, and returns its output."""
+    return subprocess.check_output([program, *in_directory(directory, arguments)], cwd=directory, env={}, text=True)
+
+
 class Member:
     """A server process. Leaving the `with` block kills it."""
+
+    SUBCOMMAND = ("serve",)
 
     def __init__(self, program, data_dir, flags):
         self.host, self.token = loopback_address(), None
         self.url = f"http://{self.host}:{CLIENT_PORT}"
-        command = [program, "serve", f"--data-dir={data_dir}", f"--listen-client-urls={self.url}", "--log-level=error"]
-        self.process = subprocess.Popen([*command, *flags], env={}, cwd=data_dir.parent, stdout=subprocess.DEVNULL)
+        command = [program, *self.SUBCOMMAND, f"--data-dir={data_dir}", f"--listen-client-urls={self.url}"]
+        command += ["--log-level=error", *in_directory(data_dir.parent, flags)]
+        self.process = subprocess.Popen(command, env={}, cwd=data_dir.parent, stdout=subprocess.DEVNULL)
 
     def __enter__(self):
         return self
@@ -67,9 +80,12 @@ class Member:
             client.request(method, path, body, {"Authorization": self.token} if self.token else {})
             yield client.getresponse()
 
+    def send(self, method, path, request=None):
+        with self.open(method, path, "" if request is None else json.dumps(request)) as response:
+            return response.status, json.loads(response.read() or "{}")
+
     def post(self, path, request):
-        with self.open("POST", path, json.dumps(request)) as response:
-            return response.status, json.load(response)
+        return self.send("POST", path, request)
 
     def call(self, path, **request):
         status, response = self.post(f"/v3/{path}", request)

@@ -3,11 +3,10 @@
 import contextlib
 import json
 import shutil
-import subprocess
 import tarfile
 
 import content
-from member import PEER_PORT, Member, loopback_address
+from member import PEER_PORT, Member, loopback_address, run
 
 FLAGS = [
     "--advertise-client-urls=http://client.invalid:2379",
@@ -16,16 +15,19 @@ FLAGS = [
     "--wal-segment-bytes=262144",
 ]
 NO_COMMITS = ["--backend-batch-interval=1h", "--backend-batch-limit=1000000"]
+AS_ROOT = "--user=root:password of root"
 
 
 def pack(directory, release, members, expected):
     """Writes the archive. `members` has the flags for each data dir."""
     (directory / "expected.json").write_text(json.dumps({"members": members, **expected}, indent=1))
+    for file in filter(lambda path: path.is_file(), directory.rglob("*")):
+        assert bytes(directory.parent) not in file.read_bytes(), f"{file} contains a temporary path"
 
     def without_owner(entry):
         return entry.replace(uid=0, gid=0, uname="", gname="", mtime=0, deep=False)
 
-    with tarfile.open(release / f"{directory.name}.tar.gz", "w:gz", format=tarfile.USTAR_FORMAT) as archive:
+    with tarfile.open(release / f"{directory.name}.tar.gz", "w:gz", format=tarfile.PAX_FORMAT) as archive:
         for path in sorted(directory.iterdir()):
             archive.add(path, path.name, filter=without_owner)
 
@@ -41,6 +43,14 @@ def running(program, directory, members):
         yield started
 
 
+def record_export(program, member, directory, release):
+    directory.mkdir()
+    (directory / "export.jsonl").write_text(run(program, directory, "export", "", f"--endpoint={member.url}", AS_ROOT))
+    member.log_in("root")
+    expected = {"kvs": member.call("kv/range", **content.ALL_KEYS)["kvs"], "leases": list(map(str, content.LEASES))}
+    pack(directory, release, {}, expected)
+
+
 def record_stopped_and_snapshot(program, work, release):
     stopped, snapshot, members = work / "stopped", work / "snapshot", {"default": FLAGS}
     snapshot.mkdir()
@@ -48,13 +58,12 @@ def record_stopped_and_snapshot(program, work, release):
         compacted = content.write_first_half(member)
         content.write_second_half(member)
         expected = content.read(member, compacted)
-        save = ["snapshot", "save", snapshot / "snapshot.db", f"--endpoint={member.url}"]
-        subprocess.run([program, *save, "--user=root:password of root"], check=True, env={})
+        run(program, snapshot, "snapshot", "save", "snapshot.db", f"--endpoint={member.url}", AS_ROOT)
+        record_export(program, member, work / "export", release)
         member.stop()
     pack(stopped, release, members, expected)
 
-    restore = ["snapshot", "restore", snapshot / "snapshot.db", f"--data-dir={snapshot / 'default'}"]
-    subprocess.run([program, *restore], check=True, env={})
+    run(program, snapshot, "snapshot", "restore", "snapshot.db", "--data-dir=default")
     with running(program, snapshot, members) as (member,):
         restored = content.read(member, compacted)
     assert restored["watch"] == expected["watch"]
@@ -62,15 +71,18 @@ def record_stopped_and_snapshot(program, work, release):
     pack(snapshot, release, members, restored)
 
 
-def record_killed(program, work, release):
-    killed, members = work / "killed", {"default": FLAGS}
+def record_killed(program, killed, release, flags):
+    members = {"default": flags}
     with running(program, killed, members) as (member,):
         compacted = content.write_first_half(member)
         member.stop()
-    with running(program, killed, {"default": FLAGS + NO_COMMITS}) as (member,):
+    with running(program, killed, {"default": flags + NO_COMMITS}) as (member,):
         content.write_second_half(member)
         expected = content.read(member, compacted)
     assert content.LAST_VALUE.encode() not in (killed / "default/member/snap/db").read_bytes()
+    # The links of --wal-dir name the last known directories. A start compares only their numbers.
+    for link in (*killed.rglob("wal-dir"), *killed.rglob("data-dir")):
+        link.write_text(link.read_text().replace(str(killed.resolve()), "/nonexistent"))
     pack(killed, release, members, expected)
 
 
@@ -87,12 +99,10 @@ def record_cluster(program, work, release):
     """Records a follower that was stopped and lacks the second half, and two members that were killed."""
     cluster, members = work / "cluster", cluster_flags()
     with running(program, cluster, members) as started:
-        # A release without changes of the membership refuses this.
-        learner = {"peerURLs": [f"http://{loopback_address()}:{PEER_PORT}"], "isLearner": True}
-        status, added = started[0].post("/v3/cluster/member/add", learner)
-        print(f"adding and removing a learner: HTTP {status}")
-        if status == 200:
-            started[0].call("cluster/member/remove", ID=added["member"]["ID"])
+        # The test listens on this address, so a member that replays the change dials no other program.
+        url = members["m0"][-1].split("=")[1].replace(f":{PEER_PORT}", f":{PEER_PORT + 1}")
+        added = started[0].call("cluster/member/add", peerURLs=[url], isLearner=True)
+        started[0].call("cluster/member/remove", ID=added["member"]["ID"])
         compacted = content.write_first_half(started[0])
         started[0].log_in("root")
         leader = started[0].call("maintenance/status")
@@ -106,8 +116,8 @@ def record_cluster(program, work, release):
     pack(cluster, release, members, expected)
 
 
-def record(program, source, work, release):
+def record(program, work, release):
     record_stopped_and_snapshot(program, work, release)
-    record_killed(program, work, release)
-    if (source / "src/proto/revgate/peer.proto").exists():
-        record_cluster(program, work, release)
+    record_killed(program, work / "killed", release, FLAGS)
+    record_killed(program, work / "wal_dir", release, [*FLAGS, "--wal-dir={dir}/log"])
+    record_cluster(program, work, release)
