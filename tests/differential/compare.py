@@ -30,6 +30,8 @@ def masked(value, server, saved, name=None, parent=None):
 
 
 def masked_text(text, server, saved):
+    # Go's protobuf library prints one or two spaces, depending on a hash of the program.
+    text = text.replace("  alarm:", " alarm:")
     for name, value in saved.items():
         if isinstance(value, str) and len(value) >= SAVED_LENGTH_MIN:
             text = text.replace(value, f"<{name}>")

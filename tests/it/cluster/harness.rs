@@ -177,6 +177,13 @@ impl Cluster {
         self.network.cut.send_modify(|cut| cut.clear());
     }
 
+    /// Like [`reconnect`](Self::reconnect), but loses the data that was held back. The buffers of a connection can hold
+    /// all entries that the leader has purged in the meantime.
+    pub(super) fn reconnect_with_loss(&self) {
+        self.network.resets.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        self.reconnect();
+    }
+
     pub(super) fn client(&self, member: usize) -> Client {
         Client::new(self.addresses[member])
     }

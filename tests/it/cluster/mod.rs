@@ -125,7 +125,7 @@ fn a_member_catches_up_by_snapshot_and_keeps_its_identity() {
             try_call(&mut cluster.client(writer), "/v3/kv/txn", &filler).filter(|_| !first.exists())
         });
     }
-    cluster.reconnect();
+    cluster.reconnect_with_loss();
     cluster.wait_for_output(away, "installed a snapshot");
     assert!(number(&watch.next_json()["result"]["events"][0]["kv"]["mod_revision"]) <= revision);
     cluster.put(away, "key", "after");

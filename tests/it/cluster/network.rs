@@ -31,6 +31,8 @@ pub(super) struct Network {
     pub(super) rate: AtomicUsize,
     /// Number of connections that will stall for ever in the middle of a large transfer.
     pub(super) stalls: AtomicUsize,
+    /// A counter whose increase closes the connections that hold back data, as soon as their cut ends.
+    pub(super) resets: AtomicUsize,
     /// Process ids by member.
     pub(super) processes: Mutex<BTreeMap<usize, u32>>,
 }
@@ -66,7 +68,11 @@ impl Network {
             if let rate @ 1.. = self.rate.load(Relaxed) {
                 tokio::time::sleep(Duration::from_secs_f64(read as f64 / rate as f64)).await;
             }
+            let resets = self.resets.load(Relaxed);
             drop(cut.wait_for(|cut| !cut.contains(&link)).await);
+            if self.resets.load(Relaxed) != resets {
+                break;
+            }
             sink.write_all(&buffer[..read]).await?;
         }
         Ok(())

@@ -47,7 +47,7 @@ fn miss_and_install_snapshot(cluster: &Cluster, change: impl FnOnce(usize)) -> u
         let is_purged = newest_segments.iter().all(|segment| !segment.exists());
         try_call(&mut cluster.client(writer), "/v3/kv/txn", &filler).filter(|_| is_purged)
     });
-    cluster.reconnect();
+    cluster.reconnect_with_loss();
     wait_until("a snapshot", WAIT_MAX, || (installs() > installs_before).then_some(()));
     away
 }
