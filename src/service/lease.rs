@@ -93,8 +93,16 @@ impl LeaseService {
         caller: &Caller,
         request: pb::LeaseRevokeRequest,
     ) -> Result<pb::LeaseRevokeResponse, ApiError> {
+        let mut has_begun = false;
         loop {
-            let applied = self.core.propose(caller, Request::LeaseRevoke(request)).await?.response;
+            let applied = match self.core.propose(caller, Request::LeaseRevoke(request)).await {
+                // The first command lets the lease expire, so the leader may have deleted the rest.
+                Err(ApiError::LeaseNotFound) if has_begun => {
+                    Applied::LeaseRevoke(Some(pb::LeaseRevokeResponse { header: self.core.current_header() }))
+                }
+                result => result?.response,
+            };
+            has_begun = true;
             let Applied::LeaseRevoke(response) = applied else { return Err(wrong_outcome("lease revoke")) };
             // Below feature level 3, a lease with many keys takes several commands.
             if let Some(mut response) = response {

@@ -298,6 +298,21 @@ fn a_large_deletion_takes_one_revision_once_all_members_are_upgraded() {
 }
 
 #[test]
+fn a_revocation_in_parts_succeeds_if_the_leader_deletes_the_last_part() {
+    simulate(1, async {
+        let cluster = Cluster::start(3, None).await;
+        cluster.network.lock().old_members.extend([1, 2, 3].map(|id| (id, 2)));
+        let leader = cluster.settle().await;
+        let follower = cluster.member(leader.id % 3 + 1).unwrap();
+        let lease = Cluster::fill_lease(&leader, 3 * DELETED_KEYS_MAX).await.unwrap();
+        cluster.network.lock().delays.insert(follower.id, SLOW);
+        assert_eq!(follower.revoke(lease).await, Ok(()));
+        assert_eq!(follower.revoke(lease).await, Err(ApiError::LeaseNotFound));
+        cluster.finish().await;
+    });
+}
+
+#[test]
 fn a_revocation_that_would_exhaust_the_memory_is_refused_unless_the_lease_has_expired() {
     scenario(1, async |_, leader, _| {
         let keys = 3 * DELETED_KEYS_MAX;
