@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
 # Runs end-to-end tests of etcd, which use etcdctl and curl: the package `common`, and the tests TestCtlV3* and TestCurl* of the
-# package `e2e`. tests/etcd/left-out lists the exceptions with reasons.
+# package `e2e`. tests/etcd/left-out lists the exceptions with reasons. The short form runs a test of each area.
 #   .ci/suites/etcdctl.sh PACKAGE/TEST...                             runs only these tests
 #   ORIGINAL=1 ETCD_BINARY="$(.ci/fetch-etcd)" .ci/suites/etcdctl.sh  runs them against a real etcd
 source "$(dirname "$0")/../lib.sh"
 
 readonly BUILD="$TOOL_DIR/etcd-tests"
+readonly SHORT='/Test(Alarm|Auth(Txn|PrefixPerm)|Compact|DefragOnline|Endpoint.*|KV(Put|Get|Delete)|LeaseGrantRevoke|MemberList|Txn.*|Watch'\
+'|CtlV3(AuthCertCN|AuthAndWatch|Elect|Lock|MakeMirror|MemberAddAsLearner|Snapshot)|CurlV3(KVBasic|Watch|LeaseGrant|Auth))$'
 readonly MODULE=go.etcd.io/etcd/tests/v3
 
 have curl curl && etcd_tool etcdctl && etcd_tool etcdutl && go_modules tests/etcd || skip "etcd's tools and tests are not available here"
@@ -51,7 +53,7 @@ else
     {
         "$BUILD/common.test" -test.list ^Test | sed 's|^Test|common/&|'
         "$BUILD/e2e.test" -test.list '^Test(CtlV3|Curl)' | sed 's|^Test|e2e/&|'
-    } | grep -vE "$(grep -v / <<<"$LEFT_OUT" | sed 's|^^|/|')" >"$WORK/tests"
+    } | grep -vE "$(grep -v / <<<"$LEFT_OUT" | sed 's|^^|/|')" | grep -E "$(short_or_long "$SHORT" .)" >"$WORK/tests"
 fi
 # The tests mostly wait, so two run at a time. They use the same ports, so this requires a separate network for
 # each test.

@@ -21,8 +21,8 @@ fn compact_and_wait(store: &Store, revision: i64) {
 /// Returns the state at a time, by looking at every revision.
 fn expected_at(model: &BTreeMap<i64, Stamp>, (compacted, current): (i64, i64), millis: u64) -> RevisionAt {
     let history = compacted.max(2)..=current;
-    let newest = history.clone().rfind(|revision| model.get(revision).is_some_and(|stamp| stamp.millis <= millis));
-    let revision = newest.unwrap_or(history.start() - 1);
+    let newest = model.range(history.start()..).rfind(|(_, stamp)| stamp.millis <= millis);
+    let revision = newest.map_or(history.start() - 1, |(revision, _)| *revision);
     if revision < current && !model.contains_key(&(revision + 1)) {
         let later = model.range(revision + 1..).next();
         if revision + 1 != compacted || later.is_none_or(|(later, _)| *later != compacted + 1) {

@@ -189,7 +189,7 @@ fn number(name: &str) -> Option<u64> {
 }
 
 #[test]
-#[ignore = "takes several seconds: .ci/run long_tests"]
+#[ignore = "takes several seconds: .ci/run bitflips"]
 fn detects_flipped_bits_that_change_the_data() {
     let flips = number("REVGATE_BITFLIPS").map_or(FLIPS_DEFAULT, |flips| flips as usize);
     let mut rng = Rng::with_seed(number("REVGATE_BITFLIPS_SEED").unwrap_or(SEED_DEFAULT));
