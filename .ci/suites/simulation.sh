@@ -28,10 +28,10 @@ simulate() {
 # Prints only the results, because each detected defect causes a panic.
 detect_defects() { "${tests[@]}" deliberate_defects -- --ignored --nocapture 2>&1 | grep -E 'simulation: |not detected'; }
 
-check "no invariant is violated" simulate clusters_stay_consistent "$(short_or_long 1..60 1..3000)"
-check "the backups are right" simulate backups_restore_every_state "$(short_or_long 1..10 1..1000)"
+check "no invariant is violated" simulate clusters_stay_consistent "$(short_or_long 1..30 1..3000)"
+check "the backups are right" simulate backups_restore_every_state "$(short_or_long 1..6 1..1000)"
 if [ -z "${REVGATE_SEEDS:-}" ]; then
-    check "a seed repeats a run" simulate a_seed_repeats_a_run "$(short_or_long 1..6 1..200)"
+    check "a seed repeats a run" simulate a_seed_repeats_a_run "$(short_or_long 1..4 1..200)"
     if [ -n "${REVGATE_CI_LONG:-}" ]; then check "the checks detect deliberate defects" detect_defects; fi
 fi
 finish
