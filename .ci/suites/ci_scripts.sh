@@ -68,7 +68,7 @@ check "a failure prints its command" repeats '.ci/run sample' 'check a false; fi
 check "a failed test prints its own command" repeats 'REVGATE_CI_TEST=a::b .ci/run sample' \
     'run_cargo_tests 1 echo test a::b ... FAILED; finish'
 SAMPLE_SEED=7 check "the command has the seed" repeats 'SAMPLE_SEED=7 .ci/run sample' 'check a false; finish'
-suite sample 'check a "$(short_or_long true false)"; finish'
+suite sample 'short_or_long true false | contains true; check a true; finish'
 check "a suite has two forms" ends_with 1 "2 passed, 1 failed, 0 skipped" sample sample:long
 check "a missing form fails" ends_with 1 "the suite format has only one form; run \`.ci/run format\`" format:long
 suite sample 'check a test -e installed; finish'
