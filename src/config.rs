@@ -10,7 +10,7 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 pub use self::settings::Settings;
 pub(crate) use self::{
-    settings::{BackupConfig, ExtendedConfig, FollowConfig, IntegrityConfig},
+    settings::{BackupConfig, FollowConfig, IntegrityConfig},
     tls_policy::*,
 };
 
@@ -228,7 +228,7 @@ impl Default for Transport {
 }
 
 /// Settings of a member. [`Settings`] extends this struct with further flags, such as `--wal-dir`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// The member's name.
     pub name: String,

@@ -286,6 +286,7 @@ metrics! {
         "revgate_range_streamed_bytes_total",
         "Bytes of range responses that were sent while the range was read."
     );
+    mode: IntGaugeVec = gauge_vec("revgate_mode", "1 for the mode of this member, 0 for its earlier modes.", &["mode"]);
     damaged: IntGauge =
         gauge("revgate_damaged", "1 while the files of this member are damaged, or differ from those of the others.");
     scrub_progress: Gauge =

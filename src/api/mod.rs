@@ -57,7 +57,7 @@ pub use self::{
 };
 pub(crate) use self::{
     net::{
-        dial::dialer,
+        dial::{connect_tcp, dialer},
         pem::read_pem_key,
         tls::{Port, RevocationList, self_signed::ensure as ensure_self_signed},
     },

@@ -30,7 +30,7 @@ use crate::{
     clock::Clock,
     config::Config,
     error::ApiError,
-    members::{FEATURE_LEVEL, LINEAGE_LEVEL, Lineage, Members, NewMember, STAMP_LEVEL},
+    members::{FEATURE_LEVEL, Feature, Lineage, Members, NewMember},
     memory::{RESPONSES_BYTES_MAX, SMALL_WRITE_RESPONSE_BYTES},
     metrics::{Metrics, Time},
     mvcc::{Callback, ChangeSet, KeyRange, LogPosition, Replacement, Stamp},
@@ -96,7 +96,7 @@ impl Applier {
         // Each member disarms only its own alarm, so a removed member's alarm would block writes forever.
         let ReplicatedState { alarms, members, store, .. } = &self.state;
         for raised in alarms.list().into_iter().filter(|raised| members.is_removed(raised.member_id)) {
-            let alarm = if members.feature_level() >= LINEAGE_LEVEL { raised.alarm } else { AlarmType::Nospace.into() };
+            let alarm = if members.allows(Feature::Lineage) { raised.alarm } else { AlarmType::Nospace.into() };
             let action = AlarmAction::Deactivate.into();
             let disarmed = alarms.execute(AlarmRequest { action, member_id: raised.member_id, alarm }, Origin::Client);
             disarmed.into_iter().for_each(|(_, writes)| store.stage(writes));
@@ -106,10 +106,9 @@ impl Applier {
 
     /// Sets the lineage if the commands of the entry that is applied next raise the feature level to the one that has it.
     pub(crate) fn prepare_lineage(&mut self, commands: &[InternalRaftRequest], lineage: Lineage) {
-        let raises =
-            |command: &InternalRaftRequest| matches!(command.request, Some(Request::FeatureLevelSet(LINEAGE_LEVEL..)));
+        let raises = |command: &InternalRaftRequest| matches!(command.request, Some(Request::FeatureLevelSet(level)) if level >= Feature::Lineage.level());
         if commands.iter().any(raises)
-            && self.state.members.feature_level() < LINEAGE_LEVEL
+            && !self.state.members.allows(Feature::Lineage)
             && lineage.index > self.position.index
         {
             self.state.store.stage(vec![self.state.members.set_lineage(lineage)]);
@@ -186,8 +185,7 @@ impl Applier {
         let mut outcomes = Vec::with_capacity(commands.len());
         let mut began = Instant::now();
         // Members of an earlier level would store no stamps, and all members must have the same.
-        let millis =
-            millis.filter(|_| self.state.members.feature_level() >= STAMP_LEVEL || self.state.members.has_one());
+        let millis = millis.filter(|_| self.state.members.allows(Feature::Stamps));
         let mut author = None;
         for command in commands {
             let user = command.header.as_ref().map_or("", |header| &header.username);
@@ -229,7 +227,7 @@ impl Applier {
             // An operator needs these commands to log in and disarm the alarm.
             Request::Alarm(_) | Request::Authenticate(_) | Request::AuthDisable(_) => {}
             // A member that replaces a damaged one needs this command to become a voter.
-            Request::ClusterMemberAttrSet(_) if self.state.members.feature_level() >= LINEAGE_LEVEL => {}
+            Request::ClusterMemberAttrSet(_) if self.state.members.allows(Feature::Lineage) => {}
             // A frozen etcd must get its writes back.
             Request::Follow(FollowRequest { step: Some(Step::Release(_) | Step::Thawed(_)) }) => {}
             _ if self.state.alarms.is_raised(AlarmType::Corrupt) => return Err(ApiError::Corrupt.into()),
@@ -241,7 +239,7 @@ impl Applier {
             return Ok(Applied::FeatureLevel);
         }
         // The proposing member did not know yet that the cluster follows.
-        if self.state.members.follow.is_active() && follow::authority(request) != follow::Authority::Local {
+        if self.state.members.follow.is_active() && !follow::is_local(request) {
             return Err(follow::refused_while_following(
                 "the write was not sent to etcd: start every member with --follow",
             )

@@ -9,44 +9,28 @@ use super::{Failure, FatalCause, ReplicatedState, attach_keys};
 use crate::{
     error::ApiError,
     lease::PLACEHOLDER_TTL_SECS,
-    members::{FOLLOW_LEVEL, Following, VerifiedHash},
+    members::{Feature, Following, VerifiedHash},
     proto::revgatepb::{
         CopyStart, FollowRequest, ImportedChanges, ImportedLeases, ImportedUsers, follow_request::Step,
         internal_raft_request::Request,
     },
 };
 
-/// The side that decides on a command while the cluster follows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Authority {
-    /// The command concerns only this cluster.
-    Local,
-    /// The command changes keys or leases, and goes to etcd.
-    Forwarded,
-    /// The command changes users or roles, which clients must do on etcd.
-    Source,
-}
-
-pub(crate) fn authority(request: &Request) -> Authority {
-    match request {
-        Request::Put(_)
-        | Request::DeleteRange(_)
-        | Request::Txn(_)
-        | Request::Compaction(_)
-        | Request::LeaseGrant(_)
-        | Request::LeaseRevoke(_) => Authority::Forwarded,
+/// Returns true if a command concerns only this cluster, and not the data of a followed etcd.
+pub(crate) fn is_local(request: &Request) -> bool {
+    matches!(
+        request,
         Request::Alarm(_)
-        | Request::Authenticate(_)
-        | Request::ClusterMemberAttrSet(_)
-        | Request::DowngradeInfoSet(_)
-        | Request::MemberAdd(_)
-        | Request::MemberRemove(_)
-        | Request::MemberUpdate(_)
-        | Request::PageKeySet(_)
-        | Request::FeatureLevelSet(_)
-        | Request::Follow(_) => Authority::Local,
-        _ => Authority::Source,
-    }
+            | Request::Authenticate(_)
+            | Request::ClusterMemberAttrSet(_)
+            | Request::DowngradeInfoSet(_)
+            | Request::MemberAdd(_)
+            | Request::MemberRemove(_)
+            | Request::MemberUpdate(_)
+            | Request::PageKeySet(_)
+            | Request::FeatureLevelSet(_)
+            | Request::Follow(_)
+    )
 }
 
 /// Returns the error for a call that cannot work while the cluster follows. `why` says what to do.
@@ -132,10 +116,16 @@ pub(super) fn execute(state: &ReplicatedState, term: u64, request: &FollowReques
 
 /// Returns true if the cluster has no data of its own, and has never followed.
 fn may_begin(state: &ReplicatedState) -> bool {
-    state.members.feature_level() >= FOLLOW_LEVEL && state.is_empty() && !state.members.follow.has_taken_over()
+    state.members.allows(Feature::Following) && state.is_empty() && !state.members.follow.has_taken_over()
 }
 
 impl ReplicatedState {
+    /// Returns false if `--follow` would mix the data of two stores.
+    pub(crate) fn can_follow(&self) -> bool {
+        // In this order, because the first copy may begin, and the takeover end, at any time.
+        self.is_empty() || self.members.follow.is_active() || self.members.follow.has_taken_over()
+    }
+
     /// Returns true if no client has changed a key, a user or a role.
     pub(crate) fn is_empty(&self) -> bool {
         self.store.revision() == 1 && self.auth.user_names().is_empty() && self.auth.role_names().is_empty()

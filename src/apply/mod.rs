@@ -45,7 +45,7 @@ pub use self::{
     view::range_query,
 };
 pub(crate) use self::{
-    follow::{Authority, authority, refused_while_following},
+    follow::{is_local, refused_while_following},
     prefix_quotas::{possible_puts, predict_violation},
 };
 use crate::{

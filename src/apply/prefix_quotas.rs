@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     error::ApiError,
-    members::QUOTA_LEVEL,
+    members::Feature,
     mvcc::{BucketWrite, UsageView, WriteTxn, buckets},
     proto::{
         etcdserverpb::{PutRequest, TxnRequest, request_op},
@@ -23,11 +23,10 @@ use crate::{
 const MEASURED_CHILDREN_MAX: usize = 50_000;
 
 impl ReplicatedState {
-    /// Returns the quotas if there are any in force. A restored cluster has quotas before it has a feature level, and a
-    /// member of an earlier level would ignore them.
+    /// Returns the quotas if there are any in force.
     pub(crate) fn active_quotas(&self) -> Option<&Quotas> {
         let members = &*self.members;
-        let is_active = members.quotas.is_active() && (members.feature_level() >= QUOTA_LEVEL || members.has_one());
+        let is_active = members.quotas.is_active() && members.allows(Feature::Quotas);
         is_active.then_some(&members.quotas)
     }
 }

@@ -15,15 +15,9 @@ use super::{Config, ListenUrl, TlsPolicies};
 ///
 /// [`Settings::from_flags`] accepts every flag of `revgate serve`. A conversion from a `Config` uses the defaults of the
 /// flags that `Config` has no field for.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     pub(crate) config: Config,
-    pub(crate) extended: ExtendedConfig,
-}
-
-/// Settings that [`Config`] has no field for. The default is the behavior without their flags.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ExtendedConfig {
     /// Directory of the log, if it is not inside the data dir.
     pub(crate) wal_dir: Option<PathBuf>,
     /// Reasons why the flags do not allow a first start, each with its flag. A member with data ignores them.
@@ -101,7 +95,20 @@ impl Default for IntegrityConfig {
 
 impl From<Config> for Settings {
     fn from(config: Config) -> Settings {
-        Settings { config, extended: ExtendedConfig::default() }
+        Settings {
+            config,
+            wal_dir: None,
+            first_start_errors: Vec::new(),
+            listen_client_http_urls: Vec::new(),
+            streams_max: None,
+            skips_syncs: false,
+            skips_quorum_check: false,
+            is_named_etcd: false,
+            tls: TlsPolicies::default(),
+            integrity: IntegrityConfig::default(),
+            backup: None,
+            follow: None,
+        }
     }
 }
 

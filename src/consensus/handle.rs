@@ -227,11 +227,10 @@ impl Consensus {
         if status.is_ready() && !status.has_learners() {
             return Ok(());
         }
-        self.catch_up().await?;
-        if self.is_held() { Box::pin(self.wait_for_release()).await } else { Ok(()) }
+        self.catch_up().await
     }
 
-    /// Like [`ensure_linearizable`](Self::ensure_linearizable), but does not wait while reads are held.
+    /// Like [`ensure_linearizable`](Self::ensure_linearizable), but even a sole voter applies its pending entries.
     pub(crate) async fn catch_up(&self) -> Result<(), ApiError> {
         self.inner.member.read_indexes.wait().await
     }

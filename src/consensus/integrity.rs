@@ -1,11 +1,9 @@
 //! Stops a member whose files are damaged, or whose past contradicts that of its leader.
 
-use std::sync::atomic::Ordering;
+use tokio::time::Instant;
 
-use tokio::time::{Instant, timeout};
-
-use super::{handle::Consensus, network::peers::SLOW_CALL_ELECTION_TIMEOUTS, read_index::wait_until_applied};
-use crate::{error::ApiError, mvcc::LogPosition, proto::peerpb as pb, wal::EntryReader};
+use super::{handle::Consensus, read_index::wait_until_applied};
+use crate::{mvcc::LogPosition, proto::peerpb as pb, wal::EntryReader};
 
 /// Returns true if no log can contain both positions.
 fn contradicts(applied: LogPosition, other: pb::Position) -> bool {
@@ -25,25 +23,9 @@ impl Consensus {
         status.is_condemned() || (status.has_stopped() && self.inner.store.faults().damage().is_some())
     }
 
-    /// Makes linearizable reads wait until [`release_reads`](Self::release_reads) is called. Works only once.
-    pub(crate) fn hold_reads(&self) {
-        self.inner.member.status.holds_reads.store(true, Ordering::Release);
-    }
-
-    pub(crate) fn release_reads(&self) {
-        // Fails if they are already released.
-        let _ = self.inner.member.status.released.set(());
-    }
-
-    pub(crate) fn is_held(&self) -> bool {
-        let status = &self.inner.member.status;
-        status.holds_reads.load(Ordering::Acquire) && !status.released.initialized()
-    }
-
-    pub(super) async fn wait_for_release(&self) -> Result<(), ApiError> {
-        let member = &self.inner.member;
-        let limit = SLOW_CALL_ELECTION_TIMEOUTS * member.leadership.election_timeout;
-        timeout(limit, member.status.released.wait()).await.map(drop).map_err(|_| ApiError::TimeoutWaitApplied)
+    /// Returns true after a fatal failure. Takes no lock.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.inner.member.status.failure.initialized()
     }
 
     /// Stops the member and returns false if the log of a leader lacks entries that this member has applied. `positions`

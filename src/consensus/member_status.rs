@@ -13,10 +13,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::{
-    sync::{SetOnce, watch},
-    time::Instant,
-};
+use tokio::{sync::SetOnce, time::Instant};
 
 use super::{
     leadership::election_timer::ElectionTimer,
@@ -45,10 +42,7 @@ pub(super) struct MemberStatus {
     overdue: AtomicU64,
     is_retiring: AtomicBool,
     is_condemned: AtomicBool,
-    /// True if reads wait for `released`.
-    pub(super) holds_reads: AtomicBool,
-    pub(super) released: SetOnce<()>,
-    failure: watch::Sender<Option<String>>,
+    pub(super) failure: SetOnce<String>,
 }
 
 #[derive(Debug, Default)]
@@ -225,18 +219,15 @@ impl MemberStatus {
     /// Records a fatal failure. Only the first reason is kept.
     pub(super) fn fail(&self, reason: String) {
         self.stopped();
-        self.failure.send_if_modified(|current| {
-            let is_first = current.is_none();
-            if is_first {
-                if self.is_condemned() {
-                    tracing::error!(reason, "member stops using its files");
-                } else {
-                    tracing::error!(reason, "fatal failure, the member must stop");
-                }
-                *current = Some(reason);
-            }
-            is_first
-        });
+        if self.failure.initialized() {
+            return;
+        }
+        if self.is_condemned() {
+            tracing::error!(reason, "member stops using its files");
+        } else {
+            tracing::error!(reason, "fatal failure, the member must stop");
+        }
+        drop(self.failure.set(reason));
     }
 
     /// Records a fatal failure after which the files of this member must not be used again.
@@ -251,8 +242,6 @@ impl MemberStatus {
 
     /// Waits for a fatal failure and returns its reason.
     pub(super) async fn failed(&self) -> String {
-        let mut failure = self.failure.subscribe();
-        // The sender is a field of `self`, so the wait cannot fail.
-        failure.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone()).unwrap_or_default()
+        self.failure.wait().await.clone()
     }
 }

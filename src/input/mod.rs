@@ -4,14 +4,17 @@
 //! what another one prints or accepts. An error says what was expected. The caller adds the name of the setting.
 
 mod boolean;
+mod format;
 mod id;
 mod scheme;
 pub(crate) mod text;
 mod time;
 mod units;
 
+pub use self::format::{format_bytes, format_duration};
 pub(crate) use self::{
     boolean::parse_bool,
+    format::format_age,
     id::Id,
     scheme::lowercase_scheme,
     time::{format_time, parse_time},

@@ -1,6 +1,8 @@
 //! Records of the bucket `cluster`: the downgrade in progress, the feature level, the secret key for page tokens, and
 //! the quotas. etcd ignores all but the first.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -9,26 +11,6 @@ use crate::mvcc::{BucketWrite, buckets};
 
 /// Length of the secret key for page tokens, in bytes.
 pub const PAGE_KEY_BYTES: usize = 32;
-
-/// Highest feature level of this version. A cluster uses a level only after all members support it. Increase this
-/// constant for each log entry or peer message that an older version would misinterpret.
-///
-/// 1. Replication between fixed voters.
-/// 2. Changes of the membership.
-/// 3. Large deletes and revocations in one revision.
-/// 4. The lineage, and changes of the members during a CORRUPT alarm.
-/// 5. Times and authors of revisions.
-/// 6. Following an etcd.
-/// 7. Quotas of prefixes.
-pub const FEATURE_LEVEL: u64 = 7;
-/// Feature level from which the membership can change.
-pub(crate) const MEMBERSHIP_LEVEL: u64 = 2;
-/// Feature level from which a command may set `is_atomic`.
-pub(crate) const ATOMIC_DELETE_LEVEL: u64 = 3;
-/// Feature level from which on revisions have a time and an author.
-pub(crate) const STAMP_LEVEL: u64 = 5;
-/// Feature level from which on prefixes can have quotas.
-pub(crate) const QUOTA_LEVEL: u64 = 7;
 
 const DOWNGRADE: &[u8] = b"downgrade";
 const PAGE_KEY: &[u8] = b"revgatePageKey";
@@ -45,18 +27,6 @@ pub struct Downgrade {
 }
 
 impl Members {
-    /// Returns the feature level of the cluster.
-    pub fn feature_level(&self) -> u64 {
-        *self.feature_level.read()
-    }
-
-    /// Raises the feature level, unless it is already higher. Returns the write that stores it.
-    pub fn raise_feature_level(&self, level: u64) -> BucketWrite {
-        let mut current = self.feature_level.write();
-        *current = level.max(*current);
-        write(buckets::FEATURE_LEVEL, current.to_string().into())
-    }
-
     /// Returns the state of the downgrade.
     pub fn downgrade(&self) -> Downgrade {
         self.downgrade.read().clone()
@@ -100,7 +70,8 @@ impl Members {
                 }
                 buckets::FEATURE_LEVEL => {
                     let level = serde_json::from_slice(value);
-                    *self.feature_level.write() = level.map_err(|error| format!("feature level: {error}"))?;
+                    let level = level.map_err(|error| format!("feature level: {error}"))?;
+                    self.feature_level.store(level, Ordering::Release);
                 }
                 PAGE_KEY => {
                     let secret = value.as_ref().try_into().map_err(|_| {

@@ -12,9 +12,6 @@ use tokio::sync::watch;
 use super::cluster::write;
 use crate::mvcc::{BucketWrite, buckets};
 
-/// Feature level from which a cluster can follow.
-pub(crate) const FOLLOW_LEVEL: u64 = 6;
-
 const TAKEN_OVER: &[u8] = b"revgateTakenOver";
 
 /// The state of a cluster that follows.
@@ -62,12 +59,17 @@ pub(crate) struct FollowState {
     record: watch::Sender<Option<Following>>,
     /// True if there is a record. Every request reads this, so it takes no lock.
     is_active: AtomicBool,
+    is_stopped: AtomicBool,
     has_taken_over: AtomicBool,
 }
 
 impl FollowState {
     pub(crate) fn is_active(&self) -> bool {
         self.is_active.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Acquire)
     }
 
     pub(crate) fn has_taken_over(&self) -> bool {
@@ -118,6 +120,8 @@ impl FollowState {
 
     fn replace(&self, record: Option<Following>) {
         self.record.send_modify(|current| {
+            self.is_stopped
+                .store(record.as_ref().is_some_and(|record| record.stop_reason.is_some()), Ordering::Release);
             self.is_active.store(record.is_some(), Ordering::Release);
             *current = record;
         });

@@ -1,16 +1,14 @@
 //! The lineage of a cluster: a random number that tells its data from that of an earlier cluster with the same ids.
 //!
 //! The ids depend only on flags, so a restored cluster usually has those of the cluster that it replaces. The log entry
-//! that raises the feature level to [`LINEAGE_LEVEL`] sets the lineage, and a restore resets the level.
+//! that raises the feature level to 4 or higher sets the lineage, and a restore resets the level.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Members;
+use super::{Feature, Members};
 use crate::mvcc::{BucketWrite, buckets};
 
-/// Feature level from which a cluster has a lineage.
-pub(crate) const LINEAGE_LEVEL: u64 = 4;
 /// Key of the lineage in the bucket `cluster`.
 pub(super) const LINEAGE: &[u8] = b"revgateLineage";
 
@@ -47,7 +45,7 @@ pub(super) struct Pasts {
 
 impl Members {
     pub(crate) fn lineage(&self) -> Lineage {
-        let is_set = self.feature_level() >= LINEAGE_LEVEL;
+        let is_set = self.allows(Feature::Lineage);
         let pasts = self.pasts.read();
         if is_set { pasts.stored } else { Lineage { id: 0, index: pasts.opened_index } }
     }

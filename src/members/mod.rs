@@ -6,12 +6,16 @@
 mod change;
 mod cluster;
 mod following;
+mod levels;
 mod lineage;
 mod peer_urls;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::atomic::AtomicU64,
+};
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use bytes::Bytes;
@@ -26,13 +30,14 @@ use crate::{
 
 pub use self::{
     change::NewMember,
-    cluster::{Downgrade, FEATURE_LEVEL, PAGE_KEY_BYTES},
+    cluster::{Downgrade, PAGE_KEY_BYTES},
+    levels::FEATURE_LEVEL,
     peer_urls::checked_peer_urls,
 };
 pub(crate) use self::{
-    cluster::{ATOMIC_DELETE_LEVEL, MEMBERSHIP_LEVEL, QUOTA_LEVEL, STAMP_LEVEL},
-    following::{FOLLOW_LEVEL, FollowState, Following, VerifiedHash},
-    lineage::{LINEAGE_LEVEL, Lineage},
+    following::{FollowState, Following, VerifiedHash},
+    levels::Feature,
+    lineage::Lineage,
 };
 
 /// A member as the `members` bucket stores it (JSON with etcd's field names: id, peerURLs, isLearner, name,
@@ -90,7 +95,7 @@ pub struct Members {
     removed: RwLock<BTreeSet<u64>>,
     downgrade: RwLock<Downgrade>,
     page_key: RwLock<Option<[u8; PAGE_KEY_BYTES]>>,
-    feature_level: RwLock<u64>,
+    feature_level: AtomicU64,
     pasts: RwLock<lineage::Pasts>,
     pub(crate) follow: FollowState,
     pub(crate) quotas: Quotas,
@@ -111,7 +116,7 @@ impl Members {
             removed: RwLock::default(),
             downgrade: RwLock::default(),
             page_key: RwLock::default(),
-            feature_level: RwLock::new(1),
+            feature_level: AtomicU64::new(1),
             pasts: RwLock::default(),
             follow: FollowState::default(),
             quotas: Quotas::default(),
@@ -148,11 +153,6 @@ impl Members {
     pub fn is_alone(&self) -> bool {
         let is_only = self.by_id.read().keys().eq([&self.local_id]);
         is_only && !self.voters().is_empty() && self.appended_urls.read().is_empty()
-    }
-
-    /// Returns true if the list has one member. Unlike [`is_alone`](Self::is_alone), this depends only on applied entries.
-    pub(crate) fn has_one(&self) -> bool {
-        self.by_id.read().len() == 1
     }
 
     /// Returns true if any member was ever removed.

@@ -28,7 +28,7 @@ impl ClientListeners {
     pub(super) fn bind(settings: &Settings) -> Result<ClientListeners, ServerError> {
         let clients = listen::bind(&settings.listen_client_urls, "--listen-client-urls")?;
         let metrics = listen::bind(&settings.listen_metrics_urls, "--listen-metrics-urls")?;
-        let http_only = listen::bind(&settings.extended.listen_client_http_urls, "--listen-client-http-urls")?;
+        let http_only = listen::bind(&settings.listen_client_http_urls, "--listen-client-http-urls")?;
         let (grpc_urls, metrics_urls) = (listen::urls(&clients)?, listen::urls(&metrics)?);
         let urls = [listen::urls(&http_only)?, grpc_urls.clone()].concat();
         Ok(ClientListeners { clients, http_only, metrics, urls, grpc_urls, metrics_urls })
@@ -62,8 +62,7 @@ impl ClientListeners {
             tracing,
             tls,
         };
-        let server =
-            HttpServer::start_with(listeners, options, settings.extended.streams_max, services, metrics.clone());
+        let server = HttpServer::start_with(listeners, options, settings.streams_max, services, metrics.clone());
         Ok((server.map_err(ServerError::Http)?, socket_files))
     }
 }

@@ -76,7 +76,7 @@ impl DataDir {
 
     /// Logs the settings that have no effect on these directories, and the guarantees that their disks lack.
     pub(super) fn log_warnings(&self, config: &Settings) {
-        if let (LogPlace::StaysInside { has_log_of_etcd }, Some(unused)) = (&self.place, &config.extended.wal_dir) {
+        if let (LogPlace::StaysInside { has_log_of_etcd }, Some(unused)) = (&self.place, &config.wal_dir) {
             let (log, unused) = (self.wal_dir(), unused.display());
             let advice = if *has_log_of_etcd {
                 "that directory contains a log of etcd, whose last writes this member may lack"
@@ -85,7 +85,7 @@ impl DataDir {
             };
             tracing::warn!(log = %log.display(), %unused, "ignoring --wal-dir: the log in the data dir stays in use; {advice}");
         }
-        for reason in &config.extended.first_start_errors {
+        for reason in &config.first_start_errors {
             tracing::warn!("ignoring a setting for the first start, because this member has data: {reason}");
         }
         let wal_lock = self.wal_lock.as_ref().map(|lock| (self.wal_dir(), lock));

@@ -6,16 +6,17 @@ use futures_util::{FutureExt as _, future};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    backup::BackupThreads,
     data_dir::DataDir,
     error::{DamagedLog, ServerError},
-    follow, identity, layout,
+    identity, layout,
     monitor::Monitor,
-    peers::{self, PeerPort},
+    peers,
+    peers::PeerPort,
     stored_state::StoredState,
     token_provider,
 };
 use crate::{
+    api::dialer,
     apply::{Applier, ReplicatedState},
     auth::AuthStore,
     bolt::{self, Db},
@@ -23,7 +24,9 @@ use crate::{
     config::{Config, QUOTA_DEFAULT_BYTES, Settings},
     consensus::{Consensus, ConsensusError, ConsensusOptions, Identity},
     disk::Disk,
+    features::{backup::BackupThreads, follow::Link},
     lease::Lessor,
+    member::Core,
     memory::{CATCH_UP_BYTES_MAX, JOURNAL_BYTES_MAX, WATCH_STREAM_BYTES_MAX},
     metrics::Metrics,
     mvcc::{LogPosition, ReclaimOptions, Store, StoreOptions},
@@ -51,6 +54,7 @@ pub(super) struct Engine {
     tasks: BackgroundTasks,
     monitor: Monitor,
     backup: BackupThreads,
+    pub(super) core: Core,
     pub(super) consensus: Consensus,
     pub(super) state: ReplicatedState,
     pub(super) data_dir: DataDir,
@@ -64,12 +68,15 @@ impl Engine {
         client_urls: Vec<String>,
         metrics: &Metrics,
     ) -> Result<(Engine, Services), ServerError> {
-        let link = follow::link(config)?;
+        let download_path = config.data_dir.join(layout::MEMBER_DIR).join(layout::SOURCE_SNAPSHOT_FILE);
+        let link = |follow| dialer(follow).map(|dial| Link::new(config, follow, dial, download_path.clone()));
+        let link = config.follow.as_ref().map(link).transpose()?;
         let (data_dir, mut state) = {
             let (disk, config, metrics) = (disk.clone(), config.clone(), metrics.clone());
             run_blocking(move || open_files(&disk, &config, &metrics)).await?
         };
-        follow::remove_snapshot(config);
+        // Only a crash leaves this file.
+        drop(std::fs::remove_file(download_path));
         let peers = PeerPort::connect(disk, &data_dir.wal_dir(), &mut state, config, metrics).await?;
         let (options, store) = (consensus_options(config, &state, &data_dir), state.store.clone());
         let applier = Applier::new(state.clone(), config, metrics);
@@ -77,17 +84,20 @@ impl Engine {
             Consensus::start_with_peers(peers.server.transport(), options, disk.clone(), store, applier, metrics).await;
         let consensus = started.map_err(|error| consensus_error(error, &**disk, &data_dir, &state.store))?;
         let services = Services::with_settings(config, state.clone(), consensus.clone(), link, metrics);
+        let comparison = services.features.repair.compare_at_start();
         peers.server.serve(services.peer.clone());
         let tasks = BackgroundTasks::start(config, &services);
         let announce = peers::announce(services.cluster.clone(), Config::clone(config), client_urls);
-        let announce = future::join(announce, services.compare_at_start()).map(drop);
+        let announce = future::join(announce, comparison).map(drop);
         let (announcing, members) = (AbortOnDropHandle::new(tokio::spawn(announce)), Arc::clone(&state.members));
         let monitor = Monitor::start(disk, config, (&state, &consensus, &services), metrics)
             .map_err(|error| ServerError::Worker(error.to_string()))?;
-        let backup = config.extended.backup.as_ref().map(|backup| BackupThreads::start(backup, &services));
-        let backup = backup.transpose()?.unwrap_or_default();
+        let backup = config.backup.as_ref().map(|backup| BackupThreads::start(backup, &services.features.backup));
+        let backup =
+            backup.transpose().map_err(|error| ServerError::Worker(format!("cannot start the backup: {error}")))?;
+        let (backup, core) = (backup.unwrap_or_default(), services.core.clone());
         let mut engine =
-            Engine { peers, announcing, tasks, monitor, backup, consensus: consensus.clone(), state, data_dir };
+            Engine { peers, announcing, tasks, monitor, backup, core, consensus: consensus.clone(), state, data_dir };
         let condemned = async {
             let reason = consensus.failed().await;
             // A member without data would wait forever. Other members report the error through `Server::failure`.
@@ -110,12 +120,11 @@ impl Engine {
                 Err(if is_repairable { ServerError::NeedsRepair { damage: reason } } else { ConsensusError::Raft(reason).into() })
             }
             _ = members.local_removal().wait() => engine.stop(()).await.and(Err(ServerError::Removed { id: members.local_id() })),
-            () = catch_up => match follow::check_store(config, &engine.state) {
-                Ok(()) => Ok((engine, services)),
-                Err(error) => {
-                    drop(services);
-                    engine.stop(()).await.and(Err(error))
-                }
+            () = catch_up => if config.follow.is_none() || engine.state.can_follow() {
+                Ok((engine, services))
+            } else {
+                drop(services);
+                engine.stop(()).await.and(Err(ServerError::NotEmptyForFollow { path: config.data_dir.clone() }))
             },
         }
     }
@@ -196,7 +205,7 @@ pub(super) fn open_files(
     let lessor = Lessor::new(clock.clone());
     let StoredState { store, lessor, alarms, auth } =
         StoredState::load(db, lessor, AuthStore::new(tokens), store_options(config), metrics)?;
-    if config.extended.backup.is_some() {
+    if config.backup.is_some() {
         store.start_journal(JOURNAL_BYTES_MAX)?;
     }
     let hub = Hub::start(store.clone(), hub_options(config), clock, metrics);

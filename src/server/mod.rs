@@ -3,13 +3,11 @@
 //! [`Server`] starts the layers from the bottom up and stops them from the top down, so that each layer can rely on
 //! those below it. The listeners are bound first, so that an address in use is reported before any file is changed.
 
-mod backup;
 mod bootstrap;
 mod clients;
 mod data_dir;
 mod engine;
 mod error;
-mod follow;
 mod identity;
 mod layout;
 mod listen;
@@ -20,10 +18,8 @@ mod peers;
 pub mod process;
 mod repair;
 mod roster;
-mod scrubber;
 pub(crate) mod snapshot_hash;
 mod start_check;
-mod stop_signal;
 mod stored_state;
 mod systemd;
 #[cfg(test)]
@@ -45,6 +41,7 @@ use crate::{
     config::{Config, FirstStart, Settings},
     consensus::ConsensusError,
     disk::{Disk, RealDisk, UnsyncedDisk},
+    member::WorkKind,
     metrics::{Detail, Metrics, Time},
     service::start_blocking_threads,
 };
@@ -117,7 +114,7 @@ impl Server {
     }
 
     async fn start_with_on(mut disk: Arc<dyn Disk>, config: Settings) -> Result<Server, ServerError> {
-        if config.extended.skips_syncs {
+        if config.skips_syncs {
             tracing::warn!(
                 "--unsafe-no-fsync is set: a power failure can lose acknowledged writes, or the whole store"
             );
@@ -160,9 +157,9 @@ impl Server {
     ) -> Result<Server, ServerError> {
         match Box::pin(Server::start_once(disk, &config, is_repairing)).await {
             Err(removed @ ServerError::Removed { .. })
-                if config.peers.rejoin && !config.extended.first_start_errors.is_empty() =>
+                if config.peers.rejoin && !config.first_start_errors.is_empty() =>
             {
-                let reasons = config.extended.first_start_errors.iter().cloned().chain([removed.to_string()]).collect();
+                let reasons = config.first_start_errors.iter().cloned().chain([removed.to_string()]).collect();
                 Err(ServerError::FirstStart { data_dir: config.data_dir.clone(), reasons })
             }
             Err(ServerError::Removed { id }) if config.peers.rejoin && config.initial_cluster.len() > 1 => {
@@ -236,7 +233,7 @@ impl Server {
     /// A fatal error has occurred, or this member was removed from its cluster.
     pub async fn ready(&self) -> Result<(), ServerError> {
         let caught_up = async {
-            while self.engine.consensus.ensure_linearizable().await.is_err() {
+            while self.engine.core.confirm(WorkKind::Membership).await.is_err() {
                 tokio::time::sleep(READY_RETRY_PAUSE).await;
             }
         };

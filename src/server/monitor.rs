@@ -15,12 +15,10 @@ use super::{
     layout::{MEMBER_DIR, ROSTER_FILE},
     repair,
     roster::Roster,
-    scrubber::Scrubber,
-    stop_signal::StopSignal,
 };
 use crate::{
-    apply::ReplicatedState, background, config::Settings, consensus::Consensus, disk::Disk, metrics::Metrics,
-    service::Services,
+    apply::ReplicatedState, background, background::StopSignal, config::Settings, consensus::Consensus, disk::Disk,
+    features::repair::Scrubber, metrics::Metrics, service::Services,
 };
 
 const FILE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -46,14 +44,7 @@ impl Monitor {
             metrics.repair_started.set(time.as_secs().cast_signed());
         }
         let mut monitor = Monitor { stop: StopSignal::default(), threads: Vec::new() };
-        let scrubber = Scrubber {
-            config: config.extended.integrity,
-            store: state.store.clone(),
-            consensus: consensus.clone(),
-            services: services.clone(),
-            metrics: metrics.clone(),
-            stop: monitor.stop.clone(),
-        };
+        let scrubber = Scrubber { core: services.core.clone(), stop: monitor.stop.clone() };
         monitor.threads.push(background::spawn("scrubber", || scrubber.run())?);
         let (disk, data_dir, stop) = (Arc::clone(disk), config.data_dir.clone(), monitor.stop.clone());
         let checks =

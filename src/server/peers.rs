@@ -79,8 +79,7 @@ pub(super) fn start_server(
     settings: &Settings,
     metrics: &Metrics,
 ) -> Result<PeerServer, ServerError> {
-    PeerServer::with_policy(settings, &settings.extended.tls.peers, Arc::clone(members), metrics)
-        .map_err(ServerError::Peers)
+    PeerServer::with_policy(settings, &settings.tls.peers, Arc::clone(members), metrics).map_err(ServerError::Peers)
 }
 
 fn open(server: &PeerServer, config: &Config) -> Result<(), ServerError> {

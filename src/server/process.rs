@@ -57,7 +57,7 @@ async fn serve(config: Settings) -> u8 {
             return EXIT_FAILED;
         }
     };
-    let (transport, is_named_etcd) = (config.transport.clone(), config.extended.is_named_etcd);
+    let (transport, is_named_etcd) = (config.transport.clone(), config.is_named_etcd);
     let mut starting = Server::start_with(config).boxed_local();
     let mut is_first = true;
     let server = loop {

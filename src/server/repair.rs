@@ -57,7 +57,7 @@ pub(super) async fn begin(
     roster: Roster,
     damage: String,
 ) -> Result<(), ServerError> {
-    if !config.extended.integrity.repairs {
+    if !config.integrity.repairs {
         return Err(ServerError::NeedsRepair { damage });
     }
     let (data_dir, failed) = (&config.data_dir, failed(&config.data_dir));
@@ -127,14 +127,14 @@ pub(super) fn resume(disk: &dyn Disk, config: &Settings) -> Result<Option<Settin
     config.initial_cluster = plan.roster.to_initial_cluster(&config.name);
     // With `rejoin`, the member also continues if its learner was replaced in the meantime.
     (config.peers.first_start, config.peers.rejoin) = (FirstStart::Join, true);
-    config.extended.first_start_errors.clear();
+    config.first_start_errors.clear();
     Ok(Some(config))
 }
 
 fn set_aside(disk: &dyn Disk, config: &Settings, kept: &Path, damage: &str) -> io::Result<()> {
     let member_dir = config.data_dir.join(MEMBER_DIR);
     // The start would move a separate log only if the old data dir still links to it.
-    if let Some(wal_dir) = config.extended.wal_dir.as_ref().filter(|dir| !dir.starts_with(&member_dir))
+    if let Some(wal_dir) = config.wal_dir.as_ref().filter(|dir| !dir.starts_with(&member_dir))
         && Link::to_data(disk, wal_dir)?.is_some_and(|owner| owner.path == layout::resolve(&config.data_dir))
     {
         wal_link::set_log_aside(disk, wal_dir, kept)?;
@@ -170,7 +170,7 @@ fn remove_old_copies(disk: &dyn Disk, config: &Settings, newest: &Path) {
     let is_short = file.and_then(|file| Ok(file.free_disk_bytes()? / 2 < file.len()?)).unwrap_or(false);
     let older = kept_copies(&config.data_dir).into_iter().filter(|(_, dir)| dir != newest);
     for (_, dir) in older.skip(if is_short { 0 } else { KEPT_COPIES_MAX - 1 }) {
-        let log = config.extended.wal_dir.as_ref().zip(dir.file_name()).map(|(wal_dir, name)| wal_dir.join(name));
+        let log = config.wal_dir.as_ref().zip(dir.file_name()).map(|(wal_dir, name)| wal_dir.join(name));
         for dir in log.into_iter().filter(|log| log.exists()).chain([dir]) {
             match fs::remove_dir_all(&dir) {
                 Ok(()) => tracing::info!(dir = %dir.display(), "removed the damaged files of an earlier repair"),

@@ -77,7 +77,7 @@ struct Found<'a> {
 /// Returns the place of the log, or the reason why the member must not start.
 pub(super) fn check(disk: &Arc<dyn Disk>, config: &Settings) -> Result<LogPlace, ServerError> {
     let (data_dir, member_dir) = (&*config.data_dir, config.data_dir.join(MEMBER_DIR));
-    let outside = match separate_wal_dir(data_dir, config.extended.wal_dir.as_deref())? {
+    let outside = match separate_wal_dir(data_dir, config.wal_dir.as_deref())? {
         Some(dir) => Some((dir, Log::read(&**disk, dir)?)),
         None => None,
     };
@@ -92,7 +92,7 @@ pub(super) fn check(disk: &Arc<dyn Disk>, config: &Settings) -> Result<LogPlace,
     found.refuse_etcd()?;
     found.refuse_part_of_a_store()?;
     let place = found.log_place()?;
-    let errors = &config.extended.first_start_errors;
+    let errors = &config.first_start_errors;
     if !errors.is_empty() && found.is_first_start(&place) {
         return Err(ServerError::FirstStart { data_dir: data_dir.to_owned(), reasons: errors.clone() });
     }

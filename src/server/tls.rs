@@ -14,7 +14,7 @@ use crate::{
 /// Loads the certificates of the listeners for clients and for metrics, unless the member creates them itself. Runs
 /// before the data dir is opened, so that a wrong file fails the start early.
 pub(super) fn for_clients(settings: &Settings, metrics: &Metrics) -> Result<Option<Tls>, ServerError> {
-    if settings.extended.tls.clients.self_signed_years.is_some() { Ok(None) } else { load(settings, metrics) }
+    if settings.tls.clients.self_signed_years.is_some() { Ok(None) } else { load(settings, metrics) }
 }
 
 /// Returns `loaded`, or else the certificate of `--auto-tls`. Writes into the data dir, which must be open.
@@ -26,13 +26,9 @@ pub(super) fn or_self_signed(
     if loaded.is_some() {
         return Ok(loaded);
     }
-    let listeners = settings.listen_client_urls.iter().chain(&settings.extended.listen_client_http_urls);
+    let listeners = settings.listen_client_urls.iter().chain(&settings.listen_client_http_urls);
     let urls = listeners.chain(&settings.listen_metrics_urls).map(|listener| &listener.url);
-    create(
-        settings.transport.tls.as_ref(),
-        &settings.extended.tls.clients,
-        urls.chain(&settings.advertise_client_urls),
-    )?;
+    create(settings.transport.tls.as_ref(), &settings.tls.clients, urls.chain(&settings.advertise_client_urls))?;
     load(settings, metrics)
 }
 
@@ -40,11 +36,11 @@ pub(super) fn or_self_signed(
 pub(super) fn create_for_peers(settings: &Settings) -> Result<(), ServerError> {
     let advertised = settings.initial_cluster.get(&settings.name).into_iter().flatten();
     let urls = settings.peers.listen_urls.iter().map(|listener| &listener.url).chain(advertised);
-    create(settings.peers.tls.as_ref(), &settings.extended.tls.peers, urls)
+    create(settings.peers.tls.as_ref(), &settings.tls.peers, urls)
 }
 
 fn load(settings: &Settings, metrics: &Metrics) -> Result<Option<Tls>, ServerError> {
-    let policy = settings.extended.tls.clients.clone();
+    let policy = settings.tls.clients.clone();
     let revocations = policy.crl.as_deref().map(RevocationList::open).transpose()?;
     let load = |files| Tls::with_policy(files, policy, revocations, Port::Client, metrics);
     Ok(settings.transport.tls.clone().map(load).transpose()?)

@@ -16,12 +16,11 @@ use zeroize::Zeroizing;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 
 use self::passwords::{Passwords, UNKNOWN_USER};
-use super::audit::{self, AuditedChange};
-use super::core::{Core, caller::Caller, command, wrong_outcome};
 use crate::{
     apply::Applied,
-    auth::{self, Identity, Tokens},
+    auth::{self, AuthStore, Identity, Tokens},
     error::ApiError,
+    member::{Caller, Core, WorkKind, audit, audit::AuditedChange, command, wrong_outcome},
     proto::{
         etcdserverpb as pb,
         peerpb::{control_request, control_response},
@@ -77,14 +76,14 @@ impl AuthService {
         caller: &Caller,
         _request: pb::AuthStatusRequest,
     ) -> Result<pb::AuthStatusResponse, ApiError> {
-        self.core.consensus.ensure_linearizable().await?;
+        let auth = &self.core.confirm(WorkKind::Login).await?.auth;
         self.core.identify(caller)?;
-        Ok(pb::AuthStatusResponse { header: self.core.current_header(), ..self.core.state.auth.status() })
+        Ok(pb::AuthStatusResponse { header: self.core.current_header(), ..auth.status() })
     }
 
     /// Returns the lifetime of a token, which starts again at each use, or `None` if tokens expire at a fixed time.
     pub fn token_ttl(&self) -> Option<Duration> {
-        self.core.state.auth.token_ttl()
+        self.core.admit(WorkKind::Identify).ok()?.auth.token_ttl()
     }
 
     /// Returns true if the token of the caller is valid.
@@ -95,14 +94,15 @@ impl AuthService {
     /// Returns true if another member may have issued the token, and this member cannot check it yet.
     pub fn needs_lookup(&self, token: &str) -> bool {
         let is_ahead = auth::token_index(token).is_some_and(|index| index > self.core.consensus.status().applied);
-        is_ahead || self.core.state.auth.identify(Some(token), None).is_err()
+        is_ahead
+            || self.core.admit(WorkKind::Identify).and_then(|state| state.auth.identify(Some(token), None)).is_err()
     }
 
     /// Waits until this member has applied all logins. If the token is still unknown, for example after a restart, asks
     /// the other members for it. If that fails, the token stays invalid. A member that lags asks after 200 ms.
     pub async fn look_up(&self, token: &str) {
-        let Core { consensus, state, .. } = &self.core;
-        if consensus.status().leader == 0 {
+        let Ok(state) = self.core.admit(WorkKind::Identify) else { return };
+        if self.core.consensus.status().leader == 0 {
             return;
         }
         let is_known = || state.auth.identify(Some(token), None).is_ok();
@@ -113,7 +113,7 @@ impl AuthService {
         };
         tokio::select! {
             biased;
-            caught_up = consensus.ensure_linearizable() => {
+            caught_up = self.core.confirm(WorkKind::Login) => {
                 if caught_up.is_ok() && is_missing() {
                     self.ask_for_token(token).await;
                 }
@@ -124,7 +124,7 @@ impl AuthService {
 
     /// Asks the other voters for a token. Returns true if this member now accepts it.
     async fn ask_for_token(&self, token: &str) -> bool {
-        let Core { consensus, state, .. } = &self.core;
+        let (consensus, Ok(state)) = (&self.core.consensus, self.core.admit(WorkKind::Identify)) else { return false };
         let others = state.members.voters().into_iter().filter(|id| *id != state.members.local_id());
         let mut responses: FuturesUnordered<_> =
             others.map(|id| consensus.ask(id, control_request::Request::Token(token.to_owned()))).collect();
@@ -147,8 +147,7 @@ impl AuthService {
         mut request: pb::AuthenticateRequest,
     ) -> Result<pb::AuthenticateResponse, ApiError> {
         let password = Arc::new(Zeroizing::new(std::mem::take(&mut request.password)));
-        self.core.consensus.ensure_linearizable().await?;
-        let store = &self.core.state.auth;
+        let store = &self.core.confirm(WorkKind::Login).await?.auth;
         let mut matching_hash = None;
         for _ in 0..TOKEN_ATTEMPTS_MAX {
             let credentials = match store.credentials(&request.name) {
@@ -179,8 +178,8 @@ impl AuthService {
     }
 
     async fn token(&self, identity: Identity) -> Result<pb::AuthenticateResponse, ApiError> {
-        if let Tokens::Jwt(_) = self.core.state.auth.tokens() {
-            let store = Arc::clone(&self.core.state.auth);
+        let store = Arc::clone(&self.core.admit(WorkKind::Login)?.auth);
+        if let Tokens::Jwt(_) = store.tokens() {
             let sign = move || match store.tokens() {
                 Tokens::Jwt(tokens) => tokens.sign(&identity.user, identity.revision),
                 Tokens::Simple(_) => Err(ApiError::VerifyOnlyKey),
@@ -191,7 +190,8 @@ impl AuthService {
         let simple_token = auth::new_token_prefix()?;
         let name = identity.user.clone();
         let request = InternalAuthenticateRequest { name, password: String::new(), simple_token };
-        let applied = self.core.consensus.propose(command(Some(identity), Request::Authenticate(request))).await?;
+        let applied =
+            self.core.commit(WorkKind::Login, command(Some(identity), Request::Authenticate(request))).await?;
         let Applied::Authenticated(mut response) = applied else { return Err(wrong_outcome("authenticate")) };
         self.core.complete(&mut response.header);
         Ok(response)
@@ -220,8 +220,7 @@ impl AuthService {
         caller: &Caller,
         request: pb::AuthUserGetRequest,
     ) -> Result<pb::AuthUserGetResponse, ApiError> {
-        let store = &self.core.state.auth;
-        self.check_query(caller, |user| user == request.name).await?;
+        let store = self.check_query(caller, |_, user| user == request.name).await?;
         Ok(pb::AuthUserGetResponse { header: self.core.current_header(), roles: store.roles_of(&request.name)? })
     }
 
@@ -231,8 +230,8 @@ impl AuthService {
         caller: &Caller,
         _request: pb::AuthUserListRequest,
     ) -> Result<pb::AuthUserListResponse, ApiError> {
-        self.check_query(caller, |_| false).await?;
-        Ok(pb::AuthUserListResponse { header: self.core.current_header(), users: self.core.state.auth.user_names() })
+        let store = self.check_query(caller, |_, _| false).await?;
+        Ok(pb::AuthUserListResponse { header: self.core.current_header(), users: store.user_names() })
     }
 
     /// Removes a user.
@@ -295,8 +294,7 @@ impl AuthService {
         caller: &Caller,
         request: pb::AuthRoleGetRequest,
     ) -> Result<pb::AuthRoleGetResponse, ApiError> {
-        let store = &self.core.state.auth;
-        self.check_query(caller, |user| store.has_role(user, &request.role)).await?;
+        let store = self.check_query(caller, |store, user| store.has_role(user, &request.role)).await?;
         Ok(pb::AuthRoleGetResponse { header: self.core.current_header(), perm: store.permissions_of(&request.role)? })
     }
 
@@ -306,8 +304,8 @@ impl AuthService {
         caller: &Caller,
         _request: pb::AuthRoleListRequest,
     ) -> Result<pb::AuthRoleListResponse, ApiError> {
-        self.check_query(caller, |_| false).await?;
-        Ok(pb::AuthRoleListResponse { header: self.core.current_header(), roles: self.core.state.auth.role_names() })
+        let store = self.check_query(caller, |_, _| false).await?;
+        Ok(pb::AuthRoleListResponse { header: self.core.current_header(), roles: store.role_names() })
     }
 
     /// Removes a role.
@@ -355,12 +353,17 @@ impl AuthService {
 
     /// Waits for a read index, then checks that the caller may read users and roles. Admins always may, other users
     /// only if `is_permitted` returns true for their name.
-    async fn check_query(&self, caller: &Caller, is_permitted: impl FnOnce(&str) -> bool) -> Result<(), ApiError> {
-        self.core.consensus.ensure_linearizable().await?;
+    async fn check_query(
+        &self,
+        caller: &Caller,
+        is_permitted: impl FnOnce(&AuthStore, &str) -> bool,
+    ) -> Result<&AuthStore, ApiError> {
+        let store = &self.core.confirm(WorkKind::ReadUsers).await?.auth;
         let Identity { user, .. } = self.core.identify(caller)?;
-        match self.core.state.auth.check_admin(&user) {
-            Err(ApiError::PermissionDenied) if is_permitted(&user) => self.core.state.auth.check_user(&user),
-            outcome => outcome,
+        match store.check_admin(&user) {
+            Err(ApiError::PermissionDenied) if is_permitted(store, &user) => store.check_user(&user)?,
+            outcome => outcome?,
         }
+        Ok(store)
     }
 }

@@ -1,17 +1,14 @@
 //! The cluster service: lists and changes the members.
 
-pub(super) mod comparison;
-pub(super) mod integrity;
 pub(super) mod membership;
 pub(super) mod membership_tasks;
 pub(super) mod peer;
 
 use self::membership::Membership;
-use super::audit::AuditedChange;
-use super::core::{Core, caller::Caller, wrong_outcome};
 use crate::{
     apply::Applied,
     error::ApiError,
+    member::{Caller, Core, WorkKind, audit::AuditedChange, wrong_outcome},
     members::{self, Member},
     proto::{
         etcdserverpb as pb,
@@ -37,9 +34,9 @@ impl ClusterService {
     ) -> Result<pb::MemberListResponse, ApiError> {
         self.core.require_user(caller)?;
         if request.linearizable {
-            self.core.consensus.ensure_linearizable().await?;
+            self.core.confirm(WorkKind::Membership).await?;
         }
-        let members = self.core.state.members.list().into_iter().map(wire_member).collect();
+        let members = self.core.members.list().into_iter().map(wire_member).collect();
         Ok(pb::MemberListResponse { header: self.header(), members })
     }
 
@@ -108,8 +105,8 @@ impl ClusterService {
         client_urls: &[String],
         peer_urls: Option<&[String]>,
     ) -> Result<(), ApiError> {
-        self.core.consensus.ensure_linearizable().await?;
-        let members = &self.core.state.members;
+        self.core.confirm(WorkKind::Membership).await?;
+        let members = &self.core.members;
         let local = members.get(members.local_id()).ok_or(ApiError::MemberNotFound)?;
         if let Some(urls) = peer_urls.filter(|urls| *urls != local.peer_urls && members.list().len() == 1) {
             let request = pb::MemberUpdateRequest { id: local.id, peer_ur_ls: urls.to_vec() };
@@ -125,11 +122,10 @@ impl ClusterService {
 
     /// Executes a change. Returns the ID of the changed member, and the resulting member list.
     async fn change(&self, caller: &Caller, change: Change) -> Result<(u64, Vec<pb::Member>), ApiError> {
-        let Core { consensus, state, .. } = &self.core;
         // The applier cannot refuse a membership entry, so the permissions must be up to date here.
-        consensus.ensure_linearizable().await?;
+        self.core.confirm(WorkKind::Membership).await?;
         self.core.require_admin(caller)?;
-        let removes_local = change == Change::Remove(state.members.local_id());
+        let removes_local = change == Change::Remove(self.core.members.local_id());
         let (action, named) = match &change {
             Change::Remove(id) => ("remove member", Some(*id)),
             Change::Promote(id) => ("promote member", Some(*id)),
@@ -141,9 +137,9 @@ impl ClusterService {
         let id = id?;
         // A removed member may never receive the entry.
         if !removes_local {
-            consensus.ensure_linearizable().await.map_err(|_| ApiError::Timeout)?;
+            self.core.confirm(WorkKind::Membership).await.map_err(|_| ApiError::Timeout)?;
         }
-        let members = state.members.list().into_iter().filter(|member| !(removes_local && member.id == id));
+        let members = self.core.members.list().into_iter().filter(|member| !(removes_local && member.id == id));
         Ok((id, members.map(wire_member).collect()))
     }
 

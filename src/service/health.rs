@@ -18,12 +18,9 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{
-    core::{Core, blocking::run_blocking, caller::Caller, response::ResponseStream},
-    kv::read_error,
-};
 use crate::{
     error::ApiError,
+    member::{Caller, Core, Mode, ResponseStream, WorkKind, read_error, run_blocking},
     proto::{
         etcdserverpb::AlarmType,
         grpc::health::v1::{
@@ -94,11 +91,11 @@ impl HealthService {
 
     async fn unhealthy_reason(&self, excluded: &[String], serializable: bool) -> Option<String> {
         let is_excluded = |name: &str| excluded.iter().any(|excluded| excluded == name);
-        let alarms = self.core.state.alarms.list();
+        let alarms = self.core.alarms.list();
         if let Some(alarm) = alarms.iter().map(|alarm| alarm.alarm().as_str_name()).find(|name| !is_excluded(name)) {
             return Some(format!("ALARM {alarm}"));
         }
-        if self.core.is_quarantined() && !is_excluded(AlarmType::Corrupt.as_str_name()) {
+        if self.core.mode() == Mode::Quarantined && !is_excluded(AlarmType::Corrupt.as_str_name()) {
             return Some(format!("RANGE ERROR:{}", ApiError::Corrupt));
         }
         // A member with a full disk still serves reads. Probes that check only this member or ignore NOSPACE must
@@ -110,20 +107,21 @@ impl HealthService {
         if !serializable && self.core.leader() == 0 {
             return Some("RAFT NO LEADER".into());
         }
-        let read = if serializable { self.read_local().await } else { self.read_linearizable().await };
+        let read = if serializable { self.read_local(WorkKind::Verify).await } else { self.read_linearizable().await };
         read.err().map(|error| format!("RANGE ERROR:{error}"))
     }
 
     /// Runs the check for `/livez`: `serializable_read`.
     pub async fn live_checks(&self, excluded: &[String]) -> Vec<Check> {
-        self.checks(&[SERIALIZABLE_READ], excluded).await
+        // A restart would not help a member whose mode refuses reads.
+        self.checks(&[SERIALIZABLE_READ], excluded, WorkKind::Verify).await
     }
 
     /// Runs the checks for `/readyz`: `data_corruption`, `serializable_read`, `linearizable_read` and `non_learner`.
     /// The result contains `disk_space` only if it fails or if `shows_all` is set.
     pub async fn ready_checks(&self, excluded: &[String], shows_all: bool) -> Vec<Check> {
         let names = [DATA_CORRUPTION, SERIALIZABLE_READ, LINEARIZABLE_READ, NON_LEARNER, DISK_SPACE];
-        let mut checks = self.checks(&names, excluded).await;
+        let mut checks = self.checks(&names, excluded, WorkKind::StaleRead).await;
         checks.retain(|check| check.name != DISK_SPACE || check.failure.is_some() || shows_all);
         checks
     }
@@ -180,27 +178,28 @@ impl HealthService {
         status
     }
 
-    async fn checks(&self, names: &[&'static str], excluded: &[String]) -> Vec<Check> {
+    async fn checks(&self, names: &[&'static str], excluded: &[String], read: WorkKind) -> Vec<Check> {
         let mut checks = Vec::with_capacity(names.len());
         for &name in names.iter().filter(|name| !excluded.iter().any(|excluded| excluded == **name)) {
-            checks.push(Check { name, failure: self.run_check(name).await });
+            checks.push(Check { name, failure: self.run_check(name, read).await });
         }
         checks
     }
 
-    async fn run_check(&self, name: &str) -> Option<String> {
+    async fn run_check(&self, name: &str, read: WorkKind) -> Option<String> {
         match name {
             DATA_CORRUPTION => {
-                let corrupt = self.core.state.alarms.is_raised(AlarmType::Corrupt);
-                let damaged = || self.core.is_quarantined().then(|| "the data of this member is damaged".into());
+                let corrupt = self.core.alarms.is_raised(AlarmType::Corrupt);
+                let damaged =
+                    || (self.core.mode() == Mode::Quarantined).then(|| "the data of this member is damaged".into());
                 corrupt.then(|| "alarm activated: CORRUPT".into()).or_else(damaged)
             }
             DISK_SPACE => self.core.consensus.disk_full_reason(),
-            SERIALIZABLE_READ => self.read_local().await.err().map(|error| error.to_string()),
+            SERIALIZABLE_READ => self.read_local(read).await.err().map(|error| error.to_string()),
             LINEARIZABLE_READ => self.read_linearizable().await.err().map(|error| error.to_string()),
             _ => {
-                let local = self.core.state.members.local_id();
-                let members = self.core.state.members.list();
+                let local = self.core.members.local_id();
+                let members = self.core.members.list();
                 let learner = members.iter().any(|member| member.id == local && member.is_learner);
                 learner.then(|| "this member is a learner".into())
             }
@@ -209,12 +208,12 @@ impl HealthService {
 
     async fn read_linearizable(&self) -> Result<(), ApiError> {
         self.within_timeout(self.core.ensure_linearizable()).await?;
-        self.read_local().await
+        self.read_local(WorkKind::Read).await
     }
 
     /// Reads a key on another thread, so that a hanging disk does not block this task.
-    async fn read_local(&self) -> Result<(), ApiError> {
-        let (store, reads) = (self.core.state.store.clone(), Arc::clone(&self.reads));
+    async fn read_local(&self, work: WorkKind) -> Result<(), ApiError> {
+        let (store, reads) = (self.core.admit(work)?.store.clone(), Arc::clone(&self.reads));
         let read = async {
             let permit = reads.acquire_owned().await.map_err(|_| ApiError::Stopped)?;
             run_blocking(permit, move || store.get(PROBE_KEY, 0).map_err(read_error).map(drop)).await
@@ -222,7 +221,7 @@ impl HealthService {
         self.within_timeout(read).await
     }
 
-    async fn within_timeout(&self, check: impl Future<Output = Result<(), ApiError>>) -> Result<(), ApiError> {
+    async fn within_timeout<T>(&self, check: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
         timeout(self.core.request_timeout, check).await.map_err(|_| ApiError::DeadlineExceeded)?
     }
 }

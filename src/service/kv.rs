@@ -15,18 +15,13 @@ use bytes::Bytes;
 use tokio::time::timeout;
 
 use self::page_token::{PageToken, PageTokenEncoder};
-use super::core::{
-    Core,
-    blocking::run_blocking,
-    caller::Caller,
-    fair_semaphore::{ClientKey, FairSemaphore},
-    response::UnaryResponse,
-    wrong_outcome,
-};
 use crate::{
     apply::{self, Applied, validate},
     config::Config,
     error::ApiError,
+    member::{
+        Caller, ClientKey, Core, FairSemaphore, UnaryResponse, WorkKind, read_error, run_blocking, wrong_outcome,
+    },
     members::PAGE_KEY_BYTES,
     metrics::RangeTimer,
     mvcc::{KeyHistory, KeyRange, MvccError, RangeCursor, RangeQuery, Store},
@@ -120,7 +115,7 @@ impl KvService {
     ) -> Result<KeyHistory, ApiError> {
         // Checks the permissions, and waits until the latest writes are applied.
         self.range(caller, &pb::RangeRequest { key: key.clone(), ..Default::default() }).await?;
-        let store = self.core.state.store.clone();
+        let store = self.core.admit(WorkKind::StaleRead)?.store.clone();
         let read = move || store.history_before(&key, before, versions_max, bytes_max).map_err(read_error);
         self.read(caller.client_key, versions_max as u64 > SHORT_READ_KEYS_MAX, read).await
     }
@@ -133,9 +128,7 @@ impl KvService {
         name_contains: Bytes,
     ) -> Result<RangeRead, ApiError> {
         validate::check_range(request)?;
-        if !request.serializable {
-            self.core.ensure_linearizable().await?;
-        }
+        let state = self.core.read(request.serializable).await?;
         let permissions = self.core.permissions(caller)?;
         apply::authorize_range(&permissions, request)?;
         // Must follow the permission check, because the first paginated request of a cluster writes to the log.
@@ -148,8 +141,8 @@ impl KvService {
                 (query.revision, query.after, query.known_count) =
                     (token.revision, Some(token.after), Some(token.count));
             }
-            let store = self.core.state.store.clone();
-            let is_long = self.prepare(caller.client_key, std::slice::from_ref(&query)).await;
+            let store = state.store.clone();
+            let is_long = self.prepare(&store, caller.client_key, std::slice::from_ref(&query)).await;
             let error = if is_next_page { page_error } else { read_error };
             (move || store.range(&query).map_err(error), is_long)
         };
@@ -173,7 +166,7 @@ impl KvService {
         if !is_paginated && request.r#continue.is_empty() {
             return None;
         }
-        let members = &self.core.state.members;
+        let members = &self.core.members;
         if members.page_key().is_none() && !request.serializable {
             let mut secret = [0; PAGE_KEY_BYTES];
             SystemRandom::new().fill(&mut secret).ok()?;
@@ -194,18 +187,18 @@ impl KvService {
 
     /// Returns the current revision of the store.
     pub fn revision(&self) -> i64 {
-        self.core.state.store.revision()
+        self.core.figures().revision()
     }
 
     /// Returns the revision of the last compaction; 0 if there was none.
     pub fn compact_revision(&self) -> i64 {
-        self.core.state.store.compact_revision().max(0)
+        self.core.figures().compact_revision().max(0)
     }
 
     /// Returns true if the key was created at this revision. Does not check permissions, so call this only after a put
     /// of the caller: a client that may write a key can also find out with another put if the key exists.
     pub fn was_created(&self, key: &[u8], revision: i64) -> bool {
-        self.core.state.store.was_created(key, revision)
+        self.core.figures().was_created(key, revision)
     }
 
     /// Puts a key.
@@ -267,13 +260,11 @@ impl KvService {
     }
 
     async fn read_only_txn(&self, caller: &Caller, request: pb::TxnRequest) -> Result<pb::TxnResponse, ApiError> {
-        if !validate::is_serializable(&request) {
-            self.core.ensure_linearizable().await?;
-        }
+        let state = self.core.read(validate::is_serializable(&request)).await?;
         let permissions = self.core.permissions(caller)?;
-        apply::authorize_txn(&permissions, &self.core.state.lessor, &request)?;
-        let store = self.core.state.store.clone();
-        let is_long = self.prepare(caller.client_key, &queries_of(&request)).await;
+        apply::authorize_txn(&permissions, &state.lessor, &request)?;
+        let store = state.store.clone();
+        let is_long = self.prepare(&store, caller.client_key, &queries_of(&request)).await;
         let read = move || apply::evaluate_read_only(&store, &request);
         let response = self.read(caller.client_key, is_long, read).await?;
         self.core.check_unchanged(&permissions)?;
@@ -281,8 +272,7 @@ impl KvService {
     }
 
     /// Brings single keys into the page cache. Returns true if the queries still take long.
-    async fn prepare(&self, client: ClientKey, queries: &[RangeQuery]) -> bool {
-        let store = &self.core.state.store;
+    async fn prepare(&self, store: &Store, client: ClientKey, queries: &[RangeQuery]) -> bool {
         for query in queries {
             if !store.is_cold(query) {
                 continue;
@@ -356,21 +346,6 @@ fn page_error(error: MvccError) -> ApiError {
     match error {
         MvccError::Compacted { compacted, .. } => ApiError::PageExpired { compact_revision: compacted },
         other => read_error(other),
-    }
-}
-
-/// Returns the client's error for a failed read. The read may fail before the response starts or in the middle of it.
-pub fn read_error(error: MvccError) -> ApiError {
-    match error {
-        MvccError::Compacted { .. } => ApiError::Compacted,
-        MvccError::Future { .. } => ApiError::FutureRevision,
-        MvccError::Busy => ApiError::BackendBusy,
-        MvccError::TooLargeToSort { .. } => ApiError::LimitExceeded(error.to_string()),
-        MvccError::Closed => ApiError::Stopped,
-        damage => {
-            tracing::error!(%damage, "failed to read from the store");
-            ApiError::DataLoss(damage.to_string())
-        }
     }
 }
 

@@ -3,28 +3,17 @@
 //! Renewing a lease does not write to the log. Only the leader knows the remaining TTLs, so a new leader restarts every
 //! lease with its full TTL.
 
-pub(super) mod expiry;
 pub(super) mod renewals;
-mod source;
 
 use std::ops::RangeInclusive;
 
-use tokio::{
-    sync::watch,
-    time::{Instant, timeout_at},
-};
-
-use super::core::{Core, caller::Caller, wrong_outcome};
 use crate::{
     apply::{self, Applied},
     error::ApiError,
     input::Id,
+    member::{Caller, Core, WorkKind, wrong_outcome},
     mvcc::KeyRange,
-    proto::{
-        etcdserverpb as pb,
-        peerpb::{LeaseRequest, LeaseResponse, control_request, control_response},
-        revgatepb::internal_raft_request::Request,
-    },
+    proto::{etcdserverpb as pb, revgatepb::internal_raft_request::Request},
 };
 
 /// Range of generated IDs. They are positive, so that clients can treat them as signed or unsigned numbers.
@@ -37,20 +26,18 @@ pub struct LeaseService {
     pub(super) core: Core,
     /// Lowest TTL of a granted lease, in seconds.
     ttl_min_secs: i64,
-    /// Term in which this member expires leases; `None` while it is not the leader. Set by the task that follows the
-    /// leadership.
-    pub(super) primary: watch::Sender<Option<u64>>,
 }
 
 impl LeaseService {
     pub(super) fn new(core: Core, ttl_min_secs: i64) -> LeaseService {
-        LeaseService { core, ttl_min_secs, primary: watch::Sender::new(None) }
+        LeaseService { core, ttl_min_secs }
     }
 
     /// Returns the lease that an ID stands for. An ID with two meanings is decimal, unless only the other lease exists.
     pub(crate) fn resolve(&self, id: Id) -> Result<i64, String> {
-        let (lease, lessor) = (id.lease()?, &self.core.state.lessor);
-        Ok(id.other_lease().filter(|other| !lessor.contains(lease) && lessor.contains(*other)).unwrap_or(lease))
+        let exists = |id| self.core.admit(WorkKind::Renew).is_ok_and(|state| state.lessor.contains(id));
+        let lease = id.lease()?;
+        Ok(id.other_lease().filter(|other| !exists(lease) && exists(*other)).unwrap_or(lease))
     }
 
     /// Grants a lease. Generates an ID if the request contains none.
@@ -131,18 +118,10 @@ impl LeaseService {
     ) -> Result<pb::LeaseTimeToLiveResponse, ApiError> {
         self.core.require_user(caller)?;
         self.core.ensure_linearizable().await?;
-        let on_source =
-            if self.core.follows() { Box::pin(self.time_to_live_on_source(request.id)).await? } else { None };
-        let found = match on_source {
-            Some(found) => found,
-            None => self.ask_leader(LeaseRequest { id: request.id, renew: false }).await?,
-        };
-        let permissions = self.core.permissions(caller)?;
-        let header = self.core.current_header();
         let keys_max = if request.keys { usize::MAX } else { 0 };
-        let keys = self.core.state.lessor.first_keys(request.id, keys_max, usize::MAX).map(|(keys, _)| keys);
-        // A new lease of etcd may be unknown here, but only if it has no keys.
-        let (true, Some(keys)) = (found.found, keys.ok().or(on_source.map(|_| Vec::new()))) else {
+        let lease = self.core.authority(WorkKind::Read).await?.lease(&self.core, request.id, keys_max).await?;
+        let (permissions, header) = (self.core.permissions(caller)?, self.core.current_header());
+        let Some((found, keys)) = lease else {
             return Ok(pb::LeaseTimeToLiveResponse { header, id: request.id, ttl: -1, ..Default::default() });
         };
         keys.iter().try_for_each(|key| permissions.check_read(&KeyRange::Single(key.clone())))?;
@@ -162,59 +141,12 @@ impl LeaseService {
         caller: &Caller,
         _request: pb::LeaseLeasesRequest,
     ) -> Result<pb::LeaseLeasesResponse, ApiError> {
-        self.core.ensure_linearizable().await?;
-        let permissions = self.core.permissions(caller)?;
-        let on_source = if self.core.follows() { Box::pin(self.ids_on_source()).await? } else { None };
-        let header = self.core.current_header();
-        let lessor = &self.core.state.lessor;
-        let ids = on_source.unwrap_or_else(|| lessor.ids());
+        let lessor = &self.core.ensure_linearizable().await?.lessor;
+        let (permissions, header) = (self.core.permissions(caller)?, self.core.current_header());
+        let ids = self.core.authority(WorkKind::Read).await?.lease_ids(&self.core).await?;
         ids.iter().try_for_each(|id| apply::authorize_lease_read(&permissions, lessor, *id))?;
         self.core.check_unchanged(&permissions)?;
         let leases = ids.into_iter().map(|id| pb::LeaseStatus { id }).collect();
         Ok(pb::LeaseLeasesResponse { header, leases })
-    }
-
-    /// Executes a request on the leader, which may be this member. Retries until the request timeout.
-    pub(super) async fn ask_leader(&self, request: LeaseRequest) -> Result<LeaseResponse, ApiError> {
-        let (consensus, deadline) = (&self.core.consensus, Instant::now() + self.core.request_timeout);
-        loop {
-            match timeout_at(deadline, self.serve_as_leader(request)).await.map_err(|_| ApiError::Timeout)? {
-                Err(ApiError::NotLeader) => {}
-                result => return result,
-            }
-            // Boxed to keep the future of a stream of renewals small.
-            match Box::pin(consensus.ask_leader(control_request::Request::Lease(request))).await {
-                Some(control_response::Response::Lease(response)) => return Ok(response),
-                _ => consensus.wait_for_retry(deadline).await?,
-            }
-        }
-    }
-
-    /// Executes a request, or fails with [`ApiError::NotLeader`].
-    pub(super) async fn serve_as_leader(&self, request: LeaseRequest) -> Result<LeaseResponse, ApiError> {
-        self.confirm_leadership().await?;
-        self.execute(request)
-    }
-
-    pub(super) async fn confirm_leadership(&self) -> Result<(), ApiError> {
-        let term = self.primary.borrow().ok_or(ApiError::NotLeader)?;
-        // A new leader must first apply the grants and revocations of earlier terms. A replaced leader must not confirm
-        // a renewal, because its successor would not know of it.
-        self.core.consensus.ensure_linearizable().await?;
-        if self.core.consensus.elected_term() == Some(term) { Ok(()) } else { Err(ApiError::NotLeader) }
-    }
-
-    pub(super) fn execute(&self, request: LeaseRequest) -> Result<LeaseResponse, ApiError> {
-        let Core { state, metrics, .. } = &self.core;
-        let ttls = if request.renew {
-            state.lessor.renew(request.id).inspect(|_| metrics.lease_renewed.inc()).map(|ttl| (ttl, ttl))
-        } else {
-            state.lessor.time_to_live(request.id, false).map(|lease| (lease.ttl, lease.granted_ttl))
-        };
-        match ttls {
-            Ok((remaining_secs, granted_secs)) => Ok(LeaseResponse { found: true, remaining_secs, granted_secs }),
-            Err(ApiError::LeaseNotFound) => Ok(LeaseResponse::default()),
-            Err(error) => Err(error),
-        }
     }
 }

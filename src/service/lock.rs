@@ -11,9 +11,9 @@ pub(super) mod waiters;
 use bytes::Bytes;
 
 use self::{lock_key::LockKey, waiters::Waiters};
-use super::core::caller::Caller;
 use crate::{
     error::ApiError,
+    member::Caller,
     proto::{
         etcdserverpb::{DeleteRangeRequest, RangeRequest},
         v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},

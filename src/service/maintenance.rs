@@ -2,7 +2,6 @@
 
 pub(super) mod auto_compaction;
 mod downgrade;
-pub(super) mod nospace_alarm;
 mod snapshot;
 
 use std::sync::Arc;
@@ -10,14 +9,11 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, oneshot};
 
 use self::downgrade::ClusterVersion;
-use super::{
-    core::{Core, blocking::run_blocking, caller::Caller, response::ResponseStream, wrong_outcome},
-    kv::read_error,
-};
 use crate::{
     apply::Applied,
     error::ApiError,
-    mvcc::{Callback, KeysHash, MvccError, STORAGE_VERSION, Store},
+    member::{Caller, Core, ResponseStream, WorkKind, read_error, run_blocking, wrong_outcome},
+    mvcc::{KeysHash, MvccError, STORAGE_VERSION, Store},
     proto::{
         etcdserverpb::{self as pb, downgrade_request::DowngradeAction},
         revgatepb::{DowngradeInfoSetRequest, internal_raft_request::Request},
@@ -59,27 +55,27 @@ impl MaintenanceService {
     /// Returns the status of this member, from local state only.
     pub async fn status(&self, caller: &Caller, _request: pb::StatusRequest) -> Result<pb::StatusResponse, ApiError> {
         self.core.require_user(caller)?;
-        let Core { state, consensus, .. } = &self.core;
+        let Core { members, alarms, consensus, .. } = &self.core;
         let raft = consensus.status();
         let mut errors = Vec::new();
         let leader = self.core.leader();
         if leader == 0 {
             errors.push(ApiError::NoLeader.to_string());
         }
-        errors.extend(state.alarms.list().iter().map(alarm_text));
-        let downgrade = state.members.downgrade();
-        let local = state.members.local_id();
-        let is_learner = state.members.get(local).is_some_and(|member| member.is_learner);
+        errors.extend(alarms.list().iter().map(alarm_text));
+        let downgrade = members.downgrade();
+        let local = members.local_id();
+        let is_learner = members.get(local).is_some_and(|member| member.is_learner);
         Ok(pb::StatusResponse {
             header: self.core.current_header(),
             version: SERVER_VERSION.into(),
-            db_size: wire_size(state.store.db_size_bytes()),
+            db_size: wire_size(self.core.figures().db_size_bytes()),
             leader,
             raft_index: raft.committed,
             raft_term: raft.term,
             raft_applied_index: raft.applied,
             errors,
-            db_size_in_use: wire_size(state.store.db_size_in_use_bytes()),
+            db_size_in_use: wire_size(self.core.figures().db_size_in_use_bytes()),
             is_learner,
             storage_version: STORAGE_VERSION.into(),
             db_size_quota: self.quota_backend_bytes,
@@ -105,7 +101,9 @@ impl MaintenanceService {
         _request: pb::DefragmentRequest,
     ) -> Result<pb::DefragmentResponse, ApiError> {
         self.core.require_admin(caller)?;
-        self.run_on_backend(Store::defragment).await?.map_err(defragment_error)?;
+        let (sender, done) = oneshot::channel();
+        self.core.admit(WorkKind::Defragment)?.store.defragment(Box::new(move |result| drop(sender.send(result))));
+        done.await.map_err(|_| ApiError::Stopped)?.map_err(defragment_error)?;
         // etcd leaves the header out.
         Ok(pb::DefragmentResponse::default())
     }
@@ -113,7 +111,7 @@ impl MaintenanceService {
     /// Returns a hash of the contents of the backend file.
     pub async fn hash(&self, caller: &Caller, _request: pb::HashRequest) -> Result<pb::HashResponse, ApiError> {
         self.core.require_admin(caller)?;
-        self.flush().await?;
+        self.core.flush().await?;
         let hash = self.hash_store(Store::hash_file).await?;
         Ok(pb::HashResponse { header: self.core.current_header(), hash })
     }
@@ -122,7 +120,6 @@ impl MaintenanceService {
     /// etcd.
     pub async fn hash_kv(&self, caller: &Caller, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, ApiError> {
         self.core.require_admin(caller)?;
-        self.core.check_whole()?;
         let KeysHash { hash, compact_revision, revision, store_revision } =
             self.hash_store(move |store| store.hash_keys(request.revision)).await?;
         let header = Some(self.core.header(store_revision));
@@ -140,13 +137,10 @@ impl MaintenanceService {
         if self.core.leader() != 0 {
             self.core.ensure_linearizable().await?;
         }
-        self.core.check_whole()?;
-        self.flush().await?;
-        let file = self.core.state.store.snapshot().map_err(read_error)?;
-        self.core.check_whole()?;
+        let file = self.core.snapshot(WorkKind::Snapshot).await?;
         // The permission may have been revoked in the entries that were applied in the meantime.
         self.core.require_admin(caller)?;
-        Ok(snapshot::responses(file, self.core.metrics.backend_snapshot_duration.clone()))
+        Ok(snapshot::responses(file, self.core.clone()))
     }
 
     /// Transfers the leadership to another voter. Only the leader accepts this request.
@@ -159,7 +153,7 @@ impl MaintenanceService {
         if !self.core.consensus.status().is_leader {
             return Err(ApiError::NotLeader);
         }
-        let members = &self.core.state.members;
+        let members = &self.core.members;
         if !members.voters().contains(&request.target_id) {
             return Err(ApiError::BadLeaderTransferee);
         }
@@ -184,9 +178,9 @@ impl MaintenanceService {
                 self.set_downgrade(caller, true, format!("{target}.0")).await?;
             }
             Ok(DowngradeAction::Cancel) => {
-                self.core.consensus.ensure_linearizable().await?;
+                self.core.confirm(WorkKind::Control).await?;
                 // As in etcd, it is no error if there is no downgrade to cancel.
-                if self.core.state.members.downgrade().enabled {
+                if self.core.members.downgrade().enabled {
                     self.set_downgrade(caller, false, String::new()).await?;
                 }
             }
@@ -197,9 +191,9 @@ impl MaintenanceService {
 
     async fn downgrade_target(&self, version: &str) -> Result<ClusterVersion, ApiError> {
         let target = ClusterVersion::parse(version)?;
-        self.core.consensus.ensure_linearizable().await?;
+        self.core.confirm(WorkKind::Control).await?;
         target.check_target_of(CLUSTER_VERSION)?;
-        if self.core.state.members.downgrade().enabled {
+        if self.core.members.downgrade().enabled {
             return Err(ApiError::DowngradeInProgress);
         }
         Ok(target)
@@ -211,29 +205,13 @@ impl MaintenanceService {
         if let Applied::Downgrade = applied { Ok(()) } else { Err(wrong_outcome("downgrade")) }
     }
 
-    /// Writes all applied changes to the backend file and waits until they are durable.
-    async fn flush(&self) -> Result<(), ApiError> {
-        self.run_on_backend(Store::flush).await?.map_err(read_error)
-    }
-
-    /// Starts an operation on the backend thread of the store and waits for its result.
-    async fn run_on_backend(&self, start: fn(&Store, Callback)) -> Result<Result<(), MvccError>, ApiError> {
-        let (sender, receiver) = oneshot::channel();
-        let done = move |result: Result<_, MvccError>| {
-            // Fails if the client has disconnected.
-            let _ = sender.send(result.map(drop));
-        };
-        start(&self.core.state.store, Box::new(done));
-        receiver.await.map_err(|_| ApiError::Stopped)
-    }
-
     /// Computes a hash over the store on a separate thread.
     async fn hash_store<T: Send + 'static>(
         &self,
         hash: impl FnOnce(&Store) -> Result<T, MvccError> + Send + 'static,
     ) -> Result<T, ApiError> {
         let permit = Arc::clone(&self.hashing).acquire_owned().await.map_err(|_| ApiError::Stopped)?;
-        let store = self.core.state.store.clone();
+        let store = self.core.admit(WorkKind::Hash)?.store.clone();
         run_blocking(permit, move || hash(&store).map_err(read_error)).await
     }
 

@@ -6,12 +6,8 @@
 //! This module must not depend on HTTP, JSON or sockets. All transports call the same services and get the same
 //! responses.
 
-mod audit;
 mod auth;
-mod backup;
 mod cluster;
-mod core;
-mod follow;
 mod health;
 mod kv;
 mod lease;
@@ -19,24 +15,17 @@ mod lock;
 mod maintenance;
 #[cfg(test)]
 mod tests;
-mod usage;
 mod watch;
 
 pub use self::{
     auth::AuthService,
     cluster::{ClusterService, peer::PeerService},
-    core::{
-        blocking::{check_thread, run_blocking, spawn_blocking, start_blocking_threads},
-        caller::Caller,
-        fair_semaphore::{ClientKey, FairPermit, FairSemaphore},
-        response::{ResponseStream, UnaryResponse},
-    },
     health::{
         Check, HealthService,
-        diagnosis::{Finding, Severity, diagnose, format_bytes, format_duration, verdict},
+        diagnosis::{Finding, Severity, diagnose, verdict},
         pipeline::{Indexes, MemberSummary, PipelineReport, PipelineService, StorageUsage},
     },
-    kv::{KvService, RangeRead, page_token::PageTokenEncoder, read_error},
+    kv::{KvService, RangeRead, page_token::PageTokenEncoder},
     lease::LeaseService,
     lock::{
         LockService,
@@ -47,17 +36,15 @@ pub use self::{
     watch::{WatchOutput, WatchService, WatchSession},
 };
 pub(crate) use self::{kv::simple_txn, lease::renewals::Renewals, lock::lock_key, watch::is_member_full};
+pub use crate::{
+    input::{format_bytes, format_duration},
+    member::{
+        Caller, ClientKey, FairPermit, FairSemaphore, ResponseStream, UnaryResponse, check_thread, read_error,
+        run_blocking, spawn_blocking, start_blocking_threads,
+    },
+};
 
-pub(crate) use self::core::quota::key_memory_bytes_max;
-pub(crate) use self::follow::{
-    link::Link,
-    migration::{MigrationService, MigrationState, MigrationStatus},
-};
-pub(crate) use self::health::{
-    diagnosis::format_age,
-    status::{ClusterFinding, ClusterView, MemberView},
-};
-pub(crate) use self::usage::{QuotaStatus, UsageReport};
+pub(crate) use self::health::status::{ClusterFinding, ClusterView, MemberView};
 
 use std::sync::Arc;
 
@@ -65,18 +52,17 @@ use tokio::task::JoinSet;
 use tokio_util::task::TaskTracker;
 
 use self::{
-    cluster::membership::Membership,
-    cluster::{integrity, membership_tasks},
-    core::Core,
+    cluster::{membership::Membership, membership_tasks},
     health::{pipeline, status},
-    lease::expiry,
     lock::waiters::Waiters,
-    maintenance::{auto_compaction, nospace_alarm},
+    maintenance::auto_compaction,
 };
 use crate::{
     apply::ReplicatedState,
     config::{Config, Settings},
     consensus::Consensus,
+    features::{Features, follow::Link},
+    member::{Core, expiry, nospace_alarm},
     metrics::Metrics,
 };
 
@@ -117,11 +103,8 @@ pub struct Services {
     pub peer: PeerService,
     /// Reports on the whole cluster.
     pub(crate) status: status::StatusService,
-    /// The move from a followed etcd.
-    pub(crate) migration: MigrationService,
-    /// Usage of folders, and quotas of prefixes.
-    pub(crate) usage: usage::UsageService,
-    core: Core,
+    pub(crate) features: Features,
+    pub(crate) core: Core,
 }
 
 impl Services {
@@ -138,8 +121,9 @@ impl Services {
         link: Option<Link>,
         metrics: &Metrics,
     ) -> Services {
-        let mut core = Core::new(config, state, consensus, metrics);
-        core.link = link.map(Arc::new);
+        let link = link.map(Arc::new);
+        let core = Core::new(config, state, consensus, link.clone().map(|link| link as _), metrics);
+        let features = Features::new(&core, link);
         let kv = KvService::new(core.clone(), config);
         let lease = LeaseService::new(core.clone(), config.lease_ttl_min_secs());
         let watch = WatchService {
@@ -154,17 +138,15 @@ impl Services {
             watch: watch.clone(),
             requests: TaskTracker::new(),
         };
-        let membership = Membership::new(core.clone(), config);
+        let membership = Membership::new(core.clone());
         let auth = AuthService::new(core.clone(), config.bcrypt_cost);
-        let usage = usage::UsageService { core: core.clone(), membership: membership.clone(), monitor: Arc::default() };
-        let status = status::StatusService::new(core.clone(), Arc::clone(&usage.monitor), config);
+        let status = status::StatusService::new(core.clone(), features.clone(), config);
         Services {
             peer: PeerService {
                 status: status.clone(),
                 auth: auth.clone(),
                 membership: membership.clone(),
                 core: core.clone(),
-                lease: lease.clone(),
             },
             kv,
             watch,
@@ -177,15 +159,14 @@ impl Services {
             health: HealthService::new(core.clone()),
             pipeline: PipelineService { core: core.clone() },
             status,
-            migration: MigrationService { core: core.clone() },
-            usage,
+            features,
             core,
         }
     }
 
     /// Returns true if the cluster has had other members since this member started.
     pub fn has_peers(&self) -> bool {
-        self.core.state.members.has_peers()
+        self.core.members.has_peers()
     }
 
     /// Returns true if this member knows a leader, and reaches the etcd that it follows.
@@ -204,16 +185,14 @@ pub struct BackgroundTasks {
 impl BackgroundTasks {
     /// Starts all background tasks. Must be called inside a Tokio runtime.
     pub fn start(config: &Config, services: &Services) -> BackgroundTasks {
-        let (core, primary) = (&services.core, services.lease.primary.clone());
-        let mut tasks = JoinSet::new();
-        tasks.spawn(expiry::revoke_expired(core.clone(), primary.subscribe()));
-        tasks.spawn(expiry::follow_leadership(core.clone(), primary, config.election_timeout));
+        let (core, mut tasks) = (&services.core, JoinSet::new());
+        tasks.spawn(core.clone().publish_modes());
+        tasks.spawn(expiry::revoke_expired(core.clone()));
+        tasks.spawn(expiry::follow_leadership(core.clone()));
         tasks.spawn(membership_tasks::run(services.cluster.membership.clone(), config.election_timeout));
-        tasks.spawn(follow::run(services.cluster.membership.clone()));
-        tasks.spawn(integrity::run(core.clone(), config.election_timeout));
         tasks.spawn(nospace_alarm::maintain(core.clone()));
         tasks.spawn(pipeline::update_ages(core.clone()));
-        tasks.spawn(usage::run(core.clone(), Arc::clone(&services.usage.monitor)));
+        services.features.spawn(&mut tasks);
         tasks.spawn(auto_compaction::run(core.clone(), config.auto_compaction));
         BackgroundTasks { tasks, waiting_requests: services.lock.waiters.requests.clone() }
     }

@@ -17,13 +17,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{
-    FutureExt as _,
-    future::{BoxFuture, Either},
-};
+use futures_util::{FutureExt as _, future::BoxFuture};
 
 use crate::{
     error::ApiError,
+    member::WorkKind,
     mvcc::{KeyRange, StampReader},
     proto::etcdserverpb::{
         self as pb, WatchCreateRequest, WatchResponse, watch_create_request::FilterType, watch_request::RequestUnion,
@@ -32,7 +30,7 @@ use crate::{
 };
 
 use self::permissions::PermittedWatches;
-use super::core::{Core, caller::Caller};
+use crate::member::{Caller, Core};
 
 /// Watch ID of responses that belong to no watch: refusals, and progress notifications for the whole stream.
 const NO_WATCH_ID: i64 = -1;
@@ -52,15 +50,7 @@ pub struct WatchService {
 impl WatchService {
     /// Returns a future that resolves when a stream that requires a leader must end.
     pub(crate) fn leader_lost(&self) -> impl Future<Output = ()> + use<> {
-        let (core, limit) = (self.core.clone(), self.leaderless_max);
-        if !core.follows() {
-            let consensus = core.consensus;
-            return Either::Left(async move { consensus.leaderless(limit).await });
-        }
-        // Boxed, because each watch stream holds this future.
-        Either::Right(Box::pin(async move {
-            tokio::select! { () = core.consensus.leaderless(limit) => {}, () = core.sourceless(limit) => {} }
-        }))
+        self.core.leaderless(self.leaderless_max)
     }
 
     /// Opens a stream for one client. Dropping it cancels all its watches. With `requires_leader`, the stream ends
@@ -72,7 +62,7 @@ impl WatchService {
             leaderless,
             failure: None,
             core: self.core.clone(),
-            stream: self.core.state.hub.open_stream(self.client(&caller, peer)),
+            stream: self.core.open_stream(self.client(&caller, peer)),
             response_bytes_max: self.response_bytes_max,
             waiting: VecDeque::new(),
             finishing: false,
@@ -192,7 +182,7 @@ impl WatchSession {
 
     /// Returns a reader for the stamps of delivered events.
     pub(crate) fn stamps(&self) -> StampReader<'_> {
-        self.core.state.store.stamps()
+        self.core.figures().stamps()
     }
 
     /// Requests a progress notification for the whole stream.
@@ -249,12 +239,21 @@ impl WatchSession {
         if self.failure.is_some() {
             return Poll::Ready(None);
         }
-        while let Some(delivery) = ready!(self.stream.poll_next(context)) {
+        loop {
+            let polled = self.stream.poll_next(context);
+            // Checked after the waker is registered, because a new mode wakes each stream only once.
+            if !self.permitted.is_empty()
+                && let Err(error) = self.core.admit(WorkKind::Watch)
+            {
+                // Clients of etcd give up after `Corrupt`, but resume on another member after `Stopped`.
+                self.failure = Some(if error == ApiError::Corrupt { ApiError::Stopped } else { error });
+                return Poll::Ready(None);
+            }
+            let Some(delivery) = ready!(polled) else { return Poll::Ready(None) };
             if let Some(delivery) = self.permit(delivery) {
                 return Poll::Ready(Some(self.split(delivery)));
             }
         }
-        Poll::Ready(None)
     }
 
     /// Drops events that the client may no longer see. Permissions may have changed since the last delivery.

@@ -212,6 +212,9 @@ impl Engine {
                 self.waiting.insert(stream);
             }
             Command::Report { streams_max, reply } => reply(self.report(streams_max)),
+            Command::Wake => {
+                self.wakes.extend(self.streams.values().filter_map(|state| state.stream.queue.lock().waker.take()))
+            }
             Command::Drained(stream) => self.unblock(stream),
             Command::Dropped(stream) => self.drop_stream(stream),
         }

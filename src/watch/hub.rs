@@ -112,6 +112,11 @@ impl Hub {
         self.threads.shared.inbox.push_command(Command::Report { streams_max, reply: Box::new(reply) });
     }
 
+    /// Wakes the readers of all streams, so that they check if they may continue.
+    pub(crate) fn wake_streams(&self) {
+        self.threads.shared.inbox.push_command(Command::Wake);
+    }
+
     /// Ends all streams and stops the threads. A stream still returns the deliveries that are queued, and then `None`.
     pub fn close(&self) {
         self.threads.stop();

@@ -50,6 +50,8 @@ pub(super) enum Command {
     /// The stream was full and has drained.
     Drained(u64),
     Dropped(u64),
+    /// Wake the readers of all streams.
+    Wake,
 }
 
 /// The contents of the inbox for one round.

@@ -21,8 +21,8 @@ use std::{
 use self::{
     cycles::CircularImport,
     layers::{
-        API_MODULES, ASYNC_LAYER_MIN, FILE_LINES_MAX, LIBRARIES, MODULES, Module, PROST_NAMES_FOR_ALL, UNSAFE_FILE,
-        layer_of, may_import,
+        API_MODULES, ASYNC_LAYER_MIN, FILE_LINES_MAX, GATED_METHODS, LIBRARIES, MODULES, Module, PROST_NAMES_FOR_ALL,
+        UNSAFE_FILE, layer_of, may_import,
     },
     scan::{PathFound, Token},
 };
@@ -172,6 +172,11 @@ fn check_code(source: &Source, violations: &mut Vec<Violation>) {
     if module.layer < ASYNC_LAYER_MIN {
         for token in code.iter().filter(|token| matches!(token.text.as_str(), "async" | "await")) {
             report(token.line, format!("`{}` below layer {ASYNC_LAYER_MIN}", token.text));
+        }
+    }
+    for call in code.windows(3).filter(|_| Some(module.layer) > layer_of("member")) {
+        if call[0].text == "consensus" && GATED_METHODS.contains(&call[2].text.as_str()) {
+            report(call[2].line, format!("`{}` bypasses the gate: use a method of `Core`", call[2].text));
         }
     }
     for path in scan::paths(&code) {

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import tempfile
 
-from record.rust_paths import HIDDEN, Crate
+from record.rust_paths import Crate
 
 # Exit code of cargo-semver-checks after a complete run that has found breaks.
 BREAKS_FOUND = 100
@@ -107,10 +107,6 @@ def main():
         parser.add_argument(name, type=pathlib.Path)
     arguments = parser.parse_args()
     released, current = (json.loads(file.read_text()) for file in (arguments.released, arguments.current))
-    # A released path may become hidden. Its item must still be compared.
-    for item in current["index"].values():
-        item["attrs"] = [attribute for attribute in item["attrs"] if attribute != HIDDEN]
-
     found = dict([*type_breaks(Crate(released), Crate(current)), *lint_breaks(arguments.released, current)])
     listed = {line for line in arguments.list.read_text().splitlines() if line and not line.startswith("#")}
     for name in sorted(found.keys() - listed):

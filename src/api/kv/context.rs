@@ -4,6 +4,7 @@ use std::{pin::pin, time::Instant};
 
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use hyper::{
     Method, StatusCode,
     header::{
@@ -80,17 +81,21 @@ impl<'a> Context<'a> {
     }
 
     /// Waits for a change or a lock. Regularly uses the client's token, so that the token does not expire.
-    pub(super) async fn wait<T>(&self, wait: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
-        let wait = self.call.wait(wait);
-        let auth = &self.api.services.auth;
-        let Some(ttl) = auth.token_ttl().filter(|_| self.call.caller.token.is_some()) else { return wait.await };
-        let mut uses = interval(ttl / 2);
-        let mut wait = pin!(wait);
-        loop {
-            tokio::select! {
-                outcome = &mut wait => return outcome,
-                _ = uses.tick() => auth.is_known(&self.call.caller),
-            };
+    pub(super) fn wait<T, F>(&self, wait: F) -> impl Future<Output = F::Output> + use<'a, T, F>
+    where
+        F: Future<Output = Result<T, ApiError>>,
+    {
+        let (auth, caller) = (&self.api.services.auth, self.call.caller.clone());
+        let wait = self.api.shutting_down.run_until_cancelled(wait).map(|outcome| outcome.ok_or(ApiError::Stopped)?);
+        async move {
+            let Some(ttl) = auth.token_ttl().filter(|_| caller.token.is_some()) else { return wait.await };
+            let (mut uses, mut wait) = (interval(ttl / 2), pin!(wait));
+            loop {
+                tokio::select! {
+                    outcome = &mut wait => return outcome,
+                    _ = uses.tick() => auth.is_known(&caller),
+                };
+            }
         }
     }
 

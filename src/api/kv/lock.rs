@@ -56,8 +56,9 @@ pub(super) async fn acquire(mut context: Context<'_>, name: Bytes, body: Body) -
     if !wait.is_zero() {
         context.call.begin_waiting()?;
     }
-    let hold = context.api.services.lock.hold(&context.call.caller, HoldRequest { name, holder, ttl, wait });
-    match context.wait(hold).await? {
+    let caller = context.call.caller.clone();
+    let hold = context.wait(context.api.services.lock.hold_timed(&caller, HoldRequest { name, holder, ttl, wait }));
+    match context.call.run(hold).await? {
         Ok(HeldLock { key, revision, ttl }) => {
             let key = String::from_utf8_lossy(&key);
             context.json(StatusCode::OK, &Acquired { key: &key, revision, ttl }, revision)
@@ -112,7 +113,8 @@ pub(super) async fn release(mut context: Context<'_>, name: Bytes, body: Body) -
             }
             revision.get_or_insert(holder.mod_revision);
         }
-        services.lock.release(&context.call.caller, &name, revision).await?.map_err(held_by_other)?
+        let caller = context.call.caller.clone();
+        context.call.run(services.lock.release_timed(&caller, &name, revision)).await?.map_err(held_by_other)?
     };
     if !released && condition.is_some() {
         return Err(changed("No client holds the lock.".into(), 0));

@@ -170,6 +170,6 @@ fn allowed_methods(context: &Context<'_>, target: &Target) -> Option<HeaderValue
         (Target::Folder(prefix), &Method::GET | &Method::HEAD) => (Scope::Prefix(prefix), "GET, HEAD, DELETE"),
         _ => return None,
     };
-    let may_write = context.api.services.usage.may_write(&context.call.caller, scope);
+    let may_write = context.api.services.features.usage.may_write(&context.call.caller, scope);
     Some(HeaderValue::from_static(if may_write { methods } else { "GET, HEAD" }))
 }

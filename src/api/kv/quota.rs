@@ -17,9 +17,12 @@ use super::{
     value::Written,
 };
 use crate::{
-    api::codec::write::{self, Array, Object},
+    api::codec::{
+        write,
+        write::{Array, Object},
+    },
     error::ApiError,
-    service::QuotaStatus,
+    features::usage::QuotaStatus,
     usage::Quota,
 };
 
@@ -48,7 +51,7 @@ async fn list(mut context: Context<'_>, prefix: Bytes) -> Result<Response, Failu
     let is_stale = context.parameters.switch("stale", false)?;
     context.parameters.finish()?;
     let services = &context.api.services;
-    let quotas = services.usage.quotas(&context.call.caller, &prefix, is_stale).await?;
+    let quotas = services.features.usage.quotas(&context.call.caller, &prefix, is_stale).await?;
     let (revision, mut text) = (services.kv.revision(), Vec::new());
     let mut object = Object::begin(&mut text);
     write::number(object.name("revision"), revision);
@@ -58,7 +61,7 @@ async fn list(mut context: Context<'_>, prefix: Bytes) -> Result<Response, Failu
     object.end();
     text.push(b'\n');
     context.call.memory.reserve(text.len()).await?;
-    let allowed = if services.usage.may_change_quotas(&context.call.caller) { METHODS } else { "GET, HEAD" };
+    let allowed = if services.features.usage.may_change_quotas(&context.call.caller) { METHODS } else { "GET, HEAD" };
     let mut response = context.respond(HeaderValue::from_static("application/json"), text, revision);
     response.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
     Ok(response)
@@ -79,8 +82,8 @@ async fn set(mut context: Context<'_>, prefix: Bytes, body: Body) -> Result<Resp
             "The quota is invalid: {error:.300}. Send, for example, {{\"keys\":1000,\"bytes\":5000000}}."
         ))
     })?;
-    let services = &context.api.services;
-    let status = services.usage.set_quota(&context.call.caller, prefix, quota).await?;
+    let (services, caller) = (&context.api.services, context.call.caller.clone());
+    let status = context.call.run(services.features.usage.set_quota(&caller, prefix, quota)).await?;
     let mut text = Vec::new();
     write_status(&mut text, &status);
     text.push(b'\n');
@@ -91,8 +94,8 @@ async fn remove(mut context: Context<'_>, prefix: Bytes, body: Body) -> Result<R
     context.parameters.finish()?;
     conditions::refuse(context.headers(), UNCONDITIONAL)?;
     context.refuse_body(body).await?;
-    let services = &context.api.services;
-    match services.usage.remove_quota(&context.call.caller, prefix.clone()).await {
+    let (services, caller) = (&context.api.services, context.call.caller.clone());
+    match context.call.run(services.features.usage.change(&caller, prefix.clone(), None)).await {
         Err(ApiError::NoSuchPath(_)) => return Err(problem::no_quota(&prefix)),
         outcome => outcome?,
     }

@@ -29,7 +29,7 @@ pub(super) async fn show(mut context: Context<'_>, prefix: Bytes) -> Result<Resp
         return Err(bad_request(format!("The parameter 'limit' exceeds {LIMIT_MAX}.")));
     }
     context.call.memory.reserve(limit as usize * CHILD_MEMORY_BYTES).await?;
-    let service = &context.api.services.usage;
+    let service = &context.api.services.features.usage;
     let folder = Box::pin(service.folder(&context.call.caller, (&prefix, limit as usize), is_stale)).await?;
     let mut text = Vec::new();
     let mut object = Object::begin(&mut text);

@@ -16,13 +16,12 @@ use tokio::{
 use tokio_util::either::Either;
 
 use super::{reset::Reset, tls::Tls};
+use crate::client::Backoff;
 
 /// First byte of every TLS connection: the type of a handshake record. No HTTP request begins with this byte.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// Pause after the first failed accept, for example when no file descriptor is free. Each further failure doubles it,
-/// up to `ACCEPT_PAUSE_MAX`.
-pub(crate) const ACCEPT_PAUSE_MIN: Duration = Duration::from_millis(5);
-const ACCEPT_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Pauses after failures to accept a connection.
+const ACCEPT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1));
 
 /// Routes that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,20 +146,17 @@ fn begins_tls(stream: impl AsFd) -> io::Result<bool> {
     Ok(first == [TLS_HANDSHAKE])
 }
 
-/// Waits for the next connection. `pause` is the time to wait after the next failure.
-pub(crate) async fn next(listener: &Acceptor, pause: &mut Duration) -> (Stream, SocketAddr) {
+/// Waits for the next connection.
+pub(crate) async fn next(listener: &Acceptor) -> (Stream, SocketAddr) {
+    let mut backoff = ACCEPT_BACKOFF;
     loop {
         match listener.accept().await {
-            Ok((stream, peer)) => {
-                *pause = ACCEPT_PAUSE_MIN;
-                return (stream, peer);
-            }
+            Ok(accepted) => return accepted,
             Err(error) if is_client_disconnect(&error) => {}
             Err(error) => {
                 // There is no notification when descriptors or memory become available again.
                 tracing::warn!(%error, "failed to accept a connection, retrying after a pause");
-                tokio::time::sleep(*pause).await;
-                *pause = (*pause * 2).min(ACCEPT_PAUSE_MAX);
+                tokio::time::sleep(backoff.next_pause()).await;
             }
         }
     }

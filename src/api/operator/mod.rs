@@ -14,8 +14,8 @@ macro_rules! object {
 }
 
 pub(super) mod cluster;
+pub(super) mod commands;
 mod debug;
-pub(super) mod migration;
 mod observer;
 mod pipeline;
 mod usage;
@@ -23,7 +23,7 @@ mod usage;
 use std::sync::Arc;
 
 use axum::{
-    Extension, Router,
+    Extension, Json, Router,
     extract::{Path, RawQuery, Request, State},
     middleware::{self, Next},
     response::Response,
@@ -38,7 +38,7 @@ use super::{
     connection::{exchange::Exchange, state::Api},
     telemetry::meter::Meter,
 };
-use crate::service::Check;
+use crate::{error::ApiError, features::follow::MigrationStatus, service::Check};
 
 /// The OpenAPI document. It is generated from the .proto files, see `api/tests/openapi`.
 pub(crate) const OPENAPI_DOCUMENT: &str = include_str!("../../../openapi/revgate.json");
@@ -60,7 +60,7 @@ pub(crate) fn routes(api: &Arc<Api>) -> Router {
         (&["/debug/pipeline"], get(pipeline::pipeline)),
         (&["/debug/cluster"], get(cluster::cluster)),
         (&["/debug/usage"], get(usage::usage)),
-        (&["/migration"], get(migration::status)),
+        (&["/migration"], get(migration)),
     ];
     for (paths, endpoint) in endpoints {
         let endpoint = counted(api, paths[0], endpoint);
@@ -123,13 +123,17 @@ async fn health(State(api): State<Arc<Api>>, RawQuery(query): RawQuery) -> Respo
 }
 
 async fn metrics(State(api): State<Arc<Api>>, Observer(caller): Observer) -> Response {
-    match api.metrics.render().and_then(|text| Ok([text, api.services.usage.metrics(&caller)?].concat())) {
+    match api.metrics.render().and_then(|text| Ok([text, api.services.features.usage.metrics(&caller)?].concat())) {
         Ok(text) => {
             let content_type = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
             reply::whole(StatusCode::OK, content_type, Bytes::from(text))
         }
         Err(error) => reply::text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
     }
+}
+
+async fn migration(State(api): State<Arc<Api>>, Observer(caller): Observer) -> Result<Json<MigrationStatus>, ApiError> {
+    api.services.features.migration.status(&caller).map(Json)
 }
 
 async fn live(State(api): State<Arc<Api>>, check: Option<Path<String>>, RawQuery(query): RawQuery) -> Response {

@@ -12,12 +12,13 @@ use super::observer::Observer;
 use crate::{
     api::connection::state::Api,
     error::ApiError,
-    service::UsageReport,
+    features::usage::UsageReport,
     usage::{WriteCounts, Writer},
 };
 
 pub(super) async fn usage(State(api): State<Arc<Api>>, Observer(caller): Observer) -> Result<Response, ApiError> {
-    let UsageReport { window, activity, used_bytes, quota_bytes, sizes, .. } = api.services.usage.report(&caller)?;
+    let UsageReport { window, activity, used_bytes, quota_bytes, sizes, .. } =
+        api.services.features.usage.report(&caller)?;
     let text = crate::usage::name_text;
     let row = |writer: Option<Writer<'_>>, WriteCounts { writes, bytes }| {
         object! {

@@ -15,7 +15,7 @@ use tower::ServiceExt as _;
 
 use super::routes::Identified;
 use crate::{
-    api::net::listener::{ACCEPT_PAUSE_MIN, Acceptor, Accepts, Stream, next, speaks_tls},
+    api::net::listener::{Acceptor, Accepts, Stream, next, speaks_tls},
     config::Config,
 };
 
@@ -40,9 +40,8 @@ impl PeerListener {
     }
 
     pub(super) async fn accept(self: Arc<Self>, socket: Acceptor, accepts: Accepts) {
-        let mut pause = ACCEPT_PAUSE_MIN;
         while let Ok(permit) = Arc::clone(&self.connections).acquire_owned().await {
-            let (stream, address) = next(&socket, &mut pause).await;
+            let (stream, address) = next(&socket).await;
             let (listener, accepts) = (Arc::clone(&self), accepts.clone());
             tokio::spawn(async move {
                 if let Err(error) = listener.handshake(stream, address, accepts).await {

@@ -4,17 +4,11 @@
 use std::{collections::HashMap, error::Error, io, iter, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream::BoxStream};
-use hyper::{Response, Uri, http::uri::PathAndQuery};
+use hyper::{Response, http::uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use prost::Message;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-    runtime::Handle,
-    time::{Instant, timeout},
-};
-use tokio_util::either::Either;
+use tokio::{runtime::Handle, time::Instant};
 use tonic::{
     ConnectError, Request, Status,
     body::Body,
@@ -30,18 +24,18 @@ use super::{
     tls::PeerTls,
 };
 use crate::{
+    api::net::dial::dial,
+    client::{Socket, without_status_details},
     config::Config,
     consensus::{CONTROL_BYTES_MAX, PeerCall, PeerError, Transport},
     members::Members,
     proto::peerpb as pb,
-    service::spawn_blocking,
-    source::without_status_details,
 };
 
 /// Minimum time between two attempts to open a connection. Calls fail at once in between.
 const CONNECT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Time limit for a TLS handshake and for the response to a ping, in election timeouts.
+/// Time limit for the response to a ping, in election timeouts.
 const RESPONSE_ELECTION_TIMEOUTS: u32 = 2;
 
 /// The messages that share a connection.
@@ -204,13 +198,14 @@ struct Connector {
 }
 
 impl Connector {
-    async fn connect(self: Arc<Self>) -> io::Result<impl AsyncRead + AsyncWrite + Unpin> {
+    async fn connect(self: Arc<Self>) -> io::Result<Box<dyn Socket>> {
         if let Some((_, error)) = self.last_failure.lock().as_ref().filter(|(at, _)| at.elapsed() < CONNECT_PAUSE) {
             return Err(io::Error::other(error.clone()));
         }
         let mut errors = Vec::new();
         for url in self.members.peer_urls(self.id) {
-            match self.connect_to(&url).await {
+            let tls = Arc::clone(&self.tls);
+            match dial(&url, self.limit, move || tls.for_dialing().map_err(io::Error::other)).await {
                 Ok(stream) => return Ok(stream),
                 Err(error) => errors.push(format!("{url}: {error}")),
             }
@@ -222,25 +217,5 @@ impl Connector {
         };
         *self.last_failure.lock() = Some((Instant::now(), error.clone()));
         Err(io::Error::other(error))
-    }
-
-    async fn connect_to(&self, url: &str) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + use<>> {
-        let uri: Uri = url.parse().map_err(io::Error::other)?;
-        let authority = uri.authority().ok_or_else(|| io::Error::other("the URL has no host"))?;
-        let stream = timeout(self.limit, TcpStream::connect(authority.as_str())).await??;
-        stream.set_nodelay(true)?;
-        match uri.scheme_str() {
-            Some("http") => Ok(Either::Left(stream)),
-            Some("https") => {
-                let handshake = async {
-                    let tls = Arc::clone(&self.tls);
-                    let tls = spawn_blocking(move || tls.for_dialing()).await?.map_err(io::Error::other)?;
-                    let explained = |error: io::Error| tls.explain(&error).map_or(error, io::Error::other);
-                    tls.connect_revocable(authority.host(), stream).await.map_err(explained)
-                };
-                Ok(Either::Right(timeout(RESPONSE_ELECTION_TIMEOUTS * self.limit, handshake).await??))
-            }
-            _ => Err(io::Error::other("the URL must use http or https")),
-        }
     }
 }

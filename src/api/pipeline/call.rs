@@ -32,6 +32,7 @@ use crate::{
     apply::Reservation,
     error::ApiError,
     metrics::{Stage, StageTimes},
+    proto::etcdserverpb::ResponseHeader,
     service::{Caller, UnaryResponse},
 };
 
@@ -220,15 +221,29 @@ impl Call {
         }
         self.memory.reserve(request.response_memory(&self.connection.api().services.kv)).await?;
         let execution = request.execute(&self.api().services, &self.caller);
-        let UnaryResponse { response, stages, memory: reservation } =
-            if R::WAITS_FOR_CLIENTS { self.wait(execution).await? } else { execution.await? };
-        self.record.request_executed(response.header());
-        if let Some(stages) = stages {
-            let revision = response.header().map_or(0, |header| header.revision);
-            let reservation = reservation.filter(|reserved| reserved.bytes() > self.memory.bytes() as u64);
+        let answer = if R::WAITS_FOR_CLIENTS { self.wait(execution).await? } else { execution.await? };
+        let header = answer.response.header().copied();
+        Ok(self.executed(answer, header))
+    }
+
+    /// Like [`Call::execute`], for a request that is no RPC.
+    pub(crate) async fn run<T>(
+        &mut self,
+        execution: impl Future<Output = Result<UnaryResponse<T>, ApiError>>,
+    ) -> Result<T, ApiError> {
+        self.record.request_parsed();
+        let answer = execution.await?;
+        Ok(self.executed(answer, self.api().services.core.current_header()))
+    }
+
+    fn executed<T>(&mut self, answer: UnaryResponse<T>, header: Option<ResponseHeader>) -> T {
+        self.record.request_executed(header.as_ref());
+        if let Some(stages) = answer.stages {
+            let revision = header.map_or(0, |header| header.revision);
+            let reservation = answer.memory.filter(|reserved| reserved.bytes() > self.memory.bytes() as u64);
             self.write = Some(AppliedWrite { revision, stages, reservation });
         }
-        Ok(response)
+        answer.response
     }
 
     /// Returns an encoded response that holds its memory until the client has read it.

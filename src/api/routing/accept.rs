@@ -26,7 +26,7 @@ use crate::api::{
     },
     net::{
         detach::Detachable,
-        listener::{ACCEPT_PAUSE_MIN, Acceptor, Accepts, Detached, Serves, attach, detach, next, speaks_tls},
+        listener::{Acceptor, Accepts, Detached, Serves, attach, detach, next, speaks_tls},
         reset::Reset,
         stream_tasks::StreamTasks,
         workers::WorkerPool,
@@ -86,10 +86,9 @@ pub(crate) async fn accept(
     workers: WorkerPool,
     closed: CancellationToken,
 ) {
-    let mut pause = ACCEPT_PAUSE_MIN;
     loop {
         let accepted = async {
-            let (stream, peer) = next(&socket, &mut pause).await;
+            let (stream, peer) = next(&socket).await;
             (stream, peer, connections.acquire().await)
         };
         let Some((stream, peer, permit)) = closed.run_until_cancelled(accepted).await else { return };

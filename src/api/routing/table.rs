@@ -46,7 +46,7 @@ pub(crate) fn for_clients(api: &Arc<Api>) -> Router {
         .merge(plain)
         .merge(console::routes(api))
         .merge(operator::routes(api))
-        .merge(operator::migration::routes(api))
+        .merge(operator::commands::routes(api))
         .merge(operator::document_route(api))
         .fallback(move |exchange: Extension<Exchange>, request| not_found(Arc::clone(&paths), exchange.0, request))
         // Converts the handlers to services now. Otherwise axum converts a handler again for each request.

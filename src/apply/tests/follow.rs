@@ -10,7 +10,7 @@ use crate::{
     disk::RealDisk,
     error::ApiError,
     lease::PLACEHOLDER_TTL_SECS,
-    members::FOLLOW_LEVEL,
+    members::Feature,
     mvcc::{MvccError, SourceFile},
     proto::{
         authpb::{Role, User},
@@ -35,7 +35,7 @@ fn complete() -> Step {
 
 fn empty_member() -> Fixture {
     let mut fixture = Fixture::new();
-    fixture.apply(Request::FeatureLevelSet(FOLLOW_LEVEL)).unwrap();
+    fixture.apply(Request::FeatureLevelSet(Feature::Following.level())).unwrap();
     fixture
 }
 

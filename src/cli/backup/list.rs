@@ -7,8 +7,11 @@ use serde_json::{Value, json};
 
 use super::source;
 use crate::{
-    backup::{Catalog, Identities},
-    cli::output::{self, EXIT_FAILED, EXIT_USAGE},
+    cli::{
+        output,
+        output::{EXIT_FAILED, EXIT_USAGE},
+    },
+    features::backup::{Catalog, Identities},
     input::format_time,
     mvcc::Position,
 };

@@ -6,12 +6,13 @@ use clap::Args;
 
 use super::source::{self, SourceFlags};
 use crate::{
-    backup::{Rebuilt, Target},
     cli::{
-        output::{self, EXIT_FAILED, EXIT_USAGE, progress::Bar},
-        snapshot::member::{self, MemberFlags},
+        output,
+        output::{EXIT_FAILED, EXIT_USAGE, progress::Bar},
+        snapshot::{member, member::MemberFlags},
     },
     disk::{Disk, RealDisk},
+    features::backup::{Rebuilt, Target},
     input::format_time,
     server::offline::{Jump, OfflineError, RestoreOptions, RestoreReport, restore_backup},
 };

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::{
-    backup::{Identities, Location, Reader, Rebuilt, Target, Timeline},
     cli::output::write_error,
     clock::{Clock as _, SystemClock},
+    features::backup::{Identities, Location, Reader, Rebuilt, Target, Timeline},
     input::parse_time,
 };
 

@@ -7,8 +7,11 @@ use serde_json::json;
 
 use super::{list, source::SourceFlags};
 use crate::{
-    backup::Verification,
-    cli::output::{self, EXIT_FAILED, EXIT_USAGE, progress::Bar},
+    cli::{
+        output,
+        output::{EXIT_FAILED, EXIT_USAGE, progress::Bar},
+    },
+    features::backup::Verification,
 };
 
 /// Flags of `revgate backup verify`.

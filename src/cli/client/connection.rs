@@ -17,7 +17,6 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use rustix::net::sockopt;
 use serde::{Deserialize, de::DeserializeOwned};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -31,7 +30,7 @@ use super::{
     messages::{decode, encode},
 };
 use crate::{
-    api::{ClientTls, JsonMessage, JsonObject, JsonValue},
+    api::{ClientTls, JsonMessage, JsonObject, JsonValue, connect_tcp},
     proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse},
 };
 
@@ -39,11 +38,6 @@ use crate::{
 const BUFFERED_RESPONSE_BYTES_MAX: usize = 1 << 30;
 /// Maximum time to wait for a member before the request is sent to the next one.
 const FAILOVER_MAX: Duration = Duration::from_secs(5);
-
-/// Time without data after which the operating system probes a connection, and time between probes.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// Number of unanswered probes after which a connection is lost.
-const KEEPALIVE_PROBES: u32 = 3;
 
 /// Client of one or more members of a cluster.
 #[derive(Debug)]
@@ -260,10 +254,8 @@ impl Client {
     async fn connect(&self, authority: &str) -> Result<TcpStream, ClientError> {
         let has_others = self.authorities.len() > 1;
         let limit = if has_others { self.timeout.min(FAILOVER_MAX) } else { self.timeout };
-        let connected = time::timeout(limit, TcpStream::connect(authority)).await;
-        let stream = connected.map_err(|_| self.timed_out(limit))?.map_err(unreachable(authority))?;
-        detect_dead_peer(&stream).map_err(unreachable(authority))?;
-        Ok(stream)
+        let connected = time::timeout(limit, connect_tcp(authority)).await;
+        connected.map_err(|_| self.timed_out(limit))?.map_err(unreachable(authority))
     }
 
     /// Returns the next chunk of a body, or `None` at its end.
@@ -317,15 +309,6 @@ pub(super) async fn next_data(body: &mut Incoming) -> Result<Option<Bytes>, Clie
             Some(Err(_)) => {}
         }
     }
-}
-
-/// Enables keepalive probes, so that the connection fails if the member's host disappears. Without them, a client that
-/// only waits for data would wait forever.
-fn detect_dead_peer(stream: &TcpStream) -> io::Result<()> {
-    sockopt::set_socket_keepalive(stream, true)?;
-    sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)?;
-    sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
-    Ok(sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?)
 }
 
 fn unreachable(authority: &str) -> impl Fn(io::Error) -> ClientError {

@@ -11,9 +11,11 @@ use crate::{
     api::{ClusterDiagnosis, ClusterJson, MemberJson},
     cli::{
         client::{ClientError, ClientFlags},
-        output::{self, EXIT_FAILED, terminal::field},
+        output,
+        output::{EXIT_FAILED, terminal::field},
     },
-    service::{format_age, format_duration},
+    input::format_age,
+    service::format_duration,
 };
 
 /// Head start of each endpoint over the next one in the list.

@@ -23,14 +23,16 @@ use crate::{
     cli::{
         client::ClientFlags,
         diagnostics::doctor::findings_text,
-        output::{self, EXIT_FAILED, EXIT_USAGE, bytes},
+        output,
+        output::{EXIT_FAILED, EXIT_USAGE, bytes},
     },
     config::QUOTA_DEFAULT_BYTES,
+    features::follow::source::{Source, is_freeze},
     input::parse_bytes,
     lease::LEASES_MAX,
+    member::quota::key_memory_bytes_max,
     proto::etcdserverpb::AlarmType,
-    service::{ClusterFinding, key_memory_bytes_max},
-    source::{Source, is_freeze},
+    service::ClusterFinding,
 };
 
 /// Supported minor versions of etcd 3.

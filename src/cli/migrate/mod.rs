@@ -16,11 +16,14 @@ use serde_json::Value;
 
 use crate::{
     cli::{
-        client::{self, Client, ClientError, ClientFlags, CommandError},
+        client,
+        client::{Client, ClientError, ClientFlags, CommandError},
         keys::confirm,
-        output::{self, EXIT_USAGE, terminal::field},
+        output,
+        output::{EXIT_USAGE, terminal::field},
     },
-    service::{MigrationState, MigrationStatus, format_age},
+    features::follow::{MigrationState, MigrationStatus},
+    input::format_age,
 };
 
 /// Time to wait for `finish`, whose verification grows with the store. Keepalive probes detect a lost member earlier.

@@ -113,8 +113,8 @@ impl MergedFlags {
             return Err(error.clone());
         }
         let mut settings = settings::config(flags).map_err(|error| self.error_text(&error))?;
-        settings.extended.first_start_errors.extend_from_slice(&self.first_start_errors);
-        settings.extended.is_named_etcd = self.is_named_etcd;
+        settings.first_start_errors.extend_from_slice(&self.first_start_errors);
+        settings.is_named_etcd = self.is_named_etcd;
         Ok(settings)
     }
 

@@ -8,7 +8,7 @@ use thiserror::Error;
 use super::{config_sources, flags::ServeFlags};
 use crate::{
     cli::{Cli, checked_config, help},
-    config::{Config, ExtendedConfig, Settings},
+    config::{Config, Settings},
 };
 
 /// The reason why [`Settings::from_flags`] failed. Its text names the flag, or the line of the configuration file.
@@ -61,13 +61,13 @@ impl Config {
     /// # Errors
     /// As for [`Settings::from_flags`]. A flag that a `Config` cannot hold is refused, so that it is never ignored.
     pub fn from_flags(flags: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Config, InvalidFlags> {
-        let Settings { config, mut extended } = Settings::from_flags(flags)?;
-        if let Some(error) = extended.first_start_errors.pop() {
+        let mut settings = Settings::from_flags(flags)?;
+        if let Some(error) = settings.first_start_errors.pop() {
             return Err(InvalidFlags(error));
         }
-        if extended != ExtendedConfig::default() {
+        if settings != settings.config.clone().into() {
             return Err(InvalidFlags::new("a Config has no field for some of these flags: use Settings::from_flags"));
         }
-        Ok(config)
+        Ok(settings.config)
     }
 }

@@ -14,8 +14,8 @@ use std::{ops::RangeInclusive, time::Duration};
 use thiserror::Error;
 
 use crate::config::{
-    AUTH_TOKEN_TTL_DEFAULT, AutoCompaction, Config, ExtendedConfig, IntegrityConfig, ListenAddress, ListenUrl,
-    QUOTA_DEFAULT_BYTES, Settings, SlowRequestLog,
+    AUTH_TOKEN_TTL_DEFAULT, AutoCompaction, Config, IntegrityConfig, ListenAddress, ListenUrl, QUOTA_DEFAULT_BYTES,
+    Settings, SlowRequestLog,
 };
 
 use super::{
@@ -113,7 +113,8 @@ pub(in crate::cli) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> 
         bcrypt_cost: within("bcrypt-cost", or_default(flags.bcrypt_cost, BCRYPT_COST_DEFAULT), 4..=31)?,
         drain_timeout: flags.drain_timeout,
     };
-    let extended = ExtendedConfig {
+    Ok(Settings {
+        config,
         wal_dir: flags.wal_dir.clone(),
         first_start_errors: first_start_error.iter().map(ToString::to_string).collect(),
         listen_client_http_urls,
@@ -125,8 +126,7 @@ pub(in crate::cli) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> 
         integrity: integrity(flags)?,
         backup: backup::backup(&flags.backup)?,
         follow: follow::follow(&flags.follow)?,
-    };
-    Ok(Settings { config, extended })
+    })
 }
 
 fn integrity(flags: &ServeFlags) -> Result<IntegrityConfig, FlagError> {

@@ -12,10 +12,11 @@ use super::{
     restore::{RestoreOptions, RestoreReport, build, check_targets},
 };
 use crate::{
-    backup::{BackupError, Progress, Reader, Rebuilt, Selection},
     bolt::Db,
     disk::{Disk, RealDisk},
-    mvcc::{self, KeyRange},
+    features::backup::{BackupError, Progress, Reader, Rebuilt, Selection},
+    mvcc,
+    mvcc::KeyRange,
     proto::mvccpb::KeyValue,
     server::layout::UNFINISHED_MEMBER_DIR,
 };

@@ -7,8 +7,8 @@ use super::*;
 
 fn settings(dir: &Path, wal_dir: Option<&str>, errors: &[&str]) -> Settings {
     let mut settings = Settings::from(config(&dir.join("data")));
-    settings.extended.wal_dir = wal_dir.map(|name| dir.join(name));
-    settings.extended.first_start_errors = errors.iter().map(ToString::to_string).collect();
+    settings.wal_dir = wal_dir.map(|name| dir.join(name));
+    settings.first_start_errors = errors.iter().map(ToString::to_string).collect();
     settings
 }
 

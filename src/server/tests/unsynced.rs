@@ -11,7 +11,7 @@ async fn a_member_skips_all_syncs_only_on_request() {
         let dir = temp_dir();
         let disk = SimDisk::recording(dir.path());
         let mut settings = Settings::from(config(&dir.path().join("data")));
-        settings.extended.skips_syncs = skips_syncs;
+        settings.skips_syncs = skips_syncs;
         let server = Server::start_with_on(Arc::new(disk.clone()), settings).await.expect("a member");
         assert_eq!(call(server.addresses()[0], "/v3/kv/put", json!({"key": "YQ=="})).await.0, 200);
         server.stop().await.expect("a clean stop");

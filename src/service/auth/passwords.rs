@@ -14,12 +14,10 @@ use tokio::{sync::Semaphore, time::timeout};
 use zeroize::Zeroizing;
 
 use crate::{
-    auth::{self, AuthStore},
+    auth,
+    auth::AuthStore,
     error::ApiError,
-    service::core::{
-        blocking::run_blocking,
-        fair_semaphore::{ClientKey, FairSemaphore},
-    },
+    member::{ClientKey, FairSemaphore, run_blocking},
 };
 
 /// Maximum number of jobs that wait.

@@ -12,15 +12,16 @@ use tokio::{
 };
 
 use crate::{
-    config::{Settings, VOTERS_MAX},
+    config::VOTERS_MAX,
     consensus::{MembershipDraft, read_refusal},
     error::ApiError,
-    members::{FEATURE_LEVEL, LINEAGE_LEVEL, MEMBERSHIP_LEVEL, Member, NewMember, checked_peer_urls},
+    features::repair::Repair,
+    member::{Core, WorkKind},
+    members::{Feature, Member, NewMember, checked_peer_urls},
     proto::{
-        peerpb::{self as pb, control_request::Request, control_response::Response, membership_request::Change},
-        revgatepb::internal_raft_request::Request as Command,
+        peerpb as pb,
+        peerpb::{control_request::Request, control_response::Response, membership_request::Change},
     },
-    service::core::Core,
 };
 
 /// Part of the leader's log that a learner needs for a requested promotion, in percent. Same as in etcd.
@@ -34,15 +35,14 @@ const REPAIR_START_ELECTION_TIMEOUTS: u32 = 10;
 #[derive(Clone, Debug)]
 pub(in crate::service) struct Membership {
     pub(in crate::service) core: Core,
-    config: Arc<Settings>,
     changing: Arc<Mutex<()>>,
     /// Time at which this leader last replaced a damaged member.
     repaired_at: Arc<parking_lot::Mutex<Option<Instant>>>,
 }
 
 impl Membership {
-    pub(in crate::service) fn new(core: Core, config: &Settings) -> Membership {
-        Membership { core, config: Arc::new(config.clone()), changing: Arc::default(), repaired_at: Arc::default() }
+    pub(in crate::service) fn new(core: Core) -> Membership {
+        Membership { core, changing: Arc::default(), repaired_at: Arc::default() }
     }
 
     /// Executes a change on the leader. Returns the id of the changed member.
@@ -76,7 +76,7 @@ impl Membership {
     pub(super) async fn change_as_leader(&self, change: Change) -> Result<u64, ApiError> {
         let execute = async {
             let _changing = self.changing.lock().await;
-            self.core.consensus.ensure_linearizable().await?;
+            self.core.confirm(WorkKind::Membership).await?;
             match change {
                 Change::Add(add) => {
                     self.add(NewMember { peer_urls: add.peer_urls, is_auto_promoted: add.is_auto_promoted }, None).await
@@ -96,8 +96,8 @@ impl Membership {
 
     /// Adds a learner. The same entry removes the member `replaced`.
     async fn add(&self, member: NewMember, replaced: Option<u64>) -> Result<u64, ApiError> {
-        let (mut draft, members) = (self.draft()?, &self.core.state.members);
-        if self.config.peers.force_new_cluster {
+        let (mut draft, members) = (self.draft()?, &self.core.members);
+        if self.core.settings.peers.force_new_cluster {
             return Err(refused(
                 "restart the member without --force-new-cluster first: its next start would remove all others again",
             ));
@@ -114,11 +114,11 @@ impl Membership {
         let voters = future_voters(&draft);
         if member.is_auto_promoted {
             check_voter_count(voters)?;
-        } else if draft.members.len() - voters > self.config.peers.learners_max {
+        } else if draft.members.len() - voters > self.core.settings.peers.learners_max {
             return Err(ApiError::TooManyLearners);
         }
         self.allow_changes(replaced).await?;
-        self.core.consensus.propose_membership(draft).await?;
+        self.core.commit_membership(draft).await?;
         let replaced = replaced.map(|id| format!("{id:x}"));
         tracing::info!(member = format!("{id:x}"), peer_urls = ?member.peer_urls, replaced, "added a learner");
         Ok(id)
@@ -126,7 +126,7 @@ impl Membership {
 
     async fn promote(&self, id: u64) -> Result<(), ApiError> {
         let (mut draft, consensus) = (self.draft()?, &self.core.consensus);
-        let member = self.core.state.members.get(id).ok_or(ApiError::MemberNotFound)?;
+        let member = self.core.members.get(id).ok_or(ApiError::MemberNotFound)?;
         if !draft.voters.insert(id) {
             return Err(ApiError::MemberNotLearner);
         }
@@ -138,16 +138,16 @@ impl Membership {
         }
         check_voter_count(future_voters(&draft))?;
         self.check_quorum(&draft.voters).await?;
-        consensus.propose_membership(draft).await?;
+        self.core.commit_membership(draft).await?;
         tracing::info!(member = format!("{id:x}"), name = member.name, "promoted a learner");
         Ok(())
     }
 
     async fn remove(&self, id: u64) -> Result<(), ApiError> {
-        let (mut draft, members) = (self.draft()?, &self.core.state.members);
+        let (mut draft, members) = (self.draft()?, &self.core.members);
         let member = members.get(id).ok_or(ApiError::MemberNotFound)?;
         match self.remove_from(&mut draft, id).await {
-            Err(ApiError::UnhealthyCluster) if self.config.extended.skips_quorum_check => {
+            Err(ApiError::UnhealthyCluster) if self.core.settings.skips_quorum_check => {
                 tracing::warn!(member = format!("{id:x}"), "removing a member although the others are no quorum");
             }
             checked => checked?,
@@ -157,12 +157,13 @@ impl Membership {
             self.core.consensus.resign("the member is being removed").await;
             return Err(ApiError::NotLeader);
         }
-        self.core.consensus.propose_membership(draft).await?;
+        self.core.commit_membership(draft).await?;
         tracing::info!(member = format!("{id:x}"), name = member.name, "removed a member");
         // Notifies the removed member, so that its clients fail over at once. If the notification fails, the member
         // detects its removal on its next call to a peer.
         let _ =
-            timeout(self.config.heartbeat_interval, self.core.consensus.ask(id, Request::Removed(pb::Empty {}))).await;
+            timeout(self.core.settings.heartbeat_interval, self.core.consensus.ask(id, Request::Removed(pb::Empty {})))
+                .await;
         Ok(())
     }
 
@@ -174,7 +175,7 @@ impl Membership {
     /// Returns the id for a process with an empty data dir. A member that has started before gets a new id, because it
     /// has lost the votes and entries that it has confirmed.
     async fn join(&self, request: pb::JoinRequest) -> Result<u64, ApiError> {
-        let (draft, members) = (self.draft()?, self.core.state.members.list());
+        let (draft, members) = (self.draft()?, self.core.members.list());
         let peer_urls = checked_peer_urls(&request.peer_urls)?;
         let has_url = |member: &&Member| member.peer_urls.iter().any(|url| peer_urls.contains(url));
         let known = members.iter().find(has_url);
@@ -183,11 +184,11 @@ impl Membership {
         {
             return Ok(member.id);
         }
-        if self.core.is_quarantined() {
-            return Err(refused("the data of the leader is damaged too"));
-        }
-        let knows_id = request.repair.is_some_and(|repair| repair.cluster_id == self.core.state.members.cluster_id());
-        if request.cluster_token != self.config.initial_cluster_token && !knows_id {
+        self.core
+            .admit(WorkKind::Join)
+            .map_err(|error| refused(format!("the leader cannot give its data: {error}")))?;
+        let knows_id = request.repair.is_some_and(|repair| repair.cluster_id == self.core.members.cluster_id());
+        if request.cluster_token != self.core.settings.initial_cluster_token && !knows_id {
             return Err(refused(
                 "the leader has a different --initial-cluster-token: use the same token, or add the member with `revgate member add`",
             ));
@@ -201,7 +202,7 @@ impl Membership {
             check_unknown_member(&request, &members)?;
             return self.add(NewMember { peer_urls, is_auto_promoted: true }, None).await;
         };
-        if self.feature_level_of(former.id).await.is_some() {
+        if self.core.feature_level_of(former.id).await.is_some() {
             return Err(refused(format!("member {} is running with the same peer URL", former.name)));
         }
         let is_auto_promoted =
@@ -209,10 +210,10 @@ impl Membership {
         if request.repair.is_some() && self.is_filling_learner(&draft, former.id) {
             return Err(refused("another member is still receiving its data"));
         }
-        if self.core.state.members.feature_level() < LINEAGE_LEVEL {
+        if !self.core.members.allows(Feature::Lineage) {
             // At this level, the alarm would refuse the commands that the new member needs.
             self.remove_from(&mut self.draft()?, former.id).await?;
-            self.core.disarm_corrupt_alarms(|_| true).await;
+            Repair(self.core.clone()).disarm_corrupt_alarms(|_| true).await;
         }
         let id = self.add(NewMember { peer_urls, is_auto_promoted }, Some(former.id)).await?;
         if request.repair.is_some() {
@@ -223,7 +224,7 @@ impl Membership {
 
     /// Returns true if a learner other than `except` is on its way to become a voter.
     fn is_filling_learner(&self, draft: &MembershipDraft, except: u64) -> bool {
-        let start_max = REPAIR_START_ELECTION_TIMEOUTS * self.config.election_timeout;
+        let start_max = REPAIR_START_ELECTION_TIMEOUTS * self.core.settings.election_timeout;
         let is_starting = self.repaired_at.lock().is_some_and(|at| at.elapsed() < start_max);
         let mut learners = self.core.consensus.followers();
         learners
@@ -237,57 +238,20 @@ impl Membership {
         if voters.is_empty() {
             return Err(ApiError::NotEnoughStartedMembers);
         }
-        let Core { consensus, state, .. } = &self.core;
-        let is_healthy = async |id: &u64| *id == state.members.local_id() || consensus.is_up_to_date(*id).await;
+        let Core { consensus, members, .. } = &self.core;
+        let is_healthy = async |id: &u64| *id == members.local_id() || consensus.is_up_to_date(*id).await;
         let healthy = join_all(voters.iter().map(&is_healthy)).await.into_iter().filter(|is_healthy| *is_healthy);
         if healthy.count() > voters.len() / 2 { Ok(()) } else { Err(ApiError::UnhealthyCluster) }
-    }
-
-    /// Asks a member for the highest feature level that it supports. Returns `None` if it does not respond.
-    pub(super) async fn feature_level_of(&self, id: u64) -> Option<u64> {
-        if id == self.core.state.members.local_id() {
-            return Some(FEATURE_LEVEL);
-        }
-        let response = self.core.consensus.ask(id, Request::FeatureLevel(pb::Empty {})).await?;
-        Some(if let Response::FeatureLevel(level) = response { level } else { 1 })
     }
 
     /// Raises the feature level if a change of the membership needs that. A single member always raises it, because its
     /// log may contain commands of the highest level.
     async fn allow_changes(&self, leaving: Option<u64>) -> Result<(), ApiError> {
-        let members = &self.core.state.members;
-        if members.feature_level() >= MEMBERSHIP_LEVEL && !members.is_alone() {
+        let members = &self.core.members;
+        if members.allows(Feature::MembershipChanges) && !members.is_alone() {
             return Ok(());
         }
-        self.raise_feature_level(leaving).await
-    }
-
-    /// Raises the feature level of the cluster to the highest one that all members except `leaving` support. Fails if
-    /// that level allows no change of the membership.
-    pub(in crate::service) async fn raise_feature_level(&self, leaving: Option<u64>) -> Result<(), ApiError> {
-        let mut level = FEATURE_LEVEL;
-        if self.core.state.members.feature_level() >= level {
-            return Ok(());
-        }
-        let ids = self.draft()?.members.into_keys().filter(|id| Some(*id) != leaving);
-        for (id, supported) in join_all(ids.map(|id| async move { (id, self.feature_level_of(id).await) })).await {
-            match supported {
-                Some(supported @ MEMBERSHIP_LEVEL..) => level = level.min(supported),
-                // A removal skips unreachable members. Otherwise, two lost members would block each other's removal.
-                None if leaving.is_some() => level = MEMBERSHIP_LEVEL,
-                Some(_) => return Err(refused(format!("member {id:x} runs an older version: upgrade it first"))),
-                None => {
-                    return Err(refused(format!(
-                        "the version of member {id:x} is unknown: start or remove that member first"
-                    )));
-                }
-            }
-        }
-        if level > self.core.state.members.feature_level() {
-            self.core.propose_own(Command::FeatureLevelSet(level)).await?;
-            tracing::info!(feature_level = level, "raised the feature level of the cluster");
-        }
-        Ok(())
+        self.core.raise_level(Feature::MembershipChanges.level(), leaving, "a change of the members").await
     }
 }
 

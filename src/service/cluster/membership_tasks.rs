@@ -13,7 +13,7 @@ const PROMOTION_CHECKS: u32 = 3;
 
 /// Runs the tasks. Each of them acts once per `interval`.
 pub(in crate::service) async fn run(membership: Membership, interval: Duration) {
-    membership.core.state.members.first_peer().wait().await;
+    membership.core.members.first_peer().wait().await;
     tokio::join!(promote_learners(&membership, interval), detect_removal(&membership, interval));
 }
 
@@ -23,11 +23,11 @@ async fn promote_learners(membership: &Membership, interval: Duration) {
     let consensus = &membership.core.consensus;
     let (mut leadership, mut passed) = (consensus.leadership(), BTreeMap::new());
     while leadership.wait_for(Option::is_some).await.is_ok() {
-        if membership.core.state.members.feature_level() < FEATURE_LEVEL {
+        if membership.core.members.feature_level() < FEATURE_LEVEL {
             // A new leader may not have applied the membership yet. After an error, the next step fails too.
             drop(consensus.catch_up().await);
         }
-        if let Err(error) = membership.raise_feature_level(None).await {
+        if let Err(error) = membership.core.raise_level(2, None, "an upgrade").await {
             tracing::debug!(%error, "cannot raise the feature level yet");
         }
         let committed = consensus.status().committed;
@@ -50,7 +50,7 @@ async fn promote_learners(membership: &Membership, interval: Duration) {
 async fn detect_removal(membership: &Membership, interval: Duration) {
     loop {
         if membership.core.consensus.status().leader == 0 {
-            join_all(membership.core.state.members.list().iter().map(|member| membership.feature_level_of(member.id)))
+            join_all(membership.core.members.list().iter().map(|member| membership.core.feature_level_of(member.id)))
                 .await;
         }
         sleep(interval).await;

@@ -6,12 +6,12 @@ use super::membership::Membership;
 use crate::{
     consensus::refusal,
     error::ApiError,
-    proto::peerpb::{self as pb, control_request::Request, control_response::Response, membership_request::Change},
-    service::{
-        auth::AuthService,
-        core::{Core, caller::Caller},
-        lease::LeaseService,
+    member::{Caller, Core},
+    proto::{
+        peerpb as pb,
+        peerpb::{control_request::Request, control_response::Response, membership_request::Change},
     },
+    service::auth::AuthService,
 };
 
 /// Executes the requests of other members. The transport must authenticate them. Cheap to clone.
@@ -20,7 +20,6 @@ pub struct PeerService {
     pub(in crate::service) core: Core,
     pub(in crate::service) auth: AuthService,
     pub(in crate::service) status: crate::service::health::status::StatusService,
-    pub(in crate::service) lease: LeaseService,
     pub(in crate::service) membership: Membership,
 }
 
@@ -28,18 +27,18 @@ impl PeerService {
     /// Executes a control request.
     pub async fn control(&self, request: pb::ControlRequest) -> pb::ControlResponse {
         let result = match request.request {
-            Some(Request::Lease(request)) => self.lease.serve_as_leader(request).await.map(Response::Lease),
+            Some(Request::Lease(request)) => self.core.serve_as_leader(request).await.map(Response::Lease),
             Some(Request::Renewal(request)) => Box::pin(self.renew(request)).await.map(Response::Renewal),
             Some(Request::Report(_)) => Ok(Response::Report(Box::new(Box::pin(self.status.report_for_peer()).await))),
             Some(Request::Token(token)) => {
-                let identity = self.core.state.auth.identify(Some(&token), None).unwrap_or_default();
+                let identity = self.core.identify(&Caller::new(Some(token), None)).unwrap_or_default();
                 Ok(Response::Token(pb::TokenResponse { user: identity.user, auth_revision: identity.revision }))
             }
             Some(Request::Membership(pb::MembershipRequest { change: Some(change) })) => {
                 Box::pin(self.membership.change_as_leader(change)).await.map(|id| self.changed(id))
             }
             Some(Request::Removed(done)) => {
-                self.core.state.members.set_local_removed();
+                self.core.members.set_local_removed();
                 Ok(Response::Done(done))
             }
             Some(request) => self.core.consensus.receive_control(request).await,
@@ -54,7 +53,7 @@ impl PeerService {
             self.auth.look_up(token).await;
         }
         let caller = Caller::new(request.token, request.certificate_name);
-        let ttls = self.lease.renew_as_leader(&caller, &request.ids, request.condition.as_ref()).await?;
+        let ttls = self.core.renew_as_leader(&caller, &request.ids, request.condition.as_ref()).await?;
         Ok(pb::RenewalResponse { ttls: ttls.into_iter().collect::<Result<_, _>>()? })
     }
 
@@ -65,7 +64,7 @@ impl PeerService {
     }
 
     fn changed(&self, member_id: u64) -> Response {
-        Response::Membership(pb::MembershipResponse { cluster_id: self.core.state.members.cluster_id(), member_id })
+        Response::Membership(pb::MembershipResponse { cluster_id: self.core.members.cluster_id(), member_id })
     }
 
     /// Appends log entries of the leader.

@@ -16,10 +16,10 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use crate::{
     consensus::Follower,
     error::ApiError,
+    member::{Caller, Core},
     metrics::{Recent, Stage},
     mvcc::{CompactionProgress, OpenReads, ReclaimStatus},
     proto::etcdserverpb::AlarmType,
-    service::core::{Core, caller::Caller},
     watch::HubReport,
 };
 
@@ -141,11 +141,11 @@ pub struct PipelineService {
 
 impl PipelineService {
     fn summary(&self) -> MemberSummary {
-        let Core { state, consensus, metrics, .. } = &self.core;
+        let Core { members, consensus, metrics, .. } = &self.core;
         // While writes are refused, no commit updates the measurement.
-        let free_bytes = consensus.disk_full_reason().is_none().then(|| state.store.free_bytes());
+        let free_bytes = consensus.disk_full_reason().is_none().then(|| self.core.figures().free_bytes());
         MemberSummary {
-            name: state.members.get(state.members.local_id()).map(|member| member.name).unwrap_or_default(),
+            name: members.get(members.local_id()).map(|member| member.name).unwrap_or_default(),
             uptime: metrics.time.now(),
             puts: metrics.put_total.get(),
             ranges: metrics.range_total.get(),
@@ -166,7 +166,7 @@ impl PipelineService {
     }
 
     pub(super) fn report_with(&self, watches: Option<HubReport>) -> PipelineReport {
-        let Core { state, consensus, quota, metrics, .. } = &self.core;
+        let Core { alarms, consensus, quota, metrics, .. } = &self.core;
         let status = consensus.status();
         let stages = Stage::ALL.map(|stage| (stage, metrics.stages.of(stage).recent()));
         PipelineReport {
@@ -178,7 +178,7 @@ impl PipelineService {
                 proposed: status.last_log_index,
                 committed: status.committed,
                 applied: status.applied,
-                written: state.store.durable_position().index,
+                written: self.core.figures().durable_position().index,
             },
             missing_entries: status.cluster_committed.saturating_sub(status.committed),
             followers: consensus.followers(),
@@ -191,16 +191,16 @@ impl PipelineService {
             compact_revision: metrics.compact_revision.get(),
             watches,
             storage: StorageUsage {
-                used_bytes: state.store.used_bytes(),
+                used_bytes: self.core.figures().used_bytes(),
                 quota_bytes: quota.bytes_max,
-                nospace: state.alarms.is_raised(AlarmType::Nospace),
+                nospace: alarms.is_raised(AlarmType::Nospace),
                 shortage: consensus.disk_full_reason(),
-                unwritten_bytes: state.store.unwritten_bytes(),
+                unwritten_bytes: self.core.figures().unwritten_bytes(),
             },
-            corrupt: state.alarms.is_raised(AlarmType::Corrupt),
-            open_reads: state.store.open_reads(LISTED_MAX),
-            compaction: state.store.compaction(),
-            reclaim: state.store.reclaim(),
+            corrupt: alarms.is_raised(AlarmType::Corrupt),
+            open_reads: self.core.figures().open_reads(LISTED_MAX),
+            compaction: self.core.figures().compaction(),
+            reclaim: self.core.figures().reclaim(),
         }
     }
 }
@@ -223,7 +223,7 @@ pub(in crate::service) async fn update_ages(core: Core) {
         let status = core.consensus.status();
         metrics.replication_lag_entries.set(status.cluster_committed.saturating_sub(status.committed) as i64);
         set_age(&metrics.oldest_write_age, core.consensus.oldest_write_age());
-        let oldest_read = core.state.store.open_reads(1).oldest.first().map(|read| read.age);
+        let oldest_read = core.figures().open_reads(1).oldest.first().map(|read| read.age);
         set_age(&metrics.oldest_read_age, oldest_read);
     }
 }

@@ -4,7 +4,6 @@
 //! deadline. Concurrent callers share one round of requests, and nothing runs between rounds.
 
 mod findings;
-mod following;
 mod report;
 #[cfg(test)]
 mod tests;
@@ -30,11 +29,12 @@ use crate::{
     config::Settings,
     consensus::Consensus,
     error::ApiError,
+    features::Features,
+    member::{Caller, Core},
     members::Member,
-    proto::peerpb::{self as pb, control_request::Request, control_response::Response},
-    service::{
-        core::{Core, caller::Caller},
-        usage::Monitor,
+    proto::{
+        peerpb as pb,
+        peerpb::{control_request::Request, control_response::Response},
     },
 };
 
@@ -50,7 +50,7 @@ type Round = Shared<BoxFuture<'static, Arc<BTreeMap<u64, Answer>>>>;
 #[derive(Clone, Debug)]
 pub(crate) struct StatusService {
     core: Core,
-    usage: Arc<Monitor>,
+    features: Features,
     inner: Arc<Inner>,
 }
 
@@ -65,23 +65,23 @@ struct Inner {
 }
 
 impl StatusService {
-    pub(in crate::service) fn new(core: Core, usage: Arc<Monitor>, config: &Settings) -> StatusService {
-        let scrub_secs = config.extended.integrity.scrub_interval.map_or(0, |interval| interval.as_secs().max(1));
+    pub(in crate::service) fn new(core: Core, features: Features, config: &Settings) -> StatusService {
+        let scrub_secs = config.integrity.scrub_interval.map_or(0, |interval| interval.as_secs().max(1));
         core.metrics.scrub_interval.set(i64::try_from(scrub_secs).unwrap_or(i64::MAX));
         let listed = config.initial_cluster.iter().map(|(name, urls)| (name.clone(), urls.clone())).collect();
         let inner = Inner { name: config.name.clone(), listed, round: Mutex::default(), snapshot: Mutex::default() };
-        StatusService { core, usage, inner: Arc::new(inner) }
+        StatusService { core, features, inner: Arc::new(inner) }
     }
 
     /// Returns the details of this member, and the view of the cluster. Only operators and users with the role `root`
     /// may call this.
     pub(crate) async fn cluster(&self, caller: &Caller) -> Result<(PipelineReport, ClusterView), ApiError> {
         self.core.require_observer(caller)?;
-        let (pipeline, members) = (self.pipeline(), &self.core.state.members);
+        let (pipeline, members) = (self.pipeline(), &self.core.members);
         let (watches, answers) = tokio::join!(pipeline.watches(ROUND_MAX), self.round());
         let details = pipeline.report_with(watches);
         let own = Answer::Report { report: Box::new(self.own_report(&details)), round_trip: None };
-        let alarms = self.core.state.alarms.list();
+        let alarms = self.core.alarms.list();
         let is_auto_promoted = {
             let membership = self.core.consensus.membership().map(|draft| draft.members).unwrap_or_default();
             move |id| membership.get(&id).is_some_and(|added| added.is_auto_promoted)
@@ -102,7 +102,7 @@ impl StatusService {
                 ..MemberView::new(member, answer.cloned().unwrap_or(Answer::Missing), &self.inner.listed)
             }
         });
-        let following = following::summary(&self.core.migration_status());
+        let following = self.features.migration.report().summary().as_deref().map(text::one_line);
         Ok((details, ClusterView { following, ..ClusterView::new(members.cluster_id(), views.collect()) }))
     }
 
@@ -123,12 +123,12 @@ impl StatusService {
 
     fn own_report(&self, details: &PipelineReport) -> pb::MemberReport {
         let snapshot = *self.inner.snapshot.lock();
-        report::create((&self.core, &self.usage), &self.inner.name, details, snapshot)
+        report::create((&self.core, &self.features), &self.inner.name, details, snapshot)
     }
 
     /// Returns the round in progress, or starts one.
     fn round(&self) -> Round {
-        let members = &self.core.state.members;
+        let members = &self.core.members;
         let others: Vec<u64> =
             members.list().iter().map(|member| member.id).filter(|id| *id != members.local_id()).collect();
         if others.is_empty() {

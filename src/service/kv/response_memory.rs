@@ -24,7 +24,7 @@ impl KvService {
         if request.sort_target == SortTarget::Key as i32 || request.range_end.is_empty() || request.count_only {
             return 0;
         }
-        let keys = self.core.state.store.scanned_keys_max(&apply::range_query(request));
+        let keys = self.core.figures().scanned_keys_max(&apply::range_query(request));
         let values = if request.sort_target == SortTarget::Value as i32 { self.values_bytes_max(keys) } else { 0 };
         to_usize(keys.saturating_mul(SORTED_KEY_BYTES).saturating_add(values))
     }
@@ -45,7 +45,7 @@ impl KvService {
                     Some(Op::RequestRange(range)) if range.count_only => {}
                     Some(Op::RequestRange(range)) if range.range_end.is_empty() => single_keys += 1,
                     Some(Op::RequestRange(range)) => {
-                        keys += self.core.state.store.scanned_keys_max(&apply::range_query(range));
+                        keys += self.core.figures().scanned_keys_max(&apply::range_query(range));
                     }
                     Some(Op::RequestDeleteRange(delete)) if delete.prev_kv => keys += self.deleted_keys(delete),
                     Some(Op::RequestPut(put)) if put.prev_kv => single_keys += 1,
@@ -71,12 +71,12 @@ impl KvService {
 
     fn deleted_keys(&self, request: &pb::DeleteRangeRequest) -> u64 {
         let range = KeyRange::new(request.key.clone(), request.range_end.clone());
-        self.core.state.store.scanned_keys_max(&RangeQuery::all(range))
+        self.core.figures().scanned_keys_max(&RangeQuery::all(range))
     }
 
     /// Returns the maximum size of the values of `keys` keys, in bytes. It is never larger than the store.
     fn values_bytes_max(&self, keys: u64) -> u64 {
-        keys.saturating_mul(self.value_bytes_max).min(self.core.state.store.used_bytes())
+        keys.saturating_mul(self.value_bytes_max).min(self.core.figures().used_bytes())
     }
 }
 

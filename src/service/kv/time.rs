@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use super::{KvService, read_error};
+use super::KvService;
 use crate::{
     error::ApiError,
     input::format_time,
+    member::{Caller, read_error},
     mvcc::{RevisionAt, StampReader},
-    service::core::caller::Caller,
 };
 
 /// A client's clock may be ahead of this member's by this much.
@@ -18,12 +18,12 @@ const STAMP_SKEW_MAX: Duration = Duration::from_secs(1);
 impl KvService {
     /// Returns the time of this member's clock.
     pub(crate) fn unix_time(&self) -> Duration {
-        self.core.state.lessor.clock().unix_time()
+        self.core.clock().unix_time()
     }
 
     /// Returns a reader of stamps. It checks no permissions, so show a stamp only with a change that the client may read.
     pub(crate) fn stamps(&self) -> StampReader<'_> {
-        self.core.state.store.stamps()
+        self.core.figures().stamps()
     }
 
     /// Returns the newest revision whose time is not later than `millis`, or the current revision.
@@ -33,11 +33,7 @@ impl KvService {
         millis: Option<u64>,
         serializable: bool,
     ) -> Result<i64, ApiError> {
-        if !serializable {
-            self.core.ensure_linearizable().await?;
-        }
-        self.core.check_not_quarantined()?;
-        self.core.check_whole()?;
+        self.core.read(serializable).await?;
         self.core.require_user(caller)?;
         let Some(millis) = millis else { return Ok(self.revision()) };
         let (now, time) = (self.unix_time(), format_time(millis));

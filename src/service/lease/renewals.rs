@@ -3,36 +3,22 @@
 //! A client sends the renewals of all its leases on one stream. They are executed in batches, because each round trip
 //! to the quorum would otherwise delay all later renewals.
 
-use std::{collections::VecDeque, future::pending, mem, time::Duration};
+use std::{collections::VecDeque, future::pending, mem};
 
 use futures_util::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::LeaseService;
 use crate::{
-    apply,
     error::ApiError,
-    mvcc::KeyRange,
+    member::{BATCH_RENEWALS_MAX, Caller, ResponseStream, Ttls, WorkKind},
     proto::{
         etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse},
         mvccpb::KeyValue,
-        peerpb::{
-            LeaseRequest, RenewalRequest, control_request::Request, control_response::Response, refusal::Reason,
-            renewal_request::Condition,
-        },
+        peerpb::{control_response::Response, renewal_request::Condition},
     },
-    service::core::{caller::Caller, response::ResponseStream},
 };
 
-/// Maximum number of renewals in a batch. A stream also holds this many for its next batch.
-const BATCH_RENEWALS_MAX: usize = 1024;
-/// Maximum number of renewals of a batch that are in flight if each needs its own request.
-const SINGLE_RENEWALS_MAX: usize = 32;
-/// Interval at which a waiting renewal restarts the countdown of its lease. Shorter than the lowest TTL.
-const HOLD_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The new TTL of each lease in a batch, or 0 if the lease has ended.
-type Ttls = Vec<Result<i64, ApiError>>;
 type Responses = Vec<Result<LeaseKeepAliveResponse, ApiError>>;
 
 impl LeaseService {
@@ -41,7 +27,7 @@ impl LeaseService {
         // Read the header before the renewal, so that a client that watches from the revision in the header sees the
         // deletions when the lease ends.
         let (header, deadline) = (self.core.current_header(), Instant::now() + self.core.request_timeout);
-        let renewed = timeout_at(deadline, self.renew(caller, &ids, deadline)).await;
+        let renewed = timeout_at(deadline, self.renew(caller, &ids)).await;
         let ttls = renewed.unwrap_or(Err(ApiError::Timeout)).unwrap_or_else(|error| vec![Err(error); ids.len()]);
         ids.into_iter().zip(ttls).map(|(id, ttl)| Ok(LeaseKeepAliveResponse { header, id, ttl: ttl? })).collect()
     }
@@ -50,7 +36,7 @@ impl LeaseService {
     /// the TTL, or `None` if the caller must read the key again.
     pub(crate) async fn keep_key_alive(&self, caller: &Caller, kv: KeyValue) -> Option<i64> {
         let condition = Some(Condition { key: kv.key, mod_revision: kv.mod_revision });
-        match self.core.consensus.ask_leader(request(caller, vec![kv.lease], condition)).await? {
+        match self.core.send_renewals(caller, &[kv.lease], condition).await? {
             Response::Renewal(response) => response.ttls.first().copied(),
             _ => None,
         }
@@ -58,93 +44,18 @@ impl LeaseService {
 
     /// Returns true if another member is the leader, and renews the leases.
     pub(crate) fn has_remote_leader(&self) -> bool {
-        !self.core.follows() && ![0, self.core.state.members.local_id()].contains(&self.core.consensus.status().leader)
+        let core = &self.core;
+        core.admit(WorkKind::Expire).is_ok() && ![0, core.members.local_id()].contains(&core.leader())
     }
 
-    async fn renew(&self, caller: &Caller, ids: &[i64], deadline: Instant) -> Result<Ttls, ApiError> {
+    async fn renew(&self, caller: &Caller, ids: &[i64]) -> Result<Ttls, ApiError> {
         match self.core.require_user(caller) {
             // This member may not have applied the login yet.
-            Err(ApiError::InvalidAuthToken) if self.core.state.members.has_peers() => {}
+            Err(ApiError::InvalidAuthToken) if self.core.members.has_peers() => {}
             checked => checked?,
         }
-        if self.core.follows()
-            && let Some(ttls) = Box::pin(self.renew_on_source(caller, ids)).await?
-        {
-            return Ok(ttls);
-        }
-        loop {
-            match self.renew_as_leader(caller, ids, None).await {
-                Err(ApiError::NotLeader) => {}
-                result => return result,
-            }
-            // Boxed to keep the future of a stream of renewals small.
-            match Box::pin(self.core.consensus.ask_leader(request(caller, ids.to_vec(), None))).await {
-                Some(Response::Renewal(response)) if response.ttls.len() == ids.len() => {
-                    return Ok(response.ttls.into_iter().map(Ok).collect());
-                }
-                Some(Response::Refusal(refusal)) if refusal.reason() != Reason::NotLeader => {
-                    return Box::pin(self.authorize_and_renew(caller, ids)).await;
-                }
-                _ => self.core.consensus.wait_for_retry(deadline).await?,
-            }
-        }
+        self.core.authority(WorkKind::Renew).await?.renew(&self.core, caller, ids).await
     }
-
-    /// Checks the permissions on this member. Used if the leader has refused the client, and for a leader of feature
-    /// level 2.
-    async fn authorize_and_renew(&self, caller: &Caller, ids: &[i64]) -> Result<Ttls, ApiError> {
-        // The permission check needs the current keys of the lease.
-        self.core.consensus.ensure_linearizable().await?;
-        let renewals = stream::iter(ids.to_vec()).map(|id| async move {
-            self.authorize_renewal(caller, id, None)?;
-            Ok(self.ask_leader(LeaseRequest { id, renew: true }).await?.remaining_secs)
-        });
-        Ok(renewals.buffered(SINGLE_RENEWALS_MAX).collect().await)
-    }
-
-    fn authorize_renewal(&self, caller: &Caller, id: i64, condition: Option<&Condition>) -> Result<(), ApiError> {
-        self.core.require_user(caller)?;
-        let (permissions, state) = (self.core.permissions(caller)?, &self.core.state);
-        if let Some(Condition { key, mod_revision }) = condition {
-            permissions.check_read(&KeyRange::Single(key.clone()))?;
-            let current = state.store.get(key, 0).ok().flatten();
-            current.filter(|kv| kv.mod_revision == *mod_revision).ok_or(ApiError::KeyNotFound)?;
-        }
-        apply::authorize_lease_write(&permissions, &state.lessor, id)
-    }
-
-    /// Checks the permissions and renews leases, or fails with [`ApiError::NotLeader`].
-    pub(in crate::service) async fn renew_as_leader(
-        &self,
-        caller: &Caller,
-        ids: &[i64],
-        condition: Option<&Condition>,
-    ) -> Result<Ttls, ApiError> {
-        if ids.len() > BATCH_RENEWALS_MAX {
-            return Err(ApiError::RequestTooLarge);
-        }
-        // A lease must not expire while its renewal waits for the quorum or for a long apply.
-        let hold = async {
-            loop {
-                for id in ids.iter().filter(|id| self.authorize_renewal(caller, **id, condition).is_ok()) {
-                    // The renewal below reports an unknown lease.
-                    let _ = self.core.state.lessor.renew(*id);
-                }
-                sleep(HOLD_INTERVAL).await;
-            }
-        };
-        tokio::select! { biased; confirmed = self.confirm_leadership() => confirmed?, never = hold => never }
-        let renew = |&id| {
-            self.authorize_renewal(caller, id, condition)?;
-            Ok(self.execute(LeaseRequest { id, renew: true })?.remaining_secs)
-        };
-        Ok(ids.iter().map(renew).collect())
-    }
-}
-
-fn request(caller: &Caller, ids: Vec<i64>, condition: Option<Condition>) -> Request {
-    let (token, certificate_name) = (caller.token.clone(), caller.certificate_name.clone());
-    Request::Renewal(RenewalRequest { ids, token, certificate_name, condition })
 }
 
 /// The renewals of one stream. Responses have the order of the requests.

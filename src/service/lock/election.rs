@@ -11,6 +11,7 @@ use futures_util::{StreamExt as _, stream};
 use super::waiters::{KeyWatch, Waiters, prefix_end, prefix_of};
 use crate::{
     error::ApiError,
+    member::{Caller, ResponseStream},
     proto::{
         etcdserverpb::{
             DeleteRangeRequest, PutRequest, ResponseHeader, WatchCreateRequest, request_op::Request as Op,
@@ -22,7 +23,6 @@ use crate::{
             ProclaimResponse, ResignRequest, ResignResponse,
         },
     },
-    service::core::{caller::Caller, response::ResponseStream},
 };
 
 /// The service for elections. Cheap to clone.
@@ -78,7 +78,7 @@ impl ElectionService {
     async fn put(&self, caller: &Caller, leader: &LeaderKey, value: Bytes) -> Result<Option<ResponseHeader>, ApiError> {
         let put = PutRequest { key: leader.key.clone(), value, lease: leader.lease, ..Default::default() };
         let key = (leader.key.clone(), leader.rev);
-        let response = self.waiters.execute_if_created_at(caller, key, Op::RequestPut(put)).await?;
+        let response = self.waiters.execute_if_created_at(caller, key, Op::RequestPut(put)).await?.response;
         if response.succeeded { Ok(response.header) } else { Err(ApiError::NotElectionLeader) }
     }
 
@@ -123,7 +123,7 @@ impl ElectionService {
         let leader = request.leader.ok_or(ApiError::LeaderKeyNotProvided)?;
         let delete = DeleteRangeRequest { key: leader.key.clone(), ..Default::default() };
         let key = (leader.key, leader.rev);
-        let response = self.waiters.execute_if_created_at(caller, key, Op::RequestDeleteRange(delete)).await?;
+        let response = self.waiters.execute_if_created_at(caller, key, Op::RequestDeleteRange(delete)).await?.response;
         Ok(ResignResponse { header: response.header })
     }
 }

@@ -15,14 +15,15 @@ use super::{
 };
 use crate::{
     error::ApiError,
+    member::{Caller, UnaryResponse},
     proto::{
         etcdserverpb::{
-            DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse, PutRequest, RangeRequest,
+            DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse, PutRequest, RangeRequest, TxnResponse,
             request_op::Request as Op,
         },
         mvccpb::KeyValue,
     },
-    service::{LockService, core::caller::Caller},
+    service::LockService,
 };
 
 /// The lease of a waiting client lasts this many seconds longer than the client may wait. If this member stops, the
@@ -53,14 +54,22 @@ pub struct HeldLock {
     pub ttl: Option<i64>,
 }
 
+/// The acquired lock, or the text of its holder.
+type Attempt = UnaryResponse<Result<HeldLock, Bytes>>;
+
 impl LockService {
     /// Acquires a lock. If another client holds it, waits in the queue for at most `request.wait`, and then returns the
     /// text of the holder. Dropping the future removes the client from the queue, or releases the lock.
     pub async fn hold(&self, caller: &Caller, request: HoldRequest) -> Result<Result<HeldLock, Bytes>, ApiError> {
+        Ok(self.hold_timed(caller, request).await?.response)
+    }
+
+    /// Like [`LockService::hold`], with the stages of the write.
+    pub(crate) async fn hold_timed(&self, caller: &Caller, request: HoldRequest) -> Result<Attempt, ApiError> {
         let (service, caller) = (self.clone(), caller.clone());
         let hold = async move |disconnected: CancellationToken| {
             let outcome = service.hold_or_wait(&caller, &request, &disconnected).await?;
-            let Ok(held) = &outcome else { return Ok(outcome) };
+            let Ok(held) = &outcome.response else { return Ok(outcome) };
             let confirmed = service.confirm(&caller, held).await;
             if confirmed.is_err() || disconnected.is_cancelled() {
                 // The client does not get the revision, so no other request would release the lock.
@@ -95,15 +104,17 @@ impl LockService {
         caller: &Caller,
         request: &HoldRequest,
         disconnected: &CancellationToken,
-    ) -> Result<Result<HeldLock, Bytes>, ApiError> {
+    ) -> Result<Attempt, ApiError> {
         let prefix = prefix_of(&request.name);
         loop {
             match self.waiters.owner(caller, &prefix).await?.1 {
-                Some(oldest) if request.wait.is_zero() => return self.refusal(caller, request, oldest).await.map(Err),
+                Some(oldest) if request.wait.is_zero() => {
+                    return self.refusal(caller, request, oldest).await.map(|text| Err(text).into());
+                }
                 Some(_) => return self.wait_and_hold(caller, request, disconnected).await,
                 None => {
                     if let Some(held) = self.hold_if_free(caller, request, &prefix).await? {
-                        return Ok(Ok(held));
+                        return Ok(held.map(Ok));
                     }
                 }
             }
@@ -155,16 +166,27 @@ impl LockService {
         name: &[u8],
         revision: Option<i64>,
     ) -> Result<Result<bool, i64>, ApiError> {
+        Ok(self.release_timed(caller, name, revision).await?.response)
+    }
+
+    /// Like [`LockService::release`], with the stages of the write.
+    pub(crate) async fn release_timed(
+        &self,
+        caller: &Caller,
+        name: &[u8],
+        revision: Option<i64>,
+    ) -> Result<UnaryResponse<Result<bool, i64>>, ApiError> {
         loop {
-            let Some(owner) = self.holder(caller, name).await?.1 else { return Ok(Ok(false)) };
+            let Some(owner) = self.holder(caller, name).await?.1 else { return Ok(Ok(false).into()) };
             if revision.is_some_and(|revision| revision != owner.mod_revision) {
-                return Ok(Err(owner.mod_revision));
+                return Ok(Err(owner.mod_revision).into());
             }
             let KeyValue { key, create_revision, .. } = owner;
             let delete = DeleteRangeRequest { key: key.clone(), ..Default::default() };
             let delete = Op::RequestDeleteRange(delete);
-            if self.waiters.execute_if_created_at(caller, (key, create_revision), delete).await?.succeeded {
-                return Ok(Ok(true));
+            let answer = self.waiters.execute_if_created_at(caller, (key, create_revision), delete).await?;
+            if answer.response.succeeded {
+                return Ok(answer.map(|_| Ok(true)));
             }
         }
     }
@@ -175,19 +197,17 @@ impl LockService {
         caller: &Caller,
         request: &HoldRequest,
         prefix: &[u8],
-    ) -> Result<Option<HeldLock>, ApiError> {
+    ) -> Result<Option<UnaryResponse<HeldLock>>, ApiError> {
         let lease = self.lease(caller, request.ttl).await?;
         let key = Bytes::from([prefix, hex(lease.id).as_bytes()].concat());
         let put = PutRequest { key: key.clone(), value: request.holder.clone(), lease: lease.id, ..Default::default() };
         let mut txn = if_created_at(Bytes::copy_from_slice(prefix), 0, Op::RequestPut(put));
         txn.compare[0].range_end = prefix_end(prefix);
-        let response = self.waiters.kv.txn(caller, txn).await.map(|answer| answer.response);
-        if !response.as_ref().is_ok_and(|response| response.succeeded) {
+        let answer = self.waiters.kv.txn(caller, txn).await;
+        if !answer.as_ref().is_ok_and(|answer| answer.response.succeeded) {
             self.waiters.revoke_own(lease.id).await;
         }
-        let response = response?;
-        let revision = response.header.map_or(0, |header| header.revision);
-        Ok(response.succeeded.then(|| HeldLock { key, revision, ttl: request.ttl.map(|_| lease.ttl) }))
+        Ok(acquired(answer?, key, request.ttl.map(|_| lease.ttl)))
     }
 
     /// Waits in the queue with a temporary lease. Once the client has the lock, its key gets the requested TTL.
@@ -196,7 +216,7 @@ impl LockService {
         caller: &Caller,
         request: &HoldRequest,
         disconnected: &CancellationToken,
-    ) -> Result<Result<HeldLock, Bytes>, ApiError> {
+    ) -> Result<Attempt, ApiError> {
         let waiters = &self.waiters;
         let waiting_ttl = i64::try_from(request.wait.as_secs() + WAITING_TTL_EXTRA_SECS).unwrap_or(i64::MAX);
         let waiting = self.lease(caller, Some(waiting_ttl)).await?;
@@ -220,20 +240,16 @@ impl LockService {
             let lease = self.lease(caller, request.ttl).await?;
             let put =
                 PutRequest { key: key.clone(), value: request.holder.clone(), lease: lease.id, ..Default::default() };
-            let response = waiters.execute_if_created_at(caller, (key.clone(), created), Op::RequestPut(put)).await?;
-            if !response.succeeded {
-                return Err(ApiError::LockSessionExpired);
-            }
-            let revision = response.header.map_or(0, |header| header.revision);
-            Ok(Some(HeldLock { key, revision, ttl: request.ttl.map(|_| lease.ttl) }))
+            let answer = waiters.execute_if_created_at(caller, (key.clone(), created), Op::RequestPut(put)).await?;
+            acquired(answer, key, request.ttl.map(|_| lease.ttl)).map(Some).ok_or(ApiError::LockSessionExpired)
         };
         let held = held.await;
         waiters.revoke_own(waiting.id).await;
         match held? {
-            Some(held) => Ok(Ok(held)),
+            Some(held) => Ok(held.map(Ok)),
             None => match waiters.owner(caller, &prefix_of(&request.name)).await?.1 {
-                Some(oldest) => self.refusal(caller, request, oldest).await.map(Err),
-                None => Ok(Err(Bytes::new())),
+                Some(oldest) => self.refusal(caller, request, oldest).await.map(|text| Err(text).into()),
+                None => Ok(Err(Bytes::new()).into()),
             },
         }
     }
@@ -245,4 +261,10 @@ impl LockService {
             None => Ok(LeaseGrantResponse::default()),
         }
     }
+}
+
+/// Returns the lock if the txn that writes its key has succeeded.
+fn acquired(answer: UnaryResponse<TxnResponse>, key: Bytes, ttl: Option<i64>) -> Option<UnaryResponse<HeldLock>> {
+    let revision = answer.response.header.map_or(0, |header| header.revision);
+    answer.response.succeeded.then(|| answer.map(|_| HeldLock { key, revision, ttl }))
 }

@@ -19,9 +19,11 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::lock_key::hex;
 use crate::{
     error::ApiError,
+    member::{Caller, Core, UnaryResponse, read_error},
     proto::{
+        etcdserverpb as pb,
         etcdserverpb::{
-            self as pb, Compare,
+            Compare,
             compare::{CompareResult, CompareTarget, TargetUnion},
             range_request::{SortOrder, SortTarget},
             request_op::Request as Op,
@@ -33,8 +35,7 @@ use crate::{
         revgatepb::internal_raft_request::Request,
     },
     service::{
-        core::{Core, caller::Caller},
-        kv::{KvService, read_error},
+        kv::KvService,
         lease::LeaseService,
         watch::{WatchOutput, WatchService, WatchSession},
     },
@@ -260,8 +261,8 @@ impl Waiters {
         caller: &Caller,
         (key, create_revision): (Bytes, i64),
         operation: Op,
-    ) -> Result<pb::TxnResponse, ApiError> {
-        Ok(self.kv.txn(caller, if_created_at(key, create_revision, operation)).await?.response)
+    ) -> Result<UnaryResponse<pb::TxnResponse>, ApiError> {
+        self.kv.txn(caller, if_created_at(key, create_revision, operation)).await
     }
 
     pub(in crate::service) fn watch(

@@ -11,8 +11,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use crate::{
     config::AutoCompaction,
     error::ApiError,
+    member::{Core, WorkKind, command, spawn_blocking},
     proto::{etcdserverpb::CompactionRequest, revgatepb::internal_raft_request::Request},
-    service::core::{Core, blocking::spawn_blocking},
 };
 
 /// Longest time between two periodic compactions, in seconds.
@@ -38,11 +38,15 @@ pub(in crate::service) async fn run(core: Core, mode: AutoCompaction) {
         let now = start.elapsed();
         // Runs on another thread, because apply may hold the lock of the store and this thread must stay free for other
         // tasks.
-        let store = core.state.store.clone();
-        let Ok(current) = spawn_blocking(move || store.revision()).await else { return };
+        let sampled = core.clone();
+        let Ok(current) = spawn_blocking(move || sampled.figures().revision()).await else { return };
         let due = schedule.sample(now, current);
-        let Some(revision) = due.filter(|_| core.consensus.status().is_leader && !core.follows()) else { continue };
-        match core.propose_own(Request::Compaction(CompactionRequest { revision, physical: false })).await {
+        let Some(revision) = due.filter(|_| core.consensus.status().is_leader && core.admit(WorkKind::Expire).is_ok())
+        else {
+            continue;
+        };
+        let request = Request::Compaction(CompactionRequest { revision, physical: false });
+        match core.commit(WorkKind::Expire, command(None, request)).await {
             // `Compacted` means that the history is already compacted to this revision or a later one.
             Ok(_) | Err(ApiError::Compacted) => {
                 tracing::info!(revision, "compacted the history");

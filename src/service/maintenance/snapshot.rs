@@ -3,13 +3,12 @@
 use std::time::Instant;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use prometheus::Histogram;
 
 use crate::{
     error::ApiError,
+    member::{Core, ResponseStream, WorkKind, run_blocking},
     mvcc::{FileSnapshot, MvccError, STORAGE_VERSION},
     proto::etcdserverpb::SnapshotResponse,
-    service::core::{blocking::run_blocking, response::ResponseStream},
     sha256::Sha256,
 };
 
@@ -24,15 +23,14 @@ struct Snapshot {
     sent_bytes: u64,
     sha256: Sha256,
     began: Instant,
-    duration: Histogram,
+    core: Core,
     ended: bool,
 }
 
-/// Returns the responses for a snapshot. They are read a few parts at a time, and only on demand. `duration` measures
-/// the time until the client has received all parts.
-pub(super) fn responses(file: FileSnapshot, duration: Histogram) -> ResponseStream<SnapshotResponse> {
+/// Returns the responses for a snapshot. They are read a few parts at a time, and only on demand.
+pub(super) fn responses(file: FileSnapshot, core: Core) -> ResponseStream<SnapshotResponse> {
     let (sent_bytes, sha256, began) = (0, Sha256::new(), Instant::now());
-    let snapshot = Snapshot { file, sent_bytes, sha256, began, duration, ended: false };
+    let snapshot = Snapshot { file, sent_bytes, sha256, began, core, ended: false };
     let groups = stream::try_unfold(snapshot, async |mut snapshot| {
         let (responses, rest) = run_blocking((), move || Ok((snapshot.read()?, snapshot))).await?;
         Ok::<_, ApiError>((!responses.is_empty()).then_some((stream::iter(responses.into_iter().map(Ok)), rest)))
@@ -43,6 +41,7 @@ pub(super) fn responses(file: FileSnapshot, duration: Histogram) -> ResponseStre
 impl Snapshot {
     /// Returns the next few responses, or none at the end of the snapshot.
     fn read(&mut self) -> Result<Vec<SnapshotResponse>, ApiError> {
+        self.core.admit(WorkKind::Snapshot)?;
         let total_bytes = self.file.size_bytes();
         let mut responses = Vec::new();
         while !self.ended && (responses.len() as u64) < PARTS_AT_ONCE {
@@ -50,7 +49,7 @@ impl Snapshot {
             let mut part = vec![0; usize::try_from(left).map_or(PART_BYTES, |left| left.min(PART_BYTES))];
             if part.is_empty() {
                 part = self.sha256.finish().to_vec();
-                self.duration.observe(self.began.elapsed().as_secs_f64());
+                self.core.metrics.backend_snapshot_duration.observe(self.began.elapsed().as_secs_f64());
                 self.ended = true;
             } else {
                 let read = self.file.read(self.sent_bytes, &mut part);

@@ -12,18 +12,19 @@ use super::{
 };
 use crate::{
     apply::ReplicatedState,
-    backup::{
+    clock::Clock as _,
+    consensus::sim::spawn,
+    features::backup::{
         Reader, Target,
         tests::{
             faulty_store::{BucketFaults, DELAY_MAX, FaultyStore},
             state::{RestoredState, restore},
         },
     },
-    clock::Clock as _,
-    consensus::sim::spawn,
     lease,
     metrics::Metrics,
-    mvcc::{self, Tables},
+    mvcc,
+    mvcc::Tables,
     proto::etcdserverpb as pb,
     service::{Caller, Services},
 };
@@ -64,8 +65,8 @@ impl Extension for Backup {
         let (services, power, writer, retention) =
             (services.clone(), power.clone(), self.bucket.writer(), self.retention);
         spawn(async move {
-            let changes = services.back_up_changes(writer.clone(), CancellationToken::new());
-            let snapshots = services.back_up_snapshots(writer, retention, CancellationToken::new());
+            let changes = services.features.backup.upload_changes(writer.clone(), CancellationToken::new());
+            let snapshots = services.features.backup.upload_snapshots(writer, retention, CancellationToken::new());
             tokio::select! {
                 biased;
                 () = power.cancelled() => {}

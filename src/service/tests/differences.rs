@@ -8,6 +8,7 @@ use tokio::time::{sleep, timeout};
 use super::cluster::{Cluster, ELECTION_TIMEOUT, Member, drain, seeds, simulate, watch_all};
 use crate::{
     error::ApiError,
+    member::Mode,
     mvcc::{BucketWrite, buckets},
     proto::etcdserverpb::AlarmType,
     service::WatchOutput,
@@ -52,7 +53,7 @@ fn a_leader_that_differs_from_the_majority_resigns_and_stops() {
         let reason = timeout(6 * ELECTION_TIMEOUT, leader.consensus.failed()).await.unwrap();
         assert!(reason.ends_with("differs from that of the majority") && leader.consensus.is_condemned(), "{reason}");
         assert!(followers.iter().any(|member| member.consensus.status().is_leader));
-        assert_eq!(leader.get("key", true).await, Err(ApiError::Corrupt));
+        assert_eq!(leader.get("key", true).await, Err(ApiError::Stopped));
         sleep(15 * ELECTION_TIMEOUT).await;
         for member in followers {
             assert!(!member.state.store.faults().is_any() && member.metrics.state_agreed.get() > 0);
@@ -89,6 +90,10 @@ fn three_different_members_change_nothing() {
         members[0].put("key", "new").await.unwrap();
         wait_until("three alarms", || members[0].state.alarms.list().len() == 3).await;
         sleep(20 * ELECTION_TIMEOUT).await;
-        assert!(members.iter().all(|member| member.services.is_quarantined() && !member.consensus.is_condemned()));
+        assert!(
+            members
+                .iter()
+                .all(|member| member.services.core.mode() == Mode::Quarantined && !member.consensus.is_condemned())
+        );
     });
 }

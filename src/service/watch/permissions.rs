@@ -10,8 +10,8 @@ use std::collections::HashMap;
 use crate::{
     auth::Identity,
     error::ApiError,
+    member::{Caller, Core, WorkKind},
     mvcc::KeyRange,
-    service::core::{Core, caller::Caller},
     watch::WatchKey,
 };
 
@@ -42,10 +42,9 @@ impl PermittedWatches {
         create: impl FnOnce() -> Result<WatchKey, String>,
     ) -> Result<(), String> {
         let permit = || {
-            core.check_not_quarantined()?;
-            core.check_whole()?;
+            let auth = &core.admit(WorkKind::Watch)?.auth;
             let identity = core.identify(caller)?;
-            let permissions = core.state.auth.permissions(&identity)?;
+            let permissions = auth.permissions(&identity)?;
             permissions.check_read(&range)?;
             Ok((identity, permissions.generation()))
         };
@@ -68,11 +67,10 @@ impl PermittedWatches {
         self.watches.remove(&serial);
     }
 
-    /// Removes the watches whose permission was revoked, or all if their events may be wrong. Returns them, with the
-    /// reason for the client.
+    /// Removes the watches whose permission was revoked. Returns them, with the reason for the client.
     pub(super) fn take_revoked(&mut self, core: &Core, caller: &Caller) -> Vec<(WatchKey, String)> {
-        let generation = core.state.auth.generation();
-        if generation == self.generation && !core.differs() {
+        let generation = core.admit(WorkKind::Identify).map_or(u64::MAX, |state| state.auth.generation());
+        if generation == self.generation {
             return Vec::new();
         }
         self.generation = generation;
@@ -90,14 +88,11 @@ impl PermittedWatches {
 
 impl PermittedWatch {
     fn check(&mut self, core: &Core, caller: &Caller) -> Result<(), ApiError> {
-        if core.differs() {
-            return Err(ApiError::Corrupt);
-        }
         if self.identity.user.is_empty() {
             // The watch was created while authentication was off.
             self.identity = core.identify(caller)?;
         }
-        core.state.auth.watch_permissions(&self.identity)?.check_read(&self.range)
+        core.admit(WorkKind::Identify)?.auth.watch_permissions(&self.identity)?.check_read(&self.range)
     }
 }
 

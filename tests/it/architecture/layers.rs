@@ -13,15 +13,16 @@ const fn module(name: &'static str, layer: u32) -> Module {
 }
 
 /// All top-level modules, from the highest layer to the lowest.
-pub(super) const MODULES: [Module; 28] = [
-    module("main", 9),
-    module("cli", 9),
-    module("server", 9),
-    module("api", 8),
-    module("service", 7),
+pub(super) const MODULES: [Module; 29] = [
+    module("main", 11),
+    module("cli", 11),
+    module("server", 11),
+    module("api", 10),
+    module("service", 9),
+    module("features", 8),
+    module("member", 7),
     module("consensus", 6),
-    module("backup", 6),
-    module("source", 6),
+    module("client", 6),
     module("apply", 5),
     module("lease", 4),
     module("auth", 4),
@@ -75,11 +76,11 @@ pub(super) const ASYNC_LAYER_MIN: u32 = 6;
 pub(super) const LIBRARIES: [(&str, &[&str]); 20] = [
     ("openraft", &["consensus/"]),
     ("axum", &["api/"]),
-    ("tonic", &["api/grpc/", "api/peer/", "source/"]),
-    ("tonic_prost", &["api/grpc/", "api/peer/", "source/"]),
+    ("tonic", &["client.rs", "api/grpc/", "api/peer/", "features/follow/source/"]),
+    ("tonic_prost", &["api/grpc/", "api/peer/", "features/follow/source/"]),
     ("tokio_tungstenite", &["api/websocket/"]),
-    ("object_store", &["backup/"]),
-    ("age", &["backup/"]),
+    ("object_store", &["features/backup/"]),
+    ("age", &["features/backup/"]),
     ("indicatif", &["cli/output/progress.rs"]),
     ("memmap2", &["bolt/map.rs"]),
     ("prost", &["proto/", "api/"]),
@@ -101,6 +102,9 @@ pub(super) const LIBRARIES: [(&str, &[&str]); 20] = [
 /// Names of `prost` that may be used everywhere: the trait that encodes and decodes messages, the decoding error, and
 /// the size of the length prefix of an embedded message.
 pub(super) const PROST_NAMES_FOR_ALL: [&str; 3] = ["Message", "DecodeError", "length_delimiter_len"];
+
+/// Methods of `consensus` that write to the log. Above it, only `member` calls them, behind the gate.
+pub(super) const GATED_METHODS: [&str; 3] = ["propose", "propose_timed", "propose_membership"];
 
 /// The only file that may contain `unsafe`.
 pub(super) const UNSAFE_FILE: &str = "bolt/map.rs";

@@ -82,7 +82,7 @@ fn import_within_a_layer_is_found() {
 fn import_through_super_of_the_root_is_found() {
     assert_eq!(
         violation_of("wal/mod.rs", "//! Log.\nuse super::{api::HttpServer};\n"),
-        "src/wal/mod.rs:2: imports `api` (layer 8), which is above layer 2"
+        "src/wal/mod.rs:2: imports `api` (layer 10), which is above layer 2"
     );
 }
 
@@ -90,7 +90,7 @@ fn import_through_super_of_the_root_is_found() {
 fn top_layer_imports_in_one_direction() {
     assert_eq!(
         violation_of("server.rs", "//! Server.\nuse crate::cli::Flags;\n"),
-        "src/server.rs:2: imports `cli`, which is in the same layer (9)"
+        "src/server.rs:2: imports `cli`, which is in the same layer (11)"
     );
 }
 

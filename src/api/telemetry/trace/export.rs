@@ -20,18 +20,12 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use opentelemetry_http::{HttpClient, HttpError};
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-    runtime::Handle,
-};
+use tokio::runtime::Handle;
 
-use crate::api::net::client_tls::ClientTls;
+use crate::api::net::{client_tls::ClientTls, dial::dial};
 
 /// Largest response of a collector, in bytes.
 const COLLECTOR_RESPONSE_BYTES_MAX: usize = 64 * 1024;
-const HTTP_PORT: u16 = 80;
-const HTTPS_PORT: u16 = 443;
 
 /// An HTTP client for a collector.
 #[derive(Debug)]
@@ -78,7 +72,7 @@ impl HttpClient for Collector {
         let (tls, within) = (self.tls.clone(), self.within);
         let sending = self.runtime.spawn(async move {
             let late = || io::Error::new(io::ErrorKind::TimedOut, format!("no response within {within:?}"));
-            tokio::time::timeout(within, send(tls, request)).await.map_err(|_| late())?
+            tokio::time::timeout(within, send(tls, within, request)).await.map_err(|_| late())?
         });
         Box::pin(async move {
             let outcome = match sending.await {
@@ -92,27 +86,19 @@ impl HttpClient for Collector {
     }
 }
 
-async fn send(tls: Option<ClientTls>, mut request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+async fn send(
+    tls: Option<ClientTls>,
+    within: Duration,
+    mut request: Request<Bytes>,
+) -> Result<Response<Bytes>, HttpError> {
     let uri = std::mem::take(request.uri_mut());
-    let host = uri.host().ok_or("a URL without a host")?.to_owned();
-    let is_tls = uri.scheme_str() == Some("https");
-    let port = uri.port_u16().unwrap_or(if is_tls { HTTPS_PORT } else { HTTP_PORT });
+    let authority = uri.authority().ok_or("a URL without a host")?;
     let headers = request.headers_mut();
-    headers.insert(HOST, HeaderValue::from_str(uri.authority().map_or(&host, |authority| authority.as_str()))?);
+    headers.insert(HOST, HeaderValue::from_str(authority.as_str())?);
     headers.insert(CONNECTION, HeaderValue::from_static("close"));
     *request.uri_mut() = uri.path_and_query().map_or_else(Uri::default, |path| Uri::from(path.clone()));
-    let stream = TcpStream::connect((host.trim_matches(['[', ']']), port)).await?;
-    match (is_tls, tls) {
-        (false, _) => exchange(stream, request).await,
-        (true, Some(tls)) => exchange(tls.connect(&host, stream).await?, request).await,
-        (true, None) => Err("https needs --distributed-tracing-trusted-ca-file".into()),
-    }
-}
-
-async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    request: Request<Bytes>,
-) -> Result<Response<Bytes>, HttpError> {
+    let load_tls = || tls.ok_or_else(|| io::Error::other("https needs --distributed-tracing-trusted-ca-file"));
+    let stream = dial(&uri.to_string(), within, load_tls).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let response = async {
         let (head, body) = sender.send_request(request.map(Full::new)).await?.into_parts();

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::{FlagError, invalid};
 use crate::{
-    backup::{Location, Recipients},
     cli::serve::{backup_flags::BackupFlags, flag_values::items},
     config::BackupConfig,
+    features::backup::{Location, Recipients},
 };
 
 const RETENTION_DEFAULT: Duration = Duration::from_secs(7 * 24 * 3_600);

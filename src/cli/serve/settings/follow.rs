@@ -69,7 +69,7 @@ mod tests {
     use super::{super::tests::config_of, *};
 
     fn follow_of(line: &str) -> Result<Option<FollowConfig>, String> {
-        config_of(&Vec::from_iter(line.split_whitespace())).map(|settings| settings.extended.follow)
+        config_of(&Vec::from_iter(line.split_whitespace())).map(|settings| settings.follow)
     }
 
     #[test]

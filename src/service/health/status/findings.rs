@@ -7,14 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use super::view::{ClusterView, MemberState, MemberView, snapshot_progress};
 use crate::{
+    input::format_age,
     proto::{
         etcdserverpb::AlarmType,
         peerpb::{MemberReport, member_report as part},
     },
-    service::{
-        Severity,
-        health::diagnosis::{APPLY_LAG_ENTRIES_MIN, format_age},
-    },
+    service::{Severity, health::diagnosis::APPLY_LAG_ENTRIES_MIN},
 };
 
 const DAY_SECS: u64 = 86_400;

@@ -8,14 +8,13 @@ use std::time::Duration;
 use prometheus::{IntGauge, core::Collector as _};
 use tokio::time::Instant;
 
-use super::{following, text::one_line};
+use super::text::one_line;
 use crate::{
-    clock::{Clock as _, SystemClock},
-    proto::peerpb::{self as pb, member_report as part},
-    service::{
-        Severity, cluster::integrity::DamageReport, core::Core, diagnose, health::pipeline::PipelineReport,
-        usage::Monitor,
-    },
+    clock::Clock as _,
+    features::{Features, repair::DamageReport},
+    member::Core,
+    proto::{peerpb as pb, peerpb::member_report as part},
+    service::{Severity, diagnose, health::pipeline::PipelineReport},
 };
 
 /// Maximum number of items in a list of a report.
@@ -49,13 +48,13 @@ impl IncomingSnapshot {
 
 /// Returns the report of this member.
 pub(super) fn create(
-    (core, usage): (&Core, &Monitor),
+    (core, features): (&Core, &Features),
     name: &str,
     details: &PipelineReport,
     snapshot: Option<IncomingSnapshot>,
 ) -> pb::MemberReport {
     let metrics = &core.metrics;
-    let now_secs = i64::try_from(SystemClock::new().unix_time().as_secs()).unwrap_or(i64::MAX);
+    let now_secs = i64::try_from(core.clock().unix_time().as_secs()).unwrap_or(i64::MAX);
     let age = |at: &IntGauge| (at.get() > 0).then(|| u64::try_from(now_secs - at.get()).unwrap_or(0));
     let followers = details.followers.iter().map(|follower| part::Follower {
         id: follower.id,
@@ -96,14 +95,17 @@ pub(super) fn create(
         agreement_age_secs: age(&metrics.state_agreed),
         repair_age_secs: age(&metrics.repair_started),
         is_repairing: metrics.repairing.get() != 0,
-        damage: core.damage().map(damage),
+        damage: features.repair.damage().map(damage),
         snapshot: snapshot.map(|snapshot| snapshot.progress),
         certificates,
-        findings: following::finding(&core.migration_status())
+        findings: features
+            .migration
+            .report()
+            .finding()
             .into_iter()
             .chain(findings)
-            .chain(core.backup.findings())
-            .chain(usage.findings(core))
+            .chain(features.backup.findings())
+            .chain(features.usage.monitor.findings(core))
             .collect(),
         has_backup: metrics.backup_enabled.get() != 0,
     })

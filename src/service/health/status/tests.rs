@@ -4,8 +4,9 @@ use bytes::Bytes;
 
 use super::{view::MemberState, *};
 use crate::{
+    features::repair::DamageReport,
     proto::{etcdserverpb::AlarmType, peerpb::member_report as part},
-    service::{Severity, cluster::integrity::DamageReport},
+    service::Severity,
 };
 
 const DAY_SECS: i64 = 86_400;

@@ -14,7 +14,7 @@ fn settings(flags: &str) -> Result<Settings, String> {
 }
 
 fn policies(flags: &str) -> TlsPolicies {
-    settings(flags).unwrap().extended.tls
+    settings(flags).unwrap().tls
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn given_certificates_win_over_self_signed_ones() {
     let auto = "--data-dir=d --auto-tls --peer-auto-tls --self-signed-cert-validity=0";
     let created = settings(auto).unwrap();
     assert_eq!(created.peers.tls.as_ref().unwrap().cert, Path::new("d/fixtures/peer/cert.pem"));
-    assert_eq!(created.extended.tls.clients.self_signed_years, Some(1));
+    assert_eq!(created.tls.clients.self_signed_years, Some(1));
     // A self-signed policy would switch off the verification of peers.
     assert_eq!(policies(&format!("{auto} {SERVER} {PEER}")), TlsPolicies::default());
 }

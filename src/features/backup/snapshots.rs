@@ -1,0 +1,137 @@
+//! Checks that the end of the timeline can be restored, uploads snapshots, and deletes what the retention allows.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{Backup, BackupError, Catalog, Kind, Timeline, Writer, status::Task};
+use crate::{client::Backoff, features::Failure, member::WorkKind, mvcc::Position};
+
+/// Longest time between two checks of the bucket.
+const REVIEW_INTERVAL_MAX: Duration = Duration::from_secs(600);
+/// Pauses after failures. Each attempt may read the whole file.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+/// Age at which a snapshot is replaced if there are changes. Only whole chains are deleted.
+const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
+/// Size of the changes below which even a smaller snapshot is not replaced, in bytes.
+const CHAIN_BYTES_MIN: u64 = if cfg!(test) { 4 << 10 } else { 128 << 20 };
+/// Maximum number of objects after a snapshot. It limits the requests of a restore.
+const CHAIN_OBJECTS_MAX: usize = if cfg!(test) { 8 } else { 20_000 };
+
+struct Snapshots<'a> {
+    backup: &'a Backup,
+    writer: Writer,
+    retention: Duration,
+    stop: CancellationToken,
+}
+
+impl Backup {
+    /// Uploads snapshots, and deletes objects that are older than `retention`, until `stop`.
+    pub(crate) async fn upload_snapshots(&self, writer: Writer, retention: Duration, stop: CancellationToken) {
+        let snapshots = Snapshots { backup: self, writer, retention, stop: stop.clone() };
+        let due = || timeout(REVIEW_INTERVAL_MAX.min(retention / 2), self.review.notified());
+        while stop.run_until_cancelled(due()).await.is_some() {
+            let mut backoff = BACKOFF;
+            while let Err(error) = Box::pin(snapshots.review()).await {
+                self.fail(Task::Snapshots, &error);
+                stop.run_until_cancelled(sleep(backoff.next_pause())).await;
+            }
+        }
+    }
+}
+
+impl Snapshots<'_> {
+    async fn review(&self) -> Result<(), Failure> {
+        let (Snapshots { backup, writer, stop, .. }, core) = (self, &self.backup.core);
+        // The end is read first, so the list contains all objects up to it.
+        let Some((timeline, end)) = backup.uploaded() else { return Ok(()) };
+        let Some(catalog) = stop.run_until_cancelled(Catalog::recent(&writer.bucket, timeline)).await else {
+            return Ok(());
+        };
+        let mut catalog = catalog?;
+        let broken = why_broken(&catalog, end);
+        match broken {
+            Some(_) => backup.fall_behind(Task::Snapshots),
+            None => backup.catch_up(Task::Snapshots),
+        }
+        if let Some(reason) = broken.or_else(|| self.why_outdated(&catalog)) {
+            let Some(file) = stop.run_until_cancelled(core.snapshot(WorkKind::BackUp)).await else { return Ok(()) };
+            let upload = writer.upload_snapshot(timeline, file?, core.unix_millis(), stop);
+            let Some(object) = upload.await? else { return Ok(()) };
+            tracing::info!(%timeline, revision = object.to.revision, bytes = object.stored_bytes, reason, "uploaded a snapshot");
+            core.metrics.backup_uploaded_bytes.inc_by(object.stored_bytes);
+            backup.catch_up(Task::Snapshots);
+            catalog.snapshots.push(object);
+        }
+        backup.succeed(Task::Snapshots);
+        let created = catalog.snapshots.last().filter(|_| backup.uploaded().is_some());
+        core.metrics
+            .backup_snapshot_time
+            .set(created.map_or(0, |newest| (newest.created_millis / 1_000).cast_signed()));
+        // A bucket may refuse deletes on purpose, and the backup is complete without them.
+        if let Some(Err(error)) = stop.run_until_cancelled(self.delete_expired(&catalog)).await {
+            tracing::warn!(%error, "failed to delete old objects of the backup, will retry");
+        }
+        Ok(())
+    }
+
+    /// Returns the reason to replace a snapshot from which the end can be restored.
+    fn why_outdated(&self, catalog: &Catalog) -> Option<&'static str> {
+        let snapshot = catalog.snapshots.last()?;
+        let chain = Vec::from_iter(catalog.chain(snapshot.to).map(|(object, _)| object));
+        let bytes = chain.iter().fold(0, |sum, object| object.bytes.saturating_add(sum));
+        let age = Duration::from_millis(self.backup.core.unix_millis().saturating_sub(snapshot.created_millis));
+        if chain.iter().chain([&snapshot]).any(|object| object.recipients != self.writer.recipients.hash()) {
+            Some("the recipients have changed")
+        } else if bytes > snapshot.bytes.max(CHAIN_BYTES_MIN) || chain.len() > CHAIN_OBJECTS_MAX {
+            Some("the changes have outgrown the last snapshot")
+        } else {
+            (!chain.is_empty() && age >= SNAPSHOT_AGE_MAX.min(self.retention)).then_some("the last snapshot is old")
+        }
+    }
+
+    /// Deletes the objects that no state within the retention needs.
+    async fn delete_expired(&self, own: &Catalog) -> Result<(), BackupError> {
+        let bucket = &self.writer.bucket;
+        let cutoff = self
+            .backup
+            .core
+            .unix_millis()
+            .saturating_sub(u64::try_from(self.retention.as_millis()).unwrap_or(u64::MAX));
+        let kept = own.snapshots.iter().rfind(|snapshot| snapshot.created_millis <= cutoff);
+        if let Some(kept) = kept.filter(|kept| own.snapshots[0].to.index < kept.to.index) {
+            self.delete(own.timeline, kept.to.index, kept.to.index - 1).await?;
+        }
+        let mut others = Vec::new();
+        for timeline in bucket.timelines().await?.into_iter().filter(|timeline| *timeline != own.timeline) {
+            others.push(Catalog::recent(bucket, timeline).await?);
+        }
+        // A timeline holds the state until the next one begins. An empty store does not replace it.
+        let used =
+            others.iter().chain([own]).filter(|catalog| catalog.end.revision > 1 && !catalog.snapshots.is_empty());
+        let newest_start =
+            used.filter_map(|catalog| Some(catalog.lifetime()?.0)).filter(|start| *start <= cutoff).max();
+        for catalog in
+            others.iter().filter(|catalog| catalog.lifetime().is_some_and(|(_, end)| Some(end) < newest_start))
+        {
+            self.delete(catalog.timeline, u64::MAX, u64::MAX).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the snapshots last, because they make the next review repeat an interrupted run.
+    async fn delete(&self, timeline: Timeline, changes_index: u64, snapshots_index: u64) -> Result<(), BackupError> {
+        let changes = self.writer.bucket.delete_through(timeline, Kind::Changes, changes_index).await?;
+        let snapshots = self.writer.bucket.delete_through(timeline, Kind::Snapshot, snapshots_index).await?;
+        tracing::info!(%timeline, snapshots, changes, "deleted old objects of the backup");
+        Ok(())
+    }
+}
+
+/// Returns the reason why a position cannot be restored from the newest snapshot.
+fn why_broken(catalog: &Catalog, end: Position) -> Option<&'static str> {
+    let Some(snapshot) = catalog.snapshots.last() else { return Some("the timeline has no snapshot") };
+    let reached = catalog.chain(snapshot.to).last().map_or(snapshot.to, |(_, reached)| reached);
+    (!reached.covers(end)).then_some("changes are missing")
+}

@@ -1,0 +1,123 @@
+//! Brings the store to the state of a snapshot of etcd, and compares the two.
+//!
+//! The first copy and each later one are the same steps, because an empty store is an earlier state of every etcd. The
+//! hash of etcd comes from its snapshot: its own `HashKV` would block its writes while it runs.
+
+use tokio::time::timeout;
+
+use super::{Failure, Follower, STEP_BYTES, snapshot::Snapshot, source::Session};
+use crate::{
+    member::spawn_blocking,
+    mvcc::{KeysHash, MvccError},
+    proto::{
+        etcdserverpb::AlarmType,
+        revgatepb::{CopyEnd, CopyStart, EqualHash, ImportedChanges, follow_request::Step},
+    },
+};
+
+impl Follower<'_> {
+    /// Imports a snapshot. Keys are not served from the first step until the hashes are equal.
+    pub(super) async fn copy(&self, session: &Session) -> Result<(), Failure> {
+        let store = &self.state()?.store;
+        if self.core.alarms.is_raised(AlarmType::Corrupt) {
+            return Err("this cluster has a CORRUPT alarm".into());
+        }
+        tracing::info!(endpoint = session.url(), revision = store.revision(), "copying a snapshot of etcd");
+        self.core.metrics.follow_copies.inc();
+        let snapshot = self.download(session).await?;
+        if snapshot.cluster_id == self.core.members.cluster_id() {
+            tracing::warn!(
+                "etcd has the same cluster id, so clients such as Patroni may refuse the lower Raft term of this \
+                 cluster: start again with empty data dirs and another --initial-cluster-token"
+            );
+        }
+        let revision = snapshot.file.revision;
+        let compact_revision = snapshot.file.compact_revision.max(store.compact_revision());
+        // The steps of an earlier attempt must be in the store before it is compared with the file.
+        self.core.consensus.catch_up().await?;
+        if revision < store.revision() {
+            return Err(self.stop("the snapshot of etcd is older than the copy").await);
+        }
+        let hash = snapshot.read(move |file| file.hash(compact_revision)).await?;
+        let (own, is_first) = (store.clone(), self.record().ok().is_none_or(|record| record.equal_hash.is_none()));
+        let Some(mut changes) = snapshot.read(move |file| file.first_changes(&own, is_first)).await? else {
+            return Err(self.stop("the snapshot of etcd does not continue the copy").await);
+        };
+        let start = CopyStart {
+            source_cluster_id: snapshot.cluster_id,
+            compact_revision,
+            users: Some(snapshot.users().await?),
+            freeze_base: fastrand::u32(..),
+        };
+        self.propose(Step::StartCopy(start)).await?;
+        self.import_ttls(&snapshot).await?;
+        let mut after_revision = store.revision();
+        loop {
+            let last = changes.last().map_or(after_revision, |change| change.main);
+            let import = async {
+                if changes.is_empty() {
+                    return Ok(());
+                }
+                Ok(self.propose(Step::Changes(ImportedChanges { after_revision, is_copy: true, changes })).await?)
+            };
+            ((), changes) = tokio::try_join!(import, snapshot.read(move |file| file.changes_after(last, STEP_BYTES)))?;
+            after_revision = last;
+            if changes.is_empty() {
+                break;
+            }
+        }
+        self.propose(Step::EndCopy(CopyEnd { revision, compact_revision })).await?;
+        self.settle(self.own_hash(revision).await?, hash, true).await?;
+        tracing::info!(revision, "copied the snapshot of etcd");
+        Ok(())
+    }
+
+    /// Compares the store with a new snapshot, and takes passwords and TTLs from it.
+    pub(super) async fn verify(&self, session: &Session) -> Result<(), Failure> {
+        let Follower { core, .. } = self;
+        let (before, auth_revision) = (self.record()?, self.state()?.auth.revision());
+        let snapshot = self.download(session).await?;
+        self.import_passwords(&snapshot, auth_revision).await?;
+        let reached = timeout(core.request_timeout, self.reach(snapshot.file.revision)).await;
+        reached.map_err(|_| "the copy has not caught up with etcd")??;
+        self.import_ttls(&snapshot).await?;
+        self.compact(snapshot.file.compact_revision).await?;
+        let own = self.own_hash(snapshot.file.revision).await?;
+        if before.gaps_below.is_some() || self.record()?.copies != before.copies {
+            return Err("the cluster is copying a snapshot of etcd".into());
+        }
+        self.settle(own, snapshot.read(move |file| file.hash(own.compact_revision)).await?, false).await
+    }
+
+    async fn import_passwords(&self, snapshot: &Snapshot<'_>, auth_revision: u64) -> Result<(), Failure> {
+        let users = snapshot.users().await?;
+        if self.record()?.password_revision != Some(users.auth_revision) || self.state()?.auth.differs_from(&users) {
+            self.propose_at(auth_revision, Step::Users(users))
+                .await
+                .map_err(|error| format!("users of etcd: {error}"))?;
+        }
+        Ok(())
+    }
+
+    async fn own_hash(&self, revision: i64) -> Result<KeysHash, Failure> {
+        let store = self.state()?.store.clone();
+        spawn_blocking(move || store.hash_keys(revision)).await?.map_err(|error| match error {
+            MvccError::Compacted { .. } => "etcd was compacted beyond its snapshot during the comparison".into(),
+            other => other.into(),
+        })
+    }
+
+    /// Records an equal hash, or stops the following.
+    async fn settle(&self, own: KeysHash, expected: u32, completes_copy: bool) -> Result<(), Failure> {
+        let KeysHash { hash, revision, .. } = own;
+        if hash != expected {
+            // Damage to this member is no reason to stop the others, which can repair it.
+            let store = self.state()?.store.clone();
+            spawn_blocking(move || store.check_records(revision)).await??;
+            let what = format!("at revision {revision}, etcd has the hash {expected}, but the copy has {hash}");
+            return Err(self.stop(&what).await);
+        }
+        let millis = self.core.unix_millis();
+        Ok(self.propose(Step::EqualHash(EqualHash { revision, hash, millis, completes_copy })).await?)
+    }
+}

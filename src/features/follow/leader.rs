@@ -1,0 +1,173 @@
+//! The tasks of the leader, which keep the copy equal to etcd. They keep no state outside the log, so any leader can
+//! continue.
+
+use std::{convert::Infallible, future::pending, time::Duration};
+
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Failure, Follower, RETRY_PAUSE, link::Link, source::Session, users::UserSync};
+use crate::{
+    client::Backoff,
+    member::{Core, Mode, WorkKind},
+    members::Feature,
+    proto::revgatepb::follow_request::Step,
+};
+
+/// Interval at which the leader asks etcd for compactions.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Pauses after failed copies. Each of them downloads a snapshot.
+const COPY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
+/// Pauses after failed imports. Clients wait for the import, so they stay short.
+const IMPORT_BACKOFF: Backoff = Backoff::new(RETRY_PAUSE, POLL_INTERVAL);
+/// Longest time for which a leader keeps its role while it cannot reach etcd.
+const UNLINKED_TIME_MAX: Duration = Duration::from_secs(300);
+
+/// Imports from etcd whenever this member leads.
+pub(super) async fn run(core: &Core, link: &Link) {
+    tokio::join!(lead(core, link), resign_while_unlinked(core, link));
+}
+
+/// Passes on the leadership if etcd is unreachable, because another member may reach it. The time doubles, so that an
+/// outage of etcd does not move the leadership all the time.
+async fn resign_while_unlinked(core: &Core, link: &Link) {
+    loop {
+        let mut backoff = Backoff::new(2 * link.probe_timeout, UNLINKED_TIME_MAX);
+        let mut limit = backoff.next_pause();
+        let mut leadership = core.consensus.leadership();
+        let resign = async {
+            while leadership.wait_for(Option::is_some).await.is_ok() {
+                sleep(limit).await;
+                if !core.members.is_alone() && core.consensus.status().is_leader && !core.members.follow.is_stopped() {
+                    core.consensus.resign("the member cannot reach etcd").await;
+                    limit = backoff.next_pause();
+                }
+            }
+        };
+        let session = tokio::select! { session = link.session() => session, () = resign => return };
+        link.lost(&session).await;
+    }
+}
+
+async fn lead(core: &Core, link: &Link) {
+    let mut leadership = core.consensus.leadership();
+    loop {
+        let term = *leadership.borrow_and_update();
+        let lead = async {
+            let Some(term) = term else { return pending().await };
+            let follower = Follower { core, link, term };
+            tokio::join!(
+                Box::pin(follower.follow()),
+                Box::pin(follower.drive_takeover()),
+                Box::pin(follower.protect_when_denied())
+            );
+        };
+        tokio::select! {
+            () = lead => {}
+            changed = leadership.changed() => if changed.is_err() { return },
+        }
+        link.problem.lock().take();
+    }
+}
+
+/// Passes on the leadership of a member without `--follow`, because it could import nothing.
+pub(super) async fn give_way(core: &Core) {
+    tracing::error!("this cluster follows an etcd, but this member lacks --follow: it serves only serializable reads");
+    let mut leadership = core.consensus.leadership();
+    while leadership.wait_for(Option::is_some).await.is_ok() {
+        if !core.members.is_alone() {
+            core.consensus.resign("the member lacks --follow").await;
+        }
+        sleep(core.request_timeout).await;
+    }
+}
+
+impl Follower<'_> {
+    async fn follow(&self) {
+        let (mut backoff, mut copy_backoff) = (IMPORT_BACKOFF, COPY_BACKOFF);
+        while !self.core.members.follow.is_stopped() {
+            let (session, began) = (self.link.session().await, Instant::now());
+            let outcome = tokio::select! {
+                outcome = self.follow_until_copy(&session) => outcome,
+                // The link reports this.
+                () = self.link.lost(&session) => continue,
+            };
+            if let Err(error) = outcome {
+                self.report(&session, &error);
+                if began.elapsed() > POLL_INTERVAL {
+                    backoff = IMPORT_BACKOFF;
+                }
+                drop(timeout(backoff.next_pause(), self.link.lost(&session)).await);
+            } else if let Err(error) = Box::pin(self.copy(&session)).await {
+                // A copy has its own connection, and outlasts an election of etcd.
+                self.report(&session, &error);
+                sleep(copy_backoff.next_pause()).await;
+            } else {
+                copy_backoff = COPY_BACKOFF;
+                self.link.problem.lock().take();
+            }
+        }
+    }
+
+    fn report(&self, session: &Session, error: &Failure) {
+        let problem = error.to_string();
+        if self.link.problem.lock().replace(problem.clone()).as_ref() != Some(&problem) {
+            tracing::warn!(endpoint = session.url(), error = problem, "failed to follow etcd");
+        }
+    }
+
+    /// Follows etcd. Returns when a copy is needed.
+    async fn follow_until_copy(&self, session: &Session) -> Result<(), Failure> {
+        // A new leader learns only now that the following has stopped, or ended.
+        self.core.consensus.catch_up().await?;
+        if !self.follows() {
+            return pending().await;
+        }
+        self.core.enter(WorkKind::Import).await?;
+        self.core.require(Feature::Following, "--follow").await?;
+        if let Mode::AwaitingCopy | Mode::Copying = self.core.mode() {
+            return Ok(());
+        }
+        // Data must not arrive before the permissions for it.
+        let users = UserSync::new(*self, session);
+        users.update().await?;
+        tokio::select! {
+            outcome = self.import(session) => outcome,
+            Err(error) = users.keep_roles_current() => Err(error),
+            never = users.keep_verified() => match never {},
+            Err(error) = self.keep_checking(session) => Err(error),
+        }
+    }
+
+    /// Follows the compactions of etcd, and notices if its revision has gone back.
+    async fn keep_checking(&self, session: &Session) -> Result<Infallible, Failure> {
+        loop {
+            let own = self.core.figures().revision();
+            let revision = self.link.revision(&self.core.members).await;
+            if revision < own && self.follows() {
+                return Err(self.stop(&format!("etcd is at revision {revision}, but the copy at {own}")).await);
+            }
+            self.import_compaction(session).await?;
+            sleep(POLL_INTERVAL).await;
+            self.link.problem.lock().take();
+        }
+    }
+
+    /// Compacts as far as etcd has, if the copy has that revision.
+    pub(super) async fn import_compaction(&self, session: &Session) -> Result<(), Failure> {
+        let store = self.core.figures();
+        let asked = timeout(self.core.request_timeout, session.compaction_after(store.compact_revision()));
+        match asked.await.map_err(|_| "etcd does not report its compaction")?? {
+            Some(revision) if revision <= store.revision() => self.compact(revision).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Compacts, unless another task has done so.
+    pub(super) async fn compact(&self, revision: i64) -> Result<(), Failure> {
+        let is_done = || self.core.figures().compact_revision() >= revision;
+        if !is_done() {
+            self.propose(Step::Compact(revision)).await.or_else(|error| if is_done() { Ok(()) } else { Err(error) })?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,151 @@
+//! Usage of folders, and the quotas of prefixes.
+
+mod growth;
+mod metrics;
+mod monitor;
+mod scan;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+pub(crate) use self::monitor::{Monitor, UsageReport, run};
+use self::scan::FolderUsage;
+use crate::{
+    error::ApiError,
+    member::{Caller, Core, UnaryResponse, WorkKind, audit::AuditedChange},
+    members::Feature,
+    mvcc::{KeyRange, prefix_end},
+    proto::revgatepb::{QuotaSetRequest, internal_raft_request::Request},
+    usage::{Quota, Scope, Usage},
+};
+
+/// Number of children that one list of quotas compares in all. Each further quota gets only a few.
+const COMPARED_CHILDREN_MAX: usize = 4 * scan::SCOPES_MAX;
+
+/// A quota, and how much of it is used.
+#[derive(Clone, Debug)]
+pub(crate) struct QuotaStatus {
+    pub(crate) prefix: Bytes,
+    pub(crate) quota: Quota,
+    /// The prefix or its fullest child, with its usage; `None` if a quota for each child has no children.
+    pub(crate) used: Option<(Bytes, Usage)>,
+    /// Number of writes beyond the quota that this member has seen.
+    pub(crate) violations: u64,
+}
+
+/// The service for usage and quotas. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct UsageService {
+    pub(crate) core: Core,
+    pub(crate) monitor: Arc<Monitor>,
+}
+
+impl UsageService {
+    /// Returns the usage of a folder, with its `limit` largest children.
+    pub(crate) async fn folder(
+        &self,
+        caller: &Caller,
+        (prefix, limit): (&[u8], usize),
+        serializable: bool,
+    ) -> Result<FolderUsage, ApiError> {
+        let state = self.core.read(serializable).await?;
+        let permissions = self.core.permissions(caller)?;
+        permissions.check_read(&range_of(prefix))?;
+        let usage = scan::folder(&state.store, prefix, limit).await;
+        self.core.check_unchanged(&permissions)?;
+        Ok(usage)
+    }
+
+    /// Returns the quotas whose prefix starts with `prefix`, as far as the caller may read their keys.
+    pub(crate) async fn quotas(
+        &self,
+        caller: &Caller,
+        prefix: &[u8],
+        serializable: bool,
+    ) -> Result<Vec<QuotaStatus>, ApiError> {
+        let state = self.core.read(serializable).await?;
+        let permissions = self.core.permissions(caller)?;
+        let (mut list, mut budget) = (Vec::new(), COMPARED_CHILDREN_MAX);
+        for rule in self.core.members.quotas.list(prefix) {
+            if permissions.check_read(&range_of(&rule.prefix)).is_ok() {
+                let used = scan::fullest(state, (&rule.prefix, rule.quota()), &mut budget).await;
+                let (prefix, quota, violations) = (rule.prefix.clone(), *rule.quota(), rule.violations());
+                list.push(QuotaStatus { prefix, quota, used, violations });
+            }
+        }
+        self.core.check_unchanged(&permissions)?;
+        Ok(list)
+    }
+
+    /// Sets the quota of a prefix.
+    pub(crate) async fn set_quota(
+        &self,
+        caller: &Caller,
+        prefix: Bytes,
+        quota: Quota,
+    ) -> Result<UnaryResponse<QuotaStatus>, ApiError> {
+        let state = self.core.enter(WorkKind::ChangeQuotas).await?;
+        let changed = self.change(caller, prefix.clone(), Some(quota)).await?;
+        let used = scan::fullest(state, (&prefix, &quota), &mut { COMPARED_CHILDREN_MAX }).await;
+        Ok(changed.map(|()| QuotaStatus { prefix, quota, used, violations: 0 }))
+    }
+
+    /// Sets the quota of a prefix, or removes it for `None`. A removal fails if the prefix has no quota.
+    pub(crate) async fn change(
+        &self,
+        caller: &Caller,
+        prefix: Bytes,
+        quota: Option<Quota>,
+    ) -> Result<UnaryResponse<()>, ApiError> {
+        // The permissions and the quotas of this member may be outdated.
+        self.core.confirm(WorkKind::ChangeQuotas).await?;
+        self.core.require_admin(caller)?;
+        // A request that fails must not raise the feature level.
+        match quota {
+            Some(quota) => quota.validate(&prefix).map_err(ApiError::Malformed)?,
+            None if self.core.members.quotas.list(&prefix).iter().any(|rule| rule.prefix == prefix) => {}
+            None => return Err(ApiError::NoSuchPath(": the prefix has no quota".into())),
+        }
+        self.core.require(Feature::QuotaChanges, "a change of a quota").await?;
+        let change = AuditedChange::of_quota(&self.core, caller, &prefix, quota.is_some());
+        let request = Request::QuotaSet(QuotaSetRequest { prefix, limits: quota.map(Quota::into) });
+        let outcome = Box::pin(self.core.propose(caller, request)).await;
+        change.end(None, outcome.as_ref().err());
+        Ok(outcome?.map(drop))
+    }
+
+    /// Returns true if the caller may change quotas.
+    pub(crate) fn may_change_quotas(&self, caller: &Caller) -> bool {
+        self.core.require_admin(caller).is_ok()
+    }
+
+    /// Returns true if the caller may write all keys of a scope.
+    pub(crate) fn may_write(&self, caller: &Caller, scope: Scope<'_>) -> bool {
+        let range = || match scope {
+            Scope::Key(key) => KeyRange::Single(Bytes::copy_from_slice(key)),
+            Scope::Prefix(prefix) => range_of(prefix),
+        };
+        self.core
+            .permissions(caller)
+            .is_ok_and(|granted| granted.is_unlimited() || granted.check_write(&range()).is_ok())
+    }
+
+    /// Returns the recent writes and the growth. The report names keys and users, so it is for operators and `root`.
+    pub(crate) fn report(&self, caller: &Caller) -> Result<UsageReport, ApiError> {
+        self.core.require_observer(caller)?;
+        Ok(self.monitor.report(&self.core))
+    }
+
+    /// Returns the metrics of prefixes in Prometheus' text format. The text is empty unless the caller may read the
+    /// report.
+    pub(crate) fn metrics(&self, caller: &Caller) -> Result<Vec<u8>, prometheus::Error> {
+        self.report(caller).map_or(Ok(Vec::new()), |report| metrics::render(&report))
+    }
+}
+
+fn range_of(prefix: &[u8]) -> KeyRange {
+    let zero_byte = Bytes::from_static(b"\0");
+    let first = if prefix.is_empty() { zero_byte.clone() } else { Bytes::copy_from_slice(prefix) };
+    KeyRange::new(first, prefix_end(prefix).unwrap_or(zero_byte))
+}

@@ -1,0 +1,48 @@
+//! The part of the store that needs no gate: sizes, positions and counters, but no values.
+
+use super::Core;
+use crate::{
+    mvcc::{
+        CompactionProgress, Faults, LogPosition, OpenReads, Position, RangeQuery, ReclaimStatus, StampReader, Store,
+    },
+    usage::Activity,
+};
+
+#[derive(Clone, Copy)]
+pub(crate) struct Figures<'a>(&'a Store);
+
+impl Core {
+    pub(crate) fn figures(&self) -> Figures<'_> {
+        Figures(&self.state.store)
+    }
+}
+
+/// Defines methods that call those of the store with the same names.
+macro_rules! delegate {
+    ($($name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {
+        $(pub(crate) fn $name(self, $($argument: $type),*) -> $result { self.0.$name($($argument),*) })*
+    };
+}
+
+impl<'a> Figures<'a> {
+    delegate! {
+        revision() -> i64;
+        compact_revision() -> i64;
+        durable_position() -> LogPosition;
+        used_bytes() -> u64;
+        db_size_bytes() -> u64;
+        db_size_in_use_bytes() -> u64;
+        free_bytes() -> u64;
+        unwritten_bytes() -> u64;
+        journal_bytes_after(position: Position) -> Option<u64>;
+        open_reads(reads_max: usize) -> OpenReads;
+        compaction() -> Option<CompactionProgress>;
+        reclaim() -> Option<ReclaimStatus>;
+        scanned_keys_max(query: &RangeQuery) -> u64;
+        was_created(key: &[u8], revision: i64) -> bool;
+        stamps() -> StampReader<'a>;
+        faults() -> &'a Faults;
+        activity() -> Activity;
+        take_activity() -> Activity;
+    }
+}

@@ -1,0 +1,59 @@
+//! Raises the feature level, which ends the way back to earlier releases.
+
+use futures_util::future::join_all;
+
+use super::{Core, WorkKind};
+use crate::{
+    error::ApiError,
+    members::{FEATURE_LEVEL, Feature},
+    proto::{
+        peerpb::{self as pb, control_request::Request, control_response::Response},
+        revgatepb::internal_raft_request::Request as Command,
+    },
+};
+
+impl Core {
+    /// Asks a member for the highest feature level that it supports. Returns `None` if it does not respond.
+    pub(crate) async fn feature_level_of(&self, id: u64) -> Option<u64> {
+        if id == self.members.local_id() {
+            return Some(FEATURE_LEVEL);
+        }
+        let response = self.consensus.ask(id, Request::FeatureLevel(pb::Empty {})).await?;
+        Some(if let Response::FeatureLevel(level) = response { level } else { 1 })
+    }
+
+    /// Raises the level if a feature needs that. `cause` names the command or the setting for the log.
+    pub(crate) async fn require(&self, feature: Feature, cause: &str) -> Result<(), ApiError> {
+        if !self.members.allows(feature) {
+            self.confirm(WorkKind::Control).await?;
+        }
+        if self.members.allows(feature) { Ok(()) } else { self.raise_level(feature.level(), None, cause).await }
+    }
+
+    /// Raises the level to the highest one that all members except `leaving` support. Fails if that is below `needed`.
+    /// The caller must have confirmed the member list.
+    pub(crate) async fn raise_level(&self, needed: u64, leaving: Option<u64>, cause: &str) -> Result<(), ApiError> {
+        let (before, mut level) = (self.members.feature_level(), FEATURE_LEVEL);
+        if before >= level {
+            return Ok(());
+        }
+        let ids = self.consensus.membership().ok_or(ApiError::NoLeader)?.members.into_keys();
+        let asked =
+            ids.filter(|id| Some(*id) != leaving).map(|id| async move { (id, self.feature_level_of(id).await) });
+        let refused = |reason| Err(ApiError::MembershipRefused(reason));
+        for (id, supported) in join_all(asked).await {
+            match supported {
+                Some(supported) if supported >= needed => level = level.min(supported),
+                // A removal skips unreachable members. Otherwise, two lost members would block each other's removal.
+                None if leaving.is_some() => level = needed,
+                Some(_) => return refused(format!("member {id:x} runs an older version: upgrade it first")),
+                None => return refused(format!("the version of member {id:x} is unknown: start or remove it first")),
+            }
+        }
+        if level > before {
+            self.propose_own(Command::FeatureLevelSet(level)).await?;
+            tracing::info!(feature_level = level, cause, "raised the feature level of the cluster");
+        }
+        Ok(())
+    }
+}

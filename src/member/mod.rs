@@ -1,0 +1,201 @@
+//! This member: its mode, the gate to its store and its log, and the authority for its writes.
+//!
+//! The replicated state is private to this module. Services and features get it from the gate, for a named kind of work.
+
+pub(crate) mod audit;
+mod authority;
+mod blocking;
+mod caller;
+pub(crate) mod expiry;
+mod fair_semaphore;
+mod figures;
+mod gate;
+mod leases;
+mod levels;
+mod mode;
+pub(crate) mod nospace_alarm;
+pub(crate) mod quota;
+mod response;
+mod system_memory;
+mod writes;
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::sync::{Mutex, Semaphore, oneshot, watch};
+
+pub(crate) use self::{
+    authority::{Authority, LiveLease, Pending, Raft},
+    gate::WorkKind,
+    leases::{BATCH_RENEWALS_MAX, Ttls},
+    mode::Mode,
+    writes::{command, wrong_outcome},
+};
+pub use self::{
+    blocking::{check_thread, run_blocking, spawn_blocking, start_blocking_threads},
+    caller::Caller,
+    fair_semaphore::{ClientKey, FairPermit, FairSemaphore},
+    response::{ResponseStream, UnaryResponse, read_error},
+};
+use self::{mode::ModeState, quota::Quota};
+use crate::{
+    apply::{Alarms, ReplicatedState},
+    auth::{Identity, KeyPermissions},
+    clock::Clock,
+    config::Settings,
+    consensus::Consensus,
+    error::ApiError,
+    members::Members,
+    metrics::Metrics,
+    mvcc::FileSnapshot,
+    proto::etcdserverpb::ResponseHeader,
+    watch::{HubReport, StreamClient, WatchStream},
+};
+
+/// State that all services and features share. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Core {
+    state: ReplicatedState,
+    modes: Arc<ModeState>,
+    /// The followed etcd; `None` without `--follow`.
+    source: Option<Arc<dyn Authority>>,
+    pub(crate) members: Arc<Members>,
+    pub(crate) alarms: Arc<Alarms>,
+    pub(crate) consensus: Consensus,
+    pub(crate) quota: Quota,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) request_timeout: Duration,
+    /// Term in which leases count down on this member; `None` while it is not the leader.
+    primary: watch::Sender<Option<u64>>,
+    /// Held while this member raises its NOSPACE alarm.
+    raising_alarm: Arc<Mutex<()>>,
+    /// Permit for commands that read many keys. Only one of them is in the log at a time, so that small commands are
+    /// applied in between.
+    heavy_commands: Arc<Semaphore>,
+}
+
+impl Core {
+    pub(crate) fn new(
+        settings: &Settings,
+        state: ReplicatedState,
+        consensus: Consensus,
+        source: Option<Arc<dyn Authority>>,
+        metrics: &Metrics,
+    ) -> Core {
+        Core {
+            members: Arc::clone(&state.members),
+            alarms: Arc::clone(&state.alarms),
+            state,
+            modes: Arc::default(),
+            source,
+            consensus,
+            quota: Quota::new(settings, metrics),
+            metrics: Arc::new(metrics.clone()),
+            settings: Arc::new(settings.clone()),
+            request_timeout: settings.request_timeout(),
+            primary: watch::Sender::default(),
+            raising_alarm: Arc::default(),
+            heavy_commands: Arc::new(Semaphore::new(1)),
+        }
+    }
+
+    /// Returns a response header with a revision. Responses without a revision use 0.
+    pub(crate) fn header(&self, revision: i64) -> ResponseHeader {
+        ResponseHeader {
+            cluster_id: self.members.cluster_id(),
+            member_id: self.members.local_id(),
+            revision,
+            raft_term: self.consensus.term(),
+        }
+    }
+
+    /// Returns the time of this member's clock, in milliseconds since the Unix epoch.
+    pub(crate) fn unix_millis(&self) -> u64 {
+        u64::try_from(self.clock().unix_time().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Returns a response header with the current revision.
+    pub(crate) fn current_header(&self) -> Option<ResponseHeader> {
+        Some(self.header(self.state.store.revision()))
+    }
+
+    /// Adds the missing fields to a header from the state machine. Such a header contains only the revision.
+    pub(crate) fn complete(&self, header: &mut Option<ResponseHeader>) {
+        *header = Some(self.header(header.as_ref().map_or(0, |header| header.revision)));
+    }
+
+    /// Returns the identity of the caller: the user of its token or, without a token, the common name in its
+    /// certificate. Fails for an invalid token. While authentication is disabled, ignores tokens and returns an empty
+    /// identity.
+    pub(crate) fn identify(&self, caller: &Caller) -> Result<Identity, ApiError> {
+        self.admit(WorkKind::Identify)?.auth.identify(caller.token.as_deref(), caller.certificate_name.as_deref())
+    }
+
+    /// Checks that the caller is a known user, for requests that need no permission.
+    pub(crate) fn require_user(&self, caller: &Caller) -> Result<(), ApiError> {
+        self.state.auth.check_user(&self.identify(caller)?.user)
+    }
+
+    /// Checks that the caller has the role `root`, for requests that affect all users.
+    pub(crate) fn require_admin(&self, caller: &Caller) -> Result<(), ApiError> {
+        self.state.auth.check_admin(&self.identify(caller)?.user)
+    }
+
+    /// Checks that the caller may read reports on the member and its connected clients. This is allowed for operators
+    /// and for users with the role `root`. Do not use this check for requests that change anything.
+    pub(crate) fn require_observer(&self, caller: &Caller) -> Result<(), ApiError> {
+        if caller.is_operator { Ok(()) } else { self.require_admin(caller) }
+    }
+
+    /// Returns the caller's permissions on keys, for reads that do not go through the log.
+    pub(crate) fn permissions(&self, caller: &Caller) -> Result<KeyPermissions, ApiError> {
+        self.admit(WorkKind::StaleRead)?.auth.permissions(&self.identify(caller)?)
+    }
+
+    /// Checks that no permissions have changed since `permissions` was read. Call this after the revision of a read is
+    /// fixed. Otherwise, a client could read data that was written after its permission was revoked.
+    pub(crate) fn check_unchanged(&self, permissions: &KeyPermissions) -> Result<(), ApiError> {
+        let is_current = self.admit(WorkKind::StaleRead)?.auth.generation() == permissions.generation();
+        if is_current { Ok(()) } else { Err(ApiError::AuthOldRevision) }
+    }
+
+    /// Opens a stream without watches. Each watch and each delivery must pass the gate.
+    pub(crate) fn open_stream(&self, client: StreamClient) -> WatchStream {
+        self.state.hub.open_stream(client)
+    }
+
+    /// Returns a report on the watch streams of this member. It lists at most `streams_max` streams, those with the
+    /// largest lag.
+    pub(crate) async fn hub_report(&self, streams_max: usize) -> Result<HubReport, ApiError> {
+        let (sender, report) = oneshot::channel();
+        self.state.hub.report(streams_max, move |report| {
+            // Fails if the caller no longer waits for the report.
+            let _ = sender.send(report);
+        });
+        report.await.map_err(|_| ApiError::Stopped)
+    }
+
+    /// Returns true if this member is not the only voter.
+    pub(crate) fn has_other_voters(&self) -> bool {
+        self.members.voters().iter().any(|id| *id != self.members.local_id())
+    }
+
+    pub(crate) fn clock(&self) -> &dyn Clock {
+        &**self.state.lessor.clock()
+    }
+
+    /// Waits until the data file has all applied entries.
+    pub(crate) async fn flush(&self) -> Result<(), ApiError> {
+        let (sender, flushed) = oneshot::channel();
+        self.state.store.flush(Box::new(move |result| drop(sender.send(result))));
+        flushed.await.map_err(|_| ApiError::Stopped)?.map(drop).map_err(read_error)
+    }
+
+    /// Returns a snapshot of the data file with all applied entries.
+    pub(crate) async fn snapshot(&self, work: WorkKind) -> Result<FileSnapshot, ApiError> {
+        self.admit(work)?;
+        self.flush().await?;
+        let file = self.state.store.snapshot().map_err(read_error)?;
+        self.admit(work).map(|_| file)
+    }
+}

@@ -1,0 +1,109 @@
+//! Raises and disarms the NOSPACE alarm of this member.
+//!
+//! Each member checks its own size and proposes its alarm through the Raft log, so that all members refuse the same
+//! writes.
+
+use std::time::Duration;
+
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::{Core, quota::AlarmChange};
+use crate::{
+    apply,
+    apply::Reservation,
+    auth::Identity,
+    error::ApiError,
+    proto::{
+        etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
+        revgatepb::internal_raft_request::Request,
+    },
+};
+
+/// Interval at which a member checks if its alarm must be raised or disarmed, in milliseconds.
+const CHECK_INTERVAL_MILLIS: u64 = 250;
+
+impl Core {
+    /// Reserves quota for a request. Returns `None` if the request adds no data. If the quota is exceeded, raises the
+    /// alarm and fails with `NoSpace`. `kept_bytes` is the size of the stored values that the request writes again.
+    pub(super) async fn reserve_space(
+        &self,
+        identity: &Identity,
+        request: &Request,
+        kept_bytes: u64,
+    ) -> Result<Option<Reservation>, ApiError> {
+        let bytes = apply::growth_bytes(request);
+        if bytes == 0 {
+            return Ok(None);
+        }
+        // Apply would refuse the request as well. Refusing it here keeps it out of the log.
+        if self.alarms.is_raised(AlarmType::Nospace) {
+            return Err(ApiError::NoSpace);
+        }
+        if let Some(reservation) = self.quota.admit(self.state.store.used_bytes(), bytes + kept_bytes) {
+            return Ok(Some(reservation));
+        }
+        // A request without permission must not raise the alarm.
+        apply::authorize_command(&self.state, identity, request)?;
+        // Boxed to keep the future of a write small.
+        Box::pin(self.raise_alarm()).await;
+        Err(ApiError::NoSpace)
+    }
+
+    async fn raise_alarm(&self) {
+        // Concurrent requests propose the alarm only once.
+        let _guard = self.raising_alarm.lock().await;
+        if self.alarms.is_raised_by(self.members.local_id(), AlarmType::Nospace) {
+            return;
+        }
+        let used_bytes = self.state.store.used_bytes();
+        match self.propose_own(self.alarm_request(AlarmAction::Activate)).await {
+            Ok(_) => {
+                self.metrics.nospace_raised.inc();
+                tracing::warn!(
+                    used_bytes,
+                    quota_bytes = self.quota.bytes_max,
+                    key_memory_bytes = self.state.store.key_memory_bytes(),
+                    key_memory_bytes_max = self.quota.key_memory_bytes_max,
+                    "raised the NOSPACE alarm: the quota or the memory for keys is used up, delete keys and compact"
+                );
+            }
+            Err(error) => tracing::warn!(%error, used_bytes, "failed to raise the NOSPACE alarm, will retry"),
+        }
+    }
+
+    async fn disarm_alarm(&self, used_bytes: u64) {
+        match self.propose_own(self.alarm_request(AlarmAction::Deactivate)).await {
+            Ok(_) => {
+                self.metrics.nospace_cleared.inc();
+                tracing::info!(used_bytes, quota_bytes = self.quota.bytes_max, "disarmed the NOSPACE alarm");
+            }
+            Err(error) => tracing::warn!(%error, "failed to disarm the NOSPACE alarm, will retry"),
+        }
+    }
+
+    fn alarm_request(&self, action: AlarmAction) -> Request {
+        let member_id = self.members.local_id();
+        Request::Alarm(AlarmRequest { action: action as i32, member_id, alarm: AlarmType::Nospace as i32 })
+    }
+}
+
+/// Raises and disarms this member's alarm, depending on its size, until the task is stopped. Does not disarm an alarm
+/// that a client raised.
+pub(crate) async fn maintain(core: Core) {
+    let mut ticks = interval(Duration::from_millis(CHECK_INTERVAL_MILLIS));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (store, alarms, local_id) = (&core.state.store, &core.alarms, core.members.local_id());
+    loop {
+        ticks.tick().await;
+        let used_bytes = store.used_bytes();
+        let is_raised = alarms.is_raised_by(local_id, AlarmType::Nospace);
+        core.metrics.quota_used_bytes.set(i64::try_from(used_bytes).unwrap_or(i64::MAX));
+        core.metrics.nospace_alarm.set(i64::from(is_raised));
+        let is_own = alarms.is_own(local_id, AlarmType::Nospace);
+        match core.quota.alarm_change(used_bytes, store.key_memory_bytes(), is_raised, is_own) {
+            AlarmChange::Raise => core.raise_alarm().await,
+            AlarmChange::Disarm => core.disarm_alarm(used_bytes).await,
+            AlarmChange::None => {}
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Storage quota of this member.
+//!
+//! The quota counts the used pages of the backend file and pending writes. Pages that only an open reader still needs
+//! count as free, so a compaction frees quota at once, without a defragmentation. The memory for keys has a limit of
+//! its own.
+
+use super::system_memory;
+use crate::{
+    apply::{Reservation, ReservedBytes},
+    config::{Config, QUOTA_DEFAULT_BYTES},
+    metrics::Metrics,
+};
+
+/// Share of the memory limit that the keys may need when the member starts, in percent.
+const KEY_MEMORY_PERCENT: u64 = 75;
+/// The alarm stays raised until the keys need less than this share of the maximum memory for keys, in percent.
+const KEY_MEMORY_LOW_WATER_PERCENT: u64 = 90;
+
+/// Returns the memory that the keys may need on this machine, in bytes.
+pub(crate) fn key_memory_bytes_max() -> u64 {
+    system_memory::limit_bytes() / 100 * KEY_MEMORY_PERCENT
+}
+
+/// Limits on the size of this member, and the size of admitted requests. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Quota {
+    /// The quota in bytes; `None` if there is no limit.
+    pub(crate) bytes_max: Option<u64>,
+    /// The member disarms its alarm if it stores less than this number of bytes; `None` if it never disarms the alarm.
+    low_water_bytes: Option<u64>,
+    /// Maximum memory for keys, in bytes. A member must be able to load all accepted keys when it starts.
+    pub(crate) key_memory_bytes_max: u64,
+    /// Estimated size of admitted requests that are not applied yet.
+    in_flight: ReservedBytes,
+}
+
+/// Required change of the NOSPACE alarm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AlarmChange {
+    Raise,
+    Disarm,
+    None,
+}
+
+impl Quota {
+    pub(crate) fn new(config: &Config, metrics: &Metrics) -> Quota {
+        let configured = if config.quota_backend_bytes == 0 { QUOTA_DEFAULT_BYTES } else { config.quota_backend_bytes };
+        metrics.quota_backend_bytes.set(configured.max(0));
+        let bytes_max = u64::try_from(configured).ok();
+        // Without a quota, every size is below the low-water mark, so that an alarm from an earlier run is disarmed.
+        let low_water = |percent: u8| bytes_max.map_or(u64::MAX, |bytes| bytes / 100 * u64::from(percent));
+        Quota {
+            bytes_max,
+            low_water_bytes: config.nospace_low_water_percent.map(low_water),
+            key_memory_bytes_max: key_memory_bytes_max(),
+            in_flight: ReservedBytes::default(),
+        }
+    }
+
+    /// Admits a request if it fits into the quota together with stored data and requests in progress.
+    pub(crate) fn admit(&self, used_bytes: u64, bytes: u64) -> Option<Reservation> {
+        let (reservation, in_flight_bytes) = self.in_flight.reserve(bytes);
+        let fits = self.bytes_max.is_none_or(|bytes_max| used_bytes.saturating_add(in_flight_bytes) < bytes_max);
+        fits.then_some(reservation)
+    }
+
+    /// Returns the number of keys that one command can delete without exhausting the memory. The store has `known_keys`
+    /// keys, which need `key_memory_bytes`.
+    pub(super) fn deleted_keys_max(&self, known_keys: u64, key_memory_bytes: u64) -> u64 {
+        let free_bytes = (self.key_memory_bytes_max / KEY_MEMORY_PERCENT * 100).saturating_sub(key_memory_bytes);
+        // Until its commit, the deletion of a key takes about twice the memory of the key.
+        free_bytes / (2 * key_memory_bytes / known_keys.max(1)).max(1)
+    }
+
+    /// Decides if the NOSPACE alarm must be raised or disarmed. It is disarmed below a low-water mark, which is lower
+    /// than the quota so that the alarm does not flap. `key_memory_bytes` is the memory that the keys need at the next
+    /// start. `is_own` is true if this member raised the alarm, and not a client.
+    pub(crate) fn alarm_change(
+        &self,
+        used_bytes: u64,
+        key_memory_bytes: u64,
+        is_raised: bool,
+        is_own: bool,
+    ) -> AlarmChange {
+        let has_memory = key_memory_bytes < self.key_memory_bytes_max / 100 * KEY_MEMORY_LOW_WATER_PERCENT;
+        // Without a low-water mark, a full quota does not raise the alarm here. As in etcd, the next write that exceeds
+        // the quota raises it.
+        let is_full = self.low_water_bytes.is_some() && self.bytes_max.is_some_and(|bytes_max| used_bytes >= bytes_max);
+        if !is_raised && (is_full || key_memory_bytes >= self.key_memory_bytes_max) {
+            AlarmChange::Raise
+        } else if is_own && has_memory && self.low_water_bytes.is_some_and(|low_water| used_bytes < low_water) {
+            AlarmChange::Disarm
+        } else {
+            AlarmChange::None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn quota(bytes_max: i64, low_water_percent: Option<u8>) -> Quota {
+        let config =
+            Config { nospace_low_water_percent: low_water_percent, ..crate::apply::fixture::config(bytes_max) };
+        Quota::new(&config, &Metrics::new())
+    }
+
+    #[test]
+    fn admitted_requests_count_until_they_are_applied() {
+        let quota = quota(1000, Some(90));
+        let first = quota.admit(400, 300).expect("fits");
+        assert!(quota.admit(400, 300).is_none(), "exactly the quota is too much");
+        let second = quota.admit(400, 299).expect("fits exactly");
+        drop(first);
+        assert!(quota.admit(700, 1).is_none(), "applied data counts as used");
+        drop(second);
+        assert!(quota.admit(700, 299).is_some());
+        assert_eq!(quota.in_flight.reserve(0).1, 0, "refused requests do not count");
+    }
+
+    #[test]
+    fn raises_the_alarm_at_the_quota_and_disarms_it_below_the_low_water_mark() {
+        let quota = quota(1000, Some(90));
+        for (used_bytes, is_raised, expected) in [
+            (999, false, AlarmChange::None),
+            (1000, false, AlarmChange::Raise),
+            (1000, true, AlarmChange::None),
+            (900, true, AlarmChange::None),
+            (899, true, AlarmChange::Disarm),
+            (899, false, AlarmChange::None),
+        ] {
+            assert_eq!(quota.alarm_change(used_bytes, 0, is_raised, is_raised), expected, "{used_bytes} {is_raised}");
+        }
+        assert_eq!(quota.alarm_change(0, 0, true, false), AlarmChange::None, "raised by a client");
+    }
+
+    #[test]
+    fn raises_the_alarm_if_the_keys_need_too_much_memory() {
+        let quota = Quota { key_memory_bytes_max: 1000, ..quota(-1, Some(90)) };
+        for (key_memory_bytes, is_raised, expected) in [
+            (999, false, AlarmChange::None),
+            (1000, false, AlarmChange::Raise),
+            (900, true, AlarmChange::None),
+            (899, true, AlarmChange::Disarm),
+        ] {
+            assert_eq!(quota.alarm_change(0, key_memory_bytes, is_raised, is_raised), expected, "{key_memory_bytes}");
+        }
+    }
+
+    #[test]
+    fn disarms_no_alarm_if_that_is_configured_and_every_alarm_without_a_quota() {
+        assert_eq!(quota(1000, None).alarm_change(0, 0, true, true), AlarmChange::None);
+        assert_eq!(quota(1000, None).alarm_change(1000, 0, false, false), AlarmChange::None);
+        let unlimited = quota(-1, Some(90));
+        assert!(unlimited.admit(u64::MAX - 1, 1).is_some());
+        assert_eq!(unlimited.alarm_change(1 << 40, 0, false, false), AlarmChange::None);
+        assert_eq!(unlimited.alarm_change(1 << 40, 0, true, true), AlarmChange::Disarm);
+    }
+}

@@ -1,0 +1,189 @@
+//! The path of a write from the services to the authority and the log.
+
+use std::sync::Arc;
+
+use futures_util::future::Either;
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{Instant, timeout},
+};
+
+use super::{Caller, Core, UnaryResponse, WorkKind};
+use crate::{
+    apply::{self, Applied, ReplicatedState, Sizes},
+    auth::Identity,
+    consensus::{MembershipDraft, ProposalCost},
+    error::ApiError,
+    members::Feature,
+    mvcc::KeyRange,
+    proto::revgatepb::{InternalRaftRequest, RequestHeader, internal_raft_request::Request},
+    usage::RateReservation,
+};
+
+/// A command that reads or writes more than this number of keys is heavy: it waits for other heavy commands.
+const LIGHT_COMMAND_KEYS_MAX: u64 = 1_000;
+/// A command may always delete this number of keys, so that clients can free memory.
+const SMALL_DELETE_KEYS_MAX: u64 = apply::DELETED_KEYS_MAX / 100;
+
+impl Core {
+    /// Proposes a command of a client and waits until this member has applied it.
+    pub(crate) fn propose(
+        &self,
+        caller: &Caller,
+        request: Request,
+    ) -> impl Future<Output = Result<UnaryResponse<Applied>, ApiError>> {
+        if !self.members.has_peers() || (caller.token.is_none() && caller.certificate_name.is_none()) {
+            return Either::Left(self.propose_once(caller, request));
+        }
+        Either::Right(Box::pin(async move {
+            let deadline = Instant::now() + self.request_timeout;
+            loop {
+                let generation = self.state.auth.generation();
+                match self.propose_once(caller, request.clone()).await {
+                    // The credentials were checked against outdated users or roles, so the command had no effect. This
+                    // member has since applied the change, so retry.
+                    Err(ApiError::AuthOldRevision | ApiError::CredentialsMissing)
+                        if generation != self.state.auth.generation() && Instant::now() < deadline => {}
+                    outcome => return outcome,
+                }
+            }
+        }))
+    }
+
+    async fn propose_once(&self, caller: &Caller, request: Request) -> Result<UnaryResponse<Applied>, ApiError> {
+        self.authority(WorkKind::of(&request)).await?.write(self, Some(caller), request).await
+    }
+
+    /// Commits a command of a client in the log of this cluster.
+    pub(super) async fn commit_for(
+        &self,
+        caller: &Caller,
+        request: Request,
+    ) -> Result<UnaryResponse<Applied>, ApiError> {
+        let checked_at = if self.members.has_peers() { self.state.auth.revision() } else { 0 };
+        let identity = self.identify(caller)?;
+        let required_auth_revision = if identity.user.is_empty() { 0 } else { checked_at };
+        // Apply would refuse a command without a known user as well. Refusing it here keeps it out of the log.
+        self.state.auth.check_user(&identity.user)?;
+        let cost = self.cost_of(&request).await?;
+        let _within_rates = self.admit_to_prefixes(&identity, &request, cost.permit.is_none()).await?;
+        let _space = self.reserve_space(&identity, &request, cost.rewritten_bytes).await?;
+        let proposal = {
+            let is_atomic = self.may_be_atomic(&request)?;
+            let command = InternalRaftRequest { required_auth_revision, is_atomic, ..command(Some(identity), request) };
+            self.consensus.propose_timed(command, cost)
+        };
+        let (outcome, stages) = proposal.await;
+        Ok(UnaryResponse { stages, ..outcome?.into() })
+    }
+
+    /// Admits a command within the quotas of its prefixes. Keep the reservations until the command is applied. Only a
+    /// command that `is_light` has its compares evaluated here.
+    async fn admit_to_prefixes(
+        &self,
+        identity: &Identity,
+        request: &Request,
+        is_light: bool,
+    ) -> Result<Vec<RateReservation>, ApiError> {
+        let Some(quotas) = self.state.active_quotas() else { return Ok(Vec::new()) };
+        let is_permitted = || apply::authorize_command(&self.state, identity, request).is_ok();
+        let violation = || is_permitted().then(|| apply::predict_violation(&self.state, request)).flatten();
+        if is_light && quotas.is_refusing() && violation().is_some() {
+            // Another member may have acknowledged a delete, or a higher limit.
+            Box::pin(self.ensure_linearizable()).await?;
+            if let Some(violation) = violation() {
+                return Err(violation.record());
+            }
+        }
+        let now = self.state.lessor.clock().monotonic();
+        quotas.reserve(&apply::possible_puts(&self.state, request), is_permitted, now)
+    }
+
+    /// Returns the cost of a command, once it may run. Fails if it exceeds a limit.
+    pub(crate) async fn cost_of(&self, request: &Request) -> Result<ProposalCost, ApiError> {
+        let store = &self.state.store;
+        let apply::Work { keys, kept_bytes, .. } = apply::check_work(
+            request,
+            &Sizes {
+                keys_in: &|range| store.known_and_live_keys(range).0,
+                // If the store cannot be read, apply fails as well.
+                value_bytes: &|key| store.value_bytes(key).unwrap_or(0),
+            },
+        )?;
+        // Boxed to keep the future of a request small, because it is moved often and few requests are heavy.
+        let permit =
+            if keys > LIGHT_COMMAND_KEYS_MAX { Some(Box::pin(self.wait_for_heavy_commands()).await?) } else { None };
+        Ok(ProposalCost { rewritten_bytes: kept_bytes, permit })
+    }
+
+    /// Waits until no other heavy command is in the log.
+    async fn wait_for_heavy_commands(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+        let permit = timeout(self.request_timeout, Arc::clone(&self.heavy_commands).acquire_owned()).await;
+        permit.map_err(|_| ApiError::TooManyRequests)?.map_err(|_| ApiError::Stopped)
+    }
+
+    /// Proposes a command of the member itself and waits until this member has applied it.
+    pub(crate) async fn propose_own(&self, request: Request) -> Result<Applied, ApiError> {
+        let work = Some(WorkKind::of(&request)).filter(|work| *work != WorkKind::Write).unwrap_or(WorkKind::CleanUp);
+        Ok(self.authority(work).await?.write(self, None, request).await?.response)
+    }
+
+    /// Commits a complete command in the log of this cluster, even if a followed etcd is the authority.
+    pub(crate) async fn commit(&self, work: WorkKind, command: InternalRaftRequest) -> Result<Applied, ApiError> {
+        self.enter(work).await?;
+        self.consensus.propose(command).await
+    }
+
+    pub(crate) async fn commit_membership(&self, draft: MembershipDraft) -> Result<(), ApiError> {
+        self.admit(WorkKind::Membership)?;
+        self.consensus.propose_membership(draft).await
+    }
+
+    /// Returns a command of the member itself. An expired lease must end, so one that is too large ends in steps.
+    pub(super) fn own_command(&self, request: Request) -> InternalRaftRequest {
+        let is_atomic = self.may_be_atomic(&request).unwrap_or_else(|_| {
+            tracing::warn!("lease has too many keys for the memory, revoking it in several revisions");
+            false
+        });
+        InternalRaftRequest { is_atomic, ..command(None, request) }
+    }
+
+    /// Returns true for a delete or a revocation that all members can apply in one step. Fails if that step would
+    /// exhaust the memory, because it would do so again at every start.
+    fn may_be_atomic(&self, request: &Request) -> Result<bool, ApiError> {
+        let ReplicatedState { store, lessor, members, .. } = &self.state;
+        let keys = match request {
+            Request::DeleteRange(delete) if !delete.prev_kv => {
+                store.known_and_live_keys(&KeyRange::new(delete.key.clone(), delete.range_end.clone())).1
+            }
+            Request::LeaseRevoke(revoke) => lessor.key_count(revoke.id),
+            _ => return Ok(false),
+        };
+        if !members.allows(Feature::AtomicDeletes) {
+            return Ok(false);
+        }
+        if keys > SMALL_DELETE_KEYS_MAX {
+            let known_keys = store.known_and_live_keys(&KeyRange::From("\0".into())).0;
+            let keys_max = self.quota.deleted_keys_max(known_keys, store.key_memory_bytes()).max(SMALL_DELETE_KEYS_MAX);
+            if keys > keys_max {
+                return Err(ApiError::LimitExceeded(format!(
+                    "it deletes more than {keys_max} keys, which is the most that fits into the memory of this member: \
+                     delete the keys in smaller ranges, and compact in between"
+                )));
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Returns a command for the log. `user` is the user that sent it, or `None` for a command of the member itself.
+pub(crate) fn command(user: Option<Identity>, request: Request) -> InternalRaftRequest {
+    let header = user.map(|user| RequestHeader { id: 0, username: user.user, auth_revision: user.revision });
+    InternalRaftRequest { header, request: Some(request), ..InternalRaftRequest::default() }
+}
+
+/// Returns the error for a command that got the outcome of another kind of command, which is a bug.
+pub(crate) fn wrong_outcome(command: &str) -> ApiError {
+    tracing::error!(command, "command returned the outcome of another command");
+    ApiError::Internal(format!("{command} was applied as another command"))
+}

@@ -1,0 +1,67 @@
+//! The table of feature levels. A store at a level opens only with releases that support that level.
+
+use std::sync::atomic::Ordering;
+
+use super::Members;
+use crate::mvcc::{BucketWrite, buckets};
+
+/// Highest feature level of this version. A cluster uses a level only after all members support it.
+pub const FEATURE_LEVEL: u64 = 7;
+
+/// A log entry, stored record or peer message that an older release would misinterpret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Feature {
+    MembershipChanges,
+    /// Large deletes and revocations in one revision.
+    AtomicDeletes,
+    /// The lineage, and changes of the members during a CORRUPT alarm.
+    Lineage,
+    /// Times and authors of revisions.
+    Stamps,
+    Backup,
+    Following,
+    QuotaChanges,
+    /// Enforcement of stored quotas. A restored store has quotas before it has a level.
+    Quotas,
+}
+
+impl Feature {
+    pub(crate) const fn level(self) -> u64 {
+        match self {
+            Feature::MembershipChanges => 2,
+            Feature::AtomicDeletes => 3,
+            Feature::Lineage => 4,
+            Feature::Stamps | Feature::Backup => 5,
+            Feature::Following => 6,
+            Feature::QuotaChanges | Feature::Quotas => 7,
+        }
+    }
+}
+
+impl Members {
+    /// Returns the feature level of the cluster.
+    pub fn feature_level(&self) -> u64 {
+        self.feature_level.load(Ordering::Acquire)
+    }
+
+    /// Raises the feature level, unless it is already higher. Returns the write that stores it.
+    pub fn raise_feature_level(&self, level: u64) -> BucketWrite {
+        let level = level.max(self.feature_level.fetch_max(level, Ordering::AcqRel));
+        BucketWrite {
+            bucket: buckets::CLUSTER,
+            key: buckets::FEATURE_LEVEL.into(),
+            value: Some(level.to_string().into()),
+        }
+    }
+
+    /// Returns true if the cluster may use a feature. A single member may use those that older releases ignore.
+    pub(crate) fn allows(&self, feature: Feature) -> bool {
+        self.feature_level() >= feature.level()
+            || match feature {
+                Feature::AtomicDeletes => self.is_alone(),
+                // Apply asks for these, so only applied entries may count.
+                Feature::Stamps | Feature::Quotas => self.by_id.read().len() == 1,
+                _ => false,
+            }
+    }
+}
