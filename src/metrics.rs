@@ -319,7 +319,7 @@ metrics! {
     backup_uploaded_bytes: IntCounter = counter("revgate_backup_uploaded_bytes_total", "Bytes uploaded to the backup.");
     backup_failures: IntCounter = counter("revgate_backup_failures_total", "Failed attempts to continue the backup.");
     backup_gaps: IntCounter =
-        counter("revgate_backup_gaps_total", "Times that changes were compacted before they were in the backup.");
+        counter("revgate_backup_gaps_total", "Times that the backup has missed changes, or lost objects.");
     follow_active: IntGauge = gauge("revgate_follow_active", "1 while this member follows an etcd.");
     follow_reachable: IntGauge =
         gauge("revgate_follow_source_reachable", "1 while this member reaches the etcd that it follows.");

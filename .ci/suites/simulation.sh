@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Simulates clusters and their backups with random faults. A seed repeats a run exactly. REVGATE_SEEDS selects one seed or
+# Simulates clusters and their features with random faults. A seed repeats a run exactly. REVGATE_SEEDS selects one seed or
 # a range, such as 1..10000, and REVGATE_SHOW_EVENTS=1 prints the faults. The short form uses the build of `cargo test`.
 # The long form has an optimized build, and also checks that deliberate defects are detected.
 source "$(dirname "$0")/../lib.sh"
@@ -30,6 +30,7 @@ detect_defects() { "${tests[@]}" deliberate_defects -- --ignored --nocapture 2>&
 
 check "no invariant is violated" simulate clusters_stay_consistent "$(short_or_long 1..30 1..3000)"
 check "the backups are right" simulate backups_restore_every_state "$(short_or_long 1..6 1..1000)"
+check "all features work together" simulate all_features_work_together "$(short_or_long 1..8 1..1000)"
 if [ -z "${REVGATE_SEEDS:-}" ]; then
     check "a seed repeats a run" simulate a_seed_repeats_a_run "$(short_or_long 1..4 1..200)"
     if [ -n "${REVGATE_CI_LONG:-}" ]; then check "the checks detect deliberate defects" detect_defects; fi

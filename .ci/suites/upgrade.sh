@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Upgrades a cluster under load from the last release. The long form also starts from each earlier feature level. Builds
+# Goes from the last release to this build and back. The long form also starts from each earlier feature level. Builds
 # each release once from the history of the repository, unless REVGATE_OLD_BINARY names a program.
 source "$(dirname "$0")/../lib.sh"
 
@@ -32,6 +32,6 @@ end_of_setup
 for program in "${programs[@]}"; do
     echo "upgrade from $program"
     REVGATE_TEST_BINARY="$REVGATE" REVGATE_OLD_BINARY="$program" \
-        run_cargo_tests 1 .ci/cargo test --locked --test it cluster::upgrade:: -- --ignored --show-output
+        run_cargo_tests 2 .ci/cargo test --locked --test it cluster::upgrade:: -- --ignored --show-output
 done
 finish

@@ -71,6 +71,7 @@ pub(crate) use self::{
     },
     kv::{entry as entry_json, txn_result},
     operator::cluster::{ClusterDiagnosis, ClusterJson, MemberJson},
+    pipeline::call::WARNING_HEADER,
 };
 use crate::{
     config::{SlowRequestLog, Transport},

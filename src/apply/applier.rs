@@ -15,6 +15,7 @@ use super::{
     Applied, ApplyFatal, Failure, FatalCause, ReplicatedState,
     alarms::Origin,
     attach_keys, auth, cluster, follow, header,
+    invariants::Observed,
     limits::{COMMAND_KEYS_MAX, DELETED_BYTES_MAX, DELETED_KEYS_MAX, Sizes, check_work, range_of_delete},
     metrics::ApplyMetrics,
     permissions::authorize_command,
@@ -192,6 +193,7 @@ impl Applier {
             if author.replace(user) != Some(user) {
                 self.state.store.set_stamp(millis.map(|millis| Stamp { millis, user: user.into() }));
             }
+            let before = cfg!(debug_assertions).then(|| Observed::of(&self.state));
             let outcome = match self.apply_command(position, command) {
                 Ok(applied) => Ok(applied),
                 Err(Failure::Refused(error)) => Err(error),
@@ -203,6 +205,7 @@ impl Applier {
                 }
                 Err(Failure::Fatal(source)) => return Err(ApplyFatal { index: position.index, source }),
             };
+            before.iter().for_each(|before| before.check(&self.state, command.request.as_ref(), &outcome));
             let ended = Instant::now();
             self.metrics.observe(command, ended - began, outcome.is_ok());
             began = ended;

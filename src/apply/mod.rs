@@ -15,6 +15,7 @@ mod compare;
 #[cfg(test)]
 pub(crate) mod fixture;
 mod follow;
+mod invariants;
 mod limits;
 mod metrics;
 mod permissions;

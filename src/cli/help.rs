@@ -40,6 +40,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
             "snapshot",
             "backup",
             "migrate",
+            "upgrade",
             "compact",
             "status",
             "doctor",

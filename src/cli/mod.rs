@@ -17,6 +17,7 @@ mod migrate;
 mod output;
 mod serve;
 mod snapshot;
+mod upgrade;
 mod usage;
 
 use std::{ffi::OsString, process::ExitCode};
@@ -29,11 +30,13 @@ use self::{
     diagnostics::{check, doctor, inspect, status},
     help::manual,
     output::{EXIT_USAGE, failed},
-    serve::{as_etcd, config_print, config_sources, logging, settings},
     serve::{
+        as_etcd, config_print,
         config_print::ConfigCommand,
+        config_sources,
         config_sources::{MergedFlags, SourcesError},
         flags::{LogFormat, LogLevel, ServeFlags},
+        logging, settings,
     },
 };
 use crate::{config::Settings, server};
@@ -69,6 +72,9 @@ enum Command {
     /// Move from a live etcd, which members follow with `revgate serve --follow`.
     #[command(subcommand)]
     Migrate(migrate::MigrateCommand),
+    /// End the time after an upgrade in which the previous release can still open the store.
+    #[command(subcommand)]
+    Upgrade(upgrade::UpgradeCommand),
     /// Check a data file or snapshot, and list damaged pages and keys. Exits with 0 if it is intact, 1 if it is
     /// damaged, 2 if it cannot be read.
     Check(check::CheckFlags),
@@ -127,6 +133,7 @@ pub fn run() -> ExitCode {
         Command::Snapshot(command) => command.run(),
         Command::Backup(command) => command.run(),
         Command::Migrate(command) => command.run(),
+        Command::Upgrade(command) => command.run(),
         Command::Check(flags) => check::run(&flags),
         Command::Status(flags) => client::block_on(doctor::EXIT_UNREACHABLE, status::run(&flags)),
         Command::Doctor(flags) => client::block_on(doctor::EXIT_UNREACHABLE, doctor::run(&flags)),

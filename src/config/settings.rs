@@ -37,6 +37,8 @@ pub struct Settings {
     pub(crate) integrity: IntegrityConfig,
     pub(crate) backup: Option<BackupConfig>,
     pub(crate) follow: Option<FollowConfig>,
+    /// Time for which this member must run a new release before the feature level rises.
+    pub(crate) upgrade_hold: Duration,
 }
 
 /// The etcd that a member follows.
@@ -108,6 +110,7 @@ impl From<Config> for Settings {
             integrity: IntegrityConfig::default(),
             backup: None,
             follow: None,
+            upgrade_hold: Duration::from_secs(24 * 3600),
         }
     }
 }

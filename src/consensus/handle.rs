@@ -25,6 +25,7 @@ use crate::{
     mvcc::Store,
     proto::{
         peerpb::{control_request, control_response},
+        profile::Profile,
         revgatepb::{InternalRaftRequest, internal_raft_request},
     },
 };
@@ -277,6 +278,11 @@ impl Consensus {
     /// Sends a request to another member. Returns `None` if the call fails.
     pub async fn ask(&self, member_id: u64, request: control_request::Request) -> Option<control_response::Response> {
         self.inner.member.leadership.peers.get(member_id).call(request).await.ok()
+    }
+
+    /// Asks another member for its profile, without a time limit. Returns `None` if the call fails.
+    pub(crate) async fn profile_of(&self, member_id: u64) -> Option<Profile> {
+        Profile::decode(&*self.inner.member.leadership.peers.transport.profile(member_id).await.ok()?).ok()
     }
 
     /// Sends a request to the leader. Returns `None` if the call fails, or if no other member is the leader.

@@ -27,6 +27,11 @@ use crate::{
     wal::{LogRecord, OnDurable, WriteTimes},
 };
 
+thread_local! {
+    /// True on the thread of a simulation. Blocking work runs there too, or simulated time would pass it.
+    pub(crate) static IS_SIMULATED: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
 /// The disk of a log.
 pub(crate) struct LogDisk {
     /// Time that a sync takes. A change ends the sync in progress.

@@ -38,6 +38,10 @@ pub fn start_blocking_threads() -> io::Result<()> {
 
 /// Runs work on the pool. Dropping the handle does not cancel the work.
 pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    #[cfg(test)]
+    if crate::consensus::sim::IS_SIMULATED.get() {
+        return tokio::spawn(async { work() });
+    }
     match &*POOL {
         Ok(pool) => pool.spawn_blocking(work),
         // The pool could not be started. A member refuses to start in this case, so only other programs get here.

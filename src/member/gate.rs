@@ -26,7 +26,10 @@ pub(crate) enum WorkKind {
     /// A linearizable read of keys, leases or quotas.
     Read,
     ReadUsers,
+    /// The creation of a watch.
     Watch,
+    /// A delivery to an open watch.
+    Deliver,
     /// A client's change of keys or leases.
     Write,
     /// The renewal of a lease, which the leader or etcd executes.
@@ -97,19 +100,23 @@ impl Core {
         match mode {
             Serving => match work {
                 Import | TakeOver => Refuse(ApiError::MembershipRefused("this cluster follows no etcd".into())),
-                Identify | Login | StaleRead | Read | ReadUsers | Watch | Write | Renew | CleanUp | Expire
-                | ChangeUsers | ChangeQuotas | Membership | Join | Hash | Snapshot | Defragment | BackUp | Control
-                | Verify => Allow,
+                Identify | Login | StaleRead | Read | ReadUsers | Watch | Deliver | Write | Renew | CleanUp
+                | Expire | ChangeUsers | ChangeQuotas | Membership | Join | Hash | Snapshot | Defragment | BackUp
+                | Control | Verify => Allow,
             },
             Comparing => match work {
                 // A cluster that has lost its quorum never leaves this mode, and operators must be able to save its data.
-                Identify | StaleRead | Watch | Renew | Hash | Snapshot | Defragment | Control | Verify => Allow,
+                Identify | StaleRead | Watch | Deliver | Renew | Hash | Snapshot | Defragment | Control | Verify => {
+                    Allow
+                }
                 Login | Read | ReadUsers | Write | CleanUp | Expire | ChangeUsers | ChangeQuotas | Membership
                 | Join | BackUp | Import | TakeOver => Wait,
             },
             AwaitingCopy | Copying => match work {
                 // Without etcd's users, every client would pass.
                 Identify | Login | ReadUsers if mode == AwaitingCopy => Refuse(ApiError::NoLeader),
+                // A watch that has missed changes ends as compacted, which tells its client to list again.
+                Deliver => Allow,
                 Identify | Login | ReadUsers | Membership | Join | Defragment | Import | Control | Verify => Allow,
                 StaleRead | Read | Watch | Write | Renew | CleanUp | Expire | ChangeUsers | ChangeQuotas | Hash
                 | Snapshot | BackUp | TakeOver => Refuse(ApiError::NoLeader),
@@ -124,23 +131,26 @@ impl Core {
                 ChangeUsers => following("change users and roles on etcd, they are copied from there"),
                 ChangeQuotas => following("etcd decides on writes, so set quotas after revgate migrate finish"),
                 Expire => following("leases and history expire there"),
-                Identify | Login | StaleRead | Read | ReadUsers | Watch | Write | Renew | CleanUp | Membership
-                | Join | Hash | Snapshot | Defragment | BackUp | Import | TakeOver | Control | Verify => Allow,
+                Identify | Login | StaleRead | Read | ReadUsers | Watch | Deliver | Write | Renew | CleanUp
+                | Membership | Join | Hash | Snapshot | Defragment | BackUp | Import | TakeOver | Control | Verify => {
+                    Allow
+                }
             },
             Unlinked | Detached => match work {
                 // The log still brings etcd's changes.
-                Watch if mode == Unlinked => Allow,
+                Watch | Deliver if mode == Unlinked => Allow,
                 Identify | Login | StaleRead | ReadUsers | Membership | Join | Hash | Snapshot | Defragment
                 | BackUp | Control | Verify => Allow,
-                Read | Watch | Write | Renew | CleanUp | Expire | ChangeUsers | ChangeQuotas | Import | TakeOver => {
-                    following(&self.cause(mode))
-                }
+                Read | Watch | Deliver | Write | Renew | CleanUp | Expire | ChangeUsers | ChangeQuotas | Import
+                | TakeOver => following(&self.cause(mode)),
             },
             Quarantined => match work {
                 // Operators need these to find and remove the member that differs.
                 Identify | Login | Membership | Hash | Control | Verify => Allow,
                 // These depend on no data of this member, and a refusal would cost a client its lease or block a lock.
                 Renew | CleanUp => Allow,
+                // Clients of etcd give up a watch after `Corrupt`, but resume it on another member after this error.
+                Deliver => Refuse(ApiError::Stopped),
                 StaleRead | Read | ReadUsers | Watch | Write | Expire | ChangeUsers | ChangeQuotas | Join
                 | Snapshot | Defragment | BackUp | Import | TakeOver => Refuse(ApiError::Corrupt),
             },

@@ -141,7 +141,7 @@ impl Core {
     }
 
     fn renew_or_read(&self, request: LeaseRequest) -> Result<LeaseResponse, ApiError> {
-        let Core { state, metrics, .. } = self;
+        let (state, metrics) = (&self.state, &self.metrics);
         let ttls = if request.renew {
             state.lessor.renew(request.id).inspect(|_| metrics.lease_renewed.inc()).map(|ttl| (ttl, ttl))
         } else {

@@ -12,6 +12,8 @@ use crate::{
     },
 };
 
+pub(crate) const NO_WAY_BACK: &str = "this ends the way back to releases with a lower level";
+
 impl Core {
     /// Asks a member for the highest feature level that it supports. Returns `None` if it does not respond.
     pub(crate) async fn feature_level_of(&self, id: u64) -> Option<u64> {
@@ -33,6 +35,7 @@ impl Core {
     /// Raises the level to the highest one that all members except `leaving` support. Fails if that is below `needed`.
     /// The caller must have confirmed the member list.
     pub(crate) async fn raise_level(&self, needed: u64, leaving: Option<u64>, cause: &str) -> Result<(), ApiError> {
+        let is_new = self.members.is_new_store();
         let (before, mut level) = (self.members.feature_level(), FEATURE_LEVEL);
         if before >= level {
             return Ok(());
@@ -52,7 +55,11 @@ impl Core {
         }
         if level > before {
             self.propose_own(Command::FeatureLevelSet(level)).await?;
-            tracing::info!(feature_level = level, cause, "raised the feature level of the cluster");
+            if is_new {
+                tracing::info!(feature_level = level, "raised the feature level of the cluster");
+            } else {
+                tracing::warn!(feature_level = level, cause, "raised the feature level of the cluster: {NO_WAY_BACK}");
+            }
         }
         Ok(())
     }

@@ -7,6 +7,7 @@ mod authority;
 mod blocking;
 mod caller;
 pub(crate) mod expiry;
+mod failures;
 mod fair_semaphore;
 mod figures;
 mod gate;
@@ -19,7 +20,7 @@ mod response;
 mod system_memory;
 mod writes;
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::Deref, sync::Arc, time::Duration};
 
 use tokio::sync::{Mutex, Semaphore, oneshot, watch};
 
@@ -27,6 +28,7 @@ pub(crate) use self::{
     authority::{Authority, LiveLease, Pending, Raft},
     gate::WorkKind,
     leases::{BATCH_RENEWALS_MAX, Ttls},
+    levels::NO_WAY_BACK,
     mode::Mode,
     writes::{command, wrong_outcome},
 };
@@ -36,7 +38,7 @@ pub use self::{
     fair_semaphore::{ClientKey, FairPermit, FairSemaphore},
     response::{ResponseStream, UnaryResponse, read_error},
 };
-use self::{mode::ModeState, quota::Quota};
+use self::{failures::WriteFailures, mode::ModeState, quota::Quota};
 use crate::{
     apply::{Alarms, ReplicatedState},
     auth::{Identity, KeyPermissions},
@@ -53,22 +55,34 @@ use crate::{
 
 /// State that all services and features share. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Core {
+pub(crate) struct Core(Arc<CoreFields>);
+
+impl Deref for Core {
+    type Target = CoreFields;
+
+    fn deref(&self) -> &CoreFields {
+        &self.0
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct CoreFields {
     state: ReplicatedState,
-    modes: Arc<ModeState>,
+    modes: ModeState,
+    failures: WriteFailures,
     /// The followed etcd; `None` without `--follow`.
     source: Option<Arc<dyn Authority>>,
     pub(crate) members: Arc<Members>,
     pub(crate) alarms: Arc<Alarms>,
     pub(crate) consensus: Consensus,
     pub(crate) quota: Quota,
-    pub(crate) metrics: Arc<Metrics>,
-    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Metrics,
+    pub(crate) settings: Settings,
     pub(crate) request_timeout: Duration,
     /// Term in which leases count down on this member; `None` while it is not the leader.
     primary: watch::Sender<Option<u64>>,
     /// Held while this member raises its NOSPACE alarm.
-    raising_alarm: Arc<Mutex<()>>,
+    raising_alarm: Mutex<()>,
     /// Permit for commands that read many keys. Only one of them is in the log at a time, so that small commands are
     /// applied in between.
     heavy_commands: Arc<Semaphore>,
@@ -82,21 +96,22 @@ impl Core {
         source: Option<Arc<dyn Authority>>,
         metrics: &Metrics,
     ) -> Core {
-        Core {
+        Core(Arc::new(CoreFields {
             members: Arc::clone(&state.members),
             alarms: Arc::clone(&state.alarms),
             state,
-            modes: Arc::default(),
+            modes: ModeState::default(),
+            failures: WriteFailures::default(),
             source,
             consensus,
             quota: Quota::new(settings, metrics),
-            metrics: Arc::new(metrics.clone()),
-            settings: Arc::new(settings.clone()),
+            metrics: metrics.clone(),
+            settings: settings.clone(),
             request_timeout: settings.request_timeout(),
             primary: watch::Sender::default(),
-            raising_alarm: Arc::default(),
+            raising_alarm: Mutex::default(),
             heavy_commands: Arc::new(Semaphore::new(1)),
-        }
+        }))
     }
 
     /// Returns a response header with a revision. Responses without a revision use 0.
@@ -178,6 +193,11 @@ impl Core {
     /// Returns true if this member is not the only voter.
     pub(crate) fn has_other_voters(&self) -> bool {
         self.members.voters().iter().any(|id| *id != self.members.local_id())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn quota_mut(&mut self) -> Option<&mut Quota> {
+        Some(&mut Arc::get_mut(&mut self.0)?.quota)
     }
 
     pub(crate) fn clock(&self) -> &dyn Clock {

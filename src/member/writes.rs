@@ -51,7 +51,12 @@ impl Core {
     }
 
     async fn propose_once(&self, caller: &Caller, request: Request) -> Result<UnaryResponse<Applied>, ApiError> {
-        self.authority(WorkKind::of(&request)).await?.write(self, Some(caller), request).await
+        let work = WorkKind::of(&request);
+        let outcome = self.authority(work).await?.write(self, Some(caller), request).await;
+        if work == WorkKind::Write {
+            self.record_write(outcome.as_ref().err());
+        }
+        outcome
     }
 
     /// Commits a command of a client in the log of this cluster.

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::Members;
-use crate::mvcc::{BucketWrite, buckets};
+use crate::mvcc::{BucketWrite, LogPosition, buckets};
 
 /// Highest feature level of this version. A cluster uses a level only after all members support it.
 pub const FEATURE_LEVEL: u64 = 7;
@@ -52,6 +52,11 @@ impl Members {
             key: buckets::FEATURE_LEVEL.into(),
             value: Some(level.to_string().into()),
         }
+    }
+
+    /// Returns true if this process has begun with an empty or a restored store, which has no level yet.
+    pub(crate) fn is_new_store(&self) -> bool {
+        self.feature_level() == 1 && self.pasts.read().opened_index <= LogPosition::RESTORED.index
     }
 
     /// Returns true if the cluster may use a feature. A single member may use those that older releases ignore.

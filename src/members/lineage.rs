@@ -38,7 +38,7 @@ impl Lineage {
 pub(super) struct Pasts {
     pub(super) stored: Lineage,
     /// Index of the last entry in the data file at the start.
-    opened_index: u64,
+    pub(super) opened_index: u64,
     /// Members that have refused the last call because of the lineage.
     others: Vec<u64>,
 }

@@ -7,6 +7,7 @@
 
 pub(crate) mod backup;
 mod command_batch;
+pub(crate) mod profile;
 mod secrets;
 
 // One module for each package: `mvccpb`, `authpb`, `leasepb`, `etcdserverpb`, `v3lockpb`, `v3electionpb`, `revgatepb`,

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::{FutureExt as _, future};
+use futures_util::future;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
@@ -24,9 +24,8 @@ use crate::{
     config::{Config, QUOTA_DEFAULT_BYTES, Settings},
     consensus::{Consensus, ConsensusError, ConsensusOptions, Identity},
     disk::Disk,
-    features::{backup::BackupThreads, follow::Link},
+    features::{backup::BackupThreads, follow::Link, upgrade::saved_run_time},
     lease::Lessor,
-    member::Core,
     memory::{CATCH_UP_BYTES_MAX, JOURNAL_BYTES_MAX, WATCH_STREAM_BYTES_MAX},
     metrics::Metrics,
     mvcc::{LogPosition, ReclaimOptions, Store, StoreOptions},
@@ -54,7 +53,7 @@ pub(super) struct Engine {
     tasks: BackgroundTasks,
     monitor: Monitor,
     backup: BackupThreads,
-    pub(super) core: Core,
+    pub(super) services: Services,
     pub(super) consensus: Consensus,
     pub(super) state: ReplicatedState,
     pub(super) data_dir: DataDir,
@@ -67,8 +66,10 @@ impl Engine {
         config: &Settings,
         client_urls: Vec<String>,
         metrics: &Metrics,
-    ) -> Result<(Engine, Services), ServerError> {
-        let download_path = config.data_dir.join(layout::MEMBER_DIR).join(layout::SOURCE_SNAPSHOT_FILE);
+    ) -> Result<Engine, ServerError> {
+        let member_dir = config.data_dir.join(layout::MEMBER_DIR);
+        let run_time = saved_run_time(&member_dir.join(layout::HOLD_FILE), &member_dir.join(layout::DB_FILE));
+        let download_path = member_dir.join(layout::SOURCE_SNAPSHOT_FILE);
         let link = |follow| dialer(follow).map(|dial| Link::new(config, follow, dial, download_path.clone()));
         let link = config.follow.as_ref().map(link).transpose()?;
         let (data_dir, mut state) = {
@@ -84,20 +85,34 @@ impl Engine {
             Consensus::start_with_peers(peers.server.transport(), options, disk.clone(), store, applier, metrics).await;
         let consensus = started.map_err(|error| consensus_error(error, &**disk, &data_dir, &state.store))?;
         let services = Services::with_settings(config, state.clone(), consensus.clone(), link, metrics);
+        let upgrade = Arc::clone(&services.features.upgrade);
+        *upgrade.earlier.lock() = run_time;
         let comparison = services.features.repair.compare_at_start();
         peers.server.serve(services.peer.clone());
         let tasks = BackgroundTasks::start(config, &services);
         let announce = peers::announce(services.cluster.clone(), Config::clone(config), client_urls);
-        let announce = future::join(announce, comparison).map(drop);
+        let announce = async move {
+            upgrade.start().await;
+            future::join(announce, comparison).await;
+        };
         let (announcing, members) = (AbortOnDropHandle::new(tokio::spawn(announce)), Arc::clone(&state.members));
         let monitor = Monitor::start(disk, config, (&state, &consensus, &services), metrics)
             .map_err(|error| ServerError::Worker(error.to_string()))?;
         let backup = config.backup.as_ref().map(|backup| BackupThreads::start(backup, &services.features.backup));
         let backup =
             backup.transpose().map_err(|error| ServerError::Worker(format!("cannot start the backup: {error}")))?;
-        let (backup, core) = (backup.unwrap_or_default(), services.core.clone());
-        let mut engine =
-            Engine { peers, announcing, tasks, monitor, backup, core, consensus: consensus.clone(), state, data_dir };
+        let backup = backup.unwrap_or_default();
+        let mut engine = Engine {
+            peers,
+            announcing,
+            tasks,
+            monitor,
+            backup,
+            services,
+            consensus: consensus.clone(),
+            state,
+            data_dir,
+        };
         let condemned = async {
             let reason = consensus.failed().await;
             // A member without data would wait forever. Other members report the error through `Server::failure`.
@@ -121,9 +136,8 @@ impl Engine {
             }
             _ = members.local_removal().wait() => engine.stop(()).await.and(Err(ServerError::Removed { id: members.local_id() })),
             () = catch_up => if config.follow.is_none() || engine.state.can_follow() {
-                Ok((engine, services))
+                Ok(engine)
             } else {
-                drop(services);
                 engine.stop(()).await.and(Err(ServerError::NotEmptyForFollow { path: config.data_dir.clone() }))
             },
         }
@@ -163,6 +177,10 @@ impl Engine {
         self.state.hub.close();
         let store = self.state.store.clone();
         run_blocking(move || Ok(store.close()?)).await?;
+        let hold_file = self.data_dir.path().join(layout::MEMBER_DIR).join(layout::HOLD_FILE);
+        if let Err(error) = self.services.features.upgrade.save(&hold_file, &self.data_dir.db_path()) {
+            tracing::warn!(%error, "failed to store the time since the upgrade, the next start begins the hold again");
+        }
         self.data_dir.release()
     }
 }

@@ -74,8 +74,8 @@ pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config)
     if all.feature_level() > FEATURE_LEVEL {
         return Err(ServerError::NewerCluster { level: all.feature_level() });
     }
-    all.set_opened_index(stored_position(&read)?.index);
     let is_of_etcd = is_of_etcd(&read)?;
+    all.set_opened_index(if is_of_etcd { LogPosition::RESTORED } else { stored_position(&read)? }.index);
     drop(read);
     if is_new || stored_cluster_id.is_none() {
         write(db, &all, is_of_etcd)?;

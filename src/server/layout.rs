@@ -23,6 +23,8 @@ pub(super) const DB_FILE: &str = "snap/db";
 pub(super) const WAL_DIR: &str = "wal";
 /// The snapshot of a followed etcd while it is read, relative to [`MEMBER_DIR`].
 pub(super) const SOURCE_SNAPSHOT_FILE: &str = "etcd-snapshot";
+/// Time that the member has run since an upgrade.
+pub(super) const HOLD_FILE: &str = "upgrade-hold.json";
 /// The lock of the data dir, relative to [`MEMBER_DIR`]. etcd has no such file.
 pub(super) const LOCK_FILE: &str = "lock";
 

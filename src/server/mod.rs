@@ -181,9 +181,9 @@ impl Server {
         let metrics = Metrics::with(Time::system(), detail);
         metrics.repairing.set(is_repairing.into());
         let tls = tls::for_clients(config, &metrics)?;
-        let (engine, services) =
+        let engine =
             Engine::start(disk, config, listen::advertised_urls(config, &listeners.grpc_urls), &metrics).await?;
-        let state = &engine.state;
+        let (state, services) = (&engine.state, &engine.services);
         let serve = async {
             let tls = tls::or_self_signed(tls, config, &metrics)?;
             if engine.data_dir.has_separate_log() {
@@ -197,7 +197,6 @@ impl Server {
             Ok(serving) => serving,
             Err(error) => {
                 // A dropped engine would keep its files open for a moment, so that the next start could fail.
-                drop(services);
                 if let Err(error) = engine.stop(()).await {
                     tracing::warn!(%error, "failed to close the files after a failed start");
                 }
@@ -233,7 +232,7 @@ impl Server {
     /// A fatal error has occurred, or this member was removed from its cluster.
     pub async fn ready(&self) -> Result<(), ServerError> {
         let caught_up = async {
-            while self.engine.core.confirm(WorkKind::Membership).await.is_err() {
+            while self.engine.services.core.confirm(WorkKind::Membership).await.is_err() {
                 tokio::time::sleep(READY_RETRY_PAUSE).await;
             }
         };

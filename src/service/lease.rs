@@ -24,15 +24,9 @@ const GRANT_ATTEMPTS_MAX: usize = 16;
 #[derive(Clone, Debug)]
 pub struct LeaseService {
     pub(super) core: Core,
-    /// Lowest TTL of a granted lease, in seconds.
-    ttl_min_secs: i64,
 }
 
 impl LeaseService {
-    pub(super) fn new(core: Core, ttl_min_secs: i64) -> LeaseService {
-        LeaseService { core, ttl_min_secs }
-    }
-
     /// Returns the lease that an ID stands for. An ID with two meanings is decimal, unless only the other lease exists.
     pub(crate) fn resolve(&self, id: Id) -> Result<i64, String> {
         let exists = |id| self.core.admit(WorkKind::Renew).is_ok_and(|state| state.lessor.contains(id));
@@ -47,7 +41,7 @@ impl LeaseService {
         mut request: pb::LeaseGrantRequest,
     ) -> Result<pb::LeaseGrantResponse, ApiError> {
         // The minimum is a setting of this member, so `apply` must not use it: all members must store the same TTL.
-        request.ttl = request.ttl.max(self.ttl_min_secs);
+        request.ttl = request.ttl.max(self.core.settings.lease_ttl_min_secs());
         if request.id != 0 {
             return self.propose_grant(caller, request).await;
         }

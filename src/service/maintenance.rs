@@ -26,6 +26,9 @@ pub const SERVER_VERSION: &str = "3.7.3";
 /// The lowest version among the members. As in etcd, it has no patch level.
 const CLUSTER_VERSION: ClusterVersion = ClusterVersion { major: 3, minor: 7 };
 
+const NO_DOWNGRADE: &str = "etcdserver: revgate cannot downgrade to another version of etcd: the way back to an earlier \
+                            release of revgate needs no call, and `revgate status` shows if it is open";
+
 /// Versions that `/version` returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Versions {
@@ -41,21 +44,20 @@ pub struct Versions {
 #[derive(Clone, Debug)]
 pub struct MaintenanceService {
     core: Core,
-    quota_backend_bytes: i64,
     /// Permit for hashes over the store. Only one is computed at a time, because it takes long and uses a whole CPU
     /// core.
     hashing: Arc<Semaphore>,
 }
 
 impl MaintenanceService {
-    pub(super) fn new(core: Core, quota_backend_bytes: i64) -> MaintenanceService {
-        MaintenanceService { core, quota_backend_bytes, hashing: Arc::new(Semaphore::new(1)) }
+    pub(super) fn new(core: Core) -> MaintenanceService {
+        MaintenanceService { core, hashing: Arc::new(Semaphore::new(1)) }
     }
 
     /// Returns the status of this member, from local state only.
     pub async fn status(&self, caller: &Caller, _request: pb::StatusRequest) -> Result<pb::StatusResponse, ApiError> {
         self.core.require_user(caller)?;
-        let Core { members, alarms, consensus, .. } = &self.core;
+        let (members, alarms, consensus) = (&self.core.members, &self.core.alarms, &self.core.consensus);
         let raft = consensus.status();
         let mut errors = Vec::new();
         let leader = self.core.leader();
@@ -78,7 +80,7 @@ impl MaintenanceService {
             db_size_in_use: wire_size(self.core.figures().db_size_in_use_bytes()),
             is_learner,
             storage_version: STORAGE_VERSION.into(),
-            db_size_quota: self.quota_backend_bytes,
+            db_size_quota: self.core.settings.quota_backend_bytes,
             downgrade_info: Some(pb::DowngradeInfo {
                 enabled: downgrade.enabled,
                 target_version: downgrade.target_version,
@@ -164,7 +166,7 @@ impl MaintenanceService {
         Ok(pb::MoveLeaderResponse::default())
     }
 
-    /// Validates, starts or cancels a downgrade of the cluster.
+    /// Refuses a downgrade to another version of etcd, or cancels one that an earlier release has recorded.
     pub async fn downgrade(
         &self,
         caller: &Caller,
@@ -172,37 +174,20 @@ impl MaintenanceService {
     ) -> Result<pb::DowngradeResponse, ApiError> {
         self.core.require_admin(caller)?;
         match DowngradeAction::try_from(request.action) {
-            Ok(DowngradeAction::Validate) => _ = self.downgrade_target(&request.version).await?,
-            Ok(DowngradeAction::Enable) => {
-                let target = self.downgrade_target(&request.version).await?;
-                self.set_downgrade(caller, true, format!("{target}.0")).await?;
+            Ok(DowngradeAction::Validate | DowngradeAction::Enable) => {
+                ClusterVersion::parse(&request.version)?.check_target_of(CLUSTER_VERSION)?;
+                return Err(ApiError::MembershipRefused(NO_DOWNGRADE.into()));
             }
             Ok(DowngradeAction::Cancel) => {
                 self.core.confirm(WorkKind::Control).await?;
                 // As in etcd, it is no error if there is no downgrade to cancel.
                 if self.core.members.downgrade().enabled {
-                    self.set_downgrade(caller, false, String::new()).await?;
+                    self.core.propose(caller, Request::DowngradeInfoSet(DowngradeInfoSetRequest::default())).await?;
                 }
             }
             Err(_) => return Err(ApiError::UnknownMethod),
         }
         Ok(pb::DowngradeResponse { header: self.core.current_header(), version: CLUSTER_VERSION.to_string() })
-    }
-
-    async fn downgrade_target(&self, version: &str) -> Result<ClusterVersion, ApiError> {
-        let target = ClusterVersion::parse(version)?;
-        self.core.confirm(WorkKind::Control).await?;
-        target.check_target_of(CLUSTER_VERSION)?;
-        if self.core.members.downgrade().enabled {
-            return Err(ApiError::DowngradeInProgress);
-        }
-        Ok(target)
-    }
-
-    async fn set_downgrade(&self, caller: &Caller, enabled: bool, ver: String) -> Result<(), ApiError> {
-        let request = Request::DowngradeInfoSet(DowngradeInfoSetRequest { enabled, ver });
-        let applied = self.core.propose(caller, request).await?.response;
-        if let Applied::Downgrade = applied { Ok(()) } else { Err(wrong_outcome("downgrade")) }
     }
 
     /// Computes a hash over the store on a separate thread.

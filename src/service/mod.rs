@@ -44,7 +44,7 @@ pub use crate::{
     },
 };
 
-pub(crate) use self::health::status::{ClusterFinding, ClusterView, MemberView};
+pub(crate) use self::health::status::{ClusterCheck, ClusterFinding, ClusterView, MemberView};
 
 use std::sync::Arc;
 
@@ -125,7 +125,7 @@ impl Services {
         let core = Core::new(config, state, consensus, link.clone().map(|link| link as _), metrics);
         let features = Features::new(&core, link);
         let kv = KvService::new(core.clone(), config);
-        let lease = LeaseService::new(core.clone(), config.lease_ttl_min_secs());
+        let lease = LeaseService { core: core.clone() };
         let watch = WatchService {
             core: core.clone(),
             response_bytes_max: config.request_bytes_max,
@@ -140,7 +140,7 @@ impl Services {
         };
         let membership = Membership::new(core.clone());
         let auth = AuthService::new(core.clone(), config.bcrypt_cost);
-        let status = status::StatusService::new(core.clone(), features.clone(), config);
+        let status = status::StatusService::new(core.clone(), features.clone());
         Services {
             peer: PeerService {
                 status: status.clone(),
@@ -154,7 +154,7 @@ impl Services {
             lock: LockService { waiters: waiters.clone() },
             election: ElectionService { waiters },
             cluster: ClusterService { core: core.clone(), membership },
-            maintenance: MaintenanceService::new(core.clone(), config.quota_backend_bytes),
+            maintenance: MaintenanceService::new(core.clone()),
             auth,
             health: HealthService::new(core.clone()),
             pipeline: PipelineService { core: core.clone() },

@@ -243,10 +243,9 @@ impl WatchSession {
             let polled = self.stream.poll_next(context);
             // Checked after the waker is registered, because a new mode wakes each stream only once.
             if !self.permitted.is_empty()
-                && let Err(error) = self.core.admit(WorkKind::Watch)
+                && let Err(error) = self.core.admit(WorkKind::Deliver)
             {
-                // Clients of etcd give up after `Corrupt`, but resume on another member after `Stopped`.
-                self.failure = Some(if error == ApiError::Corrupt { ApiError::Stopped } else { error });
+                self.failure = Some(error);
                 return Poll::Ready(None);
             }
             let Some(delivery) = ready!(polled) else { return Poll::Ready(None) };

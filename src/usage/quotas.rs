@@ -215,7 +215,9 @@ impl Quotas {
         let tallies = tally(&rules, effects);
         let mut reported = Vec::new();
         for &((_, scope), Tally { rule, growth, .. }) in &tallies {
+            debug_assert!(growth.keys <= usage(scope).keys.cast_signed(), "the usage includes the command");
             let Some(limit) = rule.stored.exceeded_by(scope, growth, || usage(scope)) else { continue };
+            debug_assert!(growth.keys > 0 || growth.bytes > 0, "a command that adds nothing always passes");
             if !rule.quota().report_only {
                 self.is_refusing.store(true, Ordering::Relaxed);
                 return Err(Violation::new(rule, scope, limit).record());

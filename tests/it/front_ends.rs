@@ -6,8 +6,7 @@ use std::{collections::BTreeSet, time::Duration};
 use bytes::Bytes;
 use futures_util::{SinkExt as _, StreamExt as _, stream};
 use http_body_util::{BodyExt as _, Full};
-use hyper::client::conn::http1;
-use hyper::http::uri::PathAndQuery;
+use hyper::{client::conn::http1, http::uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
 use revgate::proto::etcdserverpb::{
     PutRequest, PutResponse, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
@@ -231,4 +230,21 @@ async fn all_front_ends_have_the_same_metrics_log_fields_deadlines_and_limits() 
         assert!(response.contains("deadline exceeded"), "{front_end:?}: {response}");
     }
     assert_eq!(revision(), before, "a put after its deadline is not executed");
+}
+
+#[test]
+fn locks_quotas_and_commands_pass_the_pipeline() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(&dir.path().join("data"));
+    for (method, path, body, writes) in [
+        ("PUT", "/lock/a", "me", 1.0),
+        ("DELETE", "/lock/a", "", 1.0),
+        ("PUT", "/quota/a/", r#"{"keys":1}"#, 1.0),
+        ("DELETE", "/quota/a/", "", 1.0),
+        ("POST", "/upgrade/finish", "", 0.0),
+    ] {
+        let before = counts(&server);
+        assert_eq!(server.client().request(method, path, body.as_bytes()).unwrap().status, 200, "{method} {path}");
+        assert_eq!(counts(&server)[..3], [before[0] + 1.0, before[1] + 1.0, before[2] + writes], "{method} {path}");
+    }
 }

@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     api::{connection::state::Api, operator::observer::Observer},
     error::ApiError,
-    service::{ClusterFinding, ClusterView, MemberView},
+    features::upgrade::UpgradeStatus,
+    service::{ClusterCheck, ClusterFinding, ClusterView, MemberView},
 };
 
 const DAY_SECS: u64 = 86_400;
@@ -53,6 +54,9 @@ pub(crate) struct ClusterJson {
     /// A sentence about the state and the lag, if this member follows etcd.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) following: Option<String>,
+    pub(crate) upgrade: Option<UpgradeStatus>,
+    #[serde(default)]
+    pub(crate) checks: Vec<ClusterCheck>,
     pub(crate) members: Vec<MemberJson>,
 }
 
@@ -67,6 +71,8 @@ impl ClusterJson {
             healthy_voters: view.healthy_voters(),
             failures_tolerated: view.failures_tolerated(),
             following: view.following.clone(),
+            upgrade: view.upgrade.clone(),
+            checks: view.checks(&view.findings(true)),
             members: view.members.iter().map(MemberJson::of).collect(),
         }
     }
@@ -79,6 +85,7 @@ pub(crate) struct MemberJson {
     pub(crate) name: String,
     pub(crate) role: String,
     pub(crate) state: String,
+    pub(crate) mode: Option<String>,
     #[serde(default)]
     detail: String,
     #[serde(default)]
@@ -150,6 +157,7 @@ impl MemberJson {
             name: view.name.clone(),
             role: view.role().into(),
             state: view.state().name().into(),
+            mode: view.profile().map(|profile| profile.mode.clone()),
             detail: view.detail(),
             is_reachable: view.is_reachable(),
             peer_urls: view.member.peer_urls.clone(),

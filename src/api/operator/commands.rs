@@ -31,11 +31,9 @@ use crate::{
 type Command<T> = for<'a> fn(&'a Features, &'a Caller) -> Step<'a, T>;
 
 pub(crate) fn routes(api: &Api) -> Router {
-    route(api, "/migration/finish", |features, caller| Box::pin(features.migration.finish(caller))).merge(route(
-        api,
-        "/migration/abort",
-        |features, caller| Box::pin(features.migration.abort(caller)),
-    ))
+    route(api, "/migration/finish", |features, caller| Box::pin(features.migration.finish(caller)))
+        .merge(route(api, "/migration/abort", |features, caller| Box::pin(features.migration.abort(caller))))
+        .merge(route(api, "/upgrade/finish", |features, caller| Box::pin(features.upgrade.finish(caller))))
 }
 
 fn route<T: Serialize + Send + 'static>(api: &Api, path: &'static str, command: Command<T>) -> Router {

@@ -176,6 +176,10 @@ impl Transport for GrpcTransport {
         self.unary(to, SNAPSHOT_PATH, chunk)
     }
 
+    fn profile(&self, to: u64) -> PeerCall<Vec<u8>> {
+        self.unary(to, protocol::PROFILE_PATH, pb::Empty {})
+    }
+
     fn reconnect(&self, to: u64) {
         self.channels.lock().retain(|(id, traffic), _| *id != to || *traffic == Traffic::Control);
     }

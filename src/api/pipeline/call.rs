@@ -31,10 +31,15 @@ use crate::{
     },
     apply::Reservation,
     error::ApiError,
+    member::NO_WAY_BACK,
+    members::FEATURE_LEVEL,
     metrics::{Stage, StageTimes},
     proto::etcdserverpb::ResponseHeader,
     service::{Caller, UnaryResponse},
 };
+
+/// Header with a text for the person who has made the call.
+pub(crate) const WARNING_HEADER: &str = "revgate-warning";
 
 /// The pending result of a step that borrows its call.
 pub(crate) type Step<'a, T> = BoxFuture<'a, Result<T, ApiError>>;
@@ -74,6 +79,8 @@ pub(crate) async fn serve(
     fail: impl FnOnce(&Call, &ApiError) -> Response,
 ) -> Response {
     let (head, body) = request.into_parts();
+    let members = &call.api().services.core.members;
+    let held_level = Some(members.feature_level()).filter(|level| *level < FEATURE_LEVEL && !members.is_new_store());
     let result = async {
         call.admit(&head.headers).await?;
         let mut response = within(call.deadline, handle(&mut call, head, body)).await?;
@@ -84,10 +91,16 @@ pub(crate) async fn serve(
         }
         Ok(response)
     };
-    let (response, error) = match result.await {
+    let (mut response, error) = match result.await {
         Ok(response) => (response, None),
         Err(error) => (fail(&call, &error), Some(error)),
     };
+    let level = call.api().services.core.members.feature_level();
+    if held_level.is_some_and(|held| held < level)
+        && let Ok(warning) = format!("the feature level has risen to {level}: {NO_WAY_BACK}").try_into()
+    {
+        response.headers_mut().insert(WARNING_HEADER, warning);
+    }
     call.finish(response.status(), error.as_ref());
     response
 }

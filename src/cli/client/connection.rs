@@ -30,7 +30,8 @@ use super::{
     messages::{decode, encode},
 };
 use crate::{
-    api::{ClientTls, JsonMessage, JsonObject, JsonValue, connect_tcp},
+    api::{ClientTls, JsonMessage, JsonObject, JsonValue, WARNING_HEADER, connect_tcp},
+    cli::output::write_error,
     proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse},
 };
 
@@ -199,6 +200,10 @@ impl Client {
 
     async fn request_once(&self, method: Method, path: &str, body: Bytes) -> Result<Response<Incoming>, ClientError> {
         let response = self.send(method, path, body).await?;
+        // A value with control characters is no valid text.
+        if let Some(Ok(warning)) = response.headers().get(WARNING_HEADER).map(|value| value.to_str()) {
+            drop(write_error(&format!("warning: {warning}\n")));
+        }
         if response.status().is_success() {
             return Ok(response);
         }

@@ -20,7 +20,7 @@ use crate::{
         client::{Client, ClientError, ClientFlags, refusal},
         output::{self, EXIT_FAILED, terminal::field},
     },
-    service::ClusterFinding,
+    service::{ClusterCheck, ClusterFinding},
 };
 
 /// Exit code if a member could not be reached.
@@ -253,7 +253,20 @@ fn unreachable(endpoint: &str, error: &ClientError) -> Diagnosis {
 fn to_text(diagnosis: &Diagnosis) -> String {
     let following = diagnosis.report.as_ref().and_then(|report| report["cluster"]["following"].as_str());
     let following = following.map(|summary| format!("  {}\n", field(summary))).unwrap_or_default();
-    format!("{}: {}\n{following}{}", diagnosis.endpoint, field(&diagnosis.verdict), findings_text(&diagnosis.findings))
+    let cluster = diagnosis.report.as_ref().and_then(|report| ClusterJson::deserialize(&report["cluster"]).ok());
+    let details = findings_text(&diagnosis.findings) + &cluster.as_ref().map(checks_text).unwrap_or_default();
+    format!("{}: {}\n{following}{details}", diagnosis.endpoint, field(&diagnosis.verdict))
+}
+
+/// Lists the checks, the modes and the way back. Members of older releases report none of them.
+pub(super) fn checks_text(cluster: &ClusterJson) -> String {
+    let Some(upgrade) = &cluster.upgrade else { return String::new() };
+    let mut text = "\n".to_owned();
+    for ClusterCheck { name, outcome, detail } in &cluster.checks {
+        text += &format!("  {:<11}  {:<12}  {}\n", field(outcome).replace('_', " "), field(name), field(detail));
+    }
+    let modes = cluster.members.iter().filter_map(|member| Some(format!("{} {}", member.name, member.mode.as_ref()?)));
+    text + &format!("\n  Modes: {}.\n  {}\n", field(&Vec::from_iter(modes).join(", ")), field(&upgrade.sentence))
 }
 
 pub(in crate::cli) fn findings_text(findings: &[Finding]) -> String {

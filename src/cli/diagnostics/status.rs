@@ -6,7 +6,7 @@ use clap::Args;
 use futures_util::future::select_ok;
 use serde_json::Value;
 
-use super::doctor::{EXIT_UNREACHABLE, connect, findings_text, read_report};
+use super::doctor::{EXIT_UNREACHABLE, checks_text, connect, findings_text, read_report};
 use crate::{
     api::{ClusterDiagnosis, ClusterJson, MemberJson},
     cli::{
@@ -89,7 +89,12 @@ fn to_text(ClusterDiagnosis { verdict, findings, cluster }: &ClusterDiagnosis) -
     let is_alone = cluster.members.len() == 1;
     let table = output::table(COLUMN_HEADINGS, cluster.members.iter().map(|member| row(member, is_alone)));
     let following = cluster.following.as_ref().map(|summary| field(summary) + "\n").unwrap_or_default();
-    format!("{}\n{following}\n{table}\n{}\n{}", field(&summary), field(verdict), findings_text(findings))
+    format!(
+        "{}\n{following}\n{table}\n{}\n{}",
+        field(&summary),
+        field(verdict),
+        findings_text(findings) + &checks_text(cluster)
+    )
 }
 
 fn row(member: &MemberJson, is_alone: bool) -> [String; 11] {

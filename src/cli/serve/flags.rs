@@ -329,6 +329,10 @@ pub(in crate::cli) struct ServeFlags {
     )]
     pub(super) auto_repair: bool,
 
+    /// Time after an upgrade of all members in which the previous release can still open the store.
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration)]
+    pub(super) upgrade_hold: Duration,
+
     #[command(flatten)]
     pub(super) backup: BackupFlags,
 

@@ -34,7 +34,7 @@ const UNREPORTED_TRANSFER_MAX: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug)]
 pub(in crate::consensus) struct Peers {
     local_id: u64,
-    transport: Arc<dyn Transport>,
+    pub(in crate::consensus) transport: Arc<dyn Transport>,
     by_id: Arc<Mutex<BTreeMap<u64, Arc<Peer>>>>,
     metrics: Arc<Metrics>,
     /// Snapshots that are being sent to any member.

@@ -44,6 +44,11 @@ pub trait Transport: Debug + Send + Sync + 'static {
     /// Sends a part of a snapshot.
     fn snapshot(&self, to: u64, chunk: SnapshotChunk) -> PeerCall<SnapshotResponse>;
 
+    /// Asks a member for its encoded profile. Members of older releases refuse.
+    fn profile(&self, _to: u64) -> PeerCall<Vec<u8>> {
+        no_peer()
+    }
+
     /// Makes later entries, snapshots and large requests use new connections, because a transfer has stalled.
     fn reconnect(&self, _to: u64) {}
 }

@@ -16,6 +16,7 @@ mod error;
 mod keys;
 mod location;
 mod names;
+mod presence;
 mod reader;
 mod rebuild;
 mod replay;

@@ -46,9 +46,11 @@ impl Snapshots<'_> {
         let (Snapshots { backup, writer, stop, .. }, core) = (self, &self.backup.core);
         // The end is read first, so the list contains all objects up to it.
         let Some((timeline, end)) = backup.uploaded() else { return Ok(()) };
-        let Some(catalog) = stop.run_until_cancelled(Catalog::recent(&writer.bucket, timeline)).await else {
-            return Ok(());
+        let list = async {
+            backup.presence.find_loss(&writer.bucket).await?.into_iter().for_each(|object| backup.add_loss(object));
+            Catalog::recent(&writer.bucket, timeline).await
         };
+        let Some(catalog) = stop.run_until_cancelled(list).await else { return Ok(()) };
         let mut catalog = catalog?;
         let broken = why_broken(&catalog, end);
         match broken {
@@ -64,6 +66,8 @@ impl Snapshots<'_> {
             backup.catch_up(Task::Snapshots);
             catalog.snapshots.push(object);
         }
+        debug_assert_eq!(why_broken(&catalog, end), None, "old objects are deleted only if the end can be restored");
+        catalog.snapshots.last().into_iter().for_each(|newest| backup.presence.expect(timeline, *newest));
         backup.succeed(Task::Snapshots);
         let created = catalog.snapshots.last().filter(|_| backup.uploaded().is_some());
         core.metrics

@@ -1,16 +1,22 @@
 //! The progress of the backup: shared by its tasks, and shown in metrics, in the log and by `doctor`.
 
-use std::{fmt::Display, time::Duration};
+use std::{collections::BTreeSet, fmt::Display, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
-use super::Timeline;
-use crate::{member::Core, mvcc::Position, proto::peerpb::member_report::Finding};
+use super::{Location, Timeline, presence::Presence};
+use crate::{
+    features::Health,
+    input::format_age,
+    member::Core,
+    mvcc::Position,
+    proto::{peerpb::member_report::Finding, profile::MemberCheck},
+};
 
 /// Lag from which on a backup without errors is reported.
 const REPORTED_LAG_MIN: Duration = Duration::from_secs(30);
-/// Time for which a gap is reported.
+/// Time for which a gap or a loss is reported.
 const GAP_REPORTED_FOR: Duration = Duration::from_secs(3_600);
 /// Time between two log lines about a lasting failure.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -36,6 +42,8 @@ struct Progress {
     uploaded: Option<(Timeline, Position)>,
     tasks: [TaskState; 2],
     gap: Option<(i64, i64, Instant)>,
+    /// An object that has disappeared from the bucket.
+    loss: Option<(String, Instant)>,
 }
 
 #[derive(Debug)]
@@ -43,20 +51,22 @@ pub(crate) struct Backup {
     progress: Mutex<Progress>,
     /// Wakes the task for snapshots.
     pub(super) review: Notify,
+    pub(super) presence: Presence,
     pub(super) core: Core,
 }
 
 impl Backup {
     pub(crate) fn new(core: Core) -> Backup {
-        Backup { progress: Mutex::default(), review: Notify::new(), core }
+        Backup { progress: Mutex::default(), review: Notify::new(), presence: Presence::default(), core }
     }
 
     /// Begins or ends the responsibility of this member. At first, nothing is known to be in the backup.
     pub(super) fn set_responsible(&self, is_responsible: bool) {
         let task = || TaskState { behind_since: is_responsible.then(Instant::now), failure: None };
         let mut progress = self.progress.lock();
-        *progress = Progress { is_responsible, uploaded: None, tasks: [task(), task()], gap: progress.gap };
+        (progress.is_responsible, progress.uploaded, progress.tasks) = (is_responsible, None, [task(), task()]);
         drop(progress);
+        self.presence.reset();
         self.core.metrics.backup_uploading.set(is_responsible.into());
         self.core.metrics.backup_revision.set(0);
         self.core.metrics.backup_snapshot_time.set(0);
@@ -117,7 +127,42 @@ impl Backup {
         self.core.metrics.backup_lag.set(self.progress.lock().lag().as_secs_f64());
     }
 
-    pub(crate) fn findings(&self) -> Vec<Finding> {
+    /// Records that an object has disappeared, and asks for a new snapshot.
+    pub(super) fn add_loss(&self, object: String) {
+        tracing::error!(object, "objects of the backup were deleted, uploading a new snapshot");
+        self.core.metrics.backup_gaps.inc();
+        self.progress.lock().loss = Some((object, Instant::now()));
+        self.fall_behind(Task::Snapshots);
+        self.review.notify_one();
+    }
+
+    pub(crate) async fn check(&self, health: &mut Health) {
+        let Some(config) = &self.core.settings.backup else { return };
+        let url = Location::parse(&config.url).map(|location| location.to_string()).unwrap_or_default();
+        let recipients = Vec::from_iter(BTreeSet::from_iter(config.recipients.iter().map(String::as_str))).join(",");
+        let retention = format!("{:?}", config.retention);
+        health.settings.extend([
+            ("backup-url", url),
+            ("backup-recipient", recipients),
+            ("backup-retention", retention),
+        ]);
+        let (is_responsible, lacks_snapshot) = {
+            let progress = self.progress.lock();
+            (progress.is_responsible, progress.tasks[Task::Snapshots as usize].behind_since.is_some())
+        };
+        let result = match self.core.consensus.status().leader {
+            _ if lacks_snapshot => Some(Err("the backup has no current snapshot yet".into())),
+            _ if is_responsible => Some(self.presence.check().await),
+            leader if [0, self.core.members.local_id()].contains(&leader) => Some(Err("no member uploads".into())),
+            // The leader reports this check.
+            _ => None,
+        };
+        let describe = |age: Duration| format!("the bucket had the newest objects {} ago", format_age(age.as_secs()));
+        health.checks.extend(result.map(|result| MemberCheck::new("backup", &["backup_"], result.map(describe))));
+        health.findings.extend(self.findings());
+    }
+
+    fn findings(&self) -> Vec<Finding> {
         let finding = |code: &str, sentence, evidence, advice: &str| Finding {
             is_critical: false,
             code: code.into(),
@@ -156,7 +201,15 @@ impl Backup {
                 "A new snapshot closes the gap. `revgate backup list` shows which revisions can be restored.",
             )
         });
-        behind.into_iter().chain(gap).collect()
+        let loss = progress.loss.as_ref().filter(|(_, at)| at.elapsed() < GAP_REPORTED_FOR).map(|(object, at)| {
+            finding(
+                "backup_lost",
+                "Objects of the backup were deleted: earlier states may be lost.".into(),
+                vec![format!("{object} is gone, found {} s ago", at.elapsed().as_secs())],
+                "Find out what has deleted them. The member uploads a new snapshot; then run `revgate backup verify`.",
+            )
+        });
+        behind.into_iter().chain(gap).chain(loss).collect()
     }
 }
 

@@ -38,7 +38,7 @@ struct Uploader<'a> {
 impl Backup {
     /// Uploads changes until `stop`, and then tries for a moment to upload the rest. The store must have a journal.
     pub(crate) async fn upload_changes(&self, writer: Writer, stop: CancellationToken) {
-        let core = &self.core;
+        let (core, bucket) = (&self.core, writer.bucket.clone());
         core.metrics.backup_enabled.set(1);
         let mut uploader = Uploader { core, backup: self, writer, stop: stop.clone(), unreviewed_bytes: 0 };
         let mut leadership = core.consensus.leadership();
@@ -55,6 +55,7 @@ impl Backup {
             tokio::select! {
                 () = Box::pin(uploader.lead()) => {}
                 () = publish_lag => {}
+                never = self.presence.serve(&bucket, |object| self.add_loss(object)) => match never {},
             }
             let is_behind = |(_, end)| core.figures().journal_bytes_after(end) != Some(0);
             if stop.is_cancelled() && !uploader.is_replaced() && self.uploaded().is_none_or(is_behind) {
@@ -132,6 +133,8 @@ impl Uploader<'_> {
         self.core.admit(WorkKind::BackUp)?;
         let is_newest = batch.is_newest;
         let object = self.writer.upload_changes(timeline, batch, self.core.unix_millis()).await?;
+        debug_assert!(end.covers(object.from) && object.to.covers(end), "{object:?} continues the timeline at {end:?}");
+        self.backup.presence.expect(timeline, object);
         self.backup.set_uploaded(timeline, object.to);
         self.core.metrics.backup_uploaded_bytes.inc_by(object.stored_bytes);
         self.unreviewed_bytes += object.bytes;

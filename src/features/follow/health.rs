@@ -1,10 +1,47 @@
 //! The summary and the findings of a member that follows etcd. Other members have neither.
 
-use super::{MigrationState, MigrationStatus};
-use crate::proto::peerpb::member_report::Finding;
+use super::{Migration, MigrationState, MigrationStatus, source::is_freeze};
+use crate::{
+    features::Health,
+    input::format_age,
+    proto::{peerpb::member_report::Finding, profile::MemberCheck},
+};
 
 /// A copy that lacks at least this many revisions is reported. Linearizable reads and writes wait for them.
 const LAG_REVISIONS_MIN: i64 = 10_000;
+/// Age up to which an equal hash counts, in seconds. The leader compares once an hour.
+const HASH_AGE_SECS_MAX: u64 = 3 * 3_600;
+
+impl Migration {
+    pub(crate) fn check(&self, health: &mut Health) {
+        if !self.is_active() {
+            return;
+        }
+        let status = self.report();
+        health.findings.extend(status.finding().or_else(|| self.alarm()));
+        health.settings.extend(self.link.iter().map(|link| ("follow-read-only", link.is_read_only.to_string())));
+        let result = match (status.problem, status.equal_hash.map(|equal| equal.age_seconds)) {
+            (Some(problem), _) => Err(problem),
+            _ if status.state == MigrationState::Finishing => Err("a takeover is in progress".into()),
+            (None, Some(age @ ..=HASH_AGE_SECS_MAX)) => {
+                Ok(format!("etcd responds, has no alarm, and had the same hash {} ago", format_age(age)))
+            }
+            (None, _) => Err("the copy has no recent comparison with etcd: read the log of the leader".into()),
+        };
+        health.checks.push(MemberCheck::new("following", &["follow_"], result));
+    }
+
+    fn alarm(&self) -> Option<Finding> {
+        let alarm = self.link.as_ref()?.alarms.lock().iter().copied().find(|alarm| !is_freeze(alarm))?;
+        Some(Finding {
+            is_critical: true,
+            code: "follow_alarm".into(),
+            sentence: format!("The followed etcd has the alarm {}: it refuses writes.", alarm.alarm().as_str_name()),
+            evidence: vec![format!("raised for its member {:x}", alarm.member_id)],
+            advice: "Remove the cause on etcd, and run `etcdctl alarm disarm` there.".into(),
+        })
+    }
+}
 
 impl MigrationStatus {
     /// Returns a sentence about the state and the lag.
@@ -24,7 +61,7 @@ impl MigrationStatus {
     }
 
     /// Returns the most severe problem of the copy.
-    pub(crate) fn finding(&self) -> Option<Finding> {
+    fn finding(&self) -> Option<Finding> {
         let lag = self.lag_revisions.unwrap_or(0);
         let (is_critical, code, sentence, advice) = match self.state {
             MigrationState::None | MigrationState::Finished => return None,

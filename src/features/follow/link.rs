@@ -17,6 +17,7 @@ use crate::{
     client::Dial,
     config::{FollowConfig, Settings},
     members::Members,
+    proto::etcdserverpb::AlarmMember,
 };
 
 /// Interval at which a member asks etcd for its revision, even without reads.
@@ -54,6 +55,8 @@ pub(crate) struct Link {
     pub(super) problem: parking_lot::Mutex<Option<String>>,
     /// The last attempt to take over that this member has given up, with the reason.
     pub(super) last_release: parking_lot::Mutex<Option<(u32, String)>>,
+    /// The alarms of etcd in its last list.
+    pub(super) alarms: parking_lot::Mutex<Vec<AlarmMember>>,
     pub(super) probe_timeout: Duration,
     /// Signals each time that etcd refuses the credentials of this member.
     pub(super) denied: Notify,
@@ -76,6 +79,7 @@ impl Link {
             problem: parking_lot::Mutex::default(),
             last_release: parking_lot::Mutex::default(),
             probe_timeout: PROBE_ELECTION_TIMEOUTS * settings.election_timeout.max(Duration::from_secs(1)),
+            alarms: parking_lot::Mutex::default(),
             denied: Notify::new(),
             state: watch::Sender::new(Err(Outage::from("connecting to etcd".to_owned()))),
             source_revision: AtomicI64::new(0),
@@ -207,6 +211,7 @@ impl Link {
     async fn check_freeze(&self, members: &Members, session: &Session) -> Result<(), Outage> {
         let alarms = timeout(self.probe_timeout, session.alarms()).await.map_err(|_| "no response".to_owned())?;
         let alarms = alarms.map_err(|error| self.explain(&error))?;
+        self.alarms.lock().clone_from(&alarms);
         if is_frozen_by_another(&alarms, members.follow.get().map(|record| record.freeze_base)) {
             let reason = "another cluster of revgate has frozen it to take over, so it may lack later writes: use that \
                           cluster, or restore its backup";

@@ -92,6 +92,7 @@ impl Follower<'_> {
         // Another member may have begun the attempt.
         self.core.enter(WorkKind::TakeOver).await?;
         tracing::info!(step = %"freeze", attempt, "migration step");
+        debug_assert!(!self.link.is_read_only, "a read-only member never freezes etcd");
         session.alarm(AlarmAction::Activate, self.freeze(attempt)).await?;
         tracing::info!(step = %"import", attempt, "migration step");
         let revision = session.header().await?.revision;
@@ -134,6 +135,10 @@ impl Follower<'_> {
 
     /// Disarms the alarms of all attempts up to one that is given up.
     pub(super) async fn thaw(&self, session: &Session, attempt: u32) -> Result<(), Failure> {
+        debug_assert!(
+            !self.record().is_ok_and(|record| record.held_in_term.is_some() && record.attempt <= attempt),
+            "etcd is thawed only after the log has released the attempt"
+        );
         let thaw = async {
             for alarm in session.alarms().await?.into_iter().filter(|alarm| self.is_own(alarm, attempt)) {
                 session.alarm(AlarmAction::Deactivate, alarm).await?;

@@ -11,10 +11,12 @@ use tokio::time::{sleep, timeout};
 use self::comparison::{Verdict, compare};
 pub(crate) use self::scrubber::Scrubber;
 use crate::{
+    features::Health,
     member::{Core, Mode},
     mvcc::DamageExtent,
     proto::{
         etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
+        profile::MemberCheck,
         revgatepb::internal_raft_request::Request,
     },
 };
@@ -78,6 +80,25 @@ impl Repair {
         Some(DamageReport { what, advice: advice.into(), keys: keys.first, keys_total: keys.total, is_quarantined })
     }
 
+    pub(super) fn check(&self, health: &mut Health) {
+        let metrics = &self.0.metrics;
+        let verified = match metrics.scrub_completed.get() {
+            0 => "verified at the start and at each read; no scrub has ended yet",
+            _ => "verified by a scrub and at each read",
+        };
+        let codes = ["damaged", "corrupt", "no_intact_majority", "repairing", "scrub_"];
+        health.checks.push(MemberCheck::new("files", &codes, Ok(verified.into())));
+        if self.0.has_other_voters() {
+            let compared = match metrics.state_agreed.get() {
+                _ if self.0.mode() == Mode::Quarantined => Err("the member is quarantined".into()),
+                _ if self.0.consensus.status().leader == 0 => Err("the member has no leader".into()),
+                0 => Err("no comparison of the data has ended yet".into()),
+                _ => Ok("a majority has the same data".into()),
+            };
+            health.checks.push(MemberCheck::new("comparison", &["not_compared"], compared));
+        }
+    }
+
     /// Acts on the result of a comparison. `is_lasting` is true if a dispute must be taken as real.
     async fn settle(&self, verdict: Verdict, is_lasting: bool) {
         let faults = self.0.figures().faults();
@@ -102,6 +123,7 @@ impl Repair {
                     // A failed transfer only delays the next election.
                     let resign = self.0.consensus.resign("the data of this member is damaged");
                     drop(timeout(self.0.request_timeout, resign).await);
+                    debug_assert!(faults.is_any(), "only a recorded fault condemns the files");
                     self.0.consensus.condemn(reason);
                 }
             }

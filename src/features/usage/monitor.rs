@@ -15,10 +15,11 @@ use super::{
     scan::{self, Largest, SCOPES_MAX, for_any_key},
 };
 use crate::{
+    features::Health,
     input::{format_age, format_bytes},
     member::{Core, WorkKind},
     mvcc::Store,
-    proto::{etcdserverpb::AlarmType, peerpb::member_report::Finding},
+    proto::{etcdserverpb::AlarmType, peerpb::member_report::Finding, profile::MemberCheck},
     usage::{Activity, PREFIX_BYTES_MAX, Scope, Usage},
 };
 
@@ -111,7 +112,7 @@ impl Monitor {
         }
     }
 
-    pub(crate) fn findings(&self, core: &Core) -> Vec<Finding> {
+    pub(crate) fn check(&self, core: &Core, health: &mut Health) {
         self.collect_violations(core);
         // A store that is full already has a finding of its own.
         let filling = self.filling().filter(|_| !core.alarms.is_raised(AlarmType::Nospace));
@@ -126,7 +127,12 @@ impl Monitor {
                      docs/usage.md."
                     .into(),
         });
-        filling.into_iter().chain(exceeded).collect()
+        health.findings.extend(filling.into_iter().chain(exceeded));
+        let result = match core.admit(WorkKind::StaleRead) {
+            Ok(_) => Ok("no prefix fills the store, and no write exceeds a quota".into()),
+            Err(_) => Err("the member reads no keys".into()),
+        };
+        health.checks.push(MemberCheck::new("usage", &["store_filling", "quota_exceeded"], result));
     }
 
     fn filling(&self) -> Option<Finding> {

@@ -238,7 +238,7 @@ impl Membership {
         if voters.is_empty() {
             return Err(ApiError::NotEnoughStartedMembers);
         }
-        let Core { consensus, members, .. } = &self.core;
+        let (consensus, members) = (&self.core.consensus, &self.core.members);
         let is_healthy = async |id: &u64| *id == members.local_id() || consensus.is_up_to_date(*id).await;
         let healthy = join_all(voters.iter().map(&is_healthy)).await.into_iter().filter(|is_healthy| *is_healthy);
         if healthy.count() > voters.len() / 2 { Ok(()) } else { Err(ApiError::UnhealthyCluster) }

@@ -1,4 +1,4 @@
-//! Background tasks that promote learners, raise the feature level, and detect the removal of this member.
+//! Background tasks that promote learners, and detect the removal of this member.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::membership::Membership;
-use crate::{members::FEATURE_LEVEL, proto::peerpb::membership_request::Change};
+use crate::proto::peerpb::membership_request::Change;
 
 /// Number of consecutive checks that a learner must pass before it is promoted.
 const PROMOTION_CHECKS: u32 = 3;
@@ -18,18 +18,11 @@ pub(in crate::service) async fn run(membership: Membership, interval: Duration) 
 }
 
 /// Promotes learners that keep up with the log: at each check, they have all entries that were committed before the
-/// previous check. Also raises the feature level after the last member is upgraded.
+/// previous check.
 async fn promote_learners(membership: &Membership, interval: Duration) {
     let consensus = &membership.core.consensus;
     let (mut leadership, mut passed) = (consensus.leadership(), BTreeMap::new());
     while leadership.wait_for(Option::is_some).await.is_ok() {
-        if membership.core.members.feature_level() < FEATURE_LEVEL {
-            // A new leader may not have applied the membership yet. After an error, the next step fails too.
-            drop(consensus.catch_up().await);
-        }
-        if let Err(error) = membership.core.raise_level(2, None, "an upgrade").await {
-            tracing::debug!(%error, "cannot raise the feature level yet");
-        }
         let committed = consensus.status().committed;
         sleep(interval).await;
         let Some(current) = consensus.membership() else { continue };

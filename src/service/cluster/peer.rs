@@ -1,6 +1,7 @@
 //! The service for the other members of the cluster.
 
 use futures_util::{Stream, stream::BoxStream};
+use prost::Message as _;
 
 use super::membership::Membership;
 use crate::{
@@ -29,7 +30,9 @@ impl PeerService {
         let result = match request.request {
             Some(Request::Lease(request)) => self.core.serve_as_leader(request).await.map(Response::Lease),
             Some(Request::Renewal(request)) => Box::pin(self.renew(request)).await.map(Response::Renewal),
-            Some(Request::Report(_)) => Ok(Response::Report(Box::new(Box::pin(self.status.report_for_peer()).await))),
+            Some(Request::Report(_)) => {
+                Ok(Response::Report(Box::pin(self.status.for_peer()).await.report.unwrap_or_default()))
+            }
             Some(Request::Token(token)) => {
                 let identity = self.core.identify(&Caller::new(Some(token), None)).unwrap_or_default();
                 Ok(Response::Token(pb::TokenResponse { user: identity.user, auth_revision: identity.revision }))
@@ -45,6 +48,11 @@ impl PeerService {
             None => Err(ApiError::UnknownMethod),
         };
         pb::ControlResponse { response: Some(result.unwrap_or_else(refusal)) }
+    }
+
+    /// Returns the encoded profile of this member.
+    pub(crate) async fn profile(&self) -> Vec<u8> {
+        Box::pin(self.status.for_peer()).await.encode_to_vec()
     }
 
     async fn renew(&self, request: pb::RenewalRequest) -> Result<pb::RenewalResponse, ApiError> {

@@ -141,7 +141,7 @@ pub struct PipelineService {
 
 impl PipelineService {
     fn summary(&self) -> MemberSummary {
-        let Core { members, consensus, metrics, .. } = &self.core;
+        let (members, consensus, metrics) = (&self.core.members, &self.core.consensus, &self.core.metrics);
         // While writes are refused, no commit updates the measurement.
         let free_bytes = consensus.disk_full_reason().is_none().then(|| self.core.figures().free_bytes());
         MemberSummary {
@@ -166,7 +166,8 @@ impl PipelineService {
     }
 
     pub(super) fn report_with(&self, watches: Option<HubReport>) -> PipelineReport {
-        let Core { alarms, consensus, quota, metrics, .. } = &self.core;
+        let (alarms, consensus, quota, metrics) =
+            (&self.core.alarms, &self.core.consensus, &self.core.quota, &self.core.metrics);
         let status = consensus.status();
         let stages = Stage::ALL.map(|stage| (stage, metrics.stages.of(stage).recent()));
         PipelineReport {

@@ -3,7 +3,10 @@
 //! The member asks all others at once for their own reports. This needs neither a leader nor a quorum, and ends at a
 //! deadline. Concurrent callers share one round of requests, and nothing runs between rounds.
 
+mod agreement;
+mod checks;
 mod findings;
+mod profile;
 mod report;
 #[cfg(test)]
 mod tests;
@@ -20,14 +23,13 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 pub(crate) use self::{
+    checks::ClusterCheck,
     findings::ClusterFinding,
     view::{ClusterView, MemberView},
 };
 use self::{report::IncomingSnapshot, view::Answer};
 use super::pipeline::{PipelineReport, PipelineService};
 use crate::{
-    config::Settings,
-    consensus::Consensus,
     error::ApiError,
     features::Features,
     member::{Caller, Core},
@@ -35,6 +37,7 @@ use crate::{
     proto::{
         peerpb as pb,
         peerpb::{control_request::Request, control_response::Response},
+        profile::Profile,
     },
 };
 
@@ -54,33 +57,28 @@ pub(crate) struct StatusService {
     inner: Arc<Inner>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Inner {
-    name: String,
-    /// Peer URLs by name, from `--initial-cluster`. They name a member that has not published its name yet.
-    listed: BTreeMap<String, Vec<String>>,
     /// The round in progress.
     round: Mutex<Option<(Instant, Round)>>,
     snapshot: Mutex<Option<IncomingSnapshot>>,
 }
 
 impl StatusService {
-    pub(in crate::service) fn new(core: Core, features: Features, config: &Settings) -> StatusService {
-        let scrub_secs = config.integrity.scrub_interval.map_or(0, |interval| interval.as_secs().max(1));
+    pub(in crate::service) fn new(core: Core, features: Features) -> StatusService {
+        let scrub_secs = core.settings.integrity.scrub_interval.map_or(0, |interval| interval.as_secs().max(1));
         core.metrics.scrub_interval.set(i64::try_from(scrub_secs).unwrap_or(i64::MAX));
-        let listed = config.initial_cluster.iter().map(|(name, urls)| (name.clone(), urls.clone())).collect();
-        let inner = Inner { name: config.name.clone(), listed, round: Mutex::default(), snapshot: Mutex::default() };
-        StatusService { core, features, inner: Arc::new(inner) }
+        StatusService { core, features, inner: Arc::default() }
     }
 
     /// Returns the details of this member, and the view of the cluster. Only operators and users with the role `root`
     /// may call this.
     pub(crate) async fn cluster(&self, caller: &Caller) -> Result<(PipelineReport, ClusterView), ApiError> {
         self.core.require_observer(caller)?;
-        let (pipeline, members) = (self.pipeline(), &self.core.members);
-        let (watches, answers) = tokio::join!(pipeline.watches(ROUND_MAX), self.round());
-        let details = pipeline.report_with(watches);
-        let own = Answer::Report { report: Box::new(self.own_report(&details)), round_trip: None };
+        let members = &self.core.members;
+        let ((details, mut profile), answers) = tokio::join!(self.own_profile(ROUND_MAX), self.round());
+        let (report, now) = (profile.report.take().unwrap_or_default(), profile.unix_millis);
+        let own = Answer::Report { report, round_trip: None, profile: Some((profile, now)) };
         let alarms = self.core.alarms.list();
         let is_auto_promoted = {
             let membership = self.core.consensus.membership().map(|draft| draft.members).unwrap_or_default();
@@ -99,17 +97,22 @@ impl StatusService {
                 is_local,
                 is_auto_promoted: is_auto_promoted(member.id),
                 alarms: own_alarms.map(|alarm| alarm.alarm()).collect(),
-                ..MemberView::new(member, answer.cloned().unwrap_or(Answer::Missing), &self.inner.listed)
+                ..MemberView::new(
+                    member,
+                    answer.cloned().unwrap_or(Answer::Missing),
+                    &self.core.settings.initial_cluster,
+                )
             }
         });
         let following = self.features.migration.report().summary().as_deref().map(text::one_line);
-        Ok((details, ClusterView { following, ..ClusterView::new(members.cluster_id(), views.collect()) }))
+        let view = ClusterView::new(members.cluster_id(), views.collect());
+        let holds = Vec::from_iter(view.members.iter().map(|view| view.profile()?.hold));
+        Ok((details, ClusterView { following, upgrade: Some(self.features.upgrade.status(&holds)), ..view }))
     }
 
-    /// Returns the report of this member for another one.
-    pub(in crate::service) async fn report_for_peer(&self) -> pb::MemberReport {
-        let pipeline = self.pipeline();
-        self.own_report(&pipeline.report_with(pipeline.watches(PEER_WATCHES_WAIT_MAX).await))
+    /// Returns the profile of this member for another one.
+    pub(in crate::service) async fn for_peer(&self) -> Profile {
+        self.own_profile(PEER_WATCHES_WAIT_MAX).await.1
     }
 
     /// Records the arrival of a part of a snapshot.
@@ -117,13 +120,13 @@ impl StatusService {
         *self.inner.snapshot.lock() = Some(IncomingSnapshot::after(chunk));
     }
 
-    fn pipeline(&self) -> PipelineService {
-        PipelineService { core: self.core.clone() }
-    }
-
-    fn own_report(&self, details: &PipelineReport) -> pb::MemberReport {
-        let snapshot = *self.inner.snapshot.lock();
-        report::create((&self.core, &self.features), &self.inner.name, details, snapshot)
+    async fn own_profile(&self, watches_wait_max: Duration) -> (PipelineReport, Profile) {
+        let StatusService { core, features, inner } = self;
+        let pipeline = PipelineService { core: core.clone() };
+        let (watches, health) = tokio::join!(pipeline.watches(watches_wait_max), features.health());
+        let (details, snapshot) = (pipeline.report_with(watches), *inner.snapshot.lock());
+        let report = report::create(core, features, &details, snapshot);
+        (details, profile::create(core, report, health, features.upgrade.hold()))
     }
 
     /// Returns the round in progress, or starts one.
@@ -139,10 +142,10 @@ impl StatusService {
         if let Some((_, round)) = current.as_ref().filter(|(started, _)| started.elapsed() < 2 * ROUND_MAX) {
             return round.clone();
         }
-        let (consensus, inner) = (self.core.consensus.clone(), Arc::clone(&self.inner));
+        let (core, inner) = (self.core.clone(), Arc::clone(&self.inner));
         // A task of its own completes the round even if the first caller disconnects.
         let task = tokio::spawn(async move {
-            let answers = join_all(others.iter().map(|id| ask(&consensus, *id))).await;
+            let answers = join_all(others.iter().map(|id| ask(&core, *id))).await;
             *inner.round.lock() = None;
             Arc::new(others.into_iter().zip(answers).collect())
         });
@@ -152,13 +155,17 @@ impl StatusService {
     }
 }
 
-async fn ask(consensus: &Consensus, id: u64) -> Answer {
+async fn ask(core: &Core, id: u64) -> Answer {
     let sent = Instant::now();
-    match timeout(ROUND_MAX, consensus.ask(id, Request::Report(pb::Empty {}))).await {
-        Ok(Some(Response::Report(report))) => {
-            Answer::Report { report: Box::new(report::bounded(*report)), round_trip: Some(sent.elapsed()) }
-        }
-        Ok(Some(_)) => Answer::Refused { round_trip: sent.elapsed() },
-        Ok(None) | Err(_) => Answer::Missing,
-    }
+    let answer = async {
+        let (report, profile) = match core.consensus.profile_of(id).await.map(profile::bounded) {
+            Some(mut profile) => (profile.report.take()?, Some((profile, core.unix_millis()))),
+            None => match core.consensus.ask(id, Request::Report(pb::Empty {})).await? {
+                Response::Report(report) => (Box::new(report::bounded(*report)), None),
+                _ => return Some(Answer::Refused { round_trip: sent.elapsed() }),
+            },
+        };
+        Some(Answer::Report { report, round_trip: Some(sent.elapsed()), profile })
+    };
+    timeout(ROUND_MAX, answer).await.ok().flatten().unwrap_or(Answer::Missing)
 }

@@ -12,14 +12,17 @@ use super::{
 };
 use crate::{
     apply::ReplicatedState,
-    clock::Clock as _,
+    config::Settings,
     consensus::sim::spawn,
-    features::backup::{
-        Reader, Target,
-        tests::{
-            faulty_store::{BucketFaults, DELAY_MAX, FaultyStore},
-            state::{RestoredState, restore},
+    features::{
+        backup::{
+            Reader, Target,
+            tests::{
+                faulty_store::{BucketFaults, DELAY_MAX, FaultyStore},
+                state::{RestoredState, restore},
+            },
         },
+        follow::Link,
     },
     lease,
     metrics::Metrics,
@@ -55,25 +58,30 @@ struct Backup {
 }
 
 impl Extension for Backup {
-    fn prepare(&self, state: &ReplicatedState) {
+    fn prepare(&self, state: &ReplicatedState, _: &mut Settings) -> Option<Link> {
         let is_small = self.threat != Threat::Compactions && fastrand::bool();
         state.store.start_journal(if is_small { 2 << 10 } else { 1 << 20 }).unwrap();
+        None
     }
 
     fn start(&self, services: &Services, metrics: &Metrics, power: &CancellationToken) {
         self.metrics.lock().push(metrics.clone());
-        let (services, power, writer, retention) =
-            (services.clone(), power.clone(), self.bucket.writer(), self.retention);
-        spawn(async move {
-            let changes = services.features.backup.upload_changes(writer.clone(), CancellationToken::new());
-            let snapshots = services.features.backup.upload_snapshots(writer, retention, CancellationToken::new());
-            tokio::select! {
-                biased;
-                () = power.cancelled() => {}
-                _ = Box::pin(futures_util::future::join(changes, snapshots)) => panic!("the backup has ended"),
-            }
-        });
+        spawn_uploads(services, power, &self.bucket, self.retention);
     }
+}
+
+/// Runs the tasks of the backup until the power fails.
+pub(super) fn spawn_uploads(services: &Services, power: &CancellationToken, bucket: &FaultyStore, retention: Duration) {
+    let (services, power, writer) = (services.clone(), power.clone(), bucket.writer());
+    spawn(async move {
+        let changes = services.features.backup.upload_changes(writer.clone(), CancellationToken::new());
+        let snapshots = services.features.backup.upload_snapshots(writer, retention, CancellationToken::new());
+        tokio::select! {
+            biased;
+            () = power.cancelled() => {}
+            _ = Box::pin(futures_util::future::join(changes, snapshots)) => panic!("the backup has ended"),
+        }
+    });
 }
 
 /// The result of a run.
@@ -144,7 +152,7 @@ async fn change_roles(cluster: Arc<Cluster>, stop: CancellationToken) {
 }
 
 /// Lets the cluster run until the bucket can restore all changes.
-async fn catch_up(cluster: &Cluster) {
+pub(super) async fn catch_up(cluster: &Cluster) {
     let is_complete = || {
         let leader = cluster.leader()?;
         let (metrics, store) = (&leader.metrics, &leader.state.store);

@@ -17,12 +17,13 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    clock::Clocks,
     history::History,
     network::{Endpoint, Network},
 };
 use crate::{
     apply::{Applier, ReplicatedState, fixture},
-    clock::Clock,
+    config::Settings,
     consensus::{
         Consensus, ConsensusOptions,
         pause::Pause,
@@ -30,6 +31,7 @@ use crate::{
     },
     disk::{Disk, sim::SimDisk},
     error::ApiError,
+    features::follow::Link,
     members::{self, Members},
     metrics::Metrics,
     mvcc::{FileScrub, KeyChange, buckets},
@@ -100,29 +102,13 @@ pub(super) fn seeds() -> std::ops::RangeInclusive<u64> {
 /// Runs a test in simulated time.
 pub(super) fn simulate<T: Send + 'static>(seed: u64, test: impl Future<Output = T> + Send + 'static) -> T {
     crate::clock::watchdog::arm();
+    crate::consensus::sim::IS_SIMULATED.set(true);
     fastrand::seed(seed);
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     #[cfg(tokio_unstable)]
     runtime.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
     let result = runtime.enable_time().start_paused(true).build().unwrap().block_on(async { spawn(test).await });
     result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
-}
-
-pub(super) struct SimulatedClock {
-    start: Instant,
-    /// Time by which the wall clock was set forward.
-    pub(super) step: Mutex<Duration>,
-    follows_wall_clock: bool,
-}
-
-impl Clock for SimulatedClock {
-    fn monotonic(&self) -> Duration {
-        if self.follows_wall_clock { self.unix_time() } else { self.start.elapsed() }
-    }
-
-    fn unix_time(&self) -> Duration {
-        self.start.elapsed() + *self.step.lock()
-    }
 }
 
 /// A member from its start to its crash.
@@ -166,7 +152,7 @@ pub(super) fn watch_all(services: &Services, start_revision: i64) -> WatchSessio
 }
 
 /// Ends a watch, and returns all its responses. Blocks the simulation, because the watch hub has its own threads.
-pub(super) fn drain(mut session: WatchSession) -> Vec<WatchOutput> {
+pub(super) fn drain(session: &mut WatchSession) -> Vec<WatchOutput> {
     session.finish();
     let (mut outputs, started) = (Vec::new(), std::time::Instant::now());
     loop {
@@ -185,8 +171,8 @@ fn key_and_value(change: &KeyChange) -> (String, String) {
 
 /// Further tasks of each member.
 pub(super) trait Extension: Send + Sync {
-    /// Runs before the member applies its first entry.
-    fn prepare(&self, state: &ReplicatedState);
+    /// Runs before the member applies its first entry. Returns its link to a followed source.
+    fn prepare(&self, state: &ReplicatedState, settings: &mut Settings) -> Option<Link>;
     fn start(&self, services: &Services, metrics: &Metrics, power: &CancellationToken);
 }
 
@@ -197,6 +183,8 @@ pub(super) struct Cluster {
     pub(super) machines: Mutex<BTreeSet<u64>>,
     /// Removed members, each with the term of the first member that applied the removal.
     removed: Mutex<BTreeMap<u64, u64>>,
+    /// Member into which a test has put a fault.
+    pub(super) damaged: Mutex<Option<u64>>,
     /// Member whose next start uses `force_new_cluster`.
     pub(super) forced: Mutex<Option<u64>>,
     /// Settings of the members that start from now on.
@@ -204,7 +192,7 @@ pub(super) struct Cluster {
     pub(super) conditions: Mutex<Conditions>,
     pub(super) defect: Option<Defect>,
     pub(super) network: Arc<Mutex<Network>>,
-    pub(super) clock: Arc<SimulatedClock>,
+    pub(super) clock: Arc<Clocks>,
     pub(super) history: Mutex<History>,
     /// Revision at which each key was created.
     pub(super) creations: Mutex<BTreeMap<String, i64>>,
@@ -237,13 +225,14 @@ impl Cluster {
             size,
             machines: Mutex::new((1..=size).collect()),
             removed: Mutex::default(),
+            damaged: Mutex::default(),
             forced: Mutex::default(),
             flags: Mutex::new(Flags::DEFAULT),
             conditions: Mutex::new(conditions),
             creations: Mutex::default(),
             defect,
             network: Arc::default(),
-            clock: Arc::new(SimulatedClock { start: Instant::now(), step: Mutex::default(), follows_wall_clock }),
+            clock: Clocks::new(follows_wall_clock),
             history: Mutex::default(),
             deletions: Mutex::default(),
             members: Mutex::default(),
@@ -317,14 +306,15 @@ impl Cluster {
         if self.member(id).is_some() {
             return;
         }
-        let (dir, metrics, mut config) = (self.data_dir(id), Metrics::new(), fixture::config(-1));
+        let (dir, metrics, mut config) = (self.data_dir(id), Metrics::new(), Settings::from(fixture::config(-1)));
+        config.data_dir.clone_from(&dir);
         config.peers.learners_max = 1;
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::default());
         disk.create_dir_all(&dir).unwrap();
-        let mut state = fixture::open_state_with_clock(disk.clone(), &dir, self.clock.clone(), &metrics).unwrap();
+        let mut state = fixture::open_state_with_clock(disk.clone(), &dir, self.clock.of(id), &metrics).unwrap();
         state.members = Arc::new(self.stored_members(id, &state));
         state.hub.run_in_lockstep();
-        self.extension.iter().for_each(|extension| extension.prepare(&state));
+        let link = self.extension.as_ref().and_then(|extension| extension.prepare(&state, &mut config));
         let pause = Pause::default();
         let (power, sync_time, revision) =
             (CancellationToken::new(), watch::Sender::new(self.conditions.lock().sync_time), state.store.revision());
@@ -338,7 +328,7 @@ impl Cluster {
         let engine = (state.store.clone(), Applier::new(state.clone(), &config, &metrics));
         let consensus =
             Consensus::start_simulated(self.options(id), transport, disks, engine, metrics.clone(), &pause).await;
-        let services = Services::new(&config, state.clone(), consensus.clone(), &metrics);
+        let services = Services::with_settings(&config, state.clone(), consensus.clone(), link, &metrics);
         self.extension.iter().for_each(|extension| extension.start(&services, &metrics, &power));
 
         let mut network = self.network.lock();
@@ -371,11 +361,13 @@ impl Cluster {
         self.check();
         let Some(member) = self.members.lock().remove(&id) else { return };
         self.network.lock().members.remove(&id);
-        let (session, mut next, _) = member.running.lock().take().unwrap();
-        let mut is_compacted = false;
-        for output in drain(session) {
+        let (mut session, mut next, _) = member.running.lock().take().unwrap();
+        let mut has_ended = false;
+        for output in drain(&mut session) {
             match output {
-                WatchOutput::Control(response) => is_compacted |= response.compact_revision > next,
+                WatchOutput::Control(response) => {
+                    has_ended |= response.compact_revision > next || (response.canceled && response.created)
+                }
                 WatchOutput::Events { events, .. } => {
                     events.iter().filter(|event| event.record.revision.sub == 0).for_each(|event| {
                         assert_eq!(event.record.revision.main, next, "the watch of member {id} is out of order");
@@ -385,7 +377,10 @@ impl Cluster {
                 }
             }
         }
-        assert!(is_compacted || next > member.state.store.revision(), "the watch of member {id} has missed {next}");
+        assert!(
+            has_ended || session.failure().is_some() || next > member.state.store.revision(),
+            "the watch of member {id} has missed {next}"
+        );
         member.power.cancel();
         member.pause.end();
         member.state.hub.close();
@@ -427,9 +422,9 @@ impl Cluster {
     }
 
     /// Records the new changes of all members, and checks the invariants.
-    fn check(&self) {
+    pub(super) fn check(&self) {
         assert_eq!(self.network.lock().violations, [""; 0]);
-        for member in self.members() {
+        for member in self.members().into_iter().filter(|member| *self.damaged.lock() != Some(member.id)) {
             assert_eq!(member.consensus.failed().now_or_never(), None, "member {} has failed", member.id);
             let faults = member.state.store.faults();
             assert!(!faults.is_any(), "I17: false alarm: {:?} {:?}", faults.damage(), faults.difference());
@@ -442,7 +437,7 @@ impl Cluster {
             self.check_removals(&member);
             let (store, mut observed) = (&member.state.store, member.observed.lock());
             assert!(store.revision() >= *observed, "I8: the revision of member {} has decreased", member.id);
-            while *observed < store.revision() {
+            while *observed < store.revision() && !store.has_gaps() {
                 let from = store.compact_revision().max(*observed + 1);
                 for set in store.changes_since(from, usize::MAX, usize::MAX).unwrap() {
                     set.changes.iter().for_each(|change| self.record_lifetime(change));

@@ -31,7 +31,7 @@ where
 }
 
 /// Gives a member a record that the others lack, as a defect in apply would.
-fn set_record(member: &Member, value: Option<&'static str>) {
+pub(super) fn set_record(member: &Member, value: Option<&'static str>) {
     let write = BucketWrite { bucket: buckets::AUTH_ROLES, key: "role".into(), value: value.map(Into::into) };
     member.state.store.stage(vec![write]);
 }
@@ -66,7 +66,7 @@ fn a_leader_that_differs_from_the_majority_resigns_and_stops() {
 fn without_a_majority_the_members_raise_the_alarm_until_the_third_one_decides() {
     diverging(async |cluster, [leader, differing, away]| {
         cluster.isolate(away.id);
-        let watch = watch_all(&differing.services, 1);
+        let mut watch = watch_all(&differing.services, 1);
         set_record(&differing, Some("extra"));
         leader.put("key", "new").await.unwrap();
         wait_until("two alarms", || leader.state.alarms.list().len() == 2).await;
@@ -74,7 +74,7 @@ fn without_a_majority_the_members_raise_the_alarm_until_the_third_one_decides() 
             assert_eq!(member.get("key", true).await, Err(ApiError::Corrupt));
             assert_eq!(member.consensus.failed().now_or_never(), None);
         }
-        assert!(!drain(watch).iter().any(|output| matches!(output, WatchOutput::Events { .. })));
+        assert!(!drain(&mut watch).iter().any(|output| matches!(output, WatchOutput::Events { .. })));
         cluster.network.lock().cut.clear();
         wait_until("a verdict", || differing.consensus.is_condemned()).await;
         wait_until("an end of the alarm", || !away.state.alarms.is_raised_by(leader.id, AlarmType::Corrupt)).await;

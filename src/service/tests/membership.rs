@@ -22,7 +22,7 @@ use crate::{
 const TOKEN: &str = "etcd-cluster";
 
 impl Member {
-    async fn add(&self, is_learner: bool) -> Result<u64, ApiError> {
+    pub(super) async fn add(&self, is_learner: bool) -> Result<u64, ApiError> {
         let request =
             pb::MemberAddRequest { peer_ur_ls: vec![format!("http://m{}:1", fastrand::u32(10..))], is_learner };
         Ok(self.call(self.services.cluster.member_add(&Caller::default(), request)).await?.member.unwrap().id)
@@ -58,7 +58,7 @@ impl Member {
 }
 
 impl Cluster {
-    async fn start_new(&self, id: u64) -> Arc<Member> {
+    pub(super) async fn start_new(&self, id: u64) -> Arc<Member> {
         self.machines.lock().insert(id);
         Box::pin(self.restart(id)).await;
         self.member(id).unwrap()

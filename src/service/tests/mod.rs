@@ -8,10 +8,14 @@
 
 mod backup;
 mod clients;
+mod clock;
 mod cluster;
 mod differences;
 mod episodes;
+mod features;
 mod followers;
+mod gate;
+mod health;
 mod history;
 mod locks;
 mod lost_log_ends;
@@ -20,4 +24,7 @@ mod network;
 mod random;
 mod scenarios;
 mod slow;
+mod source;
+mod stack;
 mod status;
+mod upgrade;

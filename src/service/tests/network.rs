@@ -200,6 +200,12 @@ impl Transport for Endpoint {
         responses.map(deliver).buffered(256).boxed()
     }
 
+    fn profile(&self, to: u64) -> PeerCall<Vec<u8>> {
+        let is_old = self.network.lock().old_members.contains_key(&to);
+        let call = self.call(to, 0, async |service| service.profile().await);
+        call.map(move |profile| if is_old { Err(reset()) } else { profile }).boxed()
+    }
+
     fn snapshot(&self, to: u64, chunk: pb::SnapshotChunk) -> PeerCall<pb::SnapshotResponse> {
         let network = Arc::clone(&self.network);
         self.call(to, chunk.encoded_len(), async move |service| {

@@ -91,7 +91,7 @@ fn random_flags() -> Flags {
     }
 }
 
-fn hash_history(cluster: &Cluster) -> u64 {
+pub(super) fn hash_history(cluster: &Cluster) -> u64 {
     let mut hasher = DefaultHasher::new();
     cluster.history.lock().hash(&mut hasher);
     hasher.finish()
@@ -121,7 +121,7 @@ async fn inject(cluster: &Cluster) {
         8 => cluster.network.lock().loss_percent = fastrand::u32(..20),
         9 => _ = member.sync_time.send_replace(millis(300)),
         10 => _ = member.sync_time.send_replace(millis(60_000)),
-        11 => *cluster.clock.step.lock() += millis(3_600_000),
+        11 => *cluster.clock.skews.lock().entry(id).or_default() += millis(3_600_000),
         12 => member.state.store.flush(Box::new(drop)),
         13 | 14 => {
             for member in cluster.members() {

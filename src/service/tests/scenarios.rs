@@ -286,7 +286,7 @@ fn a_watch_on_a_member_that_is_behind_reports_nothing_before_its_start() {
         leader.put("key", "wanted").await.unwrap();
         cluster.settle().await;
         let mut revisions = Vec::new();
-        for output in drain(session) {
+        for output in drain(&mut session) {
             match output {
                 WatchOutput::Events { events, .. } => {
                     revisions.extend(events.iter().map(|event| event.record.revision.main))

@@ -14,6 +14,7 @@ use crate::{
     apply::DELETED_KEYS_MAX,
     consensus::sim::spawn,
     error::ApiError,
+    member::Core,
     proto::{
         etcdserverpb::{LeaseKeepAliveRequest, LeaseRevokeRequest},
         revgatepb::internal_raft_request::Request,
@@ -292,6 +293,7 @@ fn a_large_deletion_takes_one_revision_once_all_members_are_upgraded() {
             leader.revoke(lease).await.unwrap();
             assert_eq!(leader.state.store.revision(), before + revisions);
             cluster.network.lock().old_members.clear();
+            leader.services.features.upgrade.finish(&Caller::default()).await.unwrap();
         }
         cluster.finish().await;
     });
@@ -317,8 +319,10 @@ fn a_revocation_that_would_exhaust_the_memory_is_refused_unless_the_lease_has_ex
     scenario(1, async |_, leader, _| {
         let keys = 3 * DELETED_KEYS_MAX;
         let id = Cluster::fill_lease(&leader, keys).await.unwrap();
-        let (mut core, revoke) = (leader.services.core.clone(), || Request::LeaseRevoke(LeaseRevokeRequest { id }));
-        core.quota.key_memory_bytes_max = 2 * leader.state.store.key_memory_bytes();
+        let revoke = || Request::LeaseRevoke(LeaseRevokeRequest { id });
+        let (state, consensus) = (leader.state.clone(), leader.consensus.clone());
+        let mut core = Core::new(&leader.services.core.settings, state, consensus, None, &leader.metrics);
+        core.quota_mut().unwrap().key_memory_bytes_max = 2 * leader.state.store.key_memory_bytes();
         let refusal = core.propose(&Caller::default(), revoke()).await.unwrap_err().to_string();
         assert!(refusal.contains("fits into the memory"), "{refusal}");
         assert_eq!(leader.state.lessor.key_count(id), keys);

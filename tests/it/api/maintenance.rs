@@ -52,12 +52,9 @@ fn leadership_can_only_move_to_the_current_leader() {
 }
 
 #[test]
-fn validates_enables_and_cancels_downgrades() {
+fn reports_no_downgrade_that_it_cannot_make() {
     let mut member = Member::start();
     let accepted = r#"{"header":@1,"version":"3.7"}"#;
-    for version in ["3.6", "3.6.0", "3.6.1", "3.6.0-rc.1", "03.6.1"] {
-        member.expect(DOWNGRADE, &format!(r#"{{"action":"VALIDATE","version":"{version}"}}"#), accepted);
-    }
     for version in ["3.7.0", "3.5.0", "3.8.0"] {
         let body = format!(r#"{{"action":"ENABLE","version":"{version}"}}"#);
         member.expect_error(DOWNGRADE, &body, (400, 3, "etcdserver: invalid downgrade target version"));
@@ -68,12 +65,21 @@ fn validates_enables_and_cancels_downgrades() {
     let (status, code) = refusal(400, 3);
     member.expect_error(DOWNGRADE, r#"{"action":7}"#, (status, code, "etcdserver: unknown method"));
     member.expect(DOWNGRADE, r#"{"action":"CANCEL"}"#, accepted);
-    member.expect(DOWNGRADE, r#"{"action":"ENABLE","version":"3.6"}"#, accepted);
-    let status = member.call("/v3/maintenance/status", "{}");
-    assert_eq!(status["downgradeInfo"], json!({"enabled": true, "targetVersion": "3.6.0"}));
-    let busy = (400, 9, "etcdserver: cluster has a downgrade job in progress");
-    member.expect_error(DOWNGRADE, r#"{"action":"VALIDATE","version":"3.6"}"#, busy);
-    member.expect(DOWNGRADE, r#"{"action":"CANCEL"}"#, accepted);
+    if is_omitted() {
+        // etcd can downgrade.
+        return;
+    }
+    let reason = "etcdserver: revgate cannot downgrade to another version of etcd: the way back to an earlier release of \
+                  revgate needs no call, and `revgate status` shows if it is open";
+    for version in ["3.6", "3.6.0", "3.6.1", "3.6.0-rc.1", "03.6.1"] {
+        for action in ["VALIDATE", "ENABLE"] {
+            member.expect_error(
+                DOWNGRADE,
+                &json!({"action": action, "version": version}).to_string(),
+                (400, 9, reason),
+            );
+        }
+    }
     assert_eq!(member.call("/v3/maintenance/status", "{}")["downgradeInfo"], json!({}));
 }
 
@@ -126,7 +132,7 @@ fn a_learner_can_be_added_changed_and_removed() {
 }
 
 #[test]
-fn members_and_downgrades_survive_a_restart() {
+fn members_survive_a_restart() {
     if is_omitted() {
         // After a change of its peer URLs, etcd does not start again without the other members.
         return;
@@ -139,7 +145,6 @@ fn members_and_downgrades_survive_a_restart() {
     let own = list["members"][0]["ID"].clone();
     client.call(UPDATE, &json!({"ID": own, "peerURLs": ["http://127.0.0.1:2399"]}));
     client.call(ADD, &json!({"peerURLs": ["http://127.0.0.1:3333"], "isLearner": true}));
-    client.call(DOWNGRADE, &json!({"action": "ENABLE", "version": "3.6"}));
     let before = client.call("/v3/cluster/member/list", &json!({}))["members"].clone();
     server.kill();
 
@@ -153,8 +158,6 @@ fn members_and_downgrades_survive_a_restart() {
         }
     }
     assert_eq!(after, before);
-    let status = client.call("/v3/maintenance/status", &json!({}));
-    assert_eq!(status["downgradeInfo"], json!({"enabled": true, "targetVersion": "3.6.0"}));
 }
 
 #[test]

@@ -107,6 +107,15 @@ fn unknown_module_is_found() {
 }
 
 #[test]
+fn a_write_past_the_gate_is_found() {
+    let code = "//! Code.\nfn f() { core.consensus.propose(command) }\n";
+    assert_eq!(
+        violation_of("service/mod.rs", code),
+        "src/service/mod.rs:2: `propose` bypasses the gate: use a method of `Core`"
+    );
+}
+
+#[test]
 fn async_below_consensus_is_found() {
     assert_eq!(
         violation_of("apply/mod.rs", "//! Apply.\nasync fn f() {}\n"),

@@ -1,40 +1,98 @@
-//! The upgrade of a cluster from a released program, while a client writes.
+//! Upgrades from a released program and back, while a client writes.
 
-use std::{env, fs};
+use std::{env, ffi::OsString, fs};
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{
     harness::{Cluster, WAIT_MAX, try_call},
     membership::Writer,
 };
-use crate::support::wait_until;
+use crate::support::{revgate, wait_until};
 
-/// Upgrades one member after another. Rolls back the first one once, and lets members of both versions lead.
+fn released() -> OsString {
+    env::var_os("REVGATE_OLD_BINARY").expect("REVGATE_OLD_BINARY names a released program")
+}
+
+impl Cluster {
+    fn start_released(size: usize) -> Cluster {
+        let mut cluster = Cluster::new(size, &[]);
+        cluster.program = Some(released());
+        cluster.start_all();
+        cluster
+    }
+
+    /// Restarts a member with the released or the current program, and lets it lead.
+    fn switch(&mut self, member: usize, is_old: bool) {
+        self.stop(member);
+        self.program = is_old.then(released);
+        self.start_all();
+        let running = fs::read(format!("/proc/{}/exe", self.members[&member].process_id())).unwrap();
+        assert_eq!(running == fs::read(released()).unwrap(), is_old, "the old and the new program must differ");
+        let target = json!({"targetID": self.status(member)["header"]["member_id"]});
+        wait_until("a transfer", WAIT_MAX, || {
+            try_call(&mut self.client(self.leader()), "/v3/maintenance/transfer-leadership", &target)
+        });
+        let output = self.members[&member].output();
+        assert!(!output.contains("waiting for the first snapshot"), "member {member} has given up its files");
+    }
+
+    fn command(&self, arguments: &[&str]) -> (i32, String, String) {
+        revgate(&[arguments, &[&format!("--endpoint=http://{}", self.addresses[0]), "--command-timeout=60s"]].concat())
+    }
+
+    fn upgrade_status(&self) -> Value {
+        serde_json::from_str::<Value>(&self.command(&["status", "--json"]).1).unwrap()["upgrade"].take()
+    }
+}
+
 #[test]
 #[ignore = "needs a released program: .ci/run upgrade"]
-fn an_upgrade_loses_no_acknowledged_write() {
-    let old = env::var_os("REVGATE_OLD_BINARY").expect("REVGATE_OLD_BINARY names a released program");
-    let old_bytes = fs::read(&old).unwrap();
-    let mut cluster = Cluster::new(3, &[]);
-    cluster.program = Some(old.clone());
-    cluster.start_all();
-    let writer = Writer::start(&cluster);
-    writer.step("upgrade", &mut cluster, |cluster| {
-        for (member, is_old) in [(0, false), (0, true), (1, false), (2, false), (0, false)] {
-            cluster.stop(member);
-            cluster.program = is_old.then(|| old.clone());
-            cluster.start_all();
-            let running = fs::read(format!("/proc/{}/exe", cluster.members[&member].process_id())).unwrap();
-            assert_eq!(running == old_bytes, is_old, "the old and the new program must differ");
-            let target = json!({"targetID": cluster.status(member)["header"]["member_id"]});
-            wait_until("a transfer", WAIT_MAX, || {
-                try_call(&mut cluster.client(cluster.leader()), "/v3/maintenance/transfer-leadership", &target)
+fn an_upgrade_and_its_rollback_lose_no_acknowledged_write() {
+    for size in [3, 1] {
+        let mut cluster = Cluster::start_released(size);
+        let writer = Writer::start(&cluster);
+        for (name, is_old) in [("upgrade", false), ("roll back", true), ("upgrade again", false)] {
+            writer.step(&format!("{size} members: {name}"), &mut cluster, |cluster| {
+                for member in 0..size {
+                    cluster.switch(member, is_old);
+                    writer.progress();
+                }
             });
-            writer.progress();
-            let output = cluster.members[&member].output();
-            assert!(!output.contains("waiting for the first snapshot"), "member {member} has given up its files");
         }
+        writer.step("finish", &mut cluster, |cluster| {
+            let (code, _, errors) = cluster.command(&["upgrade", "finish"]);
+            assert_eq!((code, &cluster.upgrade_status()["is_held"]), (0, &json!(false)), "{errors}");
+        });
+        if size > 1 {
+            writer.step("shrink to 1", &mut cluster, Cluster::shrink_to_one);
+        }
+    }
+}
+
+/// Up to 4d680eb, a single member begins at feature level 1.
+#[test]
+#[ignore = "needs a released program: .ci/run upgrade"]
+fn a_hold_outlasts_a_restart_and_ends_with_a_command_that_says_so() {
+    const DAY_SECS: u64 = 86_400;
+    let mut cluster = Cluster::start_released(1);
+    let left = |cluster: &Cluster| cluster.upgrade_status()["hold_left_seconds"].as_u64().unwrap();
+    cluster.switch(0, false);
+    let before = wait_until("the hold passes", WAIT_MAX, || Some(left(&cluster)).filter(|left| *left < DAY_SECS - 2));
+    cluster.switch(0, false);
+    assert!((DAY_SECS / 2..=before).contains(&left(&cluster)));
+    assert!(cluster.command(&["status"]).1.contains("the way back to the previous release stays open for 23 h"));
+    for warns in [true, false] {
+        let (code, _, errors) = cluster.command(&["quota", "set", "a/", "--keys", "1"]);
+        assert_eq!((code, errors.contains("this ends the way back")), (0, warns), "{errors}");
+    }
+}
+
+#[test]
+fn a_new_store_starts_at_the_highest_level() {
+    let cluster = Cluster::start(1, &[]);
+    wait_until("the level", WAIT_MAX, || {
+        (cluster.upgrade_status()["feature_level"] == revgate::members::FEATURE_LEVEL).then_some(())
     });
-    writer.step("shrink to 1", &mut cluster, Cluster::shrink_to_one);
+    assert!(!cluster.members[&0].output().contains("way back"));
 }

@@ -49,7 +49,7 @@ fn documents_exactly_the_paths_that_exist() {
     let mut expected: BTreeSet<&str> = routes.iter().flat_map(|route| &route.paths).map(String::as_str).collect();
     expected.extend(["/version", "/health", "/metrics", "/livez", "/livez/{check}", "/readyz", "/readyz/{check}"]);
     expected.extend(["/debug/watchers", "/debug/pipeline", "/debug/cluster", "/debug/usage", "/openapi.json"]);
-    expected.extend(["/migration", "/migration/finish", "/migration/abort"]);
+    expected.extend(["/migration", "/migration/finish", "/migration/abort", "/upgrade/finish"]);
     expected.extend(["/kv", "/kv/{key}", "/kv/{folder}/", "/lock/{name}", "/revision"]);
     expected.extend(["/quota", "/quota/{prefix}"]);
     assert_eq!(paths, expected);

@@ -37,7 +37,7 @@ pub(crate) struct ClusterFinding<S = Severity> {
 }
 
 impl ClusterFinding {
-    fn warning(code: &str, sentence: String, evidence: Vec<String>, advice: &str) -> ClusterFinding {
+    pub(super) fn warning(code: &str, sentence: String, evidence: Vec<String>, advice: &str) -> ClusterFinding {
         let (code, advice) = (code.to_owned(), advice.to_owned());
         ClusterFinding { severity: Severity::Warning, code, member: None, sentence, evidence, advice }
     }
@@ -71,35 +71,11 @@ impl ClusterView {
                 .extend(own.into_iter().map(|finding| ClusterFinding { member: Some(view.name.clone()), ..finding }));
         }
         findings.extend(self.corrupt().into_iter().chain(self.partial_backup()));
+        findings.extend(self.differing_settings().into_iter().chain(self.differing_clocks()));
         // Damage and the loss of the quorum explain other critical findings, so one of them becomes the verdict.
         let is_cause = |code: &str| ["no_quorum", "no_intact_majority", "damaged", "corrupt"].contains(&code);
         findings.sort_by_key(|finding| (finding.severity, !is_cause(&finding.code)));
         findings
-    }
-
-    /// Returns a summary of the findings. Without findings, it says what was checked, and what was not.
-    pub(crate) fn verdict(&self, findings: &[ClusterFinding]) -> String {
-        match findings {
-            [only] => return only.sentence.clone(),
-            [first, ..] => return format!("{} There are {} findings in all.", first.sentence, findings.len()),
-            [] => {}
-        }
-        let is_alone = self.members.len() == 1;
-        let responding = if is_alone { String::new() } else { format!("all {} members respond, ", self.members.len()) };
-        let mut verdict = format!("All is well: {responding}no step is stuck or slow, and there is enough space.");
-        let mut add = |missing: &str, is_missing: fn(&MemberReport) -> bool| {
-            let views: Vec<_> = self.members.iter().filter(|view| view.report().is_some_and(is_missing)).collect();
-            match views.len() {
-                0 => {}
-                count if count == self.members.len() => verdict += &format!(" {missing}."),
-                _ => verdict += &format!(" {missing} on {}.", names(views)),
-            }
-        };
-        add("No scrub has ended yet", |report| report.scrub_age_secs.is_none());
-        if !is_alone {
-            add("No comparison of the data has ended yet", |report| report.agreement_age_secs.is_none());
-        }
-        verdict
     }
 
     fn local_name(&self) -> &str {
@@ -221,9 +197,8 @@ impl ClusterView {
             "corrupt" | "follower_unreachable" | "replication_behind" => true,
             "no_leader" if view.is_local => false,
             "no_leader" => is_refilling(view) || (self.leader().is_none() && has_local(code)),
-            "quota_full" | "store_filling" | "quota_exceeded" | "follow_stopped" | "follow_copying" => {
-                !view.is_local && has_local(code)
-            }
+            "quota_full" | "store_filling" | "quota_exceeded" | "follow_stopped" | "follow_copying"
+            | "follow_alarm" => !view.is_local && has_local(code),
             _ => false,
         };
         let findings = report.findings.iter().filter(|finding| !is_explained(&finding.code)).map(|finding| {
@@ -389,7 +364,7 @@ fn last(event: &str, age_secs: Option<u64>) -> String {
         .map_or_else(|| format!("no {event} since the start"), |age| format!("last {event} {} ago", format_age(age)))
 }
 
-fn names(views: Vec<&MemberView>) -> String {
+pub(super) fn names(views: Vec<&MemberView>) -> String {
     let names: Vec<&str> = views.into_iter().map(|view| &*view.name).collect();
     match names.split_last() {
         Some((last, others)) if !others.is_empty() => format!("{} and {last}", others.join(", ")),

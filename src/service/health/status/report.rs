@@ -10,7 +10,6 @@ use tokio::time::Instant;
 
 use super::text::one_line;
 use crate::{
-    clock::Clock as _,
     features::{Features, repair::DamageReport},
     member::Core,
     proto::{peerpb as pb, peerpb::member_report as part},
@@ -18,7 +17,7 @@ use crate::{
 };
 
 /// Maximum number of items in a list of a report.
-const ITEMS_MAX: usize = 20;
+pub(super) const ITEMS_MAX: usize = 20;
 /// Maximum number of followers in a report.
 const FOLLOWERS_MAX: usize = 256;
 /// Maximum number of bytes that a report shows of a key.
@@ -48,8 +47,8 @@ impl IncomingSnapshot {
 
 /// Returns the report of this member.
 pub(super) fn create(
-    (core, features): (&Core, &Features),
-    name: &str,
+    core: &Core,
+    features: &Features,
     details: &PipelineReport,
     snapshot: Option<IncomingSnapshot>,
 ) -> pb::MemberReport {
@@ -79,7 +78,7 @@ pub(super) fn create(
         snapshot.index > details.indexes.applied && snapshot.last_chunk_at.elapsed() < CHUNK_AGE_MAX
     });
     bounded(pb::MemberReport {
-        name: name.into(),
+        name: core.settings.name.clone(),
         version: env!("CARGO_PKG_VERSION").into(),
         uptime_secs: details.member.uptime.as_secs(),
         leader: details.leader,
@@ -98,15 +97,7 @@ pub(super) fn create(
         damage: features.repair.damage().map(damage),
         snapshot: snapshot.map(|snapshot| snapshot.progress),
         certificates,
-        findings: features
-            .migration
-            .report()
-            .finding()
-            .into_iter()
-            .chain(findings)
-            .chain(features.backup.findings())
-            .chain(features.usage.monitor.findings(core))
-            .collect(),
+        findings: findings.collect(),
         has_backup: metrics.backup_enabled.get() != 0,
     })
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{view::MemberState, *};
 use crate::{
     features::repair::DamageReport,
-    proto::{etcdserverpb::AlarmType, peerpb::member_report as part},
+    proto::{etcdserverpb::AlarmType, peerpb::member_report as part, profile::MemberCheck},
     service::Severity,
 };
 
@@ -31,7 +31,8 @@ impl Fixture {
                 ..pb::MemberReport::default()
             };
             let member = Member { id, name: format!("m{id}"), ..Member::default() };
-            let answer = Answer::Report { report: Box::new(report), round_trip: None };
+            let answer =
+                Answer::Report { report: Box::new(report), round_trip: None, profile: Some(Default::default()) };
             MemberView { is_local: id == 2, ..MemberView::new(member, answer, &BTreeMap::new()) }
         };
         Fixture((1..=3).map(view).collect())
@@ -75,8 +76,10 @@ fn a_healthy_cluster_survives_one_failure_and_names_checks_that_have_not_ended()
     assert_eq!((view.failures_tolerated(), view.members[0].role()), (1, "leader"));
     assert!(view.members.iter().all(|member| member.state() == MemberState::Healthy));
     assert!(verdict(&view).starts_with("All is well: all 3 members") && !verdict(&view).contains("yet"));
-    let view = Fixture::new().with(3, |report| report.scrub_age_secs = None).view();
-    assert!(verdict(&view).ends_with("No scrub has ended yet on m3."));
+    let mut view = view;
+    let Answer::Report { profile: Some((profile, _)), .. } = &mut view.members[2].answer else { panic!("no profile") };
+    profile.checks.push(MemberCheck::new("backup", &[], Err("no snapshot".into())));
+    assert_eq!(verdict(&view), "No problem was found, but not everything was checked (m3: no snapshot).");
 }
 
 #[test]

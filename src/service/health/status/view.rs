@@ -5,10 +5,12 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::text::one_line;
 use crate::{
+    features::upgrade::UpgradeStatus,
     members::Member,
     proto::{
         etcdserverpb::AlarmType,
         peerpb::{MemberReport, member_report as part},
+        profile::Profile,
     },
     service::{format_bytes, health::diagnosis::APPLY_LAG_ENTRIES_MIN},
 };
@@ -20,7 +22,12 @@ const NOT_STORING: [&str; 2] = ["disk_full", "log_stuck"];
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Answer {
     /// The report. That of the local member has no round trip.
-    Report { report: Box<MemberReport>, round_trip: Option<Duration> },
+    Report {
+        report: Box<MemberReport>,
+        round_trip: Option<Duration>,
+        /// The profile, with the local time at which it arrived. Older releases send none.
+        profile: Option<(Profile, u64)>,
+    },
     /// The member runs a release without reports.
     Refused { round_trip: Duration },
     /// The member did not respond in time.
@@ -97,6 +104,17 @@ impl MemberView {
 
     pub(crate) fn report(&self) -> Option<&MemberReport> {
         if let Answer::Report { report, .. } = &self.answer { Some(report) } else { None }
+    }
+
+    pub(crate) fn profile(&self) -> Option<&Profile> {
+        if let Answer::Report { profile: Some((profile, _)), .. } = &self.answer { Some(profile) } else { None }
+    }
+
+    /// Returns how far the member's clock is ahead of the local one, and the largest error, in milliseconds.
+    pub(crate) fn clock_offset(&self) -> Option<(i64, u64)> {
+        let Answer::Report { profile: Some((profile, arrived)), round_trip, .. } = &self.answer else { return None };
+        let error = round_trip.unwrap_or_default().as_millis() as u64 / 2;
+        Some((profile.unix_millis.wrapping_add(error).wrapping_sub(*arrived).cast_signed(), error))
     }
 
     pub(crate) fn is_reachable(&self) -> bool {
@@ -192,6 +210,7 @@ pub(crate) struct ClusterView {
     pub(crate) members: Vec<MemberView>,
     /// A sentence about the state and the lag, if the local member follows etcd.
     pub(crate) following: Option<String>,
+    pub(crate) upgrade: Option<UpgradeStatus>,
 }
 
 impl ClusterView {
@@ -216,7 +235,7 @@ impl ClusterView {
                 (_, None) => None,
             };
         }
-        let mut view = ClusterView { cluster_id, members, following: None };
+        let mut view = ClusterView { cluster_id, members, following: None, upgrade: None };
         if !view.has_quorum() {
             // The reports may still name a leader, but its role and its figures are outdated.
             for member in &mut view.members {

@@ -1,0 +1,97 @@
+//! The profile of this member: its checks, its mode, and the settings that the members compare.
+
+use super::{
+    report::{ITEMS_MAX, bounded as bounded_report},
+    text::one_line,
+};
+use crate::{
+    config::{AuthTokens, AutoCompaction, Settings},
+    features::Health,
+    member::{Core, Mode},
+    proto::{
+        peerpb::{MemberReport, member_report::Finding},
+        profile::{Hold, MemberCheck, Profile},
+    },
+};
+
+/// Returns the profile of this member.
+pub(super) fn create(core: &Core, mut report: MemberReport, health: Health, hold: Hold) -> Profile {
+    let (mode, Health { mut checks, findings, settings }) = (core.mode(), health);
+    report.findings.extend(findings);
+    if !report.findings.iter().any(|finding| finding.is_critical) {
+        report.findings.extend(failing_writes(core, mode));
+    }
+    let writes = match mode {
+        _ if core.failing_writes().is_some() => Err("recent writes have failed".into()),
+        Mode::Serving | Mode::Following if core.leader() == 0 => Err("the member has no leader".into()),
+        Mode::Serving | Mode::Following if !core.alarms.list().is_empty() => Err("an alarm is raised".into()),
+        Mode::Serving | Mode::Following => Ok("the writes of clients do not fail".into()),
+        Mode::ReadOnly => Ok("--follow-read-only refuses them".into()),
+        _ => Err(format!("the mode is {}: {}", mode.name(), core.cause(mode))),
+    };
+    checks.insert(0, MemberCheck::new("writes", &["writes_failing", "quota_full", "disk_full"], writes));
+    if !report.certificates.is_empty() {
+        checks.push(MemberCheck::new("certificates", &["certificate_"], Ok("none expires soon".into())));
+    }
+    let settings = shared_settings(&core.settings).into_iter().chain(settings);
+    bounded(Profile {
+        report: Some(Box::new(report)),
+        mode: mode.name().into(),
+        checks,
+        settings: settings.map(|(flag, value)| (flag.into(), value)).collect(),
+        unix_millis: core.unix_millis(),
+        hold: Some(hold),
+    })
+}
+
+fn failing_writes(core: &Core, mode: Mode) -> Option<Finding> {
+    let evidence = if mode == Mode::Failed {
+        core.cause(mode)
+    } else {
+        let (count, error, age) = core.failing_writes()?;
+        format!("{count} writes in a row, the last one {} s ago: {error}", age.as_secs())
+    };
+    Some(Finding {
+        is_critical: true,
+        code: "writes_failing".into(),
+        sentence: "The writes of clients fail.".into(),
+        evidence: vec![evidence],
+        advice: "Read the logs of this member and of the leader, and those of etcd if the cluster follows one.".into(),
+    })
+}
+
+/// Returns the flags whose differences make a result depend on the member, or on the leader.
+fn shared_settings(settings: &Settings) -> [(&'static str, String); 7] {
+    let compaction = match settings.auto_compaction {
+        AutoCompaction::Off => "0".into(),
+        AutoCompaction::Periodic(time) => format!("{time:?}"),
+        AutoCompaction::Revision(count) => format!("{count} revisions"),
+    };
+    let tokens = match &settings.auth_tokens {
+        AuthTokens::Simple { .. } => "simple".into(),
+        AuthTokens::Jwt(jwt) => format!("jwt,sign-method={}", jwt.sign_method),
+    };
+    [
+        ("auth-token", tokens),
+        ("auto-compaction-retention", compaction),
+        ("election-timeout", settings.election_timeout.as_millis().to_string()),
+        ("heartbeat-interval", settings.heartbeat_interval.as_millis().to_string()),
+        ("max-request-bytes", settings.request_bytes_max.to_string()),
+        ("max-txn-ops", settings.txn_ops_max.to_string()),
+        ("quota-backend-bytes", settings.quota_backend_bytes.to_string()),
+    ]
+}
+
+/// Returns a profile within the limits of a report.
+pub(super) fn bounded(mut profile: Profile) -> Profile {
+    profile.report = profile.report.map(|report| Box::new(bounded_report(*report)));
+    profile.mode = one_line(&profile.mode);
+    profile.checks.truncate(ITEMS_MAX);
+    for check in &mut profile.checks {
+        check.codes.truncate(ITEMS_MAX);
+        (check.name, check.detail) = (one_line(&check.name), one_line(&check.detail));
+    }
+    let settings = profile.settings.iter().take(ITEMS_MAX);
+    profile.settings = settings.map(|(flag, value)| (one_line(flag), one_line(value))).collect();
+    profile
+}
