@@ -8,7 +8,7 @@ use super::{
     harness::{Cluster, WAIT_MAX, try_call},
     membership::Writer,
 };
-use crate::support::{revgate, wait_until};
+use crate::{files::revgate, support::wait_until};
 
 fn released() -> OsString {
     env::var_os("REVGATE_OLD_BINARY").expect("REVGATE_OLD_BINARY names a released program")
