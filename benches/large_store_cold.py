@@ -21,7 +21,6 @@ from follow import PAGE_KEYS, STORE_VALUE_BYTES, Grpc, Table, cpu_seconds, field
 from large_store_cache import CACHED_SHARE, Evictor, cached_share, evict, memory_cgroup
 from large_store_members import NO_QUOTA, data_file, fill, p99, repeating, require_space, start, status
 from launcher import WAIT_SECONDS_MAX, Member
-
 from usage import CONNECTIONS
 
 HOT_KEYS = range(8)

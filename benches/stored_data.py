@@ -18,7 +18,6 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
 from follow import Table, cpu_seconds
 from launcher import Member
-
 from usage import call
 
 KEYS = 40_000
