@@ -382,7 +382,7 @@ restore:
 follow:
   # Client URLs of etcd with their ports, all http:// or all https://. If empty, the store is independent.
   endpoints: []
-  # Refuses writes, leases and locks instead of forwarding them to etcd.
+  # Refuses writes, leases and locks instead of forwarding them to etcd. Also refuses `revgate migrate finish`.
   readOnly: false
   # Secret with ca.crt, the CA of etcd.
   tlsSecret: ""

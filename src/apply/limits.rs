@@ -20,7 +20,7 @@ pub(super) const COMMAND_KEYS_MAX: u64 = if cfg!(test) { 2_000 } else { 200_000 
 /// atomic takes steps of this size.
 pub const DELETED_KEYS_MAX: u64 = if cfg!(test) { 100 } else { 100_000 };
 /// Like [`DELETED_KEYS_MAX`], for the total length of the keys, in bytes.
-pub(super) const DELETED_BYTES_MAX: u64 = if cfg!(test) { 20_000 } else { 16 * 1024 * 1024 };
+pub(crate) const DELETED_BYTES_MAX: u64 = if cfg!(test) { 20_000 } else { 16 * 1024 * 1024 };
 /// Maximum size of the stored values that one command may write again with `ignore_value`, in bytes.
 pub(super) const KEPT_BYTES_MAX: u64 = if cfg!(test) { 2 << 20 } else { 16 * 1024 * 1024 };
 /// Memory that a pair takes in a response besides its key and its value, in bytes.

@@ -47,6 +47,7 @@ pub use self::{
 };
 pub(crate) use self::{
     follow::{is_local, refused_while_following},
+    limits::DELETED_BYTES_MAX,
     prefix_quotas::{possible_puts, predict_violation},
 };
 use crate::{

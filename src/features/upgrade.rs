@@ -140,6 +140,10 @@ impl Upgrade {
 
     /// Raises the level when the hold ends, if this member leads then.
     pub(super) async fn run(&self) {
+        let (feature_level, Hold { left_secs, is_new_store, .. }) = (self.core.members.feature_level(), self.hold());
+        if self.is_held() && !is_new_store {
+            tracing::info!(feature_level, left_secs, "holding the feature level, so that the upgrade can be undone");
+        }
         let mut leadership = self.core.consensus.leadership();
         while !self.is_new_and_alone() && leadership.wait_for(Option::is_some).await.is_ok() && self.is_held() {
             let left_secs = self.raise_if_due().await.unwrap_or_else(|error| {

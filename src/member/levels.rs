@@ -45,12 +45,14 @@ impl Core {
             ids.filter(|id| Some(*id) != leaving).map(|id| async move { (id, self.feature_level_of(id).await) });
         let refused = |reason| Err(ApiError::MembershipRefused(reason));
         for (id, supported) in join_all(asked).await {
+            let name = self.members.get(id).map(|member| member.name).filter(|name| !name.is_empty());
+            let name = name.unwrap_or_else(|| format!("{id:x}"));
             match supported {
                 Some(supported) if supported >= needed => level = level.min(supported),
                 // A removal skips unreachable members. Otherwise, two lost members would block each other's removal.
                 None if leaving.is_some() => level = needed,
-                Some(_) => return refused(format!("member {id:x} runs an older version: upgrade it first")),
-                None => return refused(format!("the version of member {id:x} is unknown: start or remove it first")),
+                Some(_) => return refused(format!("member {name} runs an older version: upgrade it first")),
+                None => return refused(format!("the version of member {name} is unknown: start or remove it first")),
             }
         }
         if level > before {

@@ -73,12 +73,17 @@ impl Core {
         let cost = self.cost_of(&request).await?;
         let _within_rates = self.admit_to_prefixes(&identity, &request, cost.permit.is_none()).await?;
         let _space = self.reserve_space(&identity, &request, cost.rewritten_bytes).await?;
+        let is_atomic = self.may_be_atomic(&request)?;
+        let must_flush = is_atomic && self.may_replay_in_part(&request);
         let proposal = {
-            let is_atomic = self.may_be_atomic(&request)?;
             let command = InternalRaftRequest { required_auth_revision, is_atomic, ..command(Some(identity), request) };
             self.consensus.propose_timed(command, cost)
         };
         let (outcome, stages) = proposal.await;
+        if must_flush && outcome.is_ok() {
+            // The command has succeeded, and a full disk must not fail the deletes that would free it.
+            drop(Box::pin(timeout(self.request_timeout, self.flush())).await);
+        }
         Ok(UnaryResponse { stages, ..outcome?.into() })
     }
 
@@ -153,17 +158,31 @@ impl Core {
         InternalRaftRequest { is_atomic, ..command(None, request) }
     }
 
+    /// Returns the number of keys in a delete or a revocation that can take several steps.
+    fn deleted_keys(&self, request: &Request) -> Option<u64> {
+        match request {
+            Request::DeleteRange(delete) if !delete.prev_kv => Some(
+                self.state.store.known_and_live_keys(&KeyRange::new(delete.key.clone(), delete.range_end.clone())).1,
+            ),
+            Request::LeaseRevoke(revoke) => Some(self.state.lessor.key_count(revoke.id)),
+            _ => None,
+        }
+    }
+
+    /// Returns true if the previous release, replaying this command after a crash, might delete only a part of its keys.
+    fn may_replay_in_part(&self, request: &Request) -> bool {
+        let is_large =
+            |keys: u64| keys.saturating_mul(self.settings.request_bytes_max as u64) > apply::DELETED_BYTES_MAX;
+        self.members.feature_level() < Feature::AtomicDeletes.level()
+            && !self.members.is_new_store()
+            && self.deleted_keys(request).is_some_and(is_large)
+    }
+
     /// Returns true for a delete or a revocation that all members can apply in one step. Fails if that step would
     /// exhaust the memory, because it would do so again at every start.
     fn may_be_atomic(&self, request: &Request) -> Result<bool, ApiError> {
-        let ReplicatedState { store, lessor, members, .. } = &self.state;
-        let keys = match request {
-            Request::DeleteRange(delete) if !delete.prev_kv => {
-                store.known_and_live_keys(&KeyRange::new(delete.key.clone(), delete.range_end.clone())).1
-            }
-            Request::LeaseRevoke(revoke) => lessor.key_count(revoke.id),
-            _ => return Ok(false),
-        };
+        let ReplicatedState { store, members, .. } = &self.state;
+        let Some(keys) = self.deleted_keys(request) else { return Ok(false) };
         if !members.allows(Feature::AtomicDeletes) {
             return Ok(false);
         }

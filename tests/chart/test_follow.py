@@ -171,6 +171,9 @@ def test_follows_with_a_certificate_and_a_user_and_continues_without_the_values(
             run_job(rendered, "test", pod, new)
             status = migrate(pod, "status", *root)
             assert (status["state"], status["is_read_only"]) == ("following", True)
+        rendered = objects(cluster(1), AUTH, TLS, CERTIFICATE, USER, values, follow(readOnly=False))
+        with Pod(new, rendered, {"username": "root", "password": PASSWORD}) as pod:
+            pod.wait_until_ready()
             assert migrate(pod, "finish", "--yes", *root)["state"] == "finished"
     rendered = objects(cluster(1), AUTH)
     with Pod(new, rendered) as pod:

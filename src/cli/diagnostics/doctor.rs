@@ -25,6 +25,9 @@ use crate::{
 
 /// Exit code if a member could not be reached.
 pub(in crate::cli) const EXIT_UNREACHABLE: u8 = 2;
+/// Verdict for a member that reports neither findings nor checks.
+pub(super) const OLDER_VERDICT: &str =
+    "No problem was found, but not everything was checked (this member runs an older release).";
 /// Longest time to wait for a response that a report has already shown to be unlikely.
 const EXPLAINED_WAIT_MAX: Duration = Duration::from_millis(1_400);
 /// Interval at which a member is asked for its leader while a login is pending.
@@ -200,6 +203,8 @@ async fn diagnose(flags: &ClientFlags, endpoint: &str) -> Result<Diagnosis, Clie
     }
     if findings.is_empty() && report["cluster"].is_null() {
         verdict += " Only this member was checked, because it runs an older release.";
+    } else if findings.is_empty() && report["cluster"]["checks"].is_null() {
+        verdict = OLDER_VERDICT.into();
     }
     Ok(Diagnosis { endpoint: endpoint.to_owned(), verdict, findings, report: Some(report) })
 }
@@ -233,7 +238,8 @@ fn unreachable(endpoint: &str, error: &ClientError) -> Diagnosis {
         ClientError::Refused { .. } => (
             "no_answer",
             "The member responds with an error. Writes may be stuck, including logins.",
-            "Use a URL of --listen-metrics-urls without --user: it needs no login. Otherwise, read the latest logs.",
+            "Use a URL of --listen-metrics-urls without --user: it needs no login. With --follow, run \
+             `revgate migrate status`. Otherwise, read the latest logs.",
         ),
         ClientError::Flags(_) => (
             "wrong_address",

@@ -6,7 +6,7 @@ use clap::Args;
 use futures_util::future::select_ok;
 use serde_json::Value;
 
-use super::doctor::{EXIT_UNREACHABLE, checks_text, connect, findings_text, read_report};
+use super::doctor::{EXIT_UNREACHABLE, OLDER_VERDICT, checks_text, connect, findings_text, read_report};
 use crate::{
     api::{ClusterDiagnosis, ClusterJson, MemberJson},
     cli::{
@@ -86,6 +86,7 @@ fn to_text(ClusterDiagnosis { verdict, findings, cluster }: &ClusterDiagnosis) -
     let summary = format!(
         "Cluster {cluster_id}, seen from {seen_from}: {leader}, {healthy_voters} of {voters} voters healthy. {survives}"
     );
+    let verdict = if findings.is_empty() && cluster.checks.is_empty() { OLDER_VERDICT } else { verdict };
     let is_alone = cluster.members.len() == 1;
     let table = output::table(COLUMN_HEADINGS, cluster.members.iter().map(|member| row(member, is_alone)));
     let following = cluster.following.as_ref().map(|summary| field(summary) + "\n").unwrap_or_default();

@@ -27,6 +27,14 @@ pub(in crate::cli) fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Parses a duration that needs a unit unless it is 0, because a wrong guess could not be undone.
+pub(super) fn duration_with_unit(text: &str) -> Result<Duration, String> {
+    match parse_duration(text)? {
+        duration if is_plain_number(text) && !duration.is_zero() => Err("add a unit, as in 24h".into()),
+        duration => Ok(duration),
+    }
+}
+
 /// Parses a duration whose plain numbers are milliseconds, and returns it in milliseconds.
 pub(super) fn milliseconds(text: &str) -> Result<u64, String> {
     whole(Duration::from_millis(1), "milliseconds", text)

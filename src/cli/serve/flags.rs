@@ -6,7 +6,7 @@ use clap::{ArgAction, Args, ValueEnum};
 
 use super::{
     backup_flags::BackupFlags,
-    flag_values::{duration, milliseconds, seconds},
+    flag_values::{duration, duration_with_unit, milliseconds, seconds},
     follow_flags::FollowFlags,
     tls_flags::{PeerTlsFlags, TlsFlags},
 };
@@ -330,7 +330,7 @@ pub(in crate::cli) struct ServeFlags {
     pub(super) auto_repair: bool,
 
     /// Time after an upgrade of all members in which the previous release can still open the store.
-    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration_with_unit)]
     pub(super) upgrade_hold: Duration,
 
     #[command(flatten)]

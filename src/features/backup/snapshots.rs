@@ -1,6 +1,6 @@
 //! Checks that the end of the timeline can be restored, uploads snapshots, and deletes what the retention allows.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -46,13 +46,11 @@ impl Snapshots<'_> {
         let (Snapshots { backup, writer, stop, .. }, core) = (self, &self.backup.core);
         // The end is read first, so the list contains all objects up to it.
         let Some((timeline, end)) = backup.uploaded() else { return Ok(()) };
-        let list = async {
-            backup.presence.find_loss(&writer.bucket).await?.into_iter().for_each(|object| backup.add_loss(object));
-            Catalog::recent(&writer.bucket, timeline).await
-        };
+        let list = backup.presence.list(&writer.bucket, timeline, |object| backup.add_loss(object));
         let Some(catalog) = stop.run_until_cancelled(list).await else { return Ok(()) };
         let mut catalog = catalog?;
-        let broken = why_broken(&catalog, end);
+        let losses = backup.open_losses.load(Ordering::Relaxed);
+        let broken = why_broken(&catalog, end).or((losses > 0).then_some("objects were lost"));
         match broken {
             Some(_) => backup.fall_behind(Task::Snapshots),
             None => backup.catch_up(Task::Snapshots),
@@ -64,10 +62,15 @@ impl Snapshots<'_> {
             tracing::info!(%timeline, revision = object.to.revision, bytes = object.stored_bytes, reason, "uploaded a snapshot");
             core.metrics.backup_uploaded_bytes.inc_by(object.stored_bytes);
             backup.catch_up(Task::Snapshots);
+            backup.open_losses.fetch_sub(losses, Ordering::Relaxed);
             catalog.snapshots.push(object);
         }
         debug_assert_eq!(why_broken(&catalog, end), None, "old objects are deleted only if the end can be restored");
-        catalog.snapshots.last().into_iter().for_each(|newest| backup.presence.expect(timeline, *newest));
+        catalog
+            .changes
+            .iter()
+            .chain(catalog.snapshots.last())
+            .for_each(|object| backup.presence.expect(timeline, *object));
         backup.succeed(Task::Snapshots);
         let created = catalog.snapshots.last().filter(|_| backup.uploaded().is_some());
         core.metrics

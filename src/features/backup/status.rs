@@ -1,6 +1,11 @@
 //! The progress of the backup: shared by its tasks, and shown in metrics, in the log and by `doctor`.
 
-use std::{collections::BTreeSet, fmt::Display, time::Duration};
+use std::{
+    collections::BTreeSet,
+    fmt::Display,
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
@@ -52,12 +57,20 @@ pub(crate) struct Backup {
     /// Wakes the task for snapshots.
     pub(super) review: Notify,
     pub(super) presence: Presence,
+    /// Number of losses after which no snapshot was uploaded yet.
+    pub(super) open_losses: AtomicU64,
     pub(super) core: Core,
 }
 
 impl Backup {
     pub(crate) fn new(core: Core) -> Backup {
-        Backup { progress: Mutex::default(), review: Notify::new(), presence: Presence::default(), core }
+        Backup {
+            progress: Mutex::default(),
+            review: Notify::new(),
+            presence: Presence::default(),
+            open_losses: AtomicU64::new(0),
+            core,
+        }
     }
 
     /// Begins or ends the responsibility of this member. At first, nothing is known to be in the backup.
@@ -129,8 +142,9 @@ impl Backup {
 
     /// Records that an object has disappeared, and asks for a new snapshot.
     pub(super) fn add_loss(&self, object: String) {
-        tracing::error!(object, "objects of the backup were deleted, uploading a new snapshot");
+        tracing::error!(object, "objects of the backup were deleted or changed, uploading a new snapshot");
         self.core.metrics.backup_gaps.inc();
+        self.open_losses.fetch_add(1, Ordering::Relaxed);
         self.progress.lock().loss = Some((object, Instant::now()));
         self.fall_behind(Task::Snapshots);
         self.review.notify_one();
@@ -157,7 +171,8 @@ impl Backup {
             // The leader reports this check.
             _ => None,
         };
-        let describe = |age: Duration| format!("the bucket had the newest objects {} ago", format_age(age.as_secs()));
+        let describe =
+            |age: Duration| format!("the bucket had all objects of the newest state {} ago", format_age(age.as_secs()));
         health.checks.extend(result.map(|result| MemberCheck::new("backup", &["backup_"], result.map(describe))));
         health.findings.extend(self.findings());
     }
@@ -204,8 +219,8 @@ impl Backup {
         let loss = progress.loss.as_ref().filter(|(_, at)| at.elapsed() < GAP_REPORTED_FOR).map(|(object, at)| {
             finding(
                 "backup_lost",
-                "Objects of the backup were deleted: earlier states may be lost.".into(),
-                vec![format!("{object} is gone, found {} s ago", at.elapsed().as_secs())],
+                "Objects of the backup were deleted or changed: earlier states may be lost.".into(),
+                vec![format!("{object} is gone or has another size, found {} s ago", at.elapsed().as_secs())],
                 "Find out what has deleted them. The member uploads a new snapshot; then run `revgate backup verify`.",
             )
         });

@@ -45,6 +45,14 @@ impl Backup {
         while stop.run_until_cancelled(async { leadership.wait_for(Option::is_some).await.is_ok() }).await == Some(true)
         {
             self.set_responsible(true);
+            let serve_reports = async {
+                loop {
+                    self.presence.asked.notified().await;
+                    let Some((timeline, _)) = self.uploaded() else { continue };
+                    // The report shows an error.
+                    drop(self.presence.list(&bucket, timeline, |object| self.add_loss(object)).await);
+                }
+            };
             // The lag must grow while a request hangs.
             let publish_lag = async {
                 while stop.run_until_cancelled(sleep(UPLOAD_INTERVAL)).await.is_some() {
@@ -55,7 +63,7 @@ impl Backup {
             tokio::select! {
                 () = Box::pin(uploader.lead()) => {}
                 () = publish_lag => {}
-                never = self.presence.serve(&bucket, |object| self.add_loss(object)) => match never {},
+                () = Box::pin(serve_reports) => {}
             }
             let is_behind = |(_, end)| core.figures().journal_bytes_after(end) != Some(0);
             if stop.is_cancelled() && !uploader.is_replaced() && self.uploaded().is_none_or(is_behind) {
@@ -172,8 +180,10 @@ impl Uploader<'_> {
     /// Returns the timeline of this cluster, and the position from which to continue it.
     async fn find_end(&self) -> Result<(Timeline, Position), Failure> {
         let (state, consensus) = (self.core.admit(WorkKind::BackUp)?, &self.core.consensus);
+        // Listed first, so that a wrong URL does not end the way back after an upgrade.
+        let timelines = self.writer.bucket.timelines().await?;
         self.core.require(Feature::Backup, "--backup-url").await?;
-        let (lineage, timelines) = (state.members.lineage().id, self.writer.bucket.timelines().await?);
+        let lineage = state.members.lineage().id;
         let Some(timeline) = timelines.iter().copied().rfind(|timeline| timeline.lineage == lineage) else {
             if !timelines.is_empty() && state.store.revision() == 1 {
                 tracing::warn!("store is empty, but the backup has earlier data: see revgate backup restore");

@@ -48,6 +48,9 @@ impl MigrationStatus {
     pub(crate) fn summary(&self) -> Option<String> {
         let state = match (self.state, self.lag_revisions) {
             (MigrationState::None | MigrationState::Finished, _) => return None,
+            _ if self.endpoints.is_empty() => {
+                return Some("The cluster follows etcd, but this member lacks --follow.".into());
+            }
             (MigrationState::Stopped, _) => "stopped".to_owned(),
             _ if !self.is_reachable => "etcd is unreachable".to_owned(),
             (MigrationState::Copying, _) => "copying".to_owned(),
@@ -72,6 +75,12 @@ impl MigrationStatus {
                 "Send the clients to etcd, or to the cluster that has taken over from it. If --follow names another \
              cluster, correct it. If etcd was restored or replaced, save a snapshot of this copy, and start all \
              members again with empty data directories.",
+            ),
+            _ if self.endpoints.is_empty() => (
+                true,
+                "follow_unreachable",
+                "This member lacks --follow: writes and linearizable reads fail.".to_owned(),
+                "Start it with the same --follow as the other members.",
             ),
             _ if !self.is_reachable => (
                 true,

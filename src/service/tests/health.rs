@@ -43,7 +43,10 @@ fn a_deleted_backup_fails_its_check_at_once_and_is_uploaded_again() {
         simulate(1, async move {
             let (cluster, stack) = Stack::start(|_, settings| settings.backup = backup()).await;
             cluster.warm_up().await;
-            let revision = cluster.settle().await.put("key", "value").await.unwrap();
+            let leader = cluster.settle().await;
+            leader.put("key", "old").await.unwrap();
+            catch_up(&cluster).await;
+            let revision = leader.put("key", "new").await.unwrap();
             catch_up(&cluster).await;
             assert_eq!(cluster.open_checks().await, [""; 0]);
 
@@ -53,7 +56,8 @@ fn a_deleted_backup_fails_its_check_at_once_and_is_uploaded_again() {
 
             let bucket = stack.bucket.writer().bucket;
             let timeline = bucket.timelines().await.unwrap()[0];
-            bucket.delete_through(timeline, kind, u64::MAX).await.unwrap();
+            // The newest changes stay.
+            bucket.delete_through(timeline, kind, leader.consensus.status().applied - 1).await.unwrap();
             let open = cluster.open_checks().await.concat();
             assert!(open.starts_with("backup failed") && open.contains("were deleted"), "{open}");
             cluster.run_for(ELECTION_TIMEOUT).await;

@@ -6,7 +6,7 @@ use super::{
     cluster::{Cluster, ELECTION_TIMEOUT, simulate},
     stack::{Stack, backup},
 };
-use crate::{config::Settings, members::FEATURE_LEVEL, service::Caller, usage::Quota};
+use crate::{apply::DELETED_KEYS_MAX, config::Settings, members::FEATURE_LEVEL, service::Caller, usage::Quota};
 
 const HOLD: Duration = Duration::from_secs(30);
 
@@ -83,4 +83,35 @@ fn a_backup_raises_the_level_but_a_new_member_does_not() {
         cluster.run_for(HOLD / 2).await;
         assert_eq!((level(&cluster), cluster.settle().await.state.members.voters().len()), (2, 4));
     });
+}
+
+#[test]
+fn a_bucket_that_does_not_work_keeps_the_way_back_open() {
+    simulate(1, async {
+        let (cluster, stack) = Stack::start(|state, settings| {
+            state.members.raise_feature_level(2);
+            settings.backup = backup();
+        })
+        .await;
+        stack.bucket.faults.lock().refused = 100;
+        cluster.run_for(HOLD).await;
+        assert_eq!(level(&cluster), 2);
+    });
+}
+
+#[test]
+fn a_single_member_leaves_no_large_delete_for_the_previous_release_to_replay() {
+    simulate(1, async {
+        let cluster = Cluster::start(1, None).await;
+        let member = cluster.settle().await;
+        member.state.members.raise_feature_level(2);
+        member.revoke(Cluster::fill_lease(&member, 2 * DELETED_KEYS_MAX).await.unwrap()).await.unwrap();
+        assert_eq!(member.state.store.durable_position().index, member.consensus.status().applied);
+    });
+}
+
+#[test]
+fn the_hold_needs_a_unit() {
+    let hold = |text: &str| Settings::from_flags(["--upgrade-hold", text]).ok().map(|settings| settings.upgrade_hold);
+    assert_eq!(["30s", "0", "24"].map(hold), [Some(HOLD), Some(Duration::ZERO), None]);
 }

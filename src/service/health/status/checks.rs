@@ -40,7 +40,7 @@ impl ClusterView {
         let mut checks = vec![done("pipeline", &[], "no step is stuck or slow, and there is enough space")];
         if self.members.len() > 1 {
             checks.push(done("members", &MEMBER_CODES, "all respond, and follow the leader"));
-            checks.push(done("settings", &["settings_differ"], "the members agree"));
+            checks.push(done("settings", &["settings_differ", "backup_partial"], "the members agree"));
             checks.push(done("clocks", &["clock_differs"], "the members agree"));
         }
         for view in &self.members {
