@@ -153,6 +153,17 @@ async fn take_over(member: Arc<Member>) -> Result<(), ApiError> {
     member.call(member.services.features.migration.finish(&Caller::default())).await.map(drop)
 }
 
+/// Writes to the source, as a client that has not moved yet, and reads from the cluster at once.
+async fn write_to_source(cluster: Arc<Cluster>, source: Arc<Member>, stop: CancellationToken) {
+    while let Some(member) = next_member(&cluster, 1_000, &stop).await {
+        if let Ok(written) = source.put("direct", &fastrand::u64(..).to_string()).await
+            && let Ok((revision, _)) = member.get("direct", false).await
+        {
+            assert!(revision >= written, "stale read: revision {revision} after the source has acknowledged {written}");
+        }
+    }
+}
+
 /// Adds a key below the prefix with the quota.
 async fn add_limited_key(member: Arc<Member>) -> Result<i64, ApiError> {
     let key = format!("limited/{}", fastrand::u64(..));
@@ -165,6 +176,7 @@ async fn run() -> Run {
     let (run, stop) = (Run { cluster: Arc::clone(&cluster), stack }, CancellationToken::new());
     let mut clients = Vec::from(["a", "a", "b"].map(|key| spawn(use_key(cluster.clone(), key, stop.clone()))));
     clients.push(spawn(hold_leases(cluster.clone(), stop.clone()).map(drop)));
+    clients.push(spawn(write_to_source(cluster.clone(), run.stack.source.member.clone(), stop.clone())));
     cluster.settle().await;
     let is_damaged_early = fastrand::bool();
     Box::pin(run.phase(is_damaged_early)).await;
