@@ -248,6 +248,11 @@ impl WatchSession {
                 self.failure = Some(error);
                 return Poll::Ready(None);
             }
+            // An incomplete copy has revisions without events, so a shutdown must not wait for them.
+            if self.finishing && polled.is_pending() && self.core.admit(WorkKind::Watch).is_err() {
+                self.failure = Some(ApiError::Stopped);
+                return Poll::Ready(None);
+            }
             let Some(delivery) = ready!(polled) else { return Poll::Ready(None) };
             if let Some(delivery) = self.permit(delivery) {
                 return Poll::Ready(Some(self.split(delivery)));

@@ -255,3 +255,15 @@ fn a_read_only_leader_does_not_freeze_etcd_for_another_member() {
         member.put("key", "new").await.unwrap();
     });
 }
+
+#[test]
+fn a_shutdown_does_not_wait_for_the_events_of_an_incomplete_copy() {
+    simulate(1, async {
+        let (cluster, stack, member) = start(Mode::Copying).await;
+        let mut session = watch_all(&member.services, 0);
+        cause(Mode::Copying, &cluster, &stack, &member).await;
+        member.state.store.skip_to(9);
+        drain(&mut session);
+        assert_eq!(session.failure(), Some(ApiError::Stopped));
+    });
+}
