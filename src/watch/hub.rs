@@ -110,6 +110,8 @@ impl Hub {
     /// thread and must not block. If the hub is closed, `reply` is dropped without being called.
     pub fn report(&self, streams_max: usize, reply: impl FnOnce(HubReport) + Send + 'static) {
         self.threads.shared.inbox.push_command(Command::Report { streams_max, reply: Box::new(reply) });
+        #[cfg(test)]
+        self.threads.shared.inbox.wait_for_hub();
     }
 
     /// Wakes the readers of all streams, so that they check if they may continue.

@@ -21,8 +21,14 @@ impl ClusterView {
             }
         }
         let findings = flags.into_iter().filter(|(_, values)| values.len() > 1).map(|(flag, values)| {
-ClusterFinding::warning("settings_differ", format!("The members have different values of --{flag}."), values.into_iter().map(|(value, views)| format!("{}: {value}", names(views))).collect(), "Give all members the same value, one at a time. Until then, results depend on the member or on the leader.")
-});
+            ClusterFinding::warning(
+                "settings_differ",
+                format!("The members have different values of --{flag}."),
+                values.into_iter().map(|(value, views)| format!("{}: {value}", names(views))).collect(),
+                "Give all members the same value, one at a time. Until then, results depend on the member or on the \
+                 leader.",
+            )
+        });
         findings.collect()
     }
 
@@ -35,11 +41,17 @@ ClusterFinding::warning("settings_differ", format!("The members have different v
         };
         clocks.retain(|((offset, error), _)| offset.abs_diff(median) > CLOCK_OFFSET_MILLIS_MAX + error + median_error);
         let findings = clocks.into_iter().map(|((offset, error), view)| {
-let (millis, side) = (offset.abs_diff(median), if offset > median { "ahead of" } else { "behind" });
-let time = format_age(millis.saturating_add(500) / 1_000);
-let finding = ClusterFinding::warning("clock_differs", format!("The clock of {} is {time} {side} that of {}.", view.name, reference.name), vec![format!("{millis} ms, measured to within {} ms", error + median_error)], "Synchronize the clocks, for example with NTP. The times of changes and of backups come from the leader.");
-ClusterFinding { member: Some(view.name.clone()), ..finding }
-});
+            let (millis, side) = (offset.abs_diff(median), if offset > median { "ahead of" } else { "behind" });
+            let time = format_age(millis.saturating_add(500) / 1_000);
+            let finding = ClusterFinding::warning(
+                "clock_differs",
+                format!("The clock of {} is {time} {side} that of {}.", view.name, reference.name),
+                vec![format!("{millis} ms, measured to within {} ms", error + median_error)],
+                "Synchronize the clocks, for example with NTP. The times of changes and of backups come from the \
+                 leader.",
+            );
+            ClusterFinding { member: Some(view.name.clone()), ..finding }
+        });
         findings.collect()
     }
 }
