@@ -1,6 +1,7 @@
 //! Source of time for leases and timers. They use a [`Clock`] and never the system's clock directly, so that tests can
 //! control the time.
 
+mod timekeeper;
 #[cfg(test)]
 pub(crate) mod watchdog;
 
@@ -8,6 +9,8 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
+
+pub(crate) use self::timekeeper::{Reading, SourcedTime, TimeSource, Timekeeper, Witness};
 
 /// A source of time.
 pub trait Clock: Send + Sync + 'static {

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     auth::Identity,
-    clock::Clock,
+    clock::{Clock, SourcedTime},
     config::Config,
     error::ApiError,
     members::{FEATURE_LEVEL, Feature, Lineage, Members, NewMember},
@@ -58,10 +58,10 @@ pub struct Applier {
     response_bytes: ReservedBytes,
     /// Time spent on passing changes to the watch hub.
     notify_time: Duration,
-    /// Time of the entry that is applied next, in milliseconds since the Unix epoch.
-    entry_millis: Option<u64>,
+    /// Time of the entry that is applied next.
+    entry_time: Option<SourcedTime>,
     /// Time of the entry in progress.
-    current_millis: Option<u64>,
+    current_time: Option<SourcedTime>,
 }
 
 impl Applier {
@@ -75,8 +75,8 @@ impl Applier {
             is_awaited: true,
             response_bytes: ReservedBytes::default(),
             notify_time: Duration::ZERO,
-            entry_millis: None,
-            current_millis: None,
+            entry_time: None,
+            current_time: None,
             state,
         }
     }
@@ -121,9 +121,9 @@ impl Applier {
         Arc::clone(self.state.lessor.clock())
     }
 
-    /// Sets the time of the entry that is applied next, in milliseconds since the Unix epoch.
-    pub(crate) fn set_entry_time(&mut self, millis: Option<u64>) {
-        self.entry_millis = millis;
+    /// Sets the time of the entry that is applied next.
+    pub(crate) fn set_entry_time(&mut self, time: Option<SourcedTime>) {
+        self.entry_time = time;
     }
 
     /// Returns the time spent on passing changes to the watch hub since the last call.
@@ -178,15 +178,18 @@ impl Applier {
         commands: &[InternalRaftRequest],
         is_awaited: bool,
     ) -> Result<Vec<Result<Applied, ApiError>>, ApplyFatal> {
-        let millis = self.entry_millis.take();
+        let time = self.entry_time.take();
         if position.index <= self.position.index {
             return Ok(Vec::new());
         }
-        (self.is_awaited, self.current_millis) = (is_awaited, millis);
+        (self.is_awaited, self.current_time) = (is_awaited, time);
         let mut outcomes = Vec::with_capacity(commands.len());
         let mut began = Instant::now();
         // Members of an earlier level would store no stamps, and all members must have the same.
-        let millis = millis.filter(|_| self.state.members.allows(Feature::Stamps));
+        let millis = time.map(|time| time.millis).filter(|_| self.state.members.allows(Feature::Stamps));
+        if let Some(time) = time.filter(|time| time.source.id != 0 && self.state.members.allows(Feature::Spans)) {
+            self.state.store.record_time_source(time);
+        }
         let mut author = None;
         for command in commands {
             let user = command.header.as_ref().map_or("", |header| &header.username);
@@ -309,7 +312,7 @@ impl Applier {
     fn put(&mut self, request: &PutRequest) -> Result<Applied, Failure> {
         let mut execution = Execution::begin_limited(&self.state, self.is_awaited);
         let response = execution.put(request)?;
-        execution.check_quotas(&self.state, self.current_millis)?;
+        execution.check_quotas(&self.state, self.current_time)?;
         let finished = execution.finish();
         Ok(Applied::Put(response, self.publish_and_reserve(finished)?))
     }
@@ -339,7 +342,7 @@ impl Applier {
         let compact_revision = self.state.store.compact_revision();
         let mut execution = Execution::begin_limited(&self.state, self.is_awaited);
         let (response, operations) = execution.txn(compact_revision, request)?;
-        execution.check_quotas(&self.state, self.current_millis)?;
+        execution.check_quotas(&self.state, self.current_time)?;
         let finished = execution.finish();
         self.metrics.count_txn(operations);
         Ok(Applied::Txn(response, self.publish_and_reserve(finished)?))

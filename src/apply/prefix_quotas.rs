@@ -1,7 +1,5 @@
 //! Sets quotas of prefixes, and checks commands against them.
 
-use std::time::Duration;
-
 use super::{
     Applied, ReplicatedState,
     compare::{Path, branch},
@@ -9,6 +7,7 @@ use super::{
     view::View,
 };
 use crate::{
+    clock::SourcedTime,
     error::ApiError,
     members::Feature,
     mvcc::{BucketWrite, UsageView, WriteTxn, buckets},
@@ -65,15 +64,11 @@ fn measure(view: UsageView<'_>, prefix: &[u8], quota: Option<Quota>) -> Baseline
     baseline
 }
 
-/// Checks the changes of a transaction that tracks their sizes. `millis` is the time of its log entry.
-pub(super) fn enforce(state: &ReplicatedState, txn: &WriteTxn<'_>, millis: Option<u64>) -> Result<(), ApiError> {
+/// Checks the changes of a transaction that tracks their sizes. `time` is the time of its log entry.
+pub(super) fn enforce(state: &ReplicatedState, txn: &WriteTxn<'_>, time: Option<SourcedTime>) -> Result<(), ApiError> {
     let Some(quotas) = state.active_quotas() else { return Ok(()) };
     // The time affects no outcome. It keeps old entries from using up the rates of a member that catches up.
-    let at = || {
-        let clock = state.lessor.clock();
-        let age = millis.map(|millis| clock.unix_time().saturating_sub(Duration::from_millis(millis)));
-        clock.monotonic().checked_sub(age.unwrap_or_default())
-    };
+    let at = || quotas.rate_clock.time_of(time, state.lessor.clock().monotonic());
     quotas.enforce(txn.effects(), |scope| txn.read_usage(|view| view.of(scope)), at)
 }
 

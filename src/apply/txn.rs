@@ -14,6 +14,7 @@ use super::{
     view::{CHUNK_KEYS_MAX, View, range_query},
 };
 use crate::{
+    clock::SourcedTime,
     error::ApiError,
     lease::Lessor,
     mvcc::{ChangeSet, KeyRange, MvccError, RangeQuery, Store, WriteTxn},
@@ -71,8 +72,8 @@ impl<'s> Execution<'s> {
     }
 
     /// Fails if the changes exceed the quota of a prefix. `millis` is the time of the log entry.
-    pub(super) fn check_quotas(&mut self, state: &ReplicatedState, millis: Option<u64>) -> Result<(), ApiError> {
-        prefix_quotas::enforce(state, self.writer()?.0, millis)
+    pub(super) fn check_quotas(&mut self, state: &ReplicatedState, time: Option<SourcedTime>) -> Result<(), ApiError> {
+        prefix_quotas::enforce(state, self.writer()?.0, time)
     }
 
     fn new(view: View<'s>, is_awaited: bool) -> Execution<'s> {

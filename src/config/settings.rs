@@ -70,6 +70,8 @@ pub(crate) struct BackupConfig {
     pub(crate) recipients: Vec<String>,
     /// True if credentials may come from the metadata service of a cloud.
     pub(crate) uses_metadata: bool,
+    /// True if a member without recipients may continue an encrypted backup.
+    pub(crate) allows_plaintext: bool,
 }
 
 /// Settings for finding and repairing damage.

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     apply::{Applied, Applier, growth_bytes, validate},
+    clock::Timekeeper,
     disk::Disk,
     error::ApiError,
     memory::{IMPORT_BYTES_MAX, UNWRITTEN_BYTES_MAX},
@@ -278,6 +279,16 @@ impl Consensus {
     /// Sends a request to another member. Returns `None` if the call fails.
     pub async fn ask(&self, member_id: u64, request: control_request::Request) -> Option<control_response::Response> {
         self.inner.member.leadership.peers.get(member_id).call(request).await.ok()
+    }
+
+    /// Returns the source of the times of log entries.
+    pub(crate) fn timekeeper(&self) -> &Timekeeper {
+        &self.inner.member.leadership.timekeeper
+    }
+
+    /// Asks another member for the time of its wall clock, without a time limit. Returns `None` if the call fails.
+    pub(crate) async fn clock_of(&self, member_id: u64) -> Option<u64> {
+        self.inner.member.leadership.peers.transport.clock(member_id).await.ok()
     }
 
     /// Asks another member for its profile, without a time limit. Returns `None` if the call fails.

@@ -24,7 +24,7 @@ use super::{
     types::{is_sole_voter, position_of},
 };
 use crate::{
-    clock::Clock,
+    clock::Timekeeper,
     error::ApiError,
     metrics::Metrics,
     proto::peerpb::{Empty, control_request::Request, control_response::Response},
@@ -50,7 +50,7 @@ pub(super) struct Leadership {
     pub(super) raft: RaftHandle,
     pub(super) status: Arc<MemberStatus>,
     pub(super) peers: Peers,
-    pub(super) clock: Arc<dyn Clock>,
+    pub(super) timekeeper: Timekeeper,
     pub(super) heartbeat_interval: Duration,
     pub(super) election_timeout: Duration,
     /// Id of the leader; `None` if there is none.
@@ -64,11 +64,6 @@ pub(super) struct Leadership {
 }
 
 impl Leadership {
-    /// Returns the time for a new log entry, in milliseconds since the Unix epoch.
-    pub(super) fn unix_millis(&self) -> u64 {
-        self.clock.unix_time().as_millis() as u64
-    }
-
     /// Publishes the leader, and the term in which this member is the leader, until the library stops.
     pub(super) async fn publish(&self, led_term: watch::Sender<Option<u64>>, metrics: &Metrics) {
         let (mut server, local_id) = (self.raft.server_metrics(), *self.raft.node_id());

@@ -41,6 +41,7 @@ use super::{
 };
 use crate::{
     apply::Applier,
+    clock::Timekeeper,
     disk::Disk,
     members::{Members, NewMember},
     memory::{LOADED_BYTES_MAX, WAL_QUEUE_BYTES_MAX},
@@ -183,7 +184,7 @@ pub(super) async fn run(
         raft: raft.clone(),
         status: log.status(),
         peers,
-        clock,
+        timekeeper: Timekeeper::new(clock),
         heartbeat_interval,
         election_timeout,
         leader,

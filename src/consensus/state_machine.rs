@@ -98,7 +98,7 @@ impl StateMachine {
         };
         if let Some(batch) = batch {
             let mut applier = self.applier.lock();
-            applier.set_entry_time(batch.millis());
+            applier.set_entry_time(batch.time());
             applier.prepare_lineage(&commands, Lineage { id: batch.id().max(1), index: position.index });
         }
         let apply = self.metrics.stages.of(Stage::Apply).begin();

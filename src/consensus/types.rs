@@ -20,11 +20,15 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::{log::entry_times::EntryTimes, proposer::wakeups::Recipient};
 use crate::{
     apply::Applied,
+    clock::{SourcedTime, TimeSource},
     error::ApiError,
     members::NewMember,
     metrics::StageTimes,
     mvcc::{BucketWrite, LogPosition, buckets},
-    proto::revgatepb::{BatchTime, CommandBatch, InternalRaftRequest},
+    proto::{
+        entry_time::EntryTime,
+        revgatepb::{CommandBatch, InternalRaftRequest},
+    },
     wal,
 };
 
@@ -90,48 +94,60 @@ pub(super) struct ProposalBatch(Arc<BatchInner>);
 
 struct BatchInner {
     id: u64,
-    /// Time of the proposal, in milliseconds since the Unix epoch. Entries of earlier releases have none.
-    millis: Option<u64>,
+    /// Time of the proposal. Entries of earlier releases have none.
+    time: Option<SourcedTime>,
     encoded: Bytes,
-    waiters: Mutex<Vec<Waiter>>,
+    waiters: Arc<Mutex<Vec<Waiter>>>,
     times: EntryTimes,
+}
+
+fn entry_time(time: SourcedTime) -> EntryTime {
+    EntryTime { millis: time.millis, source: time.source.encode() }
 }
 
 impl ProposalBatch {
     /// Creates a batch to propose from encoded commands. `waiters` has one item per command.
-    pub(super) fn new(commands: &[Vec<u8>], waiters: Vec<Waiter>, millis: Option<u64>) -> ProposalBatch {
+    pub(super) fn new(commands: &[Vec<u8>], waiters: Vec<Waiter>, time: Option<SourcedTime>) -> ProposalBatch {
         let id = fastrand::u64(1..);
         let mut encoded = CommandBatch::encode_parts(commands, id);
-        BatchTime { millis: millis.unwrap_or(0) }.encode_raw(&mut encoded);
-        ProposalBatch::from_parts((id, millis), encoded.into(), waiters)
+        time.into_iter().for_each(|time| entry_time(time).encode_raw(&mut encoded));
+        ProposalBatch::from_parts((id, time), encoded.into(), waiters)
     }
 
     /// Creates a batch that was read from the log or received from another member. Fails if it is malformed.
     pub(super) fn decode(encoded: Bytes) -> Result<ProposalBatch, prost::DecodeError> {
         let CommandBatch { commands, id } = CommandBatch::decode(encoded.clone())?;
         commands.into_iter().try_for_each(|command| InternalRaftRequest::decode(command).map(drop))?;
-        let millis = Some(BatchTime::decode(&encoded[..])?.millis).filter(|millis| *millis > 0);
-        Ok(ProposalBatch::from_parts((id, millis), encoded, Vec::new()))
+        let EntryTime { millis, source } = EntryTime::decode(&encoded[..])?;
+        let time = Some(SourcedTime { millis, source: TimeSource::decode(&source) });
+        Ok(ProposalBatch::from_parts((id, time), encoded, Vec::new()))
     }
 
     /// Like [`decode`](Self::decode), for a batch that gets the time of the leader. A follower with a wrong clock could
     /// otherwise raise the time of all later revisions.
-    pub(super) fn decode_forwarded(encoded: &[u8], millis: u64) -> Result<ProposalBatch, prost::DecodeError> {
-        ProposalBatch::decode([encoded, &BatchTime { millis }.encode_to_vec()].concat().into())
+    pub(super) fn decode_forwarded(encoded: &[u8], time: SourcedTime) -> Result<ProposalBatch, prost::DecodeError> {
+        ProposalBatch::decode([encoded, &entry_time(time).encode_to_vec()].concat().into())
     }
 
-    fn from_parts((id, millis): (u64, Option<u64>), encoded: Bytes, waiters: Vec<Waiter>) -> ProposalBatch {
+    fn from_parts((id, time): (u64, Option<SourcedTime>), encoded: Bytes, waiters: Vec<Waiter>) -> ProposalBatch {
         ProposalBatch(Arc::new(BatchInner {
             id,
-            millis,
+            time: time.filter(|time| time.millis > 0),
             encoded,
-            waiters: Mutex::new(waiters),
+            waiters: Arc::new(Mutex::new(waiters)),
             times: EntryTimes::default(),
         }))
     }
 
-    pub(super) fn millis(&self) -> Option<u64> {
-        self.0.millis
+    /// Returns the batch with another time. Both have the same waiters.
+    pub(super) fn dated(&self, time: SourcedTime) -> ProposalBatch {
+        let encoded = [&self.0.encoded[..], &entry_time(time).encode_to_vec()].concat().into();
+        let (id, waiters) = (self.0.id, Arc::clone(&self.0.waiters));
+        ProposalBatch(Arc::new(BatchInner { id, time: Some(time), encoded, waiters, times: EntryTimes::default() }))
+    }
+
+    pub(super) fn time(&self) -> Option<SourcedTime> {
+        self.0.time
     }
 
     /// Returns the number that identifies the batch on the member that received its requests.
@@ -165,7 +181,7 @@ impl ProposalBatch {
         let (first, second) = commands.split_at(commands.len() / 2);
         let of_second = waiters.split_off(first.len());
         let halves = [(first, std::mem::take(&mut *waiters)), (second, of_second)];
-        Some(halves.map(|(commands, waiters)| ProposalBatch::new(commands, waiters, self.millis())))
+        Some(halves.map(|(commands, waiters)| ProposalBatch::new(commands, waiters, self.time())))
     }
 
     pub(super) fn times(&self) -> &EntryTimes {

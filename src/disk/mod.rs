@@ -14,10 +14,9 @@ mod real;
 mod reservation;
 #[cfg(test)]
 pub(crate) mod sim;
+mod unnamed;
 mod unsynced;
 
-pub(crate) use self::reservation::reservation_limit;
-pub(crate) use self::unsynced::UnsyncedDisk;
 pub use self::{
     file_system::{
         Disk, File, OpenMode, ZEROS_BYTES_MAX, create_dir_durably, durable_rename, grow, is_full, sync_parent,
@@ -25,3 +24,4 @@ pub use self::{
     },
     real::RealDisk,
 };
+pub(crate) use self::{reservation::reservation_limit, unnamed::UnnamedFile, unsynced::UnsyncedDisk};

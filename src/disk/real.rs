@@ -59,7 +59,7 @@ impl Disk for RealDisk {
 }
 
 #[derive(Debug)]
-struct RealFile(fs::File);
+pub(super) struct RealFile(pub(super) fs::File);
 
 impl Drop for RealFile {
     /// Releases the lock explicitly, because closing the file is not always enough. While a child process is being

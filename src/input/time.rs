@@ -2,24 +2,94 @@
 
 use std::time::Duration;
 
-use chrono::{DateTime, SecondsFormat};
+use chrono::{DateTime, Datelike as _, SecondsFormat};
 
 use super::units::parse_duration;
 
 const TIME_EXPECTED: &str = "expected a time such as 2026-12-25T09:30:00Z, or a duration before now such as -10m";
+const ZONE_EXPECTED: &str = "A time needs its zone as Z, UTC or an offset such as +01:00";
+/// Formats of ISO 8601, of logs, and of `date` in several locales. The name of a zone is replaced with its offset first.
+const TIME_FORMATS: [&str; 15] = [
+    "%a %b %e %H:%M:%S %Y %z",
+    "%a %b %e %Y %H:%M:%S %z",
+    "%Y-%m-%dT%H:%M:%S%.f %#z",
+    "%Y-%m-%d %H:%M:%S%.f %#z",
+    "%Y-%m-%dT%H:%M %#z",
+    "%Y-%m-%d %H:%M %#z",
+    "%Y%m%dT%H%M%S %#z",
+    "%Y/%m/%d %H:%M:%S%.f %#z",
+    "%d/%b/%Y:%H:%M:%S %#z",
+    "%a %Y-%m-%d %H:%M:%S %#z",
+    "%a %b %e %H:%M:%S %#z %Y",
+    "%a %b %e %I:%M:%S %p %#z %Y",
+    "%a %e %b %H:%M:%S %#z %Y",
+    "%a %e %b %Y %H:%M:%S %#z",
+    "%a %e %b %Y %I:%M:%S %p %#z",
+];
 
-/// Parses a time in the format of RFC 3339, or a negative duration that counts from `now`. Returns the time since the
-/// Unix epoch; an earlier time counts as the epoch.
+/// Names of zones that have one meaning in the tz database, by offset.
+const ZONES: [(&str, &[&str]); 12] = [
+    ("-0700", &["MST", "PDT"]),
+    ("-0600", &["MDT"]),
+    ("-0500", &["EST"]),
+    ("-0400", &["EDT"]),
+    ("+0000", &["UTC", "GMT", "WET"]),
+    ("+0100", &["CET", "BST", "WEST"]),
+    ("+0200", &["CEST", "EET"]),
+    ("+0300", &["EEST", "MSK"]),
+    ("+0800", &["HKT"]),
+    ("+0900", &["JST", "KST"]),
+    ("+1000", &["AEST"]),
+    ("+1100", &["AEDT"]),
+];
+
+/// Parses a time with a zone, `@` with seconds since the Unix epoch, or a negative duration that counts from `now`.
+/// Returns the time since the Unix epoch; an earlier time counts as the epoch.
 pub(crate) fn parse_time(text: &str, now: Duration) -> Result<Duration, String> {
     let text = text.trim();
-    if let Some(duration) = text.strip_prefix(['-', '−']) {
-        return parse_duration(duration).map(|ago| now.saturating_sub(ago)).map_err(|_| TIME_EXPECTED.into());
+    let time = if let Some(duration) = text.strip_prefix(['-', '−']) {
+        parse_age(duration).map(|ago| now.saturating_sub(ago))
+    } else if let Some(seconds) = text.strip_prefix('@') {
+        parse_duration(seconds).ok().filter(|_| seconds.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.'))
+    } else {
+        // In a query, the plus sign of a zone arrives as a space unless the client encodes it.
+        let with_plus =
+            text.rsplit_once(' ').filter(|(_, zone)| zone.len() >= 4).map(|(time, zone)| format!("{time}+{zone}"));
+        let millis = parse_date(text).or_else(|| parse_date(&with_plus?));
+        millis.map(|millis| Duration::from_millis(millis.try_into().unwrap_or(0)))
+    };
+    time.ok_or_else(|| format!("{TIME_EXPECTED}. {ZONE_EXPECTED}"))
+}
+
+/// Parses a duration that may begin with weeks.
+fn parse_age(text: &str) -> Option<Duration> {
+    let Some((weeks, rest)) = text.split_once('w') else { return parse_duration(text).ok() };
+    let days = parse_duration(&format!("{weeks}d")).ok().filter(|_| weeks.parse::<f64>().is_ok())?;
+    Some(7 * days + if rest.is_empty() { Duration::ZERO } else { parse_duration(rest).ok()? })
+}
+
+/// Returns milliseconds since the Unix epoch.
+fn parse_date(text: &str) -> Option<i64> {
+    let text = text.to_ascii_uppercase().replace(", ", " ").replace(',', ".");
+    let mut words = Vec::from_iter(text.split_whitespace());
+    // Go prints the name of the zone after its offset, and then the monotonic time.
+    words.pop_if(|word| word.starts_with("M="));
+    if let [.., offset, name] = words[..]
+        && offset.starts_with(['+', '-'])
+        && name.chars().all(char::is_alphabetic)
+    {
+        words.pop();
     }
-    // In a query, the plus sign of a zone arrives as a space unless the client encodes it.
-    let with_plus = text.rsplit_once(' ').map(|(time, zone)| format!("{time}+{zone}")).unwrap_or_default();
-    let time = DateTime::parse_from_rfc3339(text).or_else(|_| DateTime::parse_from_rfc3339(&with_plus));
-    let millis = time.map_err(|_| TIME_EXPECTED)?.timestamp_millis();
-    Ok(Duration::from_millis(millis.try_into().unwrap_or(0)))
+    let with_offset = |word: &str| match ZONES.iter().find(|(_, names)| names.contains(&word)) {
+        Some((offset, _)) => (*offset).to_owned(),
+        // Without its minutes, an offset would take the next number for them.
+        None if word.len() == 3 && word.starts_with(['+', '-']) => format!("{word}00"),
+        None => word.strip_prefix("GMT").filter(|offset| offset.len() >= 5).unwrap_or(word).to_owned(),
+    };
+    let text = Vec::from_iter(words.into_iter().map(with_offset)).join(" ");
+    let time = TIME_FORMATS.iter().find_map(|format| DateTime::parse_from_str(&text, format).ok());
+    // A year of two digits would select the empty store.
+    time.filter(|time| time.year() >= 1_000).map(|time| time.timestamp_millis())
 }
 
 /// Formats milliseconds since the Unix epoch according to RFC 3339, in UTC.
@@ -46,14 +116,55 @@ mod tests {
             " 2026-12-25T04:30:00-05:00\n",
             "-10m",
             "-600",
+            "@1798191000",
+            "@1798191000.0004",
+            "2026-12-25T09:30Z",
+            "2026-12-25 09:30 UTC",
+            "2026-12-25T09:30:00+0000",
+            "2026-12-25T10:30:00 0100",
+            "2026-12-25 10:30:00+01",
+            "2026-12-25T09:30:00,000000000+00:00",
+            "2026-12-25 09:30:00 +0000 UTC",
+            "2026-12-25 10:30:00.000 +0100 CET",
+            "Fri Dec 25 09:30:00 UTC 2026",
+            "Fri Dec 25 09:30:00 AM UTC 2026",
+            "Fri, 25 Dec 2026 10:30:00 +0100",
+            "Fri, 25 Dec 2026 09:30:00 GMT",
+            "Fri 2026-12-25 09:30:00 UTC",
+            "25/Dec/2026:09:30:00 +0000",
+            "20261225T093000Z",
+            "Fri Dec 25 10:30:00 CET 2026",
+            "Fri Dec 25 06:30:00 -03 2026",
+            "Fri Dec 25 09:30:00 2026 +0000",
+            "Fri Dec 25 2026 10:30:00 GMT+0100",
+            "2026-12-25 09:30:00 +0000 UTC m=+0.1",
         ] {
             assert_eq!(parse(text).as_deref(), Ok("2026-12-25T09:30:00.000Z"), "{text}");
         }
+        assert_eq!(["-1w", "-2w1d"].map(parse), ["-7d", "-15d"].map(parse));
         for text in ["1969-01-01T00:00:00Z", "-30000d"] {
             assert_eq!(parse(text).as_deref(), Ok("1970-01-01T00:00:00.000Z"), "{text}");
         }
-        for text in ["", "-", "10m", "--10m", "7", "2026-12-25", "2026-12-25T09:30:00", "2026-13-25T09:30:00Z"] {
-            assert_eq!(parse(text), Err(TIME_EXPECTED.into()), "{text}");
+        for text in [
+            "",
+            "-",
+            "10m",
+            "--10m",
+            "7",
+            "2026-12-25",
+            "2026-12-25T09:30:00",
+            "2026-13-25T09:30:00Z",
+            "2026-12-25 09:30",
+            "2026-12-25 09:30:00",
+            "26-12-25 09:30Z",
+            "Fri Dec 25 09:30:00 CST 2026",
+            "Fri Dec 25 09:30:00 2026",
+            "2026-12-25 09:30 UTC+1",
+            "@",
+            "@1h",
+            "@1798191000000",
+        ] {
+            assert!(parse(text).is_err_and(|error| error.starts_with(TIME_EXPECTED)), "{text}");
         }
     }
 }

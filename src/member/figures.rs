@@ -3,7 +3,8 @@
 use super::Core;
 use crate::{
     mvcc::{
-        CompactionProgress, Faults, LogPosition, OpenReads, Position, RangeQuery, ReclaimStatus, StampReader, Store,
+        CompactionProgress, Faults, LogPosition, OpenReads, Position, RangeQuery, ReclaimStatus, Spans, StampReader,
+        Store,
     },
     usage::Activity,
 };
@@ -41,6 +42,7 @@ impl<'a> Figures<'a> {
         scanned_keys_max(query: &RangeQuery) -> u64;
         was_created(key: &[u8], revision: i64) -> bool;
         stamps() -> StampReader<'a>;
+        spans() -> Spans;
         faults() -> &'a Faults;
         activity() -> Activity;
         take_activity() -> Activity;

@@ -6,6 +6,7 @@ pub(crate) mod audit;
 mod authority;
 mod blocking;
 mod caller;
+mod clocks;
 pub(crate) mod expiry;
 mod failures;
 mod fair_semaphore;

@@ -6,7 +6,7 @@ use super::Members;
 use crate::mvcc::{BucketWrite, LogPosition, buckets};
 
 /// Highest feature level of this version. A cluster uses a level only after all members support it.
-pub const FEATURE_LEVEL: u64 = 7;
+pub const FEATURE_LEVEL: u64 = 8;
 
 /// A log entry, stored record or peer message that an older release would misinterpret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +23,8 @@ pub(crate) enum Feature {
     QuotaChanges,
     /// Enforcement of stored quotas. A restored store has quotas before it has a level.
     Quotas,
+    /// Sources of times, and times that go back after a clock is corrected.
+    Spans,
 }
 
 impl Feature {
@@ -34,6 +36,7 @@ impl Feature {
             Feature::Stamps | Feature::Backup => 5,
             Feature::Following => 6,
             Feature::QuotaChanges | Feature::Quotas => 7,
+            Feature::Spans => 8,
         }
     }
 }
@@ -65,7 +68,7 @@ impl Members {
             || match feature {
                 Feature::AtomicDeletes => self.is_alone(),
                 // Apply asks for these, so only applied entries may count.
-                Feature::Stamps | Feature::Quotas => self.by_id.read().len() == 1,
+                Feature::Stamps | Feature::Spans | Feature::Quotas => self.by_id.read().len() == 1,
                 _ => false,
             }
     }

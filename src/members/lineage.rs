@@ -7,7 +7,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Feature, Members};
-use crate::mvcc::{BucketWrite, buckets};
+use crate::{
+    bolt::ReadTx,
+    mvcc::{BucketWrite, buckets},
+};
 
 /// Key of the lineage in the bucket `cluster`.
 pub(super) const LINEAGE: &[u8] = b"revgateLineage";
@@ -22,6 +25,13 @@ pub(crate) struct Lineage {
 }
 
 impl Lineage {
+    /// Returns the lineage in a data file. A restored file has none until it has a feature level.
+    pub(crate) fn of_file(tx: &ReadTx) -> Option<Lineage> {
+        let bucket = tx.bucket(buckets::CLUSTER).ok()??;
+        bucket.get(buckets::FEATURE_LEVEL).ok()??;
+        serde_json::from_slice(bucket.get(LINEAGE).ok()??).ok()
+    }
+
     /// Returns true if the two members cannot have applied the same log.
     pub(crate) fn contradicts(self, other: Lineage) -> bool {
         match (self.id, other.id) {

@@ -329,7 +329,7 @@ impl BackendThread {
         *self.shared.digests.lock() = contents.digests;
         self.shared.record_digest(position);
         if let Some(journal) = &mut *self.shared.journal.lock() {
-            journal.restart(&db);
+            journal.restart(&db, self.shared.state_digest());
         }
         let mut pending = backend.pending.lock();
         let mut requests = pending.skip_to(position);

@@ -3,9 +3,9 @@
 use super::{
     MvccError, Stamp, Store,
     journal::{Batch, Journal, Position, revision_record},
-    tables, verify,
+    restore, tables, verify,
 };
-use crate::proto::backup::{Content, TablesRecord};
+use crate::proto::backup::{Content, StateDigest, TablesRecord};
 
 /// Relation between a position of a backup and the past of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ impl Store {
     /// Starts the journal. Must be called before the first entry is applied.
     pub(crate) fn start_journal(&self, bytes_max: usize) -> Result<(), MvccError> {
         let position = Position::of_file(&self.shared().read_file()?)?;
-        *self.shared().journal.lock() = Some(Journal::new(position, bytes_max));
+        *self.shared().journal.lock() = Some(Journal::new(position, self.shared().state_digest(), bytes_max));
         Ok(())
     }
 
@@ -34,6 +34,11 @@ impl Store {
     /// Returns the size of the records after a position, or `None` if the journal does not reach back to it.
     pub(crate) fn journal_bytes_after(&self, position: Position) -> Option<u64> {
         self.shared().journal.lock().as_ref()?.bytes_after(position)
+    }
+
+    /// Returns the digest of the state at a position, if the journal reaches back to it.
+    pub(crate) fn journal_digest(&self, position: Position) -> Option<StateDigest> {
+        self.shared().journal.lock().as_ref()?.digest_at(position)
     }
 
     /// Returns the entries of the journal after a position, up to the one that reaches `bytes_max`.
@@ -48,9 +53,15 @@ impl Store {
         verify::verify_small_buckets(&tx).map_err(|error| self.faults().note(error))?;
         let (end, mut records) = (Position::of_file(&tx)?, Vec::new());
         if end.index > from.index {
-            let rows = tables::read_tables(&tx)?.into_iter();
+            let rows = restore::read_tables(&tx)?.into_iter();
             let rows = rows.map(|((bucket, key), value)| tables::row(bucket, key, Some(value))).collect();
-            let record = TablesRecord { index: end.index, millis: end.millis, complete_at: Some(end.revision), rows };
+            let record = TablesRecord {
+                index: end.index,
+                millis: end.millis,
+                complete_at: Some(end.revision),
+                rows,
+                digest: None,
+            };
             Content::Tables(record).append_to(&mut records);
         }
         drop(tx);
@@ -69,13 +80,19 @@ impl Store {
                 return Err(MvccError::Compacted { requested, compacted });
             }
         }
-        Ok(Batch { from, to, records: vec![records.into()], is_newest: to.covers(self.journal_end()) })
+        Ok(Batch {
+            from,
+            to,
+            digest: self.journal_digest(to),
+            records: vec![records.into()],
+            is_newest: to.covers(self.journal_end()),
+        })
     }
 
     /// Returns the tables of the last commit.
     #[cfg(test)]
     pub(crate) fn tables(&self) -> Result<tables::Tables, MvccError> {
-        tables::read_tables(&self.shared().read_file()?)
+        restore::read_tables(&self.shared().read_file()?)
     }
 
     /// Compares a position of a backup with the past of this store, which must have applied all committed entries.

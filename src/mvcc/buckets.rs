@@ -48,3 +48,9 @@ pub(crate) const FOLLOWING: &[u8] = b"revgateFollowing";
 
 /// Key of the feature level in the bucket `cluster`.
 pub const FEATURE_LEVEL: &[u8] = b"revgateFeatureLevel";
+
+/// Key of the sources of the times of revisions, in the bucket `meta`.
+pub(super) const SPANS: &[u8] = b"revgateSpans";
+
+/// Key of the state from which the store was restored, in the bucket `meta`.
+pub(crate) const ORIGIN: &[u8] = b"revgateOrigin";

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use super::{
     LogPosition, MvccError, buckets,
     checksum::{self, BLOCK_REVISIONS},
+    table_of,
 };
 use crate::bolt;
 
@@ -67,6 +68,8 @@ pub(super) struct Digests {
     /// Term of each pair, by the hash of its bucket and key.
     terms: HashMap<u64, u64>,
     sum: u64,
+    /// The part of the sum that a backup restores.
+    pub(super) tables_sum: u64,
     /// Index and digest, oldest first.
     entries: VecDeque<(u64, u64)>,
 }
@@ -98,7 +101,11 @@ impl Digests {
             Some(term) => self.terms.insert(name, term),
             None => self.terms.remove(&name),
         };
-        self.sum = self.sum.wrapping_add(term.unwrap_or(0)).wrapping_sub(before.unwrap_or(0));
+        let change = term.unwrap_or(0).wrapping_sub(before.unwrap_or(0));
+        self.sum = self.sum.wrapping_add(change);
+        if table_of(bucket, key).is_some() {
+            self.tables_sum = self.tables_sum.wrapping_add(change);
+        }
     }
 
     /// Records the digest of the state after a log entry. `revisions` are the current and the compact revision.

@@ -7,12 +7,13 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::{BucketWrite, KeyChange, MvccError, restore, stamps, tables};
 use crate::{
     bolt,
     proto::{
-        backup::{Content, RevisionRecord, TablesRecord},
+        backup::{Content, RevisionRecord, StateDigest, TablesRecord},
         mvccpb::KeyValue,
     },
 };
@@ -23,7 +24,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 128;
 const KEPT_BUFFER_BYTES_MAX: usize = 4 << 20;
 
 /// A state of the store: the tables after a log entry, and the keys at a revision.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Position {
     pub(crate) index: u64,
     /// The revision after that entry, or an earlier one.
@@ -58,11 +59,14 @@ pub(crate) struct Batch {
     pub(crate) records: Vec<Bytes>,
     /// True if the store had no later changes.
     pub(crate) is_newest: bool,
+    /// The state at `to`, if the journal reaches back to it.
+    pub(crate) digest: Option<StateDigest>,
 }
 
 #[derive(Debug)]
 struct JournalEntry {
     after: Position,
+    digest: StateDigest,
     /// Size of the records of this and all earlier entries.
     total_bytes: u64,
     records: Bytes,
@@ -81,15 +85,15 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    pub(super) fn new(position: Position, bytes_max: usize) -> Journal {
-        let entries = [JournalEntry { after: position, total_bytes: 0, records: Bytes::new() }].into();
+    pub(super) fn new(position: Position, digest: StateDigest, bytes_max: usize) -> Journal {
+        let entries = [JournalEntry { after: position, digest, total_bytes: 0, records: Bytes::new() }].into();
         Journal { entries, bytes: 0, bytes_max, open: Some(Vec::new()), current: position, total_bytes: 0 }
     }
 
     /// Begins again after the store has switched to another file. Verification reports a file that cannot be read.
-    pub(super) fn restart(&mut self, db: &bolt::Db) {
+    pub(super) fn restart(&mut self, db: &bolt::Db, digest: StateDigest) {
         let position = db.read().ok().and_then(|tx| Position::of_file(&tx).ok());
-        *self = Journal::new(position.unwrap_or(self.current), self.bytes_max);
+        *self = Journal::new(position.unwrap_or(self.current), digest, self.bytes_max);
         self.open = position.map(|_| Vec::new());
     }
 
@@ -113,16 +117,16 @@ impl Journal {
         let rows = writes.iter().filter_map(|BucketWrite { bucket, key, value }| {
             Some(tables::row(tables::table_of(bucket, key)?, key.clone(), value.clone()))
         });
-        let record = TablesRecord { index: self.current.index + 1, millis, complete_at: None, rows: rows.collect() };
+        let record = TablesRecord { index: self.current.index + 1, millis, rows: rows.collect(), ..Default::default() };
         if let Some(open) = self.open.as_mut().filter(|_| !record.rows.is_empty()) {
             Content::Tables(record).append_to(open);
         }
     }
 
-    pub(super) fn end_entry(&mut self, index: u64) {
+    pub(super) fn end_entry(&mut self, index: u64, digest: StateDigest) {
         self.current.index = index;
         let Some(open) = &mut self.open else {
-            *self = Journal::new(self.current, self.bytes_max);
+            *self = Journal::new(self.current, digest, self.bytes_max);
             return;
         };
         let records = Bytes::copy_from_slice(open);
@@ -130,7 +134,7 @@ impl Journal {
         open.shrink_to(KEPT_BUFFER_BYTES_MAX);
         self.bytes += records.len() + ENTRY_OVERHEAD_BYTES;
         self.total_bytes += records.len() as u64;
-        self.entries.push_back(JournalEntry { after: self.current, total_bytes: self.total_bytes, records });
+        self.entries.push_back(JournalEntry { after: self.current, digest, total_bytes: self.total_bytes, records });
         while self.bytes > self.bytes_max {
             self.entries.pop_front();
             self.bytes -= std::mem::take(&mut self.entries[0].records).len() + ENTRY_OVERHEAD_BYTES;
@@ -145,6 +149,10 @@ impl Journal {
         Some(self.total_bytes - self.entries[self.find(position)?].total_bytes)
     }
 
+    pub(super) fn digest_at(&self, position: Position) -> Option<StateDigest> {
+        Some(self.entries[self.find(position)?].digest)
+    }
+
     /// Returns the place of the entry after which the store had this position.
     fn find(&self, position: Position) -> Option<usize> {
         self.entries.binary_search_by_key(&position, |entry| entry.after).ok()
@@ -156,7 +164,13 @@ impl Journal {
         let limit = self.entries[first].total_bytes + bytes_max as u64;
         let last = self.entries.partition_point(|entry| entry.total_bytes < limit).min(self.entries.len() - 1);
         let records = self.entries.range(first + 1..=last).map(|entry| entry.records.clone()).collect();
-        Some(Batch { from, to: self.entries[last].after, records, is_newest: last + 1 == self.entries.len() })
+        Some(Batch {
+            from,
+            to: self.entries[last].after,
+            digest: Some(self.entries[last].digest),
+            records,
+            is_newest: last + 1 == self.entries.len(),
+        })
     }
 }
 

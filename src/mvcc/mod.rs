@@ -43,6 +43,7 @@ mod revision;
 mod scrub;
 mod shared;
 mod sorted_range;
+mod spans;
 mod stamp_reader;
 mod stamps;
 mod store;
@@ -82,14 +83,19 @@ pub(crate) use self::{
     batches::Past,
     faults::{DamageExtent, Faults},
     journal::{Batch, Position},
-    offline::rebuild::{
-        append, attached_leases, history_start, stored_range, stored_revision_at, truncate, write_tables,
+    offline::{
+        rebuild::{
+            append, attached_leases, history_start, keys_digest, stored_range, stored_revision_at, stored_revisions,
+            truncate, write_spans, write_tables,
+        },
+        source_file::SourceFile,
     },
-    offline::source_file::SourceFile,
+    restore::read_tables,
     scrub::FileScrub,
+    spans::{STEP_MILLIS_MAX, Spans, Window},
     stamp_reader::{RevisionAt, StampReader},
     stamps::Stamp,
-    tables::{Tables, read_tables, table_of},
+    tables::{Tables, row_digest, table_of},
     usage_view::{ScopeOf, UsageView},
     verify::{damaged_values, verify_small_buckets},
 };

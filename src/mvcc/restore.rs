@@ -25,6 +25,7 @@ use super::{
     key_value::stored_key,
     revision::REVISION_MAX,
     stored_sums::{StoredSums, Sums},
+    tables::{self, Tables, table_of},
     values::KeyBucket,
     verify::{self, ScannedBlocks},
 };
@@ -189,6 +190,15 @@ pub(super) fn bucket_pairs(tx: &bolt::ReadTx, bucket: &[u8]) -> Result<Vec<(Byte
         pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
     }
     Ok(pairs)
+}
+
+pub(crate) fn read_tables(tx: &bolt::ReadTx) -> Result<Tables, MvccError> {
+    let mut tables = Tables::new();
+    for bucket in tables::BUCKETS {
+        let pairs = bucket_pairs(tx, bucket)?.into_iter();
+        tables.extend(pairs.filter_map(|(key, value)| Some(((table_of(bucket, &key)?, key), value))));
+    }
+    Ok(tables)
 }
 
 pub(super) fn meta<'tx>(tx: &'tx bolt::ReadTx, name: &[u8]) -> Result<Option<&'tx [u8]>, MvccError> {

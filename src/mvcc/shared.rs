@@ -36,7 +36,12 @@ use super::{
     stored_sums::{StoredSums, SummedTx},
     values::{KeyBucket, Location},
 };
-use crate::{bolt, metrics::Metrics, proto::mvccpb, usage::Activity};
+use crate::{
+    bolt,
+    metrics::Metrics,
+    proto::{backup::StateDigest, mvccpb},
+    usage::Activity,
+};
 
 /// The key index, the recent changes, and the range of revisions that can be read. A write transaction adds its changes
 /// immediately, with a revision that readers cannot request yet.
@@ -255,6 +260,12 @@ impl Shared {
         if let Some(journal) = &mut *self.journal.lock() {
             journal.add_writes(writes, millis);
         }
+    }
+
+    /// Returns the digest for a backup. It is valid only between two log entries.
+    pub(super) fn state_digest(&self) -> StateDigest {
+        let keys = self.revisions.read().sums.live;
+        StateDigest { keys, tables: self.digests.lock().tables_sum }
     }
 
     /// Records the digest of the state after a log entry, and returns the revision.

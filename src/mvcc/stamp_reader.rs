@@ -1,9 +1,10 @@
 //! Finds the stamp of a revision, and the revision at a time.
 
 use super::{
-    MvccError, Store,
+    BucketWrite, MvccError, Spans, Store, Window, buckets,
     stamps::{self, Stamp, StampRun},
 };
+use crate::clock::SourcedTime;
 
 /// The state of the store at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,6 +15,8 @@ pub(crate) enum RevisionAt {
     Compacted,
     /// A revision without a time may be older or newer. Contains the time of the next revision that has one.
     Unknown(Option<u64>),
+    /// A clock was wrong. Contains the first and the last possible revision.
+    Uncertain(i64, i64),
 }
 
 /// A reader of stamps. It keeps the last record of the file, because revisions are usually read in order.
@@ -26,6 +29,31 @@ impl Store {
     /// Sets the stamp of the revisions that are written from now on.
     pub(crate) fn set_stamp(&self, stamp: Option<Stamp>) {
         *self.shared().next_stamp.lock() = stamp;
+    }
+
+    /// Records the source of the time of the log entry that begins. Only the apply loop may call this method.
+    pub(crate) fn record_time_source(&self, time: SourcedTime) {
+        if self.shared().revisions.read().stamps.spans.contains(time.source) {
+            return;
+        }
+        let mut revisions = self.shared().revisions.write();
+        let (current, newest) = (revisions.current, revisions.stamps.newest);
+        revisions.stamps.spans.record(time, current, newest);
+        let value = Some(revisions.stamps.spans.encode().into());
+        drop(revisions);
+        self.stage(vec![BucketWrite { bucket: buckets::META, key: buckets::SPANS.into(), value }]);
+    }
+
+    /// Returns true if a log entry with this time would change which times are trusted.
+    pub(crate) fn has_outdated_spans(&self, time: SourcedTime) -> bool {
+        let revisions = self.shared().revisions.read();
+        let (spans, current, newest) = (revisions.stamps.spans.clone(), revisions.current, revisions.stamps.newest);
+        drop(revisions);
+        !spans.contains(time.source) && spans.is_outdated(time, current, newest)
+    }
+
+    pub(crate) fn spans(&self) -> Spans {
+        self.shared().revisions.read().stamps.spans.clone()
     }
 
     pub(crate) fn stamps(&self) -> StampReader<'_> {
@@ -45,12 +73,20 @@ impl StampReader<'_> {
     pub(crate) fn revision_at(&mut self, millis: u64) -> Result<RevisionAt, MvccError> {
         // Revision 1 is the empty store, which has no time.
         let (oldest, current) = (self.store.compact_revision().max(2), self.store.revision());
+        let Window { after, last, millis_max } = match self.store.spans().locate(millis, current) {
+            Ok(Window { last, .. }) | Err((_, last)) if last < self.store.compact_revision() => {
+                return Ok(RevisionAt::Compacted);
+            }
+            Ok(window) => window,
+            Err((first, last)) => return Ok(RevisionAt::Uncertain(first, last)),
+        };
+        let current = current.min(last);
         // Finds the first revision from which on no known time is early enough.
-        let (mut next, mut end) = (oldest, current + 1);
+        let (mut next, mut end) = (oldest.max(after + 1), current + 1);
         while next < end {
             let middle = next + (end - next) / 2;
             match self.run_from(middle)? {
-                Some(run) if run.stamp.millis <= millis => next = run.last.min(current) + 1,
+                Some(run) if run.first <= current && run.stamp.millis <= millis => next = run.last.min(current) + 1,
                 _ => end = middle,
             }
         }
@@ -61,6 +97,12 @@ impl StampReader<'_> {
         Ok(match next - 1 {
             revision if revision < compacted && (is_next_later || is_before_history || next > oldest) => {
                 RevisionAt::Compacted
+            }
+            revision
+                if next <= current
+                    && later.as_ref().is_some_and(|run| run.first <= current && run.stamp.millis > millis_max) =>
+            {
+                RevisionAt::Uncertain(revision, current)
             }
             revision if is_next_later => RevisionAt::Known(revision),
             _ => RevisionAt::Unknown(later.map(|run| run.stamp.millis)),

@@ -8,7 +8,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use prost::Message as _;
 
-use super::{MvccError, Revision, buckets, checksum, stored_sums::SummedTx};
+use super::{MvccError, Revision, Spans, buckets, checksum, stored_sums::SummedTx};
 use crate::{bolt, proto::revgatepb::StampRecord};
 
 /// Maximum number of runs in a record.
@@ -38,8 +38,9 @@ pub(super) struct StampRun {
 #[derive(Debug, Default)]
 pub(super) struct RecentStamps {
     runs: VecDeque<StampRun>,
-    /// Time of the newest revision that has one.
-    newest_millis: u64,
+    /// The newest revision that has a time, and that time.
+    pub(super) newest: (i64, u64),
+    pub(super) spans: Spans,
 }
 
 impl RecentStamps {
@@ -50,24 +51,32 @@ impl RecentStamps {
             let (name, record) = tx.bucket(buckets::STAMPS).ok()??.cursor().last().ok()??;
             decode(name, record).ok()?.pop()
         };
-        RecentStamps { runs: VecDeque::new(), newest_millis: newest().map_or(0, |run| run.stamp.millis) }
+        let spans = || {
+            let tx = db.read().ok()?;
+            serde_json::from_slice(tx.bucket(buckets::META).ok()??.get(buckets::SPANS).ok()??).ok()
+        };
+        let newest = newest().map_or((0, 0), |run| (run.last, run.stamp.millis));
+        RecentStamps { runs: VecDeque::new(), newest, spans: spans().filter(Spans::is_valid).unwrap_or_default() }
     }
 
-    /// Adds the stamp of a new revision. Its time is raised to that of the revision before, and returned.
+    /// Adds the stamp of a new revision. Its time is raised to that of the revision before in its span, and returned.
     pub(super) fn push(&mut self, revision: i64, Stamp { millis, user }: &Stamp) -> u64 {
-        self.newest_millis = self.newest_millis.max(*millis);
+        let (_, floor) = self.spans.floor().filter(|(after, _)| self.newest.0 <= *after).unwrap_or(self.newest);
+        self.push_exact(revision, floor.max(*millis), user);
+        self.newest.1
+    }
+
+    pub(super) fn push_exact(&mut self, revision: i64, millis: u64, user: &Arc<str>) {
+        self.newest = (revision, millis);
         match self.runs.back_mut() {
-            Some(run)
-                if run.last + 1 == revision && run.stamp.millis == self.newest_millis && run.stamp.user == *user =>
-            {
+            Some(run) if run.last + 1 == revision && run.stamp.millis == millis && run.stamp.user == *user => {
                 run.last = revision;
             }
             _ => {
-                let stamp = Stamp { millis: self.newest_millis, user: Arc::clone(user) };
+                let stamp = Stamp { millis, user: Arc::clone(user) };
                 self.runs.push_back(StampRun { first: revision, last: revision, stamp });
             }
         }
-        self.newest_millis
     }
 
     /// Returns the first run that ends at `revision` or later.
@@ -100,7 +109,8 @@ pub(super) fn write(tx: &mut SummedTx<'_>, runs: &[StampRun]) -> Result<(), bolt
 
 /// Returns the names and the contents of the records for runs.
 pub(super) fn records(runs: &[StampRun]) -> impl Iterator<Item = ([u8; 8], Vec<u8>)> {
-    let consecutive = runs.chunk_by(|before, run| before.last + 1 == run.first);
+    let consecutive =
+        runs.chunk_by(|before, run| before.last + 1 == run.first && before.stamp.millis <= run.stamp.millis);
     consecutive.flat_map(|runs| runs.chunks(RECORD_RUNS_MAX)).map(encode)
 }
 

@@ -199,7 +199,7 @@ impl Store {
     /// `position` as the consistent index. Does not wait for the disk. Only the apply loop may call this method.
     pub fn end_entry(&self, position: LogPosition) {
         if let Some(journal) = &mut *self.shared().journal.lock() {
-            journal.end_entry(position.index);
+            journal.end_entry(position.index, self.shared().state_digest());
         }
         self.shared().backend.end_entry(position, self.shared().record_digest(position));
     }

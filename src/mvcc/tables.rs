@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{MvccError, buckets, restore};
-use crate::{bolt, proto::backup::Row, usage::QUOTA_KEY_PREFIX};
+use super::{buckets, checksum};
+use crate::{proto::backup::Row, usage::QUOTA_KEY_PREFIX};
 
-const BUCKETS: [&[u8]; 6] =
+pub(super) const BUCKETS: [&[u8]; 6] =
     [buckets::LEASE, buckets::AUTH, buckets::AUTH_USERS, buckets::AUTH_ROLES, buckets::META, buckets::CLUSTER];
 
 /// Values by bucket and key.
@@ -23,15 +23,11 @@ pub(crate) fn table_of(bucket: &[u8], key: &[u8]) -> Option<&'static [u8]> {
     BUCKETS.into_iter().find(|name| *name == bucket && !is_local)
 }
 
-pub(crate) fn read_tables(tx: &bolt::ReadTx) -> Result<Tables, MvccError> {
-    let mut tables = Tables::new();
-    for bucket in BUCKETS {
-        let pairs = restore::bucket_pairs(tx, bucket)?.into_iter();
-        tables.extend(pairs.filter_map(|(key, value)| Some(((table_of(bucket, &key)?, key), value))));
-    }
-    Ok(tables)
-}
-
 pub(super) fn row(bucket: &'static [u8], key: Bytes, value: Option<Bytes>) -> Row {
     Row { bucket: Bytes::from_static(bucket), key, value }
+}
+
+/// Returns the term that a row adds to the digest of the tables.
+pub(crate) fn row_digest(bucket: &[u8], key: &[u8], value: &[u8]) -> u64 {
+    if bucket == buckets::META { 0 } else { checksum::of_pair(&checksum::of_pair(bucket, key).to_be_bytes(), value) }
 }

@@ -52,6 +52,20 @@ pub(crate) struct TablesRecord {
     pub(crate) complete_at: Option<i64>,
     #[prost(message, repeated, tag = "4")]
     pub(crate) rows: Vec<Row>,
+    /// The state after the object. Its record has the index 0, so earlier releases skip it.
+    #[prost(message, optional, tag = "5")]
+    pub(crate) digest: Option<StateDigest>,
+}
+
+/// Sums over the part of a state that a backup restores.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct StateDigest {
+    /// Sum over the current record of each key.
+    #[prost(fixed64, tag = "1")]
+    pub(crate) keys: u64,
+    /// Sum over the leases, users, roles and quotas.
+    #[prost(fixed64, tag = "2")]
+    pub(crate) tables: u64,
 }
 
 /// A pair of a bucket of the data file.

@@ -7,6 +7,7 @@
 
 pub(crate) mod backup;
 mod command_batch;
+pub(crate) mod entry_time;
 pub(crate) mod profile;
 mod secrets;
 

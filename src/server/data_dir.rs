@@ -161,7 +161,8 @@ fn check_restore_finished(disk: &dyn Disk, path: &Path) -> io::Result<()> {
         return Ok(());
     }
     Err(io::Error::other(
-        "a restore into it was interrupted: empty the directory, and run revgate snapshot restore again",
+        "a restore into it was interrupted or has failed: empty the directory, and run revgate snapshot restore again, or \
+         revgate backup restore",
     ))
 }
 

@@ -137,7 +137,7 @@ pub(super) fn create(
 }
 
 /// Returns the members of a new cluster. Each member sets its client URLs through the log after its start.
-fn new_cluster(local_name: &str, initial: &InitialCluster, cluster_token: &str) -> Members {
+pub(super) fn new_cluster(local_name: &str, initial: &InitialCluster, cluster_token: &str) -> Members {
     let member = |(name, peer_urls): (&String, &Vec<String>)| Member {
         id: members::member_id(peer_urls, cluster_token),
         name: name.clone(),

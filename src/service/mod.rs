@@ -187,6 +187,7 @@ impl BackgroundTasks {
     pub fn start(config: &Config, services: &Services) -> BackgroundTasks {
         let (core, mut tasks) = (&services.core, JoinSet::new());
         tasks.spawn(core.clone().publish_modes());
+        tasks.spawn(core.clone().compare_clocks());
         tasks.spawn(expiry::revoke_expired(core.clone()));
         tasks.spawn(expiry::follow_leadership(core.clone()));
         tasks.spawn(membership_tasks::run(services.cluster.membership.clone(), config.election_timeout));

@@ -9,6 +9,7 @@ mod prefix_map;
 mod quota;
 mod quotas;
 mod rate;
+mod rate_clock;
 mod scope;
 #[cfg(test)]
 mod tests;

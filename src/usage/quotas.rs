@@ -21,6 +21,7 @@ use super::{
     prefix_map::PrefixMap,
     quota::{Growth, Limit, PREFIX_BYTES_MAX, QUOTA_KEY_PREFIX, Quota, StoredQuota},
     rate::{Accounts, RateReservation},
+    rate_clock::RateClock,
     scope::{Scope, name_text},
 };
 use crate::error::ApiError;
@@ -75,6 +76,7 @@ pub(crate) struct Quotas {
     is_active: AtomicBool,
     /// True if a full prefix has refused a write recently.
     is_refusing: AtomicBool,
+    pub(crate) rate_clock: RateClock,
 }
 
 type Rules = PrefixMap<Arc<Rule>>;
@@ -262,7 +264,7 @@ impl Quotas {
             return Ok(reservations);
         }
         for ((_, scope), Tally { rule, rated, .. }) in tallies.into_iter().filter(|(_, tally)| tally.is_rated()) {
-            match rule.accounts.reserve((rule.quota(), scope.name()), rated, now) {
+            match rule.accounts.reserve((rule.quota(), scope.name()), rated, self.rate_clock.now(now)) {
                 Ok(reservation) => reservations.extend(reservation),
                 Err(limit) if rule.quota().report_only => drop(Violation::new(rule, scope, limit).record()),
                 Err(limit) => return Err(Violation::new(rule, scope, limit).record()),
@@ -274,7 +276,7 @@ impl Quotas {
     /// Drops the state that only recent writes need.
     pub(crate) fn forget_settled(&self, now: Duration) {
         self.is_refusing.store(false, Ordering::Relaxed);
-        self.rules.read().values().for_each(|rule| rule.accounts.close_settled(now));
+        self.rules.read().values().for_each(|rule| rule.accounts.close_settled(self.rate_clock.now(now)));
     }
 }
 

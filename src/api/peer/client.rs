@@ -176,6 +176,10 @@ impl Transport for GrpcTransport {
         self.unary(to, SNAPSHOT_PATH, chunk)
     }
 
+    fn clock(&self, to: u64) -> PeerCall<u64> {
+        self.unary(to, protocol::CLOCK_PATH, pb::Empty {})
+    }
+
     fn profile(&self, to: u64) -> PeerCall<Vec<u8>> {
         self.unary(to, protocol::PROFILE_PATH, pb::Empty {})
     }

@@ -139,7 +139,7 @@ impl FromRequestParts<Arc<Handlers>> for Sender {
 
 pub(super) fn router(handlers: &Arc<Handlers>) -> Router {
     let routes = Router::new().route(CONTROL_PATH, post(control)).route(LOG_PATH, post(append));
-    let routes = routes.route(protocol::PROFILE_PATH, post(profile));
+    let routes = routes.route(protocol::PROFILE_PATH, post(profile)).route(protocol::CLOCK_PATH, post(clock));
     routes.route(JOIN_PATH, post(join)).route(SNAPSHOT_PATH, post(snapshot)).with_state(Arc::clone(handlers))
 }
 
@@ -150,6 +150,13 @@ async fn control(State(handlers): State<Arc<Handlers>>, sender: Sender, request:
         async move { handlers.control(id, request).await.map(tonic::Response::new) }
     });
     Grpc::new(ProstCodec::default()).max_decoding_message_size(ENTRIES_BYTES_MAX).unary(method, request).await
+}
+
+async fn clock(State(handlers): State<Arc<Handlers>>, _: Sender, request: Request) -> impl IntoResponse {
+    let method = service_fn(move |_: tonic::Request<pb::Empty>| {
+        std::future::ready(handlers.service().map(|service| tonic::Response::new(service.unix_millis())))
+    });
+    Grpc::new(ProstCodec::default()).unary(method, request).await
 }
 
 async fn profile(State(handlers): State<Arc<Handlers>>, _: Sender, request: Request) -> impl IntoResponse {

@@ -11,7 +11,7 @@ use crate::{
         output,
         output::{EXIT_FAILED, EXIT_USAGE},
     },
-    features::backup::{Catalog, Identities},
+    features::backup::{Catalog, Identities, Retries},
     input::format_time,
     mvcc::Position,
 };
@@ -32,37 +32,49 @@ pub(in crate::cli) struct ListFlags {
 }
 
 pub(super) fn run(flags: &ListFlags) -> ExitCode {
-    let reader = match source::open(&flags.url, flags.metadata_service, Identities::default()) {
+    let reader = match source::open(&flags.url, (flags.metadata_service, Retries::Few), Identities::default()) {
         Ok(reader) => reader,
         Err(error) => return output::failed(error, EXIT_USAGE),
     };
-    match reader.catalogs(true) {
-        Ok(all) if flags.json => output::print_json(&json!({"timelines": Vec::from_iter(all.iter().map(to_json))})),
-        Ok(all) => output::print(&to_text(&all)),
+    match reader.catalogs() {
+        Ok(all) if flags.json => output::print_json(
+            &json!({"timelines": Vec::from_iter(all.iter().map(|catalog| to_json(catalog, reader.now())))}),
+        ),
+        Ok(all) => output::print(&to_text(&all, reader.now())),
         Err(error) => return output::failed(error, EXIT_FAILED),
     }
     ExitCode::SUCCESS
 }
 
-pub(super) fn to_json(catalog: &Catalog) -> Value {
+pub(super) fn to_json(catalog: &Catalog, now: u64) -> Value {
     let ranges = catalog.ranges().into_iter().map(|(first, last)| {
         json!({
             "first_revision": first.revision, "first_time": time(first),
             "last_revision": last.revision, "last_time": time(last),
         })
     });
-    json!({
+    let mut json = json!({
         "timeline": catalog.timeline.to_string(),
         "ranges": Vec::from_iter(ranges),
         "snapshots": catalog.snapshots.len(),
         "objects": catalog.objects().count(),
         "bytes": stored_bytes(catalog),
-        "encrypted": catalog.objects().any(|object| object.recipients != 0),
-    })
+        "encrypted": catalog.lifetime().is_some() && catalog.objects().all(|object| object.recipients != 0),
+    });
+    if let Some(marker) = &catalog.marker {
+        json["cluster"] = format!("{:x}", marker.cluster).into();
+        json["writer"] = marker.member_name.clone().into();
+        json["continues"] = marker
+            .origin
+            .map(|origin| json!({"timeline": origin.timeline.to_string(), "revision": origin.revision}))
+            .into();
+        json["whole_until"] = catalog.whole_until(now).map(format_time).into();
+    }
+    json
 }
 
 /// Returns a table with a row for each range of revisions.
-pub(super) fn to_text<'a>(catalogs: impl IntoIterator<Item = &'a Catalog>) -> String {
+pub(super) fn to_text<'a>(catalogs: impl IntoIterator<Item = &'a Catalog>, now: u64) -> String {
     let mut rows = Vec::new();
     for catalog in catalogs {
         let cells = |position: Position| [position.revision.to_string(), time(position).unwrap_or_else(|| "-".into())];
@@ -70,14 +82,38 @@ pub(super) fn to_text<'a>(catalogs: impl IntoIterator<Item = &'a Catalog>) -> St
         if ranges.is_empty() {
             ranges.push((["-"; 2].map(String::from), ["-"; 2].map(String::from)));
         }
-        let mut totals = Some([catalog.snapshots.len().to_string(), output::bytes(stored_bytes(catalog))]);
+        let marker = catalog.marker.as_ref();
+        let mut totals = Some(
+            [
+                Some(catalog.snapshots.len().to_string()),
+                Some(output::bytes(stored_bytes(catalog))),
+                catalog.whole_until(now).map(format_time),
+                marker.map(|marker| format!("{}@{:x}", marker.member_name.escape_debug(), marker.cluster)),
+                marker.and_then(|marker| Some(marker.origin?.timeline.to_string())),
+            ]
+            .map(|cell| cell.unwrap_or_else(|| "-".into())),
+        );
         for ([first, first_time], [last, last_time]) in ranges {
             let name = if totals.is_some() { catalog.timeline.to_string() } else { "  after a gap".into() };
-            let [snapshots, size] = totals.take().unwrap_or_default();
-            rows.push([name, first, first_time, last, last_time, snapshots, size]);
+            let [snapshots, size, whole, writer, origin] = totals.take().unwrap_or_default();
+            rows.push([name, first, first_time, last, last_time, snapshots, size, whole, writer, origin]);
         }
     }
-    output::table(["timeline", "from revision", "from time", "to revision", "last change", "snapshots", "size"], rows)
+    output::table(
+        [
+            "timeline",
+            "from revision",
+            "from time",
+            "to revision",
+            "last change",
+            "snapshots",
+            "size",
+            "whole until",
+            "writer",
+            "continues",
+        ],
+        rows,
+    )
 }
 
 fn time(position: Position) -> Option<String> {

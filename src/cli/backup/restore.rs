@@ -1,6 +1,6 @@
 //! `revgate backup restore`: creates a data dir with a past state.
 
-use std::{process::ExitCode, sync::Arc};
+use std::process::ExitCode;
 
 use clap::Args;
 
@@ -11,10 +11,8 @@ use crate::{
         output::{EXIT_FAILED, EXIT_USAGE, progress::Bar},
         snapshot::{member, member::MemberFlags},
     },
-    disk::{Disk, RealDisk},
-    features::backup::{Rebuilt, Target},
-    input::format_time,
-    server::offline::{Jump, OfflineError, RestoreOptions, RestoreReport, restore_backup},
+    features::backup::{ExactState, Rebuilt, Target},
+    server::offline::{Jump, OfflineError, RestoreOptions, RestoreReport, begin_restore, restore_backup},
 };
 
 /// Flags of `revgate backup restore`.
@@ -30,6 +28,10 @@ pub(in crate::cli) struct RestoreFlags {
     /// Restore the state at this time, such as 2026-12-25T09:30:00Z, or -10m for ten minutes ago.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "revision")]
     at: Option<String>,
+
+    /// Restore exactly the state of an earlier restore, which has printed this option. It includes the jump of the revision.
+    #[arg(long, value_name = "ID", requires_all = ["revision", "timeline"], value_parser = parse_state)]
+    state: Option<(ExactState, i64)>,
 
     #[command(flatten)]
     source: SourceFlags,
@@ -50,40 +52,56 @@ pub(in crate::cli) struct RestoreFlags {
     bump_revision: Option<i64>,
 }
 
-pub(super) fn run(flags: &RestoreFlags) -> ExitCode {
-    let prepare = || -> Result<_, String> {
-        let target = source::target(flags.revision, flags.at.as_deref())?;
-        Ok((target, flags.member.options(flags.url.clone().into())?, flags.source.open(&flags.url)?))
+/// Parses a state without its revision, and the revision after the jump.
+fn parse_state(text: &str) -> Result<(ExactState, i64), &'static str> {
+    let parse = || {
+        let [snapshot, index, sum, raised] = Vec::from_iter(text.split('.')).try_into().ok()?;
+        let (snapshot_index, index, sum) = (snapshot.parse().ok()?, index.parse().ok()?, sum.parse().ok()?);
+        Some((
+            ExactState { revision: 0, snapshot_index, index, sum },
+            raised.parse().ok().filter(|raised| *raised > 0)?,
+        ))
     };
-    let (target, options, reader) = match prepare() {
-        Ok(prepared) => prepared,
-        Err(error) => return output::failed(error, EXIT_USAGE),
-    };
-    let jump = if flags.keep_revision { Jump::None } else { flags.bump_revision.map_or(Jump::Default, Jump::By) };
-    let restored = reader.select(flags.source.timeline, target).map_err(OfflineError::from).and_then(|selection| {
-        let (disk, bar): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), Bar::new("restoring"));
-        restore_backup(&disk, (&reader, &selection), (&options, jump), &|done, total| bar.show(done, total))
-    });
-    match restored {
-        Ok((rebuilt, report)) => {
-            source::print_warnings(&rebuilt);
-            output::print(&to_text(target, &options, &rebuilt, &report));
-            ExitCode::SUCCESS
-        }
-        Err(error) => output::failed(error, EXIT_FAILED),
-    }
+    parse().ok_or("expected the value that the first restore has printed")
 }
 
-fn to_text(target: Target, options: &RestoreOptions, rebuilt: &Rebuilt, report: &RestoreReport) -> String {
-    let time = rebuilt.millis.map(|millis| format!(", written at {},", format_time(millis))).unwrap_or_default();
-    let state = match target {
-        Target::Time(millis) => format!("--at {}", format_time(millis)),
-        Target::Newest | Target::Revision(_) => format!("--revision {}", rebuilt.revision),
+pub(super) fn run(flags: &RestoreFlags) -> ExitCode {
+    restore(flags).map_or_else(|(error, code)| output::failed(error, code), |()| ExitCode::SUCCESS)
+}
+
+/// Fails with a text and an exit code.
+fn restore(flags: &RestoreFlags) -> Result<(), (String, u8)> {
+    let (usage, failed) = (|error| (error, EXIT_USAGE), |error: OfflineError| (error.to_string(), EXIT_FAILED));
+    let options = flags.member.options(flags.url.clone().into()).map_err(usage)?;
+    begin_restore(&options).map_err(failed)?;
+    let reader = flags.source.open(&flags.url).map_err(usage)?;
+    let (target, jump) = match flags.state.zip(flags.revision) {
+        Some(((state, raised), revision)) => (Target::Exact(ExactState { revision, ..state }), Jump::To(raised)),
+        None => (
+            source::target(&reader, flags.revision, flags.at.as_deref()).map_err(usage)?,
+            if flags.keep_revision { Jump::None } else { flags.bump_revision.map_or(Jump::Default, Jump::By) },
+        ),
     };
-    let (timeline, data_dir) = (rebuilt.timeline, options.data_dir.display());
-    let encryption =
-        if rebuilt.is_encrypted { ", and --backup-recipient, without which it is not encrypted" } else { "" };
-    format!("restored revision {}{time} of timeline {timeline} into {data_dir}\n", rebuilt.revision)
-        + &member::to_text(options, report, &format!("the other members with --timeline {timeline} {state}"))
-        + &format!("to continue the backup, add --backup-url{encryption}\n")
+    let selection = reader.select(flags.source.timeline, target).map_err(|error| failed(error.into()))?;
+    let bar = Bar::new("restoring");
+    let (rebuilt, report) =
+        restore_backup((&reader, &selection), (&options, jump), &|done, total| bar.show(done, total))
+            .map_err(failed)?;
+    drop(bar);
+    source::print_warnings(&rebuilt);
+    output::print(&to_text(&options, &rebuilt, &report));
+    Ok(())
+}
+
+fn to_text(options: &RestoreOptions, rebuilt: &Rebuilt, report: &RestoreReport) -> String {
+    let (ExactState { revision, snapshot_index, index, sum }, raised) = (rebuilt.state, report.revisions.after);
+    let same = format!(
+        "--timeline {} --revision {revision} --state {snapshot_index}.{index}.{sum}.{raised}",
+        rebuilt.timeline
+    );
+    let encryption = if rebuilt.is_encrypted { ", and --backup-recipient" } else { "" };
+    format!("restored {} into {}\n", source::describe(rebuilt), options.data_dir.display())
+        + &member::to_text(options, report, &format!("the other members with {same}"))
+        + &format!("only if this store replaces the original, add --backup-url{encryption}; a drill runs without\n")
+        + &source::describe_checks(rebuilt)
 }

@@ -20,10 +20,16 @@ use super::{
 };
 use crate::{
     cli::{
+        backup::source::{self, SourceFlags},
         client::{Change, Client, ClientError, ClientFlags, CommandError, WatchError, WatchStream, watch_request},
         output::{self, write, write_error},
     },
-    proto::etcdserverpb::{RangeRequest, WatchProgressRequest, watch_request::RequestUnion},
+    features::backup::{self, BackupError, Logged},
+    input::format_time,
+    proto::{
+        etcdserverpb::{RangeRequest, WatchProgressRequest, watch_request::RequestUnion},
+        mvccpb::KeyValue,
+    },
 };
 
 /// Flags of `revgate log`.
@@ -36,6 +42,13 @@ pub(in crate::cli) struct LogFlags {
     /// List only the changes of this duration (1h), after this time (2026-12-25T09:30:00Z), or after this revision.
     #[arg(long, value_name = "WHEN", allow_hyphen_values = true, value_parser = Since::parse)]
     since: Option<Since>,
+
+    /// Read the changes from the continuous backup at this URL, instead of the history.
+    #[arg(long, value_name = "URL")]
+    from: Option<String>,
+
+    #[command(flatten)]
+    source: SourceFlags,
 
     /// Print each change as JSON, with its value.
     #[arg(long)]
@@ -50,9 +63,15 @@ pub(in crate::cli) struct LogFlags {
 
 pub(super) async fn run(client: Client, flags: &LogFlags) -> Result<(), CommandError> {
     let target = Target::new(flags.name.as_deref().unwrap_or_default());
+    if let Some(url) = flags.from.clone() {
+        let flags = flags.clone();
+        let listed = tokio::task::spawn_blocking(move || list_backup(&url, &target, &flags)).await;
+        return listed.unwrap_or_else(|error| Err(CommandError::Failed(error.to_string())));
+    }
+    flags.source.check_unused().map_err(CommandError::Failed)?;
     let since = match &flags.since {
         Some(Since::Revision(revision)) => Some(*revision),
-        Some(Since::Time(time)) => stored_revision_at(&client, time).await?,
+        Some(Since::Time(time)) => stored_revision_at(&client, time).await?.map(|(revision, _)| revision),
         None => None,
     };
     let current = client.range(&RangeRequest { count_only: true, ..target.request() }).await?;
@@ -83,6 +102,50 @@ pub(super) async fn run(client: Client, flags: &LogFlags) -> Result<(), CommandE
         }
         listed => listed,
     }
+}
+
+fn list_backup(url: &str, target: &Target, flags: &LogFlags) -> Result<(), CommandError> {
+    const PRINT: &str = "print";
+    let failed = |error| match error {
+        BackupError::Io { action: PRINT, source, .. } => source.into(),
+        error => CommandError::Failed(error.to_string()),
+    };
+    let reader = flags.source.open(url).map_err(CommandError::Failed)?;
+    let since = match &flags.since {
+        Some(Since::Time(time)) => source::target(&reader, None, Some(time)).map_err(CommandError::Failed)?,
+        Some(Since::Revision(revision)) => backup::Target::Revision(*revision),
+        None => backup::Target::Revision(1),
+    };
+    let selection = reader.select(flags.source.timeline, backup::Target::Newest).map_err(failed)?;
+    let (catalog, mut has_begun) = (&selection.catalog, flags.since.is_some());
+    let mut table = Table::new(catalog.end.revision);
+    let mut print = |item: Logged| match (item, std::mem::replace(&mut has_begun, true)) {
+        (Logged::Missing(..), false) => Ok(()),
+        (Logged::Missing(first, last), true) => {
+            write_error(&format!("warning: the timeline lacks revisions {first} to {last}\n"))
+        }
+        (Logged::Changes(record), _) => {
+            let stamp = Stamp::of_record(&record);
+            // The record of a revision bump has no key.
+            record.pairs.into_iter().filter(|kv| !kv.key.is_empty() && target.contains(&kv.key)).try_for_each(|kv| {
+                let change =
+                    Change { is_deletion: kv.version == 0, entry: KeyValue { mod_revision: record.revision, ..kv } };
+                match flags.json {
+                    true => write_change_json(&change, &stamp, flags.decoding.values()),
+                    false => table.print(&[(&change, stamp.clone())], flags.decoding),
+                }
+            })
+        }
+    };
+    let mut visit = |item| print(item).map_err(|source| BackupError::Io { action: PRINT, path: "-".into(), source });
+    reader.log(&selection, since, &mut visit).map_err(failed)?;
+    let whole = catalog.whole_until(reader.now()).map(|millis| format!(", and is whole until {}", format_time(millis)));
+    Ok(write_error(&format!(
+        "timeline {} ends at revision {}{}\n",
+        catalog.timeline,
+        catalog.end.revision,
+        whole.unwrap_or_default()
+    ))?)
 }
 
 /// Warns if a missing key has the name of a folder, because an empty list would read as "no changes".

@@ -14,7 +14,7 @@ use crate::{
         client::{Client, ClientError, CommandError, WatchError, WatchStream, query_value, watch_request},
         output::terminal,
     },
-    input::parse_duration,
+    input::parse_time,
 };
 
 /// Maximum time to find the oldest revision for an error message.
@@ -35,9 +35,14 @@ pub(super) struct Moment {
 impl Moment {
     /// Returns the selected revision, or 0 for the current state.
     pub(super) async fn revision(&self, client: &Client) -> Result<i64, CommandError> {
+        Ok(self.revision_and_time(client).await?.0)
+    }
+
+    /// Like [`Moment::revision`]. If a time selects the revision, also returns the time at which it was written.
+    pub(super) async fn revision_and_time(&self, client: &Client) -> Result<(i64, Option<String>), CommandError> {
         match &self.at {
-            Some(time) => revision_at(client, time).await,
-            None => Ok(self.revision.unwrap_or(0)),
+            Some(time) => state_at(client, time).await,
+            None => Ok((self.revision.unwrap_or(0), None)),
         }
     }
 }
@@ -57,7 +62,8 @@ impl Since {
             let revision = text.parse().ok().filter(|revision| *revision >= 1);
             return revision.map(Since::Revision).ok_or_else(|| "expected a revision of at least 1, or a time".into());
         }
-        Ok(Since::Time(if parse_duration(&text).is_ok() { format!("-{text}") } else { text }))
+        let ago = format!("-{text}");
+        Ok(Since::Time(if parse_time(&ago, Duration::ZERO).is_ok() { ago } else { text }))
     }
 
     pub(super) async fn revision(&self, client: &Client) -> Result<i64, CommandError> {
@@ -78,15 +84,23 @@ pub(super) fn time_text(text: &str) -> Result<String, String> {
 
 /// Returns the revision that the store had at a time.
 pub(super) async fn revision_at(client: &Client, time: &str) -> Result<i64, CommandError> {
+    Ok(state_at(client, time).await?.0)
+}
+
+async fn state_at(client: &Client, time: &str) -> Result<(i64, Option<String>), CommandError> {
     let state = || format!("the state at {}", terminal::line(time));
     stored_revision_at(client, time).await?.ok_or_else(|| compacted(&state(), None))
 }
 
-/// Like [`revision_at`], but returns `None` if the history of that time is compacted.
-pub(super) async fn stored_revision_at(client: &Client, time: &str) -> Result<Option<i64>, CommandError> {
+/// Returns the revision at a time and its own time, or `None` if the history of that time is compacted.
+pub(super) async fn stored_revision_at(
+    client: &Client,
+    time: &str,
+) -> Result<Option<(i64, Option<String>)>, CommandError> {
     #[derive(Deserialize)]
     struct Found {
         revision: i64,
+        time: Option<String>,
     }
     let failed = |reason: &str| {
         CommandError::Failed(terminal::line(&format!("failed to find the revision at {time}: {reason}")))
@@ -94,7 +108,7 @@ pub(super) async fn stored_revision_at(client: &Client, time: &str) -> Result<Op
     let stale = if client.has_stale_reads() { "&stale" } else { "" };
     match client.get_json(&format!("/revision?at={}{stale}", query_value(time.as_bytes()))).await {
         // In a request, revision 0 would select the current state.
-        Ok(Found { revision }) => Ok(Some(revision.max(1))),
+        Ok(Found { revision, time }) => Ok(Some((revision.max(1), time))),
         Err(ClientError::Refused { status: 410, .. }) => Ok(None),
         Err(ClientError::Refused { status: 404, .. }) => Err(failed(
             "the member does not provide times, because it is etcd, an older revgate, or runs with \

@@ -9,7 +9,11 @@ use serde::Deserialize;
 use tokio::time::{self, Instant};
 
 use super::{target::Target, text::shown};
-use crate::cli::client::{Client, ClientError, Lines, query_value};
+use crate::{
+    cli::client::{Client, ClientError, Lines, query_value},
+    input::format_time,
+    proto::backup::RevisionRecord,
+};
 
 /// Time after a failure in which no times are requested, so that a failing member does not delay every change.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -25,6 +29,14 @@ pub(super) struct Stamp {
 }
 
 impl Stamp {
+    pub(super) fn of_record(RevisionRecord { revision, millis, user, .. }: &RevisionRecord) -> Stamp {
+        Stamp {
+            revision: *revision,
+            time: (*millis > 0).then(|| format_time(*millis)),
+            user: (!user.is_empty()).then(|| user.clone()),
+        }
+    }
+
     /// Returns the time and the user for a table, with a dash for an unknown one.
     pub(super) fn cells(&self) -> [String; 2] {
         [&self.time, &self.user].map(|text| text.as_ref().map_or("-".to_owned(), |text| shown(text.as_bytes())))

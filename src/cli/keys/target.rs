@@ -38,6 +38,10 @@ impl Target {
         self.0.last().is_none_or(|last| *last == b'/')
     }
 
+    pub(in crate::cli) fn contains(&self, key: &[u8]) -> bool {
+        if self.is_folder() { key.starts_with(&self.0) } else { key == self.0 }
+    }
+
     /// Returns the start and the end of the range of keys. The end is empty for a single key.
     pub(in crate::cli) fn range(&self) -> (Bytes, Bytes) {
         match self.0.last() {

@@ -3,6 +3,7 @@
 use std::{
     io::{self, IsTerminal as _},
     str,
+    time::{Duration, Instant},
 };
 
 use serde_json::Value;
@@ -16,6 +17,8 @@ use crate::{
     proto::mvccpb::KeyValue,
 };
 
+/// Time after which a comparison of two values settles for more lines than necessary.
+const DIFF_TIME_MAX: Duration = Duration::from_secs(2);
 /// Minimum width of a value at the end of a line on a narrow terminal.
 const VALUE_COLUMNS_MIN: usize = 10;
 
@@ -38,19 +41,17 @@ pub(super) fn write_entry(entry: &KeyValue, with_value: bool) -> io::Result<()> 
     write_object(|object| entry_json::write_fields(object, entry.into(), Values::raw_if(with_value)))
 }
 
-/// Returns the lines between the common beginning and the common end of two texts: first the old ones, then the new
-/// ones.
-pub(super) fn changed_lines<'a>(old: &'a str, new: &'a str) -> String {
+/// Returns the lines that differ between two texts. In each place, the old lines come first.
+pub(super) fn changed_lines(old: &str, new: &str) -> String {
     // Unlike `str::lines`, this keeps carriage returns.
-    let lines = |text: &'a str| text.split_terminator('\n').collect();
-    let (mut old, mut new): (Vec<&str>, Vec<&str>) = (lines(old), lines(new));
-    while !old.is_empty() && old.last() == new.last() {
-        old.pop();
-        new.pop();
+    let [old, new] = [old, new].map(|text| Vec::from_iter(text.split_terminator('\n')));
+    let (deadline, mut text) = (Some(Instant::now() + DIFF_TIME_MAX), String::new());
+    let steps = similar::capture_diff_slices_deadline(similar::Algorithm::Myers, &old, &new, deadline);
+    for step in steps.iter().filter(|step| step.tag() != similar::DiffTag::Equal) {
+        text.extend(step.old_range().map(|line| format!("-{}\n", old[line])));
+        text.extend(step.new_range().map(|line| format!("+{}\n", new[line])));
     }
-    let common = old.iter().zip(&new).take_while(|(old, new)| old == new).count();
-    let removed = old[common..].iter().map(|line| format!("-{line}\n"));
-    removed.chain(new[common..].iter().map(|line| format!("+{line}\n"))).collect()
+    text
 }
 
 /// Writes a name in the JSON format of `/kv`.
@@ -125,6 +126,7 @@ mod tests {
 
     #[test]
     fn shows_only_lines_that_differ() {
+        assert_eq!(changed_lines("a\nb\nc\nd", "A\nb\nc\nD"), "-a\n+A\n-d\n+D\n");
         assert_eq!(changed_lines("", "a\nb\n"), "+a\n+b\n");
         assert_eq!(changed_lines("a\nb\nc\n", "a\nB\nc\n"), "-b\n+B\n");
         assert_eq!(changed_lines("a\na\n", "a\na\na\n"), "+a\n");

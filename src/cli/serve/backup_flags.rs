@@ -23,6 +23,13 @@ pub(in crate::cli) struct BackupFlags {
     #[arg(long, value_name = "KEYS")]
     pub(super) backup_recipient: Option<String>,
 
+    /// Without --backup-recipient, upload plain text even if the backup was encrypted so far.
+    #[arg(
+        long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
+        default_value_t = false, default_missing_value = "true", value_parser = parse_bool
+    )]
+    pub(super) backup_allow_plaintext: bool,
+
     /// Ask the metadata service of the cloud for the credentials of the backup, if there are no others.
     #[arg(
         long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,

@@ -76,8 +76,8 @@ impl Consensus {
             return Err(ApiError::NotLeader);
         }
         let malformed = |error: prost::DecodeError| ApiError::Malformed(error.to_string());
-        let batch =
-            ProposalBatch::decode_forwarded(&batch, self.inner.member.leadership.unix_millis()).map_err(malformed)?;
+        let batch = ProposalBatch::decode_forwarded(&batch, self.inner.member.leadership.timekeeper.now())
+            .map_err(malformed)?;
         for command in &batch.commands().map_err(malformed)? {
             // A command of a newer version would stop this member when it is applied.
             command.request.as_ref().ok_or(ApiError::UnknownMethod)?;

@@ -49,6 +49,11 @@ pub trait Transport: Debug + Send + Sync + 'static {
         no_peer()
     }
 
+    /// Asks a member for its wall clock, in milliseconds since the Unix epoch. Members of older releases refuse.
+    fn clock(&self, _to: u64) -> PeerCall<u64> {
+        no_peer()
+    }
+
     /// Makes later entries, snapshots and large requests use new connections, because a transfer has stalled.
     fn reconnect(&self, _to: u64) {}
 }

@@ -18,6 +18,7 @@ use super::super::{
 };
 use crate::{
     apply::fixture::{command, put},
+    clock::{SourcedTime, TimeSource},
     error::ApiError,
     metrics::Metrics,
     mvcc::LogPosition,
@@ -107,13 +108,15 @@ fn batch_of(commands: &[InternalRaftRequest]) -> ProposalBatch {
 #[test]
 fn a_forwarded_batch_gets_the_time_of_the_leader() {
     let commands = [command(put("a", "1"))];
-    let sent = ProposalBatch::new(&[commands[0].encode_to_vec()], Vec::new(), Some(9_000));
-    assert_eq!(ProposalBatch::decode(sent.encoded().clone()).unwrap().millis(), Some(9_000));
-    let logged = ProposalBatch::decode_forwarded(sent.encoded(), 7).unwrap();
+    let follower = SourcedTime { millis: 9_000, source: TimeSource { id: 1, refuted: 1, ..Default::default() } };
+    let leader = SourcedTime { millis: 7, source: TimeSource { id: 2, ..Default::default() } };
+    let sent = ProposalBatch::new(&[commands[0].encode_to_vec()], Vec::new(), Some(follower));
+    assert_eq!(ProposalBatch::decode(sent.encoded().clone()).unwrap().time(), Some(follower));
+    let logged = ProposalBatch::decode_forwarded(sent.encoded(), leader).unwrap();
     let replicated = ProposalBatch::decode(logged.encoded().clone()).unwrap();
-    assert_eq!((replicated.millis(), replicated.id()), (Some(7), sent.id()));
+    assert_eq!((replicated.time(), replicated.id()), (Some(leader), sent.id()));
     assert_eq!(replicated.commands().unwrap(), commands);
-    assert_eq!(ProposalBatch::decode(batch_of(&commands).encoded().clone()).unwrap().millis(), None);
+    assert_eq!(ProposalBatch::decode(batch_of(&commands).encoded().clone()).unwrap().time(), None);
 }
 
 #[test]

@@ -1,19 +1,29 @@
 //! Requests to the place of a backup. Each has a time limit, so a bucket that stops responding causes an error.
 
-use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
+mod markers;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream, stream::BoxStream};
-use object_store::{GetResult, MultipartUpload, ObjectStore, ObjectStoreExt as _, path::Path};
+use std::{
+    fmt, io,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream, stream::BoxStream};
+use object_store::{GetResult, MultipartUpload, ObjectStore, ObjectStoreExt as _, PutPayload, path::Path};
 use tokio::time::timeout;
 
 use super::{
+    clock::BucketClock,
     error::{BackupError, with_causes},
+    http::Retries,
     names::{Kind, Object, Timeline, index_prefix},
     staged,
 };
 
-/// Time limit of a request, without the time for its body.
-const RESPONSE_TIME_MAX: Duration = Duration::from_secs(20);
 /// Slowest upload that stays within its time limit.
 const UPLOAD_BYTES_PER_SECOND_MIN: usize = 32 << 10;
 /// Maximum number of objects in one request to delete. It is the limit of S3.
@@ -29,11 +39,37 @@ pub(crate) struct Bucket {
     url: Arc<str>,
     /// The folder, if it is in the file system.
     directory: Option<Arc<PathBuf>>,
+    fallback: Option<Arc<Fallback>>,
+    retries: Retries,
+    pub(super) clock: BucketClock,
+}
+
+/// A client that sends checksums, which Object Lock requires, and deletes objects one by one. Other servers refuse the
+/// checksums, so each kind of request uses it only after a refusal.
+struct Fallback {
+    store: Arc<dyn ObjectStore>,
+    uploads: AtomicBool,
 }
 
 impl Bucket {
     pub(crate) fn new(store: Arc<dyn ObjectStore>, folder: Path, url: String) -> Bucket {
-        Bucket { store, folder, url: url.into(), directory: None }
+        Bucket {
+            store,
+            folder,
+            url: url.into(),
+            directory: None,
+            fallback: None,
+            retries: Retries::Few,
+            clock: BucketClock::default(),
+        }
+    }
+
+    pub(super) fn with_clock(self, clock: BucketClock) -> Bucket {
+        Bucket { clock, ..self }
+    }
+
+    pub(super) fn with_fallback(self, store: Arc<dyn ObjectStore>, retries: Retries) -> Bucket {
+        Bucket { fallback: Some(Arc::new(Fallback { store, uploads: AtomicBool::new(false) })), retries, ..self }
     }
 
     pub(super) fn in_directory(self, directory: PathBuf) -> Bucket {
@@ -78,18 +114,57 @@ impl Bucket {
         let old = self.objects(timeline, kind, 0).try_filter(|object| std::future::ready(object.to.index <= index));
         let (mut groups, mut count) = (old.try_chunks(DELETED_OBJECTS_MAX), 0);
         while let Some(group) = groups.try_next().await.map_err(|error| error.1)? {
-            let paths = Vec::from_iter(group.iter().map(|object| Ok(self.path_of(timeline, object))));
-            // Another member may delete the same objects.
-            let deleted = self.store.delete_stream(stream::iter(paths).boxed());
-            let deleted = deleted.filter(|result| std::future::ready(!is_not_found(result)));
-            count += self.request("delete from", 0, deleted.try_collect::<Vec<_>>()).await?.len();
+            self.delete(group.iter().map(|object| self.path_of(timeline, object)).collect()).await?;
+            count += group.len();
         }
         Ok(count)
     }
 
     pub(super) async fn put(&self, timeline: Timeline, object: &Object, data: Vec<u8>) -> Result<(), BackupError> {
-        let path = self.path_of(timeline, object);
-        self.request("upload to", data.len(), self.store.put(&path, data.into())).await.map(drop)
+        self.put_at(&self.path_of(timeline, object), data.into()).await
+    }
+
+    async fn put_at(&self, path: &Path, data: PutPayload) -> Result<(), BackupError> {
+        let bytes = data.content_length();
+        let Err(error) = self.request("upload to", bytes, self.upload_store().put(path, data.clone())).await else {
+            return Ok(());
+        };
+        if !self.adapt_to(&error) {
+            return Err(error);
+        }
+        self.request("upload to", bytes, self.upload_store().put(path, data)).await.map(drop)
+    }
+
+    fn upload_store(&self) -> &Arc<dyn ObjectStore> {
+        self.fallback
+            .as_ref()
+            .filter(|fallback| fallback.uploads.load(Ordering::Relaxed))
+            .map_or(&self.store, |fallback| &fallback.store)
+    }
+
+    /// Makes uploads send checksums if an error asks for them. Returns true if that is a change.
+    pub(super) fn adapt_to(&self, error: &BackupError) -> bool {
+        let text = error.to_string().to_lowercase();
+        ["md5", "x-amz-checksum", "object lock"].iter().any(|word| text.contains(word))
+            && self.fallback.as_ref().is_some_and(|fallback| !fallback.uploads.swap(true, Ordering::Relaxed))
+    }
+
+    async fn delete(&self, paths: Vec<Path>) -> Result<(), BackupError> {
+        match (self.delete_with(&self.store, paths.clone()).await, &self.fallback) {
+            (Err(_), Some(fallback)) => self.delete_with(&fallback.store, paths).await,
+            (result, _) => result,
+        }
+    }
+
+    async fn delete_with(&self, store: &Arc<dyn ObjectStore>, paths: Vec<Path>) -> Result<(), BackupError> {
+        let (count, mut results) = (paths.len(), store.delete_stream(stream::iter(paths).map(Ok).boxed()));
+        let is_bulk = self.fallback.is_some() && Arc::ptr_eq(store, &self.store);
+        // Another member may delete the same objects. For a bulk request, "not found" concerns the request itself.
+        let checked = |result| if is_not_found(&result) && !is_bulk { Ok(None) } else { result };
+        for _ in 0..count {
+            self.request("delete from", 0, results.try_next().map(checked)).await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn begin_parts(
@@ -97,7 +172,7 @@ impl Bucket {
         timeline: Timeline,
         object: &Object,
     ) -> Result<Box<dyn MultipartUpload>, BackupError> {
-        self.request("upload to", 0, self.store.put_multipart(&self.path_of(timeline, object))).await
+        self.request("upload to", 0, self.upload_store().put_multipart(&self.path_of(timeline, object))).await
     }
 
     /// Removes the files that crashes have left in a directory. In S3, a rule of the bucket does this.
@@ -149,7 +224,7 @@ impl Bucket {
         bytes: usize,
         request: impl Future<Output = object_store::Result<T>>,
     ) -> Result<T, BackupError> {
-        let limit = RESPONSE_TIME_MAX + Duration::from_secs((bytes / UPLOAD_BYTES_PER_SECOND_MIN) as u64);
+        let limit = self.retries.time_max() + Duration::from_secs((bytes / UPLOAD_BYTES_PER_SECOND_MIN) as u64);
         match timeout(limit, request).await {
             Ok(result) => result.map_err(|error| self.failure(action, with_causes(&error))),
             Err(_) => Err(self.failure(action, format!("no response within {limit:?}"))),

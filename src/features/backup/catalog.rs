@@ -1,49 +1,13 @@
 //! The objects of a timeline, and the states that they can restore according to their names.
 
-use std::fmt;
-
 use super::{
     bucket::Bucket,
     error::BackupError,
+    marker::Marker,
     names::{Kind, Object, Timeline},
+    target::{Cut, Target},
 };
-use crate::{input::format_time, mvcc::Position};
-
-/// The state to restore.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Target {
-    Newest,
-    /// The state just before the next revision.
-    Revision(i64),
-    /// The state at a time, in milliseconds since the Unix epoch.
-    Time(u64),
-}
-
-impl Target {
-    /// Returns true if a revision with this time is later than the target.
-    pub(super) fn excludes(self, Position { revision, millis, .. }: Position) -> bool {
-        match self {
-            Target::Newest => false,
-            Target::Revision(target) => revision > target,
-            Target::Time(target) => millis > target,
-        }
-    }
-
-    /// Returns true if a snapshot may contain changes after the target.
-    pub(super) fn precedes(self, snapshot: &Object) -> bool {
-        self.excludes(Position { millis: snapshot.created_millis, ..snapshot.to })
-    }
-}
-
-impl fmt::Display for Target {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Target::Newest => f.write_str("the newest state"),
-            Target::Revision(revision) => write!(f, "revision {revision}"),
-            Target::Time(millis) => write!(f, "the state at {}", format_time(*millis)),
-        }
-    }
-}
+use crate::mvcc::{Position, STEP_MILLIS_MAX};
 
 /// The objects that restore a target.
 #[derive(Debug)]
@@ -58,8 +22,10 @@ pub(crate) struct Catalog {
     pub(crate) timeline: Timeline,
     pub(crate) snapshots: Vec<Object>,
     pub(crate) changes: Vec<Object>,
-    /// Position after the last listed object, even if that object is damaged.
+    /// Position after the last object, even if that object is damaged, or only a marker announces it.
     pub(crate) end: Position,
+    /// `None` for a timeline of an earlier release, and in the catalogs of members.
+    pub(crate) marker: Option<Marker>,
 }
 
 impl Catalog {
@@ -77,7 +43,37 @@ impl Catalog {
 
     fn new(timeline: Timeline, snapshots: Vec<Object>, changes: Vec<Object>) -> Catalog {
         let end = snapshots.iter().chain(&changes).map(|object| object.to).fold(Position::default(), Position::merged);
-        Catalog { timeline, snapshots, changes, end }
+        Catalog { timeline, snapshots, changes, end, marker: None }
+    }
+
+    pub(super) fn with_marker(self, marker: Option<Marker>) -> Catalog {
+        Catalog { end: marker.as_ref().map_or(self.end, |marker| self.end.merged(marker.position)), marker, ..self }
+    }
+
+    /// Returns 0 for a timeline that an earlier release has begun.
+    pub(super) fn first_sequence(&self) -> u64 {
+        self.marker.as_ref().map_or(0, |marker| marker.first_sequence)
+    }
+
+    /// Returns the time until which the timeline has all acknowledged changes. Times after `now` prove nothing.
+    pub(crate) fn whole_until(&self, now: u64) -> Option<u64> {
+        let Position { revision, millis, .. } = self.end;
+        let is_trusted =
+            |marker: &Marker| marker.spans.locate(millis, revision).is_ok_and(|window| window.last >= revision);
+        let stated = match &self.marker {
+            Some(marker) => marker.whole_millis,
+            None => self.snapshots.last().map(|snapshot| snapshot.created_millis),
+        };
+        let times = stated.into_iter().chain(self.marker.as_ref().is_none_or(is_trusted).then_some(millis));
+        times.filter(|millis| (1..=now.saturating_add(STEP_MILLIS_MAX)).contains(millis)).max()
+    }
+
+    /// Returns the first revision that two objects date differently, which shows that they have different writers.
+    pub(super) fn fork(&self) -> Option<i64> {
+        let ends = self.changes.iter().map(|object| object.from).chain(self.objects().map(|object| object.to));
+        let mut times = Vec::from_iter(ends.filter(|end| end.millis > 0).map(|end| (end.revision, end.millis)));
+        times.sort_unstable();
+        times.windows(2).find(|pair| pair[0].0 == pair[1].0 && pair[0].1 != pair[1].1).map(|pair| pair[0].0)
     }
 
     pub(crate) fn objects(&self) -> impl Iterator<Item = &Object> {
@@ -128,7 +124,11 @@ impl Catalog {
 
     /// Returns the best way to a target. The history inside a later snapshot is the last choice, because it lacks the
     /// earlier leases, users and roles.
-    pub(super) fn plan(&self, target: Target) -> Option<RestorePlan> {
+    pub(super) fn plan(&self, target: Cut) -> Option<RestorePlan> {
+        if let Target::Exact(state) = target.target {
+            let mut same = self.snapshots.iter().filter(|snapshot| snapshot.to.index == state.snapshot_index);
+            return same.find_map(|snapshot| self.plan_from(snapshot, target));
+        }
         let earlier = self.snapshots.iter().rev().filter(|snapshot| !target.precedes(snapshot));
         let later =
             self.snapshots.iter().filter(|snapshot| target.precedes(snapshot) && !target.excludes(snapshot.from));
@@ -136,12 +136,12 @@ impl Catalog {
     }
 
     /// Returns the end of the last chain that ends before a target.
-    pub(super) fn last_end_before(&self, target: Target) -> Option<Position> {
+    pub(super) fn last_end_before(&self, target: Cut) -> Option<Position> {
         let end_of = |snapshot: &Object| self.chain(snapshot.to).last().map_or(snapshot.to, |(_, end)| end);
         self.snapshots.iter().rev().map(end_of).find(|end| !target.excludes(*end))
     }
 
-    fn plan_from(&self, snapshot: &Object, target: Target) -> Option<RestorePlan> {
+    fn plan_from(&self, snapshot: &Object, target: Cut) -> Option<RestorePlan> {
         let (mut chain, mut position, mut changes) = (self.chain(snapshot.to), snapshot.to, Vec::new());
         while !target.excludes(position)
             && let Some((object, after)) = chain.next()
@@ -149,8 +149,9 @@ impl Catalog {
             changes.push(*object);
             position = after;
         }
-        let is_reached = match target {
+        let is_reached = match target.target {
             Target::Revision(revision) => position.revision >= revision,
+            Target::Exact(state) => position.revision >= state.revision && position.index >= state.index,
             _ => target.excludes(position) || position.covers(self.end),
         };
         is_reached.then_some(RestorePlan { snapshot: *snapshot, changes })
@@ -192,7 +193,10 @@ mod tests {
         let snapshots = vec![object(Kind::Snapshot, 1, 1), object(Kind::Snapshot, 4, 9)];
         let catalog = Catalog::new(Timeline { lineage: 1, branch: 1 }, snapshots, vec![object(Kind::Changes, 1, 3)]);
         assert_eq!(catalog.ranges(), [(at(1), at(9))]);
-        assert_eq!([29, 35, 40].map(|millis| catalog.plan(Target::Time(millis)).is_some()), [true, false, true]);
-        assert_eq!(catalog.last_end_before(Target::Time(35)), Some(at(3)));
+        assert_eq!(
+            [29, 35, 40].map(|millis| catalog.plan(Cut::new(Target::Time(millis))).is_some()),
+            [true, false, true]
+        );
+        assert_eq!(catalog.last_end_before(Cut::new(Target::Time(35))), Some(at(3)));
     }
 }

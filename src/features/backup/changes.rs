@@ -36,7 +36,7 @@ pub(super) fn encode(
     let mut encoder = Encoder::new(recipients)?;
     encoder.write(&name_record(timeline, object))?;
     records.iter().try_for_each(|record| encoder.write(record))?;
-    encoder.finish()
+    encoder.finish(None)
 }
 
 /// Decodes a whole object, and checks that it has what its name says.

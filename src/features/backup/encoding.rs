@@ -1,7 +1,7 @@
 //! The outer layers of every object: zstd with a checksum and, around it, age.
 
 use std::{
-    io::{self, Read, Write},
+    io::{self, BufReader, Read, Write},
     sync::Arc,
 };
 
@@ -13,9 +13,13 @@ use super::{
     keys::{Identities, Recipients},
     names::Object,
 };
+use crate::proto::backup::StateDigest;
 
 /// The fastest regular level, because members compress while they serve.
 const COMPRESSION_LEVEL: i32 = 1;
+
+/// Header of a skippable frame of zstd with 24 bytes.
+const DIGEST_FRAME: u64 = 24 << 32 | 0x184D_2A50;
 
 /// Encodes an object in steps.
 pub(super) struct Encoder {
@@ -55,9 +59,13 @@ impl Encoder {
         Some(std::mem::replace(&mut *output, rest))
     }
 
-    /// Returns the rest of the output.
-    pub(super) fn finish(self) -> io::Result<Vec<u8>> {
-        if let Sink::Encrypted(writer) = self.compressor.finish()? {
+    /// Returns the rest of the output. A digest follows the content, in a frame that other tools skip.
+    pub(super) fn finish(self, digest: Option<StateDigest>) -> io::Result<Vec<u8>> {
+        let mut sink = self.compressor.finish()?;
+        if let Some(StateDigest { keys, tables }) = digest {
+            sink.write_all([DIGEST_FRAME, keys, tables, keys ^ tables].map(u64::to_le_bytes).as_flattened())?;
+        }
+        if let Sink::Encrypted(writer) = sink {
             writer.finish()?;
         }
         Ok(std::mem::take(&mut *self.output.0.lock()))
@@ -92,7 +100,7 @@ pub(super) fn decoder<'a>(
     stored: impl Read + 'a,
     (object, url): (&Object, &str),
     identities: &Identities,
-) -> Result<impl Read + 'a, BackupError> {
+) -> Result<zstd::Decoder<'static, BufReader<Box<dyn Read + 'a>>>, BackupError> {
     let plain: Box<dyn Read + 'a> = if object.recipients == 0 {
         Box::new(stored)
     } else {
@@ -105,6 +113,18 @@ pub(super) fn decoder<'a>(
         )?)
     };
     zstd::Decoder::new(plain).map_err(|error| damaged(url, error))
+}
+
+/// Reads what follows the compressed content: a digest, or nothing.
+pub(super) fn read_digest(rest: impl Read) -> io::Result<Option<StateDigest>> {
+    let mut frame = Vec::new();
+    rest.take(size_of::<[u64; 5]>() as u64).read_to_end(&mut frame)?;
+    let (words, odd) = frame.as_chunks();
+    match (&Vec::from_iter(words.iter().copied().map(u64::from_le_bytes))[..], odd) {
+        ([], []) => Ok(None),
+        (&[DIGEST_FRAME, keys, tables, sum], []) if sum == keys ^ tables => Ok(Some(StateDigest { keys, tables })),
+        _ => Err(io::Error::other("unknown data follows its content")),
+    }
 }
 
 pub(super) fn damaged(url: &str, reason: impl std::fmt::Display) -> BackupError {

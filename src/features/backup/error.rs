@@ -14,6 +14,8 @@ pub(crate) enum BackupError {
     /// The bucket has refused a request, or has not responded.
     #[error("failed to {action} {url}: {reason}")]
     Bucket { action: &'static str, url: String, reason: String },
+    #[error("failed to read {url}: allow s3:GetObject for this folder")]
+    Denied { url: String },
     /// An object is damaged or missing. Other objects may have its changes.
     #[error("{url} {what}")]
     Damaged { url: String, what: String },

@@ -4,7 +4,7 @@ use std::{fmt, fs::DirBuilder, os::unix::fs::DirBuilderExt as _, path::PathBuf, 
 
 use object_store::{local::LocalFileSystem, path::Path};
 
-use super::{bucket::Bucket, error::with_causes, s3};
+use super::{bucket::Bucket, clock::BucketClock, error::with_causes, http::Retries, s3};
 use crate::input::lowercase_scheme;
 
 const URL_EXPECTED: &str = "expected s3://BUCKET/FOLDER or file:///DIRECTORY";
@@ -44,11 +44,14 @@ impl Location {
     }
 
     /// Creates a client, without any request. It asks a metadata service for credentials only with `uses_metadata`.
-    pub(crate) fn open(&self, uses_metadata: bool) -> Result<Bucket, String> {
+    pub(crate) fn open(&self, uses_metadata: bool, retries: Retries) -> Result<Bucket, String> {
         match self {
             Location::S3 { bucket, folder } => {
-                let store = s3::open(bucket, uses_metadata, &std::env::vars_os().collect())?;
-                Ok(Bucket::new(Arc::new(store), folder.clone(), self.to_string()))
+                let clock = BucketClock::default();
+                let [store, fallback] =
+                    s3::open(bucket, uses_metadata, &std::env::vars_os().collect(), (retries, &clock))?;
+                let bucket = Bucket::new(Arc::new(store), folder.clone(), self.to_string());
+                Ok(bucket.with_clock(clock).with_fallback(Arc::new(fallback), retries))
             }
             Location::Directory(_) if uses_metadata => {
                 Err("a directory needs no credentials: remove the flag for the metadata service".into())

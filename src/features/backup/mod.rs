@@ -2,7 +2,7 @@
 //!
 //! A timeline holds the history of one cluster, as snapshots and objects of changes. Objects never change, and their names
 //! say between which positions they lead. No list of the objects is stored, so an upload is complete or has no effect.
-//! `docs/internals/backup.md` describes the format.
+//! Markers record the owner of a timeline, and its times. `docs/internals/backup.md` describes the format.
 //!
 //! Two tasks work on the leader. `uploader` appends to the timeline. `snapshots` keeps it restorable, and deletes old
 //! objects. Neither keeps state outside the bucket, so any leader can continue. Objects contain only committed entries,
@@ -10,21 +10,34 @@
 
 mod bucket;
 mod catalog;
+mod certainty;
 mod changes;
+mod clock;
 mod encoding;
 mod error;
+mod http;
 mod keys;
 mod location;
+mod log;
+mod marker;
 mod names;
+mod origin;
+mod ownership;
+mod pinned_tls;
 mod presence;
 mod reader;
 mod rebuild;
 mod replay;
+mod retention;
 mod s3;
 mod selection;
+mod session;
 mod snapshots;
 mod staged;
 mod status;
+mod surroundings;
+mod survey;
+mod target;
 #[cfg(test)]
 pub(crate) mod tests;
 mod threads;
@@ -33,16 +46,20 @@ mod verify;
 mod writer;
 
 pub(crate) use self::{
-    catalog::{Catalog, Target},
+    catalog::Catalog,
     changes::OBJECT_BYTES_MAX,
     error::BackupError,
+    http::Retries,
     keys::{Identities, Recipients},
     location::Location,
+    log::Logged,
     names::{Kind, Object, Timeline},
+    origin::Origin,
     reader::{Progress, Reader},
     rebuild::Rebuilt,
     selection::Selection,
     status::Backup,
+    target::{ExactState, Target},
     threads::BackupThreads,
     verify::Verification,
     writer::Writer,

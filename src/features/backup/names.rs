@@ -2,17 +2,19 @@
 
 use std::{fmt, str::FromStr};
 
+use serde::{Deserialize, Serialize};
+
 use crate::mvcc::Position;
 
 /// Highest revision in a name. It leaves room to add to a revision.
 const NAMED_REVISION_MAX: i64 = i64::MAX - 1;
 
 /// The history of one cluster between two restores.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Timeline {
     /// The lineage of the cluster, which every restore changes.
     pub(crate) lineage: u64,
-    /// Starts at 1, and grows when a cluster goes back without a restore, as after starting on a copy of its files.
+    /// Starts at 1. A copy of the files of a cluster gets a higher one.
     pub(crate) branch: u32,
 }
 

@@ -3,6 +3,7 @@
 use std::{
     collections::VecDeque,
     io::{self, Read},
+    sync::Arc,
 };
 
 use bytes::{Buf as _, Bytes};
@@ -15,12 +16,19 @@ use super::{
     bucket::Bucket,
     catalog::Catalog,
     changes::{self, Change, OBJECT_BYTES_MAX},
-    encoding::{damaged, decoder},
+    encoding::{damaged, decoder, read_digest},
     error::BackupError,
     keys::Identities,
+    marker::millis,
     names::{Object, Timeline},
+    survey::Survey,
 };
-use crate::sha256::Sha256;
+use crate::{
+    clock::{Clock, SystemClock},
+    input::format_time,
+    proto::backup::StateDigest,
+    sha256::Sha256,
+};
 
 /// Limits for the objects that are downloaded before their turn. They hide the round trips to the bucket.
 const PREFETCHED_OBJECTS_MAX: usize = 32;
@@ -36,26 +44,73 @@ pub(crate) struct Reader {
     pub(super) bucket: Bucket,
     identities: Identities,
     runtime: Runtime,
+    pub(super) clock: Arc<dyn Clock>,
+    /// True if a selection waits for markers that are due.
+    pub(super) waits: bool,
+    pub(crate) checks_digest: bool,
 }
 
 impl Reader {
     pub(crate) fn new(bucket: Bucket, identities: Identities) -> io::Result<Reader> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        Ok(Reader { bucket, identities, runtime })
+        Ok(Reader {
+            bucket,
+            identities,
+            runtime,
+            clock: Arc::new(SystemClock::new()),
+            waits: true,
+            checks_digest: true,
+        })
     }
 
-    /// Returns all timelines, in the order in which they began. Unless `is_complete`, they lack the older changes.
-    pub(crate) fn catalogs(&self, is_complete: bool) -> Result<Vec<Catalog>, BackupError> {
-        let timelines = self.runtime.block_on(self.bucket.timelines())?.into_iter();
-        let mut catalogs =
-            timelines.map(|timeline| self.catalog(timeline, is_complete)).collect::<Result<Vec<_>, _>>()?;
-        catalogs.retain(|catalog| catalog.lifetime().is_some());
-        catalogs.sort_by_key(Catalog::lifetime);
-        if catalogs.is_empty() {
+    /// Returns the current time, in milliseconds since the Unix epoch. The bucket overrules the clock of this machine.
+    pub(crate) fn now(&self) -> u64 {
+        let own = millis(self.clock.unix_time());
+        self.bucket.clock.read().filter(|reading| reading.contradicts(own)).map_or(own, |reading| reading.millis)
+    }
+
+    /// Fails if the clocks of this machine and of the bucket differ.
+    pub(crate) fn check_clock(&self) -> Result<(), BackupError> {
+        self.runtime.block_on(self.bucket.timelines())?;
+        let own = millis(self.clock.unix_time());
+        let Some(reading) = self.bucket.clock.read().filter(|reading| reading.contradicts(own)) else { return Ok(()) };
+        let [own, other] = [own, reading.millis].map(format_time);
+        Err(BackupError::Refused(format!(
+            "the clock of this machine shows {own}, and that of the bucket {other}: correct the clock, or give a date \
+             instead of a relative time"
+        )))
+    }
+
+    /// Returns all timelines that have objects, in the order in which they began.
+    pub(crate) fn catalogs(&self) -> Result<Vec<Catalog>, BackupError> {
+        Ok(self.survey(true)?.1.into_iter().filter(|catalog| catalog.lifetime().is_some()).collect())
+    }
+
+    /// Returns the markers and all timelines. Unless `is_complete`, the timelines lack the older changes.
+    pub(super) fn survey(&self, is_complete: bool) -> Result<(Survey, Vec<Catalog>), BackupError> {
+        let (folders, mut survey) = (self.runtime.block_on(self.bucket.timelines())?, Survey::default());
+        // The markers come first, so that the lists have all objects that they announce.
+        self.runtime.block_on(survey.refresh(&self.bucket, &folders))?;
+        if let Some(url) = survey.denied {
+            return Err(BackupError::Denied { url });
+        }
+        let mut catalogs = Vec::new();
+        for timeline in survey.timelines(&folders) {
+            catalogs.push(self.catalog(timeline, is_complete)?.with_marker(survey.marker(timeline).cloned()));
+        }
+        catalogs.retain(|catalog| catalog.lifetime().is_some() || survey.is_expected(catalog.timeline));
+        catalogs.sort_by_key(|catalog| (catalog.first_sequence(), catalog.lifetime()));
+        if catalogs.iter().all(|catalog| catalog.lifetime().is_none()) {
             let url = self.bucket.url();
             return Err(BackupError::Refused(format!("{url} contains no backup: use the URL of --backup-url")));
         }
-        Ok(catalogs)
+        Ok((survey, catalogs))
+    }
+
+    /// Returns the sequence number of the newest marker.
+    pub(super) fn last_sequence(&self) -> Result<u64, BackupError> {
+        let (names, _) = self.runtime.block_on(self.bucket.markers(&[]))?;
+        Ok(names.iter().map(|name| name.sequence).max().unwrap_or(0))
     }
 
     pub(super) fn catalog(&self, timeline: Timeline, is_complete: bool) -> Result<Catalog, BackupError> {
@@ -66,16 +121,16 @@ impl Reader {
     }
 
     /// Passes the data file in a snapshot to `write`, in chunks with their offsets. The data is valid only if this
-    /// function succeeds.
+    /// function succeeds. Returns the digest of the state, if the snapshot has one.
     pub(super) fn read_snapshot(
         &self,
         (timeline, object): (Timeline, &Object),
         write: &mut impl FnMut(&[u8], u64) -> Result<(), BackupError>,
-    ) -> Result<(), BackupError> {
+    ) -> Result<Option<StateDigest>, BackupError> {
         let url = self.bucket.url_of(timeline, object);
         let mut download = self.download(timeline, object)?;
         let mut read = || {
-            let mut content = decoder(&mut download, (object, &url), &self.identities)?;
+            let mut content = decoder(&mut download, (object, &url), &self.identities)?.single_frame();
             let (mut sha256, mut chunk, mut offset) = (Sha256::new(), vec![0; DECODED_CHUNK_BYTES], 0);
             let file_bytes = object.bytes.saturating_sub(Sha256::BYTES as u64);
             while offset < file_bytes {
@@ -86,8 +141,11 @@ impl Reader {
                 offset += chunk.len() as u64;
             }
             let mut hash = Vec::new();
-            content.take(Sha256::BYTES as u64 + 1).read_to_end(&mut hash).map_err(|e| damaged(&url, e))?;
-            if sha256.finish()[..] == hash { Ok(()) } else { Err(damaged(&url, "its SHA-256 does not match")) }
+            content.by_ref().take(Sha256::BYTES as u64 + 1).read_to_end(&mut hash).map_err(|e| damaged(&url, e))?;
+            if sha256.finish()[..] != hash {
+                return Err(damaged(&url, "its SHA-256 does not match"));
+            }
+            read_digest(content.finish()).map_err(|error| damaged(&url, error))
         };
         let result = read();
         // The decoders cannot tell a broken connection from damage.

@@ -5,20 +5,22 @@
 use std::{cell::Cell, io, path::Path, sync::Arc};
 
 use super::{
-    catalog::{Catalog, RestorePlan, Target},
+    catalog::{Catalog, RestorePlan},
     encoding::damaged,
     error::BackupError,
     names::{Object, Timeline},
+    origin::Origin,
     reader::{Progress, Reader},
-    replay::{Overlaps, Replay, TableState},
+    replay::{Overlaps, Proof, Replay, TableState},
     selection::Selection,
+    target::{Cut, ExactState, Target, shown},
 };
 use crate::{
     bolt::{self, Db},
     disk::{Disk, OpenMode, UnsyncedDisk},
-    input::format_time,
     lease,
     mvcc::{self, BucketWrite, Position},
+    proto::backup::StateDigest,
 };
 
 /// Address space for the file, in bytes.
@@ -37,9 +39,20 @@ pub(crate) struct Rebuilt {
     pub(crate) revision: i64,
     /// Time of the revision, in milliseconds since the Unix epoch.
     pub(crate) millis: Option<u64>,
-    /// True if the last object was encrypted.
+    pub(crate) state: ExactState,
+    /// Time until which the timeline is whole, if the state is its last one.
+    pub(crate) whole_millis: Option<u64>,
+    /// Revision at which the state has matched a digest of the leader. Earlier releases record none.
+    pub(crate) proven_revision: Option<i64>,
+    /// True if the timeline, or one of the objects, is encrypted.
     pub(crate) is_encrypted: bool,
     pub(crate) warnings: Vec<String>,
+}
+
+impl Rebuilt {
+    pub(crate) fn origin(&self) -> Origin {
+        Origin { is_encrypted: self.is_encrypted, ..Origin::new(self.timeline, self.revision) }
+    }
 }
 
 /// An error, and the object that was being read.
@@ -53,7 +66,8 @@ impl Reader {
         (disk, path): (&Arc<dyn Disk>, &Path),
         progress: Progress<'_>,
     ) -> Result<Rebuilt, BackupError> {
-        let Selection { catalog, target, others, .. } = selection;
+        let Selection { catalog, target, note, .. } = selection;
+        let target = &Cut::locate(*target, catalog)?;
         let disk: Arc<dyn Disk> = Arc::new(UnsyncedDisk(Arc::clone(disk)));
         // Listing the changes of many days takes long, and most restores need only the newest.
         let mut is_complete = false;
@@ -64,18 +78,16 @@ impl Reader {
                 Some(&plan.snapshot) == selection.catalog.snapshots.last() && !target.precedes(&plan.snapshot)
             });
             if !(is_complete || (is_usual && problems.is_empty())) {
-                (catalog, is_complete) = (self.catalog(catalog.timeline, true)?, true);
+                (catalog, is_complete) = (self.complete(&catalog)?, true);
                 problems.iter().for_each(|(_, object)| catalog.remove(object));
                 continue;
             }
             let Some(plan) = plan else { break };
-            match self.follow(catalog.timeline, (&plan, *target), (&disk, path), progress) {
+            match self.follow(&catalog, (&plan, *target), (&disk, path), progress) {
                 Ok(mut rebuilt) => {
                     let skipped = problems.iter().map(|(error, _)| format!("{error}; the restore did not use it"));
                     rebuilt.warnings.extend(skipped);
-                    rebuilt.warnings.extend((*others > 0).then(|| {
-                        format!("the backup has {} timelines: to use another one, see revgate backup list", others + 1)
-                    }));
+                    rebuilt.warnings.extend(note.clone());
                     return Ok(rebuilt);
                 }
                 Err(failure) => match failure.0 {
@@ -90,11 +102,22 @@ impl Reader {
         Err(self.refusal(&catalog, *target, &problems))
     }
 
+    /// Lists all objects of a timeline, except those that are newer than a catalog, which its marker does not describe.
+    pub(super) fn complete(&self, recent: &Catalog) -> Result<Catalog, BackupError> {
+        let mut all = self.catalog(recent.timeline, true)?;
+        if all.snapshots.first().is_some_and(|first| recent.end.covers(first.to)) {
+            all.snapshots.retain(|object| recent.end.covers(object.to));
+            all.changes.retain(|object| recent.end.covers(object.to));
+            all.end = recent.end;
+        }
+        Ok(all.with_marker(recent.marker.clone()))
+    }
+
     /// Explains why a target cannot be restored, and names the nearest revision that can.
-    fn refusal(&self, catalog: &Catalog, target: Target, problems: &[Failure]) -> BackupError {
+    fn refusal(&self, catalog: &Catalog, target: Cut, problems: &[Failure]) -> BackupError {
         let ranges = catalog.ranges();
         let mut reasons = Vec::from_iter(problems.iter().map(|(error, _)| error.to_string()));
-        let is_ahead = matches!(target, Target::Revision(revision) if revision > catalog.end.revision);
+        let is_ahead = matches!(target.target, Target::Revision(revision) if revision > catalog.end.revision);
         let advice = match ranges.iter().rfind(|(first, _)| !target.excludes(*first)) {
             _ if problems.len() >= UNUSABLE_OBJECTS_MAX => "Run revgate backup verify to see what is left".into(),
             Some((_, last)) => {
@@ -120,7 +143,10 @@ impl Reader {
             true => "If the recipients have changed, give --identity once for each key. Only if that key is lost: ",
             false => "",
         };
-        let (timeline, reasons) = (catalog.timeline, reasons.join("; "));
+        if reasons.is_empty() {
+            reasons.push("the backup lacks the objects of that state".into());
+        }
+        let (target, timeline, reasons) = (target.target, catalog.timeline, reasons.join("; "));
         BackupError::Refused(format!(
             "cannot restore {target} from timeline {timeline}: {reasons}. {first_advice}{advice}"
         ))
@@ -128,23 +154,18 @@ impl Reader {
 
     fn follow(
         &self,
-        timeline: Timeline,
-        (plan, target): (&RestorePlan, Target),
+        catalog: &Catalog,
+        (plan, target): (&RestorePlan, Cut),
         (disk, path): (&Arc<dyn Disk>, &Path),
         progress: Progress<'_>,
     ) -> Result<Rebuilt, Box<Failure>> {
-        let RestorePlan { snapshot, changes } = plan;
+        let (RestorePlan { snapshot, changes }, timeline) = (plan, catalog.timeline);
         let (current, total) =
             (Cell::new(snapshot), changes.iter().fold(snapshot.bytes, |sum, o| sum.saturating_add(o.bytes)));
         let write = || {
-            let db = self.write_snapshot((timeline, snapshot), (disk, path), &|done| progress(done, total))?;
-            if target.excludes(snapshot.to) {
-                mvcc::truncate(&db, revision_in_history(&db, target)?)?;
-            }
-            let tx = db.read()?;
-            let mut replay =
-                Replay::new(target, Position::of_file(&tx)?, mvcc::read_tables(&tx)?, snapshot.to.revision);
-            drop(tx);
+            let (db, digest) =
+                self.write_snapshot((timeline, snapshot), (disk, path), &|done| progress(done, total))?;
+            let mut replay = Replay::new(target, snapshot.to, mvcc::read_tables(&db.read()?)?, digest);
             let (mut overlaps, mut pending) = (Overlaps::default(), Vec::new());
             let (mut done, mut committed) = (snapshot.bytes, snapshot.bytes);
             for (object, content) in self.read_changes(timeline, changes) {
@@ -162,37 +183,82 @@ impl Reader {
                 progress(done, total);
             }
             mvcc::append(&db, &pending)?;
-            if replay.is_uncertain(snapshot) {
-                return Err(no_times(target));
-            }
-            let Position { revision, millis, .. } = replay.position;
-            let warnings = write_tables(&db, replay.into_tables(), revision)?;
+            let rebuilt = self.finish(&db, catalog, (plan, target), replay)?;
             db.close()?;
-            let is_encrypted = current.get().recipients != 0;
-            Ok(Rebuilt {
-                timeline,
-                revision,
-                millis: Some(millis).filter(|millis| *millis > 0),
-                is_encrypted,
-                warnings,
-            })
+            Ok(rebuilt)
         };
         write().map_err(|error| Box::new((error, *current.get())))
     }
 
+    /// Checks the replayed state, and completes its file.
+    fn finish(
+        &self,
+        db: &Db,
+        catalog: &Catalog,
+        (plan, target): (&RestorePlan, Cut),
+        replay: Replay,
+    ) -> Result<Rebuilt, BackupError> {
+        let (snapshot, timeline) = (&plan.snapshot, catalog.timeline);
+        let refuse = |reason: String| {
+            Err(BackupError::Refused(format!("cannot restore {} from timeline {timeline}: {reason}", target.target)))
+        };
+        let proof = replay.proof.filter(|_| self.checks_digest);
+        if let Some(Proof { revision, expected, tables }) = proof
+            && expected != (StateDigest { keys: mvcc::keys_digest(&db.read()?, &replay.later, revision)?, tables })
+        {
+            return refuse(format!(
+                "revision {revision} does not match the digest that the leader has recorded. Restore an earlier revision, \
+                 or accept the difference with --skip-digest-check"
+            ));
+        }
+        let mut next_millis = replay.later.first().map(|next| next.millis);
+        if target.excludes(snapshot.to) {
+            let (revision, millis) = revision_in_history(db, target)?;
+            mvcc::truncate(db, revision)?;
+            next_millis = Some(millis);
+        }
+        if replay.is_uncertain(snapshot) {
+            return Err(no_times(target.target));
+        }
+        let reached @ Position { revision, millis, .. } = Position::of_file(&db.read()?)?;
+        if let Some(fork) = catalog.fork().filter(|fork| *fork <= revision && *fork >= snapshot.to.revision) {
+            return refuse(format!("two copies of a cluster have written revision {fork}. Use another --timeline"));
+        }
+        target.check_time(catalog, reached, next_millis, self.now())?;
+        let tables = replay.into_tables();
+        let state =
+            ExactState { revision, snapshot_index: snapshot.to.index, index: tables.index, sum: tables.sum as u32 };
+        if matches!(target.target, Target::Exact(wanted) if wanted != state) {
+            return refuse("the objects lead to another state. Check the options, or restore all members again".into());
+        }
+        let warnings = write_tables(db, tables, revision)?;
+        catalog.marker.iter().try_for_each(|marker| mvcc::write_spans(db, &marker.spans, revision))?;
+        Ok(Rebuilt {
+            timeline,
+            revision,
+            millis: Some(millis).filter(|millis| *millis > 0),
+            state,
+            whole_millis: catalog.whole_until(self.now()).filter(|_| revision == catalog.end.revision),
+            proven_revision: proof.map(|proof| proof.revision),
+            is_encrypted: catalog.marker.as_ref().is_some_and(|marker| marker.is_encrypted)
+                || plan.changes.iter().chain([snapshot]).any(|object| object.recipients != 0),
+            warnings,
+        })
+    }
+
     /// Downloads a snapshot, in place of any earlier attempt, and opens it.
-    fn write_snapshot(
+    pub(super) fn write_snapshot(
         &self,
         (timeline, snapshot): (Timeline, &Object),
         (disk, path): (&Arc<dyn Disk>, &Path),
         progress: &dyn Fn(u64),
-    ) -> Result<Db, BackupError> {
+    ) -> Result<(Db, Option<StateDigest>), BackupError> {
         let failed = |action| move |source: io::Error| BackupError::Io { action, path: path.to_owned(), source };
         if disk.exists(path).map_err(failed("check for"))? {
             disk.remove(path).map_err(failed("remove"))?;
         }
         let file = disk.open(path, OpenMode::CreateNew).map_err(failed("create"))?;
-        self.read_snapshot((timeline, snapshot), &mut |chunk, offset| {
+        let digest = self.read_snapshot((timeline, snapshot), &mut |chunk, offset| {
             progress(offset);
             file.write_all_at(chunk, offset).map_err(failed("write"))
         })?;
@@ -201,16 +267,19 @@ impl Reader {
         if Position::of_file(&db.read()?)? != snapshot.to {
             return Err(damaged(&self.bucket.url_of(timeline, snapshot), "its content does not match its name"));
         }
-        Ok(db)
+        Ok((db, digest))
     }
 }
 
-fn revision_in_history(db: &Db, target: Target) -> Result<i64, BackupError> {
+/// Returns the revision of a target and, for a time, the time of the next revision.
+fn revision_in_history(db: &Db, Cut { target, window }: Cut) -> Result<(i64, u64), BackupError> {
     let tx = db.read()?;
     let oldest = mvcc::history_start(&tx)?.0;
     match target {
-        Target::Revision(revision) if revision >= oldest => Ok(revision),
-        Target::Time(millis) => mvcc::stored_revision_at(&tx, millis)?.ok_or_else(|| no_times(target)),
+        Target::Revision(revision) | Target::Exact(ExactState { revision, .. }) if revision >= oldest => {
+            Ok((revision, 0))
+        }
+        Target::Time(millis) => mvcc::stored_revision_at(&tx, millis, window)?.ok_or_else(|| no_times(target)),
         _ => Err(BackupError::Refused(format!("cannot restore {target}: the history begins at revision {oldest}"))),
     }
 }
@@ -240,9 +309,4 @@ fn write_tables(db: &Db, mut tables: TableState, revision: i64) -> Result<Vec<St
     }
     mvcc::write_tables(db, &tables.rows)?;
     Ok(warnings)
-}
-
-/// Formats a revision with its time.
-fn shown(Position { revision, millis, .. }: Position) -> String {
-    if millis == 0 { revision.to_string() } else { format!("{revision} ({})", format_time(millis)) }
 }

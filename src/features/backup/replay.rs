@@ -2,10 +2,14 @@
 
 use std::collections::VecDeque;
 
-use super::{catalog::Target, changes::Change, names::Object};
+use super::{
+    changes::Change,
+    names::Object,
+    target::{Cut, Target},
+};
 use crate::{
-    mvcc::{Position, Tables, buckets, table_of},
-    proto::backup::{RevisionRecord, Row, TablesRecord},
+    mvcc::{Position, Tables, buckets, row_digest, table_of},
+    proto::backup::{RevisionRecord, Row, StateDigest, TablesRecord},
 };
 
 /// Number of revisions over which overlaps are compared.
@@ -48,40 +52,65 @@ pub(super) struct TableState {
     pub(super) exact_from: i64,
     /// Leases that end before that revision.
     pub(super) ended_leases: Tables,
+    /// Log index of the last change, and digest of the rows.
+    pub(super) index: u64,
+    pub(super) sum: u64,
 }
 
 /// The state on the way to a target.
 #[derive(Debug)]
 pub(super) struct Replay {
-    target: Target,
+    target: Cut,
     pub(super) position: Position,
     tables: TableState,
     /// The tables before the first change that seems to be after the target. The times of the tables come from several
     /// clocks, so a later revision can still be within the target.
     at_target: Option<TableState>,
-    is_past_target: bool,
+    /// The revisions of the last object that follow the target. Its digest includes them.
+    pub(super) later: Vec<RevisionRecord>,
+    pub(super) proof: Option<Proof>,
+}
+
+/// The last digest of a leader that the replay has passed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Proof {
+    pub(super) revision: i64,
+    pub(super) expected: StateDigest,
+    /// Digest of the replayed tables at that point.
+    pub(super) tables: u64,
 }
 
 impl Replay {
-    /// Begins at the position of a file whose tables are those of revision `exact_from`.
-    pub(super) fn new(target: Target, position: Position, rows: Tables, exact_from: i64) -> Replay {
-        let tables = TableState { rows, exact_from, ended_leases: Tables::new() };
-        Replay { target, position, tables, at_target: None, is_past_target: false }
+    /// Begins at a snapshot.
+    pub(super) fn new(target: Cut, position: Position, rows: Tables, digest: Option<StateDigest>) -> Replay {
+        let sum = rows.iter().map(|((bucket, key), value)| row_digest(bucket, key, value)).fold(0, u64::wrapping_add);
+        let Position { index, revision, .. } = position;
+        let tables = TableState { rows, exact_from: revision, ended_leases: Tables::new(), index, sum };
+        let proof = digest.map(|expected| Proof { revision, expected, tables: sum });
+        Replay { target, position, tables, at_target: None, later: Vec::new(), proof }
     }
 
     /// Returns the revisions of an object that are new and within the target.
     pub(super) fn apply(&mut self, object: &Object, changes: Vec<Change>) -> Vec<RevisionRecord> {
         let mut revisions = Vec::new();
+        // Times go back in a timeline that has lost its markers, so the plan may reach too far.
+        if !self.later.is_empty() {
+            return revisions;
+        }
+        let is_ahead = object.to.covers(self.position);
         for change in changes {
             match change {
-                _ if self.is_past_target => break,
                 Change::Revision(record, _) if record.revision > self.position.revision => {
                     let next = Position { revision: record.revision, millis: record.millis, ..self.position };
-                    self.is_past_target = self.target.excludes(next);
-                    if !self.is_past_target {
+                    if !self.later.is_empty() || self.target.excludes(next) {
+                        self.later.push(record);
+                    } else {
                         (self.position, self.at_target) = (next, None);
                         revisions.push(record);
                     }
+                }
+                Change::Tables(TablesRecord { digest: Some(expected), .. }) if is_ahead => {
+                    self.proof = Some(Proof { revision: object.to.revision, expected, tables: self.tables.sum });
                 }
                 Change::Tables(record) if record.index > self.position.index => self.apply_tables(record),
                 _ => {}
@@ -93,35 +122,41 @@ impl Replay {
 
     /// Returns true if the target is a time, and the last revision may be later because it has no time.
     pub(super) fn is_uncertain(&self, snapshot: &Object) -> bool {
-        self.is_past_target
-            && matches!(self.target, Target::Time(_))
+        !self.later.is_empty()
+            && matches!(self.target.target, Target::Time(_))
             && self.position.millis == 0
-            && self.position.revision > snapshot.to.revision
+            && self.position.revision > snapshot.to.revision.max(self.target.window.after)
     }
 
     pub(super) fn into_tables(self) -> TableState {
         self.at_target.unwrap_or(self.tables)
     }
 
-    fn apply_tables(&mut self, TablesRecord { millis, complete_at, rows, .. }: TablesRecord) {
+    fn apply_tables(&mut self, TablesRecord { index, millis, complete_at, rows, .. }: TablesRecord) {
         let revision = complete_at.unwrap_or(0).max(self.position.revision);
-        if self.at_target.is_none() && self.target.excludes(Position { index: 0, revision, millis }) {
+        let is_later = !self.later.is_empty() || self.target.excludes_tables(Position { index, revision, millis });
+        if is_later && self.at_target.is_none() {
             self.at_target = Some(self.tables.clone());
         }
-        if self.tables.exact_from <= self.position.revision {
-            self.tables.ended_leases.clear();
+        let tables = &mut self.tables;
+        tables.index = index;
+        if tables.exact_from <= self.position.revision {
+            tables.ended_leases.clear();
         }
         if let Some(revision) = complete_at {
-            let before = std::mem::take(&mut self.tables.rows).into_iter();
-            self.tables.ended_leases.extend(before.filter(|((bucket, _), _)| *bucket == buckets::LEASE));
-            self.tables.exact_from = revision;
+            let before = std::mem::take(&mut tables.rows).into_iter();
+            tables.ended_leases.extend(before.filter(|((bucket, _), _)| *bucket == buckets::LEASE));
+            (tables.exact_from, tables.sum) = (revision, 0);
         }
         for Row { bucket, key, value } in rows {
             let Some(bucket) = table_of(&bucket, &key) else { continue };
-            match value {
-                Some(value) => self.tables.rows.insert((bucket, key), value),
-                None => self.tables.rows.remove(&(bucket, key)),
+            let before = match value.clone() {
+                Some(value) => tables.rows.insert((bucket, key.clone()), value),
+                None => tables.rows.remove(&(bucket, key.clone())),
             };
+            let [added, removed] =
+                [value, before].map(|value| value.map_or(0, |value| row_digest(bucket, &key, &value)));
+            tables.sum = tables.sum.wrapping_add(added).wrapping_sub(removed);
         }
     }
 }

@@ -8,28 +8,33 @@ use std::{
     ffi::OsString,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
 use object_store::{
-    BackoffConfig, Certificate, ClientOptions, CredentialProvider, RetryConfig,
-    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential},
+    Certificate, ClientOptions, CredentialProvider,
+    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential, Checksum},
 };
 
-use super::error::with_causes;
+use super::{
+    clock::BucketClock,
+    error::with_causes,
+    http::{Connector, Retries},
+    pinned_tls,
+};
 use crate::input::{lowercase_scheme, text};
 
 const SETTINGS_FILE_BYTES_MAX: u64 = 4 << 20;
-/// The uploader repeats a request until it succeeds, so the library only bridges short failures.
-const RETRIES_MAX: usize = 4;
-/// Time after which a broken download is no longer resumed.
-const RESUME_TIME_MAX: Duration = Duration::from_secs(3_600);
 
 type Variables = BTreeMap<OsString, OsString>;
 type Section = BTreeMap<String, String>;
 
-/// Creates a client for a bucket.
-pub(super) fn open(bucket: &str, uses_metadata: bool, variables: &Variables) -> Result<AmazonS3, String> {
+/// Creates a client for a bucket, and one that sends checksums and deletes objects one by one.
+pub(super) fn open(
+    bucket: &str,
+    uses_metadata: bool,
+    variables: &Variables,
+    (retries, clock): (Retries, &BucketClock),
+) -> Result<[AmazonS3; 2], String> {
     // Templates set unused variables to an empty text, and a Secret often ends with a newline.
     let variable = |name: &str| Some(variables.get(&OsString::from(name))?.to_str()?.trim()).filter(|v| !v.is_empty());
     let named_profile = variable("AWS_PROFILE");
@@ -49,12 +54,18 @@ pub(super) fn open(bucket: &str, uses_metadata: bool, variables: &Variables) -> 
     let endpoint = endpoint.map(checked_endpoint).transpose()?;
     // `Bucket` limits the time of each request by its size.
     let mut options = ClientOptions::new().with_timeout_disabled();
+    options = retries.silence_max().into_iter().fold(options, ClientOptions::with_read_timeout);
+    let mut connector = Connector { clock: clock.clone(), retries, pinned: None };
     if let Some(path) = setting(&["AWS_CA_BUNDLE"], "ca_bundle") {
-        options = authorities(path)?.into_iter().fold(options, ClientOptions::with_root_certificate);
+        let failed = |reason: String| format!("failed to read the CA bundle {path}: {reason}");
+        let pem =
+            text::read_file(Path::new(path), SETTINGS_FILE_BYTES_MAX).map_err(|error| failed(error.to_string()))?;
+        options = authorities(&pem).map_err(failed)?.into_iter().fold(options, ClientOptions::with_root_certificate);
+        let pinned = pinned_tls::client(&pem, variable("AWS_PROXY_URL"), retries.silence_max());
+        connector.pinned = Some(pinned.map_err(|error| failed(error.to_string()))?);
     }
-    let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
-    let retry = RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: RESUME_TIME_MAX };
-    let mut builder = AmazonS3Builder::new().with_client_options(options).with_retry(retry);
+    let mut builder =
+        AmazonS3Builder::new().with_client_options(options).with_retry(retries.config()).with_http_connector(connector);
     for name in variables.keys().filter_map(|name| name.to_str()).filter(|name| name.starts_with("AWS_")) {
         if let (Ok(key), Some(value)) = (name.to_ascii_lowercase().parse(), variable(name)) {
             builder = builder.with_config(key, value);
@@ -82,7 +93,12 @@ pub(super) fn open(bucket: &str, uses_metadata: bool, variables: &Variables) -> 
             ));
         }
     }
-    builder.with_bucket_name(bucket).build().map_err(|error| with_causes(&error))
+    let build =
+        |builder: AmazonS3Builder| builder.with_bucket_name(bucket).build().map_err(|error| with_causes(&error));
+    Ok([
+        build(builder.clone())?,
+        build(builder.with_checksum_algorithm(Checksum::SHA256).with_disable_bulk_delete(true))?,
+    ])
 }
 
 /// The library panics at the first request if the endpoint is no URL.
@@ -96,11 +112,9 @@ fn checked_endpoint(text: &str) -> Result<String, String> {
     is_valid.then_some(text).ok_or_else(|| "AWS_ENDPOINT_URL must be a URL such as https://s3.example.com".into())
 }
 
-fn authorities(path: &str) -> Result<Vec<Certificate>, String> {
-    let failed = |reason: String| format!("failed to read the CA bundle {path}: {reason}");
-    let pem = text::read_file(Path::new(path), SETTINGS_FILE_BYTES_MAX).map_err(|error| failed(error.to_string()))?;
-    let certificates = Certificate::from_pem_bundle(pem.as_bytes()).map_err(|error| failed(with_causes(&error)))?;
-    if certificates.is_empty() { Err(failed("it contains no certificate".into())) } else { Ok(certificates) }
+fn authorities(pem: &str) -> Result<Vec<Certificate>, String> {
+    let certificates = Certificate::from_pem_bundle(pem.as_bytes()).map_err(|error| with_causes(&error))?;
+    if certificates.is_empty() { Err("it contains no certificate".into()) } else { Ok(certificates) }
 }
 
 /// Returns the settings of a profile. They are empty if the file lacks the profile.

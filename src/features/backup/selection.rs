@@ -1,37 +1,98 @@
-//! Chooses the timeline of a restore.
+//! Chooses the timeline of a restore by the relations that the markers record. Refuses if several could be meant.
+
+use std::time::{Duration, Instant};
 
 use super::{
-    catalog::{Catalog, Target},
+    catalog::Catalog,
     error::BackupError,
+    marker::{MARKER_DELAY_MAX, MARKER_INTERVAL_MAX},
     names::Timeline,
     reader::Reader,
+    survey::Survey,
+    target::Target,
 };
+use crate::input::format_time;
+
+const MARKER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A timeline, and the state to restore from it.
 #[derive(Debug)]
 pub(crate) struct Selection {
-    pub(super) catalog: Catalog,
+    pub(crate) catalog: Catalog,
     pub(super) target: Target,
     /// The highest revision of all timelines.
     pub(crate) highest_revision: i64,
-    /// Number of other timelines; 0 if the user has named one.
-    pub(super) others: usize,
+    /// A remark on the other timelines, unless the user has named one.
+    pub(super) note: Option<String>,
+    /// The cluster of the predecessor, and both timelines, if it is another cluster and only silence says that it has ended.
+    unended: Option<(u64, [String; 2])>,
+}
+
+impl Selection {
+    /// Fails if a restore for this cluster would get the state of another one, which may have been a drill.
+    pub(crate) fn check_cluster(&self, id: u64) -> Result<(), BackupError> {
+        let Some((_, [own, other])) = self.unended.as_ref().filter(|(cluster, _)| *cluster == id) else {
+            return Ok(());
+        };
+        Err(BackupError::Refused(format!(
+            "another cluster has continued the timeline of this one, as a drill or as its replacement: choose one with \
+             --timeline\n  {own}\n  {other}"
+        )))
+    }
 }
 
 impl Reader {
-    /// Selects the named timeline, or else the one that the cluster had at the target.
+    /// Selects the named timeline, or else the one that the cluster had at the target. Waits for markers that are due and
+    /// could change the result.
     pub(crate) fn select(&self, named: Option<Timeline>, target: Target) -> Result<Selection, BackupError> {
-        let all = self.catalogs(false)?;
-        let catalog = match named {
-            Some(timeline) => self.find(&all, timeline)?,
-            None => choose(&all, target)?,
-        };
-        Ok(Selection {
-            catalog: catalog.clone(),
-            target,
-            highest_revision: all.iter().map(|catalog| catalog.end.revision).max().unwrap_or(1),
-            others: if named.is_some() { 0 } else { all.len() - 1 },
-        })
+        let deadline = Instant::now() + MARKER_INTERVAL_MAX + MARKER_DELAY_MAX;
+        loop {
+            let (survey, all) = self.survey(false)?;
+            let catalog = match named {
+                Some(timeline) => self.find(&all, timeline)?,
+                None => Choice { survey: &survey, target, now: self.now() }.among(&all)?,
+            };
+            let until = deadline.min(Instant::now() + self.time_to_wait(catalog, target, named.is_some()));
+            if self.waits && self.wait_for_marker(survey.next_sequence(), until)? {
+                continue;
+            }
+            let needs_markers = matches!(target, Target::Time(_)) || (named.is_none() && all.len() > 1);
+            if let Some(name) =
+                survey.damaged.iter().find(|name| needs_markers && named.is_none_or(|own| own == name.timeline))
+            {
+                let what = "is damaged: select the state with --timeline, and without --at".into();
+                return Err(BackupError::Damaged { url: self.bucket.url_of_marker(name), what });
+            }
+            let order = match all.iter().all(|catalog| catalog.marker.is_some()) {
+                true => "",
+                false => ", and only upload times order those of an earlier release",
+            };
+            let note =
+                format!("the backup has {} timelines{order}: to use another one, see revgate backup list", all.len());
+            let unended = catalog.marker.as_ref().filter(|_| named.is_none()).and_then(|own| {
+                let earlier = self.find(&all, own.origin?.timeline).ok()?;
+                let marker = earlier
+                    .marker
+                    .as_ref()
+                    .filter(|it| it.next_within_millis.is_some() && it.cluster != own.cluster)?;
+                Some((marker.cluster, [earlier, catalog].map(|catalog| survey.describe(catalog.timeline))))
+            });
+            return Ok(Selection {
+                unended,
+                catalog: catalog.clone(),
+                target,
+                highest_revision: all.iter().map(|catalog| catalog.end.revision).max().unwrap_or(1),
+                note: (named.is_none() && all.len() > 1).then_some(note),
+            });
+        }
+    }
+
+    /// Waits for the next marker of an idle store, if the selected timeline is not yet whole until a time.
+    pub(crate) fn wait_until_whole(&self, selection: &mut Selection, millis: u64) -> Result<(), BackupError> {
+        if selection.catalog.whole_until(self.now()) < Some(millis) {
+            selection.catalog = self.select(Some(selection.catalog.timeline), Target::Time(millis))?.catalog;
+        }
+        Ok(())
     }
 
     pub(super) fn find<'a>(&self, all: &'a [Catalog], timeline: Timeline) -> Result<&'a Catalog, BackupError> {
@@ -39,34 +100,109 @@ impl Reader {
             BackupError::Refused(format!("{} has no timeline {timeline}: see revgate backup list", self.bucket.url()))
         })
     }
+
+    /// Returns the time in which the writer may still cover the target, or an earlier writer may show that it runs.
+    fn time_to_wait(&self, catalog: &Catalog, target: Target, is_named: bool) -> Duration {
+        let (Some(marker), now) = (&catalog.marker, self.now()) else { return Duration::ZERO };
+        let time = match target {
+            Target::Time(millis) if catalog.whole_until(now) < Some(millis) => marker.silence(),
+            _ if is_named => Duration::ZERO,
+            _ => Duration::from_millis(marker.unsettled_millis).min(marker.silence()),
+        };
+        time.saturating_sub(Duration::from_millis(now.saturating_sub(marker.written_millis.unwrap_or(now))))
+    }
+
+    /// Returns true as soon as the bucket has a marker with this sequence number.
+    fn wait_for_marker(&self, sequence: u64, until: Instant) -> Result<bool, BackupError> {
+        while Instant::now() < until {
+            std::thread::sleep(MARKER_POLL_INTERVAL);
+            if self.last_sequence()? >= sequence {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
 }
 
-/// Chooses among timelines that are ordered by their beginning. There is at least one.
-fn choose(all: &[Catalog], target: Target) -> Result<&Catalog, BackupError> {
-    // Members that have lost their disks may start as an empty cluster, which must not hide the lost one.
-    let mut used = Vec::from_iter(all.iter().filter(|catalog| catalog.end.revision > 1));
-    if used.is_empty() {
-        used.extend(all.last());
-    }
-    let lifetime = |catalog: &Catalog| catalog.lifetime().unwrap_or_default();
-    let fits = |catalog: &&&Catalog| match target {
-        Target::Newest => true,
-        Target::Time(millis) => lifetime(catalog).0 <= millis,
-        Target::Revision(revision) => {
-            revision <= catalog.end.revision
-                && catalog.snapshots.first().is_some_and(|old| old.from.revision <= revision)
+struct Choice<'a> {
+    survey: &'a Survey,
+    target: Target,
+    now: u64,
+}
+
+impl Choice<'_> {
+    /// Chooses among timelines that are ordered by their beginning. There is at least one.
+    fn among<'c>(&self, all: &'c [Catalog]) -> Result<&'c Catalog, BackupError> {
+        // Members that have lost their disks may start as an empty cluster, which must not hide the lost one.
+        let mut used = Vec::from_iter(all.iter().filter(|catalog| catalog.end.revision > 1));
+        if used.is_empty() {
+            used.extend(all);
         }
-    };
-    let fallback = if matches!(target, Target::Time(_)) { used[0] } else { used[used.len() - 1] };
-    let chosen = used.iter().rfind(fits).copied().unwrap_or(fallback);
-    let (first, last) = lifetime(chosen);
-    let is_concurrent = |other: &&&Catalog| lifetime(other).0 < last && first < lifetime(other).1;
-    match used.iter().filter(|other| other.timeline != chosen.timeline).find(is_concurrent) {
-        None => Ok(chosen),
-        Some(other) => Err(BackupError::Refused(format!(
-            "the timelines {} and {} were written at the same time, so two clusters share this URL: choose one with \
-             --timeline; revgate backup list shows them",
-            other.timeline, chosen.timeline
-        ))),
+        let has_parent = |later: &Catalog| used.iter().any(|earlier| self.continues(later, earlier));
+        let mut begun = used.clone();
+        begun.retain(|catalog| !(self.begins_later(catalog) && has_parent(catalog)));
+        let is_replaced = |earlier: &Catalog| {
+            // The marker of an expired timeline stays.
+            let mut expired = self.survey.newest.keys().filter(|later| all.iter().all(|kept| kept.timeline != **later));
+            begun.iter().any(|later| self.succeeds(later, earlier))
+                || expired.any(|later| {
+                    self.survey.succeeds(*later, earlier.timeline)
+                        && self.survey.newest.keys().any(|next| self.survey.succeeds(*next, *later))
+                })
+        };
+        let mut meant = begun.clone();
+        meant.retain(|catalog| self.has_target(catalog) || !is_replaced(catalog));
+        if matches!(self.target, Target::Revision(_)) && meant.iter().any(|catalog| is_replaced(catalog)) {
+            meant.retain(|catalog| self.has_target(catalog) || !has_parent(catalog));
+        }
+        if let [catalog] = meant[..] {
+            return Ok(catalog);
+        }
+        let lines = if meant.is_empty() { &used } else { &meant }.iter().map(|catalog| {
+            let whole = catalog.whole_until(self.now).map(|millis| format!(", whole until {}", format_time(millis)));
+            format!("\n  {}{}", self.survey.describe(catalog.timeline), whole.unwrap_or_default())
+        });
+        Err(BackupError::Refused(format!(
+            "{} could be that of several timelines: choose one with --timeline{}",
+            self.target,
+            String::from_iter(lines)
+        )))
+    }
+
+    fn continues(&self, later: &Catalog, earlier: &Catalog) -> bool {
+        match self.survey.origin(later.timeline) {
+            Some(origin) => origin.names(earlier.timeline) && !origin.is_shared,
+            None => self.succeeds(later, earlier),
+        }
+    }
+
+    fn succeeds(&self, later: &Catalog, earlier: &Catalog) -> bool {
+        if earlier.marker.is_some() {
+            return self.survey.succeeds(later.timeline, earlier.timeline);
+        }
+        // An earlier release records nothing but the times of its uploads.
+        (later.first_sequence() == 0 || self.survey.succeeds(later.timeline, earlier.timeline))
+            && earlier.lifetime().zip(later.lifetime()).is_some_and(|((_, end), (start, _))| end < start)
+    }
+
+    /// Returns true if the target is older than a timeline.
+    fn begins_later(&self, catalog: &Catalog) -> bool {
+        match (self.target, catalog.marker.as_ref().filter(|marker| marker.first_sequence > 0)) {
+            (Target::Newest | Target::Exact(_), _) => false,
+            (Target::Time(millis), Some(marker)) => Some(millis) < marker.began_millis,
+            (Target::Time(millis), None) => catalog.lifetime().is_some_and(|(start, _)| millis < start),
+            (Target::Revision(revision), _) => {
+                self.survey.origin(catalog.timeline).is_some_and(|origin| revision <= origin.revision)
+                    || catalog.snapshots.first().is_some_and(|first| revision < first.from.revision)
+            }
+        }
+    }
+
+    fn has_target(&self, catalog: &Catalog) -> bool {
+        match self.target {
+            Target::Newest | Target::Exact(_) => false,
+            Target::Revision(revision) => revision <= catalog.end.revision,
+            Target::Time(millis) => Some(millis) <= catalog.whole_until(self.now),
+        }
     }
 }

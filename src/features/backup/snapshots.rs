@@ -1,11 +1,11 @@
-//! Checks that the end of the timeline can be restored, uploads snapshots, and deletes what the retention allows.
+//! Checks that the end of the timeline can be restored, and uploads snapshots.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{Backup, BackupError, Catalog, Kind, Timeline, Writer, status::Task};
+use super::{Backup, Catalog, Timeline, Writer, retention::Expiry, status::Task};
 use crate::{client::Backoff, features::Failure, member::WorkKind, mvcc::Position};
 
 /// Longest time between two checks of the bucket.
@@ -19,17 +19,22 @@ const CHAIN_BYTES_MIN: u64 = if cfg!(test) { 4 << 10 } else { 128 << 20 };
 /// Maximum number of objects after a snapshot. It limits the requests of a restore.
 const CHAIN_OBJECTS_MAX: usize = if cfg!(test) { 8 } else { 20_000 };
 
+const MARKER_WAIT_MAX: Duration = Duration::from_secs(10);
+
 struct Snapshots<'a> {
     backup: &'a Backup,
     writer: Writer,
     retention: Duration,
     stop: CancellationToken,
+    expiry: Expiry,
 }
 
 impl Backup {
-    /// Uploads snapshots, and deletes objects that are older than `retention`, until `stop`.
-    pub(crate) async fn upload_snapshots(&self, writer: Writer, retention: Duration, stop: CancellationToken) {
-        let snapshots = Snapshots { backup: self, writer, retention, stop: stop.clone() };
+    /// Uploads snapshots, and deletes objects that are older than the retention, until `stop`.
+    pub(crate) async fn upload_snapshots(&self, writer: Writer, stop: CancellationToken) {
+        let (retention, _) = self.retention();
+        let mut snapshots =
+            Snapshots { backup: self, writer, retention, stop: stop.clone(), expiry: Expiry::default() };
         let due = || timeout(REVIEW_INTERVAL_MAX.min(retention / 2), self.review.notified());
         while stop.run_until_cancelled(due()).await.is_some() {
             let mut backoff = BACKOFF;
@@ -42,8 +47,8 @@ impl Backup {
 }
 
 impl Snapshots<'_> {
-    async fn review(&self) -> Result<(), Failure> {
-        let (Snapshots { backup, writer, stop, .. }, core) = (self, &self.backup.core);
+    async fn review(&mut self) -> Result<(), Failure> {
+        let (backup, writer, stop, core) = (self.backup, &self.writer, &self.stop, &self.backup.core);
         // The end is read first, so the list contains all objects up to it.
         let Some((timeline, end)) = backup.uploaded() else { return Ok(()) };
         let list = backup.presence.list(&writer.bucket, timeline, |object| backup.add_loss(object));
@@ -57,7 +62,11 @@ impl Snapshots<'_> {
         }
         if let Some(reason) = broken.or_else(|| self.why_outdated(&catalog)) {
             let Some(file) = stop.run_until_cancelled(core.snapshot(WorkKind::BackUp)).await else { return Ok(()) };
-            let upload = writer.upload_snapshot(timeline, file?, core.unix_millis(), stop);
+            let (file, now) = (file?, core.consensus.timekeeper().now().millis);
+            let digest = core.admit(WorkKind::BackUp)?.store.journal_digest(file.extent()?.0);
+            let Some(marked) = stop.run_until_cancelled(self.wait_for_marker(timeline)).await else { return Ok(()) };
+            marked?;
+            let upload = writer.upload_snapshot(timeline, (file, digest), now, stop);
             let Some(object) = upload.await? else { return Ok(()) };
             tracing::info!(%timeline, revision = object.to.revision, bytes = object.stored_bytes, reason, "uploaded a snapshot");
             core.metrics.backup_uploaded_bytes.inc_by(object.stored_bytes);
@@ -72,15 +81,26 @@ impl Snapshots<'_> {
             .chain(catalog.snapshots.last())
             .for_each(|object| backup.presence.expect(timeline, *object));
         backup.succeed(Task::Snapshots);
+        backup.set_newest_snapshot(catalog.snapshots.last().map(|newest| (timeline, newest.to.index)));
         let created = catalog.snapshots.last().filter(|_| backup.uploaded().is_some());
         core.metrics
             .backup_snapshot_time
             .set(created.map_or(0, |newest| (newest.created_millis / 1_000).cast_signed()));
         // A bucket may refuse deletes on purpose, and the backup is complete without them.
-        if let Some(Err(error)) = stop.run_until_cancelled(self.delete_expired(&catalog)).await {
-            tracing::warn!(%error, "failed to delete old objects of the backup, will retry");
+        if let Some(result) =
+            stop.run_until_cancelled(Box::pin(self.expiry.run(backup, &writer.bucket, &catalog))).await
+        {
+            backup.set_retention_failure(result.err().map(|error| error.to_string()));
         }
         Ok(())
+    }
+
+    /// Waits until the bucket has a marker that names the owner of a snapshot, and explains its times.
+    async fn wait_for_marker(&self, timeline: Timeline) -> Result<(), Failure> {
+        let (mut surveys, store) = (self.backup.survey.subscribe(), self.backup.core.figures());
+        let marked =
+            surveys.wait_for(|survey| survey.marker(timeline).is_some_and(|marker| marker.spans == store.spans()));
+        Ok(timeout(MARKER_WAIT_MAX, marked).await.map(drop).map_err(|_| "the snapshot waits for a marker")?)
     }
 
     /// Returns the reason to replace a snapshot from which the end can be restored.
@@ -88,7 +108,9 @@ impl Snapshots<'_> {
         let snapshot = catalog.snapshots.last()?;
         let chain = Vec::from_iter(catalog.chain(snapshot.to).map(|(object, _)| object));
         let bytes = chain.iter().fold(0, |sum, object| object.bytes.saturating_add(sum));
-        let age = Duration::from_millis(self.backup.core.unix_millis().saturating_sub(snapshot.created_millis));
+        let age = Duration::from_millis(
+            self.backup.core.consensus.timekeeper().now().millis.abs_diff(snapshot.created_millis),
+        );
         if chain.iter().chain([&snapshot]).any(|object| object.recipients != self.writer.recipients.hash()) {
             Some("the recipients have changed")
         } else if bytes > snapshot.bytes.max(CHAIN_BYTES_MIN) || chain.len() > CHAIN_OBJECTS_MAX {
@@ -96,43 +118,6 @@ impl Snapshots<'_> {
         } else {
             (!chain.is_empty() && age >= SNAPSHOT_AGE_MAX.min(self.retention)).then_some("the last snapshot is old")
         }
-    }
-
-    /// Deletes the objects that no state within the retention needs.
-    async fn delete_expired(&self, own: &Catalog) -> Result<(), BackupError> {
-        let bucket = &self.writer.bucket;
-        let cutoff = self
-            .backup
-            .core
-            .unix_millis()
-            .saturating_sub(u64::try_from(self.retention.as_millis()).unwrap_or(u64::MAX));
-        let kept = own.snapshots.iter().rfind(|snapshot| snapshot.created_millis <= cutoff);
-        if let Some(kept) = kept.filter(|kept| own.snapshots[0].to.index < kept.to.index) {
-            self.delete(own.timeline, kept.to.index, kept.to.index - 1).await?;
-        }
-        let mut others = Vec::new();
-        for timeline in bucket.timelines().await?.into_iter().filter(|timeline| *timeline != own.timeline) {
-            others.push(Catalog::recent(bucket, timeline).await?);
-        }
-        // A timeline holds the state until the next one begins. An empty store does not replace it.
-        let used =
-            others.iter().chain([own]).filter(|catalog| catalog.end.revision > 1 && !catalog.snapshots.is_empty());
-        let newest_start =
-            used.filter_map(|catalog| Some(catalog.lifetime()?.0)).filter(|start| *start <= cutoff).max();
-        for catalog in
-            others.iter().filter(|catalog| catalog.lifetime().is_some_and(|(_, end)| Some(end) < newest_start))
-        {
-            self.delete(catalog.timeline, u64::MAX, u64::MAX).await?;
-        }
-        Ok(())
-    }
-
-    /// Deletes the snapshots last, because they make the next review repeat an interrupted run.
-    async fn delete(&self, timeline: Timeline, changes_index: u64, snapshots_index: u64) -> Result<(), BackupError> {
-        let changes = self.writer.bucket.delete_through(timeline, Kind::Changes, changes_index).await?;
-        let snapshots = self.writer.bucket.delete_through(timeline, Kind::Snapshot, snapshots_index).await?;
-        tracing::info!(%timeline, snapshots, changes, "deleted old objects of the backup");
-        Ok(())
     }
 }
 

@@ -7,10 +7,13 @@ use std::{
     fs::{self, File},
     io,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
-use super::names::{Kind, Timeline};
+use super::{
+    marker::MARKERS_FOLDER,
+    names::{Kind, Timeline},
+};
 
 /// Time without a write after which an upload counts as abandoned. It exceeds the time limit of any part.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
@@ -28,12 +31,15 @@ pub(super) fn sync(folder: &Path, name: &str) -> io::Result<u64> {
 
 /// Removes the abandoned uploads of all timelines.
 pub(super) fn remove_abandoned(root: &Path) -> io::Result<()> {
+    // The leader has just written a marker, so this is the time of the file system. Its own clock may be ahead.
+    let marked = fs::metadata(root.join(MARKERS_FOLDER)).and_then(|folder| folder.modified());
+    let now = marked.unwrap_or_else(|_| SystemTime::now()).min(SystemTime::now());
     for timeline in list(root, |name| name.parse::<Timeline>().is_ok())? {
         for kind in [Kind::Snapshot, Kind::Changes] {
             for staged in list(&timeline.join(kind.folder()), |name| target_of(name).is_some())? {
                 // A running upload may have ended meanwhile.
                 let Ok(metadata) = fs::metadata(&staged) else { continue };
-                if metadata.modified()?.elapsed().is_ok_and(|age| age > ABANDONED_AFTER) {
+                if now.duration_since(metadata.modified()?).is_ok_and(|age| age > ABANDONED_AFTER) {
                     fs::remove_file(&staged)?;
                     tracing::info!(path = %staged.display(), "removed an abandoned upload");
                 }

@@ -8,9 +8,12 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::{sync::Notify, time::Instant};
+use tokio::{
+    sync::{Notify, watch},
+    time::Instant,
+};
 
-use super::{Location, Timeline, presence::Presence};
+use super::{Location, Timeline, marker::identity_of, presence::Presence, survey::Survey};
 use crate::{
     features::Health,
     input::format_age,
@@ -30,6 +33,7 @@ const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) enum Task {
     Changes,
     Snapshots,
+    Markers,
 }
 
 #[derive(Debug, Default)]
@@ -45,10 +49,23 @@ struct Progress {
     is_responsible: bool,
     /// The end of the timeline, once it is known.
     uploaded: Option<(Timeline, Position)>,
-    tasks: [TaskState; 2],
+    tasks: [TaskState; 3],
     gap: Option<(i64, i64, Instant)>,
     /// An object that has disappeared from the bucket.
     loss: Option<(String, Instant)>,
+    leader: LeaderState,
+}
+
+/// The results that hold only while this member is responsible.
+#[derive(Debug, Default)]
+struct LeaderState {
+    /// Log index of the newest snapshot.
+    snapshot: Option<(Timeline, u64)>,
+    /// True if all members have the retention of this one.
+    is_retention_agreed: bool,
+    retention_failure: Option<String>,
+    clock_difference: Option<String>,
+    neighbors: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -59,6 +76,10 @@ pub(crate) struct Backup {
     pub(super) presence: Presence,
     /// Number of losses after which no snapshot was uploaded yet.
     pub(super) open_losses: AtomicU64,
+    /// The markers, as of the last one that this member has uploaded.
+    pub(super) survey: watch::Sender<Survey>,
+    /// Identity of the data dir.
+    pub(super) data_dir: u64,
     pub(super) core: Core,
 }
 
@@ -69,6 +90,8 @@ impl Backup {
             review: Notify::new(),
             presence: Presence::default(),
             open_losses: AtomicU64::new(0),
+            survey: watch::Sender::default(),
+            data_dir: identity_of(&core.settings.data_dir),
             core,
         }
     }
@@ -77,9 +100,12 @@ impl Backup {
     pub(super) fn set_responsible(&self, is_responsible: bool) {
         let task = || TaskState { behind_since: is_responsible.then(Instant::now), failure: None };
         let mut progress = self.progress.lock();
-        (progress.is_responsible, progress.uploaded, progress.tasks) = (is_responsible, None, [task(), task()]);
+        (progress.is_responsible, progress.uploaded, progress.tasks) =
+            (is_responsible, None, [task(), task(), TaskState::default()]);
+        progress.leader = LeaderState::default();
         drop(progress);
         self.presence.reset();
+        self.survey.send_replace(Survey::default());
         self.core.metrics.backup_uploading.set(is_responsible.into());
         self.core.metrics.backup_revision.set(0);
         self.core.metrics.backup_snapshot_time.set(0);
@@ -93,6 +119,47 @@ impl Backup {
     pub(super) fn set_uploaded(&self, timeline: Timeline, position: Position) {
         self.progress.lock().uploaded = Some((timeline, position));
         self.core.metrics.backup_revision.set(position.revision);
+    }
+
+    pub(super) fn forget_end(&self) {
+        self.progress.lock().uploaded = None;
+    }
+
+    pub(super) fn newest_snapshot(&self, timeline: Timeline) -> Option<u64> {
+        self.progress.lock().leader.snapshot.filter(|(known_in, _)| *known_in == timeline).map(|(_, index)| index)
+    }
+
+    pub(super) fn set_newest_snapshot(&self, snapshot: Option<(Timeline, u64)>) {
+        self.progress.lock().leader.snapshot = snapshot;
+    }
+
+    /// Returns the retention of this member, and true if all members have it.
+    pub(super) fn retention(&self) -> (Duration, bool) {
+        let retention = self.core.settings.backup.as_ref().map_or(Duration::MAX, |config| config.retention);
+        (retention, self.progress.lock().leader.is_retention_agreed)
+    }
+
+    pub(super) fn set_retention_agreed(&self, is_agreed: bool) {
+        self.progress.lock().leader.is_retention_agreed = is_agreed;
+    }
+
+    pub(super) fn set_retention_failure(&self, failure: Option<String>) {
+        if let Some(error) = &failure {
+            self.core.metrics.backup_failures.inc();
+            tracing::warn!(error, "failed to delete old objects of the backup, will retry");
+        }
+        self.progress.lock().leader.retention_failure = failure;
+    }
+
+    pub(super) fn set_clock_difference(&self, difference: Option<String>) {
+        self.progress.lock().leader.clock_difference = difference;
+    }
+
+    pub(super) fn set_neighbors(&self, neighbors: Vec<String>) {
+        let before = std::mem::replace(&mut self.progress.lock().leader.neighbors, neighbors.clone());
+        if before.len() < neighbors.len() {
+            tracing::warn!(?neighbors, "another store uses the URL of the backup: run revgate doctor");
+        }
     }
 
     /// Records that a task has work, unless it already had some.
@@ -224,7 +291,36 @@ impl Backup {
                 "Find out what has deleted them. The member uploads a new snapshot; then run `revgate backup verify`.",
             )
         });
-        behind.into_iter().chain(gap).chain(loss).collect()
+        let LeaderState { retention_failure, clock_difference, neighbors, .. } = &progress.leader;
+        let others = [
+            (
+                "backup_shared",
+                "Another store has written to the URL of the backup, so a restore needs --timeline.",
+                neighbors.clone(),
+                "Give each cluster its own URL, and none to a drill or a copy. Then delete its timeline.",
+            ),
+            (
+                "backup_retention",
+                "The retention of the backup fails, so old objects stay.",
+                Vec::from_iter(retention_failure.clone()),
+                "Allow the members to delete objects, and give all of them the same --backup-retention.",
+            ),
+            (
+                "backup_unreadable",
+                "The leader cannot read the markers of the backup, so it forgets their origin and age.",
+                Vec::from_iter(self.survey.borrow().denied.clone()),
+                "Allow the members s3:GetObject for this folder, and restart the leader.",
+            ),
+            (
+                "backup_clock",
+                "The clock of the backup's bucket differs from that of the leader.",
+                Vec::from_iter(clock_difference.clone()),
+                "Synchronize the clocks. Unless most of them agree, changes cannot be selected by their time.",
+            ),
+        ];
+        let others = others.into_iter().filter(|(_, _, evidence, _)| progress.is_responsible && !evidence.is_empty());
+        let others = others.map(|(code, sentence, evidence, advice)| finding(code, sentence.into(), evidence, advice));
+        behind.into_iter().chain(gap).chain(loss).chain(others).collect()
     }
 }
 

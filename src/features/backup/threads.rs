@@ -8,7 +8,7 @@ use std::{
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 
-use super::{Backup, Location, Recipients, Writer};
+use super::{Backup, Location, Recipients, Retries, Writer};
 use crate::{background, config::BackupConfig, features::Failure};
 
 /// The running threads. Dropping this ends them without waiting.
@@ -25,11 +25,12 @@ impl BackupThreads {
         let mut started = BackupThreads::default();
         // A connection belongs to the runtime that has opened it, so each thread has its own client.
         let parts = || -> Result<_, Failure> {
-            let writer = Writer { bucket: location.open(config.uses_metadata)?, recipients: recipients.clone() };
+            let writer =
+                Writer { bucket: location.open(config.uses_metadata, Retries::Few)?, recipients: recipients.clone() };
             Ok((Arc::clone(backup), writer, started.stop.clone(), Builder::new_current_thread().enable_all().build()?))
         };
-        let ((backup, writer, stop, runtime), retention) = (parts()?, config.retention);
-        let snapshots = move || run(runtime, backup.upload_snapshots(writer, retention, stop));
+        let (backup, writer, stop, runtime) = parts()?;
+        let snapshots = move || run(runtime, backup.upload_snapshots(writer, stop));
         let (backup, writer, stop, runtime) = parts()?;
         let changes = move || run(runtime, backup.upload_changes(writer, stop));
         started.threads.push(thread::Builder::new().name("backup".into()).spawn(changes)?);

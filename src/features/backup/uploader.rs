@@ -1,4 +1,4 @@
-//! Finds the end of the timeline, and uploads the changes after it: from the journal if it reaches back that far, and
+//! Uploads the changes after the end of the timeline: from the journal if it reaches back that far, and
 //! otherwise from the history.
 
 use std::time::Duration;
@@ -6,12 +6,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{Backup, Kind, OBJECT_BYTES_MAX, Object, Timeline, Writer, status::Task};
+use super::{Backup, OBJECT_BYTES_MAX, Timeline, Writer, ownership::Search, session::Session, status::Task};
 use crate::{
     features::Failure,
     member::{Core, WorkKind},
-    members::Feature,
-    mvcc::{Batch, MvccError, Past, Position},
+    mvcc::{Batch, MvccError, Position},
 };
 
 /// Time between two uploads. Each request costs money.
@@ -24,8 +23,9 @@ const UPLOAD_BYTES: usize = if cfg!(test) { 1 << 10 } else { 8 << 20 };
 const REVIEW_BYTES: u64 = 4 * UPLOAD_BYTES as u64;
 /// Time for the last uploads of a member that stops.
 const LAST_UPLOAD_TIME_MAX: Duration = Duration::from_secs(3);
-/// Number of recent log entries in the first search for the end of a timeline, and the factor for each further one.
-const SEARCHED_ENTRIES: u64 = 256;
+
+/// Maximum size of the records of a batch, in bytes. The rest of an object is for the digest.
+const BATCH_BYTES_MAX: u64 = OBJECT_BYTES_MAX - 64;
 
 struct Uploader<'a> {
     core: &'a Core,
@@ -33,6 +33,7 @@ struct Uploader<'a> {
     writer: Writer,
     stop: CancellationToken,
     unreviewed_bytes: u64,
+    session: Option<Session>,
 }
 
 impl Backup {
@@ -40,7 +41,8 @@ impl Backup {
     pub(crate) async fn upload_changes(&self, writer: Writer, stop: CancellationToken) {
         let (core, bucket) = (&self.core, writer.bucket.clone());
         core.metrics.backup_enabled.set(1);
-        let mut uploader = Uploader { core, backup: self, writer, stop: stop.clone(), unreviewed_bytes: 0 };
+        let mut uploader =
+            Uploader { core, backup: self, writer, stop: stop.clone(), unreviewed_bytes: 0, session: None };
         let mut leadership = core.consensus.leadership();
         while stop.run_until_cancelled(async { leadership.wait_for(Option::is_some).await.is_ok() }).await == Some(true)
         {
@@ -50,6 +52,7 @@ impl Backup {
                     self.presence.asked.notified().await;
                     let Some((timeline, _)) = self.uploaded() else { continue };
                     // The report shows an error.
+                    drop(self.find_neighbors(&bucket, timeline).await);
                     drop(self.presence.list(&bucket, timeline, |object| self.add_loss(object)).await);
                 }
             };
@@ -77,8 +80,14 @@ impl Backup {
 impl Uploader<'_> {
     /// Uploads until another member leads. A leader that has only lost its quorum continues, because no other may come.
     async fn lead(&mut self) {
-        let mut due = Instant::now();
+        let (mut due, mut marker_due) = (Instant::now(), Instant::now());
+        self.session = None;
         loop {
+            let status = self.core.consensus.status();
+            if self.session.take_if(|session| status.is_leader && session.name.term != status.term).is_some() {
+                // Another member may have led in between.
+                self.backup.forget_end();
+            }
             let is_last = self.stop.is_cancelled() || self.is_replaced();
             let (store, began) = (self.core.figures(), Instant::now());
             let waiting = self.backup.uploaded().and_then(|(_, end)| store.journal_bytes_after(end));
@@ -94,6 +103,7 @@ impl Uploader<'_> {
                     Ok(is_complete) => {
                         self.backup.succeed(Task::Changes);
                         if !is_complete && !self.is_replaced() {
+                            self.mark_if_due(&mut marker_due).await;
                             continue;
                         }
                         self.backup.catch_up(Task::Changes);
@@ -107,10 +117,52 @@ impl Uploader<'_> {
                 },
             }
             if is_last {
+                if !self.is_replaced()
+                    && let Err(error) = self.mark(true).await
+                {
+                    tracing::warn!(%error, "failed to record the stop in the backup");
+                }
                 return;
             }
+            self.mark_if_due(&mut marker_due).await;
             self.stop.run_until_cancelled(sleep(pause)).await;
         }
+    }
+
+    /// Uploads a marker if one is due. A failure moves `not_before`, and does not hold back the changes.
+    async fn mark_if_due(&mut self, not_before: &mut Instant) {
+        if *not_before <= Instant::now()
+            && self.session.as_ref().is_some_and(|session| session.is_due(self.backup))
+            && !self.is_replaced()
+            && self.core.admit(WorkKind::BackUp).is_ok()
+            && let Err(error) = self.mark(false).await
+        {
+            self.backup.fail(Task::Markers, &error);
+            *not_before = Instant::now() + UPLOAD_INTERVAL;
+        }
+    }
+
+    async fn mark(&mut self, is_final: bool) -> Result<(), Failure> {
+        let (Some(session), Some((timeline, end))) = (&mut self.session, self.backup.uploaded()) else { return Ok(()) };
+        let store = &self.core.admit(WorkKind::BackUp)?.store;
+        if !Box::pin(session.mark(self.backup, &self.writer, end, is_final)).await? {
+            tracing::error!(former = %timeline, "a copy of this cluster writes to its backup, starting a new timeline");
+            *session = session.leave();
+            let timeline = session.name.timeline;
+            self.backup.fall_behind(Task::Snapshots);
+            self.continue_at(timeline, store.journal_end());
+        }
+        self.backup.succeed(Task::Markers);
+        Ok(())
+    }
+
+    /// Begins a session. Returns its timeline, and the position from which to continue it.
+    async fn find_end(&mut self) -> Result<(Timeline, Position), Failure> {
+        let found = Box::pin(Search { core: self.core, backup: self.backup, writer: &self.writer }.run()).await;
+        // A bucket refuses requests with a wrong time, and still tells its own.
+        self.backup.compare_clock(&self.writer.bucket);
+        let (session, end) = found?;
+        Ok((self.session.insert(session).name.timeline, end))
     }
 
     fn is_replaced(&self) -> bool {
@@ -139,8 +191,12 @@ impl Uploader<'_> {
             }
         };
         self.core.admit(WorkKind::BackUp)?;
+        if self.session.as_ref().is_some_and(|session| session.is_outdated(self.core)) {
+            return self.mark(false).await.map(|()| false);
+        }
         let is_newest = batch.is_newest;
-        let object = self.writer.upload_changes(timeline, batch, self.core.unix_millis()).await?;
+        let object = self.writer.upload_changes(timeline, batch, self.core.consensus.timekeeper().now().millis).await?;
+        self.session.iter_mut().for_each(Session::note_upload);
         debug_assert!(end.covers(object.from) && object.to.covers(end), "{object:?} continues the timeline at {end:?}");
         self.backup.presence.expect(timeline, object);
         self.backup.set_uploaded(timeline, object.to);
@@ -167,7 +223,7 @@ impl Uploader<'_> {
         }
         timeout(self.core.request_timeout, self.core.flush()).await.map_err(|_| "the data file is not written")??;
         match store.history_batch(from, UPLOAD_BYTES) {
-            Ok(batch) if batch.records.iter().map(|record| record.len() as u64).sum::<u64>() > OBJECT_BYTES_MAX => {
+            Ok(batch) if batch.records.iter().map(|record| record.len() as u64).sum::<u64>() > BATCH_BYTES_MAX => {
                 Ok(Err("a revision is too large"))
             }
             Ok(batch) if batch.to == from => Err("the store has not reached the end of the backup".into()),
@@ -175,61 +231,5 @@ impl Uploader<'_> {
             Err(MvccError::Compacted { .. }) => Ok(Err("the history was compacted before it was uploaded")),
             Err(error) => Err(error.into()),
         }
-    }
-
-    /// Returns the timeline of this cluster, and the position from which to continue it.
-    async fn find_end(&self) -> Result<(Timeline, Position), Failure> {
-        let (state, consensus) = (self.core.admit(WorkKind::BackUp)?, &self.core.consensus);
-        // Listed first, so that a wrong URL does not end the way back after an upgrade.
-        let timelines = self.writer.bucket.timelines().await?;
-        self.core.require(Feature::Backup, "--backup-url").await?;
-        let lineage = state.members.lineage().id;
-        let Some(timeline) = timelines.iter().copied().rfind(|timeline| timeline.lineage == lineage) else {
-            if !timelines.is_empty() && state.store.revision() == 1 {
-                tracing::warn!("store is empty, but the backup has earlier data: see revgate backup restore");
-            }
-            return Ok((Timeline { lineage, branch: 1 }, state.store.journal_end()));
-        };
-        let term = consensus.term();
-        let ends = self.ends_of(timeline).await?;
-        // All uploaded entries are committed. From here on, a backup that is ahead belongs to another past.
-        self.core.confirm(WorkKind::BackUp).await?;
-        // The list may lack the uploads of another leader.
-        if consensus.term() != term || self.is_replaced() {
-            return Err("the leader changed while the bucket was listed".into());
-        }
-        let (pasts, newest) =
-            (Vec::from_iter(ends.iter().map(|end| state.store.past_of(end.to))), state.store.journal_end());
-        if pasts.contains(&Past::Other) {
-            tracing::warn!(former = %timeline, "store has gone back behind its backup, starting a new timeline");
-            return Ok((Timeline { lineage, branch: timeline.branch.saturating_add(1) }, newest));
-        }
-        let continued = pasts.iter().position(|past| *past == Past::Same).map(|place| ends[place]);
-        if let Some(end) = ends.first().filter(|end| Some(**end) != continued) {
-            // A later snapshot has the revisions from the beginning of its history.
-            let next = continued.map_or(newest, |snapshot| snapshot.from);
-            if continued.is_none() || next.revision > end.to.revision + 1 {
-                self.backup.add_gap(end.to, next, "the history was compacted before it was uploaded");
-            }
-        }
-        Ok((timeline, continued.map_or(newest, |object| object.to)))
-    }
-
-    /// Returns the last changes, and the last snapshot if it is later.
-    async fn ends_of(&self, timeline: Timeline) -> Result<Vec<Object>, Failure> {
-        let (bucket, newest) = (&self.writer.bucket, self.core.admit(WorkKind::BackUp)?.store.journal_end().index);
-        let last_changes = async {
-            let mut entries = SEARCHED_ENTRIES;
-            loop {
-                let found = bucket.list(timeline, Kind::Changes, newest.saturating_sub(entries)).await?.pop();
-                if found.is_some() || entries >= newest {
-                    return Ok(found);
-                }
-                entries = entries.saturating_mul(SEARCHED_ENTRIES);
-            }
-        };
-        let (changes, mut snapshots) = tokio::try_join!(last_changes, bucket.list(timeline, Kind::Snapshot, 0))?;
-        let snapshot = snapshots.pop().filter(|snapshot| changes.is_none_or(|changes| snapshot.to > changes.to));
-        Ok(changes.into_iter().chain(snapshot).collect())
     }
 }

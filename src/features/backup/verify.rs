@@ -24,7 +24,9 @@ impl Reader {
         named: Option<Timeline>,
         progress: Progress<'_>,
     ) -> Result<Vec<Verification>, BackupError> {
-        let mut catalogs = self.catalogs(true)?;
+        let (survey, mut catalogs) = self.survey(true)?;
+        catalogs
+            .retain(|catalog| catalog.lifetime().is_some() || catalog.marker.iter().any(|it| !it.snapshots.is_empty()));
         if let Some(timeline) = named {
             catalogs = vec![self.find(&catalogs, timeline)?.clone()];
         }
@@ -37,7 +39,7 @@ impl Reader {
                     progress(done.saturating_add(offset), total);
                     Ok(())
                 });
-                failures.extend(problem(result, snapshot)?);
+                failures.extend(problem(result.map(drop), snapshot)?);
                 done = done.saturating_add(snapshot.bytes);
             }
             for (object, content) in self.read_changes(timeline, &catalog.changes) {
@@ -48,15 +50,49 @@ impl Reader {
                 progress(done, total);
             }
             let is_wrong_key = |(error, _): &(BackupError, Object)| matches!(error, BackupError::Encrypted { .. });
-            if failures.len() == catalog.objects().count() && failures.iter().all(is_wrong_key) {
+            if !failures.is_empty() && failures.len() == catalog.objects().count() && failures.iter().all(is_wrong_key)
+            {
                 return Err(failures.swap_remove(0).0);
             }
             failures.iter().for_each(|(_, object)| catalog.remove(object));
-            let problems =
-                failures.iter().map(|(error, _)| error.to_string()).chain(catalog.gaps(&self.bucket)).collect();
+            let is_intact = failures.is_empty() && catalog.gaps(&self.bucket).is_empty();
+            if !is_intact && !self.drop_expired(&mut catalog, &mut failures)? {
+                continue;
+            }
+            let mut problems =
+                Vec::from_iter(failures.iter().map(|(error, _)| error.to_string()).chain(catalog.gaps(&self.bucket)));
+            let markers = survey.damaged.iter().filter(|name| name.timeline == timeline);
+            problems.extend(markers.map(|name| format!("{} is damaged", self.bucket.url_of_marker(name))));
             verifications.push(Verification { catalog, problems });
         }
         Ok(verifications)
+    }
+
+    /// Leaves out what the retention has deleted since the objects were listed. Returns false if that is the whole timeline.
+    fn drop_expired(
+        &self,
+        catalog: &mut Catalog,
+        failures: &mut Vec<(BackupError, Object)>,
+    ) -> Result<bool, BackupError> {
+        let ((survey, all), timeline) = (self.survey(false)?, catalog.timeline);
+        if survey.newest.keys().any(|later| survey.expired_predecessors(*later).contains(&timeline)) {
+            return Ok(false);
+        }
+        let Some(first) = self.find(&all, timeline).ok().and_then(|now| now.snapshots.first()) else { return Ok(true) };
+        let is_kept =
+            |object: &Object| object.to.index > first.to.index || (object.kind, object.to) == (first.kind, first.to);
+        let is_known =
+            catalog.snapshots.iter().chain(failures.iter().map(|(_, object)| object)).any(|object| object == first);
+        failures.retain(|(_, object)| is_kept(object));
+        catalog.snapshots.retain(is_kept);
+        catalog.changes.retain(is_kept);
+        if !is_known {
+            match problem(self.read_snapshot((timeline, first), &mut |_, _| Ok(())).map(drop), first)? {
+                Some(failure) => failures.push(failure),
+                None => catalog.snapshots.insert(0, *first),
+            }
+        }
+        Ok(true)
     }
 }
 

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     mvcc::{Batch, FileSnapshot, Position},
+    proto::backup::{Content, StateDigest, TablesRecord},
     sha256::Sha256,
 };
 
@@ -38,9 +39,14 @@ impl Writer {
     pub(crate) async fn upload_changes(
         &self,
         timeline: Timeline,
-        batch: Batch,
+        mut batch: Batch,
         now_millis: u64,
     ) -> Result<Object, BackupError> {
+        if batch.digest.is_some() {
+            let mut record = Vec::new();
+            Content::Tables(TablesRecord { digest: batch.digest, ..TablesRecord::default() }).append_to(&mut record);
+            batch.records.push(record.into());
+        }
         let bytes = batch.records.iter().map(|record| record.len() as u64).sum();
         let object = self.object(Kind::Changes, [batch.from, batch.to], bytes, now_millis);
         let data =
@@ -55,7 +61,7 @@ impl Writer {
     pub(crate) async fn upload_snapshot(
         &self,
         timeline: Timeline,
-        snapshot: FileSnapshot,
+        (snapshot, digest): (FileSnapshot, Option<StateDigest>),
         now_millis: u64,
         stop: &CancellationToken,
     ) -> Result<Option<Object>, BackupError> {
@@ -68,12 +74,15 @@ impl Writer {
         let from = Position { index: 0, revision, millis: millis.unwrap_or(now_millis) };
         let bytes = snapshot.size_bytes() + Sha256::BYTES as u64;
         let (object, mut parts) = (self.object(Kind::Snapshot, [from, to], bytes, now_millis), None);
-        let sent = stop.run_until_cancelled(self.send(timeline, &object, snapshot, &mut parts)).await;
+        let sent = stop.run_until_cancelled(self.send(timeline, &object, (snapshot, digest), &mut parts)).await;
         if let (None | Some(Err(_)), Some(mut parts)) = (&sent, parts) {
             // If this fails, only a rule of the bucket removes the parts.
             drop(timeout(ABORT_WAIT_MAX, parts.abort()).await);
         }
-        Ok(sent.transpose()?.map(|stored_bytes| Object { stored_bytes, ..object }))
+        Ok(sent
+            .transpose()
+            .inspect_err(|error| _ = self.bucket.adapt_to(error))?
+            .map(|stored_bytes| Object { stored_bytes, ..object }))
     }
 
     /// Returns the number of bytes sent.
@@ -81,7 +90,7 @@ impl Writer {
         &self,
         timeline: Timeline,
         object: &Object,
-        snapshot: FileSnapshot,
+        (snapshot, digest): (FileSnapshot, Option<StateDigest>),
         parts: &mut Option<Box<dyn MultipartUpload>>,
     ) -> Result<u64, BackupError> {
         let part_bytes = UPLOAD_PART_BYTES_MIN.max((object.bytes / UPLOAD_PARTS_MAX) as usize);
@@ -106,7 +115,8 @@ impl Writer {
             tokio::task::yield_now().await;
         }
         drop(snapshot);
-        let rest = encoder.write(&sha256.finish()).and_then(|()| encoder.finish()).map_err(|e| self.failed(&e))?;
+        let rest =
+            encoder.write(&sha256.finish()).and_then(|()| encoder.finish(digest)).map_err(|e| self.failed(&e))?;
         sent += rest.len() as u64;
         let Some(upload) = parts else { return self.bucket.put(timeline, object, rest).await.map(|()| sent) };
         for part in rest.chunks(part_bytes) {

@@ -15,6 +15,10 @@ use crate::{
 
 /// Interval at which the leader asks etcd for compactions.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Lag from which on the time of an import no longer counts as the time of the change.
+const DATED_LAG_MAX: Duration = Duration::from_secs(3);
+/// Interval at which the leader checks if the copy has reached a revision of etcd.
+const LAG_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Pauses after failed copies. Each of them downloads a snapshot.
 const COPY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 /// Pauses after failed imports. Clients wait for the import, so they stay short.
@@ -24,6 +28,14 @@ const UNLINKED_TIME_MAX: Duration = Duration::from_secs(300);
 
 /// Imports from etcd whenever this member leads.
 pub(super) async fn run(core: &Core, link: &Link) {
+    struct Dating<'a>(&'a Core);
+    impl Drop for Dating<'_> {
+        fn drop(&mut self) {
+            self.0.consensus.timekeeper().set_late_from(None);
+        }
+    }
+    let _until_the_takeover = Dating(core);
+    core.consensus.timekeeper().set_late_from(Some(Duration::ZERO));
     tokio::join!(lead(core, link), resign_while_unlinked(core, link));
 }
 
@@ -138,16 +150,22 @@ impl Follower<'_> {
         }
     }
 
-    /// Follows the compactions of etcd, and notices if its revision has gone back.
+    /// Follows the compactions of etcd, and notices if its revision has gone back or the copy is behind.
     async fn keep_checking(&self, session: &Session) -> Result<Infallible, Failure> {
         loop {
-            let own = self.core.figures().revision();
+            let (own, asked_at) = (self.core.figures().revision(), self.core.clock().monotonic());
             let revision = self.link.revision(&self.core.members).await;
             if revision < own && self.follows() {
                 return Err(self.stop(&format!("etcd is at revision {revision}, but the copy at {own}")).await);
             }
+            let reach = async {
+                while self.core.figures().revision() < revision {
+                    sleep(LAG_POLL_INTERVAL).await;
+                }
+                self.core.consensus.timekeeper().set_late_from(Some(asked_at + DATED_LAG_MAX));
+            };
             self.import_compaction(session).await?;
-            sleep(POLL_INTERVAL).await;
+            _ = tokio::join!(timeout(POLL_INTERVAL, reach), sleep(POLL_INTERVAL));
             self.link.problem.lock().take();
         }
     }

@@ -4,10 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use xxhash_rust::xxh3::xxh3_128;
+
 use super::super::{
-    KeyRange, KeyValueRef, MvccError, Revision, Stamp, buckets, restore,
+    KeyRange, KeyValueRef, MvccError, Revision, Spans, Window, buckets, checksum, restore,
     stamps::{self, RecentStamps, StampRun},
-    tables::{Tables, read_tables},
+    tables::Tables,
 };
 use crate::{
     bolt,
@@ -26,22 +28,29 @@ pub(crate) fn history_start(tx: &bolt::ReadTx) -> Result<(i64, Option<u64>), Mvc
     Ok((revision, run.map(|run| run.stamp.millis)))
 }
 
-/// Returns the revision that a file had at a time, or `None` if its history does not show that.
-pub(crate) fn stored_revision_at(tx: &bolt::ReadTx, millis: u64) -> Result<Option<i64>, MvccError> {
-    let (oldest, mut found) = (history_start(tx)?.0, None);
-    loop {
-        let runs = stamps::record_from(tx, found.map_or(oldest, |found| found + 1))?;
+/// Returns the revision that a file had at a time, and the time of the next one in the window, or else 0. Returns `None`
+/// if the history does not show the revision.
+pub(crate) fn stored_revision_at(
+    tx: &bolt::ReadTx,
+    millis: u64,
+    window: Window,
+) -> Result<Option<(i64, u64)>, MvccError> {
+    let (oldest, last) = (history_start(tx)?.0, restore::newest_revision(tx)?.min(window.last));
+    let mut found = window.after.max(oldest - 1);
+    while found < last {
+        let mut runs = stamps::record_from(tx, found + 1)?;
+        runs.retain(|run| run.last > found && run.first <= last);
         if runs.is_empty() {
-            let newest = restore::newest_revision(tx)?;
-            return Ok(found.filter(|found| *found == newest));
+            return Ok(None);
         }
         for run in runs {
             if run.stamp.millis > millis {
-                return Ok(found.filter(|found| *found >= oldest && found + 1 == run.first));
+                return Ok((found >= oldest && run.first <= found + 1).then_some((found, run.stamp.millis)));
             }
-            found = Some(run.last);
+            found = run.last;
         }
     }
+    Ok((last >= oldest).then_some((last, 0)))
 }
 
 /// Removes all revisions above one, which must not be compacted.
@@ -92,7 +101,7 @@ pub(crate) fn append(db: &bolt::Db, revisions: &[RevisionRecord]) -> Result<(), 
             Revision { main: *main, sub }.with_name(kv.version == 0, |name| tx.put(buckets::KEY, name, &encoded))?;
         }
         if *millis > 0 {
-            runs.push(*main, &Stamp { millis: *millis, user: user.as_str().into() });
+            runs.push_exact(*main, *millis, &user.as_str().into());
         }
     }
     for (name, record) in stamps::records(&runs.through(i64::MAX)) {
@@ -104,7 +113,7 @@ pub(crate) fn append(db: &bolt::Db, revisions: &[RevisionRecord]) -> Result<(), 
 /// Replaces the tables. Also removes the alarms, because a backup does not record their end.
 pub(crate) fn write_tables(db: &bolt::Db, tables: &Tables) -> Result<(), MvccError> {
     delete_from(db, buckets::ALARM, &[])?;
-    let before = read_tables(&db.read()?)?;
+    let before = restore::read_tables(&db.read()?)?;
     let mut tx = db.write()?;
     for (bucket, key) in before.keys().filter(|name| !tables.contains_key(name)) {
         tx.delete(bucket, key)?;
@@ -127,21 +136,80 @@ pub(crate) fn attached_leases(tx: &bolt::ReadTx, is_wanted: impl Fn(i64) -> bool
     Ok(leases.into_values().collect())
 }
 
-/// Returns the existing keys of a range in order, or `None` if they have more than `bytes_max` bytes.
+/// Returns the existing keys of some ranges in order, or `None` if they have more than `bytes_max` bytes.
 pub(crate) fn stored_range(
     tx: &bolt::ReadTx,
-    range: &KeyRange,
+    ranges: &[KeyRange],
     bytes_max: usize,
 ) -> Result<Option<Vec<KeyValue>>, MvccError> {
     let mut pairs = BTreeMap::new();
     scan(tx, |kv, tombstone| {
         // The record of a revision bump has no key.
-        if range.contains(kv.key) && !kv.key.is_empty() {
+        if ranges.iter().any(|range| range.contains(kv.key)) && !kv.key.is_empty() {
             _ = if tombstone { pairs.remove(kv.key) } else { pairs.insert(kv.key, kv) };
         }
     })?;
     let bytes: usize = pairs.values().map(|kv| kv.encoded_len() + size_of::<KeyValue>()).sum();
     Ok((bytes <= bytes_max).then(|| pairs.values().map(KeyValueRef::to_owned).collect()))
+}
+
+/// Stores the spans for a file that ends at a revision.
+pub(crate) fn write_spans(db: &bolt::Db, spans: &Spans, revision: i64) -> Result<(), MvccError> {
+    let mut tx = db.write()?;
+    tx.put(buckets::META, buckets::SPANS, &spans.through(revision).encode())?;
+    Ok(tx.commit().map(drop)?)
+}
+
+/// Returns the digest of the keys at a revision that is not compacted. `later` continues the file.
+pub(crate) fn keys_digest(tx: &bolt::ReadTx, later: &[RevisionRecord], through: i64) -> Result<u64, MvccError> {
+    let mut terms = HashMap::new();
+    let mut add = |revision: Revision, key: &[u8], record: Option<&[u8]>| {
+        _ = match record {
+            _ if revision.main > through => None,
+            Some(record) => terms.insert(xxh3_128(key), checksum::term(revision, checksum::of_record(record))),
+            None => terms.remove(&xxh3_128(key)),
+        };
+    };
+    if let Some(mut cursor) = tx.bucket(buckets::KEY)?.map(|bucket| bucket.cursor()) {
+        while let Some((name, encoded)) = cursor.next()? {
+            let (revision, tombstone) = Revision::decode(name).ok_or_else(|| MvccError::misnamed(name))?;
+            add(revision, KeyValueRef::decode_at(revision, encoded)?.key, (!tombstone).then_some(encoded));
+        }
+    }
+    let mut encoded = Vec::new();
+    for record in later {
+        for (kv, sub) in record.pairs.iter().zip(0..) {
+            encoded.clear();
+            KeyValueRef::from(kv).encode(&mut encoded);
+            add(Revision { main: record.revision, sub }, &kv.key, (kv.version != 0).then_some(&encoded));
+        }
+    }
+    Ok(terms.into_values().fold(0, u64::wrapping_add))
+}
+
+/// Visits the stored changes of some revisions in order, each as a record of its own.
+pub(crate) fn stored_revisions<E: From<MvccError> + From<bolt::BoltError>>(
+    tx: &bolt::ReadTx,
+    (first, last): (i64, i64),
+    mut visit: impl FnMut(RevisionRecord) -> Result<(), E>,
+) -> Result<(), E> {
+    let Some(mut cursor) = tx.bucket(buckets::KEY)?.map(|bucket| bucket.cursor()) else { return Ok(()) };
+    let (mut pair, mut runs) = (cursor.seek(&Revision { main: first, sub: 0 }.encode())?, Vec::<StampRun>::new());
+    while let Some((name, encoded)) = pair {
+        let (revision, _) = Revision::decode(name).ok_or_else(|| MvccError::misnamed(name))?;
+        if revision.main > last {
+            break;
+        }
+        if runs.last().is_none_or(|run| run.last < revision.main) {
+            runs = stamps::record_from(tx, revision.main)?;
+        }
+        let run = runs.iter().find(|run| (run.first..=run.last).contains(&revision.main));
+        let (millis, user) = run.map(|run| (run.stamp.millis, run.stamp.user.to_string())).unwrap_or_default();
+        let pairs = vec![KeyValueRef::to_owned(&KeyValueRef::decode_at(revision, encoded)?)];
+        visit(RevisionRecord { revision: revision.main, millis, user, pairs })?;
+        pair = cursor.next()?;
+    }
+    Ok(())
 }
 
 /// Visits all changes in order. The flag is true for a deletion.

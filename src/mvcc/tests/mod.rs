@@ -16,6 +16,7 @@ mod model;
 mod reclaim;
 mod scale;
 mod semantics;
+mod spans;
 mod stamps;
 
 use std::{

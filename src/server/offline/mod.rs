@@ -20,5 +20,5 @@ pub(crate) use error::OfflineError;
 pub(crate) use input_file::snapshot_status;
 pub(crate) use inspect::{Inspected, inspect_file};
 pub(crate) use restore::{RestoreOptions, RestoreReport, restore_file};
-pub(crate) use restore_backup::{Jump, read_backup, restore_backup};
+pub(crate) use restore_backup::{Jump, begin_restore, read_backup, restore_backup, try_restore};
 pub(crate) use unpack::input_name;

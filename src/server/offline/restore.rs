@@ -23,7 +23,7 @@ use crate::{
     clock::{Clock, SystemClock},
     config::{AUTH_TOKEN_TTL_DEFAULT, InitialCluster},
     disk::{Disk, OpenMode, create_dir_durably},
-    features::backup::Progress,
+    features::backup::{Origin, Progress},
     lease::Lessor,
     metrics::Metrics,
     mvcc,
@@ -107,7 +107,7 @@ pub(crate) fn restore_file(
     }
     let copy = |path: &Path| {
         let file = disk.open(path, OpenMode::CreateNew).map_err(failed(path, "create"))?;
-        input.copy_to(&*file, path, progress).map(|()| ((), options.bump))
+        input.copy_to(&*file, path, progress).map(|()| ((), options.bump, Origin::of_file(&input.tx)))
     };
     match build(disk, options, copy) {
         Ok(((), report)) => Ok(RestoreReport { has_hash: input.has_hash, matches_log, ..report }),
@@ -134,8 +134,13 @@ fn failed(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> Offlin
 
 fn check_target(disk: &dyn Disk, dir: &Path) -> Result<(), OfflineError> {
     let failed = |source| OfflineError::Io { path: dir.to_owned(), action: "read", source };
+    let is_empty = |dir: &PathBuf| disk.list(dir).is_ok_and(|paths| paths.is_empty());
+    // A failed restore from a backup leaves only directories.
+    let is_mark = |path: &Path| {
+        path.ends_with(UNFINISHED_MEMBER_DIR) && disk.list(path).is_ok_and(|dirs| dirs.iter().all(is_empty))
+    };
     if disk.exists(dir).map_err(failed)?
-        && disk.list(dir).map_err(failed)?.iter().any(|path| !path.ends_with(LOST_AND_FOUND))
+        && disk.list(dir).map_err(failed)?.iter().any(|path| !path.ends_with(LOST_AND_FOUND) && !is_mark(path))
     {
         return Err(OfflineError::NotEmpty { path: dir.to_owned() });
     }
@@ -152,11 +157,12 @@ fn check_structure(input: &InputFile, path: &Path) -> Result<(), OfflineError> {
     })
 }
 
-/// Creates the data dir. `write` creates the data file, and returns a result and the number of revisions to skip.
+/// Creates the data dir. `write` creates the data file, and returns a result, the number of revisions to skip, and
+/// the origin of the file.
 pub(super) fn build<T>(
     disk: &Arc<dyn Disk>,
     options: &RestoreOptions,
-    write: impl FnOnce(&Path) -> Result<(T, Option<i64>), OfflineError>,
+    write: impl FnOnce(&Path) -> Result<(T, Option<i64>, Option<Origin>), OfflineError>,
 ) -> Result<(T, RestoreReport), OfflineError> {
     // The directory `member` must not exist before the restore is complete.
     let member_dir = layout::resolve(&options.data_dir.join(MEMBER_DIR));
@@ -169,8 +175,8 @@ pub(super) fn build<T>(
         create_dir_durably(&**disk, dir).map_err(failed(dir, "create"))?;
     }
     let db_path = snap_dir.join("db");
-    let (written, bump) = write(&db_path)?;
-    let report = prepare(disk, &db_path, bump, options)?;
+    let (written, bump, origin) = write(&db_path)?;
+    let report = prepare(disk, &db_path, (bump, origin), options)?;
     let file = disk.open(&db_path, OpenMode::ReadWrite).map_err(failed(&db_path, "open"))?;
     file.sync_all().map_err(failed(&db_path, "sync"))?;
     for dir in [&snap_dir, unfinished] {
@@ -186,11 +192,12 @@ pub(super) fn build<T>(
 fn prepare(
     disk: &Arc<dyn Disk>,
     db_path: &Path,
-    bump: Option<i64>,
+    (bump, origin): (Option<i64>, Option<Origin>),
     options: &RestoreOptions,
 ) -> Result<RestoreReport, OfflineError> {
     let db = Db::open(Arc::clone(disk), db_path, &bolt::Options { map_bytes_max: MAP_BYTES_MIN })?;
     let revisions = mvcc::prepare_new_member(&db, bump)?;
+    origin.iter().try_for_each(|origin| origin.store(&db))?;
     let (member_id, cluster_id) = identity::create(&db, &options.name, &options.members, &options.cluster_token)?;
     let tx = db.read()?;
     let mut alarms = 0;
@@ -210,7 +217,7 @@ fn prepare(
 }
 
 /// Checks that a member can start with the file, by loading it in the same way.
-fn check_start(db: &Db) -> Result<(), ServerError> {
+pub(super) fn check_start(db: &Db) -> Result<(), ServerError> {
     identity::check_records(db)?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let auth = AuthStore::new(Tokens::Simple(SimpleTokens::new(clock.clone(), AUTH_TOKEN_TTL_DEFAULT)));

@@ -1,24 +1,23 @@
 //! Creates the data dir of a new member from a continuous backup, or reads keys from it.
 
-use std::{
-    fs::{self, DirBuilder},
-    os::unix::fs::DirBuilderExt as _,
-    path::PathBuf,
-    sync::Arc,
-};
+use std::sync::Arc;
 
 use super::{
     error::OfflineError,
-    restore::{RestoreOptions, RestoreReport, build, check_targets},
+    restore::{RestoreOptions, RestoreReport, build, check_start, check_targets},
 };
 use crate::{
-    bolt::Db,
-    disk::{Disk, RealDisk},
+    bolt::{self, Db},
+    disk::{Disk, RealDisk, UnnamedFile, UnsyncedDisk, create_dir_durably},
     features::backup::{BackupError, Progress, Reader, Rebuilt, Selection},
     mvcc,
     mvcc::KeyRange,
     proto::mvccpb::KeyValue,
-    server::layout::UNFINISHED_MEMBER_DIR,
+    server::{
+        engine::MAP_BYTES_MIN,
+        identity::new_cluster,
+        layout::{DB_FILE, SNAP_DIR, UNFINISHED_MEMBER_DIR},
+    },
 };
 
 /// The default jump ends at a multiple of this, and passes the backup by at least as much. Members that are restored one
@@ -35,66 +34,62 @@ pub(crate) enum Jump {
     Default,
     /// This number of revisions above the highest one in the backup.
     By(i64),
+    /// The revision that an earlier restore has chosen.
+    To(i64),
 }
 
-/// Creates a data dir with the selected state. `options.bump` is replaced. A failure leaves no files.
+/// Checks the directories of a restore, and marks the data dir, so that no member starts in it if the restore fails.
+pub(crate) fn begin_restore(options: &RestoreOptions) -> Result<(), OfflineError> {
+    check_targets(&RealDisk, options)?;
+    let path = options.data_dir.join(UNFINISHED_MEMBER_DIR).join(SNAP_DIR);
+    create_dir_durably(&RealDisk, &path).map_err(|source| OfflineError::Io { path, action: "create", source })
+}
+
+/// Completes a data dir after [`begin_restore`]. `options.bump` is replaced. A failure or a kill leaves no files.
 pub(crate) fn restore_backup(
-    disk: &Arc<dyn Disk>,
     (reader, selection): (&Reader, &Selection),
     (options, jump): (&RestoreOptions, Jump),
     progress: Progress<'_>,
 ) -> Result<(Rebuilt, RestoreReport), OfflineError> {
-    check_targets(&**disk, options)?;
-    let highest = selection.highest_revision;
-    let revision = match jump {
-        Jump::None => None,
-        Jump::Default => Some((highest / JUMP_REVISIONS + 2).saturating_mul(JUMP_REVISIONS)),
-        Jump::By(revisions) => Some(highest.saturating_add(revisions)),
-    };
-    let built = build(disk, options, |path| {
-        let rebuilt = reader.rebuild(selection, (disk, path), progress)?;
-        // The backup may have grown since it was listed.
-        let bump = revision.map(|revision| (revision - rebuilt.revision).max(1));
-        Ok((rebuilt, bump))
-    });
-    if built.is_err() {
-        // If this fails, the next attempt names the directory.
-        drop(fs::remove_dir_all(options.data_dir.join(UNFINISHED_MEMBER_DIR)));
-    }
-    built
+    selection.check_cluster(new_cluster(&options.name, &options.members, &options.cluster_token).cluster_id())?;
+    let disk: Arc<dyn Disk> = Arc::new(UnnamedFile::new(options.data_dir.join(UNFINISHED_MEMBER_DIR).join(DB_FILE)));
+    build(&disk, options, |path| {
+        let rebuilt = reader.rebuild(selection, (&disk, path), progress)?;
+        let highest = selection.highest_revision.max(rebuilt.revision);
+        let revision = match jump {
+            Jump::None => rebuilt.revision,
+            Jump::Default => (highest / JUMP_REVISIONS + 2).saturating_mul(JUMP_REVISIONS),
+            Jump::By(revisions) => highest.saturating_add(revisions),
+            Jump::To(revision) => revision,
+        };
+        let (bump, origin) = (Some(revision - rebuilt.revision).filter(|bump| *bump != 0), rebuilt.origin());
+        Ok((rebuilt, bump, Some(origin)))
+    })
 }
 
-/// Returns the keys of a range in the selected state. Needs space for the whole store in the temporary directory.
+/// Returns the keys of some ranges in the selected state. Needs space for the whole store in the temporary directory.
 pub(crate) fn read_backup(
     (reader, selection): (&Reader, &Selection),
-    range: &KeyRange,
+    ranges: &[KeyRange],
     progress: Progress<'_>,
 ) -> Result<(Rebuilt, Vec<KeyValue>), BackupError> {
-    let (dir, disk): (_, Arc<dyn Disk>) = (ScratchDir::create()?, Arc::new(RealDisk));
-    let path = dir.0.join("db");
+    let (file, path) = UnnamedFile::temporary();
+    let disk: Arc<dyn Disk> = Arc::new(file);
     let rebuilt = reader.rebuild(selection, (&disk, &path), progress)?;
-    let pairs = mvcc::stored_range(&Db::open_read_only(&disk, &path)?, range, READ_KEYS_BYTES_MAX)?;
-    let too_large = || BackupError::Refused("the folder has more than 1 GiB: select its subfolders one by one".into());
+    let pairs = mvcc::stored_range(&Db::open_read_only(&disk, &path)?, ranges, READ_KEYS_BYTES_MAX)?;
+    let too_large = || BackupError::Refused("the keys have more than 1 GiB: select subfolders one by one".into());
     Ok((rebuilt, pairs.ok_or_else(too_large)?))
 }
 
-/// A private directory that is removed with this value.
-struct ScratchDir(PathBuf);
-
-impl ScratchDir {
-    fn create() -> Result<ScratchDir, BackupError> {
-        let path = std::env::temp_dir().join(format!("revgate-backup-{:016x}", fastrand::u64(..)));
-        match DirBuilder::new().mode(0o700).create(&path) {
-            Ok(()) => Ok(ScratchDir(path)),
-            Err(source) => Err(BackupError::Io { action: "create the temporary directory", path, source }),
-        }
-    }
-}
-
-impl Drop for ScratchDir {
-    fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir_all(&self.0) {
-            tracing::warn!(%error, path = %self.0.display(), "failed to remove a copy of the backup");
-        }
-    }
+/// Rebuilds the selected state in the temporary directory, and loads it as a member would.
+pub(crate) fn try_restore(
+    (reader, selection): (&Reader, &Selection),
+    progress: Progress<'_>,
+) -> Result<Rebuilt, BackupError> {
+    let (file, path) = UnnamedFile::temporary();
+    let disk: Arc<dyn Disk> = Arc::new(UnsyncedDisk(Arc::new(file)));
+    let rebuilt = reader.rebuild(selection, (&disk, &path), progress)?;
+    let db = Db::open(disk, &path, &bolt::Options { map_bytes_max: MAP_BYTES_MIN })?;
+    check_start(&db).map_err(|error| BackupError::Refused(format!("a member cannot start with the state: {error}")))?;
+    Ok(rebuilt)
 }

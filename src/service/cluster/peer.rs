@@ -50,6 +50,11 @@ impl PeerService {
         pb::ControlResponse { response: Some(result.unwrap_or_else(refusal)) }
     }
 
+    /// Returns the time of the wall clock.
+    pub(crate) fn unix_millis(&self) -> u64 {
+        self.core.unix_millis()
+    }
+
     /// Returns the encoded profile of this member.
     pub(crate) async fn profile(&self) -> Vec<u8> {
         Box::pin(self.status.for_peer()).await.encode_to_vec()

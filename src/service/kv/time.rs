@@ -16,9 +16,9 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);
 const STAMP_SKEW_MAX: Duration = Duration::from_secs(1);
 
 impl KvService {
-    /// Returns the time of this member's clock.
+    /// Returns the time with which this member would date a change.
     pub(crate) fn unix_time(&self) -> Duration {
-        self.core.clock().unix_time()
+        Duration::from_millis(self.core.consensus.timekeeper().now().millis)
     }
 
     /// Returns a reader of stamps. It checks no permissions, so show a stamp only with a change that the client may read.
@@ -46,6 +46,12 @@ impl KvService {
         let (result, next) = match self.stamps().revision_at(millis).map_err(read_error)? {
             RevisionAt::Known(revision) => (Ok(revision), revision + 1),
             RevisionAt::Compacted => (Err(ApiError::Compacted), self.compact_revision()),
+            RevisionAt::Uncertain(first, last) => {
+                return Err(ApiError::Malformed(format!(
+                    "the revision at {time} is unknown, because a clock was wrong around that time, or the store was \
+                     behind a followed etcd: use a revision from {first} to {last}"
+                )));
+            }
             RevisionAt::Unknown(next) => {
                 let advice = next.map(|next| format!(", or a time from {} on", format_time(next))).unwrap_or_default();
                 return Err(ApiError::Malformed(format!(

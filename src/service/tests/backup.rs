@@ -9,14 +9,15 @@ use tokio_util::sync::CancellationToken;
 use super::{
     clients::{hold_leases, next_member, use_key},
     cluster::{Cluster, Conditions, Extension, seeds, simulate},
+    stack,
 };
 use crate::{
     apply::ReplicatedState,
-    config::Settings,
+    config::{BackupConfig, Settings},
     consensus::sim::spawn,
     features::{
         backup::{
-            Reader, Target,
+            Reader, Recipients, Target,
             tests::{
                 faulty_store::{BucketFaults, DELAY_MAX, FaultyStore},
                 state::{RestoredState, restore},
@@ -58,7 +59,8 @@ struct Backup {
 }
 
 impl Extension for Backup {
-    fn prepare(&self, state: &ReplicatedState, _: &mut Settings) -> Option<Link> {
+    fn prepare(&self, state: &ReplicatedState, settings: &mut Settings) -> Option<Link> {
+        settings.backup = stack::backup().map(|config| BackupConfig { retention: self.retention, ..config });
         let is_small = self.threat != Threat::Compactions && fastrand::bool();
         state.store.start_journal(if is_small { 2 << 10 } else { 1 << 20 }).unwrap();
         None
@@ -66,16 +68,18 @@ impl Extension for Backup {
 
     fn start(&self, services: &Services, metrics: &Metrics, power: &CancellationToken) {
         self.metrics.lock().push(metrics.clone());
-        spawn_uploads(services, power, &self.bucket, self.retention);
+        spawn_uploads(services, power, &self.bucket);
     }
 }
 
 /// Runs the tasks of the backup until the power fails.
-pub(super) fn spawn_uploads(services: &Services, power: &CancellationToken, bucket: &FaultyStore, retention: Duration) {
-    let (services, power, writer) = (services.clone(), power.clone(), bucket.writer());
+pub(super) fn spawn_uploads(services: &Services, power: &CancellationToken, bucket: &FaultyStore) {
+    let Some(config) = &services.core.settings.backup else { return };
+    let (services, power, mut writer) = (services.clone(), power.clone(), bucket.writer());
+    writer.recipients = Recipients::parse(&config.recipients).unwrap();
     spawn(async move {
         let changes = services.features.backup.upload_changes(writer.clone(), CancellationToken::new());
-        let snapshots = services.features.backup.upload_snapshots(writer, retention, CancellationToken::new());
+        let snapshots = services.features.backup.upload_snapshots(writer, CancellationToken::new());
         tokio::select! {
             biased;
             () = power.cancelled() => {}
@@ -122,7 +126,7 @@ impl Backup {
                 let other = cluster.random_id();
                 spawn(async move { member.consensus.transfer_leadership(other).await });
             }
-            6 => *cluster.clock.step.lock() += Duration::from_millis(fastrand::u64(..20_000)),
+            6 => cluster.run_for(Duration::from_millis(fastrand::u64(..10_000))).await,
             7..=9 => {
                 let uploaded = self.metrics.lock().iter().map(|metrics| metrics.backup_revision.get()).max().unwrap();
                 let newest = cluster.history.lock().revision();
@@ -167,9 +171,9 @@ async fn run(threat: Threat) -> Outcome {
     let (bucket, metrics, times) = Default::default();
     let backup = Arc::new(Backup { bucket, threat, retention, metrics, times });
     let (cluster, stop) = (Cluster::new(Conditions::FAST, 3, None, Some(backup.clone())), CancellationToken::new());
-    cluster.repair().await;
     // The clock begins at 0, which stands for no time.
     *cluster.clock.step.lock() += Duration::from_secs(1);
+    cluster.repair().await;
     catch_up(&cluster).await;
     let mut clients = Vec::from(["a", "b", "c"].map(|key| spawn(use_key(cluster.clone(), key, stop.clone()))));
     clients.push(spawn(hold_leases(cluster.clone(), stop.clone()).map(drop)));

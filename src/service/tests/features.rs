@@ -238,3 +238,29 @@ fn all_features_work_together() {
 fn a_seed_repeats_all_features() {
     seeds().for_each(|seed| assert_eq!(run_seed(seed), run_seed(seed), "seed {seed}"));
 }
+
+#[test]
+fn a_copy_refuses_the_times_at_which_it_was_behind() {
+    simulate(1, async {
+        let (cluster, stack) = Stack::start(|_, settings| settings.follow = super::stack::follow(false)).await;
+        let write = async |value| {
+            let revision = stack.source.member.put("key", value).await.unwrap();
+            cluster.run_for(Duration::from_secs(1)).await;
+            let millis = cluster.clock.unix_time().as_millis() as u64;
+            cluster.run_for(Duration::from_secs(1)).await;
+            (revision, millis)
+        };
+        cluster.reach_mode(&*cluster.settle().await, Mode::Following).await;
+        for id in cluster.ids() {
+            cluster.crash(id).await;
+        }
+        let (_, missed) = write("missed").await;
+        cluster.repair().await;
+        let leader = cluster.settle().await;
+        cluster.run_for(Duration::from_secs(3)).await;
+        let ((revision, followed), _) = (write("followed").await, write("last").await);
+        let at = async |millis| leader.services.kv.revision_at(&Caller::default(), Some(millis), true).await;
+        assert!(at(missed).await.unwrap_err().to_string().contains("behind a followed etcd"));
+        assert_eq!(at(followed).await, Ok(revision));
+    });
+}

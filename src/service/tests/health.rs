@@ -104,7 +104,7 @@ fn members_compare_their_settings() {
             let backup = settings.backup.as_mut().unwrap();
             match state.members.local_id() {
                 1 => backup.url.push('/'),
-                _ => backup.recipients.push("age1key".into()),
+                _ => backup.recipients.push(super::stack::RECIPIENT.into()),
             }
         })
         .await;
@@ -114,7 +114,7 @@ fn members_compare_their_settings() {
             ["settings failed: The members have different values of --backup-recipient."]
         );
         let [finding] = cluster.view().await.findings(false).try_into().unwrap();
-        assert_eq!(finding.evidence, ["2 and 3: age1key", "1: not set"]);
+        assert_eq!(finding.evidence, [&format!("2 and 3: {}", super::stack::RECIPIENT), "1: not set"]);
     });
 }
 

@@ -20,6 +20,7 @@ mod history;
 mod locks;
 mod lost_log_ends;
 mod membership;
+mod mistakes;
 mod network;
 mod random;
 mod scenarios;

@@ -200,6 +200,12 @@ impl Transport for Endpoint {
         responses.map(deliver).buffered(256).boxed()
     }
 
+    fn clock(&self, to: u64) -> PeerCall<u64> {
+        let is_old = self.network.lock().old_members.contains_key(&to);
+        let call = self.call(to, 0, async |service| service.unix_millis());
+        call.map(move |millis| if is_old { Err(reset()) } else { millis }).boxed()
+    }
+
     fn profile(&self, to: u64) -> PeerCall<Vec<u8>> {
         let is_old = self.network.lock().old_members.contains_key(&to);
         let call = self.call(to, 0, async |service| service.profile().await);

@@ -19,6 +19,10 @@ use crate::{
     service::Services,
 };
 
+/// A pair of keys that protects nothing.
+pub(super) const RECIPIENT: &str = "age1kl59xx7yj96fzzf7kmzsmhfz6uaz7mfp8puhrq7rceladmduv5ks3s2p7c";
+pub(super) const IDENTITY: &str = "AGE-SECRET-KEY-1SK63KJFVCKXUJF0WHA9JRFZS06V09SDU6V3TF64YDU59CZV04NXS59AYUU";
+
 /// Changes the settings, or the state, of a member before it starts.
 type Configure = Box<dyn Fn(&ReplicatedState, &mut Settings) + Send + Sync>;
 
@@ -34,7 +38,13 @@ pub(super) fn follow(is_read_only: bool) -> Option<FollowConfig> {
 
 pub(super) fn backup() -> Option<BackupConfig> {
     let retention = Duration::from_secs(7 * 86_400);
-    Some(BackupConfig { url: "s3://bucket/folder".into(), retention, recipients: Vec::new(), uses_metadata: false })
+    Some(BackupConfig {
+        url: "s3://bucket/folder".into(),
+        retention,
+        recipients: Vec::new(),
+        uses_metadata: false,
+        allows_plaintext: false,
+    })
 }
 
 impl Stack {
@@ -66,9 +76,7 @@ impl Extension for Stack {
 
     fn start(&self, services: &Services, _: &Metrics, power: &CancellationToken) {
         spawn(power.clone().run_until_cancelled_owned(services.features.repair.compare_at_start()));
-        if let Some(backup) = &services.core.settings.backup {
-            spawn_uploads(services, power, &self.bucket, backup.retention);
-        }
+        spawn_uploads(services, power, &self.bucket);
     }
 }
 

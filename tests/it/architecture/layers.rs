@@ -73,22 +73,31 @@ pub(super) const TOP_LAYER_IMPORTS: [(&str, &str); 3] = [("main", "cli"), ("main
 pub(super) const ASYNC_LAYER_MIN: u32 = 6;
 
 /// Libraries, and the paths relative to `src` where each may be used. A path that ends in `/` is a whole directory.
-pub(super) const LIBRARIES: [(&str, &[&str]); 20] = [
+pub(super) const LIBRARIES: [(&str, &[&str]); 22] = [
     ("openraft", &["consensus/"]),
     ("axum", &["api/"]),
     ("tonic", &["client.rs", "api/grpc/", "api/peer/", "features/follow/source/"]),
     ("tonic_prost", &["api/grpc/", "api/peer/", "features/follow/source/"]),
     ("tokio_tungstenite", &["api/websocket/"]),
     ("object_store", &["features/backup/"]),
+    ("reqwest", &["features/backup/pinned_tls.rs"]),
+    ("similar", &["cli/keys/text.rs"]),
     ("age", &["features/backup/"]),
     ("indicatif", &["cli/output/progress.rs"]),
     ("memmap2", &["bolt/map.rs"]),
     ("prost", &["proto/", "api/"]),
     (
         "tokio_rustls",
-        &["api/net/tls.rs", "api/net/tls/", "api/net/client_tls.rs", "api/net/pem.rs", "api/net/tls_failure.rs"],
+        &[
+            "api/net/tls.rs",
+            "api/net/tls/",
+            "api/net/client_tls.rs",
+            "api/net/pem.rs",
+            "api/net/tls_failure.rs",
+            "features/backup/pinned_tls.rs",
+        ],
     ),
-    ("x509_parser", &["api/net/tls.rs", "api/net/tls/", "auth/jwt_keys.rs"]),
+    ("x509_parser", &["api/net/tls.rs", "api/net/tls/", "auth/jwt_keys.rs", "features/backup/pinned_tls.rs"]),
     ("x509_validator", &["api/net/tls/"]),
     ("saphyr_parser", &["cli/serve/config_sources/yaml.rs"]),
     ("serde_saphyr", &["kubernetes/yaml.rs"]),

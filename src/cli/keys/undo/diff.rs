@@ -53,8 +53,8 @@ pub(in crate::cli) struct DiffFlags {
 
 pub(in crate::cli::keys) async fn run(client: Client, flags: &DiffFlags) -> Result<(), CommandError> {
     let target = Target::new(&flags.name);
-    let past = flags.past.read(&client, &target).await?;
-    let mut comparison = Comparison::new(&client, &target, past.source(), 0);
+    let past = flags.past.read(&client, std::slice::from_ref(&target)).await?;
+    let mut comparison = Comparison::new(&client, &target, past.source(&target), 0);
     while let Some(difference) = comparison.next().await? {
         match &difference {
             Difference::OnlyInSource(old) => print(flags, "deleted", &old.key, Some(old), None),

@@ -1,19 +1,30 @@
 //! `revgate export`: prints a folder at one revision as JSON lines.
 
-use std::ffi::OsString;
+use std::{ffi::OsString, io};
 
 use clap::Args;
 
-use super::past::{Past, PastFlags};
-use crate::cli::{
-    client::{Client, ClientFlags, CommandError},
-    keys::{
-        missing::missing,
-        moment::read_error,
-        pages::Pages,
-        target::Target,
-        text::{shown, write_entry},
+use super::{
+    file::{CONTINUED, FIRST_CONTINUED},
+    past::{Past, PastFlags},
+};
+use crate::{
+    api::{
+        JsonObject,
+        entry_json::{self, Values},
     },
+    cli::{
+        client::{Client, ClientFlags, CommandError},
+        keys::{
+            missing::missing,
+            moment::read_error,
+            pages::Pages,
+            target::Target,
+            text::{shown, write_object},
+        },
+        output,
+    },
+    proto::mvccpb::KeyValue,
 };
 
 /// Flags of `revgate export`.
@@ -32,13 +43,14 @@ pub(in crate::cli) struct ExportFlags {
 
 pub(in crate::cli::keys) async fn run(client: Client, flags: &ExportFlags) -> Result<(), CommandError> {
     let target = Target::new(&flags.name);
-    let Past { revision, entries } = flags.past.read(&client, &target).await?;
+    let Past { revision, entries, .. } = flags.past.read(&client, std::slice::from_ref(&target)).await?;
+    let mut lines = Lines::default();
     match entries.as_deref() {
         Some([]) => {
             let what = if target.name().is_empty() { "no keys".into() } else { format!("no {}", shown(target.name())) };
             return Err(CommandError::No(format!("the backup has {what} at revision {revision}")));
         }
-        Some(entries) => return Ok(entries.iter().try_for_each(|entry| write_entry(entry, true))?),
+        Some(entries) => return Ok(lines.extend(entries).and_then(|()| lines.flush(""))?),
         None => {}
     }
     let mut pages = Pages::new(&client, &target, revision, false);
@@ -47,15 +59,48 @@ pub(in crate::cli::keys) async fn run(client: Client, flags: &ExportFlags) -> Re
         let entries = match pages.next().await {
             Ok(Some(entries)) => entries,
             Ok(None) => break,
-            Err(error) => return Err(read_error(&client, &target, revision, error).await),
+            Err(error) => {
+                if !is_empty {
+                    // Unlike the marks, this line survives `jq`, and stops the import of an earlier release.
+                    drop(write_object(|object| object.string("error", "the export is incomplete")));
+                }
+                return Err(read_error(&client, &target, revision, error).await);
+            }
         };
         is_empty &= entries.is_empty();
-        entries.iter().try_for_each(|entry| write_entry(entry, true))?;
+        lines.extend(&entries)?;
     }
     match (is_empty, target.name(), revision) {
-        (false, ..) => Ok(()),
+        (false, ..) => Ok(lines.flush("")?),
         (true, b"", _) => Err(CommandError::No(format!("the store has no keys at revision {}", pages.revision()))),
         (true, name, 0) => Err(missing(&client, name).await),
         (true, name, _) => Err(CommandError::No(format!("{} does not exist at revision {revision}", shown(name)))),
+    }
+}
+
+/// The output. It holds back one entry, until it is known if another one follows.
+#[derive(Default)]
+struct Lines {
+    held: Option<KeyValue>,
+    has_begun: bool,
+}
+
+impl Lines {
+    fn extend(&mut self, entries: &[KeyValue]) -> io::Result<()> {
+        for entry in entries {
+            self.flush(if self.has_begun { CONTINUED } else { FIRST_CONTINUED })?;
+            self.held = Some(entry.clone());
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self, mark: &str) -> io::Result<()> {
+        let (Some(entry), mut json) = (self.held.take(), Vec::new()) else { return Ok(()) };
+        let mut object = JsonObject::begin(&mut json);
+        entry_json::write_fields(&mut object, (&entry).into(), Values::raw_if(true));
+        object.end();
+        json.splice(json.len() - 1..json.len() - 1, mark.bytes());
+        self.has_begun = true;
+        output::write(output::json_line(&json).as_bytes())
     }
 }

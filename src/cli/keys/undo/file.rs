@@ -2,6 +2,9 @@
 //!
 //! The entries may be on lines, indented, or in an array. The last line of `?as=ndjson`, with the number of keys, is
 //! checked. Any other text is an error that names its line.
+//!
+//! An export has [`CONTINUED`] before the closing brace of each line but the last, so a truncated file shows that more
+//! was to follow. Readers of JSON ignore the mark, unlike a new field or line.
 
 use base64_simd::STANDARD;
 use bytes::Bytes;
@@ -17,6 +20,9 @@ use crate::{
     proto::mvccpb::KeyValue,
 };
 
+pub(super) const CONTINUED: &str = " ";
+/// The mark of the first line, which shows where a second export begins in the same file.
+pub(super) const FIRST_CONTINUED: &str = "  ";
 const EXPECTED: &str = r#"expected JSON lines such as {"key":"app/name","value":"shop"}"#;
 
 /// An entry, or the last line of `?as=ndjson`.
@@ -29,6 +35,7 @@ struct Record {
     value64: Option<String>,
     lease: Option<Value>,
     count: Option<usize>,
+    error: Option<IgnoredAny>,
     // The store assigns new numbers.
     #[serde(rename = "revision")]
     _revision: IgnoredAny,
@@ -38,8 +45,9 @@ struct Record {
     _version: IgnoredAny,
 }
 
-/// Returns the entries of a text, sorted by key. All of them must belong to `target`.
-pub(super) fn parse(text: &str, target: &Target) -> Result<Vec<KeyValue>, String> {
+/// Returns the entries of a text, sorted by key. All of them must belong to `target`. With `must_be_whole`, a part of
+/// an export is an error.
+pub(super) fn parse(text: &str, target: &Target, must_be_whole: bool) -> Result<Vec<KeyValue>, String> {
     // `part` is a slice of the text.
     let line = |part: &str| text[..part.as_ptr().addr() - text.as_ptr().addr()].matches('\n').count() + 1;
     let invalid = |error: serde_json::Error| format!("line {}: {}: {EXPECTED}", error.line(), cause(&error));
@@ -52,6 +60,9 @@ pub(super) fn parse(text: &str, target: &Target) -> Result<Vec<KeyValue>, String
         for json in records.into_iter().map(RawValue::get) {
             let at_line = |problem: String| format!("line {}: {problem}", line(json));
             match Record::parse(json).map_err(at_line)? {
+                Record { error: Some(_), .. } => {
+                    return Err(at_line("the export has failed here: export again".into()));
+                }
                 Record { count: Some(count), key: None, key64: None, value: None, value64: None, .. } => {
                     let found = entries.len() - std::mem::replace(&mut counted, entries.len());
                     if count != found {
@@ -62,6 +73,14 @@ pub(super) fn parse(text: &str, target: &Target) -> Result<Vec<KeyValue>, String
                 record => entries.push((record.entry(target).map_err(at_line)?, json)),
             }
         }
+    }
+    if let Some(json) = must_be_whole.then(|| broken_end(&mut entries[counted..])).flatten() {
+        return Err(format!(
+            "line {}: the export breaks off at this key, so --delete would delete keys that belong to it: export \
+             again. If you have removed them on purpose, end the file with the line {{\"count\":{}}}",
+            line(json),
+            entries.len() - counted
+        ));
     }
     if entries.is_empty() {
         // A failed export leaves an empty file, with which --delete would delete the whole folder.
@@ -80,6 +99,26 @@ pub(super) fn parse(text: &str, target: &Target) -> Result<Vec<KeyValue>, String
     }
 }
 
+/// Returns the line at which an export lacks its beginning or its end. The order of the lines does not matter.
+fn broken_end<'t>(entries: &mut [(KeyValue, &'t str)]) -> Option<&'t str> {
+    entries.sort_by(|(a, _), (b, _)| a.key.cmp(&b.key));
+    // People and other programs write spaces too, but not in this form.
+    let exported = entries.iter().filter(|(_, json)| json.starts_with("{\"key") && json.contains(",\"version\":"));
+    let mut open = None;
+    for (entry, json) in exported {
+        let fields = json.strip_suffix('}')?;
+        let mark = &fields[fields.trim_end().len()..];
+        if mark == FIRST_CONTINUED && open.is_some_and(|(key, _)| key != &entry.key) {
+            break;
+        }
+        if mark == CONTINUED && open.is_none() {
+            return Some(json);
+        }
+        open = [CONTINUED, FIRST_CONTINUED].contains(&mark).then_some((&entry.key, *json));
+    }
+    open.map(|(_, json)| json)
+}
+
 impl Record {
     fn parse(json: &str) -> Result<Record, String> {
         // serde would also fill the fields from an array.
@@ -96,7 +135,7 @@ impl Record {
         if self.count.is_some() {
             return Err(format!("{name} has the unknown field `count`: {EXPECTED}"));
         }
-        if !(if target.is_folder() { key.starts_with(target.name()) } else { key == target.name() }) {
+        if !target.contains(&key) {
             let advice = match target.is_folder() {
                 true => "the file must contain the full names of the keys, and only keys of this folder",
                 false => "the name of a folder ends in a slash",

@@ -45,7 +45,7 @@ pub(in crate::cli::keys) async fn run(client: Client, flags: &ImportFlags) -> Re
         true => ("standard input".to_owned(), text::read(io::stdin().lock(), FILE_BYTES_MAX)),
         false => (flags.file.display().to_string(), text::read_file(&flags.file, FILE_BYTES_MAX)),
     };
-    let entries = text.map_err(|error| error.to_string()).and_then(|text| file::parse(&text, &target));
+    let entries = text.map_err(|error| error.to_string()).and_then(|text| file::parse(&text, &target, flags.delete));
     let entries = entries.map_err(|error| CommandError::Failed(format!("failed to read {name}: {error}")))?;
-    flags.restore.restore(&client, &target, Source::File(&entries), flags.delete).await
+    flags.restore.restore(&client, &[(&target, Source::File(&entries))], None, flags.delete).await
 }

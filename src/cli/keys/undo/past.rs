@@ -8,8 +8,9 @@ use crate::{
         backup::source::{self, SourceFlags},
         client::{Client, CommandError},
         keys::{moment::Moment, target::Target},
-        output::progress::Bar,
+        output::{progress::Bar, write_error},
     },
+    input::format_time,
     mvcc::KeyRange,
     proto::mvccpb::KeyValue,
     server::offline::read_backup,
@@ -34,35 +35,42 @@ pub(super) struct PastFlags {
 pub(super) struct Past {
     /// Revision 0 is the current one.
     pub(super) revision: i64,
+    /// Time of the revision, if it is known.
+    pub(super) time: Option<String>,
     /// The keys, if they come from a backup.
     pub(super) entries: Option<Vec<KeyValue>>,
 }
 
 impl Past {
-    pub(super) fn source(&self) -> Source<'_> {
-        self.entries.as_ref().map_or(Source::Revision(self.revision), |entries| Source::Backup(self.revision, entries))
+    /// Returns the state of one of the targets for which it was read.
+    pub(super) fn source(&self, target: &Target) -> Source<'_> {
+        let Some(entries) = &self.entries else { return Source::Revision(self.revision) };
+        let later = &entries[entries.partition_point(|entry| entry.key < target.name())..];
+        Source::Backup(self.revision, &later[..later.partition_point(|entry| target.contains(&entry.key))])
     }
 }
 
 impl PastFlags {
-    pub(super) async fn read(&self, client: &Client, target: &Target) -> Result<Past, CommandError> {
+    pub(super) async fn read(&self, client: &Client, targets: &[Target]) -> Result<Past, CommandError> {
         let Some(url) = self.from.clone() else {
-            if self.source != SourceFlags::default() {
-                return Err(CommandError::Failed("--timeline, --identity and --metadata-service need --from".into()));
-            }
-            return Ok(Past { revision: self.moment.revision(client).await?, entries: None });
+            self.source.check_unused().map_err(CommandError::Failed)?;
+            let (revision, time) = self.moment.revision_and_time(client).await?;
+            return Ok(Past { revision, time, entries: None });
         };
-        let ((key, range_end), flags, moment) = (target.range(), self.source.clone(), self.moment.clone());
+        let ranges = Vec::from_iter(targets.iter().map(Target::range).map(|(key, end)| KeyRange::new(key, end)));
+        let (flags, moment) = (self.source.clone(), self.moment.clone());
         let read = move || {
-            let (state, reader) = (source::target(moment.revision, moment.at.as_deref())?, flags.open(&url)?);
+            let reader = flags.open(&url)?;
+            let state = source::target(&reader, moment.revision, moment.at.as_deref())?;
             let (selection, bar) = (reader.select(flags.timeline, state), Bar::new("reading the backup"));
-            let range = KeyRange::new(key, range_end);
-            let read = selection.and_then(|it| read_backup((&reader, &it), &range, &|done, all| bar.show(done, all)));
+            let read = selection.and_then(|it| read_backup((&reader, &it), &ranges, &|done, all| bar.show(done, all)));
             read.map_err(|error| error.to_string())
         };
         let read = tokio::task::spawn_blocking(read).await.unwrap_or_else(|error| Err(error.to_string()));
         let (rebuilt, entries) = read.map_err(CommandError::Failed)?;
         source::print_warnings(&rebuilt);
-        Ok(Past { revision: rebuilt.revision, entries: Some(entries) })
+        // As `Output`, a closed pipe would end a revert with success.
+        drop(write_error(&format!("read {}\n", source::describe(&rebuilt))));
+        Ok(Past { revision: rebuilt.revision, time: rebuilt.millis.map(format_time), entries: Some(entries) })
     }
 }

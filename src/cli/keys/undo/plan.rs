@@ -91,13 +91,14 @@ pub(super) struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    /// Compares the current keys with the goal, and passes each step to `show`.
+    /// Compares the keys at a revision, or the current ones for 0, with the goal, and passes each step to `show`.
     pub(super) async fn new(
         client: &'a Client,
         goal: Goal<'a>,
+        revision: i64,
         mut show: impl FnMut(&Step) -> io::Result<()>,
     ) -> Result<Plan<'a>, CommandError> {
-        let comparison = Comparison::new(client, goal.target, goal.source, 0);
+        let comparison = Comparison::new(client, goal.target, goal.source, revision);
         let mut planner = Planner { client, goal, comparison, live_leases: HashMap::new() };
         let (mut counts, mut largest, mut kept, mut bytes) = ([0; 4], None::<Step>, Some(Vec::new()), 0);
         let mut freeing_steps = 0;

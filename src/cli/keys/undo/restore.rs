@@ -66,26 +66,41 @@ impl RestoreFlags {
         ))
     }
 
-    /// Gives the target the state of a source. `deletes` is true if keys that the source lacks are deleted.
+    /// Gives each target the state of its source, which was written at `time`. `deletes` is true if keys that a source
+    /// lacks are deleted.
     pub(super) async fn restore(
         &self,
         client: &Client,
-        target: &Target,
-        source: Source<'_>,
+        parts: &[(&Target, Source<'_>)],
+        time: Option<&str>,
         deletes: bool,
     ) -> Result<(), CommandError> {
-        let goal = Goal { target, source, deletes, drops_ended_leases: self.drop_ended_leases };
+        let drops_ended_leases = self.drop_ended_leases;
+        let goals =
+            Vec::from_iter(parts.iter().map(|&(target, source)| Goal { target, source, deletes, drops_ended_leases }));
         // As `Output`, a closed pipe would count as success.
-        self.run(client, goal).await.map_err(|error| match error {
+        self.run(client, &goals, time).await.map_err(|error| match error {
             CommandError::Output(_) if !self.dry_run => CommandError::Failed(error.to_string()),
             error => error,
         })
     }
 
-    async fn run(&self, client: &Client, goal: Goal<'_>) -> Result<(), CommandError> {
-        let mut plan = Plan::new(client, goal, |step| self.show_step(step)).await?;
-        self.show_plan(&plan, goal.source)?;
-        let Some(largest) = plan.largest.as_ref().filter(|_| !self.dry_run) else { return Ok(()) };
+    async fn run(&self, client: &Client, goals: &[Goal<'_>], time: Option<&str>) -> Result<(), CommandError> {
+        let (Some(goal), mut plans) = (goals.first(), Vec::<Plan<'_>>::new()) else { return Ok(()) };
+        for goal in goals {
+            let revision = plans.first().map_or(0, |first| first.revision);
+            plans.push(Plan::new(client, *goal, revision, |step| self.show_step(step)).await?);
+        }
+        self.show_plan(&plans, goal.source, time)?;
+        let (revision, writes) = (plans[0].revision, plans.iter().map(Plan::writes).sum());
+        let Some(largest) = plans
+            .iter()
+            .filter_map(|plan| plan.largest.as_ref())
+            .max_by_key(|step| step.bytes())
+            .filter(|_| !self.dry_run)
+        else {
+            return Ok(());
+        };
         // Unlike the history, a file can be corrected, so it is refused as a whole.
         if let Source::File(_) = goal.source {
             try_out(client, largest).await.map_err(|error| {
@@ -93,15 +108,21 @@ impl RestoreFlags {
                 CommandError::Failed(format!("nothing was written, because {key} cannot be written: {error}"))
             })?;
         }
-        if !self.yes && !confirm(&format!("Write {}? [y/N] ", changes(plan.writes())))? {
+        if !self.yes && !confirm(&format!("Write {}? [y/N] ", changes(writes)))? {
             return Err(CommandError::No("nothing was written".into()));
         }
         // An interruption prints nothing, and a second run would name the half-written state.
-        if plan.writes() > ANNOUNCED_WRITES_MIN && io::stderr().is_terminal() {
-            write_error(&format!("Writing. The previous state is revision {}.\n", plan.revision))?;
+        if writes > ANNOUNCED_WRITES_MIN && io::stderr().is_terminal() {
+            write_error(&format!("Writing. The previous state is revision {revision}.\n"))?;
         }
         let mut writer = Writer::new(client, |step: &Step, obstacle: &Obstacle| self.show_obstacle(step, obstacle));
-        let written = writer.write_plan(&mut plan).await;
+        let written = async {
+            for plan in &mut plans {
+                writer.write_plan(plan).await?;
+            }
+            Ok::<_, CommandError>(())
+        }
+        .await;
         let outcome = writer.outcome;
         if let Err(error) = written {
             let option = match goal.source {
@@ -112,11 +133,11 @@ impl RestoreFlags {
             return Err(CommandError::Failed(format!(
                 "{error}\nerror: stopped after {} of {}. To continue, run the command again{option}",
                 outcome.written,
-                changes(plan.writes())
+                changes(writes)
             )));
         }
-        self.show_outcome(&plan, &outcome)?;
-        let problem = format!("{} of {} not written", outcome.conflicts + outcome.too_large, changes(plan.writes()));
+        self.show_outcome(&plans[0], &outcome)?;
+        let problem = format!("{} of {} not written", outcome.conflicts + outcome.too_large, changes(writes));
         match outcome {
             Outcome { too_large: 1.., .. } => Err(CommandError::Failed(problem)),
             Outcome { conflicts: 1.., .. } => Err(CommandError::No(format!(
@@ -144,16 +165,18 @@ impl RestoreFlags {
         write(format!("{:<6}  {}{note}\n", step.action.name(), terminal::field(&shown(&step.key))).as_bytes())
     }
 
-    fn show_plan(&self, plan: &Plan<'_>, source: Source<'_>) -> io::Result<()> {
+    fn show_plan(&self, plans: &[Plan<'_>], source: Source<'_>, time: Option<&str>) -> io::Result<()> {
+        let count = |action| plans.iter().map(|plan| plan.count(action)).sum::<u64>();
         let counts = [Action::Create, Action::Update, Action::Delete, Action::Skip];
-        let counts = counts.map(|action| (action.name(), plan.count(action)));
+        let counts = counts.map(|action| (action.name(), count(action)));
         if self.json {
             return write_object(|object| {
                 object.string("type", "plan");
-                json_write::number(object.name("revision"), plan.revision);
+                json_write::number(object.name("revision"), plans[0].revision);
                 if let Source::Revision(revision) | Source::Backup(revision, _) = source {
                     json_write::number(object.name("to_revision"), revision);
                 }
+                time.into_iter().for_each(|time| object.string("to_time", time));
                 counts.iter().for_each(|(name, count)| json_write::number(object.name(name), *count));
             });
         }
@@ -166,7 +189,8 @@ impl RestoreFlags {
             }
             Source::File(_) => format!("Import: {counts}.\n"),
         };
-        if plan.count(Action::Skip) > 0 {
+        text.extend(time.map(|time| format!("That revision was written at {}.\n", terminal::line(time))));
+        if count(Action::Skip) > 0 {
             text += "To write the skipped keys without a lease, add --drop-ended-leases.\n";
         }
         write(text.as_bytes())

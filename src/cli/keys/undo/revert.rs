@@ -1,4 +1,4 @@
-//! `revgate revert`: writes a past state of a folder as new revisions.
+//! `revgate revert`: writes a past state of folders as new revisions.
 
 use std::ffi::OsString;
 
@@ -14,9 +14,9 @@ use crate::cli::{
 #[derive(Args, Clone, Debug)]
 #[command(group(ArgGroup::new("when").required(true).args(["revision", "at"])))]
 pub(in crate::cli) struct RevertFlags {
-    /// Folder, which ends in a slash, or a key.
-    #[arg(value_name = "FOLDER/")]
-    name: OsString,
+    /// Folders, which end in a slash, or keys. They are written in this order.
+    #[arg(value_name = "FOLDER/", required = true)]
+    names: Vec<OsString>,
 
     #[command(flatten)]
     past: PastFlags,
@@ -29,8 +29,16 @@ pub(in crate::cli) struct RevertFlags {
 }
 
 pub(in crate::cli::keys) async fn run(client: Client, flags: &RevertFlags) -> Result<(), CommandError> {
-    let target = Target::new(&flags.name);
-    flags.restore.check(&target, false)?;
-    let past = flags.past.read(&client, &target).await?;
-    flags.restore.restore(&client, &target, past.source(), true).await
+    let mut targets: Vec<Target> = Vec::new();
+    for target in flags.names.iter().map(|name| Target::new(name)) {
+        flags.restore.check(&target, false)?;
+        // A key in two plans would conflict with itself.
+        if !targets.iter().any(|outer| outer.contains(target.name())) {
+            targets.retain(|inner| !target.contains(inner.name()));
+            targets.push(target);
+        }
+    }
+    let past = flags.past.read(&client, &targets).await?;
+    let parts = Vec::from_iter(targets.iter().map(|target| (target, past.source(target))));
+    flags.restore.restore(&client, &parts, past.time.as_deref(), true).await
 }

@@ -6,7 +6,7 @@ use super::{FlagError, invalid};
 use crate::{
     cli::serve::{backup_flags::BackupFlags, flag_values::items},
     config::BackupConfig,
-    features::backup::{Location, Recipients},
+    features::backup::{Location, Recipients, Retries},
 };
 
 const RETENTION_DEFAULT: Duration = Duration::from_secs(7 * 24 * 3_600);
@@ -19,6 +19,7 @@ pub(super) fn backup(flags: &BackupFlags) -> Result<Option<BackupConfig>, FlagEr
         let given = [
             ("backup-recipient", !recipients.is_empty()),
             ("backup-retention", flags.backup_retention != RETENTION_DEFAULT),
+            ("backup-allow-plaintext", flags.backup_allow_plaintext),
             ("backup-metadata-service", flags.backup_metadata_service),
         ];
         let given = given.into_iter().find(|(_, is_given)| *is_given);
@@ -28,9 +29,18 @@ pub(super) fn backup(flags: &BackupFlags) -> Result<Option<BackupConfig>, FlagEr
         return invalid("backup-retention", "must be at least 1s; to keep everything, use a long time such as 3650d");
     }
     Recipients::parse(&recipients).or_else(|problem| invalid("backup-recipient", problem))?;
-    let uses_metadata = flags.backup_metadata_service;
+    let (uses_metadata, allows_plaintext) = (flags.backup_metadata_service, flags.backup_allow_plaintext);
+    if allows_plaintext && !recipients.is_empty() {
+        return invalid("backup-allow-plaintext", "has no effect with --backup-recipient: remove one of them");
+    }
     Location::parse(url)
-        .and_then(|place| place.open(uses_metadata))
+        .and_then(|place| place.open(uses_metadata, Retries::Few))
         .or_else(|problem| invalid("backup-url", problem))?;
-    Ok(Some(BackupConfig { url: url.into(), retention: flags.backup_retention, recipients, uses_metadata }))
+    Ok(Some(BackupConfig {
+        url: url.into(),
+        retention: flags.backup_retention,
+        recipients,
+        uses_metadata,
+        allows_plaintext,
+    }))
 }

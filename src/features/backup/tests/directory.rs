@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    features::backup::{Kind, Location, Object, Timeline},
+    features::backup::{Kind, Location, Object, Retries, Timeline},
     mvcc::Position,
 };
 
@@ -15,7 +15,7 @@ async fn syncs_the_parts_of_an_upload() {
     crate::clock::watchdog::arm();
     let dir = tempfile::Builder::new().prefix("a b#1").tempdir().unwrap();
     let (bucket, timeline) =
-        (Location::Directory(dir.path().into()).open(false).unwrap(), Timeline { lineage: 1, branch: 1 });
+        (Location::Directory(dir.path().into()).open(false, Retries::Few).unwrap(), Timeline { lineage: 1, branch: 1 });
     let to = Position { index: 1, revision: 1, millis: 1 };
     let object =
         Object { kind: Kind::Snapshot, to, from: to, created_millis: 1, bytes: 1, recipients: 0, stored_bytes: 0 };
@@ -33,7 +33,7 @@ async fn syncs_the_parts_of_an_upload() {
 async fn removes_the_abandoned_uploads_of_all_timelines() {
     crate::clock::watchdog::arm();
     let dir = tempfile::tempdir().unwrap();
-    let bucket = Location::Directory(dir.path().into()).open(false).unwrap();
+    let bucket = Location::Directory(dir.path().into()).open(false, Retries::Few).unwrap();
     let files = [
         ("0000000000000001-1/snapshots/abandoned#1", 2, false),
         ("0000000000000002-1/changes/abandoned#2", 2, false),

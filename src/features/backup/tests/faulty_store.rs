@@ -1,6 +1,13 @@
 //! An object store in memory whose requests fail, hang, or take effect without a response.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use futures_util::{FutureExt as _, StreamExt as _, TryFutureExt as _, future::BoxFuture, stream::BoxStream};
@@ -9,8 +16,12 @@ use object_store::{
     PutOptions, PutPayload, PutResult, Result, UploadPart, memory::InMemory, path::Path,
 };
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
-use crate::features::backup::{Identities, Reader, Recipients, Writer, bucket::Bucket};
+use crate::{
+    clock::{Clock as _, ManualClock, SystemClock},
+    features::backup::{Identities, Reader, Recipients, Writer, bucket::Bucket, clock::BucketClock},
+};
 
 /// The chance of each fault, in percent of the requests.
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,6 +40,10 @@ pub(crate) const DELAY_MAX: Duration = Duration::from_secs(25);
 pub(crate) struct FaultyStore {
     objects: Arc<InMemory>,
     pub(crate) faults: Arc<Mutex<BucketFaults>>,
+    /// A moment, and the time of the bucket's clock at it. Without this, responses have no date.
+    pub(crate) epoch: Option<(Instant, Duration)>,
+    clock: BucketClock,
+    pub(crate) requests: Arc<AtomicU64>,
 }
 
 impl FaultyStore {
@@ -37,11 +52,23 @@ impl FaultyStore {
     }
 
     pub(crate) fn reader(&self) -> Reader {
-        Reader::new(self.bucket(), Identities::default()).unwrap()
+        self.reader_with(Identities::default(), SystemClock::new().unix_time())
+    }
+
+    /// Returns a reader that sees no faults, and whose clock stands at `now`.
+    pub(crate) fn reader_with(&self, identities: Identities, now: Duration) -> Reader {
+        let (store, clock) =
+            (FaultyStore { objects: self.objects.clone(), ..Default::default() }, ManualClock::default());
+        clock.advance(now);
+        let mut reader = Reader::new(store.bucket(), identities).unwrap();
+        (reader.clock, reader.waits) = (Arc::new(clock), false);
+        reader
     }
 
     fn bucket(&self) -> Bucket {
-        Bucket::new(Arc::new(self.clone()), "folder".into(), "s3://bucket/folder".into())
+        let clock = BucketClock::default();
+        let store = Arc::new(FaultyStore { clock: clock.clone(), ..self.clone() });
+        Bucket::new(store, "folder".into(), "s3://bucket/folder".into()).with_clock(clock)
     }
 
     fn request<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
@@ -51,6 +78,10 @@ impl FaultyStore {
         let BucketFaults { refused, unanswered, delayed } = *self.faults.lock();
         let [is_refused, is_unanswered, is_delayed] =
             [refused, unanswered, delayed].map(|percent| percent > 0 && fastrand::u8(..100) < percent);
+        self.requests.fetch_add(1, Ordering::Relaxed);
+        if let Some((at, time)) = self.epoch.filter(|_| !is_refused) {
+            self.clock.record((time + at.elapsed()).as_secs() as i64 * 1_000, Instant::now());
+        }
         let failure = || Err(object_store::Error::Generic { store: "test", source: "injected fault".into() });
         let request = request(Arc::clone(&self.objects));
         async move {

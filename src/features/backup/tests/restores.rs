@@ -54,7 +54,8 @@ impl Source {
         self.flush();
         self.now_millis += 1;
         let (snapshot, stop) = (self.fixture.state.store.snapshot().unwrap(), CancellationToken::new());
-        block_on(self.bucket.writer().upload_snapshot(self.timeline, snapshot, self.now_millis, &stop))
+        let digest = self.fixture.state.store.journal_digest(snapshot.extent().unwrap().0);
+        block_on(self.bucket.writer().upload_snapshot(self.timeline, (snapshot, digest), self.now_millis, &stop))
             .unwrap()
             .unwrap()
     }
@@ -117,7 +118,7 @@ fn the_name_of_a_snapshot_has_its_own_revision() {
     let (snapshot, stop) = (source.fixture.state.store.snapshot().unwrap(), CancellationToken::new());
     source.put("later");
     source.flush();
-    let object = block_on(bucket.writer().upload_snapshot(TIMELINE, snapshot, 1, &stop)).unwrap().unwrap();
+    let object = block_on(bucket.writer().upload_snapshot(TIMELINE, (snapshot, None), 1, &stop)).unwrap().unwrap();
     assert_eq!((object.to.revision, bucket.value(Target::Newest)), (2, Ok("saved".into())));
 }
 
@@ -211,7 +212,7 @@ fn changes_from_the_history_keep_the_leases_of_keys() {
 }
 
 #[test]
-fn an_empty_cluster_does_not_hide_a_lost_one_and_two_clusters_are_not_mixed_up() {
+fn without_markers_an_empty_cluster_hides_no_lost_one_and_two_clusters_are_not_mixed_up() {
     let bucket = FaultyStore::default();
     let mut lost = Source::new(&bucket);
     let end = lost.put("lost");
@@ -239,4 +240,61 @@ fn the_journal_drops_old_entries_instead_of_growing() {
     assert!(kept.len() == 11 && kept[0] <= 1 << 20, "{kept:?}");
     source.put(&"x".repeat(2 << 20));
     assert_eq!(store.journal_bytes_after(positions[29]), None);
+}
+
+#[test]
+fn a_restore_refuses_a_state_that_differs_from_the_digest_of_the_leader() {
+    let grant = |id| Request::LeaseGrant(pb::LeaseGrantRequest { id, ttl: 60 });
+    for (own, other) in [(fixture::put("first", "a"), fixture::put("first", "b")), (grant(1), grant(2))] {
+        let bucket = FaultyStore::default();
+        let (mut leader, mut copy) = (Source::new(&bucket), Source::new(&bucket));
+        copy.apply(other);
+        copy.snapshot();
+        let start = leader.apply(own);
+        let middle = leader.put("middle");
+        leader.put("last");
+        leader.changes(start);
+        for target in [Target::Newest, Target::Revision(middle.revision)] {
+            assert!(bucket.value(target).unwrap_err().contains("does not match the digest"));
+        }
+        let mut reader = bucket.reader();
+        reader.checks_digest = false;
+        assert_eq!(state::restore(&reader, Target::Newest).unwrap().rebuilt.proven_revision, None);
+    }
+}
+
+#[test]
+fn an_exact_state_stays_the_same_while_the_backup_grows() {
+    let bucket = FaultyStore::default();
+    let mut source = Source::new(&bucket);
+    source.put("a");
+    let mut end = source.snapshot().to;
+    for id in 1..4 {
+        let first = state::restore(&bucket.reader(), Target::Newest).unwrap();
+        assert_eq!(first.rebuilt.proven_revision, Some(2));
+        source.apply(Request::LeaseGrant(pb::LeaseGrantRequest { id, ttl: 60 }));
+        end = source.changes(end).to;
+        if id == 2 {
+            source.snapshot();
+        }
+        let mut exact = first.rebuilt.state;
+        assert_eq!(state::restore(&bucket.reader(), Target::Exact(exact)).unwrap().tables, first.tables);
+        exact.sum ^= 1;
+        assert!(bucket.value(Target::Exact(exact)).unwrap_err().contains("another state"));
+    }
+}
+
+#[test]
+fn expiry_during_a_check_is_no_damage() {
+    for is_expiry in [true, false] {
+        let bucket = FaultyStore::default();
+        let mut source = Source::new(&bucket);
+        let old = source.snapshot();
+        source.put("a");
+        let changes = source.changes(old.to);
+        source.snapshot();
+        let paths = Vec::from_iter([changes].iter().chain(is_expiry.then_some(&old)).map(|it| bucket.path_of(it)));
+        let delete = |_, _| paths.iter().for_each(|path| block_on(bucket.delete(path)).unwrap());
+        assert_eq!(bucket.reader().verify(None, &delete).unwrap()[0].problems.is_empty(), is_expiry);
+    }
 }

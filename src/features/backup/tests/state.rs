@@ -1,11 +1,11 @@
 //! Restores a state, and reads it back for comparisons.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 use crate::{
     bolt::Db,
     disk::{Disk, RealDisk},
-    features::backup::{BackupError, Reader, Rebuilt, Target},
+    features::backup::{BackupError, Reader, Rebuilt, Target, Timeline},
     mvcc,
     mvcc::{KeyRange, Tables},
     proto::mvccpb::KeyValue,
@@ -19,10 +19,19 @@ pub(crate) struct RestoredState {
 }
 
 pub(crate) fn restore(reader: &Reader, target: Target) -> Result<RestoredState, BackupError> {
-    let (dir, disk): (_, Arc<dyn Disk>) = (tempfile::tempdir().unwrap(), Arc::new(RealDisk));
-    let path = dir.path().join("db");
-    let rebuilt = reader.rebuild(&reader.select(None, target)?, (&disk, &path), &|_, _| {})?;
+    restore_into(tempfile::tempdir().unwrap().path(), reader, None, target)
+}
+
+/// Writes the file `db` in a directory.
+pub(crate) fn restore_into(
+    dir: &Path,
+    reader: &Reader,
+    timeline: Option<Timeline>,
+    target: Target,
+) -> Result<RestoredState, BackupError> {
+    let (path, disk): (_, Arc<dyn Disk>) = (dir.join("db"), Arc::new(RealDisk));
+    let rebuilt = reader.rebuild(&reader.select(timeline, target)?, (&disk, &path), &|_, _| {})?;
     let tx = Db::open_read_only(&disk, &path).unwrap();
-    let pairs = mvcc::stored_range(&tx, &KeyRange::new("\0".into(), "\0".into()), usize::MAX).unwrap().unwrap();
+    let pairs = mvcc::stored_range(&tx, &[KeyRange::new("\0".into(), "\0".into())], usize::MAX).unwrap().unwrap();
     Ok(RestoredState { rebuilt, pairs, tables: mvcc::read_tables(&tx).unwrap() })
 }

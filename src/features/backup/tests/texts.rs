@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, ffi::OsString, fs};
 
 use crate::{
-    features::backup::{Kind, Location, Recipients, Timeline, names::Object, s3},
+    features::backup::{Kind, Location, Recipients, Retries, Timeline, names::Object, s3},
     mvcc::Position,
 };
 
@@ -34,7 +34,13 @@ fn urls_are_normalized_or_refused_with_advice() {
 
 #[test]
 fn a_directory_refuses_the_flag_for_the_metadata_service() {
-    assert!(Location::parse("file:///var/backups").unwrap().open(true).unwrap_err().contains("remove the flag"));
+    assert!(
+        Location::parse("file:///var/backups")
+            .unwrap()
+            .open(true, Retries::Few)
+            .unwrap_err()
+            .contains("remove the flag")
+    );
 }
 
 #[test]
@@ -70,7 +76,7 @@ fn a_private_key_is_refused_as_a_recipient_and_not_repeated() {
 fn open(variables: &[(&str, &str)]) -> Result<(), String> {
     let variables: BTreeMap<OsString, OsString> =
         variables.iter().map(|(name, value)| (name.into(), value.into())).collect();
-    s3::open("bucket", false, &variables).map(drop)
+    s3::open("bucket", false, &variables, (Retries::Few, &Default::default())).map(drop)
 }
 
 #[test]

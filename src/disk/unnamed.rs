@@ -1,0 +1,95 @@
+//! A disk on which one file has no name, so that it disappears with the process, however that ends.
+
+use std::{
+    fs,
+    io::{self, Seek as _},
+    os::{fd::AsRawFd as _, unix::fs::OpenOptionsExt as _},
+    path::{Path, PathBuf},
+};
+
+use parking_lot::Mutex;
+use rustix::fs::{AtFlags, CWD};
+
+use super::{Disk, File, OpenMode, RealDisk, real::RealFile, sync_parent};
+
+/// The real disk, except for one path. Its file gets that name only when a directory above it is renamed.
+#[derive(Debug)]
+pub(crate) struct UnnamedFile {
+    path: PathBuf,
+    file: Mutex<Option<fs::File>>,
+}
+
+impl UnnamedFile {
+    pub(crate) fn new(path: PathBuf) -> UnnamedFile {
+        UnnamedFile { path, file: Mutex::default() }
+    }
+
+    /// Returns a disk with such a path in the temporary directory.
+    pub(crate) fn temporary() -> (UnnamedFile, PathBuf) {
+        let path = std::env::temp_dir().join(format!("revgate-{:016x}", fastrand::u64(..)));
+        (UnnamedFile::new(path.clone()), path)
+    }
+
+    fn create(&self) -> io::Result<fs::File> {
+        #[cfg(target_os = "linux")]
+        if let Some(Ok(file)) = self.path.parent().map(|dir| private().custom_flags(libc::O_TMPFILE).open(dir)) {
+            return Ok(file);
+        }
+        let file = private().create_new(true).open(&self.path)?;
+        fs::remove_file(&self.path).map(|()| file)
+    }
+
+    fn give_name(&self, mut file: fs::File) -> io::Result<()> {
+        let descriptor = format!("/proc/self/fd/{}", file.as_raw_fd());
+        if rustix::fs::linkat(CWD, descriptor, CWD, &self.path, AtFlags::SYMLINK_FOLLOW).is_err() {
+            let mut copy = private().create_new(true).open(&self.path)?;
+            let copied = file.rewind().and_then(|()| io::copy(&mut file, &mut copy));
+            copied.inspect_err(|_| drop(fs::remove_file(&self.path)))?;
+            file = copy;
+        }
+        file.sync_all()?;
+        sync_parent(&RealDisk, &self.path)
+    }
+}
+
+fn private() -> fs::OpenOptions {
+    fs::OpenOptions::new().read(true).write(true).mode(0o600).clone()
+}
+
+impl Disk for UnnamedFile {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
+        if path != self.path {
+            return RealDisk.open(path, mode);
+        }
+        let mut file = self.file.lock();
+        if [OpenMode::CreateNew, OpenMode::CreateOrTruncate].contains(&mode) {
+            *file = Some(self.create()?);
+        }
+        Ok(Box::new(RealFile(file.as_ref().ok_or(io::ErrorKind::NotFound)?.try_clone()?)))
+    }
+
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        RealDisk.create_dir_all(path)
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        RealDisk.list(dir)
+    }
+
+    fn exists(&self, path: &Path) -> io::Result<bool> {
+        if path == self.path { Ok(self.file.lock().is_some()) } else { RealDisk.exists(path) }
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.file.lock().take_if(|_| self.path.starts_with(from)).map_or(Ok(()), |file| self.give_name(file))?;
+        RealDisk.rename(from, to)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.file.lock().take_if(|_| path == self.path).map_or_else(|| RealDisk.remove(path), |_| Ok(()))
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        RealDisk.sync_dir(dir)
+    }
+}
