@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Follows docs/kubernetes.md with Helm and the control plane of Kubernetes. Pods run as processes in network namespaces.
-# The short form kills the store of the API server, and installs the chart once.
+# The short form kills the store of the API server, selects a namespace for its recovery, and installs the chart once.
 # Needs root, and micromamba to install Kubernetes.
 source "$(dirname "$0")/../lib.sh"
 
@@ -11,7 +11,7 @@ PYTEST_SECONDS_MAX=2400
 if [ -z "${SUITE_IS_ISOLATED:-}" ]; then
     "${UNSHARE[@]}" true || skip "namespaces are not available here"
     have ip iproute2 && have dnsmasq dnsmasq-base && have busybox busybox && have curl curl && have openssl openssl &&
-        python_environment kubernetes --requirement tests/kubernetes/requirements.txt ||
+        have jq jq && python_environment kubernetes --requirement tests/kubernetes/requirements.txt ||
         skip "the Debian or Python packages are not available here"
     conda_tool kube-apiserver kubernetes-server=1.34.3 && conda_tool kubectl kubernetes-client=1.34.3 &&
         conda_tool helm kubernetes-helm=4.2.0 && conda_tool rclone rclone=1.73.3 ||
@@ -25,9 +25,9 @@ export REVGATE HOME="$WORK" PYTHONPATH="$PWD/tests/docs" no_proxy='*' NO_PROXY='
 # The tests start their own servers.
 PORT=0
 if [ -n "${REVGATE_CI_LONG:-}" ]; then
-    tests=15 selection=(tests/kubernetes)
+    tests=16 selection=(tests/kubernetes)
 else
-    tests=2 selection=(tests/kubernetes/{test_api_server.py,test_operations.py::test_installs_a_cluster_that_replicates})
+    tests=3 selection=(tests/kubernetes/test_{api_server.py,namespace_selection.py,operations.py::test_installs_a_cluster_that_replicates})
 fi
 run_pytest "$tests" "${selection[@]}" --basetemp "$WORK/tests" --tb short -o junit_family=xunit1 \
     -W error::pytest.PytestUnhandledThreadExceptionWarning

@@ -11,6 +11,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
+import similar_keys
 from block import block
 from bucket import BUCKET, Minio, s3_environment
 from launcher import WAIT_SECONDS_MAX, Process
@@ -18,7 +19,8 @@ from store import REVGATE, REVISION_JUMP_MIN, Backup, Member, revgate, until
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/control-plane-undo.md"
 URL = f"s3://{BUCKET}/prod"
-KINDS = "deployments,replicasets,services,secrets,configmaps,serviceaccounts"
+FIND, RECOVER = "Find the moment", "Recover a deleted namespace"
+KINDS = f"deployments,replicasets,services,secrets,configmaps,serviceaccounts,roles,{similar_keys.CUSTOM_KINDS}"
 SET_UP = """
     openssl genrsa -out accounts.key 2048
     echo 'secret,admin,1,system:masters' >tokens.csv
@@ -34,7 +36,6 @@ API_SERVER = """kube-apiserver --cert-dir=certificates --bind-address=127.0.0.1 
 CONTROLLERS = "kube-controller-manager --kubeconfig=kubeconfig --leader-elect=false --secure-port=0"
 # The ConfigMap comes before its owner in the order of the keys. The finalizer of the Secret delays the deletion.
 CREATE_SHOP = """
-    kubectl create namespace shop
     kubectl -n shop create deployment web --image=web:1 --replicas=2
     kubectl -n shop expose deployment web --port=80
     kubectl -n shop create secret generic database --from-literal=password=opensesame
@@ -76,33 +77,62 @@ class Cluster:
         assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
         return done.stdout
 
-    def follow(self, at: str, heading: str, index: int = 0) -> str:
-        """Runs a block of the page."""
-        return self.shell(f"{block(PAGE, 'Choose the time', 'sh')}AT={at}\n{block(PAGE, heading, 'sh', index)}")
+    def follow(self, heading: str, index: int = 0, **variables: object) -> str:
+        """Runs a block of the page, with other values for some of its variables."""
+        assignments = " ".join(f"{name.upper()}={value}" for name, value in variables.items())
+        return self.shell(f"{block(PAGE, FIND, 'sh')}{assignments}\n{block(PAGE, heading, 'sh', index)}")
 
     def items(self, kinds: str, namespace: str = "shop") -> dict[str, dict]:
         items = json.loads(self.shell(f"kubectl get {kinds} -n {namespace} -o json"))["items"]
         return {f"{item['kind']}/{item['metadata']['name']}": item for item in items}
 
-    def contents(self) -> dict[str, tuple]:
+    def contents(self, namespace: str = "shop") -> dict[str, tuple]:
         return {
             name: (item["metadata"]["uid"], item["metadata"].get("finalizers"), item.get("spec"), item.get("data"))
-            for name, item in self.items(KINDS).items()
+            for name, item in self.items(KINDS, namespace).items()
         }
 
-    def mark(self) -> str:
-        """Returns a time after all previous changes, once the backup has passed it."""
-        self.store.put("mark")
-        at = json.loads(self.store.request("GET", "/revision?at=-0s"))["time"]
+    def outside(self, namespace: str) -> dict[str, dict]:
+        """Returns the objects with similar keys outside the namespace. Any write changes their resource versions."""
+        items = json.loads(self.shell(f"kubectl get {similar_keys.SELECTOR} -o json"))["items"]
+        return {item["metadata"]["uid"]: item for item in items if item["metadata"].get("namespace") != namespace}
+
+    def mark(self) -> int:
+        """Returns a revision after all previous changes, once the backup has passed it."""
+        revision = self.store.put("mark")
         self.backup.wait_for(self.store.put("mark"))
-        return at
+        return revision
+
+
+def follow_procedure(cluster: Cluster, namespace: str) -> None:
+    """Recovers the namespace, and checks that the later changes of other objects stay."""
+    cluster.shell(f"""
+        kubectl wait --for=delete namespace/{namespace} --timeout=10m
+        kubectl label {similar_keys.SELECTOR} --overwrite {similar_keys.LABEL}=after-{namespace}
+        kubectl delete shop.{similar_keys.CLUSTER_GROUP} {namespace}
+        kubectl -n default create service externalname after-{namespace} --external-name=example.com
+        kubectl -n default label service after-{namespace} {similar_keys.LABEL}=new
+    """)
+    others = cluster.outside(namespace)
+
+    log = cluster.follow(FIND, 1, namespace=namespace)
+    print(log, end="")
+    revision = next(int(line.split()[0]) for line in log.splitlines() if line.endswith("Terminating")) - 1
+    assert cluster.follow(RECOVER, namespace=namespace, revision=revision + 1).split() == ["Terminating"]
+    assert cluster.follow(RECOVER, namespace=namespace, revision=revision).split() == ["Active"]
+    for index in (1, 2):
+        print(cluster.follow(RECOVER, index, namespace=namespace), end="")
+
+    after = cluster.outside(namespace)
+    changed = [item["metadata"] for uid, item in (others | after).items() if others.get(uid) != after.get(uid)]
+    assert not changed, f"the recovery of {namespace} changed objects outside it: {changed}"
 
 
 def recover_namespace(cluster: Cluster) -> None:
     cluster.shell(CREATE_SHOP)
     until(lambda: len(cluster.items("pods")) == 2, "the deployment has its pods")
     until(lambda: "ConfigMap/kube-root-ca.crt" in cluster.items("configmaps"), "the namespace is complete")
-    before, at = cluster.contents(), cluster.mark()
+    before = cluster.contents()
 
     cluster.shell("kubectl delete namespace shop --wait=false")
     until(lambda: list(cluster.contents()) == ["Secret/database"], "only the finalizer delays the deletion")
@@ -111,13 +141,10 @@ def recover_namespace(cluster: Cluster) -> None:
         kubectl -n shop patch secret database --patch '{"metadata":{"finalizers":null}}'
         kubectl patch configmap bystander --patch '{"data":{"state":"new"}}'
     """)
-    history = ("export", "/registry/", "--at", too_late, "--endpoint", cluster.store.url)
+    history = ("export", "/registry/", "--revision", too_late, "--endpoint", cluster.store.url)
     until(lambda: "compacted" in revgate(*history, status=None).stderr, "the API server has compacted the history")
 
-    heading = "Recover a deleted namespace"
-    assert cluster.follow(too_late, heading).split() == ["Terminating"]
-    assert cluster.follow(at, heading).split() == ["Active"]
-    print(cluster.follow(at, heading, 1), cluster.follow(at, heading, 2), sep="")
+    follow_procedure(cluster, "shop")
 
     until(lambda: len(cluster.items("pods")) == 2, "the deployment has new pods")
     after = cluster.contents()
@@ -127,8 +154,17 @@ def recover_namespace(cluster: Cluster) -> None:
     print(f"recovered with their UIDs: {', '.join(after)}")
 
 
+def recover_namespaces_named_like_folders(cluster: Cluster) -> None:
+    for namespace in ("specs", "endpoints"):
+        before = cluster.contents(namespace)
+        cluster.shell(f"kubectl delete namespace {namespace}")
+        cluster.mark()
+        follow_procedure(cluster, namespace)
+        assert cluster.contents(namespace) == before
+
+
 def restore_store(cluster: Cluster) -> None:
-    before, at = cluster.contents(), cluster.mark()
+    before, revision = cluster.contents(), cluster.mark()
     cluster.shell("""
         kubectl create configmap abandoned
         kubectl patch configmap bystander --patch '{"data":{"state":"abandoned"}}'
@@ -141,7 +177,7 @@ def restore_store(cluster: Cluster) -> None:
 
     cluster.store.kill()
     shutil.rmtree(cluster.store.data_dir)
-    cluster.follow(at, "Restore the whole store")
+    cluster.follow("Restore the whole store", revision=revision)
     Path("restored").rename(cluster.store.data_dir)
     assert cluster.store.run().revision() > REVISION_JUMP_MIN
 
@@ -154,10 +190,15 @@ def restore_store(cluster: Cluster) -> None:
     cluster.shell("kubectl -n shop scale deployment web --replicas=3")
     until(lambda: len(cluster.items("pods")) == 3, "the controllers continue")
     until(lambda: len(cluster.backup.timelines()) == 2, "the backup has a new timeline")
+    assert cluster.follow(RECOVER, revision=revision).split() == ["Active"]
+    old = cluster.backup.timelines()[0]["timeline"]
+    assert "Terminating" in cluster.follow(FIND, 1, backup=f"'{URL} --timeline {old}'")
 
 
 if __name__ == "__main__":
     with contextlib.ExitStack() as stack:
         kubernetes = Cluster(stack)
+        similar_keys.create(kubernetes.shell)
         recover_namespace(kubernetes)
+        recover_namespaces_named_like_folders(kubernetes)
         restore_store(kubernetes)
