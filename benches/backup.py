@@ -128,17 +128,19 @@ class Bench:
     def __init__(self, options: argparse.Namespace, minio: Minio) -> None:
         self.revgate, self.rounds, self.requests = options.revgate, options.rounds, options.requests
         self.work: Path = options.dir
+        self.baseline: str | None = options.baseline
         self.env = s3_environment(minio.port)
 
     @contextlib.contextmanager
-    def member(self, url: str | None) -> Iterator[Member]:
-        command = [self.revgate, "serve", "--quota-backend-bytes=8589934592", *([f"--backup-url={url}"] if url else [])]
+    def member(self, url: str | None, program: str | None = None) -> Iterator[Member]:
+        command = [program or self.revgate, "serve", "--quota-backend-bytes=8589934592"]
+        command += [f"--backup-url={url}"] if url else []
         with contextlib.closing(Member(command, self.work / "member", has_peers=False, env=self.env)) as member:
             yield member.start().wait_ready(member.is_ready)
 
-    def measure_puts(self, load: Callable[[Member, int], float], has_backup: bool) -> tuple[float, float]:
+    def measure_puts(self, load: Callable[[Member, int], float], program: str, has_backup: bool) -> tuple[float, float]:
         """Returns puts per second, and the member's CPU time per put in µs, including the last upload."""
-        with self.member(f"s3://{BUCKET}/puts-{time.time_ns()}" if has_backup else None) as member:
+        with self.member(f"s3://{BUCKET}/puts-{time.time_ns()}" if has_backup else None, program) as member:
             if has_backup:
                 wait_for_backup(member, 1)
             before = member.cpu_seconds()
@@ -150,16 +152,20 @@ class Bench:
         return rate, cpu
 
     def puts(self) -> None:
-        print("| client | value | backup off | backup on | ratio |\n" + "| --- " * 5 + "|")
+        variants = {"backup off": (self.revgate, False), "backup on": (self.revgate, True)}
+        variants |= {"baseline, backup on": (self.baseline, True)} if self.baseline else {}
+        print("| client | value | backup on | compared with | its value | ratio |\n" + "| --- " * 6 + "|")
         for client, load in (("gRPC", puts_over_grpc), ("HTTP", puts_over_http)):
             results = defaultdict(list)
             for number in range(self.rounds):
-                for has_backup in (False, True) if number % 2 else (True, False):
-                    results[has_backup].append(self.measure_puts(load, has_backup))
+                for variant in sorted(variants, reverse=number % 2 == 0):
+                    results[variant].append(self.measure_puts(load, *variants[variant]))
+            own = results.pop("backup on")
             for column, (name, digits) in enumerate((("puts/s", 0), ("CPU µs/put", 1))):
-                off, on = ([result[column] for result in results[has_backup]] for has_backup in (False, True))
-                cells = [client, name, spread(off, digits), spread(on, digits), spread(ratios(on, off), 2)]
-                print("|", " | ".join(cells), "|")
+                for variant, compared in results.items():
+                    on, other = ([result[column] for result in each] for each in (own, compared))
+                    cells = [spread(on, digits), variant, spread(other, digits), spread(ratios(on, other), 2)]
+                    print("|", " | ".join([client, name, *cells]), "|")
 
     def prepare(self) -> None:
         """Creates a backup of a large store and many changes, and a snapshot of the final state."""
@@ -204,6 +210,8 @@ class Bench:
         for changes in (CHANGES, CHANGES // 10, 0):
             revision = f"--revision={1 + BASE_KEYS + changes}"
             commands[f"revgate, {changes:,} changes"] = [self.revgate, "backup", "restore", url, revision]
+            if self.baseline:
+                commands[f"baseline, {changes:,} changes"] = [self.baseline, "backup", "restore", url, revision]
         seconds, memory = defaultdict(list), defaultdict(list)
         for number in range(self.rounds):
             for name in sorted(commands, reverse=number % 2 == 1):
@@ -214,12 +222,16 @@ class Bench:
         for name in commands:
             ratio = spread(ratios(seconds[name], seconds["etcdutl"]), 2)
             print(f"| {name} | {spread(seconds[name], 1)} | {ratio} | {max(memory[name]):,.0f} |")
+        for name in filter(lambda name: name.startswith("baseline"), commands):
+            own = seconds[name.replace("baseline", "revgate")]
+            print(f"speed relative to the {name}: {spread(ratios(seconds[name], own), 2)}")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("revgate", help="a release build")
     parser.add_argument("step", choices=("puts", "prepare", "restore"))
+    parser.add_argument("--baseline", help="an earlier release, with which each step also compares")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--requests", type=int, default=150_000, help="puts in each measurement")
     parser.add_argument("--dir", type=Path, help="keeps the data, so that `restore` can reuse that of `prepare`")

@@ -7,9 +7,11 @@ import http.client
 import http.server
 import os
 import socket
+import ssl
 import threading
 import time
 import urllib.parse
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -104,10 +106,15 @@ class Proxy(http.server.ThreadingHTTPServer):
     | hang          | holds requests, and forwards them after the fault, even for dead clients |
     | unavailable   | responds with status 503                                                 |
     | lose_response | forwards the request, and closes the connection                          |
+
+    `rule` imitates other servers. It gets each request with its body, and returns true if it has handled the request.
     """
 
-    def __init__(self, minio: Minio) -> None:
+    def __init__(self, minio: Minio, tls: ssl.SSLContext | None = None) -> None:
         super().__init__((HOST, 0), Forwarder)
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True, do_handshake_on_connect=False)
+        self.rule: Callable[[Forwarder, bytes], bool] = lambda *_: False
         self.minio, self.port = minio, self.server_address[1]
         self.uploads: list[Upload] = []
         self.fault: str | None = None
@@ -158,8 +165,8 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
     server: Proxy
 
     def handle(self) -> None:
-        # The tests kill clients in the middle of requests.
-        with contextlib.suppress(ConnectionError):
+        # The tests kill clients in the middle of requests, and clients refuse certificates.
+        with contextlib.suppress(ConnectionError, ssl.SSLError):
             super().handle()
 
     def log_message(self, *_: object) -> None:
@@ -176,12 +183,44 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
         elif fault == "lose_response":
             self.forward(body)
             self.close_connection = True
-        else:
+        elif not self.server.rule(self, body):
             if fault == "hang":
                 self.server.works.wait()
             self.respond(*self.forward(body))
 
     do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = serve
+
+    def is_download(self) -> bool:
+        return self.command == "GET" and "list-type=" not in self.path
+
+    def is_bulk_delete(self) -> bool:
+        return self.command == "POST" and "?delete" in self.path
+
+    def has_checksum(self) -> bool:
+        return any(name.lower().startswith("x-amz-checksum-") for name in self.headers)
+
+    def reject(self, status: int, code: str, message: str) -> bool:
+        """Responds with an error of S3."""
+        content = f"<Error><Code>{code}</Code><Message>{message}</Message></Error>".encode()
+        self.send_response(status)
+        self.send_header("content-length", str(len(content)))
+        self.end_headers()
+        if self.command != "HEAD":
+            self.wfile.write(content)
+        return True
+
+    def cut_response(self, body: bytes) -> bool:
+        """Sends half of the response, and closes the connection."""
+        response, content = self.forward(body)
+        self.respond(response, content[: len(content) // 2])
+        self.close_connection = True
+        return True
+
+    def stay_silent(self) -> bool:
+        """Sends nothing until the client closes the connection."""
+        self.rfile.read()
+        self.close_connection = True
+        return True
 
     def forward(self, body: bytes) -> tuple[http.client.HTTPResponse, bytes]:
         with contextlib.closing(http.client.HTTPConnection(HOST, self.server.minio.port)) as connection:

@@ -5,8 +5,8 @@
 # BACKUP_SCENARIOS runs only the scenarios whose name contains one of its words.
 source "$(dirname "$0")/../lib.sh"
 
-have python3 python3 && have age age && have zstd zstd && etcd_tool etcdutl ||
-    skip "python3, age, zstd or etcdutl is not available here"
+have python3 python3 && have age age && have zstd zstd && have faketime faketime && have openssl openssl &&
+    etcd_tool etcdutl || skip "python3, age, zstd, faketime, openssl or etcdutl is not available here"
 conda_tool minio minio-server=2025.01.20 || skip "MinIO is not available here"
 end_of_setup
 export REVGATE PATH="$TOOL_DIR/bin:$PATH" PYTHONPATH="$PWD/tests" PYTHONDONTWRITEBYTECODE=1

@@ -110,6 +110,9 @@ class Member(launcher.Member):
             for kv in self.call("kv/range", key="AA==", range_end="AA==", revision=revision).get("kvs", [])
         }
 
+    def values(self) -> dict[str, str]:
+        return {key: pair.value.decode() for key, pair in self.pairs().items()}
+
     def facts(self) -> set[tuple]:
         """Returns the state that has no revisions: leases, users, roles and their grants."""
         found: set[tuple] = set()
@@ -127,6 +130,35 @@ class Member(launcher.Member):
         match = re.search(rf"^revgate_backup_{name} (\S+)$", self.request("GET", "/metrics").decode(), re.MULTILINE)
         assert match, f"the metric revgate_backup_{name} is missing"
         return float(match[1])
+
+    def upload(self, key: str, value: str = "value") -> int:
+        """Writes a key, and waits until this member has uploaded it. Works with several timelines in the backup."""
+        revision = self.put(key, value)
+        until(lambda: self.metric("revision") >= revision, f"revision {revision} is uploaded")
+        until(lambda: self.metric("snapshot_timestamp_seconds"), "the timeline has a snapshot")
+        return revision
+
+    def timeline(self) -> str:
+        pattern = r"backing up.*timeline\W+([0-9a-f]{16}-\d+)"
+        return until(lambda: re.findall(pattern, self.log_text()), "the member has a timeline")[-1]
+
+    def cli(self, *arguments: object, status: int | None = 0):
+        return revgate(*arguments, "--endpoint", self.url, env=self.env, status=status)
+
+    def findings(self) -> dict[str, str]:
+        """Returns the evidence of each finding of `doctor`, by its code."""
+        done = self.cli("doctor", "--json", status=None)
+        if done.returncode not in (0, 1):
+            raise Unavailable(done.stderr)
+        [report] = json.loads(done.stdout)["members"]
+        return {finding["code"]: str(finding["evidence"]) for finding in report["findings"]}
+
+    def wait_for_finding(self, code: str, evidence: str = "") -> None:
+        def is_reported() -> bool:
+            findings = self.findings()
+            return code in findings and evidence in findings[code]
+
+        until(is_reported, f"doctor reports {code} {evidence}", COMMAND_POLL_SECONDS)
 
     def is_leader(self) -> bool:
         status = self.call("maintenance/status")

@@ -2,24 +2,13 @@
 
 import json
 import shutil
-import subprocess
-from pathlib import Path
 
 from launcher import Unavailable, form_cluster
 from store import REVISION_JUMP_MIN, Member, leader_of, revgate, until
-from support import Scenario
-
-
-def run(*command: object, data: bytes | None = None) -> bytes:
-    return subprocess.run(list(map(str, command)), input=data, check=True, capture_output=True).stdout
+from support import Scenario, run
 
 
 class Restore(Scenario):
-    def new_identity(self) -> tuple[Path, str]:
-        identity = self.new_path()
-        run("age-keygen", "-o", identity)
-        return identity, run("age-keygen", "-y", identity).decode().strip()
-
     def test_other_tools_decrypt_and_restore_a_snapshot(self) -> None:
         identity, recipient = self.new_identity()
         member = self.member(f"--backup-recipient={recipient}")

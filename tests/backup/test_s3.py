@@ -1,30 +1,16 @@
 """Tests the backup against MinIO: credentials, large snapshots, and buckets that fail."""
 
-import contextlib
 import random
-import tempfile
-from pathlib import Path
 
-from bucket import ACCESS_KEY, BUCKET, REGION, SECRET_KEY, Minio, Proxy, s3_environment
-from store import COMMAND_POLL_SECONDS, Backup, Member, revgate, until
-from support import Scenario
+from bucket import ACCESS_KEY, REGION, SECRET_KEY
+from store import COMMAND_POLL_SECONDS, Member, revgate, until
+from support import BucketScenario
 
 LARGE_VALUES = 40
 LARGE_VALUE_BYTES = 1 << 20
 
 
-class S3(Scenario):
-    @classmethod
-    def setUpClass(cls) -> None:
-        work = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
-        cls.minio = cls.enterClassContext(contextlib.closing(Minio(work / "minio")))
-        cls.minio.start_with_bucket()
-
-    def setUp(self) -> None:
-        super().setUp()
-        self.proxy = self.enterContext(contextlib.closing(Proxy(self.minio)))
-        self.backup = Backup(f"s3://{BUCKET}/{self.id()}", s3_environment(self.proxy.port))
-
+class S3(BucketScenario):
     def diagnosis(self, member: Member) -> str:
         """Checks that a member with a failing backup accepts writes. Returns the output of `doctor`."""
         until(lambda: member.metric("failures_total"), "an upload has failed")
