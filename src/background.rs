@@ -6,16 +6,12 @@
 //! Hold locks only for a moment on such a thread: a client request that needs the lock would wait for a thread that
 //! gets little CPU time.
 
-mod stop_signal;
-
 use std::{
     io,
     panic::{self, AssertUnwindSafe},
     sync::{Once, mpsc},
     thread::{self, JoinHandle},
 };
-
-pub(crate) use self::stop_signal::StopSignal;
 
 // Names of an earlier release.
 #[doc(hidden)]

@@ -12,6 +12,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    error::ConsensusError,
     handle::{Consensus, Inner},
     log::log_store::LogStore,
     network::transport::Transport,
@@ -71,18 +72,28 @@ impl Consensus {
         (store, applier): (Store, Applier),
         metrics: Metrics,
         pause: &Pause,
-    ) -> Consensus {
+    ) -> Result<Consensus, ConsensusError> {
         store.run_in_lockstep();
         let request_bytes_max = options.request_bytes_max;
         let parts = Parts { options, transport, disk, store: store.clone(), metrics };
-        let log = raft_thread::open_log(&parts, DiskThread::default(), DiskThread::default())
-            .expect("I4: the log matches the backend file");
-        spawn(log_disk.run(log.clone(), log.intercept()));
+        let log = raft_thread::open_log(&parts, DiskThread::default(), DiskThread::default())?;
+        let log_disk = LogDisk { power: log_disk.power.child_token(), ..log_disk };
+        let (power, sync_time) = (log_disk.power.clone(), *log_disk.sync_time.borrow());
+        let writing = spawn(log_disk.run(log.clone(), log.intercept()));
         let ((started, member), (stop, stopped)) = (oneshot::channel(), oneshot::channel());
         let run = pause.control(raft_thread::run(parts, applier, log, started));
-        spawn(async { drop(stop.send(run.await)) });
-        let Ok(member) = member.await else { panic!("the member does not start: {:?}", stopped.await) };
-        Consensus { inner: Arc::new(Inner { member, store, request_bytes_max, stopped: Some(stopped).into() }) }
+        spawn(async move {
+            let result = run.await;
+            // A member that stops by itself writes its queue, and closes the log.
+            if !power.is_cancelled() {
+                sleep(3 * sync_time).await;
+                power.cancel();
+                writing.await.unwrap();
+            }
+            drop(stop.send(result));
+        });
+        let Ok(member) = member.await else { return Err(stopped.await.unwrap().unwrap_err()) };
+        Ok(Consensus { inner: Arc::new(Inner { member, store, request_bytes_max, stopped: Some(stopped).into() }) })
     }
 
     /// Reports a full disk with this many bytes left in the log. `None` ends the fault.

@@ -8,6 +8,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     data_dir::DataDir,
     error::{DamagedLog, ServerError},
+    host::{Host, RaftParts},
     identity, layout,
     monitor::Monitor,
     peers,
@@ -20,7 +21,6 @@ use crate::{
     apply::{Applier, ReplicatedState},
     auth::AuthStore,
     bolt::{self, Db},
-    clock::{Clock, SystemClock},
     config::{Config, QUOTA_DEFAULT_BYTES, Settings},
     consensus::{Consensus, ConsensusError, ConsensusOptions, Identity},
     disk::Disk,
@@ -62,27 +62,31 @@ pub(super) struct Engine {
 impl Engine {
     /// Opens the files, starts Raft and the services, and waits until the member may serve clients.
     pub(super) async fn start(
-        disk: &Arc<dyn Disk>,
+        host: &Arc<dyn Host>,
         config: &Settings,
         client_urls: Vec<String>,
         metrics: &Metrics,
     ) -> Result<Engine, ServerError> {
-        let member_dir = config.data_dir.join(layout::MEMBER_DIR);
+        let (disk, member_dir) = (host.disk(), config.data_dir.join(layout::MEMBER_DIR));
         let run_time = saved_run_time(&member_dir.join(layout::HOLD_FILE), &member_dir.join(layout::DB_FILE));
         let download_path = member_dir.join(layout::SOURCE_SNAPSHOT_FILE);
         let link = |follow| dialer(follow).map(|dial| Link::new(config, follow, dial, download_path.clone()));
         let link = config.follow.as_ref().map(link).transpose()?;
         let (data_dir, mut state) = {
-            let (disk, config, metrics) = (disk.clone(), config.clone(), metrics.clone());
-            run_blocking(move || open_files(&disk, &config, &metrics)).await?
+            let (host, config, metrics) = (Arc::clone(host), config.clone(), metrics.clone());
+            run_blocking(move || open_files(&*host, &config, &metrics)).await?
         };
         // Only a crash leaves this file.
         drop(std::fs::remove_file(download_path));
-        let peers = PeerPort::connect(disk, &data_dir.wal_dir(), &mut state, config, metrics).await?;
-        let (options, store) = (consensus_options(config, &state, &data_dir), state.store.clone());
-        let applier = Applier::new(state.clone(), config, metrics);
-        let started =
-            Consensus::start_with_peers(peers.server.transport(), options, disk.clone(), store, applier, metrics).await;
+        let peers = PeerPort::connect(host, &data_dir.wal_dir(), &mut state, config, metrics).await?;
+        let parts = RaftParts {
+            transport: peers.server.transport(),
+            options: consensus_options(config, &state, &data_dir),
+            state: state.clone(),
+            applier: Applier::new(state.clone(), config, metrics),
+            metrics: metrics.clone(),
+        };
+        let started = host.start_raft(parts).await;
         let consensus = started.map_err(|error| consensus_error(error, &**disk, &data_dir, &state.store))?;
         let services = Services::with_settings(config, state.clone(), consensus.clone(), link, metrics);
         let upgrade = Arc::clone(&services.features.upgrade);
@@ -96,7 +100,7 @@ impl Engine {
             future::join(announce, comparison).await;
         };
         let (announcing, members) = (AbortOnDropHandle::new(tokio::spawn(announce)), Arc::clone(&state.members));
-        let monitor = Monitor::start(disk, config, (&state, &consensus, &services), metrics)
+        let monitor = Monitor::start(&**host, config, (&state, &consensus, &services), metrics)
             .map_err(|error| ServerError::Worker(error.to_string()))?;
         let backup = config.backup.as_ref().map(|backup| BackupThreads::start(backup, &services.features.backup));
         let backup =
@@ -141,6 +145,16 @@ impl Engine {
                 engine.stop(()).await.and(Err(ServerError::NotEmptyForFollow { path: config.data_dir.clone() }))
             },
         }
+    }
+
+    /// Returns true if the files are condemned, and other members have the data.
+    pub(super) fn can_repair(&self) -> bool {
+        self.consensus.is_condemned() && self.services.core.has_other_voters()
+    }
+
+    /// Waits until this member is removed from its cluster.
+    pub(super) async fn removed(&self) {
+        self.state.members.local_removal().wait().await;
     }
 
     /// Closes all layers after a failure, without a further commit.
@@ -194,11 +208,11 @@ async fn run_blocking<T: Send + 'static>(
 
 /// Opens the files and rebuilds the state in memory. The duration grows with the amount of data.
 pub(super) fn open_files(
-    disk: &Arc<dyn Disk>,
+    host: &dyn Host,
     config: &Settings,
     metrics: &Metrics,
 ) -> Result<(DataDir, ReplicatedState), ServerError> {
-    let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
+    let (disk, clock) = (host.disk(), host.clock());
     let tokens = token_provider::token_provider(&config.auth_tokens, clock.clone())?;
     let data_dir = DataDir::open(disk, config)?;
     data_dir.log_warnings(config);

@@ -8,8 +8,10 @@ mod clients;
 mod data_dir;
 mod engine;
 mod error;
+mod host;
 mod identity;
 mod layout;
+mod lifecycle;
 mod listen;
 mod monitor;
 pub(crate) mod offline;
@@ -38,7 +40,7 @@ use std::{
 
 use crate::{
     api::{HttpServer, Tracing},
-    config::{Config, FirstStart, Settings},
+    config::{Config, Settings},
     consensus::ConsensusError,
     disk::{Disk, RealDisk, UnsyncedDisk},
     member::WorkKind,
@@ -49,10 +51,10 @@ use crate::{
 pub use self::error::{DamagedLog, ServerError, WalDirError};
 use self::{
     clients::ClientListeners,
-    data_dir::DataDir,
     engine::{Engine, store_log_position},
+    host::RealHost,
+    lifecycle::Lifecycle,
     listen::SocketFile,
-    roster::Roster,
 };
 pub(crate) use self::{data_dir::has_data, ownership::has_own_data};
 
@@ -92,8 +94,7 @@ pub struct Server {
     metrics_urls: Vec<String>,
     _socket_files: Vec<SocketFile>,
     engine: Engine,
-    /// The disk and the settings of the start, for a repair.
-    started_with: (Arc<dyn Disk>, Settings),
+    lifecycle: Lifecycle,
 }
 
 impl Server {
@@ -120,69 +121,25 @@ impl Server {
             );
             disk = Arc::new(UnsyncedDisk(disk));
         }
-        Box::pin(Server::start_repaired(disk, config)).await
+        Box::pin(Server::start_in(Lifecycle::new(Arc::new(RealHost(disk)), config))).await
     }
 
     /// Starts a member. If its files are damaged and it belongs to a cluster, replaces them first.
-    async fn start_repaired(disk: Arc<dyn Disk>, config: Settings) -> Result<Server, ServerError> {
-        loop {
-            let repairing = repair::resume(&*disk, &config)?;
-            let is_repairing = repairing.is_some();
-            let used = repairing.unwrap_or_else(|| config.clone());
-            let error = match Server::start_or_rejoin(&disk, used.clone(), is_repairing).await {
-                Ok(server) if is_repairing => {
-                    repair::finish(&*disk, &config.data_dir)?;
-                    return Ok(Server { started_with: (disk, config), ..server });
-                }
-                Ok(server) => return Ok(server),
-                Err(error) => error,
-            };
-            let Some(damage) = error.damage().filter(|_| !config.peers.force_new_cluster) else { return Err(error) };
-            let Some(roster) = Roster::find(&disk, &used).filter(Roster::has_other_voters) else { return Err(error) };
-            if !matches!(error, ServerError::NeedsRepair { .. }) {
-                tracing::error!(what = damage, "found damage");
-            }
-            if is_repairing {
-                // The new files are damaged too, and may be so again.
-                tokio::time::sleep(config.election_timeout).await;
-            }
-            Box::pin(repair::begin(&disk, &config, roster, damage)).await?;
-        }
-    }
-
-    async fn start_or_rejoin(
-        disk: &Arc<dyn Disk>,
-        mut config: Settings,
-        is_repairing: bool,
-    ) -> Result<Server, ServerError> {
-        match Box::pin(Server::start_once(disk, &config, is_repairing)).await {
-            Err(removed @ ServerError::Removed { .. })
-                if config.peers.rejoin && !config.first_start_errors.is_empty() =>
-            {
-                let reasons = config.first_start_errors.iter().cloned().chain([removed.to_string()]).collect();
-                Err(ServerError::FirstStart { data_dir: config.data_dir.clone(), reasons })
-            }
-            Err(ServerError::Removed { id }) if config.peers.rejoin && config.initial_cluster.len() > 1 => {
-                let path = DataDir::open(disk, &config)?.set_aside(&**disk, id)?;
-                tracing::warn!(former_data = %path.display(), "member was removed from the cluster, joining again");
-                config.peers.first_start = FirstStart::Join;
-                Box::pin(Server::start_once(disk, &config, is_repairing)).await
-            }
-            started => started,
-        }
-    }
-
-    async fn start_once(disk: &Arc<dyn Disk>, config: &Settings, is_repairing: bool) -> Result<Server, ServerError> {
-        let begun = Instant::now();
+    async fn start_in(mut lifecycle: Lifecycle) -> Result<Server, ServerError> {
         start_blocking_threads().map_err(|error| ServerError::Worker(error.to_string()))?;
-        let listeners = ClientListeners::bind(config)?;
+        let config = &lifecycle.config.clone();
+        let (begun, listeners, metrics, tls, engine) = loop {
+            Box::pin(lifecycle.prepare()).await?;
+            let (begun, listeners) = (Instant::now(), ClientListeners::bind(config)?);
+            let detail = if config.extensive_metrics { Detail::Extensive } else { Detail::Basic };
+            let metrics = Metrics::with(Time::system(), detail);
+            let tls = tls::for_clients(config, &metrics)?;
+            let client_urls = listen::advertised_urls(config, &listeners.grpc_urls);
+            if let Some(engine) = Box::pin(lifecycle.start(client_urls, &metrics)).await? {
+                break (begun, listeners, metrics, tls, engine);
+            }
+        };
         let (urls, metrics_urls) = (listeners.urls.clone(), listeners.metrics_urls.clone());
-        let detail = if config.extensive_metrics { Detail::Extensive } else { Detail::Basic };
-        let metrics = Metrics::with(Time::system(), detail);
-        metrics.repairing.set(is_repairing.into());
-        let tls = tls::for_clients(config, &metrics)?;
-        let engine =
-            Engine::start(disk, config, listen::advertised_urls(config, &listeners.grpc_urls), &metrics).await?;
         let (state, services) = (&engine.state, &engine.services);
         let serve = async {
             let tls = tls::or_self_signed(tls, config, &metrics)?;
@@ -215,14 +172,7 @@ impl Server {
             took = ?begun.elapsed(),
             "ready to serve"
         );
-        Ok(Server {
-            http,
-            urls,
-            metrics_urls,
-            _socket_files: socket_files,
-            engine,
-            started_with: (Arc::clone(disk), config.clone()),
-        })
+        Ok(Server { http, urls, metrics_urls, _socket_files: socket_files, engine, lifecycle })
     }
 
     /// Waits until the cluster has a leader and this member has caught up with it. [`Server::start`] waits for that
@@ -276,8 +226,7 @@ impl Server {
 
     /// Returns true if the [`failure`](Server::failure) is due to damaged files, and other members have the data.
     pub fn can_repair(&self) -> bool {
-        self.engine.consensus.is_condemned()
-            && Roster::of(&self.engine.state.members).is_some_and(|all| all.has_other_voters())
+        self.engine.can_repair()
     }
 
     /// Stops a member for which [`can_repair`](Server::can_repair) returns true, sets its files aside, and starts it with
@@ -286,24 +235,21 @@ impl Server {
     /// # Errors
     /// The member has not failed, `--auto-repair` is off, or the new start fails. The member is then stopped.
     pub async fn repair(self) -> Result<Server, ServerError> {
-        let roster = Roster::of(&self.engine.state.members).filter(|_| self.can_repair());
-        let Some(roster) = roster else {
+        if !self.can_repair() {
             return Err(ConsensusError::Raft("the member has no damage that other members can repair".into()).into());
-        };
-        let damage = self.failure().await;
-        let Server { http, _socket_files: socket_files, engine, started_with: (disk, config), .. } = self;
+        }
+        let Server { http, _socket_files: socket_files, engine, mut lifecycle, .. } = self;
         // Fails the waiting requests. The log may be unable to close cleanly.
         drop(engine.consensus.shutdown().await);
         let threads = http.drain(REPAIR_DRAIN_TIMEOUT).await;
         drop(socket_files);
-        engine.abandon(threads).await;
-        Box::pin(repair::begin(&disk, &config, roster, damage)).await?;
-        Box::pin(Server::start_repaired(disk, config)).await
+        lifecycle.close(engine, threads).await;
+        Box::pin(Server::start_in(lifecycle)).await
     }
 
     /// Waits until this member is removed from its cluster. The caller must then stop the server.
     pub async fn removed(&self) {
-        self.engine.state.members.local_removal().wait().await;
+        self.engine.removed().await;
     }
 
     /// Transfers the leadership, waits for clients up to the drain timeout, and closes all layers in order.
@@ -313,7 +259,7 @@ impl Server {
             // Fails the waiting requests, because this member gets no more entries.
             self.engine.consensus.shutdown().await?;
         }
-        let threads = self.http.drain(self.started_with.1.drain_timeout).await;
+        let threads = self.http.drain(self.lifecycle.config.drain_timeout).await;
         self.engine.stop(threads).await
     }
 }

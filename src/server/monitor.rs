@@ -7,18 +7,23 @@ use std::{
     io,
     path::PathBuf,
     sync::{Arc, mpsc},
-    thread::{self, JoinHandle},
+    thread::JoinHandle,
     time::{Duration, SystemTime},
 };
 
+use futures_util::FutureExt as _;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
 use super::{
+    host::{Host, Priority},
     layout::{MEMBER_DIR, ROSTER_FILE},
     repair,
     roster::Roster,
 };
 use crate::{
-    apply::ReplicatedState, background, background::StopSignal, config::Settings, consensus::Consensus, disk::Disk,
-    features::repair::Scrubber, metrics::Metrics, service::Services,
+    apply::ReplicatedState, config::Settings, consensus::Consensus, disk::Disk, features::repair::Scrubber,
+    metrics::Metrics, service::Services,
 };
 
 const FILE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -28,13 +33,13 @@ const FLUSH_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The running threads. Dropping this ends them without waiting.
 #[derive(Debug)]
 pub(super) struct Monitor {
-    stop: StopSignal,
+    stop: CancellationToken,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Monitor {
     pub(super) fn start(
-        disk: &Arc<dyn Disk>,
+        host: &dyn Host,
         config: &Settings,
         (state, consensus, services): (&ReplicatedState, &Consensus, &Services),
         metrics: &Metrics,
@@ -43,19 +48,31 @@ impl Monitor {
             let time = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
             metrics.repair_started.set(time.as_secs().cast_signed());
         }
-        let mut monitor = Monitor { stop: StopSignal::default(), threads: Vec::new() };
+        let mut monitor = Monitor { stop: CancellationToken::default(), threads: Vec::new() };
         let scrubber = Scrubber { core: services.core.clone(), stop: monitor.stop.clone() };
-        monitor.threads.push(background::spawn("scrubber", || scrubber.run())?);
-        let (disk, data_dir, stop) = (Arc::clone(disk), config.data_dir.clone(), monitor.stop.clone());
+        monitor.spawn(host, "scrubber", Priority::Low, scrubber.run())?;
+        let (disk, data_dir) = (Arc::clone(host.disk()), config.data_dir.clone());
         let checks =
             FileChecks { disk, data_dir, state: state.clone(), consensus: consensus.clone(), metrics: metrics.clone() };
-        monitor.threads.push(thread::Builder::new().name("file-check".into()).spawn(move || checks.run(&stop))?);
+        monitor.spawn(host, "file-check", Priority::Normal, checks.run())?;
         Ok(monitor)
+    }
+
+    fn spawn(
+        &mut self,
+        host: &dyn Host,
+        name: &str,
+        priority: Priority,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) -> io::Result<()> {
+        let task = self.stop.clone().run_until_cancelled_owned(task).map(drop);
+        self.threads.extend(host.spawn(name, priority, task.boxed())?);
+        Ok(())
     }
 
     /// Ends the threads, and blocks until they no longer use the files.
     pub(super) fn stop(mut self) {
-        self.stop.set();
+        self.stop.cancel();
         // The hook has already reported a panic.
         self.threads.drain(..).for_each(|thread| drop(thread.join()));
     }
@@ -63,7 +80,7 @@ impl Monitor {
 
 impl Drop for Monitor {
     fn drop(&mut self) {
-        self.stop.set();
+        self.stop.cancel();
     }
 }
 
@@ -76,7 +93,7 @@ struct FileChecks {
 }
 
 impl FileChecks {
-    fn run(self, stop: &StopSignal) {
+    async fn run(self) {
         let (mut verified, mut written, mut is_failing) = ((0, 0), None, false);
         loop {
             let result = self.write_roster(&mut written);
@@ -84,9 +101,7 @@ impl FileChecks {
                 tracing::warn!(%error, "failed to store a copy of the member list, will retry");
             }
             self.follow_repair();
-            if stop.wait(FILE_CHECK_INTERVAL) {
-                return;
-            }
+            sleep(FILE_CHECK_INTERVAL).await;
             if let Some(loss) = self.data_file_loss().or_else(|| self.log_loss(&mut verified)) {
                 tracing::error!(what = loss, "found damage");
                 return self.consensus.condemn(loss);

@@ -5,13 +5,12 @@ use std::{path::Path, sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{bootstrap, error::ServerError, identity, listen, tls};
+use super::{bootstrap, error::ServerError, host::Host, identity, tls};
 use crate::{
-    api::{PeerServer, Serves},
+    api::PeerServer,
     apply::ReplicatedState,
     config::{Config, FirstStart, ListenUrl, Settings},
     consensus::ConsensusError,
-    disk::Disk,
     error::ApiError,
     members::Members,
     metrics::Metrics,
@@ -35,19 +34,20 @@ pub(super) struct PeerPort {
 impl PeerPort {
     /// Starts the server. At the first start, also creates or joins a cluster. Joining replaces `state.members`.
     pub(super) async fn connect(
-        disk: &Arc<dyn Disk>,
+        host: &Arc<dyn Host>,
         wal_dir: &Path,
         state: &mut ReplicatedState,
         config: &Settings,
         metrics: &Metrics,
     ) -> Result<PeerPort, ServerError> {
         tls::create_for_peers(config)?;
+        let disk = host.disk();
         let lists_others = config.initial_cluster.len() > 1;
         let is_restored = state.store.durable_position() == LogPosition::RESTORED
             && !Wal::exists(&**disk, wal_dir).map_err(ConsensusError::Wal)?;
         if is_restored && lists_others && state.members.is_alone() {
             let listed = Arc::new(identity::configured(config));
-            let server = start_server(&listed, config, metrics)?;
+            let server = host.start_peers(Arc::clone(&listed), config, metrics)?;
             bootstrap::wait_until_empty(&server, &listed).await;
         }
         if !lists_others && state.members.voters().len() > 1 && config.peers.first_start != FirstStart::Join {
@@ -55,44 +55,38 @@ impl PeerPort {
                 "--initial-cluster lists only this member: add the others, or a lost disk will create a second cluster"
             );
         }
-        let port = PeerPort::start(&state.members, config, metrics)?;
+        let port = PeerPort::start(host, &state.members, config, metrics)?;
         let Some(identity) = bootstrap::run(disk, wal_dir, state, &port.server, config).await? else { return Ok(port) };
         tracing::info!(member_id = format!("{:x}", identity.member_id), "joined a cluster as a learner");
         port.server.close().await;
         state.members = Arc::new(identity::joined(identity, config));
-        PeerPort::start(&state.members, config, metrics)
+        PeerPort::start(host, &state.members, config, metrics)
     }
 
-    fn start(members: &Arc<Members>, config: &Settings, metrics: &Metrics) -> Result<PeerPort, ServerError> {
-        let server = Arc::new(start_server(members, config, metrics)?);
+    fn start(
+        host: &Arc<dyn Host>,
+        members: &Arc<Members>,
+        config: &Settings,
+        metrics: &Metrics,
+    ) -> Result<PeerPort, ServerError> {
+        let server = Arc::new(host.start_peers(Arc::clone(members), config, metrics)?);
         if members.voters() != [members.local_id()].into() {
-            open(&server, config)?;
+            host.open_peer_port(&server, config)?;
             return Ok(PeerPort { server, _opening: None });
         }
-        let opening = tokio::spawn(open_when_needed(Arc::clone(&server), Arc::clone(members), Config::clone(config)));
+        let opening = tokio::spawn(open_when_needed(
+            Arc::clone(host),
+            Arc::clone(&server),
+            Arc::clone(members),
+            Config::clone(config),
+        ));
         Ok(PeerPort { server, _opening: Some(AbortOnDropHandle::new(opening)) })
     }
 }
 
-pub(super) fn start_server(
-    members: &Arc<Members>,
-    settings: &Settings,
-    metrics: &Metrics,
-) -> Result<PeerServer, ServerError> {
-    PeerServer::with_policy(settings, &settings.tls.peers, Arc::clone(members), metrics).map_err(ServerError::Peers)
-}
-
-fn open(server: &PeerServer, config: &Config) -> Result<(), ServerError> {
-    let listeners = listen::bind(&config.peers.listen_urls, "--listen-peer-urls")?;
-    let listeners = listeners.into_iter().map(|listener| listener.into_http(Serves::Everything).0);
-    server
-        .listen(listeners.map(|listener| (listener.socket, listener.protocols)).collect(), config)
-        .map_err(ServerError::Peers)
-}
-
 /// Opens the peer port of a member that is the only voter. Unless it requires certificates, the port gives full access
 /// to the data, so it stays closed until an operator lists or adds another member.
-async fn open_when_needed(server: Arc<PeerServer>, members: Arc<Members>, config: Config) {
+async fn open_when_needed(host: Arc<dyn Host>, server: Arc<PeerServer>, members: Arc<Members>, config: Config) {
     // A removed member that returns must learn of its removal.
     let expects_peers = config.initial_cluster.len() > 1 || (members.has_removed() && config.peers.has_advertised_urls);
     let has_authority = config.peers.tls.as_ref().is_some_and(|tls| tls.trusted_ca.is_some());
@@ -100,7 +94,7 @@ async fn open_when_needed(server: Arc<PeerServer>, members: Arc<Members>, config
     if !expects_peers && !requires_certificates {
         members.first_peer().wait().await;
     }
-    while let Err(error) = open(&server, &config) {
+    while let Err(error) = host.open_peer_port(&server, &config) {
         tracing::warn!(%error, "failed to open the peer port, no member can join");
         sleep(REPORT_INTERVAL).await;
     }

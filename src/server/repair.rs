@@ -18,8 +18,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     data_dir,
     error::ServerError,
+    host::Host,
     layout::{self, DAMAGE_FILE, DB_FILE, MEMBER_DIR, REMOVED_MEMBER_PREFIX, REPAIR_FILE},
-    peers,
     roster::{Roster, read_json, write_json},
     tls,
     wal_link::{self, Link},
@@ -52,7 +52,7 @@ fn failed(data_dir: &Path) -> impl Fn(io::Error) -> ServerError {
 
 /// Waits until the cluster has replaced this member, and stores the plan for the next start.
 pub(super) async fn begin(
-    disk: &Arc<dyn Disk>,
+    host: &dyn Host,
     config: &Settings,
     roster: Roster,
     damage: String,
@@ -60,9 +60,9 @@ pub(super) async fn begin(
     if !config.integrity.repairs {
         return Err(ServerError::NeedsRepair { damage });
     }
-    let (data_dir, failed) = (&config.data_dir, failed(&config.data_dir));
+    let (disk, data_dir, failed) = (host.disk(), &config.data_dir, failed(&config.data_dir));
     let _lock = data_dir::lock_existing(&**disk, data_dir)?;
-    let id = ask_for_new_id(config, &roster, &damage).await?;
+    let id = ask_for_new_id(host, config, &roster, &damage).await?;
     let mut kept_as = format!("{REMOVED_MEMBER_PREFIX}{:x}", roster.local_id);
     // The former id is a guess if the roster comes from the flags.
     if disk.exists(&data_dir.join(&kept_as)).map_err(&failed)? {
@@ -72,10 +72,10 @@ pub(super) async fn begin(
     write_json(&**disk, &data_dir.join(REPAIR_FILE), &Plan { roster, kept_as, damage }).map_err(failed)
 }
 
-async fn ask_for_new_id(config: &Settings, roster: &Roster, damage: &str) -> Result<u64, ServerError> {
+async fn ask_for_new_id(host: &dyn Host, config: &Settings, roster: &Roster, damage: &str) -> Result<u64, ServerError> {
     tls::create_for_peers(config)?;
     let members = Arc::new(Members::new(roster.cluster_id, roster.local_id, roster.members.clone()));
-    let server = peers::start_server(&members, config, &Metrics::new())?;
+    let server = host.start_peers(members, config, &Metrics::new())?;
     let request = JoinRequest {
         name: config.name.clone(),
         peer_urls: roster.local().map(|local| local.peer_urls.clone()).unwrap_or_default(),

@@ -14,7 +14,7 @@ mod lease;
 mod lock;
 mod maintenance;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod watch;
 
 pub use self::{

@@ -72,7 +72,11 @@ impl PeerListener {
         }
     }
 
-    async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Unpin, identified: &Identified) -> io::Result<()> {
+    pub(super) async fn serve(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        identified: &Identified,
+    ) -> io::Result<()> {
         let calls = service_fn(|mut request| {
             request.extensions_mut().insert(identified.clone());
             self.routes.clone().oneshot(request)

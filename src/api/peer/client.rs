@@ -1,7 +1,7 @@
 //! Calls other members. Small requests, log entries and other large messages each have their own connection, which is
 //! opened on demand.
 
-use std::{collections::HashMap, error::Error, io, iter, sync::Arc, time::Duration};
+use std::{collections::HashMap, error::Error, fmt, io, iter, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream::BoxStream};
 use hyper::{Response, http::uri::PathAndQuery};
@@ -21,11 +21,9 @@ use tower::{service_fn, util::MapResponse};
 use super::{
     heartbeats::{AppendResponses, HeartbeatStream, is_accepted},
     protocol::{self, CONTROL_PATH, LOG_PATH, SNAPSHOT_PATH},
-    tls::PeerTls,
 };
 use crate::{
-    api::net::dial::dial,
-    client::{Socket, without_status_details},
+    client::{Dial, Socket, without_status_details},
     config::Config,
     consensus::{CONTROL_BYTES_MAX, PeerCall, PeerError, Transport},
     members::Members,
@@ -49,22 +47,27 @@ enum Traffic {
 
 type PeerChannel = MapResponse<Channel, fn(Response<Body>) -> Response<Body>>;
 
-#[derive(Debug)]
 pub(super) struct GrpcTransport {
     members: Arc<Members>,
-    tls: Arc<PeerTls>,
+    dial: Dial,
     election_timeout: Duration,
     runtime: Handle,
     channels: Mutex<HashMap<(u64, Traffic), Channel>>,
     idle_heartbeats: Arc<Mutex<HashMap<u64, HeartbeatStream>>>,
 }
 
+impl fmt::Debug for GrpcTransport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GrpcTransport").finish_non_exhaustive()
+    }
+}
+
 impl GrpcTransport {
-    pub(super) fn new(members: Arc<Members>, config: &Config, tls: Arc<PeerTls>, runtime: Handle) -> GrpcTransport {
+    pub(super) fn new(members: Arc<Members>, config: &Config, dial: Dial, runtime: Handle) -> GrpcTransport {
         let election_timeout = config.election_timeout;
         GrpcTransport {
             members,
-            tls,
+            dial,
             election_timeout,
             runtime,
             channels: Mutex::default(),
@@ -73,8 +76,8 @@ impl GrpcTransport {
     }
 
     fn new_channel(&self, id: u64, traffic: Traffic) -> Channel {
-        let (members, tls, limit) = (Arc::clone(&self.members), self.tls.clone(), self.election_timeout);
-        let connector = Arc::new(Connector { members, id, tls, limit, last_failure: Mutex::default() });
+        let (members, dial, limit) = (Arc::clone(&self.members), Arc::clone(&self.dial), self.election_timeout);
+        let connector = Arc::new(Connector { members, id, dial, last_failure: Mutex::default() });
         let _context = self.runtime.enter();
         // The connector ignores this URL, because the URLs of a member can change.
         let mut endpoint = Endpoint::from_static("http://peer");
@@ -199,9 +202,7 @@ fn peer_error(status: Status) -> PeerError {
 struct Connector {
     members: Arc<Members>,
     id: u64,
-    tls: Arc<PeerTls>,
-    /// Time limit for the TCP connection to each URL of the member.
-    limit: Duration,
+    dial: Dial,
     last_failure: Mutex<Option<(Instant, String)>>,
 }
 
@@ -212,8 +213,7 @@ impl Connector {
         }
         let mut errors = Vec::new();
         for url in self.members.peer_urls(self.id) {
-            let tls = Arc::clone(&self.tls);
-            match dial(&url, self.limit, move || tls.for_dialing().map_err(io::Error::other)).await {
+            match (self.dial)(url.clone()).await {
                 Ok(stream) => return Ok(stream),
                 Err(error) => errors.push(format!("{url}: {error}")),
             }

@@ -8,16 +8,22 @@ mod client;
 mod heartbeats;
 mod protocol;
 mod routes;
+#[cfg(test)]
+mod sim;
 mod tls;
 
-use std::{io, sync::Arc, thread};
+use std::{io, sync::Arc, thread, time::Duration};
 
 use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::{accept::PeerListener, client::GrpcTransport, routes::Handlers, tls::PeerTls};
-use super::net::listener::{Acceptor, ListenSocket, Protocols};
+use super::net::{
+    dial::dial,
+    listener::{Acceptor, ListenSocket, Protocols},
+};
 use crate::{
+    client::Dial,
     config::{Config, TlsPolicy},
     consensus::{PeerCall, Transport},
     members::Members,
@@ -64,7 +70,12 @@ impl PeerServer {
             drop(ends);
         })?;
         let handlers = Arc::new(Handlers::new(Arc::clone(&members), metrics));
-        let transport = Arc::new(GrpcTransport::new(members, config, Arc::clone(&tls), handle.clone()));
+        let transport = Arc::new(GrpcTransport::new(
+            members,
+            config,
+            dialer(Arc::clone(&tls), config.election_timeout),
+            handle.clone(),
+        ));
         Ok(PeerServer { handlers, transport, tls, runtime: handle, stop: stop.drop_guard(), stopped })
     }
 
@@ -107,4 +118,12 @@ impl PeerServer {
     pub fn serve(&self, service: PeerService) {
         self.handlers.service.get_or_init(|| service);
     }
+}
+
+/// Returns the function that connects to a member. `limit` is the time for the TCP connection to each URL.
+fn dialer(tls: Arc<PeerTls>, limit: Duration) -> Dial {
+    Arc::new(move |url| {
+        let tls = Arc::clone(&tls);
+        Box::pin(async move { dial(&url, limit, move || tls.for_dialing().map_err(io::Error::other)).await })
+    })
 }

@@ -1,13 +1,14 @@
 //! The scrubber: a thread that reads the data file and the log from the disk, at a limited rate, and verifies them.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::Duration;
 
 use rustix::io::Errno;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use super::Repair;
 use crate::{
     apply::ReplicatedState,
-    background::StopSignal,
     bolt::BoltError,
     member::{Core, Mode, WorkKind},
     mvcc::{FileScrub, MvccError},
@@ -22,7 +23,7 @@ const SCRUB_STEP_BYTES_MAX: u64 = 1 << 20;
 
 pub(crate) struct Scrubber {
     pub(crate) core: Core,
-    pub(crate) stop: StopSignal,
+    pub(crate) stop: CancellationToken,
 }
 
 /// The member is stopping.
@@ -30,27 +31,25 @@ struct Stopped;
 
 impl Scrubber {
     /// Runs until the member stops.
-    pub(crate) fn run(self) {
+    pub(crate) async fn run(self) {
         let config = self.core.settings.integrity;
         let after = |time: Duration| Instant::now().checked_add(time);
         let mut due = config.scrub_interval.and_then(|interval| after(interval.min(FIRST_SCRUB_DELAY)));
         loop {
             if due.is_some_and(|due| due <= Instant::now()) {
                 due = config.scrub_interval.and_then(after);
-                if self.scrub().is_err() {
+                if self.scrub().await.is_err() {
                     return;
                 }
             }
             self.name_keys(false);
             let until_due = due.map_or(Duration::MAX, |due| due.saturating_duration_since(Instant::now()));
-            if self.stop.wait(until_due.min(IDLE_INTERVAL)) {
-                return;
-            }
+            sleep(until_due.min(IDLE_INTERVAL)).await;
         }
     }
 
     /// Makes one pass over both files. The pass over a file ends at its first damage.
-    fn scrub(&self) -> Result<(), Stopped> {
+    async fn scrub(&self) -> Result<(), Stopped> {
         let store = &self.core.admit(WorkKind::Verify).map_err(|_| Stopped)?.store;
         let (faults, (log, purged)) = (store.faults(), self.core.consensus.stored_log());
         let (known, config) = (faults.damage(), self.core.settings.integrity);
@@ -61,13 +60,12 @@ impl Scrubber {
             bytes_done += bytes;
             self.core.metrics.scrub_progress.set((bytes_done as f64 / bytes_total.max(1) as f64).min(0.99));
             self.name_keys(false);
-            let pause = Duration::from_secs_f64(bytes as f64 / config.scrub_bytes_per_second as f64);
-            if self.stop.wait(pause) { Err(Stopped) } else { Ok(()) }
+            sleep(Duration::from_secs_f64(bytes as f64 / config.scrub_bytes_per_second as f64))
         };
         let (mut file, step_bytes) = (FileScrub::new(), (config.scrub_bytes_per_second / 8).min(SCRUB_STEP_BYTES_MAX));
         let in_file = loop {
             match file.step(store, step_bytes) {
-                Ok(Some(bytes)) => pace(bytes)?,
+                Ok(Some(bytes)) => pace(bytes).await,
                 Ok(None) => break None,
                 Err(error) if error.is_damage() || is_unreadable(&error) => break Some(error.to_string()),
                 Err(error) => {
@@ -80,7 +78,7 @@ impl Scrubber {
         let mut log = log.scrub(purged);
         let in_log = loop {
             match log.step() {
-                Ok(Some(bytes)) => pace(bytes)?,
+                Ok(Some(bytes)) => pace(bytes).await,
                 Ok(None) => break None,
                 Err(error) if error.is_damage() => break Some(error.to_string()),
                 Err(error) => {
@@ -95,10 +93,7 @@ impl Scrubber {
         in_log.into_iter().for_each(|what| faults.report(what, true));
         self.name_keys(true);
         self.core.metrics.scrub_progress.set(1.0);
-        self.core
-            .metrics
-            .scrub_completed
-            .set(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed());
+        self.core.metrics.scrub_completed.set(self.core.clock().unix_time().as_secs().cast_signed());
         Ok(())
     }
 
@@ -110,7 +105,7 @@ impl Scrubber {
         if self.core.mode() == Mode::Quarantined {
             return;
         }
-        let Some(keys) = store.find_damaged_keys(&|| self.stop.wait(Duration::ZERO)) else { return };
+        let Some(keys) = store.find_damaged_keys(&|| self.stop.is_cancelled()) else { return };
         let is_new = damage.keys.as_ref() != Some(&keys);
         faults.set_damaged_keys(keys);
         if let Some(report) = Repair(self.core.clone()).damage().filter(|_| is_new) {

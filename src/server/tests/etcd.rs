@@ -85,7 +85,9 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 fn assert_refused_and_unchanged(root: &Path) {
     let before = contents(root);
     for wal_dir in [None, Some(&*root.join("wal"))] {
-        let error = open_files(&disk(), &settings(&root.join("data"), wal_dir), &Metrics::new()).map(drop).unwrap_err();
+        let error = open_files(&RealHost(disk()), &settings(&root.join("data"), wal_dir), &Metrics::new())
+            .map(drop)
+            .unwrap_err();
         assert!(error.to_string().contains("belongs to etcd"), "{wal_dir:?}: {error}");
         assert!(contents(root) == before, "{wal_dir:?}: files have changed");
     }
@@ -242,7 +244,7 @@ fn no_new_store_is_created_inside_the_directories_of_etcd() {
     for (data_dir, wal_dir) in [("data/member", None), ("data/member/snap", None), ("wal", None), ("new", Some("data"))]
     {
         let settings = settings(&root.path().join(data_dir), wal_dir.map(|dir| root.path().join(dir)).as_deref());
-        let error = open_files(&disk(), &settings, &Metrics::new()).map(drop).unwrap_err();
+        let error = open_files(&RealHost(disk()), &settings, &Metrics::new()).map(drop).unwrap_err();
         assert!(error.to_string().contains(" belongs to "), "{data_dir}: {error}");
         assert!(contents(root.path()) == before, "{data_dir}: files have changed");
     }
@@ -260,7 +262,7 @@ fn a_restored_member_starts_with_another_token_but_not_with_other_members() {
     (options.members, options.cluster_token) = (settings.initial_cluster.clone(), "of-the-restore".into());
     let restored = offline::restore_file(&disk(), &options, &|_, _| ()).unwrap();
     let cluster_id = |settings: &Settings| {
-        open_files(&disk(), settings, &Metrics::new()).map(|(_, state)| state.members.cluster_id())
+        open_files(&RealHost(disk()), settings, &Metrics::new()).map(|(_, state)| state.members.cluster_id())
     };
     let mut other = settings.clone();
     other.initial_cluster.insert("b".into(), vec!["http://c:1".into()]);

@@ -29,7 +29,7 @@ async fn errors_of_the_first_start_stop_only_a_member_without_data() {
 
         // The first start ends before it creates the log, and then before it writes an entry.
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        let (data_dir, state) = open_files(&disk, &valid, &Metrics::new()).unwrap();
+        let (data_dir, state) = open_files(&RealHost(disk.clone()), &valid, &Metrics::new()).unwrap();
         let (log_dir, ids) = (data_dir.wal_dir(), [state.members.local_id(), state.members.cluster_id()]);
         state.hub.close();
         state.store.close().unwrap();

@@ -6,11 +6,12 @@ mod files;
 mod first_start;
 mod fuzz;
 mod life;
+mod sim;
 mod unsynced;
 
 use std::path::Path;
 
-use super::{engine::open_files, *};
+use super::{data_dir::DataDir, engine::open_files, *};
 use crate::{
     bolt::{self, Db},
     config::{AUTH_TOKEN_TTL_DEFAULT, AuthTokens, AutoCompaction, ListenAddress, ListenUrl},

@@ -7,12 +7,12 @@ use tokio::time::Instant;
 
 use crate::clock::Clock;
 
-pub(super) struct Clocks {
+pub(crate) struct Clocks {
     start: Instant,
     /// Time by which all wall clocks were set forward.
-    pub(super) step: Mutex<Duration>,
+    pub(crate) step: Mutex<Duration>,
     /// Time by which the wall clock of a machine is further ahead.
-    pub(super) skews: Mutex<BTreeMap<u64, Duration>>,
+    pub(crate) skews: Mutex<BTreeMap<u64, Duration>>,
     /// A deliberate defect: the monotonic clocks follow the wall clocks.
     follows_wall_clock: bool,
 }
@@ -20,16 +20,16 @@ pub(super) struct Clocks {
 struct MachineClock(Arc<Clocks>, u64);
 
 impl Clocks {
-    pub(super) fn new(follows_wall_clock: bool) -> Arc<Clocks> {
+    pub(crate) fn new(follows_wall_clock: bool) -> Arc<Clocks> {
         Arc::new(Clocks { start: Instant::now(), step: Mutex::default(), skews: Mutex::default(), follows_wall_clock })
     }
 
-    pub(super) fn of(self: &Arc<Self>, id: u64) -> Arc<dyn Clock> {
+    pub(crate) fn of(self: &Arc<Self>, id: u64) -> Arc<dyn Clock> {
         Arc::new(MachineClock(Arc::clone(self), id))
     }
 
     /// Returns the time of a wall clock without skew.
-    pub(super) fn unix_time(&self) -> Duration {
+    pub(crate) fn unix_time(&self) -> Duration {
         self.start.elapsed() + *self.step.lock()
     }
 }

@@ -93,14 +93,14 @@ pub(super) struct Deletion {
 }
 
 /// Returns the seeds that `REVGATE_SEEDS` selects, for example `7` or `1..1000`.
-pub(super) fn seeds() -> std::ops::RangeInclusive<u64> {
+pub(crate) fn seeds() -> std::ops::RangeInclusive<u64> {
     let text = std::env::var("REVGATE_SEEDS").unwrap_or_else(|_| "1".into());
     let (first, last) = text.split_once("..").unwrap_or((&text, &text));
     first.parse().unwrap()..=last.parse().unwrap()
 }
 
 /// Runs a test in simulated time.
-pub(super) fn simulate<T: Send + 'static>(seed: u64, test: impl Future<Output = T> + Send + 'static) -> T {
+pub(crate) fn simulate<T: Send + 'static>(seed: u64, test: impl Future<Output = T> + Send + 'static) -> T {
     crate::clock::watchdog::arm();
     crate::consensus::sim::IS_SIMULATED.set(true);
     fastrand::seed(seed);
@@ -326,8 +326,9 @@ impl Cluster {
         let disks = (disk, LogDisk { sync_time: sync_time.subscribe(), skips_sync, power: power.clone() });
         let transport = Arc::new(Endpoint { id, network: Arc::clone(&self.network), power: power.clone() });
         let engine = (state.store.clone(), Applier::new(state.clone(), &config, &metrics));
-        let consensus =
-            Consensus::start_simulated(self.options(id), transport, disks, engine, metrics.clone(), &pause).await;
+        let consensus = Consensus::start_simulated(self.options(id), transport, disks, engine, metrics.clone(), &pause)
+            .await
+            .expect("I4: the log matches the backend file");
         let services = Services::with_settings(&config, state.clone(), consensus.clone(), link, &metrics);
         self.extension.iter().for_each(|extension| extension.start(&services, &metrics, &power));
 

@@ -8,15 +8,15 @@
 
 mod backup;
 mod clients;
-mod clock;
-mod cluster;
+pub(crate) mod clock;
+pub(crate) mod cluster;
 mod differences;
 mod episodes;
 mod features;
 mod followers;
 mod gate;
 mod health;
-mod history;
+pub(crate) mod history;
 mod locks;
 mod lost_log_ends;
 mod membership;

@@ -1,0 +1,55 @@
+//! Runs the peer server on the caller's runtime, over connections in memory.
+
+use std::sync::Arc;
+
+use tokio::{
+    io::{DuplexStream, duplex},
+    runtime::Handle,
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    PeerServer,
+    accept::PeerListener,
+    client::GrpcTransport,
+    routes::{self, Handlers, Identified},
+    tls::PeerTls,
+};
+use crate::{
+    client::Dial,
+    config::{Config, TlsPolicy},
+    members::Members,
+    metrics::Metrics,
+};
+
+impl PeerServer {
+    /// Creates a server that ends with `stop`, and that sets `stop` when it is closed.
+    pub(crate) fn simulated(
+        config: &Config,
+        members: Arc<Members>,
+        metrics: &Metrics,
+        dial: Dial,
+        stop: CancellationToken,
+    ) -> PeerServer {
+        PeerServer {
+            handlers: Arc::new(Handlers::new(Arc::clone(&members), metrics)),
+            transport: Arc::new(GrpcTransport::new(members, config, dial, Handle::current())),
+            tls: Arc::new(PeerTls::new(config, &TlsPolicy::default(), metrics).expect("no certificates")),
+            runtime: Handle::current(),
+            stopped: stop.clone(),
+            stop: stop.drop_guard(),
+        }
+    }
+
+    /// Returns a function that connects to this server until it is closed.
+    pub(crate) fn simulated_port(&self, config: &Config) -> impl Fn() -> Option<DuplexStream> + use<> {
+        let (handlers, stop, config) = (Arc::downgrade(&self.handlers), self.stopped.clone(), config.clone());
+        move || {
+            let handlers = handlers.upgrade().filter(|_| !stop.is_cancelled())?;
+            let (listener, (near, far)) = (PeerListener::new(routes::router(&handlers), &config), duplex(1 << 20));
+            let serve = async move { listener.serve(near, &Identified::default()).await };
+            tokio::spawn(stop.clone().run_until_cancelled_owned(serve));
+            Some(far)
+        }
+    }
+}

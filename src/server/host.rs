@@ -1,0 +1,115 @@
+//! The machine on which a member runs: its disk, clock, peer port and threads. The simulation replaces it.
+
+use std::{
+    fmt::Debug,
+    io,
+    sync::Arc,
+    thread::{self, JoinHandle},
+};
+
+use futures_util::future::BoxFuture;
+use tokio::runtime::Builder;
+
+use super::{error::ServerError, listen};
+use crate::{
+    api::{PeerServer, Serves},
+    apply::{Applier, ReplicatedState},
+    background,
+    clock::{Clock, SystemClock},
+    config::{Config, Settings},
+    consensus::{Consensus, ConsensusError, ConsensusOptions, Transport},
+    disk::Disk,
+    members::Members,
+    metrics::Metrics,
+};
+
+/// The parts from which a host starts Raft.
+pub(super) struct RaftParts {
+    pub(super) transport: Arc<dyn Transport>,
+    pub(super) options: ConsensusOptions,
+    pub(super) state: ReplicatedState,
+    pub(super) applier: Applier,
+    pub(super) metrics: Metrics,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Priority {
+    Normal,
+    Low,
+}
+
+pub(super) trait Host: Debug + Send + Sync {
+    fn disk(&self) -> &Arc<dyn Disk>;
+
+    fn clock(&self) -> Arc<dyn Clock>;
+
+    /// Returns a server that can call the members. Its port is still closed.
+    fn start_peers(
+        &self,
+        members: Arc<Members>,
+        settings: &Settings,
+        metrics: &Metrics,
+    ) -> Result<PeerServer, ServerError>;
+
+    fn open_peer_port(&self, server: &PeerServer, config: &Config) -> Result<(), ServerError>;
+
+    fn start_raft(&self, parts: RaftParts) -> BoxFuture<'_, Result<Consensus, ConsensusError>>;
+
+    /// Runs a task that may wait for the disk. Returns its thread, if it has one.
+    fn spawn(&self, name: &str, priority: Priority, task: BoxFuture<'static, ()>)
+    -> io::Result<Option<JoinHandle<()>>>;
+}
+
+#[derive(Debug)]
+pub(super) struct RealHost(pub(super) Arc<dyn Disk>);
+
+impl Host for RealHost {
+    fn disk(&self) -> &Arc<dyn Disk> {
+        &self.0
+    }
+
+    fn clock(&self) -> Arc<dyn Clock> {
+        Arc::new(SystemClock::new())
+    }
+
+    fn start_peers(
+        &self,
+        members: Arc<Members>,
+        settings: &Settings,
+        metrics: &Metrics,
+    ) -> Result<PeerServer, ServerError> {
+        PeerServer::with_policy(settings, &settings.tls.peers, members, metrics).map_err(ServerError::Peers)
+    }
+
+    fn open_peer_port(&self, server: &PeerServer, config: &Config) -> Result<(), ServerError> {
+        let listeners = listen::bind(&config.peers.listen_urls, "--listen-peer-urls")?;
+        let listeners = listeners.into_iter().map(|listener| listener.into_http(Serves::Everything).0);
+        server
+            .listen(listeners.map(|listener| (listener.socket, listener.protocols)).collect(), config)
+            .map_err(ServerError::Peers)
+    }
+
+    fn start_raft(&self, parts: RaftParts) -> BoxFuture<'_, Result<Consensus, ConsensusError>> {
+        let RaftParts { transport, options, state, applier, metrics } = parts;
+        Box::pin(async move {
+            Consensus::start_with_peers(transport, options, Arc::clone(&self.0), state.store, applier, &metrics).await
+        })
+    }
+
+    fn spawn(
+        &self,
+        name: &str,
+        priority: Priority,
+        task: BoxFuture<'static, ()>,
+    ) -> io::Result<Option<JoinHandle<()>>> {
+        // The thread builds its runtime, because an async caller could not drop it after a failed spawn.
+        let run = || match Builder::new_current_thread().enable_time().build() {
+            Ok(runtime) => runtime.block_on(task),
+            Err(error) => tracing::error!(%error, "failed to start a check of the files"),
+        };
+        match priority {
+            Priority::Normal => thread::Builder::new().name(name.into()).spawn(run).map(Some),
+            Priority::Low => background::spawn(name, run).map(Some),
+        }
+    }
+}
