@@ -380,6 +380,15 @@ groups:
           summary: A revgate member has replaced damaged data.
           description: "{{ $labels.instance }} has set damaged files aside. Its disk or its memory may be failing."
           runbook_url: grafana/runbook.md#revgaterepaired
+      - alert: RevgateRepairsRepeated
+        expr: |
+          revgate_recent_repairs{job=~".*revgate.*"} > 1
+        labels:
+          severity: warning
+        annotations:
+          summary: A revgate member is damaged again and again.
+          description: "{{ $labels.instance }} has needed {{ $value }} repairs in a row. Replace its disk."
+          runbook_url: grafana/runbook.md#revgaterepairsrepeated
       - alert: RevgateRepairStuck
         expr: |
           revgate_repairing{job=~".*revgate.*"} == 1

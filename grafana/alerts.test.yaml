@@ -1301,6 +1301,27 @@ tests:
       - eval_time: 370m
         alertname: RevgateRepaired
         exp_alerts: []
+  - name: 'RevgateRepairsRepeated fires from the second repair'
+    interval: 1m
+    input_series:
+      - series: 'revgate_recent_repairs{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1x10 2x10
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: RevgateRepairsRepeated
+        exp_alerts: []
+      - eval_time: 12m
+        alertname: RevgateRepairsRepeated
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: A revgate member is damaged again and again.
+              description: "revgate-0 has needed 2 repairs in a row. Replace its disk."
+              runbook_url: grafana/runbook.md#revgaterepairsrepeated
   - name: 'RevgateRepairStuck fires after 30 minutes'
     interval: 1m
     input_series:

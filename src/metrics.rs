@@ -304,6 +304,8 @@ metrics! {
         "Unix time at which this member last set damaged files aside; 0 if it keeps no such files."
     );
     repairing: IntGauge = gauge("revgate_repairing", "1 from the start of a repair until the member votes again.");
+    recent_repairs: IntGauge =
+        gauge("revgate_recent_repairs", "Repairs of this member in a row, each within a week of the one before.");
     backup_enabled: IntGauge = gauge("revgate_backup_enabled", "1 if this member has a URL for the continuous backup.");
     backup_uploading: IntGauge = gauge("revgate_backup_uploading", "1 while this member is responsible for the backup.");
     backup_lag: Gauge = float_gauge(

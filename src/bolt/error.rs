@@ -125,6 +125,11 @@ impl BoltError {
         )
     }
 
+    /// Returns true if the disk has failed a read.
+    pub(crate) fn is_unreadable(&self) -> bool {
+        matches!(self, BoltError::Io { action, source, .. } if crate::disk::is_failed_read(action, source))
+    }
+
     #[cold]
     pub(super) fn damaged(path: &Path, page: u64, problem: impl Into<String>) -> BoltError {
         BoltError::DamagedPage { path: path.to_owned(), page, problem: problem.into() }

@@ -37,18 +37,20 @@ impl Db {
         Ok(pages.filter(|((cached, stored), _)| cached != stored).map(|(_, page)| page).collect())
     }
 
-    /// Returns a description if the file was removed, replaced or truncated, so that the next open would not find the
-    /// commits of this handle.
+    /// Returns a description while the name of the file does not lead to it.
+    pub(crate) fn absence(&self) -> Option<String> {
+        let (own, path) = (fstat(self.inner.file.descriptor()).ok()?, self.path().display());
+        match stat(self.path()).map_err(io::Error::from) {
+            Err(error) => (error.kind() == io::ErrorKind::NotFound).then(|| format!("{path} was removed")),
+            Ok(named) => {
+                ((named.st_dev, named.st_ino) != (own.st_dev, own.st_ino)).then(|| format!("{path} was replaced"))
+            }
+        }
+    }
+
+    /// Returns a description if the file was truncated or overwritten, so that it lacks the commits of this handle.
     pub(crate) fn loss(&self) -> Option<String> {
         let (inner, path) = (&*self.inner, self.path().display());
-        let own = fstat(inner.file.descriptor()).ok()?;
-        match stat(&inner.path).map_err(io::Error::from) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Some(format!("{path} was removed")),
-            Ok(named) if (named.st_dev, named.st_ino) != (own.st_dev, own.st_ino) => {
-                return Some(format!("{path} was replaced"));
-            }
-            _ => {}
-        }
         let _writer = inner.writer.try_lock()?;
         let (meta, is_poisoned) = {
             let state = inner.state.lock();

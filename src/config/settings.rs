@@ -39,6 +39,8 @@ pub struct Settings {
     pub(crate) follow: Option<FollowConfig>,
     /// Time for which this member must run a new release before the feature level rises.
     pub(crate) upgrade_hold: Duration,
+    /// Id of the cluster that has replaced this member, until the data has arrived. No flag sets this.
+    pub(crate) repairing_from: Option<u64>,
 }
 
 /// The etcd that a member follows.
@@ -112,6 +114,7 @@ impl From<Config> for Settings {
             integrity: IntegrityConfig::default(),
             backup: None,
             follow: None,
+            repairing_from: None,
             upgrade_hold: Duration::from_secs(24 * 3600),
         }
     }

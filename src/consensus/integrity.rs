@@ -1,8 +1,10 @@
 //! Stops a member whose files are damaged, or whose past contradicts that of its leader.
 
+use std::{sync::atomic::Ordering, time::Duration};
+
 use tokio::time::Instant;
 
-use super::{handle::Consensus, read_index::wait_until_applied};
+use super::{handle::Consensus, network::transport::PeerCall, read_index::wait_until_applied};
 use crate::{mvcc::LogPosition, proto::peerpb as pb, wal::EntryReader};
 
 /// Returns true if no log can contain both positions.
@@ -12,7 +14,7 @@ fn contradicts(applied: LogPosition, other: pb::Position) -> bool {
 }
 
 impl Consensus {
-    /// Stops the member as after a fatal failure. Its files must not be used again.
+    /// Stops the member as after a fatal failure. Its files must be replaced, or verified by a new start.
     pub(crate) fn condemn(&self, reason: String) {
         self.inner.member.status.condemn(reason);
     }
@@ -40,11 +42,13 @@ impl Consensus {
         if term < status.term() || !positions.into_iter().any(|position| contradicts(applied, position)) {
             return true;
         }
-        status.condemn(format!(
+        let reason = format!(
             "the leader of term {term} lacks entry {} of term {}, which this member has applied: other members have \
              lost writes, or have started from older copies",
             applied.index, applied.term
-        ));
+        );
+        self.inner.store.faults().set_difference(Some(reason.clone()));
+        status.condemn(reason);
         false
     }
 
@@ -60,6 +64,21 @@ impl Consensus {
     /// Returns a reader of the log on the disk, and the index of the last purged entry.
     pub(crate) fn stored_log(&self) -> (EntryReader, u64) {
         self.inner.member.log.stored()
+    }
+
+    /// Returns true if a snapshot has not fit on the disk since the last call.
+    pub(crate) fn take_refused_snapshot(&self) -> bool {
+        self.inner.member.status.has_refused_snapshot.swap(false, Ordering::Relaxed)
+    }
+
+    /// Returns true if a leader has called within this time.
+    pub(crate) fn has_heard_within(&self, limit: Duration) -> bool {
+        self.inner.member.status.has_heard_within(limit)
+    }
+
+    /// Asks the process at the peer URL of a member for its claim. See [`Transport::claim`](super::Transport::claim).
+    pub(crate) fn claim_of(&self, member_id: u64) -> PeerCall<Option<u64>> {
+        self.inner.member.leadership.peers.transport.claim(member_id)
     }
 
     /// Returns true while a snapshot arrives or replaces the data file.

@@ -3,6 +3,7 @@
 //! The Raft library keeps reporting the last known leader, even if that leader lost its quorum long ago. This module
 //! reports a leader only while that leader is in contact with the other members, and this member can call it.
 
+mod disk_faults;
 pub(super) mod election_timer;
 pub(super) mod elections;
 pub(super) mod log_survey;
@@ -17,7 +18,6 @@ use tokio::{
 
 use self::log_survey::LogSurvey;
 use super::{
-    log::log_store::LogStore,
     member_status::MemberStatus,
     network::peers::{Peers, SLOW_CALL_ELECTION_TIMEOUTS},
     state_machine::RaftHandle,
@@ -232,22 +232,6 @@ impl Leadership {
                 Ok(()) => return tracing::info!(to = format!("{id:x}"), reason, "transferred the leadership"),
                 Err(ApiError::BadLeaderTransferee) => {}
                 Err(error) => return tracing::warn!(%error, reason, "failed to transfer the leadership"),
-            }
-        }
-    }
-
-    /// Transfers the leadership whenever the disk of this member is full or hangs, unless all disks have that problem.
-    pub(super) async fn resign_on_disk_faults(&self, log: &LogStore, is_disk_full: impl Fn() -> bool) {
-        let (mut durable, mut since) = (0, Instant::now());
-        loop {
-            sleep(self.heartbeat_interval).await;
-            if log.durable_index() != durable || durable >= self.status.last_log() {
-                (durable, since) = (log.durable_index(), Instant::now());
-            }
-            if since.elapsed() >= self.election_timeout {
-                self.resign(durable + 1, "a WAL sync is taking too long").await;
-            } else if is_disk_full() {
-                self.resign(0, "the disk is full").await;
             }
         }
     }

@@ -8,18 +8,24 @@
 //! stop before an added voter or a new leader takes effect.
 
 use std::{
+    io,
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
     time::Duration,
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::{sync::SetOnce, time::Instant};
+use tokio::{
+    sync::SetOnce,
+    time::{Instant, sleep},
+};
 
 use super::{
     leadership::election_timer::ElectionTimer,
     types::{Membership, Vote, is_sole_voter},
 };
-use crate::mvcc::LogPosition;
+use crate::{mvcc::LogPosition, wal::WalError};
+
+const FAILED_READ_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(super) struct MemberStatus {
@@ -42,6 +48,12 @@ pub(super) struct MemberStatus {
     overdue: AtomicU64,
     is_retiring: AtomicBool,
     is_condemned: AtomicBool,
+    /// True while committed entries or applied changes wait without progress.
+    pub(super) is_apply_stuck: AtomicBool,
+    /// Set when the disk fails to read entries for a follower.
+    pub(super) has_failed_read: AtomicBool,
+    /// Set when a snapshot does not fit on the disk.
+    pub(super) has_refused_snapshot: AtomicBool,
     pub(super) failure: SetOnce<String>,
 }
 
@@ -214,6 +226,17 @@ impl MemberStatus {
 
     pub(super) fn set_last_log(&self, index: u64) {
         self.last_log.store(index, Ordering::Release);
+    }
+
+    /// Pauses after the disk has failed to read entries for a follower, which can wait. Returns all other errors.
+    pub(super) async fn outlast_failed_read(&self, error: io::Error) -> io::Result<()> {
+        let Some(WalError::Io { .. }) = error.get_ref().and_then(|cause| cause.downcast_ref()) else {
+            return Err(error);
+        };
+        tracing::warn!(%error, "failed to read entries for a follower, will retry");
+        self.has_failed_read.store(true, Ordering::Relaxed);
+        sleep(FAILED_READ_PAUSE).await;
+        Ok(())
     }
 
     /// Records a fatal failure. Only the first reason is kept.

@@ -353,7 +353,7 @@ impl Tasks {
                 async {
                     self.members.first_peer().wait().await;
                     tokio::join!(
-                        self.leadership.resign_on_disk_faults(&self.log, || self.is_disk_full()),
+                        self.leadership.resign_on_disk_faults(&self.log, &self.store, || self.is_disk_full()),
                         self.leadership.confirm_leader()
                     );
                 },

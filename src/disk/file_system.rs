@@ -93,6 +93,12 @@ pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge)
 }
 
+/// Returns true if the disk has failed an action that changes nothing, and that may therefore be repeated.
+pub(crate) fn is_failed_read(action: &str, error: &io::Error) -> bool {
+    let is_read = ["reading", "opening", "asking"].iter().any(|verb| action.starts_with(verb));
+    is_read && Errno::from_io_error(error) == Some(Errno::IO)
+}
+
 /// Adds the number of requested bytes to the message of an error that reports a full disk. Returns other errors
 /// unchanged.
 pub fn with_needed_bytes(source: io::Error, bytes: u64) -> io::Error {

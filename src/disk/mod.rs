@@ -17,6 +17,9 @@ pub(crate) mod sim;
 mod unnamed;
 mod unsynced;
 
+pub(crate) use self::{
+    file_system::is_failed_read, reservation::reservation_limit, unnamed::UnnamedFile, unsynced::UnsyncedDisk,
+};
 pub use self::{
     file_system::{
         Disk, File, OpenMode, ZEROS_BYTES_MAX, create_dir_durably, durable_rename, grow, is_full, sync_parent,
@@ -24,4 +27,3 @@ pub use self::{
     },
     real::RealDisk,
 };
-pub(crate) use self::{reservation::reservation_limit, unnamed::UnnamedFile, unsynced::UnsyncedDisk};

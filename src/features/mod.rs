@@ -51,7 +51,7 @@ impl Features {
         Features {
             backup: Arc::new(Backup::new(core.clone())),
             migration: Migration { core: core.clone(), link },
-            repair: Repair(core.clone()),
+            repair: Repair::new(core.clone()),
             upgrade: Arc::new(Upgrade::new(core.clone())),
             usage: UsageService { core: core.clone(), monitor: Arc::default() },
         }

@@ -144,6 +144,13 @@ impl Core {
                 Read | Watch | Deliver | Write | Renew | CleanUp | Expire | ChangeUsers | ChangeQuotas | Import
                 | TakeOver => following(&self.cause(mode)),
             },
+            Suspended => match work {
+                // The next start might lack these changes.
+                Write | Expire | ChangeUsers | ChangeQuotas | Join | Defragment | TakeOver => Wait,
+                // The open files are intact, and a snapshot may be the last way to save them.
+                Identify | Login | StaleRead | Read | ReadUsers | Watch | Deliver | Renew | CleanUp | Membership
+                | Hash | Snapshot | BackUp | Import | Control | Verify => self.decide(self.mode_with_files(), work),
+            },
             Quarantined => match work {
                 // Operators need these to find and remove the member that differs.
                 Identify | Login | Membership | Hash | Control | Verify => Allow,

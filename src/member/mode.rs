@@ -27,6 +27,7 @@ pub(crate) enum Mode {
     ReadOnly,
     Unlinked,
     Detached,
+    Suspended,
     Quarantined,
     Failed,
 }
@@ -43,6 +44,7 @@ impl Mode {
             Mode::ReadOnly => "read_only",
             Mode::Unlinked => "unlinked",
             Mode::Detached => "detached",
+            Mode::Suspended => "suspended",
             Mode::Quarantined => "quarantined",
             Mode::Failed => "failed",
         }
@@ -58,8 +60,16 @@ pub(super) struct ModeState {
 }
 
 impl Core {
-    /// Returns the mode that the facts imply. The first match counts.
+    /// Returns the mode that the facts imply.
     fn derive_mode(&self) -> Mode {
+        match self.mode_with_files() {
+            Mode::Serving | Mode::Following if self.state.store.faults().is_missing() => Mode::Suspended,
+            mode => mode,
+        }
+    }
+
+    /// Returns the mode that the facts imply while no file is missing. The first match counts.
+    pub(super) fn mode_with_files(&self) -> Mode {
         let (store, follow) = (&self.state.store, &self.members.follow);
         // Read first: apply sets the gaps before it sets this flag, and records a takeover before it clears it.
         let is_following = follow.is_active();
@@ -90,6 +100,7 @@ impl Core {
             Mode::ReadOnly => "the copy of etcd is complete, and --follow-read-only is set".into(),
             Mode::Unlinked => "the other members follow an etcd: start this member with --follow".into(),
             Mode::Detached => self.members.follow.get().and_then(|record| record.stop_reason).unwrap_or_default(),
+            Mode::Suspended => faults.error().unwrap_or_default(),
             Mode::Quarantined => faults.damage().map(|damage| damage.what).or(faults.difference()).unwrap_or_default(),
             Mode::Failed => self.consensus.failed().now_or_never().unwrap_or_default(),
         }

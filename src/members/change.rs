@@ -27,9 +27,11 @@ impl Members {
     /// Adds, promotes and removes members so that the list equals a Raft membership. Cannot fail, because the
     /// membership is already in effect.
     pub fn set_membership(&self, all: &BTreeMap<u64, NewMember>, voters: &BTreeSet<u64>) -> Vec<BucketWrite> {
-        let removed = self.list().into_iter().filter(|member| !all.contains_key(&member.id));
-        let mut writes: Vec<_> = removed.flat_map(|member| self.remove(member.id)).collect();
+        let removed = Vec::from_iter(self.list().into_iter().filter(|member| !all.contains_key(&member.id)));
+        let mut writes: Vec<_> = removed.iter().flat_map(|member| self.remove(member.id)).collect();
         for (&id, added) in all {
+            let former = removed.iter().find(|former| former.peer_urls.iter().any(|url| added.peer_urls.contains(url)));
+            self.former_names.write().extend(former.map(|former| (id, former.name.clone())));
             let new = || Member { id, peer_urls: added.peer_urls.clone(), ..Member::default() };
             writes.push(self.set(Member { is_learner: !voters.contains(&id), ..self.get(id).unwrap_or_else(new) }));
         }
@@ -79,6 +81,7 @@ impl Members {
     fn remove(&self, id: u64) -> [BucketWrite; 2] {
         self.by_id.write().remove(&id);
         self.appended_urls.write().remove(&id);
+        self.former_names.write().remove(&id);
         self.removed.write().insert(id);
         let key = Bytes::from(bucket_key(id));
         [

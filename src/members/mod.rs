@@ -14,7 +14,7 @@ mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::atomic::AtomicU64,
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
@@ -65,6 +65,15 @@ pub struct Member {
     pub client_urls: Vec<String>,
 }
 
+/// A record of the bucket `members`. etcd and older releases ignore the further field.
+#[derive(Serialize, Deserialize)]
+struct StoredMember {
+    #[serde(flatten)]
+    member: Member,
+    #[serde(rename = "revgateFormerName", default, skip_serializing_if = "Option::is_none")]
+    former_name: Option<String>,
+}
+
 /// Returns the id of an initial member: the first 8 bytes, big-endian, of SHA-1(concatenated sorted peer URLs + cluster
 /// token). Members that are added later get random ids.
 pub fn member_id(peer_urls: &[String], cluster_token: &str) -> u64 {
@@ -101,6 +110,9 @@ pub struct Members {
     pub(crate) quotas: Quotas,
     /// Peer URLs from log entries that may not be applied yet. Raft uses a membership as soon as it is in the log.
     appended_urls: RwLock<BTreeMap<u64, Vec<String>>>,
+    /// For each learner that has not started yet, the name of the member that it replaces.
+    former_names: RwLock<BTreeMap<u64, String>>,
+    may_be_copy: AtomicBool,
     has_peers: SetOnce<()>,
     is_local_removed: SetOnce<()>,
 }
@@ -121,6 +133,8 @@ impl Members {
             follow: FollowState::default(),
             quotas: Quotas::default(),
             appended_urls: RwLock::default(),
+            former_names: RwLock::default(),
+            may_be_copy: false.into(),
             has_peers: SetOnce::new(),
             is_local_removed: SetOnce::new(),
         };
@@ -195,7 +209,9 @@ impl Members {
     pub fn restore(&self, stored: &[(Bytes, Bytes)]) -> Result<(), String> {
         let members = stored.iter().map(|(key, value)| decode(key, value)).collect::<Result<Vec<_>, _>>()?;
         if !members.is_empty() {
-            *self.by_id.write() = members.into_iter().map(|m| (m.id, m)).collect();
+            *self.former_names.write() =
+                members.iter().filter_map(|m| Some((m.member.id, m.former_name.clone()?))).collect();
+            *self.by_id.write() = members.into_iter().map(|m| (m.member.id, m.member)).collect();
         }
         self.notify();
         Ok(())
@@ -237,9 +253,28 @@ impl Members {
         self.by_id.read().get(&id).cloned()
     }
 
+    /// Returns a member as operators know it: a replacement has the name of its predecessor until it has started.
+    pub(crate) fn named(&self, member: Member) -> Member {
+        match self.former_names.read().get(&member.id).filter(|_| member.name.is_empty()) {
+            Some(name) => Member { name: name.clone(), ..member },
+            None => member,
+        }
+    }
+
+    /// Returns true if the flags give another peer URL than the data, and no member has called this process yet.
+    pub(crate) fn may_be_copy(&self) -> bool {
+        self.may_be_copy.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_may_be_copy(&self, may_be_copy: bool) {
+        self.may_be_copy.store(may_be_copy, Ordering::Relaxed);
+    }
+
     /// Adds or replaces a member. Returns the change to store.
     pub fn set(&self, member: Member) -> BucketWrite {
-        let json = serde_json::to_vec(&member).expect("numbers, strings and lists of them always have a JSON form");
+        let former_name = self.former_names.read().get(&member.id).filter(|_| member.name.is_empty()).cloned();
+        let json = serde_json::to_vec(&StoredMember { member: member.clone(), former_name })
+            .expect("numbers, strings and lists of them always have a JSON form");
         let key = bucket_key(member.id);
         self.by_id.write().insert(member.id, member);
         self.notify();
@@ -264,14 +299,14 @@ fn bucket_key(id: u64) -> String {
     format!("{id:x}")
 }
 
-fn decode(key: &[u8], value: &[u8]) -> Result<Member, String> {
+fn decode(key: &[u8], value: &[u8]) -> Result<StoredMember, String> {
     let shown = key.escape_ascii();
-    let member: Member =
+    let stored: StoredMember =
         serde_json::from_slice(value).map_err(|e| format!("members bucket: record of member {shown}: {e}"))?;
-    if bucket_key(member.id).as_bytes() != key {
-        return Err(format!("members bucket: record of member {shown} is about member {:x}", member.id));
+    if bucket_key(stored.member.id).as_bytes() != key {
+        return Err(format!("members bucket: record of member {shown} is about member {:x}", stored.member.id));
     }
-    Ok(member)
+    Ok(stored)
 }
 
 /// Reads `null` as the default value. Go's encoder writes `null` for an empty list.

@@ -41,13 +41,32 @@ pub(crate) enum DamageExtent {
     Structure,
 }
 
-/// The known faults. Thread-safe.
+/// A check that reads the files.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum FileCheck {
+    LogEnd,
+    Scrub,
+}
+
+#[derive(Debug, Default)]
+struct Found {
+    damage: Option<Damage>,
+    /// Description of a difference from other members.
+    difference: Option<String>,
+    /// Description of an open file whose name no longer leads to it.
+    missing: Option<String>,
+    /// The current error of each [`FileCheck`].
+    read_errors: [Option<String>; 2],
+    do_read_errors_last: bool,
+}
+
+/// The known faults, and the errors that may still pass. Thread-safe.
 #[derive(Debug)]
 pub(crate) struct Faults {
-    /// The damage, and the description of a difference from other members.
-    found: Mutex<(Option<Damage>, Option<String>)>,
-    /// Cached because every request checks it.
+    found: Mutex<Found>,
+    // Cached because every request checks them.
     is_any: AtomicBool,
+    is_missing: AtomicBool,
     gauge: IntGauge,
     /// Wakes one task when damage is found.
     pub(crate) new_damage: Notify,
@@ -55,24 +74,31 @@ pub(crate) struct Faults {
 
 impl Faults {
     pub(super) fn new(gauge: IntGauge) -> Faults {
-        Faults { found: Mutex::default(), is_any: AtomicBool::new(false), gauge, new_damage: Notify::new() }
+        Faults {
+            found: Mutex::default(),
+            is_any: false.into(),
+            is_missing: false.into(),
+            gauge,
+            new_damage: Notify::new(),
+        }
     }
 
+    /// Returns true if data is damaged or differs.
     pub(crate) fn is_any(&self) -> bool {
         self.is_any.load(Ordering::Acquire)
     }
 
     pub(crate) fn damage(&self) -> Option<Damage> {
-        self.found.lock().0.clone()
+        self.found.lock().damage.clone()
     }
 
     pub(crate) fn difference(&self) -> Option<String> {
-        self.found.lock().1.clone()
+        self.found.lock().difference.clone()
     }
 
     /// Records damage, unless some is already known. Damage in the data file replaces damage in the log.
     pub(crate) fn report(&self, what: String, is_in_log: bool) {
-        self.change(|(damage, _)| {
+        self.change(|Found { damage, .. }| {
             if damage.as_ref().is_none_or(|known| known.is_in_log && !is_in_log) {
                 tracing::error!(what, "found damage");
                 *damage = Some(Damage { what, is_in_log, keys: None });
@@ -90,23 +116,51 @@ impl Faults {
     }
 
     pub(crate) fn set_damaged_keys(&self, keys: DamagedKeys) {
-        self.change(|(damage, _)| damage.iter_mut().for_each(|damage| damage.keys = Some(keys.clone())));
+        self.change(|Found { damage, .. }| damage.iter_mut().for_each(|damage| damage.keys = Some(keys.clone())));
     }
 
     /// Forgets the damage, after a verification of all files has found none.
     pub(crate) fn clear_damage(&self) {
-        self.change(|(damage, _)| *damage = None);
+        self.change(|Found { damage, .. }| *damage = None);
     }
 
     pub(crate) fn set_difference(&self, what: Option<String>) {
-        self.change(|(_, difference)| *difference = what);
+        self.change(|found| found.difference = what);
     }
 
-    fn change(&self, change: impl FnOnce(&mut (Option<Damage>, Option<String>))) {
+    pub(crate) fn is_missing(&self) -> bool {
+        self.is_missing.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_missing(&self, what: Option<String>) {
+        self.change(|found| found.missing = what);
+    }
+
+    pub(crate) fn set_read_error(&self, check: FileCheck, error: Option<String>) {
+        self.change(|found| found.read_errors[check as usize] = error);
+    }
+
+    /// Returns a description while a file is missing or unreadable.
+    pub(crate) fn error(&self) -> Option<String> {
+        let found = self.found.lock();
+        found.missing.iter().chain(found.read_errors.iter().flatten()).next().cloned()
+    }
+
+    pub(crate) fn set_lasting(&self, is_lasting: bool) {
+        self.change(|found| found.do_read_errors_last = is_lasting);
+    }
+
+    /// Returns a description if a file has been unreadable for long enough to count as damaged.
+    pub(crate) fn lasting_error(&self) -> Option<String> {
+        self.error().filter(|_| self.found.lock().do_read_errors_last)
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Found)) {
         let mut found = self.found.lock();
         change(&mut found);
-        let is_any = found.0.is_some() || found.1.is_some();
+        let is_any = found.damage.is_some() || found.difference.is_some();
         self.is_any.store(is_any, Ordering::Release);
-        self.gauge.set(is_any.into());
+        self.is_missing.store(found.missing.is_some(), Ordering::Release);
+        self.gauge.set((is_any || found.do_read_errors_last).into());
     }
 }

@@ -81,7 +81,7 @@ pub use write_txn::{DeleteOutcome, PutOutcome, WriteTxn};
 
 pub(crate) use self::{
     batches::Past,
-    faults::{DamageExtent, Faults},
+    faults::{DamageExtent, Faults, FileCheck},
     journal::{Batch, Position},
     offline::{
         rebuild::{

@@ -51,7 +51,12 @@ impl Store {
         &self.shared().faults
     }
 
-    /// Returns a description if the file was removed, replaced or truncated.
+    /// Returns a description while the file is removed or replaced.
+    pub(crate) fn file_absence(&self) -> Option<String> {
+        self.shared().db().ok()?.absence()
+    }
+
+    /// Returns a description if the file was truncated or overwritten.
     pub(crate) fn file_loss(&self) -> Option<String> {
         self.shared().db().ok()?.loss()
     }

@@ -7,6 +7,9 @@ use prost::Message;
 
 use super::peerpb::MemberReport;
 
+/// The mode of a member that has closed its files, and waits for its repair.
+pub(crate) const WAITING_MODE: &str = "waiting";
+
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Profile {
     #[prost(message, optional, boxed, tag = "1")]

@@ -21,14 +21,15 @@ use super::error::ServerError;
 use crate::{
     api::PeerServer,
     apply::ReplicatedState,
-    config::{Config, FirstStart},
+    config::{Config, FirstStart, Settings},
     consensus::{ConsensusError, Identity, PeerCall},
     disk::{self, Disk, OpenMode},
+    features::repair::REMOVED_REFUSAL,
     members::{Member, Members},
     mvcc::LogPosition,
     proto::peerpb::{
         BootstrapRecord, ControlRequest, ControlResponse, Empty, JoinRequest, control_request::Request,
-        control_response::Response,
+        control_response::Response, join_request::Repair,
     },
     wal::Wal,
 };
@@ -45,7 +46,7 @@ pub(super) async fn run(
     wal_dir: &Path,
     state: &ReplicatedState,
     peers: &PeerServer,
-    config: &Config,
+    config: &Settings,
 ) -> Result<Option<Identity>, ServerError> {
     // The record is in the directory of the log, so that it is lost together with the log.
     let file = RecordFile { disk: &**disk, path: wal_dir.join("bootstrap") };
@@ -77,8 +78,9 @@ pub(super) async fn run(
         peers.set_bootstrap_record(record.clone());
     }
 
-    let discovery =
-        Discovery { peers, config, mode, is_restored, local_id, incarnation: own, data_hash: record.data_hash };
+    // The peers refuse a new id to an incarnation that they have recorded.
+    let incarnation = if mode == FirstStart::Join { fastrand::u64(1..) } else { own };
+    let discovery = Discovery { peers, config, mode, is_restored, local_id, incarnation, data_hash: record.data_hash };
     let others = state.members.list().into_iter().filter(|member| member.id != local_id);
     let mut outcomes: FuturesUnordered<_> = others.map(|member| discovery.wait_for(member)).collect();
     while let Some(outcome) = outcomes.try_next().await? {
@@ -126,7 +128,7 @@ enum Outcome {
 
 struct Discovery<'a> {
     peers: &'a PeerServer,
-    config: &'a Config,
+    config: &'a Settings,
     mode: FirstStart,
     is_restored: bool,
     local_id: u64,
@@ -140,6 +142,9 @@ impl Discovery<'_> {
         loop {
             let error = match self.ask(&member).await? {
                 Ok(outcome) => return Ok(outcome),
+                Err(error) if error.contains(REMOVED_REFUSAL) => {
+                    return Err(ServerError::Removed { id: self.local_id });
+                }
                 Err(error) => error,
             };
             if Instant::now() >= report_at {
@@ -180,7 +185,7 @@ impl Discovery<'_> {
     }
 
     async fn join(&self, via: &Member) -> Result<Outcome, String> {
-        let Config { name, initial_cluster, initial_cluster_token, .. } = self.config;
+        let Config { name, initial_cluster, initial_cluster_token, .. } = &**self.config;
         let peer_urls = initial_cluster.get(name).cloned().unwrap_or_default();
         let listed_urls = initial_cluster.values().flatten().cloned().collect();
         let request = JoinRequest {
@@ -188,8 +193,8 @@ impl Discovery<'_> {
             name: name.clone(),
             peer_urls,
             cluster_token: initial_cluster_token.clone(),
-            repair: None,
-            incarnation: if self.mode == FirstStart::Join { 0 } else { self.incarnation },
+            repair: self.config.repairing_from.map(|cluster_id| Repair { cluster_id, may_rejoin: false }),
+            incarnation: self.incarnation,
         };
         match self.call(self.peers.join(via.id, request)).await? {
             Response::Membership(ids) => {

@@ -10,7 +10,7 @@ use std::{
 
 use super::{
     error::{ServerError, WalDirProblem},
-    layout::{DB_FILE, LOCK_FILE, MEMBER_DIR, REMOVED_MEMBER_PREFIX, SNAP_DIR, UNFINISHED_MEMBER_DIR, WAL_DIR},
+    layout::{DB_FILE, LOCK_FILE, MEMBER_DIR, SNAP_DIR, UNFINISHED_MEMBER_DIR, WAL_DIR},
     start_check::{self, LinkState, LogPlace},
     wal_link,
 };
@@ -118,18 +118,6 @@ impl DataDir {
 
     pub(super) fn db_path(&self) -> PathBuf {
         self.path.join(MEMBER_DIR).join(DB_FILE)
-    }
-
-    /// Renames the directory of a removed member, so that the next start finds no data. Returns the new path.
-    /// That start also moves a separate log aside.
-    pub(super) fn set_aside(self, disk: &dyn Disk, member_id: u64) -> Result<PathBuf, ServerError> {
-        let aside = self.path.join(format!("{REMOVED_MEMBER_PREFIX}{member_id:x}"));
-        let renamed = disk.rename(&self.path.join(MEMBER_DIR), &aside).and_then(|()| disk.sync_dir(&self.path));
-        renamed.map(|()| aside).map_err(|source| ServerError::DataDir {
-            path: self.path,
-            action: "rename `member` in",
-            source,
-        })
     }
 
     /// Releases the data dir, and removes the process id from the lock file.

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future;
+use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
@@ -13,6 +14,7 @@ use super::{
     monitor::Monitor,
     peers,
     peers::PeerPort,
+    repair::site::Site,
     stored_state::StoredState,
     token_provider,
 };
@@ -26,6 +28,7 @@ use crate::{
     disk::Disk,
     features::{backup::BackupThreads, follow::Link, upgrade::saved_run_time},
     lease::Lessor,
+    member::Core,
     memory::{CATCH_UP_BYTES_MAX, JOURNAL_BYTES_MAX, WATCH_STREAM_BYTES_MAX},
     metrics::Metrics,
     mvcc::{LogPosition, ReclaimOptions, Store, StoreOptions},
@@ -48,7 +51,9 @@ const CATCH_UP_REVISIONS_MAX: usize = 256;
 /// The layers below the client-facing server.
 #[derive(Debug)]
 pub(super) struct Engine {
+    site: Arc<Site>,
     peers: PeerPort,
+    late_answer: AbortOnDropHandle<()>,
     announcing: AbortOnDropHandle<()>,
     tasks: BackgroundTasks,
     monitor: Monitor,
@@ -62,12 +67,12 @@ pub(super) struct Engine {
 impl Engine {
     /// Opens the files, starts Raft and the services, and waits until the member may serve clients.
     pub(super) async fn start(
-        host: &Arc<dyn Host>,
+        site: &Arc<Site>,
         config: &Settings,
         client_urls: Vec<String>,
         metrics: &Metrics,
     ) -> Result<Engine, ServerError> {
-        let (disk, member_dir) = (host.disk(), config.data_dir.join(layout::MEMBER_DIR));
+        let (host, disk, member_dir) = (&site.host, site.host.disk(), config.data_dir.join(layout::MEMBER_DIR));
         let run_time = saved_run_time(&member_dir.join(layout::HOLD_FILE), &member_dir.join(layout::DB_FILE));
         let download_path = member_dir.join(layout::SOURCE_SNAPSHOT_FILE);
         let link = |follow| dialer(follow).map(|dial| Link::new(config, follow, dial, download_path.clone()));
@@ -78,6 +83,7 @@ impl Engine {
         };
         // Only a crash leaves this file.
         drop(std::fs::remove_file(download_path));
+        state.store.faults().set_difference(site.memory.lock().difference.clone());
         let peers = PeerPort::connect(host, &data_dir.wal_dir(), &mut state, config, metrics).await?;
         let parts = RaftParts {
             transport: peers.server.transport(),
@@ -91,6 +97,7 @@ impl Engine {
         let services = Services::with_settings(config, state.clone(), consensus.clone(), link, metrics);
         let upgrade = Arc::clone(&services.features.upgrade);
         *upgrade.earlier.lock() = run_time;
+        services.features.repair.site.get_or_init(|| site.clone());
         let comparison = services.features.repair.compare_at_start();
         peers.server.serve(services.peer.clone());
         let tasks = BackgroundTasks::start(config, &services);
@@ -100,14 +107,18 @@ impl Engine {
             future::join(announce, comparison).await;
         };
         let (announcing, members) = (AbortOnDropHandle::new(tokio::spawn(announce)), Arc::clone(&state.members));
-        let monitor = Monitor::start(&**host, config, (&state, &consensus, &services), metrics)
-            .map_err(|error| ServerError::Worker(error.to_string()))?;
+        let monitor = Monitor::start(site, &services).map_err(|error| ServerError::Worker(error.to_string()))?;
         let backup = config.backup.as_ref().map(|backup| BackupThreads::start(backup, &services.features.backup));
         let backup =
             backup.transpose().map_err(|error| ServerError::Worker(format!("cannot start the backup: {error}")))?;
         let backup = backup.unwrap_or_default();
         let mut engine = Engine {
+            site: Arc::clone(site),
             peers,
+            late_answer: AbortOnDropHandle::new(tokio::spawn(await_late_answer(
+                Arc::clone(site),
+                services.core.clone(),
+            ))),
             announcing,
             tasks,
             monitor,
@@ -139,6 +150,7 @@ impl Engine {
                 Err(if is_repairable { ServerError::NeedsRepair { damage: reason } } else { ConsensusError::Raft(reason).into() })
             }
             _ = members.local_removal().wait() => engine.stop(()).await.and(Err(ServerError::Removed { id: members.local_id() })),
+            () = peers::orphaned(&consensus, &members, config) => engine.stop(()).await.and(Err(ServerError::NoSnapshot { id: members.local_id() })),
             () = catch_up => if config.follow.is_none() || engine.state.can_follow() {
                 Ok(engine)
             } else {
@@ -155,12 +167,18 @@ impl Engine {
     /// Waits until this member is removed from its cluster.
     pub(super) async fn removed(&self) {
         self.state.members.local_removal().wait().await;
+        // The removal may be the member's own repair, which continues as a failure.
+        if self.site.requested_for().is_some() {
+            std::future::pending::<()>().await;
+        }
     }
 
     /// Closes all layers after a failure, without a further commit.
     pub(super) async fn abandon(self, threads: impl Sized) {
-        drop((self.announcing, self.tasks, threads));
+        drop((self.announcing, self.late_answer, self.tasks, threads));
         drop(self.consensus.shutdown().await);
+        self.site.memory.lock().difference = self.state.store.faults().difference();
+        self.site.memory.lock().log = Some(self.consensus.stored_log().0);
         self.peers.server.close().await;
         self.state.hub.close();
         let (monitor, backup, store) = (self.monitor, self.backup, self.state.store.clone());
@@ -175,7 +193,7 @@ impl Engine {
 
     /// Closes all layers in order. Dropping `threads` must stop the threads that have served clients.
     pub(super) async fn stop(self, threads: impl Sized) -> Result<(), ServerError> {
-        drop(self.announcing);
+        drop((self.announcing, self.late_answer));
         // The worker threads must run until the keys of clients that waited for a lock or an election are deleted.
         self.tasks.stop().await;
         drop(threads);
@@ -196,6 +214,26 @@ impl Engine {
             tracing::warn!(%error, "failed to store the time since the upgrade, the next start begins the hold again");
         }
         self.data_dir.release()
+    }
+}
+
+/// Continues the repair if the leader executes a request that the member had given up.
+async fn await_late_answer(site: Arc<Site>, core: Core) {
+    let Some(damage) = site.requested_for() else { return };
+    let expire = async {
+        sleep(2 * core.request_timeout).await;
+        while core.consensus.catch_up().await.is_err() || core.members.local_removal().initialized() {
+            sleep(core.settings.election_timeout).await;
+        }
+        if let Ok(Err(error)) = spawn_blocking(move || site.set_requested_for(None)).await {
+            tracing::warn!(%error, "failed to record that the request for a repair has expired");
+            std::future::pending::<()>().await;
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = core.members.local_removal().wait() => core.consensus.condemn(damage),
+        () = expire => {}
     }
 }
 

@@ -134,6 +134,16 @@ pub enum ServerError {
          members are a majority"
     )]
     NeedsRepair { damage: String },
+    /// The files are damaged, and belong to a member with another name and another peer URL.
+    #[error(
+        "{damage}; these are the files of member {original}, and only that member can ask for its repair: use its \
+         --name and peer URL, or read the data with revgate snapshot restore {} --data-dir NEW",
+        db_path.display()
+    )]
+    DamagedCopy { damage: String, original: String, db_path: PathBuf },
+    /// The member has joined a cluster, but no leader has sent its data.
+    #[error("no leader has sent data to the new member {id:x}")]
+    NoSnapshot { id: u64 },
     /// Log entries are missing between the log and the data file.
     #[error(
         "the log in {} does not match the data file {}: {what}; restore both from the same backup, or restore a snapshot",
@@ -234,7 +244,7 @@ pub struct DamagedLog {
 }
 
 impl ServerError {
-    /// Returns a description without advice if the data file or the log is damaged.
+    /// Returns a description without advice if the data file or the log is damaged or unreadable.
     pub(super) fn damage(&self) -> Option<String> {
         match self {
             ServerError::Bolt(error) if error.is_damage() => Some(error.to_string()),
@@ -243,7 +253,17 @@ impl ServerError {
             ServerError::LogDamaged(log) => Some(log.damage.to_string()),
             ServerError::Consensus(ConsensusError::Wal(error @ WalError::Damaged { .. })) => Some(error.to_string()),
             ServerError::NeedsRepair { damage } => Some(damage.clone()),
-            _ => None,
+            _ => self.may_pass().then(|| self.to_string()),
+        }
+    }
+
+    /// Returns true if a file is only missing or unreadable.
+    pub(super) fn may_pass(&self) -> bool {
+        match self {
+            ServerError::Bolt(error) => error.is_unreadable(),
+            ServerError::Consensus(ConsensusError::Wal(error)) => error.is_unreadable(),
+            ServerError::LogDamaged(log) => matches!(log.damage, WalError::Missing { .. }),
+            _ => false,
         }
     }
 

@@ -69,7 +69,10 @@ pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config)
     if is_new && cluster_id != configured.cluster_id() {
         return Err(ServerError::OtherCluster);
     }
-    let all = Members::new(cluster_id, local_id, if is_new { configured.list() } else { stored.list() });
+    let all = Members::new(cluster_id, local_id, if is_new { configured.list() } else { Vec::new() });
+    if !is_new {
+        all.restore(&pairs(&read, buckets::MEMBERS)?).map_err(damaged)?;
+    }
     restore_cluster(&all, &read)?;
     if all.feature_level() > FEATURE_LEVEL {
         return Err(ServerError::NewerCluster { level: all.feature_level() });

@@ -13,6 +13,8 @@ pub(super) const REPAIR_FILE: &str = "repair.json";
 
 /// A copy of the member list, relative to [`MEMBER_DIR`].
 pub(super) const ROSTER_FILE: &str = "members.json";
+/// The recent repairs, relative to [`MEMBER_DIR`].
+pub(super) const REPAIRS_FILE: &str = "repairs.json";
 /// Description of the damage, relative to a directory that a repair has set aside.
 pub(super) const DAMAGE_FILE: &str = "damage.txt";
 /// Directory of the data file, relative to [`MEMBER_DIR`].

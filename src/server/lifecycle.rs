@@ -1,44 +1,114 @@
-//! The starts of a member within one process.
+//! The starts of a member within one process, and what it does between them.
+//!
+//! A member that has closed its files asks for a repair and tries to open them in turns, so it never needs a restart
+//! by hand.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc, time::Duration};
 
-use super::{data_dir::DataDir, engine::Engine, error::ServerError, host::Host, repair, roster::Roster};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    data_dir,
+    engine::Engine,
+    error::ServerError,
+    host::Host,
+    layout::{DB_FILE, MEMBER_DIR},
+    repair::{
+        kept, plan,
+        request::{Closed, Outcome},
+        site::{Memory, Site},
+    },
+    roster::Roster,
+};
 use crate::{
+    client::Backoff,
     config::{FirstStart, Settings},
+    features::repair::ERROR_TIME_MAX,
     metrics::Metrics,
 };
+
+/// Pause between two starts while the files are missing or unreadable.
+const ERROR_PAUSE: Duration = Duration::from_millis(500);
 
 /// Decides what precedes each attempt to start the engine.
 #[derive(Debug)]
 pub(super) struct Lifecycle {
-    host: Arc<dyn Host>,
-    pub(super) config: Settings,
+    pub(super) site: Arc<Site>,
+    /// Settings of the current attempt.
     used: Settings,
-    is_repairing: bool,
+    closed: Option<Closed>,
+    /// Times for which the member asks for a repair before it opens its files again.
+    patience: Backoff,
+    /// Duration of the last attempt, which reads the whole data file.
+    attempt_time: Duration,
+    failing_since: Option<Instant>,
+    /// True once this process has belonged to the cluster. `--rejoin` never takes back a later removal.
+    was_member: bool,
     is_rejoining: bool,
-    damage: Option<(Roster, String)>,
+}
+
+fn patience(config: &Settings) -> Backoff {
+    Backoff::new(3 * config.election_timeout, 12 * config.election_timeout)
 }
 
 impl Lifecycle {
     pub(super) fn new(host: Arc<dyn Host>, config: Settings) -> Lifecycle {
-        Lifecycle { host, used: config.clone(), config, is_repairing: false, is_rejoining: false, damage: None }
+        Lifecycle {
+            site: Arc::new(Site::new(host, config.clone())),
+            patience: patience(&config),
+            used: config,
+            closed: None,
+            attempt_time: Duration::ZERO,
+            failing_since: None,
+            was_member: false,
+            is_rejoining: false,
+        }
     }
 
     /// Waits until an attempt is due.
     pub(super) async fn prepare(&mut self) -> Result<(), ServerError> {
-        if let Some((roster, damage)) = self.damage.take() {
-            if self.is_repairing {
-                tokio::time::sleep(self.config.election_timeout).await;
-            }
-            repair::begin(&*self.host, &self.config, roster, damage).await?;
-            self.is_rejoining = false;
+        let is_restart_planned = mem::take(&mut self.site.memory.lock().is_restart_planned);
+        if let Some(closed) = self.closed.take().filter(|_| !is_restart_planned) {
+            self.reopen_or_replace(closed).await?;
         }
-        if !self.is_rejoining {
-            let repairing = repair::resume(&**self.host.disk(), &self.config)?;
-            self.is_repairing = repairing.is_some();
-            self.used = repairing.unwrap_or_else(|| self.config.clone());
+        self.used = plan::resume(&self.site)?.unwrap_or_else(|| self.site.config.clone());
+        if self.is_rejoining && self.used.peers.first_start == FirstStart::Create {
+            self.used.peers.first_start = FirstStart::Join;
         }
         Ok(())
+    }
+
+    async fn reopen_or_replace(&mut self, closed: Closed) -> Result<(), ServerError> {
+        let (config, id) = (&self.site.config, closed.roster.local_id);
+        let original = closed.roster.local().filter(|local| !local.name.is_empty() && local.name != config.name);
+        if let Some(original) = original.filter(|_| closed.roster.has_other_urls(config)) {
+            let db_path = config.data_dir.join(MEMBER_DIR).join(DB_FILE);
+            return Err(ServerError::DamagedCopy { damage: closed.damage, original: original.name.clone(), db_path });
+        }
+        if !config.integrity.repairs {
+            return Err(ServerError::NeedsRepair { damage: closed.damage });
+        }
+        if closed.may_be_intact {
+            if self.failing_since.is_none() {
+                tracing::warn!(error = closed.damage, "cannot verify a file, will look again");
+            }
+            if self.failing_since.get_or_insert_with(Instant::now).elapsed() < ERROR_TIME_MAX {
+                sleep(ERROR_PAUSE).await;
+                return Ok(());
+            }
+            tracing::error!(what = closed.damage, "found damage");
+        }
+        match closed.request(&self.site, self.patience.next_pause().max(self.attempt_time)).await? {
+            Outcome::Replaced => self.forget_files(),
+            Outcome::Removed => self.rejoin(id)?,
+            Outcome::LookAgain => tracing::info!("no repair is possible yet, opening the files again"),
+        }
+        Ok(())
+    }
+
+    fn forget_files(&mut self) {
+        *self.site.memory.lock() = Memory::default();
+        (self.patience, self.failing_since, self.was_member) = (patience(&self.site.config), None, true);
     }
 
     /// Makes an attempt. Returns `None` if another one must follow.
@@ -47,44 +117,86 @@ impl Lifecycle {
         client_urls: Vec<String>,
         metrics: &Metrics,
     ) -> Result<Option<Engine>, ServerError> {
-        metrics.repairing.set(self.is_repairing.into());
-        let (disk, config) = (self.host.disk(), &mut self.used);
-        let may_rejoin = config.peers.rejoin && !self.is_rejoining;
-        match Engine::start(&self.host, config, client_urls, metrics).await {
-            Ok(engine) => {
-                if std::mem::take(&mut self.is_repairing) {
-                    repair::finish(&**disk, &config.data_dir)?;
+        let (begun, is_repairing) = (Instant::now(), self.used.repairing_from.is_some());
+        metrics.repairing.set(is_repairing.into());
+        let started = Engine::start(&self.site, &self.used, client_urls, metrics).await;
+        self.attempt_time = if is_repairing || started.is_ok() { Duration::ZERO } else { begun.elapsed() };
+        match (started, self.site.requested_for()) {
+            (Ok(engine), _) => {
+                if self.used.repairing_from.take().is_some() {
+                    plan::remove(&self.site)?;
                 }
+                (self.was_member, self.failing_since) = (true, None);
                 return Ok(Some(engine));
             }
-            Err(removed @ ServerError::Removed { .. }) if may_rejoin && !config.first_start_errors.is_empty() => {
-                let reasons = config.first_start_errors.iter().cloned().chain([removed.to_string()]).collect();
-                return Err(ServerError::FirstStart { data_dir: config.data_dir.clone(), reasons });
-            }
-            Err(ServerError::Removed { id }) if may_rejoin && config.initial_cluster.len() > 1 => {
-                let path = DataDir::open(disk, config)?.set_aside(&**disk, id)?;
-                tracing::warn!(former_data = %path.display(), "member was removed from the cluster, joining again");
-                (config.peers.first_start, self.is_rejoining) = (FirstStart::Join, true);
-            }
-            Err(error) => {
-                let Some(damage) = error.damage().filter(|_| !config.peers.force_new_cluster) else {
-                    return Err(error);
-                };
-                let Some(roster) = Roster::find(disk, config).filter(Roster::has_other_voters) else {
-                    return Err(error);
-                };
-                if !matches!(error, ServerError::NeedsRepair { .. }) {
-                    tracing::error!(what = damage, "found damage");
-                }
-                self.damage = Some((roster, damage));
-            }
+            (Err(ServerError::Removed { .. }), Some(damage)) => self.fail(ServerError::NeedsRepair { damage })?,
+            (Err(ServerError::Removed { id }), None) => self.rejoin(id)?,
+            (Err(ServerError::NoSnapshot { id }), _) => self.start_over(id)?,
+            (Err(error), _) => self.fail(error)?,
         }
         Ok(None)
     }
 
+    /// Returns the error of a start, unless other members can repair its cause.
+    fn fail(&mut self, error: ServerError) -> Result<(), ServerError> {
+        let Some(damage) = error.damage().filter(|_| !self.used.peers.force_new_cluster) else { return Err(error) };
+        let Some(roster) = self.roster().filter(Roster::has_other_voters) else { return Err(error) };
+        let may_be_intact = error.may_pass();
+        if !may_be_intact && !matches!(error, ServerError::NeedsRepair { .. }) {
+            tracing::error!(what = damage, "found damage");
+        }
+        self.closed = Some(Closed { roster, damage, may_be_intact });
+        Ok(())
+    }
+
+    fn roster(&self) -> Option<Roster> {
+        let roster = Roster::find(self.site.host.disk(), &self.used)?;
+        Some(Roster { cluster_id: self.used.repairing_from.unwrap_or(roster.cluster_id), ..roster })
+    }
+
+    /// Sets the files of a removed member aside if its flags ask for that. Otherwise returns the error.
+    fn rejoin(&mut self, id: u64) -> Result<(), ServerError> {
+        let (disk, config, removed) = (self.site.disk(), &self.site.config, ServerError::Removed { id });
+        let (data_dir, may_rejoin) = (&config.data_dir, config.peers.rejoin && !self.was_member);
+        if may_rejoin && !config.first_start_errors.is_empty() {
+            let reasons = config.first_start_errors.iter().cloned().chain([removed.to_string()]).collect();
+            return Err(ServerError::FirstStart { data_dir: data_dir.clone(), reasons });
+        }
+        if !may_rejoin || config.initial_cluster.len() <= 1 {
+            return Err(removed);
+        }
+        let _lock = data_dir::lock_existing(disk, data_dir)?;
+        if self.used.repairing_from.is_some() {
+            plan::remove(&self.site)?;
+        }
+        let failed = |source| ServerError::DataDir { path: data_dir.clone(), action: "rename `member` in", source };
+        let path = data_dir.join(kept::new_name(disk, data_dir, id).map_err(failed)?);
+        kept::rename(disk, data_dir, &path).map_err(failed)?;
+        tracing::warn!(former_data = %path.display(), "member was removed from the cluster, joining again");
+        self.is_rejoining = true;
+        self.forget_files();
+        Ok(())
+    }
+
+    /// Discards the id of a learner that has never had data or a vote. Its cluster may no longer exist.
+    fn start_over(&self, id: u64) -> Result<(), ServerError> {
+        let (disk, config, reason) = (self.site.disk(), &self.site.config, ServerError::NoSnapshot { id }.to_string());
+        tracing::warn!("{reason}, asking the other members again");
+        let _lock = data_dir::lock_existing(disk, &config.data_dir)?;
+        let failed = |source| ServerError::DataDir { path: config.data_dir.clone(), action: "empty", source };
+        let path = config.data_dir.join(kept::new_name(disk, &config.data_dir, id).map_err(failed)?);
+        kept::set_aside(disk, config, &path, &reason).map_err(failed)?;
+        kept::delete(config, &path);
+        Ok(())
+    }
+
     /// Closes an engine whose files are condemned.
-    pub(super) async fn close(&mut self, engine: Engine, threads: impl Sized) {
-        self.damage = Roster::of(&engine.state.members).zip(Some(engine.consensus.failed().await));
+    pub(super) async fn close(&mut self, engine: Engine, threads: impl Sized) -> Result<(), ServerError> {
+        let (members, damage) = (Arc::clone(&engine.state.members), engine.consensus.failed().await);
         engine.abandon(threads).await;
+        let roster =
+            Roster::of(&members).or_else(|| self.roster()).ok_or(ServerError::Removed { id: members.local_id() })?;
+        self.closed = Some(Closed { roster, damage, may_be_intact: false });
+        Ok(())
     }
 }

@@ -127,7 +127,7 @@ impl Server {
     /// Starts a member. If its files are damaged and it belongs to a cluster, replaces them first.
     async fn start_in(mut lifecycle: Lifecycle) -> Result<Server, ServerError> {
         start_blocking_threads().map_err(|error| ServerError::Worker(error.to_string()))?;
-        let config = &lifecycle.config.clone();
+        let config = &lifecycle.site.config.clone();
         let (begun, listeners, metrics, tls, engine) = loop {
             Box::pin(lifecycle.prepare()).await?;
             let (begun, listeners) = (Instant::now(), ClientListeners::bind(config)?);
@@ -230,10 +230,11 @@ impl Server {
     }
 
     /// Stops a member for which [`can_repair`](Server::can_repair) returns true, sets its files aside, and starts it with
-    /// the data of the other members. Waits for as long as they are no intact majority.
+    /// the data of the other members. While no repair is possible, it starts with its own files as soon as they open.
     ///
     /// # Errors
-    /// The member has not failed, `--auto-repair` is off, or the new start fails. The member is then stopped.
+    /// The member has not failed, `--auto-repair` is off, the member was removed, or the new start fails. The member is
+    /// then stopped.
     pub async fn repair(self) -> Result<Server, ServerError> {
         if !self.can_repair() {
             return Err(ConsensusError::Raft("the member has no damage that other members can repair".into()).into());
@@ -243,7 +244,7 @@ impl Server {
         drop(engine.consensus.shutdown().await);
         let threads = http.drain(REPAIR_DRAIN_TIMEOUT).await;
         drop(socket_files);
-        lifecycle.close(engine, threads).await;
+        lifecycle.close(engine, threads).await?;
         Box::pin(Server::start_in(lifecycle)).await
     }
 
@@ -259,7 +260,7 @@ impl Server {
             // Fails the waiting requests, because this member gets no more entries.
             self.engine.consensus.shutdown().await?;
         }
-        let threads = self.http.drain(self.lifecycle.config.drain_timeout).await;
+        let threads = self.http.drain(self.lifecycle.site.config.drain_timeout).await;
         self.engine.stop(threads).await
     }
 }

@@ -5,12 +5,12 @@ use std::{path::Path, sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{bootstrap, error::ServerError, host::Host, identity, tls};
+use super::{bootstrap, error::ServerError, host::Host, identity, roster::Roster, tls};
 use crate::{
     api::PeerServer,
     apply::ReplicatedState,
     config::{Config, FirstStart, ListenUrl, Settings},
-    consensus::ConsensusError,
+    consensus::{Consensus, ConsensusError},
     error::ApiError,
     members::Members,
     metrics::Metrics,
@@ -23,6 +23,9 @@ use crate::{
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum time that a member with data waits to catch up before it serves clients, in election timeouts.
 const CATCH_UP_ELECTION_TIMEOUTS: u32 = 3;
+
+/// Time without a leader after which a member without data begins its first start again, in election timeouts.
+const ORPHAN_ELECTION_TIMEOUTS: u32 = 10;
 
 /// The peer server, and the task that opens the peer port if the port is still closed.
 #[derive(Debug)]
@@ -55,6 +58,7 @@ impl PeerPort {
                 "--initial-cluster lists only this member: add the others, or a lost disk will create a second cluster"
             );
         }
+        state.members.set_may_be_copy(Roster::of(&state.members).is_some_and(|roster| roster.has_other_urls(config)));
         let port = PeerPort::start(host, &state.members, config, metrics)?;
         let Some(identity) = bootstrap::run(disk, wal_dir, state, &port.server, config).await? else { return Ok(port) };
         tracing::info!(member_id = format!("{:x}", identity.member_id), "joined a cluster as a learner");
@@ -135,5 +139,19 @@ pub(super) async fn catch_up(announcing: &mut AbortOnDropHandle<()>, members: &M
             "waiting for the first snapshot: the leader must be able to connect to the peer URL of this member"
         );
         limit = REPORT_INTERVAL;
+    }
+}
+
+/// Resolves if a member has joined a cluster that sends nothing, while its flags also allow it to create one.
+pub(super) async fn orphaned(consensus: &Consensus, members: &Members, config: &Config) {
+    let limit = ORPHAN_ELECTION_TIMEOUTS * config.election_timeout;
+    sleep(limit).await;
+    let may_create = config.peers.first_start == FirstStart::CreateOrJoin && config.initial_cluster.len() > 1;
+    while !may_create
+        || !members.voters().is_empty()
+        || consensus.has_heard_within(limit)
+        || consensus.is_installing_snapshot()
+    {
+        sleep(config.election_timeout).await;
     }
 }

@@ -50,6 +50,22 @@ impl Roster {
         self.members.iter().find(|member| member.id == self.local_id)
     }
 
+    /// Returns true if the flags give none of the peer URLs that this member is listed with.
+    pub(super) fn has_other_urls(&self, config: &Settings) -> bool {
+        let configured = config.initial_cluster.get(&config.name);
+        self.local().zip(configured).is_some_and(|(local, urls)| !urls.iter().any(|url| local.peer_urls.contains(url)))
+    }
+
+    /// Gives this member the peer URLs of its flags. Returns false if they are nothing new.
+    pub(super) fn adopt_urls(&mut self, config: &Settings) -> bool {
+        let urls = config
+            .initial_cluster
+            .get(&config.name)
+            .filter(|_| config.peers.has_advertised_urls && self.has_other_urls(config));
+        let local = self.members.iter_mut().find(|member| member.id == self.local_id);
+        local.zip(urls).map(|(local, urls)| local.peer_urls.clone_from(urls)).is_some()
+    }
+
     pub(super) fn has_other_voters(&self) -> bool {
         self.members.iter().any(|member| member.id != self.local_id && !member.is_learner)
     }
@@ -72,7 +88,11 @@ impl Roster {
 
 /// Reads a small file. Returns `None` if it does not exist.
 pub(super) fn read_json<T: DeserializeOwned>(disk: &dyn Disk, path: &Path) -> io::Result<Option<T>> {
-    if !disk.exists(path).unwrap_or(false) {
+    // The start explains a wrong path.
+    if !disk
+        .exists(path)
+        .or_else(|error| if disk::is_failed_read("reading", &error) { Err(error) } else { Ok(false) })?
+    {
         return Ok(None);
     }
     let file = disk.open(path, OpenMode::Read)?;

@@ -36,7 +36,8 @@ impl ClusterService {
         if request.linearizable {
             self.core.confirm(WorkKind::Membership).await?;
         }
-        let members = self.core.members.list().into_iter().map(wire_member).collect();
+        let members =
+            self.core.members.list().into_iter().map(|member| wire_member(self.core.members.named(member))).collect();
         Ok(pb::MemberListResponse { header: self.header(), members })
     }
 
@@ -70,7 +71,7 @@ impl ClusterService {
         let applied = self.core.propose(caller, Request::MemberUpdate(request)).await;
         change.end(Some(id), applied.as_ref().err());
         let Applied::Members(members) = applied?.response else { return Err(wrong_outcome("member update")) };
-        let members = members.into_iter().map(wire_member).collect();
+        let members = members.into_iter().map(|member| wire_member(self.core.members.named(member))).collect();
         Ok(pb::MemberUpdateResponse { header: self.header(), members })
     }
 
@@ -140,7 +141,7 @@ impl ClusterService {
             self.core.confirm(WorkKind::Membership).await.map_err(|_| ApiError::Timeout)?;
         }
         let members = self.core.members.list().into_iter().filter(|member| !(removes_local && member.id == id));
-        Ok((id, members.map(wire_member).collect()))
+        Ok((id, members.map(|member| wire_member(self.core.members.named(member))).collect()))
     }
 
     /// Returns a header without a revision, as etcd does for membership requests.

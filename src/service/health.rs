@@ -190,8 +190,11 @@ impl HealthService {
         match name {
             DATA_CORRUPTION => {
                 let corrupt = self.core.alarms.is_raised(AlarmType::Corrupt);
-                let damaged =
-                    || (self.core.mode() == Mode::Quarantined).then(|| "the data of this member is damaged".into());
+                let damaged = || match self.core.mode() {
+                    Mode::Quarantined => Some("the data of this member is damaged".into()),
+                    Mode::Suspended => Some("a file of this member is missing".into()),
+                    _ => None,
+                };
                 corrupt.then(|| "alarm activated: CORRUPT".into()).or_else(damaged)
             }
             DISK_SPACE => self.core.consensus.disk_full_reason(),

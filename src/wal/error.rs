@@ -6,7 +6,6 @@ use std::{
     sync::Arc,
 };
 
-use rustix::io::Errno;
 use thiserror::Error;
 
 use crate::disk;
@@ -54,14 +53,19 @@ pub enum WalError {
 }
 
 impl WalError {
-    /// Returns true if records are wrong, missing, or unreadable on the disk.
+    /// Returns true if records are wrong or missing.
     pub(crate) fn is_damage(&self) -> bool {
-        match self {
-            WalError::Io { source, .. } => {
-                source.kind() == io::ErrorKind::NotFound || Errno::from_io_error(source) == Some(Errno::IO)
-            }
-            other => matches!(other, WalError::Damaged { .. } | WalError::Missing { .. }),
-        }
+        matches!(self, WalError::Damaged { .. } | WalError::Missing { .. })
+    }
+
+    /// Returns true if a segment is not at its place.
+    pub(crate) fn is_absence(&self) -> bool {
+        matches!(self, WalError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
+    }
+
+    /// Returns true if the disk has failed a read.
+    pub(crate) fn is_unreadable(&self) -> bool {
+        matches!(self, WalError::Io { action, source, .. } if disk::is_failed_read(action, source))
     }
 
     pub(super) fn is_disk_full(&self) -> bool {

@@ -78,7 +78,7 @@ impl EntryReader {
 
 impl LogScrub {
     /// Verifies the next entries, and the other records before them. Returns the number of bytes read, or `None` at the
-    /// end of the pass.
+    /// end of the pass. After an error, the next call reads the same records.
     pub(crate) fn step(&mut self) -> Result<Option<u64>, WalError> {
         self.next = self.next.max(self.reader.extents.lock().indexes().start);
         let Some((extent, next)) = self.reader.find(self.next).filter(|_| self.next <= self.last) else {
@@ -94,11 +94,11 @@ impl LogScrub {
         let before = self.verified.filter(|before| before.segment == found.segment && before.end <= found.end);
         let (begin, crc) = before.map_or((0, 0), |before| (before.end, before.crc));
         let position = RecordPosition { begin, crc, ..found };
-        self.next = next;
         self.verified = match self.reader.verify(position, true) {
             Err(_) if !self.reader.has_segment(position) => None,
             result => Some(RecordPosition { crc: result?, ..position }),
         };
+        self.next = next;
         Ok(Some(position.end - position.begin))
     }
 }

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::{runtime::Handle, time::Instant};
 use tonic::{
-    ConnectError, Request, Status,
+    Code, ConnectError, Request, Status,
     body::Body,
     client::Grpc,
     transport::{Channel, Endpoint},
@@ -106,24 +106,46 @@ impl GrpcTransport {
         (Grpc::new(MapResponse::new(channel, without_status_details)), request, PathAndQuery::from_static(path))
     }
 
-    pub(super) fn unary<R: Message + Default + 'static>(
+    /// Makes a call whose result says nothing about this member, because the receiver may belong to a former cluster.
+    pub(super) fn probe<R: Message + Default + 'static>(
         &self,
         to: u64,
         path: &'static str,
         message: impl Message + 'static,
     ) -> PeerCall<R> {
-        let is_bulk = path == SNAPSHOT_PATH || message.encoded_len() > CONTROL_BYTES_MAX;
-        let traffic = if is_bulk { Traffic::Bulk } else { Traffic::Control };
-        let (mut client, request, path) = self.prepare((to, traffic), path, message);
-        let members = Arc::clone(&self.members);
+        let call = self.send(to, path, message);
+        Box::pin(async { call.await?.map_err(peer_error) })
+    }
+
+    fn unary<R: Message + Default + 'static>(
+        &self,
+        to: u64,
+        path: &'static str,
+        message: impl Message + 'static,
+    ) -> PeerCall<R> {
+        let (call, members) = (self.send(to, path, message), Arc::clone(&self.members));
         Box::pin(async move {
-            client.ready().await.map_err(|error| PeerError::NotSent(error.to_string()))?;
-            let result = client.unary(request, path, ProstCodec::default()).await;
+            let result = call.await?;
             if result.as_ref().is_err_and(|status| status.message() == protocol::REMOVED) {
                 members.set_local_removed();
             }
             members.set_other_past(to, result.as_ref().is_err_and(|status| status.message() == protocol::OTHER_PAST));
-            Ok(result.map_err(peer_error)?.into_inner())
+            result.map_err(peer_error)
+        })
+    }
+
+    fn send<R: Message + Default + 'static>(
+        &self,
+        to: u64,
+        path: &'static str,
+        message: impl Message + 'static,
+    ) -> PeerCall<Result<R, Status>> {
+        let is_bulk = path == SNAPSHOT_PATH || message.encoded_len() > CONTROL_BYTES_MAX;
+        let traffic = if is_bulk { Traffic::Bulk } else { Traffic::Control };
+        let (mut client, request, path) = self.prepare((to, traffic), path, message);
+        Box::pin(async move {
+            client.ready().await.map_err(|error| PeerError::NotSent(error.to_string()))?;
+            Ok(client.unary(request, path, ProstCodec::default()).await.map(tonic::Response::into_inner))
         })
     }
 
@@ -165,8 +187,14 @@ impl GrpcTransport {
 
 impl Transport for GrpcTransport {
     fn control(&self, to: u64, request: pb::ControlRequest) -> PeerCall<pb::ControlResponse> {
+        use pb::control_request::Request::{Bootstrap, Heartbeat, PreVote, Vote};
         match request.request {
-            Some(pb::control_request::Request::Heartbeat(heartbeat)) => self.heartbeat(to, heartbeat),
+            Some(Heartbeat(heartbeat)) => self.heartbeat(to, heartbeat),
+            Some(Bootstrap(_)) => self.probe(to, CONTROL_PATH, request),
+            // A copy would count the vote of its original a second time.
+            Some(Vote(asked) | PreVote(asked)) if asked.vote.is_some() && self.members.may_be_copy() => {
+                Box::pin(async { Err(PeerError::NotSent("no member has reached this process at its peer URL".into())) })
+            }
             _ => self.unary(to, CONTROL_PATH, request),
         }
     }
@@ -185,6 +213,16 @@ impl Transport for GrpcTransport {
 
     fn profile(&self, to: u64) -> PeerCall<Vec<u8>> {
         self.unary(to, protocol::PROFILE_PATH, pb::Empty {})
+    }
+
+    fn claim(&self, to: u64) -> PeerCall<Option<u64>> {
+        let call = self.send(to, protocol::CLAIM_PATH, pb::Empty {});
+        Box::pin(async {
+            match call.await? {
+                Err(status) if status.code() == Code::Unimplemented => Ok(None),
+                result => result.map(Some).map_err(peer_error),
+            }
+        })
     }
 
     fn reconnect(&self, to: u64) {

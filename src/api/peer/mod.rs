@@ -14,7 +14,10 @@ mod tls;
 
 use std::{io, sync::Arc, thread, time::Duration};
 
-use tokio::runtime::{Builder, Handle};
+use tokio::{
+    runtime::{Builder, Handle},
+    time::Instant,
+};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::{accept::PeerListener, client::GrpcTransport, routes::Handlers, tls::PeerTls};
@@ -28,7 +31,10 @@ use crate::{
     consensus::{PeerCall, Transport},
     members::Members,
     metrics::Metrics,
-    proto::peerpb::{BootstrapRecord, ControlResponse, JoinRequest},
+    proto::{
+        peerpb::{BootstrapRecord, ControlResponse, JoinRequest},
+        profile::Profile,
+    },
     service::PeerService,
 };
 
@@ -101,7 +107,13 @@ impl PeerServer {
 
     /// Sends a request for a member id to the address of the member `via`.
     pub fn join(&self, via: u64, request: JoinRequest) -> PeerCall<ControlResponse> {
-        self.transport.unary(via, protocol::JOIN_PATH, request)
+        *self.handlers.claim.lock() = request.incarnation;
+        self.transport.probe(via, protocol::JOIN_PATH, request)
+    }
+
+    /// Sets the profile with which a member reports on itself while its files are closed.
+    pub(crate) fn set_profile(&self, profile: Profile) {
+        *self.handlers.closed.lock() = Some((profile, Instant::now()));
     }
 
     /// Returns the transport for calls to other members.

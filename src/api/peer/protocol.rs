@@ -9,6 +9,7 @@ pub(super) const CONTROL_PATH: &str = "/peerpb.PeerControl/Call";
 pub(super) const JOIN_PATH: &str = "/peerpb.PeerControl/Join";
 pub(super) const PROFILE_PATH: &str = "/peerpb.PeerControl/Profile";
 pub(super) const CLOCK_PATH: &str = "/peerpb.PeerControl/Clock";
+pub(super) const CLAIM_PATH: &str = "/peerpb.PeerControl/Claim";
 pub(super) const LOG_PATH: &str = "/peerpb.PeerLog/Append";
 pub(super) const SNAPSHOT_PATH: &str = "/peerpb.PeerSnapshot/Send";
 

@@ -19,7 +19,7 @@ use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntCounterVec};
 use prost::Message;
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 use tonic::{Status, Streaming, server::Grpc};
 use tonic_prost::ProstCodec;
 use tower::service_fn;
@@ -28,7 +28,10 @@ use super::protocol::{self, CONTROL_PATH, JOIN_PATH, LOG_PATH, SNAPSHOT_PATH};
 use crate::{
     members::Members,
     metrics::Metrics,
-    proto::peerpb::{self as pb, control_request, control_response},
+    proto::{
+        peerpb::{self as pb, control_request, control_response},
+        profile::Profile,
+    },
     service::PeerService,
 };
 
@@ -43,6 +46,10 @@ const TRANSFER_FRAME_BYTES_MIN: usize = 1 << 10;
 pub(super) struct Handlers {
     pub(super) service: OnceLock<PeerService>,
     pub(super) bootstrap: Mutex<Option<pb::BootstrapRecord>>,
+    /// The incarnation with which this process has requested an id, or 0.
+    pub(super) claim: Mutex<u64>,
+    /// The profile of a member whose files are closed, and the time of its creation.
+    pub(super) closed: Mutex<Option<(Profile, Instant)>>,
     members: Arc<Members>,
     received_bytes: IntCounterVec,
     /// Bytes of large messages that have arrived, by [`Sender::id`].
@@ -55,6 +62,8 @@ impl Handlers {
         Handlers {
             service: OnceLock::new(),
             bootstrap: Mutex::default(),
+            claim: Mutex::default(),
+            closed: Mutex::default(),
             members,
             received_bytes,
             transferred_bytes: Mutex::default(),
@@ -131,6 +140,7 @@ impl FromRequestParts<Arc<Handlers>> for Sender {
         let Extension(Identified(identified)) =
             Extension::from_request_parts(parts, handlers).await.map_err(IntoResponse::into_response)?;
         identified.notify_one();
+        handlers.members.set_may_be_copy(false);
         // Unknown senders share one series, so that the number of series is bounded.
         let label = handlers.members.get(id).map_or(0, |member| member.id);
         Ok(Sender { id: label, received_bytes: handlers.received_bytes.with_label_values(&[format!("{label:x}")]) })
@@ -139,6 +149,7 @@ impl FromRequestParts<Arc<Handlers>> for Sender {
 
 pub(super) fn router(handlers: &Arc<Handlers>) -> Router {
     let routes = Router::new().route(CONTROL_PATH, post(control)).route(LOG_PATH, post(append));
+    let routes = routes.route(protocol::CLAIM_PATH, post(claim));
     let routes = routes.route(protocol::PROFILE_PATH, post(profile)).route(protocol::CLOCK_PATH, post(clock));
     routes.route(JOIN_PATH, post(join)).route(SNAPSHOT_PATH, post(snapshot)).with_state(Arc::clone(handlers))
 }
@@ -152,6 +163,13 @@ async fn control(State(handlers): State<Arc<Handlers>>, sender: Sender, request:
     Grpc::new(ProstCodec::default()).max_decoding_message_size(ENTRIES_BYTES_MAX).unary(method, request).await
 }
 
+/// Checks no ids, because a process without data does not know its former one.
+async fn claim(State(handlers): State<Arc<Handlers>>, request: Request) -> impl IntoResponse {
+    let claim = *handlers.claim.lock();
+    let method = service_fn(move |_: tonic::Request<pb::Empty>| ready(Ok::<_, Status>(tonic::Response::new(claim))));
+    Grpc::new(ProstCodec::default()).max_decoding_message_size(JOIN_BYTES_MAX).unary(method, request).await
+}
+
 async fn clock(State(handlers): State<Arc<Handlers>>, _: Sender, request: Request) -> impl IntoResponse {
     let method = service_fn(move |_: tonic::Request<pb::Empty>| {
         std::future::ready(handlers.service().map(|service| tonic::Response::new(service.unix_millis())))
@@ -161,8 +179,14 @@ async fn clock(State(handlers): State<Arc<Handlers>>, _: Sender, request: Reques
 
 async fn profile(State(handlers): State<Arc<Handlers>>, _: Sender, request: Request) -> impl IntoResponse {
     let method = service_fn(move |_: tonic::Request<pb::Empty>| {
-        let service = handlers.service().cloned();
-        async move { Ok::<_, Status>(tonic::Response::new(service?.profile().await)) }
+        let (service, closed) = (handlers.service().cloned(), handlers.closed.lock().clone());
+        async move {
+            let Some((mut profile, created)) = closed else {
+                return Ok::<_, Status>(tonic::Response::new(service?.profile().await));
+            };
+            profile.unix_millis += created.elapsed().as_millis() as u64;
+            Ok(tonic::Response::new(profile.encode_to_vec()))
+        }
     });
     Grpc::new(ProstCodec::default()).unary(method, request).await
 }

@@ -125,7 +125,15 @@ pub(super) async fn run_member(client: &Client, action: MemberAction, is_json: b
             let id = response.member.unwrap_or_default().id;
             Ok(write(format!("{id:x}\n").as_bytes())?)
         }
-        MemberAction::Del { member } => remove_member(client, find_member(client, &member).await?).await,
+        MemberAction::Del { member } => {
+            let id = find_member(client, &member).await?;
+            let Err(error) = remove_member(client, id).await else { return Ok(()) };
+            // A repair may just have given the member a new id.
+            match find_member(client, &member).await {
+                Ok(new) if new != id => remove_member(client, new).await,
+                _ => Err(error),
+            }
+        }
         MemberAction::Promote { member } => {
             let id = find_member(client, &member).await?;
             Ok(client.change("/v3/cluster/member/promote", &pb::MemberPromoteRequest { id }).await?)

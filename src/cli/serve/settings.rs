@@ -126,6 +126,7 @@ pub(in crate::cli) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> 
         integrity: integrity(flags)?,
         backup: backup::backup(&flags.backup)?,
         follow: follow::follow(&flags.follow)?,
+        repairing_from: None,
         upgrade_hold: flags.upgrade_hold,
     })
 }

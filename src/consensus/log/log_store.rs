@@ -456,8 +456,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
             };
             on_disk
         };
-        let read = self.read_disk(on_disk, ENTRIES_READ_BYTES_MAX).await;
-        read.or_else(|error| if self.shared.cache.lock().is_purged(start) { Ok(Vec::new()) } else { Err(error) })
+        match self.read_disk(on_disk, ENTRIES_READ_BYTES_MAX).await {
+            Err(_) if self.shared.cache.lock().is_purged(start) => Ok(Vec::new()),
+            Err(error) => self.shared.status.outlast_failed_read(error).await.map(|()| Vec::new()),
+            read => read,
+        }
     }
 }
 

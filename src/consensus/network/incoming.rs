@@ -1,6 +1,11 @@
 //! Requests that other members send to this one.
 
-use std::{future::ready, io, pin::pin, sync::Arc};
+use std::{
+    future::ready,
+    io,
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+};
 
 use futures_util::{
     Stream, StreamExt as _,
@@ -21,6 +26,7 @@ use crate::{
         read_index,
         types::{LeaderId, ProposalBatch, TypeConfig},
     },
+    disk,
     error::ApiError,
     members::FEATURE_LEVEL,
     memory::UNWRITTEN_BYTES_MAX,
@@ -33,6 +39,7 @@ impl Consensus {
     /// Executes a control request. For a forwarded batch, an error guarantees that it was not appended to any log.
     pub async fn receive_control(&self, request: Request) -> Result<Response, ApiError> {
         let member = &self.inner.member;
+        let faults = self.inner.store.faults();
         let vote = |result: Result<_, _>| result.map(wire::write_vote_response);
         match request {
             Request::Heartbeat(request) => {
@@ -50,7 +57,10 @@ impl Consensus {
             Request::Forward(request) => self.receive_batch(request).await,
             Request::ReadIndex(_) => read_index::confirm(&member.leadership).await.map(Response::ReadIndex),
             Request::CanLead(_) if member.status.is_retiring() => Err(ApiError::Stopped),
-            Request::CanLead(_) if self.inner.store.faults().is_any() => Err(ApiError::Corrupt),
+            Request::CanLead(_) if faults.is_any() || faults.error().is_some() => Err(ApiError::Corrupt),
+            Request::CanLead(_) if member.status.is_apply_stuck.load(Ordering::Relaxed) => {
+                Err(ApiError::TooManyRequests)
+            }
             Request::State(index) => Ok(Response::State(self.state_after(index).await)),
             Request::CanLead(_) => self.disk_full_reason().map_or(Ok(DONE), |reason| Err(ApiError::DiskFull(reason))),
             Request::FeatureLevel(_) => Ok(Response::FeatureLevel(FEATURE_LEVEL)),
@@ -134,6 +144,7 @@ impl Consensus {
     pub async fn receive_snapshot(&self, chunk: pb::SnapshotChunk) -> pb::SnapshotResponse {
         let outcome = self.receive_chunk(chunk).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to receive a snapshot");
+            self.inner.member.status.has_refused_snapshot.fetch_or(disk::is_full(&error), Ordering::Relaxed);
             Outcome::Failed(error.to_string())
         });
         pb::SnapshotResponse { outcome: Some(outcome) }

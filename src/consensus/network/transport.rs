@@ -54,6 +54,12 @@ pub trait Transport: Debug + Send + Sync + 'static {
         no_peer()
     }
 
+    /// Asks the process at the peer URL of a member for the incarnation with which it requests an id, which is 0 if it
+    /// requests none. The result is `None` for a process of an older release.
+    fn claim(&self, _to: u64) -> PeerCall<Option<u64>> {
+        Box::pin(ready(Ok(None)))
+    }
+
     /// Makes later entries, snapshots and large requests use new connections, because a transfer has stalled.
     fn reconnect(&self, _to: u64) {}
 }

@@ -264,7 +264,8 @@ impl SnapshotReceiver {
         // The margin leaves space for the log.
         let (needed, free) = (chunk.total_bytes.saturating_add(chunk.total_bytes / 8), file.free_disk_bytes()?);
         if needed > free {
-            return Err(io::Error::other(format!("the follower needs {needed} bytes of disk space, {free} are free")));
+            let text = format!("the follower needs {needed} bytes of disk space, {free} are free");
+            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
         }
         Ok(Transfer {
             id: chunk.transfer_id,

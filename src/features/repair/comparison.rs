@@ -1,6 +1,6 @@
 //! Compares the state of this member with that of the voters, at the same position of the log.
 
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 
 use crate::{
     apply::ReplicatedState,
@@ -27,10 +27,16 @@ enum Reply {
 pub(crate) enum Verdict {
     /// A majority has the state of this member.
     Agreed,
+    /// The leader and most of the responding members have the state of this member.
+    Plurality,
     /// A majority has another state, or is intact while this member is damaged. Contains the reason.
     Outvoted(String),
-    /// This member is damaged or differs from another one, and no majority agrees. Contains the reason.
+    /// A majority refuses the calls of this member, because its lineage differs.
+    OtherPast,
+    /// This member is damaged or differs from another one. The missing replies could still complete a majority.
     Disputed(String),
+    /// Like `Disputed`, but the replies prove that no majority agrees.
+    NoMajority(String),
     /// Too few members have responded with a digest.
     Unknown,
 }
@@ -56,35 +62,38 @@ pub(super) async fn compare(core: &Core) -> Verdict {
             None => Reply::Unreachable,
         },
     };
-    let mut calls: FuturesUnordered<_> = voters.iter().map(&ask).collect();
-    let (mut replies, mut verdict) = (Vec::new(), Verdict::Unknown);
-    while !matches!(verdict, Verdict::Agreed | Verdict::Outvoted(_))
-        && let Some(reply) = calls.next().await
+    let mut calls: FuturesUnordered<_> = voters.iter().map(|id| ask(id).map(move |reply| (*id, reply))).collect();
+    let (mut replies, mut verdict, mut is_with_leader) = (Vec::new(), Verdict::Unknown, false);
+    while !matches!(verdict, Verdict::Agreed | Verdict::Outvoted(_) | Verdict::OtherPast)
+        && let Some((id, reply)) = calls.next().await
     {
         replies.push(reply);
-        verdict = judge(&own, index, &replies, voters.len() / 2 + 1);
+        is_with_leader |= id == core.consensus.status().leader && reply == Reply::Digest(digest);
+        verdict = judge(&own, index, &replies, voters.len() / 2 + 1, is_with_leader);
     }
     verdict
 }
 
 /// Returns the verdict on a member with the digest or the damage `own`.
-fn judge(own: &Result<u64, String>, index: u64, replies: &[Reply], quorum: usize) -> Verdict {
+fn judge(own: &Result<u64, String>, index: u64, replies: &[Reply], quorum: usize, is_with_leader: bool) -> Verdict {
     let count = |wanted: Reply| replies.iter().filter(|reply| **reply == wanted).count();
     let is_other = |reply: &&Reply| matches!(reply, Reply::Digest(digest) if own.as_ref() != Ok(digest));
     let others = replies.iter().filter(is_other).map(|reply| count(*reply)).max().unwrap_or(0);
     let differs = |whom: &str| format!("after log entry {index}, the data of this member differs from that of {whom}");
+    let same = own.as_ref().map_or(0, |digest| count(Reply::Digest(*digest)));
+    let undecided = count(Reply::Intact) + count(Reply::Older) + count(Reply::Unreachable);
+    let disputed = if same.max(others) + undecided < quorum { Verdict::NoMajority } else { Verdict::Disputed };
     match own {
-        _ if count(Reply::OtherPast) >= quorum => {
-            Verdict::Outvoted("this member and the majority have different pasts, for example after a restore".into())
-        }
+        _ if count(Reply::OtherPast) >= quorum => Verdict::OtherPast,
         Err(damage) if others + count(Reply::Intact) + count(Reply::Older) >= quorum => {
             Verdict::Outvoted(damage.clone())
         }
-        Err(damage) => Verdict::Disputed(damage.clone()),
-        Ok(digest) if count(Reply::Digest(*digest)) >= quorum => Verdict::Agreed,
+        Err(damage) => disputed(damage.clone()),
+        Ok(_) if same >= quorum => Verdict::Agreed,
         Ok(_) if others >= quorum => Verdict::Outvoted(differs("the majority")),
+        Ok(_) if is_with_leader && others > 0 && same > others && same + undecided >= quorum => Verdict::Plurality,
         // The upgrade of the remaining members will decide. A quarantine would stop that upgrade.
-        Ok(_) if others > 0 && count(Reply::Older) == 0 => Verdict::Disputed(differs("another one")),
+        Ok(_) if others > 0 && count(Reply::Older) == 0 => disputed(differs("another one")),
         Ok(_) => Verdict::Unknown,
     }
 }
@@ -93,10 +102,13 @@ fn judge(own: &Result<u64, String>, index: u64, replies: &[Reply], quorum: usize
 mod tests {
     use super::{Reply::*, *};
 
+    /// The first reply is that of this member, and the second that of the leader.
     fn kind(own: &Result<u64, String>, replies: &[Reply]) -> &'static str {
-        match judge(own, 9, replies, replies.len() / 2 + 1) {
+        match judge(own, 9, replies, replies.len() / 2 + 1, replies[1] == replies[0]) {
             Verdict::Agreed => "agreed",
-            Verdict::Outvoted(_) => "outvoted",
+            Verdict::Outvoted(_) | Verdict::OtherPast => "outvoted",
+            Verdict::Plurality => "plurality",
+            Verdict::NoMajority(_) => "no majority",
             Verdict::Disputed(_) => "disputed",
             Verdict::Unknown => "unknown",
         }
@@ -108,10 +120,13 @@ mod tests {
             (&[Digest(1), Digest(2)][..], "agreed"),
             (&[Digest(2), Digest(2)], "outvoted"),
             (&[OtherPast, OtherPast], "outvoted"),
-            (&[Digest(2), Digest(3)], "disputed"),
+            (&[Digest(2), Digest(3)], "no majority"),
             (&[Digest(2), Intact], "disputed"),
             (&[Digest(2), Digest(2), Digest(1), Unreachable], "disputed"),
-            (&[Digest(2)], "disputed"),
+            (&[Digest(2)], "no majority"),
+            (&[Digest(2), Unreachable], "disputed"),
+            (&[Digest(1), Digest(2), Unreachable, Unreachable], "plurality"),
+            (&[Digest(2), Digest(1), Unreachable, Unreachable], "disputed"),
             (&[Digest(2), Older], "unknown"),
             (&[OtherPast, Damaged], "unknown"),
             (&[Intact, Unreachable], "unknown"),
@@ -126,8 +141,8 @@ mod tests {
             ([Digest(2), Digest(2)], "outvoted"),
             ([Digest(2), Intact], "outvoted"),
             ([Older, Older], "outvoted"),
-            ([Digest(2), Digest(3)], "disputed"),
-            ([Digest(2), Damaged], "disputed"),
+            ([Digest(2), Digest(3)], "no majority"),
+            ([Digest(2), Damaged], "no majority"),
             ([Digest(2), Unreachable], "disputed"),
         ] {
             assert_eq!(kind(&Err("damage".into()), &[&[Damaged], &others[..]].concat()), expected, "{others:?}");

@@ -1,181 +1,164 @@
 //! Reacts to damage, and to a state that differs from that of the other members.
+//!
+//! A damaged member refuses keys, but keeps its vote and its files until it knows that a repair can finish.
 
+mod alarm;
 mod comparison;
+mod health;
+mod presence;
 mod scrubber;
+mod source;
 
-use std::time::Duration;
-
-use bytes::Bytes;
-use tokio::time::{sleep, timeout};
-
-use self::comparison::{Verdict, compare};
-pub(crate) use self::scrubber::Scrubber;
-use crate::{
-    features::Health,
-    member::{Core, Mode},
-    mvcc::DamageExtent,
-    proto::{
-        etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
-        profile::MemberCheck,
-        revgatepb::internal_raft_request::Request,
-    },
+use std::{
+    fmt::Debug,
+    sync::{Arc, OnceLock},
+    time::Duration,
 };
 
-/// Number of consecutive comparisons without a majority after which a member raises the CORRUPT alarm. The missing
-/// member may only be slow, or restarting.
-const DISPUTES_MAX: u32 = 3;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, timeout};
 
+use self::comparison::{Verdict, compare};
+pub(crate) use self::{
+    alarm::disarm_corrupt_alarms,
+    health::DamageReport,
+    presence::{ERROR_TIME_MAX, PresenceCheck},
+    scrubber::Scrubber,
+};
+use crate::{
+    member::{Core, spawn_blocking},
+    proto::etcdserverpb::AlarmType,
+};
+
+/// Number of repairs in a row after which a member gives up on its disk.
+pub(crate) const REPAIRS_MAX: u32 = 5;
+/// The response of every release to a removed member that asks for its repair.
+pub(crate) const REMOVED_REFUSAL: &str =
+    "this member was removed from the cluster: start it with --rejoin to add it again";
+const OTHER_PAST: &str = "this member and the majority have different pasts, for example after a restore";
+
+/// Number of consecutive comparisons with a dispute after which a member acts on it. The member that would decide it
+/// may only be slow, or restarting.
+const DISPUTES_MAX: u32 = 3;
 /// Number of comparisons with a quorum, but without a result, after which a starting member serves anyway. The others
 /// may run an older version.
 const START_ATTEMPTS_MAX: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// Interval between the log messages about a repair that waits.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-const COPY_KEYS: &str = "do not write and do not restart, because the member would not start again: copy the keys that \
-                         you need now, then restore a backup; see \"Damage on a single member\" in docs/damage.md";
-const AWAIT_SEARCH: &str = "the member is searching for the affected keys: ask again in a moment, before you act";
-const REPLACE_VALUES: &str = "write or delete these keys again, and compact; or restore a backup: see \"Damage on a \
-                              single member\" in docs/damage.md";
-const SAVE_SNAPSHOT: &str = "the data is intact, but the next start may fail: run `revgate snapshot save` now, and \
-                             restore that snapshot on another disk";
-const AWAIT_REPAIR: &str = "the member repairs itself as soon as the intact members are a majority, and reachable; \
-                            otherwise, see \"No intact majority\" in docs/damage.md";
-const ALLOW_REPAIR: &str = "restart the member without --auto-repair=false, so that it replaces its files as soon as \
-                            the intact members are a majority; otherwise, see \"No intact majority\" in docs/damage.md";
+/// The owner of the member's directories, which outlives a repair.
+pub(crate) trait RepairSite: Debug + Send + Sync {
+    /// Returns the reason why a repair with a data file of `source_bytes` must not begin now. Waits for the disk.
+    fn check(&self, damage: &str, source_bytes: u64) -> Result<(), String>;
 
-/// A fault in the stored data of a member.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct DamageReport {
-    /// Description and place of the fault.
-    pub(crate) what: String,
-    /// The next step, of the member or of the operator.
-    pub(crate) advice: String,
-    /// The first keys whose current values are refused.
-    pub(crate) keys: Vec<Bytes>,
-    /// Number of all such keys.
-    pub(crate) keys_total: u64,
-    /// True if the member refuses all keys.
-    pub(crate) is_quarantined: bool,
+    /// Makes the next close of the files end in a new start with the same files.
+    fn plan_restart(&self);
+}
+
+/// Returns true if files with this damage may hold writes that no other member has. Earlier releases have stored only
+/// the text.
+pub(crate) fn may_be_only_copy(damage: &str) -> bool {
+    damage.contains(OTHER_PAST) || damage.contains("which this member has applied")
 }
 
 /// The checks of this member's data. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Repair(pub(crate) Core);
+pub(crate) struct Repair {
+    core: Core,
+    pub(crate) site: Arc<OnceLock<Arc<dyn RepairSite>>>,
+    /// The reason why the repair waits, and the time of its last log message.
+    obstacle: Arc<Mutex<Option<(String, Instant)>>>,
+}
 
 impl Repair {
-    /// Returns the fault that this member has found in its data, if any.
-    pub(crate) fn damage(&self) -> Option<DamageReport> {
-        let (faults, is_quarantined) = (self.0.figures().faults(), self.0.mode() == Mode::Quarantined);
-        let damage = faults.damage();
-        let what = damage.as_ref().map(|damage| damage.what.clone()).or_else(|| faults.difference())?;
-        let keys = damage.and_then(|damage| damage.keys);
-        let advice = match keys.as_ref().map(|keys| keys.extent) {
-            _ if is_quarantined && self.0.settings.integrity.repairs => AWAIT_REPAIR,
-            _ if is_quarantined => ALLOW_REPAIR,
-            None => AWAIT_SEARCH,
-            Some(DamageExtent::Copies) => SAVE_SNAPSHOT,
-            Some(DamageExtent::Values) => REPLACE_VALUES,
-            Some(DamageExtent::Structure) => COPY_KEYS,
-        };
-        let keys = keys.unwrap_or_default();
-        Some(DamageReport { what, advice: advice.into(), keys: keys.first, keys_total: keys.total, is_quarantined })
+    pub(super) fn new(core: Core) -> Repair {
+        Repair { core, site: Arc::default(), obstacle: Arc::default() }
     }
 
-    pub(super) fn check(&self, health: &mut Health) {
-        let metrics = &self.0.metrics;
-        let verified = match metrics.scrub_completed.get() {
-            0 => "verified at the start and at each read; no scrub has ended yet",
-            _ => "verified by a scrub and at each read",
-        };
-        let codes = ["damaged", "corrupt", "no_intact_majority", "repairing", "scrub_"];
-        health.checks.push(MemberCheck::new("files", &codes, Ok(verified.into())));
-        if self.0.has_other_voters() {
-            let compared = match metrics.state_agreed.get() {
-                _ if self.0.mode() == Mode::Quarantined => Err("the member is quarantined".into()),
-                _ if self.0.consensus.status().leader == 0 => Err("the member has no leader".into()),
-                0 => Err("no comparison of the data has ended yet".into()),
-                _ => Ok("a majority has the same data".into()),
-            };
-            health.checks.push(MemberCheck::new("comparison", &["not_compared"], compared));
-        }
+    fn obstacle(&self) -> Option<String> {
+        self.obstacle.lock().as_ref().map(|(obstacle, _)| format!("the repair waits: {obstacle}"))
     }
 
-    /// Acts on the result of a comparison. `is_lasting` is true if a dispute must be taken as real.
-    async fn settle(&self, verdict: Verdict, is_lasting: bool) {
-        let faults = self.0.figures().faults();
-        let record = |reason: &str| {
-            if !faults.is_any() {
-                tracing::error!(what = reason, "found damage");
-                faults.set_difference(Some(reason.to_owned()));
-            }
-        };
-        match verdict {
-            Verdict::Agreed => {
+    /// Records the result of a comparison. `is_lasting` is true if a dispute must be taken as real.
+    fn record(&self, verdict: &Verdict, is_lasting: bool) {
+        let faults = self.core.figures().faults();
+        let reason = match verdict {
+            Verdict::Agreed | Verdict::Plurality => {
                 if faults.difference().is_some() {
-                    tracing::info!("a majority has the same data as this member, serving again");
+                    tracing::info!("the other members have the same data as this one, serving again");
                     faults.set_difference(None);
                 }
-                let now = self.0.clock().unix_time();
-                self.0.metrics.state_agreed.set(now.as_secs().cast_signed());
-            }
-            Verdict::Outvoted(reason) => {
-                record(&reason);
-                if self.0.settings.integrity.repairs {
-                    // A failed transfer only delays the next election.
-                    let resign = self.0.consensus.resign("the data of this member is damaged");
-                    drop(timeout(self.0.request_timeout, resign).await);
-                    debug_assert!(faults.is_any(), "only a recorded fault condemns the files");
-                    self.0.consensus.condemn(reason);
+                if *verdict == Verdict::Agreed {
+                    self.core.metrics.state_agreed.set(self.core.clock().unix_time().as_secs().cast_signed());
                 }
+                return;
             }
-            Verdict::Disputed(reason) if is_lasting => record(&reason),
-            Verdict::Disputed(_) | Verdict::Unknown => {}
+            Verdict::OtherPast => OTHER_PAST,
+            Verdict::Outvoted(reason) => reason,
+            Verdict::Disputed(reason) | Verdict::NoMajority(reason) if is_lasting => reason,
+            Verdict::Disputed(_) | Verdict::NoMajority(_) | Verdict::Unknown => return,
+        };
+        if !faults.is_any() {
+            tracing::error!(what = reason, "found damage");
+            faults.set_difference(Some(reason.to_owned()));
         }
     }
 
-    /// Raises the CORRUPT alarm of this member, unless it is raised.
-    async fn raise_corrupt_alarm(&self) {
-        let member_id = self.0.members.local_id();
-        if !self.0.alarms.is_raised_by(member_id, AlarmType::Corrupt) {
-            self.change_corrupt_alarm(member_id, AlarmAction::Activate).await;
+    /// Begins a repair if the verdict shows that the fault is this member's.
+    async fn act(&self, verdict: Verdict) {
+        let faults = self.core.figures().faults();
+        match verdict {
+            Verdict::OtherPast => self.begin(OTHER_PAST.into()).await,
+            // The kept files must name the first cause if it is a loss of writes.
+            Verdict::Outvoted(reason) => {
+                self.begin(faults.difference().filter(|first| may_be_only_copy(first)).unwrap_or(reason)).await
+            }
+            // A wrong checksum needs no vote.
+            Verdict::Disputed(reason) if faults.damage().is_some() => self.begin(reason).await,
+            _ if faults.is_any() => self.resign().await,
+            _ => {}
         }
     }
 
-    /// Disarms the CORRUPT alarms that the selected members have raised. Keeps those of clients.
-    pub(crate) async fn disarm_corrupt_alarms(&self, is_selected: impl Fn(u64) -> bool) {
-        let alarms = &self.0.alarms;
-        for raised in alarms.list().into_iter().filter(|raised| raised.alarm() == AlarmType::Corrupt) {
-            if alarms.is_own(raised.member_id, AlarmType::Corrupt) && is_selected(raised.member_id) {
-                self.change_corrupt_alarm(raised.member_id, AlarmAction::Deactivate).await;
+    async fn resign(&self) {
+        // A failed transfer is repeated after the next comparison.
+        drop(
+            timeout(self.core.request_timeout, self.core.consensus.resign("the data of this member is damaged")).await,
+        );
+    }
+
+    /// Condemns the files if a repair can finish. Otherwise records why it must wait.
+    async fn begin(&self, damage: String) {
+        self.resign().await;
+        if !self.core.settings.integrity.repairs {
+            return;
+        }
+        let faults = self.core.figures().faults();
+        match Box::pin(self.check_repair(damage.clone())).await {
+            Ok(()) if faults.is_any() || faults.lasting_error().is_some() => self.core.consensus.condemn(damage),
+            Ok(()) => {}
+            Err(obstacle) => {
+                let mut known = self.obstacle.lock();
+                let logged_at = known.take().map(|(_, at)| at).filter(|at| at.elapsed() < REPORT_INTERVAL);
+                if logged_at.is_none() {
+                    tracing::warn!(damage, "the repair waits: {obstacle}");
+                }
+                *known = Some((obstacle, logged_at.unwrap_or_else(Instant::now)));
             }
         }
     }
 
-    /// Disarms the alarms whose dispute has ended because the other party was removed, as in a forced new cluster.
-    async fn disarm_obsolete_alarms(&self) {
-        let members = &self.0.members;
-        let is_intact_survivor =
-            members.has_removed() && !self.0.has_other_voters() && !self.0.figures().faults().is_any();
-        self.disarm_corrupt_alarms(|id| members.is_removed(id) || is_intact_survivor).await;
-    }
-
-    async fn change_corrupt_alarm(&self, member_id: u64, action: AlarmAction) {
-        let request = AlarmRequest { action: action.into(), member_id, alarm: AlarmType::Corrupt.into() };
-        match self.0.propose_own(Request::Alarm(request)).await {
-            Ok(_) if action == AlarmAction::Activate => tracing::error!("raised the CORRUPT alarm: {AWAIT_REPAIR}"),
-            Ok(_) => tracing::info!(member = format!("{member_id:x}"), "disarmed the CORRUPT alarm"),
-            Err(error) => tracing::warn!(%error, "failed to change the CORRUPT alarm, will retry"),
-        }
-    }
-
-    /// Returns true if a learner will become a voter, which can complete a majority.
-    fn expects_voter(&self) -> bool {
-        let Some(current) = self.0.consensus.membership() else { return false };
-        current.members.iter().any(|(id, member)| member.is_auto_promoted && !current.voters.contains(id))
+    async fn check_repair(&self, damage: String) -> Result<(), String> {
+        // The others answer no call from another past, and have no use for its vote.
+        let source_bytes = if damage == OTHER_PAST { 0 } else { source::find(&self.core).await? };
+        let Some(site) = self.site.get().cloned() else { return Ok(()) };
+        spawn_blocking(move || site.check(&damage, source_bytes)).await.map_err(|error| error.to_string())?
     }
 
     /// Puts the member into the mode `Comparing`, until the returned future has compared its state with that of the others.
     pub(crate) fn compare_at_start(&self) -> impl Future<Output = ()> + use<> {
-        let (repair, core) = (self.clone(), self.0.clone());
+        let (repair, core) = (self.clone(), self.core.clone());
         let mut is_done = core.members.voters() == [core.members.local_id()].into();
         core.set_comparing(!is_done);
         async move {
@@ -183,9 +166,10 @@ impl Repair {
             while !is_done {
                 let verdict = compare(&core).await;
                 is_done = verdict != Verdict::Unknown || attempts >= START_ATTEMPTS_MAX;
-                repair.settle(verdict, true).await;
+                repair.record(&verdict, true);
                 if is_done {
                     core.set_comparing(false);
+                    repair.act(verdict).await;
                 } else if core.consensus.catch_up().await.is_ok() {
                     attempts += 1;
                 } else {
@@ -197,38 +181,53 @@ impl Repair {
 
     /// Compares the state with that of the other members regularly, and at once when this member finds damage.
     pub(super) async fn run(self) {
-        let (core, election_timeout) = (&self.0, self.0.settings.election_timeout);
+        let (core, election_timeout) = (&self.core, self.core.settings.election_timeout);
         if !core.has_other_voters() {
-            self.disarm_obsolete_alarms().await;
+            alarm::disarm_obsolete(core).await;
         }
         core.members.first_peer().wait().await;
-        let (faults, interval, mut disputes) =
-            (core.figures().faults(), core.settings.integrity.comparison_interval, 0);
+        let (faults, interval) = (core.figures().faults(), core.settings.integrity.comparison_interval);
+        let (mut disputes, mut proofs, mut unreadable) = (0, 0, 0);
         loop {
-            let pause = if disputes > 0 || faults.is_any() { interval.min(election_timeout) } else { interval };
+            let has_fault = faults.is_any() || faults.error().is_some();
+            self.obstacle.lock().take_if(|_| !has_fault);
+            let is_urgent = has_fault || disputes > 0 || core.alarms.is_raised(AlarmType::Corrupt);
             tokio::select! {
                 biased;
                 () = faults.new_damage.notified(), if !faults.is_any() => {}
-                () = sleep(pause) => {}
+                () = sleep(if is_urgent { interval.min(election_timeout) } else { interval }) => {}
             }
             if !core.has_other_voters() {
                 faults.set_difference(None);
-                self.disarm_obsolete_alarms().await;
+                alarm::disarm_obsolete(core).await;
                 continue;
             }
             let verdict = compare(core).await;
-            disputes = if matches!(verdict, Verdict::Disputed(_)) { disputes + 1 } else { 0 };
-            let (is_agreed, is_lasting) = (verdict == Verdict::Agreed, disputes >= DISPUTES_MAX);
-            self.settle(verdict, is_lasting).await;
-            if faults.is_any() {
-                core.consensus.resign("the data of this member is damaged").await;
+            proofs = if matches!(verdict, Verdict::NoMajority(_)) { proofs + 1 } else { 0 };
+            disputes = if proofs > 0 || matches!(verdict, Verdict::Disputed(_)) { disputes + 1 } else { 0 };
+            self.record(&verdict, disputes >= DISPUTES_MAX);
+            if verdict == Verdict::Agreed {
+                // The member that has raised an alarm may be down.
+                disarm_corrupt_alarms(core, |_| true).await;
+            } else if proofs >= DISPUTES_MAX {
+                alarm::raise(core).await;
             }
-            if is_agreed {
-                let members = &core.members;
-                self.disarm_corrupt_alarms(|id| id == members.local_id() || members.is_removed(id)).await;
-            } else if is_lasting && !self.expects_voter() {
-                self.raise_corrupt_alarm().await;
-            }
+            self.act(verdict).await;
+            unreadable = Box::pin(self.replace_unreadable(unreadable)).await;
         }
+    }
+
+    /// Begins a repair if read errors last while the others have none. Errors of shared storage end at slightly
+    /// different times, so this must hold for several rounds. Takes and returns their number.
+    async fn replace_unreadable(&self, rounds: u32) -> u32 {
+        let Some(error) = self.core.figures().faults().lasting_error() else { return 0 };
+        self.resign().await;
+        if source::find(&self.core).await.is_err() {
+            return 0;
+        }
+        if rounds + 1 >= DISPUTES_MAX {
+            self.begin(error).await;
+        }
+        rounds + 1
     }
 }

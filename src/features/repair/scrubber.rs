@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use rustix::io::Errno;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::Repair;
 use crate::{
     apply::ReplicatedState,
-    bolt::BoltError,
+    client::Backoff,
     member::{Core, Mode, WorkKind},
-    mvcc::{FileScrub, MvccError},
+    mvcc::{FileCheck, FileScrub, MvccError, Store},
+    wal::WalError,
 };
 
 /// Time from the start of a member to its first scrub. The start itself has verified the data file.
@@ -21,80 +21,131 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of bytes that one step reads.
 const SCRUB_STEP_BYTES_MAX: u64 = 1 << 20;
 
+/// Pauses between the passes with which a quarantined member looks at its damage again.
+const RECHECKS: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
+
 pub(crate) struct Scrubber {
-    pub(crate) core: Core,
-    pub(crate) stop: CancellationToken,
+    core: Core,
+    repair: Repair,
+    stop: CancellationToken,
+    /// True if the state in memory was built from a damaged file.
+    has_started_damaged: bool,
 }
 
-/// The member is stopping.
-struct Stopped;
+/// A step of a pass that has failed.
+enum Failure {
+    Damage(String),
+    /// The disk has failed the read, or the file is missing.
+    Unreadable(String),
+    Other(String),
+}
+
+impl From<MvccError> for Failure {
+    fn from(error: MvccError) -> Failure {
+        match &error {
+            _ if error.is_damage() => Failure::Damage(error.to_string()),
+            MvccError::Bolt(error) if error.is_unreadable() => Failure::Unreadable(error.to_string()),
+            _ => Failure::Other(error.to_string()),
+        }
+    }
+}
+
+impl From<WalError> for Failure {
+    fn from(error: WalError) -> Failure {
+        match error.to_string() {
+            text if error.is_damage() => Failure::Damage(text),
+            text if error.is_unreadable() || error.is_absence() => Failure::Unreadable(text),
+            text => Failure::Other(text),
+        }
+    }
+}
 
 impl Scrubber {
-    /// Runs until the member stops.
+    pub(crate) fn new(repair: &Repair, stop: CancellationToken) -> Scrubber {
+        let has_started_damaged = repair.core.figures().faults().damage().is_some();
+        Scrubber { core: repair.core.clone(), repair: repair.clone(), stop, has_started_damaged }
+    }
+
+    /// Runs until the member fails.
     pub(crate) async fn run(self) {
-        let config = self.core.settings.integrity;
+        let interval = self.core.settings.integrity.scrub_interval;
         let after = |time: Duration| Instant::now().checked_add(time);
-        let mut due = config.scrub_interval.and_then(|interval| after(interval.min(FIRST_SCRUB_DELAY)));
-        loop {
-            if due.is_some_and(|due| due <= Instant::now()) {
-                due = config.scrub_interval.and_then(after);
-                if self.scrub().await.is_err() {
-                    return;
+        let (mut regular, mut recheck, mut pauses) =
+            (interval.and_then(|interval| after(interval.min(FIRST_SCRUB_DELAY))), None, RECHECKS);
+        while let Ok(ReplicatedState { store, .. }) = self.core.admit(WorkKind::Verify) {
+            if store.faults().damage().is_some() && self.core.mode() == Mode::Quarantined {
+                recheck = recheck.or_else(|| after(pauses.next_pause()));
+            }
+            let due = regular.into_iter().chain(recheck).min();
+            let until_due = due.map_or(Duration::MAX, |due| due.saturating_duration_since(Instant::now()));
+            if until_due.is_zero() {
+                (regular, recheck) = (interval.and_then(after), None);
+                if let Err(error) = self.scrub(store).await {
+                    tracing::warn!(error, "failed to scrub the files");
                 }
             }
             self.name_keys(false);
-            let until_due = due.map_or(Duration::MAX, |due| due.saturating_duration_since(Instant::now()));
             sleep(until_due.min(IDLE_INTERVAL)).await;
         }
     }
 
-    /// Makes one pass over both files. The pass over a file ends at its first damage.
-    async fn scrub(&self) -> Result<(), Stopped> {
-        let store = &self.core.admit(WorkKind::Verify).map_err(|_| Stopped)?.store;
-        let (faults, (log, purged)) = (store.faults(), self.core.consensus.stored_log());
-        let (known, config) = (faults.damage(), self.core.settings.integrity);
+    /// Makes one pass over both files.
+    async fn scrub(&self, store: &Store) -> Result<(), String> {
+        let (faults, metrics, (log, purged)) = (store.faults(), &self.core.metrics, self.core.consensus.stored_log());
         // The file is read once from the disk, and once more for its records.
-        let bytes_total = store.db_size_bytes() + store.db_size_in_use_bytes() + log.bytes();
-        let mut bytes_done = 0;
-        let mut pace = |bytes: u64| {
-            bytes_done += bytes;
-            self.core.metrics.scrub_progress.set((bytes_done as f64 / bytes_total.max(1) as f64).min(0.99));
-            self.name_keys(false);
-            sleep(Duration::from_secs_f64(bytes as f64 / config.scrub_bytes_per_second as f64))
-        };
-        let (mut file, step_bytes) = (FileScrub::new(), (config.scrub_bytes_per_second / 8).min(SCRUB_STEP_BYTES_MAX));
-        let in_file = loop {
-            match file.step(store, step_bytes) {
-                Ok(Some(bytes)) => pace(bytes).await,
-                Ok(None) => break None,
-                Err(error) if error.is_damage() || is_unreadable(&error) => break Some(error.to_string()),
-                Err(error) => {
-                    tracing::warn!(%error, "failed to scrub the data file");
-                    return Ok(());
-                }
-            }
-        };
+        let (known, bytes_total) =
+            (faults.damage(), store.db_size_bytes() + store.db_size_in_use_bytes() + log.bytes());
+        let step_bytes = (self.core.settings.integrity.scrub_bytes_per_second / 8).min(SCRUB_STEP_BYTES_MAX);
+        metrics.scrub_progress.set(0.0);
+        let mut file = FileScrub::new();
+        let in_file = self.pass(bytes_total, || Ok(file.step(store, step_bytes)?)).await?;
         in_file.iter().for_each(|what| faults.report(what.clone(), false));
         let mut log = log.scrub(purged);
-        let in_log = loop {
-            match log.step() {
-                Ok(Some(bytes)) => pace(bytes).await,
-                Ok(None) => break None,
-                Err(error) if error.is_damage() => break Some(error.to_string()),
-                Err(error) => {
-                    tracing::warn!(%error, "failed to scrub the log");
-                    return Ok(());
-                }
-            }
-        };
-        if known.is_some() && in_file.is_none() && self.core.mode() != Mode::Quarantined {
-            faults.clear_damage();
+        let in_log = self.pass(bytes_total, || Ok(log.step()?)).await?;
+        if known.is_some() && in_file.is_none() && (in_log.is_none() || !self.core.has_other_voters()) {
+            self.end_damage();
         }
         in_log.into_iter().for_each(|what| faults.report(what, true));
         self.name_keys(true);
-        self.core.metrics.scrub_progress.set(1.0);
-        self.core.metrics.scrub_completed.set(self.core.clock().unix_time().as_secs().cast_signed());
+        metrics.scrub_progress.set(1.0);
+        metrics.scrub_completed.set(self.core.clock().unix_time().as_secs().cast_signed());
         Ok(())
+    }
+
+    /// Reads one file at the configured rate, and returns its first damage. Repeats a read that fails.
+    async fn pass(
+        &self,
+        bytes_total: u64,
+        mut step: impl FnMut() -> Result<Option<u64>, Failure>,
+    ) -> Result<Option<String>, String> {
+        let (progress, rate) = (&self.core.metrics.scrub_progress, self.core.settings.integrity.scrub_bytes_per_second);
+        loop {
+            let result = step();
+            let error = if let Err(Failure::Unreadable(error)) = &result { Some(error.clone()) } else { None };
+            self.core.figures().faults().set_read_error(FileCheck::Scrub, error);
+            match result {
+                Ok(Some(bytes)) => {
+                    progress.set((progress.get() + bytes as f64 / bytes_total.max(1) as f64).min(0.99));
+                    sleep(Duration::from_secs_f64(bytes as f64 / rate as f64)).await;
+                }
+                Ok(None) => return Ok(None),
+                Err(Failure::Unreadable(_)) => sleep(IDLE_INTERVAL).await,
+                Err(Failure::Damage(what)) => return Ok(Some(what)),
+                Err(Failure::Other(error)) => return Err(error),
+            }
+            self.name_keys(false);
+        }
+    }
+
+    /// Returns to service after a pass has found none of the known damage.
+    fn end_damage(&self) {
+        match self.repair.site.get().filter(|_| self.has_started_damaged && self.core.has_other_voters()) {
+            Some(site) => {
+                site.plan_restart();
+                self.core.consensus.condemn("the damage is gone, and the member must read its files again".into());
+            }
+            None => self.core.figures().faults().clear_damage(),
+        }
     }
 
     /// Finds and logs the keys that a single member refuses. Repeats an earlier search only if `is_repeated` is true.
@@ -108,15 +159,9 @@ impl Scrubber {
         let Some(keys) = store.find_damaged_keys(&|| self.stop.is_cancelled()) else { return };
         let is_new = damage.keys.as_ref() != Some(&keys);
         faults.set_damaged_keys(keys);
-        if let Some(report) = Repair(self.core.clone()).damage().filter(|_| is_new) {
+        if let Some(report) = self.repair.damage().filter(|_| is_new) {
             let keys: Vec<_> = report.keys.iter().map(|key| String::from_utf8_lossy(key)).collect();
             tracing::error!(?keys, keys_total = report.keys_total, "this member is damaged: {}", report.advice);
         }
     }
-}
-
-/// Returns true if the disk cannot read a page.
-fn is_unreadable(error: &MvccError) -> bool {
-    let MvccError::Bolt(error) = error else { return false };
-    matches!(&**error, BoltError::Io { source, .. } if Errno::from_io_error(source) == Some(Errno::IO))
 }

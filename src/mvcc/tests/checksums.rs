@@ -308,9 +308,9 @@ fn a_store_notices_that_its_file_is_gone() {
         let (_dir, path, store) = filled();
         let older = fs::read(&path).unwrap();
         (0..2).for_each(|_| commit(&store));
-        assert_eq!(store.file_loss(), None);
+        assert_eq!(store.file_absence().or(store.file_loss()), None);
         change(&path, &older);
-        assert_eq!(store.file_loss(), Some(format!("{} was {expected}", path.display())));
+        assert_eq!(store.file_absence().or(store.file_loss()), Some(format!("{} was {expected}", path.display())));
     }
 }
 

@@ -61,7 +61,7 @@ async fn the_log_of_a_removed_member_is_set_aside_after_an_interruption() {
     let settings = settings(dir.path(), Some("wal"), &[]);
     run(settings.clone()).await.unwrap();
     fs::write(dir.path().join("wal/bootstrap"), "").unwrap();
-    DataDir::open(&disk, &settings).unwrap().set_aside(&*disk, 0xab).unwrap();
+    repair::kept::rename(&*disk, &settings.data_dir, &settings.data_dir.join("member.removed-ab")).unwrap();
     // An earlier start has moved only the segment.
     let (aside, segment) = (dir.path().join("wal/member.removed-ab/wal"), "0000000000000000-0000000000000000.wal");
     fs::create_dir_all(&aside).unwrap();

@@ -15,7 +15,7 @@ use crate::{
     config::VOTERS_MAX,
     consensus::{MembershipDraft, read_refusal},
     error::ApiError,
-    features::repair::Repair,
+    features::repair::{REMOVED_REFUSAL, disarm_corrupt_alarms},
     member::{Core, WorkKind},
     members::{Feature, Member, NewMember, checked_peer_urls},
     proto::{
@@ -195,9 +195,7 @@ impl Membership {
         }
         let Some(former) = known else {
             if request.repair.is_some_and(|repair| !repair.may_rejoin) {
-                return Err(refused(
-                    "this member was removed from the cluster: start it with --rejoin to add it again",
-                ));
+                return Err(refused(REMOVED_REFUSAL));
             }
             check_unknown_member(&request, &members)?;
             return self.add(NewMember { peer_urls, is_auto_promoted: true }, None).await;
@@ -205,6 +203,10 @@ impl Membership {
         if self.core.feature_level_of(former.id).await.is_some() {
             return Err(refused(format!("member {} is running with the same peer URL", former.name)));
         }
+        if let Some(error) = request.repair.and(self.core.figures().faults().error()) {
+            return Err(refused(format!("the leader cannot give its data: {error}")));
+        }
+        self.check_claim(former, request.incarnation).await?;
         let is_auto_promoted =
             !former.is_learner || draft.members.get(&former.id).is_some_and(|added| added.is_auto_promoted);
         if request.repair.is_some() && self.is_filling_learner(&draft, former.id) {
@@ -213,13 +215,30 @@ impl Membership {
         if !self.core.members.allows(Feature::Lineage) {
             // At this level, the alarm would refuse the commands that the new member needs.
             self.remove_from(&mut self.draft()?, former.id).await?;
-            Repair(self.core.clone()).disarm_corrupt_alarms(|_| true).await;
+            disarm_corrupt_alarms(&self.core, |_| true).await;
         }
         let id = self.add(NewMember { peer_urls, is_auto_promoted }, Some(former.id)).await?;
         if request.repair.is_some() {
             *self.repaired_at.lock() = Some(Instant::now());
         }
         Ok(id)
+    }
+
+    /// Checks that the request comes from the process at the peer URL of the member, and not from a copy.
+    async fn check_claim(&self, member: &Member, incarnation: u64) -> Result<(), ApiError> {
+        // Older releases cannot prove this.
+        if incarnation == 0 {
+            return Ok(());
+        }
+        let problem =
+            match timeout(3 * self.core.settings.election_timeout, self.core.consensus.claim_of(member.id)).await {
+                Ok(Ok(claim)) if claim.is_none_or(|claim| claim == incarnation) => return Ok(()),
+                Ok(Ok(_)) => "another process responds there".to_owned(),
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "no response".to_owned(),
+            };
+        let (name, urls) = (&member.name, member.peer_urls.join(", "));
+        Err(refused(format!("only the process at {urls} can replace member {name}: {problem}")))
     }
 
     /// Returns true if a learner other than `except` is on its way to become a voter.

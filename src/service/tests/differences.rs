@@ -63,13 +63,14 @@ fn a_leader_that_differs_from_the_majority_resigns_and_stops() {
 }
 
 #[test]
-fn without_a_majority_the_members_raise_the_alarm_until_the_third_one_decides() {
+fn two_members_that_differ_refuse_keys_without_an_alarm_until_the_third_one_decides() {
     diverging(async |cluster, [leader, differing, away]| {
         cluster.isolate(away.id);
         let mut watch = watch_all(&differing.services, 1);
         set_record(&differing, Some("extra"));
         leader.put("key", "new").await.unwrap();
-        wait_until("two alarms", || leader.state.alarms.list().len() == 2).await;
+        sleep(30 * ELECTION_TIMEOUT).await;
+        assert!(!leader.state.alarms.is_raised(AlarmType::Corrupt));
         for member in [&leader, &differing] {
             assert_eq!(member.get("key", true).await, Err(ApiError::Corrupt));
             assert_eq!(member.consensus.failed().now_or_never(), None);
@@ -77,8 +78,8 @@ fn without_a_majority_the_members_raise_the_alarm_until_the_third_one_decides() 
         assert!(!drain(&mut watch).iter().any(|output| matches!(output, WatchOutput::Events { .. })));
         cluster.network.lock().cut.clear();
         wait_until("a verdict", || differing.consensus.is_condemned()).await;
-        wait_until("an end of the alarm", || !away.state.alarms.is_raised_by(leader.id, AlarmType::Corrupt)).await;
-        assert!(!leader.state.store.faults().is_any() && !away.state.store.faults().is_any());
+        wait_until("an end of the quarantine", || !leader.state.store.faults().is_any()).await;
+        assert!(!away.state.store.faults().is_any());
     });
 }
 

@@ -21,7 +21,7 @@ use crate::{
     usage::Quota,
 };
 
-const MODES: [Mode; 10] = [
+const MODES: [Mode; 11] = [
     Mode::Serving,
     Mode::Comparing,
     Mode::AwaitingCopy,
@@ -32,56 +32,57 @@ const MODES: [Mode; 10] = [
     Mode::Detached,
     Mode::Quarantined,
     Mode::Failed,
+    Mode::Suspended,
 ];
 
 /// The modes that serve each request, in the order of [`MODES`]. The rows run in this order.
 const TABLE: &str = "
-    request          serving comparing awaiting copying following read_only unlinked detached quarantined failed
-    status           yes     yes       -        yes     yes       yes       yes      yes      yes         yes
-    live             yes     yes       yes      yes     yes       yes       yes      yes      yes         -
-    ready            yes     -         -        -       yes       yes       -        -        -           -
-    ready_locally    yes     yes       -        -       yes       yes       yes      yes      -           -
-    login            yes     -         -        yes     yes       yes       yes      yes      yes         -
-    stale_get        yes     yes       -        -       yes       yes       yes      yes      -           -
-    stale_txn        yes     yes       -        -       yes       yes       yes      yes      -           -
-    stale_usage      yes     yes       -        -       yes       yes       yes      yes      -           -
-    revision_at      yes     yes       -        -       yes       yes       yes      yes      -           -
-    get              yes     -         -        -       yes       yes       -        -        -           -
-    history          yes     -         -        -       yes       yes       -        -        -           -
-    quotas           yes     -         -        -       yes       yes       -        -        -           -
-    leases           yes     -         -        -       yes       yes       -        -        -           -
-    time_to_live     yes     -         -        -       yes       yes       -        -        -           -
-    users            yes     -         -        yes     yes       yes       yes      yes      -           -
-    watch            yes     yes       -        -       yes       yes       yes      -        -           -
-    put              yes     -         -        -       yes       -         -        -        -           -
-    txn              yes     -         -        -       yes       -         -        -        -           -
-    delete           yes     -         -        -       yes       -         -        -        -           -
-    grant            yes     -         -        -       yes       -         -        -        -           -
-    renew            yes     yes       -        -       yes       -         -        -        yes         -
-    lock             yes     -         -        -       yes       -         -        -        -           -
-    compact          yes     -         -        -       yes       -         -        -        -           -
-    add_role         yes     -         -        -       -         -         -        -        -           -
-    set_quota        yes     -         -        -       -         -         -        -        -           -
-    members          yes     -         -        yes     yes       yes       yes      yes      yes         -
-    update_member    yes     -         -        yes     yes       yes       yes      yes      yes         -
-    alarms           yes     yes       -        yes     yes       yes       yes      yes      yes         -
-    hash             yes     yes       -        -       yes       yes       yes      yes      yes         -
-    hash_kv          yes     yes       -        -       yes       yes       yes      yes      yes         -
-    snapshot         yes     -         -        -       yes       yes       yes      yes      -           -
-    defragment       yes     yes       -        yes     yes       yes       yes      yes      -           -
-    finish_upgrade   yes     -         -        yes     yes       yes       yes      yes      yes         -
-    clean_up         yes     -         -        -       yes       -         -        -        yes         -
-    task_expire      yes     -         -        -       -         -         -        -        -           -
-    task_back_up     yes     -         -        -       yes       yes       yes      yes      -           -
-    task_import      -       -         yes      yes     yes       yes       -        -        -           -
-    task_join        yes     -         yes      yes     yes       yes       yes      yes      -           -
-    take_over        -       -         -        -       yes       -         -        -        -           -
+    request          serving comparing awaiting copying following read_only unlinked detached quarantined failed suspended
+    status           yes     yes       -        yes     yes       yes       yes      yes      yes         yes    yes
+    live             yes     yes       yes      yes     yes       yes       yes      yes      yes         -      yes
+    ready            yes     -         -        -       yes       yes       -        -        -           -      -
+    ready_locally    yes     yes       -        -       yes       yes       yes      yes      -           -      yes
+    login            yes     -         -        yes     yes       yes       yes      yes      yes         -      yes
+    stale_get        yes     yes       -        -       yes       yes       yes      yes      -           -      yes
+    stale_txn        yes     yes       -        -       yes       yes       yes      yes      -           -      yes
+    stale_usage      yes     yes       -        -       yes       yes       yes      yes      -           -      yes
+    revision_at      yes     yes       -        -       yes       yes       yes      yes      -           -      yes
+    get              yes     -         -        -       yes       yes       -        -        -           -      yes
+    history          yes     -         -        -       yes       yes       -        -        -           -      yes
+    quotas           yes     -         -        -       yes       yes       -        -        -           -      yes
+    leases           yes     -         -        -       yes       yes       -        -        -           -      yes
+    time_to_live     yes     -         -        -       yes       yes       -        -        -           -      yes
+    users            yes     -         -        yes     yes       yes       yes      yes      -           -      yes
+    watch            yes     yes       -        -       yes       yes       yes      -        -           -      yes
+    put              yes     -         -        -       yes       -         -        -        -           -      -
+    txn              yes     -         -        -       yes       -         -        -        -           -      -
+    delete           yes     -         -        -       yes       -         -        -        -           -      -
+    grant            yes     -         -        -       yes       -         -        -        -           -      -
+    renew            yes     yes       -        -       yes       -         -        -        yes         -      yes
+    lock             yes     -         -        -       yes       -         -        -        -           -      -
+    compact          yes     -         -        -       yes       -         -        -        -           -      -
+    add_role         yes     -         -        -       -         -         -        -        -           -      -
+    set_quota        yes     -         -        -       -         -         -        -        -           -      -
+    members          yes     -         -        yes     yes       yes       yes      yes      yes         -      yes
+    update_member    yes     -         -        yes     yes       yes       yes      yes      yes         -      yes
+    alarms           yes     yes       -        yes     yes       yes       yes      yes      yes         -      yes
+    hash             yes     yes       -        -       yes       yes       yes      yes      yes         -      yes
+    hash_kv          yes     yes       -        -       yes       yes       yes      yes      yes         -      yes
+    snapshot         yes     -         -        -       yes       yes       yes      yes      -           -      yes
+    defragment       yes     yes       -        yes     yes       yes       yes      yes      -           -      -
+    finish_upgrade   yes     -         -        yes     yes       yes       yes      yes      yes         -      yes
+    clean_up         yes     -         -        -       yes       -         -        -        yes         -      yes
+    task_expire      yes     -         -        -       -         -         -        -        -           -      -
+    task_back_up     yes     -         -        -       yes       yes       yes      yes      -           -      yes
+    task_import      -       -         yes      yes     yes       yes       -        -        -           -      -
+    task_join        yes     -         yes      yes     yes       yes       yes      yes      -           -      -
+    take_over        -       -         -        -       yes       -         -        -        -           -      -
 ";
 
 /// Returns member 3 of a cluster whose flags allow a mode.
 async fn start(mode: Mode) -> (Arc<Cluster>, Arc<Stack>, Arc<Member>) {
     let first = match mode {
-        Mode::Serving | Mode::Comparing | Mode::Quarantined | Mode::Failed => Mode::Serving,
+        Mode::Serving | Mode::Comparing | Mode::Quarantined | Mode::Failed | Mode::Suspended => Mode::Serving,
         Mode::Copying | Mode::Following | Mode::Detached => Mode::Following,
         Mode::AwaitingCopy | Mode::ReadOnly | Mode::Unlinked => mode,
     };
@@ -119,6 +120,7 @@ async fn cause(mode: Mode, cluster: &Cluster, stack: &Stack, member: &Member) {
             set_record(member, Some("extra"));
             member.put("key", "new").await.unwrap();
         }
+        Mode::Suspended => member.state.store.faults().set_missing(Some("the log was removed".into())),
         Mode::Failed => member.consensus.condemn("the log is gone".into()),
         Mode::Serving | Mode::AwaitingCopy | Mode::Following | Mode::ReadOnly | Mode::Unlinked => {}
     }

@@ -17,9 +17,9 @@ use crate::{
     support::{base64, wait_until},
 };
 
-const BALANCE: &str = "balance=1000";
+pub(super) const BALANCE: &str = "balance=1000";
 
-fn data_file(cluster: &Cluster, member: usize) -> PathBuf {
+pub(super) fn data_file(cluster: &Cluster, member: usize) -> PathBuf {
     cluster.data_dir(member).join("member/snap/db")
 }
 
@@ -29,7 +29,7 @@ fn segment(dir: &Path) -> PathBuf {
 }
 
 /// Changes one bit in every copy of a text, as soon as the file contains it.
-fn damage(path: &Path, text: &str) {
+pub(super) fn damage(path: &Path, text: &str) {
     let (bytes, places) = wait_until(text, WAIT_MAX, || {
         let bytes = fs::read(path).unwrap();
         let places: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(text.as_bytes())).collect();
@@ -66,7 +66,7 @@ fn bank(flags: &[&str]) -> Cluster {
 
 impl Cluster {
     /// Waits until the data file of a member has all writes.
-    fn wait_for_file(&self, member: usize) {
+    pub(super) fn wait_for_file(&self, member: usize) {
         self.get(member, "account");
         self.call(member, "/v3/maintenance/defragment", &json!({}));
         self.call(member, "/v3/maintenance/hash", &json!({}));
@@ -78,7 +78,7 @@ impl Cluster {
     }
 
     /// Waits for the end of a repair, and checks that the member never returns another balance.
-    fn expect_repair(&mut self, member: usize, cause: &str) {
+    pub(super) fn expect_repair(&mut self, member: usize, cause: &str) {
         let read = json!({"key": base64("account"), "serializable": true});
         wait_until("the repair", WAIT_MAX, || {
             assert!(self.members.get_mut(&member).unwrap().is_alive(), "{}", self.members[&member].output());
@@ -96,7 +96,7 @@ impl Cluster {
         assert_eq!(self.get(member, "account"), BALANCE);
     }
 
-    fn expect_three_equal_voters(&self) {
+    pub(super) fn expect_three_equal_voters(&self) {
         self.put(0, "after", "repair");
         let members = self.call(0, "/v3/cluster/member/list", &json!({"linearizable": true}))["members"].clone();
         let voters = members.as_array().unwrap().iter().filter(|member| member["isLearner"] != true);
@@ -358,7 +358,7 @@ fn a_cluster_that_is_forced_from_one_of_three_different_members_has_no_alarm() {
 
 #[test]
 #[ignore = "takes several seconds: .ci/run cluster"]
-fn the_alarm_ends_when_the_missing_member_returns_even_at_a_low_feature_level() {
+fn the_repair_begins_when_the_missing_member_returns_even_at_a_low_feature_level() {
     // The level rises only when a leader reaches all members.
     let mut cluster = Cluster::new(3, &["--election-timeout=4000"]);
     (0..3).for_each(|member| cluster.spawn(member));
@@ -371,7 +371,8 @@ fn the_alarm_ends_when_the_missing_member_returns_even_at_a_low_feature_level() 
     cluster.stop(1);
     damage(&data_file(&cluster, 1), BALANCE);
     cluster.spawn(1);
-    wait_until("the alarm", WAIT_MAX, || (cluster.alarms(0).len() == 1).then_some(()));
+    cluster.wait_for_output(1, "the repair waits");
+    cluster.put(0, "the damaged member", "still votes");
     cluster.spawn(2);
     cluster.expect_repair(1, "the value does not match");
     cluster.expect_three_equal_voters();

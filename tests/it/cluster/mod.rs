@@ -14,6 +14,7 @@ mod status;
 mod times;
 mod upgrade;
 mod usage;
+mod volumes;
 
 use std::{fs, thread};
 

@@ -134,7 +134,7 @@ impl Machine {
                 () = engine.removed() => return Ok("member was removed".into()),
             }
             self.close_port();
-            lifecycle.close(engine, ()).await;
+            lifecycle.close(engine, ()).await?;
         }
     }
 

@@ -9,3 +9,4 @@ mod cluster;
 mod host;
 mod machine;
 mod random;
+mod scenarios;

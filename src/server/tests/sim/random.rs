@@ -216,7 +216,7 @@ fn run_seed(seed: u64) -> History {
 fn an_intact_majority_serves_without_help() {
     let failed: Vec<u64> = seeds()
         .filter(|seed| catch_unwind(|| run_seed(*seed)).inspect_err(|_| eprintln!("in seed {seed}")).is_err())
-        .take(40)
+        .take(10)
         .collect();
     assert!(failed.is_empty(), "seeds {failed:?} have failed");
 }

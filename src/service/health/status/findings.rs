@@ -83,8 +83,7 @@ impl ClusterView {
     }
 
     fn no_quorum(&self) -> Option<ClusterFinding> {
-        let (voters, silent) =
-            (self.voters().count(), Vec::from_iter(self.voters().filter(|view| !view.is_reachable())));
+        let (voters, silent) = (self.voters().count(), Vec::from_iter(self.voters().filter(|view| !view.runs_raft())));
         let evidence = format!(
             "{} reaches {} of {voters} voters, a quorum needs {}",
             self.local_name(),
@@ -163,7 +162,7 @@ impl ClusterView {
                           with its own data directory. A member that repairs itself is unreachable for a moment. Do not stop \
                           another member in the meantime.";
         let sentence = match (view.is_reachable(), view.follows_leader) {
-            (true, Some(false)) if self.has_quorum() && !is_refilling(view) => {
+            (true, Some(false)) if self.has_quorum() && view.runs_raft() && !is_refilling(view) => {
                 advice = "Check the disk of the member, and the network between it and the leader. Do not stop another \
                           member in the meantime.";
                 format!("Member {name} runs, but the leader {leader} gets no response from it.")

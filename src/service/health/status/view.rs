@@ -10,7 +10,7 @@ use crate::{
     proto::{
         etcdserverpb::AlarmType,
         peerpb::{MemberReport, member_report as part},
-        profile::Profile,
+        profile::{Profile, WAITING_MODE},
     },
     service::{format_bytes, health::diagnosis::APPLY_LAG_ENTRIES_MIN},
 };
@@ -121,6 +121,11 @@ impl MemberView {
         !matches!(self.answer, Answer::Missing)
     }
 
+    /// Returns true if the member responds, and has not closed its files.
+    pub(super) fn runs_raft(&self) -> bool {
+        self.is_reachable() && self.profile().is_none_or(|profile| profile.mode != WAITING_MODE)
+    }
+
     pub(crate) fn round_trip(&self) -> Option<Duration> {
         match self.answer {
             Answer::Report { round_trip, .. } => round_trip,
@@ -180,6 +185,7 @@ impl MemberView {
                 None if self.member.name.is_empty() => "waiting for a snapshot".into(),
                 None => "catching up, then votes again".into(),
             },
+            MemberState::Quarantined if !self.runs_raft() => "waits for its repair, and does not vote".into(),
             MemberState::Quarantined => "refuses all keys".into(),
             MemberState::ReceivingSnapshot => snapshot.unwrap_or_default(),
             MemberState::Joining => "catching up, then votes".into(),
@@ -266,7 +272,7 @@ impl ClusterView {
         // A leader counts a follower as reachable for a moment after its failure, so its own request has precedence.
         let is_asked_by_leader = self.leader().is_some_and(|leader| leader.is_local);
         let responds =
-            |view: &&MemberView| view.is_reachable() || (!is_asked_by_leader && view.follows_leader == Some(true));
+            |view: &&MemberView| view.runs_raft() || (!is_asked_by_leader && view.follows_leader == Some(true));
         self.voters().filter(responds).count() >= self.majority()
     }
 

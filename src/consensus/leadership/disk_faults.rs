@@ -1,0 +1,53 @@
+//! Transfers the leadership when the disk of the leader cannot do its part.
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use tokio::time::{Instant, sleep};
+
+use super::Leadership;
+use crate::{consensus::log::log_store::LogStore, mvcc::Store};
+
+/// An index that must advance while there is work.
+struct Stall {
+    index: u64,
+    since: Instant,
+}
+
+impl Stall {
+    /// Returns the time for which work has waited without progress.
+    fn measure(&mut self, index: u64, has_work: bool) -> Duration {
+        if index != self.index || !has_work {
+            *self = Stall { index, since: Instant::now() };
+        }
+        self.since.elapsed()
+    }
+}
+
+impl Leadership {
+    /// Resigns whenever a disk of this member is full, hangs or fails, unless all other voters have such a problem.
+    pub(in crate::consensus) async fn resign_on_disk_faults(
+        &self,
+        log: &LogStore,
+        store: &Store,
+        is_disk_full: impl Fn() -> bool,
+    ) {
+        let (status, [mut sync, mut apply]) =
+            (&self.status, [(); 2].map(|()| Stall { index: 0, since: Instant::now() }));
+        loop {
+            sleep(self.heartbeat_interval).await;
+            let (durable, applied) = (log.durable_index(), status.applied());
+            let apply_time = apply.measure(applied, applied < status.committed() || store.is_behind());
+            // Followers refuse earlier than the leader asks, so an entry that is slow everywhere moves nothing.
+            status.is_apply_stuck.store(apply_time >= self.election_timeout, Ordering::Relaxed);
+            if sync.measure(durable, durable < status.last_log()) >= self.election_timeout {
+                self.resign(durable + 1, "a WAL sync is taking too long").await;
+            } else if is_disk_full() {
+                self.resign(0, "the disk is full").await;
+            } else if apply_time >= 2 * self.election_timeout {
+                self.resign(0, "this member cannot apply entries").await;
+            } else if status.has_failed_read.swap(false, Ordering::Relaxed) || store.faults().is_missing() {
+                self.resign(0, "a file is missing or unreadable").await;
+            }
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! The findings about the files of this member, and the advice for its operator.
+
+use bytes::Bytes;
+
+use super::{REPAIRS_MAX, Repair};
+use crate::{
+    features::Health,
+    member::Mode,
+    mvcc::DamageExtent,
+    proto::{peerpb::member_report::Finding, profile::MemberCheck},
+};
+
+const COPY_KEYS: &str = "do not write and do not restart, because the member would not start again: copy the keys that \
+                         you need now, then restore a backup; see \"Damage on a single member\" in docs/damage.md";
+const AWAIT_SEARCH: &str = "the member is searching for the affected keys: ask again in a moment, before you act";
+const REPLACE_VALUES: &str = "write or delete these keys again, and compact; or restore a backup: see \"Damage on a \
+                              single member\" in docs/damage.md";
+const SAVE_SNAPSHOT: &str = "the data is intact, but the next start may fail: run `revgate snapshot save` now, and \
+                             restore that snapshot on another disk";
+const AWAIT_REPAIR: &str = "the member repairs itself as soon as the intact members are a majority, and reachable; \
+                            otherwise, see \"No intact majority\" in docs/damage.md";
+const ALLOW_REPAIR: &str = "restart the member without --auto-repair=false, so that it replaces its files as soon as \
+                            the intact members are a majority; otherwise, see \"No intact majority\" in docs/damage.md";
+
+/// A fault in the stored data of a member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DamageReport {
+    /// Description and place of the fault.
+    pub(crate) what: String,
+    /// The next step, of the member or of the operator.
+    pub(crate) advice: String,
+    /// The first keys whose current values are refused.
+    pub(crate) keys: Vec<Bytes>,
+    /// Number of all such keys.
+    pub(crate) keys_total: u64,
+    /// True if the member refuses all keys.
+    pub(crate) is_quarantined: bool,
+}
+
+impl Repair {
+    /// Returns the fault that this member has found in its data, if any.
+    pub(crate) fn damage(&self) -> Option<DamageReport> {
+        let (faults, is_quarantined) = (self.core.figures().faults(), self.core.mode() == Mode::Quarantined);
+        let damage = faults.damage();
+        let what = damage.as_ref().map(|damage| damage.what.clone()).or_else(|| faults.difference())?;
+        let keys = damage.and_then(|damage| damage.keys);
+        let obstacle = self.obstacle();
+        let advice = match keys.as_ref().map(|keys| keys.extent) {
+            _ if is_quarantined && self.core.settings.integrity.repairs => obstacle.as_deref().unwrap_or(AWAIT_REPAIR),
+            _ if is_quarantined => ALLOW_REPAIR,
+            None => AWAIT_SEARCH,
+            Some(DamageExtent::Copies) => SAVE_SNAPSHOT,
+            Some(DamageExtent::Values) => REPLACE_VALUES,
+            Some(DamageExtent::Structure) => COPY_KEYS,
+        };
+        let keys = keys.unwrap_or_default();
+        Some(DamageReport { what, advice: advice.into(), keys: keys.first, keys_total: keys.total, is_quarantined })
+    }
+
+    pub(in crate::features) fn check(&self, health: &mut Health) {
+        let metrics = &self.core.metrics;
+        let verified = match metrics.scrub_completed.get() {
+            0 => "verified at the start and at each read; no scrub has ended yet",
+            _ => "verified by a scrub and at each read",
+        };
+        let codes = ["damaged", "corrupt", "no_intact_majority", "repair", "scrub_", "file_"];
+        health.findings.extend(self.unverified().into_iter().chain(self.repeated()));
+        health.checks.push(MemberCheck::new("files", &codes, Ok(verified.into())));
+        if self.core.has_other_voters() {
+            let compared = match metrics.state_agreed.get() {
+                _ if self.core.mode() == Mode::Quarantined => Err("the member is quarantined".into()),
+                _ if self.core.consensus.status().leader == 0 => Err("the member has no leader".into()),
+                0 => Err("no comparison of the data has ended yet".into()),
+                _ => Ok("a majority has the same data".into()),
+            };
+            health.checks.push(MemberCheck::new("comparison", &["not_compared"], compared));
+        }
+    }
+
+    fn unverified(&self) -> Option<Finding> {
+        let faults = self.core.figures().faults();
+        let (error, is_missing) = (faults.error()?, faults.is_missing());
+        let (code, sentence) = if is_missing {
+            ("file_missing", "A file is missing, so writes wait.")
+        } else {
+            ("file_unreadable", "The disk fails to read a file.")
+        };
+        Some(Finding {
+            is_critical: is_missing || faults.lasting_error().is_some(),
+            code: code.into(),
+            sentence: sentence.into(),
+            evidence: [error].into_iter().chain(self.obstacle()).collect(),
+            advice: "Check the disk and its mounts, and run `revgate snapshot save`. The member continues when the \
+                     error ends. See docs/damage.md#errors-of-the-disk."
+                .into(),
+        })
+    }
+
+    fn repeated(&self) -> Option<Finding> {
+        let count = Some(self.core.metrics.recent_repairs.get()).filter(|count| *count > 1)?;
+        Some(Finding {
+            is_critical: count >= REPAIRS_MAX.into(),
+            code: "repairs_repeated".into(),
+            sentence: format!("The member has needed {count} repairs in a row: replace this disk."),
+            evidence: vec![format!("a member stops repairing itself after {REPAIRS_MAX} repairs")],
+            advice:
+                "Start the member with an empty data directory on another disk. If the cause was elsewhere, delete \
+                     member/repairs.json in its data directory. See docs/damage.md#repeated-repairs."
+                    .into(),
+        })
+    }
+}

@@ -1,0 +1,45 @@
+//! Finds out if the other members could repair this one, while it still votes. The leader checks again before it acts.
+
+use futures_util::future::join_all;
+
+use crate::{
+    member::Core,
+    proto::peerpb::{Empty, control_request::Request, control_response::Response},
+};
+
+/// Returns the size of the leader's data file, or the reason why the others cannot replace this member now.
+pub(super) async fn find(core: &Core) -> Result<u64, String> {
+    let (consensus, local) = (&core.consensus, core.members.local_id());
+    let no_majority = || {
+        "the other members are no intact majority with a leader; if that lasts, \
+         see \"No intact majority\" in docs/damage.md"
+            .to_owned()
+    };
+    // A member that has just started does not know the leader yet.
+    if consensus.status().leader == 0 {
+        drop(consensus.catch_up().await);
+    }
+    let report = match consensus.ask_leader(Request::Report(Empty {})).await.ok_or_else(no_majority)? {
+        Response::Report(report) => Some(report),
+        // An older release has no report.
+        _ => None,
+    };
+    let (leader, current) = (consensus.status().leader, consensus.membership().ok_or_else(no_majority)?);
+    let follows = |id: u64| {
+        report.as_ref().is_none_or(|report| report.followers.iter().any(|each| each.id == id && each.is_reachable))
+    };
+    let mut learners =
+        current.members.iter().filter(|(id, added)| added.is_auto_promoted && !current.voters.contains(id));
+    if learners.any(|(id, _)| *id != local && follows(*id)) {
+        return Err("another member is still receiving its data".into());
+    }
+    let others =
+        Vec::from_iter(current.voters.iter().copied().filter(|id| *id != local && (*id == leader || follows(*id))));
+    let replies = join_all(others.into_iter().map(|id| consensus.ask(id, Request::CanLead(Empty {})))).await;
+    // Silence is no evidence against a member that the leader reaches.
+    let intact = replies.iter().filter(|reply| !matches!(reply, Some(Response::Refusal(_)))).count();
+    if intact <= current.voters.len() / 2 {
+        return Err(no_majority());
+    }
+    Ok(report.map_or(0, |report| report.size_bytes))
+}

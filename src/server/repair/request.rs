@@ -1,0 +1,157 @@
+//! A member whose files are closed asks its cluster for a new id.
+//!
+//! It keeps its peer port open. The leader checks there that the request is not that of a copy, and `doctor` reads why
+//! the member waits.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{plan, site::Site};
+use crate::{
+    api::PeerServer,
+    features::repair::REMOVED_REFUSAL,
+    members::{Member, Members},
+    metrics::Metrics,
+    proto::{
+        peerpb::{self as pb, control_request::Request, control_response::Response},
+        profile::{Profile, WAITING_MODE},
+    },
+    server::{data_dir, error::ServerError, roster::Roster, tls},
+};
+
+/// Interval between log messages while no repair is possible.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A member whose files are closed.
+#[derive(Debug)]
+pub(in crate::server) struct Closed {
+    pub(in crate::server) roster: Roster,
+    pub(in crate::server) damage: String,
+    /// True if the files were only missing or unreadable at the last start.
+    pub(in crate::server) may_be_intact: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::server) enum Outcome {
+    /// The cluster has replaced the member, and the plan is stored.
+    Replaced,
+    /// An operator has removed the member.
+    Removed,
+    /// The member should try to start with its files.
+    LookAgain,
+}
+
+impl Closed {
+    /// Repeats the request for about the time `patience`, or for as long as the files are incomplete.
+    pub(in crate::server) async fn request(mut self, site: &Site, patience: Duration) -> Result<Outcome, ServerError> {
+        let (config, Roster { cluster_id, local_id, members }) = (&site.config, self.roster.clone());
+        let _lock = data_dir::lock_existing(site.disk(), &config.data_dir)?;
+        tls::create_for_peers(config)?;
+        let server =
+            site.host.start_peers(Arc::new(Members::new(cluster_id, local_id, members)), config, &Metrics::new())?;
+        site.host.open_peer_port(&server, config)?;
+        let mut outcome = self.repeat(site, &server, patience).await;
+        // `member update` may have changed the URLs while the member was down.
+        if outcome == Outcome::Removed && self.roster.adopt_urls(config) {
+            outcome = self.repeat(site, &server, patience).await;
+        }
+        server.close().await;
+        if outcome == Outcome::Replaced {
+            plan::store(site, self.roster, self.damage)?;
+        }
+        Ok(outcome)
+    }
+
+    async fn repeat(&self, site: &Site, server: &PeerServer, patience: Duration) -> Outcome {
+        let (begun, had_files, claim) = (Instant::now(), site.has_files(), fastrand::u64(1..));
+        let limit = if had_files { patience } else { site.config.request_timeout() + site.config.election_timeout };
+        let mut report_at = begun;
+        site.memory.lock().refusal.iter().for_each(|(obstacle, _)| server.set_profile(self.profile(site, obstacle)));
+        loop {
+            let obstacle = match self.ask(site, server, claim, limit).await {
+                Ok(outcome) => return outcome,
+                Err(obstacle) => obstacle,
+            };
+            server.set_profile(self.profile(site, &obstacle));
+            if Instant::now() >= report_at {
+                tracing::warn!(damage = self.damage, "the repair waits: {obstacle}");
+                report_at = Instant::now() + REPORT_INTERVAL;
+            }
+            sleep(site.config.election_timeout).await;
+            if (self.may_be_intact || !had_files || begun.elapsed() >= patience) && site.has_files() {
+                let mut memory = site.memory.lock();
+                (memory.log, memory.refusal) = (None, Some((obstacle, Instant::now() + patience)));
+                return Outcome::LookAgain;
+            }
+        }
+    }
+
+    fn others(&self) -> impl Iterator<Item = &Member> {
+        self.roster.members.iter().filter(|member| member.id != self.roster.local_id)
+    }
+
+    /// Makes one attempt. The error is the reason why the repair must wait.
+    async fn ask(&self, site: &Site, server: &PeerServer, claim: u64, limit: Duration) -> Result<Outcome, String> {
+        let (config, roster) = (&site.config, &self.roster);
+        let source_bytes = timeout(config.election_timeout, self.source_bytes(server)).await.unwrap_or(0);
+        site.check_files(&self.damage, source_bytes)?;
+        site.set_requested_for(Some(&self.damage))
+            .map_err(|error| format!("cannot write to {}: {error}", config.data_dir.display()))?;
+        let request = pb::JoinRequest {
+            name: config.name.clone(),
+            peer_urls: roster.local().map(|local| local.peer_urls.clone()).unwrap_or_default(),
+            cluster_token: config.initial_cluster_token.clone(),
+            listed_urls: roster.members.iter().flat_map(|member| member.peer_urls.clone()).collect(),
+            repair: Some(pb::join_request::Repair { cluster_id: roster.cluster_id, may_rejoin: false }),
+            incarnation: claim,
+        };
+        let (mut calls, mut refusals) = (FuturesUnordered::new(), Vec::new());
+        for Member { id, name, .. } in self.others().cloned() {
+            calls.push(timeout(limit, server.join(id, request.clone())).map(|result| (name, result)));
+        }
+        while let Some((name, result)) = calls.next().await {
+            let refusal = match result.map(|result| result.map(|response| response.response)) {
+                Ok(Ok(Some(Response::Membership(_)))) => return Ok(Outcome::Replaced),
+                Ok(Ok(Some(Response::Refusal(refusal)))) if refusal.detail.contains(REMOVED_REFUSAL) => {
+                    return Ok(Outcome::Removed);
+                }
+                Ok(Ok(Some(Response::Refusal(refusal)))) => refusal.detail,
+                Ok(Ok(_)) => "unexpected response".into(),
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "no response".into(),
+            };
+            refusals.push(format!("{name}: {refusal}"));
+        }
+        Err(format!("waiting for an intact majority to agree, see docs/damage.md ({})", refusals.join("; ")))
+    }
+
+    /// Returns the size of the leader's data file, or 0 if it is unknown.
+    async fn source_bytes(&self, server: &PeerServer) -> u64 {
+        let request = || pb::ControlRequest { request: Some(Request::Report(pb::Empty {})) };
+        let mut calls: FuturesUnordered<_> =
+            self.others().map(|other| server.transport().control(other.id, request())).collect();
+        while let Some(result) = calls.next().await {
+            if let Ok(pb::ControlResponse { response: Some(Response::Report(report)) }) = result
+                && !report.followers.is_empty()
+            {
+                return report.size_bytes;
+            }
+        }
+        0
+    }
+
+    fn profile(&self, site: &Site, obstacle: &str) -> Profile {
+        let (what, advice) = (self.damage.clone(), format!("the repair waits: {obstacle}"));
+        let report = pb::MemberReport {
+            name: site.config.name.clone(),
+            version: env!("CARGO_PKG_VERSION").into(),
+            damage: Some(pb::member_report::Damage { what, advice, is_quarantined: true, ..Default::default() }),
+            has_backup: site.config.backup.is_some(),
+            ..Default::default()
+        };
+        let unix_millis = site.host.clock().unix_time().as_millis() as u64;
+        Profile { report: Some(Box::new(report)), mode: WAITING_MODE.into(), unix_millis, ..Profile::default() }
+    }
+}

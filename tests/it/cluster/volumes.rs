@@ -1,0 +1,84 @@
+//! Repairs on small disks and on mount points. The suite selects the tests that mount by `whose_disk` in their names.
+
+use std::{fs, path::PathBuf};
+
+use serde_json::json;
+
+use super::{
+    damage::{BALANCE, damage, data_file},
+    harness::Cluster,
+};
+use crate::{files::revgate, full_disk::SmallDisk};
+
+/// Starts three members with 4 MB of data. Member 2 has a file system of its own at a path in its data dir.
+fn with_volume(path: &str) -> (Cluster, SmallDisk) {
+    let mut cluster = Cluster::new(3, &["--scrub-interval=200ms"]);
+    let disk = SmallDisk::mount(&cluster.data_dir(2).join(path), 48 << 20);
+    cluster.start_all();
+    cluster.put(0, "account", BALANCE);
+    (0..40).for_each(|number| _ = cluster.put(0, &number.to_string(), &"x".repeat(100_000)));
+    cluster.wait_for_file(2);
+    (cluster, disk)
+}
+
+fn kept(cluster: &Cluster) -> Vec<PathBuf> {
+    let paths = fs::read_dir(cluster.data_dir(2)).unwrap().map(|entry| entry.unwrap().path());
+    paths.filter(|path| path.join("damage.txt").exists()).collect()
+}
+
+/// Damages member 2, and checks that it keeps its vote and its files, and that `doctor` gives the reason.
+fn expect_wait(cluster: &Cluster, reason: &str) {
+    let members = || cluster.call(0, "/v3/cluster/member/list", &json!({"linearizable": true}))["members"].clone();
+    let before = (members(), kept(cluster));
+    damage(&data_file(cluster, 2), BALANCE);
+    cluster.wait_for_output(2, reason);
+    let (_, report, _) = revgate(&["doctor", "--json", &format!("--endpoint=http://{}", cluster.addresses[2])]);
+    assert!(report.contains("The repair waits"), "{report}");
+    assert_eq!((members(), kept(cluster)), before);
+}
+
+#[test]
+#[ignore = "mounts file systems: .ci/run cluster"]
+fn a_member_whose_disk_is_nearly_full_deletes_only_dispensable_files() {
+    let (mut cluster, disk) = with_volume("");
+    let only_copy = cluster.data_dir(2).join("member.removed-1");
+    fs::create_dir_all(only_copy.join("snap")).unwrap();
+    fs::write(only_copy.join("snap/db"), "lost writes").unwrap();
+    fs::write(only_copy.join("damage.txt"), "the leader lacks the entries after 7, which this member has applied\n")
+        .unwrap();
+    let spare = cluster.data_dir(2).join("spare");
+    fs::write(&spare, vec![1; 2 << 20]).unwrap();
+    disk.fill();
+    fs::remove_file(spare).unwrap();
+    damage(&data_file(&cluster, 2), BALANCE);
+    cluster.expect_repair(2, "the value does not match");
+    cluster.expect_three_equal_voters();
+    assert_eq!(Vec::from_iter(kept(&cluster).into_iter().filter(|dir| dir.join("snap/db").exists())), [only_copy]);
+}
+
+#[test]
+#[ignore = "mounts file systems: .ci/run cluster"]
+fn a_member_whose_disk_cannot_hold_the_data_of_the_leader_keeps_its_files() {
+    let (mut cluster, disk) = with_volume("");
+    cluster.stop(2);
+    (0..20).for_each(|number| _ = cluster.put(0, &number.to_string(), &"y".repeat(1_000_000)));
+    (0..2).for_each(|member| cluster.wait_for_file(member));
+    damage(&data_file(&cluster, 2), "account");
+    disk.fill();
+    cluster.spawn(2);
+    cluster.wait_for_output(2, "more free space");
+    assert_eq!(kept(&cluster).len(), 0);
+    fs::remove_file(disk.ballast()).unwrap();
+    cluster.expect_repair(2, "has a wrong key");
+}
+
+#[test]
+#[ignore = "mounts file systems: .ci/run cluster"]
+fn a_member_whose_disk_is_mounted_below_its_data_dir_keeps_its_vote() {
+    for path in ["member", "member/wal"] {
+        let (mut cluster, _disk) = with_volume(path);
+        expect_wait(&cluster, "is a mount point");
+        cluster.stop(1);
+        cluster.put(0, "the damaged member", "still votes");
+    }
+}
