@@ -2,7 +2,14 @@
 //!
 //! If an object is damaged, the restore begins again without it: an older snapshot or an overlapping object may serve.
 
-use std::{cell::Cell, io, path::Path, sync::Arc};
+use std::{
+    cell::Cell,
+    io,
+    panic::resume_unwind,
+    path::Path,
+    sync::Arc,
+    thread::{self, ScopedJoinHandle},
+};
 
 use super::{
     catalog::{Catalog, RestorePlan},
@@ -27,6 +34,8 @@ use crate::{
 const REBUILD_MAP_BYTES: u64 = 1 << 40;
 /// Size of the changes from which on they are committed, in bytes.
 const REBUILD_COMMIT_BYTES: u64 = 4 << 20;
+/// Number of downloaded bytes after which a sync begins.
+const SYNC_STEP_BYTES: u64 = 64 << 20;
 /// TTL of a lease of which the backup has only the id, in seconds.
 const UNKNOWN_TTL_SECS: i64 = 60;
 /// Number of unusable objects after which a restore gives up.
@@ -258,9 +267,22 @@ impl Reader {
             disk.remove(path).map_err(failed("remove"))?;
         }
         let file = disk.open(path, OpenMode::CreateNew).map_err(failed("create"))?;
-        let digest = self.read_snapshot((timeline, snapshot), &mut |chunk, offset| {
-            progress(offset);
-            file.write_all_at(chunk, offset).map_err(failed("write"))
+        let digest = thread::scope(|scope| {
+            // Syncs beside the download leave little for the final one.
+            let (mut syncing, mut synced) = (None::<ScopedJoinHandle<'_, io::Result<()>>>, 0);
+            let finish = |sync: Option<ScopedJoinHandle<'_, io::Result<()>>>| {
+                sync.map_or(Ok(()), |sync| sync.join().unwrap_or_else(|panic| resume_unwind(panic)))
+                    .map_err(failed("sync"))
+            };
+            let digest = self.read_snapshot((timeline, snapshot), &mut |chunk, offset| {
+                progress(offset);
+                if offset >= synced + SYNC_STEP_BYTES && syncing.as_ref().is_none_or(ScopedJoinHandle::is_finished) {
+                    finish(syncing.take())?;
+                    (syncing, synced) = (thread::Builder::new().spawn_scoped(scope, || file.sync_data()).ok(), offset);
+                }
+                file.write_all_at(chunk, offset).map_err(failed("write"))
+            });
+            finish(syncing).and(digest)
         })?;
         drop(file);
         let db = Db::open(Arc::clone(disk), path, &bolt::Options { map_bytes_max: REBUILD_MAP_BYTES })?;
