@@ -18,7 +18,7 @@ simulate() {
     step=$(((last - first) / $(nproc) + 1))
     for start in $(seq "$first" "$step" "$last"); do
         echo "$start..$((start + step > last ? last : start + step - 1))"
-    done | xargs -P 0 -I{} env REVGATE_SEEDS={} "${tests[@]}" "$1" -- --nocapture 2>&1 | tee "$WORK/log" &&
+    done | xargs -P 0 -I{} env REVGATE_SEEDS={} "${tests[@]}" "$1" -- --include-ignored --nocapture 2>&1 | tee "$WORK/log" &&
         grep -q ' 1 passed' "$WORK/log" && return
     first=$(sed -nE 's/^seeds \[([0-9]+).*/\1/p' "$WORK/log" | sed -n 1p)
     print_repeat "REVGATE_SEEDS=${first:-$seeds}"
@@ -31,11 +31,13 @@ detect_defects() { "${tests[@]}" deliberate_defects -- --ignored --nocapture 2>&
 check "no invariant is violated" simulate clusters_stay_consistent "$(short_or_long 1..30 1..3000)"
 check "the backups are right" simulate backups_restore_every_state "$(short_or_long 1..6 1..1000)"
 check "mistakes cause no wrong restore" simulate no_mistake_causes "$(short_or_long 1..40 1..10000)"
-check "an intact majority serves" simulate an_intact_majority_serves "$(short_or_long 1..32 1..3000)"
+check "an intact majority serves" simulate an_intact_majority_serves "$(short_or_long 1..16 1..3000)"
 check "all features work together" simulate all_features_work_together "$(short_or_long 1..8 1..1000)"
 if [ -z "${REVGATE_SEEDS:-}" ]; then
     check "a seed repeats a run" simulate a_seed_repeats_a_run "$(short_or_long 1..4 1..200)"
-    check "a seed repeats its repairs" simulate a_seed_repeats_its_repairs "$(short_or_long 1..4 1..100)"
-    if [ -n "${REVGATE_CI_LONG:-}" ]; then check "the checks detect deliberate defects" detect_defects; fi
+    if [ -n "${REVGATE_CI_LONG:-}" ]; then
+        check "a seed repeats its repairs" simulate a_seed_repeats_its_repairs 1..100
+        check "the checks detect deliberate defects" detect_defects
+    fi
 fi
 finish

@@ -66,6 +66,22 @@ impl Consensus {
         self.inner.member.log.stored()
     }
 
+    /// Transfers the leadership to any voter that has the whole log, even if its data is disputed.
+    pub(crate) async fn rotate_leader(&self) {
+        let (leadership, mut followers) = (&self.inner.member.leadership, self.followers());
+        followers.retain(|each| each.is_voter && each.is_reachable && each.matched >= self.status().last_log_index);
+        if let Some(target) = fastrand::choice(followers)
+            && let Err(error) = leadership.hand_to(target.id).await
+        {
+            tracing::warn!(%error, "failed to transfer the leadership");
+        }
+    }
+
+    /// Returns the position of the last entry in the log.
+    pub(crate) fn log_end(&self) -> LogPosition {
+        self.inner.member.log.last_position()
+    }
+
     /// Returns true if a snapshot has not fit on the disk since the last call.
     pub(crate) fn take_refused_snapshot(&self) -> bool {
         self.inner.member.status.has_refused_snapshot.swap(false, Ordering::Relaxed)
@@ -76,9 +92,9 @@ impl Consensus {
         self.inner.member.status.has_heard_within(limit)
     }
 
-    /// Asks the process at the peer URL of a member for its claim. See [`Transport::claim`](super::Transport::claim).
-    pub(crate) fn claim_of(&self, member_id: u64) -> PeerCall<Option<u64>> {
-        self.inner.member.leadership.peers.transport.claim(member_id)
+    /// Asks the process at these peer URLs for its claim. See [`Transport::claim`](super::Transport::claim).
+    pub(crate) fn claim_at(&self, peer_urls: Vec<String>) -> PeerCall<Option<u64>> {
+        self.inner.member.leadership.peers.transport.claim(peer_urls)
     }
 
     /// Returns true while a snapshot arrives or replaces the data file.

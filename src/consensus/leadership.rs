@@ -206,6 +206,11 @@ impl Leadership {
         if !self.is_up_to_date(target).await {
             return Err(ApiError::BadLeaderTransferee);
         }
+        self.hand_to(target).await
+    }
+
+    /// Like [`transfer`](Self::transfer), without asking the target.
+    pub(super) async fn hand_to(&self, target: u64) -> Result<(), ApiError> {
         {
             let _reconfiguring = self.reconfiguring.lock().await;
             let is_voter = self

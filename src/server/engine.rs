@@ -178,6 +178,7 @@ impl Engine {
         drop((self.announcing, self.late_answer, self.tasks, threads));
         drop(self.consensus.shutdown().await);
         self.site.memory.lock().difference = self.state.store.faults().difference();
+        self.site.memory.lock().log_end = self.consensus.log_end();
         self.site.memory.lock().log = Some(self.consensus.stored_log().0);
         self.peers.server.close().await;
         self.state.hub.close();

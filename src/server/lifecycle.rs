@@ -12,7 +12,7 @@ use super::{
     engine::Engine,
     error::ServerError,
     host::Host,
-    layout::{DB_FILE, MEMBER_DIR},
+    layout::{DB_FILE, MEMBER_DIR, ROSTER_FILE},
     repair::{
         kept, plan,
         request::{Closed, Outcome},
@@ -25,6 +25,7 @@ use crate::{
     config::{FirstStart, Settings},
     features::repair::ERROR_TIME_MAX,
     metrics::Metrics,
+    proto::profile::WAITING_MODE,
 };
 
 /// Pause between two starts while the files are missing or unreadable.
@@ -75,7 +76,21 @@ impl Lifecycle {
         if self.is_rejoining && self.used.peers.first_start == FirstStart::Create {
             self.used.peers.first_start = FirstStart::Join;
         }
+        self.await_data_file().await;
         Ok(())
+    }
+
+    /// Gives the missing data file of a member of a cluster time to return, because the start would create a new one.
+    async fn await_data_file(&self) {
+        let (member_dir, begun) = (self.used.data_dir.join(MEMBER_DIR), Instant::now());
+        let path = member_dir.join(DB_FILE);
+        if path.exists() || !member_dir.join(ROSTER_FILE).exists() {
+            return;
+        }
+        tracing::warn!(error = format!("{} is missing", path.display()), "cannot verify a file, will look again");
+        while !path.exists() && begun.elapsed() < ERROR_TIME_MAX {
+            sleep(ERROR_PAUSE).await;
+        }
     }
 
     async fn reopen_or_replace(&mut self, closed: Closed) -> Result<(), ServerError> {
@@ -96,12 +111,17 @@ impl Lifecycle {
                 sleep(ERROR_PAUSE).await;
                 return Ok(());
             }
-            tracing::error!(what = closed.damage, "found damage");
+            if self.site.memory.lock().reported_at.is_none() {
+                tracing::error!(what = closed.damage, "found damage");
+            }
+        }
+        if self.site.memory.lock().reported_at.is_none() {
+            tracing::info!(from = "failed", to = WAITING_MODE, cause = closed.damage, "member changed its mode");
         }
         match closed.request(&self.site, self.patience.next_pause().max(self.attempt_time)).await? {
             Outcome::Replaced => self.forget_files(),
             Outcome::Removed => self.rejoin(id)?,
-            Outcome::LookAgain => tracing::info!("no repair is possible yet, opening the files again"),
+            Outcome::LookAgain => tracing::debug!("opening the files again"),
         }
         Ok(())
     }
@@ -126,7 +146,7 @@ impl Lifecycle {
                 if self.used.repairing_from.take().is_some() {
                     plan::remove(&self.site)?;
                 }
-                (self.was_member, self.failing_since) = (true, None);
+                (self.was_member, self.failing_since, self.site.memory.lock().reported_at) = (true, None, None);
                 return Ok(Some(engine));
             }
             (Err(ServerError::Removed { .. }), Some(damage)) => self.fail(ServerError::NeedsRepair { damage })?,
@@ -193,6 +213,8 @@ impl Lifecycle {
     /// Closes an engine whose files are condemned.
     pub(super) async fn close(&mut self, engine: Engine, threads: impl Sized) -> Result<(), ServerError> {
         let (members, damage) = (Arc::clone(&engine.state.members), engine.consensus.failed().await);
+        // Logs the failure, if no request has noticed it.
+        engine.services.core.mode();
         engine.abandon(threads).await;
         let roster =
             Roster::of(&members).or_else(|| self.roster()).ok_or(ServerError::Removed { id: members.local_id() })?;

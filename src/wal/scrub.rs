@@ -1,5 +1,7 @@
 //! Verifies the segments of an open log on the disk.
 
+use std::path::PathBuf;
+
 use super::{
     codec::decode_frame,
     entry_reader::EntryReader,
@@ -42,6 +44,11 @@ impl EntryReader {
             Err(_) if !self.has_segment(position) => Ok(place),
             result => result.map(|_| place),
         }
+    }
+
+    /// Returns the path of the segment with the newest durable record.
+    pub(crate) fn newest_path(&self) -> Option<PathBuf> {
+        Some(self.extents.lock().durable?.segment.path(&self.dir))
     }
 
     /// Returns false if the log itself has removed the segment.

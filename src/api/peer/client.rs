@@ -1,7 +1,7 @@
 //! Calls other members. Small requests, log entries and other large messages each have their own connection, which is
 //! opened on demand.
 
-use std::{collections::HashMap, error::Error, fmt, io, iter, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, error::Error, fmt, io, iter, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream::BoxStream};
 use hyper::{Response, http::uri::PathAndQuery};
@@ -24,9 +24,8 @@ use super::{
 };
 use crate::{
     client::{Dial, Socket, without_status_details},
-    config::Config,
     consensus::{CONTROL_BYTES_MAX, PeerCall, PeerError, Transport},
-    members::Members,
+    members::{Member, Members},
     proto::peerpb as pb,
 };
 
@@ -37,7 +36,7 @@ const CONNECT_PAUSE: Duration = Duration::from_millis(50);
 const RESPONSE_ELECTION_TIMEOUTS: u32 = 2;
 
 /// The messages that share a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Traffic {
     Control,
     Log,
@@ -52,8 +51,8 @@ pub(super) struct GrpcTransport {
     dial: Dial,
     election_timeout: Duration,
     runtime: Handle,
-    channels: Mutex<HashMap<(u64, Traffic), Channel>>,
-    idle_heartbeats: Arc<Mutex<HashMap<u64, HeartbeatStream>>>,
+    channels: Mutex<BTreeMap<(u64, Traffic), Channel>>,
+    idle_heartbeats: Arc<Mutex<BTreeMap<u64, HeartbeatStream>>>,
 }
 
 impl fmt::Debug for GrpcTransport {
@@ -63,8 +62,7 @@ impl fmt::Debug for GrpcTransport {
 }
 
 impl GrpcTransport {
-    pub(super) fn new(members: Arc<Members>, config: &Config, dial: Dial, runtime: Handle) -> GrpcTransport {
-        let election_timeout = config.election_timeout;
+    pub(super) fn new(members: Arc<Members>, election_timeout: Duration, dial: Dial, runtime: Handle) -> GrpcTransport {
         GrpcTransport {
             members,
             dial,
@@ -215,8 +213,11 @@ impl Transport for GrpcTransport {
         self.unary(to, protocol::PROFILE_PATH, pb::Empty {})
     }
 
-    fn claim(&self, to: u64) -> PeerCall<Option<u64>> {
-        let call = self.send(to, protocol::CLAIM_PATH, pb::Empty {});
+    fn claim(&self, peer_urls: Vec<String>) -> PeerCall<Option<u64>> {
+        // The process may have no id, and an open connection may lead to its predecessor.
+        let members = Arc::new(Members::new(0, 0, vec![Member { peer_urls, ..Member::default() }]));
+        let once = GrpcTransport::new(members, self.election_timeout, Arc::clone(&self.dial), self.runtime.clone());
+        let call = once.send(0, protocol::CLAIM_PATH, pb::Empty {});
         Box::pin(async {
             match call.await? {
                 Err(status) if status.code() == Code::Unimplemented => Ok(None),

@@ -78,7 +78,7 @@ impl PeerServer {
         let handlers = Arc::new(Handlers::new(Arc::clone(&members), metrics));
         let transport = Arc::new(GrpcTransport::new(
             members,
-            config,
+            config.election_timeout,
             dialer(Arc::clone(&tls), config.election_timeout),
             handle.clone(),
         ));

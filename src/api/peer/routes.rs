@@ -71,7 +71,8 @@ impl Handlers {
     }
 
     fn service(&self) -> Result<&PeerService, Status> {
-        self.service.get().ok_or_else(|| Status::unavailable("the member is starting"))
+        let state = || if self.closed.lock().is_some() { "waiting for an intact majority" } else { "starting" };
+        self.service.get().ok_or_else(|| Status::unavailable(format!("the member is {}", state())))
     }
 
     /// Refuses a new id to an initial member that is only slow. Its next request for the record will succeed.

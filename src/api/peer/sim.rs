@@ -33,7 +33,7 @@ impl PeerServer {
     ) -> PeerServer {
         PeerServer {
             handlers: Arc::new(Handlers::new(Arc::clone(&members), metrics)),
-            transport: Arc::new(GrpcTransport::new(members, config, dial, Handle::current())),
+            transport: Arc::new(GrpcTransport::new(members, config.election_timeout, dial, Handle::current())),
             tls: Arc::new(PeerTls::new(config, &TlsPolicy::default(), metrics).expect("no certificates")),
             runtime: Handle::current(),
             stopped: stop.clone(),

@@ -7,6 +7,11 @@ use tokio::time::{Instant, sleep};
 use super::Leadership;
 use crate::{consensus::log::log_store::LogStore, mvcc::Store};
 
+/// Time for which apply may wait for a commit of the data file, in election timeouts.
+const FILE_ELECTION_TIMEOUTS: u32 = 2;
+/// Time for one entry, in election timeouts. It allows for a large deletion, or for a cold file.
+const ENTRY_ELECTION_TIMEOUTS: u32 = 5;
+
 /// An index that must advance while there is work.
 struct Stall {
     index: u64,
@@ -39,11 +44,12 @@ impl Leadership {
             let apply_time = apply.measure(applied, applied < status.committed() || store.is_behind());
             // Followers refuse earlier than the leader asks, so an entry that is slow everywhere moves nothing.
             status.is_apply_stuck.store(apply_time >= self.election_timeout, Ordering::Relaxed);
+            let patience = if store.is_behind() { FILE_ELECTION_TIMEOUTS } else { ENTRY_ELECTION_TIMEOUTS };
             if sync.measure(durable, durable < status.last_log()) >= self.election_timeout {
                 self.resign(durable + 1, "a WAL sync is taking too long").await;
             } else if is_disk_full() {
                 self.resign(0, "the disk is full").await;
-            } else if apply_time >= 2 * self.election_timeout {
+            } else if apply_time >= patience * self.election_timeout {
                 self.resign(0, "this member cannot apply entries").await;
             } else if status.has_failed_read.swap(false, Ordering::Relaxed) || store.faults().is_missing() {
                 self.resign(0, "a file is missing or unreadable").await;

@@ -54,9 +54,9 @@ pub trait Transport: Debug + Send + Sync + 'static {
         no_peer()
     }
 
-    /// Asks the process at the peer URL of a member for the incarnation with which it requests an id, which is 0 if it
+    /// Asks the process at these peer URLs for the incarnation with which it requests an id, which is 0 if it
     /// requests none. The result is `None` for a process of an older release.
-    fn claim(&self, _to: u64) -> PeerCall<Option<u64>> {
+    fn claim(&self, _peer_urls: Vec<String>) -> PeerCall<Option<u64>> {
         Box::pin(ready(Ok(None)))
     }
 

@@ -248,7 +248,9 @@ impl SnapshotReceiver {
         if transfer.sha256.finish()[..] != chunk.sha256 {
             return Err(io::Error::other("the received snapshot has a wrong SHA-256"));
         }
-        self.load(transfer.name).map(Some)
+        let snapshot = self.load(transfer.name)?;
+        // The installation would overwrite a file that is not this member's.
+        self.store.file_absence().map_or(Ok(Some(snapshot)), |absence| Err(io::Error::other(absence)))
     }
 
     /// Removes a transfer that its leader has given up. Dropping the result deletes the file.

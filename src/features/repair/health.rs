@@ -90,8 +90,8 @@ impl Repair {
             code: code.into(),
             sentence: sentence.into(),
             evidence: [error].into_iter().chain(self.obstacle()).collect(),
-            advice: "Check the disk and its mounts, and run `revgate snapshot save`. The member continues when the \
-                     error ends. See docs/damage.md#errors-of-the-disk."
+            advice: "Check the disk and its mounts, and run `revgate snapshot save`. An error that ends needs no \
+                     restart. See docs/damage.md#errors-of-the-disk."
                 .into(),
         })
     }

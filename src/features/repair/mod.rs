@@ -187,7 +187,7 @@ impl Repair {
         }
         core.members.first_peer().wait().await;
         let (faults, interval) = (core.figures().faults(), core.settings.integrity.comparison_interval);
-        let (mut disputes, mut proofs, mut unreadable) = (0, 0, 0);
+        let (mut disputes, mut proofs, mut led, mut unreadable) = (0, 0, 0, 0);
         loop {
             let has_fault = faults.is_any() || faults.error().is_some();
             self.obstacle.lock().take_if(|_| !has_fault);
@@ -213,6 +213,11 @@ impl Repair {
                 alarm::raise(core).await;
             }
             self.act(verdict).await;
+            led = if disputes > 0 && proofs == 0 && core.consensus.status().is_leader { led + 1 } else { 0 };
+            if led > 2 * DISPUTES_MAX {
+                // The voter that could decide may get entries only from another leader.
+                core.consensus.rotate_leader().await;
+            }
             unreadable = Box::pin(self.replace_unreadable(unreadable)).await;
         }
     }

@@ -2,13 +2,14 @@
 //!
 //! A process keeps writing to a file that was removed or replaced, and the next start would lack these writes.
 
-use std::time::Duration;
+use std::{fs, os::unix::fs::MetadataExt as _, path::PathBuf, time::Duration};
 
 use tokio::time::{Instant, timeout};
 
 use crate::{
     member::{Core, WorkKind},
     mvcc::FileCheck,
+    wal::EntryReader,
 };
 
 /// Time for which a file may be missing or unreadable before it counts as damaged.
@@ -20,6 +21,8 @@ const FLUSH_WAIT_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct PresenceCheck {
     /// Place of the last record of the log that was read back.
     verified: (u64, u64),
+    /// Path, device and inode of the newest segment when it was first seen.
+    segment: Option<(PathBuf, u64, u64)>,
     failing_since: Option<Instant>,
 }
 
@@ -35,11 +38,15 @@ impl PresenceCheck {
         if let Some(loss) = confirmed(&|| store.file_loss()) {
             return condemn(core, loss);
         }
-        let (mut missing, mut unreadable, mut damage) = (confirmed(&|| store.file_absence()), None, None);
-        match core.consensus.stored_log().0.verify_end(self.verified) {
+        let (log, mut unreadable, mut damage) = (core.consensus.stored_log().0, None, None);
+        let (replaced_before, verified) = (self.replaced(&log), log.verify_end(self.verified));
+        let mut missing = confirmed(&|| store.file_absence()).or(replaced_before).or_else(|| self.replaced(&log));
+        match verified {
+            // The bytes of another file say nothing about the open one.
+            _ if missing.is_some() => {}
             Ok(place) => self.verified = place,
             Err(error) if error.is_damage() => damage = Some(error.to_string()),
-            Err(error) if error.is_absence() => missing = missing.or(Some(error.to_string())),
+            Err(error) if error.is_absence() => missing = Some(error.to_string()),
             Err(error) => unreadable = error.is_unreadable().then(|| error.to_string()),
         }
         faults.set_missing(missing.clone());
@@ -53,6 +60,15 @@ impl PresenceCheck {
             tracing::error!(what = faults.error(), "found damage");
         }
         faults.set_lasting(is_lasting);
+    }
+
+    /// Returns a description while another file has the name of the newest segment.
+    fn replaced(&mut self, log: &EntryReader) -> Option<String> {
+        let path = log.newest_path()?;
+        let found = fs::metadata(&path).map(|file| (path, file.dev(), file.ino())).ok()?;
+        self.segment.take_if(|known| known.0 != found.0);
+        (*self.segment.get_or_insert_with(|| found.clone()) != found)
+            .then(|| format!("{} was replaced", found.0.display()))
     }
 
     /// Returns the time for which the files have had errors without interruption.

@@ -120,6 +120,10 @@ impl Scrubber {
     ) -> Result<Option<String>, String> {
         let (progress, rate) = (&self.core.metrics.scrub_progress, self.core.settings.integrity.scrub_bytes_per_second);
         loop {
+            // The log is read by its name, which may lead to another file for now.
+            while self.core.figures().faults().is_missing() {
+                sleep(IDLE_INTERVAL).await;
+            }
             let result = step();
             let error = if let Err(Failure::Unreadable(error)) = &result { Some(error.clone()) } else { None };
             self.core.figures().faults().set_read_error(FileCheck::Scrub, error);

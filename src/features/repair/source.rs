@@ -15,6 +15,9 @@ pub(super) async fn find(core: &Core) -> Result<u64, String> {
          see \"No intact majority\" in docs/damage.md"
             .to_owned()
     };
+    if core.members.may_be_copy() {
+        return Err("no member reaches this process, and its data dir lists another peer URL for it".into());
+    }
     // A member that has just started does not know the leader yet.
     if consensus.status().leader == 0 {
         drop(consensus.catch_up().await);

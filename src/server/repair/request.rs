@@ -67,25 +67,52 @@ impl Closed {
     async fn repeat(&self, site: &Site, server: &PeerServer, patience: Duration) -> Outcome {
         let (begun, had_files, claim) = (Instant::now(), site.has_files(), fastrand::u64(1..));
         let limit = if had_files { patience } else { site.config.request_timeout() + site.config.election_timeout };
-        let mut report_at = begun;
         site.memory.lock().refusal.iter().for_each(|(obstacle, _)| server.set_profile(self.profile(site, obstacle)));
         loop {
             let obstacle = match self.ask(site, server, claim, limit).await {
                 Ok(outcome) => return outcome,
-                Err(obstacle) => obstacle,
+                Err(obstacle) if had_files && !self.may_be_intact => obstacle,
+                Err(obstacle) => format!("bring the files back if you can; otherwise, {obstacle}"),
             };
             server.set_profile(self.profile(site, &obstacle));
-            if Instant::now() >= report_at {
+            if site.memory.lock().reported_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
                 tracing::warn!(damage = self.damage, "the repair waits: {obstacle}");
-                report_at = Instant::now() + REPORT_INTERVAL;
+                site.memory.lock().reported_at = Some(Instant::now());
             }
             sleep(site.config.election_timeout).await;
-            if (self.may_be_intact || !had_files || begun.elapsed() >= patience) && site.has_files() {
+            let (has_files, is_due) = (site.has_files(), begun.elapsed() >= patience);
+            let may_open = if has_files {
+                is_due || self.may_be_intact || !had_files
+            } else {
+                is_due && site.has_data_file() && timeout(limit, self.is_log_elsewhere(site, server)).await == Ok(true)
+            };
+            if may_open {
                 let mut memory = site.memory.lock();
-                (memory.log, memory.refusal) = (None, Some((obstacle, Instant::now() + patience)));
+                memory.log.take_if(|_| has_files);
+                memory.refusal = Some((obstacle, Instant::now() + patience));
                 return Outcome::LookAgain;
             }
         }
+    }
+
+    /// Returns true if a running voter has all entries that this member has acknowledged. After its start, this member
+    /// elects no shorter log.
+    async fn is_log_elsewhere(&self, site: &Site, server: &PeerServer) -> bool {
+        let own = site.memory.lock().log_end;
+        let request = || pb::ControlRequest { request: Some(Request::PreVote(pb::VoteRequest::default())) };
+        let mut calls: FuturesUnordered<_> = self
+            .others()
+            .filter(|other| !other.is_learner)
+            .map(|other| server.transport().control(other.id, request()))
+            .collect();
+        while let Some(result) = calls.next().await {
+            if let Ok(pb::ControlResponse { response: Some(Response::Vote(vote)) }) = result
+                && vote.last.is_some_and(|last| (last.term, last.index) >= (own.term, own.index))
+            {
+                return true;
+            }
+        }
+        false
     }
 
     fn others(&self) -> impl Iterator<Item = &Member> {
@@ -109,6 +136,7 @@ impl Closed {
         };
         let (mut calls, mut refusals) = (FuturesUnordered::new(), Vec::new());
         for Member { id, name, .. } in self.others().cloned() {
+            let name = if name.is_empty() { format!("{id:x}") } else { name };
             calls.push(timeout(limit, server.join(id, request.clone())).map(|result| (name, result)));
         }
         while let Some((name, result)) = calls.next().await {
@@ -124,7 +152,7 @@ impl Closed {
             };
             refusals.push(format!("{name}: {refusal}"));
         }
-        Err(format!("waiting for an intact majority to agree, see docs/damage.md ({})", refusals.join("; ")))
+        Err(format!("the other members must agree ({}); see docs/damage.md", refusals.join("; ")))
     }
 
     /// Returns the size of the leader's data file, or 0 if it is unknown.

@@ -12,6 +12,7 @@ use crate::{
     disk::Disk,
     features::repair::{REPAIRS_MAX, RepairSite, may_be_only_copy},
     input::format_bytes,
+    mvcc::LogPosition,
     server::{
         host::Host,
         layout::{DB_FILE, MEMBER_DIR, SNAP_DIR, WAL_DIR},
@@ -30,7 +31,10 @@ pub(in crate::server) struct Memory {
     pub(in crate::server) difference: Option<String>,
     /// The log as it was closed. A start would take the loss of its end for an interrupted write.
     pub(in crate::server) log: Option<EntryReader>,
+    pub(in crate::server) log_end: LogPosition,
     pub(in crate::server) is_restart_planned: bool,
+    /// Time of the last log message about a failed request.
+    pub(in crate::server) reported_at: Option<Instant>,
     /// The reason why the last request has failed, and the time of the next one.
     pub(super) refusal: Option<(String, Instant)>,
 }
@@ -102,11 +106,14 @@ impl Site {
         }
     }
 
+    pub(super) fn has_data_file(&self) -> bool {
+        self.config.data_dir.join(MEMBER_DIR).join(DB_FILE).exists()
+    }
+
     /// Returns true if a start would find the data file, and all entries that the member has acknowledged.
     pub(super) fn has_files(&self) -> bool {
         let log = self.memory.lock().log.clone();
-        self.config.data_dir.join(MEMBER_DIR).join(DB_FILE).exists()
-            && log.is_none_or(|log| log.verify_end((0, 0)).is_ok())
+        self.has_data_file() && log.is_none_or(|log| log.verify_end((0, 0)).is_ok())
     }
 
     /// Returns the reason why a repair could not finish in these directories, or must wait.
@@ -128,7 +135,10 @@ impl Site {
         let (config, member_dir) = (&self.config, self.config.data_dir.join(MEMBER_DIR));
         for (dir, device) in dirs(config).zip(&self.devices) {
             if volumes::device(dir) != *device && volumes::used_bytes(dir) + kept::bytes(&dir.join(MEMBER_DIR)) == 0 {
-                return Err(format!("the volume of {} is gone: mount it, or restart the member", dir.display()));
+                return Err(format!(
+                    "the volume of {} is gone: mount it; a restart would use the disk below",
+                    dir.display()
+                ));
             }
             access(volumes::existing(dir), Access::WRITE_OK)
                 .map_err(|error| format!("cannot write to {}: {error}", dir.display()))?;

@@ -31,6 +31,9 @@ const PROMOTION_LOG_PERCENT_MIN: u64 = 90;
 /// the next repair.
 const REPAIR_START_ELECTION_TIMEOUTS: u32 = 10;
 
+/// Time for a new connection to a process that asks for an id, and for its response, in election timeouts.
+const CLAIM_ELECTION_TIMEOUTS: u32 = 4;
+
 /// Executes changes of the membership. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(in crate::service) struct Membership {
@@ -75,6 +78,11 @@ impl Membership {
     /// Executes a change. Fails with [`ApiError::NotLeader`] if the caller should repeat it at the current leader.
     pub(super) async fn change_as_leader(&self, change: Change) -> Result<u64, ApiError> {
         let execute = async {
+            // Before the lock, so that a process with a dead URL delays no other change.
+            let claim = match &change {
+                Change::Join(request) if self.knows_cluster(request) => self.check_claim(request).await,
+                _ => Ok(()),
+            };
             let _changing = self.changing.lock().await;
             self.core.confirm(WorkKind::Membership).await?;
             match change {
@@ -83,7 +91,7 @@ impl Membership {
                 }
                 Change::Remove(id) => self.remove(id).await.map(|()| id),
                 Change::Promote(id) => self.promote(id).await.map(|()| id),
-                Change::Join(request) => self.join(request).await,
+                Change::Join(request) => self.join(request, claim).await,
             }
         };
         timeout(self.core.request_timeout, execute).await.map_err(|_| ApiError::Timeout)?
@@ -174,7 +182,7 @@ impl Membership {
 
     /// Returns the id for a process with an empty data dir. A member that has started before gets a new id, because it
     /// has lost the votes and entries that it has confirmed.
-    async fn join(&self, request: pb::JoinRequest) -> Result<u64, ApiError> {
+    async fn join(&self, request: pb::JoinRequest, claim: Result<(), ApiError>) -> Result<u64, ApiError> {
         let (draft, members) = (self.draft()?, self.core.members.list());
         let peer_urls = checked_peer_urls(&request.peer_urls)?;
         let has_url = |member: &&Member| member.peer_urls.iter().any(|url| peer_urls.contains(url));
@@ -187,8 +195,7 @@ impl Membership {
         self.core
             .admit(WorkKind::Join)
             .map_err(|error| refused(format!("the leader cannot give its data: {error}")))?;
-        let knows_id = request.repair.is_some_and(|repair| repair.cluster_id == self.core.members.cluster_id());
-        if request.cluster_token != self.core.settings.initial_cluster_token && !knows_id {
+        if !self.knows_cluster(&request) {
             return Err(refused(
                 "the leader has a different --initial-cluster-token: use the same token, or add the member with `revgate member add`",
             ));
@@ -197,16 +204,16 @@ impl Membership {
             if request.repair.is_some_and(|repair| !repair.may_rejoin) {
                 return Err(refused(REMOVED_REFUSAL));
             }
-            check_unknown_member(&request, &members)?;
+            check_unknown_member(&request, &members).and(claim)?;
             return self.add(NewMember { peer_urls, is_auto_promoted: true }, None).await;
         };
+        claim?;
         if self.core.feature_level_of(former.id).await.is_some() {
             return Err(refused(format!("member {} is running with the same peer URL", former.name)));
         }
         if let Some(error) = request.repair.and(self.core.figures().faults().error()) {
             return Err(refused(format!("the leader cannot give its data: {error}")));
         }
-        self.check_claim(former, request.incarnation).await?;
         let is_auto_promoted =
             !former.is_learner || draft.members.get(&former.id).is_some_and(|added| added.is_auto_promoted);
         if request.repair.is_some() && self.is_filling_learner(&draft, former.id) {
@@ -224,21 +231,27 @@ impl Membership {
         Ok(id)
     }
 
-    /// Checks that the request comes from the process at the peer URL of the member, and not from a copy.
-    async fn check_claim(&self, member: &Member, incarnation: u64) -> Result<(), ApiError> {
+    /// Returns true if the sender has the token or the id of this cluster.
+    fn knows_cluster(&self, request: &pb::JoinRequest) -> bool {
+        request.cluster_token == self.core.settings.initial_cluster_token
+            || request.repair.is_some_and(|repair| repair.cluster_id == self.core.members.cluster_id())
+    }
+
+    /// Checks that a request comes from the process at its peer URL, and not from a copy.
+    async fn check_claim(&self, request: &pb::JoinRequest) -> Result<(), ApiError> {
         // Older releases cannot prove this.
-        if incarnation == 0 {
+        if request.incarnation == 0 {
             return Ok(());
         }
-        let problem =
-            match timeout(3 * self.core.settings.election_timeout, self.core.consensus.claim_of(member.id)).await {
-                Ok(Ok(claim)) if claim.is_none_or(|claim| claim == incarnation) => return Ok(()),
-                Ok(Ok(_)) => "another process responds there".to_owned(),
-                Ok(Err(error)) => error.to_string(),
-                Err(_) => "no response".to_owned(),
-            };
-        let (name, urls) = (&member.name, member.peer_urls.join(", "));
-        Err(refused(format!("only the process at {urls} can replace member {name}: {problem}")))
+        let claim = self.core.consensus.claim_at(checked_peer_urls(&request.peer_urls)?);
+        let problem = match timeout(CLAIM_ELECTION_TIMEOUTS * self.core.settings.election_timeout, claim).await {
+            Ok(Ok(claim)) if claim.is_none_or(|claim| claim == request.incarnation) => return Ok(()),
+            Ok(Ok(_)) => "another process is running with the same peer URL".to_owned(),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "no response".to_owned(),
+        };
+        let urls = request.peer_urls.join(", ");
+        Err(refused(format!("the leader must reach this process at its peer URL {urls}: {problem}")))
     }
 
     /// Returns true if a learner other than `except` is on its way to become a voter.

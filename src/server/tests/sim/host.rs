@@ -39,6 +39,12 @@ pub(super) fn url(machine: usize) -> String {
     format!("http://m{machine}:2380")
 }
 
+/// Returns true for the frame with which HTTP/2 refuses data of a stream that it has forgotten. It forgets by the real
+/// clock, so this frame must not affect the run.
+fn is_late_reset(frame: &[u8]) -> bool {
+    matches!(frame, [0, 0, 4, 3, 0, _, _, _, _, 0, 0, 0, 5])
+}
+
 #[derive(Default)]
 pub(super) struct Network {
     ports: Mutex<BTreeMap<usize, Port>>,
@@ -47,7 +53,7 @@ pub(super) struct Network {
 }
 
 impl Network {
-    fn is_cut(&self, (a, b): (usize, usize)) -> bool {
+    pub(super) fn is_cut(&self, (a, b): (usize, usize)) -> bool {
         self.cut.lock().iter().any(|link| [(a, b), (b, a)].contains(link))
     }
 
@@ -78,6 +84,10 @@ impl Network {
     ) -> io::Result<()> {
         let mut bytes = Vec::with_capacity(64 << 10);
         while from.read_buf(&mut bytes).await? > 0 {
+            if bytes.chunks(13).all(is_late_reset) {
+                bytes.clear();
+                continue;
+            }
             sleep(Duration::from_millis(fastrand::u64(1..4))).await;
             while self.is_cut(link) {
                 sleep(Duration::from_millis(200)).await;

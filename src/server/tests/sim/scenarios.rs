@@ -6,10 +6,15 @@ use tokio::time::sleep;
 
 use super::{
     cluster::{Cluster, Copied, SECOND, with_cluster},
-    machine::{BALANCE, Files, Machine},
+    machine::{BALANCE, Files, Machine, copy_dir},
 };
 use crate::{
-    error::ApiError, member::Mode, proto::etcdserverpb::AlarmType, server::repair::kept, service::tests::cluster::seeds,
+    error::ApiError,
+    member::Mode,
+    mvcc::{BucketWrite, buckets},
+    proto::etcdserverpb::AlarmType,
+    server::repair::kept,
+    service::tests::cluster::seeds,
 };
 
 /// Runs a test with the leader and two followers.
@@ -93,7 +98,7 @@ fn read_errors_on_a_majority_fail_no_request() {
 fn read_errors_that_last_on_one_member_condemn_its_files() {
     scenario(async |cluster, [leader, ..]| {
         leader.fail_reads();
-        cluster.wait_for_new_id(&leader).await;
+        cluster.wait("the files are closed", || leader.running().is_none()).await;
         leader.heal();
         cluster.expect_recovery(1).await;
     });
@@ -101,14 +106,16 @@ fn read_errors_that_last_on_one_member_condemn_its_files() {
 
 #[test]
 fn members_outlast_errors_at_their_start() {
-    scenario(async |cluster, [_, unreadable, unmounted]| {
+    scenario(async |cluster, [without_data, unreadable, unmounted]| {
         unreadable.fail_reads();
         unmounted.hide(Files::Log);
-        for machine in [unreadable, unmounted] {
+        without_data.hide(Files::Data);
+        for machine in [without_data, unreadable, unmounted] {
             machine.restart().await;
-            sleep(4 * SECOND).await;
+            sleep(3 * SECOND).await;
             machine.heal();
         }
+        sleep(10 * SECOND).await;
         cluster.expect_recovery(0).await;
     });
 }
@@ -207,7 +214,7 @@ fn the_quarantine_and_the_alarm_end_with_their_reason() {
 }
 
 #[test]
-fn no_copy_replaces_its_original() {
+fn no_copy_replaces_its_original_or_takes_its_removal_back() {
     for how in Copied::ALL {
         scenario(move |cluster, [_, _, original]| async move {
             cluster.start_copy(&original, how);
@@ -215,6 +222,9 @@ fn no_copy_replaces_its_original() {
             sleep(15 * SECOND).await;
             original.start();
             cluster.expect_recovery(0).await;
+            cluster.remove(&original).await.unwrap();
+            sleep(3 * SECOND).await;
+            assert_eq!(cluster.listed_id(&original), None);
         });
     }
 }
@@ -322,8 +332,46 @@ fn a_leader_that_cannot_apply_hands_over_unless_all_are_as_slow() {
         scenario(move |cluster, all| async move {
             all[..slow].iter().for_each(|machine| machine.pause.apply_times.lock().per_entry = 60 * SECOND);
             assert_eq!(all[1].put("key", "value").await.is_ok(), slow == 1);
-            sleep(4 * SECOND).await;
+            sleep(7 * SECOND).await;
             assert_eq!(cluster.leader().unwrap().number == all[0].number, slow == 3);
         });
     }
+}
+
+#[test]
+fn an_older_copy_in_place_of_the_files_is_no_damage() {
+    for (part, stays) in [("member", false), ("member/wal", false), ("member", true)] {
+        scenario(move |cluster, [leader, a, b]| async move {
+            let swap = |machine: &Arc<Machine>, new: &str, old: &str| {
+                fs::rename(machine.dir().join(part), machine.dir().join(old)).unwrap();
+                fs::rename(machine.dir().join(new), machine.dir().join(part)).unwrap();
+            };
+            let followers = [a, b];
+            followers.iter().for_each(|each| copy_dir(&each.dir().join(part), &each.dir().join("copy")));
+            followers.iter().for_each(|each| swap(each, "copy", "original"));
+            leader.put("key", "acknowledged").await.unwrap();
+            sleep(3 * SECOND).await;
+            assert_eq!(followers[0].mode(), Some(Mode::Suspended));
+            if stays {
+                cluster.expect_service("the leader has the entries", &cluster.machines).await;
+            } else {
+                followers.iter().for_each(|each| swap(each, "original", "copy"));
+                cluster.expect_recovery(0).await;
+            }
+            assert_eq!(followers[1].get("key").await.unwrap().1, "acknowledged");
+        });
+    }
+}
+
+#[test]
+fn a_leader_that_differs_does_not_keep_the_deciding_member_behind() {
+    scenario(async |cluster, [leader, a, b]| {
+        cluster.cut(&leader, &b);
+        let write = BucketWrite { bucket: buckets::AUTH_ROLES, key: "role".into(), value: Some("extra".into()) };
+        leader.running().unwrap().state.store.stage(vec![write]);
+        leader.put("key", "value").await.unwrap();
+        // The follower notices first, and therefore refuses an ordinary transfer.
+        a.running().unwrap().state.store.faults().set_difference(Some("differs from the leader".into()));
+        cluster.expect_service("the followers agree", &[a, b]).await;
+    });
 }

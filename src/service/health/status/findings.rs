@@ -270,6 +270,7 @@ fn behind(view: &MemberView) -> Option<ClusterFinding> {
 fn damaged(view: &MemberView, report: &MemberReport) -> Option<ClusterFinding> {
     let damage = report.damage.as_ref()?;
     let effect = match damage.keys_total {
+        _ if !view.runs_raft() => ": it waits for its files or its repair, and does not vote".to_owned(),
         _ if damage.is_quarantined => " and quarantined: it refuses all keys".to_owned(),
         0 => String::new(),
         1 => ": it refuses 1 key".to_owned(),

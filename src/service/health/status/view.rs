@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Codes of the findings of a member that cannot store log entries.
-const NOT_STORING: [&str; 2] = ["disk_full", "log_stuck"];
+const NOT_STORING: [&str; 3] = ["disk_full", "log_stuck", "file_missing"];
 
 /// Result of asking a member for its report.
 #[derive(Clone, Debug, Default)]
