@@ -21,6 +21,14 @@ fn with_volume(path: &str) -> (Cluster, SmallDisk) {
     (cluster, disk)
 }
 
+/// Leaves 2 MiB, which suffice for a start, but not for a second data file.
+fn fill_nearly(disk: &SmallDisk) {
+    let spare = disk.ballast().with_file_name("spare");
+    fs::write(&spare, vec![1; 2 << 20]).unwrap();
+    disk.fill();
+    fs::remove_file(spare).unwrap();
+}
+
 fn kept(cluster: &Cluster) -> Vec<PathBuf> {
     let paths = fs::read_dir(cluster.data_dir(2)).unwrap().map(|entry| entry.unwrap().path());
     paths.filter(|path| path.join("damage.txt").exists()).collect()
@@ -46,10 +54,7 @@ fn a_member_whose_disk_is_nearly_full_deletes_only_dispensable_files() {
     fs::write(only_copy.join("snap/db"), "lost writes").unwrap();
     fs::write(only_copy.join("damage.txt"), "the leader lacks the entries after 7, which this member has applied\n")
         .unwrap();
-    let spare = cluster.data_dir(2).join("spare");
-    fs::write(&spare, vec![1; 2 << 20]).unwrap();
-    disk.fill();
-    fs::remove_file(spare).unwrap();
+    fill_nearly(&disk);
     damage(&data_file(&cluster, 2), BALANCE);
     cluster.expect_repair(2, "the value does not match");
     cluster.expect_three_equal_voters();
@@ -64,7 +69,7 @@ fn a_member_whose_disk_cannot_hold_the_data_of_the_leader_keeps_its_files() {
     (0..20).for_each(|number| _ = cluster.put(0, &number.to_string(), &"y".repeat(1_000_000)));
     (0..2).for_each(|member| cluster.wait_for_file(member));
     damage(&data_file(&cluster, 2), "account");
-    disk.fill();
+    fill_nearly(&disk);
     cluster.spawn(2);
     cluster.wait_for_output(2, "more free space");
     assert_eq!(kept(&cluster).len(), 0);
