@@ -47,7 +47,10 @@ impl Network {
 
     async fn connect(self: Arc<Self>, mut incoming: TcpStream, to: usize, target: SocketAddr) -> io::Result<()> {
         let mut outgoing = TcpStream::connect(target).await?;
-        let from = self.owner(incoming.peer_addr()?, incoming.local_addr()?).ok_or(io::ErrorKind::NotFound)?;
+        // The search grows with the sockets of the whole machine, and must not stall the other connections.
+        let (network, caller, port) = (Arc::clone(&self), incoming.peer_addr()?, incoming.local_addr()?);
+        let from =
+            tokio::task::spawn_blocking(move || network.owner(caller, port)).await?.ok_or(io::ErrorKind::NotFound)?;
         [&incoming, &outgoing].iter().try_for_each(|stream| stream.set_nodelay(true))?;
         let ((requests, to_caller), (responses, to_target)) = (incoming.split(), outgoing.split());
         tokio::select! {
@@ -82,7 +85,11 @@ impl Network {
     fn owner(&self, from: SocketAddr, to: SocketAddr) -> Option<usize> {
         let has_port = |address: &str, wanted: SocketAddr| address.ends_with(&format!(":{:04X}", wanted.port()));
         let sockets = fs::read_to_string("/proc/net/tcp").unwrap();
-        let mut rows = sockets.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+        let caller = format!(":{:04X} ", from.port());
+        let lines = sockets
+            .match_indices(&caller)
+            .filter_map(|(at, _)| sockets[sockets[..at].rfind('\n')? + 1..].lines().next());
+        let mut rows = lines.map(|line| line.split_whitespace().collect::<Vec<_>>());
         let socket = format!("socket:[{}]", rows.find(|row| has_port(row[1], from) && has_port(row[2], to))?[9]);
         let owns = |process: u32| {
             let mut descriptors = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
