@@ -51,6 +51,23 @@ etcd_tool() {
     go_modules tests/interop/etcd && go_program tests/interop/etcd "$package" "$1"
 }
 
+# Prints a directory with an older etcd, and with its etcdutl (3.4: etcdctl). conda-forge has no version after 3.4, and Go
+# can build those as modules.
+# older_etcd VERSION
+older_etcd() {
+    local module="$TOOL_DIR/etcd-$1" root=go.etcd.io/etcd
+    if [[ $1 = 3.4.* ]]; then
+        conda_tool etcd "etcd=$1" && echo "$TOOL_DIR/conda/etcd-$1/bin"
+        return
+    fi
+    if [ ! -x "$module/etcdutl" ]; then
+        mkdir -p "$module" && echo "module older" >"$module/go.mod" && have go golang-go &&
+            go -C "$module" get "$root/server/v3@v$1" "$root/etcdutl/v3@v$1" >&2 &&
+            go -C "$module" build -o etcd "$root/server/v3" && go -C "$module" build -o etcdutl "$root/etcdutl/v3" || return 1
+    fi
+    echo "$module"
+}
+
 # Creates a Python environment below TOOL_DIR, or updates it, and installs packages. Sets PYTHON.
 # python_environment NAME PIP_ARGUMENTS...
 python_environment() {

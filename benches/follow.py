@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares a member that follows etcd with etcd itself and with `etcd grpc-proxy`. Prints medians and spreads.
 
-    benches/follow.py "$(.ci/fetch-etcd)" target/release/revgate [fan-out] [cpu] [latency] [memory]
+    benches/follow.py "$(.ci/fetch-etcd)" target/release/revgate [fan-out] [cpu] [latency] [memory] [delete]
 
 The servers take turns in each round. Ratios compare values of the same round. `memory` needs 12 GB of disk space.
 """
@@ -49,6 +49,7 @@ STORE_VALUE_BYTES = 4000
 PUTS_PER_TXN = 15
 REQUESTS_AT_A_TIME = 32
 PAGE_KEYS = 500
+DELETED_KEYS, DELETED_NAME_BYTES = (20_000, 200_000), 60
 COPY_SECONDS_MAX = 600
 PROXY_SILENCE_SECONDS = 3
 MEMORY_POLL_SECONDS = 0.01
@@ -384,6 +385,43 @@ class Bench:
         elapsed = time.monotonic() - began
         return (expected - before) / elapsed, (time.process_time() - cpu) / elapsed
 
+    def delete_once(self, etcd: Member, front: Member, keys: int) -> tuple[float, float]:
+        """Returns the time until a watcher of etcd or the copy has a large delete, and etcd's CPU time for it."""
+        writer, reader, folder = Grpc(etcd.port), Grpc(front.port), field(1, b"gone/") + field(2, b"gone0")
+        with writer.socket, reader.socket:
+            for first in range(0, keys, 100):
+                names = ((b"gone/%d" % n + MARKER).ljust(DELETED_NAME_BYTES, b"x") for n in range(first, first + 100))
+                writer.start("KV/Txn", [b"".join(field(2, field(2, field(1, name))) for name in names)])
+                writer.wait(REQUESTS_AT_A_TIME - 1)
+            writer.wait()
+            if front is etcd:
+                reader.start("Watch/Watch", [field(1, folder)], is_unary=False)
+                while not all(reader.calls.values()):
+                    reader.read()
+            else:
+                reader.start("KV/Range", [field(1, b"key")])
+                reader.wait()
+            began, cpu = time.monotonic(), cpu_seconds(etcd)
+            writer.start("KV/DeleteRange", [folder])
+            if front is etcd:
+                while reader.events < keys:
+                    reader.read()
+            else:
+                writer.wait()
+                reader.start("KV/Range", [folder])
+                reader.wait()
+                assert reader.events == 0, "the copy still has the keys"
+            return time.monotonic() - began, cpu_seconds(etcd) - cpu
+
+    def delete(self) -> None:
+        table = Table("seconds")
+        for keys in DELETED_KEYS:
+            for server in self.turns(ETCD, FOLLOWER):
+                with self.servers(server) as (etcd, front):
+                    for name, value in zip(("time", "etcd's CPU"), self.delete_once(etcd, front, keys), strict=True):
+                        table.add(f"{keys:,} keys, {name}", server, value)
+        table.print()
+
     def fan_out(self) -> None:
         table = Table("deliveries/s", "client's share of a core")
         # grpc-proxy has no gateway.
@@ -461,6 +499,7 @@ class Bench:
 
 def main() -> None:
     steps = {"fan-out": Bench.fan_out, "cpu": Bench.cpu, "latency": Bench.latency, "memory": Bench.memory}
+    steps["delete"] = Bench.delete
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("etcd")
     parser.add_argument("revgate", help="a release build")

@@ -541,3 +541,21 @@ groups:
           summary: revgate is behind the etcd that it follows.
           description: "{{ $labels.job }} lacks {{ $value }} revisions of etcd."
           runbook_url: grafana/runbook.md#revgatefollowbehind
+      - alert: RevgateFollowStalled
+        expr: |
+          max by (job, namespace) (revgate_follow_stalled_seconds{job=~".*revgate.*"}) > 60
+        labels:
+          severity: critical
+        annotations:
+          summary: The copy of etcd makes no progress.
+          description: "{{ $labels.job }} is behind etcd, and has imported nothing for one minute."
+          runbook_url: grafana/runbook.md#revgatefollowstalled
+      - alert: RevgateFollowUnfrozen
+        expr: |
+          max by (job, namespace) (revgate_follow_unfrozen{job=~".*revgate.*"}) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: etcd accepts writes after the takeover.
+          description: "{{ $labels.job }} has taken over, but its former etcd is no longer frozen."
+          runbook_url: grafana/runbook.md#revgatefollowunfrozen

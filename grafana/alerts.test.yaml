@@ -1911,3 +1911,43 @@ tests:
       - eval_time: 12m
         alertname: RevgatePrefixQuotaExceeded
         exp_alerts: []
+  - name: 'RevgateFollowStalled fires once for the cluster'
+    interval: 1m
+    input_series:
+      - series: 'revgate_follow_stalled_seconds{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0 30 90
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: RevgateFollowStalled
+        exp_alerts: []
+      - eval_time: 2m
+        alertname: RevgateFollowStalled
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: revgate
+              namespace: kv
+            exp_annotations:
+              summary: The copy of etcd makes no progress.
+              description: "revgate is behind etcd, and has imported nothing for one minute."
+              runbook_url: grafana/runbook.md#revgatefollowstalled
+  - name: 'RevgateFollowUnfrozen fires once for the cluster'
+    interval: 1m
+    input_series:
+      - series: 'revgate_follow_unfrozen{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0 0 1
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: RevgateFollowUnfrozen
+        exp_alerts: []
+      - eval_time: 2m
+        alertname: RevgateFollowUnfrozen
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: revgate
+              namespace: kv
+            exp_annotations:
+              summary: etcd accepts writes after the takeover.
+              description: "revgate has taken over, but its former etcd is no longer frozen."
+              runbook_url: grafana/runbook.md#revgatefollowunfrozen

@@ -327,6 +327,10 @@ metrics! {
         gauge("revgate_follow_source_reachable", "1 while this member reaches the etcd that it follows.");
     follow_lag: IntGauge = gauge("revgate_follow_lag_revisions", "Revisions of the followed etcd that this member lacks.");
     follow_stopped: IntGauge = gauge("revgate_follow_stopped", "1 if the followed etcd was restored or replaced.");
+    follow_stalled: IntGauge =
+        gauge("revgate_follow_stalled_seconds", "Time for which this member is behind etcd without importing a revision.");
+    follow_unfrozen: IntGauge =
+        gauge("revgate_follow_unfrozen", "1 if etcd accepts writes although this cluster has taken over.");
     follow_copies: IntCounter =
         counter("revgate_follow_copies_total", "Copies of etcd's snapshot that this member has begun as the leader.");
     follow_forwarded: IntCounter = counter("revgate_follow_forwarded_total", "Writes that this member has sent to etcd.");

@@ -7,25 +7,10 @@ have python3 python3 && have openssl openssl && etcd_tool etcdctl ||
     skip "python3, openssl or etcdctl is not available here"
 export REVGATE PATH="$TOOL_DIR/bin:$PATH" PYTHONPATH="$PWD/tests" PYTHONDONTWRITEBYTECODE=1
 
-# Prints the path of an etcd binary. conda-forge has no version after 3.4, and Go can build those as modules.
-# older_etcd VERSION
-older_etcd() {
-    local module="$TOOL_DIR/etcd-$1" package=go.etcd.io/etcd/server/v3
-    if [[ $1 = 3.4.* ]]; then
-        conda_tool etcd "etcd=$1" && command -v etcd
-        return
-    fi
-    if [ ! -x "$TOOL_DIR/bin/etcd-$1" ]; then
-        mkdir -p "$module" && echo "module older" >"$module/go.mod" && have go golang-go &&
-            go -C "$module" get "$package@v$1" >&2 && go_program "$module" "$package" "etcd-$1" >&2 || return 1
-    fi
-    echo "$TOOL_DIR/bin/etcd-$1"
-}
-
-read -ra versions <<<"${FOLLOW_VERSIONS:-current 3.4.16 3.5.37 3.6.18}"
+read -ra versions <<<"${FOLLOW_VERSIONS:-current 3.4.16 3.5.16 3.5.37 3.6.18}"
 declare -A programs
 for version in "${versions[@]}"; do
-    programs[$version]=$(if [ "$version" = current ]; then .ci/fetch-etcd; else older_etcd "$version"; fi) ||
+    programs[$version]=$(if [ "$version" = current ]; then .ci/fetch-etcd; else dir=$(older_etcd "$version") && echo "$dir/etcd"; fi) ||
         skipped "follow_versions: etcd $version is not available here"
 done
 end_of_setup

@@ -240,7 +240,7 @@ impl Applier {
             _ => {}
         }
         if let Request::Follow(request) = request {
-            follow::execute(&self.state, position.term, request)?;
+            follow::execute(&self.state, position, command.header.as_ref().map(|header| header.id), request)?;
             self.metrics.set_auth_revision(&self.state);
             return Ok(Applied::FeatureLevel);
         }

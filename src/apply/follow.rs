@@ -10,6 +10,7 @@ use crate::{
     error::ApiError,
     lease::PLACEHOLDER_TTL_SECS,
     members::{Feature, Following, VerifiedHash},
+    mvcc::LogPosition,
     proto::revgatepb::{
         CopyStart, FollowRequest, ImportedChanges, ImportedLeases, ImportedUsers, follow_request::Step,
         internal_raft_request::Request,
@@ -47,8 +48,13 @@ pub(super) fn keys_of(request: &FollowRequest) -> u64 {
     }
 }
 
-/// Executes a step in an entry of `term`.
-pub(super) fn execute(state: &ReplicatedState, term: u64, request: &FollowRequest) -> Result<(), Failure> {
+/// Executes a step. For a `Hold`, `began_index` is the log index after which its command began.
+pub(super) fn execute(
+    state: &ReplicatedState,
+    position: LogPosition,
+    began_index: Option<u64>,
+    request: &FollowRequest,
+) -> Result<(), Failure> {
     let step = request.step.as_ref().ok_or(Failure::Fatal(FatalCause::UnknownCommand))?;
     let ReplicatedState { store, members, lessor, .. } = state;
     let before = members.follow.get();
@@ -63,7 +69,10 @@ pub(super) fn execute(state: &ReplicatedState, term: u64, request: &FollowReques
     };
     let (is_copying, is_held) = (record.gaps_below.is_some(), record.held_in_term.is_some());
     match step {
-        Step::Release(attempt) if *attempt == record.attempt => record.release(),
+        Step::Release(attempt) if *attempt == record.attempt => {
+            members.follow.record_release(position.index);
+            record.release();
+        }
         Step::Thawed(attempt) if *attempt == record.attempt && !is_held => record.must_thaw = false,
         _ if record.stop_reason.is_some() => return Err(outdated()),
         Step::StartCopy(start) if start.source_cluster_id == record.source_cluster_id => {
@@ -89,8 +98,9 @@ pub(super) fn execute(state: &ReplicatedState, term: u64, request: &FollowReques
         Step::Users(users) => import_users(state, &mut record, users),
         Step::Leases(leases) => import_leases(state, leases),
         Step::Hold(attempt) if attempt.checked_sub(1) == Some(record.attempt) && !is_copying && !is_held => {
+            members.follow.record_hold(began_index);
             // The alarm of an earlier attempt may stay: this attempt ends with a takeover, or with a thaw of both.
-            record = Following { attempt: *attempt, held_in_term: Some(term), must_thaw: false, ..record };
+            record = Following { attempt: *attempt, held_in_term: Some(position.term), must_thaw: false, ..record };
         }
         Step::TakeOver(end) if is_held && end.attempt == record.attempt && end.revision == store.revision() => {
             // Clients have renewed the leases on etcd, so the countdowns here are meaningless.
@@ -148,6 +158,14 @@ fn start_copy(state: &ReplicatedState, record: &mut Following, start: &CopyStart
 }
 
 fn import_users(state: &ReplicatedState, record: &mut Following, users: &ImportedUsers) {
+    // An earlier release names the revision of the copy when it enables authentication by itself.
+    let is_own = !users.has_passwords
+        && users.is_enabled
+        && !state.auth.is_enabled()
+        && users.auth_revision == state.auth.revision();
+    if users.auth_revision > 0 && !is_own {
+        state.store.stage(vec![state.members.follow.set_source_auth_revision(users.auth_revision)]);
+    }
     state.store.stage(state.auth.import(users));
     record.password_revision = users.has_passwords.then_some(users.auth_revision);
 }

@@ -48,6 +48,13 @@ impl AuthStore {
         }
     }
 
+    /// Returns true if a user has the same hash of a password on both sides. The salt makes each hash unique.
+    pub(crate) fn shares_password(&self, imported: &ImportedUsers) -> bool {
+        let tables = self.tables.read();
+        let own = |user: &User| Some(&tables.users.get(str::from_utf8(&user.name).ok()?)?.record.password);
+        imported.users.iter().any(|user| !user.password.is_empty() && own(user) == Some(&user.password))
+    }
+
     /// Returns true if an import would change anything.
     pub(crate) fn differs_from(&self, imported: &ImportedUsers) -> bool {
         let tables = self.tables.read();

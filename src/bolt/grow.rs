@@ -23,12 +23,14 @@ impl Db {
     /// pages grows the file itself.
     pub fn ensure_free_bytes(&self, bytes: u64) -> Result<(), BoltError> {
         let _writer = self.inner.lock_writer()?;
-        let (file_bytes, missing_bytes) = {
+        let needed_bytes = {
             let state = self.inner.state.lock();
             let missing_bytes = bytes.saturating_sub(state.free_bytes());
-            (state.file_bytes, missing_bytes.next_multiple_of(u64::from(state.meta.page_bytes)))
+            // A file that was cut within its unused end gets whole pages again.
+            let needed_bytes = state.file_bytes.saturating_add(missing_bytes);
+            needed_bytes.checked_next_multiple_of(u64::from(state.meta.page_bytes)).unwrap_or(u64::MAX)
         };
-        grow_to(&self.inner, file_bytes.saturating_add(missing_bytes))
+        grow_to(&self.inner, needed_bytes)
     }
 }
 

@@ -3,7 +3,7 @@
 //! One record exists while the cluster follows, and a restore removes it. Another one says that the cluster has taken
 //! over. It stays, so that a forgotten flag cannot make the cluster follow again.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -61,6 +61,13 @@ pub(crate) struct FollowState {
     is_active: AtomicBool,
     is_stopped: AtomicBool,
     has_taken_over: AtomicBool,
+    takeover_revision: AtomicI64,
+    /// Log index of the last `Release` that this process has applied.
+    release_index: AtomicU64,
+    /// True if a `Release` was applied after the command of the last `Hold` had begun.
+    is_hold_aborted: AtomicBool,
+    /// The last auth revision of etcd that this process has imported.
+    source_auth_revision: AtomicU64,
 }
 
 impl FollowState {
@@ -74,6 +81,37 @@ impl FollowState {
 
     pub(crate) fn has_taken_over(&self) -> bool {
         self.has_taken_over.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn takeover_revision(&self) -> i64 {
+        self.takeover_revision.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn release_index(&self) -> u64 {
+        self.release_index.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn record_release(&self, index: u64) {
+        self.release_index.store(index, Ordering::Release);
+    }
+
+    /// Records a `Hold` whose command began after a log index. Earlier releases name no index.
+    pub(crate) fn record_hold(&self, began_index: Option<u64>) {
+        self.is_hold_aborted.store(began_index.is_some_and(|index| index < self.release_index()), Ordering::Release);
+    }
+
+    pub(crate) fn is_hold_aborted(&self) -> bool {
+        self.is_hold_aborted.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn source_auth_revision(&self) -> u64 {
+        self.source_auth_revision.load(Ordering::Acquire)
+    }
+
+    /// Returns the write that stores the revision. Earlier releases omit it, so it stays outside the digest.
+    pub(crate) fn set_source_auth_revision(&self, revision: u64) -> BucketWrite {
+        self.source_auth_revision.store(revision, Ordering::Release);
+        BucketWrite { bucket: buckets::META, ..write(buckets::SOURCE_AUTH_REVISION, revision.to_string().into()) }
     }
 
     pub(crate) fn get(&self) -> Option<Following> {
@@ -102,6 +140,7 @@ impl FollowState {
 
     /// Ends the following at a revision. Returns the writes that store this.
     pub(crate) fn take_over(&self, revision: i64) -> Vec<BucketWrite> {
+        self.takeover_revision.store(revision, Ordering::Release);
         self.has_taken_over.store(true, Ordering::Release);
         self.replace(None);
         let removal = BucketWrite { value: None, ..write(buckets::FOLLOWING, Bytes::new()) };
@@ -113,6 +152,8 @@ impl FollowState {
         let find = |name: &[u8]| stored.iter().find(|(key, _)| key == name).map(|(_, value)| value);
         let record = find(buckets::FOLLOWING).map(|json| serde_json::from_slice(json)).transpose();
         let record = record.map_err(|error| format!("record of the followed etcd: {error}"))?;
+        let revision = find(TAKEN_OVER).and_then(|text| str::from_utf8(text).ok()?.parse().ok());
+        self.takeover_revision.store(revision.unwrap_or(0), Ordering::Release);
         self.has_taken_over.store(find(TAKEN_OVER).is_some(), Ordering::Release);
         self.replace(record);
         Ok(())

@@ -54,3 +54,6 @@ pub(super) const SPANS: &[u8] = b"revgateSpans";
 
 /// Key of the state from which the store was restored, in the bucket `meta`.
 pub(crate) const ORIGIN: &[u8] = b"revgateOrigin";
+
+/// Key of the last imported auth revision of a followed etcd, in the bucket `meta`.
+pub(crate) const SOURCE_AUTH_REVISION: &[u8] = b"revgateSourceAuthRevision";

@@ -132,8 +132,14 @@ impl Rule {
 /// Hashes the names and pairs of all buckets of the file. Skips the log position, the storage version, the checksums
 /// and the stamps with their spans, and the origin, because they can differ between files with the same data.
 pub(super) fn file(tx: &bolt::ReadTx) -> Result<u32, MvccError> {
-    const SKIPPED: [&[u8]; 5] =
-        [buckets::SPANS, buckets::ORIGIN, buckets::CONSISTENT_INDEX, buckets::TERM, buckets::STORAGE_VERSION_KEY];
+    const SKIPPED: [&[u8]; 6] = [
+        buckets::SPANS,
+        buckets::ORIGIN,
+        buckets::SOURCE_AUTH_REVISION,
+        buckets::CONSISTENT_INDEX,
+        buckets::TERM,
+        buckets::STORAGE_VERSION_KEY,
+    ];
     let mut hash = 0;
     let mut names = tx.root().cursor();
     while let Some((bucket_name, _)) = names.next()? {

@@ -3,16 +3,20 @@
 //! A copy of a compacted store lacks revisions below its compact revision. Until such a copy is complete, the store is
 //! in no state that the other one ever had. It refuses that part of its history, and callers must not serve its keys.
 
-use std::sync::atomic::Ordering;
+use std::{collections::BTreeMap, ops::ControlFlow, sync::atomic::Ordering};
 
 use bytes::Bytes;
 
-use super::{ChangeSet, KeyChange, KeyRange, MvccError, RangeQuery, Revision, Store, revision::REVISION_MAX};
+use super::{
+    ChangeSet, KeyChange, KeyRange, MvccError, RangeQuery, Revision, Store, index::Direction, revision::REVISION_MAX,
+};
 use crate::proto::revgatepb::ImportedChange;
 
 /// Maximum number of records, and their size in bytes, that one step of a check reads.
 const CHECKED_RECORDS_MAX: usize = 1_000;
 const CHECKED_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of keys visited in the index under one lock.
+const LOCKED_KEYS_MAX: usize = 1_024;
 
 impl ImportedChange {
     pub(super) fn revision(&self) -> Revision {
@@ -91,6 +95,44 @@ impl Store {
             }
         }
         Ok(())
+    }
+
+    /// Visits the keys that exist at a revision, each with its last change. The caller must rule out a compaction.
+    pub(super) fn visit_keys(&self, revision: i64, mut visit: impl FnMut(&[u8], Revision)) {
+        let (all, mut after) = (KeyRange::From(Bytes::from_static(&[0])), None::<Box<[u8]>>);
+        loop {
+            let index = &self.shared().revisions.read().index;
+            after = index.scan(
+                &all,
+                Direction::Ascending,
+                after.as_deref(),
+                revision,
+                LOCKED_KEYS_MAX,
+                &mut |key, state| {
+                    visit(key, state.revision());
+                    ControlFlow::Continue(())
+                },
+            );
+            if after.is_none() {
+                return;
+            }
+        }
+    }
+
+    /// Returns the number of keys at a revision, and the keys that were written last, newest first.
+    pub(crate) fn newest_keys(&self, revision: i64, keys_max: usize) -> Result<(i64, Vec<Bytes>), MvccError> {
+        let (mut count, mut newest) = (0, BTreeMap::new());
+        self.visit_keys(revision, |key, written| {
+            count += 1;
+            if newest.len() < keys_max || newest.keys().next() < Some(&written) {
+                newest.insert(written, Bytes::copy_from_slice(key));
+            }
+            if newest.len() > keys_max {
+                newest.pop_first();
+            }
+        });
+        self.shared().revisions.read().readable(revision)?;
+        Ok((count, newest.into_values().rev().collect()))
     }
 
     /// Returns true while the store is an incomplete copy.

@@ -18,6 +18,7 @@ class Relay:
         self.delay_seconds = 0.0
         # A connection is closed instead of delivering more bytes of responses than this.
         self.response_bytes_max = math.inf
+        self.response_bytes_per_second = math.inf
         self.is_holding = False
         self._holds: Callable[[int], object] | None = None
         self._is_cut = False
@@ -80,6 +81,8 @@ class Relay:
                     break
                 if self.delay_seconds:
                     time.sleep(self.delay_seconds)
+                if is_response:
+                    time.sleep(len(chunk) / self.response_bytes_per_second)
                 sink.sendall(chunk)
                 delivered += len(chunk)
         with self._lock:

@@ -18,6 +18,8 @@ from launcher import POLL_SECONDS, WAIT_SECONDS_MAX
 REVGATE, ETCD = os.environ["REVGATE"], os.environ["ETCD"]
 ETCD_VERSION = re.search(r"Version: (\S+)", subprocess.check_output([ETCD, "--version"], text=True))[1]
 ETCD_MINOR = int(ETCD_VERSION.split(".")[1])
+# The program that restores snapshots for this version of etcd.
+ETCDUTL = Path(ETCD).with_name("etcdutl" if ETCD_MINOR > 4 else "etcdctl")
 # The timeouts of requests and probes grow with the election timeout. Only a scenario that waits for one of them, or
 # for an election, uses the short one.
 SHORT_TIMEOUTS, LONG_TIMEOUTS = "--election-timeout=1000", "--election-timeout=10000"
@@ -112,6 +114,13 @@ class Etcd(Server):
         self.call("auth/enable")
         self.log_in("root", ROOT_PASSWORD)
 
+    def wipe(self) -> None:
+        """Restarts the member without data, and with the same cluster id."""
+        self.kill()
+        shutil.rmtree(self.data_dir)
+        self.headers = {}
+        self.run()
+
     def save(self) -> Path:
         """Returns a copy of the data directory. Restarts the member."""
         self.stop()
@@ -129,6 +138,17 @@ class Etcd(Server):
         else:
             saved.rename(self.data_dir)
         self.run()
+
+
+class Proxy(Server):
+    def __init__(self, data_dir: Path, url: str) -> None:
+        super().__init__([ETCD, "grpc-proxy", "start", f"--endpoints={url}"], data_dir)
+
+    def arguments(self) -> list[str]:
+        return [*self.command, f"--data-dir={self.data_dir}", f"--listen-addr={launcher.HOST}:{self.port}"]
+
+    def is_ready(self) -> bool:
+        return bool(until(lambda: self.request("GET", "/metrics"), "the proxy responds"))
 
 
 class Revgate(Server):

@@ -11,7 +11,7 @@ use prost::Message;
 use serde_json::{Value, json};
 
 use super::{
-    facts,
+    differences, facts,
     survey::{self, Member, Store, Survey},
 };
 use crate::{
@@ -41,16 +41,6 @@ const MINOR_VERSIONS: RangeInclusive<u32> = 4..=7;
 const QUOTA_LOW_PERCENT: u64 = 80;
 /// Memory that a key needs besides its name when a member starts, in bytes.
 const KEY_MEMORY_BYTES: u64 = 288;
-
-/// Differences that no call to etcd can rule out.
-const DIFFERENCES: [&str; 6] = [
-    "The cluster id, the members, Raft terms, alarms and tokens are revgate's own. Clients log in again.",
-    "Until `finish`, users and roles can only be changed on etcd. At `finish`, leases restart with their full TTL.",
-    "etcd does not reveal its flags. Give revgate the same --max-request-bytes, --max-txn-ops and --auto-compaction-*.",
-    "A transaction may delete 100,000 keys and return 32 MiB. See docs/limits.md for all limits.",
-    "There is no API v2. Its data is not copied.",
-    "Over JSON, some errors differ, and writes refuse what etcd ignores. See docs/http-api.md#differences-from-etcd.",
-];
 
 /// Flags of `revgate migrate check`.
 #[derive(Args, Clone, Debug)]
@@ -124,6 +114,11 @@ impl Survey {
     /// Returns the member with the most data. Any member may send the snapshot.
     fn largest(&self) -> Option<&Member> {
         self.members().map(|(_, member)| member).max_by_key(|member| member.used_bytes)
+    }
+
+    fn differences(&self) -> Vec<&'static str> {
+        let versions = Vec::from_iter(self.members().map(|(_, member)| member.version.as_str()));
+        differences::of(&versions, self.contents().is_some_and(|store| store.is_auth_enabled))
     }
 
     fn contents(&self) -> Option<&Store> {
@@ -249,9 +244,9 @@ fn contents(store: &Store, capacity: Capacity) -> [Finding; 6] {
             "Repair etcd, and disarm the alarm.",
         ),
         finding(
-            false,
+            true,
             "nospace",
-            "etcd's quota is full: until `finish`, writes through revgate fail too.",
+            "etcd's quota is full: writes through revgate fail too, and `finish` is refused.",
             alarms(AlarmType::Nospace, false),
             "Compact and defragment etcd, and disarm the alarm.",
         ),
@@ -332,7 +327,7 @@ fn to_text(survey: &Survey, capacity: Capacity, findings: &[Finding]) -> String 
             ("roles", store.roles.len().to_string()),
         ]);
     }
-    let differences: String = DIFFERENCES.iter().map(|difference| format!("  - {difference}\n")).collect();
+    let differences: String = survey.differences().iter().map(|difference| format!("  - {difference}\n")).collect();
     let differences = survey.contents().map(|_| format!("What differs in revgate:\n{differences}"));
     let verdict = if can_move(findings) { "Nothing prevents the move." } else { "The move is not possible yet." };
     let parts = [facts(&rows), differences.unwrap_or_default(), format!("{verdict}\n{}", findings_text(findings))];
@@ -363,6 +358,6 @@ fn to_json(survey: &Survey, capacity: Capacity, findings: &[Finding]) -> Value {
         "store": store,
         "quota_bytes": capacity.quota_bytes,
         "key_memory_bytes_max": capacity.key_memory_bytes,
-        "differences": DIFFERENCES,
+        "differences": survey.differences(),
     })
 }

@@ -1,6 +1,7 @@
 //! `revgate migrate`: checks an etcd before a move, and shows, finishes or aborts the move.
 
 mod check;
+mod differences;
 mod direct_clients;
 mod survey;
 
@@ -30,7 +31,8 @@ use crate::{
 const FINISH_WAIT_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 const STOP_ETCD: &str = "revgate has taken over. Stop all members of etcd now: etcd refuses writes, but still answers \
-                         reads, and its data is outdated.\n";
+                         reads, and its data is outdated.\nThe way back is a snapshot, for etcd 3.6 with \
+                         `etcdutl migrate`: see docs/moving-by-snapshot.md#move-back-to-etcd.\n";
 
 /// Commands for a move from etcd.
 #[derive(Debug, Subcommand)]
@@ -42,7 +44,7 @@ pub(super) enum MigrateCommand {
     Status(MemberFlags),
     /// Verify the copy, freeze etcd, and take over. Afterwards, etcd must be stopped.
     Finish(FinishFlags),
-    /// Undo an interrupted `finish`: etcd accepts writes again, and revgate follows it. Fails after the takeover.
+    /// Stop or undo a `finish`: etcd accepts writes again, and revgate follows it. Fails after the takeover.
     Abort(MemberFlags),
 }
 
@@ -100,6 +102,10 @@ async fn finish(client: Client, connection: &ClientFlags, flags: &FinishFlags) -
     }
     if !flags.yes && before.state != MigrationState::Finished {
         ask(&before)?;
+    }
+    // The cluster cannot abort this command before its request arrives.
+    if client.get_json::<MigrationStatus>("/migration").await?.abort_index > before.abort_index {
+        return Err(CommandError::Failed("nothing was changed: the takeover was aborted in the meantime".into()));
     }
     let client = client.with_timeout(FINISH_WAIT_MAX);
     let after = client.post_json("/migration/finish").await.map_err(|error| match error {
@@ -164,6 +170,7 @@ fn to_text(status: &MigrationStatus) -> String {
             ]);
         }
     }
+    rows.extend(status.source_alarms.iter().map(|alarm| ("etcd's alarm", alarm.clone())));
     rows.extend(status.problem.clone().map(|problem| ("problem", problem)));
     facts(&rows)
 }

@@ -62,7 +62,7 @@ pub(super) async fn read(source: &Source, urls: &[String], limit: Duration) -> S
 
 async fn member(source: &Source, url: &str) -> Result<(Session, Member), SourceError> {
     let session = source.connect(url).await?;
-    let status: pb::StatusResponse = session.call("/etcdserverpb.Maintenance/Status", pb::StatusRequest {}).await?;
+    let status = session.status().await?;
     let member = Member {
         cluster_id: format!("{:x}", status.header.map_or(0, |header| header.cluster_id)),
         version: status.version,
@@ -85,7 +85,7 @@ async fn store(session: &Session, limit: Duration) -> Result<Store, String> {
         keys_only: true,
         ..Default::default()
     };
-    let names: pb::RangeResponse = within(limit, session.call("/etcdserverpb.KV/Range", names)).await?;
+    let names = within(limit, session.range(names)).await?;
     let name_bytes: usize = names.kvs.iter().map(|entry| entry.key.len()).sum();
     Ok(Store {
         revision: names.header.map_or(0, |header| header.revision),

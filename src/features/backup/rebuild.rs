@@ -111,7 +111,7 @@ impl Reader {
         Err(self.refusal(&catalog, *target, &problems))
     }
 
-    /// Lists all objects of a timeline, except those that are newer than a catalog, which its marker does not describe.
+    /// Lists the objects of a timeline. Omits objects newer than a catalog, because its marker does not describe them.
     pub(super) fn complete(&self, recent: &Catalog) -> Result<Catalog, BackupError> {
         let mut all = self.catalog(recent.timeline, true)?;
         if all.snapshots.first().is_some_and(|first| recent.end.covers(first.to)) {

@@ -3,7 +3,7 @@
 use super::{Backup, BackupError, Catalog, Kind, Timeline, bucket::Bucket, marker::millis};
 use crate::features::Failure;
 
-/// Number of markers of a timeline that stay. A reader may still need those that it has listed.
+/// Number of markers of a timeline that stay. A reader may still need a marker that it has listed.
 const KEPT_MARKERS: usize = 16;
 
 #[derive(Debug, Default)]

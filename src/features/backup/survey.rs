@@ -69,7 +69,7 @@ impl Survey {
         self.names.iter().map(|name| name.sequence).max().unwrap_or(0) + 1
     }
 
-    /// Returns the timelines that have a folder, and those that should have one.
+    /// Returns the timelines that have or should have a folder.
     pub(super) fn timelines(&self, folders: &[Timeline]) -> Vec<Timeline> {
         let new = self.newest.iter().filter(|(timeline, _)| self.is_expected(**timeline));
         let mut timelines = Vec::from_iter(new.map(|(timeline, _)| timeline).chain(folders).copied());

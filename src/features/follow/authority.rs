@@ -24,7 +24,7 @@ use crate::{
 };
 
 impl Link {
-    fn with<'a>(&'a self, core: &'a Core) -> Follower<'a> {
+    pub(super) fn with<'a>(&'a self, core: &'a Core) -> Follower<'a> {
         Follower { core, link: self, term: 0 }
     }
 }
@@ -184,7 +184,25 @@ impl<'a> Follower<'a> {
     where
         F: Future<Output = Result<T, SourceError>>,
     {
-        let outcome = self.on_source(call).await;
+        let (call, link) = (&call, self.link);
+        // These calls may be repeated, so they move to the next endpoint even if etcd has received them.
+        let repeated = |session: Session| async move {
+            let attempts = async {
+                loop {
+                    match timeout(link.probe_timeout, call(session.clone())).await {
+                        Ok(Err(SourceError::Unknown(_) | SourceError::Refused(ApiError::LeaderChanged))) | Err(_) => {
+                            sleep(RETRY_PAUSE).await
+                        }
+                        Ok(outcome) => return outcome,
+                    }
+                }
+            };
+            tokio::select! {
+                outcome = attempts => outcome,
+                () = link.lost(&session) => Err(SourceError::NotSent("the connection was given up".into())),
+            }
+        };
+        let outcome = self.on_source(repeated).await;
         // A takeover after this read index restarts all leases, so it cannot shorten a renewal.
         Raft.catch_up(self.core).await?;
         if self.follows() { outcome } else { Ok(None) }

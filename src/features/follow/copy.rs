@@ -8,10 +8,12 @@ use tokio::time::timeout;
 use super::{Failure, Follower, STEP_BYTES, snapshot::Snapshot, source::Session};
 use crate::{
     member::spawn_blocking,
-    mvcc::{KeysHash, MvccError},
+    mvcc::{KeyRange, KeysHash, MvccError},
     proto::{
         etcdserverpb::AlarmType,
-        revgatepb::{CopyEnd, CopyStart, EqualHash, ImportedChanges, follow_request::Step},
+        revgatepb::{
+            CopyEnd, CopyStart, EqualHash, ImportedChange, ImportedChanges, ImportedUsers, follow_request::Step,
+        },
     },
 };
 
@@ -40,44 +42,91 @@ impl Follower<'_> {
         }
         let hash = snapshot.read(move |file| file.hash(compact_revision)).await?;
         let (own, is_first) = (store.clone(), self.record().ok().is_none_or(|record| record.equal_hash.is_none()));
-        let Some(mut changes) = snapshot.read(move |file| file.first_changes(&own, is_first)).await? else {
+        let Some(changes) = snapshot.read(move |file| file.first_changes(&own, is_first)).await? else {
             return Err(self.stop("the snapshot of etcd does not continue the copy").await);
         };
+        let users = snapshot.users().await?;
+        self.prove_snapshot(&snapshot, &users, is_first).await?;
         let start = CopyStart {
             source_cluster_id: snapshot.cluster_id,
             compact_revision,
-            users: Some(snapshot.users().await?),
+            users: Some(users),
             freeze_base: fastrand::u32(..),
         };
         self.propose(Step::StartCopy(start)).await?;
         self.import_ttls(&snapshot).await?;
-        let mut after_revision = store.revision();
-        loop {
-            let last = changes.last().map_or(after_revision, |change| change.main);
-            let import = async {
-                if changes.is_empty() {
-                    return Ok(());
-                }
-                Ok(self.propose(Step::Changes(ImportedChanges { after_revision, is_copy: true, changes })).await?)
-            };
-            ((), changes) = tokio::try_join!(import, snapshot.read(move |file| file.changes_after(last, STEP_BYTES)))?;
-            after_revision = last;
-            if changes.is_empty() {
-                break;
-            }
-        }
+        self.import_records(&snapshot, changes, true).await?;
         self.propose(Step::EndCopy(CopyEnd { revision, compact_revision })).await?;
         self.settle(self.own_hash(revision).await?, hash, true).await?;
         tracing::info!(revision, "copied the snapshot of etcd");
         Ok(())
     }
 
+    /// Stops the following unless a snapshot shares its past with the copy. After a compaction, any other store would
+    /// look like one in which all keys of the copy were deleted.
+    async fn prove_snapshot(
+        &self,
+        snapshot: &Snapshot<'_>,
+        users: &ImportedUsers,
+        is_first: bool,
+    ) -> Result<(), Failure> {
+        let state = self.state()?;
+        if state.is_empty() {
+            return Ok(());
+        }
+        let (store, all) = (state.store.clone(), KeyRange::From(vec![0].into()));
+        let (common, (_, own)) =
+            snapshot.read(move |file| Ok((file.common_keys(&store)?, store.known_and_live_keys(&all)))).await?;
+        match common {
+            None => Err(self.stop("the snapshot of etcd does not continue the copy").await),
+            Some(0) if own > 0 && !is_first && !state.auth.shares_password(users) => {
+                Err(self.stop("etcd has compacted its history, and has no key or password of the copy left").await)
+            }
+            Some(_) => self.prove_users(snapshot.known_users, users).await,
+        }
+    }
+
+    /// Imports the missing revisions from a snapshot, as a watch would deliver them.
+    pub(super) async fn catch_up(&self, session: &Session) -> Result<(), Failure> {
+        tracing::info!(revision = self.core.figures().revision(), "catching up from a snapshot of etcd");
+        let snapshot = self.download(session).await?;
+        if snapshot.is_proven {
+            self.import_passwords(session, &snapshot).await?;
+            self.import_records(&snapshot, Vec::new(), false).await?;
+        }
+        Ok(())
+    }
+
+    /// Imports `changes`, and then all later records of a snapshot.
+    async fn import_records(
+        &self,
+        snapshot: &Snapshot<'_>,
+        mut changes: Vec<ImportedChange>,
+        is_copy: bool,
+    ) -> Result<(), Failure> {
+        let mut after_revision = self.core.figures().revision();
+        loop {
+            let last = changes.last().map_or(after_revision, |change| change.main);
+            let import = async {
+                if changes.is_empty() {
+                    return Ok(());
+                }
+                Ok(self.propose(Step::Changes(ImportedChanges { after_revision, is_copy, changes })).await?)
+            };
+            ((), changes) = tokio::try_join!(import, snapshot.read(move |file| file.changes_after(last, STEP_BYTES)))?;
+            after_revision = last;
+            if changes.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
     /// Compares the store with a new snapshot, and takes passwords and TTLs from it.
     pub(super) async fn verify(&self, session: &Session) -> Result<(), Failure> {
         let Follower { core, .. } = self;
-        let (before, auth_revision) = (self.record()?, self.state()?.auth.revision());
+        let before = self.record()?;
         let snapshot = self.download(session).await?;
-        self.import_passwords(&snapshot, auth_revision).await?;
+        self.import_passwords(session, &snapshot).await?;
         let reached = timeout(core.request_timeout, self.reach(snapshot.file.revision)).await;
         reached.map_err(|_| "the copy has not caught up with etcd")??;
         self.import_ttls(&snapshot).await?;
@@ -89,10 +138,15 @@ impl Follower<'_> {
         self.settle(own, snapshot.read(move |file| file.hash(own.compact_revision)).await?, false).await
     }
 
-    async fn import_passwords(&self, snapshot: &Snapshot<'_>, auth_revision: u64) -> Result<(), Failure> {
+    /// Takes users, roles and passwords from a snapshot of the endpoint of `session`.
+    pub(super) async fn import_passwords(&self, session: &Session, snapshot: &Snapshot<'_>) -> Result<(), Failure> {
+        if !snapshot.is_proven {
+            self.confirm(session).await?;
+        }
         let users = snapshot.users().await?;
+        self.prove_users(snapshot.known_users, &users).await?;
         if self.record()?.password_revision != Some(users.auth_revision) || self.state()?.auth.differs_from(&users) {
-            self.propose_at(auth_revision, Step::Users(users))
+            self.propose_at(snapshot.known_users.own_revision, Step::Users(users))
                 .await
                 .map_err(|error| format!("users of etcd: {error}"))?;
         }

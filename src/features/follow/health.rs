@@ -1,6 +1,6 @@
 //! The summary and the findings of a member that follows etcd. Other members have neither.
 
-use super::{Migration, MigrationState, MigrationStatus, source::is_freeze};
+use super::{Migration, MigrationState, MigrationStatus, migration::STALLED_TIME_MIN, source::is_freeze};
 use crate::{
     features::Health,
     input::format_age,
@@ -15,10 +15,20 @@ const HASH_AGE_SECS_MAX: u64 = 3 * 3_600;
 impl Migration {
     pub(crate) fn check(&self, health: &mut Health) {
         if !self.is_active() {
+            if let Some(evidence) = self.link.as_ref().and_then(|link| link.ended_freeze.lock().clone()) {
+                health.checks.push(MemberCheck::new("following", &["follow_"], Err(evidence.clone())));
+                health.findings.push(Finding {
+                    is_critical: true,
+                    code: "follow_unfrozen".into(),
+                    sentence: "etcd is no longer frozen: writes to it succeed, and never reach this cluster.".into(),
+                    evidence: vec![evidence],
+                    advice: "Stop all members of etcd. See docs/moving-from-etcd.md#5-stop-etcd.".into(),
+                });
+            }
             return;
         }
         let status = self.report();
-        health.findings.extend(status.finding().or_else(|| self.alarm()));
+        health.findings.extend(status.finding().into_iter().chain(self.alarm()));
         health.settings.extend(self.link.iter().map(|link| ("follow-read-only", link.is_read_only.to_string())));
         let result = match (status.problem, status.equal_hash.map(|equal| equal.age_seconds)) {
             (Some(problem), _) => Err(problem),
@@ -72,9 +82,8 @@ impl MigrationStatus {
                 true,
                 "follow_stopped",
                 "Following etcd has stopped: only serializable reads work, and their data is outdated.".to_owned(),
-                "Send the clients to etcd, or to the cluster that has taken over from it. If --follow names another \
-             cluster, correct it. If etcd was restored or replaced, save a snapshot of this copy, and start all \
-             members again with empty data directories.",
+                "If --follow names another cluster, correct it. If another cluster has taken over, use that one. If etcd \
+                 was emptied, restored or replaced, save a snapshot of this copy first: it may be the last one.",
             ),
             _ if self.endpoints.is_empty() => (
                 true,
@@ -95,6 +104,12 @@ impl MigrationStatus {
                 "The copy of etcd is not complete: requests fail until it is.".to_owned(),
                 "Wait. If the copy begins again and again, read the log of the leader, check its free disk space, and let \
              etcd keep more history.",
+            ),
+            _ if self.stalled_seconds >= STALLED_TIME_MIN.as_secs() => (
+                true,
+                "follow_stalled",
+                "The copy makes no progress: writes and linearizable reads fail.".to_owned(),
+                "A large revision may be on its way. Otherwise, read the log of the leader, and check its link to etcd.",
             ),
             _ if lag >= LAG_REVISIONS_MIN => (
                 false,
@@ -129,6 +144,9 @@ mod tests {
             lag_revisions: Some(lag),
             equal_hash: None,
             problem: Some("the reason".into()),
+            source_alarms: Default::default(),
+            stalled_seconds: 0,
+            abort_index: 0,
         }
     }
 

@@ -1,16 +1,17 @@
 //! Imports each revision of etcd from one watch on all keys.
 
-use std::{collections::VecDeque, mem};
+use std::{collections::VecDeque, mem, time::Duration};
 
 use futures_util::{FutureExt as _, StreamExt as _, stream::BoxStream};
 use prost::Message as _;
+use tokio::time::Instant;
 
 use super::{
     Failure, Follower, STEP_BYTES,
+    proof::Depth,
     source::{Session, SourceError},
 };
 use crate::{
-    member::{read_error, run_blocking},
     memory::IMPORT_BYTES_MAX,
     proto::{
         etcdserverpb::WatchResponse,
@@ -18,6 +19,21 @@ use crate::{
         revgatepb::{ImportedChange, ImportedChanges, follow_request::Step},
     },
 };
+
+/// Pause between revisions in which a proxy cannot have connected to another etcd.
+const UNPROVEN_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Lag up to which a watch catches up within a second, in revisions.
+const WATCHED_LAG_MAX: i64 = 10_000;
+
+#[derive(Debug, thiserror::Error)]
+#[error("a revision of etcd has more than {} MiB: compact etcd", IMPORT_BYTES_MAX >> 20)]
+pub(super) struct RevisionTooLarge;
+
+/// Returns true if a watch would make etcd read more than its whole file. For each 1,000 revisions that etcd sends, it
+/// reads all later ones, which have at least 200 bytes in memory.
+fn is_snapshot_cheaper(lag: i64, file_bytes: u64) -> bool {
+    lag > WATCHED_LAG_MAX && lag.unsigned_abs().saturating_pow(2) / 2_000 * 200 > file_bytes
+}
 
 /// The changes of one revision. Never empty.
 type Revision = Vec<ImportedChange>;
@@ -41,15 +57,11 @@ impl Revisions {
             if response.canceled && !self.is_compacted {
                 return Err(format!("etcd has canceled the watch: {}", response.cancel_reason).into());
             }
-            // A response without events, such as a notification of progress, does not end a revision.
-            let is_whole = !response.fragment && !response.events.is_empty();
             response.events.into_iter().for_each(|event| self.add(event));
             if self.open_bytes > IMPORT_BYTES_MAX {
-                return Err(
-                    format!("a revision of etcd has more than {} MiB: compact etcd", IMPORT_BYTES_MAX >> 20).into()
-                );
+                return Err(RevisionTooLarge.into());
             }
-            if is_whole {
+            if !response.fragment && !self.open.is_empty() {
                 self.close();
             }
         }
@@ -76,24 +88,29 @@ impl Revisions {
 }
 
 impl Follower<'_> {
-    /// Imports revisions. Returns when etcd no longer has the next one.
-    pub(super) async fn import(&self, session: &Session) -> Result<(), Failure> {
-        // The watch repeats the last revision of the copy, which shows whether both have the same past.
+    /// Imports revisions from a connection of their own. Returns when etcd no longer has the next one.
+    pub(super) async fn import(&self, session: &Session, events: &Session) -> Result<(), Failure> {
+        let lag = events.header().await?.revision.saturating_sub(self.core.figures().revision());
+        if is_snapshot_cheaper(lag, self.core.figures().db_size_in_use_bytes())
+            && let Err(error) = Box::pin(self.catch_up(session)).await
+        {
+            tracing::warn!(%error, "failed to catch up from a snapshot of etcd, using a watch");
+        }
+        let mut is_behind = lag > 0;
         let mut last = self.core.figures().revision();
-        let responses = session.watch(last).await?;
+        let responses = events.watch(last + 1).await?;
         let mut revisions =
             Revisions { responses, complete: VecDeque::new(), open: Vec::new(), open_bytes: 0, is_compacted: false };
-        let Some(first) = revisions.next().await? else { return Ok(()) };
-        let is_repeated = first[0].main == last;
-        if !self.has_puts(last, if is_repeated { &first } else { &[] }).await? {
-            return Err(self.stop(&format!("revision {last} of etcd differs from that of the copy")).await);
-        }
-        if !is_repeated {
-            revisions.complete.push_front(first);
-        }
         loop {
-            let (after_revision, mut changes, mut bytes) = (last, Vec::new(), 0);
+            let (after_revision, mut changes, mut bytes, asked_at) = (last, Vec::new(), 0, Instant::now());
             let mut next = Some(revisions.next().await?);
+            if is_behind || asked_at.elapsed() > UNPROVEN_PAUSE_MAX {
+                let is_proven = self.prove(session, Depth::Brief).await?;
+                // A compaction may have removed deletions from the first revision.
+                if mem::take(&mut is_behind) && !is_proven {
+                    return Ok(());
+                }
+            }
             let mut has_gap = false;
             while let Some(revision) = next {
                 // Old versions of etcd remove the deletions at the compact revision.
@@ -113,14 +130,5 @@ impl Follower<'_> {
                 return Ok(());
             }
         }
-    }
-
-    /// Returns true if a revision of the copy has the same puts as `changes`.
-    async fn has_puts(&self, revision: i64, changes: &[ImportedChange]) -> Result<bool, Failure> {
-        let store = self.state()?.store.clone();
-        let own = run_blocking((), move || store.changes_since(revision, 1, 0).map_err(read_error)).await?;
-        let own = own.iter().filter(|set| set.revision == revision).flat_map(|set| set.changes.iter());
-        let is_put = |kv: &&KeyValue| kv.version > 0;
-        Ok(own.map(|change| &change.kv).filter(is_put).eq(changes.iter().flat_map(|change| &change.kv).filter(is_put)))
     }
 }

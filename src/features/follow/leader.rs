@@ -1,11 +1,14 @@
 //! The tasks of the leader, which keep the copy equal to etcd. They keep no state outside the log, so any leader can
 //! continue.
 
-use std::{convert::Infallible, future::pending, time::Duration};
+use std::{convert::Infallible, future::pending, sync::OnceLock, time::Duration};
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Failure, Follower, RETRY_PAUSE, link::Link, source::Session, users::UserSync};
+use super::{
+    Failure, Follower, RETRY_PAUSE, import::RevisionTooLarge, link::Link, proof::Depth, source::Session,
+    users::UserSync,
+};
 use crate::{
     client::Backoff,
     member::{Core, Mode, WorkKind},
@@ -23,6 +26,10 @@ const LAG_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const COPY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 /// Pauses after failed imports. Clients wait for the import, so they stay short.
 const IMPORT_BACKOFF: Backoff = Backoff::new(RETRY_PAUSE, POLL_INTERVAL);
+/// Time without bytes after which a watch that is behind is opened again.
+const WATCH_SILENCE_MAX: Duration = Duration::from_secs(20);
+/// Pause after a revision that is too large. Each attempt makes etcd send it again.
+const TOO_LARGE_PAUSE: Duration = Duration::from_secs(60);
 /// Longest time for which a leader keeps its role while it cannot reach etcd.
 const UNLINKED_TIME_MAX: Duration = Duration::from_secs(300);
 
@@ -70,7 +77,8 @@ async fn lead(core: &Core, link: &Link) {
             tokio::join!(
                 Box::pin(follower.follow()),
                 Box::pin(follower.drive_takeover()),
-                Box::pin(follower.protect_when_denied())
+                Box::pin(follower.protect_when_denied()),
+                Box::pin(follower.stop_when_replaced())
             );
         };
         tokio::select! {
@@ -98,17 +106,27 @@ impl Follower<'_> {
         let (mut backoff, mut copy_backoff) = (IMPORT_BACKOFF, COPY_BACKOFF);
         while !self.core.members.follow.is_stopped() {
             let (session, began) = (self.link.session().await, Instant::now());
-            let outcome = tokio::select! {
-                outcome = self.follow_until_copy(&session) => outcome,
-                // The link reports this.
-                () = self.link.lost(&session) => continue,
+            let events = OnceLock::new();
+            let lost = async {
+                self.link.lost(&session).await;
+                // On a slow link, a large revision can delay the probes. A new watch would begin it again.
+                if let Some(events) = events.get() {
+                    Session::silent_for(events, POLL_INTERVAL).await;
+                }
             };
+            let outcome = tokio::select! {
+                outcome = Box::pin(self.follow_until_copy(&session, &events)) => outcome,
+                // The link reports this.
+                () = lost => continue,
+            };
+            drop(events);
             if let Err(error) = outcome {
                 self.report(&session, &error);
                 if began.elapsed() > POLL_INTERVAL {
                     backoff = IMPORT_BACKOFF;
                 }
-                drop(timeout(backoff.next_pause(), self.link.lost(&session)).await);
+                let pause = if error.is::<RevisionTooLarge>() { TOO_LARGE_PAUSE } else { backoff.next_pause() };
+                drop(timeout(pause, self.link.lost(&session)).await);
             } else if let Err(error) = Box::pin(self.copy(&session)).await {
                 // A copy has its own connection, and outlasts an election of etcd.
                 self.report(&session, &error);
@@ -120,6 +138,14 @@ impl Follower<'_> {
         }
     }
 
+    /// Stops the following when the only etcd that this leader finds has another history.
+    async fn stop_when_replaced(&self) {
+        while !self.core.members.follow.is_stopped() {
+            drop(self.stop(&self.link.difference().await).await);
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
     fn report(&self, session: &Session, error: &Failure) {
         let problem = error.to_string();
         if self.link.problem.lock().replace(problem.clone()).as_ref() != Some(&problem) {
@@ -127,8 +153,8 @@ impl Follower<'_> {
         }
     }
 
-    /// Follows etcd. Returns when a copy is needed.
-    async fn follow_until_copy(&self, session: &Session) -> Result<(), Failure> {
+    /// Follows etcd, and puts the connection of the watch into `events`. Returns when a copy is needed.
+    async fn follow_until_copy(&self, session: &Session, events: &OnceLock<Session>) -> Result<(), Failure> {
         // A new leader learns only now that the following has stopped, or ended.
         self.core.consensus.catch_up().await?;
         if !self.follows() {
@@ -139,14 +165,33 @@ impl Follower<'_> {
         if let Mode::AwaitingCopy | Mode::Copying = self.core.mode() {
             return Ok(());
         }
+        // On the shared connection, a large revision would delay probes and renewals.
+        let connected = self.link.source.connect(session.url()).await?;
+        let events = events.get_or_init(|| connected);
+        if !self.prove(events, Depth::Thorough).await? {
+            return Ok(());
+        }
         // Data must not arrive before the permissions for it.
         let users = UserSync::new(*self, session);
         users.update().await?;
         tokio::select! {
-            outcome = self.import(session) => outcome,
+            outcome = self.import(session, events) => outcome,
+            () = self.stalled(events) => Err("the watch on etcd delivers nothing".into()),
             Err(error) = users.keep_roles_current() => Err(error),
             never = users.keep_verified() => match never {},
             Err(error) = self.keep_checking(session) => Err(error),
+        }
+    }
+
+    /// Waits until the copy is behind, and its watch delivers nothing.
+    async fn stalled(&self, events: &Session) {
+        loop {
+            events.silent_for(WATCH_SILENCE_MAX).await;
+            let is_downloading = self.link.snapshot_path.try_lock().is_err();
+            if self.link.stalled_for() >= WATCH_SILENCE_MAX && !is_downloading {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -156,7 +201,7 @@ impl Follower<'_> {
             let (own, asked_at) = (self.core.figures().revision(), self.core.clock().monotonic());
             let revision = self.link.revision(&self.core.members).await;
             if revision < own && self.follows() {
-                return Err(self.stop(&format!("etcd is at revision {revision}, but the copy at {own}")).await);
+                self.prove(session, Depth::Brief).await?;
             }
             let reach = async {
                 while self.core.figures().revision() < revision {
@@ -175,7 +220,10 @@ impl Follower<'_> {
         let store = self.core.figures();
         let asked = timeout(self.core.request_timeout, session.compaction_after(store.compact_revision()));
         match asked.await.map_err(|_| "etcd does not report its compaction")?? {
-            Some(revision) if revision <= store.revision() => self.compact(revision).await,
+            Some(revision) if revision <= store.revision() => {
+                self.confirm(session).await?;
+                self.compact(revision).await
+            }
             _ => Ok(()),
         }
     }

@@ -32,10 +32,12 @@ impl Follower<'_> {
         for part in Vec::from_iter(ids.into_iter().filter(is_unknown)).chunks(STEP_LEASES_MAX) {
             let leases = stream::iter(part.to_vec()).map(|id| session.time_to_live(id));
             let leases: Vec<_> = leases.buffer_unordered(CALLS_IN_FLIGHT_MAX).try_collect().await?;
+            self.confirm(session).await?;
             let lease = |id, ttl| Lease { id, ttl, remaining_ttl: 0 };
             self.import_granted(leases.into_iter().map(|found| lease(found.id, found.granted_ttl)).collect()).await?;
         }
         for part in ended.chunks(STEP_LEASES_MAX) {
+            self.confirm(session).await?;
             self.propose(Step::Leases(ImportedLeases { granted: Vec::new(), ended: part.to_vec() })).await?;
         }
         Ok(())

@@ -9,7 +9,7 @@ use std::{
 
 use tokio::{
     sync::{Mutex, Notify, watch},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::source::{Session, Source, SourceError, is_frozen_by_another};
@@ -35,11 +35,13 @@ pub(super) struct Outage {
     pub(super) reason: String,
     /// True if an endpoint belongs to another cluster, or if another cluster has frozen it.
     pub(super) is_foreign: bool,
+    /// The evidence that an endpoint has the followed cluster id, but another history.
+    pub(super) difference: Option<String>,
 }
 
 impl From<String> for Outage {
     fn from(reason: String) -> Outage {
-        Outage { reason, is_foreign: false }
+        Outage { reason, is_foreign: false, difference: None }
     }
 }
 
@@ -57,6 +59,12 @@ pub(crate) struct Link {
     pub(super) last_release: parking_lot::Mutex<Option<(u32, String)>>,
     /// The alarms of etcd in its last list.
     pub(super) alarms: parking_lot::Mutex<Vec<AlarmMember>>,
+    /// Alarms of etcd that this member has disarmed during a thaw, and must raise again.
+    pub(super) suspended_alarms: Mutex<Vec<AlarmMember>>,
+    /// After the takeover, the evidence that etcd accepts writes again.
+    pub(super) ended_freeze: parking_lot::Mutex<Option<String>>,
+    /// The revision at which the copy is behind etcd, and the time since when.
+    behind: parking_lot::Mutex<Option<(i64, Instant)>>,
     pub(super) probe_timeout: Duration,
     /// Signals each time that etcd refuses the credentials of this member.
     pub(super) denied: Notify,
@@ -80,6 +88,9 @@ impl Link {
             last_release: parking_lot::Mutex::default(),
             probe_timeout: PROBE_ELECTION_TIMEOUTS * settings.election_timeout.max(Duration::from_secs(1)),
             alarms: parking_lot::Mutex::default(),
+            suspended_alarms: Mutex::default(),
+            ended_freeze: parking_lot::Mutex::default(),
+            behind: parking_lot::Mutex::default(),
             denied: Notify::new(),
             state: watch::Sender::new(Err(Outage::from("connecting to etcd".to_owned()))),
             source_revision: AtomicI64::new(0),
@@ -98,6 +109,30 @@ impl Link {
 
     pub(super) fn source_revision(&self) -> Option<i64> {
         Some(self.source_revision.load(Ordering::Relaxed)).filter(|revision| *revision > 0)
+    }
+
+    /// Records the revision of the copy if it is behind etcd.
+    pub(super) fn set_behind(&self, revision: Option<i64>) {
+        let mut behind = self.behind.lock();
+        if behind.map(|(known, _)| known) != revision {
+            *behind = revision.map(|revision| (revision, Instant::now()));
+        }
+    }
+
+    /// Returns the time for which the copy has been behind etcd without importing a revision.
+    pub(super) fn stalled_for(&self) -> Duration {
+        self.behind.lock().map(|(_, since)| since.elapsed()).unwrap_or_default()
+    }
+
+    /// Waits until no endpoint works, and one has another history. Returns the evidence.
+    pub(super) async fn difference(&self) -> String {
+        let mut state = self.state.subscribe();
+        loop {
+            if let Err(Outage { difference: Some(what), .. }) = &*state.borrow_and_update() {
+                return what.clone();
+            }
+            drop(state.changed().await);
+        }
     }
 
     /// Waits for a connection.
@@ -149,8 +184,11 @@ impl Link {
         last.1
     }
 
-    /// Keeps a connection to one of the endpoints.
-    pub(super) async fn maintain(&self, members: &Members) {
+    /// Keeps a connection to one of the endpoints. `prove` checks the history behind each new one.
+    pub(super) async fn maintain<F>(&self, members: &Members, prove: impl Fn(Session) -> F)
+    where
+        F: Future<Output = Result<(), Outage>>,
+    {
         // Members start at different endpoints, to spread their reads.
         let mut next = members.local_id() as usize % self.endpoints.len().max(1);
         loop {
@@ -158,7 +196,13 @@ impl Link {
             for _ in 0..self.endpoints.len() {
                 let url = &self.endpoints[next];
                 next = (next + 1) % self.endpoints.len();
-                match self.connect(members, url).await {
+                let connected = async {
+                    let session = self.source.connect(url).await.map_err(|error| self.explain(&error))?;
+                    self.probe(members, &session).await?;
+                    prove(session.clone()).await?;
+                    self.check_freeze(members, &session).await.map(|()| session)
+                };
+                match connected.await {
                     Ok(session) => {
                         outages.clear();
                         self.keep(members, session).await;
@@ -169,19 +213,16 @@ impl Link {
             if outages.len() == self.endpoints.len() {
                 let reasons = Vec::from_iter(outages.iter().map(|outage| outage.reason.as_str()));
                 let reason = format!("cannot use etcd: {}", reasons.join("; "));
-                let outage = Outage { reason, is_foreign: outages.iter().any(|outage| outage.is_foreign) };
+                let is_foreign = outages.iter().any(|outage| outage.is_foreign);
+                let outage =
+                    Outage { reason, is_foreign, difference: outages.into_iter().find_map(|outage| outage.difference) };
                 if self.state.send_replace(Err(outage.clone())).err().as_ref() != Some(&outage) {
                     tracing::warn!(reason = outage.reason, "etcd is unreachable, will retry");
                 }
-                sleep(CONNECT_PAUSE).await;
+                // Each proof makes etcd count its keys.
+                sleep(if outage.difference.is_some() { ALARMS_INTERVAL } else { CONNECT_PAUSE }).await;
             }
         }
-    }
-
-    async fn connect(&self, members: &Members, url: &str) -> Result<Session, Outage> {
-        let session = self.source.connect(url).await.map_err(|error| self.explain(&error))?;
-        self.probe(members, &session).await?;
-        self.check_freeze(members, &session).await.map(|()| session)
     }
 
     /// Offers a connection until it fails.
@@ -199,7 +240,7 @@ impl Link {
         let freezes = async {
             loop {
                 sleep(ALARMS_INTERVAL).await;
-                if let Err(Outage { reason, is_foreign: true }) = self.check_freeze(members, &session).await {
+                if let Err(Outage { reason, is_foreign: true, .. }) = self.check_freeze(members, &session).await {
                     return self.fail(&session, &reason);
                 }
             }
@@ -215,7 +256,7 @@ impl Link {
         if is_frozen_by_another(&alarms, members.follow.get().map(|record| record.freeze_base)) {
             let reason = "another cluster of revgate has frozen it to take over, so it may lack later writes: use that \
                           cluster, or restore its backup";
-            return Err(Outage { reason: reason.into(), is_foreign: true });
+            return Err(Outage { reason: reason.into(), is_foreign: true, difference: None });
         }
         Ok(())
     }
@@ -231,7 +272,7 @@ impl Link {
                  again with empty data dirs",
                 header.cluster_id
             );
-            return Err(Outage { reason, is_foreign: true });
+            return Err(Outage { reason, is_foreign: true, difference: None });
         }
         self.source_revision.store(header.revision, Ordering::Relaxed);
         Ok(header.revision)

@@ -1,17 +1,24 @@
 //! The service with which operators watch the move from etcd, finish it, or undo an unfinished takeover.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::{Failure, Follower, Link, source::Session};
+use super::{
+    Failure, Follower, Link,
+    source::{Session, is_freeze},
+};
 use crate::{
     error::ApiError,
     member::{Caller, Core, Mode, WorkKind, audit::AuditedChange},
     members::Following,
-    proto::revgatepb::follow_request::Step,
+    proto::revgatepb::{InternalRaftRequest, RequestHeader, follow_request::Step},
 };
+
+/// Time without an imported revision after which a copy that is behind reports a problem.
+pub(super) const STALLED_TIME_MIN: Duration = Duration::from_secs(10);
+const ABORTED: &str = "it was aborted, and the cluster keeps following";
 
 /// The stage of the move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +63,15 @@ pub(crate) struct MigrationStatus {
     pub(crate) lag_revisions: Option<i64>,
     pub(crate) equal_hash: Option<EqualHashStatus>,
     pub(crate) problem: Option<String>,
+    /// The kinds of alarms that etcd has, apart from a freeze.
+    #[serde(default)]
+    pub(crate) source_alarms: BTreeSet<String>,
+    /// Time for which the copy has been behind without importing a revision.
+    #[serde(default)]
+    pub(crate) stalled_seconds: u64,
+    /// Log index at which this process last saw a takeover aborted or given up.
+    #[serde(default)]
+    pub(crate) abort_index: u64,
 }
 
 /// The last hash of the keys that was equal on both sides.
@@ -98,6 +114,8 @@ impl Migration {
         let unlinked =
             (self.is_active() && link.is_none()).then(|| "this member was started without --follow".to_owned());
         let source_revision = link.and_then(|link| link.source_revision());
+        let alarms = link.map(|link| link.alarms.lock().clone()).unwrap_or_default();
+        let stalled = link.map(|link| link.stalled_for()).unwrap_or_default();
         MigrationStatus {
             state,
             endpoints: link.map(|link| link.endpoints.clone()).unwrap_or_default(),
@@ -115,7 +133,19 @@ impl Migration {
             problem: stop_reason
                 .or(unlinked)
                 .or(outage.map(|outage| outage.reason))
-                .or_else(|| link?.problem.lock().clone()),
+                .or_else(|| link?.problem.lock().clone())
+                .or_else(|| {
+                    (stalled >= STALLED_TIME_MIN)
+                        .then(|| format!("the copy has made no progress for {} s", stalled.as_secs()))
+                })
+                .or_else(|| self.link.as_ref()?.ended_freeze.lock().clone()),
+            source_alarms: alarms
+                .iter()
+                .filter(|alarm| !is_freeze(alarm))
+                .map(|alarm| alarm.alarm().as_str_name().into())
+                .collect(),
+            stalled_seconds: stalled.as_secs(),
+            abort_index: follow.release_index(),
         }
     }
 
@@ -180,9 +210,19 @@ impl Follower<'_> {
             let problem = status.problem.unwrap_or_else(|| "wait until the copy is complete".into());
             return Err(format!("the state is {}: {problem}", status.state.name()).into());
         }
+        // The leader of this term applies each later entry itself, so it sees an abort that precedes the `Hold`.
+        let in_term = Follower { term: self.core.consensus.term(), ..*self };
+        let began_index = self.core.consensus.status().applied.max(status.abort_index);
         self.core.enter(WorkKind::TakeOver).await?;
         if self.record()?.held_in_term.is_none() {
-            self.hold().await?;
+            let follow = &self.core.members.follow;
+            let aborted = async { drop(follow.subscribe().wait_for(|_| follow.release_index() > began_index).await) };
+            tokio::select! {
+                biased;
+                () = aborted => return Err(ABORTED.into()),
+                prepared = self.prepare() => prepared?,
+            }
+            in_term.hold(began_index).await?;
         }
         let attempt = self.record()?.attempt;
         self.wait_for(|record| record.attempt != attempt || record.held_in_term.is_none()).await?;
@@ -198,8 +238,8 @@ impl Follower<'_> {
         Err(format!("the attempt was given up ({reason}), and {state}: repeat the command").into())
     }
 
-    /// Verifies the copy, and begins an attempt.
-    async fn hold(&self) -> Result<(), Failure> {
+    /// Checks the alarms of both sides, and verifies the copy.
+    async fn prepare(&self) -> Result<(), Failure> {
         let core = self.core;
         if let Some(alarm) = core.alarms.list().first() {
             return Err(format!("this cluster has the alarm {}", alarm.alarm().as_str_name()).into());
@@ -211,19 +251,46 @@ impl Follower<'_> {
         tracing::info!(step = %"verify", "migration step");
         self.verify(&session).await?;
         // Writes are held only for the revisions that arrive from now on.
-        core.ensure_linearizable().await?;
+        Ok(core.ensure_linearizable().await.map(drop)?)
+    }
+
+    /// Begins an attempt, which fails if an abort follows `began_index` in the log.
+    async fn hold(&self, began_index: u64) -> Result<(), Failure> {
         let attempt = self.record()?.attempt.checked_add(1).ok_or("too many attempts")?;
         tracing::info!(step = %"hold", attempt, "migration step");
-        self.propose(Step::Hold(attempt)).await.map_err(|error| format!("{error}: see revgate migrate status").into())
+        let header = Some(RequestHeader { id: began_index, ..Default::default() });
+        match self.propose_as(InternalRaftRequest { header, ..Default::default() }, Step::Hold(attempt)).await {
+            Ok(()) => Ok(()),
+            // Another command has begun an attempt.
+            Err(_) if self.record()?.held_in_term.is_some() => Ok(()),
+            // The step may still arrive, and must not take over after this command has failed.
+            Err(error) => match (Follower { term: 0, ..*self }).release().await {
+                Ok(_) => Err(format!("{error}: repeat the command").into()),
+                Err(_) => Err(format!("the outcome is not known yet ({error}): see revgate migrate status").into()),
+            },
+        }
+    }
+
+    /// Keeps each `finish` that has begun from taking over. Returns the last attempt.
+    async fn release(&self) -> Result<u32, Failure> {
+        loop {
+            let attempt = self.record()?.attempt;
+            match self.propose(Step::Release(attempt)).await {
+                Err(_) if self.record()?.attempt != attempt => {}
+                released => return Ok(released.map(|()| attempt)?),
+            }
+        }
     }
 
     async fn abort(&self) -> Result<(), Failure> {
-        let attempt = self.record()?.attempt;
-        // Once this is applied, no attempt up to this one can take over.
-        self.propose(Step::Release(attempt)).await?;
+        let attempt = self.release().await?;
         if attempt > 0 {
             self.thaw(&self.session().await?, attempt).await?;
-            self.propose(Step::Thawed(attempt)).await?;
+            // The `Hold` of an aborted command may have followed. The leader releases it.
+            match self.propose(Step::Thawed(attempt)).await {
+                Err(_) if self.record()?.attempt != attempt => {}
+                thawed => thawed?,
+            }
         }
         Ok(())
     }

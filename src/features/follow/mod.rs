@@ -5,12 +5,14 @@
 
 mod authority;
 mod copy;
+mod freeze;
 mod health;
 mod import;
 mod leader;
 mod leases;
 mod link;
 mod migration;
+mod proof;
 mod snapshot;
 pub(crate) mod source;
 mod takeover;
@@ -23,6 +25,11 @@ use tokio::time::{Instant, sleep};
 pub(crate) use self::{
     link::Link,
     migration::{Migration, MigrationState, MigrationStatus},
+};
+use self::{
+    link::Outage,
+    proof::{Depth, Verdict},
+    source::Session,
 };
 use super::Failure;
 use crate::{
@@ -70,12 +77,16 @@ impl Follower<'_> {
         self.propose_at(0, step).await
     }
 
-    /// Commits a step that is valid only at an auth revision, or at any for 0. Waits while the member is overloaded.
+    /// Commits a step that is valid only at an auth revision, or at any for 0.
     async fn propose_at(&self, required_auth_revision: u64, step: Step) -> Result<(), ApiError> {
+        self.propose_as(InternalRaftRequest { required_auth_revision, ..Default::default() }, step).await
+    }
+
+    /// Commits a step with the other fields of `command`. Waits while the member is overloaded.
+    async fn propose_as(&self, command: InternalRaftRequest, step: Step) -> Result<(), ApiError> {
         let request = Request::Follow(FollowRequest { step: Some(step) });
         let (work, request) = (WorkKind::of(&request), Some(request));
-        let command =
-            InternalRaftRequest { request, required_term: self.term, required_auth_revision, ..Default::default() };
+        let command = InternalRaftRequest { request, required_term: self.term, ..command };
         let deadline = Instant::now() + self.core.request_timeout;
         loop {
             match self.core.commit(work, command.clone()).await {
@@ -85,11 +96,22 @@ impl Follower<'_> {
         }
     }
 
+    /// Refuses a new connection to an etcd with another history, so that no read or write of a client reaches it.
+    async fn accept(self, session: Session) -> Result<(), Outage> {
+        if self.core.members.follow.is_stopped() {
+            return Ok(());
+        }
+        match Box::pin(self.compare(&session, Depth::Thorough)).await.map_err(|error| error.to_string())? {
+            Verdict::Differs(what) => Err(Outage { reason: what.clone(), is_foreign: true, difference: Some(what) }),
+            Verdict::Continues | Verdict::Unknown => Ok(()),
+        }
+    }
+
     /// Stops the following for good, because the copy is no earlier state of etcd. Returns the error for the caller.
     async fn stop(&self, what: &str) -> Failure {
         let reason = format!(
-            "{what}: etcd was restored or replaced; to follow it, save a snapshot of this copy, and start again with \
-             empty data dirs"
+            "{what}: etcd was emptied, restored or replaced; this copy keeps its data and its users, and may be the last \
+             one: see docs/moving-from-etcd.md#if-etcd-is-lost"
         );
         let stopped = self.propose(Step::Stop(reason.clone())).await;
         stopped
@@ -98,26 +120,31 @@ impl Follower<'_> {
     }
 }
 
-/// Runs the tasks of a member until the cluster has taken over.
+/// Runs the tasks of a member.
 pub(super) async fn run(migration: Migration) {
     let Migration { core, link } = &migration;
     let mut changes = core.members.follow.subscribe();
     if !migration.is_active() {
-        if link.is_some() {
-            tracing::warn!("ignoring --follow: this cluster has taken over from etcd");
-            return;
+        if let Some(link) = link {
+            tracing::warn!("this cluster has taken over from etcd: --follow only checks that etcd stays frozen");
+            return link.with(core).guard_freeze(None).await;
         }
         // The other members may have the flag.
         drop(changes.wait_for(Option::is_some).await);
     }
     let work = async {
         match link {
-            Some(link) => _ = tokio::join!(link.maintain(&core.members), leader::run(core, link)),
+            Some(link) => {
+                let prove = |session| link.with(core).accept(session);
+                tokio::join!(link.maintain(&core.members, prove), leader::run(core, link));
+            }
             None => leader::give_way(core).await,
         }
     };
+    let mut source_cluster_id = None;
     let report = async {
         loop {
+            source_cluster_id = core.members.follow.get().map(|record| record.source_cluster_id).or(source_cluster_id);
             publish_metrics(&migration);
             sleep(REPORT_INTERVAL).await;
         }
@@ -129,12 +156,20 @@ pub(super) async fn run(migration: Migration) {
             tracing::info!(revision = core.figures().revision(), "took over from etcd, which must now be stopped");
         }
     }
-    link.iter().for_each(|link| link.close());
     publish_metrics(&migration);
+    if let Some(link) = link {
+        link.close();
+        link.with(core).guard_freeze(source_cluster_id).await;
+    }
 }
 
 fn publish_metrics(migration: &Migration) {
     let (status, metrics) = (migration.report(), &migration.core.metrics);
+    if let Some(link) = &migration.link {
+        let is_behind = status.state == MigrationState::Following && status.source_revision > Some(status.revision);
+        link.set_behind(is_behind.then_some(status.revision));
+        metrics.follow_stalled.set(link.stalled_for().as_secs() as i64);
+    }
     metrics.follow_active.set(migration.is_active().into());
     metrics.follow_reachable.set(status.is_reachable.into());
     metrics.follow_lag.set(status.lag_revisions.unwrap_or(0));

@@ -13,7 +13,11 @@ use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use tokio::{sync::MutexGuard, time::timeout};
 
-use super::{Failure, Follower, source::Session};
+use super::{
+    Failure, Follower,
+    proof::{Depth, KnownUsers},
+    source::Session,
+};
 use crate::{
     auth::stored_users,
     bolt,
@@ -40,6 +44,10 @@ const SPARE_BYTES: u64 = 256 << 20;
 pub(super) struct Snapshot<'a> {
     pub(super) file: SourceFile,
     pub(super) cluster_id: u64,
+    /// True if its source has shown the revision of the copy, with the same keys.
+    pub(super) is_proven: bool,
+    /// The state of the copied users before the download.
+    pub(super) known_users: KnownUsers,
     _path: Scratch<'a>,
 }
 
@@ -75,6 +83,7 @@ impl<'a> Follower<'a> {
     /// Downloads a snapshot that contains all writes before this call.
     pub(super) async fn download(&self, session: &Session) -> Result<Snapshot<'a>, Failure> {
         let scratch = Scratch(self.link.snapshot_path.lock().await);
+        let known_users = self.known_users().await?;
         // On the shared connection, the download would delay the calls of clients.
         let session = self.link.source.connect(session.url()).await?;
         let cluster_id = timeout(IDLE_TIMEOUT, session.header()).await??.cluster_id;
@@ -90,7 +99,8 @@ impl<'a> Follower<'a> {
             SourceFile::new(Db::open(Arc::new(UnsyncedDisk(Arc::new(RealDisk))), &path, &options)?)
         };
         let file = spawn_blocking(open).await?.map_err(|error: MvccError| format!("snapshot of etcd: {error}"))?;
-        Ok(Snapshot { file, cluster_id, _path: scratch })
+        let is_proven = self.prove(&session, Depth::Thorough).await?;
+        Ok(Snapshot { file, cluster_id, is_proven, known_users, _path: scratch })
     }
 
     /// Writes the snapshot without its hash, after checking that. Returns its size in bytes.

@@ -7,16 +7,12 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::{
-    Failure, Follower, RETRY_PAUSE,
-    source::{Session, freeze_alarm},
-    users::UserSync,
-};
+use super::{Failure, Follower, RETRY_PAUSE, users::UserSync};
 use crate::{
     member::WorkKind,
     members::Following,
     proto::{
-        etcdserverpb::{AlarmMember, alarm_request::AlarmAction},
+        etcdserverpb::alarm_request::AlarmAction,
         revgatepb::{Takeover, follow_request::Step},
     },
 };
@@ -63,7 +59,8 @@ impl Follower<'_> {
                 if record.attempt > 0 {
                     self.thaw(&session, record.attempt).await?;
                 }
-                if record.stop_reason.is_none() { self.import_leases(&session).await } else { Ok(()) }
+                let is_complete = record.stop_reason.is_none() && record.gaps_below.is_none();
+                if is_complete { self.import_leases(&session).await } else { Ok(()) }
             };
             let outcome = tokio::select! { outcome = upkeep => outcome, () = self.link.lost(&session) => continue };
             if let Err(error) = outcome {
@@ -83,14 +80,25 @@ impl Follower<'_> {
             tracing::warn!(%error, attempt, "giving up the takeover");
             *self.link.last_release.lock() = Some((attempt, error.to_string()));
             self.propose(Step::Release(attempt)).await?;
+            // An abort may have thawed etcd before the alarm arrived.
+            if let Ok(session) = timeout(self.link.probe_timeout, self.link.session()).await {
+                self.thaw(&session, attempt).await?;
+            }
         }
         Ok(())
     }
 
     async fn take_over(&self, attempt: u32) -> Result<(), Failure> {
+        if self.core.members.follow.is_hold_aborted() {
+            return Err("it was aborted".into());
+        }
         let session = &self.link.session().await;
         // Another member may have begun the attempt.
         self.core.enter(WorkKind::TakeOver).await?;
+        // The verification may have taken minutes.
+        let (confirmed, alarms) = tokio::join!(self.confirm(session), session.alarms());
+        confirmed.and_then(|()| self.check_alarms(&alarms?, attempt))?;
+        self.record()?.held_in_term.ok_or("it was aborted")?;
         tracing::info!(step = %"freeze", attempt, "migration step");
         debug_assert!(!self.link.is_read_only, "a read-only member never freezes etcd");
         session.alarm(AlarmAction::Activate, self.freeze(attempt)).await?;
@@ -100,7 +108,7 @@ impl Follower<'_> {
         let users = UserSync::new(*self, session);
         let alarms = async { Ok(session.alarms().await?) };
         let (has_passwords, (), (), alarms) =
-            tokio::try_join!(users.update(), self.import_leases(session), self.import_compaction(session), alarms)?;
+            tokio::try_join!(users.is_current(), self.import_leases(session), self.import_compaction(session), alarms)?;
         if !has_passwords {
             return Err("the users of etcd have changed".into());
         }
@@ -108,51 +116,17 @@ impl Follower<'_> {
             return Err("the alarm on etcd was disarmed".into());
         }
         self.check_alarms(&alarms, attempt)?;
-        if session.header().await?.revision != revision {
-            return Err("etcd has accepted a write in spite of the alarm".into());
+        let (is_frozen, header) = tokio::try_join!(session.refuses_writes(), session.header())?;
+        if !is_frozen || header.revision != revision {
+            return Err("etcd accepts writes in spite of the alarm".into());
         }
         tracing::info!(step = %"take_over", attempt, revision, "migration step");
         Ok(self.propose(Step::TakeOver(Takeover { attempt, revision })).await?)
-    }
-
-    /// Checks that etcd has no CORRUPT alarm but those of this cluster.
-    pub(super) fn check_alarms(&self, alarms: &[AlarmMember], attempt: u32) -> Result<(), Failure> {
-        match alarms.iter().find(|alarm| alarm.alarm == self.freeze(0).alarm && !self.is_own(alarm, attempt)) {
-            Some(AlarmMember { member_id, .. }) => Err(format!(
-                "etcd has a CORRUPT alarm of member {member_id:x}: its data may be damaged, or another cluster has \
-                 taken over"
-            )
-            .into()),
-            None => Ok(()),
-        }
     }
 
     async fn end_release(&self, attempt: u32) -> Result<(), Failure> {
         self.thaw(&self.link.session().await, attempt).await?;
         tracing::info!(attempt, "etcd accepts writes again");
         Ok(self.propose(Step::Thawed(attempt)).await?)
-    }
-
-    /// Disarms the alarms of all attempts up to one that is given up.
-    pub(super) async fn thaw(&self, session: &Session, attempt: u32) -> Result<(), Failure> {
-        debug_assert!(
-            !self.record().is_ok_and(|record| record.held_in_term.is_some() && record.attempt <= attempt),
-            "etcd is thawed only after the log has released the attempt"
-        );
-        let thaw = async {
-            for alarm in session.alarms().await?.into_iter().filter(|alarm| self.is_own(alarm, attempt)) {
-                session.alarm(AlarmAction::Deactivate, alarm).await?;
-            }
-            Ok(())
-        };
-        timeout(self.core.request_timeout, thaw).await.map_err(|_| "etcd does not respond")?
-    }
-
-    fn is_own(&self, alarm: &AlarmMember, attempt: u32) -> bool {
-        (1..=attempt).any(|attempt| self.freeze(attempt) == *alarm)
-    }
-
-    fn freeze(&self, attempt: u32) -> AlarmMember {
-        freeze_alarm(self.core.members.follow.get().map_or(0, |record| record.freeze_base), attempt)
     }
 }

@@ -24,6 +24,8 @@ pub(crate) struct PresenceCheck {
     /// Path, device and inode of the newest segment when it was first seen.
     segment: Option<(PathBuf, u64, u64)>,
     failing_since: Option<Instant>,
+    /// The last logged error that is no fault of the file.
+    other_error: Option<String>,
 }
 
 impl PresenceCheck {
@@ -47,7 +49,13 @@ impl PresenceCheck {
             Ok(place) => self.verified = place,
             Err(error) if error.is_damage() => damage = Some(error.to_string()),
             Err(error) if error.is_absence() => missing = Some(error.to_string()),
-            Err(error) => unreadable = error.is_unreadable().then(|| error.to_string()),
+            Err(error) if error.is_unreadable() => unreadable = Some(error.to_string()),
+            // An error such as a lack of descriptors says nothing about the file.
+            Err(error) => {
+                if self.other_error.replace(error.to_string()) != self.other_error {
+                    tracing::warn!(%error, "failed to verify the end of the log, will retry");
+                }
+            }
         }
         faults.set_missing(missing.clone());
         faults.set_read_error(FileCheck::LogEnd, unreadable);

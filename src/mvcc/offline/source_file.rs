@@ -6,16 +6,12 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::super::{
-    KeyRange, KeyValueRef, MvccError, REVISION_BYTES, Revision, Store, buckets, hash, index::Direction,
-    key_value::stored_key, restore,
+    KeyValueRef, MvccError, REVISION_BYTES, Revision, Store, buckets, hash, key_value::stored_key, restore,
 };
 use crate::{
     bolt,
     proto::{mvccpb::KeyValue, revgatepb::ImportedChange},
 };
-
-/// Maximum number of keys checked in the index under one lock.
-const LOCKED_KEYS_MAX: usize = 1_024;
 
 /// A private copy of another store's data file. Its methods wait for the disk.
 #[derive(Clone, Debug)]
@@ -89,6 +85,42 @@ impl SourceFile {
         Ok(changes)
     }
 
+    /// Returns the number of keys that this file and an unchanging store have in common, or `None` if a record
+    /// contradicts the store. Even after a compaction, a record shows when its key was created, and how often it was put.
+    pub(crate) fn common_keys(&self, store: &Store) -> Result<Option<usize>, MvccError> {
+        let (tx, current, mut newest) = (self.db.read()?, store.revision(), HashMap::new());
+        scan(&tx, 0, |revision, _, encoded| {
+            if revision.main > current.max(self.compact_revision) {
+                return Ok(ControlFlow::Break(()));
+            }
+            newest.insert(stored_key(revision, encoded)?, (revision, encoded));
+            Ok(ControlFlow::Continue(()))
+        })?;
+        let mut common = 0;
+        for (revision, encoded) in newest.into_values() {
+            let kv = KeyValueRef::decode_at(revision, encoded)?;
+            if kv.version == 0 || kv.create_revision > current {
+                continue;
+            }
+            let is_continued = |own: &KeyValue| match revision.main <= current {
+                true => KeyValueRef::from(own) == kv,
+                false => {
+                    own.create_revision == kv.create_revision
+                        && (1..=revision.main - current).contains(&kv.version.saturating_sub(own.version))
+                }
+            };
+            match store.get(kv.key, 0)? {
+                // An incomplete copy lacks the compacted puts of this key.
+                own if store.has_gaps() && revision.main > current => {
+                    common += usize::from(own.is_some_and(|own| own.create_revision == kv.create_revision))
+                }
+                Some(own) if is_continued(&own) => common += 1,
+                _ => return Ok(None),
+            }
+        }
+        Ok(Some(common))
+    }
+
     /// Returns the changes that follow the revision of a store first: the deletions that the compaction has removed
     /// from this file, together with the records of the same revision. Returns `None` if the store is no earlier state
     /// of this file. `may_bump` is true if the store may still lack the record of a restore.
@@ -113,28 +145,11 @@ impl SourceFile {
             Ok(ControlFlow::Continue(()))
         })?;
         let mut differs = !may_bump && newest.get(&[][..]).is_some_and(|bump| *bump > current);
-        let (mut deleted, mut after) = (Vec::new(), None::<Box<[u8]>>);
-        let all = KeyRange::From(Bytes::from_static(&[0]));
-        loop {
-            let index = &store.shared().revisions.read().index;
-            after = index.scan(
-                &all,
-                Direction::Ascending,
-                after.as_deref(),
-                current,
-                LOCKED_KEYS_MAX,
-                &mut |key, state| {
-                    match newest.get(key) {
-                        Some(&main) => differs |= main <= current && main != state.revision().main,
-                        None => deleted.push(KeyValue { key: Bytes::copy_from_slice(key), ..KeyValue::default() }),
-                    }
-                    ControlFlow::Continue(())
-                },
-            );
-            if after.is_none() {
-                break;
-            }
-        }
+        let mut deleted = Vec::new();
+        store.visit_keys(current, |key, written| match newest.get(key) {
+            Some(&main) => differs |= main <= current && main != written.main,
+            None => deleted.push(KeyValue { key: Bytes::copy_from_slice(key), ..KeyValue::default() }),
+        });
         if differs || (!deleted.is_empty() && current >= self.compact_revision) {
             return Ok(None);
         }

@@ -11,22 +11,25 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming, body::Body, server::Grpc};
 use tonic_prost::ProstCodec;
 
-use super::cluster::{Cluster, Member};
+use super::cluster::{Cluster, Member, root};
 use crate::{
     client::Dial,
     consensus::sim::spawn,
     error::ApiError,
+    member::read_error,
     mvcc::{KeyChange, Store},
     proto::{
         etcdserverpb::{self as pb, watch_request::RequestUnion},
         mvccpb::{Event, KeyValue},
     },
-    service::{Caller, Renewals, Services},
+    service::{Renewals, Services},
 };
 
 pub(super) struct Source {
     pub(super) cluster: Arc<Cluster>,
     pub(super) member: Arc<Member>,
+    /// The member that has taken the address of the first one.
+    pub(super) replacement: Mutex<Option<Arc<Member>>>,
     /// Canceled while the source is unreachable.
     network: Mutex<CancellationToken>,
 }
@@ -36,7 +39,7 @@ impl Source {
         let cluster = Cluster::start(1, None).await;
         let member = cluster.settle().await;
         member.put("key", "old").await.unwrap();
-        Arc::new(Source { cluster, member, network: Mutex::default() })
+        Arc::new(Source { cluster, member, replacement: Mutex::default(), network: Mutex::default() })
     }
 
     pub(super) fn set_reachable(&self, is_reachable: bool) {
@@ -51,7 +54,8 @@ impl Source {
     pub(super) fn dialer(self: &Arc<Self>) -> Dial {
         let source = Arc::clone(self);
         Arc::new(move |_| {
-            let (network, member) = (source.network.lock().clone(), Arc::clone(&source.member));
+            let member = source.replacement.lock().clone().unwrap_or_else(|| Arc::clone(&source.member));
+            let network = source.network.lock().clone();
             Box::pin(async move {
                 if network.is_cancelled() {
                     return Err(io::ErrorKind::ConnectionRefused.into());
@@ -75,7 +79,7 @@ fn status(error: ApiError) -> Status {
 }
 
 async fn respond(member: Arc<Member>, request: Request<Incoming>) -> Response<Body> {
-    let (Services { kv, lease, maintenance, auth, .. }, caller) = (&member.services, &Caller::default());
+    let (Services { kv, lease, maintenance, auth, .. }, caller) = (&member.services, &root());
     let store = &member.state.store;
     macro_rules! serve {
         ($kind:ident, $message:ident: $type:ty => $response:expr) => {{
@@ -91,7 +95,10 @@ async fn respond(member: Arc<Member>, request: Request<Incoming>) -> Response<Bo
     delay().await;
     let response = match request.uri().path().rsplit('/').next().unwrap() {
         "Range" => serve!(unary, range: _ => {
-            pb::RangeResponse { header: Some(kv.range(caller, &range).await?.header), ..Default::default() }
+            let (mut read, mut kvs) = (kv.range(caller, &range).await?, Vec::new());
+            while read.cursor.next_chunk(100, &mut |kv| kvs.push(kv.to_owned())).map_err(read_error)? {}
+            let (more, count) = read.cursor.more_and_count();
+            pb::RangeResponse { header: Some(read.header), kvs, more, count, ..Default::default() }
         }),
         "Put" => serve!(unary, put: _ => kv.put(caller, put).await?.response),
         "Txn" => serve!(unary, txn: _ => kv.txn(caller, txn).await?.response),
@@ -103,6 +110,10 @@ async fn respond(member: Arc<Member>, request: Request<Incoming>) -> Response<Bo
         "LeaseLeases" => serve!(unary, query: _ => lease.leases(caller, query).await?),
         "Alarm" => serve!(unary, alarm: _ => maintenance.alarm(caller, alarm).await?),
         "AuthStatus" => serve!(unary, query: _ => auth.status(caller, query).await?),
+        "UserList" => serve!(unary, query: _ => auth.user_list(caller, query).await?),
+        "UserGet" => serve!(unary, query: _ => auth.user_get(caller, query).await?),
+        "RoleList" => serve!(unary, query: _ => auth.role_list(caller, query).await?),
+        "RoleGet" => serve!(unary, query: _ => auth.role_get(caller, query).await?),
         "Snapshot" => serve!(server_streaming, query: _ => maintenance.snapshot(caller, query).await?.map_err(status)),
         "Watch" => serve!(streaming, requests: _ => watch(store.clone(), requests).await?),
         "LeaseKeepAlive" => serve!(streaming, requests: Streaming<pb::LeaseKeepAliveRequest> => {

@@ -58,7 +58,7 @@ fn checks_the_contents() {
     for (store, expected) in [
         (with_alarm(AlarmType::Corrupt, 1), "critical corrupt"),
         (with_alarm(AlarmType::Corrupt, 0x7265_7667_0000_0001), "critical frozen"),
-        (with_alarm(AlarmType::Nospace, 1), "warning nospace"),
+        (with_alarm(AlarmType::Nospace, 1), "critical nospace"),
         (Store { leases: LEASES_MAX, keys: 3, key_bytes: 333 - KEY_MEMORY_BYTES, ..Store::default() }, ""),
         (Store { leases: LEASES_MAX + 1, keys: 4, ..Store::default() }, "critical leases, warning memory"),
         (with_roles(ROLES_PER_USER_MAX), ""),

@@ -1,9 +1,14 @@
 //! The questions that a follower asks etcd. All of them work from etcd 3.4 on.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream, stream::BoxStream};
 
-use super::{Session, SourceError, session::AUTHENTICATE};
+use super::{
+    Session, SourceError,
+    session::{AUTHENTICATE, WATCH},
+};
 use crate::{
     error::ApiError,
     proto::{
@@ -20,7 +25,7 @@ const OWN_ATTEMPTS_MAX: u32 = 10_000;
 const FIRST_KEY: Bytes = Bytes::from_static(&[0]);
 /// Maximum number of concurrent calls for users and roles.
 const CALLS_IN_FLIGHT_MAX: usize = 16;
-const RANGE: &str = "/etcdserverpb.KV/Range";
+const AUTH_STATUS: &str = "/etcdserverpb.Auth/AuthStatus";
 
 /// Returns the alarm with which a cluster freezes etcd. Each attempt has its own, so that the late end of one attempt
 /// cannot thaw etcd during the next.
@@ -41,18 +46,54 @@ pub(crate) fn is_frozen_by_another(alarms: &[pb::AlarmMember], base: Option<u32>
 }
 
 impl Session {
+    pub(crate) async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, SourceError> {
+        self.call("/etcdserverpb.KV/Range", request).await
+    }
+
+    /// Returns the number of keys at a revision.
+    pub(crate) async fn count(&self, revision: i64) -> Result<i64, SourceError> {
+        let (key, range_end) = (FIRST_KEY, FIRST_KEY);
+        Ok(self
+            .range(pb::RangeRequest { key, range_end, revision, count_only: true, ..Default::default() })
+            .await?
+            .count)
+    }
+
+    pub(crate) async fn status(&self) -> Result<pb::StatusResponse, SourceError> {
+        self.call("/etcdserverpb.Maintenance/Status", pb::StatusRequest {}).await
+    }
+
+    /// Returns the header of a call that needs no login in this version of etcd, if there is such a call.
+    pub(crate) async fn public_header(&self) -> Option<pb::ResponseHeader> {
+        match self.call::<pb::AuthStatusResponse>(AUTH_STATUS, pb::AuthStatusRequest {}).await {
+            Ok(status) => status.header,
+            Err(_) => self.status().await.ok()?.header,
+        }
+    }
+
+    /// Returns true if a CORRUPT alarm is in effect, which the list of alarms does not show before etcd 3.6.
+    pub(crate) async fn refuses_writes(&self) -> Result<bool, SourceError> {
+        // No lease has this id, so the write changes nothing.
+        let revoke = pb::LeaseRevokeRequest { id: 0 };
+        match self.call::<pb::LeaseRevokeResponse>("/etcdserverpb.Lease/LeaseRevoke", revoke).await {
+            Err(SourceError::Refused(ApiError::Corrupt)) => Ok(true),
+            Ok(_) | Err(SourceError::Refused(ApiError::LeaseNotFound)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Returns the header of a linearizable read.
     pub(crate) async fn header(&self) -> Result<pb::ResponseHeader, SourceError> {
         let request = pb::RangeRequest { key: FIRST_KEY, count_only: true, ..Default::default() };
-        self.call::<pb::RangeResponse>(RANGE, request).await?.header.ok_or_else(|| malformed("it has no header"))
+        self.range(request).await?.header.ok_or_else(|| malformed("it has no header"))
     }
 
     /// Returns the compact revision if it is above `known`.
     pub(crate) async fn compaction_after(&self, known: i64) -> Result<Option<i64>, SourceError> {
         let revision = known.max(1);
-        let read =
-            pb::RangeRequest { key: FIRST_KEY, count_only: true, serializable: true, revision, ..Default::default() };
-        match self.call::<pb::RangeResponse>(RANGE, read).await {
+        // grpc-proxy would answer a serializable read from its cache.
+        let read = pb::RangeRequest { key: FIRST_KEY, count_only: true, revision, ..Default::default() };
+        match self.range(read).await {
             // Only the end of a watch names the revision. A watch that is not compacted would scan the whole history.
             Err(SourceError::Refused(ApiError::Compacted)) => {}
             other => return other.map(|_| None),
@@ -72,9 +113,9 @@ impl Session {
         start_revision: i64,
     ) -> Result<BoxStream<'static, Result<pb::WatchResponse, SourceError>>, SourceError> {
         let (key, range_end) = (FIRST_KEY, FIRST_KEY);
-        let create = pb::WatchCreateRequest { key, range_end, start_revision, fragment: true, ..Default::default() };
+        let create = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
         let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        self.open("/etcdserverpb.Watch/Watch", vec![request], true).await
+        self.open(WATCH, vec![request], true).await
     }
 
     pub(crate) async fn alarms(&self) -> Result<Vec<pb::AlarmMember>, SourceError> {
@@ -106,15 +147,23 @@ impl Session {
 
     /// Renews leases. Returns the TTL of each, or 0 if it has ended.
     pub(crate) async fn renew(&self, ids: &[i64]) -> Result<Vec<i64>, SourceError> {
-        let requests = ids.iter().map(|&id| pb::LeaseKeepAliveRequest { id }).collect();
-        let responses = self.open::<pb::LeaseKeepAliveResponse>("/etcdserverpb.Lease/LeaseKeepAlive", requests, false);
-        let ttls: Vec<i64> = responses.await?.take(ids.len()).map_ok(|response| response.ttl).try_collect().await?;
-        if ttls.len() == ids.len() { Ok(ttls) } else { Err(malformed("renewals are missing")) }
+        // grpc-proxy responds in any order, answers a repeated id late, and ends the stream with its requests.
+        let mut ttls = BTreeMap::from_iter(ids.iter().map(|&id| (id, None)));
+        if !ttls.is_empty() {
+            let requests = ttls.keys().map(|&id| pb::LeaseKeepAliveRequest { id }).collect();
+            let responses =
+                self.open::<pb::LeaseKeepAliveResponse>("/etcdserverpb.Lease/LeaseKeepAlive", requests, true);
+            let mut responses = responses.await?.take(ttls.len());
+            while let Some(response) = responses.try_next().await? {
+                ttls.insert(response.id, Some(response.ttl.max(0)));
+            }
+        }
+        ids.iter().map(|id| ttls[id].ok_or_else(|| malformed("renewals are missing"))).collect()
     }
 
     /// Returns the state of authentication, or `None` for etcd 3.4, which has no such call.
     pub(crate) async fn auth_status(&self) -> Result<Option<pb::AuthStatusResponse>, SourceError> {
-        match self.call::<pb::AuthStatusResponse>("/etcdserverpb.Auth/AuthStatus", pb::AuthStatusRequest {}).await {
+        match self.call::<pb::AuthStatusResponse>(AUTH_STATUS, pb::AuthStatusRequest {}).await {
             Ok(status) => Ok(Some(pb::AuthStatusResponse { header: None, ..status })),
             Err(SourceError::Refused(ApiError::Unimplemented(_))) => Ok(None),
             Err(error) => Err(error),

@@ -4,6 +4,7 @@
 //! etcd that it has checked. No call is repeated, except after a refusal that a login removes.
 
 mod calls;
+mod fragments;
 mod session;
 mod status;
 

@@ -7,7 +7,11 @@ use hyper::{Response, http::uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use prost::Message;
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep_until, timeout},
+};
+use tokio_util::io::InspectReader;
 use tonic::{
     Request,
     body::Body,
@@ -18,7 +22,7 @@ use tonic::{
 use tonic_prost::ProstCodec;
 use tower::{service_fn, util::MapResponse};
 
-use super::SourceError;
+use super::{SourceError, fragments::in_fragments};
 use crate::{
     client::{Dial, without_status_details},
     config::FollowConfig,
@@ -32,6 +36,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of logins for one call. A change of users invalidates signed tokens.
 const LOGINS_MAX: usize = 3;
 pub(super) const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
+pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 type Client = Grpc<MapResponse<Channel, fn(Response<Body>) -> Response<Body>>>;
 type Token = Option<AsciiMetadataValue>;
@@ -49,7 +54,9 @@ pub(crate) struct Session(Arc<Connection>);
 
 struct Connection {
     url: String,
-    client: Client,
+    channel: Channel,
+    /// Time at which the last bytes arrived.
+    heard_at: Arc<Mutex<Instant>>,
     login: Option<pb::AuthenticateRequest>,
     token: Mutex<Token>,
     /// Held during a login, so that concurrent calls share it.
@@ -61,11 +68,20 @@ impl Source {
         Source { dial, login: config.login.clone().map(|(name, password)| pb::AuthenticateRequest { name, password }) }
     }
 
+    pub(crate) fn without_login(&self) -> Source {
+        Source { login: None, ..self.clone() }
+    }
+
     /// Connects to a member, and logs in if etcd has authentication.
     pub(crate) async fn connect(&self, url: &str) -> Result<Session, SourceError> {
         let not_sent = |error: &dyn std::error::Error| SourceError::NotSent(error.to_string());
         let socket = timeout(CONNECT_TIMEOUT, (self.dial)(url.into())).await.map_err(|_| no_response())?;
-        let mut socket = Some(socket.map_err(|error| not_sent(&error))?);
+        let heard_at = Arc::new(Mutex::new(Instant::now()));
+        let hear = {
+            let heard_at = Arc::clone(&heard_at);
+            move |_: &[u8]| *heard_at.lock() = Instant::now()
+        };
+        let mut socket = Some(InspectReader::new(socket.map_err(|error| not_sent(&error))?, hear));
         let connector = service_fn(move |_| {
             ready(socket.take().map(TokioIo::new).ok_or_else(|| io::Error::other("the connection was closed")))
         });
@@ -73,10 +89,10 @@ impl Source {
         let authority = url.split_once("://").map_or(url, |(_, authority)| authority);
         let endpoint = Endpoint::from_shared(format!("http://{authority}")).map_err(|error| not_sent(&error))?;
         let channel = endpoint.connect_with_connector_lazy(connector);
-        let client = Grpc::new(MapResponse::new(channel, without_status_details as fn(_) -> _));
         let session = Session(Arc::new(Connection {
             url: url.into(),
-            client: client.max_decoding_message_size(IMPORT_BYTES_MAX),
+            channel,
+            heard_at,
             login: self.login.clone(),
             token: Mutex::default(),
             logging_in: tokio::sync::Mutex::default(),
@@ -98,6 +114,14 @@ impl Session {
     /// Returns true if both use the same connection.
     pub(crate) fn is(&self, other: &Session) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    /// Waits until the last bytes are older than `time`.
+    pub(crate) async fn silent_for(&self, time: Duration) {
+        let end = || *self.0.heard_at.lock() + time;
+        while Instant::now() < end() {
+            sleep_until(end()).await;
+        }
     }
 
     /// Calls a unary RPC, such as `/etcdserverpb.KV/Put`.
@@ -127,7 +151,7 @@ impl Session {
             let requests = stream::poll_fn(move |context| requests.poll_next_unpin(context));
             async move {
                 let (path, codec) = (PathAndQuery::from_static(path), ProstCodec::default());
-                let opened = self.client().await?.streaming(with_metadata(requests, token), path, codec).await;
+                let opened = self.client(&path).await?.streaming(with_metadata(requests, token), path, codec).await;
                 let mut responses = opened?.into_inner();
                 let first: Option<R> = responses.message().await?;
                 let responses = responses.err_into().inspect(move |_| _ = guard.is_some());
@@ -144,11 +168,13 @@ impl Session {
         token: Token,
     ) -> Result<R, SourceError> {
         let (path, codec) = (PathAndQuery::from_static(path), ProstCodec::default());
-        Ok(self.client().await?.unary(with_metadata(request, token), path, codec).await?.into_inner())
+        Ok(self.client(&path).await?.unary(with_metadata(request, token), path, codec).await?.into_inner())
     }
 
-    async fn client(&self) -> Result<Client, SourceError> {
-        let mut client = self.0.client.clone();
+    async fn client(&self, path: &PathAndQuery) -> Result<Client, SourceError> {
+        let adapt = if path == WATCH { in_fragments } else { without_status_details };
+        let mut client =
+            Grpc::new(MapResponse::new(self.0.channel.clone(), adapt)).max_decoding_message_size(IMPORT_BYTES_MAX);
         client.ready().await.map_err(|error| SourceError::NotSent(error.to_string()))?;
         Ok(client)
     }

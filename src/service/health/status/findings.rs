@@ -197,7 +197,7 @@ impl ClusterView {
             "no_leader" if view.is_local => false,
             "no_leader" => is_refilling(view) || (self.leader().is_none() && has_local(code)),
             "quota_full" | "store_filling" | "quota_exceeded" | "follow_stopped" | "follow_copying"
-            | "follow_alarm" => !view.is_local && has_local(code),
+            | "follow_alarm" | "follow_stalled" | "follow_unfrozen" => !view.is_local && has_local(code),
             _ => false,
         };
         let findings = report.findings.iter().filter(|finding| !is_explained(&finding.code)).map(|finding| {
