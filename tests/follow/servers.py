@@ -145,7 +145,8 @@ class Proxy(Server):
         super().__init__([ETCD, "grpc-proxy", "start", f"--endpoints={url}"], data_dir)
 
     def arguments(self) -> list[str]:
-        return [*self.command, f"--data-dir={self.data_dir}", f"--listen-addr={launcher.HOST}:{self.port}"]
+        addresses = (f"--{flag}={launcher.HOST}:{self.port}" for flag in ("listen-addr", "advertise-client-url"))
+        return [*self.command, f"--data-dir={self.data_dir}", *addresses]
 
     def is_ready(self) -> bool:
         return bool(until(lambda: self.request("GET", "/metrics"), "the proxy responds"))

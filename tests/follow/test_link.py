@@ -59,6 +59,17 @@ class Revisions(Scenario):
         until(lambda: not member.migration()["problem"], "the report ends")
 
 
+class Start(Scenario):
+    def test_a_compaction_right_after_the_copy_causes_no_second_one(self) -> None:
+        etcd = self.etcd()
+        relay = self.relay(etcd)
+        relay.delay_seconds = 0.02
+        member = self.follower(relay)
+        etcd.compact(etcd.put("key"))
+        self.assert_copies(member, etcd)
+        self.assertEqual(member.metric("revgate_follow_copies_total"), 1)
+
+
 class Renewals(Scenario):
     @central
     def test_work_through_grpc_proxy(self) -> None:

@@ -5,7 +5,7 @@
 
 use tokio::time::timeout;
 
-use super::{Failure, Follower, STEP_BYTES, snapshot::Snapshot, source::Session};
+use super::{Failure, Follower, STEP_BYTES, import::EarlyWatch, snapshot::Snapshot, source::Session};
 use crate::{
     member::spawn_blocking,
     mvcc::{KeyRange, KeysHash, MvccError},
@@ -19,7 +19,7 @@ use crate::{
 
 impl Follower<'_> {
     /// Imports a snapshot. Keys are not served from the first step until the hashes are equal.
-    pub(super) async fn copy(&self, session: &Session) -> Result<(), Failure> {
+    pub(super) async fn copy(&self, session: &Session) -> Result<Option<EarlyWatch>, Failure> {
         let store = &self.state()?.store;
         if self.core.alarms.is_raised(AlarmType::Corrupt) {
             return Err("this cluster has a CORRUPT alarm".into());
@@ -57,9 +57,10 @@ impl Follower<'_> {
         self.import_ttls(&snapshot).await?;
         self.import_records(&snapshot, changes, true).await?;
         self.propose(Step::EndCopy(CopyEnd { revision, compact_revision })).await?;
-        self.settle(self.own_hash(revision).await?, hash, true).await?;
+        let (own, watch) = (self.own_hash(revision).await?, self.watch_early(session, revision).await);
+        self.settle(own, hash, true).await?;
         tracing::info!(revision, "copied the snapshot of etcd");
-        Ok(())
+        Ok(watch)
     }
 
     /// Stops the following unless a snapshot shares its past with the copy. After a compaction, any other store would

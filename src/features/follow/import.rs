@@ -4,7 +4,7 @@ use std::{collections::VecDeque, mem, time::Duration};
 
 use futures_util::{FutureExt as _, StreamExt as _, stream::BoxStream};
 use prost::Message as _;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{
     Failure, Follower, STEP_BYTES,
@@ -38,9 +38,19 @@ fn is_snapshot_cheaper(lag: i64, file_bytes: u64) -> bool {
 /// The changes of one revision. Never empty.
 type Revision = Vec<ImportedChange>;
 
+type Responses = BoxStream<'static, Result<WatchResponse, SourceError>>;
+
+/// A watch that has begun at the revision of etcd.
+pub(super) struct EarlyWatch {
+    /// The shared connection at that time.
+    pub(super) session: Session,
+    pub(super) events: Session,
+    pub(super) responses: Responses,
+}
+
 /// Groups the events of a watch into whole revisions.
 struct Revisions {
-    responses: BoxStream<'static, Result<WatchResponse, SourceError>>,
+    responses: Responses,
     complete: VecDeque<Revision>,
     /// The revision that the next fragment may continue, and its size.
     open: Revision,
@@ -88,17 +98,44 @@ impl Revisions {
 }
 
 impl Follower<'_> {
-    /// Imports revisions from a connection of their own. Returns when etcd no longer has the next one.
-    pub(super) async fn import(&self, session: &Session, events: &Session) -> Result<(), Failure> {
-        let lag = events.header().await?.revision.saturating_sub(self.core.figures().revision());
-        if is_snapshot_cheaper(lag, self.core.figures().db_size_in_use_bytes())
+    /// Opens the watch for a copy that is about to end, if etcd has no later revision. A compaction right after the copy
+    /// then causes no second one.
+    pub(super) async fn watch_early(&self, session: &Session, revision: i64) -> Option<EarlyWatch> {
+        let open = async {
+            let events = self.link.source.connect(session.url()).await.ok()?;
+            let is_current = async || events.header().await.ok().filter(|header| header.revision == revision);
+            is_current().await?;
+            let responses = events.watch(revision + 1).await.ok()?;
+            is_current().await?;
+            Some(EarlyWatch { session: session.clone(), events, responses })
+        };
+        timeout(self.link.probe_timeout, open).await.ok()?
+    }
+
+    /// Opens the watch, after a long catch-up. Also returns true if it begins in the history of etcd.
+    async fn watch(&self, session: &Session, events: &Session) -> Result<(Responses, bool), Failure> {
+        let store = self.core.figures();
+        let lag = events.header().await?.revision.saturating_sub(store.revision());
+        if is_snapshot_cheaper(lag, store.db_size_in_use_bytes())
             && let Err(error) = Box::pin(self.catch_up(session)).await
         {
             tracing::warn!(%error, "failed to catch up from a snapshot of etcd, using a watch");
         }
-        let mut is_behind = lag > 0;
+        Ok((events.watch(store.revision() + 1).await?, lag > 0))
+    }
+
+    /// Imports revisions from a connection of their own. Returns when etcd no longer has the next one.
+    pub(super) async fn import(
+        &self,
+        session: &Session,
+        events: &Session,
+        early: Option<Responses>,
+    ) -> Result<(), Failure> {
+        let (responses, mut is_behind) = match early {
+            Some(responses) => (responses, false),
+            None => self.watch(session, events).await?,
+        };
         let mut last = self.core.figures().revision();
-        let responses = events.watch(last + 1).await?;
         let mut revisions =
             Revisions { responses, complete: VecDeque::new(), open: Vec::new(), open_bytes: 0, is_compacted: false };
         loop {

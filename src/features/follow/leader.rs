@@ -6,7 +6,11 @@ use std::{convert::Infallible, future::pending, sync::OnceLock, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    Failure, Follower, RETRY_PAUSE, import::RevisionTooLarge, link::Link, proof::Depth, source::Session,
+    Failure, Follower, RETRY_PAUSE,
+    import::{EarlyWatch, RevisionTooLarge},
+    link::Link,
+    proof::Depth,
+    source::Session,
     users::UserSync,
 };
 use crate::{
@@ -103,7 +107,7 @@ pub(super) async fn give_way(core: &Core) {
 
 impl Follower<'_> {
     async fn follow(&self) {
-        let (mut backoff, mut copy_backoff) = (IMPORT_BACKOFF, COPY_BACKOFF);
+        let (mut backoff, mut copy_backoff, mut early) = (IMPORT_BACKOFF, COPY_BACKOFF, None);
         while !self.core.members.follow.is_stopped() {
             let (session, began) = (self.link.session().await, Instant::now());
             let events = OnceLock::new();
@@ -115,7 +119,7 @@ impl Follower<'_> {
                 }
             };
             let outcome = tokio::select! {
-                outcome = Box::pin(self.follow_until_copy(&session, &events)) => outcome,
+                outcome = Box::pin(self.follow_until_copy(&session, &events, early.take())) => outcome,
                 // The link reports this.
                 () = lost => continue,
             };
@@ -127,7 +131,7 @@ impl Follower<'_> {
                 }
                 let pause = if error.is::<RevisionTooLarge>() { TOO_LARGE_PAUSE } else { backoff.next_pause() };
                 drop(timeout(pause, self.link.lost(&session)).await);
-            } else if let Err(error) = Box::pin(self.copy(&session)).await {
+            } else if let Err(error) = Box::pin(self.copy(&session)).await.map(|watch| early = watch) {
                 // A copy has its own connection, and outlasts an election of etcd.
                 self.report(&session, &error);
                 sleep(copy_backoff.next_pause()).await;
@@ -154,7 +158,12 @@ impl Follower<'_> {
     }
 
     /// Follows etcd, and puts the connection of the watch into `events`. Returns when a copy is needed.
-    async fn follow_until_copy(&self, session: &Session, events: &OnceLock<Session>) -> Result<(), Failure> {
+    async fn follow_until_copy(
+        &self,
+        session: &Session,
+        events: &OnceLock<Session>,
+        early: Option<EarlyWatch>,
+    ) -> Result<(), Failure> {
         // A new leader learns only now that the following has stopped, or ended.
         self.core.consensus.catch_up().await?;
         if !self.follows() {
@@ -166,16 +175,19 @@ impl Follower<'_> {
             return Ok(());
         }
         // On the shared connection, a large revision would delay probes and renewals.
-        let connected = self.link.source.connect(session.url()).await?;
+        let (connected, responses) = match early.filter(|early| early.session.is(session)) {
+            Some(early) => (early.events, Some(early.responses)),
+            None => (self.link.source.connect(session.url()).await?, None),
+        };
         let events = events.get_or_init(|| connected);
-        if !self.prove(events, Depth::Thorough).await? {
+        if !self.prove(events, Depth::Thorough).await? && responses.is_none() {
             return Ok(());
         }
         // Data must not arrive before the permissions for it.
         let users = UserSync::new(*self, session);
         users.update().await?;
         tokio::select! {
-            outcome = self.import(session, events) => outcome,
+            outcome = self.import(session, events, responses) => outcome,
             () = self.stalled(events) => Err("the watch on etcd delivers nothing".into()),
             Err(error) = users.keep_roles_current() => Err(error),
             never = users.keep_verified() => match never {},
