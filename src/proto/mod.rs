@@ -10,6 +10,7 @@ mod command_batch;
 pub(crate) mod entry_time;
 pub(crate) mod profile;
 mod secrets;
+pub(crate) mod wire;
 
 // One module for each package: `mvccpb`, `authpb`, `leasepb`, `etcdserverpb`, `v3lockpb`, `v3electionpb`, `revgatepb`,
 // `peerpb`, `grpc::health::v1`.

@@ -7,10 +7,9 @@ use futures_util::StreamExt as _;
 use http_body::Frame;
 use http_body_util::{BodyStream, StreamBody};
 use hyper::Response;
-use prost::encoding::{WireType, decode_key, decode_varint};
 use tonic::{Status, body::Body};
 
-use crate::{client::without_status_details, memory::IMPORT_BYTES_MAX};
+use crate::{client::without_status_details, memory::IMPORT_BYTES_MAX, proto::wire::field_length};
 
 /// Size at which a fragment ends with its current event, in bytes.
 const FRAGMENT_BYTES: usize = 256 << 10;
@@ -72,19 +71,6 @@ impl Splitter {
         }
         Some(self.scanned)
     }
-}
-
-/// Returns the length of the first protobuf field if it is whole.
-fn field_length(bytes: &[u8]) -> Option<usize> {
-    let mut rest = bytes;
-    let content = match decode_key(&mut rest).ok()?.1 {
-        WireType::Varint => decode_varint(&mut rest).map(|_| 0).ok()?,
-        WireType::LengthDelimited => decode_varint(&mut rest).ok()?.try_into().ok()?,
-        WireType::ThirtyTwoBit => 4,
-        WireType::SixtyFourBit => 8,
-        WireType::StartGroup | WireType::EndGroup => return None,
-    };
-    Some(bytes.len() - rest.len().checked_sub(content)?)
 }
 
 #[cfg(test)]
