@@ -9,10 +9,13 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
     host=$(rustc -vV | sed -n 's/^host: //p') && \
     RUSTFLAGS='-C target-feature=+crt-static' cargo build --profile dist --locked --bin revgate --target "$host" && \
-    install -D "${CARGO_TARGET_DIR:-target}/$host/dist/revgate" /out/bin/revgate && mkdir -m 0700 /out/data
+    install -D "${CARGO_TARGET_DIR:-target}/$host/dist/revgate" /out/bin/revgate && \
+    ln -s revgate /out/bin/etcd && mkdir -m 0700 /out/data
 
 FROM scratch
-COPY --from=build /out/bin/revgate /usr/local/bin/revgate
+# The link `etcd` is the command of kubeadm's static pod.
+COPY --from=build /out/bin/ /usr/local/bin/
+ENV PATH=/usr/local/bin
 # The continuous backup verifies the certificate of its bucket with these CAs.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 # A volume takes its owner and mode from here when it is first made.

@@ -16,6 +16,25 @@ PASSED=0
 FAILED=0
 SKIPPED=0
 
+export LAST_RELEASE=4d680eb
+
+# Builds TOOL_DIR/bin/revgate-COMMIT from the history of the repository, unless it exists.
+# build_release COMMIT
+build_release() {
+    local program="$TOOL_DIR/bin/revgate-$1"
+    git cat-file -e "$1" || skip "the history lacks the release $1: run \`git fetch --unshallow\`"
+    {
+        flock 9
+        [ ! -x "$program" ] || return 0
+        mkdir "$WORK/$1"
+        # With current file times, cargo does not mistake the build of another release for this one.
+        git archive "$1" | tar -xm -C "$WORK/$1"
+        CARGO_PROFILE_DEV_DEBUG=0 CARGO_INCREMENTAL=0 cargo build --locked --manifest-path "$WORK/$1/Cargo.toml" --target-dir "$WORK/target"
+        cp "$WORK/target/debug/revgate" "$program.new"
+        mv "$program.new" "$program"
+    } 9>"$TOOL_DIR/locks/release-$1"
+}
+
 clean_up() {
     stop_revgate || true
     rm -rf "$WORK"

@@ -16,6 +16,17 @@ debian_packages() {
     exclusively apt bash -c 'apt-get update -q && apt-get install -q -y --no-install-recommends "$@"' bash "$@" >/dev/null 2>&1
 }
 
+# Unpacks Debian packages into TOOL_DIR/NAME, so that no service of theirs is installed.
+# unpacked_packages NAME PACKAGES...
+unpacked_packages() {
+    local dir="$TOOL_DIR/$1" new file
+    [ ! -d "$dir" ] || return 0
+    new=$(mktemp -d -p "$TOOL_DIR") && chmod 755 "$new" && exclusively apt apt-get update -q >/dev/null &&
+        env -C "$new" apt-get download -q "${@:2}" >/dev/null 2>&1 || return 1
+    for file in "$new"/*.deb; do dpkg -x "$file" "$new" && rm "$file" || return 1; done
+    mv -T "$new" "$dir" || [ -d "$dir" ]
+}
+
 # Returns true if a command is available, if necessary after installing the given Debian packages.
 # have COMMAND PACKAGES...
 have() {

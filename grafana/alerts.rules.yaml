@@ -208,7 +208,7 @@ groups:
           severity: critical
         annotations:
           summary: revgate has reached its storage quota.
-          description: "{{ $labels.instance }} has reached its storage quota. Writes that need space are refused."
+          description: "{{ $labels.instance }} has reached its storage quota, or its memory for keys. Writes that need space are refused."
           runbook_url: grafana/runbook.md#revgatenospace
       - alert: RevgateQuotaLow
         expr: |
@@ -559,3 +559,29 @@ groups:
           summary: etcd accepts writes after the takeover.
           description: "{{ $labels.job }} has taken over, but its former etcd is no longer frozen."
           runbook_url: grafana/runbook.md#revgatefollowunfrozen
+      - alert: RevgateMemoryLow
+        expr: |
+          revgate_key_memory_bytes{job=~".*revgate.*"} / revgate_key_memory_limit_bytes{job=~".*revgate.*"} > 0.8
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The keys of revgate nearly fill its memory.
+          description: "{{ $labels.instance }} will refuse writes at its memory limit, whatever its storage quota is."
+          runbook_url: grafana/runbook.md#revgatememorylow
+      - alert: RevgateBackupUnverified
+        expr: |
+          max by (namespace, cronjob) (kube_cronjob_status_last_schedule_time{cronjob=~".*revgate.*-verify"})
+            >
+          max by (namespace, cronjob) (
+            kube_cronjob_status_last_successful_time{cronjob=~".*revgate.*-verify"} or kube_cronjob_created{cronjob=~".*revgate.*-verify"}
+          )
+            unless on (namespace, cronjob)
+          kube_cronjob_status_active{cronjob=~".*revgate.*-verify"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The trial restore of the continuous backup has failed.
+          description: "The last job of {{ $labels.cronjob }} has failed."
+          runbook_url: grafana/runbook.md#revgatebackupunverified

@@ -551,7 +551,7 @@ tests:
               instance: revgate-0
             exp_annotations:
               summary: revgate has reached its storage quota.
-              description: "revgate-0 has reached its storage quota. Writes that need space are refused."
+              description: "revgate-0 has reached its storage quota, or its memory for keys. Writes that need space are refused."
               runbook_url: grafana/runbook.md#revgatenospace
   - name: 'RevgateNospace fires if the whole quota is used'
     interval: 1m
@@ -571,7 +571,7 @@ tests:
               instance: revgate-0
             exp_annotations:
               summary: revgate has reached its storage quota.
-              description: "revgate-0 has reached its storage quota. Writes that need space are refused."
+              description: "revgate-0 has reached its storage quota, or its memory for keys. Writes that need space are refused."
               runbook_url: grafana/runbook.md#revgatenospace
   - name: 'RevgateNospace fires if the alarm was raised before the first scrape'
     interval: 1m
@@ -589,7 +589,7 @@ tests:
               instance: revgate-0
             exp_annotations:
               summary: revgate has reached its storage quota.
-              description: "revgate-0 has reached its storage quota. Writes that need space are refused."
+              description: "revgate-0 has reached its storage quota, or its memory for keys. Writes that need space are refused."
               runbook_url: grafana/runbook.md#revgatenospace
   - name: 'RevgateNospace ignores an old alarm'
     interval: 1m
@@ -1951,3 +1951,48 @@ tests:
               summary: etcd accepts writes after the takeover.
               description: "revgate has taken over, but its former etcd is no longer frozen."
               runbook_url: grafana/runbook.md#revgatefollowunfrozen
+  - name: 'RevgateMemoryLow fires only beyond its limit'
+    interval: 1m
+    input_series:
+      - series: 'revgate_key_memory_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 70 80 81 81
+      - series: 'revgate_key_memory_limit_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 100x3
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: RevgateMemoryLow
+        exp_alerts: []
+      - eval_time: 3m
+        alertname: RevgateMemoryLow
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: The keys of revgate nearly fill its memory.
+              description: "revgate-0 will refuse writes at its memory limit, whatever its storage quota is."
+              runbook_url: grafana/runbook.md#revgatememorylow
+  - name: 'RevgateBackupUnverified fires only beyond its limit'
+    interval: 1m
+    input_series:
+      - series: 'kube_cronjob_status_last_schedule_time{namespace="kv", cronjob="kv-revgate-verify"}'
+        values: 10 10 120x6
+      - series: 'kube_cronjob_status_last_successful_time{namespace="kv", cronjob="kv-revgate-verify"}'
+        values: 20x8
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: RevgateBackupUnverified
+        exp_alerts: []
+      - eval_time: 7m
+        alertname: RevgateBackupUnverified
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              namespace: kv
+              cronjob: kv-revgate-verify
+            exp_annotations:
+              summary: The trial restore of the continuous backup has failed.
+              description: "The last job of kv-revgate-verify has failed."
+              runbook_url: grafana/runbook.md#revgatebackupunverified

@@ -4,13 +4,40 @@
 //! the budget of requests, which then counts it until the client has read it. `docs/limits.md` lists the limits that
 //! clients can reach.
 
+pub(crate) mod system;
+
+/// The limits that shrink with the memory of the process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Budgets {
+    pub(crate) requests_bytes: usize,
+    pub(crate) long_responses_bytes: usize,
+    pub(crate) unwritten_bytes: u64,
+    pub(crate) journal_bytes: usize,
+}
+
+impl Budgets {
+    pub(crate) fn of_process() -> Budgets {
+        /// A lower limit could not hold one request of the default size.
+        const LIMIT_BYTES_MIN: u64 = 64 << 20;
+        let limit = system::limit_bytes().max(LIMIT_BYTES_MIN);
+        let share = |divisor: u64, bytes_max: usize| (limit / divisor).min(bytes_max as u64) as usize;
+        Budgets {
+            requests_bytes: share(8, REQUESTS_BYTES_MAX),
+            long_responses_bytes: share(12, LONG_RESPONSES_BYTES_MAX),
+            // A commit holds these bytes a second time.
+            unwritten_bytes: UNWRITTEN_BYTES_MAX.min(limit / 8),
+            journal_bytes: share(16, JOURNAL_BYTES_MAX),
+        }
+    }
+}
+
 // Requests and responses
 
-/// Memory for requests until their response begins, in bytes. A member has to fit into a container of 1 GiB.
-pub(crate) const REQUESTS_BYTES_MAX: usize = 160 << 20;
+/// Memory for requests until their response begins, in bytes.
+const REQUESTS_BYTES_MAX: usize = 160 << 20;
 /// Memory for the later parts of long responses, in bytes. This budget is separate, because a request that waits for it
 /// still holds memory for the first part. With one budget, such requests could wait for each other.
-pub(crate) const LONG_RESPONSES_BYTES_MAX: usize = 96 << 20;
+const LONG_RESPONSES_BYTES_MAX: usize = 96 << 20;
 /// One connection may hold at most `1 / CONNECTION_SHARE` of a budget.
 pub(crate) const CONNECTION_SHARE: usize = 5;
 /// Largest request or response that is not counted, in bytes.
@@ -55,9 +82,9 @@ pub(crate) const UNANSWERED_BYTES_MAX: usize = 16 << 20;
 /// A follower refuses more entries while this many bytes wait for the disk, or wait to be applied.
 pub(crate) const BACKLOG_BYTES_MAX: usize = 24 * 1024 * 1024;
 /// Maximum size of applied data that is not yet in the backend file, in bytes. Above it, requests are refused.
-pub(crate) const UNWRITTEN_BYTES_MAX: u64 = 256 * 1024 * 1024;
+const UNWRITTEN_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Maximum size of the changes that each member keeps for the backup, in bytes.
-pub(crate) const JOURNAL_BYTES_MAX: usize = 64 << 20;
+const JOURNAL_BYTES_MAX: usize = 64 << 20;
 
 // Watches
 

@@ -322,6 +322,9 @@ metrics! {
     backup_failures: IntCounter = counter("revgate_backup_failures_total", "Failed attempts to continue the backup.");
     backup_gaps: IntCounter =
         counter("revgate_backup_gaps_total", "Times that the backup has missed changes, or lost objects.");
+    key_memory: IntGauge = gauge("revgate_key_memory_bytes", "Memory that the keys and their history need at a start.");
+    key_memory_limit: IntGauge =
+        gauge("revgate_key_memory_limit_bytes", "Memory for keys from which on writes that add data are refused.");
     follow_active: IntGauge = gauge("revgate_follow_active", "1 while this member follows an etcd.");
     follow_reachable: IntGauge =
         gauge("revgate_follow_source_reachable", "1 while this member reaches the etcd that it follows.");

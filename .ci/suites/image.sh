@@ -26,7 +26,7 @@ PY
 image_stage() {
     mkdir -p "$TREE/dev" && mknod -m 0666 "$TREE/dev/null" c 1 3 && mknod -m 0666 "$TREE/dev/random" c 1 8 &&
         mknod -m 0666 "$TREE/dev/urandom" c 1 9 &&
-        install -D -m 0755 "$WORK/out/bin/revgate" "$TREE/usr/local/bin/revgate" &&
+        mkdir -p "$TREE/usr/local" && cp -a "$WORK/out/bin" "$TREE/usr/local/" &&
         grep -qxF "COPY --from=build $CA_BUNDLE $CA_BUNDLE" Dockerfile && install -D -m 0644 "$CA_BUNDLE" "$TREE$CA_BUNDLE" &&
         cp -a "$WORK/out/data" "$TREE/data" && chown -R 65532:65532 "$TREE/data" && chmod 0755 "$WORK" "$TREE"
 }
@@ -64,12 +64,14 @@ resolves_names() {
 
 if [ -n "${IMAGE_BINARY:-}" ]; then
     install -D "$IMAGE_BINARY" "$WORK/out/bin/revgate"
+    ln -s revgate "$WORK/out/bin/etcd"
     mkdir -m 0700 "$WORK/out/data"
 else
     check "the build succeeds" build_stage
 fi
 check "the file tree can be created" image_stage
 check "the image is small" is_small
+check "the path of the image has etcd" env -i "$(instruction ENV)" "$(command -v chroot)" "$TREE" etcd --version
 check "the image contains only the binary, the CA certificates and the data directory" has_no_other_files
 check "the server starts as an unprivileged user" start_image
 check "the server writes and reads" write_and_read
@@ -81,4 +83,5 @@ check "the server starts on a Kubernetes volume" start_image
 check "the server writes and reads there" write_and_read
 check "the client resolves host names" resolves_names
 check "the server stops there without an error" stop_revgate
+check "the program runs in the chart, and as a static pod" env REVGATE="$WORK/out/bin/revgate" bash .ci/suites/node.sh
 finish

@@ -16,7 +16,7 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# Image with curl and a shell. Used by the helm test, and by the jobs for authentication, quotas, backups and restores.
+# Image with curl and a shell. Used by the helm test, and by the jobs for authentication, quotas, scaling, rollbacks and backups.
 toolsImage:
   registry: docker.io
   repository: curlimages/curl
@@ -32,7 +32,7 @@ experimental:
   cluster: true
 
 # -- Configuration of `revgate serve` --------------------------------------------------------------------------------
-# All values except extraArgs become the configuration file, which is stored in a ConfigMap. A change restarts the pods.
+# All values except extraArgs become the configuration file, which each pod keeps in an annotation. A change restarts the pods.
 config:
   # Used bytes of the data file from which writes that need space are refused. 0 means 2 GiB, a negative value no limit.
   quotaBackendBytes: 0
@@ -88,7 +88,7 @@ quotas: []
 
 # -- Authentication --------------------------------------------------------------------------------------------------
 auth:
-  # Creates the user root with the password below and enables authentication. A job does this after install and upgrade.
+  # Creates the user root with the password below and enables authentication. A new store serves no client before that.
   enabled: false
   # Set one of these: a password, or a secret that contains it. When you change the password in your own secret, store the old
   # one in its key previous-password.
@@ -232,7 +232,8 @@ readinessProbe:
   timeoutSeconds: 5
   failureThreshold: 3
 
-# Must be longer than shutdownDelaySeconds and config.drainTimeoutSeconds together.
+# Must be longer than shutdownDelaySeconds and config.drainTimeoutSeconds together. For the rest of this time, a deleted pod
+# keeps running while the quorum depends on it.
 terminationGracePeriodSeconds: 60
 # Time for which a deleted pod keeps serving, while Kubernetes removes it from the service. Needs Kubernetes 1.30.
 # If null, 5 s, but at most half of the grace period that config.drainTimeoutSeconds leaves. 0 disables the delay.
@@ -253,6 +254,19 @@ topologySpreadConstraints:
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
+
+# The pods of all jobs, and of the helm test.
+jobs:
+  # If empty, requests of 50m and 32Mi, and limits of 1 CPU and 256Mi. Containers that read a backup get the memory limit of the
+  # members, or backup.resources.
+  resources: {}
+  podAnnotations: {}
+  podLabels: {}
+  # If empty, the values of the members. The restore always runs where a member can.
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  priorityClassName: ""
 
 pdb:
   enabled: true
@@ -313,6 +327,10 @@ continuousBackup:
   recipients: []
   # PersistentVolumeClaim for file:// URLs, mounted at /backup. Several members need ReadWriteMany.
   existingClaim: ""
+  # Cron schedule of a job that restores the backup as a trial, such as "43 4 * * *". RevgateBackupUnverified reports a failure.
+  verifySchedule: ""
+  # With recipients, a secret whose key `identity` contains a private key. Only that job reads it.
+  verifyIdentitySecret: ""
   # Access to s3:// URLs. Credentials come from existingSecret, from a role in serviceAccount.annotations, or from metadataService.
   s3:
     # URL of the storage. If empty, Amazon S3.

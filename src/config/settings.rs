@@ -39,6 +39,14 @@ pub struct Settings {
     pub(crate) follow: Option<FollowConfig>,
     /// Time for which this member must run a new release before the feature level rises.
     pub(crate) upgrade_hold: Duration,
+    /// File with the password with which the member enables authentication before it serves clients.
+    pub(crate) root_password_file: Option<PathBuf>,
+    /// Longest time for which a signal waits until the other members have a quorum without this one.
+    pub(crate) quorum_wait: Duration,
+    /// True if the peer port serves the hooks of the Helm chart.
+    pub(crate) serves_hooks: bool,
+    /// True if listeners for metrics name prefixes even while authentication is enabled.
+    pub(crate) publishes_prefixes: bool,
     /// Id of the cluster that has replaced this member, until the data has arrived. No flag sets this.
     pub(crate) repairing_from: Option<u64>,
 }
@@ -114,6 +122,10 @@ impl From<Config> for Settings {
             integrity: IntegrityConfig::default(),
             backup: None,
             follow: None,
+            root_password_file: None,
+            quorum_wait: Duration::ZERO,
+            serves_hooks: false,
+            publishes_prefixes: false,
             repairing_from: None,
             upgrade_hold: Duration::from_secs(24 * 3600),
         }

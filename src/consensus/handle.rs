@@ -21,7 +21,7 @@ use crate::{
     clock::Timekeeper,
     disk::Disk,
     error::ApiError,
-    memory::{IMPORT_BYTES_MAX, UNWRITTEN_BYTES_MAX},
+    memory::{Budgets, IMPORT_BYTES_MAX},
     metrics::{Metrics, StageTimes},
     mvcc::Store,
     proto::{
@@ -74,6 +74,7 @@ pub(super) struct Inner {
     pub(super) member: Member,
     pub(super) store: Store,
     pub(super) request_bytes_max: usize,
+    pub(super) unwritten_bytes_max: u64,
     /// Result of the Raft thread; `None` after a call to [`Consensus::shutdown`].
     pub(super) stopped: Mutex<Option<oneshot::Receiver<Result<(), ConsensusError>>>>,
 }
@@ -112,7 +113,8 @@ impl Consensus {
         let parts = Parts { options, transport, disk, store: store.clone(), metrics: metrics.clone() };
         let (member, stopped) = raft_thread::start(parts, applier).await?;
         let stopped = Mutex::new(Some(stopped));
-        Ok(Consensus { inner: Arc::new(Inner { member, store, request_bytes_max, stopped }) })
+        let unwritten_bytes_max = Budgets::of_process().unwritten_bytes;
+        Ok(Consensus { inner: Arc::new(Inner { member, store, request_bytes_max, unwritten_bytes_max, stopped }) })
     }
 
     /// Commits a command and waits until this member has applied it.
@@ -183,7 +185,7 @@ impl Consensus {
         let reserve = &self.inner.member.reserve;
         let exceeds_reserve =
             reserve.disk_full_reason().is_some() && reserve.free_bytes() < bytes.saturating_add(LOG_KEPT_BYTES);
-        let has_backlog = self.inner.store.unwritten_bytes() > UNWRITTEN_BYTES_MAX;
+        let has_backlog = self.inner.store.unwritten_bytes() > self.inner.unwritten_bytes_max;
         if grows || exceeds_reserve || has_backlog { Err(ApiError::DiskFull(reason)) } else { Ok(()) }
     }
 
@@ -216,7 +218,7 @@ impl Consensus {
             _ => APPLY_LAG_ENTRIES_MAX,
         };
         let lag = status.committed().saturating_sub(status.applied());
-        if lag > lag_max || self.inner.store.unwritten_bytes() > UNWRITTEN_BYTES_MAX {
+        if lag > lag_max || self.inner.store.unwritten_bytes() > self.inner.unwritten_bytes_max {
             return Err(ApiError::TooManyRequests);
         }
         Ok(())

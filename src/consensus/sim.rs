@@ -93,7 +93,16 @@ impl Consensus {
             drop(stop.send(result));
         });
         let Ok(member) = member.await else { return Err(stopped.await.unwrap().unwrap_err()) };
-        Ok(Consensus { inner: Arc::new(Inner { member, store, request_bytes_max, stopped: Some(stopped).into() }) })
+        let unwritten_bytes_max = crate::memory::Budgets::of_process().unwritten_bytes;
+        Ok(Consensus {
+            inner: Arc::new(Inner {
+                member,
+                store,
+                request_bytes_max,
+                unwritten_bytes_max,
+                stopped: Some(stopped).into(),
+            }),
+        })
     }
 
     /// Reports a full disk with this many bytes left in the log. `None` ends the fault.

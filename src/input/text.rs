@@ -105,6 +105,11 @@ fn with_line_feeds(bytes: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(text)
 }
 
+/// Removes the line break at the end of a secret that was made from a file.
+pub(crate) fn without_line_break(secret: &str) -> &str {
+    secret.trim_end_matches(['\r', '\n'])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

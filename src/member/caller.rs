@@ -17,6 +17,11 @@ pub struct Caller {
 }
 
 impl Caller {
+    /// Returns the user root, for requests that another check has authorized.
+    pub(crate) fn root() -> Caller {
+        Caller { certificate_name: Some(crate::auth::ROOT.into()), ..Caller::default() }
+    }
+
     /// Returns the credentials of an operator who is not logged in.
     pub fn operator() -> Caller {
         Caller { is_operator: true, ..Caller::default() }

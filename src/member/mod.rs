@@ -18,12 +18,14 @@ mod mode;
 pub(crate) mod nospace_alarm;
 pub(crate) mod quota;
 mod response;
-mod system_memory;
 mod writes;
 
 use std::{ops::Deref, sync::Arc, time::Duration};
 
-use tokio::sync::{Mutex, Semaphore, oneshot, watch};
+use tokio::{
+    sync::{Mutex, Semaphore, oneshot, watch},
+    time::Instant,
+};
 
 pub(crate) use self::{
     authority::{Authority, LiveLease, Pending, Raft},
@@ -80,6 +82,8 @@ pub(crate) struct CoreFields {
     pub(crate) metrics: Metrics,
     pub(crate) settings: Settings,
     pub(crate) request_timeout: Duration,
+    /// End of the time in which the member fails its readiness probe, so that clients leave before its removal.
+    pub(crate) unready_until: parking_lot::Mutex<Option<Instant>>,
     /// Term in which leases count down on this member; `None` while it is not the leader.
     primary: watch::Sender<Option<u64>>,
     /// Held while this member raises its NOSPACE alarm.
@@ -109,6 +113,7 @@ impl Core {
             metrics: metrics.clone(),
             settings: settings.clone(),
             request_timeout: settings.request_timeout(),
+            unready_until: parking_lot::Mutex::default(),
             primary: watch::Sender::default(),
             raising_alarm: Mutex::default(),
             heavy_commands: Arc::new(Semaphore::new(1)),
@@ -163,6 +168,15 @@ impl Core {
         if caller.is_operator { Ok(()) } else { self.require_admin(caller) }
     }
 
+    pub(crate) fn has_authentication(&self) -> bool {
+        self.state.auth.is_enabled()
+    }
+
+    /// Returns true if a report for this observer must omit the names of keys and users.
+    pub(crate) fn hides_names_from(&self, caller: &Caller) -> bool {
+        self.has_authentication() && self.require_admin(caller).is_err()
+    }
+
     /// Returns the caller's permissions on keys, for reads that do not go through the log.
     pub(crate) fn permissions(&self, caller: &Caller) -> Result<KeyPermissions, ApiError> {
         self.admit(WorkKind::StaleRead)?.auth.permissions(&self.identify(caller)?)
@@ -173,6 +187,14 @@ impl Core {
     pub(crate) fn check_unchanged(&self, permissions: &KeyPermissions) -> Result<(), ApiError> {
         let is_current = self.admit(WorkKind::StaleRead)?.auth.generation() == permissions.generation();
         if is_current { Ok(()) } else { Err(ApiError::AuthOldRevision) }
+    }
+
+    /// Removes the names of the users from a report, unless the caller may see them.
+    pub(crate) fn hide_users(&self, caller: &Caller, mut report: HubReport) -> HubReport {
+        if self.hides_names_from(caller) {
+            report.streams.iter_mut().for_each(|stream| stream.client.user = Box::default());
+        }
+        report
     }
 
     /// Opens a stream without watches. Each watch and each delivery must pass the gate.

@@ -99,8 +99,11 @@ pub(crate) async fn maintain(core: Core) {
         let is_raised = alarms.is_raised_by(local_id, AlarmType::Nospace);
         core.metrics.quota_used_bytes.set(i64::try_from(used_bytes).unwrap_or(i64::MAX));
         core.metrics.nospace_alarm.set(i64::from(is_raised));
+        let key_memory_bytes = store.key_memory_bytes();
+        core.metrics.key_memory.set(key_memory_bytes.try_into().unwrap_or(i64::MAX));
+        core.metrics.key_memory_limit.set(core.quota.key_memory_bytes_max.try_into().unwrap_or(i64::MAX));
         let is_own = alarms.is_own(local_id, AlarmType::Nospace);
-        match core.quota.alarm_change(used_bytes, store.key_memory_bytes(), is_raised, is_own) {
+        match core.quota.alarm_change(used_bytes, key_memory_bytes, is_raised, is_own) {
             AlarmChange::Raise => core.raise_alarm().await,
             AlarmChange::Disarm => core.disarm_alarm(used_bytes).await,
             AlarmChange::None => {}

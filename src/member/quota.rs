@@ -4,10 +4,10 @@
 //! count as free, so a compaction frees quota at once, without a defragmentation. The memory for keys has a limit of
 //! its own.
 
-use super::system_memory;
 use crate::{
     apply::{Reservation, ReservedBytes},
     config::{Config, QUOTA_DEFAULT_BYTES},
+    memory::system,
     metrics::Metrics,
 };
 
@@ -18,7 +18,7 @@ const KEY_MEMORY_LOW_WATER_PERCENT: u64 = 90;
 
 /// Returns the memory that the keys may need on this machine, in bytes.
 pub(crate) fn key_memory_bytes_max() -> u64 {
-    system_memory::limit_bytes() / 100 * KEY_MEMORY_PERCENT
+    system::limit_bytes() / 100 * KEY_MEMORY_PERCENT
 }
 
 /// Limits on the size of this member, and the size of admitted requests. Cheap to clone.

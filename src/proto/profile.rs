@@ -26,6 +26,17 @@ pub(crate) struct Profile {
     pub(crate) unix_millis: u64,
     #[prost(message, optional, tag = "6")]
     pub(crate) hold: Option<Hold>,
+    #[prost(enumeration = "Departure", tag = "7")]
+    pub(crate) departure: i32,
+}
+
+/// The stage of a member's stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub(crate) enum Departure {
+    Staying = 0,
+    /// The member stops as soon as the others have a quorum without it.
+    Waiting = 1,
+    Stopping = 2,
 }
 
 /// A check that a member makes. It fails if one of its findings is reported.

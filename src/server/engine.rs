@@ -1,10 +1,11 @@
 //! Starts and stops the layers below the server for clients: the files, Raft and the services.
 
-use std::{sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use futures_util::future;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
+use zeroize::Zeroizing;
 
 use super::{
     data_dir::DataDir,
@@ -27,9 +28,10 @@ use crate::{
     consensus::{Consensus, ConsensusError, ConsensusOptions, Identity},
     disk::Disk,
     features::{backup::BackupThreads, follow::Link, upgrade::saved_run_time},
+    input::text,
     lease::Lessor,
     member::Core,
-    memory::{CATCH_UP_BYTES_MAX, JOURNAL_BYTES_MAX, WATCH_STREAM_BYTES_MAX},
+    memory::{Budgets, CATCH_UP_BYTES_MAX, WATCH_STREAM_BYTES_MAX},
     metrics::Metrics,
     mvcc::{LogPosition, ReclaimOptions, Store, StoreOptions},
     service::{BackgroundTasks, Services, spawn_blocking},
@@ -77,6 +79,7 @@ impl Engine {
         let download_path = member_dir.join(layout::SOURCE_SNAPSHOT_FILE);
         let link = |follow| dialer(follow).map(|dial| Link::new(config, follow, dial, download_path.clone()));
         let link = config.follow.as_ref().map(link).transpose()?;
+        let root_password = config.root_password_file.as_deref().map(read_password).transpose()?;
         let (data_dir, mut state) = {
             let (host, config, metrics) = (Arc::clone(host), config.clone(), metrics.clone());
             run_blocking(move || open_files(&*host, &config, &metrics)).await?
@@ -138,6 +141,9 @@ impl Engine {
         };
         let catch_up = async {
             peers::catch_up(&mut engine.announcing, &members, config).await;
+            if let Some(password) = &root_password {
+                Box::pin(engine.services.auth.require_authentication(password)).await;
+            }
             if consensus.is_condemned() {
                 std::future::pending::<()>().await;
             }
@@ -218,6 +224,17 @@ impl Engine {
     }
 }
 
+fn read_password(path: &Path) -> Result<Zeroizing<String>, ServerError> {
+    const FILE_BYTES_MAX: u64 = 4 << 10;
+    let failed =
+        |why: String| ServerError::Worker(format!("cannot use --root-password-file {}: {why}", path.display()));
+    let content = Zeroizing::new(text::read_file(path, FILE_BYTES_MAX).map_err(|error| failed(error.to_string()))?);
+    match text::without_line_break(&content) {
+        password if password.lines().count() == 1 => Ok(Zeroizing::new(password.into())),
+        _ => Err(failed("it must have one line with the password".into())),
+    }
+}
+
 /// Continues the repair if the leader executes a request that the member had given up.
 async fn await_late_answer(site: Arc<Site>, core: Core) {
     let Some(damage) = site.requested_for() else { return };
@@ -277,7 +294,7 @@ pub(super) fn open_files(
     let StoredState { store, lessor, alarms, auth } =
         StoredState::load(db, lessor, AuthStore::new(tokens), store_options(config), metrics)?;
     if config.backup.is_some() {
-        store.start_journal(JOURNAL_BYTES_MAX)?;
+        store.start_journal(Budgets::of_process().journal_bytes)?;
     }
     let hub = Hub::start(store.clone(), hub_options(config), clock, metrics);
 

@@ -255,6 +255,9 @@ impl Server {
 
     /// Transfers the leadership, waits for clients up to the drain timeout, and closes all layers in order.
     pub async fn stop(self) -> Result<(), ServerError> {
+        if !self.engine.state.members.local_removal().initialized() {
+            Box::pin(self.engine.services.status.wait_until_dispensable()).await;
+        }
         self.engine.consensus.retire().await;
         if self.engine.state.members.local_removal().initialized() {
             // Fails the waiting requests, because this member gets no more entries.

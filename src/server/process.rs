@@ -62,20 +62,20 @@ async fn serve(config: Settings) -> u8 {
     let mut is_first = true;
     let server = loop {
         let server = tokio::select! {
-                    started = starting => match started {
-                        Ok(server) => server,
-        Err(ServerError::Removed { .. }) if !is_first => {
-        tracing::warn!("member was removed from the cluster, stopping");
-        return 0;
-        }
-                        Err(error) => {
-                            tracing::error!(%error, "failed to start");
-                            return EXIT_FAILED;
-                        }
-                    },
-                    // No client is being served. The next start recovers the files as after a crash.
-                    code = signals.next() => return code,
-                };
+            started = starting => match started {
+                Ok(server) => server,
+                Err(ServerError::Removed { .. }) if !is_first => {
+                    tracing::warn!("member was removed from the cluster, stopping");
+                    return 0;
+                }
+                Err(error) => {
+                    tracing::error!(%error, "failed to start");
+                    return EXIT_FAILED;
+                }
+            },
+            // No client is being served. The next start recovers the files as after a crash.
+            code = signals.next() => return code,
+        };
         if std::mem::take(&mut is_first) {
             greet(&server, &transport);
             if is_named_etcd {

@@ -5,6 +5,7 @@
 //! then read the local state.
 
 mod passwords;
+mod root;
 #[cfg(test)]
 mod tests;
 

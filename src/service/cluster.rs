@@ -1,5 +1,6 @@
 //! The cluster service: lists and changes the members.
 
+mod hooks;
 pub(super) mod membership;
 pub(super) mod membership_tasks;
 pub(super) mod peer;

@@ -204,7 +204,9 @@ impl HealthService {
                 let local = self.core.members.local_id();
                 let members = self.core.members.list();
                 let learner = members.iter().any(|member| member.id == local && member.is_learner);
-                learner.then(|| "this member is a learner".into())
+                let is_leaving = *self.core.unready_until.lock() > Some(tokio::time::Instant::now());
+                let reason = if learner { "this member is a learner" } else { "this member is about to be removed" };
+                (learner || is_leaving).then(|| reason.into())
             }
         }
     }

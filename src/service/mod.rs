@@ -143,6 +143,7 @@ impl Services {
         let status = status::StatusService::new(core.clone(), features.clone());
         Services {
             peer: PeerService {
+                usage: features.usage.clone(),
                 status: status.clone(),
                 auth: auth.clone(),
                 membership: membership.clone(),

@@ -81,7 +81,7 @@ impl WatchService {
     /// lag. Only operators and users with the role `root` may call this.
     pub async fn report(&self, caller: &Caller, streams_max: usize) -> Result<HubReport, ApiError> {
         self.core.require_observer(caller)?;
-        self.core.hub_report(streams_max).await
+        Ok(self.core.hide_users(caller, self.core.hub_report(streams_max).await?))
     }
 }
 

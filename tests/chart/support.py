@@ -115,9 +115,13 @@ def find(all_objects, kind, name=FULLNAME):
     return found
 
 
+def config_file(all_objects):
+    return find(all_objects, "StatefulSet")["spec"]["template"]["metadata"]["annotations"]["revgate/config"]
+
+
 def settings(all_objects):
     """Returns the settings in the configuration file of the member."""
-    return yaml.safe_load(find(all_objects, "ConfigMap", f"{FULLNAME}-config")["data"]["revgate.yaml"])
+    return yaml.safe_load(config_file(all_objects))
 
 
 def error_of(*values, chart=CHART, kubernetes=None):
@@ -175,8 +179,9 @@ class Pod(Process):
         self.ports = {port["name"]: free_port() for port in self.container["ports"]}
         name = f"{FULLNAME}-0"
         (work / "etc" / "config").mkdir(parents=True, exist_ok=True)
-        for file, text in find(all_objects, "ConfigMap", f"{FULLNAME}-config")["data"].items():
-            (work / "etc" / "config" / file).write_text(self.here(text, work))
+        (work / "etc" / "config" / "revgate.yaml").write_text(self.here(config_file(all_objects), work))
+        (work / "etc" / "root").mkdir(exist_ok=True)
+        (work / "etc" / "root" / "password").write_text(PASSWORD + "\n")
         (work / "etc" / "peer").mkdir(exist_ok=True)
         for file, text in find(all_objects, "Secret", f"{FULLNAME}-peer")["data"].items():
             (work / "etc" / "peer" / file).write_bytes(base64.b64decode(text))

@@ -58,7 +58,8 @@ def accounts(rendered):
 def test_all_pods_use_one_service_account_and_get_no_variables_of_services(offline_chart, account, name):
     rendered = objects(S3, AUTH, RESTORE, {"serviceAccount": account}, chart=offline_chart)
     found = {pod: (spec.get("serviceAccountName"), spec["enableServiceLinks"]) for pod, spec in pods(rendered)}
-    suffixes = ("", "-auth", "-backup", "-restore", "-scale-down", "-test")
+    suffixes = ("", "-auth", "-backup", "-restore", "-post-rollback", "-test")
+    assert found.pop(f"{FULLNAME}-pre-rollback") == (None if account.get("create", True) else name, False)
     assert found == {FULLNAME + suffix: (name, False) for suffix in suffixes}
     assert [each["name"] for each in accounts(rendered)] == [name] * (2 if account.get("create", True) else 0)
 
@@ -100,3 +101,15 @@ def test_a_deleted_pod_keeps_serving_within_its_grace_period(kubernetes, values,
 ])
 def test_refuses_a_shutdown_delay_that_cannot_work(kubernetes, seconds, words):
     assert words in error_of({"shutdownDelaySeconds": seconds}, kubernetes=kubernetes)
+
+def test_every_job_takes_resources_annotations_and_placement(offline_chart):
+    jobs = {"podAnnotations": {"mesh": "off"}, "priorityClassName": "low"}
+    verify = {"url": "file:///backup/kv", "existingClaim": "claim", "verifySchedule": "@daily"}
+    values = {"jobs": jobs, "continuousBackup": verify, "quotas": [{"prefix": "", "keys": 1}], "nodeSelector": {"a": "b"}}
+    for backup in (S3, {"backup": {"enabled": True}}):
+        for each in objects(backup, AUTH, RESTORE, values, chart=offline_chart):
+            for name, spec in pods([each]):
+                assert spec["nodeSelector"] == {"a": "b"}, name
+                assert name == FULLNAME or (spec["priorityClassName"] == "low" and "'mesh': 'off'" in str(each)), name
+                for container in spec.get("initContainers", []) + spec["containers"]:
+                    assert container["resources"]["requests"]["cpu"] and container["resources"]["limits"]["memory"], name

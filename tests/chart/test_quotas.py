@@ -65,10 +65,10 @@ def run_job(rendered: list, pod: Pod, work: Path) -> dict:
     return {quota["prefix"]: quota for quota in map(json.loads, run_client(listing, pod, work, "--json").splitlines())}
 
 
-def test_quotas_add_only_a_job() -> None:
-    rendered = objects(QUOTAS)
+def test_quotas_add_only_jobs() -> None:
+    rendered, jobs = objects(QUOTAS), (JOB, f"{FULLNAME}-post-rollback")
     for plain in objects(), objects({"quotas": None}):
-        assert [each["metadata"]["name"] for each in rendered if each["metadata"]["name"] != JOB] == [
+        assert [each["metadata"]["name"] for each in rendered if each["metadata"]["name"] not in jobs] == [
             each["metadata"]["name"] for each in plain
         ]
         assert find(rendered, "StatefulSet") == find(plain, "StatefulSet"), "a new quota must not restart pods"
@@ -90,7 +90,7 @@ def test_the_job_is_valid_and_runs_after_the_job_for_authentication(values: dict
     kubernetes_validate.validate(job, "1.27", strict=True)
     weights = [int(each["metadata"]["annotations"].get("helm.sh/hook-weight", 0)) for each in (auth, job)]
     assert weights[0] < weights[1]
-    assert job["metadata"]["annotations"]["helm.sh/hook"] == "post-install,post-upgrade,post-rollback"
+    assert job["metadata"]["annotations"]["helm.sh/hook"] == "post-install,post-upgrade"
     allowed = find(rendered, "NetworkPolicy")["spec"]["ingress"][0]["from"][0]["podSelector"]["matchLabels"]
     assert allowed.items() <= job["spec"]["template"]["metadata"]["labels"].items()
     pod = job["spec"]["template"]["spec"]

@@ -241,7 +241,7 @@ def test_the_documented_helm_commands_are_valid():
             for name in reversed(path.split(".")):
                 value = {name: value}
             values = merged(values, value)
-        # A restore needs an API server. tests/kubernetes runs that command.
+        # A restore needs an API server. tests/node runs that command.
         assert "restore" in values or error_of(values) is None, command
 
 

@@ -1,16 +1,15 @@
-"""Runs the containers of the chart: one member and the jobs. tests/kubernetes covers clusters."""
+"""Runs the containers of the chart: one member and the jobs. tests/node covers clusters and backups."""
 
 import json
 import shutil
-import subprocess
 import urllib.error
 import urllib.request
 
 import pytest
 
 from support import (
-    AUTH, BACKUP, FULLNAME, MUTUAL_TLS, ONE_PORT, PASSWORD, REVGATE, SECRET_TLS, WAIT_SECONDS_MAX, Pod, cluster, containers,
-    environment, expanded, make_certificates, merged, objects, pods, run_script,
+    AUTH, FULLNAME, MUTUAL_TLS, ONE_PORT, PASSWORD, SECRET_TLS, WAIT_SECONDS_MAX, Pod, cluster, containers,
+    make_certificates, merged, objects, pods, run_script,
 )
 
 SECRETS = {"root-password": PASSWORD}
@@ -69,19 +68,6 @@ def test_a_member_uses_its_settings(work):
         assert pod.stop() == 0
 
 
-def test_a_restarted_member_keeps_its_identity(work):
-    rendered, members = one_member(), []
-    for _ in range(2):
-        with Pod(work, rendered) as pod:
-            pod.wait_until_ready()
-            members.append(ask(pod, "/v3/cluster/member/list", {})["members"])
-            assert pod.stop() == 0
-    assert members[0] == members[1]
-    (member,) = members[0]
-    assert member["name"] == f"{FULLNAME}-0"
-    assert member["clientURLs"] == [f"http://{FULLNAME}-0.{FULLNAME}-headless.prod.svc.cluster.local:2379"]
-
-
 @pytest.mark.parametrize("values", VARIANTS, ids=VARIANT_NAMES)
 def test_helm_test_succeeds(work, values):
     rendered = one_member(values)
@@ -97,48 +83,13 @@ def test_enables_authentication_and_changes_the_password(work, values):
     auth = container(rendered, f"{FULLNAME}-auth", "auth")
     with Pod(work, rendered) as pod:
         pod.wait_until_ready()
-        first, second = (run_script(auth, pod, work, SECRETS) for _ in range(2))
-        assert first.returncode == 0 and first.stdout.endswith("authentication is on\n"), first
-        assert second.returncode == 0 and second.stdout == "authentication is on, and the password is right\n", second
+        assert run_script(auth, pod, work, SECRETS).stdout == "authentication is on, and the password is right\n"
         assert run_script(auth, pod, work, {"root-password": "another"}).returncode != 0
         changed = {"root-password": "another", "previous-password": PASSWORD}
         assert run_script(auth, pod, work, changed).returncode == 0
         done = run_script(container(rendered, f"{FULLNAME}-test", "test"), pod, work, changed)
         assert done.returncode == 0, done
         assert all(pod.probe(name) for name in ("startupProbe", "livenessProbe", "readinessProbe"))
-
-
-def save(rendered, pod, work, job):
-    """Runs the containers that save and check a backup, for a job with this name."""
-    for name in ("save", "check"):
-        each = container(rendered, f"{FULLNAME}-backup", name)
-        variables = environment(each, job, SECRETS)
-        arguments = [expanded(argument, variables).replace("/backup", f"{work}/backup") for argument in each["args"]]
-        for variable, value in variables.items():
-            variables[variable] = value.replace("/etc/revgate", f"{work}/etc")
-        if "REVGATE_ENDPOINT" in variables:
-            scheme = variables["REVGATE_ENDPOINT"].split(":")[0]
-            variables["REVGATE_ENDPOINT"] = f"{scheme}://127.0.0.1:{pod.ports['client']}"
-        done = subprocess.run([REVGATE, *arguments], env=variables, capture_output=True, text=True, timeout=WAIT_SECONDS_MAX)
-        assert done.returncode == 0, done
-
-
-def test_saves_checks_and_prunes_backups(work):
-    rendered = one_member(SECRET_TLS, AUTH, BACKUP, {"backup": {"keep": 2}})
-    kept = work / "backup"
-    kept.mkdir()
-    with Pod(work, rendered) as pod:
-        pod.wait_until_ready()
-        assert run_script(container(rendered, f"{FULLNAME}-auth", "auth"), pod, work, SECRETS).returncode == 0
-        for number in (29000001, 29000002, 29000003):
-            save(rendered, pod, work, f"{FULLNAME}-backup-{number}")
-        (kept / "other-file.db").touch()
-        prune = container(rendered, f"{FULLNAME}-backup", "prune")
-        prune["env"][0]["value"] = str(kept)
-        done = run_script(prune, pod, work)
-        assert done.returncode == 0, done
-    left = sorted(path.name for path in kept.iterdir())
-    assert left == [f"{FULLNAME}-backup-29000002.db", f"{FULLNAME}-backup-29000003.db", "other-file.db"]
 
 
 def test_required_tools_are_available():

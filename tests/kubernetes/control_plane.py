@@ -72,7 +72,7 @@ def start_daemon(name, command):
 
 
 def start():
-    """Starts the API server, the controllers and the scheduler in the current directory. Returns their store."""
+    """Starts the API server and the controllers in the current directory. Returns their store."""
     os.environ["KUBECONFIG"] = os.path.abspath("kubeconfig")
     shell(f"""
         openssl genrsa -out accounts.key 2048
@@ -91,9 +91,6 @@ def start():
         --watch-cache-sizes={UNCACHED}#0""")
     until(lambda: responds(f"{SERVER}/readyz"), "the API server is ready")
     common = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0"
-    # The simulated nodes send no heartbeats.
-    start_daemon("controllers", f"kube-controller-manager {common} --controllers='*,-nodelifecycle' --pvclaimbinder-sync-period=1s")
-    start_daemon("scheduler", f"kube-scheduler {common}")
+    start_daemon("controllers", f"kube-controller-manager {common}")
     until(lambda: api(f"{CORE}/serviceaccounts/default"), "the controllers are running")
-    shell("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
     return store

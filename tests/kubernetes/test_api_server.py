@@ -69,11 +69,11 @@ def take(events, count):
     return list(itertools.islice(events, count))
 
 
-def test_writes_pages_and_watches_survive_a_kill_of_the_store(store, nodes):
+def test_writes_pages_and_watches_survive_a_kill_of_the_store(store):
     version = api("/api/v1/namespaces", "POST", {"metadata": {"name": NAMESPACE}})["metadata"]["resourceVersion"]
     cached = Collection("secrets", {"stringData": {"key": "value"}})
     uncached = Collection(UNCACHED, {"template": {"spec": {"containers": [{"name": "app", "image": "app"}]}}})
-    with nodes.polling, cached.watch(version) as cached_events, uncached.watch(version) as uncached_events:
+    with cached.watch(version) as cached_events, uncached.watch(version) as uncached_events:
         watches = {cached: cached_events, uncached: uncached_events}
         before = {}
         for collection, events in watches.items():

@@ -263,33 +263,13 @@ call() {
     curl -sS --fail-with-body --max-time 30 $TLS_FLAGS "$@"
 }
 {{- if .Values.auth.enabled }}
-json_text() { printf '"%s"' "$(printf '%s' "$1" | sed 's/[\\"]/\\&/g')"; }
+json_text() { printf '"%s"' "$(printf '%s' "$1" | tr -d '\r' | sed 's/[\\"]/\\&/g')"; }
 root() { printf '{"name":"root","password":%s}' "$(json_text "${1:-$ROOT_PASSWORD}")"; }
 # Prints a token of root. The optional argument replaces ROOT_PASSWORD.
 log_in() {
     answer=$(root "$@" | call "$ENDPOINT/v3/auth/authenticate" -d @-) || return 1
     printf '%s' "$answer" | sed 's/.*"token":"\([^"]*\)".*/\1/'
 }
-{{- end }}
-{{- end -}}
-
-{{/* Pod settings of jobs, without containers and the service account. */}}
-{{- define "revgate.jobPod" -}}
-automountServiceAccountToken: false
-enableServiceLinks: false
-securityContext:
-  {{- toYaml .Values.podSecurityContext | nindent 2 }}
-{{- with .Values.image.pullSecrets }}
-imagePullSecrets:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- with .Values.nodeSelector }}
-nodeSelector:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- with .Values.tolerations }}
-tolerations:
-  {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end -}}
 
@@ -395,8 +375,7 @@ envFrom:
 {{- end }}
 securityContext:
   {{- toYaml .Values.containerSecurityContext | nindent 2 }}
-resources:
-  {{- toYaml .Values.backup.resources | nindent 2 }}
+{{ include "revgate.backupResources" . }}
 volumeMounts:
   - name: backup
     mountPath: /backup

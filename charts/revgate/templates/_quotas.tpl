@@ -23,8 +23,7 @@ env:
   - name: REVGATE_ENDPOINT
     value: {{ include "revgate.endpoint" . }}
   {{- include "revgate.credentialsEnv" . | nindent 2 }}
-securityContext:
-  {{- toYaml .Values.containerSecurityContext | nindent 2 }}
+{{- include "revgate.jobContainer" $ | nindent 0 }}
 {{- with include "revgate.jobMounts" . }}
 volumeMounts:
   {{- . | nindent 2 }}

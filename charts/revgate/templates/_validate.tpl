@@ -48,7 +48,7 @@
 {{- fail (printf "terminationGracePeriodSeconds is %d, but shutdownDelaySeconds and config.drainTimeoutSeconds add up to %d: a member would be killed while it waits for its clients. Make the first longer." (int $.Values.terminationGracePeriodSeconds) $needed) -}}
 {{- end -}}
 {{- end -}}
-{{- $set := list "name" "config-file" "data-dir" "listen-client-urls" "advertise-client-urls" "listen-metrics-urls" "listen-peer-urls" "initial-advertise-peer-urls" "initial-cluster" "force-new-cluster" "rejoin" "peer-cert-file" "peer-key-file" "peer-trusted-ca-file" "peer-cert-allowed-hostname" "peer-transport-security" "cert-file" "key-file" "trusted-ca-file" "client-cert-auth" "tls-min-version" "client-transport-security" "auth-token" "auth-token-ttl" -}}
+{{- $set := list "name" "config-file" "data-dir" "listen-client-urls" "advertise-client-urls" "listen-metrics-urls" "listen-peer-urls" "initial-advertise-peer-urls" "initial-cluster" "force-new-cluster" "rejoin" "peer-hooks" "root-password-file" "peer-cert-file" "peer-key-file" "peer-trusted-ca-file" "peer-cert-allowed-hostname" "peer-transport-security" "cert-file" "key-file" "trusted-ca-file" "client-cert-auth" "tls-min-version" "client-transport-security" "auth-token" "auth-token-ttl" -}}
 {{- $own := keys (include "revgate.configOwn" . | fromYaml) -}}
 {{- range $name, $value := .Values.config.settings -}}
 {{- if has $name $set -}}

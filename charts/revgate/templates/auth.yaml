@@ -17,9 +17,8 @@ data:
   {{- end }}
 ---
 {{- end }}
-{{- /* Members that follow etcd have its users, and refuse to change them. */}}
-{{- if not (include "revgate.followUrls" .) }}
-# Creates the user root and enables authentication. If it is already enabled, checks or changes the password.
+{{- if include "revgate.managesAuth" . }}
+# Checks or changes the password of root. Also enables authentication, if no member has restarted to do so yet.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -30,10 +29,7 @@ spec:
   activeDeadlineSeconds: 900
   template:
     metadata:
-      labels:
-        {{- include "revgate.selectorLabels" . | nindent 8 }}
-        app.kubernetes.io/component: auth
-        {{- include "revgate.clientLabel" . | nindent 8 }}
+      {{- include "revgate.jobPodMetadata" (dict "root" $ "component" "auth") | nindent 6 }}
     spec:
       restartPolicy: OnFailure
       serviceAccountName: {{ include "revgate.serviceAccountName" . }}
@@ -73,8 +69,7 @@ spec:
                   name: {{ include "revgate.authSecretName" . }}
                   key: previous-password
                   optional: true
-          securityContext:
-            {{- toYaml .Values.containerSecurityContext | nindent 12 }}
+          {{- include "revgate.jobContainer" $ | nindent 10 }}
           {{- with include "revgate.jobMounts" . }}
           volumeMounts:
             {{- . | nindent 12 }}

@@ -18,14 +18,13 @@ data:
   # Operators set this key with kubectl. If it were a value of the chart, a rollback could force a new cluster again.
   force-new-cluster: "false"
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $fullname }}
-{{- $shrinks := gt (dig "spec" "replicas" 0 $installed | int) (int .Values.replicaCount) }}
+{{- if gt (dig "spec" "replicas" 0 $installed | int) (int .Values.replicaCount) }}
 ---
 # Removes members before Kubernetes deletes their pods. Upgrades that do not scale down skip this job, so they need no quorum.
-# Every rollback runs the job, because Helm does not render templates for a rollback.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- $hook = dict "helm.sh/hook" (ternary "pre-upgrade,pre-rollback" "pre-rollback" $shrinks) "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+  {{- $hook = dict "helm.sh/hook" "pre-upgrade" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
   {{- include "revgate.metadata" (dict "root" . "name" (printf "%s-scale-down" $fullname) "component" "scale-down" "annotations" $hook) | nindent 2 }}
 spec:
   backoffLimit: 3
@@ -33,14 +32,18 @@ spec:
   activeDeadlineSeconds: 240
   template:
     metadata:
-      labels:
-        {{- include "revgate.selectorLabels" . | nindent 8 }}
-        app.kubernetes.io/component: scale-down
-        {{- include "revgate.clientLabel" . | nindent 8 }}
+      {{- include "revgate.jobPodMetadata" (dict "root" $ "component" "scale-down") | nindent 6 }}
     spec:
       restartPolicy: Never
       serviceAccountName: {{ include "revgate.serviceAccountName" . }}
       {{- include "revgate.jobPod" . | nindent 6 }}
+      initContainers:
+        - name: drain
+          {{- include "revgate.hookContainer" . | nindent 10 }}
+          args:
+            - |
+              {{- include "revgate.hookScript" . | nindent 14 }}
+              drain || true
       containers:
         - name: retain
           image: {{ include "revgate.serverImage" . }}
@@ -51,13 +54,11 @@ spec:
             - name: REVGATE_ENDPOINT
               value: {{ include "revgate.scheme" . }}://{{ first $names }}.{{ include "revgate.headlessDomain" . }}:2379
             {{- include "revgate.credentialsEnv" . | nindent 12 }}
-          securityContext:
-            {{- toYaml .Values.containerSecurityContext | nindent 12 }}
+          {{- include "revgate.jobContainer" $ | nindent 10 }}
           {{- with include "revgate.jobMounts" . }}
           volumeMounts:
             {{- . | nindent 12 }}
           {{- end }}
-      {{- with include "revgate.jobVolumes" . }}
       volumes:
-        {{- . | nindent 8 }}
-      {{- end }}
+        {{- include "revgate.hookVolumes" . | nindent 8 }}
+{{- end }}

@@ -64,6 +64,7 @@ spec:
     {{- range $file := list "files/recording.rules.yaml" "files/alerts.rules.yaml" }}
     {{- $text := $.Files.Get $file | replace "job=~\".*revgate.*\"" $this | replace "grafana/runbook.md#" (printf "%s#" $.Values.metrics.prometheusRule.runbookUrl) }}
     {{- $text = $text | replace "cronjob=~\".*revgate.*-backup\"" $backup | replace "> 26 * 3600" (printf "> %d * 3600" (int $.Values.backup.alertAfterHours)) }}
+    {{- $text = $text | replace "cronjob=~\".*revgate.*-verify\"" (printf "cronjob=\"%s-verify\", namespace=\"%s\"" $fullname $.Release.Namespace) }}
     {{- range $group := (fromYaml $text).groups }}
     - name: {{ printf "%s.%s.%s" $.Release.Namespace $fullname $group.name }}
       rules:

@@ -26,6 +26,11 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "revgate.memberLabels" . | nindent 14 }}
+        - podSelector:
+            matchLabels:
+              {{- include "revgate.selectorLabels" . | nindent 14 }}
+            matchExpressions:
+              - {key: app.kubernetes.io/component, operator: In, values: [scale-down, rollback]}
     {{- if .Values.metrics.ownPort.enabled }}
     - ports:
         - port: metrics

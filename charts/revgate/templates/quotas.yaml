@@ -4,17 +4,14 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   {{- /* The weight places this job after the one that creates the user root. */}}
-  {{- $hook := dict "helm.sh/hook" "post-install,post-upgrade,post-rollback" "helm.sh/hook-weight" "5" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+  {{- $hook := dict "helm.sh/hook" "post-install,post-upgrade" "helm.sh/hook-weight" "5" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
   {{- include "revgate.metadata" (dict "root" $ "name" (printf "%s-quotas" (include "revgate.fullname" $)) "component" "quotas" "annotations" $hook) | nindent 2 }}
 spec:
   backoffLimit: 10
   activeDeadlineSeconds: 900
   template:
     metadata:
-      labels:
-        {{- include "revgate.selectorLabels" $ | nindent 8 }}
-        app.kubernetes.io/component: quotas
-        {{- include "revgate.clientLabel" $ | nindent 8 }}
+      {{- include "revgate.jobPodMetadata" (dict "root" $ "component" "quotas") | nindent 6 }}
     spec:
       restartPolicy: OnFailure
       serviceAccountName: {{ include "revgate.serviceAccountName" $ }}
@@ -31,8 +28,7 @@ spec:
               call --retry 120 --retry-delay 1 --retry-all-errors "$ENDPOINT/readyz?exclude=disk_space"
           env:
             {{- include "revgate.curlEnv" $ | nindent 12 }}
-          securityContext:
-            {{- toYaml $.Values.containerSecurityContext | nindent 12 }}
+          {{- include "revgate.jobContainer" $ | nindent 10 }}
           {{- with include "revgate.jobMounts" $ }}
           volumeMounts:
             {{- . | nindent 12 }}

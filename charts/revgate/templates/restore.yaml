@@ -44,23 +44,23 @@ spec:
   backoffLimit: 0
   template:
     metadata:
-      labels:
-        {{- include "revgate.selectorLabels" . | nindent 8 }}
-        app.kubernetes.io/component: restore
+      {{- include "revgate.jobPodMetadata" (dict "root" $ "component" "restore") | nindent 6 }}
     spec:
       restartPolicy: Never
       serviceAccountName: {{ include "revgate.serviceAccountName" . }}
-      {{- include "revgate.jobPod" . | nindent 6 }}
-      {{- with .Values.affinity.nodeAffinity }}
-      affinity:
-        nodeAffinity:
-          {{- toYaml . | nindent 10 }}
-      {{- end }}
+      {{- /* The job decides where the volume of the first member is created, so it has the placement of the members. */}}
+      {{- $jobs := omit (.Values.jobs | default dict) "nodeSelector" "tolerations" "affinity" }}
+      {{- include "revgate.jobPod" (dict "Values" (set (omit .Values "jobs") "jobs" $jobs)) | nindent 6 }}
       initContainers:
         {{- if and .Values.restore.file .Values.backup.s3.bucket }}
         - name: download
           {{- include "revgate.rcloneContainer" . | nindent 10 }}
-          args: [copyto, --error-on-no-transfer, "$(REMOTE)/{{ .Values.restore.file }}", /backup/{{ .Values.restore.file }}]
+          command: [/bin/sh, -c]
+          args:
+            - |
+              {{- include "revgate.rcloneScript" . | nindent 14 }}
+              rclone copyto --error-on-no-transfer "$REMOTE/$0" "/backup/$0"
+            - {{ .Values.restore.file | quote }}
         {{- end }}
         - name: restore
           image: {{ include "revgate.serverImage" . }}
@@ -138,8 +138,7 @@ spec:
           imagePullPolicy: {{ .Values.toolsImage.pullPolicy }}
           command: [/bin/sh, -ec]
           args: ["mv /data/restored/member /data/member; rmdir /data/restored; sync /data"]
-          securityContext:
-            {{- toYaml .Values.containerSecurityContext | nindent 12 }}
+          {{- include "revgate.jobContainer" $ | nindent 10 }}
           volumeMounts:
             - name: data
               mountPath: /data

@@ -11,7 +11,7 @@ use crate::{
     service::Caller,
 };
 
-/// The client of a report. Listeners for metrics require no user.
+/// The client of a report. Listeners for metrics require a user only for names of keys and users.
 pub(super) struct Observer(pub(super) Caller);
 
 impl<S: Send + Sync> FromRequestParts<S> for Observer {
@@ -19,9 +19,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Observer {
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Observer, ExtensionRejection> {
         let Extension(Exchange { connection, .. }) = Extension::from_request_parts(parts, state).await?;
-        Ok(Observer(match connection.serves() {
-            Serves::Everything => identify(&connection, FrontEnd::Json, &parts.headers).await,
-            Serves::Metrics => Caller::operator(),
-        }))
+        let caller = identify(&connection, FrontEnd::Json, &parts.headers).await;
+        Ok(Observer(Caller { is_operator: matches!(connection.serves(), Serves::Metrics), ..caller }))
     }
 }

@@ -9,8 +9,8 @@ use std::{
 use axum::{
     Extension, Router,
     body::Body,
-    extract::{FromRequestParts, Request, State},
-    http::request::Parts,
+    extract::{FromRequest as _, FromRequestParts, Path, Request, State},
+    http::{StatusCode, request::Parts},
     response::{IntoResponse, Response},
     routing::post,
 };
@@ -150,9 +150,33 @@ impl FromRequestParts<Arc<Handlers>> for Sender {
 
 pub(super) fn router(handlers: &Arc<Handlers>) -> Router {
     let routes = Router::new().route(CONTROL_PATH, post(control)).route(LOG_PATH, post(append));
-    let routes = routes.route(protocol::CLAIM_PATH, post(claim));
+    let routes = routes.route(protocol::CLAIM_PATH, post(claim)).route("/hooks/{name}", post(hook));
     let routes = routes.route(protocol::PROFILE_PATH, post(profile)).route(protocol::CLOCK_PATH, post(clock));
     routes.route(JOIN_PATH, post(join)).route(SNAPSHOT_PATH, post(snapshot)).with_state(Arc::clone(handlers))
+}
+
+/// Serves a job of the Helm chart. Only its certificate identifies it.
+async fn hook(
+    State(handlers): State<Arc<Handlers>>,
+    Extension(identified): Extension<Identified>,
+    Path(name): Path<String>,
+    request: Request,
+) -> (StatusCode, String) {
+    let service = match handlers.service() {
+        Ok(service) if service.serves_hooks() => service,
+        Ok(_) => return (StatusCode::NOT_FOUND, "the member lacks --peer-hooks".into()),
+        Err(status) => return (StatusCode::SERVICE_UNAVAILABLE, status.message().into()),
+    };
+    identified.0.notify_one();
+    let body = match String::from_request(request, &()).await {
+        Ok(body) => body,
+        Err(refusal) => return (refusal.status(), refusal.body_text()),
+    };
+    match Box::pin(service.hook(&name, &body)).await {
+        Some(Ok(())) => (StatusCode::OK, "ok".into()),
+        Some(Err(error)) => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+        None => (StatusCode::NOT_FOUND, "no such hook".into()),
+    }
 }
 
 async fn control(State(handlers): State<Arc<Handlers>>, sender: Sender, request: Request) -> impl IntoResponse {

@@ -14,7 +14,7 @@ use crate::{
     api::ClientTls,
     cli::serve::urls,
     config::FollowConfig,
-    input::{lowercase_scheme, parse_duration},
+    input::{lowercase_scheme, parse_duration, text::without_line_break},
     proto::etcdserverpb::AuthenticateRequest,
 };
 
@@ -161,7 +161,10 @@ impl ClientFlags {
                 (user, asked.ok_or_else(missing)?)
             }
         };
-        Ok(Some(AuthenticateRequest { name, password }))
+        Ok(Some(AuthenticateRequest {
+            name: without_line_break(&name).into(),
+            password: without_line_break(&password).into(),
+        }))
     }
 }
 

@@ -333,6 +333,29 @@ pub(in crate::cli) struct ServeFlags {
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration_with_unit)]
     pub(super) upgrade_hold: Duration,
 
+    /// File with a password for the user root. If authentication is disabled, the member enables it before it serves a
+    /// client.
+    #[arg(long, value_name = "FILE")]
+    pub(super) root_password_file: Option<PathBuf>,
+
+    /// Longest time for which the member delays its stop after a signal, while the quorum depends on it.
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration_with_unit)]
+    pub(super) quorum_wait: Duration,
+
+    /// Serve the hooks of the Helm chart on the peer port. Needs --peer-trusted-ca-file.
+    #[arg(
+        long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
+        default_value_t = false, default_missing_value = "true", value_parser = parse_bool
+    )]
+    pub(super) peer_hooks: bool,
+
+    /// Name prefixes in the metrics of --listen-metrics-urls even while authentication is enabled.
+    #[arg(
+        long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
+        default_value_t = false, default_missing_value = "true", value_parser = parse_bool
+    )]
+    pub(super) metrics_prefix_names: bool,
+
     #[command(flatten)]
     pub(super) backup: BackupFlags,
 

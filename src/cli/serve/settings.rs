@@ -128,7 +128,25 @@ pub(in crate::cli) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> 
         follow: follow::follow(&flags.follow)?,
         repairing_from: None,
         upgrade_hold: flags.upgrade_hold,
+        root_password_file: flags.root_password_file.clone(),
+        quorum_wait: flags.quorum_wait,
+        serves_hooks: flags.peer_hooks,
+        publishes_prefixes: flags.metrics_prefix_names,
     })
+    .and_then(with_safe_access)
+}
+
+fn with_safe_access(settings: Settings) -> Result<Settings, FlagError> {
+    let peers = &settings.peers;
+    let has_mutual_tls = peers.tls.as_ref().is_some_and(|tls| tls.trusted_ca.is_some())
+        && peers.listen_urls.iter().all(|url| url.is_tls());
+    if settings.serves_hooks && !has_mutual_tls {
+        return invalid("peer-hooks", "needs --peer-trusted-ca-file, and https in all --listen-peer-urls");
+    }
+    if settings.root_password_file.is_some() && settings.follow.is_some() {
+        return invalid("root-password-file", "has no effect with --follow, because the users come from etcd");
+    }
+    Ok(settings)
 }
 
 fn integrity(flags: &ServeFlags) -> Result<IntegrityConfig, FlagError> {

@@ -29,7 +29,6 @@ use crate::{
     disk,
     error::ApiError,
     members::FEATURE_LEVEL,
-    memory::UNWRITTEN_BYTES_MAX,
     proto::peerpb::{self as pb, control_request::Request, control_response::Response, snapshot_response::Outcome},
 };
 
@@ -128,7 +127,9 @@ impl Consensus {
                 && member.reserve.free_bytes() < bytes + member.log.unsynced_bytes() + LOG_KEPT_BYTES / 2
         };
         if bytes > 0
-            && (is_full() || member.log.has_backlog() || self.inner.store.unwritten_bytes() > UNWRITTEN_BYTES_MAX)
+            && (is_full()
+                || member.log.has_backlog()
+                || self.inner.store.unwritten_bytes() > self.inner.unwritten_bytes_max)
         {
             return None;
         }

@@ -28,6 +28,8 @@ pub(crate) struct Sample {
     pub(super) compact_revision: i64,
     /// Size that counts towards the quota of the store.
     pub(super) used_bytes: u64,
+    /// Memory that the keys need, and its limit.
+    pub(super) key_memory: (u64, u64),
     pub(super) total: Usage,
     /// The largest groups first.
     pub(crate) groups: Vec<(Bytes, Usage)>,
@@ -44,6 +46,8 @@ pub(crate) struct Forecast {
     /// The group that grows fastest, with its rate.
     pub(crate) growing: Option<(Bytes, f64)>,
     pub(crate) full_in_secs: Option<u64>,
+    /// True if the memory for keys is full before the quota.
+    pub(super) is_memory_first: bool,
     /// Time for which the store has been growing.
     pub(super) growing_for: Duration,
 }
@@ -92,16 +96,27 @@ impl Growth {
             let free_bytes = quota_bytes.filter(|_| rate > 0.0)?.saturating_sub(now.used_bytes);
             Some(free_bytes as f64 / (rate * overhead))
         };
+        // Memory holds history too, so its growth counts from the last compaction on.
+        let memory_full_in = uncompacted.and_then(|from| {
+            let grown = now.key_memory.0.checked_sub(from.key_memory.0).filter(|grown| *grown > 0)?;
+            Some(
+                now.key_memory.1.saturating_sub(now.key_memory.0) as f64 / grown as f64
+                    * (now.at - from.at).as_secs_f64(),
+            )
+        });
         let with_history = now.at >= self.compacted_at + COMPACTION_AGE_MAX
-            || full_in(rate(None, true)).is_some_and(|secs| secs < HISTORY_HORIZON_SECS);
+            || full_in(rate(None, true)).into_iter().chain(memory_full_in).any(|secs| secs < HISTORY_HORIZON_SECS);
         let rates = Vec::from_iter(now.groups.iter().map(|(name, _)| rate(Some(name), with_history)));
         let total_rate = rate(None, with_history);
         let has_stopped = old_enough().next_back().is_some_and(|recent| recent.total == now.total);
         let fastest = now.groups.iter().zip(&rates).max_by(|(_, a), (_, b)| a.total_cmp(b));
         let growing = fastest.filter(|(_, rate)| **rate > 0.0 && total_rate > 0.0 && !has_stopped);
         let growing = growing.map(|((name, _), rate)| (name.clone(), *rate));
-        let full_in_secs = full_in(total_rate).filter(|_| growing.is_some()).map(|secs| secs as u64);
-        Forecast { rates, total_rate, growing, full_in_secs, growing_for: Duration::ZERO }
+        let memory_full_in = memory_full_in.map(|secs| secs * (rate(None, true) / total_rate).max(1.0));
+        let is_memory_first = memory_full_in.is_some_and(|secs| full_in(total_rate).is_none_or(|quota| secs < quota));
+        let full_in_secs = if is_memory_first { memory_full_in } else { full_in(total_rate) };
+        let full_in_secs = full_in_secs.filter(|_| growing.is_some()).map(|secs| secs as u64);
+        Forecast { rates, total_rate, growing, full_in_secs, is_memory_first, growing_for: Duration::ZERO }
     }
 }
 
@@ -143,6 +158,23 @@ mod tests {
         assert_eq!((forecast.growing, forecast.full_in_secs), (Some(("a/".into(), 1_000.0)), Some(9_900)));
         assert_eq!(forecast.growing_for, Duration::from_secs(100));
         assert_eq!(after(100, |secs| [secs.min(88) * 1_000, 0]).full_in_secs, None, "the growth has stopped");
+    }
+
+    #[test]
+    fn the_memory_counts_if_it_is_full_first() {
+        for (limit, expected) in [(1_000_000, (Some(80), true)), (u64::MAX, (Some(9_980), false))] {
+            let mut growth = Growth::default();
+            let [_, forecast] = [0, 20].map(|secs| {
+                let total = Usage { keys: secs, bytes: secs * 1_000, history_bytes: 0 };
+                let (at, groups, key_memory) =
+                    (Duration::from_secs(secs), vec![("a/".into(), total)], (secs * 10_000, limit));
+                growth.add(
+                    Sample { at, used_bytes: total.bytes, key_memory, total, groups, ..Sample::default() },
+                    Some(QUOTA_BYTES),
+                )
+            });
+            assert_eq!((forecast.full_in_secs, forecast.is_memory_first), expected);
+        }
     }
 
     #[test]

@@ -8,8 +8,15 @@ use crate::usage::{Usage, name_text};
 /// Label of all prefixes without a series of their own.
 const OTHER: &str = "(other)";
 
-pub(super) fn render(report: &UsageReport) -> Result<Vec<u8>, prometheus::Error> {
+/// Without `has_names`, all prefixes share one series, so that their alerts still fire.
+pub(super) fn render(report: &UsageReport, has_names: bool) -> Result<Vec<u8>, prometheus::Error> {
     let Sizes { sample, forecast, used_ratios } = &report.sizes;
+    let label = |group: &[u8]| match group {
+        [] => "(no folder)".into(),
+        _ if has_names => name_text(group),
+        _ => "(hidden)".to_owned(),
+    };
+    let quota_label = |prefix: &[u8]| if prefix.is_empty() { "(all keys)".into() } else { label(prefix) };
     let registry = Registry::new();
     let gauges = |name: &str, help: &str| -> Result<GaugeVec, prometheus::Error> {
         let gauges = GaugeVec::new(Opts::new(name, help), &["prefix"])?;
@@ -63,12 +70,4 @@ pub(super) fn render(report: &UsageReport) -> Result<Vec<u8>, prometheus::Error>
     let mut text = Vec::new();
     TextEncoder::new().encode(&registry.gather(), &mut text)?;
     Ok(text)
-}
-
-fn label(group: &[u8]) -> String {
-    if group.is_empty() { "(no folder)".into() } else { name_text(group) }
-}
-
-fn quota_label(prefix: &[u8]) -> String {
-    if prefix.is_empty() { "(all keys)".into() } else { label(prefix) }
 }

@@ -131,16 +131,24 @@ impl UsageService {
             .is_ok_and(|granted| granted.is_unlimited() || granted.check_write(&range()).is_ok())
     }
 
-    /// Returns the recent writes and the growth. The report names keys and users, so it is for operators and `root`.
+    /// Returns the recent writes and the growth. The report names keys and users, so it is for `root`.
     pub(crate) fn report(&self, caller: &Caller) -> Result<UsageReport, ApiError> {
-        self.core.require_observer(caller)?;
+        if self.core.has_authentication() {
+            self.core.require_admin(caller)
+        } else {
+            self.core.require_observer(caller)
+        }?;
         Ok(self.monitor.report(&self.core))
     }
 
-    /// Returns the metrics of prefixes in Prometheus' text format. The text is empty unless the caller may read the
-    /// report.
+    /// Returns the metrics of prefixes in Prometheus' text format. Only `root` gets their names, and
+    /// other clients get an empty text.
     pub(crate) fn metrics(&self, caller: &Caller) -> Result<Vec<u8>, prometheus::Error> {
-        self.report(caller).map_or(Ok(Vec::new()), |report| metrics::render(&report))
+        if self.core.require_observer(caller).is_err() {
+            return Ok(Vec::new());
+        }
+        let has_names = self.core.settings.publishes_prefixes || !self.core.hides_names_from(caller);
+        metrics::render(&self.monitor.report(&self.core), has_names)
     }
 }
 

@@ -41,6 +41,10 @@ const FULL_CRITICAL_SECS: u64 = 3_600;
 /// A finding looks at most this many times as far ahead as the growth has lasted. Most bursts end sooner.
 const EXTRAPOLATION_MAX: u64 = 60;
 
+/// Used shares of the memory for keys that are a warning, or critical, in percent.
+const MEMORY_WARNING_PERCENT: u64 = 80;
+const MEMORY_CRITICAL_PERCENT: u64 = 95;
+
 /// The results of the last samples.
 #[derive(Debug)]
 pub(crate) struct Monitor {
@@ -127,12 +131,12 @@ impl Monitor {
                      docs/usage.md."
                     .into(),
         });
-        health.findings.extend(filling.into_iter().chain(exceeded));
+        health.findings.extend(filling.into_iter().chain(exceeded).chain(low_memory(core)));
         let result = match core.admit(WorkKind::StaleRead) {
             Ok(_) => Ok("no prefix fills the store, and no write exceeds a quota".into()),
             Err(_) => Err("the member reads no keys".into()),
         };
-        health.checks.push(MemberCheck::new("usage", &["store_filling", "quota_exceeded"], result));
+        health.checks.push(MemberCheck::new("usage", &["store_filling", "quota_exceeded", "memory_low"], result));
     }
 
     fn filling(&self) -> Option<Finding> {
@@ -141,11 +145,12 @@ impl Monitor {
         let horizon_secs = FULL_WARNING_SECS.min(forecast.growing_for.as_secs() * EXTRAPOLATION_MAX);
         let name = crate::usage::name_text(group);
         let subject = if name.is_empty() { "The keys in no folder grow".into() } else { format!("'{name}' grows") };
+        let limit = if forecast.is_memory_first { "the memory for keys" } else { "the store" };
         (secs <= horizon_secs).then(|| Finding {
             is_critical: secs <= FULL_CRITICAL_SECS,
             code: "store_filling".into(),
             sentence: format!(
-                "{subject} by {} per second: at this rate, the store is full in {}.",
+                "{subject} by {} per second: at this rate, {limit} is full in {}.",
                 format_bytes(*rate as u64),
                 format_age(secs)
             ),
@@ -193,6 +198,20 @@ impl Monitor {
     }
 }
 
+fn low_memory(core: &Core) -> Option<Finding> {
+    let (used, limit) = (core.metrics.key_memory.get().unsigned_abs(), core.quota.key_memory_bytes_max);
+    let percent = used.saturating_mul(100) / limit.max(1);
+    (percent >= MEMORY_WARNING_PERCENT).then(|| Finding {
+        is_critical: percent >= MEMORY_CRITICAL_PERCENT,
+        code: "memory_low".into(),
+        sentence: format!("The keys use {percent} % of their memory: from 100 % on, writes that add data are refused."),
+        evidence: vec![format!("{} of {} of memory used", format_bytes(used), format_bytes(limit))],
+        advice: "Delete keys and compact, or raise the memory limit of the member (chart: resources.limits.memory). A \
+                 higher quota does not help. See docs/sizing.md#memory."
+            .into(),
+    })
+}
+
 /// Takes samples until the task is stopped.
 pub(crate) async fn run(core: Core, monitor: Arc<Monitor>) {
     // These writes were replayed from the log.
@@ -220,7 +239,7 @@ async fn follow_sizes(core: &Core, monitor: &Monitor) {
         if status.cluster_committed >= status.applied + CATCH_UP_ENTRIES_MIN {
             growth = Growth::default();
         }
-        let (sample, visited) = sample(&state.store, began.elapsed()).await;
+        let (sample, visited) = sample(&state.store, began.elapsed(), core.quota.key_memory_bytes_max).await;
         let forecast = growth.add(sample.clone(), core.quota.bytes_max);
         let (mut used_ratios, mut budget) = (Vec::new(), SCOPES_MAX);
         for rule in core.members.quotas.list(b"") {
@@ -235,7 +254,7 @@ async fn follow_sizes(core: &Core, monitor: &Monitor) {
 }
 
 /// Returns the sizes of the groups, and the number of scopes that were read.
-async fn sample(store: &Store, at: Duration) -> (Sample, usize) {
+async fn sample(store: &Store, at: Duration, key_memory_bytes_max: u64) -> (Sample, usize) {
     let mut largest = Largest::new(LISTED_MAX);
     // The single keys of one group lie between the folders, so their sums are complete only at the end.
     let mut single_keys: BTreeMap<Vec<u8>, Usage> = BTreeMap::new();
@@ -255,5 +274,6 @@ async fn sample(store: &Store, at: Duration) -> (Sample, usize) {
     largest.add_other(scanned.rest.unwrap_or_default());
     let ((groups, other), total) = (largest.finish(), scanned.total);
     let (compact_revision, used_bytes) = (store.compact_revision(), store.used_bytes());
-    (Sample { at, compact_revision, used_bytes, total, groups, other }, scanned.visited)
+    let key_memory = (store.key_memory_bytes(), key_memory_bytes_max);
+    (Sample { at, compact_revision, used_bytes, key_memory, total, groups, other }, scanned.visited)
 }

@@ -7,6 +7,7 @@ use super::membership::Membership;
 use crate::{
     consensus::refusal,
     error::ApiError,
+    features::usage::UsageService,
     member::{Caller, Core},
     proto::{
         peerpb as pb,
@@ -22,6 +23,7 @@ pub struct PeerService {
     pub(in crate::service) auth: AuthService,
     pub(in crate::service) status: crate::service::health::status::StatusService,
     pub(in crate::service) membership: Membership,
+    pub(in crate::service) usage: UsageService,
 }
 
 impl PeerService {

@@ -388,6 +388,13 @@ fn quota(report: &PipelineReport) -> Option<Finding> {
     let advice = "Delete keys that are not needed, and compact to a recent revision. Below 90 % of the quota, the alarm is \
                   disarmed automatically. `revgate inspect` shows the largest keys and prefixes of a snapshot. If all data is \
                   needed, raise --quota-backend-bytes.";
+    if storage.nospace && storage.quota_bytes.is_none_or(|quota| storage.used_bytes < quota / 2) {
+        let sentence =
+            "The NOSPACE alarm is raised, and writes that add data are refused, although the quota has space.";
+        let advice = "Look at the member that has raised the alarm: its memory for keys may be full, or its quota lower. \
+                      Delete keys and compact, or raise that limit. See docs/sizing.md#memory.";
+        return Some(critical("quota_full", sentence, ["alarm NOSPACE".into(), used], advice));
+    }
     if storage.nospace {
         let sentence = "The quota is full: the NOSPACE alarm is raised, and writes that add data are refused.";
         return Some(critical("quota_full", sentence, ["alarm NOSPACE".into(), used], advice));

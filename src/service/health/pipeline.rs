@@ -157,7 +157,8 @@ impl PipelineService {
     /// report lists connected clients.
     pub async fn report(&self, caller: &Caller) -> Result<PipelineReport, ApiError> {
         self.core.require_observer(caller)?;
-        Ok(self.report_with(self.watches(Duration::from_millis(WATCHES_WAIT_MAX_MILLIS)).await))
+        let watches = self.watches(Duration::from_millis(WATCHES_WAIT_MAX_MILLIS)).await;
+        Ok(self.report_with(watches.map(|watches| self.core.hide_users(caller, watches))))
     }
 
     /// Returns the report of the watch thread, or `None` if it does not respond in time.

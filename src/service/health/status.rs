@@ -5,6 +5,7 @@
 
 mod agreement;
 mod checks;
+mod departure;
 mod findings;
 mod profile;
 mod report;
@@ -37,7 +38,7 @@ use crate::{
     proto::{
         peerpb as pb,
         peerpb::{control_request::Request, control_response::Response},
-        profile::Profile,
+        profile::{Departure, Profile},
     },
 };
 
@@ -62,6 +63,7 @@ struct Inner {
     /// The round in progress.
     round: Mutex<Option<(Instant, Round)>>,
     snapshot: Mutex<Option<IncomingSnapshot>>,
+    departure: Mutex<Departure>,
 }
 
 impl StatusService {
@@ -76,7 +78,7 @@ impl StatusService {
     pub(crate) async fn cluster(&self, caller: &Caller) -> Result<(PipelineReport, ClusterView), ApiError> {
         self.core.require_observer(caller)?;
         let members = &self.core.members;
-        let ((details, mut profile), answers) = tokio::join!(self.own_profile(ROUND_MAX), self.round());
+        let ((mut details, mut profile), answers) = tokio::join!(self.own_profile(ROUND_MAX), self.round());
         let (report, now) = (profile.report.take().unwrap_or_default(), profile.unix_millis);
         let own = Answer::Report { report, round_trip: None, profile: Some((profile, now)) };
         let alarms = self.core.alarms.list();
@@ -105,7 +107,11 @@ impl StatusService {
             }
         });
         let following = self.features.migration.report().summary().as_deref().map(text::one_line);
-        let view = ClusterView::new(members.cluster_id(), views.collect());
+        let mut view = ClusterView::new(members.cluster_id(), views.collect());
+        details.watches = details.watches.map(|watches| self.core.hide_users(caller, watches));
+        if self.core.hides_names_from(caller) {
+            view.members.iter_mut().for_each(MemberView::hide_names);
+        }
         let holds = Vec::from_iter(view.members.iter().map(|view| view.profile()?.hold));
         Ok((details, ClusterView { following, upgrade: Some(self.features.upgrade.status(&holds)), ..view }))
     }
@@ -126,7 +132,8 @@ impl StatusService {
         let (watches, health) = tokio::join!(pipeline.watches(watches_wait_max), features.health());
         let (details, snapshot) = (pipeline.report_with(watches), *inner.snapshot.lock());
         let report = report::create(core, features, &details, snapshot);
-        (details, profile::create(core, report, health, features.upgrade.hold()))
+        let profile = profile::create(core, report, health, features.upgrade.hold());
+        (details, Profile { departure: (*inner.departure.lock()).into(), ..profile })
     }
 
     /// Returns the round in progress, or starts one.

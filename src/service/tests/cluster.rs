@@ -143,12 +143,8 @@ impl Member {
     }
 }
 
-pub(super) fn root() -> Caller {
-    Caller { certificate_name: Some("root".into()), ..Caller::default() }
-}
-
 pub(super) fn watch_all(services: &Services, start_revision: i64) -> WatchSession {
-    let mut session = services.watch.open(root(), false, None);
+    let mut session = services.watch.open(Caller::root(), false, None);
     let create =
         pb::WatchCreateRequest { key: "\0".into(), range_end: "\0".into(), start_revision, ..Default::default() };
     session.handle(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });

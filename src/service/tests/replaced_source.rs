@@ -6,7 +6,7 @@ use futures_util::FutureExt as _;
 use tokio::time::sleep;
 
 use super::{
-    cluster::{Cluster, Member, root, seeds, simulate},
+    cluster::{Cluster, Member, seeds, simulate},
     stack::{Stack, follow},
 };
 use crate::{
@@ -15,6 +15,7 @@ use crate::{
     member::{Mode, command},
     mvcc::{KeyRange, RangeQuery},
     proto::{authpb::UserAddOptions, etcdserverpb as pb, mvccpb::KeyValue, revgatepb::internal_raft_request::Request},
+    service::Caller,
 };
 
 const STEPS: usize = 14;
@@ -59,7 +60,7 @@ impl Life {
     }
 
     async fn apply(&mut self, request: Request) {
-        let user = self.member.services.core.identify(&root()).unwrap();
+        let user = self.member.services.core.identify(&Caller::root()).unwrap();
         drop(self.member.consensus.propose(command(Some(user), request.clone())).await);
         self.commands.push(request);
         self.states.push((keys(&self.member.state), users(&self.member.state)));
@@ -205,9 +206,9 @@ fn no_takeover_follows_a_successful_abort() {
         for millis in (10..2_000).step_by(3) {
             cluster.settle().await;
             let [first, second] = [(); 2].map(|()| cluster.member(cluster.random_id()).unwrap());
-            let finish = spawn(async move { first.services.features.migration.finish(&root()).await }.boxed());
+            let finish = spawn(async move { first.services.features.migration.finish(&Caller::root()).await }.boxed());
             sleep(Duration::from_millis(millis)).await;
-            let aborted = second.services.features.migration.abort(&root()).await;
+            let aborted = second.services.features.migration.abort(&Caller::root()).await;
             assert_ne!(finish.await.unwrap().is_ok(), aborted.is_ok(), "after {millis} ms: {aborted:?}");
             cluster.run_for(Duration::from_millis(300)).await;
             assert_eq!(second.state.members.follow.has_taken_over(), aborted.is_err(), "after {millis} ms");

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming, body::Body, server::Grpc};
 use tonic_prost::ProstCodec;
 
-use super::cluster::{Cluster, Member, root};
+use super::cluster::{Cluster, Member};
 use crate::{
     client::Dial,
     consensus::sim::spawn,
@@ -22,7 +22,7 @@ use crate::{
         etcdserverpb::{self as pb, watch_request::RequestUnion},
         mvccpb::{Event, KeyValue},
     },
-    service::{Renewals, Services},
+    service::{Caller, Renewals, Services},
 };
 
 pub(super) struct Source {
@@ -79,7 +79,7 @@ fn status(error: ApiError) -> Status {
 }
 
 async fn respond(member: Arc<Member>, request: Request<Incoming>) -> Response<Body> {
-    let (Services { kv, lease, maintenance, auth, .. }, caller) = (&member.services, &root());
+    let (Services { kv, lease, maintenance, auth, .. }, caller) = (&member.services, &Caller::root());
     let store = &member.state.store;
     macro_rules! serve {
         ($kind:ident, $message:ident: $type:ty => $response:expr) => {{

@@ -4,7 +4,9 @@ apiVersion: v1
 kind: Pod
 metadata:
   {{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
-  {{- $label := include "revgate.clientLabel" . | fromYaml }}
+  {{- $jobs := include "revgate.jobs" . | fromYaml }}
+  {{- $hook = merge $hook $jobs.podAnnotations }}
+  {{- $label := merge (include "revgate.clientLabel" . | fromYaml) $jobs.podLabels }}
   {{- include "revgate.metadata" (dict "root" . "name" (printf "%s-test" (include "revgate.fullname" .)) "component" "test" "annotations" $hook "labels" $label) | nindent 2 }}
 spec:
   restartPolicy: Never
@@ -19,7 +21,7 @@ spec:
         - |
           {{- include "revgate.curlScript" . | nindent 10 }}
           # A service forwards to a pod only shortly after the pod has become ready.
-          call --retry 10 --retry-delay 1 --retry-all-errors "$ENDPOINT/readyz"
+          call --retry 60 --retry-delay 1 --retry-all-errors "$ENDPOINT/readyz"
           {{- if .Values.auth.enabled }}
           token=$(log_in)
           {{- end }}
@@ -39,8 +41,7 @@ spec:
           {{- end }}
       env:
         {{- include "revgate.curlEnv" . | nindent 8 }}
-      securityContext:
-        {{- toYaml .Values.containerSecurityContext | nindent 8 }}
+      {{- include "revgate.jobContainer" $ | nindent 6 }}
       {{- with include "revgate.jobMounts" . }}
       volumeMounts:
         {{- . | nindent 8 }}

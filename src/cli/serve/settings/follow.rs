@@ -9,6 +9,7 @@ use crate::{
         urls,
     },
     config::FollowConfig,
+    input::text::without_line_break,
 };
 
 /// Returns the settings, or `None` if the member does not follow.
@@ -56,6 +57,7 @@ fn login(flags: &FollowFlags) -> Result<Option<(String, String)>, FlagError> {
         (Some((name, password)), None) => ("follow-user", name, password),
         (None, password) => ("follow-password", user, password.unwrap_or_default()),
     };
+    let [name, password] = [name, password].map(without_line_break);
     match (name, password) {
         ("", _) => invalid("follow-user", "has no name: expected NAME or NAME:PASSWORD"),
         (_, "") => invalid("follow-user", "has no password: add :PASSWORD, or set --follow-password"),

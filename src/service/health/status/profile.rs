@@ -41,6 +41,7 @@ pub(super) fn create(core: &Core, mut report: MemberReport, health: Health, hold
         settings: settings.map(|(flag, value)| (flag.into(), value)).collect(),
         unix_millis: core.unix_millis(),
         hold: Some(hold),
+        ..Profile::default()
     })
 }
 

@@ -106,6 +106,26 @@ impl MemberView {
         if let Answer::Report { report, .. } = &self.answer { Some(report) } else { None }
     }
 
+    /// Removes the texts that can name a key.
+    pub(super) fn hide_names(&mut self) {
+        const HIDDEN: &str = "the role root can see the details";
+        let Answer::Report { report, profile, .. } = &mut self.answer else { return };
+        for finding in &mut report.findings {
+            let sentence = match finding.code.as_str() {
+                "store_filling" => "A prefix fills the store.",
+                "quota_exceeded" => "Writes exceed the quota of a prefix.",
+                "writes_failing" => &finding.sentence,
+                _ => continue,
+            };
+            (finding.sentence, finding.evidence) = (sentence.into(), vec![HIDDEN.into()]);
+        }
+        if let Some(damage) = &mut report.damage {
+            (damage.what, damage.keys) = (HIDDEN.into(), Vec::new());
+            let checks = profile.iter_mut().flat_map(|(profile, _)| &mut profile.checks);
+            checks.filter(|check| !check.is_done).for_each(|check| check.detail = HIDDEN.into());
+        }
+    }
+
     pub(crate) fn profile(&self) -> Option<&Profile> {
         if let Answer::Report { profile: Some((profile, _)), .. } = &self.answer { Some(profile) } else { None }
     }
@@ -194,7 +214,7 @@ impl MemberView {
     }
 
     /// Returns true if the member can vote and store entries, as far as that is known.
-    fn is_dependable(&self) -> bool {
+    pub(super) fn is_dependable(&self) -> bool {
         let is_impaired = self.report().is_some_and(|report| {
             let is_storing = !report.findings.iter().any(|finding| NOT_STORING.contains(&&*finding.code));
             let has_data = report.damage.is_none() && !report.is_repairing && report.snapshot.is_none();

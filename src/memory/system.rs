@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use rustix::process::{Resource, getrlimit};
 
 /// Returns the lowest limit of the cgroup, the process and the machine, in bytes.
-pub(super) fn limit_bytes() -> u64 {
+pub(crate) fn limit_bytes() -> u64 {
     let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let cgroup = cgroup_limit_bytes(Path::new("/sys/fs/cgroup"), &cgroups);
     let machine = fs::read_to_string("/proc/meminfo").ok().and_then(|text| total_bytes(&text));

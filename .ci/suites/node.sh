@@ -1,0 +1,50 @@
+#!/usr/bin/env bash
+# Runs the chart, and kubeadm's static pod, on a real kubelet. The short form installs three members, and upgrades and rolls
+# back under writes. The long form adds mistakes of operators, and each command of the chart's pages. Needs root and cgroup v1.
+source "$(dirname "$0")/../lib.sh"
+
+readonly NODE="$WORK/node" RUNTIME="$TOOL_DIR/container-runtime"
+export PYTEST_SECONDS_MAX=7200
+
+[ "$(id -u)" -eq 0 ] && [ -e /sys/fs/cgroup/memory/tasks ] || skip "the user is not root, or the machine lacks cgroup v1"
+have ip iproute2 && have iptables iptables && have curl curl && have openssl openssl &&
+    unpacked_packages container-runtime containerd runc containernetworking-plugins busybox-static &&
+    python_environment kubernetes --requirement tests/kubernetes/requirements.txt ||
+    skip "the Debian or Python packages are not available here"
+conda_tool kubelet kubernetes-server=1.34.3 && conda_tool kubectl kubernetes-client=1.34.3 &&
+    conda_tool helm kubernetes-helm=4.2.0 && conda_tool coredns coredns=1.8.4 || skip "Kubernetes is not available here"
+if [ -n "${REVGATE_CI_LONG:-}" ]; then
+    conda_tool rclone rclone=1.73.3 && conda_tool prometheus prometheus=2.34.0 && conda_tool minio minio-server=2025.01.20 &&
+        ETCD=$(.ci/fetch-etcd) || skip "rclone, Prometheus, MinIO or etcd is not available here"
+    build_release "$LAST_RELEASE"
+fi
+end_of_setup
+
+install -D "$REVGATE" "$WORK/bin/revgate"
+export REVGATE="$WORK/bin/revgate" CNI_PATH="$RUNTIME/usr/lib/cni" NODE_MEMORY=6000000000
+export PATH="$WORK/bin:$RUNTIME/usr/bin:$RUNTIME/usr/sbin:$RUNTIME/bin:$PATH"
+node() { tests/node/node.sh "$1" "$NODE" "${@:2}"; }
+trap 'node down; clean_up' EXIT
+node up
+node image revgate:0.1.0 revgate "etcd=$REVGATE"
+node image curlimages/curl:8.11.1 curl busybox
+if [ -n "${REVGATE_CI_LONG:-}" ]; then
+    node image revgate:released "revgate=$TOOL_DIR/bin/revgate-$LAST_RELEASE"
+    node image rclone/rclone:1.73.3 rclone busybox
+fi
+
+# The tests run on the node, where the names of services work.
+variables=(ON_NODE=1 PYTHONDONTWRITEBYTECODE=1 "PYTHONPATH=$PWD/tests/docs" "ETCD=${ETCD:-}" "LAST_RELEASE=$LAST_RELEASE"
+    "CAMPAIGN_SEED=${CAMPAIGN_SEED:-1}" "CAMPAIGN_ROUNDS=${CAMPAIGN_ROUNDS:-100}")
+echo "exec $(printf '%q ' tests/node/node.sh exec "$NODE" env "${variables[@]}" "$PYTHON") \"\$@\"" >"$WORK/python"
+chmod +x "$WORK/python"
+export PYTHON="$WORK/python" PORT=0
+if [ $# -gt 0 ]; then
+    selection=("$@")
+elif [ -n "${REVGATE_CI_LONG:-}" ]; then
+    selection=(18 tests/node)
+else
+    selection=(2 tests/node/test_basics.py)
+fi
+run_pytest "${selection[@]}" --basetemp "$WORK/tests" --tb short -o junit_family=xunit1
+finish

@@ -1,0 +1,41 @@
+"""The short form: an installation, an upgrade and a rollback, and kubeadm's static pod."""
+
+from pathlib import Path
+
+from block import block
+from load import under_load
+from release import GOOD, NODE_ADDRESS, ROOT, install, member_ids, request, shell, uids, until, upgrade
+
+
+def test_three_members_upgrade_and_roll_back_under_writes():
+    # A busy machine must not cause an election during `helm test`.
+    install("--set config.settings.election-timeout=3000")
+    shell("helm test kv")
+    ids = member_ids()
+    with under_load() as load:
+        for name, begin in (("upgrade", lambda: upgrade(GOOD)), ("rollback", lambda: shell("helm rollback kv"))):
+            before = uids()
+            with load.step(name):
+                begin()
+            assert not set(before) & set(uids())
+    assert member_ids() == ids
+
+
+def test_the_image_runs_as_the_static_pod_of_kubeadm(tmp_path):
+    head = "apiVersion: kubeadm.k8s.io/v1beta4\nkind:"
+    Path("kubeadm.yaml").write_text(
+        f"{head} InitConfiguration\nlocalAPIEndpoint: {{advertiseAddress: {NODE_ADDRESS}}}\n---\n"
+        f"{head} ClusterConfiguration\nkubernetesVersion: v1.34.3\ncertificatesDir: {tmp_path}/pki\n"
+    )
+    shell("for name in ca server peer; do kubeadm init phase certs etcd-$name --config kubeadm.yaml; done")
+    Path("steps").write_text(block(ROOT / "docs/control-plane.md", "The image as", "sh"))
+    # The node shares /etc with the machine, so kubeadm gets an empty one.
+    private = "mount -t tmpfs tmpfs /etc; mount --mkdir --bind ~/manifests /etc/kubernetes/manifests"
+    shell(f"unshare --mount bash -ec '{private}; source steps'")
+    try:
+        until(lambda: request("GET", "/readyz", to="127.0.0.1", port=2381)[0] == 200, "the static pod is ready")
+        tls = "--cacert pki/etcd/ca.crt --cert pki/etcd/peer.crt --key pki/etcd/peer.key"
+        shell(f"revgate put key value --endpoint https://127.0.0.1:2379 {tls}")
+    finally:
+        shell("rm ~/manifests/etcd.yaml")
+        until(lambda: not request("GET", "/livez", to="127.0.0.1", port=2381)[0], "the static pod has stopped")
