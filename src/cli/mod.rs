@@ -110,6 +110,10 @@ pub fn run() -> ExitCode {
         return code;
     }
     let args = with_default_command(leading_options::moved_behind_command(&root, args));
+    if args.get(1).is_some_and(|command| command == "serve") {
+        // The configuration may come from a pipe, which a second start could not read again.
+        serve::allocator::adapt_to_limit();
+    }
     let merged = match config_sources::read(&root, args, std::env::vars_os()) {
         Ok(merged) => merged,
         Err(SourcesError::CommandLine(error)) => return print_clap_message(&error),

@@ -113,3 +113,25 @@ impl Host for RealHost {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{disk::RealDisk, server::identity};
+
+    #[test]
+    fn a_dropped_peer_server_has_freed_its_port() {
+        let reserved = tokio::net::TcpSocket::new_v4().unwrap();
+        reserved.set_reuseaddr(true).unwrap();
+        reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let flag = format!("--listen-peer-urls=http://{}", reserved.local_addr().unwrap());
+        let settings = Settings::from_flags([flag]).unwrap();
+        let (host, members) = (RealHost(Arc::new(RealDisk)), Arc::new(identity::configured(&settings)));
+        for _ in 0..100 {
+            let server = host.start_peers(Arc::clone(&members), &settings, &Metrics::new()).unwrap();
+            host.open_peer_port(&server, &settings).unwrap();
+            drop(server);
+            drop(std::net::TcpListener::bind(reserved.local_addr().unwrap()).unwrap());
+        }
+    }
+}

@@ -18,7 +18,7 @@ use tokio::{
     runtime::{Builder, Handle},
     time::Instant,
 };
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::CancellationToken;
 
 use self::{accept::PeerListener, client::GrpcTransport, routes::Handlers, tls::PeerTls};
 use super::net::{
@@ -48,8 +48,19 @@ pub struct PeerServer {
     transport: Arc<GrpcTransport>,
     tls: Arc<PeerTls>,
     runtime: Handle,
-    stop: DropGuard,
+    stop: CancellationToken,
     stopped: CancellationToken,
+    thread: Option<thread::JoinHandle<()>>,
+}
+
+impl Drop for PeerServer {
+    /// Waits until the addresses are free, because a repair binds them right after a failed start.
+    fn drop(&mut self) {
+        self.stop.cancel();
+        if let Some(thread) = self.thread.take() {
+            drop(thread.join());
+        }
+    }
 }
 
 impl PeerServer {
@@ -69,7 +80,7 @@ impl PeerServer {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (handle, stop, stopped) = (runtime.handle().clone(), CancellationToken::new(), CancellationToken::new());
         let (stop_requested, ends) = (stop.clone().cancelled_owned(), stopped.clone().drop_guard());
-        thread::Builder::new().name("revgate-peer".into()).spawn(move || {
+        let thread = thread::Builder::new().name("revgate-peer".into()).spawn(move || {
             runtime.block_on(stop_requested);
             // Does not wait for name lookups.
             runtime.shutdown_background();
@@ -82,7 +93,7 @@ impl PeerServer {
             dialer(Arc::clone(&tls), config.election_timeout),
             handle.clone(),
         ));
-        Ok(PeerServer { handlers, transport, tls, runtime: handle, stop: stop.drop_guard(), stopped })
+        Ok(PeerServer { handlers, transport, tls, runtime: handle, stop, stopped, thread: Some(thread) })
     }
 
     /// Starts to accept connections.
@@ -101,7 +112,7 @@ impl PeerServer {
 
     /// Closes all sockets, and waits until their addresses are free.
     pub async fn close(&self) {
-        self.stop.token().cancel();
+        self.stop.cancel();
         self.stopped.cancelled().await;
     }
 

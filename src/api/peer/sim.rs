@@ -32,12 +32,13 @@ impl PeerServer {
         stop: CancellationToken,
     ) -> PeerServer {
         PeerServer {
+            thread: None,
             handlers: Arc::new(Handlers::new(Arc::clone(&members), metrics)),
             transport: Arc::new(GrpcTransport::new(members, config.election_timeout, dial, Handle::current())),
             tls: Arc::new(PeerTls::new(config, &TlsPolicy::default(), metrics).expect("no certificates")),
             runtime: Handle::current(),
             stopped: stop.clone(),
-            stop: stop.drop_guard(),
+            stop,
         }
     }
 

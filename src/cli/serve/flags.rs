@@ -333,29 +333,6 @@ pub(in crate::cli) struct ServeFlags {
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration_with_unit)]
     pub(super) upgrade_hold: Duration,
 
-    /// File with a password for the user root. If authentication is disabled, the member enables it before it serves a
-    /// client.
-    #[arg(long, value_name = "FILE")]
-    pub(super) root_password_file: Option<PathBuf>,
-
-    /// Longest time for which the member delays its stop after a signal, while the quorum depends on it.
-    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration_with_unit)]
-    pub(super) quorum_wait: Duration,
-
-    /// Serve the hooks of the Helm chart on the peer port. Needs --peer-trusted-ca-file.
-    #[arg(
-        long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
-        default_value_t = false, default_missing_value = "true", value_parser = parse_bool
-    )]
-    pub(super) peer_hooks: bool,
-
-    /// Name prefixes in the metrics of --listen-metrics-urls even while authentication is enabled.
-    #[arg(
-        long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
-        default_value_t = false, default_missing_value = "true", value_parser = parse_bool
-    )]
-    pub(super) metrics_prefix_names: bool,
-
     #[command(flatten)]
     pub(super) backup: BackupFlags,
 
@@ -375,6 +352,11 @@ pub(in crate::cli) struct ServeFlags {
     /// Cost of hashing a password with bcrypt: 2^COST rounds, 4 to 31.
     #[arg(long, value_name = "COST", default_value_t = BCRYPT_COST_DEFAULT)]
     pub(super) bcrypt_cost: u32,
+
+    /// File with a password for the user root. If authentication is disabled, the member enables it before it serves a
+    /// client.
+    #[arg(long, value_name = "FILE")]
+    pub(super) root_password_file: Option<PathBuf>,
 
     // Cluster.
     /// Initial members, as NAME=URL pairs separated by commas. Default: only this member.
@@ -433,6 +415,17 @@ pub(in crate::cli) struct ServeFlags {
     #[arg(long, value_name = "MS", default_value_t = 1_000, value_parser = milliseconds)]
     pub(super) election_timeout: u64,
 
+    /// Longest time for which the member delays its stop after a signal, while the quorum depends on it.
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration_with_unit)]
+    pub(super) quorum_wait: Duration,
+
+    /// Serve the hooks of the Helm chart on the peer port. Needs --peer-trusted-ca-file.
+    #[arg(
+        long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
+        default_value_t = false, default_missing_value = "true", value_parser = parse_bool
+    )]
+    pub(super) peer_hooks: bool,
+
     // Metrics, logs and traces.
     /// Amount of exported metrics. Only "extensive" includes grpc_server_handling_seconds.
     #[arg(long, value_name = "DETAIL", value_enum, ignore_case = true, default_value_t = MetricsDetail::Extensive)]
@@ -463,6 +456,13 @@ pub(in crate::cli) struct ServeFlags {
         value_parser = duration
     )]
     pub(super) warning_unary_request_duration: Duration,
+
+    /// Name prefixes in the metrics of --listen-metrics-urls even while authentication is enabled.
+    #[arg(
+        long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true,
+        default_value_t = false, default_missing_value = "true", value_parser = parse_bool
+    )]
+    pub(super) metrics_prefix_names: bool,
 
     /// Send traces to a collector, by OTLP over HTTP. Default: true if a collector address is set.
     #[arg(
