@@ -130,10 +130,10 @@ def test_changed_settings_restart_the_pod():
     values = {"config": {"settings": {"cors": "*", "client-ping-interval": "10s", "enable-grpc-gateway": True, "log-outputs": ["stderr", "stdout"]}}}
     rendered, plain = objects(values), objects()
     assert settings(rendered) == {**settings(plain), **values["config"]["settings"]}
-    sums = [find(each, "StatefulSet")["spec"]["template"]["metadata"]["annotations"]["checksum/config"] for each in (rendered, plain, objects(run=helm))]
+    sums = [find(each, "StatefulSet")["spec"]["template"]["metadata"]["annotations"]["revgate/config"] for each in (rendered, plain, objects(run=helm))]
     assert sums[0] != sums[1] == sums[2]
     pod = find(rendered, "StatefulSet")["spec"]["template"]["spec"]
-    assert {"name": "config", "configMap": {"name": f"{FULLNAME}-config"}} in pod["volumes"]
+    assert ["downwardAPI" in volume for volume in pod["volumes"] if volume["name"] == "config"] == [True]
     assert "--config-file=/etc/revgate/config/revgate.yaml" in pod["containers"][0]["args"]
 
 

@@ -23,5 +23,5 @@ def namespace(tmp_path, monkeypatch):
     yield
     # pytest shows this output if the test has failed.
     logs = "kubectl logs --selector app.kubernetes.io/instance=kv --all-containers --prefix --ignore-errors"
-    print(shell(f"kubectl get pods,jobs,pvc; {logs}", succeeds=None))
+    print(shell(f"kubectl get pods,jobs,pvc; kubectl events --types=Warning | tail -n 20; {logs}", succeeds=None))
     shell("helm uninstall kv --ignore-not-found; kubectl delete jobs,pods,pvc,secrets --all --grace-period=1")

@@ -19,6 +19,12 @@ pub(in crate::cli) fn adapt_to_limit() {
     let mut arguments = env::args_os();
     if let (Ok(program), Some(name)) = (env::current_exe(), arguments.next()) {
         // The call returns only if it fails. The program then continues with the default.
-        drop(Command::new(program).arg0(name).args(arguments).env(THRESHOLD_VARIABLE, THRESHOLD_BYTES.to_string()).exec());
+        drop(
+            Command::new(program)
+                .arg0(name)
+                .args(arguments)
+                .env(THRESHOLD_VARIABLE, THRESHOLD_BYTES.to_string())
+                .exec(),
+        );
     }
 }
