@@ -32,7 +32,8 @@ def test_the_released_chart_upgrades_in_place_and_a_bad_setting_costs_one_member
             settle()
             shell("helm rollback kv")
         with load.step("back to the released chart"):
-            shell("helm rollback kv 1")
+            # The job of that chart has no resources, so the quota of the namespace refuses it.
+            shell("helm rollback kv 1 --no-hooks")
     assert kv.member_ids() == ids
 
 
