@@ -2,20 +2,28 @@
 groups:
   - name: revgate.recording
     rules:
+      # Members of feature level 7 have only etcd's counter, which lacks the calls to /kv.
+      - record: instance_code:revgate_requests:rate5m
+        expr: |
+          sum by (job, namespace, instance, grpc_code) (
+            rate(revgate_requests_total{job=~".*revgate.*"}[5m])
+              or on (job, namespace, instance)
+            rate(grpc_server_handled_total{job=~".*revgate.*"}[5m])
+          )
       - record: instance:revgate_requests:rate5m
-        expr: sum by (job, namespace, instance) (rate(grpc_server_handled_total{job=~".*revgate.*"}[5m]))
+        expr: sum by (job, namespace, instance) (instance_code:revgate_requests:rate5m)
       # Share of calls with a server error, with the same codes as in etcd's alerts. 0 if there were no errors.
       - record: instance:revgate_requests_failed:ratio_rate5m
         expr: |
           (
             sum by (job, namespace, instance) (
-              rate(grpc_server_handled_total{job=~".*revgate.*", grpc_code=~"Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m])
+              instance_code:revgate_requests:rate5m{grpc_code=~"Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}
             )
               or
-            0 * sum by (job, namespace, instance) (rate(grpc_server_handled_total{job=~".*revgate.*"}[5m]))
+            0 * instance:revgate_requests:rate5m
           )
             /
-          (sum by (job, namespace, instance) (rate(grpc_server_handled_total{job=~".*revgate.*"}[5m])) > 0)
+          (instance:revgate_requests:rate5m > 0)
       # Excludes calls that wait for other clients or process the whole file, because their duration says nothing about the server.
       - record: instance_type:etcd_server_request_duration_seconds:p99_rate5m
         expr: |

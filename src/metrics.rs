@@ -271,6 +271,11 @@ metrics! {
     );
     scrub_interval: IntGauge =
         gauge("revgate_scrub_interval_seconds", "Configured time between two scrubs; 0 if the member does not scrub.");
+    requests: IntCounterVec = counter_vec(
+        "revgate_requests_total",
+        "Completed calls of all front ends. A refusal by the quota of a prefix has the code QuotaExceeded.",
+        &["method", "grpc_code"]
+    );
     http_requests: IntCounterVec = counter_vec(
         "revgate_http_requests_total",
         "HTTP requests, by route, method and status.", &["route", "method", "status"]

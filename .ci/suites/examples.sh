@@ -70,16 +70,16 @@ check "registry.py lists the instance" listed 10.0.0.1:80
 check "registry.py ends on Ctrl+C" interrupt "$example"
 check "registry.py has removed the instance" listed ""
 
-if have node nodejs && node --experimental-websocket -e WebSocket 2>/dev/null; then
+if have node nodejs; then
     put settings/color blue
-    "${INTERRUPTIBLE[@]}" node --experimental-websocket --no-warnings examples/settings.mjs >"$WORK/settings" &
+    "${INTERRUPTIBLE[@]}" node examples/settings.mjs >"$WORK/settings" &
     example=$!
     check "settings.mjs reads the settings" prints settings '{"color":"blue"}'
     put settings/color red
     check "settings.mjs follows a change" prints settings '{"color":"red"}'
     check "settings.mjs ends on Ctrl+C" interrupt "$example"
 else
-    skipped "settings.mjs: no Node.js with WebSocket is available here"
+    skipped "settings.mjs: no Node.js is available here"
 fi
 
 if [ -n "$has_election" ]; then

@@ -25,7 +25,7 @@ start_revgate "$WORK/data"
 check "the commands of docs/keys.md print what the page shows" python3 tests/docs/console.py docs/keys.md "$PORT"
 if have node nodejs && node --experimental-websocket -e WebSocket 2>/dev/null; then
     check "the JavaScript example of docs/http-api.md opens a watch" opens_watch
-    check "the JavaScript example of docs/keys.md is valid" parses_as_javascript docs/keys.md Watches
+    check "the JavaScript example of docs/watches.md is valid" parses_as_javascript docs/watches.md Browsers
 else
     skipped "the JavaScript examples: no Node.js with WebSocket is available here"
 fi

@@ -126,6 +126,11 @@ pub struct KeyPermissions {
 type Select = fn(&RolePermissions) -> &Intervals;
 
 impl KeyPermissions {
+    /// Returns the first key of each range that a role may read. Returns none if everything is permitted.
+    pub(crate) fn first_readable_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.roles.iter().flatten().flat_map(|role| &role.read.merged).map(|interval| &*interval.start)
+    }
+
     /// Returns true if everything is permitted.
     pub fn is_unlimited(&self) -> bool {
         self.roles.is_none()

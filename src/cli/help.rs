@@ -58,6 +58,24 @@ const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
     ),
 ];
 
+/// Options in `revgate serve -h`, each with a description of one line.
+const COMMON_OPTIONS: [(&str, &str); 14] = [
+    ("config_file", "YAML file with options"),
+    ("data_dir", "Directory of the store"),
+    ("listen_client_urls", "URLs on which clients connect"),
+    ("listen_metrics_urls", "URLs for probes and metrics"),
+    ("cert_file", "Certificate for https"),
+    ("key_file", "Its private key"),
+    ("root_password_file", "Require a login from the start"),
+    ("quota_backend_bytes", "Largest size of the store"),
+    ("auto_compaction_retention", "History to keep"),
+    ("backup_url", "Target of the continuous backup"),
+    ("name", "Name of this member"),
+    ("initial_cluster", "Members of a new cluster"),
+    ("listen_peer_urls", "URLs on which members connect"),
+    ("log_level", "Detail of the log"),
+];
+
 /// Text below the options.
 const AFTER: &str = "Durations are numbers with units, such as 100ms, 30s, 1h30m or 7d. Sizes are numbers of bytes, or \
     numbers with units such as MiB or GB. Each option can also be set with an environment variable (REVGATE_DATA_DIR for \
@@ -77,6 +95,22 @@ pub(super) fn arranged(command: Command) -> Command {
     let names = admin::COMMAND_NAMES.into_iter().chain(["quota"]);
     let command = names.fold(command, |command, name| command.mut_subcommand(name, share_options));
     with_command_groups(command)
+}
+
+/// Shortens the help of `serve` and `config print` to one screen.
+pub(super) fn with_common_options(command: Command) -> Command {
+    let shorten = |command: Command| {
+        let lines = COMMON_OPTIONS.iter().filter_map(|(id, description)| {
+            let option = command.get_arguments().find(|arg| arg.get_id() == id)?;
+            let usage = format!("--{} <{}>", option.get_long()?, option.get_value_names()?.first()?);
+            Some(format!("  {usage:<42}{description}\n"))
+        });
+        let lines = String::from_iter(lines);
+        command.help_template(format!(
+            "{{usage-heading}} {{usage}}\n\nCommon options:\n{lines}\nFor all options and their defaults, use --help."
+        ))
+    };
+    command.mut_subcommand("serve", shorten).mut_subcommand("config", |config| config.mut_subcommand("print", shorten))
 }
 
 /// Lists the commands of `revgate --help` under headings, each with the first sentence of its description.
@@ -110,7 +144,7 @@ fn under_headings(command: Command) -> Command {
     })
 }
 
-/// Makes `--help` as compact as `-h`.
+/// Gives `--help` clap's compact layout.
 fn short(command: Command) -> Command {
     let help = Arg::new("help").short('h').long("help").action(ArgAction::HelpShort).help("Print help");
     command.disable_help_flag(true).arg(help).next_line_help(true)
@@ -137,6 +171,14 @@ mod tests {
         assert_eq!(grouped.collect::<BTreeSet<_>>(), visible);
         let page = command.render_help().to_string();
         assert!(page.contains("\nKeys:\n  get         Print values\n") && page.contains("\nOptions:\n  -h"), "{page}");
+    }
+
+    #[test]
+    fn the_short_help_of_serve_fits_on_a_screen() {
+        let mut command = with_common_options(arranged(Cli::command()));
+        let page = command.find_subcommand_mut("serve").unwrap().render_help().to_string();
+        assert_eq!(page.matches("\n  --").count(), COMMON_OPTIONS.len(), "{page}");
+        assert!(page.lines().count() < 24 && page.lines().all(|line| line.len() <= 80), "{page}");
     }
 
     #[test]

@@ -114,6 +114,7 @@ pub fn run() -> ExitCode {
         // The configuration may come from a pipe, which a second start could not read again.
         serve::allocator::adapt_to_limit();
     }
+    let root = if args.iter().any(|arg| arg == "-h") { help::with_common_options(root) } else { root };
     let merged = match config_sources::read(&root, args, std::env::vars_os()) {
         Ok(merged) => merged,
         Err(SourcesError::CommandLine(error)) => return print_clap_message(&error),

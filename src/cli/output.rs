@@ -1,6 +1,7 @@
 //! Output of the tools: tables, readable sizes and JSON.
 //!
-//! All output passes through [`write()`], [`write_error`] and [`redraw`]. They escape it only for a terminal.
+//! All output passes through [`write()`], [`write_error`] and [`redraw`]. They escape standard output only for a
+//! terminal, and messages always.
 
 pub(super) mod progress;
 pub(super) mod terminal;
@@ -26,7 +27,12 @@ pub(super) fn write(bytes: &[u8]) -> io::Result<()> {
 
 /// Writes a text to standard error.
 pub(super) fn write_error(text: &str) -> io::Result<()> {
-    write_to(io::stderr().lock(), text.as_bytes())
+    io::stderr().write_all(terminal::lines(text.as_bytes()).as_bytes())
+}
+
+/// Prints a warning. A closed standard error does not fail the command.
+pub(super) fn warn(text: impl Display) {
+    drop(write_error(&format!("warning: {text}\n")));
 }
 
 /// Replaces the screen of the terminal with a text, cut at the right and the bottom edge. Changes no mode of the

@@ -262,7 +262,8 @@ impl Consensus {
     pub async fn leaderless(&self, limit: Duration) {
         let mut leader = self.inner.member.leadership.leader.subscribe();
         while leader.wait_for(Option::is_none).await.is_ok() {
-            if timeout(limit, leader.wait_for(Option::is_some)).await.is_err() {
+            // Boxed, because every idle watch holds this future.
+            if Box::pin(timeout(limit, leader.wait_for(Option::is_some))).await.is_err() {
                 return;
             }
         }

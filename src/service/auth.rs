@@ -92,6 +92,11 @@ impl AuthService {
         self.core.identify(caller).is_ok()
     }
 
+    /// Returns true if users or roles have changed since the caller's token was signed. Only a new login helps.
+    pub(crate) fn is_outdated(&self, caller: &Caller) -> bool {
+        matches!(self.core.permissions(caller), Err(ApiError::AuthOldRevision))
+    }
+
     /// Returns true if another member may have issued the token, and this member cannot check it yet.
     pub fn needs_lookup(&self, token: &str) -> bool {
         let is_ahead = auth::token_index(token).is_some_and(|index| index > self.core.consensus.status().applied);

@@ -18,6 +18,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future::BoxFuture};
+use tokio::time::{sleep, timeout};
 
 use crate::{
     error::ApiError,
@@ -51,6 +52,24 @@ impl WatchService {
     /// Returns a future that resolves when a stream that requires a leader must end.
     pub(crate) fn leader_lost(&self) -> impl Future<Output = ()> + use<> {
         self.core.leaderless(self.leaderless_max)
+    }
+
+    /// Waits until this member has every acknowledged write, so that its progress is that of the cluster.
+    pub(crate) async fn catch_up(&self) -> Result<(), ApiError> {
+        let attempts = async {
+            loop {
+                match self.core.ensure_linearizable().await {
+                    // An election or a burst of reads must not disconnect every idle client.
+                    Err(ApiError::LeaderChanged | ApiError::TooManyRequests) => sleep(self.leaderless_max / 10).await,
+                    result => return result.map(drop),
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            result = timeout(self.core.request_timeout, attempts) => result.unwrap_or(Err(ApiError::Timeout)),
+            () = self.leader_lost() => Err(ApiError::NoLeader),
+        }
     }
 
     /// Opens a stream for one client. Dropping it cancels all its watches. With `requires_leader`, the stream ends

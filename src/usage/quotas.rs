@@ -33,6 +33,14 @@ const COMPACTION_KEY: &[u8] = b"compact_rev_key";
 /// Kubernetes renews its leases by updating keys with these prefixes.
 const LEASE_PREFIXES: [&[u8]; 2] = [b"/registry/leases/", b"/registry/masterleases/"];
 
+const RATE_ADVICE: &str = "write less often";
+const OPERATOR_ADVICE: &str = ", or raise the limit with revgate quota set";
+
+/// Returns true if a rate has refused a write. Members pass this error to each other as text.
+pub(crate) fn exceeds_rate(error: &ApiError) -> bool {
+    matches!(error, ApiError::QuotaExceeded(text) if text.trim_end_matches(OPERATOR_ADVICE).ends_with(RATE_ADVICE))
+}
+
 /// The change of one key, with its sizes. A key that does not exist has no size.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Effect<'k> {
@@ -126,14 +134,14 @@ impl Violation {
         };
         let (allowed, advice) = match self.limit {
             Limit::Keys(0) | Limit::Bytes(0) => ("no growth".to_owned(), "use another prefix"),
-            Limit::WritesPerSecond(1) => ("1 write per second".to_owned(), "write less often"),
+            Limit::WritesPerSecond(1) => ("1 write per second".to_owned(), RATE_ADVICE),
             Limit::Keys(keys) => (format!("{keys} key{}", if keys == 1 { "" } else { "s" }), "delete keys"),
             Limit::Bytes(bytes) => (size(bytes), "delete keys"),
-            Limit::WritesPerSecond(writes) => (format!("{writes} writes per second"), "write less often"),
-            Limit::BytesPerSecond(bytes) => (format!("{} per second", size(bytes)), "write less often"),
+            Limit::WritesPerSecond(writes) => (format!("{writes} writes per second"), RATE_ADVICE),
+            Limit::BytesPerSecond(bytes) => (format!("{} per second", size(bytes)), RATE_ADVICE),
         };
         let description = format!("'{}': its quota allows {allowed}", self.scope);
-        let text = format!("{description}: {advice}, or raise the limit with revgate quota set");
+        let text = format!("{description}: {advice}{OPERATOR_ADVICE}");
         self.rule.violations.fetch_add(1, Ordering::Relaxed);
         let mut unreported = self.rule.unreported.lock();
         *unreported = Some((unreported.as_ref().map_or(0, |(count, _)| *count) + 1, description));
@@ -144,6 +152,14 @@ impl Violation {
 impl Quotas {
     pub(crate) fn is_active(&self) -> bool {
         self.is_active.load(Ordering::Acquire)
+    }
+
+    /// Returns the quota for each child that limits the folder `child` as one of these children.
+    pub(crate) fn of_child(&self, child: &[u8]) -> Option<Arc<Rule>> {
+        let rules = self.rules.read();
+        let found =
+            matching(&rules, child).find(|(rule, scope)| rule.quota().each_child && *scope == Scope::Prefix(child));
+        found.map(|(rule, _)| Arc::clone(rule))
     }
 
     /// Returns true if a write is likely to meet a full prefix.

@@ -26,7 +26,9 @@ struct HelpTexts(HashMap<String, String>);
 impl HelpTexts {
     fn of(&mut self, command: &str) -> &str {
         self.0.entry(command.to_owned()).or_insert_with(|| {
-            String::from_utf8(revgate().args(command.split(' ').skip(1)).arg("-h").output().unwrap().stdout).unwrap()
+            // Both give the compact layout with all flags.
+            let help = if matches!(command, "revgate serve" | "revgate config print") { "--help" } else { "-h" };
+            String::from_utf8(revgate().args(command.split(' ').skip(1)).arg(help).output().unwrap().stdout).unwrap()
         })
     }
 

@@ -22,6 +22,12 @@ use super::{
 };
 use crate::error::ApiError;
 
+/// Header that tells nginx to pass on each part of a stream at once.
+pub(crate) const UNBUFFERED: (HeaderName, HeaderValue) =
+    (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
+/// Seconds after which a client should repeat a request that the server could not process.
+pub(crate) const RETRY_AFTER_SECS: HeaderValue = HeaderValue::from_static("1");
+
 /// Returns a complete JSON response.
 pub(crate) fn json(status: StatusCode, body: impl Into<Bytes>) -> Response {
     whole(status, const { HeaderValue::from_static("application/json") }, body.into())
@@ -42,6 +48,7 @@ pub(crate) fn lines(lines: impl Stream<Item = SharedText> + Send + 'static) -> R
     // would announce length 0 for an empty body.
     let mut response = Response::new(Body::from_stream(stream::empty::<Result<Bytes, Infallible>>()));
     response.extensions_mut().insert(SharedLines::new(lines));
+    response.headers_mut().extend([UNBUFFERED]);
     of_rpc(response)
 }
 

@@ -26,14 +26,17 @@ use super::{
     connection::{exchange::Exchange, state::Api},
     telemetry::meter::Meter,
 };
-use crate::api::codec::reply;
-use crate::config::ConsoleConfig;
+use crate::{api::codec::reply, config::ConsoleConfig};
 
 /// Path of the console's start page.
-pub(crate) const CONSOLE_PATH: &str = "/console/";
+const CONSOLE_PATH: &str = "/console/";
+/// Link from the root to the console. Links are relative, because a proxy may serve the member below a path.
+pub(crate) const CONSOLE_LINK: &str = "console/";
 const ASSETS_PREFIX: &str = "/console/assets/";
 /// Embedded files as `(path, content)` pairs. Paths are relative to `web/`.
 const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/console.rs"));
+/// Maximum number of folders in the path of a page. It limits the size of the links.
+const DEPTH_MAX: usize = 1_000;
 const PAGE: &str = "index.html";
 const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
@@ -51,12 +54,15 @@ pub(crate) fn routes(api: &Api) -> Router {
     let (assets, meter) = (Arc::new(assets), Arc::new(Meter::new(CONSOLE_PATH, &api.metrics)));
     let files = get(async move |Extension(exchange): Extension<Exchange>, request: Request| {
         let name = request.uri().path().strip_prefix(ASSETS_PREFIX).unwrap_or(PAGE);
-        let response = assets.get(name).map_or_else(reply::not_found, |asset| asset.respond(request.headers()));
+        let response = match assets.get(name) {
+            Some(page) if name == PAGE => page.at(request.uri().path()).respond(request.headers()),
+            asset => asset.map_or_else(reply::not_found, |asset| asset.respond(request.headers())),
+        };
         meter.record(&exchange.arrival, response.status());
         response
     });
     Router::new()
-        .route("/console", get(Redirect::temporary(CONSOLE_PATH)))
+        .route("/console", get(Redirect::temporary(CONSOLE_LINK)))
         .route(CONSOLE_PATH, files.clone())
         .route("/console/{*path}", files)
 }
@@ -81,6 +87,13 @@ impl Asset {
         };
         let hash = digest(&SHA256, &content).as_ref()[..8].iter().fold(0, |hash, byte| (hash << 8) | u64::from(*byte));
         Asset { content_type, tag: format!("\"{hash:016x}\""), content }
+    }
+
+    /// Returns the page with links that are relative to `path`.
+    fn at(&self, path: &str) -> Asset {
+        let link = format!("=\"{}assets/", "../".repeat(path.matches('/').count().saturating_sub(2).min(DEPTH_MAX)));
+        let content = String::from_utf8_lossy(&self.content).replace("=\"assets/", &link).into();
+        Asset { content_type: self.content_type, content, tag: self.tag.clone() }
     }
 
     fn respond(&self, request: &HeaderMap) -> Response {

@@ -1,6 +1,6 @@
 //! Changes of a key or a folder, as the watch driver delivers them.
 
-use std::sync::Arc;
+use std::{pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -32,6 +32,8 @@ pub(super) struct WatchedKeys {
     pub(super) range_end: Bytes,
     /// True if events contain the previous state of the key.
     pub(super) with_previous: bool,
+    /// True if the client accepts a member without a quorum.
+    pub(super) is_stale: bool,
 }
 
 /// A running watch.
@@ -44,19 +46,25 @@ pub(super) struct Changes {
     undecoded: Option<(Arc<EventBatch>, usize)>,
     /// Revision that the client has already seen, possibly on a member that is ahead of this one.
     since: i64,
+    is_stale: bool,
 }
 
 impl WatchedKeys {
-    /// Checks that the client may read the keys.
+    /// Checks that the client may read the keys, and catches up with the leader unless the watch is stale.
     pub(super) async fn check(&self) -> Result<(), ApiError> {
         let (key, range_end) = (self.key.clone(), self.range_end.clone());
-        let read = RangeRequest { key, range_end, limit: 1, serializable: true, ..Default::default() };
-        self.watcher.connection.api().services.kv.range(&self.watcher.caller, &read).await.map(drop)
+        let read = RangeRequest { key, range_end, limit: 1, serializable: self.is_stale, ..Default::default() };
+        let services = &self.watcher.connection.api().services;
+        tokio::select! {
+            biased;
+            read = services.kv.range(&self.watcher.caller, &read) => read.map(drop),
+            () = services.watch.leader_lost() => Err(ApiError::NoLeader),
+        }
     }
 
     /// Starts a watch for the changes after a revision. Fails if the client may not read the keys.
     pub(super) async fn changes_after(&self, since: i64) -> Result<Changes, ApiError> {
-        let mut watch = self.watcher.open(self.writer);
+        let mut watch = self.watcher.clone().or_requiring_leader(!self.is_stale).open(self.writer);
         let spec = WatchSpec {
             range: KeyRange::new(self.key.clone(), self.range_end.clone()),
             start_revision: since.saturating_add(1),
@@ -69,9 +77,14 @@ impl WatchedKeys {
         };
         watch.session.create(spec).map_err(ApiError::WatchRefused)?;
         match watch.next(&mut ()).await? {
-            Delivery::Created { revision, .. } => {
-                Ok(Changes { began_at: revision, watch, writer: self.writer, undecoded: None, since })
-            }
+            Delivery::Created { revision, .. } => Ok(Changes {
+                began_at: revision,
+                watch,
+                writer: self.writer,
+                undecoded: None,
+                since,
+                is_stale: self.is_stale,
+            }),
             _ => Err(ApiError::Internal("a watch began without its confirmation".into())),
         }
     }
@@ -88,7 +101,13 @@ impl Changes {
         }
         let mut deadline = Some(deadline);
         let delivery = loop {
-            match within(deadline.take(), self.watch.next(&mut ())).await {
+            // Pinned here, because `within` would hold the future twice.
+            let next = within(deadline.take(), pin!(self.watch.next(&mut ()))).await;
+            match next {
+                Err(ApiError::DeadlineExceeded) if !self.is_stale => {
+                    Box::pin(self.watch.connection.api().services.watch.catch_up()).await?;
+                    self.watch.session.request_progress();
+                }
                 // The session reports no progress until this member reaches that revision.
                 Err(ApiError::DeadlineExceeded) if self.since > self.watch.connection.api().services.kv.revision() => {
                     break Delivery::Progress { watch_id: 0, revision: self.since };

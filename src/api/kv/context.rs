@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// Header with the current revision of the store.
-const REVISION_HEADER: HeaderName = HeaderName::from_static("revgate-revision");
+pub(super) const REVISION_HEADER: HeaderName = HeaderName::from_static("revgate-revision");
 
 /// Headers that prevent browsers from running values as scripts, and make caches check for changes.
 pub(super) const SAFE_HEADERS: [(HeaderName, HeaderValue); 3] = [

@@ -1,6 +1,6 @@
 //! Events of a watch as text: JSON lines, or server-sent events for browsers.
 
-use std::ops::Range;
+use std::{fmt::Display, ops::Range};
 
 use super::entry::{Values, write_fields, write_key, write_stamp};
 use crate::{
@@ -10,6 +10,7 @@ use crate::{
         write::{self, Object},
     },
     error::ApiError,
+    input::format_time,
     mvcc::{KeyValueRef, StampReader},
     service::WatchSession,
     watch::{Delivery, EventBatch},
@@ -29,6 +30,8 @@ pub(super) enum EventFormat {
 pub(super) struct EventWriter {
     pub(super) format: EventFormat,
     pub(super) values: Values,
+    /// True if `synced` and `progress` have the time of their revision.
+    pub(super) with_time: bool,
 }
 
 impl WatchEncoder for EventWriter {
@@ -51,7 +54,7 @@ impl WatchEncoder for EventWriter {
                 };
                 return Ok(events.encoded(format as u8, [0; 3], encode).into());
             }
-            Delivery::Progress { revision, .. } => self.control(&mut text, "progress", revision),
+            Delivery::Progress { revision, .. } => self.control(&mut text, "progress", revision, session.stamps()),
             _ => {}
         }
         Ok(text.into())
@@ -107,10 +110,10 @@ impl EventWriter {
         });
     }
 
-    /// Writes a resume point: a browser that loses the connection before the first event resumes from `revision`.
-    pub(super) fn resume_point(self, out: &mut Vec<u8>, revision: i64) {
+    /// Writes a resume point: a browser that loses the connection before the first event resumes from `id`.
+    pub(super) fn resume_point(self, out: &mut Vec<u8>, id: impl Display) {
         if self.format == EventFormat::ServerSent {
-            out.extend_from_slice(format!("id: {revision}\n\n").as_bytes());
+            out.extend_from_slice(format!("id: {id}\n\n").as_bytes());
         }
     }
 
@@ -127,10 +130,15 @@ impl EventWriter {
     }
 
     /// Writes a message without a key: `synced` or `progress`.
-    pub(super) fn control(self, out: &mut Vec<u8>, name: &str, revision: i64) {
+    pub(super) fn control(self, out: &mut Vec<u8>, name: &str, revision: i64, mut stamps: StampReader<'_>) {
         self.message(out, Some(name), Some(revision), |object| {
             write::string(object.name("type"), name);
             write::number(object.name("revision"), revision);
+            if self.with_time
+                && let Some(stamp) = stamps.of(revision)
+            {
+                object.string("time", &format_time(stamp.millis));
+            }
         });
     }
 

@@ -1,12 +1,14 @@
 //! Folders: lists and deletes all keys with a prefix.
 
+use std::sync::atomic::{AtomicI64, Ordering};
+
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
 use hyper::{StatusCode, header::CONTENT_TYPE};
 
 use super::{
     conditions,
-    context::{Context, SAFE_HEADERS},
+    context::{Context, REVISION_HEADER, SAFE_HEADERS},
     decode,
     formats::{FolderWriter, Format},
     page::{Content, page},
@@ -87,13 +89,16 @@ async fn whole(
     format: FolderWriter,
 ) -> Result<Response, Failure> {
     let (content_type, revision) = (format.content_type(), request.revision);
+    let listed_revision = AtomicI64::new(0);
     let writer = |header: ResponseHeader| {
         let revision = if revision > 0 { revision } else { header.revision };
+        listed_revision.store(revision, Ordering::Relaxed);
         RangeWriter::list(header, Box::new(format.at(revision)))
     };
     let text = range::read(context.call, &request, name_contains, writer).await?;
     let mut response = range::respond(context.call, text, Encoding::accepted(context.headers()));
     response.headers_mut().insert(CONTENT_TYPE, content_type);
+    response.headers_mut().insert(REVISION_HEADER, listed_revision.into_inner().into());
     response.headers_mut().extend(SAFE_HEADERS);
     Ok(response)
 }

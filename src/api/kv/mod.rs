@@ -19,6 +19,7 @@ mod page;
 mod parameters;
 mod problem;
 mod quota;
+mod resume;
 mod target;
 mod time;
 mod txn;
@@ -40,8 +41,8 @@ use axum::{
 use hyper::{
     Method, StatusCode,
     header::{
-        ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ALLOW, HeaderMap,
-        HeaderValue,
+        ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_ORIGIN,
+        ACCESS_CONTROL_EXPOSE_HEADERS, ALLOW, COOKIE, HeaderMap, HeaderValue,
     },
     http::request::Parts,
 };
@@ -58,7 +59,7 @@ use super::{
     request::{FrontEnd, writes},
     telemetry::meter::Meter,
 };
-use crate::{error::ApiError, usage::Scope};
+use crate::{api::request::login, error::ApiError, usage::Scope};
 
 /// Returns true if a path belongs to this API. Such a path contains a key, so it must reach the routes unchanged.
 pub(crate) fn owns(path: &str) -> bool {
@@ -67,11 +68,16 @@ pub(crate) fn owns(path: &str) -> bool {
 }
 
 /// Lets web pages of other origins send conditions and read revisions, if `headers` already allow the origin.
-pub(crate) fn allow_headers(headers: &mut HeaderMap) {
-    const ALLOWED: &str = "accept, content-type, authorization, if-match, if-none-match, prefer";
-    if headers.contains_key(ACCESS_CONTROL_ALLOW_ORIGIN) {
+/// Only reads may use the credentials of the browser.
+pub(crate) fn allow_headers(headers: &mut HeaderMap, is_read: bool) {
+    const ALLOWED: &str =
+        "accept, content-type, authorization, if-match, if-none-match, prefer, last-event-id, cache-control";
+    if let Some(origin) = headers.get(ACCESS_CONTROL_ALLOW_ORIGIN) {
+        if is_read && origin != "*" {
+            headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
+        }
         headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static(ALLOWED));
-        let exposed = HeaderValue::from_static("etag, link, revgate-lease, revgate-revision");
+        let exposed = HeaderValue::from_static("etag, link, revgate-lease, revgate-revision, retry-after");
         headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, exposed);
     }
 }
@@ -96,11 +102,21 @@ pub(crate) fn routes(api: &Arc<Api>) -> Router {
         .route(time::REVISION_PATH, route(time::REVISION_PATH))
 }
 
-async fn respond(meter: Arc<Meter>, exchange: Exchange, request: Request) -> Response {
+async fn respond(meter: Arc<Meter>, exchange: Exchange, mut request: Request) -> Response {
     let (kind, is_event_source) =
         (RequestKind::of(&request), event_source::is_client(request.method(), request.headers()));
+    if request.headers().contains_key(COOKIE)
+        && !exchange.connection.api().access.accepts_cookie(&request, is_event_source)
+    {
+        request.headers_mut().remove(COOKIE);
+    }
+    let has_password = login::has_password(request.headers());
     let call = Call::begin(FrontEnd::Kv, &meter, exchange, &request);
-    let fail = |call: &Call, error: &ApiError| problem::of_service(error, call.api(), kind).into_response();
+    let fail = |call: &Call, error: &ApiError| {
+        // A request with a password gets a new token when it is repeated.
+        let error = if has_password { error } else { call.own_error(error) };
+        problem::of_service(error, call.api(), kind).into_response()
+    };
     let response = call::serve(call, request, |call, head, body| Box::pin(handle(call, head, body)), fail).await;
     let is_temporary = matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
     if is_temporary && is_event_source { event_source::reconnect_later() } else { response }

@@ -17,10 +17,8 @@ use serde_json::value::RawValue;
 use crate::{
     api::{codec::reply, connection::state::Api},
     error::{ApiError, Code},
+    usage::exceeds_rate,
 };
-
-/// Seconds after which a client should repeat a request that the server could not process.
-const RETRY_AFTER_SECS: HeaderValue = HeaderValue::from_static("1");
 
 /// Reason why a request failed.
 #[derive(Debug)]
@@ -43,6 +41,9 @@ pub(super) struct Problem {
     revision: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     compact_revision: Option<i64>,
+    /// Kind of the exceeded limit of a quota.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limit: Option<&'static str>,
     /// Entries of the keys whose conditions failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     failed: Option<Box<RawValue>>,
@@ -59,7 +60,7 @@ impl Problem {
     fn new(status: StatusCode, code: &'static str, detail: impl Into<String>) -> Problem {
         let title = status.canonical_reason().unwrap_or_default();
         let (revision, compact_revision, failed, header) = (None, None, None, None);
-        Problem { title, status, code, detail: detail.into(), revision, compact_revision, failed, header }
+        Problem { title, status, code, detail: detail.into(), revision, compact_revision, limit: None, failed, header }
     }
 
     fn with_header(self, name: HeaderName, value: HeaderValue) -> Problem {
@@ -121,7 +122,10 @@ pub(super) fn of_service(error: &ApiError, api: &Api, RequestKind { is_read, is_
     let problem = Problem::new(status, code, detail(error, api));
     match status {
         StatusCode::GONE => Problem { compact_revision: Some(api.services.kv.compact_revision()), ..problem },
-        StatusCode::SERVICE_UNAVAILABLE => problem.with_header(RETRY_AFTER, RETRY_AFTER_SECS),
+        _ if exceeds_rate(error) => {
+            Problem { limit: Some("rate"), ..problem }.with_header(RETRY_AFTER, reply::RETRY_AFTER_SECS)
+        }
+        _ if matches!(error, ApiError::QuotaExceeded(_)) => Problem { limit: Some("size"), ..problem },
         StatusCode::UNAUTHORIZED => {
             // `Basic` would make a browser open its login dialog, even for a request of a script.
             let scheme = if is_script { "Bearer" } else { "Basic realm=\"revgate\"" };
@@ -159,9 +163,14 @@ pub(super) fn not_held(name: &[u8]) -> Failure {
 
 /// Returns the error for a request that the member cannot serve at the moment.
 pub(super) fn unavailable(detail: impl Into<String>) -> Failure {
-    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail)
-        .with_header(RETRY_AFTER, RETRY_AFTER_SECS)
-        .into()
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail).into()
+}
+
+/// Returns the error for a client whose revision the store does not have. `revision` is the current one.
+pub(super) fn other_history(revision: i64) -> Failure {
+    let detail =
+        "This store does not have the revision of 'since': it was restored or replaced. Read the current state.";
+    Problem { revision: Some(revision), ..Problem::new(StatusCode::GONE, "other_history", detail) }.into()
 }
 
 /// Returns the error for a request that is invalid.

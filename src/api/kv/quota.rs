@@ -1,11 +1,14 @@
 //! Quotas of prefixes: `GET /quota` lists them, `PUT /quota/{prefix}` sets one, and `DELETE` removes it.
 
+use std::collections::BTreeMap;
+
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
 use hyper::{
     Method, StatusCode,
     header::{ALLOW, HeaderValue},
 };
+use serde::de::IgnoredAny;
 
 use super::{
     conditions,
@@ -36,8 +39,9 @@ pub(super) fn owns(path: &str) -> bool {
     path.strip_prefix(PATH).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-pub(super) async fn dispatch(context: Context<'_>, body: Body) -> Result<Response, Failure> {
+pub(super) async fn dispatch(mut context: Context<'_>, body: Body) -> Result<Response, Failure> {
     let prefix = context.head.uri.path().strip_prefix("/quota/").map(decode_name).transpose()?;
+    let prefix = prefix.or_else(|| context.parameters.take("prefix"));
     match (context.method(), prefix) {
         (&Method::GET | &Method::HEAD, prefix) => list(context, prefix.unwrap_or_default()).await,
         (&Method::PUT, Some(prefix)) => set(context, prefix, body).await,
@@ -56,7 +60,7 @@ async fn list(mut context: Context<'_>, prefix: Bytes) -> Result<Response, Failu
     let mut object = Object::begin(&mut text);
     write::number(object.name("revision"), revision);
     let mut array = Array::begin(object.name("quotas"));
-    quotas.into_iter().for_each(|status| write_status(array.item(), &status));
+    quotas.into_iter().for_each(|status| write_status(array.item(), &status, &[]));
     array.end();
     object.end();
     text.push(b'\n');
@@ -85,7 +89,8 @@ async fn set(mut context: Context<'_>, prefix: Bytes, body: Body) -> Result<Resp
     let (services, caller) = (&context.api.services, context.call.caller.clone());
     let status = context.call.run(services.features.usage.set_quota(&caller, prefix, quota)).await?;
     let mut text = Vec::new();
-    write_status(&mut text, &status);
+    let named: BTreeMap<String, IgnoredAny> = serde_json::from_slice(json).unwrap_or_default();
+    write_status(&mut text, &status, &Vec::from_iter(named.keys().map(String::as_str)));
     text.push(b'\n');
     Ok(context.respond(HeaderValue::from_static("application/json"), text, services.kv.revision()))
 }
@@ -103,19 +108,30 @@ async fn remove(mut context: Context<'_>, prefix: Bytes, body: Body) -> Result<R
     context.json(StatusCode::OK, &Written::deleted(revision, 1), revision)
 }
 
-fn write_status(out: &mut Vec<u8>, QuotaStatus { prefix, quota, used, violations }: &QuotaStatus) {
+/// Writes a quota. A missing limit is `null` if the request has `named` it, which confirms its removal.
+fn write_status(out: &mut Vec<u8>, status: &QuotaStatus, named: &[&str]) {
+    let QuotaStatus { prefix, quota, used, violations, is_complete } = status;
     let Quota { keys, bytes, writes_per_second, bytes_per_second, each_child, report_only } = *quota;
     let mut object = Object::begin(out);
     data(&mut object, ["prefix", "prefix64"], prefix);
     let names = ["keys", "bytes", "writes_per_second", "bytes_per_second"];
     for (name, limit) in names.into_iter().zip([keys, bytes, writes_per_second, bytes_per_second]) {
-        limit.into_iter().for_each(|limit| write::number(object.name(name), limit));
+        match limit {
+            Some(limit) => write::number(object.name(name), limit),
+            None if named.contains(&name) => object.name(name).extend_from_slice(b"null"),
+            None => {}
+        }
     }
     write::bool(object.name("each_child"), each_child);
     write::bool(object.name("report_only"), report_only);
     if let Some((name, usage)) = used {
         write_named(object.name("used"), name, *usage);
     }
-    write::number(object.name("violations"), *violations);
+    if let Some(violations) = violations {
+        write::number(object.name("violations"), *violations);
+    }
+    if !is_complete {
+        write::bool(object.name("complete"), false);
+    }
     object.end();
 }

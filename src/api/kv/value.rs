@@ -86,7 +86,7 @@ pub(super) async fn get(mut context: Context<'_>, key: Bytes) -> Result<Response
             // A client that waits must not hold memory.
             drop(found);
             context.call.memory.release();
-            wait_for_change(&mut context, &request.key, store_revision, deadline).await?;
+            wait_for_change(&mut context, &request, store_revision, deadline).await?;
             continue;
         }
         break (store_revision, found.ok_or_else(|| not_found(&request.key))?, is_known);
@@ -140,13 +140,22 @@ fn wait_requested(context: &mut Context<'_>) -> Result<Option<Duration>, Failure
 /// Waits for a change of the key after a revision, until the deadline.
 async fn wait_for_change(
     context: &mut Context<'_>,
-    key: &Bytes,
+    read: &RangeRequest,
     revision: i64,
     deadline: Instant,
 ) -> Result<(), Failure> {
-    let (watcher, writer) =
-        (Watcher::of(context.call)?, EventWriter { format: EventFormat::Lines, values: Values::Omitted });
-    let keys = WatchedKeys { watcher, writer, key: key.clone(), range_end: Bytes::new(), with_previous: false };
+    let (watcher, writer) = (
+        Watcher::of(context.call)?,
+        EventWriter { format: EventFormat::Lines, values: Values::Omitted, with_time: false },
+    );
+    let keys = WatchedKeys {
+        watcher,
+        writer,
+        key: read.key.clone(),
+        range_end: Bytes::new(),
+        with_previous: false,
+        is_stale: read.serializable,
+    };
     let mut changes = keys.changes_after(revision).await?;
     context.wait(changes.wait(deadline)).await?;
     Ok(())

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use hyper::{
     Version,
-    header::{CACHE_CONTROL, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue},
+    header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue},
 };
 use tokio::time::Instant;
 
@@ -18,12 +18,17 @@ use super::{
     entry::Values,
     event_source,
     events::{EventFormat, EventWriter},
+    parameters::WAIT_MAX,
     problem::{Failure, bad_request},
-    time,
+    resume::{Gap, RESET_ID, ResumePoint},
 };
 use crate::{
-    api::pipeline::{stream::StreamKind, watch::Watcher},
+    api::{
+        codec::reply::UNBUFFERED,
+        pipeline::{stream::StreamKind, watch::Watcher},
+    },
     error::ApiError,
+    input::parse_duration,
     proto::etcdserverpb::RangeRequest,
     service::read_error,
 };
@@ -31,15 +36,14 @@ use crate::{
 /// After this time without a change, the server sends `progress`. This message also keeps proxies from closing the
 /// connection.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
+/// Each `progress` costs a call to the leader.
+const PROGRESS_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Number of keys of the initial state that are read at a time.
 const INITIAL_KEYS: i64 = 100;
 /// A part of the initial state ends when its keys and values reach this size, in bytes.
 const INITIAL_BYTES: usize = 256 << 10;
 /// Maximum size of the decoded changes in the response to a long poll, in bytes.
 const DECODED_POLL_BYTES_MAX: usize = 8 << 20;
-const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
-/// Tells nginx to pass on events at once.
-const BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
 /// Returns the event format if the request starts a watch, or `None` if it reads the current state.
 pub(super) fn requested(context: &mut Context<'_>) -> Result<Option<EventFormat>, Failure> {
@@ -50,11 +54,9 @@ pub(super) fn requested(context: &mut Context<'_>) -> Result<Option<EventFormat>
     Ok(is_watch.then_some(EventFormat::Lines))
 }
 
-/// Returns the revision after which an `EventSource` resumes.
-fn last_event(headers: &HeaderMap) -> Result<Option<i64>, Failure> {
-    let Some(value) = headers.get(LAST_EVENT_ID).filter(|value| !value.is_empty()) else { return Ok(None) };
-    let revision = value.to_str().ok().and_then(|text| text.parse().ok()).filter(|revision| *revision >= 0);
-    revision.map(Some).ok_or_else(|| bad_request("Last-Event-ID is not a revision. Send the id of the last event."))
+fn parse_interval(text: &str) -> Result<Duration, String> {
+    let interval = Some(parse_duration(text)?).filter(|interval| (PROGRESS_INTERVAL_MIN..=WAIT_MAX).contains(interval));
+    interval.ok_or_else(|| "expected a duration from 1s to 10m".into())
 }
 
 /// Watches the keys from `key` to `range_end`; an empty `range_end` stands for a single key.
@@ -63,46 +65,52 @@ pub(super) async fn watch(
     (key, range_end): (Bytes, Bytes),
     format: EventFormat,
 ) -> Result<Response, Failure> {
-    let last_event = last_event(context.headers())?;
-    if last_event.is_some() {
-        // The time of the first request may be compacted by now.
-        context.parameters.take("at");
-    }
-    let since = match time::revision(&mut context, "since", 0).await {
-        // Revision 0 is compacted too, which each format reports in its own way.
-        Err(failure) if time::is_compacted(&failure) => Some(0),
-        since => last_event.or(since?),
-    };
+    let with_time = context.parameters.contains("since_time");
+    let resume_point = ResumePoint::take(&mut context).await?;
+    let is_stale = context.parameters.switch("stale", false)?;
+    let interval = context.parameters.parsed("progress", parse_interval)?;
     let with_initial = context.parameters.switch("initial", false)?;
     let with_values = context.parameters.switch("values", true)?;
-    let writer = EventWriter { format, values: decode::requested(&mut context.parameters, with_values)? };
+    let writer = EventWriter { format, values: decode::requested(&mut context.parameters, with_values)?, with_time };
     let with_previous = context.parameters.switch("prev", false)?;
     let wait = context.parameters.wait()?;
     context.parameters.finish()?;
 
-    let compacted = context.api.services.kv.compact_revision();
-    let is_compacted = since.is_some_and(|since| since.saturating_add(1) < compacted);
-    if is_compacted && format == EventFormat::Lines {
-        return Err(ApiError::Compacted.into());
+    if wait.is_some() && (with_initial || interval.is_some()) {
+        return Err(bad_request(format!(
+            "Use either '{}' or 'wait'.",
+            if with_initial { "initial" } else { "progress" }
+        )));
     }
-    let keys = WatchedKeys { watcher: Watcher::of(context.call)?, writer, key, range_end, with_previous };
+
+    let keys = WatchedKeys { watcher: Watcher::of(context.call)?, writer, key, range_end, with_previous, is_stale };
+    context.call.wait(keys.check()).await?;
+    let kv = &context.api.services.kv;
+    let (since, gap) =
+        (resume_point.map(|point| point.revision), resume_point.and_then(|point| point.gap(kv, is_stale)));
+    let can_reset = wait.is_none() && (with_initial || format == EventFormat::ServerSent);
+    if let Some(gap) = gap.filter(|_| !can_reset) {
+        return Err(gap.into_failure(kv));
+    }
     if let Some(wait) = wait {
-        if with_initial {
-            return Err(bad_request("Use either 'initial' or 'wait'."));
-        }
         return next_change(context, keys, since, wait).await;
     }
-    keys.check().await?;
-    let phase = match since {
-        Some(_) if is_compacted => Phase::Reset,
-        None if with_initial => Phase::Initial { revision: 0, next_key: keys.key.clone() },
-        since => Phase::Changes(Box::new(keys.changes_after(since.unwrap_or(NOW)).await?)),
+    let phase = match (gap, since) {
+        (Some(gap), _) => Phase::Reset(gap),
+        (None, None) if with_initial => Phase::Initial { revision: 0, next_key: keys.key.clone() },
+        (None, since) => Phase::Changes(Box::new(keys.changes_after(since.unwrap_or(NOW)).await?)),
     };
     let began_at = match &phase {
         Phase::Changes(changes) if since.is_none() => Some(changes.began_at),
         _ => None,
     };
-    let stream = Box::new(WatchStream { keys, with_initial, began_at, phase });
+    let stream = Box::new(WatchStream {
+        keys,
+        with_initial,
+        began_at,
+        phase,
+        schedule: interval.map(|interval| (Instant::now(), interval)),
+    });
     let parts = stream::unfold(stream, async |mut stream| Some((stream.next().await, stream))).boxed();
     // The format has no message for an error: the stream just ends.
     let parts = context
@@ -118,7 +126,7 @@ pub(super) async fn watch(
     response.headers_mut().extend([
         (CONTENT_TYPE, HeaderValue::from_static(content_type)),
         (CACHE_CONTROL, HeaderValue::from_static("no-cache")),
-        (BUFFERING, HeaderValue::from_static("no")),
+        UNBUFFERED,
     ]);
     Ok(if context.head.version == Version::HTTP_11 {
         context.call.connection.body_slot().detach(response, context.api.metrics.client_sent_bytes.clone())
@@ -137,11 +145,13 @@ struct WatchStream {
     /// Revision at which the watch began, if the client must still receive this revision.
     began_at: Option<i64>,
     phase: Phase,
+    /// Time of the next `progress` and the interval, if the client wants this message between changes too.
+    schedule: Option<(Instant, Duration)>,
 }
 
 enum Phase {
-    /// Changes are missing, because they are compacted.
-    Reset,
+    /// The client must replace its state.
+    Reset(Gap),
     /// The initial state is sent from `next_key` on. The revision is 0 before the first read.
     Initial {
         revision: i64,
@@ -160,32 +170,41 @@ impl WatchStream {
         while text.is_empty() {
             match &mut self.phase {
                 // The rare phases are boxed, because every idle watch holds this future.
-                Phase::Reset => Box::pin(self.reset(&mut text)).await?,
+                &mut Phase::Reset(gap) => Box::pin(self.reset(&mut text, gap)).await?,
                 Phase::Initial { revision, next_key } => {
                     let (revision, next_key) = (*revision, next_key.clone());
                     Box::pin(self.send_initial(&mut text, revision, next_key)).await?;
                 }
-                Phase::Changes(changes) => match changes.wait(Instant::now() + PROGRESS_INTERVAL).await {
-                    Err(ApiError::Compacted) => self.phase = Phase::Reset,
-                    delivered => return Ok(delivered?.text),
-                },
+                Phase::Changes(changes) => {
+                    let deadline = self.schedule.map_or_else(|| Instant::now() + PROGRESS_INTERVAL, |(due, _)| due);
+                    match changes.wait(deadline).await {
+                        Err(ApiError::Compacted) => self.phase = Phase::Reset(Gap::Compacted),
+                        Ok(Delivered { has_changes: false, text, .. }) => {
+                            self.schedule = self.schedule.map(|(_, interval)| (Instant::now() + interval, interval));
+                            return Ok(text);
+                        }
+                        delivered => return Ok(delivered?.text),
+                    }
+                }
             }
         }
         Ok(text.into())
     }
 
     /// Tells the client that changes are missing, and continues with the initial state or with new changes.
-    async fn reset(&mut self, text: &mut Vec<u8>) -> Result<(), ApiError> {
-        self.phase = if self.with_initial {
-            Phase::Initial { revision: 0, next_key: self.keys.key.clone() }
+    async fn reset(&mut self, text: &mut Vec<u8>, gap: Gap) -> Result<(), ApiError> {
+        let writer = self.keys.writer;
+        if self.with_initial {
+            if gap == Gap::OtherHistory {
+                writer.resume_point(text, RESET_ID);
+            }
+            writer.reset(text, self.keys.watcher.connection.api().services.kv.compact_revision(), true);
+            self.phase = Phase::Initial { revision: 0, next_key: self.keys.key.clone() };
         } else {
-            Phase::Changes(Box::new(self.keys.changes_after(NOW).await?))
-        };
-        self.keys.writer.reset(
-            text,
-            self.keys.watcher.connection.api().services.kv.compact_revision(),
-            self.with_initial,
-        );
+            let changes = self.keys.changes_after(NOW).await?;
+            writer.reset(text, changes.began_at, false);
+            self.phase = Phase::Changes(Box::new(changes));
+        }
         Ok(())
     }
 
@@ -196,6 +215,7 @@ impl WatchStream {
             range_end: self.keys.range_end.clone(),
             revision,
             limit: INITIAL_KEYS,
+            serializable: self.keys.is_stale,
             keys_only: self.keys.writer.values == Values::Omitted,
             ..Default::default()
         };
@@ -238,7 +258,12 @@ impl WatchStream {
                 self.phase = Phase::Initial { revision, next_key: [&last_key[..], b"\0"].concat().into() };
             }
             _ => {
-                self.keys.writer.control(text, "synced", revision);
+                self.keys.writer.control(
+                    text,
+                    "synced",
+                    revision,
+                    self.keys.watcher.connection.api().services.kv.stamps(),
+                );
                 self.phase = Phase::Changes(Box::new(self.keys.changes_after(revision).await?));
             }
         }

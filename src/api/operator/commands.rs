@@ -44,7 +44,7 @@ fn route<T: Serialize + Send + 'static>(api: &Api, path: &'static str, command: 
             return refusal;
         }
         let call = Call::begin(FrontEnd::Json, &meter, exchange, &request);
-        let fail = |_: &Call, error: &ApiError| error.clone().into_response();
+        let fail = |call: &Call, error: &ApiError| call.own_error(error).clone().into_response();
         call::serve(call, request, |call, head, body| Box::pin(handle(call, command, head, body)), fail).await
     };
     let refuse = async || reply::text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");

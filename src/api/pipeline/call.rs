@@ -175,6 +175,12 @@ impl Call {
         self.connection.api()
     }
 
+    /// Returns the error for a route that etcd does not have. There, a token that can never work again is invalid.
+    pub(crate) fn own_error<'e>(&self, error: &'e ApiError) -> &'e ApiError {
+        let needs_login = *error == ApiError::AuthOldRevision && self.api().services.auth.is_outdated(&self.caller);
+        if needs_login { &ApiError::InvalidAuthToken } else { error }
+    }
+
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.deadline
     }
@@ -307,6 +313,9 @@ impl Call {
             meter.set_result(error);
             meter.count_response(status);
             meter.observe_duration();
+            if self.front_end == FrontEnd::Kv && !self.is_waiting {
+                meter.observe_like_rpc(&self.connection.api().metrics);
+            }
         }
     }
 }

@@ -43,6 +43,11 @@ impl Watcher {
         })
     }
 
+    /// Makes the sessions end without a leader if `is_required` is true, even if the call has not asked for that.
+    pub(crate) fn or_requiring_leader(self, is_required: bool) -> Watcher {
+        Watcher { requires_leader: self.requires_leader || is_required, ..self }
+    }
+
     /// Opens a session without watches.
     pub(crate) fn open<E: WatchEncoder>(&self, encoder: E) -> Watch<E> {
         let (connection, uncounted_bytes_max) = (Arc::clone(&self.connection), self.uncounted_bytes_max);

@@ -8,10 +8,10 @@
 //! prevents such attacks. Without TLS, a list of allowed host names prevents them.
 
 use hyper::{
-    HeaderMap, Request, StatusCode, Version,
+    HeaderMap, Method, Request, StatusCode, Version,
     header::{
-        ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, HOST, HeaderValue,
-        ORIGIN, VARY, X_CONTENT_TYPE_OPTIONS,
+        ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
+        ACCESS_CONTROL_REQUEST_METHOD, HOST, HeaderValue, ORIGIN, VARY, X_CONTENT_TYPE_OPTIONS,
     },
 };
 
@@ -21,6 +21,9 @@ use crate::{
     api::codec::reply,
     config::{Allowed, ConsoleConfig, Transport},
 };
+
+/// Header in which a browser relates the page to the target. A proxy that replaces `Host` keeps it.
+const FETCH_SITE: &str = "sec-fetch-site";
 
 /// Rules for requests of browsers, from the configuration.
 #[derive(Debug)]
@@ -74,6 +77,21 @@ impl Access {
         if is_plain { &self.plain_origins } else { &self.api_origins }
     }
 
+    /// Returns true if a cookie may authorize a request to the plain API. Any page can make a browser send the cookie
+    /// for a script or an image, but not for server-sent events.
+    pub(crate) fn accepts_cookie<B>(&self, request: &Request<B>, is_event_source: bool) -> bool {
+        let is_own_stream =
+            is_event_source && !request.headers().contains_key(ORIGIN) && !request.headers().contains_key(FETCH_SITE);
+        is_read(request) && (is_own_stream || is_from_own_page(request) || self.plain_origins.lists(request))
+    }
+
+    /// Returns true if a cookie may authorize a WebSocket, which any page can open. Browsers always name the origin.
+    pub(crate) fn accepts_socket_cookie<B>(&self, request: &Request<B>, can_write: bool) -> bool {
+        !request.headers().contains_key(ORIGIN)
+            || is_from_own_page(request)
+            || (!can_write && self.api_origins.lists(request))
+    }
+
     /// Refuses a request for a host name that is not allowed. With TLS, all names are allowed, because the client has
     /// verified the certificate for the name.
     pub(crate) fn refuse_host<B>(&self, is_tls: bool, request: &Request<B>) -> Option<Response> {
@@ -100,18 +118,21 @@ impl Origins {
     pub(crate) fn refuse<B>(&self, can_write: bool, request: &Request<B>) -> Option<Response> {
         let Allowed::Only(_) = &self.0 else { return None };
         let origin = request.headers().get(ORIGIN).filter(|_| can_write)?;
-        let host = origin.to_str().ok().and_then(|origin| origin.split_once("://")).map(|(_, host)| host);
-        let is_own = host.is_some_and(|host| host.eq_ignore_ascii_case(host_of(request)));
-        if is_own || self.allowed(request.headers()).is_some() {
+        if is_from_own_page(request) || self.allowed(request.headers()).is_some() {
             return None;
         }
         let text = format!(
             "pages of the origin {origin:?} may not use this member.\n\n\
-             To allow it, add the origin to the list of the flag --cors.\n"
+             To allow it, add the origin to the list of the flag --cors. A proxy must pass on the header Host.\n"
         );
         let mut refusal = reply::text(StatusCode::FORBIDDEN, text);
         refusal.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         Some(refusal)
+    }
+
+    /// Returns true if the operator has named the origin of a request.
+    fn lists<B>(&self, request: &Request<B>) -> bool {
+        self.0 != Allowed::Any && self.allowed(request.headers()).is_some()
     }
 
     /// Returns the origin whose pages may read the response to a request.
@@ -141,6 +162,24 @@ impl Origins {
         );
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     }
+}
+
+/// Returns true if a request reads, or is the preflight of one that does.
+pub(crate) fn is_read<B>(request: &Request<B>) -> bool {
+    match *request.method() {
+        Method::OPTIONS => request.headers().get(ACCESS_CONTROL_REQUEST_METHOD).is_some_and(|method| method == "GET"),
+        ref method => matches!(*method, Method::GET | Method::HEAD),
+    }
+}
+
+/// Returns true if a request comes from a page of the same origin. No page of another origin can set these headers.
+fn is_from_own_page<B>(request: &Request<B>) -> bool {
+    let text = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
+    if let Some(site) = text(FETCH_SITE) {
+        return site == "same-origin";
+    }
+    let Some((_, page)) = text("origin").and_then(|origin| origin.split_once("://")) else { return false };
+    text("x-forwarded-host").into_iter().chain([host_of(request)]).any(|host| host.eq_ignore_ascii_case(page))
 }
 
 /// Returns the host that a request names, with its port: from the header of HTTP/1.1, or the target of HTTP/2.

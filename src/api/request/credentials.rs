@@ -2,7 +2,7 @@
 //!
 //! etcd's gateway passes `Authorization` and every `Grpc-Metadata-<name>` to its RPCs, which read the metadata `token`,
 //! or else `authorization`. Browsers cannot set headers on a WebSocket, so they send the token as a subprotocol or in a
-//! cookie.
+//! cookie. The front ends remove a cookie that a page of another site may have caused.
 
 use hyper::header::{AUTHORIZATION, COOKIE, HeaderMap, HeaderName, SEC_WEBSOCKET_PROTOCOL};
 
@@ -29,15 +29,21 @@ pub(crate) fn of(front_end: FrontEnd, headers: &HeaderMap, certificate_name: Opt
     match front_end {
         FrontEnd::Grpc => of_grpc(headers, certificate_name),
         FrontEnd::WebSocket => of_socket(headers, certificate_name),
+        FrontEnd::Kv if certificate_name.is_none() => {
+            caller(token_header(headers).or_else(|| token_cookie(headers)), None)
+        }
         FrontEnd::Json | FrontEnd::Kv => of_request(headers, certificate_name),
     }
 }
 
 /// Returns the credentials of a request over plain HTTP.
 pub(crate) fn of_request(headers: &HeaderMap, certificate_name: Option<&str>) -> Caller {
+    caller(token_header(headers), certificate_name)
+}
+
+fn token_header(headers: &HeaderMap) -> Option<&str> {
     // An unreadable token counts as invalid, not as missing, because its client meant to authenticate.
-    let token = TOKEN_HEADERS.iter().find_map(|name| headers.get(name)).map(|value| value.to_str().unwrap_or_default());
-    caller(token, certificate_name)
+    TOKEN_HEADERS.iter().find_map(|name| headers.get(name)).map(|value| value.to_str().unwrap_or_default())
 }
 
 /// Returns the credentials of a gRPC request.
@@ -46,13 +52,12 @@ fn of_grpc(headers: &HeaderMap, certificate_name: Option<&str>) -> Caller {
     caller(token.map(|value| value.to_str().unwrap_or_default()), certificate_name)
 }
 
-/// Returns the credentials of a WebSocket request. A cookie takes precedence over a subprotocol, and both over other
-/// headers.
+/// Returns the credentials of a WebSocket request. The cookie comes last, because the browser adds it unasked.
 pub(crate) fn of_socket(headers: &HeaderMap, certificate_name: Option<&str>) -> Caller {
-    match token_cookie(headers).or_else(|| token_protocol(headers)) {
-        Some(token) => caller(Some(token), certificate_name),
-        None => of_request(headers, certificate_name),
-    }
+    caller(
+        token_protocol(headers).or_else(|| token_header(headers)).or_else(|| token_cookie(headers)),
+        certificate_name,
+    )
 }
 
 fn caller(token: Option<&str>, certificate_name: Option<&str>) -> Caller {
@@ -125,7 +130,7 @@ mod tests {
     #[test]
     fn reads_tokens_of_websockets() {
         type Row = (&'static [(&'static str, &'static str)], Option<&'static str>);
-        let table: [Row; 13] = [
+        let table: [Row; 14] = [
             (&[("sec-websocket-protocol", "bearer, abc.5")], Some("abc.5")),
             (&[], None),
             (&[("sec-websocket-protocol", "Bearer, abc.5")], Some("abc.5")),
@@ -137,7 +142,8 @@ mod tests {
             (&[("cookie", "token=abc.5")], Some("abc.5")),
             (&[("cookie", "a=b; token=\"abc.5\"; c=d")], Some("abc.5")),
             (&[("cookie", "mytoken=abc.5")], None),
-            (&[("cookie", "token=a"), ("sec-websocket-protocol", "Bearer, b"), ("authorization", "c")], Some("a")),
+            (&[("cookie", "token=a"), ("sec-websocket-protocol", "Bearer, b"), ("authorization", "c")], Some("b")),
+            (&[("cookie", "token=a"), ("authorization", "c")], Some("c")),
             (&[("sec-websocket-protocol", "Bearer, b"), ("authorization", "c")], Some("b")),
         ];
         for (pairs, token) in table {

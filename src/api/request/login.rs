@@ -59,7 +59,7 @@ impl Logins {
             .ok_or(ApiError::AuthFailed)?;
         let hash = hmac::sign(&self.key, &credentials).as_ref().to_vec();
         caller.token = self.tokens.lock().get(&hash).cloned();
-        if caller.token.is_some() && auth.is_known(caller) {
+        if caller.token.is_some() && auth.is_known(caller) && !auth.is_outdated(caller) {
             return Ok(());
         }
         caller.token = None;
@@ -78,6 +78,11 @@ impl Logins {
         caller.token = Some(token);
         Ok(())
     }
+}
+
+/// Returns true if a request contains a name and a password.
+pub(crate) fn has_password(headers: &HeaderMap) -> bool {
+    headers.get(AUTHORIZATION).and_then(|value| basic_credentials(value.to_str().ok()?)).is_some()
 }
 
 /// Returns the credentials of the scheme `Basic`. Names of schemes are case-insensitive.

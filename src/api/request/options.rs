@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use hyper::{HeaderMap, header::HeaderName};
+use hyper::{
+    HeaderMap,
+    header::{HeaderName, HeaderValue},
+    http::request::Parts,
+};
 
 use super::FrontEnd;
 use crate::error::ApiError;
@@ -36,6 +40,19 @@ impl CallOptions {
         }
         let leader = headers.get(if is_grpc { &LEADER_METADATA } else { &LEADER_HEADER });
         Ok(CallOptions { timeout, requires_leader: leader.is_some_and(|value| value == "true") })
+    }
+}
+
+/// Replaces the parameter `require_leader` with its header, which a browser cannot set on a WebSocket.
+pub(crate) fn adopt_parameters(head: &mut Parts) {
+    let pairs = head.uri.query().unwrap_or_default().split('&');
+    let (found, others): (Vec<_>, Vec<_>) =
+        pairs.partition(|pair| matches!(pair.strip_prefix("require_leader"), Some("" | "=" | "=true" | "=1")));
+    if !found.is_empty()
+        && let Ok(uri) = format!("{}?{}", head.uri.path(), others.join("&")).parse()
+    {
+        head.uri = uri;
+        head.headers.insert(&LEADER_HEADER, HeaderValue::from_static("true"));
     }
 }
 

@@ -15,7 +15,7 @@ use futures_util::future::Either;
 use hyper::{
     Method, StatusCode, Uri, Version,
     body::Incoming,
-    header::{CACHE_CONTROL, HeaderValue, LOCATION},
+    header::{CACHE_CONTROL, HeaderValue, LOCATION, RETRY_AFTER},
 };
 use tower::Service as _;
 
@@ -33,6 +33,7 @@ use crate::{
         kv::{self, event_source},
         net::listener::Serves,
         request::{
+            access,
             access::refuse_host_headers,
             path::{self, Target},
         },
@@ -44,6 +45,12 @@ use crate::{
 
 /// Prefixes of the paths of RPCs. Only responses to RPCs and to `/kv` count in the metric of sent bytes.
 const API_PREFIXES: [&str; 2] = ["/v3", "/etcdserverpb."];
+
+/// Prefixes of the paths for operators that etcd does not have.
+const OWN_PREFIXES: [&str; 3] = ["/debug/", "/migration", "/upgrade/"];
+/// Statuses after which waiting helps.
+const TEMPORARY: [StatusCode; 4] =
+    [StatusCode::LOCKED, StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE, StatusCode::GATEWAY_TIMEOUT];
 
 /// Responds to a request of a connection.
 pub(crate) fn respond(
@@ -58,6 +65,8 @@ pub(crate) fn respond(
     let (path, api, is_grpc) = (request.uri().path(), connection.api(), grpc::is_grpc(&request));
     let is_plain = kv::owns(path);
     let is_api = is_plain || API_PREFIXES.iter().any(|prefix| path.starts_with(prefix));
+    let is_own = is_plain || (!is_api && OWN_PREFIXES.iter().any(|prefix| path.starts_with(prefix)));
+    let is_read = is_plain && access::is_read(&request);
     let encoding = Encoding::accepted(request.headers());
     let allowed_origin = api.access.origins(is_plain).allowed(request.headers());
     // Acquire the permit here and not in the future: thousands of requests can arrive before the first future is
@@ -92,7 +101,10 @@ pub(crate) fn respond(
                 connection.api().access.origins(is_plain).allow(allowed_origin, response.headers_mut());
             }
             if is_plain {
-                kv::allow_headers(response.headers_mut());
+                kv::allow_headers(response.headers_mut(), is_read);
+            }
+            if is_own && TEMPORARY.contains(&response.status()) {
+                response.headers_mut().insert(RETRY_AFTER, reply::RETRY_AFTER_SECS);
             }
             let encoded = compression::encode(response, (encoding, version), connection.account()).await;
             response = encoded.unwrap_or_else(ApiError::into_response);

@@ -36,16 +36,22 @@ fn respond(exchange: &Exchange, request: &Request) -> Response {
     let headers = [(VARY, "accept"), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
     let is_browser = text(request.headers(), &ACCEPT).is_some_and(|accepted| accepted.contains("text/html"));
     if is_browser && exchange.connection.api().access.console.is_some() {
-        return (headers, Redirect::temporary(console::CONSOLE_PATH)).into_response();
+        return (headers, Redirect::temporary(console::CONSOLE_LINK)).into_response();
     }
-    let scheme = if exchange.connection.is_tls() { "https" } else { "http" };
-    let url = format!("{scheme}://{}", host(request));
+    let forwarded = |name| text(request.headers(), &HeaderName::from_static(name)).filter(is_plain);
+    let scheme =
+        if exchange.connection.is_tls() || forwarded("x-forwarded-proto") == Some("https") { "https" } else { "http" };
+    let prefix = forwarded("x-forwarded-prefix").filter(|prefix| prefix.starts_with('/')).unwrap_or_default();
+    let url = format!("{scheme}://{}{}", host(request), prefix.trim_end_matches('/'));
     (headers, HELP.replace("{url}", &url).replace("{version}", env!("CARGO_PKG_VERSION"))).into_response()
 }
 
-/// Returns the host of the request. The host appears in example commands, so it must not contain shell syntax.
+/// Returns true if a part of a URL has no shell syntax. The URL appears in example commands.
+fn is_plain(part: &&str) -> bool {
+    part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]/".contains(&byte))
+}
+
 fn host(request: &Request) -> &str {
-    let is_plain = |host: &&str| host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-:[]".contains(&byte));
     // HTTP/2 sends the host as part of the URI.
     let authority = request.uri().authority().map(|authority| authority.as_str());
     authority.or_else(|| text(request.headers(), &HOST)).filter(is_plain).unwrap_or(DEFAULT_HOST)

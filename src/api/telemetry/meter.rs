@@ -52,6 +52,10 @@ pub(crate) struct Meter {
     /// but have no duration.
     successful_posts: OnceLock<IntCounter>,
     successful_post_durations: OnceLock<Histogram>,
+    calls: IntCounterVec,
+    successful_calls: OnceLock<IntCounter>,
+    /// Durations of failed and of successful calls, for a route that is not an RPC.
+    call_durations: [OnceLock<Histogram>; 2],
     rpc: Option<RpcMeter>,
 }
 
@@ -79,6 +83,9 @@ impl Meter {
             durations: metrics.http_request_duration.clone(),
             successful_posts: OnceLock::new(),
             successful_post_durations: OnceLock::new(),
+            calls: metrics.requests.clone(),
+            successful_calls: OnceLock::new(),
+            call_durations: Default::default(),
             rpc: None,
         }
     }
@@ -141,7 +148,14 @@ impl Meter {
             rpc.started.inc();
             rpc.client_requests.inc();
         }
-        CallMeter { meter: Arc::clone(self), arrival, status: None, code: Code::Canceled, duration: None }
+        CallMeter {
+            meter: Arc::clone(self),
+            arrival,
+            status: None,
+            code: Code::Canceled,
+            exceeds_quota: false,
+            duration: None,
+        }
     }
 }
 
@@ -157,6 +171,8 @@ pub(crate) struct CallMeter {
     /// HTTP status, once the response is counted.
     status: Option<StatusCode>,
     code: Code,
+    /// True if the quota of a prefix has refused the call. That is no fault of the member.
+    exceeds_quota: bool,
     /// Duration of the call, once it is recorded.
     duration: Option<Duration>,
 }
@@ -170,6 +186,7 @@ impl CallMeter {
     /// Records the result of the call. Without a result, the call counts as cancelled.
     pub(crate) fn set_result(&mut self, failure: Option<&ApiError>) {
         self.code = failure.map_or(Code::Ok, ApiError::code);
+        self.exceeds_quota = matches!(failure, Some(ApiError::QuotaExceeded(_)));
     }
 
     /// Counts the HTTP response, unless it is counted already.
@@ -191,10 +208,25 @@ impl CallMeter {
             histogram.observe(duration.as_secs_f64());
         }
     }
+
+    /// Adds the recorded duration to the histogram of RPCs, which the alerts read. The route is the type.
+    pub(crate) fn observe_like_rpc(&self, metrics: &Metrics) {
+        let is_success = self.code == Code::Ok;
+        let create = || metrics.request_duration.with_label_values(&[self.meter.route, &is_success.to_string()]);
+        let histogram = self.meter.call_durations[usize::from(is_success)].get_or_init(create);
+        histogram.observe(self.duration.unwrap_or_default().as_secs_f64());
+    }
 }
 
 impl Drop for CallMeter {
     fn drop(&mut self) {
+        let method = self.meter.rpc.as_ref().map_or(self.meter.route, |rpc| rpc.labels[2]);
+        let calls = |code| self.meter.calls.with_label_values(&[method, code]);
+        match self.code {
+            Code::Ok => self.meter.successful_calls.get_or_init(|| calls(Code::Ok.name())).inc(),
+            _ if self.exceeds_quota => calls("QuotaExceeded").inc(),
+            code => calls(code.name()).inc(),
+        }
         let Some(rpc) = &self.meter.rpc else { return };
         let [kind, service, method] = rpc.labels;
         let handled = || rpc.handled.with_label_values(&[kind, service, method, self.code.name()]);

@@ -14,7 +14,7 @@ async fn serves_the_page_for_every_view_on_the_client_port_only() {
     let member = Member::start().await;
     for path in ["/", "/console"] {
         let response = member.connect().await.request("GET", path, BROWSER, "").await;
-        assert_eq!((response.status, header(&response.head, "location")), (307, Some("/console/")));
+        assert_eq!((response.status, header(&response.head, "location")), (307, Some("console/")));
     }
     for path in ["/console/", "/console/health", "/console/keys//a/../%ff%00?edit"] {
         let page = member.get(path).await;

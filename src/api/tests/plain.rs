@@ -287,7 +287,7 @@ async fn waits_for_changes() {
     let nothing = "{\"revision\":4,\"events\":[]}\n".to_owned();
     assert_eq!(ask(client, "GET", "/kv/?watch&wait=0").await, (200, nothing));
     // A client that comes from a member that is ahead must not resume at an older revision.
-    assert_eq!(ask(client, "GET", "/kv/?watch&wait=0&since=9").await.1, "{\"revision\":9,\"events\":[]}\n");
+    assert_eq!(ask(client, "GET", "/kv/?watch&wait=0&stale&since=9").await.1, "{\"revision\":9,\"events\":[]}\n");
     let put = r#"{"type":"put","key":"b","revision":2,"created":2,"version":1,"time":"T"}"#;
     let events = format!("{{\"revision\":2,\"events\":[{put}]}}\n");
     assert_eq!(mask_times(&ask(client, "GET", "/kv/b?watch&wait=9&since=1&values=false").await.1), events);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use axum::{extract::Request, response::Response};
 use bytes::Buf as _;
 use futures_util::TryStreamExt as _;
-use hyper::{StatusCode, upgrade::Upgraded};
+use hyper::{StatusCode, header::COOKIE, upgrade::Upgraded};
 
 use super::{client::Client, handshake::Handshake};
 use crate::{
@@ -27,7 +27,7 @@ use crate::{
             text::{RequestReader, StreamMethod, TextMethod, TextRpc, UnaryMethod},
             watch::{Watch, Watcher},
         },
-        request::{FrontEnd, credentials},
+        request::{FrontEnd, credentials, options},
     },
     error::ApiError,
     service::Renewals,
@@ -43,10 +43,16 @@ pub(crate) async fn upgrade(rpc: Option<Arc<TextRpc>>, exchange: Exchange, reque
     let api = connection.api();
     let meter = rpc.as_ref().map_or(&api.other_requests, |rpc| &rpc.meter);
     let mut call = Call::begin(FrontEnd::WebSocket, meter, exchange, &request);
+    let can_write = rpc.as_ref().is_some_and(|rpc| rpc.can_write);
+    let accepts_cookie = api.access.accepts_socket_cookie(&request, can_write);
     let (mut head, _) = request.into_parts();
+    if !accepts_cookie {
+        head.headers.remove(COOKIE);
+    }
+    options::adopt_parameters(&mut head);
     let accepted = async {
         let handshake = Handshake::of(&mut head, credentials::TOKEN_PROTOCOL)?;
-        let reader = RequestReader::new(api, rpc.as_ref().is_some_and(|rpc| rpc.can_write), &head)?;
+        let reader = RequestReader::new(api, can_write, &head)?;
         call.admit(&head.headers).await?;
         call.begin_waiting()?;
         Ok((handshake.accept(), reader))

@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::{
     cli::{
         client::{Client, CommandError, read_password, read_piped_password},
-        keys::{Target, columns, shown, write_json},
+        keys::{Target, columns, hint_at_folder, shown, write_json},
         output::{terminal, write},
     },
     proto::{
@@ -129,6 +129,7 @@ pub(super) async fn run_role(client: &Client, action: RoleAction, is_json: bool)
             client.change("/v3/auth/role/delete", &pb::AuthRoleDeleteRequest { role: name }).await?
         }
         RoleAction::Grant { name, permission, target } => {
+            hint_at_folder(client, &Target::new(&target)).await;
             let (key, range_end) = Target::new(&target).range();
             let perm = Some(authpb::Permission { perm_type: permission as i32, key, range_end });
             client.change("/v3/auth/role/grant", &pb::AuthRoleGrantPermissionRequest { name, perm }).await?;

@@ -25,6 +25,7 @@ use tokio::{
 };
 
 use super::{
+    endpoint::MemberUrl,
     error::{ClientError, StatusBody},
     flags::ClientFlags,
     messages::{decode, encode},
@@ -43,8 +44,7 @@ const FAILOVER_MAX: Duration = Duration::from_secs(5);
 /// Client of one or more members of a cluster.
 #[derive(Debug)]
 pub(in crate::cli) struct Client {
-    /// Host and port of each member.
-    authorities: Vec<String>,
+    urls: Vec<MemberUrl>,
     /// Index of the member that gets the next request.
     current: AtomicUsize,
     tls: Option<ClientTls>,
@@ -66,7 +66,7 @@ impl Client {
     /// Creates a client that has not logged in yet.
     pub(in crate::cli) fn logged_out(flags: &ClientFlags) -> Result<Client, ClientError> {
         Ok(Client {
-            authorities: flags.authorities()?,
+            urls: flags.urls()?,
             current: AtomicUsize::new(0),
             tls: flags.tls()?,
             login: flags.login()?,
@@ -140,7 +140,7 @@ impl Client {
     where
         Answer: Future<Output = Result<T, ClientError>>,
     {
-        for _ in 1..self.authorities.len() {
+        for _ in 1..self.urls.len() {
             let member = self.member();
             let limit = self.timeout.min(FAILOVER_MAX);
             let answer = time::timeout(limit, request()).await;
@@ -224,7 +224,7 @@ impl Client {
 
     /// Sends further requests to the next member, unless another request has already switched to it.
     pub(in crate::cli) fn leave_member(&self, member: usize) {
-        let next = (member + 1) % self.authorities.len();
+        let next = (member + 1) % self.urls.len();
         // Fails if another request has changed the member.
         let _ = self.current.compare_exchange(member, next, Ordering::Relaxed, Ordering::Relaxed);
     }
@@ -232,16 +232,16 @@ impl Client {
     /// Sends a request to the first member that accepts a connection.
     async fn send(&self, method: Method, path: &str, body: Bytes) -> Result<Response<Incoming>, ClientError> {
         let mut tried = 1;
-        let (authority, stream) = loop {
+        let (MemberUrl { authority, host, base }, stream) = loop {
             let member = self.member();
-            let authority = &self.authorities[member];
-            match self.connect(authority).await {
-                Err(_) if tried < self.authorities.len() => self.leave_member(member),
-                connected => break (authority, connected?),
+            let url = &self.urls[member];
+            match self.connect(&url.authority).await {
+                Err(_) if tried < self.urls.len() => self.leave_member(member),
+                connected => break (url, connected?),
             }
             tried += 1;
         };
-        let mut request = Request::builder().method(method).uri(path).header(HOST, authority);
+        let mut request = Request::builder().method(method).uri(format!("{base}{path}")).header(HOST, host);
         request = request.header(CONTENT_TYPE, "application/json");
         if let Some(token) = &*self.token.lock() {
             request = request.header(AUTHORIZATION, token);
@@ -257,7 +257,7 @@ impl Client {
     }
 
     async fn connect(&self, authority: &str) -> Result<TcpStream, ClientError> {
-        let has_others = self.authorities.len() > 1;
+        let has_others = self.urls.len() > 1;
         let limit = if has_others { self.timeout.min(FAILOVER_MAX) } else { self.timeout };
         let connected = time::timeout(limit, connect_tcp(authority)).await;
         connected.map_err(|_| self.timed_out(limit))?.map_err(unreachable(authority))
@@ -296,7 +296,7 @@ impl Client {
 
     /// Returns the error for a member that did not respond in time.
     pub(in crate::cli) fn timed_out(&self, timeout: Duration) -> ClientError {
-        let authority = self.authorities[self.member()].clone();
+        let authority = self.urls[self.member()].authority.clone();
         if timeout == self.timeout {
             ClientError::TimedOut { authority, timeout }
         } else {

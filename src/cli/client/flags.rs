@@ -9,7 +9,7 @@ use std::{
 
 use clap::{Args, ValueHint};
 
-use super::{error::ClientError, password::read_password};
+use super::{endpoint::MemberUrl, error::ClientError, password::read_password};
 use crate::{
     api::ClientTls,
     cli::serve::urls,
@@ -28,7 +28,7 @@ const ENDPOINT_DEFAULT: &str = "http://127.0.0.1:2379";
 /// comes from the variable of etcdctl.
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct ClientFlags {
-    /// http(s) URL with a port, or several URLs separated by commas. If a member does not answer, the next one is
+    /// http(s) URL, or several URLs separated by commas. If a member does not answer, the next one is
     /// used. The default is http://127.0.0.1:2379.
     #[arg(long, visible_alias = "endpoints", env = "REVGATE_ENDPOINT", value_name = "URL", help_heading = HEADING)]
     pub(in crate::cli) endpoint: Option<String>,
@@ -86,10 +86,8 @@ impl ClientFlags {
         endpoints.split(',').map(with_scheme).collect()
     }
 
-    /// Returns the host and port of each member.
-    pub(super) fn authorities(&self) -> Result<Vec<String>, ClientError> {
-        let authority = |url: &String| urls::authority(url).map(str::to_owned).map_err(ClientError::Flags);
-        self.endpoints().iter().map(authority).collect()
+    pub(super) fn urls(&self) -> Result<Vec<MemberUrl>, ClientError> {
+        self.endpoints().iter().map(|url| MemberUrl::parse(url).map_err(ClientError::Flags)).collect()
     }
 
     /// Loads the certificates. Returns `None` if the members use http.

@@ -2,6 +2,7 @@
 
 mod command;
 mod connection;
+mod endpoint;
 mod error;
 mod flags;
 pub(super) mod leading_options;

@@ -84,11 +84,16 @@ pub(in crate::cli) async fn run(flags: &DoctorFlags) -> ExitCode {
     ExitCode::from(exit_code(&diagnoses))
 }
 
+/// Returns true if no finding concerns the cluster. A quota that refuses a tenant does its job.
+pub(super) fn is_healthy(findings: &[Finding]) -> bool {
+    findings.iter().all(|finding| finding.code == "quota_exceeded")
+}
+
 /// Returns the exit code, which is that of the worst member.
 fn exit_code(diagnoses: &[Diagnosis]) -> u8 {
     let of_one = |diagnosis: &Diagnosis| match (&diagnosis.report, &diagnosis.findings[..]) {
         (None, _) => EXIT_UNREACHABLE,
-        (Some(_), []) => 0,
+        (Some(_), findings) if is_healthy(findings) => 0,
         (Some(_), _) => EXIT_FAILED,
     };
     diagnoses.iter().map(of_one).max().unwrap_or(0)
@@ -307,6 +312,7 @@ mod tests {
     fn the_exit_code_is_that_of_the_worst_member() {
         let down = || unreachable("http://b:1", &ClientError::InvalidResponse("x".into()));
         assert_eq!(exit_code(&[]), 0);
+        assert_eq!(exit_code(&[member(vec![critical("quota_exceeded", "", vec![], "")])]), 0);
         assert_eq!(exit_code(&[member(vec![])]), 0);
         assert_eq!(exit_code(&[member(vec![not_ready("")]), member(vec![])]), 1);
         assert_eq!(exit_code(&[member(vec![not_ready("")]), down(), member(vec![])]), 2);

@@ -6,7 +6,7 @@ use clap::Args;
 use futures_util::future::select_ok;
 use serde_json::Value;
 
-use super::doctor::{EXIT_UNREACHABLE, OLDER_VERDICT, checks_text, connect, findings_text, read_report};
+use super::doctor::{EXIT_UNREACHABLE, OLDER_VERDICT, checks_text, connect, findings_text, is_healthy, read_report};
 use crate::{
     api::{ClusterDiagnosis, ClusterJson, MemberJson},
     cli::{
@@ -45,7 +45,7 @@ pub(in crate::cli) async fn run(flags: &StatusFlags) -> ExitCode {
     } else {
         output::print(&to_text(&cluster));
     }
-    if cluster.findings.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) }
+    if is_healthy(&cluster.findings) { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) }
 }
 
 /// Returns the first status that an endpoint sends, so that a hanging member delays nothing.

@@ -11,6 +11,7 @@ use crate::{
     cli::{
         client::{Client, CommandError},
         keys::{Pages, Target, shown},
+        output::warn,
     },
     proto::mvccpb::KeyValue,
 };
@@ -54,7 +55,7 @@ impl EnvOptions {
             for (name, entry) in variables {
                 if let Some(earlier) = all.get(&name).filter(|earlier| !self.env_override && earlier.key != entry.key) {
                     let advice = "The later folder wins. If you intend that, add --env-override";
-                    eprintln!("warning: {}", collision(&name, earlier, &entry, advice));
+                    warn(collision(&name, earlier, &entry, advice));
                 }
                 all.insert(name, entry);
             }
@@ -64,7 +65,7 @@ impl EnvOptions {
             if all.is_empty() {
                 return Err(CommandError::Failed(problem));
             }
-            eprintln!("warning: {problem}");
+            warn(problem);
         }
         Ok(all.into_iter().map(|(name, entry)| (name.into(), OsString::from_vec(entry.value.into()))).collect())
     }

@@ -9,6 +9,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::{
+    missing::hint_at_folder,
     target::Target,
     text::{shown, write_json},
 };
@@ -51,6 +52,7 @@ pub(super) async fn run(client: Client, flags: &DelFlags) -> Result<(), CommandE
     // All names are checked before the first deletion.
     for target in &targets {
         check(&client, flags, target).await?;
+        hint_at_folder(&client, target).await;
     }
     let (mut deleted, mut revision) = (0, 0);
     for target in &targets {

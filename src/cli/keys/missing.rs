@@ -1,15 +1,23 @@
 //! Errors for keys that do not exist. They name a similar key if there is one.
 
+use std::time::Duration;
+
 use bytes::Bytes;
+use tokio::time::timeout;
 
 use super::{target::Target, text::shown};
 use crate::{
-    cli::client::{Client, ClientError, CommandError},
-    proto::etcdserverpb::RangeRequest,
+    cli::{
+        client::{Client, ClientError, CommandError},
+        output::warn,
+    },
+    proto::etcdserverpb::{RangeRequest, RangeResponse},
 };
 
 /// Maximum number of keys that are compared with the missing key.
 const COMPARED_KEYS_MAX: i64 = 1_000;
+/// Maximum time by which a read for a hint delays its command.
+const HINT_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Minimum similarity of a suggestion, from 0 to 1.
 const SIMILARITY_MIN: f64 = 0.7;
 
@@ -20,6 +28,19 @@ pub(super) async fn missing(client: &Client, name: &[u8]) -> CommandError {
     match suggestion(client, name).await {
         Ok(Some(suggestion)) => CommandError::No(format!("{problem}. {suggestion}")),
         _ => CommandError::No(problem),
+    }
+}
+
+/// Warns if a command takes a name as a key that does not exist, while a folder has this name.
+pub(in crate::cli) async fn hint_at_folder(client: &Client, target: &Target) {
+    let exists = async |target: &Target| {
+        let request = RangeRequest { limit: 1, keys_only: true, serializable: true, ..target.request() };
+        let response = timeout(HINT_WAIT_MAX, client.call::<RangeResponse>("/v3/kv/range", &request)).await;
+        matches!(response, Ok(Ok(response)) if !response.kvs.is_empty())
+    };
+    if !target.is_folder() && exists(&Target::folder(target.name())).await && !exists(target).await {
+        let name = shown(target.name());
+        warn(format!("{name} stands for one key, which does not exist. For the folder, write {name}/"));
     }
 }
 

@@ -24,9 +24,10 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-pub(super) use self::del::confirm;
 use self::undo::{diff, export, import, revert};
 pub(super) use self::{
+    del::confirm,
+    missing::hint_at_folder,
     pages::Pages,
     target::Target,
     text::{columns, shown, write_json, write_name, write_object},

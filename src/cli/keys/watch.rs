@@ -17,6 +17,7 @@ use tokio::{io::Interest, net::unix::pipe};
 use super::{
     changes::{write_change, write_change_json, write_decoded_change},
     decode::DecodeFlags,
+    missing::hint_at_folder,
     moment::Since,
     pages::Pages,
     stamps::{Stamp, Stamps},
@@ -61,6 +62,7 @@ pub(in crate::cli) struct WatchFlags {
 
 pub(super) async fn run(client: Client, flags: &WatchFlags) -> Result<(), CommandError> {
     let target = Target::new(&flags.name);
+    hint_at_folder(&client, &target).await;
     let since = match &flags.since {
         Some(since) => Some(since.revision(&client).await?),
         None if flags.initial => Some(report_current(&client, flags, &target).await?),

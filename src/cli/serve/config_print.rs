@@ -12,7 +12,7 @@ use super::{
     config_sources::{MergedFlags, NOT_SET, Origin, Setting, TABLE_HEAD},
     flags::ServeFlags,
 };
-use crate::cli::output::{self, EXIT_USAGE};
+use crate::cli::output::{self, EXIT_USAGE, warn};
 
 /// Show the configuration.
 #[derive(Debug, Subcommand)]
@@ -44,7 +44,7 @@ pub(in crate::cli) fn run(flags: &PrintFlags, merged: &MergedFlags) -> ExitCode 
             [setting.name.clone(), value.to_owned(), setting.origin.to_string()]
         };
         output::print(&output::table(TABLE_HEAD, merged.settings.iter().map(row)));
-        merged.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+        merged.warnings.iter().for_each(warn);
     }
     match merged.to_settings(&flags.serve) {
         Ok(_) => ExitCode::SUCCESS,

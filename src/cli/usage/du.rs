@@ -8,12 +8,12 @@ use serde_json::json;
 
 use super::{
     member::{NamedSize, StoredSize, explained},
-    text::{folder_of, name_cell, table},
+    text::{folder_of, name_cell, table, visible},
 };
 use crate::{
     cli::{
         client::{Client, ClientFlags, CommandError, query_value},
-        keys::{Target, shown, write_json},
+        keys::{Target, write_json},
         output::{bytes, percent, write},
     },
     proto::etcdserverpb::RangeRequest,
@@ -69,7 +69,7 @@ pub(super) async fn run(client: &Client, flags: &DuFlags) -> Result<(), CommandE
 
 async fn read(client: &Client, flags: &DuFlags, folder: &[u8]) -> Result<FolderUsage, CommandError> {
     let stale = if flags.stale { "&stale" } else { "" };
-    let path = format!("/kv/{}?usage&limit={}{stale}", query_value(folder), flags.limit.max(READ_CHILDREN_MIN));
+    let path = format!("/kv?prefix={}&usage&limit={}{stale}", query_value(folder), flags.limit.max(READ_CHILDREN_MIN));
     client.get_json(&path).await.map_err(|error| explained("du", error))
 }
 
@@ -113,8 +113,8 @@ async fn empty_folder(client: &Client, folder: &[u8]) -> CommandError {
     let request = RangeRequest { keys_only: true, ..Target::of(key).request() };
     let is_key = !Target::of(key).is_folder() && client.range(&request).await.is_ok_and(|found| !found.kvs.is_empty());
     CommandError::No(match is_key {
-        true => format!("{0} is a key, not a folder. To see its size, run: revgate ls -l {0}", shown(key)),
-        false => format!("{} has no keys and no history. To see all folders, run: revgate du", shown(folder)),
+        true => format!("{0} is a key, not a folder. To see its size, run: revgate ls -l {0}", visible(key)),
+        false => format!("{} has no keys and no history. To see all folders, run: revgate du", visible(folder)),
     })
 }
 

@@ -5,6 +5,7 @@ mod member;
 mod quota;
 mod text;
 mod top;
+mod writers;
 
 use std::process::ExitCode;
 

@@ -10,12 +10,12 @@ use serde_json::{Value, json};
 
 use super::{
     member::{NamedSize, StoredSize, explained, name_bytes},
-    text::name_cell,
+    text::{name_cell, visible},
 };
 use crate::{
     cli::{
         client::{Client, ClientError, ClientFlags, CommandError, only_one, query_value},
-        keys::{columns, shown, write_json},
+        keys::{columns, write_json},
         output::{self, percent, write, write_error},
     },
     input::parse_bytes,
@@ -119,8 +119,9 @@ struct QuotaReport {
     limits: QuotaLimits,
     /// Size of the prefix or, with `each_child`, of the fullest child.
     used: Option<NamedSize>,
-    #[serde(default)]
-    violations: u64,
+    /// `None` for a tenant, which sees only its own child.
+    violations: Option<u64>,
+    complete: Option<bool>,
 }
 
 pub(super) async fn run(client: &Client, flags: &QuotaFlags) -> Result<(), CommandError> {
@@ -148,18 +149,27 @@ fn parse_rate(text: &str) -> Result<WriteRate, String> {
     }
 }
 
-fn path(prefix: &[u8]) -> String {
-    format!("/quota/{}", query_value(prefix))
+/// Sends a request for a prefix. The prefix is a parameter, because proxies merge the slashes of a path.
+async fn for_prefix<T>(prefix: &[u8], send: impl AsyncFn(&str) -> Result<T, ClientError>) -> Result<T, ClientError> {
+    match send(&format!("/quota?prefix={}", query_value(prefix))).await {
+        // A member of feature level 7 knows only the path.
+        Err(ClientError::Refused { status, message }) if status == 405 || message.contains("parameter 'prefix'") => {
+            send(&format!("/quota/{}?", query_value(prefix))).await
+        }
+        result => result,
+    }
 }
 
 async fn set(client: &Client, flags: &SetFlags, is_json: bool) -> Result<(), CommandError> {
     let prefix = flags.prefix.as_bytes();
     let is_folder = prefix.last().is_none_or(|last| *last == b'/');
     if flags.each_child && !is_folder {
-        return Err(CommandError::Failed(format!("--each-child needs a folder: write {}/", shown(prefix))));
+        return Err(CommandError::Failed(format!("--each-child needs a folder: write {}/", visible(prefix))));
     }
     let limits = flags.limits()?;
-    let response = client.send_json(Method::PUT, &path(prefix), json!(limits).to_string().into()).await;
+    let response =
+        for_prefix(prefix, async |path| client.send_json(Method::PUT, path, json!(limits).to_string().into()).await)
+            .await;
     let response: Value = response.map_err(|error| explained("quota", error))?;
     let quota = QuotaReport::deserialize(&response).map_err(ClientError::from)?;
     if is_json { write_json(&response) } else { write(confirmation(prefix, &limits).as_bytes()) }?;
@@ -167,7 +177,7 @@ async fn set(client: &Client, flags: &SetFlags, is_json: bool) -> Result<(), Com
         write_error(&format!("warning: {excess}\n"))?;
     }
     if !is_folder && let Some(sibling) = read_sibling(client, prefix).await {
-        let (prefix, sibling) = (shown(prefix), name_cell(&sibling));
+        let (prefix, sibling) = (visible(prefix), name_cell(&sibling));
         write_error(&format!(
             "warning: the quota also covers {sibling}, because {prefix} does not end in a slash. To limit only the \
              folder, set a quota for {prefix}/ and run: revgate quota rm {prefix}\n"
@@ -208,7 +218,7 @@ fn key_count(count: u64) -> String {
 }
 
 fn prefix_name(prefix: &[u8]) -> String {
-    if prefix.is_empty() { "(all keys)".to_owned() } else { shown(prefix) }
+    if prefix.is_empty() { "(all keys)".to_owned() } else { visible(prefix) }
 }
 
 fn confirmation(prefix: &[u8], limits: &QuotaLimits) -> String {
@@ -252,8 +262,9 @@ async fn read(client: &Client, prefix: &[u8], is_stale: bool) -> Result<Vec<Valu
     struct QuotaList {
         quotas: Vec<Value>,
     }
-    let path = path(prefix) + if is_stale { "?stale" } else { "" };
-    let list: QuotaList = client.get_json(&path).await.map_err(|error| explained("quota", error))?;
+    let stale = if is_stale { "&stale" } else { "" };
+    let list = for_prefix(prefix, async |path| client.get_json(&format!("{path}{stale}")).await).await;
+    let list: QuotaList = list.map_err(|error| explained("quota", error))?;
     Ok(list.quotas)
 }
 
@@ -280,14 +291,19 @@ impl QuotaReport {
         let mut mode = if self.limits.report_only { "report only" } else { "enforced" }.to_owned();
         if self.limits.each_child {
             mode += ", each child";
-            mode.extend(self.used.iter().map(|used| format!(", fullest: {}", name_cell(&used.name()))));
+            let which = match (self.violations, self.complete) {
+                (None, _) => "yours",
+                (_, Some(false)) => "fullest of the first children",
+                _ => "fullest",
+            };
+            mode.extend(self.used.iter().map(|used| format!(", {which}: {}", name_cell(&used.name()))));
         }
         [
             prefix_name(&self.prefix()),
             use_of_limit(size.keys, self.limits.keys, |count| count.to_string()),
             use_of_limit(size.bytes, self.limits.bytes, output::bytes),
             if rates.is_empty() { "-".to_owned() } else { rates },
-            self.violations.to_string(),
+            self.violations.map_or("-".to_owned(), |count| count.to_string()),
             mode,
         ]
     }
@@ -302,14 +318,14 @@ fn use_of_limit(used: u64, limit: Option<u64>, text: fn(u64) -> String) -> Strin
 }
 
 async fn remove(client: &Client, prefix: &[u8], is_json: bool) -> Result<(), CommandError> {
-    match client.send_json::<Value>(Method::DELETE, &path(prefix), Bytes::new()).await {
+    match for_prefix(prefix, async |path| client.send_json::<Value>(Method::DELETE, path, Bytes::new()).await).await {
         Ok(response) if is_json => Ok(write_json(&response)?),
         Ok(_) => Ok(write(format!("Removed the quota of {}.\n", prefix_name(prefix)).as_bytes())?),
         // A member without quotas responds with the same status, but also fails to list them.
         Err(ClientError::Refused { status: 404, .. }) => {
             let quotas = read(client, prefix, false).await?;
             let advice = match quotas.first().and_then(|quota| QuotaReport::deserialize(quota).ok()) {
-                Some(similar) => format!("Did you mean {}?", shown(&similar.prefix())),
+                Some(similar) => format!("Did you mean {}?", visible(&similar.prefix())),
                 None => "To see all quotas, run: revgate quota ls".to_owned(),
             };
             Err(CommandError::No(format!("{} has no quota. {advice}", prefix_name(prefix))))

@@ -2,7 +2,7 @@
 
 use std::{array, ffi::OsStr, ops::Range, os::unix::ffi::OsStrExt as _};
 
-use crate::cli::{keys::shown, output};
+use crate::cli::{keys::shown, output, output::terminal};
 
 /// Length above which a name in a table is cut, in bytes.
 const NAME_BYTES_MAX: usize = 120;
@@ -16,9 +16,14 @@ pub(super) fn folder_of(argument: Option<&OsStr>) -> Vec<u8> {
     folder
 }
 
+/// Returns a name without characters that reorder a line. Reports often reach a terminal through a pager.
+pub(super) fn visible(name: &[u8]) -> String {
+    terminal::line(&shown(name))
+}
+
 /// Returns a name for a cell of a table. A very long name is cut, because it would widen every row.
 pub(super) fn name_cell(name: &[u8]) -> String {
-    if name.len() > NAME_BYTES_MAX { output::key(name) } else { shown(name) }
+    if name.len() > NAME_BYTES_MAX { terminal::line(&output::key(name)) } else { visible(name) }
 }
 
 /// Formats a table with a heading. The columns in `numbers` are right-aligned.

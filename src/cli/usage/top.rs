@@ -15,14 +15,16 @@ use serde_json::json;
 use super::{
     member::{StoredSize, explained},
     text::{folder_of, name_cell, table},
+    writers::{self, WINDOW_SECS, WriterRates},
 };
 use crate::{
     cli::{
         client::{Client, ClientError, ClientFlags, CommandError},
         keys::{Target, write_json},
-        output::{bytes, percent, redraw, write},
+        output::{bytes, percent, redraw, warn, write},
     },
     kubernetes::{DecodeOptions, Decoded, decode, last_manager},
+    usage::{Scope, name_text},
 };
 
 /// Time between two screens. The member samples the sizes at the same interval.
@@ -64,19 +66,6 @@ struct StoreActivity {
     prefixes: Vec<PrefixGrowth>,
 }
 
-/// Writes of one user to one prefix. The row without a prefix is the sum of the writers that are not listed.
-#[derive(Debug, Deserialize, Serialize)]
-struct WriterRates {
-    prefix: Option<String>,
-    user: Option<String>,
-    writes_per_second: f64,
-    bytes_per_second: f64,
-    last_key: Option<String>,
-    /// Program that wrote the last key, if its value is an object of Kubernetes. This command adds the field.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    last_manager: Option<String>,
-}
-
 #[derive(Debug, Deserialize, Serialize)]
 struct PrefixGrowth {
     prefix: String,
@@ -96,7 +85,7 @@ struct WriteSum<'a> {
 pub(super) async fn run(client: Client, flags: &TopFlags) -> Result<(), CommandError> {
     // The command must also work without a quorum.
     let client = client.with_stale_reads(true);
-    let folder = crate::usage::name_text(&folder_of(flags.prefix.as_deref()));
+    let folder = folder_of(flags.prefix.as_deref());
     let activity = read(&client, &folder).await.map_err(|error| explained("top", error))?;
     if flags.json {
         return Ok(write_json(&json!(activity))?);
@@ -119,12 +108,26 @@ pub(super) async fn run(client: Client, flags: &TopFlags) -> Result<(), CommandE
     }
 }
 
-/// Reads the activity of the prefixes that overlap a folder.
-async fn read(client: &Client, folder: &str) -> Result<StoreActivity, ClientError> {
+/// Reads the activity of a folder.
+async fn read(client: &Client, folder: &[u8]) -> Result<StoreActivity, ClientError> {
     let mut activity: StoreActivity = client.get_json("/debug/usage").await?;
-    let overlaps = |prefix: &str| prefix.starts_with(folder) || (!prefix.is_empty() && folder.starts_with(prefix));
+    let name = name_text(folder);
+    let overlaps = |prefix: &str| prefix.starts_with(&name) || (!prefix.is_empty() && name.starts_with(prefix));
     activity.writers.retain(|writer| overlaps(writer.prefix.as_deref().unwrap_or_default()));
     activity.prefixes.retain(|growth| overlaps(&growth.prefix));
+    if let Scope::Prefix(group) = Scope::top_level(folder)
+        && group != folder
+    {
+        match writers::read(client, folder).await {
+            Ok(writers) => {
+                activity = StoreActivity { window_seconds: WINDOW_SECS, writers, prefixes: Vec::new(), ..activity }
+            }
+            Err(error) => warn(format!(
+                "showing all of {}, because the history of {name} cannot be read: {error}",
+                name_text(group)
+            )),
+        }
+    }
     let first = activity.writers.iter().take(DECODED_KEYS_MAX);
     let managers = join_all(first.map(|writer| read_manager(client, writer.last_key.as_deref()))).await;
     for (writer, manager) in activity.writers.iter_mut().zip(managers) {

@@ -20,6 +20,12 @@ const HISTORY_HORIZON_SECS: f64 = 600.0;
 /// Largest assumed ratio of the size in the file to that of names and values.
 const OVERHEAD_MAX: f64 = 8.0;
 
+/// Growth between two samples belongs to a batch if its rate would fill the store in this time, in seconds.
+const BATCH_HORIZON_SECS: f64 = 6.0 * 3_600.0;
+/// Time for which a first batch waits for a second one.
+const BATCH_PAUSE_MAX: Duration = Duration::from_secs(2 * 3_600);
+const BATCHES_KEPT: usize = 4;
+
 /// The sizes of the store at one time.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sample {
@@ -59,6 +65,43 @@ pub(super) struct Growth {
     /// Time of the last compaction, or of the first sample.
     compacted_at: Duration,
     growing_since: Option<Duration>,
+    batches: Batches,
+}
+
+/// The recent batches of a writer that pauses. Its rate follows from whole periods, and holds during a pause.
+#[derive(Debug, Default)]
+struct Batches {
+    /// The sample before each batch.
+    starts: VecDeque<Sample>,
+    grown_at: Duration,
+}
+
+impl Batches {
+    fn add(&mut self, previous: &Sample, now: &Sample, quota_bytes: Option<u64>) {
+        let periods = self.starts.iter().zip(self.starts.iter().skip(1)).map(|(start, next)| next.at - start.at);
+        let pause_max = periods.max().map_or(BATCH_PAUSE_MAX, |period| period * 3 / 2 + SPAN_MIN);
+        if self.starts.front().is_some_and(|first| now.total.stored_bytes() <= first.total.stored_bytes()) {
+            self.starts.clear();
+        } else if now.at > self.grown_at + pause_max.min(BATCH_PAUSE_MAX) {
+            // The last batch may be the first of a longer period.
+            let kept = usize::from(now.at <= self.grown_at + BATCH_PAUSE_MAX);
+            self.starts.drain(..self.starts.len().saturating_sub(kept));
+        }
+        let is_fast = |before: u64, after: u64, limit: u64| {
+            let free_bytes = limit.saturating_sub(after).max(limit / 20);
+            after.saturating_sub(before) as f64 * BATCH_HORIZON_SECS
+                > free_bytes as f64 * (now.at - previous.at).as_secs_f64()
+        };
+        let fills_quota =
+            quota_bytes.is_some_and(|quota| is_fast(previous.total.stored_bytes(), now.total.stored_bytes(), quota));
+        if fills_quota || is_fast(previous.key_memory.0, now.key_memory.0, now.key_memory.1) {
+            if self.starts.is_empty() || previous.at >= self.grown_at + SPAN_MIN {
+                self.starts.push_back(previous.clone());
+                self.starts.drain(..self.starts.len().saturating_sub(BATCHES_KEPT));
+            }
+            self.grown_at = now.at;
+        }
+    }
 }
 
 impl Growth {
@@ -73,21 +116,37 @@ impl Growth {
         while self.samples.get(1).is_some_and(|second| second.at + WINDOW <= sample.at) {
             self.samples.pop_front();
         }
-        let mut forecast = self.forecast(&sample, quota_bytes);
+        if let Some(previous) = self.samples.back() {
+            self.batches.add(previous, &sample, quota_bytes);
+        }
+        let mut forecast = self.forecast((&self.samples, &sample), &sample, quota_bytes);
+        if let Some((first, last)) = self.batches.starts.front().zip(self.batches.starts.back()) {
+            let of_batches = self.forecast((&self.batches.starts, last), &sample, quota_bytes);
+            if of_batches.full_in_secs.unwrap_or(u64::MAX) < forecast.full_in_secs.unwrap_or(u64::MAX) {
+                forecast = of_batches;
+                self.growing_since = self.growing_since.into_iter().chain([first.at]).min();
+            }
+        }
         self.growing_since = forecast.growing.as_ref().and(self.growing_since.or(Some(sample.at)));
         forecast.growing_for = self.growing_since.map_or(Duration::ZERO, |since| sample.at - since + SPAN_MIN);
         self.samples.push_back(sample);
         forecast
     }
 
-    fn forecast(&self, now: &Sample, quota_bytes: Option<u64>) -> Forecast {
-        let old_enough = || self.samples.iter().filter(|sample| sample.at + SPAN_MIN <= now.at);
+    /// Measures the growth from the `earlier` samples to `end`, and continues it from `now` on.
+    fn forecast(
+        &self,
+        (earlier, end): (&VecDeque<Sample>, &Sample),
+        now: &Sample,
+        quota_bytes: Option<u64>,
+    ) -> Forecast {
+        let old_enough = || earlier.iter().filter(|sample| sample.at + SPAN_MIN <= end.at);
         let (oldest, uncompacted) = (old_enough().next(), old_enough().find(|sample| sample.at >= self.compacted_at));
         let rate = |group: Option<&Bytes>, with_history: bool| {
             let of = |from: Option<&Sample>, bytes: fn(Usage) -> u64| {
                 let Some(from) = from else { return 0.0 };
-                let (Some(before), Some(after)) = (from.usage_of(group), now.usage_of(group)) else { return 0.0 };
-                (bytes(after) as f64 - bytes(before) as f64) / (now.at - from.at).as_secs_f64()
+                let (Some(before), Some(after)) = (from.usage_of(group), end.usage_of(group)) else { return 0.0 };
+                (bytes(after) as f64 - bytes(before) as f64) / (end.at - from.at).as_secs_f64()
             };
             of(oldest, |usage| usage.bytes) + of(uncompacted.filter(|_| with_history), |usage| usage.history_bytes)
         };
@@ -98,17 +157,17 @@ impl Growth {
         };
         // Memory holds history too, so its growth counts from the last compaction on.
         let memory_full_in = uncompacted.and_then(|from| {
-            let grown = now.key_memory.0.checked_sub(from.key_memory.0).filter(|grown| *grown > 0)?;
+            let grown = end.key_memory.0.checked_sub(from.key_memory.0).filter(|grown| *grown > 0)?;
             Some(
                 now.key_memory.1.saturating_sub(now.key_memory.0) as f64 / grown as f64
-                    * (now.at - from.at).as_secs_f64(),
+                    * (end.at - from.at).as_secs_f64(),
             )
         });
         let with_history = now.at >= self.compacted_at + COMPACTION_AGE_MAX
             || full_in(rate(None, true)).into_iter().chain(memory_full_in).any(|secs| secs < HISTORY_HORIZON_SECS);
         let rates = Vec::from_iter(now.groups.iter().map(|(name, _)| rate(Some(name), with_history)));
         let total_rate = rate(None, with_history);
-        let has_stopped = old_enough().next_back().is_some_and(|recent| recent.total == now.total);
+        let has_stopped = old_enough().next_back().is_some_and(|recent| recent.total == end.total);
         let fastest = now.groups.iter().zip(&rates).max_by(|(_, a), (_, b)| a.total_cmp(b));
         let growing = fastest.filter(|(_, rate)| **rate > 0.0 && total_rate > 0.0 && !has_stopped);
         let growing = growing.map(|((name, _), rate)| (name.clone(), *rate));
@@ -158,6 +217,18 @@ mod tests {
         assert_eq!((forecast.growing, forecast.full_in_secs), (Some(("a/".into(), 1_000.0)), Some(9_900)));
         assert_eq!(forecast.growing_for, Duration::from_secs(100));
         assert_eq!(after(100, |secs| [secs.min(88) * 1_000, 0]).full_in_secs, None, "the growth has stopped");
+    }
+
+    #[test]
+    fn a_writer_of_batches_has_a_forecast_in_its_pauses() {
+        for (period, background) in [(14, 0), (30, 0), (120, 0), (120, 1), (900, 1)] {
+            let sizes = |secs: u64| [(secs / period).min(6) * 500_000 + secs * background, 0];
+            for secs in (2 * period..7 * period).step_by(period as usize / 7) {
+                assert!(after(secs, sizes).full_in_secs.is_some_and(|left| left <= 18 * period), "{period} {secs}");
+            }
+            assert!(after(9 * period + 60, sizes).full_in_secs.is_none_or(|left| left > 1_000_000), "{period}");
+        }
+        assert_eq!(after(230, |secs| [1 + u64::from(secs % 60 > 30) * 500_000, 0]).full_in_secs, None, "it cleans up");
     }
 
     #[test]

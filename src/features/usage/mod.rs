@@ -5,13 +5,14 @@ mod metrics;
 mod monitor;
 mod scan;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 
 pub(crate) use self::monitor::{Monitor, UsageReport, run};
-use self::scan::FolderUsage;
+use self::scan::{COMPARED_CHILDREN_MAX, FolderUsage};
 use crate::{
+    auth::KeyPermissions,
     error::ApiError,
     member::{Caller, Core, UnaryResponse, WorkKind, audit::AuditedChange},
     members::Feature,
@@ -20,8 +21,8 @@ use crate::{
     usage::{Quota, Scope, Usage},
 };
 
-/// Number of children that one list of quotas compares in all. Each further quota gets only a few.
-const COMPARED_CHILDREN_MAX: usize = 4 * scan::SCOPES_MAX;
+/// Maximum number of its own folders for which a tenant sees a quota.
+const OWN_CHILDREN_MAX: usize = 1_000;
 
 /// A quota, and how much of it is used.
 #[derive(Clone, Debug)]
@@ -30,8 +31,10 @@ pub(crate) struct QuotaStatus {
     pub(crate) quota: Quota,
     /// The prefix or its fullest child, with its usage; `None` if a quota for each child has no children.
     pub(crate) used: Option<(Bytes, Usage)>,
-    /// Number of writes beyond the quota that this member has seen.
-    pub(crate) violations: u64,
+    /// Number of writes beyond the quota that this member has seen; `None` for a tenant, because it counts others too.
+    pub(crate) violations: Option<u64>,
+    /// False if the quota has too many children to compare all.
+    pub(crate) is_complete: bool,
 }
 
 /// The service for usage and quotas. Cheap to clone.
@@ -69,13 +72,28 @@ impl UsageService {
         let (mut list, mut budget) = (Vec::new(), COMPARED_CHILDREN_MAX);
         for rule in self.core.members.quotas.list(prefix) {
             if permissions.check_read(&range_of(&rule.prefix)).is_ok() {
-                let used = scan::fullest(state, (&rule.prefix, rule.quota()), &mut budget).await;
-                let (prefix, quota, violations) = (rule.prefix.clone(), *rule.quota(), rule.violations());
-                list.push(QuotaStatus { prefix, quota, used, violations });
+                let (used, is_complete) = scan::fullest(state, (&rule.prefix, rule.quota()), &mut budget).await;
+                let (prefix, quota, violations) = (rule.prefix.clone(), *rule.quota(), Some(rule.violations()));
+                list.push(QuotaStatus { prefix, quota, used, violations, is_complete });
             }
+        }
+        for (prefix, quota, child) in self.own_children(&permissions, prefix) {
+            let usage = scan::usage_of(&state.store, &child).await;
+            list.push(QuotaStatus { prefix, quota, used: Some((child, usage)), violations: None, is_complete: true });
         }
         self.core.check_unchanged(&permissions)?;
         Ok(list)
+    }
+
+    /// Returns the quotas for each child of which a tenant may read only some children, once for each of these.
+    fn own_children(&self, permissions: &KeyPermissions, prefix: &[u8]) -> Vec<(Bytes, Quota, Bytes)> {
+        let may_read = |prefix: &[u8]| permissions.check_read(&range_of(prefix)).is_ok();
+        let keys = BTreeSet::from_iter(permissions.first_readable_keys().take(OWN_CHILDREN_MAX).chain([prefix]));
+        let children = keys.into_iter().filter(|key| key.starts_with(prefix) && may_read(key)).filter_map(|key| {
+            let rule = self.core.members.quotas.of_child(key).filter(|rule| !may_read(&rule.prefix))?;
+            Some((rule.prefix.clone(), *rule.quota(), Bytes::copy_from_slice(key)))
+        });
+        children.collect()
     }
 
     /// Sets the quota of a prefix.
@@ -87,8 +105,8 @@ impl UsageService {
     ) -> Result<UnaryResponse<QuotaStatus>, ApiError> {
         let state = self.core.enter(WorkKind::ChangeQuotas).await?;
         let changed = self.change(caller, prefix.clone(), Some(quota)).await?;
-        let used = scan::fullest(state, (&prefix, &quota), &mut { COMPARED_CHILDREN_MAX }).await;
-        Ok(changed.map(|()| QuotaStatus { prefix, quota, used, violations: 0 }))
+        let (used, is_complete) = scan::fullest(state, (&prefix, &quota), &mut { COMPARED_CHILDREN_MAX }).await;
+        Ok(changed.map(|()| QuotaStatus { prefix, quota, used, violations: Some(0), is_complete }))
     }
 
     /// Sets the quota of a prefix, or removes it for `None`. A removal fails if the prefix has no quota.

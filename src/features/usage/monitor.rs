@@ -224,7 +224,7 @@ pub(crate) async fn run(core: Core, monitor: Arc<Monitor>) {
             core.members.quotas.forget_settled(core.clock().monotonic());
         }
     };
-    tokio::join!(follow_writes, follow_sizes(&core, &monitor));
+    tokio::join!(follow_writes, follow_sizes(&core, &monitor), follow_quotas(&core, &monitor));
 }
 
 async fn follow_sizes(core: &Core, monitor: &Monitor) {
@@ -241,15 +241,28 @@ async fn follow_sizes(core: &Core, monitor: &Monitor) {
         }
         let (sample, visited) = sample(&state.store, began.elapsed(), core.quota.key_memory_bytes_max).await;
         let forecast = growth.add(sample.clone(), core.quota.bytes_max);
-        let (mut used_ratios, mut budget) = (Vec::new(), SCOPES_MAX);
-        for rule in core.members.quotas.list(b"") {
-            let fullest = scan::fullest(state, (&rule.prefix, rule.quota()), &mut budget).await;
-            used_ratios.extend(fullest.and_then(|(name, usage)| Some((name, rule.quota().used_ratio(usage)?))));
+        {
+            let sizes = &mut *monitor.sizes.lock();
+            (sizes.sample, sizes.forecast) = (sample, forecast);
+        }
+        sleep(INTERVAL.max(PAUSE_PER_SCOPE * visited as u32)).await;
+    }
+}
+
+/// Finds the fullest scopes of quotas. Many children need a long pause, which must not delay the forecast.
+async fn follow_quotas(core: &Core, monitor: &Monitor) {
+    loop {
+        let (mut used_ratios, mut budget) = (Vec::new(), scan::COMPARED_CHILDREN_MAX);
+        if let Ok(state) = core.admit(WorkKind::StaleRead) {
+            for rule in core.members.quotas.list(b"") {
+                let (fullest, _) = scan::fullest(state, (&rule.prefix, rule.quota()), &mut budget).await;
+                used_ratios.extend(fullest.and_then(|(name, usage)| Some((name, rule.quota().used_ratio(usage)?))));
+            }
         }
         used_ratios.sort_by(|(_, a), (_, b)| b.total_cmp(a));
         used_ratios.truncate(LISTED_MAX);
-        *monitor.sizes.lock() = Sizes { sample, forecast, used_ratios };
-        sleep(INTERVAL.max(PAUSE_PER_SCOPE * (visited + SCOPES_MAX - budget) as u32)).await;
+        monitor.sizes.lock().used_ratios = used_ratios;
+        sleep(INTERVAL.max(PAUSE_PER_SCOPE * (scan::COMPARED_CHILDREN_MAX - budget) as u32)).await;
     }
 }
 

@@ -13,6 +13,8 @@ use crate::{
 
 /// Maximum number of scopes in one scan.
 pub(super) const SCOPES_MAX: usize = 100_000;
+/// Number of children that one list of quotas compares in all. Each further quota gets only a few.
+pub(super) const COMPARED_CHILDREN_MAX: usize = 1_000_000;
 /// Number of scopes that are read under one lock.
 const STEP_SCOPES: usize = 250;
 /// Pause while a write transaction is in progress.
@@ -93,15 +95,15 @@ pub(super) async fn folder(store: &Store, prefix: &[u8], limit: usize) -> Folder
 }
 
 /// Returns the scope of a quota that is closest to a limit. Takes the number of compared children from `budget`, but
-/// always makes one step.
+/// always makes one step. Also returns true if all children were compared.
 pub(super) async fn fullest(
     state: &ReplicatedState,
     (prefix, quota): (&Bytes, &Quota),
     budget: &mut usize,
-) -> Option<(Bytes, Usage)> {
+) -> (Option<(Bytes, Usage)>, bool) {
     if !quota.each_child {
         *budget = budget.saturating_sub(1);
-        return Some((prefix.clone(), read(&state.store, |view| view.of(Scope::Prefix(prefix))).await));
+        return (Some((prefix.clone(), usage_of(&state.store, prefix).await)), true);
     }
     let rank = |usage: Usage| (quota.used_ratio(usage), usage.bytes);
     let mut fullest: Option<(Bytes, Usage)> = None;
@@ -112,9 +114,13 @@ pub(super) async fn fullest(
         }
     };
     let child = for_any_key(|key| Scope::resource(prefix.len(), key));
-    let scanned = scopes(&state.store, (prefix, &child), SCOPES_MAX.min(*budget), compare).await;
+    let scanned = scopes(&state.store, (prefix, &child), *budget, compare).await;
     *budget = budget.saturating_sub(scanned.visited);
-    fullest
+    (fullest, scanned.rest.is_none())
+}
+
+pub(super) async fn usage_of(store: &Store, prefix: &[u8]) -> Usage {
+    read(store, |view| view.of(Scope::Prefix(prefix))).await
 }
 
 /// Visits the scopes in the keys with a prefix, in the order of their names. Stops after about `scopes_max` of them.

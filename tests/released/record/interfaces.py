@@ -19,7 +19,8 @@ PARAMETERS = {
 
 def command_line(program, words=()):
     """Yields the lines for a command and its subcommands, from their help texts."""
-    text = subprocess.check_output([program, *words, "-h"], text=True, env={})
+    help_flag = "--help" if " ".join(words) in ("serve", "config print") else "-h"
+    text = subprocess.check_output([program, *words, help_flag], text=True, env={})
     command = " ".join(["revgate", *words])
     yield f"command {command}"
     for option in re.split(r"\n(?=  -\w|      --\w)", text)[1:]:

@@ -1,5 +1,5 @@
 // The only module that sends requests. Holds the token and the watch connection.
-import { app, redraw, reload } from "./state.js";
+import { app, base, redraw, reload } from "./state.js";
 
 /** Above this rate, the watch pauses and then skips ahead, so that the page stays responsive. */
 const WATCH_BYTES_PER_SECOND = 1e7;
@@ -28,7 +28,7 @@ export function abortReads() {
 async function send(url, init) {
 	// On plain HTTP, status 401 would otherwise open the browser's own password dialog.
 	const credentials = isSecureContext ? "same-origin" : "omit";
-	const response = await fetch(url, { ...init, credentials, cache: "no-store" }).catch(error => {
+	const response = await fetch(base + url, { ...init, credentials, cache: "no-store" }).catch(error => {
 		throw init.signal?.aborted ? error : new Error("The member did not respond.");
 	});
 	if (!init.method && response.status !== 401) {
@@ -66,7 +66,7 @@ const post = body => ({ method: "POST", body: JSON.stringify(body) });
 export function curl(url, body) {
 	const authorization = session.token && '-H "Authorization: $TOKEN" ';
 	const data = body ? ` -d '${JSON.stringify(body).replaceAll("'", "'\\''")}'` : "";
-	return `curl ${authorization}'${location.origin}${url}'${data}`;
+	return `curl ${authorization}'${location.origin}${base}${url}'${data}`;
 }
 
 /** @type {Read} */
@@ -119,16 +119,23 @@ export async function ping() {
 /** @type {Connection} */
 let connection = null;
 
+/** False while the watch of the tab is not confirmed. */
+let isWatching = true;
+
+/** Returns true if the view gets the changes of the store. */
+export const isLive = () => isWatching && !app.error;
+
 /** Makes `watch` the only watch of the tab. Resumes it if its connection was lost. @param {Watch | null} watch */
 export function follow(watch) {
 	if (connection?.watch === watch) return;
 	connection?.socket.close();
+	isWatching = !watch;
 	connection = watch && { watch, socket: connect(watch) };
 }
 
 /** @param {Watch} watch */
 function connect(watch) {
-	const url = `${location.origin.replace("http", "ws")}/v3/watch`;
+	const url = `${location.origin.replace("http", "ws")}${base}/v3/watch?require_leader`;
 	const socket = new WebSocket(url, session.token ? ["Bearer", session.token] : []);
 	if (watch.isFlooded) watch.after = Math.max(watch.after, (watch.until || app.revision) - FLOOD_BACKLOG_REVISIONS);
 	const create_request = { ...watch.request, start_revision: watch.after && watch.after + 1, fragment: true };
@@ -139,14 +146,19 @@ function connect(watch) {
 		traffic.bytes += data.length;
 		watch.isFlooded = traffic.bytes > WATCH_BYTES_PER_SECOND;
 		const { result } = JSON.parse(data);
+		isWatching = Boolean(result) && !result.canceled && !watch.isFlooded;
 		if (result) receive(watch, result);
 		if (!result || result.canceled || watch.isFlooded) socket.close();
 	};
-	socket.onclose = () => setTimeout(() => {
-		if (connection?.socket !== socket) return;
-		connection = null;
-		reload();
-	}, 1000);
+	socket.onclose = () => {
+		if (connection?.socket === socket) isWatching = false;
+		redraw();
+		setTimeout(() => {
+			if (connection?.socket !== socket) return;
+			connection = null;
+			reload();
+		}, 1000);
+	};
 	return socket;
 }
 

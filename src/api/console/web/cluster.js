@@ -2,7 +2,7 @@
 import { read } from "./api.js";
 import { duration, number, plural, size } from "./format.js";
 import { app } from "./state.js";
-import { curlButton, findingView, html, when } from "./ui.js";
+import { curlButton, findingView, html, isUnhealthy, when } from "./ui.js";
 
 const BAD_STATES = ["unreachable", "quarantined", "damaged", "no_leader", "impaired"];
 
@@ -66,7 +66,7 @@ export function view() {
 	if (!cluster || app.error) return "";
 	const { findings, leader, voters, healthy_voters, cluster_id, seen_from, following } = cluster;
 	return html`<div class="page">
-		<div class="bar"><h1 class="dot ${when(findings.length, "bad")}">${headline(cluster)}</h1>${curlButton()}</div>
+		<div class="bar"><h1 class="dot ${when(isUnhealthy(findings), "bad")}">${headline(cluster)}</h1>${curlButton()}</div>
 		<p>${healthy_voters} of ${plural(voters, "voter")} healthy · ${leader ? `leader ${leader}` : "no leader"} ·
 			cluster ${cluster_id} · seen from ${seen_from}</p>
 		${following && html`<p>${following}</p>`}

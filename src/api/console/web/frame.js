@@ -1,9 +1,9 @@
 // The header and the notices around each screen.
-import { session } from "./api.js";
+import { isLive, session } from "./api.js";
 import { label, number, toBytes } from "./format.js";
 import { promptLogout } from "./login.js";
 import { bannerView, isUnresolved, promptMoment } from "./past.js";
-import { app, canWrite, isPast, link, navigate, route } from "./state.js";
+import { app, base, canWrite, isPast, link, navigate, route } from "./state.js";
 import { button, dialog, find, html, problem, when } from "./ui.js";
 
 export const title = find("meta[name=console-title]")?.getAttribute("content") ?? "";
@@ -44,11 +44,11 @@ function tab(name) {
 const isWithoutQuorum = () => app.lacksQuorum && !app.error;
 
 const connectionView = () => app.isOnline && !isWithoutQuorum()
-	? when(!isPast(), html`<p class="dot">live</p>`)
+	? when(!isPast(), isLive() ? html`<p class="dot">live</p>` : html`<p class="dot bad">stale</p>`)
 	: html`<p class="dot bad">${isWithoutQuorum() ? "no quorum" : "offline"}</p>`;
 
 const headerView = () => html`<header .style=${`--hue: ${hue}`}>
-	<img src="/console/assets/icon.svg" alt="" width="22">
+	<img src="${base}/console/assets/icon.svg" alt="" width="22">
 	<b class=${title && "environment"}>${title || "revgate"}</b>
 	${when(app.isReadOnly, html`<i class="tag">read-only</i>`)}
 	<nav aria-label="Screens">${["Keys", "Changes", "Usage", "Leases", "Cluster", "Health", "Users"].map(tab)}</nav>

@@ -2,7 +2,7 @@
 import { read, write } from "./api.js";
 import { duration, number, plural, size } from "./format.js";
 import { app, canWrite } from "./state.js";
-import { button, curlButton, dialog, field, findingView, html, notify, spark, when } from "./ui.js";
+import { button, curlButton, dialog, field, findingView, html, isUnhealthy, notify, spark, when } from "./ui.js";
 
 /** The stages of a write, each with the codes of the findings that concern it. */
 const STAGES = [
@@ -97,7 +97,7 @@ export function view() {
 	if (!report || app.error) return "";
 	const { verdict, findings, member, is_leader, cluster: { following } } = report;
 	return html`<div class="page">
-		<div class="bar"><h1 class="dot ${when(findings.length, "bad")}">${verdict}</h1>${curlButton()}</div>
+		<div class="bar"><h1 class="dot ${when(isUnhealthy(findings), "bad")}">${verdict}</h1>${curlButton()}</div>
 		<p>member ${member.name} · up ${duration(member.uptime_seconds)} · ${member.version} ·
 			${is_leader ? "leader" : "not the leader"}</p>
 		${following && html`<p>${following}</p>`}

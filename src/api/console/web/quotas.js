@@ -37,11 +37,7 @@ function exactSize(bytes) {
 }
 
 /** @param {Bytes} prefix */
-function quotaUrl(prefix) {
-	// A browser would resolve such a path, and change the quota of another prefix.
-	if (/(^|\/)\.\.?(\/|$)/.test(prefix)) throw new Error('Use "revgate quota" for a prefix with the folder . or ..');
-	return `/quota/${toUrl(prefix)}`;
-}
+const quotaUrl = prefix => `/quota?prefix=${toUrl(prefix)}`;
 
 /** @param {Bytes} prefix */
 const nameOf = prefix => label(prefix) || "the store";

@@ -2,11 +2,14 @@
 import { toQuery, toUrl } from "./format.js";
 import { fitsPath, folderOf } from "./tree.js";
 
+/** The path below which a proxy serves the member, without a final slash. */
+export const base = new URL(import.meta.url).pathname.match(/^(.*)\/console\/assets\//)?.[1] ?? "";
+
 /** @type {ParseUrl} */
 export function parseUrl({ pathname, search }) {
 	// Unlike URLSearchParams, `unescape` keeps bytes that are not UTF-8.
 	const query = Object.fromEntries(search.slice(1).split("&").map(pair => pair.split(/=(.*)/).map(unescape)));
-	const [, , screen, ...segments] = unescape(pathname).split("/");
+	const [, , screen, ...segments] = unescape(pathname.slice(base.length)).split("/");
 	const path = segments.join("/");
 	const key = query.key ?? (path.endsWith("/") ? "" : path);
 	const [revision, version, since, until] = [query.revision, query.version, query.since, query.until]
@@ -26,7 +29,7 @@ export function formatUrl({ screen, folder = "", key = "", mode = "", ...rest })
 	const path = fitsPath(key || folder, !key) ? key || folder : "";
 	const names = { key: key !== path && key, prefix: folder !== folderOf(path) && (folder || true) };
 	if (rest.at) rest.revision = 0;
-	return `/console/${screen}/${toUrl(path)}${toQuery({ ...names, [mode]: mode !== "", ...rest })}`;
+	return `${base}/console/${screen}/${toUrl(path)}${toQuery({ ...names, [mode]: mode !== "", ...rest })}`;
 }
 
 export const route = parseUrl({ pathname: "", search: "" });

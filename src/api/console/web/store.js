@@ -48,7 +48,7 @@ export const readLatest = key =>
 
 /** Returns the times and authors of a folder's changes by revision. May end before `last`. @type {ReadStamps} */
 export async function readStamps(folder, first, last) {
-	const url = keyUrl(folder, { watch: true, since: String(first - 1), values: "false" }, true);
+	const url = keyUrl(folder, { watch: true, stale: true, since: String(first - 1), values: "false" }, true);
 	const events = await readLines(url, ({ revision }, count) => revision >= last || count === STAMP_EVENTS_MAX);
 	return new Map(events.filter(event => ["put", "delete"].includes(event.type))
 		.map(({ revision, time, user }) => [revision, { time, user }]));

@@ -18,8 +18,9 @@ export function prefixEnd(prefix) {
 /** Returns a range for requests to /v3, by default that of a prefix. @param {Bytes} start */
 export const range = (start, end = prefixEnd(start)) => ({ key: btoa(start || "\0"), range_end: btoa(end) });
 
-/** Returns true if a name survives in a URL path. @type {FitsPath} */
-export const fitsPath = (name, isFolder) => isFolder === (folderOf(name) === name) && !/(^|\/)\.\.?(\/|$)/.test(name);
+/** Returns true if a name survives in a URL path. Proxies merge slashes. @type {FitsPath} */
+export const fitsPath = (name, isFolder) => isFolder === (folderOf(name) === name)
+	&& !/(^|\/)(\/|\.\.?(\/|$))/.test(name);
 
 /** @type {Covers} */
 export const covers = ({ start, end }, key) => end ? start <= key && (end === "\0" || key < end) : start === key;

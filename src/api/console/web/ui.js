@@ -82,6 +82,9 @@ export const empty = (title, text, action) => html`<div class="empty"><h2>${titl
 /** @param {unknown} content */
 export const code = content => html`<pre tabindex="0">${content}</pre>`;
 
+/** A quota that refuses a tenant does its job. @param {Finding[]} findings */
+export const isUnhealthy = findings => findings.some(({ code }) => code !== "quota_exceeded");
+
 /** @param {Finding} finding */
 export const findingView = ({ severity, sentence, evidence, advice }) => html`<section class="card tile">
 	<h2><i class="tag ${severity === "critical" ? "delete" : "caution"}">${severity}</i> ${sentence}</h2>

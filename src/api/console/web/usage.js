@@ -19,7 +19,7 @@ const [MAP_HEIGHT, MAP_WIDTH_MAX] = [300, 1112];
 const WARNING_SECONDS = 6 * 3600;
 
 await new Promise((onload, onerror) => document.head.append(Object.assign(document.createElement("link"),
-	{ rel: "stylesheet", href: "/console/assets/usage.css", onload, onerror })));
+	{ rel: "stylesheet", href: new URL("usage.css", import.meta.url), onload, onerror })));
 
 export const isPolled = true;
 /** @type {UsageData | undefined} */

@@ -83,7 +83,7 @@ pub(super) fn make(texts: &Texts) -> Made<'_> {
     let document = json!({
         "openapi": "3.1.0",
         "info": info(frame),
-        "servers": [{"url": "/", "description": "The member that served this document."}],
+        "servers": [{"url": ".", "description": "The member that served this document."}],
         "security": [{}, {"token": []}, {"certificate": []}],
         "tags": tags(frame, &routes),
         "paths": paths,

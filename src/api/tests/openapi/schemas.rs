@@ -99,12 +99,13 @@ impl<'t> Schemas<'t> {
             "properties": properties,
             "additionalProperties": direction == Direction::Request,
         });
-        let oneofs: Vec<Value> = message
-            .oneofs()
-            .flat_map(|oneof| oneof.fields().map(|field| json!({"required": [field.name()]})).collect::<Vec<_>>())
-            .collect();
-        if !oneofs.is_empty() {
-            schema["oneOf"] = oneofs.into();
+        // Generators take a `oneOf` without types for a union of unknown values.
+        for oneof in message.oneofs() {
+            let names = Vec::from_iter(oneof.fields().map(|field| field.name().to_owned()));
+            for name in &names {
+                let others = names.iter().filter(|other| *other != name).map(|other| (other.clone(), json!(false)));
+                schema["dependentSchemas"][name] = json!({"properties": Map::from_iter(others)});
+            }
         }
         schema
     }

@@ -8,7 +8,7 @@ use super::{comparison::Source, file, restore::RestoreFlags};
 use crate::{
     cli::{
         client::{Client, ClientFlags, CommandError},
-        keys::target::Target,
+        keys::{missing::hint_at_folder, target::Target},
     },
     input::text,
 };
@@ -41,6 +41,7 @@ pub(in crate::cli::keys) async fn run(client: Client, flags: &ImportFlags) -> Re
     let target = Target::new(&flags.name);
     let is_stdin = flags.file.as_os_str() == "-";
     flags.restore.check(&target, is_stdin)?;
+    hint_at_folder(&client, &target).await;
     let (name, text) = match is_stdin {
         true => ("standard input".to_owned(), text::read(io::stdin().lock(), FILE_BYTES_MAX)),
         false => (flags.file.display().to_string(), text::read_file(&flags.file, FILE_BYTES_MAX)),

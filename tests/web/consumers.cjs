@@ -1,0 +1,26 @@
+// Runs examples/mirror.mjs in Chromium and in Node.js for each URL, and prints the states: consumers.cjs MODULE URL...
+const { chromium } = require("playwright-core");
+
+async function consume([module, url, name]) {
+  const { mirror } = await import(module);
+  const login = () => ({ name: "alice", password: "secret" });
+  for await (const { keys, revision, stale } of mirror(url, "/app/", { login })) {
+    globalThis.report(JSON.stringify([`${name} ${url}`, Object.fromEntries(keys), revision, stale]));
+  }
+}
+
+async function main([path, ...urls]) {
+  globalThis.report = console.log;
+  const browser = await chromium.launch({ executablePath: "/usr/bin/chromium" });
+  process.stdin.on("end", () => process.exit()).resume();
+  for (const url of urls) {
+    const page = await browser.newPage();
+    await page.exposeFunction("report", console.log);
+    await page.route("**/mirror.mjs", (route) => route.fulfill({ path }));
+    await page.goto(`${url}/livez`);
+    page.evaluate(consume, ["/mirror.mjs", url, "Chromium"]);
+    consume([path, url, "Node.js"]);
+  }
+}
+
+main(process.argv.slice(2));
