@@ -56,7 +56,7 @@ def test_commands_hint_at_a_missing_slash_and_escape_names(start):
     store = start()
     store.put("app/%E2%80%AE/a")
     cli(store.url, "role add r")
-    for line in ("del -r app", "log app", "diff app --revision 1", "role grant r read app"):
+    for line in ("del -r app", "log app", "role grant r read app"):
         assert "write app/" in cli(store.url, line).stderr, line
     assert cli(store.url, "del other").stderr == ""
     for line in ("du app", "quota set app/\u202e/ --keys 0", "quota ls", "quota rm app/\u202e/"):

@@ -17,7 +17,6 @@ use crate::{
         client::{Client, ClientFlags, CommandError},
         keys::{
             decode::{DecodeFlags, Readable},
-            missing::hint_at_folder,
             target::Target,
             text::{changed_lines, shown, write_object},
         },
@@ -54,7 +53,6 @@ pub(in crate::cli) struct DiffFlags {
 
 pub(in crate::cli::keys) async fn run(client: Client, flags: &DiffFlags) -> Result<(), CommandError> {
     let target = Target::new(&flags.name);
-    hint_at_folder(&client, &target).await;
     let past = flags.past.read(&client, std::slice::from_ref(&target)).await?;
     let mut comparison = Comparison::new(&client, &target, past.source(&target), 0);
     while let Some(difference) = comparison.next().await? {

@@ -7,7 +7,7 @@ use clap::{ArgGroup, Args};
 use super::{past::PastFlags, restore::RestoreFlags};
 use crate::cli::{
     client::{Client, ClientFlags, CommandError},
-    keys::{missing::hint_at_folder, target::Target},
+    keys::target::Target,
 };
 
 /// Flags of `revgate revert`.
@@ -32,7 +32,6 @@ pub(in crate::cli::keys) async fn run(client: Client, flags: &RevertFlags) -> Re
     let mut targets: Vec<Target> = Vec::new();
     for target in flags.names.iter().map(|name| Target::new(name)) {
         flags.restore.check(&target, false)?;
-        hint_at_folder(&client, &target).await;
         // A key in two plans would conflict with itself.
         if !targets.iter().any(|outer| outer.contains(target.name())) {
             targets.retain(|inner| !target.contains(inner.name()));
