@@ -11,19 +11,19 @@ groups:
             rate(grpc_server_handled_total{job=~".*revgate.*"}[5m])
           )
       - record: instance:revgate_requests:rate5m
-        expr: sum by (job, namespace, instance) (instance_code:revgate_requests:rate5m)
+        expr: sum by (job, namespace, instance) (instance_code:revgate_requests:rate5m{job=~".*revgate.*"})
       # Share of calls with a server error, with the same codes as in etcd's alerts. 0 if there were no errors.
       - record: instance:revgate_requests_failed:ratio_rate5m
         expr: |
           (
             sum by (job, namespace, instance) (
-              instance_code:revgate_requests:rate5m{grpc_code=~"Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}
+              instance_code:revgate_requests:rate5m{job=~".*revgate.*", grpc_code=~"Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}
             )
               or
-            0 * instance:revgate_requests:rate5m
+            0 * instance:revgate_requests:rate5m{job=~".*revgate.*"}
           )
             /
-          (instance:revgate_requests:rate5m > 0)
+          (instance:revgate_requests:rate5m{job=~".*revgate.*"} > 0)
       # Excludes calls that wait for other clients or process the whole file, because their duration says nothing about the server.
       - record: instance_type:etcd_server_request_duration_seconds:p99_rate5m
         expr: |

@@ -11,7 +11,7 @@ export REVGATE PYTHONDONTWRITEBYTECODE=1
 opens_watch() {
     python3 tests/docs/block.py docs/http-api.md Watches js | sed "s/localhost:2379/127.0.0.1:$PORT/g" >"$WORK/example.js"
     # The example runs until the server stops.
-    grep -q 'created: true' < <(timeout 30 node --experimental-websocket "$WORK/example.js")
+    grep -q 'created: true' < <(timeout 30 node --experimental-websocket "$WORK/example.js" 2>"$WORK/example.log")
 }
 parses_as_javascript() { python3 tests/docs/block.py "$@" js | node --check -; }
 

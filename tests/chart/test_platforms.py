@@ -27,15 +27,18 @@ def test_members_reach_dns_pods_on_both_ports():
     assert allowed == {(53, "UDP"), (53, "TCP"), (5353, "UDP"), (5353, "TCP")}
 
 
-@pytest.mark.parametrize("values, client, headless", [
-    ([], "tcp", "tcp"),
-    ([SECRET_TLS], "https", "https"),
-    ([{"ingress": ROUTES["ingress"]}], None, "tcp"),
-    ([{"httpRoute": ROUTES["httpRoute"]}], None, "tcp"),
-    ([ROUTES, SECRET_TLS], "https", "https"),
-    ([{"service": {"appProtocol": ""}}], None, "tcp"),
-    ([ROUTES, {"service": {"appProtocol": "kubernetes.io/ws"}}], "kubernetes.io/ws", "tcp"),
-])
+@pytest.mark.parametrize(
+    "values, client, headless",
+    [
+        ([], "tcp", "tcp"),
+        ([SECRET_TLS], "https", "https"),
+        ([{"ingress": ROUTES["ingress"]}], None, "tcp"),
+        ([{"httpRoute": ROUTES["httpRoute"]}], None, "tcp"),
+        ([ROUTES, SECRET_TLS], "https", "https"),
+        ([{"service": {"appProtocol": ""}}], None, "tcp"),
+        ([ROUTES, {"service": {"appProtocol": "kubernetes.io/ws"}}], "kubernetes.io/ws", "tcp"),
+    ],
+)
 def test_services_do_not_limit_the_client_port_to_one_version_of_http(values, client, headless):
     rendered = objects(*values)
     ports = [find(rendered, "Service", name)["spec"]["ports"][0] for name in (FULLNAME, f"{FULLNAME}-headless")]
@@ -52,9 +55,14 @@ def accounts(rendered):
     return [each["metadata"] for each in rendered if each["kind"] == "ServiceAccount"]
 
 
-@pytest.mark.parametrize("account, name", [
-    ({}, FULLNAME), ({"name": "mine"}, "mine"), ({"create": False, "name": "mine"}, "mine"),
-])
+@pytest.mark.parametrize(
+    "account, name",
+    [
+        ({}, FULLNAME),
+        ({"name": "mine"}, "mine"),
+        ({"create": False, "name": "mine"}, "mine"),
+    ],
+)
 def test_all_pods_use_one_service_account_and_get_no_variables_of_services(offline_chart, account, name):
     rendered = objects(S3, AUTH, RESTORE, {"serviceAccount": account}, chart=offline_chart)
     found = {pod: (spec.get("serviceAccountName"), spec["enableServiceLinks"]) for pod, spec in pods(rendered)}
@@ -77,39 +85,53 @@ def test_the_service_account_exists_during_the_restore_and_then_makes_way(offlin
     assert temporary["labels"]["app.kubernetes.io/managed-by"] == "Helm"
 
 
-@pytest.mark.parametrize("kubernetes, values, seconds", [
-    ("1.30.0", {}, 5),
-    ("1.30.2-eks-1552ad0", {}, 5),
-    ("1.29.9", {}, None),
-    ("1.29.9", {"shutdownDelaySeconds": 0}, None),
-    ("1.37.0", {"shutdownDelaySeconds": 0}, None),
-    ("1.37.0", {"shutdownDelaySeconds": 49}, 49),
-    # Earlier charts accepted these grace periods.
-    ("1.37.0", {"terminationGracePeriodSeconds": 15}, 2),
-    ("1.37.0", {"terminationGracePeriodSeconds": 11}, None),
-])
+@pytest.mark.parametrize(
+    "kubernetes, values, seconds",
+    [
+        ("1.30.0", {}, 5),
+        ("1.30.2-eks-1552ad0", {}, 5),
+        ("1.29.9", {}, None),
+        ("1.29.9", {"shutdownDelaySeconds": 0}, None),
+        ("1.37.0", {"shutdownDelaySeconds": 0}, None),
+        ("1.37.0", {"shutdownDelaySeconds": 49}, 49),
+        # Earlier charts accepted these grace periods.
+        ("1.37.0", {"terminationGracePeriodSeconds": 15}, 2),
+        ("1.37.0", {"terminationGracePeriodSeconds": 11}, None),
+    ],
+)
 def test_a_deleted_pod_keeps_serving_within_its_grace_period(kubernetes, values, seconds):
     pod = dict(pods(objects(values, kubernetes=kubernetes)))[FULLNAME]
     assert pod["containers"][0].get("lifecycle") == (seconds and {"preStop": {"sleep": {"seconds": seconds}}})
     assert pod["terminationGracePeriodSeconds"] == values.get("terminationGracePeriodSeconds", 60)
 
 
-@pytest.mark.parametrize("kubernetes, seconds, words", [
-    ("1.29.9", 5, "shutdownDelaySeconds needs Kubernetes 1.30"),
-    ("1.37.0", 50, "shutdownDelaySeconds and config.drainTimeoutSeconds add up to 60"),
-    ("1.37.0", -1, "at '/shutdownDelaySeconds': minimum"),
-])
+@pytest.mark.parametrize(
+    "kubernetes, seconds, words",
+    [
+        ("1.29.9", 5, "shutdownDelaySeconds needs Kubernetes 1.30"),
+        ("1.37.0", 50, "shutdownDelaySeconds and config.drainTimeoutSeconds add up to 60"),
+        ("1.37.0", -1, "at '/shutdownDelaySeconds': minimum"),
+    ],
+)
 def test_refuses_a_shutdown_delay_that_cannot_work(kubernetes, seconds, words):
     assert words in error_of({"shutdownDelaySeconds": seconds}, kubernetes=kubernetes)
+
 
 def test_every_job_takes_resources_annotations_and_placement(offline_chart):
     jobs = {"podAnnotations": {"mesh": "off"}, "priorityClassName": "low"}
     verify = {"url": "file:///backup/kv", "existingClaim": "claim", "verifySchedule": "@daily"}
-    values = {"jobs": jobs, "continuousBackup": verify, "quotas": [{"prefix": "", "keys": 1}], "nodeSelector": {"a": "b"}}
+    values = {
+        "jobs": jobs,
+        "continuousBackup": verify,
+        "quotas": [{"prefix": "", "keys": 1}],
+        "nodeSelector": {"a": "b"},
+    }
     for backup in (S3, {"backup": {"enabled": True}}):
         for each in objects(backup, AUTH, RESTORE, values, chart=offline_chart):
             for name, spec in pods([each]):
                 assert spec["nodeSelector"] == {"a": "b"}, name
                 assert name == FULLNAME or (spec["priorityClassName"] == "low" and "'mesh': 'off'" in str(each)), name
                 for container in spec.get("initContainers", []) + spec["containers"]:
-                    assert container["resources"]["requests"]["cpu"] and container["resources"]["limits"]["memory"], name
+                    assert container["resources"]["requests"]["cpu"] and container["resources"]["limits"]["memory"], (
+                        name
+                    )

@@ -117,7 +117,7 @@ def test_the_grace_period_exceeds_the_drain_timeout():
 def test_renders_large_numbers_without_exponent():
     values = {"config": {"quotaBackendBytes": 8589934592, "settings": {"reclaim-free-bytes": 1073741824}}}
     text = find(objects(values), "ConfigMap", f"{FULLNAME}-config")["data"]["revgate.yaml"]
-    assert "quota-backend-bytes: 8589934592\n" in text and "reclaim-free-bytes: 1073741824\n" in text
+    assert {"quota-backend-bytes: 8589934592", "reclaim-free-bytes: 1073741824"} <= set(text.splitlines())
 
 
 def test_configures_the_console():
@@ -241,8 +241,8 @@ def test_the_documented_helm_commands_are_valid():
             for name in reversed(path.split(".")):
                 value = {name: value}
             values = merged(values, value)
-        # A restore needs an API server. tests/node runs that command.
-        assert "restore" in values or error_of(values) is None, command
+        # A restore needs an API server, and a schedule the values of an earlier command. tests/node runs these.
+        assert "restore" in values or "verifySchedule" in command or error_of(values) is None, command
 
 
 @pytest.mark.parametrize("values, words", [

@@ -24,7 +24,8 @@ def test_three_members_upgrade_and_roll_back_under_writes():
 def test_the_image_runs_as_the_static_pod_of_kubeadm(tmp_path):
     head = "apiVersion: kubeadm.k8s.io/v1beta4\nkind:"
     Path("kubeadm.yaml").write_text(
-        f"{head} InitConfiguration\nlocalAPIEndpoint: {{advertiseAddress: {NODE_ADDRESS}}}\n---\n"
+        f"{head} InitConfiguration\nlocalAPIEndpoint: {{advertiseAddress: {NODE_ADDRESS}}}\n"
+        "patches: {directory: /etc/kubernetes/patches}\n---\n"
         f"{head} ClusterConfiguration\nkubernetesVersion: v1.34.3\ncertificatesDir: {tmp_path}/pki\n"
     )
     shell("for name in ca server peer; do kubeadm init phase certs etcd-$name --config kubeadm.yaml; done")

@@ -35,6 +35,7 @@ def test_a_cookie_authorizes_only_reads_of_known_pages(start):
     ]:
         url = f"{store.url}/kv/app/" + "a" * (method == "DELETE")
         assert send(url, method, headers={**cookie, **headers}).status == status, headers
+    assert send(url, headers={**EVENTS, "Cookie": "token=old"}).headers["www-authenticate"] == "Bearer"
     for method, allowed in (("GET", "true"), ("PUT", None)):
         preflight = send(url, "OPTIONS", headers={"Origin": FRIEND, "Access-Control-Request-Method": method}).headers
         assert preflight["access-control-allow-credentials"] == allowed

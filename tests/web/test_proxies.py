@@ -22,6 +22,7 @@ def test_the_command_line_streams_and_the_console_work_below_a_path(start, name)
         cli(url, f"quota set {prefix} --keys 9")
         assert [quota["prefix"] for quota in call(f"{store.url}/quota")["quotas"]] == [prefix]
         cli(url, f"quota rm {prefix}")
+    assert call(f"{url}/lock?name=/job", "PUT", "me")["key"] == "/job/0"
     store.enable_auth()
     run(
         "node", ROOT / "tests/web/page.cjs", url, store.token("root"), block(ROOT / "docs/watches.md", "Browsers", "js")

@@ -57,8 +57,10 @@ def test_commands_hint_at_a_missing_slash_and_escape_names(start):
     store.put("app/%E2%80%AE/a")
     cli(store.url, "role add r")
     for line in ("del -r app", "log app", "role grant r read app"):
-        assert "write app/" in cli(store.url, line).stderr, line
+        assert "app/" in cli(store.url, line).stderr, line
     assert cli(store.url, "del other").stderr == ""
+    store.put("key")
+    assert "not the key" in cli(store.url, "top key").stderr
     for line in ("du app", "quota set app/\u202e/ --keys 0", "quota ls", "quota rm app/\u202e/"):
         done = cli(store.url, line)
         assert r"\xe2\x80\xae" in done.stdout and "\u202e" not in done.stdout + done.stderr, line

@@ -2,7 +2,8 @@
 
 import json
 
-from servers import EVENTS, call, cli, exchange, lines, open_socket, send, until
+from launcher import Process
+from servers import EVENTS, REVGATE, call, cli, exchange, lines, open_socket, send, until
 
 
 def test_every_list_names_its_revision(start):
@@ -40,6 +41,7 @@ def test_a_watch_resumes_with_the_time_of_its_revision(start):
     watch = lines(send(f"{url}{last['time']}&since={last['revision']}"))
     change, progress = next(watch), next(watch)
     assert progress == {"type": "progress", "revision": revision, "time": change["time"]}
+    assert call(f"{store.url}/kv/app/?watch&wait=0&since_time=")["time"] == change["time"]
     for query in ("progress=0", "progress=11m", "progress=1&wait=1", "since_time=-1s", "since=1&since_time=x"):
         assert send(f"{store.url}/kv/app/?watch&{query}").status == 400, query
 
@@ -50,6 +52,9 @@ def test_only_a_stale_watch_continues_on_a_member_that_is_cut_off(start):
     streams, stale = [send(url), send(url, headers=EVENTS)], lines(send(f"{url}&stale&initial"))
     socket = open_socket(f"{store.url}/v3/watch?require_leader")
     assert b'"created":true' in exchange(socket, {"create_request": {"key": "YQ=="}})
+    command = [REVGATE, "watch", "app/", "--since=1", "--endpoints", f"{store.url},{store.members[1].url}"]
+    watcher = Process(command, store.directory / "watch.log").start()
+    store.stack.callback(watcher.close)
     with store.cut_off(store.members[0]):
         poll = send(f"{url}&wait=0")
         assert (poll.status, poll.headers["retry-after"]) == (503, "1")
@@ -57,4 +62,5 @@ def test_only_a_stale_watch_continues_on_a_member_that_is_cut_off(start):
         until(lambda: b"no leader" in socket.fp.read1(4096), "the socket ends")
         assert call(f"{url}&stale&wait=0")["events"] == []
         until(lambda: call(f"{store.members[1].url}/kv/app/a", "PUT", "1"), "the others write")
+        watcher.wait_ready(lambda: "app/a" in watcher.log_text())
     assert any(line["type"] == "put" for line in stale)

@@ -63,7 +63,7 @@ use crate::{api::request::login, error::ApiError, usage::Scope};
 
 /// Returns true if a path belongs to this API. Such a path contains a key, so it must reach the routes unchanged.
 pub(crate) fn owns(path: &str) -> bool {
-    let names_keys = path == "/kv" || path.starts_with("/kv/") || path.starts_with("/lock/");
+    let names_keys = matches!(path, "/kv" | "/lock") || path.starts_with("/kv/") || path.starts_with("/lock/");
     names_keys || path == time::REVISION_PATH || quota::owns(path)
 }
 
@@ -96,6 +96,7 @@ pub(crate) fn routes(api: &Arc<Api>) -> Router {
         .route("/kv/", keys.clone())
         .route("/kv/{*key}", keys)
         .route("/lock/{*name}", route("/lock/{name}"))
+        .route("/lock", route("/lock/{name}"))
         .route(quota::PATH, quotas.clone())
         .route("/quota/", quotas.clone())
         .route("/quota/{*prefix}", quotas)

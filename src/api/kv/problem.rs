@@ -15,7 +15,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use crate::{
-    api::{codec::reply, connection::state::Api},
+    api::{codec::reply, connection::state::Api, request::credentials::token_cookie},
     error::{ApiError, Code},
     usage::exceeds_rate,
 };
@@ -90,7 +90,8 @@ pub(super) struct RequestKind {
 
 impl RequestKind {
     pub(super) fn of(request: &Request) -> RequestKind {
-        let is_script = request.headers().get("sec-fetch-dest").is_some_and(|target| target == "empty");
+        let is_script = request.headers().get("sec-fetch-dest").is_some_and(|target| target == "empty")
+            || token_cookie(request.headers()).is_some();
         RequestKind { is_read: matches!(*request.method(), Method::GET | Method::HEAD), is_script }
     }
 }

@@ -37,6 +37,10 @@ impl Target {
 
     /// Reads the target from the path, or from the parameters `key` and `prefix` if the path is `/kv`.
     pub(super) fn parse(method: &Method, path: &str, parameters: &mut Parameters) -> Result<Target, Failure> {
+        if path == "/lock" {
+            let name = parameters.take("name").filter(|name| !name.is_empty());
+            return name.map(Target::Lock).ok_or_else(|| bad_request("Name a lock: /lock/NAME or /lock?name=NAME."));
+        }
         if let Some(name) = path.strip_prefix("/lock/") {
             return Ok(Target::Lock(decode_name(name)?));
         }

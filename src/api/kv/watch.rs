@@ -28,7 +28,7 @@ use crate::{
         pipeline::{stream::StreamKind, watch::Watcher},
     },
     error::ApiError,
-    input::parse_duration,
+    input::{format_time, parse_duration},
     proto::etcdserverpb::RangeRequest,
     service::read_error,
 };
@@ -297,7 +297,9 @@ async fn next_change(
             return Err(ApiError::LimitExceeded(detail).into());
         }
     };
-    let mut text = format!("{{\"revision\":{revision},\"events\":[").into_bytes();
+    let stamp = keys.writer.with_time.then(|| context.api.services.kv.stamps().of(revision)).flatten();
+    let time = stamp.map(|stamp| format!("\"time\":\"{}\",", format_time(stamp.millis))).unwrap_or_default();
+    let mut text = format!("{{\"revision\":{revision},{time}\"events\":[").into_bytes();
     // Makes an array of the lines. No event contains a newline.
     text.extend(
         lines.strip_suffix(b"\n").unwrap_or_default().iter().map(|byte| if *byte == b'\n' { b',' } else { *byte }),

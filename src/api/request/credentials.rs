@@ -70,7 +70,7 @@ pub(crate) fn without_scheme<'t>(text: &'t str, prefix: &str) -> Option<&'t str>
     text.split_at_checked(prefix.len()).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(prefix)).map(|(_, rest)| rest)
 }
 
-fn token_cookie(headers: &HeaderMap) -> Option<&str> {
+pub(crate) fn token_cookie(headers: &HeaderMap) -> Option<&str> {
     let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
     let mut pairs = cookies.flat_map(|cookies| cookies.split(';')).filter_map(|pair| pair.split_once('='));
     let (_, token) = pairs.find(|(name, _)| name.trim() == TOKEN_COOKIE)?;

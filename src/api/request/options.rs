@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use hyper::{
-    HeaderMap,
+    HeaderMap, Request,
     header::{HeaderName, HeaderValue},
-    http::request::Parts,
 };
 
 use super::FrontEnd;
@@ -44,15 +43,15 @@ impl CallOptions {
 }
 
 /// Replaces the parameter `require_leader` with its header, which a browser cannot set on a WebSocket.
-pub(crate) fn adopt_parameters(head: &mut Parts) {
-    let pairs = head.uri.query().unwrap_or_default().split('&');
+pub(crate) fn adopt_parameters<B>(request: &mut Request<B>) {
+    let Some(pairs) = request.uri().query().map(|query| query.split('&')) else { return };
     let (found, others): (Vec<_>, Vec<_>) =
         pairs.partition(|pair| matches!(pair.strip_prefix("require_leader"), Some("" | "=" | "=true" | "=1")));
     if !found.is_empty()
-        && let Ok(uri) = format!("{}?{}", head.uri.path(), others.join("&")).parse()
+        && let Ok(uri) = format!("{}?{}", request.uri().path(), others.join("&")).parse()
     {
-        head.uri = uri;
-        head.headers.insert(&LEADER_HEADER, HeaderValue::from_static("true"));
+        *request.uri_mut() = uri;
+        request.headers_mut().insert(&LEADER_HEADER, HeaderValue::from_static("true"));
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{
             rpc::Definition,
             text::{TextMethod, TextRpc},
         },
-        request::spelling::most_similar,
+        request::{options, spelling::most_similar},
         telemetry::meter::Meter,
         websocket,
     },
@@ -141,7 +141,8 @@ impl Table {
     }
 }
 
-async fn gateway_request(rpc: Arc<TextRpc>, exchange: Exchange, request: Request) -> Response {
+async fn gateway_request(rpc: Arc<TextRpc>, exchange: Exchange, mut request: Request) -> Response {
+    options::adopt_parameters(&mut request);
     if websocket::wants_upgrade(&request) {
         return websocket::session::upgrade(Some(rpc), exchange, request).await;
     }

@@ -27,7 +27,7 @@ use crate::{
             text::{RequestReader, StreamMethod, TextMethod, TextRpc, UnaryMethod},
             watch::{Watch, Watcher},
         },
-        request::{FrontEnd, credentials, options},
+        request::{FrontEnd, credentials},
     },
     error::ApiError,
     service::Renewals,
@@ -49,7 +49,7 @@ pub(crate) async fn upgrade(rpc: Option<Arc<TextRpc>>, exchange: Exchange, reque
     if !accepts_cookie {
         head.headers.remove(COOKIE);
     }
-    options::adopt_parameters(&mut head);
+
     let accepted = async {
         let handshake = Handshake::of(&mut head, credentials::TOKEN_PROTOCOL)?;
         let reader = RequestReader::new(api, can_write, &head)?;

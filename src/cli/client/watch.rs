@@ -18,6 +18,8 @@ use crate::{
     proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion},
 };
 
+/// Path of a watch that ends when its member is cut off.
+const LIVE_PATH: &str = "/v3/watch?require_leader";
 /// Time before each attempt to connect again.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -40,8 +42,12 @@ pub(in crate::cli) struct WatchStream {
 impl WatchStream {
     /// Opens a stream with several requests.
     pub(in crate::cli) async fn open(client: &Client, requests: &[RequestUnion]) -> Result<WatchStream, ClientError> {
+        WatchStream::open_at(client, "/v3/watch", requests).await
+    }
+
+    async fn open_at(client: &Client, path: &str, requests: &[RequestUnion]) -> Result<WatchStream, ClientError> {
         let lines = requests.iter().map(|request| encode(&WatchRequest { request_union: Some(request.clone()) }));
-        let response = client.open("/v3/watch", Vec::from_iter(lines.map(Vec::from)).join(&b'\n').into()).await?;
+        let response = client.open(path, Vec::from_iter(lines.map(Vec::from)).join(&b'\n').into()).await?;
         Ok(WatchStream { lines: Lines::of(response) })
     }
 
@@ -117,8 +123,15 @@ impl<'a> Changes<'a> {
         start_revision: i64,
     ) -> Result<Changes<'a>, WatchError> {
         let requests = [watch_request(range.clone(), start_revision)];
-        let stream = despite_overload(client, async || WatchStream::open(client, &requests).await).await?;
-        Ok(Changes { client, range, next_revision: start_revision, stream: Some(stream) })
+        let stream = despite_overload(client, async || WatchStream::open_at(client, LIVE_PATH, &requests).await).await;
+        let stream = match stream {
+            Err(error) if error.mentions("no leader") => {
+                tracing::warn!(%error, "watch cannot begin, trying again");
+                None
+            }
+            stream => Some(stream?),
+        };
+        Ok(Changes { client, range, next_revision: start_revision, stream })
     }
 
     /// Waits for the next changes.
@@ -140,6 +153,13 @@ impl<'a> Changes<'a> {
                         .last()
                         .map_or(response.header.unwrap_or_default().revision, |last| last.entry.mod_revision);
                     let is_behind = response.created && self.next_revision > 0;
+                    if is_behind && self.next_revision - 1 > revision {
+                        tracing::warn!(
+                            revision,
+                            since = self.next_revision - 1,
+                            "member lags or was restored, waiting for the revision"
+                        );
+                    }
                     if !is_behind {
                         self.next_revision = self.next_revision.max(revision.saturating_add(1));
                     }
@@ -161,7 +181,7 @@ impl<'a> Changes<'a> {
         loop {
             time::sleep(RECONNECT_INTERVAL).await;
             let request = watch_request(self.range.clone(), self.next_revision);
-            match WatchStream::open(self.client, &[request]).await {
+            match WatchStream::open_at(self.client, LIVE_PATH, &[request]).await {
                 Ok(stream) => return Ok(self.stream.insert(stream)),
                 Err(error) if error.is_transient() => self.client.leave_member(self.client.member()),
                 Err(error) => return Err(error.into()),

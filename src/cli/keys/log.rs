@@ -13,7 +13,6 @@ use super::{
     changes::write_change_json,
     decode::DecodeFlags,
     history::QUIET,
-    missing::hint_at_folder,
     moment::{Since, stored_revision_at},
     stamps::{Stamp, Stamps, kv_path},
     target::Target,
@@ -69,7 +68,6 @@ pub(super) async fn run(client: Client, flags: &LogFlags) -> Result<(), CommandE
         let listed = tokio::task::spawn_blocking(move || list_backup(&url, &target, &flags)).await;
         return listed.unwrap_or_else(|error| Err(CommandError::Failed(error.to_string())));
     }
-    hint_at_folder(&client, &target).await;
     flags.source.check_unused().map_err(CommandError::Failed)?;
     let since = match &flags.since {
         Some(Since::Revision(revision)) => Some(*revision),
