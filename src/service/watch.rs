@@ -286,6 +286,13 @@ impl WatchSession {
         }
         match delivery {
             Delivery::Events { serial, .. } if !self.permitted.contains(serial) => return None,
+            // The client would resume after the dropped events. A request gets its response after the end of the watch.
+            Delivery::Progress { watch_id, .. } if self.permitted.has_ending() => {
+                if watch_id == -1 {
+                    self.request_progress();
+                }
+                return None;
+            }
             Delivery::Canceled { serial, .. } => self.permitted.remove(serial),
             _ => {}
         }

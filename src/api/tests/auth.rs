@@ -1,8 +1,14 @@
 //! Tests every route with authentication enabled, without a token and with an invalid one.
 
+use std::future::poll_fn;
+
 use super::{
     harness::{Member, header},
     openapi::document::routes,
+};
+use crate::{
+    proto::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_request::RequestUnion},
+    watch::Delivery,
 };
 
 pub(super) async fn with_authentication() -> Member {
@@ -125,4 +131,30 @@ async fn token_of(member: &Member, user: &str) -> String {
     let answer = member.post("/v3/auth/authenticate", user).await;
     let answer: serde_json::Value = serde_json::from_str(&answer.body).unwrap();
     answer["token"].as_str().unwrap().to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_progress_covers_the_events_that_a_revoked_watch_has_lost() {
+    let member = Member::start().await;
+    let mut sessions = [(); 2].map(|()| member.server.api.services.watch.open(Default::default(), false, None));
+    let create = WatchCreateRequest { key: "a".into(), ..Default::default() };
+    sessions[0].handle(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+    poll_fn(|context| sessions[0].poll_delivery(context)).await;
+    member.post("/v3/kv/put", r#"{"key":"YQ=="}"#).await;
+    sessions.iter().for_each(|session| session.request_progress());
+    // The hub answers both requests in one pass.
+    poll_fn(|context| sessions[1].poll_delivery(context)).await;
+    for (path, body) in [
+        ("user/add", r#"{"name":"root","password":"p"}"#),
+        ("user/grant", r#"{"user":"root","role":"root"}"#),
+        ("enable", "{}"),
+    ] {
+        assert_eq!(member.status_of(&format!("/v3/auth/{path}"), body).await, 200);
+    }
+    let first = poll_fn(|context| sessions[0].poll_delivery(context)).await;
+    assert!(matches!(first, Some(Delivery::Canceled { .. })), "{first:?}");
+    let second = poll_fn(|context| sessions[0].poll_delivery(context)).await;
+    assert!(matches!(second, Some(Delivery::Progress { .. })), "{second:?}");
+    drop(sessions);
+    member.stop().await;
 }

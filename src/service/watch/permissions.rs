@@ -5,7 +5,7 @@
 //! range, when the password of the user is changed, or when the user is deleted. It does not end when the token
 //! expires.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use crate::{
     auth::Identity,
@@ -20,6 +20,8 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct PermittedWatches {
     watches: HashMap<u64, PermittedWatch>,
+    /// Revoked watches whose client has not received the end yet.
+    ending: BTreeSet<u64>,
     /// Generation of the permissions when all watches were last checked.
     generation: u64,
 }
@@ -65,6 +67,12 @@ impl PermittedWatches {
 
     pub(super) fn remove(&mut self, serial: u64) {
         self.watches.remove(&serial);
+        self.ending.remove(&serial);
+    }
+
+    /// Returns true while a client may lack events of a watch that it believes to be running.
+    pub(super) fn has_ending(&self) -> bool {
+        !self.ending.is_empty()
     }
 
     /// Removes the watches whose permission was revoked. Returns them, with the reason for the client.
@@ -78,6 +86,7 @@ impl PermittedWatches {
         self.watches.retain(|serial, watch| match watch.check(core, caller) {
             Ok(()) => true,
             Err(error) => {
+                self.ending.insert(*serial);
                 revoked.push((WatchKey { id: watch.id, serial: *serial }, reason(&error)));
                 false
             }
