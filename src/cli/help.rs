@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn the_short_help_of_serve_fits_on_a_screen() {
         let mut command = with_common_options(arranged(Cli::command()));
-        let page = command.find_subcommand_mut("serve").unwrap().render_help().to_string();
+        let page = command.find_subcommand_mut("serve").expect("the command").render_help().to_string();
         assert_eq!(page.matches("\n  --").count(), COMMON_OPTIONS.len(), "{page}");
         assert!(page.lines().count() < 24 && page.lines().all(|line| line.len() <= 80), "{page}");
     }

@@ -116,6 +116,8 @@ impl Host for RealHost {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
     use super::*;
     use crate::{disk::RealDisk, server::identity};
 
