@@ -81,6 +81,8 @@ impl ClientFlags {
         let scheme = if self.cacert().is_some() { "https" } else { "http" };
         let with_scheme = |endpoint: &str| match endpoint.trim().trim_end_matches('/') {
             url if url.contains("://") => lowercase_scheme(url),
+            // Without a scheme, the port could be 80 or 2379, so the text stays invalid.
+            host if !host.contains(':') => host.to_owned(),
             authority => format!("{scheme}://{authority}"),
         };
         endpoints.split(',').map(with_scheme).collect()

@@ -140,6 +140,16 @@ impl<'a> Changes<'a> {
     /// The watch cannot continue. A lost connection is not an error.
     pub(in crate::cli) async fn next(&mut self) -> Result<Vec<Change>, WatchError> {
         loop {
+            let changes = self.next_message().await?;
+            if !changes.is_empty() {
+                return Ok(changes);
+            }
+        }
+    }
+
+    /// Like [`next`](Self::next), but also returns for a message without changes.
+    pub(in crate::cli) async fn next_message(&mut self) -> Result<Vec<Change>, WatchError> {
+        loop {
             let stream = match &mut self.stream {
                 Some(stream) => stream,
                 None => self.reconnect().await?,
@@ -163,9 +173,7 @@ impl<'a> Changes<'a> {
                     if !is_behind {
                         self.next_revision = self.next_revision.max(revision.saturating_add(1));
                     }
-                    if !changes.is_empty() {
-                        return Ok(changes);
-                    }
+                    return Ok(changes);
                 }
                 Ok(None) => self.stream = None,
                 Err(WatchError::Client(error)) if error.is_transient() => {

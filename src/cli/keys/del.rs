@@ -52,13 +52,15 @@ pub(super) async fn run(client: Client, flags: &DelFlags) -> Result<(), CommandE
     // All names are checked before the first deletion.
     for target in &targets {
         check(&client, flags, target).await?;
-        hint_at_folder(&client, target).await;
     }
     let (mut deleted, mut revision) = (0, 0);
     for target in &targets {
         let (key, range_end) = target.range();
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
         let response: DeleteRangeResponse = client.call_once("/v3/kv/deleterange", &request).await?;
+        if response.deleted == 0 {
+            hint_at_folder(&client, target).await;
+        }
         deleted += response.deleted;
         revision = response.header.unwrap_or_default().revision;
     }

@@ -62,7 +62,6 @@ pub(in crate::cli) struct WatchFlags {
 
 pub(super) async fn run(client: Client, flags: &WatchFlags) -> Result<(), CommandError> {
     let target = Target::new(&flags.name);
-    hint_at_folder(&client, &target).await;
     let since = match &flags.since {
         Some(since) => Some(since.revision(&client).await?),
         None if flags.initial => Some(report_current(&client, flags, &target).await?),
@@ -70,11 +69,16 @@ pub(super) async fn run(client: Client, flags: &WatchFlags) -> Result<(), Comman
     };
     let mut stamps = Stamps::new(&client, &target, client.timeout().min(STAMP_WAIT_MAX));
     let mut changes = Changes::open(&client, target.range(), since.map_or(0, |since| since.saturating_add(1))).await?;
+    let mut is_new = true;
     loop {
         let next = tokio::select! {
-            next = changes.next() => next?,
+            next = changes.next_message() => next?,
             () = output_closed() => return Ok(()),
         };
+        // The hint comes after the confirmation, so that it does not delay the start.
+        if std::mem::take(&mut is_new) && next.is_empty() {
+            hint_at_folder(&client, &target).await;
+        }
         for change in &next {
             let is_printed = flags.command.is_empty();
             let stamp = if is_printed { stamps.of(change.entry.mod_revision).await } else { Stamp::default() };

@@ -88,7 +88,10 @@ pub(super) async fn run(client: Client, flags: &TopFlags) -> Result<(), CommandE
     let folder = folder_of(flags.prefix.as_deref());
     let activity = read(&client, &folder).await.map_err(|error| explained("top", error))?;
     let named = Target::new(flags.prefix.as_deref().unwrap_or_default());
-    if !named.is_folder() && client.range(&named.request()).await.is_ok_and(|found| !found.kvs.is_empty()) {
+    if activity.writers.is_empty()
+        && !named.is_folder()
+        && client.range(&named.request()).await.is_ok_and(|found| !found.kvs.is_empty())
+    {
         warn(format!("showing the folder {0}/, and not the key {0}", name_cell(named.name())));
     }
     if flags.json {

@@ -231,7 +231,7 @@ fn reports_reads_that_are_open_for_long_and_their_effects() {
 fn the_most_severe_finding_comes_first() {
     let report = with(|report| {
         report.backend_commit = taken(Duration::from_secs(1));
-        report.storage.nospace = true;
+        (report.storage.nospace, report.storage.used_bytes) = (true, 100);
     });
     assert_eq!(found(&report), [("quota_full", CRITICAL), ("backend_commit_slow", WARNING)]);
     let findings = diagnose(&report);
