@@ -42,6 +42,8 @@ pub(super) struct MemberStatus {
     election_timer: Mutex<ElectionTimer>,
     /// Number of times that this member has begun to confirm its leadership for a read.
     pub(super) confirmations: AtomicU64,
+    /// Last term in which a second leader has called.
+    pub(super) disputed_term: AtomicU64,
     /// Highest commit index that a leader has sent.
     leader_committed: AtomicU64,
     /// Index up to which the log must be purged, even if a follower still needs the entries.

@@ -5,6 +5,8 @@
 //! take longer. The library therefore gets long deadlines and no timer, and this module detects a failed leader. Safety
 //! depends on none of these times.
 
+use std::sync::atomic::Ordering;
+
 use openraft::{
     ServerState,
     async_runtime::watch::WatchReceiver as _,
@@ -17,7 +19,7 @@ use super::Leadership;
 use crate::{
     consensus::{
         log::log_store::LogStore,
-        types::{TypeConfig, log_id_of},
+        types::{TypeConfig, Vote, log_id_of},
     },
     error::ApiError,
 };
@@ -39,6 +41,8 @@ impl Leadership {
                 sleep_until(due.min(Instant::now() + self.election_timeout / 2)).await;
             } else if self.status.is_retiring() {
                 return Ok(());
+            } else if self.status.disputed_term.swap(0, Ordering::Relaxed) == self.status.term().max(1) {
+                self.leave_term(log).await;
             } else if !self.may_elect(log_id_of(log.last_position())) {
                 sleep(self.heartbeat_interval + random_jitter()).await;
             } else {
@@ -47,6 +51,20 @@ impl Leadership {
                 jitter = random_jitter();
             }
         }
+    }
+
+    /// Enters the next term without a campaign, which makes a second leader of this term step down. The library would
+    /// refuse that leader forever. Two leaders arise only if a member has lost its vote.
+    async fn leave_term(&self, log: &LogStore) {
+        let leader = self.raft.server_metrics().borrow_watched().vote.leader_id;
+        tracing::warn!(term = leader.term, "term has two leaders: a member has started from an older copy");
+        let vote = Vote::new(leader.term.saturating_add(1), leader.voted_for);
+        // After a failure, the next call of that leader causes another attempt.
+        drop(
+            self.raft
+                .vote(VoteRequest { vote, last_log_id: log_id_of(log.last_position()), leadership_transfer: true })
+                .await,
+        );
     }
 
     /// Starts a pre-vote, unless this member is no voter.

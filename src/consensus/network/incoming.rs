@@ -114,6 +114,11 @@ impl Consensus {
     /// Decodes a request. Returns `None` if it is invalid, or if there is no memory or disk space for its entries.
     fn admit(&self, request: pb::AppendRequest) -> Option<AppendEntriesRequest<TypeConfig>> {
         let member = &self.inner.member;
+        let (own, sent) = (member.raft.server_metrics().borrow_watched().vote, request.vote?);
+        if own.committed && own.leader_id.term == sent.term && own.leader_id.voted_for != sent.candidate {
+            member.status.disputed_term.store(sent.term, Ordering::Relaxed);
+            return None;
+        }
         member.status.heard_from_leader(request.vote?.term, request.committed.unwrap_or_default().index);
         // Initial members write the first entry themselves. A member that joins later must wait for a snapshot.
         if member.status.last_log() == 0 && request.previous.is_none() && !request.entries.is_empty() {

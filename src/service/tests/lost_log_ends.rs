@@ -2,7 +2,11 @@
 
 use std::{fs, path::Path};
 
-use super::{cluster::Cluster, scenarios::scenario};
+use super::{
+    cluster::{Cluster, ELECTION_TIMEOUT},
+    scenarios::scenario,
+};
+use crate::proto::peerpb;
 
 fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
@@ -83,5 +87,26 @@ fn a_member_with_a_longer_log_that_cannot_win_only_delays_the_election() {
         }
         let other = cluster.run_until("another member leads", || cluster.leader().filter(|new| new.id != leader.id));
         assert_eq!(other.await.get("key", false).await.unwrap().1, "old");
+    });
+}
+
+#[test]
+fn a_member_that_knows_another_leader_of_the_same_term_returns() {
+    scenario(3, async |cluster, leader, _| {
+        let others = Vec::from_iter(cluster.members().into_iter().filter(|member| member.id != leader.id));
+        cluster.isolate(others[0].id);
+        cluster.run_for(2 * ELECTION_TIMEOUT).await;
+        leader.consensus.resign("a test").await;
+        cluster.run_until("a new leader", || cluster.leader().filter(|new| new.id == others[1].id)).await;
+        // A member that has started from an older copy can elect a second leader in one term.
+        let vote = Some(peerpb::Vote { term: others[1].consensus.term(), candidate: leader.id, committed: true });
+        let heartbeat =
+            peerpb::control_request::Request::Heartbeat(peerpb::AppendRequest { vote, ..Default::default() });
+        others[0].consensus.receive_control(heartbeat).await.unwrap();
+        cluster.repair().await;
+        let committed = others[1].consensus.status().last_log_index;
+        cluster
+            .run_until("the member follows", || (others[0].consensus.status().applied >= committed).then_some(()))
+            .await;
     });
 }
