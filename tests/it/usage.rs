@@ -345,10 +345,10 @@ fn usage_writers_and_metrics_need_permissions() {
         let statuses = [&mut root, &mut ann, &mut anonymous].map(|client| client.get(path).unwrap().status);
         assert_eq!(statuses, [200, status_of_ann, 401], "{path}");
     }
-    assert_eq!(listener.get("/debug/usage").unwrap().status, 200);
-    for client in [&mut root, &mut listener] {
-        wait_for_metric(client, "revgate_prefix_keys", &[("prefix", "hidden/")], 1.0);
-    }
+    assert_eq!(listener.get("/debug/usage").unwrap().status, 401);
+    wait_for_metric(&mut root, "revgate_prefix_keys", &[("prefix", "hidden/")], 1.0);
+    let text = listener.get("/metrics").unwrap().text();
+    assert!(text.contains("revgate_prefix_keys") && !text.contains("hidden/"), "{text}");
     for client in [&mut ann, &mut anonymous] {
         let text = client.get("/metrics").unwrap().text();
         assert!(text.contains("etcd_server_has_leader") && !text.contains("revgate_prefix_"), "{text}");

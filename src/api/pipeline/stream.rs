@@ -4,6 +4,7 @@ use std::{future::pending, sync::Arc};
 
 use futures_util::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream};
 use hyper::StatusCode;
+use tokio::time::sleep_until;
 
 use super::call::{Call, within};
 use crate::{
@@ -77,7 +78,9 @@ impl Call {
     pub(crate) fn stream_end(&self, kind: StreamKind) -> BoxFuture<'static, ApiError> {
         let deadline = self.deadline;
         if kind != StreamKind::Responses {
-            return within(deadline, pending()).map(|end| end.unwrap_or_else(|error| error)).boxed();
+            // Every idle watch holds this future, which needs no memory without a deadline.
+            let Some(deadline) = deadline else { return pending().boxed() };
+            return sleep_until(deadline).map(|()| ApiError::DeadlineExceeded).boxed();
         }
         let (shutting_down, requires_leader) = (self.api().shutting_down.clone(), self.requires_leader);
         let leader_lost = self.api().services.watch.leader_lost();
