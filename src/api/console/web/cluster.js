@@ -66,7 +66,9 @@ export function view() {
 	if (!cluster || app.error) return "";
 	const { findings, leader, voters, healthy_voters, cluster_id, seen_from, following } = cluster;
 	return html`<div class="page">
-		<div class="bar"><h1 class="dot ${when(isUnhealthy(findings), "bad")}">${headline(cluster)}</h1>${curlButton()}</div>
+		<div class="bar">
+			<h1 class="dot ${when(isUnhealthy(findings), "bad")}">${headline(cluster)}</h1>${curlButton()}
+		</div>
 		<p>${healthy_voters} of ${plural(voters, "voter")} healthy · ${leader ? `leader ${leader}` : "no leader"} ·
 			cluster ${cluster_id} · seen from ${seen_from}</p>
 		${following && html`<p>${following}</p>`}
