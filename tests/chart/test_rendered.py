@@ -177,7 +177,8 @@ def test_rules_select_only_this_release(tmp_path):
     assert "RevgateLeaderChangesOften" not in {rule.get("alert") for rule in rules}
     for rule in rules:
         selectors = re.findall(r"\{([^}]*)\}", rule["expr"])
-        owner = f'cronjob="{FULLNAME}-backup"' if "kube_cronjob" in rule["expr"] else f'job="{FULLNAME}"'
+        job = "verify" if rule.get("alert") == "RevgateBackupUnverified" else "backup"
+        owner = f'cronjob="{FULLNAME}-{job}"' if "kube_cronjob" in rule["expr"] else f'job="{FULLNAME}"'
         assert selectors and all(f'{owner}, namespace="{NAMESPACE}"' in selector for selector in selectors), rule
         if "alert" in rule:
             assert rule["annotations"]["runbook_url"] == f"https://wiki.example/revgate#{rule['alert'].lower()}"
@@ -236,7 +237,7 @@ def test_the_documented_helm_commands_are_valid():
     assert len(commands) > 5
     for command in commands:
         values = {}
-        for path, value in re.findall(r"--set(?:-json)? '?([^\s=]+)=([^\s']+)", command):
+        for path, value in re.findall(r"--set(?:-json)? '?([^\s=]+)=([^\s']+)", re.sub(r",(?=[\w.]+=)", " --set ", command)):
             value = yaml.safe_load(value)
             for name in reversed(path.split(".")):
                 value = {name: value}
