@@ -159,6 +159,8 @@ addEventListener("reload", load);
 setInterval(() => (screen.isPolled || app.error) && load(), POLL_MS);
 
 app.isReadOnly = !find("meta[name=console-mode][content=on]");
+// The browser would resolve the relative link again for each view.
+find("link[rel=icon]")?.setAttribute("href", new URL("icon.svg", import.meta.url).href);
 session.prompt = promptLogin;
 enter();
 poll();
