@@ -9,7 +9,7 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
     host=$(rustc -vV | sed -n 's/^host: //p') && \
     RUSTFLAGS='-C target-feature=+crt-static' cargo build --profile dist --locked --bin revgate --target "$host" && \
-    install -D "${CARGO_TARGET_DIR:-target}/$host/dist/revgate" /out/bin/revgate && \
+    install --strip -D "${CARGO_TARGET_DIR:-target}/$host/dist/revgate" /out/bin/revgate && \
     ln -s revgate /out/bin/etcd && mkdir -m 0700 /out/data
 
 FROM scratch
