@@ -26,6 +26,13 @@ validators = {}
 
 
 @schemathesis.hook
+def before_load_schema(context, raw_schema):
+    # schemathesis discards a name that cannot stand in a path, and gives up after too many. `/quota?prefix=` gets any name.
+    for operation in raw_schema["paths"]["/quota/{prefix}"].values():
+        operation["parameters"][0]["schema"]["pattern"] = "^[a-z0-9 %+:-]+$"
+
+
+@schemathesis.hook
 def filter_body(context, body):
     operation = getattr(context, "operation", None)
     if operation is None or not operation.path.startswith("/v3/maintenance/alarm") or not isinstance(body, dict):
