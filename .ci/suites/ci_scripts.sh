@@ -34,7 +34,7 @@ repeats() { counts 1 "1 passed, 1 failed, 0 skipped" "$2" && tail -n 2 "$WORK/ou
 clones_run_their_own_programs() {
     local name
     for name in first second; do
-        cargo new --quiet --vcs none --name revgate "$WORK/$name" && cp -r .ci patches "$WORK/$name" &&
+        cargo new --quiet --vcs none --name revgate "$WORK/$name" && cp -r .ci "$WORK/$name" &&
             echo "fn main() { println!(\"$name\") }" >"$WORK/$name/src/main.rs" || return 1
     done
     [ "$(for name in first second first; do "$WORK/$name/.ci/cargo" run --quiet; done | xargs)" = "first second first" ]

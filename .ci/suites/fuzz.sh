@@ -9,7 +9,7 @@ readonly SECONDS_EACH=${FUZZ_SECONDS:-60}
 readonly INPUT_BYTES_MAX=4096
 # An input that takes longer counts as a hang.
 readonly INPUT_SECONDS_MAX=25
-readonly TARGETS=${FUZZ_TARGETS:-json stream headers socket kubernetes}
+readonly TARGETS=${FUZZ_TARGETS:-json stream headers frames socket kubernetes}
 
 dir=$(short_or_long "$WORK" "$OUTPUT_DIR/fuzz")
 # The corpora start with the example requests of the OpenAPI document.
@@ -18,7 +18,7 @@ import json
 import pathlib
 import sys
 root = pathlib.Path(sys.argv[1])
-for target in ("json", "stream", "headers", "socket", "kubernetes"):
+for target in ("json", "stream", "headers", "frames", "socket", "kubernetes"):
     (root / target).mkdir(parents=True, exist_ok=True)
 for index, text in enumerate(json.load(open("openapi/operations.json")).values()):
     body = json.dumps(text["request"]).encode()

@@ -89,3 +89,8 @@ pub fn headers(data: &[u8]) {
         Err(error) => assert_eq!(error.code(), Code::InvalidArgument),
     }
 }
+
+/// Reads the bytes as frames of another member.
+pub fn frames(data: &[u8]) {
+    super::peer::frame::fuzz(data);
+}

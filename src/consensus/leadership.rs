@@ -10,12 +10,14 @@ pub(super) mod log_survey;
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
+use tokio::sync::Notify;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver as _};
 use tokio::{
     sync::{Mutex, watch},
     time::{Instant, sleep, timeout, timeout_at},
 };
 
+use super::network::peers::Peer;
 use self::log_survey::LogSurvey;
 use super::{
     member_status::MemberStatus,
@@ -61,6 +63,8 @@ pub(super) struct Leadership {
     /// Held while a transfer starts, and while the membership changes. A transfer to a member that has just been
     /// removed would never end.
     pub(super) reconfiguring: Mutex<()>,
+/// Wakes the election timer when the leader has crashed.
+pub(super) crashed: Notify,
 }
 
 impl Leadership {
@@ -161,12 +165,17 @@ impl Leadership {
     /// Sends a request to the leader. Returns `None` if there is no other member that is the leader, if the call fails,
     /// or if the leader changes in the meantime.
     pub(super) async fn ask_leader(&self, request: Request) -> Option<Response> {
+        self.call_leader(|leader| async move { leader.call_slow(request).await }).await
+    }
+
+    /// Like [`ask_leader`](Self::ask_leader), for any call.
+    pub(super) async fn call_leader<T, E, F: Future<Output = Result<T, E>>>(&self, call: impl FnOnce(Arc<Peer>) -> F) -> Option<T> {
         let mut changes = self.leader.subscribe();
         let leader = changes.borrow_and_update().filter(|leader| leader != self.raft.node_id())?;
         let leader = self.peers.get(leader);
         tokio::select! {
             biased;
-            response = leader.call_slow(request) => response.ok(),
+            response = call(leader) => response.ok(),
             _ = changes.changed() => None,
         }
     }

@@ -44,7 +44,10 @@ pub(super) struct MemberStatus {
     pub(super) confirmations: AtomicU64,
     /// Last term in which a second leader has called.
     pub(super) disputed_term: AtomicU64,
-    /// Highest commit index that a leader has sent.
+    
+    /// Highest commit index that this member has sent as a leader.
+pub(super) sent_committed: AtomicU64,
+/// Highest commit index that a leader has sent.
     leader_committed: AtomicU64,
     /// Index up to which the log must be purged, even if a follower still needs the entries.
     overdue: AtomicU64,
@@ -62,6 +65,8 @@ pub(super) struct MemberStatus {
 #[derive(Debug, Default)]
 struct Role {
     sole_voter: bool,
+/// The other two of three voters, once the newest membership is applied.
+other_voters: Option<[u64; 2]>,
     /// Index of the newest membership in the log.
     membership_index: u64,
     /// Term in which this member is the leader, or 0 if it is not.
@@ -92,6 +97,12 @@ impl MemberStatus {
     /// Returns the current term if this member was elected in it, even if it has lost its quorum since.
     pub(super) fn elected_term(&self) -> Option<u64> {
         Some(self.role.lock().led_term).filter(|term| *term != 0)
+    }
+
+    /// Returns the term and the other voters if this member leads three voters, and no change of them is pending.
+    pub(super) fn leads_three(&self) -> Option<(u64, [u64; 2])> {
+        let role = self.role.lock();
+        role.other_voters.filter(|_| role.led_term != 0 && !role.stopped).map(|others| (role.led_term, others))
     }
 
     /// Records a request of the leader of `term`, and the commit index in it.
@@ -149,7 +160,7 @@ impl MemberStatus {
     /// append.
     pub(super) fn membership_appended(&self, index: u64, membership: &Membership) {
         let mut role = self.role.lock();
-        role.membership_index = index;
+        (role.membership_index, role.other_voters) = (index, None);
         if !is_sole_voter(membership, self.member_id) {
             role.sole_voter = false;
             self.ready.store(false, Ordering::Release);
@@ -159,10 +170,13 @@ impl MemberStatus {
     /// Records that a committed membership was applied.
     pub(super) fn membership_applied(&self, index: u64, membership: &Membership) {
         let mut role = self.role.lock();
-        self.has_learners.store(membership.learner_ids().next().is_some(), Ordering::Release);
+        self.has_learners.store(membership.non_write_voter_ids().next().is_some(), Ordering::Release);
         // A newer membership in the log takes precedence.
         if index >= role.membership_index {
             role.sole_voter = is_sole_voter(membership, self.member_id);
+            let is_one_of_three = matches!(&membership.get_joint_config()[..], [voters] if voters.len() == 3);
+            let others = membership.voter_ids().filter(|id| is_one_of_three && *id != self.member_id);
+            role.other_voters = Vec::from_iter(others).try_into().ok();
         }
     }
 

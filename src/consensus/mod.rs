@@ -16,6 +16,7 @@ pub(crate) mod pause;
 mod proposer;
 mod raft_thread;
 mod read_index;
+mod read_quorum;
 #[cfg(test)]
 pub(crate) mod sim;
 mod state_machine;
@@ -23,7 +24,7 @@ mod state_machine;
 mod tests;
 mod types;
 
-pub(crate) use self::network::transport::CONTROL_BYTES_MAX;
+pub(crate) use self::network::transport::{CONTROL_BYTES_MAX,HintedResponse};
 pub use self::{
     error::ConsensusError,
     handle::{Consensus, Status},

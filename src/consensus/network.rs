@@ -24,14 +24,14 @@ use openraft::{
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption},
     raft::{
-        AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse,
+        AppendEntriesRequest, SnapshotResponse, AppendResult, TransferLeaderRequest, TransferLeaderResponse,
         VoteRequest, VoteResponse,
     },
 };
 
 use self::{
     heartbeats::HeartbeatSender,
-    peers::{GrantedVote, Peer, Peers, unexpected},
+    peers::{Peer, Peers, unexpected},
 };
 use super::{
     member_status::MemberStatus,
@@ -119,18 +119,21 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
         &'s mut self,
         requests: S,
         _: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
-        let (status, requests) = (&self.status, requests.map(|request| wire::write_append(&request)));
+        let (status, own_status) = (&self.status, Arc::clone(&self.status));
+        let requests = requests.map(|request| wire::write_append(&request)).inspect(move |request| {
+            own_status.sent_committed.fetch_max(request.committed.unwrap_or_default().index, Ordering::SeqCst);
+        });
         let sends_entries = self.heartbeats.is_none();
         let responses = match &mut self.heartbeats {
             Some(sender) => stream::unfold((sender, requests), async |(sender, mut requests)| {
-                Some((sender.send(requests.next().await?).await, (sender, requests)))
+                Some((sender.send(requests.next().await?).await.map(|response| (response, None)), (sender, requests)))
             })
             .boxed(),
-            None => Arc::clone(&self.peer).append(Arc::clone(status), requests.boxed()).boxed(),
+            None => Arc::clone(&self.peer).append( requests.boxed()).boxed(),
         };
         let results = responses.map(move |response| {
             let result = response.and_then(|response| wire::read_append_result(response).ok_or_else(unexpected));
@@ -148,15 +151,10 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
 
 impl NetVote<TypeConfig> for RaftClient {
     async fn vote(&mut self, rpc: VoteRequest<TypeConfig>, _: RPCOption) -> RpcResult<VoteResponse<TypeConfig>> {
-        let confirmations = self.status.confirmations.load(Ordering::SeqCst);
+        
         let response = self.request_vote(Request::Vote(wire::write_vote_request(&rpc))).await?;
         if response.vote_granted {
-            let [own, other] = [rpc.last_log_id, response.last_log_id].map(|last| last.as_ref().map(position_of));
-            // One leader has written all entries of a term, so the shorter log is a prefix of the longer one.
-            let matched = own.zip(other).filter(|(own, other)| own.term == other.term);
-            let matched = matched.map_or(0, |(own, other)| own.index.min(other.index));
-            self.peer.record_vote(GrantedVote { term: rpc.vote.leader_id.term, matched, confirmations });
-        }
+            self.peer.record_acceptance(rpc.vote.leader_id.term);}
         Ok(response)
     }
 

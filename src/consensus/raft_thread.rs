@@ -190,7 +190,7 @@ pub(super) async fn run(
         leader,
         doubted_term: Default::default(),
         log_survey: if is_new { LogSurvey::Ended } else { LogSurvey::Pending }.into(),
-        reconfiguring: Mutex::default(),
+        reconfiguring: Mutex::default(), crashed: Default::default(),
     });
     let snapshots = Arc::new(Mutex::new(SnapshotReceiver::new(disk, store.clone())));
     let tasks = Tasks { members, raft, log, snapshots, store, status, metrics, leadership, forwarded };
@@ -282,7 +282,7 @@ fn raft_config(options: &ConsensusOptions) -> Result<Config, ConsensusError> {
         cluster_name: format!("{:x}", options.cluster_id),
         // `heartbeats` and `elections` have the timers. These settings are then only the deadline of a heartbeat, the
         // deadline of a vote, and the leader's lease. The library requires them to be in ascending order.
-        enable_tick: false,
+        enable_tick: false, enable_elect: false,
         heartbeat_interval: deadline_ms,
         election_timeout_min: deadline_ms.saturating_add(1),
         election_timeout_max: deadline_ms.saturating_add(2),
@@ -354,7 +354,7 @@ impl Tasks {
                     self.members.first_peer().wait().await;
                     tokio::join!(
                         self.leadership.resign_on_disk_faults(&self.log, &self.store, || self.is_disk_full()),
-                        self.leadership.confirm_leader()
+                        self.leadership.confirm_leader(), self.leadership.notice_crashes()
                     );
                 },
                 self.purge_log(),

@@ -9,11 +9,12 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
+use super::read_quorum;
 use super::{leadership::Leadership, proposer::RESPONSE_GRACE, state_machine::RaftHandle, types::position_of};
 use crate::{
     error::ApiError,
     metrics::Metrics,
-    proto::peerpb::{Empty, control_request::Request, control_response::Response},
+    proto::peerpb::control_response::Response,
 };
 
 /// Maximum number of reads that wait for a read index.
@@ -59,10 +60,10 @@ pub(super) async fn serve(
     request_timeout: Duration,
     metrics: &Metrics,
 ) {
-    let mut readers = Vec::new();
+    let (mut readers, mut follower) = (Vec::new(), 0);
     while queue.recv_many(&mut readers, QUEUE_READERS_MAX).await > 0 {
         let started = Instant::now();
-        let result = read_index(leadership, started + request_timeout).await;
+        let result = read_index(leadership, &mut follower, started + request_timeout).await;
         if started.elapsed() > SLOW_READ_INDEX_MIN {
             metrics.slow_read_indexes.inc();
         }
@@ -77,16 +78,21 @@ pub(super) async fn serve(
 }
 
 /// Requests the commit index from a confirmed leader, and waits until this member has applied it.
-async fn read_index(leadership: &Leadership, deadline: Instant) -> Result<(), ApiError> {
+async fn read_index(leadership: &Leadership, follower: &mut u64, deadline: Instant) -> Result<(), ApiError> {
     loop {
         let attempt = async {
-            match leadership.ask_leader(Request::ReadIndex(Empty {})).await {
+            if let Some(index) = read_quorum::ask_follower(leadership, follower).await {
+                return Ok(index);
+            }
+            let term = read_quorum::own_term(&leadership.status);
+            match leadership.call_leader(|leader| async move { leader.read_index(term).await }).await {
                 Some(Response::ReadIndex(index)) => Ok(index),
                 _ => confirm(leadership).await,
             }
         };
         match timeout_at(deadline, attempt).await.map_err(|_| leadership.timeout_error())? {
-            Ok(index) => return wait_until_applied(&leadership.raft, index, deadline).await,
+            Ok(index) if index <= leadership.status.applied() => return Ok(()),
+Ok(index) => return wait_until_applied(&leadership.raft, index, deadline).await,
             Err(ApiError::NotLeader) => leadership.wait_for_retry(deadline).await?,
             Err(error) => return Err(error),
         }

@@ -41,13 +41,15 @@ pub(super) type LeaderId = impls::leader_id_std::LeaderId<u64, u64>;
 pub(super) type CommittedLeaderId = <LeaderId as RaftLeaderId>::Committed;
 pub(super) type Vote = openraft::Vote<LeaderId>;
 pub(super) type LogId = openraft::LogId<CommittedLeaderId>;
-pub(super) type Payload = openraft::EntryPayload<ProposalBatch, u64, NewMember>;
+pub(super) type Payload = openraft::EntryPayload<ProposalBatch, Membership>;
 pub(super) type Entry = openraft::Entry<CommittedLeaderId, Payload>;
 pub(super) type Membership = openraft::Membership<u64, NewMember>;
-pub(super) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, NewMember>;
-pub(super) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, NewMember>;
+pub(super) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Membership>;
+pub(super) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, Membership>;
 
 impl RaftTypeConfig for TypeConfig {
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, NewMember>;
     type D = ProposalBatch;
     // The state machine sends outcomes directly to the waiting requests. The library only signals completion.
     type R = ();
@@ -301,7 +303,7 @@ impl ConfState {
         ConfState {
             voters: configs.next().cloned().unwrap_or_default(),
             voters_outgoing: configs.next().cloned().unwrap_or_default(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
             auto_leave: false,
             revgate_added: added.map(|(id, node)| (*id, node.clone())).collect(),
             revgate_position: position.map(|position| (position.term, position.index)),

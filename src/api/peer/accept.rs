@@ -2,6 +2,7 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
+use tokio::io::{AsyncReadExt as _,split,join};
 use axum::Router;
 use hyper::{server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -13,13 +14,14 @@ use tokio::{
 use tokio_util::either::Either;
 use tower::ServiceExt as _;
 
+use super::{frame::{Preface,CONTROL_PREFACE,LOG_PREFACE},frame_server,routes::{self,Handlers}};
 use super::routes::Identified;
 use crate::{
     api::net::listener::{Acceptor, Accepts, Stream, next, speaks_tls},
     config::Config,
 };
 
-/// Maximum number of incoming connections. Each other member opens three.
+/// Maximum number of incoming connections. Each other member opens up to five.
 pub(super) const CONNECTIONS_MAX: usize = 64;
 /// Time limit for the first valid call on a new connection. The connection is closed if none arrives.
 const FIRST_CALL_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -28,15 +30,15 @@ const CALLS_MAX: u32 = 1024;
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 
 pub(super) struct PeerListener {
-    routes: Router,
-    ping_interval: Duration,
+    handlers: Arc<Handlers>, routes: Router,
+ping_interval: Duration,
     connections: Arc<Semaphore>,
 }
 
 impl PeerListener {
-    pub(super) fn new(routes: Router, config: &Config) -> PeerListener {
+    pub(super) fn new(handlers: &Arc<Handlers>, config: &Config) -> PeerListener {
         let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        PeerListener { routes, ping_interval: 5 * config.election_timeout, connections }
+        PeerListener { handlers: Arc::clone(handlers), routes: routes::router(handlers), ping_interval: 5 * config.election_timeout, connections }
     }
 
     pub(super) async fn accept(self: Arc<Self>, socket: Acceptor, accepts: Accepts) {
@@ -74,9 +76,16 @@ impl PeerListener {
 
     pub(super) async fn serve(
         &self,
-        stream: impl AsyncRead + AsyncWrite + Unpin,
+        mut stream: impl AsyncRead + AsyncWrite + Unpin,
         identified: &Identified,
     ) -> io::Result<()> {
+        let mut preface = Preface::default();
+        stream.read_exact(&mut preface).await?;
+        if [CONTROL_PREFACE, LOG_PREFACE].contains(&preface) {
+            return frame_server::serve(stream, (&self.handlers, identified), preface == LOG_PREFACE, 2 * self.ping_interval).await;
+        }
+        let (reader, writer) = split(stream);
+        let stream = join(io::Cursor::new(preface).chain(reader), writer);
         let calls = service_fn(|mut request| {
             request.extensions_mut().insert(identified.clone());
             self.routes.clone().oneshot(request)

@@ -1,14 +1,15 @@
 //! Calls other members. Small requests, log entries and other large messages each have their own connection, which is
-//! opened on demand.
+//! opened on demand. Frequent messages travel as frames, and all others over gRPC.
 
-use std::{collections::BTreeMap, error::Error, fmt, io, iter, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, error::Error, fmt, iter, sync::Arc, time::Duration};
 
+use futures_util::FutureExt as _;
 use futures_util::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream::BoxStream};
 use hyper::{Response, http::uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use prost::Message;
-use tokio::{runtime::Handle, time::Instant};
+use tokio::runtime::Handle;
 use tonic::{
     Code, ConnectError, Request, Status,
     body::Body,
@@ -18,19 +19,18 @@ use tonic::{
 use tonic_prost::ProstCodec;
 use tower::{service_fn, util::MapResponse};
 
+use super::{connector::Connector,frame::{Content,LOG_PREFACE},link::{FrameLink,unexpected_frame},links::{FrameLinks,Opened}};
+use crate::consensus::HintedResponse;
 use super::{
-    heartbeats::{AppendResponses, HeartbeatStream, is_accepted},
     protocol::{self, CONTROL_PATH, LOG_PATH, SNAPSHOT_PATH},
 };
 use crate::{
-    client::{Dial, Socket, without_status_details},
+    client::{Dial, without_status_details},
     consensus::{CONTROL_BYTES_MAX, PeerCall, PeerError, Transport},
     members::{Member, Members},
     proto::peerpb as pb,
 };
 
-/// Minimum time between two attempts to open a connection. Calls fail at once in between.
-const CONNECT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Time limit for the response to a ping, in election timeouts.
 const RESPONSE_ELECTION_TIMEOUTS: u32 = 2;
@@ -44,39 +44,41 @@ enum Traffic {
     Bulk,
 }
 
+type AppendResponses = BoxStream<'static, Result<pb::AppendResponse, PeerError>>;
 type PeerChannel = MapResponse<Channel, fn(Response<Body>) -> Response<Body>>;
 
-pub(super) struct GrpcTransport {
+#[derive(Clone)]
+pub(super) struct PeerTransport {
     members: Arc<Members>,
     dial: Dial,
     election_timeout: Duration,
     runtime: Handle,
-    channels: Mutex<BTreeMap<(u64, Traffic), Channel>>,
-    idle_heartbeats: Arc<Mutex<BTreeMap<u64, HeartbeatStream>>>,
+    channels: Arc<Mutex<BTreeMap<(u64, Traffic), Channel>>>,
+    links: Arc<FrameLinks>,
 }
 
-impl fmt::Debug for GrpcTransport {
+impl fmt::Debug for PeerTransport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("GrpcTransport").finish_non_exhaustive()
+        f.debug_struct("PeerTransport").finish_non_exhaustive()
     }
 }
 
-impl GrpcTransport {
-    pub(super) fn new(members: Arc<Members>, election_timeout: Duration, dial: Dial, runtime: Handle) -> GrpcTransport {
-        GrpcTransport {
+impl PeerTransport {
+    pub(super) fn new(members: Arc<Members>, election_timeout: Duration, dial: Dial, runtime: Handle) -> PeerTransport {
+let links = Arc::new(FrameLinks::new(Arc::clone(&members), election_timeout, Arc::clone(&dial), runtime.clone()));
+        PeerTransport {
             members,
             dial,
             election_timeout,
             runtime,
-            channels: Mutex::default(),
-            idle_heartbeats: Arc::default(),
+            channels: Arc::default(),
+            links,
         }
     }
 
     fn new_channel(&self, id: u64, traffic: Traffic) -> Channel {
-        let (members, dial, limit) = (Arc::clone(&self.members), Arc::clone(&self.dial), self.election_timeout);
-        let connector = Arc::new(Connector { members, id, dial, last_failure: Mutex::default() });
-        let _context = self.runtime.enter();
+        let (connector, limit) = (Connector::new(&self.members, id, &self.dial), self.election_timeout);
+let _context = self.runtime.enter();
         // The connector ignores this URL, because the URLs of a member can change.
         let mut endpoint = Endpoint::from_static("http://peer");
         // On the other connections, a ping would wait behind a slow transfer and end it. `reconnect` replaces them.
@@ -159,39 +161,33 @@ impl GrpcTransport {
         responses.try_flatten_stream().boxed()
     }
 
-    fn heartbeat(&self, to: u64, request: pb::AppendRequest) -> PeerCall<pb::ControlResponse> {
-        let idle = Arc::clone(&self.idle_heartbeats);
-        let stream = {
-            let mut idle = idle.lock();
-            idle.retain(|_, stream| stream.is_recent());
-            idle.remove(&to)
-        };
-        let call: PeerCall<_> = match stream {
-            Some(stream) => Box::pin(stream.send(request)),
-            None => {
-                let stream = HeartbeatStream::new(|requests| self.stream((to, Traffic::Control), requests));
-                let request = pb::ControlRequest { request: Some(pb::control_request::Request::Heartbeat(request)) };
-                Box::pin(self.unary(to, CONTROL_PATH, request).map_ok(|response| (response, stream)))
+    fn frame(link: Arc<FrameLink>, request: Content) -> PeerCall<pb::ControlResponse> {
+        Box::pin(async {
+            match link.call(request).await? {
+                Content::Response(response) => Ok(*response),
+                _ => Err(unexpected_frame()),
             }
-        };
-        Box::pin(call.map_ok(move |(response, stream)| {
-            if is_accepted(&response) {
-                idle.lock().insert(to, stream);
-            }
-            response
-        }))
+        })
     }
 }
 
-impl Transport for GrpcTransport {
+impl Transport for PeerTransport {
     fn control(&self, to: u64, request: pb::ControlRequest) -> PeerCall<pb::ControlResponse> {
-        use pb::control_request::Request::{Bootstrap, Heartbeat, PreVote, Vote};
+        use pb::control_request::Request::{Bootstrap, Forward, Heartbeat, PreVote, Vote};
         match request.request {
-            Some(Heartbeat(heartbeat)) => self.heartbeat(to, heartbeat),
+            Some(Heartbeat(_) | Forward(_)) if request.encoded_len() <= CONTROL_BYTES_MAX => match self.links.control(to) {
+                Some(link) => Self::frame(link, Content::Request(request)),
+                None => self.unary(to, CONTROL_PATH, request),
+            },
             Some(Bootstrap(_)) => self.probe(to, CONTROL_PATH, request),
             // A copy would count the vote of its original a second time.
             Some(Vote(asked) | PreVote(asked)) if asked.vote.is_some() && self.members.may_be_copy() => {
                 Box::pin(async { Err(PeerError::NotSent("no member has reached this process at its peer URL".into())) })
+            }
+            Some(Vote(_)) => {
+                // The winner needs this connection next.
+                drop(self.links.open(to, LOG_PREFACE));
+                self.unary(to, CONTROL_PATH, request)
             }
             _ => self.unary(to, CONTROL_PATH, request),
         }
@@ -199,6 +195,43 @@ impl Transport for GrpcTransport {
 
     fn append(&self, to: u64, requests: BoxStream<'static, pb::AppendRequest>) -> AppendResponses {
         self.stream((to, Traffic::Log), requests)
+    }
+
+    fn replicate(&self, to: u64, requests: BoxStream<'static, pb::AppendRequest>) -> BoxStream<'static, Result<HintedResponse, PeerError>> {
+        let transport = self.clone();
+        let responses = self.links.open(to, LOG_PREFACE).map(move |opened| match opened {
+            Opened::Link(link) => Ok(link.replicate(requests)),
+            Opened::Unreachable(_, error) => Err(PeerError::NotSent(error)),
+            Opened::Declined(_) => {
+                let responses = transport.append(to, requests).map_ok(|response| (response, None));
+                // The member may return with a newer release.
+                Ok(responses.inspect_err(move |_| transport.links.reset_log(to)).boxed())
+            }
+        });
+        responses.try_flatten_stream().boxed()
+    }
+
+    fn read_index(&self, to: u64, term: u64) -> PeerCall<pb::ControlResponse> {
+        let request = Some(pb::control_request::Request::ReadIndex(pb::Empty {}));
+        // The original of a copy may have a later term.
+        match self.links.control(to).filter(|_| !self.members.may_be_copy()) {
+            Some(link) => Self::frame(link, Content::ReadIndex(term)),
+            None => self.unary(to, CONTROL_PATH, pb::ControlRequest { request }),
+        }
+    }
+
+    fn term(&self, to: u64) -> PeerCall<u64> {
+        let link = self.links.control(to).ok_or_else(|| PeerError::NotSent("the member accepts no frames".into()));
+        Box::pin(async {
+            match link?.call(Content::Term(0)).await? {
+                Content::Term(term) => Ok(term),
+                _ => Err(unexpected_frame()),
+            }
+        })
+    }
+
+    fn crash(&self, to: u64) -> PeerCall<()> {
+        self.links.crash(to)
     }
 
     fn snapshot(&self, to: u64, chunk: pb::SnapshotChunk) -> PeerCall<pb::SnapshotResponse> {
@@ -216,7 +249,7 @@ impl Transport for GrpcTransport {
     fn claim(&self, peer_urls: Vec<String>) -> PeerCall<Option<u64>> {
         // The process may have no id, and an open connection may lead to its predecessor.
         let members = Arc::new(Members::new(0, 0, vec![Member { peer_urls, ..Member::default() }]));
-        let once = GrpcTransport::new(members, self.election_timeout, Arc::clone(&self.dial), self.runtime.clone());
+        let once = PeerTransport::new(members, self.election_timeout, Arc::clone(&self.dial), self.runtime.clone());
         let call = once.send(0, protocol::CLAIM_PATH, pb::Empty {});
         Box::pin(async {
             match call.await? {
@@ -227,6 +260,7 @@ impl Transport for GrpcTransport {
     }
 
     fn reconnect(&self, to: u64) {
+self.links.reset_log(to);
         self.channels.lock().retain(|(id, traffic), _| *id != to || *traffic == Traffic::Control);
     }
 }
@@ -237,32 +271,4 @@ fn peer_error(status: Status) -> PeerError {
     if causes().any(|error| error.is::<ConnectError>()) { PeerError::NotSent(text) } else { PeerError::Unknown(text) }
 }
 
-/// Opens connections to one member. Each attempt resolves its names and reads the certificates again.
-struct Connector {
-    members: Arc<Members>,
-    id: u64,
-    dial: Dial,
-    last_failure: Mutex<Option<(Instant, String)>>,
-}
 
-impl Connector {
-    async fn connect(self: Arc<Self>) -> io::Result<Box<dyn Socket>> {
-        if let Some((_, error)) = self.last_failure.lock().as_ref().filter(|(at, _)| at.elapsed() < CONNECT_PAUSE) {
-            return Err(io::Error::other(error.clone()));
-        }
-        let mut errors = Vec::new();
-        for url in self.members.peer_urls(self.id) {
-            match (self.dial)(url.clone()).await {
-                Ok(stream) => return Ok(stream),
-                Err(error) => errors.push(format!("{url}: {error}")),
-            }
-        }
-        let error = if errors.is_empty() {
-            "the address of the member is not known yet".to_owned()
-        } else {
-            format!("cannot connect to {}", errors.join("; "))
-        };
-        *self.last_failure.lock() = Some((Instant::now(), error.clone()));
-        Err(io::Error::other(error))
-    }
-}

@@ -1,11 +1,15 @@
-//! gRPC between the members of a cluster, as defined in `peer.proto`.
+//! Calls between the members of a cluster: frames for the frequent ones, and gRPC as defined in `peer.proto`.
 //!
 //! One thread runs all incoming and outgoing connections, so clients cannot delay them. Each call names the cluster,
 //! the sender and the intended receiver. This detects wrong addresses; only TLS keeps attackers out.
 
 mod accept;
 mod client;
-mod heartbeats;
+mod connector;
+pub(super) mod frame;
+mod frame_server;
+mod link;
+mod links;
 mod protocol;
 mod routes;
 #[cfg(test)]
@@ -20,7 +24,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::{accept::PeerListener, client::GrpcTransport, routes::Handlers, tls::PeerTls};
+use self::{accept::PeerListener, client::PeerTransport, routes::Handlers, tls::PeerTls};
 use super::net::{
     dial::dial,
     listener::{Acceptor, ListenSocket, Protocols},
@@ -45,7 +49,7 @@ pub(super) const FILE_DESCRIPTORS: usize = 2 * accept::CONNECTIONS_MAX;
 #[derive(Debug)]
 pub struct PeerServer {
     handlers: Arc<Handlers>,
-    transport: Arc<GrpcTransport>,
+    transport: Arc<PeerTransport>,
     tls: Arc<PeerTls>,
     runtime: Handle,
     stop: CancellationToken,
@@ -87,7 +91,7 @@ impl PeerServer {
             drop(ends);
         })?;
         let handlers = Arc::new(Handlers::new(Arc::clone(&members), metrics));
-        let transport = Arc::new(GrpcTransport::new(
+        let transport = Arc::new(PeerTransport::new(
             members,
             config.election_timeout,
             dialer(Arc::clone(&tls), config.election_timeout),
@@ -103,7 +107,7 @@ impl PeerServer {
     pub fn listen(&self, sockets: Vec<(ListenSocket, Protocols)>, config: &Config) -> io::Result<()> {
         let _context = self.runtime.enter();
         let accepts = self.tls.for_listeners(&sockets, &config.peers)?;
-        let listener = Arc::new(PeerListener::new(routes::router(&self.handlers), config));
+        let listener = Arc::new(PeerListener::new(&self.handlers, config));
         for ((socket, _), accepts) in sockets.into_iter().zip(accepts) {
             self.runtime.spawn(Arc::clone(&listener).accept(Acceptor::new(socket)?, accepts));
         }

@@ -24,27 +24,57 @@ pub(super) const OTHER_PAST: &str = "the members have different pasts: one data 
 /// Status message that tells a member to stop.
 pub(super) const REMOVED: &str = "the sender was removed from the cluster";
 
-/// Adds the metadata for a call to the member with the id `to`.
-pub(super) fn identify(metadata: &mut MetadataMap, members: &Members, to: u64) {
-    metadata.insert(USED_LEVEL, members.feature_level().into());
-    metadata.insert(SUPPORTED_LEVEL, FEATURE_LEVEL.into());
-    for (name, value) in IDS.into_iter().zip([members.cluster_id(), members.local_id(), to]) {
-        metadata.insert(name, value.into());
+/// What the sender of a call says about itself and about the receiver.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(super) struct Envelope {
+    #[prost(uint64, tag = "1")]
+    used_level: u64,
+    #[prost(uint64, tag = "2")]
+    supported_level: u64,
+    #[prost(uint64, tag = "3")]
+    cluster_id: u64,
+    #[prost(uint64, tag = "4")]
+    from: u64,
+    #[prost(uint64, tag = "5")]
+    to: u64,
+    #[prost(uint64, tag = "6")]
+    lineage: u64,
+    #[prost(uint64, tag = "7")]
+    lineage_index: u64,
+}
+
+impl Envelope {
+    pub(super) fn new(members: &Members, to: u64) -> Envelope {
+        let Lineage { id: lineage, index: lineage_index } = members.lineage();
+        let (used_level, cluster_id, from) = (members.feature_level(), members.cluster_id(), members.local_id());
+        Envelope { used_level, supported_level: FEATURE_LEVEL, cluster_id, from, to, lineage, lineage_index }
     }
-    let Lineage { id, index } = members.lineage();
-    for (name, value) in LINEAGE_HEADERS.into_iter().zip([id, index]) {
-        metadata.insert(name, value.into());
+
+    fn read(headers: &HeaderMap) -> Envelope {
+        let number = |name: &str| headers.get(name)?.to_str().ok()?.parse().ok();
+        let [used_level, supported_level] = [USED_LEVEL, SUPPORTED_LEVEL].map(|name| number(name).unwrap_or(1));
+        let [cluster_id, from, to] = IDS.map(|name| number(name).unwrap_or(0));
+        let [lineage, lineage_index] = LINEAGE_HEADERS.map(|name| number(name).unwrap_or(0));
+        Envelope { used_level, supported_level, cluster_id, from, to, lineage, lineage_index }
     }
 }
 
-fn number(headers: &HeaderMap, name: &str) -> Option<u64> {
-    headers.get(name)?.to_str().ok()?.parse().ok()
+/// Adds the metadata for a call to the member with the id `to`.
+pub(super) fn identify(metadata: &mut MetadataMap, members: &Members, to: u64) {
+    let Envelope { used_level, supported_level, cluster_id, from, to, lineage, lineage_index } = Envelope::new(members, to);
+    let names = [USED_LEVEL, SUPPORTED_LEVEL].into_iter().chain(IDS).chain(LINEAGE_HEADERS);
+    for (name, value) in names.zip([used_level, supported_level, cluster_id, from, to, lineage, lineage_index]) {
+        metadata.insert(name, value.into());
+    }
 }
 
 /// Checks that the sender and the receiver both support the feature level of the cluster.
 pub(super) fn check_feature_level(headers: &HeaderMap, members: &Members) -> Result<(), Status> {
-    let used = number(headers, USED_LEVEL).unwrap_or(1).max(members.feature_level());
-    let supported = number(headers, SUPPORTED_LEVEL).unwrap_or(1);
+    check_levels(Envelope::read(headers), members)
+}
+
+fn check_levels(envelope: Envelope, members: &Members) -> Result<(), Status> {
+    let (used, supported) = (envelope.used_level.max(members.feature_level()), envelope.supported_level);
     if used <= supported.min(FEATURE_LEVEL) {
         return Ok(());
     }
@@ -57,9 +87,13 @@ pub(super) fn check_feature_level(headers: &HeaderMap, members: &Members) -> Res
 /// Checks the metadata of a call, and returns the id of the sender. Accepts unknown senders, because the receiver may
 /// not have the entry that added the current leader.
 pub(super) fn check(headers: &HeaderMap, members: &Members) -> Result<u64, Status> {
-    check_feature_level(headers, members)?;
-    let [cluster_id, from, to] = IDS.map(|name| number(headers, name).unwrap_or(0));
-    let [id, index] = LINEAGE_HEADERS.map(|name| number(headers, name).unwrap_or(0));
+    check_envelope(Envelope::read(headers), members)
+}
+
+/// Like [`check`], for a frame.
+pub(super) fn check_envelope(envelope: Envelope, members: &Members) -> Result<u64, Status> {
+    check_levels(envelope, members)?;
+    let Envelope { cluster_id, from, to, lineage: id, lineage_index: index, .. } = envelope;
     // A removal in another past says nothing about the sender, which may have got the same id from a restore.
     let is_other_past = members.lineage().contradicts(Lineage { id, index });
     let problem = if cluster_id != members.cluster_id() {

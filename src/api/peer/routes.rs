@@ -37,7 +37,7 @@ use crate::{
 
 /// Maximum size of a message with log entries, in bytes. It allows the highest value of `--max-request-bytes`, because
 /// a follower must accept every entry of its leader.
-const ENTRIES_BYTES_MAX: usize = 257 << 20;
+pub(super) const ENTRIES_BYTES_MAX: usize = 257 << 20;
 const JOIN_BYTES_MAX: usize = 16 << 10;
 /// Smaller frames do not count as progress of a transfer, because heartbeats would hide a stall.
 const TRANSFER_FRAME_BYTES_MIN: usize = 1 << 10;
@@ -50,8 +50,8 @@ pub(super) struct Handlers {
     pub(super) claim: Mutex<u64>,
     /// The profile of a member whose files are closed, and the time of its creation.
     pub(super) closed: Mutex<Option<(Profile, Instant)>>,
-    members: Arc<Members>,
-    received_bytes: IntCounterVec,
+    pub(super) members: Arc<Members>,
+received_bytes: IntCounterVec,
     /// Bytes of large messages that have arrived, by [`Sender::id`].
     transferred_bytes: Mutex<HashMap<u64, u64>>,
 }
@@ -70,7 +70,7 @@ impl Handlers {
         }
     }
 
-    fn service(&self) -> Result<&PeerService, Status> {
+    pub(super) fn service(&self) -> Result<&PeerService, Status> {
         let state = || if self.closed.lock().is_some() { "waiting for an intact majority" } else { "starting" };
         self.service.get().ok_or_else(|| Status::unavailable(format!("the member is {}", state())))
     }
@@ -86,15 +86,27 @@ impl Handlers {
         }
     }
 
+    /// Returns the sender of a valid call.
+    pub(super) fn sender(&self, id: u64) -> Sender {
+        self.members.set_may_be_copy(false);
+        // Unknown senders share one series, so that the number of series is bounded.
+        let label = self.members.get(id).map_or(0, |member| member.id);
+        Sender { id: label, received_bytes: self.received_bytes.with_label_values(&[format!("{label:x}")]) }
+    }
+
+    pub(super) fn record_transfer(&self, sender_id: u64, bytes: usize) {
+        if bytes >= TRANSFER_FRAME_BYTES_MIN {
+            *self.transferred_bytes.lock().entry(sender_id).or_default() += bytes as u64;
+        }
+    }
+
     /// Counts the frames of a request as they arrive, so that its sender can tell a slow transfer from a stalled one.
     fn follow_progress(self: &Arc<Self>, sender: &Sender, request: Request) -> Request {
         let (handlers, id) = (Arc::clone(self), sender.id);
         request.map(|body| {
             Body::new(body.map_frame(move |frame| {
-                if let Some(data) = frame.data_ref().filter(|data| data.len() >= TRANSFER_FRAME_BYTES_MIN) {
-                    *handlers.transferred_bytes.lock().entry(id).or_default() += data.len() as u64;
-                }
-                frame
+                handlers.record_transfer(id, frame.data_ref().map_or(0, |data| data.len()));
+frame
             }))
         })
     }
@@ -120,14 +132,14 @@ pub(super) struct Identified(pub(super) Arc<Notify>);
 
 /// The member that has sent a call. The extractor refuses calls with wrong metadata.
 #[derive(Clone)]
-struct Sender {
+pub(super) struct Sender {
     /// Id of the member, or 0 if it is unknown.
-    id: u64,
-    received_bytes: IntCounter,
+    pub(super) id: u64,
+received_bytes: IntCounter,
 }
 
 impl Sender {
-    fn count<M: Message>(&self, message: M) -> M {
+    pub(super) fn count<M: Message>(&self, message: M) -> M {
         self.received_bytes.inc_by(message.encoded_len() as u64);
         message
     }
@@ -141,11 +153,8 @@ impl FromRequestParts<Arc<Handlers>> for Sender {
         let Extension(Identified(identified)) =
             Extension::from_request_parts(parts, handlers).await.map_err(IntoResponse::into_response)?;
         identified.notify_one();
-        handlers.members.set_may_be_copy(false);
-        // Unknown senders share one series, so that the number of series is bounded.
-        let label = handlers.members.get(id).map_or(0, |member| member.id);
-        Ok(Sender { id: label, received_bytes: handlers.received_bytes.with_label_values(&[format!("{label:x}")]) })
-    }
+        Ok(handlers.sender(id))
+}
 }
 
 pub(super) fn router(handlers: &Arc<Handlers>) -> Router {

@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 use super::{
     PeerServer,
     accept::PeerListener,
-    client::GrpcTransport,
-    routes::{self, Handlers, Identified},
+    client::PeerTransport,
+    routes::{Handlers, Identified},
     tls::PeerTls,
 };
 use crate::{
@@ -34,7 +34,7 @@ impl PeerServer {
         PeerServer {
             thread: None,
             handlers: Arc::new(Handlers::new(Arc::clone(&members), metrics)),
-            transport: Arc::new(GrpcTransport::new(members, config.election_timeout, dial, Handle::current())),
+            transport: Arc::new(PeerTransport::new(members, config.election_timeout, dial, Handle::current())),
             tls: Arc::new(PeerTls::new(config, &TlsPolicy::default(), metrics).expect("no certificates")),
             runtime: Handle::current(),
             stopped: stop.clone(),
@@ -47,7 +47,7 @@ impl PeerServer {
         let (handlers, stop, config) = (Arc::downgrade(&self.handlers), self.stopped.clone(), config.clone());
         move || {
             let handlers = handlers.upgrade().filter(|_| !stop.is_cancelled())?;
-            let (listener, (near, far)) = (PeerListener::new(routes::router(&handlers), &config), duplex(1 << 20));
+            let (listener, (near, far)) = (PeerListener::new(&handlers, &config), duplex(1 << 20));
             let serve = async move { listener.serve(near, &Identified::default()).await };
             tokio::spawn(stop.clone().run_until_cancelled_owned(serve));
             Some(far)

@@ -157,7 +157,9 @@ async fn receive(flags: &SaveFlags, writer: &mut SnapshotWriter<'_>) -> Result<(
     let mut body = client.post("/v3/maintenance/snapshot", encode(&SnapshotRequest {})).await?.into_body();
     let (mut line, bar) = (Vec::new(), Bar::new("saving"));
     while let Some(chunk) = client.next_chunk(&mut body).await? {
-        for piece in chunk.split_inclusive(|byte| *byte == b'\n') {
+        let mut start = 0;
+        for end in memchr::memchr_iter(b'\n', &chunk).map(|newline| newline + 1).chain([chunk.len()]) {
+            let piece = &chunk[std::mem::replace(&mut start, end)..end];
             line.extend_from_slice(piece);
             if line.len() > LINE_BYTES_MAX {
                 return Err(

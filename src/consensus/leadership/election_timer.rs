@@ -16,7 +16,9 @@ const BACKOFF_MAX: u32 = 4;
 pub(in crate::consensus) struct ElectionTimer {
     /// Arrival time of the last request of a leader.
     pub(in crate::consensus) heard_at: Option<Instant>,
-    /// Start of the last pre-vote of this member.
+    /// Time at which the leader has refused a connection, and the interval of heartbeats.
+crash: Option<(Instant, Duration)>,
+/// Start of the last pre-vote of this member.
     pub(super) campaigned_at: Option<Instant>,
     /// Time at which this member last gave way to another candidate.
     yielded_at: Option<Instant>,
@@ -29,6 +31,17 @@ pub(in crate::consensus) struct ElectionTimer {
 }
 
 impl ElectionTimer {
+    pub(super) fn record_crash(&mut self, heartbeat_interval: Duration) {
+        self.crash = Some((Instant::now(), heartbeat_interval));
+    }
+
+    /// Returns the silence that proves a crash. A firewall can also refuse the connections to a leader that still
+    /// sends, so one heartbeat must be missing. A later heartbeat ends the suspicion.
+    pub(super) fn silence_after_crash(&self) -> Option<Duration> {
+        let (_, interval) = self.crash.filter(|(at, interval)| self.heard_at < Some(*at + *interval / 2))?;
+        Some(interval * 3 / 2)
+    }
+
     /// Records that a vote is being stored.
     pub(in crate::consensus) fn begin_vote(&mut self, is_candidate: bool) {
         self.voting_since = Some(Instant::now());
@@ -62,8 +75,10 @@ impl ElectionTimer {
             0 => timeout,
             candidacies => retry * candidacies.min(BACKOFF_MAX),
         };
+        let after_crash = self.silence_after_crash().filter(|_| self.campaigned_at <= self.heard_at);
+        let (silence, jitter) = after_crash.map_or((timeout, jitter), |silence| (silence.min(timeout), jitter / 4));
         let ends = [
-            self.heard_at.map(|at| at + timeout),
+            self.heard_at.map(|at| at + silence),
             self.campaigned_at.map(|at| at + retry),
             self.yielded_at.filter(|at| Some(*at) > self.heard_at).map(|at| at + timeout * 3 / 2),
             self.voting_since.map(|_| Instant::now() + retry),

@@ -6,6 +6,7 @@
 //! depends on none of these times.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use openraft::{
     ServerState,
@@ -13,7 +14,7 @@ use openraft::{
     errors::Fatal,
     raft::{TransferLeaderRequest, VoteRequest, VoteResponse},
 };
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout_at, timeout};
 
 use super::Leadership;
 use crate::{
@@ -38,7 +39,7 @@ impl Leadership {
             let due = self.status.election_timer().due(self.election_timeout, jitter);
             if let Some(due) = due.filter(|due| *due > Instant::now()) {
                 // A later event can shorten the wait.
-                sleep_until(due.min(Instant::now() + self.election_timeout / 2)).await;
+                drop(timeout_at(due.min(Instant::now() + self.election_timeout / 2), self.crashed.notified()).await);
             } else if self.status.is_retiring() {
                 return Ok(());
             } else if self.status.disputed_term.swap(0, Ordering::Relaxed) == self.status.term().max(1) {
@@ -56,15 +57,27 @@ impl Leadership {
     /// Enters the next term without a campaign, which makes a second leader of this term step down. The library would
     /// refuse that leader forever. Two leaders arise only if a member has lost its vote.
     async fn leave_term(&self, log: &LogStore) {
-        let leader = self.raft.server_metrics().borrow_watched().vote.leader_id;
+        let own = self.raft.server_metrics().borrow_watched().vote;
+let leader = own.leader_id;
         tracing::warn!(term = leader.term, "term has two leaders: a member has started from an older copy");
         let vote = Vote::new(leader.term.saturating_add(1), leader.voted_for);
         // After a failure, the next call of that leader causes another attempt.
         drop(
             self.raft
-                .vote(VoteRequest { vote, last_log_id: log_id_of(log.last_position()), leadership_transfer: true })
+                .vote(VoteRequest { vote, last_log_id: log_id_of(log.last_position()), leadership_transfer_from: Some(own) })
                 .await,
         );
+}
+
+    /// Shortens the timer when the leader closes its connection and refuses new ones.
+    pub(in crate::consensus) async fn notice_crashes(&self) {
+        loop {
+            if self.call_leader(|leader| leader.transport.crash(leader.id)).await.is_some() {
+                self.status.election_timer().record_crash(self.heartbeat_interval);
+                self.crashed.notify_one();
+            }
+            drop(timeout(self.election_timeout, self.leader.subscribe().changed()).await);
+        }
     }
 
     /// Starts a pre-vote, unless this member is no voter.
@@ -83,22 +96,25 @@ impl Leadership {
     /// Returns true if this member is in contact with a leader, or is a leader with a quorum. It then grants no vote.
     fn protects_leader(&self) -> bool {
         // Shorter than the timer, because the last heartbeat may have reached only some members.
-        self.status.has_heard_within(self.election_timeout * 3 / 5)
+        let after_crash = self.status.election_timer().silence_after_crash().unwrap_or(Duration::MAX);
+        self.status.has_heard_within((self.election_timeout * 3 / 5).min(after_crash / 5 * 4))
             || (self.status.elected_term().is_some() && self.has_quorum())
     }
 
     pub(in crate::consensus) async fn vote(
         &self,
-        mut request: VoteRequest<TypeConfig>,
+        mut request: VoteRequest<TypeConfig>, is_transfer: bool,
     ) -> Result<VoteResponse<TypeConfig>, ApiError> {
         // The target of a transfer has the log of its leader.
-        if !request.leadership_transfer && !self.may_elect(request.last_log_id) {
+        if !is_transfer && !self.may_elect(request.last_log_id) {
             // A pre-vote gives the content of the refusal, and changes nothing.
             let response = self.raft.pre_vote(request).await.map_err(|_| ApiError::Stopped)?;
             return Ok(VoteResponse::new(response.vote, response.last_log_id, false));
         }
-        // This flag makes the library ignore the lease.
-        request.leadership_transfer |= !self.protects_leader();
+        if is_transfer || !self.protects_leader() {
+            // The library ignores the lease of the leader that is named here.
+            request.leadership_transfer_from = Some(self.raft.server_metrics().borrow_watched().vote);
+        }
         self.raft.vote(request).await.map_err(|_| ApiError::Stopped)
     }
 

@@ -3,7 +3,7 @@
 use std::{
     collections::VecDeque,
     pin::pin,
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
 };
 
 use futures_util::{
@@ -13,8 +13,8 @@ use futures_util::{
 use prost::Message as _;
 use tokio::sync::mpsc;
 
-use super::{peers::Peer, transport::PeerError};
-use crate::{consensus::member_status::MemberStatus, memory::UNANSWERED_BYTES_MAX, proto::peerpb as pb};
+use super::{peers::Peer, transport::{HintedResponse,PeerError}};
+use crate::{memory::UNANSWERED_BYTES_MAX, proto::peerpb as pb};
 
 /// Maximum number of append requests that wait for the response of one follower.
 const UNANSWERED_REQUESTS_MAX: usize = 256;
@@ -23,55 +23,55 @@ const STALL_ELECTION_TIMEOUTS: u32 = 2;
 
 impl Peer {
     /// Sends log entries, and returns the responses. Reads `requests` only while few requests wait for a response, so a
-    /// slow follower takes a limited amount of memory. The caller must drop the stream after an error.
+    /// slow follower takes a limited amount of memory. An error ends the stream.
     pub(in crate::consensus) fn append(
         self: Arc<Self>,
-        status: Arc<MemberStatus>,
+        
         requests: BoxStream<'static, pb::AppendRequest>,
-    ) -> impl Stream<Item = Result<pb::AppendResponse, PeerError>> {
+    ) -> impl Stream<Item = Result<HintedResponse, PeerError>> {
         let stream = AppendStream {
-            peer: self,
-            status,
+            peer: self, last_index: None,
             requests: requests.fuse(),
             call: None,
             unanswered: VecDeque::new(),
             term: 0,
         };
-        stream::unfold(stream, async |mut stream| {
+        stream::unfold(Some(stream), async |stream| {
+            let mut stream = stream?;
             let response = stream.next().await?.inspect_err(|_| stream.peer.failures.inc());
+            let stream = response.is_ok().then_some(stream);
             Some((response, stream))
         })
     }
 }
 
-type AppendResponses = BoxStream<'static, Result<pb::AppendResponse, PeerError>>;
+type AppendResponses = BoxStream<'static, Result<HintedResponse, PeerError>>;
 
 /// An append request that waits for its response.
 struct SentRequest {
     bytes: usize,
-    /// Index of the first entry, or of the previous entry if the request has none.
-    first_index: u64,
-    /// Value of [`MemberStatus::confirmations`] when the request was sent.
-    confirmations: u64,
-    /// Value of [`Peer::acknowledged`] when the request was sent.
+    last_index: u64,
+/// Value of [`Peer::acknowledged`] when the request was sent.
     acknowledged: (u64, u64),
 }
 
 struct AppendStream {
     peer: Arc<Peer>,
-    status: Arc<MemberStatus>,
+    
     requests: stream::Fuse<BoxStream<'static, pb::AppendRequest>>,
     /// The streaming call. It is opened only when the first request is ready, so that the Raft library's backoff after
     /// an error also delays the call.
     call: Option<(mpsc::UnboundedSender<pb::AppendRequest>, AppendResponses)>,
     unanswered: VecDeque<SentRequest>,
-    /// Term of the leader.
+    /// Index at which the previous request ends.
+last_index: Option<u64>,
+/// Term of the leader.
     term: u64,
 }
 
 impl AppendStream {
     /// Sends requests until a response arrives. Returns `None` when all requests have their response.
-    async fn next(&mut self) -> Option<Result<pb::AppendResponse, PeerError>> {
+    async fn next(&mut self) -> Option<Result<HintedResponse, PeerError>> {
         let (peer, patience) = (Arc::clone(&self.peer), STALL_ELECTION_TIMEOUTS * self.peer.election_timeout);
         // The wait begins when it is first polled.
         let mut stalled = pin!(peer.stalled(patience));
@@ -82,20 +82,10 @@ impl AppendStream {
             tokio::select! {
                 biased;
                 response = async { self.call.as_mut()?.1.next().await }, if is_open => {
-                    let sent = self.unanswered.pop_front();
-                    let (answered, before) = sent.map(|sent| (sent.confirmations, sent.acknowledged)).unzip();
-                    let before = before.unwrap_or_default();
                     let response = response.unwrap_or_else(|| Err(PeerError::Unknown("the member is busy".into())));
-                    response.iter().for_each(|response| peer.record_response(self.term, before, response));
-                    if !response.as_ref().is_ok_and(|response| self.would_confirm_later_read(response, answered)) {
-                        return Some(response);
-                    }
-                    stalled.set(peer.stalled(patience));
+                    return Some(response.inspect(|(response, _)| self.record(response)));
                 }
                 request = self.requests.next(), if has_capacity && !self.requests.is_done() => {
-                    if let Some(response) = request.as_ref().and_then(|request| self.known_response(request)) {
-                        return Some(Ok(response));
-                    }
                     if let Some(Err(error)) = request.map(|request| self.send(request)) {
                         return Some(Err(error));
                     }
@@ -112,31 +102,12 @@ impl AppendStream {
         None
     }
 
-    /// Returns the response to a request whose entries the follower had when it voted.
-    ///
-    /// A new leader searches the end of each follower's log by bisection, which would take a round trip for each step.
-    /// The library takes any response as a confirmation for reads, so this stops when the first read begins.
-    fn known_response(&self, request: &pb::AppendRequest) -> Option<pb::AppendResponse> {
-        let (term, vote) = (request.entries.last()?.term, (*self.peer.granted_vote.lock())?);
-        let index = request.previous.unwrap_or_default().index + request.entries.len() as u64;
-        let is_known = self.unanswered.is_empty()
-            && index <= vote.matched
-            && request.vote?.term == vote.term
-            && self.status.confirmations.load(Ordering::SeqCst) == vote.confirmations;
-        let outcome = Some(pb::append_response::Outcome::Matched(pb::Position { term, index }));
-        is_known.then_some(pb::AppendResponse { outcome })
-    }
 
-    /// Returns true if the library would take a response as the confirmation of a read that began after its request was
-    /// sent. `confirmations` is the value of that request.
-    ///
-    /// openraft 0.10.0-alpha.37 assigns responses to requests by log position. If later requests have no new entries,
-    /// the library concludes that the follower still accepted this leader when they were sent. A replaced leader could
-    /// then serve stale reads. The response is therefore skipped: the next one has the same position.
-    fn would_confirm_later_read(&self, response: &pb::AppendResponse, confirmations: Option<u64>) -> bool {
-        let Some(pb::append_response::Outcome::Matched(matched)) = response.outcome else { return false };
-        let mut also_matched = self.unanswered.iter().take_while(|later| later.first_index <= matched.index);
-        also_matched.any(|later| Some(later.confirmations) != confirmations)
+
+    fn record(&mut self, response: &pb::AppendResponse) {
+        let is_repeated = |next: &SentRequest| matches!(response.outcome, Some(pb::append_response::Outcome::Matched(matched)) if matched.index < next.last_index);
+        let sent = if self.unanswered.front().is_some_and(is_repeated) { None } else { self.unanswered.pop_front() };
+        self.peer.record_response(self.term, sent.map(|sent| sent.acknowledged).unwrap_or_default(), response);
     }
 
     fn send(&mut self, request: pb::AppendRequest) -> Result<(), PeerError> {
@@ -147,17 +118,14 @@ impl AppendStream {
         let (sender, _) = self.call.get_or_insert_with(|| {
             let (sender, mut receiver) = mpsc::unbounded_channel();
             let requests = stream::poll_fn(move |context| receiver.poll_recv(context));
-            (sender, self.peer.transport.append(self.peer.id, requests.boxed()))
+            (sender, self.peer.transport.replicate(self.peer.id, requests.boxed()))
         });
         let bytes = request.encoded_len();
-        let first_index = request.previous.unwrap_or_default().index + u64::from(!request.entries.is_empty());
-        let confirmations = self.status.confirmations.load(Ordering::SeqCst);
-        self.unanswered.push_back(SentRequest {
-            bytes,
-            first_index,
-            confirmations,
-            acknowledged: self.peer.acknowledged(),
-        });
+        let last_index = request.previous.unwrap_or_default().index + request.entries.len() as u64;
+        // A request that only commits needs no response.
+        if self.last_index.replace(last_index) != Some(last_index) {
+            self.unanswered.push_back(SentRequest { bytes, last_index, acknowledged: self.peer.acknowledged() });
+        }
         self.peer.sent_bytes.inc_by(bytes as u64);
         // If the call has ended, the stream of responses returns the reason.
         let _ = sender.send(request);

@@ -19,6 +19,8 @@ use openraft::{
     vote::RaftLeaderId as _,
 };
 
+use crate::consensus::read_quorum;
+use super::transport::HintedResponse;
 use super::wire;
 use crate::{
     consensus::{
@@ -45,7 +47,7 @@ impl Consensus {
                 let response = pin!(self.receive_entries(stream::iter([request]))).next().await;
                 response.map(Response::Append).ok_or(ApiError::Stopped)
             }
-            Request::Vote(request) => vote(member.leadership.vote(wire::read_vote_request(request)).await),
+            Request::Vote(request) => vote(member.leadership.vote(wire::read_vote_request(request), request.is_transfer).await),
             Request::PreVote(request) => vote(member.leadership.pre_vote(wire::read_vote_request(request)).await),
             Request::Transfer(pb::TransferRequest { vote, target, last }) => {
                 let request =
@@ -106,6 +108,29 @@ impl Consensus {
         &self,
         requests: impl Stream<Item = pb::AppendRequest> + Send + 'static,
     ) -> BoxStream<'static, pb::AppendResponse> {
+        self.append(requests).map(|(response, _)| response).boxed()
+    }
+
+    /// Like [`receive_entries`](Self::receive_entries), with hints, and without the responses that say nothing new.
+    pub(crate) fn replicate(&self, requests: BoxStream<'static, pb::AppendRequest>) -> BoxStream<'static, HintedResponse> {
+        let mut previous = None;
+        self.append(requests).filter(move |(response, _)| ready(previous.replace(*response) != Some(*response))).boxed()
+    }
+
+    /// Returns a read index to the member `from`, which had the term `term` after its reads began.
+    pub(crate) async fn read_index_for(&self, from: u64, term: u64) -> Result<u64, ApiError> {
+        match read_quorum::index(&self.inner.member.status, from, term) {
+            Some(index) => Ok(index),
+            None => read_index::confirm(&self.inner.member.leadership).await,
+        }
+    }
+
+    /// Returns the term with which this member confirms the reads of its leader.
+    pub(crate) fn confirmed_term(&self) -> u64 {
+        read_quorum::own_term(&self.inner.member.status)
+    }
+
+    fn append(&self, requests: impl Stream<Item = pb::AppendRequest> + Send + 'static) -> BoxStream<'static, HintedResponse> {
         let admitted = requests.scan(self.clone(), |consensus, request| ready(consensus.admit(request)));
         let results = self.inner.member.raft.stream_append(admitted);
         results.scan((), |(), result| ready(result.ok().map(wire::write_append_result))).boxed()

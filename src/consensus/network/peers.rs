@@ -102,7 +102,7 @@ impl Peers {
                 snapshot_transfers: self.snapshot_transfers.clone(),
                 is_failing: AtomicBool::new(false),
                 accepted: Mutex::default(),
-                granted_vote: Mutex::default(),
+                
                 acknowledged: Mutex::default(),
                 log_reversions: metrics.log_reversions.clone(),
                 silent_term: Arc::clone(&self.silent_term),
@@ -119,15 +119,6 @@ impl Peers {
     }
 }
 
-/// A vote that a member has granted to this candidate, with the common part of their logs.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::consensus) struct GrantedVote {
-    pub(in crate::consensus) term: u64,
-    /// Index up to which the logs of the two members are known to be equal.
-    pub(in crate::consensus) matched: u64,
-    /// Number of reads whose confirmation the candidate had begun before it asked for the vote.
-    pub(in crate::consensus) confirmations: u64,
-}
 
 /// Another member.
 #[derive(Debug)]
@@ -141,7 +132,7 @@ pub(in crate::consensus) struct Peer {
     is_failing: AtomicBool,
     /// Term and arrival time of the last response in which the member accepted this leader.
     accepted: Mutex<Option<(u64, Instant)>>,
-    pub(super) granted_vote: Mutex<Option<GrantedVote>>,
+    
     /// Term of this leader, and index of the last entry that the member has acknowledged to it.
     acknowledged: Mutex<(u64, u64)>,
     log_reversions: IntCounter,
@@ -184,6 +175,12 @@ impl Peer {
             result = self.wait_for_control(limit, bytes, call) => result,
             never = Box::pin(watch) => never,
         }
+    }
+
+    /// Asks the leader for a read index, with the term of this member.
+    pub(in crate::consensus) async fn read_index(&self, term: u64) -> Result<Response, PeerError> {
+        let limit = SLOW_CALL_ELECTION_TIMEOUTS * self.election_timeout;
+        self.wait_for_control(limit, term.encoded_len(), self.transport.read_index(self.id, term)).await
     }
 
     async fn wait_for_control(
@@ -273,12 +270,8 @@ impl Peer {
         self.record_acceptance(term);
     }
 
-    pub(super) fn record_vote(&self, vote: GrantedVote) {
-        *self.granted_vote.lock() = Some(vote);
-        self.record_acceptance(vote.term);
-    }
 
-    fn record_acceptance(&self, term: u64) {
+    pub(super) fn record_acceptance(&self, term: u64) {
         let mut accepted = self.accepted.lock();
         *accepted = Some((term, Instant::now())).max(*accepted);
     }

@@ -1,13 +1,15 @@
-//! Interface of the network between members. `api` implements it with gRPC, tests implement it in memory.
+//! Interface of the network between members. `api` implements it with frames and gRPC, tests in memory.
 
 use std::{fmt::Debug, future::ready};
 
+use futures_util::TryStreamExt as _;
 use futures_util::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
 use thiserror::Error;
 
+use crate::proto::peerpb::{Empty,Position,control_request::Request};
 use crate::proto::peerpb::{
     AppendRequest, AppendResponse, ControlRequest, ControlResponse, SnapshotChunk, SnapshotResponse,
 };
@@ -29,6 +31,9 @@ pub enum PeerError {
 /// An in-flight call to another member. Dropping it cancels the call.
 pub type PeerCall<T> = BoxFuture<'static, Result<T, PeerError>>;
 
+/// A response, and for a conflict some positions in the follower's log, which shorten the leader's search.
+pub(crate) type HintedResponse = (AppendResponse, Option<Vec<Position>>);
+
 /// Sends requests to the member with the id `to`. A transport never repeats a request, and sets no deadlines.
 pub trait Transport: Debug + Send + Sync + 'static {
     /// Sends a request that must not wait behind log entries or snapshots.
@@ -40,6 +45,26 @@ pub trait Transport: Debug + Send + Sync + 'static {
         to: u64,
         requests: BoxStream<'static, AppendRequest>,
     ) -> BoxStream<'static, Result<AppendResponse, PeerError>>;
+
+    /// Like [`append`](Self::append), with hints. The member may omit a response that equals the previous one.
+    fn replicate(&self, to: u64, requests: BoxStream<'static, AppendRequest>) -> BoxStream<'static, Result<HintedResponse, PeerError>> {
+        Box::pin(self.append(to, requests).map_ok(|response| (response, None)))
+    }
+
+    /// Asks the leader for a read index. `term` is the term of this member, read after its reads began.
+    fn read_index(&self, to: u64, _term: u64) -> PeerCall<ControlResponse> {
+        self.control(to, ControlRequest { request: Some(Request::ReadIndex(Empty {})) })
+    }
+
+    /// Asks a member for its term. Members of older releases refuse.
+    fn term(&self, _to: u64) -> PeerCall<u64> {
+        no_peer()
+    }
+
+    /// Waits until the connection to a member closes. Succeeds if the member then refuses new ones.
+    fn crash(&self, _to: u64) -> PeerCall<()> {
+        no_peer()
+    }
 
     /// Sends a part of a snapshot.
     fn snapshot(&self, to: u64, chunk: SnapshotChunk) -> PeerCall<SnapshotResponse>;

@@ -2,8 +2,9 @@
 
 use std::io;
 
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, ConflictHint, VoteRequest, VoteResponse};
 
+use super::transport::HintedResponse;
 use crate::{
     consensus::types::{LeaderId, LogId, TypeConfig, Vote, decode_entry, encode_entry, log_id_of, position_of},
     error::ApiError,
@@ -59,32 +60,37 @@ pub(super) fn read_append(request: pb::AppendRequest) -> io::Result<AppendEntrie
     })
 }
 
-pub(super) fn write_append_result(result: StreamAppendResult<TypeConfig>) -> pb::AppendResponse {
-    let outcome = match result {
-        Ok(matched) => Outcome::Matched(matched.map(write_position).unwrap_or_default()),
-        Err(StreamAppendError::Conflict(log_id)) => Outcome::Conflict(write_position(log_id)),
-        Err(StreamAppendError::HigherVote(vote)) => Outcome::HigherVote(write_vote(vote)),
+pub(super) fn write_append_result(result: AppendResult<TypeConfig>) -> HintedResponse {
+    let (outcome, hint) = match result {
+        Ok(matched) => (Outcome::Matched(matched.map(write_position).unwrap_or_default()), None),
+        Err(AppendError::Conflict { log_id, hint }) => (Outcome::Conflict(write_position(log_id)), hint),
+        Err(AppendError::HigherVote(vote)) => (Outcome::HigherVote(write_vote(vote)), None),
     };
-    pb::AppendResponse { outcome: Some(outcome) }
+    let hint = hint.map(|hint| hint.log_ids.into_iter().map(write_position).collect());
+    (pb::AppendResponse { outcome: Some(outcome) }, hint)
 }
 
 /// Decodes a response. Returns `None` if it is invalid.
-pub(super) fn read_append_result(response: pb::AppendResponse) -> Option<StreamAppendResult<TypeConfig>> {
+pub(super) fn read_append_result((response, hint): HintedResponse) -> Option<AppendResult<TypeConfig>> {
     Some(match response.outcome? {
         Outcome::Matched(position) => Ok(read_position(position)),
-        Outcome::Conflict(position) => Err(StreamAppendError::Conflict(read_position(position)?)),
-        Outcome::HigherVote(vote) => Err(StreamAppendError::HigherVote(read_vote(Some(vote)))),
+        Outcome::Conflict(position) => {
+            let hint = hint.filter(|hint| hint.is_sorted_by(|a, b| a.index < b.index && a.term <= b.term));
+            let hint = hint.and_then(|hint| hint.into_iter().map(read_position).collect()).map(ConflictHint::new);
+            Err(AppendError::Conflict { log_id: read_position(position)?, hint })
+        }
+        Outcome::HigherVote(vote) => Err(AppendError::HigherVote(read_vote(Some(vote)))),
     })
 }
 
 pub(super) fn write_vote_request(request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
     let (vote, last) = (Some(write_vote(request.vote)), request.last_log_id.map(write_position));
-    pb::VoteRequest { vote, last, is_transfer: request.leadership_transfer }
+    pb::VoteRequest { vote, last, is_transfer: request.leadership_transfer_from.is_some() }
 }
 
 pub(super) fn read_vote_request(request: pb::VoteRequest) -> VoteRequest<TypeConfig> {
     let vote = Vote { committed: false, ..read_vote(request.vote) };
-    VoteRequest { vote, last_log_id: request.last.and_then(read_position), leadership_transfer: request.is_transfer }
+    VoteRequest { vote, last_log_id: request.last.and_then(read_position), leadership_transfer_from: None }
 }
 
 pub(super) fn write_vote_response(response: VoteResponse<TypeConfig>) -> Response {

@@ -22,10 +22,9 @@ use crate::{
             peers::{Peer, unexpected},
             wire,
         },
-        types::{CommittedLeaderId, Vote, snapshot_meta},
+        types::{Membership, CommittedLeaderId, Vote, snapshot_meta},
     },
     disk::{self, Disk, File, OpenMode},
-    members::NewMember,
     mvcc::{FileSnapshot, Replacement, Store, buckets},
     proto::peerpb::{SnapshotChunk, snapshot_response::Outcome},
     sha256::Sha256,
@@ -48,7 +47,7 @@ const INSTALL_WAIT_MAX: Duration = Duration::from_secs(600);
 /// Slowest rate at which a follower can check a file within its time limit.
 const CHECKED_BYTES_PER_SECOND_MIN: u64 = 10 << 20;
 
-pub(in crate::consensus) type Snapshot = openraft::Snapshot<CommittedLeaderId, u64, NewMember, SnapshotData>;
+pub(in crate::consensus) type Snapshot = openraft::Snapshot<CommittedLeaderId, Membership, SnapshotData>;
 
 pub(in crate::consensus) enum SnapshotData {
     /// One commit of this member's backend file.

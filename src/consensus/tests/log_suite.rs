@@ -33,7 +33,7 @@ struct Positions {
     snapshot: Arc<parking_lot::Mutex<Option<SnapshotMeta>>>,
 }
 
-type SnapshotOfPositions = Snapshot<CommittedLeaderId, u64, NewMember, ()>;
+type SnapshotOfPositions = Snapshot<CommittedLeaderId, openraft::Membership<u64, NewMember>, ()>;
 
 impl RaftStateMachine<TypeConfig> for Positions {
     type SnapshotData = ();

@@ -3,6 +3,7 @@
 use futures_util::{Stream, stream::BoxStream};
 use prost::Message as _;
 
+use crate::consensus::HintedResponse;
 use super::membership::Membership;
 use crate::{
     consensus::refusal,
@@ -88,6 +89,22 @@ impl PeerService {
         requests: impl Stream<Item = pb::AppendRequest> + Send + 'static,
     ) -> BoxStream<'static, pb::AppendResponse> {
         self.core.consensus.receive_entries(requests)
+    }
+
+    /// Like [`append`](Self::append), with hints, and without the responses that say nothing new.
+    pub(crate) fn replicate(&self, requests: BoxStream<'static, pb::AppendRequest>) -> BoxStream<'static, HintedResponse> {
+        self.core.consensus.replicate(requests)
+    }
+
+    /// Returns a read index to the member `from`, which had the term `term` after its reads began.
+    pub(crate) async fn read_index(&self, from: u64, term: u64) -> pb::ControlResponse {
+        let result = self.core.consensus.read_index_for(from, term).await;
+        pb::ControlResponse { response: Some(result.map_or_else(refusal, Response::ReadIndex)) }
+    }
+
+    /// Returns the term with which this member confirms the reads of its leader.
+    pub(crate) fn term(&self) -> u64 {
+        self.core.consensus.confirmed_term()
     }
 
     /// Stores a part of a snapshot.

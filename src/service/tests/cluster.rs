@@ -50,7 +50,7 @@ const UNSYNCED_BYTES_MAX: u64 = 35 << 20;
 pub(super) enum Defect {
     EntriesNotSynced,
     VotesNotSynced,
-    ReadsWithoutReadIndex,
+    ReadsWithoutReadIndex, TermsNotCompared,
     UnknownOutcomesRepeated,
     LeasesByWallClock,
 }
@@ -239,7 +239,8 @@ impl Cluster {
             extension,
             dir: tempfile::tempdir().unwrap(),
         });
-        cluster.network.lock().hides_unknown_outcomes = defect == Some(Defect::UnknownOutcomesRepeated);
+        cluster.network.lock().echoes_terms = defect == Some(Defect::TermsNotCompared);
+cluster.network.lock().hides_unknown_outcomes = defect == Some(Defect::UnknownOutcomesRepeated);
         cluster
     }
 

@@ -15,6 +15,7 @@ use prost::Message as _;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use crate::consensus::HintedResponse;
 use crate::{
     consensus::{PeerCall, PeerError, Transport, refusal, sim::spawn},
     error::ApiError,
@@ -47,7 +48,9 @@ pub(super) struct Network {
     pub(super) old_members: BTreeMap<u64, u64>,
     /// True to report lost responses as requests that were not sent. Used to test the checks of the simulation.
     pub(super) hides_unknown_outcomes: bool,
-    /// Candidates by voter and term.
+    /// True to tell a leader its own term in place of that of a follower. Also used to test the checks.
+pub(super) echoes_terms: bool,
+/// Candidates by voter and term.
     pub(super) votes: BTreeMap<(u64, u64), u64>,
     /// Leaders by term.
     leaders: BTreeMap<u64, u64>,
@@ -101,6 +104,10 @@ fn reset() -> PeerError {
 }
 
 impl Endpoint {
+    fn has_frames(&self, to: u64) -> bool {
+        [self.id, to].iter().all(|id| !self.network.lock().old_members.contains_key(id))
+    }
+
     fn connect(&self, to: u64) -> Result<(PeerService, CancellationToken), PeerError> {
         let network = self.network.lock();
         let member = network.members.get(&to).cloned().filter(|_| !network.refused.contains(&(self.id, to)));
@@ -181,6 +188,10 @@ impl Transport for Endpoint {
         to: u64,
         requests: BoxStream<'static, pb::AppendRequest>,
     ) -> BoxStream<'static, Result<pb::AppendResponse, PeerError>> {
+        self.replicate(to, requests).map(|result| result.map(|(response, _)| response)).boxed()
+    }
+
+    fn replicate(&self, to: u64, requests: BoxStream<'static, pb::AppendRequest>) -> BoxStream<'static, Result<HintedResponse, PeerError>> {
         let (service, power) = match self.connect(to) {
             Ok(member) => member,
             Err(error) => return stream::iter([Err(error)]).boxed(),
@@ -191,13 +202,41 @@ impl Transport for Endpoint {
         let (requests, resets) = (requests.take_until(reset.clone().cancelled_owned()), reset.drop_guard());
         let requests = requests.map(move |request| sender.deliver(from, to, request)).buffered(256);
         let requests = requests.scan((), |(), request| std::future::ready(request.ok()));
-        let responses = service.append(requests).take_until(power.cancelled_owned());
+        let responses = match self.has_frames(to) {
+            true => service.replicate(requests.boxed()),
+            false => service.append(requests).map(|response| (response, None)).boxed(),
+        };
+        let responses = responses.take_until(power.cancelled_owned());
         let deliver = move |response| {
             // A call that its sender drops transmits no further bytes.
             let _resets = &resets;
             receiver.deliver(to, from, response)
         };
         responses.map(deliver).buffered(256).boxed()
+    }
+
+    fn read_index(&self, to: u64, term: u64) -> PeerCall<pb::ControlResponse> {
+        let (from, term) = (self.id, if self.has_frames(to) { term } else { 0 });
+        self.call(to, 2, async move |service| service.read_index(from, term).await)
+    }
+
+    fn term(&self, to: u64) -> PeerCall<u64> {
+        if !self.has_frames(to) {
+            return std::future::ready(Err(reset())).boxed();
+        }
+        let to = if self.network.lock().echoes_terms { self.id } else { to };
+        self.call(to, 2, async |service| service.term())
+    }
+
+    fn crash(&self, to: u64) -> PeerCall<()> {
+        let endpoint = self.clone();
+        Box::pin(async move {
+            if let Ok((_, power)) = endpoint.connect(to) {
+                power.cancelled().await;
+            }
+            endpoint.deliver(to, endpoint.id, ()).await?;
+            if endpoint.has_frames(to) && endpoint.connect(to).is_err() { Ok(()) } else { Err(reset()) }
+        })
     }
 
     fn clock(&self, to: u64) -> PeerCall<u64> {

@@ -169,7 +169,8 @@ fn the_checks_detect_deliberate_defects() {
         (Defect::EntriesNotSynced, "I2"),
         (Defect::VotesNotSynced, "I5"),
         (Defect::ReadsWithoutReadIndex, "stale read"),
-        (Defect::UnknownOutcomesRepeated, "written twice"),
+        (Defect::TermsNotCompared, "stale read"),
+(Defect::UnknownOutcomesRepeated, "written twice"),
         (Defect::LeasesByWallClock, "I7"),
     ] {
         let detects = |seed: &u64| {

@@ -343,3 +343,30 @@ fn the_first_leader_raises_the_feature_level_at_once() {
         cluster.finish().await;
     });
 }
+
+#[test]
+fn a_read_takes_one_round_trip_at_each_of_three_members() {
+    in_conditions(SLOW_NETWORK, async |cluster| {
+        cluster.run_for(4 * SLOW).await;
+        for member in cluster.members() {
+            let began = Instant::now();
+            member.get("key", false).await.unwrap();
+            assert!(began.elapsed() < SLOW * 5 / 4, "{:?}", began.elapsed());
+        }
+    });
+}
+
+#[test]
+fn a_crashed_leader_is_replaced_at_once_and_one_that_only_refuses_connections_stays() {
+    scenario(3, async |cluster, leader, _| {
+        cluster.run_for(2 * ELECTION_TIMEOUT).await;
+        cluster.crash(leader.id).await;
+        let leader = cluster.run_within(ELECTION_TIMEOUT * 3 / 10, "a new leader", || cluster.leader()).await;
+        cluster.repair().await;
+        cluster.network.lock().refused.extend(cluster.ids().into_iter().map(|id| (id, leader.id)));
+        let term = leader.consensus.term();
+        cluster.run_for(5 * ELECTION_TIMEOUT).await;
+        assert_eq!(leader.consensus.term(), term);
+        cluster.repair().await;
+    });
+}

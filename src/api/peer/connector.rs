@@ -1,0 +1,54 @@
+//! Opens the sockets to another member.
+
+use std::{io, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::{client::{Dial, Socket}, members::Members};
+
+/// Minimum time between two attempts to open a connection. Calls fail at once in between.
+pub(super) const CONNECT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Opens connections to one member. Each attempt resolves its names and reads the certificates again.
+pub(super) struct Connector {
+    members: Arc<Members>,
+    id: u64,
+    dial: Dial,
+    last_failure: Mutex<Option<(Instant, String)>>,
+}
+
+impl Connector {
+    pub(super) fn new(members: &Arc<Members>, id: u64, dial: &Dial) -> Arc<Connector> {
+        Arc::new(Connector { members: Arc::clone(members), id, dial: Arc::clone(dial), last_failure: Mutex::default() })
+    }
+
+    /// Returns true if each address of the member refuses connections.
+    pub(super) async fn is_refused(&self) -> bool {
+        let attempts = join_all(self.members.peer_urls(self.id).into_iter().map(&*self.dial)).await;
+        let is_refusal = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+        !attempts.is_empty() && attempts.iter().all(|attempt| attempt.as_ref().is_err_and(is_refusal))
+    }
+
+    pub(super) async fn connect(self: Arc<Self>) -> io::Result<Box<dyn Socket>> {
+        if let Some((_, error)) = self.last_failure.lock().as_ref().filter(|(at, _)| at.elapsed() < CONNECT_PAUSE) {
+            return Err(io::Error::other(error.clone()));
+        }
+        let mut errors = Vec::new();
+        for url in self.members.peer_urls(self.id) {
+            match (self.dial)(url.clone()).await {
+                Ok(stream) => return Ok(stream),
+                Err(error) => errors.push(format!("{url}: {error}")),
+            }
+        }
+        let error = if errors.is_empty() {
+            "the address of the member is not known yet".to_owned()
+        } else {
+            format!("cannot connect to {}", errors.join("; "))
+        };
+        *self.last_failure.lock() = Some((Instant::now(), error.clone()));
+        Err(io::Error::other(error))
+    }
+}
+

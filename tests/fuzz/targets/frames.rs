@@ -1,0 +1,5 @@
+//! Decodes the frames of another member.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| revgate::api::fuzz::frames(data));
