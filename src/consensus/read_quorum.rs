@@ -12,6 +12,8 @@
 //! | The newest membership is applied. | A later leader may have counted other voters. |
 //! | An entry of the term is applied. | The commit index may lack writes of the previous leader. |
 //! | The index covers each commit that was sent. | A follower may acknowledge a write before the library reports it here. |
+//!
+//! The simulation finds a stale read without the first condition (`Defect::TermsNotCompared`).
 
 use std::sync::atomic::Ordering;
 

@@ -10,6 +10,7 @@
 //! file before relying on it.
 
 mod file_system;
+mod paced;
 mod real;
 mod reservation;
 #[cfg(test)]
@@ -18,7 +19,8 @@ mod unnamed;
 mod unsynced;
 
 pub(crate) use self::{
-    file_system::is_failed_read, reservation::reservation_limit, unnamed::UnnamedFile, unsynced::UnsyncedDisk,
+    file_system::is_failed_read, paced::write_paced, reservation::reservation_limit, unnamed::UnnamedFile,
+    unsynced::UnsyncedDisk,
 };
 pub use self::{
     file_system::{

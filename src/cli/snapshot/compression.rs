@@ -7,10 +7,7 @@ use std::{
 
 use flate2::{Compression, write::GzEncoder};
 
-use crate::disk::File;
-
-/// Bytes between two syncs. One sync of a large file would stall the log of a member on the same disk for seconds.
-const SYNC_INTERVAL_BYTES: u64 = 8 << 20;
+use crate::disk::{File, write_paced};
 
 /// A writer that fills a file from its beginning.
 pub(super) struct Appender<'a> {
@@ -20,12 +17,8 @@ pub(super) struct Appender<'a> {
 
 impl Write for Appender<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write_all_at(bytes, self.at)?;
-        let intervals = self.at / SYNC_INTERVAL_BYTES;
+        write_paced(self.file, bytes, self.at)?;
         self.at += bytes.len() as u64;
-        if self.at / SYNC_INTERVAL_BYTES > intervals {
-            self.file.sync_data()?;
-        }
         Ok(bytes.len())
     }
 

@@ -208,7 +208,8 @@ impl<'a> SnapshotWriter<'a> {
             (None, None) => return Err(ClientError::InvalidResponse("a line has no result".into()).into()),
         }
         let hashed = self.held_back.len().saturating_sub(HASH_BYTES as usize);
-        let content: Vec<u8> = self.held_back.drain(..hashed).collect();
+        let newest = self.held_back.split_off(hashed);
+        let content = std::mem::replace(&mut self.held_back, newest);
         self.sha256.update(&content);
         self.write(&content)
     }

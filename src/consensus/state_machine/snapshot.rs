@@ -1,8 +1,8 @@
 //! Transfer of the backend file to a follower whose next log entries are purged.
 //!
-//! The leader sends one chunk at a time, and repeats it after a network error. The follower checks the hash, opens the
-//! file and builds the key index before it passes the file to the Raft library, because the library handles no other
-//! request during an installation.
+//! The leader sends one chunk at a time, and repeats it after a network error. Meanwhile, it reads the next chunk, and
+//! the follower's disk writes the previous one. The follower checks the hash, opens the file and builds the key index
+//! before it passes the file to the Raft library, because the library handles no other request during an installation.
 
 use std::{
     io,
@@ -12,6 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::try_join;
 use tokio::time::{Instant, sleep};
 
 use super::disk_thread::DiskThread;
@@ -22,7 +23,7 @@ use crate::{
             peers::{Peer, unexpected},
             wire,
         },
-        types::{Membership, CommittedLeaderId, Vote, snapshot_meta},
+        types::{CommittedLeaderId, Membership, Vote, snapshot_meta},
     },
     disk::{self, Disk, File, OpenMode},
     mvcc::{FileSnapshot, Replacement, Store, buckets},
@@ -30,14 +31,10 @@ use crate::{
     sha256::Sha256,
 };
 
-/// Size of a chunk, in bytes. The follower syncs each chunk, because one large sync would delay the syncs of its log.
-/// With chunks of 1 MiB, the p99 of puts during a transfer was 1.8 times the normal value; with this size, 1.2 times.
+/// Size of a chunk on a network that may be slow, in bytes.
 const SMALL_CHUNK_BYTES: usize = 128 << 10;
-/// Size of a chunk if even the fastest chunk took longer than [`FAST_CHUNK_MAX`], in bytes. Each chunk costs a round
-/// trip and a sync, so small chunks would make such a transfer too slow.
 const LARGE_CHUNK_BYTES: usize = 1 << 20;
-const FAST_CHUNK_MAX: Duration = Duration::from_millis(2);
-/// After a chunk that took longer than this, the next one is small, because the follower drops a transfer if a chunk
+/// After a chunk that took longer than this, later ones are small, because the follower drops a transfer if a chunk
 /// takes a minute.
 const SLOW_CHUNK_MIN: Duration = Duration::from_secs(5);
 /// Time for which the leader waits for a chunk that does not advance, and for which it repeats a chunk that fails.
@@ -115,30 +112,36 @@ async fn send_chunks(
     mut reader: ChunkReader,
     mut outcome: Option<Outcome>,
 ) -> io::Result<Vote> {
-    let (mut bytes, mut fastest) = (SMALL_CHUNK_BYTES, Duration::MAX);
+    let (mut bytes, mut is_complete) = (SMALL_CHUNK_BYTES, false);
+    reader = disk_thread.run(move || reader.advance(bytes)).await?;
     loop {
         match outcome {
-            Some(Outcome::Stored(_)) if reader.chunk.sha256.is_empty() => {}
+            Some(Outcome::Stored(_)) if !is_complete => {}
             Some(Outcome::Finished(vote)) => return Ok(wire::read_vote(Some(vote))),
             Some(Outcome::Failed(reason)) => return Err(io::Error::other(reason)),
             _ => return Err(io::Error::other(unexpected())),
         }
-        reader = disk_thread.run(move || reader.advance(bytes)).await?;
-        let limit = time_limit(&reader.chunk);
-        let (started, mut failed_at) = (Instant::now(), None);
-        outcome = loop {
-            match peer.send_chunk(limit, reader.chunk.clone()).await {
-                Ok(response) => break response.outcome,
-                Err(error) if failed_at.get_or_insert_with(Instant::now).elapsed() >= CHUNK_WAIT_MAX => {
-                    return Err(io::Error::other(error));
-                }
-                Err(_) => sleep(peer.election_timeout / 4).await,
+        let (chunk, started) = (reader.chunk.clone(), Instant::now());
+        is_complete = !chunk.sha256.is_empty();
+        let next = disk_thread.run(move || if is_complete { Ok(reader) } else { reader.advance(bytes) });
+        (reader, outcome) = try_join(next, deliver(peer, chunk)).await?;
+        // A burst can make the first chunks fast on a slow network.
+        let is_large = reader.chunk.offset >= LARGE_CHUNK_BYTES as u64 && started.elapsed() < SLOW_CHUNK_MIN;
+        bytes = if is_large { LARGE_CHUNK_BYTES } else { SMALL_CHUNK_BYTES };
+    }
+}
+
+/// Sends a chunk, and repeats it after a network error.
+async fn deliver(peer: &Peer, chunk: SnapshotChunk) -> io::Result<Option<Outcome>> {
+    let mut failed_at = None;
+    loop {
+        match peer.send_chunk(time_limit(&chunk), chunk.clone()).await {
+            Ok(response) => return Ok(response.outcome),
+            Err(error) if failed_at.get_or_insert_with(Instant::now).elapsed() >= CHUNK_WAIT_MAX => {
+                return Err(io::Error::other(error));
             }
-        };
-        // The first chunk can be slow by chance, so decide only after several chunks.
-        fastest = fastest.min(started.elapsed());
-        let is_large = reader.chunk.offset >= LARGE_CHUNK_BYTES as u64 && fastest > FAST_CHUNK_MAX;
-        bytes = if is_large && started.elapsed() < SLOW_CHUNK_MIN { LARGE_CHUNK_BYTES } else { SMALL_CHUNK_BYTES };
+            Err(_) => sleep(peer.election_timeout / 4).await,
+        }
     }
 }
 
@@ -235,8 +238,7 @@ impl SnapshotReceiver {
         };
         // A repeated chunk has a lower offset. The hash detects a missing chunk.
         if chunk.offset == transfer.received_bytes {
-            transfer.file.write_all_at(&chunk.data, chunk.offset)?;
-            transfer.file.sync_data()?;
+            disk::write_paced(&*transfer.file, &chunk.data, chunk.offset)?;
             transfer.sha256.update(&chunk.data);
             transfer.received_bytes += chunk.data.len() as u64;
         }
@@ -247,6 +249,7 @@ impl SnapshotReceiver {
         if transfer.sha256.finish()[..] != chunk.sha256 {
             return Err(io::Error::other("the received snapshot has a wrong SHA-256"));
         }
+        transfer.file.sync_data()?;
         let snapshot = self.load(transfer.name)?;
         // The installation would overwrite a file that is not this member's.
         self.store.file_absence().map_or(Ok(Some(snapshot)), |absence| Err(io::Error::other(absence)))

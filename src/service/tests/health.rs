@@ -108,6 +108,8 @@ fn members_compare_their_settings() {
             }
         })
         .await;
+        // A leader without a recipient would also refuse to upload.
+        cluster.settle().await.consensus.transfer_leadership(2).await.unwrap();
         cluster.warm_up().await;
         assert_eq!(
             cluster.open_checks().await,
