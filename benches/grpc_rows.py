@@ -17,6 +17,7 @@ from grpc_probes import round_trip_micros, sync_micros
 from grpc_servers import KEY, Certificates, Service, cluster, empty_service, recording
 
 RATE, P99, SERVER_CPU, CLIENT_CPU = COLUMNS = ["requests/s", "p99, ms", "server CPU, µs", "client CPU, µs"]
+SEGMENTS = "peer segments"
 OBJECTS = 20_000
 STREAMS, WATCHES_PER_STREAM = 10, 100
 PROBE_SECONDS = 0.3
@@ -38,6 +39,7 @@ class Row:
     connections: int
     total: int
     put_bytes: int = 0
+    at_follower: bool = False
 
 
 GET = ("range", KEY.decode(), "--consistency=l")
@@ -50,6 +52,8 @@ ROWS = [
     Row("cluster-get-1", 3, GET, 1, 1, 2_000),
     Row("cluster-get-64", 3, GET, 64, 8, 16_000),
     Row("cluster-put-1", 3, PUT, 1, 1, 900, 256),
+    Row("follower-get-1", 3, GET, 1, 1, 1_000, at_follower=True),
+    Row("follower-put-1", 3, PUT, 1, 1, 500, 256, at_follower=True),
     Row("cluster-put-4k", 3, PUT, 64, 8, 4_000, 4096),
     WATCH,
     FILL,
@@ -80,10 +84,14 @@ def client_cpu_seconds() -> float:
 def load(tool: str, service: Service, row: Row, scale: float) -> Values:
     """Runs etcd's tool. For watches, each delivered event counts as a request."""
     total = scaled(row.total, scale)
-    command = [tool, *row.arguments, *service.tool_flags, f"--clients={row.clients}", f"--conns={row.connections}"]
+    endpoints, *flags = service.tool_flags
+    if row.at_follower and service.follower_url:
+        endpoints = f"--endpoints={service.follower_url}"
+    command = [tool, *row.arguments, endpoints, *flags, f"--clients={row.clients}", f"--conns={row.connections}"]
     command += ["--precise", f"--put-total={total}" if row is WATCH else f"--total={total}"]
     command += [f"--val-size={row.put_bytes}"] if row.put_bytes else []
     requests = total * STREAMS * WATCHES_PER_STREAM if row is WATCH else total
+    segments_before = service.peer_segments()
     server_before, client_before = service.cpu_seconds(), client_cpu_seconds()
     done = subprocess.run(command, capture_output=True, text=True, timeout=TOOL_SECONDS_MAX)
     assert done.returncode == 0 and "Error distribution" not in done.stdout, done.stdout + done.stderr[-2000:]
@@ -92,6 +100,8 @@ def load(tool: str, service: Service, row: Row, scale: float) -> Values:
         SERVER_CPU: (service.cpu_seconds() - server_before) / requests * 1e6,
         CLIENT_CPU: (client_cpu_seconds() - client_before) / requests * 1e6,
     }
+    if row.at_follower and segments_before:
+        values[SEGMENTS] = (service.peer_segments() - segments_before) / requests
     # The tool prints no p99 for few requests. For events, it times only its own loop.
     if row is not WATCH and (p99 := re.search(r" 99% in (\S+)", done.stdout)):
         values[P99] = float(p99[1]) * 1e3

@@ -4,6 +4,7 @@ import base64
 import contextlib
 import json
 import os
+import re
 import shlex
 import signal
 import ssl
@@ -49,6 +50,13 @@ class Service:
 
     pids: list[int]
     tool_flags: list[str]
+    peer_ports: Sequence[int] = ()
+    follower_url: str | None = None
+
+    def peer_segments(self) -> int:
+        """Returns the number of TCP segments with data that the open connections between members have carried."""
+        sockets = "".join(subprocess.getoutput(f"ss -tinH sport = :{port}") for port in self.peer_ports)
+        return sum(map(int, re.findall(r"data_segs_(?:in|out):(\d+)", sockets)))
 
     def cpu_seconds(self) -> float:
         # This is the ID that clock_getcpuclockid returns on Linux. /proc has a resolution of only 10 ms.
@@ -84,7 +92,8 @@ def cluster(command: str, size: int, tls: Certificates | None, connect_to: str) 
         members.sort(key=lambda member: member is not first)
         targets = {"leader": members[:1], "follower": members[-1:], "all": members}[connect_to]
         endpoints = "--endpoints=" + ",".join(member.url for member in targets)
-        yield Service([m.child.pid for m in members if m.child], [endpoints, *(tls.tool_flags if tls else [])])
+        pids, ports = [m.child.pid for m in members if m.child], [member.peer_port for member in members]
+        yield Service(pids, [endpoints, *(tls.tool_flags if tls else [])], ports, members[-1].url)
         assert leader() is first, f"the leader of {command} changed during the measurement"
 
 

@@ -33,6 +33,9 @@ cancel = b'{"cancel_request":{"watch_id":7}}'
 (root / "headers" / "jwt").write_bytes(b"eyJhbGciOiJIUzI1NiJ9.eyJ1c2VybmFtZSI6ImEifQ.c2ln\n5S")
 def field(number, content):
     return bytes([number << 3 | 2, len(content)]) + content
+for number in (3, 5, 7, 8, 9):
+    frame = b"\x08\x01" + field(2, b"\x18\x07") + field(number, field(1, b""))
+    (root / "frames" / f"seed-{number}").write_bytes(2 * (len(frame).to_bytes(4, "big") + frame))
 for version, kind in [(b"v1", b"Pod"), (b"v1", b"Secret"), (b"apps/v1", b"ControllerRevision"), (b"x/v1", b"New"),
                       (b"apiextensions.k8s.io/v1", b"CustomResourceDefinition")]:
     body = field(1, field(1, b"name")) + field(2, field(1, b"{}"))

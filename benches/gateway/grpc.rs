@@ -18,11 +18,12 @@ use crate::{
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// Columns of the script, and their names in the report.
-const COLUMNS: [(&str, &str); 4] = [
+const COLUMNS: [(&str, &str); 5] = [
     ("requests/s", PER_SECOND),
     ("p99, ms", P99_MILLIS),
     ("server CPU, µs", CPU_MICROS),
     ("client CPU, µs", "client CPU µs/request"),
+("peer segments", "TCP segments/request"),
 ];
 
 /// A line of the script's output.

@@ -35,6 +35,8 @@ const KUBERNETES: &[&str] = &[
     "cluster-put-1 CPU µs/request",
     "cluster-put-4k requests/s",
     "cluster-put-4k CPU µs/request",
+"follower-get-1 TCP segments/request",
+"follower-put-1 TCP segments/request",
     "put-4k requests/s",
     "put-4k CPU µs/request",
     "list-4k requests/s",

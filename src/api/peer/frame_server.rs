@@ -1,15 +1,34 @@
 //! The receiving end of a connection with frames. Each frame passes the checks of a call over gRPC.
 
-use std::{io, pin::pin, sync::atomic::{AtomicBool, AtomicU64, Ordering}, time::Duration};
+use std::{
+    io,
+    pin::pin,
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    time::Duration,
+};
 
-use futures_util::{SinkExt as _, StreamExt as _, stream::{self, BoxStream, FuturesUnordered}};
-use tokio::{io::{AsyncRead, AsyncWrite}, sync::mpsc, time::{sleep, timeout}};
+use futures_util::{
+    SinkExt as _, StreamExt as _,
+    stream::{self, BoxStream, FuturesUnordered},
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    sync::mpsc,
+    time::{sleep, timeout},
+};
 use tokio_util::{codec::Framed, io::InspectReader};
 
-use super::{frame::{Appended, CALLS_MAX, Content, Frame, FrameCodec, Hint}, protocol::check_envelope, routes::{ENTRIES_BYTES_MAX, Handlers, Identified}};
+use super::{
+    frame::{Appended, CALLS_MAX, Content, Frame, FrameCodec, Hint},
+    protocol::check_envelope,
+    routes::{ENTRIES_BYTES_MAX, Handlers, Identified},
+};
 use crate::proto::peerpb::{self as pb, control_request::Request, control_response::Response};
 
-enum Next { Request(Frame), Response(Option<Frame>) }
+enum Next {
+    Request(Frame),
+    Response(Option<Frame>),
+}
 
 /// The call with entries.
 struct Replication {
@@ -31,13 +50,20 @@ impl Replication {
             Ok(service) => (service.replicate(queued), "the member is busy".to_owned()),
             Err(status) => (stream::empty().boxed(), status.message().to_owned()),
         };
-        let responses = responses.map(|(response, hint)| Content::Appended(Appended { response, hint: hint.map(|positions| Hint { positions }) }));
+        let responses = responses.map(|(response, hint)| {
+            Content::Appended(Appended { response, hint: hint.map(|positions| Hint { positions }) })
+        });
         Replication { call, requests, responses: responses.chain(stream::iter([Content::Failed(end)])).boxed().fuse() }
     }
 }
 
 /// Serves a connection after its preface. `patience` limits a silence of the caller, and each call.
-pub(super) async fn serve(socket: impl AsyncRead + AsyncWrite + Unpin, (handlers, identified): (&Handlers, &Identified), has_entries: bool, patience: Duration) -> io::Result<()> {
+pub(super) async fn serve(
+    socket: impl AsyncRead + AsyncWrite + Unpin,
+    (handlers, identified): (&Handlers, &Identified),
+    has_entries: bool,
+    patience: Duration,
+) -> io::Result<()> {
     let (sender_id, is_active) = (AtomicU64::new(0), AtomicBool::new(true));
     let socket = InspectReader::new(socket, |bytes: &[u8]| {
         is_active.store(true, Ordering::Relaxed);
@@ -48,7 +74,8 @@ pub(super) async fn serve(socket: impl AsyncRead + AsyncWrite + Unpin, (handlers
     let respond = pin!(async {
         let mut frames = Framed::new(socket, FrameCodec::default());
         let check = |envelope| check_envelope(envelope, &handlers.members).map_err(io::Error::other);
-        let mut envelope = frames.next().await.transpose()?.and_then(|first| first.envelope).ok_or(io::ErrorKind::InvalidData)?;
+        let mut envelope =
+            frames.next().await.transpose()?.and_then(|first| first.envelope).ok_or(io::ErrorKind::InvalidData)?;
         let mut sender = handlers.sender(check(envelope)?);
         identified.0.notify_one();
         frames.send(Frame::default()).await?;
@@ -88,7 +115,9 @@ pub(super) async fn serve(socket: impl AsyncRead + AsyncWrite + Unpin, (handlers
                             None
                         }
                         (Some(content), false) if calls.len() < CALLS_MAX => {
-                            calls.push(timeout(patience, async move { Some(Frame::new(call, execute(handlers, from, content).await?)) }));
+                            calls.push(timeout(patience, async move {
+                                Some(Frame::new(call, execute(handlers, from, content).await?))
+                            }));
                             None
                         }
                         _ => Some(busy(call)),
@@ -125,9 +154,59 @@ async fn execute(handlers: &Handlers, from: u64, request: Content) -> Option<Con
     let response = match request {
         Content::Term(_) => return Some(Content::Term(service.term())),
         Content::ReadIndex(term) => service.read_index(from, term).await,
-        Content::Request(request @ pb::ControlRequest { request: Some(Request::Heartbeat(_) | Request::Forward(_)) }) => Box::pin(service.control(request)).await,
+        Content::Request(
+            request @ pb::ControlRequest { request: Some(Request::Heartbeat(_) | Request::Forward(_)) },
+        ) => Box::pin(service.control(request)).await,
         _ => return Some(Content::Failed("the member does not know this frame".into())),
     };
     // A follower finds an accepted batch in its own log.
     (!matches!(response.response, Some(Response::Done(_)))).then(|| Content::Response(Box::new(response)))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use std::sync::Arc;
+
+    use tokio::io::duplex;
+
+    use super::{super::protocol::Envelope, *};
+    use crate::{
+        members::{Member, Members},
+        metrics::Metrics,
+    };
+
+    fn members(cluster_id: u64, id: u64) -> Members {
+        Members::new(cluster_id, id, Vec::from([1, 2].map(|id| Member { id, ..Member::default() })))
+    }
+
+    fn ping(cluster_id: u64, to: u64) -> Frame {
+        Frame { envelope: Some(Envelope::new(&members(cluster_id, 2), to)), ..Frame::default() }
+    }
+
+    /// Returns the number of responses of member 1 of cluster 7, and the reason for which it closes the connection.
+    async fn exchange(requests: Vec<Frame>) -> (usize, String) {
+        let (handlers, (caller, socket)) = (Handlers::new(Arc::new(members(7, 1)), &Metrics::new()), duplex(1 << 20));
+        let mut caller = Framed::new(caller, FrameCodec::default());
+        caller.send_all(&mut stream::iter(requests).map(Ok)).await.unwrap();
+        let error =
+            serve(socket, (&handlers, &Identified::default()), false, Duration::from_secs(1)).await.unwrap_err();
+        (caller.count().await, error.to_string())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_ends_at_a_wrong_identity_a_large_frame_or_silence() {
+        let large = Frame::new(1, Content::Failed("x".repeat(100_000)));
+        for (requests, expected, reason) in [
+            (vec![ping(7, 1), Frame::default()], 2, "timed out"),
+            (vec![Frame::default()], 0, "invalid data"),
+            (vec![ping(8, 1)], 0, "belongs to cluster 7"),
+            (vec![ping(7, 1), ping(7, 3)], 1, "belongs to member 1"),
+            (vec![ping(7, 1), large], 1, "too big"),
+        ] {
+            let (responses, error) = exchange(requests).await;
+            assert!(responses == expected && error.contains(reason), "{reason}: {responses} responses, {error}");
+        }
+    }
 }

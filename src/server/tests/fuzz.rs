@@ -48,6 +48,7 @@ fn parsers_keep_their_properties() {
     });
     mutate("stream", 10_000, fuzz::request_stream);
     mutate("headers", 10_000, fuzz::headers);
+    mutate("frames", 10_000, fuzz::frames);
     mutate("kubernetes", 10_000, kubernetes_object);
 }
 
