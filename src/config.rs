@@ -10,7 +10,7 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 pub use self::settings::Settings;
 pub(crate) use self::{
-    settings::{BackupConfig, FollowConfig, IntegrityConfig},
+    settings::{BackupConfig, FollowConfig, IntegrityConfig, OidcConfig},
     tls_policy::*,
 };
 

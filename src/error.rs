@@ -301,7 +301,21 @@ pub enum ApiError {
     Internal(String),
 }
 
+// The released `ApiError` can get no variant, so these texts select the code after which clients try again.
+const NO_ISSUER_KEYS: &str = "etcdserver: the keys of the token's issuer are unavailable";
+const TOKEN_ENDED: &str = "etcdserver: the token has expired or lost a permission, resume with a current one";
+
 impl ApiError {
+    /// Returns the error of a member that cannot verify OIDC tokens yet.
+    pub(crate) fn no_issuer_keys() -> ApiError {
+        ApiError::WatchRefused(NO_ISSUER_KEYS.into())
+    }
+
+    /// Returns the error that ends a stream with its OIDC token.
+    pub(crate) fn token_ended() -> ApiError {
+        ApiError::WatchRefused(TOKEN_ENDED.into())
+    }
+
     /// Returns true if a write that failed with this error has changed nothing. After any other error, the outcome is
     /// unknown: the write may have been applied, or may still be applied.
     pub(crate) fn is_refusal(&self) -> bool {
@@ -392,6 +406,7 @@ impl ApiError {
             | ApiError::RoleNotGranted
             | ApiError::PermissionNotGranted
             | ApiError::AuthNotEnabled => Code::FailedPrecondition,
+            ApiError::WatchRefused(text) if text == NO_ISSUER_KEYS || text == TOKEN_ENDED => Code::Unavailable,
             ApiError::PermissionDenied | ApiError::WatchRefused(_) => Code::PermissionDenied,
             ApiError::InvalidAuthToken => Code::Unauthenticated,
             ApiError::NoLeader

@@ -10,16 +10,17 @@ have chromium chromium && have curl curl && node_packages web tests/web/package.
     unpacked_packages proxies nginx haproxy liblua5.3-0 libopentracing-c-wrapper0 libopentracing1 &&
     python_environment web --requirement tests/web/requirements.txt ||
     skip "Chromium, the proxies or the generators are not available here"
-selection=(17 tests/web)
+have openssl openssl && ETCD=$(.ci/fetch-etcd) && etcd_tool etcdctl && etcd_tool etcdutl || skip "etcd is not available here"
+selection=(26 tests/web)
 if [ -n "${REVGATE_CI_LONG:-}" ]; then
     conda_tool prometheus prometheus=2.34.0 || skip "Prometheus is not available here"
-    selection=(19 tests/web/test_*.py tests/web/slow.py --capture no)
+    selection=(28 tests/web/test_*.py tests/web/slow.py --capture no)
 fi
 end_of_setup
 
-PATH="$PROXIES/usr/sbin:$(dirname "$PYTHON"):$TOOL_DIR/web/node_modules/.bin:$PATH"
+PATH="$PROXIES/usr/sbin:$(dirname "$PYTHON"):$TOOL_DIR/web/node_modules/.bin:$TOOL_DIR/bin:$PATH"
 LD_LIBRARY_PATH="$PROXIES/usr/lib/$(uname -m)-linux-gnu"
-export REVGATE LD_LIBRARY_PATH NODE_PATH="$TOOL_DIR/web/node_modules" PORT=0
+export REVGATE ETCD LD_LIBRARY_PATH NODE_PATH="$TOOL_DIR/web/node_modules" PORT=0
 export PYTHONPATH="$PWD/tests:$PWD/tests/docs:$PWD/tests/follow:$PWD/examples"
 run_pytest "${selection[@]}" --basetemp "$WORK/tests" --tb short
 finish

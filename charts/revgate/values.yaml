@@ -102,6 +102,15 @@ auth:
     jwt:
       existingSecret: ""
       signMethod: RS256
+  # Lets pods log in with a projected token of their service account. See docs/service-accounts.md. Without a password above,
+  # root then gets a random one.
+  serviceAccounts:
+    enabled: false
+    # Give each store its own audience if one must not be able to use the tokens of another.
+    audience: revgate
+    # Roles by name. Each upgrade makes them and their accounts equal to these values. A name that ends in a slash is a folder.
+    #   shop: {read: [settings/], readWrite: [shop/], accounts: [shop/web]}
+    roles: {}
 
 # -- TLS -------------------------------------------------------------------------------------------------------------
 tls:

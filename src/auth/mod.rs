@@ -11,9 +11,11 @@
 
 mod change;
 mod import;
+mod jwks;
 mod jwt;
 mod jwt_keys;
 pub(crate) mod limits;
+pub(crate) mod oidc;
 mod password;
 mod permissions;
 mod simple_tokens;
@@ -22,15 +24,17 @@ mod tables;
 mod tests;
 
 use std::{
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-pub(crate) use self::import::stored_users;
-use self::tables::{RoleEntry, Tables, UserEntry};
+pub(crate) use self::{import::stored_users, jwks::KeySet};
 pub use self::{
     jwt::JwtTokens,
     limits::{NAME_BYTES_MAX, check_permission, check_role_name, check_user_name},
@@ -38,6 +42,10 @@ pub use self::{
     permissions::KeyPermissions,
     simple_tokens::{SimpleTokens, new_token_prefix, token_index},
     tables::check_record,
+};
+use self::{
+    oidc::{BINDING_PREFIX, OidcTokens, Refusal},
+    tables::{RoleEntry, Tables, UserEntry},
 };
 use crate::{
     error::ApiError,
@@ -93,6 +101,7 @@ impl std::fmt::Debug for Credentials {
 pub struct AuthStore {
     tables: RwLock<Tables>,
     tokens: Tokens,
+    oidc: Option<Arc<OidcTokens>>,
     /// Counter of all changes that may affect permissions, including enabling and disabling authentication.
     generation: AtomicU64,
 }
@@ -100,7 +109,30 @@ pub struct AuthStore {
 impl AuthStore {
     /// Creates a store without users and roles, with authentication off.
     pub fn new(tokens: Tokens) -> AuthStore {
-        AuthStore { tables: RwLock::new(Tables::default()), tokens, generation: AtomicU64::new(0) }
+        AuthStore { tables: RwLock::new(Tables::default()), tokens, oidc: None, generation: AtomicU64::new(0) }
+    }
+
+    /// Also accepts the tokens of an OIDC issuer.
+    pub(crate) fn with_oidc(self, oidc: Option<OidcTokens>) -> AuthStore {
+        AuthStore { oidc: oidc.map(Arc::new), ..self }
+    }
+
+    pub(crate) fn oidc(&self) -> Option<&Arc<OidcTokens>> {
+        self.oidc.as_ref()
+    }
+
+    /// Returns the verifier of the OIDC issuer, if the token is meant for it.
+    pub(crate) fn oidc_for(&self, token: &str) -> Option<&OidcTokens> {
+        // A random token has one dot.
+        let oidc = self.oidc.as_deref().filter(|_| token.matches('.').nth(1).is_some())?;
+        (matches!(self.tokens, Tokens::Simple(_)) || oidc.is_addressed_by(token)).then_some(oidc)
+    }
+
+    fn identify_binding(&self, oidc: &OidcTokens, token: &str) -> Result<Identity, Refusal> {
+        let (user, tables) = (oidc.user_of(token)?, self.tables.read());
+        let is_bound =
+            tables.users.get(&user).is_some_and(|user| user.has_no_password() && !user.record.roles.is_empty());
+        is_bound.then_some(Identity { user, revision: tables.revision }).ok_or(Refusal::Unbound)
     }
 
     /// Replaces the contents with those of the buckets `auth`, `authUsers` and `authRoles`. Users whose password is
@@ -171,7 +203,14 @@ impl AuthStore {
         if !tables.enabled {
             return Ok(Identity::default());
         }
-        match (token, certificate_name, &self.tokens) {
+        if let Some(token) = token
+            && let Some(oidc) = self.oidc_for(token)
+        {
+            // Apply must not wait for the check of a signature.
+            drop(tables);
+            return self.identify_binding(oidc, token).map_err(|reason| oidc.refuse(token, reason));
+        }
+        let identity = match (token, certificate_name, &self.tokens) {
             (Some(token), _, Tokens::Simple(tokens)) => {
                 let user = tokens.user_of(token).ok_or(ApiError::InvalidAuthToken)?;
                 Ok(Identity { user, revision: tables.revision })
@@ -186,7 +225,11 @@ impl AuthStore {
             }
             (None, Some(name), _) => Ok(Identity { user: name.to_owned(), revision: tables.revision }),
             (None, None, _) => Ok(Identity::default()),
-        }
+        }?;
+        // Only the issuer can vouch for a binding.
+        let is_binding = identity.user.starts_with(BINDING_PREFIX)
+            && tables.users.get(&identity.user).is_none_or(UserEntry::has_no_password);
+        if is_binding { Err(ApiError::PermissionDenied) } else { Ok(identity) }
     }
 
     /// Returns the permissions of a user on keys.

@@ -126,6 +126,13 @@ pub struct KeyPermissions {
 type Select = fn(&RolePermissions) -> &Intervals;
 
 impl KeyPermissions {
+    /// Returns true if both snapshots have the same versions of the same roles.
+    pub(crate) fn has_roles_of(&self, other: &KeyPermissions) -> bool {
+        let versions =
+            |of: &KeyPermissions| of.roles.as_ref().map(|roles| Vec::from_iter(roles.iter().map(Arc::as_ptr)));
+        versions(self) == versions(other)
+    }
+
     /// Returns the first key of each range that a role may read. Returns none if everything is permitted.
     pub(crate) fn first_readable_keys(&self) -> impl Iterator<Item = &[u8]> {
         self.roles.iter().flatten().flat_map(|role| &role.read.merged).map(|interval| &*interval.start)

@@ -37,6 +37,7 @@ pub struct Settings {
     pub(crate) integrity: IntegrityConfig,
     pub(crate) backup: Option<BackupConfig>,
     pub(crate) follow: Option<FollowConfig>,
+    pub(crate) oidc: Option<OidcConfig>,
     /// Time for which this member must run a new release before the feature level rises.
     pub(crate) upgrade_hold: Duration,
     /// File with the password with which the member enables authentication before it serves clients.
@@ -68,6 +69,29 @@ pub(crate) struct FollowConfig {
 impl std::fmt::Debug for FollowConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("FollowConfig").field("endpoints", &self.endpoints).finish_non_exhaustive()
+    }
+}
+
+/// The OIDC issuer whose tokens a member accepts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct OidcConfig {
+    pub(crate) issuer: String,
+    /// URL of the API server that names the issuer, for `--oidc-issuer=kubernetes`.
+    pub(crate) api_server: Option<String>,
+    pub(crate) audience: String,
+    pub(crate) ca_file: Option<PathBuf>,
+    pub(crate) token_file: Option<PathBuf>,
+    pub(crate) jwks_file: Option<PathBuf>,
+}
+
+impl OidcConfig {
+    pub(crate) fn is_plain(&self) -> bool {
+        self.issuer.starts_with("http://")
+    }
+
+    pub(crate) fn is_loopback(url: &url::Url) -> bool {
+        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+        host == "localhost" || host.parse().is_ok_and(|address: std::net::IpAddr| address.is_loopback())
     }
 }
 
@@ -122,6 +146,7 @@ impl From<Config> for Settings {
             integrity: IntegrityConfig::default(),
             backup: None,
             follow: None,
+            oidc: None,
             root_password_file: None,
             quorum_wait: Duration::ZERO,
             serves_hooks: false,

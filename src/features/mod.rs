@@ -4,6 +4,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod follow;
+pub(crate) mod oidc;
 pub(crate) mod repair;
 pub(crate) mod upgrade;
 pub(crate) mod usage;
@@ -15,6 +16,7 @@ use tokio::task::JoinSet;
 use self::{
     backup::Backup,
     follow::{Link, Migration},
+    oidc::IssuerKeys,
     repair::Repair,
     upgrade::Upgrade,
     usage::UsageService,
@@ -41,6 +43,7 @@ pub(crate) struct Health {
 pub(crate) struct Features {
     pub(crate) backup: Arc<Backup>,
     pub(crate) migration: Migration,
+    pub(crate) issuer_keys: Option<IssuerKeys>,
     pub(crate) repair: Repair,
     pub(crate) upgrade: Arc<Upgrade>,
     pub(crate) usage: UsageService,
@@ -51,6 +54,7 @@ impl Features {
         Features {
             backup: Arc::new(Backup::new(core.clone())),
             migration: Migration { core: core.clone(), link },
+            issuer_keys: core.oidc().cloned().map(IssuerKeys::new),
             repair: Repair::new(core.clone()),
             upgrade: Arc::new(Upgrade::new(core.clone())),
             usage: UsageService { core: core.clone(), monitor: Arc::default() },
@@ -62,6 +66,7 @@ impl Features {
         let mut health = Health::default();
         self.repair.check(&mut health);
         self.migration.check(&mut health);
+        self.issuer_keys.iter().for_each(|keys| keys.check(&mut health));
         self.backup.check(&mut health).await;
         self.usage.monitor.check(&self.usage.core, &mut health);
         health

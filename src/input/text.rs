@@ -110,6 +110,16 @@ pub(crate) fn without_line_break(secret: &str) -> &str {
     secret.trim_end_matches(['\r', '\n'])
 }
 
+/// Reads a file with a bearer token. The error names the file, and quotes none of it.
+pub(crate) fn read_token(path: &Path) -> Result<String, String> {
+    const FILE_BYTES_MAX: u64 = 64 << 10;
+    match read_file(path, FILE_BYTES_MAX).as_deref().map(str::trim) {
+        Ok(token) if !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(token.into()),
+        Ok(_) => Err(format!("{}: the file must contain one token, and nothing else", path.display())),
+        Err(error) => Err(format!("{}: {error}", path.display())),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

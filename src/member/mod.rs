@@ -44,7 +44,7 @@ pub use self::{
 use self::{failures::WriteFailures, mode::ModeState, quota::Quota};
 use crate::{
     apply::{Alarms, ReplicatedState},
-    auth::{Identity, KeyPermissions},
+    auth::{Identity, KeyPermissions, oidc::OidcTokens},
     clock::Clock,
     config::Settings,
     consensus::Consensus,
@@ -179,13 +179,35 @@ impl Core {
 
     /// Returns the caller's permissions on keys, for reads that do not go through the log.
     pub(crate) fn permissions(&self, caller: &Caller) -> Result<KeyPermissions, ApiError> {
-        self.admit(WorkKind::StaleRead)?.auth.permissions(&self.identify(caller)?)
+        Ok(self.authorize(WorkKind::StaleRead, caller)?.1)
     }
 
-    /// Checks that no permissions have changed since `permissions` was read. Call this after the revision of a read is
+    /// Returns the identity and the permissions of the caller, both of one auth revision.
+    pub(crate) fn authorize(&self, work: WorkKind, caller: &Caller) -> Result<(Identity, KeyPermissions), ApiError> {
+        let auth = &self.admit(work)?.auth;
+        loop {
+            let (generation, identity) = (auth.generation(), self.identify(caller)?);
+            match auth.permissions(&identity) {
+                Err(ApiError::AuthOldRevision) if generation != auth.generation() => {}
+                permissions => return Ok((identity, permissions?)),
+            }
+        }
+    }
+
+    /// Returns true if the token is meant as one of the OIDC issuer.
+    pub(crate) fn is_oidc(&self, token: &str) -> bool {
+        self.state.auth.oidc_for(token).is_some()
+    }
+
+    pub(crate) fn oidc(&self) -> Option<&Arc<OidcTokens>> {
+        self.state.auth.oidc()
+    }
+
+    /// Checks that the caller still has `permissions`. Call this after the revision of a read is
     /// fixed. Otherwise, a client could read data that was written after its permission was revoked.
-    pub(crate) fn check_unchanged(&self, permissions: &KeyPermissions) -> Result<(), ApiError> {
-        let is_current = self.admit(WorkKind::StaleRead)?.auth.generation() == permissions.generation();
+    pub(crate) fn check_unchanged(&self, caller: &Caller, permissions: &KeyPermissions) -> Result<(), ApiError> {
+        let is_current = self.admit(WorkKind::StaleRead)?.auth.generation() == permissions.generation()
+            || self.permissions(caller).is_ok_and(|current| current.has_roles_of(permissions));
         if is_current { Ok(()) } else { Err(ApiError::AuthOldRevision) }
     }
 

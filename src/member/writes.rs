@@ -32,7 +32,9 @@ impl Core {
         caller: &Caller,
         request: Request,
     ) -> impl Future<Output = Result<UnaryResponse<Applied>, ApiError>> {
-        if !self.members.has_peers() || (caller.token.is_none() && caller.certificate_name.is_none()) {
+        if (caller.token.is_none() && caller.certificate_name.is_none())
+            || !(self.members.has_peers() || self.has_authentication())
+        {
             return Either::Left(self.propose_once(caller, request));
         }
         Either::Right(Box::pin(async move {

@@ -11,7 +11,7 @@ use super::{
     data_dir::DataDir,
     error::{DamagedLog, ServerError},
     host::{Host, RaftParts},
-    identity, layout,
+    identity, issuer, layout,
     monitor::Monitor,
     peers,
     peers::PeerPort,
@@ -22,7 +22,7 @@ use super::{
 use crate::{
     api::dialer,
     apply::{Applier, ReplicatedState},
-    auth::AuthStore,
+    auth::{AuthStore, oidc::OidcTokens},
     bolt::{self, Db},
     config::{Config, QUOTA_DEFAULT_BYTES, Settings},
     consensus::{Consensus, ConsensusError, ConsensusOptions, Identity},
@@ -57,6 +57,7 @@ pub(super) struct Engine {
     peers: PeerPort,
     late_answer: AbortOnDropHandle<()>,
     announcing: AbortOnDropHandle<()>,
+    _key_fetches: Option<AbortOnDropHandle<()>>,
     tasks: BackgroundTasks,
     monitor: Monitor,
     backup: BackupThreads,
@@ -80,6 +81,7 @@ impl Engine {
         let link = |follow| dialer(follow).map(|dial| Link::new(config, follow, dial, download_path.clone()));
         let link = config.follow.as_ref().map(link).transpose()?;
         let root_password = config.root_password_file.as_deref().map(read_password).transpose()?;
+        config.oidc.iter().try_for_each(issuer::check_files).map_err(ServerError::Worker)?;
         let (data_dir, mut state) = {
             let (host, config, metrics) = (Arc::clone(host), config.clone(), metrics.clone());
             run_blocking(move || open_files(&*host, &config, &metrics)).await?
@@ -115,7 +117,11 @@ impl Engine {
         let backup =
             backup.transpose().map_err(|error| ServerError::Worker(format!("cannot start the backup: {error}")))?;
         let backup = backup.unwrap_or_default();
+        let key_fetches = services.features.issuer_keys.clone().zip(config.oidc.clone()).map(|(keys, oidc)| {
+            AbortOnDropHandle::new(tokio::spawn(keys.run(move || issuer::load_keys(oidc.clone()))))
+        });
         let mut engine = Engine {
+            _key_fetches: key_fetches,
             site: Arc::clone(site),
             peers,
             late_answer: AbortOnDropHandle::new(tokio::spawn(await_late_answer(
@@ -291,8 +297,9 @@ pub(super) fn open_files(
     let members = Arc::new(members?);
 
     let lessor = Lessor::new(clock.clone());
+    let oidc = config.oidc.as_ref().map(|oidc| OidcTokens::new(clock.clone(), oidc.audience.clone()));
     let StoredState { store, lessor, alarms, auth } =
-        StoredState::load(db, lessor, AuthStore::new(tokens), store_options(config), metrics)?;
+        StoredState::load(db, lessor, AuthStore::new(tokens).with_oidc(oidc), store_options(config), metrics)?;
     if config.backup.is_some() {
         store.start_journal(Budgets::of_process().journal_bytes)?;
     }

@@ -10,6 +10,7 @@ mod engine;
 mod error;
 mod host;
 mod identity;
+mod issuer;
 mod layout;
 mod lifecycle;
 mod listen;

@@ -4,6 +4,7 @@
 //! of separate threads, so that other requests are not delayed. Queries about users and roles wait for a read index and
 //! then read the local state.
 
+mod declared;
 mod passwords;
 mod root;
 #[cfg(test)]
@@ -21,6 +22,7 @@ use crate::{
     apply::Applied,
     auth::{self, AuthStore, Identity, Tokens},
     error::ApiError,
+    features::oidc::IssuerKeys,
     member::{Caller, Core, WorkKind, audit, audit::AuditedChange, command, wrong_outcome},
     proto::{
         etcdserverpb as pb,
@@ -42,13 +44,14 @@ const TOKEN_ATTEMPTS_MAX: usize = 16;
 pub struct AuthService {
     core: Core,
     passwords: Passwords,
+    issuer_keys: Option<IssuerKeys>,
 }
 
 impl AuthService {
-    pub(super) fn new(core: Core, bcrypt_cost: u32) -> AuthService {
+    pub(super) fn new(core: Core, bcrypt_cost: u32, issuer_keys: Option<IssuerKeys>) -> AuthService {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let passwords = Passwords::new(bcrypt_cost, core.request_timeout, (cores / CORES_PER_JOB).max(1));
-        AuthService { core, passwords }
+        AuthService { core, passwords, issuer_keys }
     }
 
     /// Enables authentication.
@@ -97,6 +100,16 @@ impl AuthService {
         matches!(self.core.permissions(caller), Err(ApiError::AuthOldRevision))
     }
 
+    /// Gives the OIDC issuer a moment to supply the key of a token, if this member lacks it.
+    pub(crate) async fn wait_for_key(&self, token: &str) {
+        if let Some(keys) = &self.issuer_keys
+            && self.core.has_authentication()
+            && self.core.is_oidc(token)
+        {
+            keys.wait_for_key(token).await;
+        }
+    }
+
     /// Returns true if another member may have issued the token, and this member cannot check it yet.
     pub fn needs_lookup(&self, token: &str) -> bool {
         let is_ahead = auth::token_index(token).is_some_and(|index| index > self.core.consensus.status().applied);
@@ -112,7 +125,7 @@ impl AuthService {
             return;
         }
         let is_known = || state.auth.identify(Some(token), None).is_ok();
-        let is_missing = || auth::token_index(token).is_some() && !is_known();
+        let is_missing = || auth::token_index(token).is_some() && !self.core.is_oidc(token) && !is_known();
         let ask_early = async {
             tokio::time::sleep(CATCH_UP_WAIT).await;
             is_known() || (is_missing() && self.ask_for_token(token).await)
@@ -154,6 +167,14 @@ impl AuthService {
     ) -> Result<pb::AuthenticateResponse, ApiError> {
         let password = Arc::new(Zeroizing::new(std::mem::take(&mut request.password)));
         let store = &self.core.confirm(WorkKind::Login).await?.auth;
+        // No password is as long as a token, so a local user of this name keeps its own.
+        if request.name == auth::oidc::LOGIN_NAME
+            && password.len() > auth::PASSWORD_BYTES_MAX
+            && store.is_enabled()
+            && self.core.is_oidc(password.trim())
+        {
+            return self.log_in_with_token(password.trim()).await;
+        }
         let mut matching_hash = None;
         for _ in 0..TOKEN_ATTEMPTS_MAX {
             let credentials = match store.credentials(&request.name) {
@@ -181,6 +202,17 @@ impl AuthService {
             }
         }
         Err(ApiError::AuthOldRevision)
+    }
+
+    /// Returns a valid OIDC token unchanged. A random token would outlive it.
+    async fn log_in_with_token(&self, token: &str) -> Result<pb::AuthenticateResponse, ApiError> {
+        self.wait_for_key(token).await;
+        match self.core.identify(&Caller::new(Some(token.into()), None)) {
+            Ok(_) => Ok(pb::AuthenticateResponse { header: self.core.current_header(), token: token.into() }),
+            // After this error, clients would repeat the login.
+            Err(ApiError::InvalidAuthToken) => Err(ApiError::AuthFailed),
+            Err(error) => Err(error),
+        }
     }
 
     async fn token(&self, identity: Identity) -> Result<pb::AuthenticateResponse, ApiError> {

@@ -151,7 +151,7 @@ impl KvService {
         let cursor = self.read(caller.client_key, is_long, open).await;
         let cursor = cursor.inspect_err(|_| timer.end(began, false))?;
         timer.add(began);
-        self.core.check_unchanged(&permissions)?;
+        self.core.check_unchanged(caller, &permissions)?;
         let page_tokens = page_key.map(|secret| PageTokenEncoder::new(&secret, request, cursor.revision()));
         Ok(RangeRead { header: self.core.header(cursor.store_revision()), cursor, page_tokens, is_long, timer })
     }
@@ -267,7 +267,7 @@ impl KvService {
         let is_long = self.prepare(&store, caller.client_key, &queries_of(&request)).await;
         let read = move || apply::evaluate_read_only(&store, &request);
         let response = self.read(caller.client_key, is_long, read).await?;
-        self.core.check_unchanged(&permissions)?;
+        self.core.check_unchanged(caller, &permissions)?;
         Ok(response)
     }
 

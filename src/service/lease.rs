@@ -119,7 +119,7 @@ impl LeaseService {
             return Ok(pb::LeaseTimeToLiveResponse { header, id: request.id, ttl: -1, ..Default::default() });
         };
         keys.iter().try_for_each(|key| permissions.check_read(&KeyRange::Single(key.clone())))?;
-        self.core.check_unchanged(&permissions)?;
+        self.core.check_unchanged(caller, &permissions)?;
         Ok(pb::LeaseTimeToLiveResponse {
             header,
             id: request.id,
@@ -139,7 +139,7 @@ impl LeaseService {
         let (permissions, header) = (self.core.permissions(caller)?, self.core.current_header());
         let ids = self.core.authority(WorkKind::Read).await?.lease_ids(&self.core).await?;
         ids.iter().try_for_each(|id| apply::authorize_lease_read(&permissions, lessor, *id))?;
-        self.core.check_unchanged(&permissions)?;
+        self.core.check_unchanged(caller, &permissions)?;
         let leases = ids.into_iter().map(|id| pb::LeaseStatus { id }).collect();
         Ok(pb::LeaseLeasesResponse { header, leases })
     }

@@ -139,7 +139,7 @@ impl Services {
             requests: TaskTracker::new(),
         };
         let membership = Membership::new(core.clone());
-        let auth = AuthService::new(core.clone(), config.bcrypt_cost);
+        let auth = AuthService::new(core.clone(), config.bcrypt_cost, features.issuer_keys.clone());
         let status = status::StatusService::new(core.clone(), features.clone());
         Services {
             peer: PeerService {

@@ -30,7 +30,7 @@ use crate::{
     watch::{CreateError, Delivery, EventBatch, HubReport, StreamClient, WatchSpec, WatchStream},
 };
 
-use self::permissions::PermittedWatches;
+use self::permissions::{PermittedWatches, TokenGuard};
 use crate::member::{Caller, Core};
 
 /// Watch ID of responses that belong to no watch: refusals, and progress notifications for the whole stream.
@@ -78,6 +78,7 @@ impl WatchService {
         let leaderless = requires_leader.then(|| self.leader_lost().boxed());
         WatchSession {
             permitted: PermittedWatches::default(),
+            token: TokenGuard::new(&self.core, &caller),
             leaderless,
             failure: None,
             core: self.core.clone(),
@@ -132,6 +133,7 @@ pub struct WatchSession {
     /// Credentials that are used for all watches of the stream.
     caller: Caller,
     permitted: PermittedWatches,
+    token: Option<Box<TokenGuard>>,
     stream: WatchStream,
     response_bytes_max: usize,
     /// Remaining pieces of a split response. They are returned before new deliveries from the hub.
@@ -254,6 +256,11 @@ impl WatchSession {
         {
             self.leaderless = None;
             self.failure = Some(ApiError::NoLeader);
+        }
+        if let Some(token) = &mut self.token
+            && self.failure.is_none()
+        {
+            self.failure = token.check(context, &self.core, &self.caller, &mut self.permitted);
         }
         if self.failure.is_some() {
             return Poll::Ready(None);

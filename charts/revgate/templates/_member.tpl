@@ -109,6 +109,12 @@ spec:
         - --auth-token-ttl={{ .ttlSeconds }}
         {{- end }}
         {{- end }}
+        {{- with include "revgate.audience" . }}
+        - --oidc-issuer=kubernetes
+        - {{ print "--oidc-audience=" . | quote }}
+        - --oidc-ca-file=/etc/revgate/issuer/ca.crt
+        - --oidc-token-file=/etc/revgate/issuer/token
+        {{- end }}
         {{- range .Values.config.extraArgs }}
         - {{ . | quote }}
         {{- end }}
@@ -201,6 +207,11 @@ spec:
           mountPath: /etc/revgate/tls
           readOnly: true
         {{- end }}
+        {{- if include "revgate.audience" . }}
+        - name: issuer
+          mountPath: /etc/revgate/issuer
+          readOnly: true
+        {{- end }}
         {{- if eq .Values.auth.token.type "jwt" }}
         - name: jwt
           mountPath: /etc/revgate/jwt
@@ -247,6 +258,13 @@ spec:
       secret:
         secretName: {{ include "revgate.tlsSecretName" . }}
         defaultMode: 0440
+    {{- end }}
+    {{- if include "revgate.audience" . }}
+    - name: issuer
+      projected:
+        sources:
+          - serviceAccountToken: {path: token, expirationSeconds: 3600}
+          - configMap: {name: kube-root-ca.crt}
     {{- end }}
     {{- if eq .Values.auth.token.type "jwt" }}
     - name: jwt

@@ -78,8 +78,9 @@
 {{- else if or $client.existingSecret $client.certManager.enabled $client.clientCertAuth $client.jobsSecret -}}
 {{- fail "tls.client has a certificate or clientCertAuth, but tls.client.enabled is false: clients would be served without TLS. Set tls.client.enabled to true, or remove the other values." -}}
 {{- end -}}
+{{- include "revgate.validateAccounts" . -}}
 {{- if .Values.auth.enabled -}}
-{{- if and (not .Values.auth.rootPassword) (not .Values.auth.existingSecret) -}}
+{{- if not (or .Values.auth.rootPassword .Values.auth.existingSecret (and (include "revgate.audience" .) (include "revgate.managesAuth" .))) -}}
 {{- fail "auth.enabled needs root's password: set auth.rootPassword, or auth.existingSecret." -}}
 {{- end -}}
 {{- if and .Values.auth.rootPassword .Values.auth.existingSecret -}}

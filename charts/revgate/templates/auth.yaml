@@ -7,9 +7,9 @@ metadata:
   {{- include "revgate.metadata" (dict "root" . "name" (include "revgate.authSecretName" .)) | nindent 2 }}
 type: Opaque
 data:
-  {{- $password := .Values.auth.rootPassword | b64enc }}
   {{- $stored := (lookup "v1" "Secret" .Release.Namespace (include "revgate.authSecretName" .)).data | default dict }}
   {{- $current := get $stored .Values.auth.existingSecretKey }}
+  {{- $password := .Values.auth.rootPassword | b64enc | default $current | default (randAlphaNum 32 | b64enc) }}
   {{ .Values.auth.existingSecretKey }}: {{ $password | quote }}
   {{- /* An unchanged password keeps the previous one, so that a failed upgrade can be repeated. */}}
   {{- with ternary (get $stored "previous-password") $current (eq $current $password) }}

@@ -30,7 +30,7 @@ spec:
             matchLabels:
               {{- include "revgate.selectorLabels" . | nindent 14 }}
             matchExpressions:
-              - {key: app.kubernetes.io/component, operator: In, values: [scale-down, rollback]}
+              - {key: app.kubernetes.io/component, operator: In, values: [scale-down, rollback, roles]}
     {{- if .Values.metrics.ownPort.enabled }}
     - ports:
         - port: metrics
@@ -54,6 +54,10 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "revgate.memberLabels" . | nindent 14 }}
+    {{- if include "revgate.audience" . }}
+    # The usual ports of the API server, which has the keys of service accounts.
+    - ports: [{port: 443}, {port: 6443}, {port: 8443}]
+    {{- end }}
     {{- with include "revgate.continuousEgress" . }}
     {{- . | nindent 4 }}
     {{- end }}

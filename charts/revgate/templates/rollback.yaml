@@ -33,6 +33,9 @@ spec:
             - name: QUOTAS
               value: {{ toJson $.Values.quotas | replace "$" "$$" | quote }}
             {{- end }}
+            {{- if and (eq $phase "post") (include "revgate.audience" $) }}
+            {{- include "revgate.rolesEnv" $ | nindent 12 }}
+            {{- end }}
           args:
             - |
               {{- include "revgate.curlScript" $ | nindent 14 }}
@@ -63,6 +66,9 @@ spec:
               deadline=$(($(date +%s) + 40))
               {{- if $hasAuth }}
               hook_any root-password "$ROOT_PASSWORD" || echo "WARNING: root keeps the password that it had before the rollback."
+              {{- if include "revgate.audience" $ }}
+              hook_any roles "$ROLES" || echo "WARNING: the roles are not restored. Run helm upgrade --reuse-values."
+              {{- end }}
               {{- end }}
               {{- if $.Values.quotas }}
               hook_any quotas "$QUOTAS" || echo "WARNING: the quotas are not set. Run helm upgrade --reuse-values."

@@ -86,6 +86,14 @@ impl ClientTls {
         Ok(ClientTls::new((trust, ca), identity, TlsVersion::default(), &TlsPolicy::default())?.with_http2())
     }
 
+    /// Returns the settings for a connection to the OIDC issuer.
+    pub(crate) fn for_issuer(ca: Option<&Path>) -> Result<ClientConfig, TlsError> {
+        let authorities = ca.map_or_else(|| system_authorities("--oidc-ca-file"), authorities)?;
+        let trust = Some(Trust { authorities, revocations: None });
+        let tls = ClientTls::new((trust, ca), None, TlsVersion::default(), &TlsPolicy::default())?;
+        Ok(ClientConfig::clone(tls.connector.config()))
+    }
+
     /// Checks that two files contain a certificate and its key.
     pub(crate) fn check_identity(cert: &Path, key: &Path) -> Result<(), TlsError> {
         identity(cert, key).map(drop)

@@ -26,6 +26,7 @@ use tower::service_fn;
 
 use super::protocol::{self, CONTROL_PATH, JOIN_PATH, LOG_PATH, SNAPSHOT_PATH};
 use crate::{
+    error::ApiError,
     members::Members,
     metrics::Metrics,
     proto::{
@@ -51,7 +52,7 @@ pub(super) struct Handlers {
     /// The profile of a member whose files are closed, and the time of its creation.
     pub(super) closed: Mutex<Option<(Profile, Instant)>>,
     pub(super) members: Arc<Members>,
-received_bytes: IntCounterVec,
+    received_bytes: IntCounterVec,
     /// Bytes of large messages that have arrived, by [`Sender::id`].
     transferred_bytes: Mutex<HashMap<u64, u64>>,
 }
@@ -106,7 +107,7 @@ impl Handlers {
         request.map(|body| {
             Body::new(body.map_frame(move |frame| {
                 handlers.record_transfer(id, frame.data_ref().map_or(0, |data| data.len()));
-frame
+                frame
             }))
         })
     }
@@ -135,7 +136,7 @@ pub(super) struct Identified(pub(super) Arc<Notify>);
 pub(super) struct Sender {
     /// Id of the member, or 0 if it is unknown.
     pub(super) id: u64,
-received_bytes: IntCounter,
+    received_bytes: IntCounter,
 }
 
 impl Sender {
@@ -154,7 +155,7 @@ impl FromRequestParts<Arc<Handlers>> for Sender {
             Extension::from_request_parts(parts, handlers).await.map_err(IntoResponse::into_response)?;
         identified.notify_one();
         Ok(handlers.sender(id))
-}
+    }
 }
 
 pub(super) fn router(handlers: &Arc<Handlers>) -> Router {
@@ -183,6 +184,7 @@ async fn hook(
     };
     match Box::pin(service.hook(&name, &body)).await {
         Some(Ok(())) => (StatusCode::OK, "ok".into()),
+        Some(Err(ApiError::Malformed(problem))) => (StatusCode::BAD_REQUEST, problem),
         Some(Err(error)) => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
         None => (StatusCode::NOT_FOUND, "no such hook".into()),
     }

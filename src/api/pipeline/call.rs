@@ -110,6 +110,9 @@ pub(crate) async fn identify(connection: &Connection, front_end: FrontEnd, heade
     let mut caller = credentials::of(front_end, headers, connection.certificate_name());
     caller.client_key = connections::share(connection);
     let services = &connection.api().services;
+    if let Some(token) = &caller.token {
+        services.auth.wait_for_key(token).await;
+    }
     if let Some(token) = &caller.token
         && services.has_peers()
         && credentials::without_scheme(token, "Basic ").is_none()

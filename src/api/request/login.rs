@@ -74,7 +74,10 @@ impl Logins {
         if tokens.len() >= LOGINS_MAX {
             tokens.clear();
         }
-        tokens.insert(hash, token.clone());
+        // An OIDC token is large, and needs no slow check.
+        if token != password.trim() {
+            tokens.insert(hash, token.clone());
+        }
         caller.token = Some(token);
         Ok(())
     }

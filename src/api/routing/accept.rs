@@ -43,7 +43,8 @@ const METRICS_HEAD_READ_MAX: Duration = Duration::from_secs(10);
 /// Largest read buffer of an HTTP/1.1 connection. The headers of a request must fit into it.
 const HTTP1_BUFFER_BYTES_MAX: usize = 128 * 1024;
 /// Maximum size of the headers of one HTTP/2 request, in bytes. Many small headers take four times this size in memory.
-const HTTP2_HEADERS_BYTES_MAX: u32 = 8 * 1024;
+/// It allows a token of 16 KiB, also as a password in base64.
+const HTTP2_HEADERS_BYTES_MAX: u32 = 24 * 1024;
 /// Maximum number of requests that a client may cancel before they are accepted. Above it, the connection is closed.
 const HTTP2_RESETS_MAX: usize = 1024;
 /// Maximum number of streams of one connection that may end with an error. Above it, the connection is closed.

@@ -186,6 +186,10 @@ impl CallMeter {
     /// Records the result of the call. Without a result, the call counts as cancelled.
     pub(crate) fn set_result(&mut self, failure: Option<&ApiError>) {
         self.code = failure.map_or(Code::Ok, ApiError::code);
+        // The end of a token is no failure of the server.
+        if self.code == Code::Unavailable && failure == Some(&ApiError::token_ended()) {
+            self.code = Code::Unauthenticated;
+        }
         self.exceeds_quota = matches!(failure, Some(ApiError::QuotaExceeded(_)));
     }
 

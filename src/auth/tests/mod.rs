@@ -3,6 +3,7 @@
 
 mod changes;
 mod limits;
+mod oidc;
 mod permissions;
 mod tokens;
 

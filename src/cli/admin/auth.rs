@@ -6,6 +6,7 @@ use base64_simd::STANDARD;
 use clap::{Subcommand, ValueEnum};
 use serde_json::json;
 
+use super::bindings::{Subject, bind, unbind};
 use crate::{
     cli::{
         client::{Client, CommandError, read_password, read_piped_password},
@@ -59,6 +60,18 @@ pub(in crate::cli) enum RoleAction {
         name: String,
         #[arg(value_name = "KEY")]
         target: OsString,
+    },
+    /// Give a role to a service account, or to another subject of the OIDC issuer.
+    Bind {
+        name: String,
+        #[command(flatten)]
+        subject: Subject,
+    },
+    /// Take a role from a service account or a subject.
+    Unbind {
+        name: String,
+        #[command(flatten)]
+        subject: Subject,
     },
 }
 
@@ -125,6 +138,8 @@ pub(super) async fn run_role(client: &Client, action: RoleAction, is_json: bool)
             list_permissions(&role.perm, is_json)?;
         }
         RoleAction::Add { name } => client.change("/v3/auth/role/add", &pb::AuthRoleAddRequest { name }).await?,
+        RoleAction::Bind { name, subject } => bind(client, name, subject).await?,
+        RoleAction::Unbind { name, subject } => unbind(client, name, subject).await?,
         RoleAction::Del { name } => {
             client.change("/v3/auth/role/delete", &pb::AuthRoleDeleteRequest { role: name }).await?
         }

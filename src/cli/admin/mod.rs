@@ -4,6 +4,7 @@
 //! requested data.
 
 mod auth;
+mod bindings;
 mod cluster;
 mod lease;
 

@@ -3,6 +3,7 @@
 use std::{
     error::Error,
     io,
+    path::PathBuf,
     sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
@@ -33,6 +34,7 @@ use super::{
 use crate::{
     api::{ClientTls, JsonMessage, JsonObject, JsonValue, WARNING_HEADER, connect_tcp},
     cli::output::write_error,
+    input::text::read_token,
     proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse},
 };
 
@@ -50,6 +52,7 @@ pub(in crate::cli) struct Client {
     tls: Option<ClientTls>,
     login: Option<AuthenticateRequest>,
     token: Mutex<Option<String>>,
+    token_file: Option<PathBuf>,
     timeout: Duration,
     /// True if [`Client::range`] reads without a quorum.
     has_stale_reads: bool,
@@ -71,6 +74,7 @@ impl Client {
             tls: flags.tls()?,
             login: flags.login()?,
             token: Mutex::new(None),
+            token_file: flags.token_file(),
             timeout: flags.command_timeout,
             has_stale_reads: false,
         })
@@ -245,6 +249,10 @@ impl Client {
         request = request.header(CONTENT_TYPE, "application/json");
         if let Some(token) = &*self.token.lock() {
             request = request.header(AUTHORIZATION, token);
+        }
+        if let Some(path) = &self.token_file {
+            let token = read_token(path).map_err(|error| ClientError::Flags(format!("--token-file {error}")))?;
+            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }
         let request = request.body(Full::new(body)).map_err(|error| ClientError::Flags(error.to_string()))?;
         let exchange = async {

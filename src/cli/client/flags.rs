@@ -47,6 +47,10 @@ pub(in crate::cli) struct ClientFlags {
     )]
     password: Option<String>,
 
+    /// File with a token, such as that of a service account. It is read again for each request.
+    #[arg(long, env = "REVGATE_TOKEN_FILE", value_name = "FILE", value_hint = ValueHint::FilePath, help_heading = HEADING)]
+    token_file: Option<OsString>,
+
     /// PEM file with the CA certificates that verify the member's certificate, for https. The default is the CAs of
     /// the system.
     #[arg(long, env = "REVGATE_CACERT", value_name = "FILE", value_hint = ValueHint::FilePath, help_heading = HEADING)]
@@ -113,6 +117,9 @@ impl ClientFlags {
 
     /// Returns the settings for calls to an etcd over gRPC.
     pub(in crate::cli) fn to_follow_config(&self) -> Result<FollowConfig, ClientError> {
+        if self.token_file().is_some() {
+            return Err(ClientError::Flags("--token-file does not work for etcd: use --user".into()));
+        }
         let endpoints = urls::source_urls(&self.endpoints().join(",")).map_err(ClientError::Flags)?;
         let is_tls = endpoints.iter().any(|url| url.starts_with("https://"));
         let (ca, identity) = if is_tls { (self.cacert(), self.identity()?) } else { (None, None) };
@@ -127,6 +134,10 @@ impl ClientFlags {
             (None, Some(_)) => Err(ClientError::Flags("--key needs --cert with its certificate".into())),
             (cert, key) => Ok(cert.map(PathBuf::from).zip(key.map(PathBuf::from))),
         }
+    }
+
+    pub(super) fn token_file(&self) -> Option<PathBuf> {
+        self.token_file.as_ref().filter(|path| !path.is_empty()).map(PathBuf::from)
     }
 
     fn cacert(&self) -> Option<PathBuf> {
@@ -148,6 +159,11 @@ impl ClientFlags {
             let problem = || ClientError::Flags("--password needs --user".into());
             return if has_password { Err(problem()) } else { Ok(None) };
         };
+        if self.token_file().is_some() {
+            return Err(ClientError::Flags(
+                "--user and --token-file are both set, here or in the environment: remove one".into(),
+            ));
+        }
         let password = first_set(&self.password, "ETCDCTL_PASSWORD");
         let (name, password) = match (user.split_once(':'), password) {
             (Some((name, password)), None) => (name.to_owned(), password.to_owned()),

@@ -8,6 +8,7 @@ use super::{
     backup_flags::BackupFlags,
     flag_values::{duration, duration_with_unit, milliseconds, seconds},
     follow_flags::FollowFlags,
+    oidc_flags::OidcFlags,
     tls_flags::{PeerTlsFlags, TlsFlags},
 };
 use crate::{
@@ -357,6 +358,9 @@ pub(in crate::cli) struct ServeFlags {
     /// client.
     #[arg(long, value_name = "FILE")]
     pub(super) root_password_file: Option<PathBuf>,
+
+    #[command(flatten)]
+    pub(super) oidc: OidcFlags,
 
     // Cluster.
     /// Initial members, as NAME=URL pairs separated by commas. Default: only this member.

@@ -13,6 +13,7 @@ pub(super) mod flags;
 mod follow_flags;
 pub(super) mod logging;
 pub(super) mod malformed_requests;
+mod oidc_flags;
 pub(super) mod settings;
 pub(super) mod tls_flags;
 pub(super) mod urls;

@@ -3,6 +3,7 @@
 mod backup;
 mod follow;
 mod membership;
+mod oidc;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -126,6 +127,7 @@ pub(in crate::cli) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> 
         integrity: integrity(flags)?,
         backup: backup::backup(&flags.backup)?,
         follow: follow::follow(&flags.follow)?,
+        oidc: oidc::oidc(&flags.oidc)?,
         repairing_from: None,
         upgrade_hold: flags.upgrade_hold,
         root_password_file: flags.root_password_file.clone(),

@@ -56,7 +56,7 @@ impl UsageService {
         let permissions = self.core.permissions(caller)?;
         permissions.check_read(&range_of(prefix))?;
         let usage = scan::folder(&state.store, prefix, limit).await;
-        self.core.check_unchanged(&permissions)?;
+        self.core.check_unchanged(caller, &permissions)?;
         Ok(usage)
     }
 
@@ -81,7 +81,7 @@ impl UsageService {
             let usage = scan::usage_of(&state.store, &child).await;
             list.push(QuotaStatus { prefix, quota, used: Some((child, usage)), violations: None, is_complete: true });
         }
-        self.core.check_unchanged(&permissions)?;
+        self.core.check_unchanged(caller, &permissions)?;
         Ok(list)
     }
 

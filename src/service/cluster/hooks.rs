@@ -42,6 +42,7 @@ impl PeerService {
                 "" => Err(ApiError::Malformed("the password is empty".into())),
                 password => self.auth.reset_root_password(password).await,
             },
+            "roles" => self.auth.declare_roles(body).await,
             "quotas" => self.set_quotas(body).await,
             _ => return None,
         })

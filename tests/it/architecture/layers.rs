@@ -80,7 +80,7 @@ pub(super) const LIBRARIES: [(&str, &[&str]); 22] = [
     ("tonic_prost", &["api/grpc/", "api/peer/", "features/follow/source/"]),
     ("tokio_tungstenite", &["api/websocket/"]),
     ("object_store", &["features/backup/"]),
-    ("reqwest", &["features/backup/pinned_tls.rs"]),
+    ("reqwest", &["features/backup/pinned_tls.rs", "server/issuer.rs"]),
     ("similar", &["cli/keys/text.rs"]),
     ("age", &["features/backup/"]),
     ("indicatif", &["cli/output/progress.rs"]),

@@ -62,7 +62,7 @@ fn failing_writes(core: &Core, mode: Mode) -> Option<Finding> {
 }
 
 /// Returns the flags whose differences make a result depend on the member, or on the leader.
-fn shared_settings(settings: &Settings) -> [(&'static str, String); 7] {
+fn shared_settings(settings: &Settings) -> [(&'static str, String); 9] {
     let compaction = match settings.auto_compaction {
         AutoCompaction::Off => "0".into(),
         AutoCompaction::Periodic(time) => format!("{time:?}"),
@@ -79,6 +79,8 @@ fn shared_settings(settings: &Settings) -> [(&'static str, String); 7] {
         ("heartbeat-interval", settings.heartbeat_interval.as_millis().to_string()),
         ("max-request-bytes", settings.request_bytes_max.to_string()),
         ("max-txn-ops", settings.txn_ops_max.to_string()),
+        ("oidc-audience", settings.oidc.as_ref().map(|oidc| oidc.audience.clone()).unwrap_or_default()),
+        ("oidc-issuer", settings.oidc.as_ref().map(|oidc| oidc.issuer.clone()).unwrap_or_default()),
         ("quota-backend-bytes", settings.quota_backend_bytes.to_string()),
     ]
 }

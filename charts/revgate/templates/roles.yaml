@@ -1,0 +1,43 @@
+{{- if and (include "revgate.audience" .) (include "revgate.managesAuth" .) }}
+# Makes the roles of service accounts equal to the values. They are replicated data, so a change restarts no pod.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- /* The weight places this job before the one that checks the password of root. */}}
+  {{- $hook := dict "helm.sh/hook" "post-install,post-upgrade" "helm.sh/hook-weight" "-1" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+  {{- include "revgate.metadata" (dict "root" . "name" (printf "%s-roles" (include "revgate.fullname" .)) "component" "roles" "annotations" $hook) | nindent 2 }}
+spec:
+  backoffLimit: 1
+  activeDeadlineSeconds: 900
+  template:
+    metadata:
+      {{- include "revgate.jobPodMetadata" (dict "root" . "component" "roles") | nindent 6 }}
+    spec:
+      restartPolicy: Never
+      serviceAccountName: {{ include "revgate.serviceAccountName" . }}
+      {{- include "revgate.jobPod" . | nindent 6 }}
+      containers:
+        - name: roles
+          {{- include "revgate.hookContainer" . | nindent 10 }}
+          env:
+            {{- include "revgate.curlEnv" . | nindent 12 }}
+            {{- include "revgate.rolesEnv" . | nindent 12 }}
+          args:
+            - |
+              {{- include "revgate.hookScript" . | nindent 14 }}
+              # Members may be starting, or may still have an earlier image.
+              insist() {
+                  while sleep 1; do
+                      for number in $kept; do
+                          if hook "$number" "$@"; then return; elif [ "$status" = 400 ]; then exit 1; fi
+                      done
+                  done
+              }
+              {{- if not (or .Values.auth.rootPassword .Values.auth.existingSecret) }}
+              # The random password is new after a reinstallation, and whenever Helm cannot read the cluster.
+              insist root-password "$ROOT_PASSWORD"
+              {{- end }}
+              insist roles "$ROLES"
+      volumes:
+        {{- include "revgate.hookVolumes" . | nindent 8 }}
+{{- end }}

@@ -1,0 +1,154 @@
+//! Tokens of an OIDC issuer.
+
+use std::{sync::Arc, time::Duration};
+
+use aws_lc_rs::{
+    rand::SystemRandom,
+    signature::{self, EcdsaKeyPair, EcdsaSigningAlgorithm, KeyPair as _},
+};
+use base64_simd::URL_SAFE_NO_PAD;
+use serde_json::{Value, json};
+
+use super::{Rig, TTL};
+use crate::{
+    auth::{JwtTokens, KeySet, Tokens, oidc::OidcTokens},
+    clock::ManualClock,
+    error::ApiError,
+    proto::{authpb::UserAddOptions, etcdserverpb as pb},
+};
+
+const WEB: &str = "oidc:default:sub:web";
+
+struct Key(EcdsaKeyPair, Value);
+
+impl Key {
+    fn on(curve: &str, name: &str, algorithm: &'static EcdsaSigningAlgorithm) -> Key {
+        let pair = EcdsaKeyPair::generate(algorithm).unwrap();
+        let point = &pair.public_key().as_ref()[1..];
+        let [x, y] = <[_; 2]>::from(point.split_at(point.len() / 2)).map(|half| URL_SAFE_NO_PAD.encode_to_string(half));
+        Key(pair, json!({"kty": "EC", "crv": curve, "alg": name, "kid": "k", "x": x, "y": y}))
+    }
+
+    fn new() -> Key {
+        Key::on("P-256", "ES256", &signature::ECDSA_P256_SHA256_FIXED_SIGNING)
+    }
+
+    /// Signs a valid token with some changes of its header and its claims. `null` removes a field.
+    fn sign(&self, header: Value, claims: Value) -> String {
+        let parts = [
+            (json!({"alg": self.1["alg"], "kid": "k"}), header),
+            (json!({"iss": "issuer", "aud": "revgate", "sub": "web", "exp": 600}), claims),
+        ];
+        let encode = |(mut part, mut changes): (Value, Value)| {
+            part.as_object_mut().unwrap().append(changes.as_object_mut().unwrap());
+            part.as_object_mut().unwrap().retain(|_, value| !value.is_null());
+            URL_SAFE_NO_PAD.encode_to_string(part.to_string())
+        };
+        let message = parts.map(encode).join(".");
+        format!(
+            "{message}.{}",
+            URL_SAFE_NO_PAD.encode_to_string(self.0.sign(&SystemRandom::new(), message.as_bytes()).unwrap())
+        )
+    }
+
+    fn token(&self, claims: Value) -> String {
+        self.sign(json!({}), claims)
+    }
+}
+
+impl Rig {
+    fn trusting(mut self, key: &Key) -> Rig {
+        self.store = self.store.with_oidc(Some(OidcTokens::new(self.clock.clone(), "revgate".into())));
+        self.set_up();
+        let user = pb::AuthUserAddRequest {
+            name: WEB.into(),
+            options: Some(UserAddOptions { no_password: true }),
+            ..Default::default()
+        };
+        self.store.user_add(&user).unwrap();
+        self.grant_role(WEB, "reader").unwrap();
+        assert_eq!(self.owner(&key.token(json!({}))), Err(ApiError::no_issuer_keys()));
+        self.publish(json!([7, {"kty": "RSA"}, {"kty": "oct", "kid": "k", "k": "c2VjcmV0"}, key.1]));
+        self
+    }
+
+    fn publish(&self, keys: Value) {
+        self.store.oidc().unwrap().set_keys(KeySet::parse("issuer", &json!({"keys": keys}).to_string()).unwrap());
+    }
+
+    fn owner(&self, token: &str) -> Result<String, ApiError> {
+        self.store.identify(Some(token), Some("root")).map(|identity| identity.user)
+    }
+}
+
+#[test]
+fn issuer_audience_subject_and_times_are_required() {
+    let key = Key::new();
+    let rig = Rig::new().trusting(&key);
+    for claims in
+        [json!({"aud": ["x", "revgate"]}), json!({"nbf": 60}), json!({"exp": -59}), json!({"x": "x".repeat(12_000)})]
+    {
+        assert_eq!(rig.owner(&key.token(claims)).unwrap(), WEB);
+    }
+    let wrong = json!({"iss": [null, "issuer/", ["issuer"]], "aud": [null, [], "revgate2"], "sub": [null, "", 7], "exp": [null, "600", -60], "nbf": [61, "0"], "x": ["x".repeat(13_000)]});
+    for (name, values) in wrong.as_object().unwrap() {
+        for value in values.as_array().unwrap() {
+            assert_eq!(rig.owner(&key.token(json!({name: value}))), Err(ApiError::InvalidAuthToken), "{name}: {value}");
+        }
+    }
+}
+
+#[test]
+fn only_a_published_key_verifies_and_only_with_its_algorithm() {
+    for key in [Key::new(), Key::on("P-521", "ES512", &signature::ECDSA_P521_SHA512_FIXED_SIGNING)] {
+        let (rig, other) = (Rig::new().trusting(&key), Key::new());
+        assert_eq!(rig.owner(&key.sign(json!({"kid": null}), json!({}))).unwrap(), WEB);
+        let [none, hmac, critical] = [json!({"alg": "none"}), json!({"alg": "HS256"}), json!({"crit": ["x"]})]
+            .map(|header| key.sign(header, json!({})));
+        let (message, secret) =
+            (hmac.rsplit_once('.').unwrap().0, aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, b"secret"));
+        let hmac = format!(
+            "{message}.{}",
+            URL_SAFE_NO_PAD.encode_to_string(aws_lc_rs::hmac::sign(&secret, message.as_bytes()))
+        );
+        for token in
+            [none, hmac, critical, other.sign(json!({"jwk": other.1}), json!({})), "..".into(), "Nw.Nw.".into()]
+        {
+            assert_eq!(rig.owner(&token), Err(ApiError::InvalidAuthToken), "{token}");
+        }
+    }
+}
+
+#[test]
+fn a_cached_token_ends_with_its_expiry_its_key_and_its_binding() {
+    let ends: [fn(&mut Rig); 4] = [
+        |rig| rig.clock.advance(Duration::from_secs(660)),
+        |rig| rig.publish(json!([Key::new().1])),
+        |rig| rig.delete_user(WEB).unwrap(),
+        |rig| rig.delete_role("reader").unwrap(),
+    ];
+    for end in ends {
+        let key = Key::new();
+        let (mut rig, token) = (Rig::new().trusting(&key), key.token(json!({})));
+        assert_eq!(rig.owner(&token).unwrap(), WEB);
+        end(&mut rig);
+        assert!(rig.owner(&token).is_err());
+    }
+}
+
+#[test]
+fn bindings_and_local_users_never_stand_for_each_other() {
+    let (key, clock) = (Key::new(), Arc::new(ManualClock::default()));
+    let signer = || JwtTokens::new(clock.clone(), "HS256", None, Some(&[7; 40]), TTL).unwrap();
+    let mut rig = Rig::with(Tokens::Jwt(Box::new(signer())), clock.clone()).trusting(&key);
+    rig.add_user("oidc:default:sub:local").unwrap();
+    rig.grant_role("oidc:default:sub:local", "root").unwrap();
+    assert_eq!(rig.owner(&signer().sign("ann", 99).unwrap()).unwrap(), "ann");
+    assert_eq!(rig.owner(&key.token(json!({"username": "root", "revision": 99}))).unwrap(), WEB);
+    for token in
+        [key.token(json!({"sub": "root"})), key.token(json!({"sub": "local"})), signer().sign(WEB, 99).unwrap()]
+    {
+        assert_eq!(rig.owner(&token), Err(ApiError::PermissionDenied));
+    }
+    assert_eq!(rig.store.identify(None, Some(WEB)), Err(ApiError::PermissionDenied));
+}

@@ -1,0 +1,69 @@
+//! `revgate role bind` and `unbind`. Both take several requests, and can be repeated after an interruption.
+
+use clap::{Args, builder::NonEmptyStringValueParser};
+
+use crate::{
+    auth::{
+        ROOT,
+        oidc::{BINDING_PREFIX, service_account_subject},
+    },
+    cli::client::{Client, ClientError, CommandError},
+    error::ApiError,
+    proto::{authpb::UserAddOptions, etcdserverpb as pb},
+};
+
+/// The subject of OIDC tokens.
+#[derive(Args, Clone, Debug)]
+#[group(required = true, multiple = false)]
+pub(in crate::cli) struct Subject {
+    /// Service account of Kubernetes.
+    #[arg(long, value_name = "NAMESPACE/NAME", value_parser = service_account_subject)]
+    service_account: Option<String>,
+
+    /// Claim `sub` of the tokens.
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    subject: Option<String>,
+}
+
+impl Subject {
+    fn user(self) -> String {
+        format!("{BINDING_PREFIX}{}", self.service_account.or(self.subject).unwrap_or_default())
+    }
+}
+
+pub(super) async fn bind(client: &Client, role: String, subject: Subject) -> Result<(), CommandError> {
+    if role != ROOT {
+        let _: pb::AuthRoleGetResponse =
+            client.call("/v3/auth/role/get", &pb::AuthRoleGetRequest { role: role.clone() }).await?;
+    }
+    let (user, options) = (subject.user(), Some(UserAddOptions { no_password: true }));
+    let add = pb::AuthUserAddRequest { name: user.clone(), options, ..Default::default() };
+    match client.change("/v3/auth/user/add", &add).await {
+        Err(error) if is(&error, ApiError::UserExists) => {}
+        added => added?,
+    }
+    Ok(client.change("/v3/auth/user/grant", &pb::AuthUserGrantRoleRequest { user, role }).await?)
+}
+
+pub(super) async fn unbind(client: &Client, role: String, subject: Subject) -> Result<(), CommandError> {
+    let name = subject.user();
+    let unbound = CommandError::Failed(format!("{name:?} is not bound to the role {role:?}: see `revgate user ls`"));
+    let was_bound = match client
+        .change("/v3/auth/user/revoke", &pb::AuthUserRevokeRoleRequest { name: name.clone(), role })
+        .await
+    {
+        Err(error) if is(&error, ApiError::UserNotFound) => return Err(unbound),
+        Err(error) if is(&error, ApiError::RoleNotGranted) => false,
+        revoked => revoked.map(|()| true)?,
+    };
+    let user: pb::AuthUserGetResponse =
+        client.call("/v3/auth/user/get", &pb::AuthUserGetRequest { name: name.clone() }).await?;
+    if user.roles.is_empty() {
+        return Ok(client.change("/v3/auth/user/delete", &pb::AuthUserDeleteRequest { name }).await?);
+    }
+    if was_bound { Ok(()) } else { Err(unbound) }
+}
+
+fn is(error: &ClientError, expected: ApiError) -> bool {
+    error.mentions(&expected.to_string())
+}

@@ -1,0 +1,57 @@
+//! Settings of the OIDC issuer.
+
+use std::env;
+
+use url::Url;
+
+use super::{FlagError, invalid};
+use crate::{cli::serve::oidc_flags::OidcFlags, config::OidcConfig};
+
+/// Returns the settings, or `None` without an issuer.
+pub(super) fn oidc(flags: &OidcFlags) -> Result<Option<OidcConfig>, FlagError> {
+    let [issuer, audience] =
+        [&flags.oidc_issuer, &flags.oidc_audience].map(|text| text.as_deref().unwrap_or_default().trim().to_owned());
+    let files = [&flags.oidc_ca_file, &flags.oidc_token_file, &flags.oidc_jwks_file];
+    if issuer.is_empty() {
+        let has_others = !audience.is_empty() || files.iter().any(|file| file.is_some());
+        return if has_others {
+            invalid("oidc-issuer", "is missing, but another --oidc flag is set")
+        } else {
+            Ok(None)
+        };
+    }
+    if audience.is_empty() {
+        return invalid("oidc-audience", "is needed with --oidc-issuer: choose a name, such as revgate");
+    }
+    if audience == issuer || audience.trim_start_matches("https://").starts_with("kubernetes.default.svc") {
+        return invalid(
+            "oidc-audience",
+            "would accept tokens that are meant for the issuer: choose a name, such as revgate",
+        );
+    }
+    let [ca_file, token_file, jwks_file] = files.map(Clone::clone);
+    let is_safe = |url: Url| {
+        let is_bare = url.username().is_empty() && url.password().or(url.query()).or(url.fragment()).is_none();
+        is_bare && (url.scheme() == "https" || (url.scheme() == "http" && OidcConfig::is_loopback(&url)))
+    };
+    let api_server = match (&*issuer, &jwks_file) {
+        ("kubernetes", Some(_)) => return invalid("oidc-jwks-file", "needs the exact name in --oidc-issuer"),
+        ("kubernetes", None) => Some(api_server()?),
+        (url, None) if !url.parse().is_ok_and(is_safe) => {
+            return invalid(
+                "oidc-issuer",
+                "must be an https URL without a login or a query; http works only on loopback",
+            );
+        }
+        _ => None,
+    };
+    Ok(Some(OidcConfig { issuer, api_server, audience, ca_file, token_file, jwks_file }))
+}
+
+fn api_server() -> Result<String, FlagError> {
+    match (env::var("KUBERNETES_SERVICE_HOST"), env::var("KUBERNETES_SERVICE_PORT")) {
+        (Ok(host), Ok(port)) if host.contains(':') => Ok(format!("https://[{host}]:{port}")),
+        (Ok(host), Ok(port)) => Ok(format!("https://{host}:{port}")),
+        _ => invalid("oidc-issuer", "kubernetes needs the variables of a pod: elsewhere, give the URL of the issuer"),
+    }
+}

@@ -1,0 +1,33 @@
+"""Tests the value `auth.serviceAccounts`. tests/node/test_accounts.py runs it."""
+
+import base64
+
+import kubernetes_validate
+from support import FULLNAME, error_of, find, objects
+
+
+def accounts(**values):
+    return {"auth": {"enabled": True, "serviceAccounts": {"enabled": True, **values}}}
+
+
+def test_two_values_set_the_issuer_and_a_password():
+    rendered = objects(accounts(), {"networkPolicy": {"enabled": True}})
+    members = find(rendered, "StatefulSet")
+    assert "--oidc-audience=revgate" in members["spec"]["template"]["spec"]["containers"][0]["args"]
+    assert len(base64.b64decode(find(rendered, "Secret", f"{FULLNAME}-auth")["data"]["root-password"])) == 32
+    assert {"port": 6443} in find(rendered, "NetworkPolicy")["spec"]["egress"][-1]["ports"]
+    for found in (members, find(rendered, "Job", f"{FULLNAME}-roles")):
+        kubernetes_validate.validate(found, "1.30", strict=True)
+
+
+def test_mistakes_are_refused():
+    for values, text in [
+        ({"auth": {"enabled": False}}, "needs auth.enabled"),
+        (accounts(enabled=False, roles={"shop": {"read": ["a"]}}), "is not enabled"),
+        (accounts(roles={"root": {"read": ["a"]}}), "may do everything"),
+        (accounts(roles={"shop": {"accounts": ["web"]}}), "pattern"),
+        (accounts(roles={"shop": {"readwrite": ["a"]}}), "readwrite"),
+        (accounts(audience="https://kubernetes.default.svc"), "that of the API server"),
+        ({"config": {"settings": {"oidc-issuer": "https://a.example"}}}, "sets the issuer"),
+    ]:
+        assert text in error_of(accounts(), values)
