@@ -23,7 +23,7 @@ const COLUMNS: [(&str, &str); 5] = [
     ("p99, ms", P99_MILLIS),
     ("server CPU, µs", CPU_MICROS),
     ("client CPU, µs", "client CPU µs/request"),
-("peer segments", "TCP segments/request"),
+    ("peer segments", "TCP segments/request"),
 ];
 
 /// A line of the script's output.

@@ -10,18 +10,16 @@ pub(super) mod log_survey;
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
-use tokio::sync::Notify;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver as _};
 use tokio::{
-    sync::{Mutex, watch},
+    sync::{Mutex, Notify, watch},
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use super::network::peers::Peer;
 use self::log_survey::LogSurvey;
 use super::{
     member_status::MemberStatus,
-    network::peers::{Peers, SLOW_CALL_ELECTION_TIMEOUTS},
+    network::peers::{Peer, Peers, SLOW_CALL_ELECTION_TIMEOUTS},
     state_machine::RaftHandle,
     types::{is_sole_voter, position_of},
 };
@@ -63,8 +61,8 @@ pub(super) struct Leadership {
     /// Held while a transfer starts, and while the membership changes. A transfer to a member that has just been
     /// removed would never end.
     pub(super) reconfiguring: Mutex<()>,
-/// Wakes the election timer when the leader has crashed.
-pub(super) crashed: Notify,
+    /// Wakes the election timer when the leader has crashed.
+    pub(super) crashed: Notify,
 }
 
 impl Leadership {
@@ -169,7 +167,10 @@ impl Leadership {
     }
 
     /// Like [`ask_leader`](Self::ask_leader), for any call.
-    pub(super) async fn call_leader<T, E, F: Future<Output = Result<T, E>>>(&self, call: impl FnOnce(Arc<Peer>) -> F) -> Option<T> {
+    pub(super) async fn call_leader<T, E, F: Future<Output = Result<T, E>>>(
+        &self,
+        call: impl FnOnce(Arc<Peer>) -> F,
+    ) -> Option<T> {
         let mut changes = self.leader.subscribe();
         let leader = changes.borrow_and_update().filter(|leader| leader != self.raft.node_id())?;
         let leader = self.peers.get(leader);

@@ -44,10 +44,10 @@ pub(super) struct MemberStatus {
     pub(super) confirmations: AtomicU64,
     /// Last term in which a second leader has called.
     pub(super) disputed_term: AtomicU64,
-    
+
     /// Highest commit index that this member has sent as a leader.
-pub(super) sent_committed: AtomicU64,
-/// Highest commit index that a leader has sent.
+    pub(super) sent_committed: AtomicU64,
+    /// Highest commit index that a leader has sent.
     leader_committed: AtomicU64,
     /// Index up to which the log must be purged, even if a follower still needs the entries.
     overdue: AtomicU64,
@@ -65,8 +65,8 @@ pub(super) sent_committed: AtomicU64,
 #[derive(Debug, Default)]
 struct Role {
     sole_voter: bool,
-/// The other two of three voters, once the newest membership is applied.
-other_voters: Option<[u64; 2]>,
+    /// The other two of three voters, once the newest membership is applied.
+    other_voters: Option<[u64; 2]>,
     /// Index of the newest membership in the log.
     membership_index: u64,
     /// Term in which this member is the leader, or 0 if it is not.

@@ -24,7 +24,7 @@ mod state_machine;
 mod tests;
 mod types;
 
-pub(crate) use self::network::transport::{CONTROL_BYTES_MAX,HintedResponse};
+pub(crate) use self::network::transport::{CONTROL_BYTES_MAX, HintedResponse};
 pub use self::{
     error::ConsensusError,
     handle::{Consensus, Status},

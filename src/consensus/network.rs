@@ -24,7 +24,7 @@ use openraft::{
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption},
     raft::{
-        AppendEntriesRequest, SnapshotResponse, AppendResult, TransferLeaderRequest, TransferLeaderResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
         VoteRequest, VoteResponse,
     },
 };
@@ -133,7 +133,7 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
                 Some((sender.send(requests.next().await?).await.map(|response| (response, None)), (sender, requests)))
             })
             .boxed(),
-            None => Arc::clone(&self.peer).append( requests.boxed()).boxed(),
+            None => Arc::clone(&self.peer).append(requests.boxed()).boxed(),
         };
         let results = responses.map(move |response| {
             let result = response.and_then(|response| wire::read_append_result(response).ok_or_else(unexpected));
@@ -151,10 +151,10 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
 
 impl NetVote<TypeConfig> for RaftClient {
     async fn vote(&mut self, rpc: VoteRequest<TypeConfig>, _: RPCOption) -> RpcResult<VoteResponse<TypeConfig>> {
-        
         let response = self.request_vote(Request::Vote(wire::write_vote_request(&rpc))).await?;
         if response.vote_granted {
-            self.peer.record_acceptance(rpc.vote.leader_id.term);}
+            self.peer.record_acceptance(rpc.vote.leader_id.term);
+        }
         Ok(response)
     }
 

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use openraft::{Config, RaftState, SnapshotPolicy, async_runtime::watch::WatchReceiver};
 use tokio::{
     runtime::Builder,
@@ -190,7 +191,8 @@ pub(super) async fn run(
         leader,
         doubted_term: Default::default(),
         log_survey: if is_new { LogSurvey::Ended } else { LogSurvey::Pending }.into(),
-        reconfiguring: Mutex::default(), crashed: Default::default(),
+        reconfiguring: Mutex::default(),
+        crashed: Default::default(),
     });
     let snapshots = Arc::new(Mutex::new(SnapshotReceiver::new(disk, store.clone())));
     let tasks = Tasks { members, raft, log, snapshots, store, status, metrics, leadership, forwarded };
@@ -282,7 +284,8 @@ fn raft_config(options: &ConsensusOptions) -> Result<Config, ConsensusError> {
         cluster_name: format!("{:x}", options.cluster_id),
         // `heartbeats` and `elections` have the timers. These settings are then only the deadline of a heartbeat, the
         // deadline of a vote, and the leader's lease. The library requires them to be in ascending order.
-        enable_tick: false, enable_elect: false,
+        enable_tick: false,
+        enable_elect: false,
         heartbeat_interval: deadline_ms,
         election_timeout_min: deadline_ms.saturating_add(1),
         election_timeout_max: deadline_ms.saturating_add(2),
@@ -342,10 +345,8 @@ impl Tasks {
             let _ = stop_requested.changed().await;
             Ok(())
         };
-        let serve = async {
+        let maintain = async {
             tokio::join!(
-                proposer.run(&self.leadership, &self.forwarded),
-                read_index::serve(readers, &self.leadership, options.request_timeout, &self.metrics),
                 self.leadership.send_heartbeats(),
                 self.leadership.hold_elections(&self.log),
                 self.leadership.survey_logs(),
@@ -354,13 +355,21 @@ impl Tasks {
                     self.members.first_peer().wait().await;
                     tokio::join!(
                         self.leadership.resign_on_disk_faults(&self.log, &self.store, || self.is_disk_full()),
-                        self.leadership.confirm_leader(), self.leadership.notice_crashes()
+                        self.leadership.confirm_leader(),
+                        self.leadership.notice_crashes()
                     );
                 },
                 self.purge_log(),
                 self.free_space()
             )
         };
+        // Unlike `join!`, this polls only the part that was woken.
+        let serve = FuturesUnordered::from_iter([
+            proposer.run(&self.leadership, &self.forwarded).boxed(),
+            read_index::serve(readers, &self.leadership, options.request_timeout, &self.metrics).boxed(),
+            maintain.map(drop).boxed(),
+        ])
+        .count();
         let result = tokio::select! {
             _ = serve => Ok(()),
             result = lead => result,

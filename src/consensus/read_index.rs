@@ -9,13 +9,10 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::read_quorum;
-use super::{leadership::Leadership, proposer::RESPONSE_GRACE, state_machine::RaftHandle, types::position_of};
-use crate::{
-    error::ApiError,
-    metrics::Metrics,
-    proto::peerpb::control_response::Response,
+use super::{
+    leadership::Leadership, proposer::RESPONSE_GRACE, read_quorum, state_machine::RaftHandle, types::position_of,
 };
+use crate::{error::ApiError, metrics::Metrics, proto::peerpb::control_response::Response};
 
 /// Maximum number of reads that wait for a read index.
 const QUEUE_READERS_MAX: usize = 65_536;
@@ -92,7 +89,7 @@ async fn read_index(leadership: &Leadership, follower: &mut u64, deadline: Insta
         };
         match timeout_at(deadline, attempt).await.map_err(|_| leadership.timeout_error())? {
             Ok(index) if index <= leadership.status.applied() => return Ok(()),
-Ok(index) => return wait_until_applied(&leadership.raft, index, deadline).await,
+            Ok(index) => return wait_until_applied(&leadership.raft, index, deadline).await,
             Err(ApiError::NotLeader) => leadership.wait_for_retry(deadline).await?,
             Err(error) => return Err(error),
         }

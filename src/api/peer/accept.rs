@@ -2,20 +2,22 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-use tokio::io::{AsyncReadExt as _,split,join};
 use axum::Router;
 use hyper::{server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, join, split},
     sync::Semaphore,
     time::timeout,
 };
 use tokio_util::either::Either;
 use tower::ServiceExt as _;
 
-use super::{frame::{Preface,CONTROL_PREFACE,LOG_PREFACE},frame_server,routes::{self,Handlers}};
-use super::routes::Identified;
+use super::{
+    frame::{CONTROL_PREFACE, LOG_PREFACE, Preface},
+    frame_server,
+    routes::{self, Handlers, Identified},
+};
 use crate::{
     api::net::listener::{Acceptor, Accepts, Stream, next, speaks_tls},
     config::Config,
@@ -30,15 +32,21 @@ const CALLS_MAX: u32 = 1024;
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 
 pub(super) struct PeerListener {
-    handlers: Arc<Handlers>, routes: Router,
-ping_interval: Duration,
+    handlers: Arc<Handlers>,
+    routes: Router,
+    ping_interval: Duration,
     connections: Arc<Semaphore>,
 }
 
 impl PeerListener {
     pub(super) fn new(handlers: &Arc<Handlers>, config: &Config) -> PeerListener {
         let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        PeerListener { handlers: Arc::clone(handlers), routes: routes::router(handlers), ping_interval: 5 * config.election_timeout, connections }
+        PeerListener {
+            handlers: Arc::clone(handlers),
+            routes: routes::router(handlers),
+            ping_interval: 5 * config.election_timeout,
+            connections,
+        }
     }
 
     pub(super) async fn accept(self: Arc<Self>, socket: Acceptor, accepts: Accepts) {
@@ -82,7 +90,13 @@ impl PeerListener {
         let mut preface = Preface::default();
         stream.read_exact(&mut preface).await?;
         if [CONTROL_PREFACE, LOG_PREFACE].contains(&preface) {
-            return frame_server::serve(stream, (&self.handlers, identified), preface == LOG_PREFACE, 2 * self.ping_interval).await;
+            return frame_server::serve(
+                stream,
+                (&self.handlers, identified),
+                preface == LOG_PREFACE,
+                2 * self.ping_interval,
+            )
+            .await;
         }
         let (reader, writer) = split(stream);
         let stream = join(io::Cursor::new(preface).chain(reader), writer);

@@ -3,8 +3,7 @@
 
 use std::{collections::BTreeMap, error::Error, fmt, iter, sync::Arc, time::Duration};
 
-use futures_util::FutureExt as _;
-use futures_util::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream::BoxStream};
+use futures_util::{FutureExt as _, StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream::BoxStream};
 use hyper::{Response, http::uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -19,18 +18,19 @@ use tonic::{
 use tonic_prost::ProstCodec;
 use tower::{service_fn, util::MapResponse};
 
-use super::{connector::Connector,frame::{Content,LOG_PREFACE},link::{FrameLink,unexpected_frame},links::{FrameLinks,Opened}};
-use crate::consensus::HintedResponse;
 use super::{
+    connector::Connector,
+    frame::{Content, LOG_PREFACE},
+    link::{FrameLink, unexpected_frame},
+    links::{FrameLinks, Opened},
     protocol::{self, CONTROL_PATH, LOG_PATH, SNAPSHOT_PATH},
 };
 use crate::{
     client::{Dial, without_status_details},
-    consensus::{CONTROL_BYTES_MAX, PeerCall, PeerError, Transport},
+    consensus::{CONTROL_BYTES_MAX, HintedResponse, PeerCall, PeerError, Transport},
     members::{Member, Members},
     proto::peerpb as pb,
 };
-
 
 /// Time limit for the response to a ping, in election timeouts.
 const RESPONSE_ELECTION_TIMEOUTS: u32 = 2;
@@ -65,20 +65,14 @@ impl fmt::Debug for PeerTransport {
 
 impl PeerTransport {
     pub(super) fn new(members: Arc<Members>, election_timeout: Duration, dial: Dial, runtime: Handle) -> PeerTransport {
-let links = Arc::new(FrameLinks::new(Arc::clone(&members), election_timeout, Arc::clone(&dial), runtime.clone()));
-        PeerTransport {
-            members,
-            dial,
-            election_timeout,
-            runtime,
-            channels: Arc::default(),
-            links,
-        }
+        let links =
+            Arc::new(FrameLinks::new(Arc::clone(&members), election_timeout, Arc::clone(&dial), runtime.clone()));
+        PeerTransport { members, dial, election_timeout, runtime, channels: Arc::default(), links }
     }
 
     fn new_channel(&self, id: u64, traffic: Traffic) -> Channel {
         let (connector, limit) = (Connector::new(&self.members, id, &self.dial), self.election_timeout);
-let _context = self.runtime.enter();
+        let _context = self.runtime.enter();
         // The connector ignores this URL, because the URLs of a member can change.
         let mut endpoint = Endpoint::from_static("http://peer");
         // On the other connections, a ping would wait behind a slow transfer and end it. `reconnect` replaces them.
@@ -175,10 +169,12 @@ impl Transport for PeerTransport {
     fn control(&self, to: u64, request: pb::ControlRequest) -> PeerCall<pb::ControlResponse> {
         use pb::control_request::Request::{Bootstrap, Forward, Heartbeat, PreVote, Vote};
         match request.request {
-            Some(Heartbeat(_) | Forward(_)) if request.encoded_len() <= CONTROL_BYTES_MAX => match self.links.control(to) {
-                Some(link) => Self::frame(link, Content::Request(request)),
-                None => self.unary(to, CONTROL_PATH, request),
-            },
+            Some(Heartbeat(_) | Forward(_)) if request.encoded_len() <= CONTROL_BYTES_MAX => {
+                match self.links.control(to) {
+                    Some(link) => Self::frame(link, Content::Request(request)),
+                    None => self.unary(to, CONTROL_PATH, request),
+                }
+            }
             Some(Bootstrap(_)) => self.probe(to, CONTROL_PATH, request),
             // A copy would count the vote of its original a second time.
             Some(Vote(asked) | PreVote(asked)) if asked.vote.is_some() && self.members.may_be_copy() => {
@@ -197,7 +193,11 @@ impl Transport for PeerTransport {
         self.stream((to, Traffic::Log), requests)
     }
 
-    fn replicate(&self, to: u64, requests: BoxStream<'static, pb::AppendRequest>) -> BoxStream<'static, Result<HintedResponse, PeerError>> {
+    fn replicate(
+        &self,
+        to: u64,
+        requests: BoxStream<'static, pb::AppendRequest>,
+    ) -> BoxStream<'static, Result<HintedResponse, PeerError>> {
         let transport = self.clone();
         let responses = self.links.open(to, LOG_PREFACE).map(move |opened| match opened {
             Opened::Link(link) => Ok(link.replicate(requests)),
@@ -260,7 +260,7 @@ impl Transport for PeerTransport {
     }
 
     fn reconnect(&self, to: u64) {
-self.links.reset_log(to);
+        self.links.reset_log(to);
         self.channels.lock().retain(|(id, traffic), _| *id != to || *traffic == Traffic::Control);
     }
 }
@@ -270,5 +270,3 @@ fn peer_error(status: Status) -> PeerError {
     let text = causes().last().map_or_else(|| status.message().to_owned(), ToString::to_string);
     if causes().any(|error| error.is::<ConnectError>()) { PeerError::NotSent(text) } else { PeerError::Unknown(text) }
 }
-
-

@@ -6,7 +6,10 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::{client::{Dial, Socket}, members::Members};
+use crate::{
+    client::{Dial, Socket},
+    members::Members,
+};
 
 /// Minimum time between two attempts to open a connection. Calls fail at once in between.
 pub(super) const CONNECT_PAUSE: Duration = Duration::from_millis(50);
@@ -51,4 +54,3 @@ impl Connector {
         Err(io::Error::other(error))
     }
 }
-

@@ -1,14 +1,40 @@
 //! The calling end of a connection with frames.
 
-use std::{collections::BTreeMap, io, sync::{Arc, atomic::{AtomicU32, AtomicU64, Ordering}}, task::Poll, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, AtomicU64, Ordering},
+    },
+    task::Poll,
+    time::Duration,
+};
 
-use futures_util::{SinkExt as _, StreamExt as _, stream::{self, BoxStream}};
+use futures_util::{
+    SinkExt as _, StreamExt as _,
+    stream::{self, BoxStream},
+};
 use parking_lot::Mutex;
-use tokio::{sync::mpsc, time::{sleep, timeout}};
-use tokio_util::{codec::Framed, sync::{CancellationToken, DropGuard}};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
+use tokio_util::{
+    codec::Framed,
+    sync::{CancellationToken, DropGuard},
+};
 
-use super::{frame::{Appended, CALLS_MAX, CONTROL_PREFACE, Content, Frame, FrameCodec, Preface}, protocol::Envelope};
-use crate::{client::Socket, consensus::{HintedResponse, PeerError}, members::Members, proto::peerpb as pb};
+use super::{
+    frame::{Appended, CALLS_MAX, CONTROL_PREFACE, Content, Frame, FrameCodec, Preface},
+    protocol::Envelope,
+};
+use crate::{
+    client::Socket,
+    consensus::{HintedResponse, PeerError},
+    members::Members,
+    proto::peerpb as pb,
+};
 
 /// Time limit for the response to a ping, in intervals between pings.
 const UNANSWERED_PINGS_MAX: u32 = 2;
@@ -27,7 +53,12 @@ pub(super) struct FrameLink {
 
 impl FrameLink {
     /// Begins the protocol, and runs the connection as a task.
-    pub(super) async fn open(socket: Box<dyn Socket>, preface: Preface, (members, to): (Arc<Members>, u64), ping_interval: Duration) -> io::Result<FrameLink> {
+    pub(super) async fn open(
+        socket: Box<dyn Socket>,
+        preface: Preface,
+        (members, to): (Arc<Members>, u64),
+        ping_interval: Duration,
+    ) -> io::Result<FrameLink> {
         let (mut frames, mut sent_envelope) = (Framed::new(socket, FrameCodec::default()), Envelope::new(&members, to));
         frames.write_buffer_mut().extend_from_slice(&preface);
         frames.send(Frame { envelope: Some(sent_envelope), ..Frame::default() }).await?;
@@ -37,17 +68,25 @@ impl FrameLink {
         members.set_other_past(to, false);
         let ((queue, mut queued), closed) = (mpsc::unbounded_channel(), CancellationToken::new());
         let callers: Callers = Arc::new(Mutex::new(Some(BTreeMap::new())));
-        let link = FrameLink { queue: queue.clone(), callers: Arc::clone(&callers), last_call: AtomicU64::new(0), closed: closed.clone().drop_guard() };
+        let link = FrameLink {
+            queue: queue.clone(),
+            callers: Arc::clone(&callers),
+            last_call: AtomicU64::new(0),
+            closed: closed.clone().drop_guard(),
+        };
         tokio::spawn(async move {
             let ((sink, mut responses), unanswered_pings) = (frames.split(), AtomicU32::new(0));
             let caller = |frame: &Frame| callers.lock().as_ref()?.get(&frame.call).cloned();
-            let requests = stream::poll_fn(|context| loop {
-                let Some(frame) = std::task::ready!(queued.poll_recv(context)) else { return Poll::Ready(None) };
-                // The entries of an abandoned call would delay its successor on a slow network.
-                if frame.content.is_none() || caller(&frame).is_some() {
-                    let envelope = Envelope::new(&members, to);
-                    let envelope = (std::mem::replace(&mut sent_envelope, envelope) != envelope).then_some(envelope);
-                    return Poll::Ready(Some(Ok(Frame { envelope, ..frame })));
+            let requests = stream::poll_fn(|context| {
+                loop {
+                    let Some(frame) = std::task::ready!(queued.poll_recv(context)) else { return Poll::Ready(None) };
+                    // The entries of an abandoned call would delay its successor on a slow network.
+                    if frame.content.is_none() || caller(&frame).is_some() {
+                        let envelope = Envelope::new(&members, to);
+                        let envelope =
+                            (std::mem::replace(&mut sent_envelope, envelope) != envelope).then_some(envelope);
+                        return Poll::Ready(Some(Ok(Frame { envelope, ..frame })));
+                    }
                 }
             });
             let receive = async {
@@ -60,7 +99,9 @@ impl FrameLink {
             };
             let ping = async {
                 // A ping can wait behind a slow transfer of entries. There, it only keeps the connection open.
-                while unanswered_pings.fetch_add(1, Ordering::Relaxed) < UNANSWERED_PINGS_MAX || preface != CONTROL_PREFACE {
+                while unanswered_pings.fetch_add(1, Ordering::Relaxed) < UNANSWERED_PINGS_MAX
+                    || preface != CONTROL_PREFACE
+                {
                     drop(queue.send(Frame::default()));
                     sleep(ping_interval).await;
                 }
@@ -89,7 +130,10 @@ impl FrameLink {
         outcome(call.responses.recv().await)
     }
 
-    pub(super) fn replicate(self: Arc<Self>, requests: BoxStream<'static, pb::AppendRequest>) -> BoxStream<'static, Result<HintedResponse, PeerError>> {
+    pub(super) fn replicate(
+        self: Arc<Self>,
+        requests: BoxStream<'static, pb::AppendRequest>,
+    ) -> BoxStream<'static, Result<HintedResponse, PeerError>> {
         let (mut call, mut requests) = (FrameCall::begin(self), requests.fuse());
         let responses = stream::poll_fn(move |context| {
             while let Poll::Ready(Some(request)) = requests.poll_next_unpin(context) {
@@ -114,7 +158,8 @@ struct FrameCall {
 
 impl FrameCall {
     fn begin(link: Arc<FrameLink>) -> FrameCall {
-        let (number, (sender, responses)) = (link.last_call.fetch_add(1, Ordering::Relaxed) + 1, mpsc::channel(CALLS_MAX));
+        let (number, (sender, responses)) =
+            (link.last_call.fetch_add(1, Ordering::Relaxed) + 1, mpsc::channel(CALLS_MAX));
         if let Some(callers) = &mut *link.callers.lock() {
             callers.insert(number, sender);
         }
@@ -122,7 +167,10 @@ impl FrameCall {
     }
 
     fn send(&self, request: Content) -> Result<(), PeerError> {
-        self.link.queue.send(Frame::new(self.number, request)).map_err(|_| PeerError::NotSent("the connection was closed".into()))
+        self.link
+            .queue
+            .send(Frame::new(self.number, request))
+            .map_err(|_| PeerError::NotSent("the connection was closed".into()))
     }
 }
 

@@ -2,12 +2,26 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures_util::{FutureExt as _, future::{BoxFuture, Shared}};
+use futures_util::{
+    FutureExt as _,
+    future::{BoxFuture, Shared},
+};
 use parking_lot::Mutex;
-use tokio::{runtime::Handle, time::{Instant, sleep}};
+use tokio::{
+    runtime::Handle,
+    time::{Instant, sleep},
+};
 
-use super::{connector::{CONNECT_PAUSE, Connector}, frame::{CONTROL_PREFACE, LOG_PREFACE, Preface}, link::FrameLink};
-use crate::{client::Dial, consensus::{PeerCall, PeerError}, members::Members};
+use super::{
+    connector::{CONNECT_PAUSE, Connector},
+    frame::{CONTROL_PREFACE, LOG_PREFACE, Preface},
+    link::FrameLink,
+};
+use crate::{
+    client::Dial,
+    consensus::{PeerCall, PeerError},
+    members::Members,
+};
 
 /// Time for which a member that has not accepted frames gets gRPC, in election timeouts.
 const FALLBACK_ELECTION_TIMEOUTS: u32 = 5;
@@ -49,13 +63,17 @@ impl FrameLinks {
         if let Some(opening) = links.get(&(to, preface)).filter(|opening| opening.peek().is_none_or(is_current)) {
             return opening.clone();
         }
-        let (connector, members, interval) = (Connector::new(&self.members, to, &self.dial), Arc::clone(&self.members), self.election_timeout);
+        let (connector, members, interval) =
+            (Connector::new(&self.members, to, &self.dial), Arc::clone(&self.members), self.election_timeout);
         // Only this runtime has sockets.
         let task = self.runtime.spawn(async move {
             let link = FrameLink::open(connector.connect().await?, preface, (members, to), interval).await;
-            std::io::Result::Ok(link.map_or_else(|_| Opened::Declined(Instant::now()), |link| Opened::Link(Arc::new(link))))
+            std::io::Result::Ok(
+                link.map_or_else(|_| Opened::Declined(Instant::now()), |link| Opened::Link(Arc::new(link))),
+            )
         });
-        let opening = async { task.await? }.map(|opened| opened.unwrap_or_else(|error| Opened::Unreachable(Instant::now(), error.to_string())));
+        let opening = async { task.await? }
+            .map(|opened| opened.unwrap_or_else(|error| Opened::Unreachable(Instant::now(), error.to_string())));
         let opening = opening.boxed().shared();
         self.runtime.spawn(opening.clone());
         links.retain(|(id, _), _| !self.members.is_removed(*id));
@@ -78,7 +96,8 @@ impl FrameLinks {
 
     /// Waits until the connection to a member closes. Succeeds if the member then refuses new ones.
     pub(super) fn crash(&self, to: u64) -> PeerCall<()> {
-        let (opening, runtime, connector) = (self.open(to, CONTROL_PREFACE), self.runtime.clone(), Connector::new(&self.members, to, &self.dial));
+        let (opening, runtime, connector) =
+            (self.open(to, CONTROL_PREFACE), self.runtime.clone(), Connector::new(&self.members, to, &self.dial));
         Box::pin(async move {
             if let Opened::Link(link) = opening.await {
                 link.closed().cancelled().await;

@@ -61,7 +61,8 @@ impl Envelope {
 
 /// Adds the metadata for a call to the member with the id `to`.
 pub(super) fn identify(metadata: &mut MetadataMap, members: &Members, to: u64) {
-    let Envelope { used_level, supported_level, cluster_id, from, to, lineage, lineage_index } = Envelope::new(members, to);
+    let Envelope { used_level, supported_level, cluster_id, from, to, lineage, lineage_index } =
+        Envelope::new(members, to);
     let names = [USED_LEVEL, SUPPORTED_LEVEL].into_iter().chain(IDS).chain(LINEAGE_HEADERS);
     for (name, value) in names.zip([used_level, supported_level, cluster_id, from, to, lineage, lineage_index]) {
         metadata.insert(name, value.into());

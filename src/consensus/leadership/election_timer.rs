@@ -17,8 +17,8 @@ pub(in crate::consensus) struct ElectionTimer {
     /// Arrival time of the last request of a leader.
     pub(in crate::consensus) heard_at: Option<Instant>,
     /// Time at which the leader has refused a connection, and the interval of heartbeats.
-crash: Option<(Instant, Duration)>,
-/// Start of the last pre-vote of this member.
+    crash: Option<(Instant, Duration)>,
+    /// Start of the last pre-vote of this member.
     pub(super) campaigned_at: Option<Instant>,
     /// Time at which this member last gave way to another candidate.
     yielded_at: Option<Instant>,
@@ -77,13 +77,15 @@ impl ElectionTimer {
         };
         let after_crash = self.silence_after_crash().filter(|_| self.campaigned_at <= self.heard_at);
         let (silence, jitter) = after_crash.map_or((timeout, jitter), |silence| (silence.min(timeout), jitter / 4));
+        // The election of a leader that has crashed is over.
+        let voted = self.voted.filter(|(at, _)| after_crash.is_none() || Some(*at) > self.heard_at);
         let ends = [
             self.heard_at.map(|at| at + silence),
             self.campaigned_at.map(|at| at + retry),
             self.yielded_at.filter(|at| Some(*at) > self.heard_at).map(|at| at + timeout * 3 / 2),
             self.voting_since.map(|_| Instant::now() + retry),
             // The other members probably need as long for their syncs.
-            self.voted.map(|(at, took)| at + after_vote + 2 * took.min(timeout)),
+            voted.map(|(at, took)| at + after_vote + 2 * took.min(timeout)),
         ];
         ends.into_iter().flatten().max().map(|end| end + jitter)
     }

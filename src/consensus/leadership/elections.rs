@@ -5,8 +5,7 @@
 //! take longer. The library therefore gets long deadlines and no timer, and this module detects a failed leader. Safety
 //! depends on none of these times.
 
-use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use openraft::{
     ServerState,
@@ -14,7 +13,7 @@ use openraft::{
     errors::Fatal,
     raft::{TransferLeaderRequest, VoteRequest, VoteResponse},
 };
-use tokio::time::{Instant, sleep, timeout_at, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Leadership;
 use crate::{
@@ -30,7 +29,7 @@ impl Leadership {
     pub(in crate::consensus) async fn hold_elections(&self, log: &LogStore) -> Result<(), Fatal<TypeConfig>> {
         let mut server = self.raft.server_metrics();
         let random_jitter = || (self.election_timeout / 5).mul_f64(fastrand::f64());
-        sleep(self.election_timeout * 2 / 5 + random_jitter()).await;
+        drop(timeout(self.election_timeout * 2 / 5 + random_jitter(), self.crashed.notified()).await);
         let mut jitter = random_jitter();
         loop {
             while server.borrow_and_update().state == ServerState::Leader {
@@ -58,25 +57,30 @@ impl Leadership {
     /// refuse that leader forever. Two leaders arise only if a member has lost its vote.
     async fn leave_term(&self, log: &LogStore) {
         let own = self.raft.server_metrics().borrow_watched().vote;
-let leader = own.leader_id;
+        let leader = own.leader_id;
         tracing::warn!(term = leader.term, "term has two leaders: a member has started from an older copy");
         let vote = Vote::new(leader.term.saturating_add(1), leader.voted_for);
         // After a failure, the next call of that leader causes another attempt.
         drop(
             self.raft
-                .vote(VoteRequest { vote, last_log_id: log_id_of(log.last_position()), leadership_transfer_from: Some(own) })
+                .vote(VoteRequest {
+                    vote,
+                    last_log_id: log_id_of(log.last_position()),
+                    leadership_transfer_from: Some(own),
+                })
                 .await,
         );
-}
+    }
 
     /// Shortens the timer when the leader closes its connection and refuses new ones.
     pub(in crate::consensus) async fn notice_crashes(&self) {
         loop {
+            let mut changes = self.leader.subscribe();
             if self.call_leader(|leader| leader.transport.crash(leader.id)).await.is_some() {
                 self.status.election_timer().record_crash(self.heartbeat_interval);
                 self.crashed.notify_one();
             }
-            drop(timeout(self.election_timeout, self.leader.subscribe().changed()).await);
+            drop(timeout(self.election_timeout, changes.changed()).await);
         }
     }
 
@@ -103,7 +107,8 @@ let leader = own.leader_id;
 
     pub(in crate::consensus) async fn vote(
         &self,
-        mut request: VoteRequest<TypeConfig>, is_transfer: bool,
+        mut request: VoteRequest<TypeConfig>,
+        is_transfer: bool,
     ) -> Result<VoteResponse<TypeConfig>, ApiError> {
         // The target of a transfer has the log of its leader.
         if !is_transfer && !self.may_elect(request.last_log_id) {

@@ -1,10 +1,6 @@
 //! The stream of log entries to one follower.
 
-use std::{
-    collections::VecDeque,
-    pin::pin,
-    sync::Arc,
-};
+use std::{collections::VecDeque, pin::pin, sync::Arc};
 
 use futures_util::{
     Stream, StreamExt as _,
@@ -13,7 +9,10 @@ use futures_util::{
 use prost::Message as _;
 use tokio::sync::mpsc;
 
-use super::{peers::Peer, transport::{HintedResponse,PeerError}};
+use super::{
+    peers::Peer,
+    transport::{HintedResponse, PeerError},
+};
 use crate::{memory::UNANSWERED_BYTES_MAX, proto::peerpb as pb};
 
 /// Maximum number of append requests that wait for the response of one follower.
@@ -26,11 +25,12 @@ impl Peer {
     /// slow follower takes a limited amount of memory. An error ends the stream.
     pub(in crate::consensus) fn append(
         self: Arc<Self>,
-        
+
         requests: BoxStream<'static, pb::AppendRequest>,
     ) -> impl Stream<Item = Result<HintedResponse, PeerError>> {
         let stream = AppendStream {
-            peer: self, last_index: None,
+            peer: self,
+            last_index: None,
             requests: requests.fuse(),
             call: None,
             unanswered: VecDeque::new(),
@@ -51,21 +51,21 @@ type AppendResponses = BoxStream<'static, Result<HintedResponse, PeerError>>;
 struct SentRequest {
     bytes: usize,
     last_index: u64,
-/// Value of [`Peer::acknowledged`] when the request was sent.
+    /// Value of [`Peer::acknowledged`] when the request was sent.
     acknowledged: (u64, u64),
 }
 
 struct AppendStream {
     peer: Arc<Peer>,
-    
+
     requests: stream::Fuse<BoxStream<'static, pb::AppendRequest>>,
     /// The streaming call. It is opened only when the first request is ready, so that the Raft library's backoff after
     /// an error also delays the call.
     call: Option<(mpsc::UnboundedSender<pb::AppendRequest>, AppendResponses)>,
     unanswered: VecDeque<SentRequest>,
     /// Index at which the previous request ends.
-last_index: Option<u64>,
-/// Term of the leader.
+    last_index: Option<u64>,
+    /// Term of the leader.
     term: u64,
 }
 
@@ -101,8 +101,6 @@ impl AppendStream {
         }
         None
     }
-
-
 
     fn record(&mut self, response: &pb::AppendResponse) {
         let is_repeated = |next: &SentRequest| matches!(response.outcome, Some(pb::append_response::Outcome::Matched(matched)) if matched.index < next.last_index);

@@ -19,13 +19,11 @@ use openraft::{
     vote::RaftLeaderId as _,
 };
 
-use crate::consensus::read_quorum;
-use super::transport::HintedResponse;
-use super::wire;
+use super::{transport::HintedResponse, wire};
 use crate::{
     consensus::{
         handle::{Consensus, LOG_KEPT_BYTES},
-        read_index,
+        read_index, read_quorum,
         types::{LeaderId, ProposalBatch, TypeConfig},
     },
     disk,
@@ -47,7 +45,9 @@ impl Consensus {
                 let response = pin!(self.receive_entries(stream::iter([request]))).next().await;
                 response.map(Response::Append).ok_or(ApiError::Stopped)
             }
-            Request::Vote(request) => vote(member.leadership.vote(wire::read_vote_request(request), request.is_transfer).await),
+            Request::Vote(request) => {
+                vote(member.leadership.vote(wire::read_vote_request(request), request.is_transfer).await)
+            }
             Request::PreVote(request) => vote(member.leadership.pre_vote(wire::read_vote_request(request)).await),
             Request::Transfer(pb::TransferRequest { vote, target, last }) => {
                 let request =
@@ -112,7 +112,10 @@ impl Consensus {
     }
 
     /// Like [`receive_entries`](Self::receive_entries), with hints, and without the responses that say nothing new.
-    pub(crate) fn replicate(&self, requests: BoxStream<'static, pb::AppendRequest>) -> BoxStream<'static, HintedResponse> {
+    pub(crate) fn replicate(
+        &self,
+        requests: BoxStream<'static, pb::AppendRequest>,
+    ) -> BoxStream<'static, HintedResponse> {
         let mut previous = None;
         self.append(requests).filter(move |(response, _)| ready(previous.replace(*response) != Some(*response))).boxed()
     }
@@ -130,7 +133,10 @@ impl Consensus {
         read_quorum::own_term(&self.inner.member.status)
     }
 
-    fn append(&self, requests: impl Stream<Item = pb::AppendRequest> + Send + 'static) -> BoxStream<'static, HintedResponse> {
+    fn append(
+        &self,
+        requests: impl Stream<Item = pb::AppendRequest> + Send + 'static,
+    ) -> BoxStream<'static, HintedResponse> {
         let admitted = requests.scan(self.clone(), |consensus, request| ready(consensus.admit(request)));
         let results = self.inner.member.raft.stream_append(admitted);
         results.scan((), |(), result| ready(result.ok().map(wire::write_append_result))).boxed()

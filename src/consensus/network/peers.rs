@@ -102,7 +102,7 @@ impl Peers {
                 snapshot_transfers: self.snapshot_transfers.clone(),
                 is_failing: AtomicBool::new(false),
                 accepted: Mutex::default(),
-                
+
                 acknowledged: Mutex::default(),
                 log_reversions: metrics.log_reversions.clone(),
                 silent_term: Arc::clone(&self.silent_term),
@@ -119,7 +119,6 @@ impl Peers {
     }
 }
 
-
 /// Another member.
 #[derive(Debug)]
 pub(in crate::consensus) struct Peer {
@@ -132,7 +131,7 @@ pub(in crate::consensus) struct Peer {
     is_failing: AtomicBool,
     /// Term and arrival time of the last response in which the member accepted this leader.
     accepted: Mutex<Option<(u64, Instant)>>,
-    
+
     /// Term of this leader, and index of the last entry that the member has acknowledged to it.
     acknowledged: Mutex<(u64, u64)>,
     log_reversions: IntCounter,
@@ -269,7 +268,6 @@ impl Peer {
         }
         self.record_acceptance(term);
     }
-
 
     pub(super) fn record_acceptance(&self, term: u64) {
         let mut accepted = self.accepted.lock();

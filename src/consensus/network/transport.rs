@@ -2,16 +2,16 @@
 
 use std::{fmt::Debug, future::ready};
 
-use futures_util::TryStreamExt as _;
 use futures_util::{
+    TryStreamExt as _,
     future::BoxFuture,
     stream::{self, BoxStream},
 };
 use thiserror::Error;
 
-use crate::proto::peerpb::{Empty,Position,control_request::Request};
 use crate::proto::peerpb::{
-    AppendRequest, AppendResponse, ControlRequest, ControlResponse, SnapshotChunk, SnapshotResponse,
+    AppendRequest, AppendResponse, ControlRequest, ControlResponse, Empty, Position, SnapshotChunk, SnapshotResponse,
+    control_request::Request,
 };
 
 /// Maximum size of a control request that may delay other control requests, in bytes.
@@ -47,7 +47,11 @@ pub trait Transport: Debug + Send + Sync + 'static {
     ) -> BoxStream<'static, Result<AppendResponse, PeerError>>;
 
     /// Like [`append`](Self::append), with hints. The member may omit a response that equals the previous one.
-    fn replicate(&self, to: u64, requests: BoxStream<'static, AppendRequest>) -> BoxStream<'static, Result<HintedResponse, PeerError>> {
+    fn replicate(
+        &self,
+        to: u64,
+        requests: BoxStream<'static, AppendRequest>,
+    ) -> BoxStream<'static, Result<HintedResponse, PeerError>> {
         Box::pin(self.append(to, requests).map_ok(|response| (response, None)))
     }
 

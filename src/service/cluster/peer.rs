@@ -3,10 +3,9 @@
 use futures_util::{Stream, stream::BoxStream};
 use prost::Message as _;
 
-use crate::consensus::HintedResponse;
 use super::membership::Membership;
 use crate::{
-    consensus::refusal,
+    consensus::{HintedResponse, refusal},
     error::ApiError,
     features::usage::UsageService,
     member::{Caller, Core},
@@ -92,7 +91,10 @@ impl PeerService {
     }
 
     /// Like [`append`](Self::append), with hints, and without the responses that say nothing new.
-    pub(crate) fn replicate(&self, requests: BoxStream<'static, pb::AppendRequest>) -> BoxStream<'static, HintedResponse> {
+    pub(crate) fn replicate(
+        &self,
+        requests: BoxStream<'static, pb::AppendRequest>,
+    ) -> BoxStream<'static, HintedResponse> {
         self.core.consensus.replicate(requests)
     }
 

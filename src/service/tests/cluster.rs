@@ -50,7 +50,8 @@ const UNSYNCED_BYTES_MAX: u64 = 35 << 20;
 pub(super) enum Defect {
     EntriesNotSynced,
     VotesNotSynced,
-    ReadsWithoutReadIndex, TermsNotCompared,
+    ReadsWithoutReadIndex,
+    TermsNotCompared,
     UnknownOutcomesRepeated,
     LeasesByWallClock,
 }
@@ -240,7 +241,7 @@ impl Cluster {
             dir: tempfile::tempdir().unwrap(),
         });
         cluster.network.lock().echoes_terms = defect == Some(Defect::TermsNotCompared);
-cluster.network.lock().hides_unknown_outcomes = defect == Some(Defect::UnknownOutcomesRepeated);
+        cluster.network.lock().hides_unknown_outcomes = defect == Some(Defect::UnknownOutcomesRepeated);
         cluster
     }
 

@@ -15,9 +15,8 @@ use prost::Message as _;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use crate::consensus::HintedResponse;
 use crate::{
-    consensus::{PeerCall, PeerError, Transport, refusal, sim::spawn},
+    consensus::{HintedResponse, PeerCall, PeerError, Transport, refusal, sim::spawn},
     error::ApiError,
     proto::peerpb::{self as pb, control_request::Request, control_response::Response},
     service::PeerService,
@@ -49,8 +48,8 @@ pub(super) struct Network {
     /// True to report lost responses as requests that were not sent. Used to test the checks of the simulation.
     pub(super) hides_unknown_outcomes: bool,
     /// True to tell a leader its own term in place of that of a follower. Also used to test the checks.
-pub(super) echoes_terms: bool,
-/// Candidates by voter and term.
+    pub(super) echoes_terms: bool,
+    /// Candidates by voter and term.
     pub(super) votes: BTreeMap<(u64, u64), u64>,
     /// Leaders by term.
     leaders: BTreeMap<u64, u64>,
@@ -191,7 +190,11 @@ impl Transport for Endpoint {
         self.replicate(to, requests).map(|result| result.map(|(response, _)| response)).boxed()
     }
 
-    fn replicate(&self, to: u64, requests: BoxStream<'static, pb::AppendRequest>) -> BoxStream<'static, Result<HintedResponse, PeerError>> {
+    fn replicate(
+        &self,
+        to: u64,
+        requests: BoxStream<'static, pb::AppendRequest>,
+    ) -> BoxStream<'static, Result<HintedResponse, PeerError>> {
         let (service, power) = match self.connect(to) {
             Ok(member) => member,
             Err(error) => return stream::iter([Err(error)]).boxed(),

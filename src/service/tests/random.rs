@@ -170,7 +170,7 @@ fn the_checks_detect_deliberate_defects() {
         (Defect::VotesNotSynced, "I5"),
         (Defect::ReadsWithoutReadIndex, "stale read"),
         (Defect::TermsNotCompared, "stale read"),
-(Defect::UnknownOutcomesRepeated, "written twice"),
+        (Defect::UnknownOutcomesRepeated, "written twice"),
         (Defect::LeasesByWallClock, "I7"),
     ] {
         let detects = |seed: &u64| {

@@ -359,8 +359,10 @@ fn a_read_takes_one_round_trip_at_each_of_three_members() {
 #[test]
 fn a_crashed_leader_is_replaced_at_once_and_one_that_only_refuses_connections_stays() {
     scenario(3, async |cluster, leader, _| {
-        cluster.run_for(2 * ELECTION_TIMEOUT).await;
-        cluster.crash(leader.id).await;
+        // A recent election must not delay the next one.
+        leader.consensus.transfer_leadership(leader.id % 3 + 1).await.unwrap();
+        cluster.run_for(ELECTION_TIMEOUT / 4).await;
+        cluster.crash(leader.id % 3 + 1).await;
         let leader = cluster.run_within(ELECTION_TIMEOUT * 3 / 10, "a new leader", || cluster.leader()).await;
         cluster.repair().await;
         cluster.network.lock().refused.extend(cluster.ids().into_iter().map(|id| (id, leader.id)));
