@@ -15,7 +15,7 @@ import time
 import urllib.request
 from pathlib import Path
 
-sys.path += [str(Path(__file__).resolve().parents[1] / folder) for folder in ("tests", "tests/web")]
+sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
 from grpc_rows import GET, RATE, Row, load
 from grpc_servers import Service
 from issuer import Issuer

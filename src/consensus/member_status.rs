@@ -44,7 +44,6 @@ pub(super) struct MemberStatus {
     pub(super) confirmations: AtomicU64,
     /// Last term in which a second leader has called.
     pub(super) disputed_term: AtomicU64,
-
     /// Highest commit index that this member has sent as a leader.
     pub(super) sent_committed: AtomicU64,
     /// Highest commit index that a leader has sent.

@@ -11,7 +11,7 @@
 //! | The other member is one of exactly three voters. | A majority can avoid both. |
 //! | The newest membership is applied. | A later leader may have counted other voters. |
 //! | An entry of the term is applied. | The commit index may lack writes of the previous leader. |
-//! | The index covers each commit that was sent. | A follower may acknowledge a write before the library reports it here. |
+//! | The index covers each commit that was sent. | A follower may acknowledge a write before this member does. |
 //!
 //! The simulation finds a stale read without the first condition (`Defect::TermsNotCompared`).
 
@@ -38,11 +38,15 @@ pub(super) async fn ask_follower(leadership: &Leadership, preferred: &mut u64) -
     let (_, [one, other]) = leadership.status.leads_three()?;
     let (first, second) = if *preferred == other { (other, one) } else { (one, other) };
     let ask = async |id| (id, leadership.peers.transport.term(id).await);
+    let ask_later = async {
+        sleep(leadership.heartbeat_interval / 20).await;
+        ask(second).await
+    };
     let either = async {
         tokio::select! {
             biased;
             answer = ask(first) => answer,
-            answer @ (_, Ok(_)) = async { sleep(leadership.heartbeat_interval / 20).await; ask(second).await } => answer,
+            answer @ (_, Ok(_)) = ask_later => answer,
         }
     };
     let (id, term) = timeout(leadership.election_timeout, either).await.ok()?;

@@ -96,7 +96,7 @@ impl IssuerKeys {
             code: CODE.into(),
             sentence: "The member cannot load the keys of the OIDC issuer.".into(),
             evidence: vec![error],
-            advice: "Check the issuer and the --oidc flags. Known keys work until a restart. See docs/service-accounts.md.".into(),
+            advice: "Check the issuer and the --oidc flags. See docs/service-accounts.md.".into(),
         }));
         let result = outcome.map(|_| "the keys of the OIDC issuer are current".into());
         health.checks.push(MemberCheck::new(

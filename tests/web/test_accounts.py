@@ -56,6 +56,8 @@ def test_a_large_token_works_on_every_front_end_and_member(bound, issuer):
             lease = run(*etcdctl, "lease", "grant", "600").stdout.split()[1]
             run(*etcdctl, "put", "app/a", "1", f"--lease={lease}")
             run(*etcdctl, "lease", "keep-alive", "--once", lease)
+    many = [f"-Hx{number}:1" for number in range(257)]
+    assert "more than 256 headers" in run("curl", "--http2-prior-knowledge", *many, f"{store.url}/kv/app/").stdout
     assert USER in cli(store.url, "history app/a --json --user root:secret").stdout
     until(lambda: USER in cli(store.url, "top --json --user root:secret").stdout, "top names the account")
 

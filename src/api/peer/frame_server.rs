@@ -88,8 +88,12 @@ pub(super) async fn serve(
             let is_full = log.requests.capacity() == 0 && !log.requests.is_closed() && !log.responses.is_done();
             let frame = tokio::select! {
                 biased;
-                response = calls.next(), if !calls.is_empty() => Next::Response(response.and_then(Result::ok).flatten()),
-                content = log.responses.next(), if !log.responses.is_done() => Next::Response(content.map(|content| Frame::new(log.call, content))),
+                response = calls.next(), if !calls.is_empty() => {
+                    Next::Response(response.and_then(Result::ok).flatten())
+                }
+                content = log.responses.next(), if !log.responses.is_done() => {
+                    Next::Response(content.map(|content| Frame::new(log.call, content)))
+                }
                 _ = log.requests.reserve(), if is_full => Next::Response(None),
                 request = frames.next(), if !is_full => Next::Request(request.ok_or(io::ErrorKind::UnexpectedEof)??),
             };

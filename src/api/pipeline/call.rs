@@ -41,6 +41,9 @@ use crate::{
 /// Header with a text for the person who has made the call.
 pub(crate) const WARNING_HEADER: &str = "revgate-warning";
 
+/// Maximum number of headers of a call. Many small ones take much more memory than their size.
+const HEADERS_MAX: usize = 256;
+
 /// The pending result of a step that borrows its call.
 pub(crate) type Step<'a, T> = BoxFuture<'a, Result<T, ApiError>>;
 
@@ -157,6 +160,9 @@ impl Call {
     /// Reads the options and the credentials of the client.
     pub(crate) async fn admit(&mut self, headers: &HeaderMap) -> Result<(), ApiError> {
         let api = self.connection.api();
+        if headers.len() > HEADERS_MAX {
+            return Err(ApiError::LimitExceeded(format!("it has more than {HEADERS_MAX} headers")));
+        }
         let CallOptions { timeout, requires_leader } = CallOptions::read(self.front_end, headers)?;
         if requires_leader && !api.services.has_leader() {
             return Err(ApiError::NoLeader);

@@ -90,7 +90,10 @@ fn issuer_audience_subject_and_times_are_required() {
     {
         assert_eq!(rig.owner(&key.token(claims)).unwrap(), WEB);
     }
-    let wrong = json!({"iss": [null, "issuer/", ["issuer"]], "aud": [null, [], "revgate2"], "sub": [null, "", 7], "exp": [null, "600", -60], "nbf": [61, "0"], "x": ["x".repeat(13_000)]});
+    let wrong = json!({
+        "iss": [null, "issuer/", ["issuer"]], "aud": [null, [], "revgate2"], "sub": [null, "", 7],
+        "exp": [null, "600", -60], "nbf": [61, "0"], "x": ["x".repeat(13_000)],
+    });
     for (name, values) in wrong.as_object().unwrap() {
         for value in values.as_array().unwrap() {
             assert_eq!(rig.owner(&key.token(json!({name: value}))), Err(ApiError::InvalidAuthToken), "{name}: {value}");

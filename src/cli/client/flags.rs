@@ -48,7 +48,9 @@ pub(in crate::cli) struct ClientFlags {
     password: Option<String>,
 
     /// File with a token, such as that of a service account. It is read again for each request.
-    #[arg(long, env = "REVGATE_TOKEN_FILE", value_name = "FILE", value_hint = ValueHint::FilePath, help_heading = HEADING)]
+    #[arg(
+        long, env = "REVGATE_TOKEN_FILE", value_name = "FILE", value_hint = ValueHint::FilePath, help_heading = HEADING
+    )]
     token_file: Option<OsString>,
 
     /// PEM file with the CA certificates that verify the member's certificate, for https. The default is the CAs of

@@ -25,7 +25,6 @@ impl Peer {
     /// slow follower takes a limited amount of memory. An error ends the stream.
     pub(in crate::consensus) fn append(
         self: Arc<Self>,
-
         requests: BoxStream<'static, pb::AppendRequest>,
     ) -> impl Stream<Item = Result<HintedResponse, PeerError>> {
         let stream = AppendStream {
@@ -57,7 +56,6 @@ struct SentRequest {
 
 struct AppendStream {
     peer: Arc<Peer>,
-
     requests: stream::Fuse<BoxStream<'static, pb::AppendRequest>>,
     /// The streaming call. It is opened only when the first request is ready, so that the Raft library's backoff after
     /// an error also delays the call.
@@ -103,7 +101,10 @@ impl AppendStream {
     }
 
     fn record(&mut self, response: &pb::AppendResponse) {
-        let is_repeated = |next: &SentRequest| matches!(response.outcome, Some(pb::append_response::Outcome::Matched(matched)) if matched.index < next.last_index);
+        let is_repeated = |next: &SentRequest| match response.outcome {
+            Some(pb::append_response::Outcome::Matched(matched)) => matched.index < next.last_index,
+            _ => false,
+        };
         let sent = if self.unanswered.front().is_some_and(is_repeated) { None } else { self.unanswered.pop_front() };
         self.peer.record_response(self.term, sent.map(|sent| sent.acknowledged).unwrap_or_default(), response);
     }

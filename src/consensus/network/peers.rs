@@ -102,7 +102,6 @@ impl Peers {
                 snapshot_transfers: self.snapshot_transfers.clone(),
                 is_failing: AtomicBool::new(false),
                 accepted: Mutex::default(),
-
                 acknowledged: Mutex::default(),
                 log_reversions: metrics.log_reversions.clone(),
                 silent_term: Arc::clone(&self.silent_term),
@@ -131,7 +130,6 @@ pub(in crate::consensus) struct Peer {
     is_failing: AtomicBool,
     /// Term and arrival time of the last response in which the member accepted this leader.
     accepted: Mutex<Option<(u64, Instant)>>,
-
     /// Term of this leader, and index of the last entry that the member has acknowledged to it.
     acknowledged: Mutex<(u64, u64)>,
     log_reversions: IntCounter,
