@@ -67,6 +67,13 @@ impl Core {
         caller: &Caller,
         request: Request,
     ) -> Result<UnaryResponse<Applied>, ApiError> {
+        if self.members.has_peers()
+            && !self.members.allows(Feature::AtomicDeletes)
+            && self.deleted_keys(&request).is_some()
+        {
+            // The level may have risen in entries that this member has not applied. It would then delete in several steps.
+            Box::pin(self.ensure_linearizable()).await?;
+        }
         let checked_at = if self.members.has_peers() { self.state.auth.revision() } else { 0 };
         let identity = self.identify(caller)?;
         let required_auth_revision = if identity.user.is_empty() { 0 } else { checked_at };
