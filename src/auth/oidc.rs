@@ -128,6 +128,11 @@ impl OidcTokens {
         matches!(self.verify(token), Err(Refusal::NoKeys | Refusal::UnknownKey))
     }
 
+    /// Returns true if the token is no longer accepted after `time`.
+    pub(crate) fn ends_within(&self, token: &str, time: Duration) -> bool {
+        self.verify(token).is_ok_and(|token| token.lifetime.end <= (self.clock.unix_time() + time).as_secs_f64())
+    }
+
     /// Returns true if a JWT is meant for this verifier, and not for that of `--auth-token`.
     pub(super) fn is_addressed_by(&self, token: &str) -> bool {
         let trust = self.trust.read();

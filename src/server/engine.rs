@@ -112,7 +112,8 @@ impl Engine {
             future::join(announce, comparison).await;
         };
         let (announcing, members) = (AbortOnDropHandle::new(tokio::spawn(announce)), Arc::clone(&state.members));
-        let monitor = Monitor::start(site, &services).map_err(|error| ServerError::Worker(error.to_string()))?;
+        let monitor = Monitor::start(site, &services)
+            .map_err(|error| ServerError::Worker(format!("cannot start a thread: {error}")))?;
         let backup = config.backup.as_ref().map(|backup| BackupThreads::start(backup, &services.features.backup));
         let backup =
             backup.transpose().map_err(|error| ServerError::Worker(format!("cannot start the backup: {error}")))?;
@@ -265,7 +266,8 @@ async fn await_late_answer(site: Arc<Site>, core: Core) {
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ServerError> + Send + 'static,
 ) -> Result<T, ServerError> {
-    spawn_blocking(work).await.map_err(|error| ServerError::Worker(error.to_string()))?
+    let failed = |error| ServerError::Worker(format!("the thread that opens or closes the data file failed: {error}"));
+    spawn_blocking(work).await.map_err(failed)?
 }
 
 /// Opens the files and rebuilds the state in memory. The duration grows with the amount of data.
@@ -314,7 +316,7 @@ pub(super) async fn store_log_position(store: &Store, wait_max: Duration) -> Res
     let (sender, flushed) = tokio::sync::oneshot::channel();
     store.flush(Box::new(move |result| drop(sender.send(result))));
     if [LogPosition::default(), LogPosition::RESTORED].contains(&store.durable_position()) {
-        flushed.await.map_err(|error| ServerError::Worker(error.to_string()))??;
+        flushed.await.map_err(|error| ServerError::Worker(format!("cannot close the data file: {error}")))??;
     } else {
         // A member with data must start on a full disk too. `Server::failure` reports other errors.
         drop(tokio::time::timeout(wait_max, flushed).await);

@@ -167,7 +167,7 @@ pub enum ServerError {
     #[error("failed to start the HTTP server: {0}")]
     Http(#[source] io::Error),
     /// The thread that opens or closes the files ended without a result.
-    #[error("the thread that opens or closes the data file failed: {0}")]
+    #[error("{0}")]
     Worker(String),
 }
 

@@ -127,7 +127,7 @@ impl Server {
 
     /// Starts a member. If its files are damaged and it belongs to a cluster, replaces them first.
     async fn start_in(mut lifecycle: Lifecycle) -> Result<Server, ServerError> {
-        start_blocking_threads().map_err(|error| ServerError::Worker(error.to_string()))?;
+        start_blocking_threads().map_err(|error| ServerError::Worker(format!("cannot start a thread: {error}")))?;
         let config = &lifecycle.site.config.clone();
         let (begun, listeners, metrics, tls, engine) = loop {
             Box::pin(lifecycle.prepare()).await?;

@@ -7,6 +7,7 @@ mod fragment;
 mod permissions;
 #[cfg(test)]
 mod tests;
+mod token_guard;
 
 use std::{
     collections::VecDeque,
@@ -30,7 +31,7 @@ use crate::{
     watch::{CreateError, Delivery, EventBatch, HubReport, StreamClient, WatchSpec, WatchStream},
 };
 
-use self::permissions::{PermittedWatches, TokenGuard};
+use self::{permissions::PermittedWatches, token_guard::TokenGuard};
 use crate::member::{Caller, Core};
 
 /// Watch ID of responses that belong to no watch: refusals, and progress notifications for the whole stream.
@@ -174,6 +175,7 @@ impl WatchSession {
     /// continue. If the member is full and the stream has no other watches, the stream ends with an error after which
     /// clients retry. After a refusal, they would give up the watch.
     pub(crate) fn receive(&mut self, request: Result<pb::WatchRequest, ApiError>) {
+        self.token.iter_mut().for_each(|token| token.needs_progress = true);
         match request {
             Ok(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }) => {
                 match self.create(watch_spec(create)) {
@@ -260,7 +262,7 @@ impl WatchSession {
         if let Some(token) = &mut self.token
             && self.failure.is_none()
         {
-            self.failure = token.check(context, &self.core, &self.caller, &mut self.permitted);
+            self.failure = token.check(context, (&self.core, &self.caller), &mut self.permitted, &self.stream);
         }
         if self.failure.is_some() {
             return Poll::Ready(None);
@@ -281,6 +283,7 @@ impl WatchSession {
             }
             let Some(delivery) = ready!(polled) else { return Poll::Ready(None) };
             if let Some(delivery) = self.permit(delivery) {
+                self.token.iter_mut().for_each(|token| token.record(&delivery));
                 return Poll::Ready(Some(self.split(delivery)));
             }
         }

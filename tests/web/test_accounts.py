@@ -106,6 +106,8 @@ def test_a_watch_ends_with_its_token_or_binding_and_resumes_with_the_next(bound,
     with contextlib.closing(Process(command, tmp_path / "watch.log").start()) as watch:
         watch.wait_ready(lambda: "app/before" in watch.log_text())
         file.write_text(issuer.token())
+        # The quiet watch must not resume in compacted history.
+        store.admin("kv/compaction", revision=[store.put("other") for _ in range(3)][-1])
         watch.wait_ready(lambda: "token has expired" in watch.log_text())
         store.put("app/after")
         watch.wait_ready(lambda: "app/after" in watch.log_text())

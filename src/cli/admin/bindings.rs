@@ -1,4 +1,4 @@
-//! `revgate role bind` and `unbind`. Both take several requests, and can be repeated after an interruption.
+//! `revgate role bind` and `unbind`. An interrupted `bind` leaves a user without roles, which permits nothing.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 
@@ -47,21 +47,19 @@ pub(super) async fn bind(client: &Client, role: String, subject: Subject) -> Res
 
 pub(super) async fn unbind(client: &Client, role: String, subject: Subject) -> Result<(), CommandError> {
     let name = subject.user();
-    let unbound = CommandError::Failed(format!("{name:?} is not bound to the role {role:?}: see `revgate user ls`"));
-    let was_bound = match client
-        .change("/v3/auth/user/revoke", &pb::AuthUserRevokeRoleRequest { name: name.clone(), role })
-        .await
-    {
-        Err(error) if is(&error, ApiError::UserNotFound) => return Err(unbound),
-        Err(error) if is(&error, ApiError::RoleNotGranted) => false,
-        revoked => revoked.map(|()| true)?,
+    let roles = match client.call("/v3/auth/user/get", &pb::AuthUserGetRequest { name: name.clone() }).await {
+        Err(error) if is(&error, ApiError::UserNotFound) => None,
+        user => Some(user.map(|user: pb::AuthUserGetResponse| user.roles)?),
     };
-    let user: pb::AuthUserGetResponse =
-        client.call("/v3/auth/user/get", &pb::AuthUserGetRequest { name: name.clone() }).await?;
-    if user.roles.is_empty() {
-        return Ok(client.change("/v3/auth/user/delete", &pb::AuthUserDeleteRequest { name }).await?);
+    match roles {
+        Some(roles) if roles.iter().all(|other| *other == role) => {
+            Ok(client.change("/v3/auth/user/delete", &pb::AuthUserDeleteRequest { name }).await?)
+        }
+        Some(roles) if roles.contains(&role) => {
+            Ok(client.change("/v3/auth/user/revoke", &pb::AuthUserRevokeRoleRequest { name, role }).await?)
+        }
+        _ => Err(CommandError::Failed(format!("{name:?} is not bound to the role {role:?}: see `revgate user ls`"))),
     }
-    if was_bound { Ok(()) } else { Err(unbound) }
 }
 
 fn is(error: &ClientError, expected: ApiError) -> bool {

@@ -74,6 +74,9 @@ pub(in crate::cli) fn only_one<'a, T: PartialEq>(option: &str, values: &'a [T]) 
 /// Returns advice for an error if the member's message does not say how to solve the problem.
 fn advice(error: &CommandError) -> &'static str {
     match error {
+        CommandError::Client(error) if error.mentions("invalid auth token") => {
+            ". For --token-file, the log of the member has the reason"
+        }
         // etcd reports a missing login as an invalid request.
         CommandError::Client(ClientError::Refused { status, message })
             if *status == 401 || message.contains("user name is empty") =>
@@ -81,7 +84,8 @@ fn advice(error: &CommandError) -> &'static str {
             ". To log in, use --user"
         }
         CommandError::Client(ClientError::Refused { status: 403, .. }) => {
-            ". To see the permissions, run: revgate user ls USER, and revgate role ls ROLE"
+            ". To see the permissions, run: revgate user ls USER, and revgate role ls ROLE. A service account needs \
+             revgate role bind"
         }
         _ => "",
     }

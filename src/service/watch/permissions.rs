@@ -5,17 +5,11 @@
 //! range, when the password of the user is changed, or when the user is deleted. It does not end when the token
 //! expires, unless an OIDC issuer has signed that token.
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    task::Context,
-    time::Duration,
-};
-
-use tokio::time::{Interval, MissedTickBehavior, interval};
+use std::collections::{BTreeSet, HashMap};
 
 use crate::{
     auth::Identity,
-    error::{ApiError, Code},
+    error::ApiError,
     member::{Caller, Core, WorkKind},
     mvcc::KeyRange,
     watch::WatchKey,
@@ -112,41 +106,4 @@ impl PermittedWatch {
 /// Formats a refusal as etcd does: as the text of a gRPC error in Go.
 pub(super) fn reason(error: &ApiError) -> String {
     format!("rpc error: code = {} desc = {error}", error.code().name())
-}
-
-/// Ends a stream with its OIDC token. Otherwise, an account that the issuer has deleted could read forever.
-pub(super) struct TokenGuard {
-    checks: Interval,
-    was_valid: bool,
-}
-
-impl TokenGuard {
-    /// Interval at which an idle stream checks its token.
-    const INTERVAL: Duration = Duration::from_secs(1);
-
-    /// Returns `None` for other credentials.
-    pub(super) fn new(core: &Core, caller: &Caller) -> Option<Box<TokenGuard>> {
-        caller.token.as_ref().filter(|token| core.is_oidc(token))?;
-        let mut checks = interval(Self::INTERVAL);
-        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Some(Box::new(TokenGuard { checks, was_valid: core.identify(caller).is_ok() }))
-    }
-
-    /// Returns the error that ends the stream now. Clients resume after it, but would give up a canceled watch.
-    pub(super) fn check(
-        &mut self,
-        context: &mut Context<'_>,
-        core: &Core,
-        caller: &Caller,
-        watches: &mut PermittedWatches,
-    ) -> Option<ApiError> {
-        while self.checks.poll_tick(context).is_ready() {}
-        let is_valid = match core.identify(caller) {
-            Err(error) if error.code() == Code::Unavailable => return Some(error),
-            identity => identity.is_ok(),
-        };
-        self.was_valid |= is_valid || !watches.is_empty();
-        let has_ended = self.was_valid && !(is_valid && watches.take_revoked(core, caller).is_empty());
-        has_ended.then(ApiError::token_ended)
-    }
 }
