@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     cli::output::terminal,
-    error::Code,
+    error::{ApiError, Code},
     proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion},
 };
 
@@ -179,6 +179,11 @@ impl<'a> Changes<'a> {
                 Err(WatchError::Client(error)) if error.is_transient() => {
                     tracing::warn!(%error, "watch interrupted, connecting again");
                     self.stream = None;
+                    // The member is healthy, so a pause would only delay changes.
+                    if error.mentions(&ApiError::token_ended().to_string()) {
+                        let request = watch_request(self.range.clone(), self.next_revision);
+                        self.stream = WatchStream::open_at(self.client, LIVE_PATH, &[request]).await.ok();
+                    }
                 }
                 Err(error) => return Err(error),
             }
