@@ -23,6 +23,7 @@ mod membership;
 mod mistakes;
 mod network;
 mod random;
+mod reads;
 mod replaced_source;
 mod scenarios;
 mod slow;

@@ -174,7 +174,11 @@ fn the_checks_detect_deliberate_defects() {
         (Defect::LeasesByWallClock, "I7"),
     ] {
         let detects = |seed: &u64| {
-            let Err(panic) = catch_unwind(|| simulate(*seed, run(Some(defect)))) else { return false };
+            let attempt = || match defect {
+                Defect::TermsNotCompared => simulate(*seed, super::reads::run(Some(defect))),
+                _ => _ = simulate(*seed, run(Some(defect))),
+            };
+            let Err(panic) = catch_unwind(attempt) else { return false };
             let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
             text.is_some_and(|text| text.contains(symptom))
         };
