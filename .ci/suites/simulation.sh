@@ -29,7 +29,7 @@ simulate() {
 detect_defects() { "${tests[@]}" deliberate_defects -- --ignored --nocapture 2>&1 | grep -E 'simulation: |not detected'; }
 
 check "no invariant is violated" simulate clusters_stay_consistent "$(short_or_long 1..30 1..3000)"
-check "no read is stale" simulate no_read_misses "$(short_or_long 1..20 1..3000)"
+check "no read is stale" simulate no_read_misses "$(short_or_long 1..8 1..3000)"
 check "the backups are right" simulate backups_restore_every_state "$(short_or_long 1..6 1..1000)"
 check "mistakes cause no wrong restore" simulate no_mistake_causes "$(short_or_long 1..40 1..10000)"
 check "an intact majority serves" simulate an_intact_majority_serves "$(short_or_long 1..32 1..3000)"

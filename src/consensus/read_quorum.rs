@@ -13,7 +13,8 @@
 //! | An entry of the term is applied. | The commit index may lack writes of the previous leader. |
 //! | The index covers each commit that was sent. | A follower may acknowledge a write before this member does. |
 //!
-//! The simulation finds a stale read without the first condition (`Defect::TermsNotCompared`).
+//! `no_read_misses_an_acknowledged_write` finds a stale read without any one of the first three conditions. The others
+//! rest on the reasons above.
 
 use std::sync::atomic::Ordering;
 
