@@ -150,7 +150,8 @@ impl ResponseSummary {
     /// Checks the beginning, the end and the minimum length of a list of `keys` keys. Each key with its value takes at
     /// least `key_bytes_min` bytes.
     pub(crate) fn check(&self, keys: usize, key_bytes_min: usize) -> Result<(), String> {
-        let end = String::from_utf8_lossy(&self.end);
+        // Some builds of etcd write a space after each comma.
+        let end = String::from_utf8_lossy(&self.end).replace(' ', "");
         if self.begin != RESPONSE_BEGIN {
             return Err(format!("unexpected beginning: {}", String::from_utf8_lossy(&self.begin)));
         }
