@@ -15,13 +15,15 @@ SOURCES = {
     "gets per second over HTTP, 64 clients": ("get", "requests/s"),
     "CPU time per put over HTTP, 64 clients": ("put-64", "CPU µs/request"),
     "puts per second over gRPC, 64 clients": ("grpc", "put requests/s"),
+    "events per second to 1,000 watches over gRPC": ("grpc-k8s", "watch requests/s"),
     "resident memory with 1,000,000 keys": ("memory", "resident MiB"),
     "puts per second to the leader over HTTP, 64 clients": ("cluster", "put-64 requests/s"),
     "gets per second over gRPC, 64 clients": ("grpc-k8s", "cluster-get-64 requests/s"),
     "gets per second over gRPC and TLS, 64 clients": ("grpc-k8s-tls", "cluster-get-64 requests/s"),
-    "4 KiB puts per second over gRPC, 64 clients": ("grpc-k8s", "cluster-put-4k requests/s"),
+    "4 KiB puts per second over gRPC, 64 clients (**the weakest load**)": ("grpc-k8s", "cluster-put-4k requests/s"),
     "4 KiB puts per second over gRPC and TLS, 64 clients": ("grpc-k8s-tls", "cluster-put-4k requests/s"),
-    "puts per second over gRPC, 1 client (**the weakest load**)": ("grpc-k8s", "cluster-put-1 requests/s"),
+    "puts per second over gRPC, 1 client": ("grpc-k8s", "cluster-put-1 requests/s"),
+    "pause of writes after a crash of the leader": ("cluster", "pause after SIGKILL ms"),
     "time for a follower to catch up on 1.1 GB (**slower than etcd**)": CATCH_UP,
 }
 
