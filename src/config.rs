@@ -161,7 +161,7 @@ pub struct Transport {
     pub tls: Option<TlsFiles>,
     /// Origins whose web pages may use the API (CORS).
     pub cors: Allowed,
-    /// Origins whose web pages may use the plain HTTP API. By default, there are none.
+    /// Origins whose web pages may use the plain HTTP API. By default, there are none. Those of `cors` may read it.
     pub plain_cors: Allowed,
     /// Host names that are accepted in requests without TLS.
     pub hosts: Allowed,

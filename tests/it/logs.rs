@@ -284,3 +284,36 @@ fn does_not_log_fast_requests() {
     assert_eq!(slow_lines(&log), Vec::<Value>::new());
     assert!(lines(&log).iter().filter(|line| line["message"] == "ready to serve").count() == 2);
 }
+
+#[test]
+fn names_the_flag_for_origins_once() {
+    use std::io::{Read as _, Write as _};
+
+    if is_omitted() {
+        return;
+    }
+    let requests = [
+        ("reader", "GET /kv/a"),
+        ("ranger", "POST /v3/kv/range"),
+        ("writer", "POST /v3/kv/put"),
+        ("putter", "PUT /kv/a"),
+        ("own", "POST /v3/kv/put"),
+    ];
+    for (flag, expected) in
+        [("--cors=", [0, 0, 1, 1, 0]), ("--cors=*", [0; 5]), ("--cors=http://writer", [1, 1, 0, 1, 0])]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let server = Server::start_with(dir.path(), &[flag]);
+        for (page, request) in requests.repeat(3) {
+            let mut stream = TcpStream::connect(server.address()).unwrap();
+            write!(stream, "{request} HTTP/1.0\r\nHost: own\r\nOrigin: http://{page}\r\n\r\n").unwrap();
+            stream.read_to_end(&mut Vec::new()).unwrap();
+        }
+        server.terminate();
+        let has_stopped = || Some(server.output()).filter(|log| log.contains("stopped"));
+        let log = crate::support::wait_until("the end of the log", std::time::Duration::from_secs(60), has_stopped);
+        let count =
+            |page| log.lines().filter(|line| line.contains("--cors") && line.contains(&format!("//{page}"))).count();
+        assert_eq!(requests.map(|(page, _)| count(page)), expected, "{flag}: {log}");
+    }
+}

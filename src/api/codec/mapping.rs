@@ -46,13 +46,14 @@ pub(crate) trait Value: Sized {
     fn write(&self, out: &mut Vec<u8>);
 }
 
-/// Reads a message from the first JSON value of `text`, and ignores the rest. A text without a value is an empty
-/// message.
+/// Like [`read_request`], without a limit.
+#[cfg(any(test, fuzzing, feature = "instructions"))]
 pub(crate) fn read<M: JsonMessage>(text: &[u8]) -> Result<M, ApiError> {
     Ok(read_first(&mut Scanner::new(text))?)
 }
 
-/// Like [`read`], for a request with at most `items_max` list items. Also returns the ignored parts of the text.
+/// Reads a message with at most `items_max` list items from the first JSON value of `text`. A text without a value is an
+/// empty message. Also returns the ignored parts of the text.
 pub(crate) fn read_request<M: JsonMessage>(
     text: &[u8],
     items_max: usize,
@@ -68,7 +69,7 @@ pub(crate) fn read_request<M: JsonMessage>(
     }
 }
 
-/// Like [`read`], for a response. An unknown name of an enum value is an error, and not the default value.
+/// Like [`read_request`], for a response. An unknown name of an enum value is an error, and not the default value.
 pub(crate) fn read_response<M: JsonMessage>(text: &[u8]) -> Result<M, ApiError> {
     let (message, ignored) = read_request(text, usize::MAX, || ApiError::TooManyOps)?;
     match ignored.iter().find(|part| matches!(part, Ignored::EnumName(_))) {

@@ -28,4 +28,6 @@ pub(crate) enum Format {
     LinesWithValues,
     ServerSent,
     ServerSentWithValues,
+    Frames,
+    FramesWithValues,
 }

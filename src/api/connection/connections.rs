@@ -49,6 +49,8 @@ pub(crate) enum Security {
     /// TLS, with the common name of the client's certificate if one was required.
     Tls {
         certificate_name: Option<String>,
+        /// True if the client has sent a certificate, even one without a name.
+        has_certificate: bool,
     },
 }
 
@@ -180,10 +182,14 @@ impl Connection {
         matches!(self.security, Security::Tls { .. })
     }
 
+    pub(crate) fn has_certificate(&self) -> bool {
+        matches!(self.security, Security::Tls { has_certificate: true, .. })
+    }
+
     /// Returns the common name of the client's certificate, if one was required.
     pub(crate) fn certificate_name(&self) -> Option<&str> {
         match &self.security {
-            Security::Tls { certificate_name } => certificate_name.as_deref(),
+            Security::Tls { certificate_name, .. } => certificate_name.as_deref(),
             Security::None => None,
         }
     }

@@ -22,7 +22,7 @@ use crate::{
     error::ApiError,
     memory::Budgets,
     metrics::Metrics,
-    service::{FairSemaphore, Services},
+    service::{Caller, FairSemaphore, Services},
 };
 
 /// Maximum number of open requests on all HTTP/2 connections together. Each request needs up to 40 KiB of memory for
@@ -127,6 +127,12 @@ impl Api {
             services,
             metrics,
         })
+    }
+
+    /// Returns the error for a route that etcd does not have. There, a token that can never work again is invalid.
+    pub(crate) fn own_error<'e>(&self, caller: &Caller, error: &'e ApiError) -> &'e ApiError {
+        let needs_login = *error == ApiError::AuthOldRevision && self.services.auth.is_outdated(caller);
+        if needs_login { &ApiError::InvalidAuthToken } else { error }
     }
 
     /// Registers a call that may write. Watches stay open until the guard is dropped.

@@ -14,7 +14,6 @@ use crate::{
     api::{
         codec::{
             compression::Encoding,
-            mapping::JsonMessage,
             reply,
             shared_text::SharedText,
             stream_messages::{self, JsonEncoder},
@@ -24,13 +23,13 @@ use crate::{
             call::{self, Call},
             range,
             stream::{Requests as _, StreamKind},
+            stream_reader::{StreamReader, StreamRequest},
             text::{RequestReader, TextMethod, TextRpc, UnaryMethod},
             watch::Watcher,
         },
         request::{FrontEnd, limits::BODY_READ_MAX},
     },
     error::ApiError,
-    proto::etcdserverpb::WatchRequest,
     service::{ResponseStream, WatchSession},
 };
 
@@ -58,24 +57,27 @@ async fn handle(
         TextMethod::Unary { call: method, .. } => unary(call, method, reader, head, body).await,
         TextMethod::ServerStream(method) => {
             call.begin_waiting()?;
+            let reader = StreamReader::new(call.api(), &head)?;
             let text = call.read_body(&head.headers, body).await?;
-            let responses = method(call, text).await?;
-            Ok(lines(call, after_first(call, responses).await?))
+            let responses = method(call, &reader, text).await?;
+            Ok(lines(call, reader, after_first(call, responses).await?))
         }
         TextMethod::KeepAlive => {
             call.begin_waiting()?;
             call.check_deadline()?;
-            let mut requests = BodyRequests::of(call, body);
+            let reader = StreamReader::new(call.api(), &head)?;
+            let mut requests = BodyRequests::of(call, &reader, body);
             let first = announced_request(&mut requests).await?;
             let responses = call.renew(first, requests).map_ok(|response| stream_messages::result(&response)).boxed();
             let responses = if first.is_some() { after_first(call, responses).await? } else { responses };
-            Ok(lines(call, responses))
+            Ok(lines(call, reader, responses))
         }
         TextMethod::Watch => {
             let mut watch = Watcher::of(call)?.open(JsonEncoder { is_line: true });
-            let mut requests = BodyRequests::of(call, body);
+            let reader = StreamReader::new(call.api(), &head)?;
+            let mut requests = BodyRequests::of(call, &reader, body);
             begin_watches(&mut watch.session, &mut requests).await?;
-            Ok(stream_of_lines(call.open_stream(StreamKind::Watch).send(watch.serve(requests))))
+            Ok(stream_of_lines(reader, call.open_stream(StreamKind::Watch).send(watch.serve(requests))))
         }
     }
 }
@@ -92,13 +94,17 @@ async fn unary(
     // dropped before the call waits.
     drop(head);
     let response = method(call, &mut reader, text).await?;
-    let mut response = reply::of_rpc(range::respond(call, response, encoding));
-    if let Some(name) = reader.unknown_field
-        && let Ok(warning) = HeaderValue::from_str(&format!("299 - \"unknown field {}\"", name.escape_default()))
+    let response = reply::of_rpc(range::respond(call, response, encoding));
+    Ok(with_warning(response, reader.unknown_field.map(|name| format!("unknown field {name}"))))
+}
+
+fn with_warning(mut response: Response, text: Option<String>) -> Response {
+    if let Some(text) = text
+        && let Ok(warning) = HeaderValue::from_str(&format!("299 - \"{}\"", text.escape_default()))
     {
         response.headers_mut().insert(WARNING, warning);
     }
-    Ok(response)
+    response
 }
 
 /// Waits for the first response, so that an error can still set the HTTP status. Returns all responses.
@@ -109,27 +115,29 @@ async fn after_first(call: &Call, mut responses: ResponseStream<Vec<u8>>) -> Res
     }
 }
 
-fn lines(call: &mut Call, responses: ResponseStream<Vec<u8>>) -> Response {
+fn lines(call: &mut Call, reader: StreamReader, responses: ResponseStream<Vec<u8>>) -> Response {
     let lines = responses.map_ok(|response| stream_messages::line(response).into());
-    stream_of_lines(call.open_stream(StreamKind::Responses).send(lines))
+    stream_of_lines(reader, call.open_stream(StreamKind::Responses).send(lines))
 }
 
 /// Sends each line as a chunk of its own, because some clients parse each chunk separately. Chunks that are ready at
 /// the same time are still written together.
-fn stream_of_lines(lines: ResponseStream<SharedText>) -> Response {
-    reply::lines(lines.map(|line| line.unwrap_or_else(|error| stream_messages::error_line(&error).into())))
+fn stream_of_lines(reader: StreamReader, lines: ResponseStream<SharedText>) -> Response {
+    let warning = reader.first_warning().map(|text| text.replace('"', ""));
+    let lines =
+        lines.map(move |line| reader.annotate(line.unwrap_or_else(|error| stream_messages::error_line(&error).into())));
+    with_warning(reply::lines(lines), warning)
 }
 
 /// Passes the first request of a body with an announced length to the session. An unreadable request sets the HTTP
 /// status, unless a valid one follows it.
 async fn begin_watches(session: &mut WatchSession, requests: &mut BodyRequests) -> Result<(), ApiError> {
     match announced_request(requests).await {
-        Ok(Some(WatchRequest { request_union: None })) => return Err(no_create_request()),
         Ok(Some(request)) => session.receive(Ok(request)),
         Ok(None) => {}
         Err(ApiError::DeadlineExceeded) => return Err(ApiError::DeadlineExceeded),
         Err(error) => {
-            let Ok(Some(next @ WatchRequest { request_union: Some(_) })) = announced_request(requests).await else {
+            let Ok(Some(next)) = announced_request(requests).await else {
                 return Err(error);
             };
             session.receive(Err(error));
@@ -139,13 +147,9 @@ async fn begin_watches(session: &mut WatchSession, requests: &mut BodyRequests) 
     Ok(())
 }
 
-fn no_create_request() -> ApiError {
-    ApiError::Malformed(r#"the request has no create_request: send {"create_request":{"key":"Zm9v"}}"#.into())
-}
-
 /// Reads the first request if the client has announced the length of the body. An invalid request can then still set
 /// the HTTP status.
-async fn announced_request<M: JsonMessage>(requests: &mut BodyRequests) -> Result<Option<M>, ApiError> {
+async fn announced_request<M: StreamRequest>(requests: &mut BodyRequests) -> Result<Option<M>, ApiError> {
     if !requests.is_announced() {
         return Ok(None);
     }

@@ -11,13 +11,11 @@ use prometheus::IntCounter;
 
 use crate::{
     api::{
-        codec::{
-            mapping::{self, JsonMessage},
-            split::Splitter,
-        },
+        codec::{mapping, split::Splitter},
         pipeline::{
             call::Call,
             stream::{Decoded, Requests},
+            stream_reader::{StreamReader, StreamRequest},
         },
     },
     error::ApiError,
@@ -35,13 +33,14 @@ pub(super) struct BodyRequests {
     /// Beginning of the body, until it is converted to UTF-8.
     beginning: Option<Vec<u8>>,
     received: IntCounter,
+    reader: StreamReader,
 }
 
 impl BodyRequests {
-    pub(super) fn of(call: &Call, body: Body) -> BodyRequests {
+    pub(super) fn of(call: &Call, reader: &StreamReader, body: Body) -> BodyRequests {
         let (splitter, received) =
             (Splitter::new(STREAM_VALUE_BYTES_MAX), call.api().metrics.client_received_bytes.clone());
-        BodyRequests { body: Some(body), splitter, beginning: Some(Vec::new()), received }
+        BodyRequests { body: Some(body), splitter, beginning: Some(Vec::new()), received, reader: reader.clone() }
     }
 
     /// Returns true if the client has announced the length of the body. Such a client sends the body without waiting
@@ -67,11 +66,11 @@ impl BodyRequests {
     }
 }
 
-impl<M: JsonMessage> Requests<M> for BodyRequests {
+impl<M: StreamRequest> Requests<M> for BodyRequests {
     async fn next(&mut self) -> Result<Option<Decoded<M>>, ApiError> {
         loop {
             if let Some(text) = self.splitter.next_value(self.body.is_none()).transpose() {
-                return Ok(Some(text.and_then(mapping::read)));
+                return Ok(Some(text.and_then(|text| M::read(&mut self.reader, text))));
             }
             let Some(body) = self.body.as_mut() else { return Ok(None) };
             match body.frame().await {

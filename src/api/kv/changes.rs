@@ -17,6 +17,7 @@ use crate::{
     error::ApiError,
     mvcc::KeyRange,
     proto::etcdserverpb::RangeRequest,
+    service::is_member_full,
     watch::{Delivery, EventBatch, WatchSpec},
 };
 
@@ -75,7 +76,9 @@ impl WatchedKeys {
             fragment: false,
             watch_id: 0,
         };
-        watch.session.create(spec).map_err(ApiError::WatchRefused)?;
+        watch.session.create(spec).map_err(|reason| {
+            if is_member_full(&reason) { ApiError::TooManyRequests } else { ApiError::WatchRefused(reason) }
+        })?;
         match watch.next(&mut ()).await? {
             Delivery::Created { revision, .. } => Ok(Changes {
                 began_at: revision,
@@ -91,6 +94,11 @@ impl WatchedKeys {
 }
 
 impl Changes {
+    /// Returns true if live changes are ready, and need no decoding.
+    pub(super) fn are_ready(&self) -> bool {
+        !self.writer.values.are_decoded() && matches!(self.watch.session.peek(), (1.., true))
+    }
+
     /// Waits for changes until `deadline`, and after that for the current progress.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! Events of a watch as text: JSON lines, or server-sent events for browsers.
+//! Events of a watch as text: JSON lines, server-sent events, or the messages of a WebSocket.
 
 use std::{fmt::Display, ops::Range};
 
@@ -9,6 +9,7 @@ use crate::{
         watch_encoder::{Format, WatchEncoder},
         write::{self, Object},
     },
+    api::websocket::frame_in_place,
     error::ApiError,
     input::format_time,
     mvcc::{KeyValueRef, StampReader},
@@ -23,6 +24,8 @@ pub(super) enum EventFormat {
     Lines,
     /// `text/event-stream`.
     ServerSent,
+    /// One JSON object per text frame of a WebSocket.
+    Frames,
 }
 
 /// Writes events.
@@ -43,6 +46,8 @@ impl WatchEncoder for EventWriter {
             (EventFormat::Lines, true) => Format::LinesWithValues,
             (EventFormat::ServerSent, false) => Format::ServerSent,
             (EventFormat::ServerSent, true) => Format::ServerSentWithValues,
+            (EventFormat::Frames, false) => Format::Frames,
+            (EventFormat::Frames, true) => Format::FramesWithValues,
         };
         let mut text = Vec::new();
         match delivery {
@@ -160,9 +165,14 @@ impl EventWriter {
             }
             out.extend_from_slice(b"data: ");
         }
+        let start = out.len();
         let mut object = Object::begin(out);
         write_content(&mut object);
         object.end();
-        out.extend_from_slice(if self.format == EventFormat::ServerSent { b"\n\n" } else { b"\n" });
+        match self.format {
+            EventFormat::Lines => out.push(b'\n'),
+            EventFormat::ServerSent => out.extend_from_slice(b"\n\n"),
+            EventFormat::Frames => frame_in_place(out, start),
+        }
     }
 }

@@ -20,6 +20,7 @@ mod parameters;
 mod problem;
 mod quota;
 mod resume;
+mod socket;
 mod target;
 mod time;
 mod txn;
@@ -68,12 +69,11 @@ pub(crate) fn owns(path: &str) -> bool {
 }
 
 /// Lets web pages of other origins send conditions and read revisions, if `headers` already allow the origin.
-/// Only reads may use the credentials of the browser.
-pub(crate) fn allow_headers(headers: &mut HeaderMap, is_read: bool) {
+pub(crate) fn allow_headers(headers: &mut HeaderMap, allows_credentials: bool) {
     const ALLOWED: &str =
         "accept, content-type, authorization, if-match, if-none-match, prefer, last-event-id, cache-control";
     if let Some(origin) = headers.get(ACCESS_CONTROL_ALLOW_ORIGIN) {
-        if is_read && origin != "*" {
+        if allows_credentials && origin != "*" {
             headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
         }
         headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static(ALLOWED));
@@ -104,6 +104,9 @@ pub(crate) fn routes(api: &Arc<Api>) -> Router {
 }
 
 async fn respond(meter: Arc<Meter>, exchange: Exchange, mut request: Request) -> Response {
+    if socket::is_requested(&request) {
+        return Box::pin(socket::upgrade(&meter, exchange, request)).await;
+    }
     let (kind, is_event_source) =
         (RequestKind::of(&request), event_source::is_client(request.method(), request.headers()));
     if request.headers().contains_key(COOKIE)
@@ -174,7 +177,9 @@ async fn dispatch(call: &mut Call, head: &Parts, body: Body) -> Result<Response,
         (Target::Lock(name), &Method::GET | &Method::HEAD) => lock::show(context, name).await,
         (Target::Lock(name), &Method::PUT) => lock::acquire(context, name, body).await,
         (Target::Lock(name), &Method::DELETE) => lock::release(context, name, body).await,
-        (Target::Lock(_), _) => Err(problem::method_not_allowed("GET, HEAD, PUT, DELETE")),
+        (Target::Lock(_), _) => {
+            Err(problem::with_renewal_advice(problem::method_not_allowed("GET, HEAD, PUT, DELETE")))
+        }
     }?;
     response.headers_mut().extend(allowed.map(|methods| (ALLOW, methods)));
     Ok(response)

@@ -34,8 +34,8 @@ pub(super) enum Failure {
 pub(super) struct Problem {
     title: &'static str,
     #[serde(serialize_with = "status_number")]
-    status: StatusCode,
-    code: &'static str,
+    pub(super) status: StatusCode,
+    pub(super) code: &'static str,
     detail: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     revision: Option<i64>,
@@ -89,6 +89,8 @@ pub(super) struct RequestKind {
 }
 
 impl RequestKind {
+    pub(super) const SOCKET: RequestKind = RequestKind { is_read: true, is_script: true };
+
     pub(super) fn of(request: &Request) -> RequestKind {
         let is_script = request.headers().get("sec-fetch-dest").is_some_and(|target| target == "empty")
             || token_cookie(request.headers()).is_some();
@@ -200,6 +202,14 @@ pub(super) fn method_not_allowed(allowed: &'static str) -> Failure {
     let detail = format!("This URL supports only {allowed}.");
     let problem = Problem::new(StatusCode::METHOD_NOT_ALLOWED, "not_allowed", detail);
     problem.with_header(ALLOW, HeaderValue::from_static(allowed)).into()
+}
+
+/// Adds the call that renews a lock to the error of a request that may have tried to renew one.
+pub(super) fn with_renewal_advice(mut failure: Failure) -> Failure {
+    if let Failure::Problem(problem) = &mut failure {
+        problem.detail += " To renew a lock, send POST /kv/KEY?renew, with the 'key' that PUT /lock/NAME has returned.";
+    }
+    failure
 }
 
 /// Returns the error for a condition that does not hold. `revision` is the revision of the key's last change, or 0 if

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::{
     conditions::Condition,
     context::{Context, set_etag},
-    problem::{Failure, bad_request, not_a_number, not_found},
+    problem::{Failure, bad_request, not_a_number, not_found, with_renewal_advice},
     value::revision_of,
 };
 use crate::{
@@ -72,7 +72,7 @@ async fn renew(mut context: Context<'_>, key: Bytes, condition: Option<Condition
         return context.json(StatusCode::OK, &Renewed { ttl }, revision);
     }
     let (revision, found) = read_if(&mut context, &key, condition).await?;
-    let kv = found.ok_or_else(|| not_found(&key))?;
+    let kv = found.ok_or_else(|| with_renewal_advice(not_found(&key)))?;
     if kv.lease == 0 {
         return Err(bad_request(format!(
             "'{}' has no TTL. To set one, write the key with ?ttl=30",

@@ -59,14 +59,20 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
     interval.ok_or_else(|| "expected a duration from 1s to 10m".into())
 }
 
-/// Watches the keys from `key` to `range_end`; an empty `range_end` stands for a single key.
-pub(super) async fn watch(
-    mut context: Context<'_>,
+/// A watch that has passed all checks.
+pub(super) enum Opened {
+    Stream(Box<WatchStream>),
+    LongPoll { keys: WatchedKeys, since: Option<i64>, wait: Duration },
+}
+
+/// Opens a watch of the keys from `key` to `range_end`; an empty `range_end` stands for a single key.
+pub(super) async fn open(
+    context: &mut Context<'_>,
     (key, range_end): (Bytes, Bytes),
     format: EventFormat,
-) -> Result<Response, Failure> {
+) -> Result<Opened, Failure> {
     let with_time = context.parameters.contains("since_time");
-    let resume_point = ResumePoint::take(&mut context).await?;
+    let resume_point = ResumePoint::take(context).await?;
     let is_stale = context.parameters.switch("stale", false)?;
     let interval = context.parameters.parsed("progress", parse_interval)?;
     let with_initial = context.parameters.switch("initial", false)?;
@@ -93,7 +99,7 @@ pub(super) async fn watch(
         return Err(gap.into_failure(kv));
     }
     if let Some(wait) = wait {
-        return next_change(context, keys, since, wait).await;
+        return Ok(Opened::LongPoll { keys, since, wait });
     }
     let phase = match (gap, since) {
         (Some(gap), _) => Phase::Reset(gap),
@@ -104,13 +110,25 @@ pub(super) async fn watch(
         Phase::Changes(changes) if since.is_none() => Some(changes.began_at),
         _ => None,
     };
-    let stream = Box::new(WatchStream {
+    Ok(Opened::Stream(Box::new(WatchStream {
         keys,
         with_initial,
         began_at,
         phase,
         schedule: interval.map(|interval| (Instant::now(), interval)),
-    });
+    })))
+}
+
+/// Responds to a watch over HTTP.
+pub(super) async fn watch(
+    mut context: Context<'_>,
+    range: (Bytes, Bytes),
+    format: EventFormat,
+) -> Result<Response, Failure> {
+    let stream = match open(&mut context, range, format).await? {
+        Opened::Stream(stream) => stream,
+        Opened::LongPoll { keys, since, wait } => return next_change(context, keys, since, wait).await,
+    };
     let parts = stream::unfold(stream, async |mut stream| Some((stream.next().await, stream))).boxed();
     // The format has no message for an error: the stream just ends.
     let parts = context
@@ -119,10 +137,8 @@ pub(super) async fn watch(
         .send(parts)
         .filter_map(|part| ready(part.ok().map(Ok::<_, Infallible>)));
     let mut response = Response::new(Body::from_stream(parts));
-    let content_type = match format {
-        EventFormat::Lines => "application/x-ndjson",
-        EventFormat::ServerSent => event_source::CONTENT_TYPE,
-    };
+    let content_type =
+        if format == EventFormat::ServerSent { event_source::CONTENT_TYPE } else { "application/x-ndjson" };
     response.headers_mut().extend([
         (CONTENT_TYPE, HeaderValue::from_static(content_type)),
         (CACHE_CONTROL, HeaderValue::from_static("no-cache")),
@@ -139,8 +155,8 @@ pub(super) async fn watch(
 const NOW: i64 = -1;
 
 /// A streamed watch.
-struct WatchStream {
-    keys: WatchedKeys,
+pub(super) struct WatchStream {
+    pub(super) keys: WatchedKeys,
     with_initial: bool,
     /// Revision at which the watch began, if the client must still receive this revision.
     began_at: Option<i64>,
@@ -161,8 +177,13 @@ enum Phase {
 }
 
 impl WatchStream {
-    /// Returns the next part of the text.
-    async fn next(&mut self) -> Result<Bytes, ApiError> {
+    /// Returns true if the next part is ready, so that it can share a write with the last one.
+    pub(super) fn is_ready(&self) -> bool {
+        matches!(&self.phase, Phase::Changes(changes) if changes.are_ready())
+    }
+
+    /// Returns the next part of the text. Not cancel safe.
+    pub(super) async fn next(&mut self) -> Result<Bytes, ApiError> {
         let mut text = Vec::new();
         if let Some(revision) = self.began_at.take() {
             self.keys.writer.resume_point(&mut text, revision);

@@ -184,10 +184,9 @@ impl Call {
         self.connection.api()
     }
 
-    /// Returns the error for a route that etcd does not have. There, a token that can never work again is invalid.
+    /// Returns [`Api::own_error`] for the client of this call.
     pub(crate) fn own_error<'e>(&self, error: &'e ApiError) -> &'e ApiError {
-        let needs_login = *error == ApiError::AuthOldRevision && self.api().services.auth.is_outdated(&self.caller);
-        if needs_login { &ApiError::InvalidAuthToken } else { error }
+        self.api().own_error(&self.caller, error)
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {

@@ -8,5 +8,6 @@ pub(crate) mod messages;
 pub(crate) mod range;
 pub(crate) mod rpc;
 pub(crate) mod stream;
+pub(crate) mod stream_reader;
 pub(crate) mod text;
 pub(crate) mod watch;

@@ -10,11 +10,12 @@ use super::{
     call::{Call, Step},
     messages::{Request, ServerStream, Unary},
     range::{self, EncodedResponse},
+    stream_reader::StreamReader,
 };
 use crate::{
     api::{
         codec::{
-            mapping::{JsonMessage, Value as _, as_utf8, read, read_request},
+            mapping::{JsonMessage, Value as _, read_request},
             range_writer::{INITIAL_TEXT_BYTES, RangeWriter},
             scan::Ignored,
             stream_messages,
@@ -51,7 +52,7 @@ pub(crate) enum TextMethod {
 pub(crate) type UnaryMethod = for<'a> fn(&'a mut Call, &'a mut RequestReader, Bytes) -> Step<'a, EncodedResponse>;
 
 /// Responds to one request with a stream. Each response is the text `{"result":…}`.
-pub(crate) type StreamMethod = for<'a> fn(&'a Call, Bytes) -> Step<'a, ResponseStream<Vec<u8>>>;
+pub(crate) type StreamMethod = for<'a> fn(&'a Call, &'a StreamReader, Bytes) -> Step<'a, ResponseStream<Vec<u8>>>;
 
 /// The rules for the parts of a request that have no effect.
 #[derive(Debug, Default)]
@@ -130,9 +131,9 @@ impl TextMethod {
     }
 
     pub(crate) fn server_stream<R: ServerStream<Response: JsonMessage> + JsonMessage>() -> TextMethod {
-        TextMethod::ServerStream(|call, text| {
+        TextMethod::ServerStream(|call, reader, text| {
             async move {
-                let responses = read::<R>(&as_utf8(&text)?)?.open(&call.api().services, &call.caller).await?;
+                let responses = reader.read::<R>(&text)?.open(&call.api().services, &call.caller).await?;
                 Ok(responses.map(|response| Ok(stream_messages::result(&response?))).boxed())
             }
             .boxed()

@@ -7,6 +7,8 @@
 //! An attacker can also make a host name of their own site resolve to the address of a member (DNS rebinding). TLS
 //! prevents such attacks. Without TLS, a list of allowed host names prevents them.
 
+use std::time::Duration;
+
 use hyper::{
     HeaderMap, Method, Request, StatusCode, Version,
     header::{
@@ -18,12 +20,16 @@ use hyper::{
 use axum::response::Response;
 
 use crate::{
-    api::codec::reply,
+    api::{codec::reply, net::log_limit::LogLimit},
     config::{Allowed, ConsoleConfig, Transport},
 };
 
 /// Header in which a browser relates the page to the target. A proxy that replaces `Host` keeps it.
 const FETCH_SITE: &str = "sec-fetch-site";
+/// Period in which the log names an origin once.
+const LOG_PERIOD: Duration = Duration::from_secs(60);
+/// Longest origin in the log, in characters.
+const LOGGED_ORIGIN_CHARS_MAX: usize = 200;
 
 /// Rules for requests of browsers, from the configuration.
 #[derive(Debug)]
@@ -31,6 +37,7 @@ pub(crate) struct Access {
     api_origins: Origins,
     plain_origins: Origins,
     hosts: Allowed,
+    log: LogLimit<(String, &'static str)>,
     /// True if the JSON gateway is served.
     pub(crate) gateway: bool,
     /// True if the plain HTTP API is served.
@@ -64,6 +71,7 @@ impl Access {
             api_origins: Origins(transport.cors.clone()),
             plain_origins: Origins(transport.plain_cors.clone()),
             hosts: transport.hosts.clone(),
+            log: LogLimit::new(LOG_PERIOD),
             gateway: transport.gateway,
             plain_http: transport.plain_http,
             console: transport.console.clone().filter(|_| transport.gateway && transport.plain_http),
@@ -75,6 +83,37 @@ impl Access {
     /// false.
     pub(crate) fn origins(&self, is_plain: bool) -> &Origins {
         if is_plain { &self.plain_origins } else { &self.api_origins }
+    }
+
+    /// Returns true if a request to the plain API is a read that only the origins of `/v3` allow. Such a page gets no
+    /// use of the browser's credentials.
+    pub(crate) fn reads_like_gateway<B>(&self, request: &Request<B>) -> bool {
+        let headers = request.headers();
+        headers.contains_key(ORIGIN)
+            && self.gateway
+            && is_read(request)
+            && self.plain_origins.allowed(headers).is_none()
+    }
+
+    /// Logs a request whose origin is not allowed. A browser shows the page no reason.
+    pub(crate) fn log_refusal<B>(&self, request: &Request<B>) {
+        self.log_origin(request, "refused a web page of another origin: to allow it, add the origin to --cors");
+    }
+
+    /// Logs a write of another origin, unless the operator has chosen the origins.
+    pub(crate) fn log_open_write<B>(&self, request: &Request<B>) {
+        if self.api_origins.0 == Allowed::Any && self.plain_origins.0 != Allowed::Any {
+            let message = "a web page of another origin has sent a write: all pages may, until --cors names your own";
+            self.log_origin(request, message);
+        }
+    }
+
+    fn log_origin<B>(&self, request: &Request<B>, message: &'static str) {
+        let Some(origin) = request.headers().get(ORIGIN).filter(|_| !is_from_own_page(request)) else { return };
+        let origin: String = origin.as_bytes().escape_ascii().take(LOGGED_ORIGIN_CHARS_MAX).map(char::from).collect();
+        if let Some(omitted) = self.log.admit((origin.clone(), message)) {
+            tracing::warn!(origin, omitted, "{message}");
+        }
     }
 
     /// Returns true if a cookie may authorize a request to the plain API. Any page can make a browser send the cookie
@@ -164,11 +203,14 @@ impl Origins {
     }
 }
 
-/// Returns true if a request reads, or is the preflight of one that does.
+/// Returns true if a request to the plain API reads, or is the preflight of one that does. Its WebSockets only read.
 pub(crate) fn is_read<B>(request: &Request<B>) -> bool {
     match *request.method() {
-        Method::OPTIONS => request.headers().get(ACCESS_CONTROL_REQUEST_METHOD).is_some_and(|method| method == "GET"),
-        ref method => matches!(*method, Method::GET | Method::HEAD),
+        Method::OPTIONS => request
+            .headers()
+            .get(ACCESS_CONTROL_REQUEST_METHOD)
+            .is_some_and(|method| method == "GET" || method == "HEAD"),
+        ref method => matches!(*method, Method::GET | Method::HEAD | Method::CONNECT),
     }
 }
 

@@ -8,7 +8,7 @@ use hyper::{
 };
 
 use super::FrontEnd;
-use crate::error::ApiError;
+use crate::{error::ApiError, input::parse_bool};
 
 /// Metadata key that a client sets to `true` to get an error instead of waiting for a leader.
 static LEADER_METADATA: HeaderName = HeaderName::from_static("hasleader");
@@ -45,13 +45,19 @@ impl CallOptions {
 /// Replaces the parameter `require_leader` with its header, which a browser cannot set on a WebSocket.
 pub(crate) fn adopt_parameters<B>(request: &mut Request<B>) {
     let Some(pairs) = request.uri().query().map(|query| query.split('&')) else { return };
-    let (found, others): (Vec<_>, Vec<_>) =
-        pairs.partition(|pair| matches!(pair.strip_prefix("require_leader"), Some("" | "=" | "=true" | "=1")));
+    let requires_leader = |pair: &str| match pair.strip_prefix("require_leader")? {
+        "" | "=" => Some(true),
+        value => parse_bool(value.strip_prefix('=')?).ok(),
+    };
+    let (found, others): (Vec<_>, Vec<_>) = pairs.partition(|pair| requires_leader(pair).is_some());
+    let is_required = found.iter().any(|pair| requires_leader(pair) == Some(true));
     if !found.is_empty()
         && let Ok(uri) = format!("{}?{}", request.uri().path(), others.join("&")).parse()
     {
         *request.uri_mut() = uri;
-        request.headers_mut().insert(&LEADER_HEADER, HeaderValue::from_static("true"));
+        if is_required {
+            request.headers_mut().insert(&LEADER_HEADER, HeaderValue::from_static("true"));
+        }
     }
 }
 

@@ -57,20 +57,22 @@ pub(crate) fn check_head(headers: &HeaderMap, query: Option<&str>) -> Result<(),
     if let Some((name, advice)) = condition.or_else(|| unsupported_header(&Method::POST, headers)) {
         return Err(ApiError::Malformed(format!("this call does not support the header {name}: {advice}")));
     }
-    let Some(query) = query else { return Ok(()) };
+    match unsupported_parameters(query).next() {
+        None => Ok(()),
+        Some(name) => Err(ApiError::Malformed(format!(
+            "this call does not support the query parameter {name:?}: send a POST request with all fields in its body"
+        ))),
+    }
+}
+
+/// Returns the names of the parameters that a client of the JSON gateway may expect to have an effect.
+pub(crate) fn unsupported_parameters(query: Option<&str>) -> impl Iterator<Item = String> {
     // WebSocket clients of etcd send `method=POST`. `_` is the usual parameter for bypassing caches.
     let is_harmless = |pair: &str| {
         pair.eq_ignore_ascii_case("method=POST") || matches!(pair.split('=').next(), Some("" | "_" | "pretty"))
     };
-    match query.split('&').find(|pair| !is_harmless(pair)) {
-        None => Ok(()),
-        Some(pair) => {
-            let name: String = pair.chars().take_while(|letter| *letter != '=').take(100).collect();
-            Err(ApiError::Malformed(format!(
-                "this call does not support the query parameter {name:?}: send a POST request with all fields in its body"
-            )))
-        }
-    }
+    let pairs = query.into_iter().flat_map(|query| query.split('&')).filter(move |pair| !is_harmless(pair));
+    pairs.map(|pair| pair.chars().take_while(|letter| *letter != '=').take(100).collect())
 }
 
 /// Returns true if the name of an unknown field resembles one that defines or restricts a write.

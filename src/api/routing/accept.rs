@@ -153,7 +153,8 @@ async fn handshake(stream: Detached, accepts: Accepts, (api, router): (Arc<Api>,
     };
     match api.shutting_down.run_until_cancelled(tls.handshake(stream, admission.peer)).await {
         Some(Ok((stream, certificate_name))) => {
-            let security = Security::Tls { certificate_name };
+            let has_certificate = stream.get_ref().get_ref().1.peer_certificates().is_some();
+            let security = Security::Tls { certificate_name, has_certificate };
             serve(stream, router, Connection::open(api, admission, security)).await;
         }
         Some(Err(error)) => tracing::debug!(%error, "TLS handshake failed"),

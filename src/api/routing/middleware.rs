@@ -34,7 +34,7 @@ use crate::{
         net::listener::Serves,
         request::{
             access,
-            access::refuse_host_headers,
+            access::{Origins, refuse_host_headers},
             path::{self, Target},
         },
         telemetry::meter::Arrival,
@@ -66,9 +66,15 @@ pub(crate) fn respond(
     let is_plain = kv::owns(path);
     let is_api = is_plain || API_PREFIXES.iter().any(|prefix| path.starts_with(prefix));
     let is_own = is_plain || (!is_api && OWN_PREFIXES.iter().any(|prefix| path.starts_with(prefix)));
-    let is_read = is_plain && access::is_read(&request);
+    // A browser can add its certificate to a request of any page.
+    let has_plain_origins = is_plain && (connection.has_certificate() || !api.access.reads_like_gateway(&request));
+    let allows_credentials = has_plain_origins && access::is_read(&request);
     let encoding = Encoding::accepted(request.headers());
-    let allowed_origin = api.access.origins(is_plain).allowed(request.headers());
+    let origins = api.access.origins(has_plain_origins);
+    let allowed_origin = origins.allowed(request.headers());
+    if allowed_origin.is_none() && !is_grpc && connection.serves() == Serves::Everything {
+        api.access.log_refusal(&request);
+    }
     // Acquire the permit here and not in the future: thousands of requests can arrive before the first future is
     // polled.
     let permit = (version == Version::HTTP_2).then(|| Arc::clone(&api.http2_requests).try_acquire_owned()).transpose();
@@ -76,13 +82,15 @@ pub(crate) fn respond(
     let refusal = match (&permit, connection.serves()) {
         (Err(_), _) => Some(overloaded(&request)),
         (Ok(_), Serves::Everything) if is_grpc => None,
-        (Ok(_), Serves::Everything) => refuse_page(&connection, &request).inspect(|_| has_cors = false).or_else(|| {
-            if request.method() == Method::OPTIONS {
-                Some(Response::new(Body::empty()))
-            } else {
-                canonical(&mut request)
-            }
-        }),
+        (Ok(_), Serves::Everything) => {
+            refuse_page(&connection, origins, &request).inspect(|_| has_cors = false).or_else(|| {
+                if request.method() == Method::OPTIONS {
+                    Some(Response::new(Body::empty()))
+                } else {
+                    canonical(&mut request)
+                }
+            })
+        }
         // Probes use the address of a pod, and no browser page uses a listener for metrics.
         (Ok(_), Serves::Metrics) => refuse_host_headers(&request)
             .or_else(|| canonical(&mut request).map(|_| ApiError::NoSuchPath(String::new()).into_response())),
@@ -98,10 +106,10 @@ pub(crate) fn respond(
         let Ok(mut response) = response.await;
         if !is_grpc {
             if has_cors {
-                connection.api().access.origins(is_plain).allow(allowed_origin, response.headers_mut());
+                connection.api().access.origins(has_plain_origins).allow(allowed_origin, response.headers_mut());
             }
             if is_plain {
-                kv::allow_headers(response.headers_mut(), is_read);
+                kv::allow_headers(response.headers_mut(), allows_credentials);
             }
             if is_own && TEMPORARY.contains(&response.status()) {
                 response.headers_mut().insert(RETRY_AFTER, reply::RETRY_AFTER_SECS);
@@ -129,13 +137,13 @@ fn overloaded(request: &Request) -> Response {
 }
 
 /// Refuses a request for another host, or from a web page whose origin is not allowed.
-fn refuse_page(connection: &Connection, request: &Request) -> Option<Response> {
+fn refuse_page(connection: &Connection, origins: &Origins, request: &Request) -> Option<Response> {
     let access = &connection.api().access;
     let can_write =
         websocket::wants_upgrade(request) || !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
     refuse_host_headers(request)
         .or_else(|| access.refuse_host(connection.is_tls(), request))
-        .or_else(|| access.origins(kv::owns(request.uri().path())).refuse(can_write, request))
+        .or_else(|| origins.refuse(can_write, request))
 }
 
 /// Rewrites the path of a request to its canonical form. Returns a response if the path is malformed, or if the client

@@ -34,6 +34,8 @@ include!(concat!(env!("OUT_DIR"), "/rpcs.rs"));
 
 /// Prefix of all paths of the JSON gateway.
 const GATEWAY_PREFIX: &str = "/v3/";
+const NO_V2: &str = "404 page not found\n\nThis server does not have the v2 API of etcd. Use /kv/KEY in place of \
+                     /v2/keys/KEY, or the v3 API. /openapi.json describes both.\n";
 
 /// Returns the routes for clients: the API, and the endpoints for operators.
 pub(crate) fn for_clients(api: &Arc<Api>) -> Router {
@@ -142,9 +144,12 @@ impl Table {
 }
 
 async fn gateway_request(rpc: Arc<TextRpc>, exchange: Exchange, mut request: Request) -> Response {
+    if rpc.can_write && (request.method() == Method::POST || websocket::wants_upgrade(&request)) {
+        exchange.connection.api().access.log_open_write(&request);
+    }
     options::adopt_parameters(&mut request);
     if websocket::wants_upgrade(&request) {
-        return websocket::session::upgrade(Some(rpc), exchange, request).await;
+        return json::socket::upgrade(Some(rpc), exchange, request).await;
     }
     if request.method() != Method::POST {
         rpc.meter.record(&exchange.arrival, reply::status_of(&ApiError::MethodNotAllowed));
@@ -160,12 +165,13 @@ async fn not_found(paths: Arc<[&'static str]>, exchange: Exchange, request: Requ
         return grpc::unknown_method(request.uri().path());
     }
     if !request.uri().path().starts_with(GATEWAY_PREFIX) || !exchange.connection.api().access.gateway {
-        let response = reply::not_found();
+        let is_v2 = request.uri().path().split('/').nth(1) == Some("v2");
+        let response = if is_v2 { reply::text(StatusCode::NOT_FOUND, NO_V2) } else { reply::not_found() };
         exchange.connection.api().other_requests.record(&exchange.arrival, response.status());
         return response;
     }
     if websocket::wants_upgrade(&request) {
-        return websocket::session::upgrade(None, exchange, request).await;
+        return json::socket::upgrade(None, exchange, request).await;
     }
     let similar = most_similar(paths.iter().copied(), request.uri().path());
     refuse(&exchange, ApiError::NoSuchPath(similar.map(|path| format!(": did you mean {path}?")).unwrap_or_default()))

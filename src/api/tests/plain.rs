@@ -197,7 +197,7 @@ async fn does_not_normalize_keys() {
     member.stop().await;
 }
 
-/// Without `--cors`, a web page may use `/v3` but not `/kv`.
+/// Without `--cors`, a web page may use `/v3`, but only read `/kv`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refuses_writes_of_foreign_pages() {
     let member = Member::start().await;
@@ -210,7 +210,15 @@ async fn refuses_writes_of_foreign_pages() {
     }
     assert_eq!(client.request("PUT", "/kv/a", "Origin: http://x\r\n", "1").await.status, 201, "its own page");
     let read = client.request("GET", "/kv/a", origin, "").await;
-    assert_eq!((read.status, header(&read.head, "access-control-allow-origin")), (200, None));
+    assert_eq!((read.status, header(&read.head, "access-control-allow-origin")), (200, Some("*")));
+    assert_eq!(header(&read.head, "access-control-allow-credentials"), None);
+    for (method, allowed) in [("GET", Some("*")), ("HEAD", Some("*")), ("PUT", None), ("DELETE", None)] {
+        let headers = format!("{origin}Access-Control-Request-Method: {method}\r\n");
+        let preflight = client.request("OPTIONS", "/kv/a", &headers, "").await;
+        assert_eq!(header(&preflight.head, "access-control-allow-origin"), allowed, "{method}");
+    }
+    let disguised = format!("{origin}Upgrade: websocket\r\n");
+    assert_eq!(client.request("DELETE", "/kv/a", &disguised, "").await.status, 403);
     member.stop().await;
 }
 

@@ -82,7 +82,7 @@ async fn errors_equal_those_of_etcd() {
     let wrong_method = member.get("/v3/kv/range").await;
     let expected = r#"{"error":"Method Not Allowed: use POST","code":12,"message":"Method Not Allowed: use POST"}"#;
     assert_eq!((wrong_method.status, wrong_method.body.as_str()), (501, expected));
-    let elsewhere = member.post("/v2/keys", "").await;
+    let elsewhere = member.post("/v1/keys", "").await;
     assert_eq!((elsewhere.status, elsewhere.body.as_str()), (404, "404 page not found\n"));
     member.stop().await;
 }

@@ -20,8 +20,21 @@ pub(super) struct Socket(WebSocketStream<TcpStream>);
 
 impl Socket {
     pub(super) async fn open(member: &Member, path: &str) -> Socket {
+        Socket::with_headers(member, path, &[]).await.unwrap()
+    }
+
+    /// Returns `None` if the handshake fails.
+    pub(super) async fn with_headers(member: &Member, path: &str, headers: &[(&'static str, &str)]) -> Option<Socket> {
         let stream = TcpStream::connect(member.address).await.unwrap();
-        Socket(client_async(format!("ws://{}{path}", member.address), stream).await.unwrap().0)
+        let mut request = format!("ws://{}{path}", member.address).into_client_request().unwrap();
+        for (name, value) in headers {
+            request.headers_mut().insert(*name, value.parse().unwrap());
+        }
+        Some(Socket(client_async(request, stream).await.ok()?.0))
+    }
+
+    pub(super) async fn json(&mut self) -> Value {
+        serde_json::from_str(&self.text().await).unwrap()
     }
 
     pub(super) async fn send(&mut self, text: &str) {

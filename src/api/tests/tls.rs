@@ -280,3 +280,30 @@ async fn serves_the_api_over_tls() {
     member.stop().await;
     drop(stalled);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_origin_reads_no_keys_with_the_certificate_of_the_browser() {
+    let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new("authority"));
+    let files = TlsFiles { trusted_ca: Some(dir.path().join("ca.pem")), ..files(dir.path()) };
+    authority.write(&dir.path().join("ca.pem"));
+    authority.sign("server").write(&files);
+    let member = Member::with(MemberOptions { tls: Some(Tls::load(files).unwrap()), ..Default::default() }).await;
+    let upgrade =
+        "Connection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAA\r\n";
+    for name in ["alice", ""] {
+        for (page, headers, status) in [("other", "", 200), ("other", upgrade, 403), ("own", upgrade, 101)] {
+            let stream = tokio::net::TcpStream::connect(member.address).await.unwrap();
+            let connector = connector(&authority, Some(&authority.sign(name)), "http/1.1");
+            let mut stream = connector.connect("localhost".try_into().unwrap(), stream).await.unwrap();
+            let request = format!("GET /kv/ HTTP/1.1\r\nHost: own\r\nOrigin: https://{page}\r\n{headers}\r\n");
+            stream.write_all(request.as_bytes()).await.unwrap();
+            let mut head = String::new();
+            while !head.ends_with("\r\n\r\n") {
+                head.push(stream.read_u8().await.unwrap().into());
+            }
+            assert_eq!(super::harness::status(&head), status, "{head}");
+            assert!(!head.to_lowercase().contains("access-control-allow"), "{head}");
+        }
+    }
+    member.stop().await;
+}

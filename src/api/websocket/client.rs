@@ -4,10 +4,7 @@ use std::{io::ErrorKind, time::Duration};
 
 use bytes::{Buf as _, Bytes};
 use hyper::upgrade::Upgraded;
-use tokio::{
-    task::coop::consume_budget,
-    time::{Instant, Interval, MissedTickBehavior, interval_at, timeout},
-};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
 use tokio_tungstenite::tungstenite::{
     Error, Message,
     error::ProtocolError,
@@ -17,14 +14,9 @@ use tokio_tungstenite::tungstenite::{
 use super::frames::Socket;
 use crate::{
     api::{
-        codec::{
-            mapping::{self, JsonMessage},
-            reply,
-            shared_text::SharedText,
-            split::Splitter,
-        },
+        codec::{reply, shared_text::SharedText},
         connection::{connections::Connection, state::Api},
-        pipeline::stream::{Decoded, Disconnect, Requests},
+        pipeline::stream::Disconnect,
     },
     error::{ApiError, Code},
     service::is_member_full,
@@ -52,30 +44,28 @@ enum End {
 
 /// The server's side of a WebSocket connection. Once the socket has ended, its methods fail with
 /// [`ApiError::Canceled`].
-pub(super) struct Client<'a> {
+pub(crate) struct Client<'a> {
     api: &'a Api,
     socket: Socket,
     pings: Interval,
     is_ping_due: bool,
     received_at: Instant,
-    /// Remaining requests of the last message.
-    requests: Option<Splitter>,
     end: Option<End>,
 }
 
 impl<'a> Client<'a> {
-    pub(super) async fn new(upgraded: Upgraded, connection: &'a Connection) -> Client<'a> {
+    pub(crate) async fn new(upgraded: Upgraded, connection: &'a Connection) -> Client<'a> {
         let api = connection.api();
         connection.control().expect_pongs();
         let message_bytes_max = api.limits.text_bytes_max.saturating_mul(MESSAGE_TEXTS_MAX);
         let socket = Socket::new(upgraded, message_bytes_max, connection.account().clone()).await;
         let mut pings = interval_at(Instant::now() + api.ping_interval, api.ping_interval);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Client { api, socket, pings, is_ping_due: false, received_at: Instant::now(), requests: None, end: None }
+        Client { api, socket, pings, is_ping_due: false, received_at: Instant::now(), end: None }
     }
 
     /// Returns the next message that is not empty. Sends pings while it waits. Cancel safe.
-    pub(super) async fn receive(&mut self) -> Result<Bytes, ApiError> {
+    pub(crate) async fn receive(&mut self) -> Result<Bytes, ApiError> {
         loop {
             if self.is_ping_due {
                 self.socket.send_control(Message::Ping(Bytes::new())).await.map_err(|error| self.broke(error))?;
@@ -106,7 +96,7 @@ impl<'a> Client<'a> {
     }
 
     /// Discards messages until the socket ends. Cancel safe.
-    pub(super) async fn closed(&mut self) -> ApiError {
+    pub(crate) async fn closed(&mut self) -> ApiError {
         loop {
             if let Err(error) = self.receive().await {
                 return error;
@@ -114,28 +104,27 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Returns the next request of the last message.
-    pub(super) fn buffered_request<M: JsonMessage>(&mut self) -> Option<Decoded<M>> {
-        let request = self.requests.as_mut()?.next_value(true).transpose().map(|text| text.and_then(mapping::read));
-        self.requests.take_if(|_| request.is_none());
-        request
-    }
-
     /// Sends a text message.
-    pub(super) async fn send(&mut self, text: impl Into<Bytes>) -> Result<(), ApiError> {
-        self.feed(text.into().into());
+    pub(crate) async fn send(&mut self, text: impl Into<SharedText>) -> Result<(), ApiError> {
+        self.feed(text.into());
         self.flush().await
     }
 
     /// Queues a text message for the next flush.
-    pub(super) fn feed(&mut self, text: SharedText) {
+    pub(crate) fn feed(&mut self, text: SharedText) {
         self.api.metrics.client_sent_bytes.inc_by(text.remaining() as u64);
         self.socket.feed(text);
     }
 
+    /// Queues text messages that already have their frames.
+    pub(crate) fn feed_frames(&mut self, frames: Bytes) {
+        self.api.metrics.client_sent_bytes.inc_by(frames.len() as u64);
+        self.socket.feed_frames(frames.into());
+    }
+
     /// Writes the queued messages. The duration does not count towards the ping timeout, because no pongs are read
     /// during a write. If the client does not read, the write timeout of the connection ends the write.
-    pub(super) async fn flush(&mut self) -> Result<(), ApiError> {
+    pub(crate) async fn flush(&mut self) -> Result<(), ApiError> {
         let began = Instant::now();
         self.socket.flush().await.map_err(|_| self.ended(End::ConnectionLost))?;
         self.received_at += began.elapsed();
@@ -159,12 +148,12 @@ impl<'a> Client<'a> {
         ApiError::Canceled
     }
 
-    pub(super) fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         self.end.is_some()
     }
 
     /// Returns the reason for the end of the socket, unless its connection was lost.
-    pub(super) fn disconnect(&self) -> Option<Disconnect> {
+    pub(crate) fn disconnect(&self) -> Option<Disconnect> {
         match self.end.as_ref()? {
             End::ConnectionLost => None,
             End::PingTimeout => Some(Disconnect::Silent),
@@ -173,20 +162,28 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Sends the error of a call that failed, and a close frame. Waits a limited time for the client's close frame.
-    pub(super) async fn close(&mut self, result: Result<(), ApiError>) {
-        let (code, mut reason) = match (self.end.take(), result) {
-            (Some(End::ConnectionLost | End::PingTimeout), _) => return,
-            (Some(End::ClosedByClient), _) => return self.finish_close().await,
-            (Some(End::ProtocolError(problem)), _) => (CloseCode::Protocol, problem),
-            (None, Ok(())) => (CloseCode::Normal, String::new()),
-            (None, Err(error)) => {
-                let mut message = Vec::new();
-                reply::write_stream_error(&mut message, &error, self.api.advice(&error).as_deref());
-                if !matches!(timeout(CLOSE_FRAME_WAIT_MAX, self.send(message)).await, Ok(Ok(()))) {
+    /// Sends the error of an RPC that failed, and closes the socket.
+    pub(crate) async fn close(&mut self, result: Result<(), ApiError>) {
+        let Err(error) = result else { return self.close_with(None, CloseCode::Normal.into(), String::new()).await };
+        let mut message = Vec::new();
+        reply::write_stream_error(&mut message, &error, self.api.advice(&error).as_deref());
+        let reason = if error == ApiError::Stopped { "going away".into() } else { error.to_string() };
+        self.close_with(Some(message), close_code(&error).into(), reason).await;
+    }
+
+    /// Sends a last message and a close frame. Waits a limited time for the client's close frame.
+    pub(crate) async fn close_with(&mut self, message: Option<Vec<u8>>, code: u16, reason: String) {
+        let (code, mut reason) = match self.end.take() {
+            Some(End::ConnectionLost | End::PingTimeout) => return,
+            Some(End::ClosedByClient) => return self.finish_close().await,
+            Some(End::ProtocolError(problem)) => (CloseCode::Protocol, problem),
+            None => {
+                if let Some(message) = message
+                    && !matches!(timeout(CLOSE_FRAME_WAIT_MAX, self.send(message)).await, Ok(Ok(())))
+                {
                     return;
                 }
-                (close_code(&error), if error == ApiError::Stopped { "going away".into() } else { error.to_string() })
+                (code.into(), reason)
             }
         };
         while reason.len() > CLOSE_REASON_BYTES_MAX {
@@ -204,25 +201,6 @@ impl<'a> Client<'a> {
         let exchange = async { while let Some(Ok(_)) = self.socket.recv().await {} };
         // If the client does not respond in time, the connection closes without the client's close frame.
         let _ = timeout(CLOSE_FRAME_WAIT_MAX, exchange).await;
-    }
-}
-
-impl<M: JsonMessage> Requests<M> for Client<'_> {
-    async fn next(&mut self) -> Result<Option<Decoded<M>>, ApiError> {
-        loop {
-            if self.requests.is_some() {
-                // A message can contain a hundred thousand requests, which must not delay other connections.
-                consume_budget().await;
-            }
-            if let Some(request) = self.buffered_request() {
-                return Ok(Some(request));
-            }
-            let text = self.receive().await?;
-            // A text that cannot be converted to UTF-8 fails when its requests are read.
-            let utf8 = mapping::as_utf8(&text);
-            self.requests =
-                Some(Splitter::of_message(utf8.as_deref().unwrap_or(&text), self.api.limits.text_bytes_max));
-        }
     }
 }
 

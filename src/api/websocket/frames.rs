@@ -64,15 +64,26 @@ pub(super) struct Socket<C = Inbound<TokioIo<Upgraded>>> {
 }
 
 /// A text message with the header of its frame.
-type Frame = Chain<Take<Cursor<[u8; UNMASKED_HEAD_BYTES_MAX]>>, SharedText>;
+type Frame = Chain<Head, SharedText>;
+type Head = Take<Cursor<[u8; UNMASKED_HEAD_BYTES_MAX]>>;
 
 fn frame(text: SharedText) -> Frame {
+    head(text.remaining()).chain(text)
+}
+
+/// Turns the text of `out` from `start` on into a frame. Frames of a server have no mask, so clients can share them.
+pub(crate) fn frame_in_place(out: &mut Vec<u8>, start: usize) {
+    let head = head(out.len() - start);
+    out.splice(start..start, head.chunk().iter().copied());
+}
+
+fn head(text_bytes: usize) -> Head {
     let header = FrameHeader { opcode: OpCode::Data(Data::Text), ..FrameHeader::default() };
     let mut head = Cursor::new([0; UNMASKED_HEAD_BYTES_MAX]);
-    header.format(text.remaining() as u64, &mut head).expect("the buffer is large enough for any header");
+    header.format(text_bytes as u64, &mut head).expect("the buffer is large enough for any header");
     let head_bytes = head.position() as usize;
     head.set_position(0);
-    head.take(head_bytes).chain(text)
+    head.take(head_bytes)
 }
 
 impl Socket {
@@ -104,6 +115,11 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Socket<C> {
     /// Queues a text message for the next flush. The text must be UTF-8.
     pub(super) fn feed(&mut self, text: SharedText) {
         self.frames.push_back(frame(text));
+    }
+
+    /// Queues complete frames of [`frame_in_place`] for the next flush.
+    pub(super) fn feed_frames(&mut self, frames: SharedText) {
+        self.frames.push_back(Cursor::new([0; UNMASKED_HEAD_BYTES_MAX]).take(0).chain(frames));
     }
 
     /// Writes the queued text messages. Cancel safe.
@@ -189,6 +205,9 @@ mod tests {
             frame::Frame::message(text.clone(), OpCode::Data(Data::Text), true).format(&mut expected).unwrap();
             let mut written = self::frame(text.into());
             assert!(written.copy_to_bytes(written.remaining()) == expected, "{length}");
+            let mut out = format!("before{}", "x".repeat(length)).into_bytes();
+            frame_in_place(&mut out, 6);
+            assert!(out.strip_prefix(b"before") == Some(&expected), "{length}");
         }
     }
 

@@ -170,7 +170,7 @@ pub(in crate::cli) struct ServeFlags {
     pub(super) advertise_client_urls: Option<String>,
 
     /// Origins whose web pages may use the API, such as https://console.example, separated by commas; * allows all.
-    /// Default: all for /v3, none for /kv.
+    /// Default: all may use /v3 and read /kv.
     #[arg(long, value_name = "ORIGINS")]
     pub(super) cors: Option<String>,
 

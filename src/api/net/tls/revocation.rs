@@ -147,7 +147,7 @@ impl<S> Revocable<S> {
         Revocable { stream, list, serials, cleared: 0, is_revoked: false }
     }
 
-    pub(super) fn get_ref(&self) -> &S {
+    pub(crate) fn get_ref(&self) -> &S {
         &self.stream
     }
 }

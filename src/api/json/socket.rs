@@ -11,30 +11,31 @@ use axum::{extract::Request, response::Response};
 use bytes::Buf as _;
 use futures_util::TryStreamExt as _;
 use hyper::{StatusCode, header::COOKIE, upgrade::Upgraded};
+use tokio::task::coop::consume_budget;
 
-use super::{client::Client, handshake::Handshake};
 use crate::{
     api::{
         codec::{
-            reply,
+            mapping, reply,
+            split::Splitter,
             stream_messages::{self, JsonEncoder},
         },
         connection::exchange::Exchange,
         pipeline::{
             call::{Call, within},
             range,
-            stream::{Requests as _, StreamKind},
+            stream::{Decoded, Requests, StreamKind},
+            stream_reader::{StreamReader, StreamRequest},
             text::{RequestReader, StreamMethod, TextMethod, TextRpc, UnaryMethod},
             watch::{Watch, Watcher},
         },
         request::{FrontEnd, credentials},
+        websocket::{Client, GATHERED_BYTES, Handshake},
     },
     error::ApiError,
     service::Renewals,
 };
 
-/// Responses are collected up to this size, in bytes, and written together.
-const GATHERED_BYTES: usize = 32 * 1024;
 const UPGRADED: StatusCode = StatusCode::SWITCHING_PROTOCOLS;
 
 /// Responds to an upgrade request, and serves the socket in a new task. `rpc` is `None` if the path does not exist.
@@ -65,11 +66,13 @@ pub(crate) async fn upgrade(rpc: Option<Arc<TextRpc>>, exchange: Exchange, reque
         }
     };
     call.upgrade();
+    // A browser can read an error only in the socket.
+    let readers = (reader, StreamReader::new(api, &head));
     api.tasks.clone().spawn(async move {
         // If the upgrade fails, the client has disconnected.
         let Ok(upgraded) = on_upgrade.await else { return };
         tokio::select! {
-            () = serve(upgraded, Box::new(call), rpc.map(|rpc| rpc.method), reader) => {}
+            () = serve(upgraded, Box::new(call), rpc.map(|rpc| rpc.method), readers) => {}
             () = connection.control().closed() => {}
         }
     });
@@ -78,18 +81,33 @@ pub(crate) async fn upgrade(rpc: Option<Arc<TextRpc>>, exchange: Exchange, reque
 
 /// Serves the RPC until it ends, and closes the socket. Each kind of RPC has a boxed future, so that an idle watch does
 /// not hold the memory of the largest one.
-async fn serve(upgraded: Upgraded, call: Box<Call>, method: Option<TextMethod>, reader: RequestReader) {
+async fn serve(
+    upgraded: Upgraded,
+    call: Box<Call>,
+    method: Option<TextMethod>,
+    readers: (RequestReader, Result<StreamReader, ApiError>),
+) {
     let connection = Arc::clone(&call.connection);
     let mut client = Client::new(upgraded, &connection).await;
     let _open = connection.api().sockets.open();
-    let result = match method {
-        Some(TextMethod::Unary { call: method, waits_for_clients }) => {
-            Box::pin(unary(&mut client, *call, (method, waits_for_clients), reader)).await
+    let text_bytes_max = connection.api().limits.text_bytes_max;
+    let requests = |client, reader| SocketRequests { client, reader, text_bytes_max, buffered: None };
+    let result = match (method, readers.1) {
+        (None, _) => client.send(reply::error_body(&ApiError::NoSuchPath(String::new()))).await,
+        (Some(TextMethod::Unary { call: method, waits_for_clients }), _) => {
+            Box::pin(unary(&mut client, *call, (method, waits_for_clients), readers.0)).await
         }
-        Some(TextMethod::Watch) => Box::pin(watch(&mut client, call)).await,
-        Some(TextMethod::KeepAlive) => Box::pin(keep_alive(&mut client, call)).await,
-        Some(TextMethod::ServerStream(method)) => Box::pin(server_stream(&mut client, *call, method)).await,
-        None => client.send(reply::error_body(&ApiError::NoSuchPath(String::new()))).await,
+        (_, Err(error)) => {
+            call.finish(UPGRADED, Some(&error));
+            Err(error)
+        }
+        (Some(TextMethod::Watch), Ok(reader)) => Box::pin(watch(&mut requests(&mut client, reader), call)).await,
+        (Some(TextMethod::KeepAlive), Ok(reader)) => {
+            Box::pin(keep_alive(&mut requests(&mut client, reader), call)).await
+        }
+        (Some(TextMethod::ServerStream(method)), Ok(reader)) => {
+            Box::pin(server_stream(&mut client, *call, method, reader)).await
+        }
     };
     Box::pin(client.close(result)).await;
 }
@@ -125,42 +143,45 @@ async fn unary(
     }
 }
 
-async fn watch(client: &mut Client<'_>, mut call: Box<Call>) -> Result<(), ApiError> {
+async fn watch(requests: &mut SocketRequests<'_, '_>, mut call: Box<Call>) -> Result<(), ApiError> {
     let watch = Watcher::of(&mut call)?.open(JsonEncoder { is_line: false });
     let mut stream = call.open_stream(StreamKind::Watch);
     call.finish(UPGRADED, None);
-    let result = stream.run(send_deliveries(client, watch)).await;
-    if client.has_ended() {
-        stream.disconnect = client.disconnect();
+    let result = stream.run(send_deliveries(requests, watch)).await;
+    if requests.client.has_ended() {
+        stream.disconnect = requests.client.disconnect();
     }
     result.map(drop)
 }
 
-async fn send_deliveries(client: &mut Client<'_>, mut watch: Watch<JsonEncoder>) -> Result<Option<()>, ApiError> {
+async fn send_deliveries(
+    requests: &mut SocketRequests<'_, '_>,
+    mut watch: Watch<JsonEncoder>,
+) -> Result<Option<()>, ApiError> {
     loop {
-        let (mut gathered_bytes, mut next) = (0, Some(watch.next(client).await?));
+        let (mut gathered_bytes, mut next) = (0, Some(watch.next(requests).await?));
         while let Some(delivery) = next {
-            let text = watch.encode(delivery)?;
+            let text = requests.reader.annotate(watch.encode(delivery)?);
             gathered_bytes += text.remaining();
-            client.feed(text);
+            requests.client.feed(text);
             next = if gathered_bytes < GATHERED_BYTES { watch.try_next() } else { None };
         }
-        client.flush().await?;
+        requests.client.flush().await?;
     }
 }
 
-async fn keep_alive(client: &mut Client<'_>, mut call: Box<Call>) -> Result<(), ApiError> {
+async fn keep_alive(requests: &mut SocketRequests<'_, '_>, mut call: Box<Call>) -> Result<(), ApiError> {
     let (renewals, mut stream) = (call.renewals(), call.open_stream(StreamKind::Responses));
     call.finish(UPGRADED, None);
-    stream.run(send_renewals(client, renewals)).await.map(drop)
+    stream.run(send_renewals(requests, renewals)).await.map(drop)
 }
 
 /// Sends one response for each JSON value.
-async fn send_renewals(client: &mut Client<'_>, mut renewals: Renewals) -> Result<Option<()>, ApiError> {
+async fn send_renewals(requests: &mut SocketRequests<'_, '_>, mut renewals: Renewals) -> Result<Option<()>, ApiError> {
     loop {
         // The renewals of one message share a batch.
         while renewals.takes_requests()
-            && let Some(request) = client.buffered_request()
+            && let Some(request) = requests.next_buffered()
         {
             renewals.receive(Some(request));
         }
@@ -169,25 +190,30 @@ async fn send_renewals(client: &mut Client<'_>, mut renewals: Renewals) -> Resul
             // A response comes first, so that a close frame does not overtake it.
             biased;
             response = renewals.next() => match response {
-                Some(response) => client.send(stream_messages::result(&response?)).await?,
+                Some(response) => requests.client.send(requests.reader.annotate(stream_messages::result(&response?))).await?,
                 None => return Ok(None),
             },
-            request = client.next(), if takes_requests => renewals.receive(request?),
+            request = requests.next(), if takes_requests => renewals.receive(request?),
         }
     }
 }
 
 /// Serves one request, and a stream of responses.
-async fn server_stream(client: &mut Client<'_>, mut call: Call, method: StreamMethod) -> Result<(), ApiError> {
+async fn server_stream(
+    client: &mut Client<'_>,
+    mut call: Call,
+    method: StreamMethod,
+    reader: StreamReader,
+) -> Result<(), ApiError> {
     let mut stream = call.open_stream(StreamKind::Responses);
     let responses = async {
-        let opened = method(&call, client.receive().await?).await;
+        let opened = method(&call, &reader, client.receive().await?).await;
         call.finish(UPGRADED, opened.as_ref().err());
         let mut responses = opened?;
         loop {
             tokio::select! {
                 response = responses.try_next() => match response? {
-                    Some(response) => client.send(response).await?,
+                    Some(response) => client.send(reader.annotate(response)).await?,
                     None => return Ok(None::<()>),
                 },
                 error = client.closed() => return Err(error),
@@ -195,4 +221,41 @@ async fn server_stream(client: &mut Client<'_>, mut call: Call, method: StreamMe
         }
     };
     stream.run(responses).await.map(drop)
+}
+
+/// The requests in the messages of a socket.
+struct SocketRequests<'c, 'a> {
+    client: &'c mut Client<'a>,
+    reader: StreamReader,
+    text_bytes_max: usize,
+    /// Remaining requests of the last message.
+    buffered: Option<Splitter>,
+}
+
+impl SocketRequests<'_, '_> {
+    /// Returns the next request of the last message.
+    fn next_buffered<M: StreamRequest>(&mut self) -> Option<Decoded<M>> {
+        let text = self.buffered.as_mut()?.next_value(true).transpose();
+        let request = text.map(|text| M::read(&mut self.reader, text?));
+        self.buffered.take_if(|_| request.is_none());
+        request
+    }
+}
+
+impl<M: StreamRequest> Requests<M> for SocketRequests<'_, '_> {
+    async fn next(&mut self) -> Result<Option<Decoded<M>>, ApiError> {
+        loop {
+            if self.buffered.is_some() {
+                // A message can contain a hundred thousand requests, which must not delay other connections.
+                consume_budget().await;
+            }
+            if let Some(request) = self.next_buffered() {
+                return Ok(Some(request));
+            }
+            let text = self.client.receive().await?;
+            // A text that cannot be converted to UTF-8 fails when its requests are read.
+            let utf8 = mapping::as_utf8(&text);
+            self.buffered = Some(Splitter::of_message(utf8.as_deref().unwrap_or(&text), self.text_bytes_max));
+        }
+    }
 }

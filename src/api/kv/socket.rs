@@ -1,0 +1,181 @@
+//! Watches over a WebSocket, with one object in each text message.
+//!
+//! A browser cannot read the status of a refused handshake. The handshake therefore succeeds, and every error is a last
+//! message and a close code.
+
+use std::{pin::pin, sync::Arc};
+
+use axum::{
+    extract::Request,
+    response::{IntoResponse as _, Response},
+};
+use hyper::{
+    Method, StatusCode,
+    header::{AUTHORIZATION, COOKIE},
+    http::request::Parts,
+    upgrade::OnUpgrade,
+};
+use serde::Serialize;
+
+use super::{
+    changes::WatchedKeys,
+    context::Context,
+    events::EventFormat,
+    parameters::Parameters,
+    problem::{self, Failure, Problem, RequestKind, bad_request, unavailable},
+    target::Target,
+    watch::{self, Opened, WatchStream},
+};
+use crate::{
+    api::{
+        connection::{connections::Connection, exchange::Exchange, state::Api},
+        pipeline::{
+            call::Call,
+            stream::{StreamCall, StreamKind},
+        },
+        request::{FrontEnd, credentials, login},
+        telemetry::meter::Meter,
+        websocket::{self, Client, GATHERED_BYTES, Handshake},
+    },
+    error::ApiError,
+    service::Caller,
+};
+
+/// The close code of an error is this number plus its HTTP status. RFC 6455 leaves these codes to applications.
+const CLOSE_CODE_BASE: u16 = 4000;
+
+/// The last message of a socket.
+#[derive(Serialize)]
+#[serde(tag = "type", rename = "error")]
+struct ErrorMessage<'a> {
+    #[serde(flatten)]
+    problem: &'a Problem,
+}
+
+/// A running watch, or the reason why it did not begin.
+type Outcome = Result<Box<(StreamCall, Box<WatchStream>)>, Box<Problem>>;
+
+pub(super) fn is_requested(request: &Request) -> bool {
+    matches!(*request.method(), Method::GET | Method::CONNECT) && websocket::wants_upgrade(request)
+}
+
+/// Responds to an upgrade request, and serves the socket in a new task. The watch begins before the response, so that a
+/// client misses no write that it sends after the handshake.
+pub(super) async fn upgrade(meter: &Arc<Meter>, exchange: Exchange, request: Request) -> Response {
+    let connection = Arc::clone(&exchange.connection);
+    let api = connection.api();
+    let mut call = Call::begin(FrontEnd::WebSocket, meter, exchange, &request);
+    let is_known_page = api.access.accepts_socket_cookie(&request, false);
+    let (mut head, _) = request.into_parts();
+    let (response, on_upgrade) = match Handshake::of(&mut head, credentials::TOKEN_PROTOCOL) {
+        Ok(handshake) => handshake.accept(),
+        Err(error) => {
+            call.finish(StatusCode::BAD_REQUEST, Some(&error));
+            return problem::of_service(&error, api, RequestKind::SOCKET).into_response();
+        }
+    };
+    let outcome = match open(&mut call, api, head, is_known_page).await {
+        Ok(watch) => {
+            call.upgrade();
+            let stream = call.open_stream(StreamKind::Watch);
+            call.finish(StatusCode::SWITCHING_PROTOCOLS, None);
+            Ok(Box::new((stream, watch)))
+        }
+        Err(failure) => {
+            let error = if let Failure::Service(error) = &failure { Some(error.clone()) } else { None };
+            let problem = problem_of(failure, api, &call.caller);
+            // The metrics count the status that the client reads in the socket.
+            call.finish(problem.status, error.as_ref());
+            Err(problem)
+        }
+    };
+    api.tasks.clone().spawn(async move {
+        tokio::select! {
+            () = serve(on_upgrade, &connection, outcome) => {}
+            () = connection.control().closed() => {}
+        }
+    });
+    response
+}
+
+async fn open(call: &mut Call, api: &Api, mut head: Parts, is_known_page: bool) -> Result<Box<WatchStream>, Failure> {
+    // A browser adds its cookie, stored password and certificate to the socket of any page.
+    if !is_known_page {
+        head.headers.remove(COOKIE);
+        if login::has_password(&head.headers) {
+            head.headers.remove(AUTHORIZATION);
+        }
+    }
+    call.admit(&head.headers).await?;
+    call.caller.certificate_name.take_if(|_| !is_known_page);
+    if call.caller.token.as_ref().is_some_and(|token| credentials::without_scheme(token, "Basic ").is_some()) {
+        api.logins.log_in(&api.services.auth, &head.headers, &mut call.caller).await?;
+    }
+    call.request_received(0)?;
+    let mut parameters = Parameters::parse(head.uri.query().unwrap_or_default())?;
+    if !head.uri.path().starts_with("/kv") || !parameters.switch("watch", true)? {
+        return Err(bad_request("A WebSocket can only watch: open /kv/KEY?watch or /kv/FOLDER/?watch."));
+    }
+    let range = Target::parse(&Method::GET, head.uri.path(), &mut parameters)?.range();
+    let mut context = Context { call, api, head: &head, parameters, resolved_revision: None };
+    match watch::open(&mut context, range, EventFormat::Frames).await? {
+        Opened::Stream(watch) => Ok(watch),
+        Opened::LongPoll { .. } => Err(bad_request("A WebSocket stays open for all changes: omit 'wait'.")),
+    }
+}
+
+/// Serves the socket until it ends. The rare steps are boxed, because every idle watch holds this future.
+async fn serve(on_upgrade: OnUpgrade, connection: &Connection, outcome: Outcome) {
+    // If the upgrade fails, the client has disconnected.
+    let Ok(upgraded) = on_upgrade.await else { return };
+    let mut client = Box::pin(Client::new(upgraded, connection)).await;
+    let _open = connection.api().sockets.open();
+    let problem = match outcome {
+        Ok(mut running) => {
+            let (stream, watch) = &mut *running;
+            let error = stream.run(pin!(send_events(&mut client, watch))).await.err().unwrap_or(ApiError::Stopped);
+            if client.has_ended() {
+                stream.disconnect = client.disconnect();
+            }
+            problem_of(Box::pin(explain(error, &watch.keys)).await, connection.api(), &watch.keys.watcher.caller)
+        }
+        Err(problem) => problem,
+    };
+    let message = serde_json::to_vec(&ErrorMessage { problem: &problem }).ok();
+    Box::pin(client.close_with(message, CLOSE_CODE_BASE + problem.status.as_u16(), problem.code.into())).await;
+}
+
+async fn send_events(client: &mut Client<'_>, watch: &mut WatchStream) -> Result<Option<()>, ApiError> {
+    let mut gathered_bytes = 0;
+    loop {
+        let frames = tokio::select! {
+            frames = watch.next() => frames?,
+            // A read would write the gathered frames.
+            error = client.closed(), if gathered_bytes == 0 => return Err(error),
+        };
+        gathered_bytes += frames.len();
+        client.feed_frames(frames);
+        if gathered_bytes >= GATHERED_BYTES || !watch.is_ready() {
+            client.flush().await?;
+            gathered_bytes = 0;
+        }
+    }
+}
+
+/// Returns the failure that tells a client what to do after the end of its watch.
+async fn explain(error: ApiError, keys: &WatchedKeys) -> Failure {
+    match error {
+        // The reason is only a text. A new check tells an ended login from a revoked permission.
+        ApiError::WatchRefused(reason) => keys.check().await.map_or_else(Failure::from, |()| unavailable(reason)),
+        error => error.into(),
+    }
+}
+
+fn problem_of(failure: Failure, api: &Api, caller: &Caller) -> Box<Problem> {
+    match failure {
+        Failure::Problem(problem) => problem,
+        Failure::Service(error) => {
+            Box::new(problem::of_service(api.own_error(caller, &error), api, RequestKind::SOCKET))
+        }
+    }
+}
