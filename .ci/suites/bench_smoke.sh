@@ -41,5 +41,6 @@ check "the report has limits and the older build" page_has "$WORK/all" '\| limit
     '^\| grpc-k8s-tls .*\| 1 +(\| [0-9][0-9.,]* +){2}\| - +\|$'
 check "measurements outside the report work" "${benchmark[@]}" --against "$REVGATE" --out "$WORK/builds" get lists idle stalled replays
 check "two builds are compared" page_has "$WORK/builds" '\| revgate +\| other +\| ratio +\| spread'
+check "watches of /kv are measured" "${benchmark[@]}" --against "$REVGATE" --kv-watches --out "$WORK/kv" fan-out idle
 check "a failed row is reported" failure_is_reported
 finish

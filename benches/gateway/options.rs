@@ -145,6 +145,9 @@ pub(crate) struct Options {
     /// Amount of data written to the file to defragment, in MB
     #[arg(long, default_value_t = 500)]
     pub(crate) defragment_mb: usize,
+    /// Watch revgate through /kv in fan-out and idle. The server of --against keeps /v3/watch
+    #[arg(long, requires = "against")]
+    pub(crate) kv_watches: bool,
     /// Number of WebSocket watchers [default: 1,000 for fan-out, 9,900 for idle, 100 for stalled, 200 for replays]
     #[arg(long)]
     pub(crate) watchers: Option<usize>,

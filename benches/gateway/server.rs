@@ -26,6 +26,7 @@ pub(crate) struct Target {
     pub(crate) name: &'static str,
     pub(crate) side: Side,
     pub(crate) binary: PathBuf,
+    pub(crate) has_kv_watches: bool,
     idle_period: Duration,
 }
 
@@ -37,7 +38,8 @@ impl Target {
             Side::Other => "other",
             Side::Baseline => "axum",
         };
-        Target { name, side, binary: binary.to_owned(), idle_period: options.period(IDLE_PERIOD) }
+        let has_kv_watches = options.kv_watches && side == Side::Revgate;
+        Target { name, side, binary: binary.to_owned(), has_kv_watches, idle_period: options.period(IDLE_PERIOD) }
     }
 
     /// Returns the axum baseline, which this program serves in a separate process.

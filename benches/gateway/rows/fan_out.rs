@@ -96,6 +96,7 @@ fn measure(options: &Options, target: &Target, rate: Option<f64>) -> Delivery {
             permits: rate.is_none().then(|| Arc::clone(&permits)),
             reading,
             in_background: false,
+            is_kv: target.has_kv_watches,
         },
     );
     let pace = rate.map_or(Pace::Permits(permits), Pace::Rate);

@@ -44,6 +44,7 @@ pub(super) fn one_round(options: &Options, round: usize, target: &Target, server
         permits: None,
         reading,
         in_background: false,
+        is_kv: false,
     };
     let watchers = Watchers::open(server.address, &watch_options);
     let before = CpuTime::now(server);

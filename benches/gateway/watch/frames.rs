@@ -14,17 +14,17 @@ const PONG: u8 = 10;
 /// Mask of all frames. A zero mask is valid, and needs no work.
 const MASK: [u8; 4] = [0; 4];
 
-/// Opens a WebSocket on `/v3/watch`.
-pub(crate) async fn connect(address: SocketAddr) -> TcpStream {
+/// Opens a WebSocket.
+pub(crate) async fn connect(address: SocketAddr, path: &str) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.set_nodelay(true).unwrap();
     let request = format!(
-        "GET /v3/watch HTTP/1.1\r\nHost: {address}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
+        "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
          Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
     );
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut head = Vec::new();
-    // The server sends no frames before the first request, so nothing follows the response head.
+    // The server sends no frames before the first request or put, so nothing follows the response head.
     while !head.ends_with(b"\r\n\r\n") {
         assert!(stream.read_buf(&mut head).await.unwrap() > 0, "{}", String::from_utf8_lossy(&head));
     }
@@ -103,6 +103,12 @@ fn take_frames(bytes: &[u8], pings: &mut usize, message: &mut impl FnMut(&[u8]))
 
 /// Calls `found` for each event, with its revision and the part of the message that starts with its value.
 pub(crate) fn events(message: &[u8], mut found: impl FnMut(u64, &[u8])) {
+    if message.starts_with(br#"{"type":"put""#) {
+        let value = after_field(message, b"\"value64\":").expect("every event here has a binary value");
+        let field = b"\"revision\":";
+        let after = &value[find(value, field).unwrap() + field.len()..];
+        return found(number(after.split(|byte| *byte == b',').next().unwrap()), value);
+    }
     let mut rest = message;
     while let Some(after) = after_field(rest, b"\"mod_revision\":") {
         let length = after.iter().take_while(|byte| byte.is_ascii_digit()).count();

@@ -31,6 +31,7 @@ pub(crate) fn run(options: &Options, targets: &[Target]) {
             permits: None,
             reading: CancellationToken::new(),
             in_background: false,
+            is_kv: target.has_kv_watches,
         };
         Watchers::open(server.address, &options).stop();
         let (before, sockets_before) = (server.memory_bytes(), socket_bytes());

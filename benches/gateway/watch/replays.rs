@@ -100,6 +100,7 @@ fn measure(options: &Options, target: &Target) -> Figures {
             permits: None,
             reading,
             in_background: true,
+            is_kv: false,
         };
         let begun = Instant::now();
         let open_watchers = Watchers::open(server.address, &watch_options);
@@ -134,6 +135,7 @@ fn live(options: &Options, server: &Running, meanwhile: impl FnOnce()) -> (Vec<u
             permits: None,
             reading,
             in_background: false,
+            is_kv: false,
         },
     );
     let putting = puts::start(server.address, &puts, Pace::Rate(options.live_rate), CONNECTIONS, limit);

@@ -91,6 +91,7 @@ fn measure(options: &Options, target: &Target, watchers: usize) -> Figures {
         permits: None,
         reading: reading.clone(),
         in_background: false,
+        is_kv: false,
     };
     let open_watchers = Watchers::open(server.address, &watch_options);
     let before = server.memory_bytes().1;

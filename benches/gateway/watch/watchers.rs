@@ -43,6 +43,8 @@ pub(crate) struct WatchOptions {
     pub(crate) reading: CancellationToken,
     /// True if the thread has a low priority, so that it does not delay other measurements.
     pub(crate) in_background: bool,
+    /// True if the watchers use `/kv`, from the next revision on.
+    pub(crate) is_kv: bool,
 }
 
 /// Counters of all watchers.
@@ -159,9 +161,14 @@ impl Shared {
     /// Opens a watcher and waits until the server has created it. The message that confirms the creation contains no
     /// events.
     async fn open(&self, address: SocketAddr, watcher: usize) -> (TcpStream, Frames, Progress) {
-        let mut stream = frames::connect(address).await;
         let encode = |text: &str| base64_simd::STANDARD.encode_to_string(text);
         let prefix = &self.options.prefixes[watcher % self.options.prefixes.len()];
+        if self.options.is_kv {
+            let stream = frames::connect(address, &format!("/kv/{prefix}?watch")).await;
+            self.counters.created.fetch_add(1, Ordering::SeqCst);
+            return (stream, Frames::default(), Progress { created: true, revision: 0 });
+        }
+        let mut stream = frames::connect(address, "/v3/watch").await;
         let mut end = prefix.as_bytes().to_vec();
         *end.last_mut().unwrap() += 1;
         let (key, end) = (encode(prefix), base64_simd::STANDARD.encode_to_string(&end));
