@@ -79,6 +79,38 @@ test("imports have no cycles, and reach every module", () => {
   assert.deepEqual(files.filter(name => name.endsWith(".js") && !reached.has(name)), []);
 });
 
+test("an upload reads downloads and exports as people save them", async () => {
+  const { parseUpload } = await import(`${copy}/upload.js`);
+  const parse = file => parseUpload("app/", Buffer.from(file)).map(({ key, value }) => [key, format.toText(value)]);
+  const pairs = [["app/a", 'é"}\\'], ["app/app/b", ""]];
+  const entries = pairs.map(([key, value]) => ({ key, value, revision: 2 }));
+  const lines = entries.map(entry => `${JSON.stringify(entry)}\n`);
+  for (const text of [
+    lines.join(""),
+    `${lines.join("\n")}{"revision":2,"count":2}`,
+    entries.map(({ key, value }) => JSON.stringify({ key, value }, null, 2)).join("\n"),
+    JSON.stringify(entries),
+    JSON.stringify(pairs.map(([key, value]) => ({ key: key.slice(4), value })), null, 2),
+    JSON.stringify({ a: pairs[0][1], "app/b": "" }),
+  ]) {
+    const windows = `\ufeff${text.replaceAll("\n", "\r\n")}`;
+    const wide = () => Buffer.from(windows, "utf16le");
+    for (const file of [text, windows, wide(), wide().swap16()]) assert.deepEqual(parse(file), pairs, text);
+  }
+  assert.deepEqual(parse(lines[0]), [pairs[0]]);
+  const large = '"'.repeat(1_500_000);
+  assert.ok(parse(JSON.stringify({ large }))[0][1] === large);
+  for (const [file, error] of [
+    ["", /line 1/],
+    [lines.join("").slice(0, -5), /line 2/],
+    [`${lines[0]}{"error":"failed"}`, /incomplete/],
+    [`${lines[0]}{"count":2}`, /incomplete/],
+    [lines[0].replace("app/", "web/"), /web.a is not in app/],
+    [Buffer.from(lines[0], "latin1"), /UTF-8/],
+    ["[null]", /must be a string/],
+  ]) assert.throws(() => parse(file), error);
+});
+
 test("only api.js sends requests", () => {
   assert.deepEqual(files.filter(name => /\bfetch\(|new WebSocket/.test(source(name))), ["api.js"]);
 });

@@ -309,7 +309,7 @@ type Tile = (title: string, value: string, rest: unknown, codes?: RegExp, kind?:
 type Preview = (verb: string, subject: string, all: Step[], undo: Undo, warning?: unknown) => Promise<void>;
 type StepsTo = (folder: Bytes, wanted: Entry[]) => Promise<Step[]>;
 type JsonField = (name: string, bytes: Bytes) => object;
-type ParseUpload = (folder: Bytes, json: any) => Entry[];
+type ParseUpload = (folder: Bytes, bytes: Uint8Array) => Entry[];
 type ChangeView = (change: Change, i: number, all: Change[]) => unknown;
 type NextMatch = (a: string[], b: string[], i: number, j: number) => number[];
 type KeyUrl = (key: Bytes, query: Query, isFolder?: boolean) => string;

@@ -1,5 +1,6 @@
 // Writes must neither lose nor damage data.
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { centralScenario, scenario } from "../harness.js";
 
 const LEASE = "9223372036854775807";
@@ -140,6 +141,31 @@ scenario("a downloaded folder is uploaded to another one", {}, async ({ member, 
   await tab.click("Undo", "Restore");
   await tab.row("x").getByText("old").waitFor();
   assert.deepEqual(await member.content(), { ...content, "b/own": "3" });
+});
+
+centralScenario("the console and the command line read the files of each other", {}, async ({ member, open }) => {
+  const revgate = (...words) => execFileSync(process.env.REVGATE, [...words, "--endpoint", member.url]);
+  const content = { "a/": "folder", "a/\xff": "\0\xfe", "a/b/c": "\xc3\xa9\r\n", "a/held": "" };
+  for (const ID of [LEASE, 2]) await member.call("lease/grant", { ID, TTL: 3600 });
+  for (const pair of Object.entries(content)) await member.put(...pair);
+  await member.put("a/held", "", LEASE);
+  await member.put("a/ended", "", 2);
+  const buffer = revgate("export", "a/");
+  await member.call("lease/revoke", { ID: 2 });
+  revgate("del", "-r", "a/");
+  await member.put("a/b/c", "other");
+  const tab = await open("keys/a/");
+  await tab.menu("Upload…");
+  await tab.page.setInputFiles("[type=file]", { name: "a.jsonl", mimeType: "text/plain", buffer });
+  await tab.click("Preview", "Upload");
+  await tab.sees("Changed 4 keys");
+  assert.deepEqual(await member.content(), content);
+  assert.equal(await leaseOf(member, "a/held"), LEASE);
+
+  const [download] = await Promise.all([tab.page.waitForEvent("download"), tab.menu("Download as JSON")]);
+  revgate("del", "-r", "a/");
+  revgate("import", "a/", await download.path(), "--yes");
+  assert.deepEqual(await member.content(), content);
 });
 
 const leaseOf = async (member, key) => (await member.call("kv/range", { key: btoa(key) })).kvs[0].lease;

@@ -5,10 +5,11 @@ import { label, leaseText, number, plural, toText } from "./format.js";
 import { shownValue } from "./objects.js";
 import { momentField, parseMoment } from "./past.js";
 import { route } from "./state.js";
-import { readDecoded, readFolder, readLatest, readPage, readRanges, toEntry } from "./store.js";
+import { readDecoded, readFolder, readLatest, readPage, readRanges } from "./store.js";
 import { localTime } from "./time.js";
 import { range } from "./tree.js";
 import { code, dialog, diffView, download, field, html, limited, notify, problem, stampView, when } from "./ui.js";
+import { parseUpload } from "./upload.js";
 
 const TXN_KEYS = 128;
 const TXN_BYTES = 1e6;
@@ -190,25 +191,13 @@ export async function downloadFolder({ folder, revision } = route) {
 	download(`${label(folder).replace(/\/$/, "") || "store"}.json`, JSON.stringify(entries, null, 2));
 }
 
-/** @type {ParseUpload} */
-function parseUpload(folder, json) {
-	const items = json.constructor === Object ? Object.entries(json).map(([key, value]) => ({ key, value })) : json;
-	return [...items].map(item => {
-		if (typeof (item.key ?? item.key64) !== "string" || typeof (item.value ?? item.value64) !== "string") {
-			throw new Error("Each name and each value must be a string.");
-		}
-		const { key, value } = toEntry(item);
-		return { key: folder + key, value, revision: 0 };
-	});
-}
-
 export const promptUpload = ({ folder } = route) => dialog({
 	title: `Upload to ${label(folder) || "the store"}`,
-	body: field("A downloaded folder, or a JSON object of names and values", "file", "file"),
+	body: field("A downloaded or exported folder, or a JSON object of names and values", "file", "file"),
 	confirm: "Preview",
 	async submit({ file }) {
-		const steps = await stepsTo(folder, parseUpload(folder, JSON.parse(await file.text())));
-		for (const { from, to } of steps) if (to) to.lease = from?.lease;
+		const steps = await stepsTo(folder, parseUpload(folder, new Uint8Array(await file.arrayBuffer())));
+		for (const { from, to } of steps) if (from && to) to.lease = from.lease;
 		await preview("Upload", file.name, steps.filter(step => step.to), undoFolder(folder));
 	},
 });

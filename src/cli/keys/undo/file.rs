@@ -1,10 +1,12 @@
 //! Parses the file of `revgate import`: entries in the JSON format of `/kv`.
 //!
 //! The entries may be on lines, indented, or in an array. The last line of `?as=ndjson`, with the number of keys, is
-//! checked. Any other text is an error that names its line.
+//! checked. Any other text is an error that names its line. The files of the console have relative names.
 //!
 //! An export has [`CONTINUED`] before the closing brace of each line but the last, so a truncated file shows that more
 //! was to follow. Readers of JSON ignore the mark, unlike a new field or line.
+
+use std::collections::BTreeMap;
 
 use base64_simd::STANDARD;
 use bytes::Bytes;
@@ -14,7 +16,7 @@ use serde_json::{Value, value::RawValue};
 use crate::{
     cli::{
         keys::{target::Target, text::shown},
-        output::terminal,
+        output::{self, terminal},
     },
     input::Id,
     proto::mvccpb::KeyValue,
@@ -37,8 +39,7 @@ struct Record {
     count: Option<usize>,
     error: Option<IgnoredAny>,
     // The store assigns new numbers.
-    #[serde(rename = "revision")]
-    _revision: IgnoredAny,
+    revision: Option<IgnoredAny>,
     #[serde(rename = "created")]
     _created: IgnoredAny,
     #[serde(rename = "version")]
@@ -47,7 +48,25 @@ struct Record {
 
 /// Returns the entries of a text, sorted by key. All of them must belong to `target`. With `must_be_whole`, a part of
 /// an export is an error.
-pub(super) fn parse(text: &str, target: &Target, must_be_whole: bool) -> Result<Vec<KeyValue>, String> {
+pub(super) fn parse(
+    text: &str,
+    target: &Target,
+    must_be_whole: bool,
+    is_relative: bool,
+) -> Result<Vec<KeyValue>, String> {
+    if is_relative && !target.is_folder() {
+        return Err("--relative needs a folder, whose name ends in a slash".into());
+    }
+    if let Some(entries) = parse_map(text, target) {
+        // The error response of a proxy can have this form too.
+        return match must_be_whole && !is_relative {
+            true => {
+                Err("it is not an export: add --relative to use --delete with an object of names and values".into())
+            }
+            false => Ok(entries),
+        };
+    }
+    let prefix = if is_relative || is_download(text, target)? { target.name() } else { b"" };
     // `part` is a slice of the text.
     let line = |part: &str| text[..part.as_ptr().addr() - text.as_ptr().addr()].matches('\n').count() + 1;
     let invalid = |error: serde_json::Error| format!("line {}: {}: {EXPECTED}", error.line(), cause(&error));
@@ -70,7 +89,7 @@ pub(super) fn parse(text: &str, target: &Target, must_be_whole: bool) -> Result<
                         return Err(at_line(format!("the count is {count}, but {found} keys precede it: {advice}")));
                     }
                 }
-                record => entries.push((record.entry(target).map_err(at_line)?, json)),
+                record => entries.push((record.entry(target, prefix).map_err(at_line)?, json)),
             }
         }
     }
@@ -96,6 +115,37 @@ pub(super) fn parse(text: &str, target: &Target, must_be_whole: bool) -> Result<
             line(first)
         )),
         None => Ok(entries.into_iter().map(|(entry, _)| entry).collect()),
+    }
+}
+
+/// Returns the entries of an object of relative names and values, unless it may be a single entry.
+fn parse_map(text: &str, target: &Target) -> Option<Vec<KeyValue>> {
+    let map: BTreeMap<String, String> = serde_json::from_str(text).ok()?;
+    let is_field = |name: &String| ["", "key", "key64", "value", "value64", "error"].contains(&&*name.to_lowercase());
+    let is_map = target.is_folder() && !map.is_empty() && !map.keys().any(is_field);
+    let entry = |(name, value): (String, String)| {
+        let key = [target.name(), name.as_bytes()].concat().into();
+        KeyValue { key, value: value.into(), ..Default::default() }
+    };
+    is_map.then(|| map.into_iter().map(entry).collect())
+}
+
+/// Returns true for a download of the console: one array without revisions, whose names lack the folder.
+fn is_download(text: &str, target: &Target) -> Result<bool, String> {
+    let items: Vec<&RawValue> = serde_json::from_str(text).unwrap_or_default();
+    let records = Vec::from_iter(items.iter().filter_map(|item| Record::parse(item.get()).ok()));
+    if records.is_empty() || !target.name().ends_with(b"/") || records.iter().any(|record| record.revision.is_some()) {
+        return Ok(false);
+    }
+    let keys = Vec::from_iter(records.into_iter().filter_map(|record| data("key", record.key, record.key64).ok()?));
+    let (folder, advice) = (shown(target.name()), "add --relative if the file is from the console");
+    match keys.iter().filter(|key| target.contains(key)).count() {
+        0 => Ok(true),
+        inside if inside < keys.len() => Err(format!("only some names begin with {folder}: correct them, or {advice}")),
+        _ => {
+            output::warn(format!("all names begin with {folder}, so they are read as full names: {advice}"));
+            Ok(false)
+        }
     }
 }
 
@@ -128,8 +178,9 @@ impl Record {
         serde_json::from_str(json).map_err(|error| format!("{}: {EXPECTED}", cause(&error)))
     }
 
-    fn entry(self, target: &Target) -> Result<KeyValue, String> {
-        let key = data("key", self.key, self.key64)?.filter(|key| !key.is_empty());
+    fn entry(self, target: &Target, prefix: &[u8]) -> Result<KeyValue, String> {
+        let key = data("key", self.key, self.key64)?.map(|key| Bytes::from([prefix, &key].concat()));
+        let key = key.filter(|key| !key.is_empty());
         let key = key.ok_or_else(|| format!("the key is missing or empty: {EXPECTED}"))?;
         let name = shown(&key);
         if self.count.is_some() {

@@ -23,12 +23,16 @@ pub(in crate::cli) struct ImportFlags {
     #[arg(value_name = "FOLDER/")]
     name: OsString,
 
-    /// File from `revgate export`, or `-` for standard input.
+    /// File from `revgate export` or from the console, or `-` for standard input.
     file: PathBuf,
 
     /// Delete the keys of the folder that are not in the file.
     #[arg(long)]
     delete: bool,
+
+    /// Read the names in the file as relative to the folder, even if they begin with its name.
+    #[arg(long)]
+    relative: bool,
 
     #[command(flatten)]
     restore: RestoreFlags,
@@ -46,7 +50,8 @@ pub(in crate::cli::keys) async fn run(client: Client, flags: &ImportFlags) -> Re
         true => ("standard input".to_owned(), text::read(io::stdin().lock(), FILE_BYTES_MAX)),
         false => (flags.file.display().to_string(), text::read_file(&flags.file, FILE_BYTES_MAX)),
     };
-    let entries = text.map_err(|error| error.to_string()).and_then(|text| file::parse(&text, &target, flags.delete));
+    let parse = |text: String| file::parse(&text, &target, flags.delete, flags.relative);
+    let entries = text.map_err(|error| error.to_string()).and_then(parse);
     let entries = entries.map_err(|error| CommandError::Failed(format!("failed to read {name}: {error}")))?;
     flags.restore.restore(&client, &[(&target, Source::File(&entries))], None, flags.delete).await
 }
