@@ -83,8 +83,12 @@ else
 fi
 
 if [ -n "$has_election" ]; then
-    "${INTERRUPTIBLE[@]}" "$TOOL_DIR/bin/election" node-1 >"$WORK/node-1" &
+    # The quota refuses the first campaign.
+    "$REVGATE" quota set example-election/ --bytes 1
+    "${INTERRUPTIBLE[@]}" "$TOOL_DIR/bin/election" node-1 >"$WORK/node-1" 2>&1 &
     first=$!
+    check "election: a process survives a failed request" eventually grep -qs "trying again" "$WORK/node-1"
+    "$REVGATE" quota rm example-election/
     check "election: the first process is elected" prints node-1 "node-1 is the leader"
     "${INTERRUPTIBLE[@]}" "$TOOL_DIR/bin/election" node-2 >"$WORK/node-2" &
     second=$!

@@ -41,20 +41,32 @@ func run(ctx context.Context, server, name string) error {
 	}
 	defer client.Close()
 	for ctx.Err() == nil {
-		// The session renews a lease. If this process fails, the lease expires after 10 s, and another one is elected.
-		session, err := concurrency.NewSession(client, concurrency.WithTTL(10))
-		if err != nil {
-			return err
-		}
-		err = concurrency.NewElection(session, "example-election").Campaign(ctx, name)
-		if err == nil {
-			work(ctx, session.Done(), name)
-		}
-		session.Close() // Resigns, because it revokes the lease.
-		if err != nil {
-			return err
+		if err := campaign(ctx, client, name); err != nil && ctx.Err() == nil {
+			log.Println("the campaign has failed, trying again:", err)
+			time.Sleep(time.Second)
 		}
 	}
+	return nil
+}
+
+// campaign waits until this process is elected, and works for one term.
+func campaign(ctx context.Context, client *clientv3.Client, name string) error {
+	// If this process fails, its lease expires, and another one is elected.
+	const ttlSeconds = 10
+	lease, err := client.Grant(ctx, ttlSeconds)
+	if err != nil {
+		return err
+	}
+	// The session renews the lease.
+	session, err := concurrency.NewSession(client, concurrency.WithLease(lease.ID), concurrency.WithTTL(ttlSeconds))
+	if err != nil {
+		return err
+	}
+	defer session.Close() // Resigns, because it revokes the lease.
+	if err := concurrency.NewElection(session, "example-election").Campaign(ctx, name); err != nil {
+		return err
+	}
+	work(ctx, session.Done(), name)
 	return nil
 }
 
