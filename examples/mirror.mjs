@@ -2,12 +2,18 @@
 // Mirrors a folder of revgate, in a browser or in Node.js 20. The contract is in docs/watches.md.
 //
 //     for await (const state of mirror("http://localhost:2379", "settings/")) console.log(state);
+//
+// A browser opens at most six HTTP/1.1 streams to a server. For more folders, use WebSockets: "ws://localhost:2379".
 
 /** The server confirms the state at this interval. After a longer silence, the connection counts as lost. */
 const PROGRESS = "1s";
 const SILENCE_MS = 4000;
 const PAUSE_MS_MIN = 250;
 const PAUSE_MS_MAX = 4000;
+/** Chromium delays a handshake by up to 5 s if many are pending or have failed. */
+const HANDSHAKE_MS = 10_000;
+/** A WebSocket has no flow control. With this many unread messages, the mirror closes it and resumes later. */
+const UNREAD_MAX = 10_000;
 
 /**
  * @typedef {object} State
@@ -20,8 +26,11 @@ const PAUSE_MS_MAX = 4000;
  * @typedef {object} Options
  * @property {() => Login | Promise<Login>} [login] Called whenever the server asks for a login.
  * @property {AbortSignal} [signal] Ends the loop.
+ * @property {boolean} [socket] True to use a WebSocket, as a ws:// or wss:// endpoint does.
  *
- * @typedef {{type: string, revision: number, time?: string, more?: boolean,
+ * @typedef {Options & {token: string}} Session
+ *
+ * @typedef {{type: string, revision: number, time?: string, more?: boolean, status?: number,
  *   key?: string, key64?: string, value?: string, value64?: string}} Line
  */
 
@@ -32,8 +41,12 @@ const PAUSE_MS_MAX = 4000;
  * @param {Options} options
  * @returns {AsyncGenerator<State>}
  */
-export async function* mirror(endpoints, folder, { login, signal } = {}) {
+export async function* mirror(endpoints, folder, { login, signal, socket } = {}) {
   const urls = [endpoints].flat().map((url) => url.replace(/\/$/, ""));
+  const usesSocket = (/** @type {string} */ url) => socket || /^wss?:/.test(url);
+  if (urls.some(usesSocket) && !globalThis.WebSocket) {
+    throw new Error("WebSocket is missing: use Node.js 22, or start Node.js 20 with --experimental-websocket");
+  }
   /** @type {Map<string, string | Uint8Array>} */
   const keys = new Map();
   const session = { login, signal, token: "" };
@@ -46,7 +59,12 @@ export async function* mirror(endpoints, folder, { login, signal } = {}) {
     let pending = [];
     let [isCurrent, stale] = [false, "the server has ended the watch"];
     try {
-      for await (const line of lines(urls[attempt % urls.length] ?? "", path, session)) {
+      const url = urls[attempt % urls.length] ?? "";
+      for await (const line of (usesSocket(url) ? messages : lines)(url, path, session)) {
+        if (line.type === "error") {
+          if (line.status === 410) time = "";
+          throw new Error(`status ${line.status}: ${JSON.stringify(line)}`);
+        }
         if (line.type === "reset") {
           [pending, isCurrent] = [[], false];
           yield { keys, revision, stale: "changes are missing: reading the folder again" };
@@ -80,7 +98,7 @@ function apply(keys, { type, key64, key = `base64:${key64}`, value, value64 = ""
  * Yields the lines of one connection. Logs in if the server asks for it.
  * @param {string} url
  * @param {string} path
- * @param {Options & {token: string}} session
+ * @param {Session} session
  * @returns {AsyncGenerator<Line>}
  */
 async function* lines(url, path, session) {
@@ -100,12 +118,8 @@ async function* lines(url, path, session) {
   try {
     let response = await watch();
     if (response.status === 401 && session.login) {
-      const body = JSON.stringify(await session.login());
-      response = await inTime(fetch(`${url}/v3/auth/authenticate`, { ...init, method: "POST", body }));
-      if (response.ok) {
-        session.token = (await inTime(response.json())).token;
-        response = await watch();
-      }
+      await logIn(url, session);
+      response = await watch();
     }
     if (!response.ok || !response.body) throw new Error(`status ${response.status}: ${await inTime(response.text())}`);
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
@@ -119,5 +133,93 @@ async function* lines(url, path, session) {
   } finally {
     session.signal?.removeEventListener("abort", close);
     close();
+  }
+}
+
+/**
+ * Yields the messages of a watch over a WebSocket. Logs in if the first message asks for it.
+ * @param {string} url
+ * @param {string} path
+ * @param {Session} session
+ * @returns {AsyncGenerator<Line>}
+ */
+async function* messages(url, path, session) {
+  const address = new URL(url + path, globalThis.location?.href).href.replace(/^http/, "ws");
+  let [isFirst, needsLogin] = [true, false];
+  for await (const line of receive(address, session)) {
+    needsLogin = isFirst && line.status === 401 && Boolean(session.login);
+    if (needsLogin) break;
+    isFirst = false;
+    yield line;
+  }
+  if (!needsLogin) return;
+  await logIn(url.replace(/^ws(s?):/, "http$1:"), session);
+  yield* receive(address, session);
+}
+
+/**
+ * Yields the messages of one WebSocket, and then throws the reason of its end.
+ * @param {string} address
+ * @param {Session} session
+ * @returns {AsyncGenerator<Line>}
+ */
+async function* receive(address, { token, signal }) {
+  signal?.throwIfAborted();
+  const socket = new WebSocket(address, token ? ["Bearer", token] : []);
+  /** @type {string[]} */
+  const unread = [];
+  let [reason, wake] = ["", () => {}];
+  const end = (/** @type {string} */ cause) => {
+    if (reason) return;
+    reason = cause;
+    socket.close();
+    wake();
+  };
+  const close = () => end("the server is silent");
+  socket.onopen = () => wake();
+  socket.onerror = () => end("the WebSocket has failed: the server is unreachable, or refuses this origin");
+  socket.onclose = ({ code }) => end(`the WebSocket was closed with code ${code}`);
+  socket.onmessage = ({ data }) => {
+    if (reason) return;
+    // A revision must arrive completely, or a large one would never be applied.
+    if (unread.push(data) >= UNREAD_MAX && !data.includes('"more":true')) end("the consumer is too slow");
+    wake();
+  };
+  signal?.addEventListener("abort", close);
+  try {
+    while (!signal?.aborted) {
+      const text = unread.shift();
+      if (text !== undefined) yield JSON.parse(text);
+      else if (reason) throw new Error(reason);
+      else {
+        const timer = setTimeout(close, socket.readyState === WebSocket.CONNECTING ? HANDSHAKE_MS : SILENCE_MS);
+        await new Promise((resolve) => {
+          wake = () => resolve(null);
+        });
+        clearTimeout(timer);
+      }
+    }
+  } finally {
+    signal?.removeEventListener("abort", close);
+    close();
+  }
+}
+
+/** Replaces the token of a session. @param {string} url @param {Session} session */
+async function logIn(url, session) {
+  const body = JSON.stringify(await session.login?.());
+  session.signal?.throwIfAborted();
+  const request = new AbortController();
+  const close = () => request.abort(new Error("the server is silent"));
+  const timer = setTimeout(close, SILENCE_MS);
+  session.signal?.addEventListener("abort", close);
+  try {
+    const { signal } = request;
+    const response = await fetch(`${url}/v3/auth/authenticate`, { method: "POST", body, credentials: "omit", signal });
+    if (!response.ok) throw new Error(`status ${response.status}: ${await response.text()}`);
+    session.token = (await response.json()).token;
+  } finally {
+    clearTimeout(timer);
+    session.signal?.removeEventListener("abort", close);
   }
 }

@@ -1,10 +1,11 @@
-// Runs examples/mirror.mjs in Chromium and in Node.js for each URL, and prints the states: consumers.cjs MODULE URL...
+// Runs examples/mirror.mjs in Chromium and in Node.js for each URL, with lines and with a WebSocket, and prints the states:
+// consumers.cjs MODULE URL...
 const { chromium } = require("playwright-core");
 
-async function consume([module, url, name]) {
+async function consume([module, url, name, socket]) {
   const { mirror } = await import(module);
   const login = () => ({ name: "alice", password: "secret" });
-  for await (const { keys, revision, stale } of mirror(url, "/app/", { login })) {
+  for await (const { keys, revision, stale } of mirror(url, "/app/", { login, socket })) {
     globalThis.report(JSON.stringify([`${name} ${url}`, Object.fromEntries(keys), revision, stale]));
   }
 }
@@ -20,6 +21,8 @@ async function main([path, ...urls]) {
     await page.goto(`${url}/livez`);
     page.evaluate(consume, ["/mirror.mjs", url, "Chromium"]);
     consume([path, url, "Node.js"]);
+    page.evaluate(consume, ["/mirror.mjs", url, "Chromium, WebSocket", true]);
+    consume([path, url.replace("http", "ws"), "Node.js, WebSocket"]);
   }
 }
 

@@ -16,6 +16,7 @@ from relay import Relay
 
 ROOT = Path(__file__).resolve().parents[2]
 REVGATE = os.environ["REVGATE"]
+NODE = ["node", "--experimental-websocket"]
 EVENTS = {"Accept": "text/event-stream"}
 
 

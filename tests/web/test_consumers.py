@@ -11,9 +11,9 @@ import threading
 import time
 
 from mirror import Mirror
-from servers import REVGATE, ROOT, basic, call, cli, run, until
+from servers import NODE, REVGATE, ROOT, basic, call, cli, run, until
 
-CONSUMERS = 6
+CONSUMERS = 10
 
 
 class Campaign:
@@ -148,7 +148,7 @@ def test_every_state_that_a_consumer_calls_current_is_that_of_the_store(start):
     faults = [*faults, "restore", "restore_that_overtakes"] * (25 if os.environ.get("REVGATE_CI_LONG") else 1)
     campaign.random.shuffle(faults)
     urls = [proxy.url for proxy in campaign.proxies]
-    command = ["node", ROOT / "tests/web/consumers.cjs", ROOT / "examples/mirror.mjs", *urls]
+    command = [*NODE, ROOT / "tests/web/consumers.cjs", ROOT / "examples/mirror.mjs", *urls]
     node = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     try:
         threading.Thread(
