@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Tests what HTTP clients and browsers get, directly and behind nginx and haproxy. The long form has 200 faults instead of one
 # of each kind, and waits for idle timeouts and for a real Prometheus. WEB_SEED selects the faults.
+# It also runs the README and the tutorial as written.
 source "$(dirname "$0")/../lib.sh"
 
 readonly PROXIES="$TOOL_DIR/proxies"
@@ -11,10 +12,10 @@ have chromium chromium && have curl curl && node_packages web tests/web/package.
     python_environment web --requirement tests/web/requirements.txt ||
     skip "Chromium, the proxies or the generators are not available here"
 have openssl openssl && ETCD=$(.ci/fetch-etcd) && etcd_tool etcdctl && etcd_tool etcdutl || skip "etcd is not available here"
-selection=(26 tests/web)
+selection=(32 tests/web)
 if [ -n "${REVGATE_CI_LONG:-}" ]; then
     conda_tool prometheus prometheus=2.34.0 || skip "Prometheus is not available here"
-    selection=(28 tests/web/test_*.py tests/web/slow.py --capture no)
+    selection=(34 tests/web/test_*.py tests/web/slow.py --capture no)
 fi
 end_of_setup
 

@@ -25,8 +25,8 @@ from pages import FENCE, ROOT, SHELLS, files, simple_commands
 
 RUNNABLE = {"revgate", "curl", "jq", "openssl", "echo", "printf", "base64", "export", "mkdir", "sleep"}
 ELSEWHERE = re.compile(r"[ =]/(var|etc|usr)/|://(?!localhost|127\.0\.0\.1|0\.0\.0\.0)")
-# The suites `kubernetes_undo`, `membership_manual` and `recipes` run these pages.
-OWN_SUITE = {"docs/control-plane-undo.md", "docs/membership.md", "docs/recipes.md"}
+# The suites `kubernetes_undo`, `membership_manual`, `recipes` and `web` run these pages.
+OWN_SUITE = {"docs/control-plane-undo.md", "docs/membership.md", "docs/recipes.md", "docs/tutorial.md"}
 # A digit or a variable before the last four digits of a port selects a member of a cluster.
 ADDRESS = re.compile(r"(?:localhost|127\.0\.0\.1|0\.0\.0\.0):(\d|\$\{\w+\})?(\d{4})\b")
 STEP = re.compile(rf"{FENCE.pattern}|^<!-- test setup: (.*?) -->$", FENCE.flags)

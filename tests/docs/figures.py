@@ -1,4 +1,4 @@
-"""Checks that the README repeats the ratios of benches/BENCHMARKS.md, including the unfavorable ones of a cluster.
+"""Checks that the README repeats the ratios of benches/BENCHMARKS.md, including the weakest one.
 
 With --write, copies the ratios after a new run.
 """
@@ -7,24 +7,16 @@ import sys
 
 from pages import ROOT
 
-CATCH_UP = ("cluster-snapshot", "catch-up s")
 # Each line of the README's table, with its row and value in the benchmarks.
 SOURCES = {
-    "puts per second over HTTP, 1 client": ("put-1", "requests/s"),
     "puts per second over HTTP, 64 clients": ("put-64", "requests/s"),
-    "gets per second over HTTP, 64 clients": ("get", "requests/s"),
-    "CPU time per put over HTTP, 64 clients": ("put-64", "CPU µs/request"),
-    "puts per second over gRPC, 64 clients": ("grpc", "put requests/s"),
-    "events per second to 1,000 watches over gRPC": ("grpc-k8s", "watch requests/s"),
+    "events per second to 1,000 WebSockets on `/v3/watch`": ("fan-out", "deliveries/s"),
+    "4 KiB puts per second over gRPC, three members (the weakest cluster load)": (
+        "grpc-k8s",
+        "cluster-put-4k requests/s",
+    ),
     "resident memory with 1,000,000 keys": ("memory", "resident MiB"),
-    "puts per second to the leader over HTTP, 64 clients": ("cluster", "put-64 requests/s"),
-    "gets per second over gRPC, 64 clients": ("grpc-k8s", "cluster-get-64 requests/s"),
-    "gets per second over gRPC and TLS, 64 clients": ("grpc-k8s-tls", "cluster-get-64 requests/s"),
-    "4 KiB puts per second over gRPC, 64 clients (**the weakest load**)": ("grpc-k8s", "cluster-put-4k requests/s"),
-    "4 KiB puts per second over gRPC and TLS, 64 clients": ("grpc-k8s-tls", "cluster-put-4k requests/s"),
-    "puts per second over gRPC, 1 client": ("grpc-k8s", "cluster-put-1 requests/s"),
-    "pause of writes after a crash of the leader": ("cluster", "pause after SIGKILL ms"),
-    "time for a follower to catch up on 1.1 GB (**slower than etcd**)": CATCH_UP,
+    "events per second to 1,000 gRPC watches (**the weakest result**)": ("grpc-k8s", "watch requests/s"),
 }
 
 
@@ -41,16 +33,19 @@ def is_cluster_rate(row, value):
 
 
 def selection_errors(sources, ratios):
-    """Returns an error if the weakest load of a cluster or the catch-up is missing, or has a wrong label."""
+    """Returns an error if the weakest result or the weakest load of a cluster is missing, or has a wrong label."""
     names = {source: name for name, source in sources.items()}
-    rates = {source: float(ratio) for source, ratio in ratios.items() if is_cluster_rate(*source)}
-    weakest = min(rates, key=rates.get)
-    if "weakest" not in names.get(weakest, ""):
-        yield f"README.md must show {weakest}, and call it the weakest load of a cluster"
-    if CATCH_UP not in names:
-        yield f"README.md must show {CATCH_UP}"
-    elif ("slower" in names[CATCH_UP]) != (float(ratios[CATCH_UP]) > 1):
-        yield "README.md must call the catch-up slower exactly if its ratio is above 1"
+    # More is better for a rate, and less for every other value.
+    gains = {
+        source: float(ratio) ** (1 if source[1].endswith("/s") else -1)
+        for source, ratio in ratios.items()
+        if ratio[0].isdigit()
+    }
+    cluster = [source for source in gains if is_cluster_rate(*source)]
+    for label, candidates in (("the weakest result", gains), ("the weakest cluster load", cluster)):
+        weakest = min(candidates, key=gains.get)
+        if label not in names.get(weakest, ""):
+            yield f"README.md must show {weakest}, and call it {label}"
 
 
 def main():

@@ -63,15 +63,16 @@ class Checks(unittest.TestCase):
 
     def test_finds_a_readme_with_only_the_better_figures(self):
         put, get = ("grpc-k8s", "cluster-put-1 requests/s"), ("cluster", "get requests/s")
-        ratios = {put: "1.06", get: "3.60", figures.CATCH_UP: "1.89", ("cluster", "pause ms"): "0.90"}
-        complete = {"weakest": put, "slower": figures.CATCH_UP}
+        watch, time = ("grpc-k8s", "watch requests/s"), ("cluster-snapshot", "catch-up s")
+        ratios = {put: "1.06", get: "3.60", watch: "0.78", time: "1.08", ("cluster", "pause ms"): "0.13"}
+        complete = {"the weakest cluster load": put, "the weakest result": watch}
         self.assertEqual(list(figures.selection_errors(complete, ratios)), [])
         for sources, changed, error in [
-            ({"weakest": get, "slower": figures.CATCH_UP}, {}, "cluster-put-1"),
+            (complete | {"the weakest cluster load": get}, {}, "cluster-put-1"),
             (complete, {get: "1.01"}, "get requests/s"),
-            ({"weakest": put}, {}, "catch-up s'"),
-            ({"weakest": put, "time": figures.CATCH_UP}, {}, "slower"),
-            (complete, {figures.CATCH_UP: "0.90"}, "slower"),
+            ({"the weakest cluster load": put}, {}, "watch requests/s"),
+            ({"the weakest cluster load": put, "events": watch}, {}, "the weakest result"),
+            (complete, {time: "1.89"}, "catch-up s'"),
         ]:
             with self.subTest(sources=sources, changed=changed):
                 self.assert_finds(error, list(figures.selection_errors(sources, ratios | changed)))
