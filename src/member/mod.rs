@@ -12,6 +12,7 @@ mod failures;
 mod fair_semaphore;
 mod figures;
 mod gate;
+pub(crate) mod headroom;
 mod leases;
 mod levels;
 mod mode;
@@ -41,7 +42,7 @@ pub use self::{
     fair_semaphore::{ClientKey, FairPermit, FairSemaphore},
     response::{ResponseStream, UnaryResponse, read_error},
 };
-use self::{failures::WriteFailures, mode::ModeState, quota::Quota};
+use self::{failures::WriteFailures, headroom::SpaceQueue, mode::ModeState, quota::Quota};
 use crate::{
     apply::{Alarms, ReplicatedState},
     auth::{Identity, KeyPermissions, oidc::OidcTokens},
@@ -79,6 +80,7 @@ pub(crate) struct CoreFields {
     pub(crate) alarms: Arc<Alarms>,
     pub(crate) consensus: Consensus,
     pub(crate) quota: Quota,
+    pub(crate) space_queue: SpaceQueue,
     pub(crate) metrics: Metrics,
     pub(crate) settings: Settings,
     pub(crate) request_timeout: Duration,
@@ -110,6 +112,7 @@ impl Core {
             source,
             consensus,
             quota: Quota::new(settings, metrics),
+            space_queue: SpaceQueue::default(),
             metrics: metrics.clone(),
             settings: settings.clone(),
             request_timeout: settings.request_timeout(),

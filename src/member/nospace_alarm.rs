@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{Core, quota::AlarmChange};
 use crate::{
@@ -39,12 +39,20 @@ impl Core {
         if self.alarms.is_raised(AlarmType::Nospace) {
             return Err(ApiError::NoSpace);
         }
-        if let Some(reservation) = self.quota.admit(self.state.store.used_bytes(), bytes + kept_bytes) {
+        // Small writes must not take the space that was freed for a waiting one.
+        if self.space_queue.wanted_bytes() == 0
+            && let Some(reservation) = self.quota.admit(self.state.store.used_bytes(), bytes + kept_bytes)
+        {
             return Ok(Some(reservation));
         }
-        // A request without permission must not raise the alarm.
+        // A request without permission must not cause a compaction or raise the alarm.
         apply::authorize_command(&self.state, identity, request)?;
         // Boxed to keep the future of a write small.
+        if self.compacts_before_full()
+            && let Some(reservation) = Box::pin(self.wait_for_space(bytes + kept_bytes)).await
+        {
+            return Ok(Some(reservation));
+        }
         Box::pin(self.raise_alarm()).await;
         Err(ApiError::NoSpace)
     }
@@ -64,6 +72,7 @@ impl Core {
                     quota_bytes = self.quota.bytes_max,
                     key_memory_bytes = self.state.store.key_memory_bytes(),
                     key_memory_bytes_max = self.quota.key_memory_bytes_max,
+                    advice = self.history_advice(false),
                     "raised the NOSPACE alarm: the quota or the memory for keys is used up, delete keys and compact"
                 );
             }
@@ -93,6 +102,7 @@ pub(crate) async fn maintain(core: Core) {
     let mut ticks = interval(Duration::from_millis(CHECK_INTERVAL_MILLIS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (store, alarms, local_id) = (&core.state.store, &core.alarms, core.members.local_id());
+    let (mut progress_at, mut last_compacted) = (Instant::now(), 0);
     loop {
         ticks.tick().await;
         let used_bytes = store.used_bytes();
@@ -103,7 +113,16 @@ pub(crate) async fn maintain(core: Core) {
         core.metrics.key_memory.set(key_memory_bytes.try_into().unwrap_or(i64::MAX));
         core.metrics.key_memory_limit.set(core.quota.key_memory_bytes_max.try_into().unwrap_or(i64::MAX));
         let is_own = alarms.is_own(local_id, AlarmType::Nospace);
-        match core.quota.alarm_change(used_bytes, key_memory_bytes, is_raised, is_own) {
+        let change = core.quota.alarm_change(used_bytes, key_memory_bytes, is_raised, is_own);
+        let compacted = store.compact_revision();
+        if std::mem::replace(&mut last_compacted, compacted) < compacted || change != AlarmChange::Raise {
+            progress_at = Instant::now();
+        }
+        let may_wait =
+            key_memory_bytes < core.quota.key_memory_bytes_max && progress_at.elapsed() < core.request_timeout;
+        match change {
+            // Writes through other members can exceed the quota of this one until its next compaction ends.
+            AlarmChange::Raise if may_wait && core.expects_space(0) => {}
             AlarmChange::Raise => core.raise_alarm().await,
             AlarmChange::Disarm => core.disarm_alarm(used_bytes).await,
             AlarmChange::None => {}

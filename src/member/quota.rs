@@ -72,6 +72,11 @@ impl Quota {
         free_bytes / (2 * key_memory_bytes / known_keys.max(1)).max(1)
     }
 
+    /// Returns the used bytes and the memory for keys below which the member disarms its alarm, if it ever does.
+    pub(crate) fn low_water_marks(&self) -> Option<(u64, u64)> {
+        Some((self.low_water_bytes?, self.key_memory_bytes_max / 100 * KEY_MEMORY_LOW_WATER_PERCENT))
+    }
+
     /// Decides if the NOSPACE alarm must be raised or disarmed. It is disarmed below a low-water mark, which is lower
     /// than the quota so that the alarm does not flap. `key_memory_bytes` is the memory that the keys need at the next
     /// start. `is_own` is true if this member raised the alarm, and not a client.
@@ -82,13 +87,14 @@ impl Quota {
         is_raised: bool,
         is_own: bool,
     ) -> AlarmChange {
-        let has_memory = key_memory_bytes < self.key_memory_bytes_max / 100 * KEY_MEMORY_LOW_WATER_PERCENT;
+        let is_low =
+            self.low_water_marks().is_some_and(|(file, memory)| used_bytes < file && key_memory_bytes < memory);
         // Without a low-water mark, a full quota does not raise the alarm here. As in etcd, the next write that exceeds
         // the quota raises it.
         let is_full = self.low_water_bytes.is_some() && self.bytes_max.is_some_and(|bytes_max| used_bytes >= bytes_max);
         if !is_raised && (is_full || key_memory_bytes >= self.key_memory_bytes_max) {
             AlarmChange::Raise
-        } else if is_own && has_memory && self.low_water_bytes.is_some_and(|low_water| used_bytes < low_water) {
+        } else if is_own && is_low {
             AlarmChange::Disarm
         } else {
             AlarmChange::None

@@ -22,6 +22,7 @@ mod disk_reserve;
 mod error;
 mod faults;
 mod hash;
+mod history_size;
 mod import;
 mod index;
 mod journal;
@@ -82,6 +83,7 @@ pub use write_txn::{DeleteOutcome, PutOutcome, WriteTxn};
 pub(crate) use self::{
     batches::Past,
     faults::{DamageExtent, Faults, FileCheck},
+    history_size::Footprint,
     journal::{Batch, Position},
     offline::{
         rebuild::{

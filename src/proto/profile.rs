@@ -28,6 +28,9 @@ pub(crate) struct Profile {
     pub(crate) hold: Option<Hold>,
     #[prost(enumeration = "Departure", tag = "7")]
     pub(crate) departure: i32,
+    /// Newest revision in the backup: 0 if it is unknown, and `None` without a backup.
+    #[prost(int64, optional, tag = "8")]
+    pub(crate) saved_revision: Option<i64>,
 }
 
 /// The stage of a member's stop.

@@ -1,6 +1,7 @@
 //! The maintenance service: status, alarms, versions, and operations on the backend file and the cluster.
 
 pub(super) mod auto_compaction;
+pub(super) mod before_full;
 mod downgrade;
 mod snapshot;
 

@@ -55,7 +55,7 @@ use self::{
     cluster::{membership::Membership, membership_tasks},
     health::{pipeline, status},
     lock::waiters::Waiters,
-    maintenance::auto_compaction,
+    maintenance::{auto_compaction, before_full},
 };
 use crate::{
     apply::ReplicatedState,
@@ -196,6 +196,7 @@ impl BackgroundTasks {
         tasks.spawn(pipeline::update_ages(core.clone()));
         services.features.spawn(&mut tasks);
         tasks.spawn(auto_compaction::run(core.clone(), config.auto_compaction));
+        tasks.spawn(before_full::run(core.clone(), services.features.clone()));
         BackgroundTasks { tasks, waiting_requests: services.lock.waiters.requests.clone() }
     }
 

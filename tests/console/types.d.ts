@@ -224,6 +224,7 @@ interface Activity {
   quota_bytes: number | null;
   full_in_seconds: number | null;
   growing_prefix: string | null;
+  advice: string | null;
   writers: Writer[];
   prefixes: { prefix: string; growth_bytes_per_second: number }[];
 }

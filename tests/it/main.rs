@@ -18,6 +18,7 @@ mod extremes;
 mod files;
 mod front_ends;
 mod full_disk;
+mod full_history;
 mod grpc;
 mod harness;
 mod kill;

@@ -82,11 +82,17 @@ impl Api {
     /// Returns the limit and the flag behind an error. Clients match etcd's texts as a whole, so the advice must travel
     /// beside the text.
     pub(crate) fn advice(&self, error: &ApiError) -> Option<String> {
+        if let ApiError::DiskFull(_) = error {
+            return self.services.core.history_advice(true);
+        }
         if *error != ApiError::NoSpace {
             return self.limits.advice(error);
         }
         let quota = self.metrics.quota_backend_bytes.get();
         let quota = if quota > 0 { format!("{quota} bytes") } else { "unlimited".to_owned() };
+        if let Some(advice) = self.services.core.history_advice(false) {
+            return Some(format!("{advice}; the storage quota is {quota} (--quota-backend-bytes)"));
+        }
         Some(format!(
             "the storage quota is {quota} (--quota-backend-bytes), and the keys must fit into memory: delete keys and \
              compact, or raise the limit"

@@ -46,6 +46,7 @@ pub(super) async fn usage(State(api): State<Arc<Api>>, Observer(caller): Observe
         quota_bytes: quota_bytes,
         full_in_seconds: sizes.forecast.full_in_secs,
         growing_prefix: sizes.forecast.growing.as_ref().map(|(name, _)| text(name)),
+        advice: sizes.forecast.advice(),
         writers: Vec::from_iter(writers.chain(other)),
         prefixes: Vec::from_iter(prefixes),
     };

@@ -134,6 +134,7 @@ pub(in crate::cli) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> 
         quorum_wait: flags.quorum_wait,
         serves_hooks: flags.peer_hooks,
         publishes_prefixes: flags.metrics_prefix_names,
+        compacts_before_full: flags.compact_before_full,
     })
     .and_then(with_safe_access)
 }

@@ -62,6 +62,8 @@ struct StoreActivity {
     quota_bytes: Option<u64>,
     full_in_seconds: Option<serde_json::Number>,
     growing_prefix: Option<String>,
+    #[serde(skip_serializing)]
+    advice: Option<String>,
     writers: Vec<WriterRates>,
     prefixes: Vec<PrefixGrowth>,
 }
@@ -187,6 +189,7 @@ fn summary(activity: &StoreActivity) -> String {
         if let Some(prefix) = &activity.growing_prefix {
             text += &format!(" {} grows fastest.", label(Some(prefix.as_str()), "(no folder)"));
         }
+        text.extend(activity.advice.iter().map(|advice| format!("\n{}", advice.escape_debug())));
     }
     text
 }

@@ -6,7 +6,8 @@
 //!
 //! Two tasks work on the leader. `uploader` appends to the timeline. `snapshots` keeps it restorable, and deletes old
 //! objects. Neither keeps state outside the bucket, so any leader can continue. Objects contain only committed entries,
-//! so the late upload of a former leader does no harm. Writes never wait for either task.
+//! so the late upload of a former leader does no harm. Writes wait for neither task, except briefly for an
+//! upload that `--compact-before-full` needs.
 
 mod bucket;
 mod catalog;

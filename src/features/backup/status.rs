@@ -116,6 +116,11 @@ impl Backup {
         self.progress.lock().uploaded
     }
 
+    /// Returns the newest uploaded revision: 0 if it is unknown, and `None` without a backup.
+    pub(crate) fn saved_revision(&self) -> Option<i64> {
+        self.core.settings.backup.as_ref().map(|_| self.uploaded().map_or(0, |(_, end)| end.revision))
+    }
+
     pub(super) fn set_uploaded(&self, timeline: Timeline, position: Position) {
         self.progress.lock().uploaded = Some((timeline, position));
         self.core.metrics.backup_revision.set(position.revision);

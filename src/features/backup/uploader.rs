@@ -82,6 +82,9 @@ impl Uploader<'_> {
     async fn lead(&mut self) {
         let (mut due, mut marker_due) = (Instant::now(), Instant::now());
         self.session = None;
+        // Compactions wait for uploads, so the changes of one interval must not fill a small quota.
+        let quota = self.core.quota.bytes_max.filter(|_| self.core.settings.compacts_before_full);
+        let due_bytes = (quota.unwrap_or(u64::MAX) / 8).min(UPLOAD_BYTES as u64);
         loop {
             let status = self.core.consensus.status();
             if self.session.take_if(|session| status.is_leader && session.name.term != status.term).is_some() {
@@ -98,7 +101,7 @@ impl Uploader<'_> {
             match waiting {
                 Some(0) => self.backup.catch_up(Task::Changes),
                 _ if self.core.admit(WorkKind::BackUp).is_err() => {}
-                Some(bytes) if bytes < UPLOAD_BYTES as u64 && began < due && !is_last => pause = pause.min(due - began),
+                Some(bytes) if bytes < due_bytes && began < due && !is_last => pause = pause.min(due - began),
                 _ => match self.advance().await {
                     Ok(is_complete) => {
                         self.backup.succeed(Task::Changes);

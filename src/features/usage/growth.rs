@@ -7,7 +7,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
 
-use crate::usage::Usage;
+use crate::{member::headroom::HISTORY_REMEDY, mvcc::Footprint, usage::Usage};
 
 /// Time over which growth is measured.
 const WINDOW: Duration = Duration::from_secs(60);
@@ -54,8 +54,16 @@ pub(crate) struct Forecast {
     pub(crate) full_in_secs: Option<u64>,
     /// True if the memory for keys is full before the quota.
     pub(super) is_memory_first: bool,
+    /// True if most of the growth is history.
+    is_history: bool,
     /// Time for which the store has been growing.
     pub(super) growing_for: Duration,
+}
+
+impl Forecast {
+    pub(crate) fn advice(&self) -> Option<String> {
+        self.is_history.then(|| format!("Most of the growth is history: {HISTORY_REMEDY}."))
+    }
 }
 
 /// The recent samples.
@@ -175,11 +183,19 @@ impl Growth {
         let is_memory_first = memory_full_in.is_some_and(|secs| full_in(total_rate).is_none_or(|quota| secs < quota));
         let full_in_secs = if is_memory_first { memory_full_in } else { full_in(total_rate) };
         let full_in_secs = full_in_secs.filter(|_| growing.is_some()).map(|secs| secs as u64);
-        Forecast { rates, total_rate, growing, full_in_secs, is_memory_first, growing_for: Duration::ZERO }
+        let is_history = growing.is_some() && total_rate > 2.0 * rate(None, false);
+        Forecast { rates, total_rate, is_history, growing, full_in_secs, is_memory_first, growing_for: Duration::ZERO }
     }
 }
 
 impl Sample {
+    /// Returns the sample as it would be after a compaction of all history.
+    pub(super) fn without_history(mut self, (file, memory): (Footprint, Footprint)) -> Sample {
+        let groups = self.groups.iter_mut().map(|(_, usage)| usage);
+        groups.chain([&mut self.total, &mut self.other]).for_each(|usage| usage.history_bytes = 0);
+        Sample { used_bytes: file.live, key_memory: (memory.live, self.key_memory.1), compact_revision: 0, ..self }
+    }
+
     /// Returns the usage of a group, or that of the store. A group that is not listed is empty, or at most as large as
     /// the smallest listed one.
     fn usage_of(&self, group: Option<&Bytes>) -> Option<Usage> {
@@ -217,6 +233,12 @@ mod tests {
         assert_eq!((forecast.growing, forecast.full_in_secs), (Some(("a/".into(), 1_000.0)), Some(9_900)));
         assert_eq!(forecast.growing_for, Duration::from_secs(100));
         assert_eq!(after(100, |secs| [secs.min(88) * 1_000, 0]).full_in_secs, None, "the growth has stopped");
+    }
+
+    #[test]
+    fn advises_compaction_only_if_the_history_grows() {
+        assert!(after(20, |secs| [1_000, secs * 100_000]).advice().is_some());
+        assert_eq!(after(20, |secs| [secs * 100_000, 5_000_000]).advice(), None);
     }
 
     #[test]

@@ -146,6 +146,7 @@ impl Monitor {
         let name = crate::usage::name_text(group);
         let subject = if name.is_empty() { "The keys in no folder grow".into() } else { format!("'{name}' grows") };
         let limit = if forecast.is_memory_first { "the memory for keys" } else { "the store" };
+        let history = forecast.advice().map(|advice| advice + " ");
         (secs <= horizon_secs).then(|| Finding {
             is_critical: secs <= FULL_CRITICAL_SECS,
             code: "store_filling".into(),
@@ -159,10 +160,10 @@ impl Monitor {
                 format_bytes(sample.used_bytes),
                 format_age(forecast.growing_for.as_secs())
             )],
-            advice:
-                "Find the writer with `revgate top`, and limit the prefix with `revgate quota set`. If `revgate du` \
-                     shows mostly history, compact. See docs/usage.md."
-                    .into(),
+            advice: format!(
+                "{}Find the writer with `revgate top`, and limit the prefix with `revgate quota set`. See docs/usage.md.",
+                history.unwrap_or_default()
+            ),
         })
     }
 
@@ -240,7 +241,11 @@ async fn follow_sizes(core: &Core, monitor: &Monitor) {
             growth = Growth::default();
         }
         let (sample, visited) = sample(&state.store, began.elapsed(), core.quota.key_memory_bytes_max).await;
-        let forecast = growth.add(sample.clone(), core.quota.bytes_max);
+        let lasting = match core.compacts_before_full() {
+            true => sample.clone().without_history(state.store.footprints()),
+            false => sample.clone(),
+        };
+        let forecast = growth.add(lasting, core.quota.bytes_max);
         {
             let sizes = &mut *monitor.sizes.lock();
             (sizes.sample, sizes.forecast) = (sample, forecast);

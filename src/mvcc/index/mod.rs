@@ -29,6 +29,10 @@ const REVISION_START_BYTES: u64 = 112;
 /// The start copies the key of a pair with at least this size, in bytes, unless the key is longer than the maximum.
 pub(super) const LARGE_PAIR_BYTES_MIN: u64 = 1_024;
 pub(super) const COPIED_KEY_BYTES_MAX: u64 = 256;
+/// Space of a record in the file beside its name and value, in bytes.
+pub(super) const RECORD_OVERHEAD_BYTES: u64 = 56;
+/// Number of revisions after which a step of [`Index::visit_history`] ends.
+const HISTORY_STEP_REVISIONS: usize = 8_192;
 
 /// Key after which a scan continues; `None` at its end.
 pub(super) type ResumeKey = Option<Box<[u8]>>;
@@ -72,6 +76,37 @@ impl Index {
             + totals.keys * KEY_START_BYTES
             + (totals.revisions + totals.live) * REVISION_START_BYTES
             + totals.key_bytes
+    }
+
+    /// Returns the share of the history in the stored records, and its part of [`Index::start_bytes`].
+    pub(super) fn history_size(&self) -> (f64, u64) {
+        let totals = self.root.totals();
+        let (usage, records) = (totals.usage(), totals.revisions - totals.live);
+        let all_bytes = usage.stored_bytes() + totals.revisions * RECORD_OVERHEAD_BYTES;
+        let key_bytes = KEY_START_BYTES + totals.key_bytes / totals.keys.max(1);
+        (
+            (usage.history_bytes + records * RECORD_OVERHEAD_BYTES) as f64 / all_bytes.max(1) as f64,
+            records * REVISION_START_BYTES + (totals.keys - totals.live) * key_bytes,
+        )
+    }
+
+    /// Visits the history of some keys after `after`: the first compaction that removes a record, and its size.
+    pub(super) fn visit_history(&self, after: Option<&[u8]>, visit: &mut dyn FnMut(i64, u64)) -> ResumeKey {
+        let bounds = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let (mut checked, mut resume) = (0, None);
+        let _ = walk::scan(&self.root, bounds, Direction::Ascending, i64::MIN, &mut |key, index| {
+            for (position, state) in index.states().iter().enumerate() {
+                if state.is_tombstone() {
+                    visit(state.revision().main.saturating_add(1), key.len() as u64);
+                } else if let Some(next) = index.states().get(position + 1) {
+                    visit(next.revision().main, state.bytes());
+                }
+            }
+            checked += index.states().len();
+            resume = (checked >= HISTORY_STEP_REVISIONS).then(|| key.into());
+            if resume.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        resume
     }
 
     /// Returns the number of keys of a range in the index, and how many of them are not deleted. Takes time

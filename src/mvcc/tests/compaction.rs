@@ -215,3 +215,19 @@ fn continuous_commits_do_not_delay_a_compaction_forever() {
     }
     disk.release();
 }
+
+#[test]
+fn finds_the_lowest_revision_that_frees_a_share_of_an_uneven_history() {
+    let (_dir, _, store) = fresh();
+    let large = "v".repeat(100_000);
+    put(&store, "old", &large);
+    put(&store, "replaced", &large);
+    put(&store, "deleted", &large);
+    assert_eq!((store.revision_freeing(1.0, false), store.footprints().0.history()), (None, 0));
+    let small = Vec::from_iter((0..98).map(|_| put(&store, "small", "")));
+    let (replaced, deleted, last) = (put(&store, "replaced", ""), delete(&store, "deleted"), put(&store, "new", ""));
+    for (share, revision) in [(0.0, small[1]), (0.3, replaced), (0.7, deleted), (1.0, last)] {
+        assert_eq!(store.revision_freeing(share, false), Some(revision), "{share}");
+    }
+    assert_eq!(store.revision_freeing(0.5, true), Some(small[50]));
+}

@@ -133,7 +133,8 @@ impl StatusService {
         let (details, snapshot) = (pipeline.report_with(watches), *inner.snapshot.lock());
         let report = report::create(core, features, &details, snapshot);
         let profile = profile::create(core, report, health, features.upgrade.hold());
-        (details, Profile { departure: (*inner.departure.lock()).into(), ..profile })
+        let saved_revision = features.backup.saved_revision();
+        (details, Profile { saved_revision, departure: (*inner.departure.lock()).into(), ..profile })
     }
 
     /// Returns the round in progress, or starts one.

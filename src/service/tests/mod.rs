@@ -14,6 +14,7 @@ mod differences;
 mod episodes;
 mod features;
 mod followers;
+mod full_history;
 mod gate;
 mod health;
 pub(crate) mod history;

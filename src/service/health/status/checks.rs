@@ -23,6 +23,9 @@ const MEMBER_CODES: [&str; 7] = [
     "joining",
 ];
 
+/// Codes of the findings about a lack of space.
+pub(super) const SPACE_CODES: [&str; 5] = ["quota_full", "quota_low", "memory_low", "disk_full", "disk_low"];
+
 /// A check of the whole cluster.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct ClusterCheck {
@@ -34,10 +37,13 @@ pub(crate) struct ClusterCheck {
 
 impl ClusterView {
     /// Returns each check once. It is done only if all members that make it have done so.
-    fn merged_checks(&self) -> Vec<MemberCheck> {
+    fn merged_checks(&self, findings: &[ClusterFinding]) -> Vec<MemberCheck> {
         let done = |name, codes: &[&str], detail: &str| MemberCheck::new(name, codes, Ok(detail.into()));
+        let mut codes = findings.iter().map(|finding| finding.code.trim_start_matches("peer_"));
+        let lacks_space = codes.any(|code| SPACE_CODES.contains(&code) || code == "store_filling");
+        let space = if lacks_space { "" } else { ", and there is enough space" };
         // The first check takes the findings that no other one claims.
-        let mut checks = vec![done("pipeline", &[], "no step is stuck or slow, and there is enough space")];
+        let mut checks = vec![done("pipeline", &[], &format!("no step is stuck or slow{space}"))];
         if self.members.len() > 1 {
             checks.push(done("members", &MEMBER_CODES, "all respond, and follow the leader"));
             checks.push(done("settings", &["settings_differ", "backup_partial"], "the members agree"));
@@ -59,7 +65,7 @@ impl ClusterView {
     }
 
     pub(crate) fn checks(&self, findings: &[ClusterFinding]) -> Vec<ClusterCheck> {
-        let checks = self.merged_checks();
+        let checks = self.merged_checks(findings);
         let owner = |finding: &ClusterFinding| {
             let code = finding.code.trim_start_matches("peer_");
             checks.iter().position(|check| check.codes.iter().any(|prefix| code.starts_with(prefix))).unwrap_or(0)

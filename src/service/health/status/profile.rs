@@ -1,6 +1,7 @@
 //! The profile of this member: its checks, its mode, and the settings that the members compare.
 
 use super::{
+    checks::SPACE_CODES,
     report::{ITEMS_MAX, bounded as bounded_report},
     text::one_line,
 };
@@ -18,6 +19,11 @@ use crate::{
 pub(super) fn create(core: &Core, mut report: MemberReport, health: Health, hold: Hold) -> Profile {
     let (mode, Health { mut checks, findings, settings }) = (core.mode(), health);
     report.findings.extend(findings);
+    for finding in report.findings.iter_mut().filter(|finding| SPACE_CODES.contains(&finding.code.as_str())) {
+        if let Some(advice) = core.history_advice(finding.code.starts_with("disk_")) {
+            finding.advice = format!("The {advice}. Other ways: {}", finding.advice);
+        }
+    }
     if !report.findings.iter().any(|finding| finding.is_critical) {
         report.findings.extend(failing_writes(core, mode));
     }
@@ -62,7 +68,7 @@ fn failing_writes(core: &Core, mode: Mode) -> Option<Finding> {
 }
 
 /// Returns the flags whose differences make a result depend on the member, or on the leader.
-fn shared_settings(settings: &Settings) -> [(&'static str, String); 9] {
+fn shared_settings(settings: &Settings) -> [(&'static str, String); 10] {
     let compaction = match settings.auto_compaction {
         AutoCompaction::Off => "0".into(),
         AutoCompaction::Periodic(time) => format!("{time:?}"),
@@ -75,6 +81,7 @@ fn shared_settings(settings: &Settings) -> [(&'static str, String); 9] {
     [
         ("auth-token", tokens),
         ("auto-compaction-retention", compaction),
+        ("compact-before-full", settings.compacts_before_full.to_string()),
         ("election-timeout", settings.election_timeout.as_millis().to_string()),
         ("heartbeat-interval", settings.heartbeat_interval.as_millis().to_string()),
         ("max-request-bytes", settings.request_bytes_max.to_string()),

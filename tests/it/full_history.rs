@@ -1,0 +1,109 @@
+//! Tests of a store that fills with history, with and without `--compact-before-full`.
+
+use std::{thread, time::Duration};
+
+use serde_json::{Value, json};
+
+use crate::{
+    full_disk::SmallDisk,
+    support::{Client, Server, base64, is_omitted, wait_until},
+};
+
+const FLAG: &str = "--compact-before-full";
+const QUOTA: &str = "--quota-backend-bytes=4MiB";
+/// Flag for a long request timeout, because a busy machine delays compactions.
+const LONG_TIMEOUT: &str = "--election-timeout=20000";
+const DELETED: &str = "deleted the oldest history";
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+fn put(client: &mut Client, key: usize, bytes: usize) -> Result<(), Value> {
+    let body = format!(r#"{{"key":"{}","value":"{}"}}"#, base64(key.to_string()), "dnZ2".repeat(bytes / 3));
+    let answer = client.post("/v3/kv/put", body).unwrap();
+    if answer.status == 200 { Ok(()) } else { Err(answer.json()) }
+}
+
+/// Writes to `keys` keys in turn, and returns the first refusal.
+fn fill(client: &mut Client, keys: usize) -> Value {
+    (0..2_000).find_map(|number| put(client, number % keys, 100_000).err()).unwrap()
+}
+
+fn is_readable(client: &mut Client, revision: usize) -> bool {
+    let body = json!({"key": base64("none"), "revision": revision});
+    client.post("/v3/kv/range", body.to_string()).unwrap().status == 200
+}
+
+#[test]
+fn names_the_history_as_the_cause_and_recovers_after_a_restart_with_the_flag() {
+    if is_omitted() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start_with(dir.path(), &[QUOTA]);
+    let refusal = fill(&mut server.client(), 1);
+    assert_eq!(refusal["message"], "etcdserver: mvcc: database space exceeded");
+    for text in [refusal.to_string(), server.client().get("/debug/cluster").unwrap().text()] {
+        assert!(
+            ["history takes", FLAG, "--auto-compaction-retention"].iter().all(|part| text.contains(part)),
+            "{text}"
+        );
+        assert!(!text.contains("enough space"), "{text}");
+    }
+    server.kill();
+    let server = Server::start_with(dir.path(), &[QUOTA, FLAG, "--nospace-low-water-percent=50"]);
+    let mut client = server.client();
+    wait_until("the end of the alarm", WAIT_MAX, || put(&mut client, 0, 3).ok());
+    assert!(is_readable(&mut client, 30), "{}", server.output());
+}
+
+#[test]
+fn neither_blames_nor_deletes_the_history_if_live_keys_fill_the_store() {
+    if is_omitted() {
+        return;
+    }
+    for flags in [&[QUOTA][..], &[QUOTA, FLAG]] {
+        let dir = tempfile::tempdir().unwrap();
+        let server = Server::start_with(dir.path(), flags);
+        let mut client = server.client();
+        put(&mut client, 0, 50_000).unwrap();
+        let refusal = fill(&mut client, usize::MAX).to_string();
+        assert!(refusal.contains("delete keys") && !refusal.contains(FLAG), "{refusal}");
+        assert!(is_readable(&mut client, 1));
+    }
+}
+
+#[test]
+fn accepts_a_burst_of_large_values_within_the_retention() {
+    if is_omitted() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start_with(dir.path(), &[QUOTA, FLAG, LONG_TIMEOUT, "--auto-compaction-retention=1h"]);
+    thread::scope(|scope| {
+        for bytes in [1_500_000, 1_500_000, 1_000_000, 500_000, 100_000, 1_000] {
+            let mut client = server.client();
+            scope.spawn(move || (0..4).for_each(|_| put(&mut client, 0, bytes).unwrap()));
+        }
+    });
+    wait_until("the log line", WAIT_MAX, || server.output().contains(DELETED).then_some(()));
+}
+
+#[test]
+#[ignore = "mounts a file system: .ci/run full_disk"]
+fn prevents_a_full_disk_unless_other_files_cause_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = SmallDisk::mount(dir.path(), 128 << 20);
+    let flags = [FLAG, "--wal-segment-bytes=1MiB", "--snapshot-count=50"];
+    let server = Server::start_with(&dir.path().join("data"), &flags);
+    let mut client = server.client();
+    (0..300).for_each(|_| put(&mut client, 0, 100_000).unwrap());
+    disk.fill();
+    wait_until("a full disk", WAIT_MAX, || {
+        drop(put(&mut client, 0, 100_000));
+        (client.get("/readyz").unwrap().status == 503).then_some(())
+    });
+    assert!(is_readable(&mut client, 1), "{}", server.output());
+    std::fs::remove_file(disk.ballast()).unwrap();
+    wait_until("space", WAIT_MAX, || put(&mut client, 0, 100_000).ok());
+    (0..2_000).for_each(|_| put(&mut client, 0, 100_000).unwrap_or_else(|error| panic!("{error} {}", server.output())));
+    assert!(is_readable(&mut client, 2_200));
+}
