@@ -40,6 +40,8 @@ config:
   autoCompaction:
     mode: periodic
     retention: "0"
+  # Deletes the oldest history before it fills the quota, the memory or the volume, even within the retention.
+  compactBeforeFull: false
   snapshotCount: 10000
   maxTxnOps: 128
   maxRequestBytes: 1572864

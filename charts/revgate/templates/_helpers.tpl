@@ -160,6 +160,9 @@ break gRPC, and "grpc" would break WebSocket.
 quota-backend-bytes: {{ .quotaBackendBytes | int64 }}
 auto-compaction-mode: {{ .autoCompaction.mode }}
 auto-compaction-retention: {{ .autoCompaction.retention | quote }}
+{{- if .compactBeforeFull }}{{/* Older images do not know this option. */}}
+compact-before-full: true
+{{- end }}
 snapshot-count: {{ .snapshotCount | int64 }}
 max-txn-ops: {{ .maxTxnOps | int64 }}
 max-request-bytes: {{ .maxRequestBytes | int64 }}
