@@ -67,6 +67,13 @@ pub(super) fn parse(
         };
     }
     let prefix = if is_relative || is_download(text, target)? { target.name() } else { b"" };
+    // The file of another folder has this form too.
+    if must_be_whole && !is_relative && !prefix.is_empty() {
+        return Err(format!(
+            "no name begins with {}: add --relative to use --delete with relative names",
+            shown(prefix)
+        ));
+    }
     // `part` is a slice of the text.
     let line = |part: &str| text[..part.as_ptr().addr() - text.as_ptr().addr()].matches('\n').count() + 1;
     let invalid = |error: serde_json::Error| format!("line {}: {}: {EXPECTED}", error.line(), cause(&error));
