@@ -16,7 +16,9 @@ PASSED=0
 FAILED=0
 SKIPPED=0
 
-export LAST_RELEASE=4d680eb
+export LAST_RELEASE=32e11b4
+# The last release with a lower feature level, and with chart 0.2.
+export LEVEL_7_RELEASE=4d680eb
 
 # Builds TOOL_DIR/bin/revgate-COMMIT from the history of the repository, unless it exists.
 # build_release COMMIT

@@ -16,7 +16,7 @@ conda_tool kubelet kubernetes-server=1.34.3 && conda_tool kubectl kubernetes-cli
 if [ -n "${REVGATE_CI_LONG:-}" ]; then
     conda_tool rclone rclone=1.73.3 && conda_tool prometheus prometheus=2.34.0 && conda_tool minio minio-server=2025.01.20 &&
         ETCD=$(.ci/fetch-etcd) || skip "rclone, Prometheus, MinIO or etcd is not available here"
-    build_release "$LAST_RELEASE"
+    build_release "$LEVEL_7_RELEASE"
 fi
 end_of_setup
 
@@ -29,12 +29,12 @@ node up
 node image revgate:0.1.0 revgate "etcd=$REVGATE"
 node image curlimages/curl:8.11.1 curl busybox
 if [ -n "${REVGATE_CI_LONG:-}" ]; then
-    node image revgate:released "revgate=$TOOL_DIR/bin/revgate-$LAST_RELEASE"
+    node image revgate:released "revgate=$TOOL_DIR/bin/revgate-$LEVEL_7_RELEASE"
     node image rclone/rclone:1.73.3 rclone busybox
 fi
 
 # The tests run on the node, where the names of services work.
-variables=(ON_NODE=1 PYTHONDONTWRITEBYTECODE=1 "PYTHONPATH=$PWD/tests/docs" "ETCD=${ETCD:-}" "LAST_RELEASE=$LAST_RELEASE"
+variables=(ON_NODE=1 PYTHONDONTWRITEBYTECODE=1 "PYTHONPATH=$PWD/tests/docs" "ETCD=${ETCD:-}" "LEVEL_7_RELEASE=$LEVEL_7_RELEASE"
     "CAMPAIGN_SEED=${CAMPAIGN_SEED:-1}" "CAMPAIGN_ROUNDS=${CAMPAIGN_ROUNDS:-100}")
 echo "exec $(printf '%q ' tests/node/node.sh exec "$NODE" env "${variables[@]}" "$PYTHON") \"\$@\"" >"$WORK/python"
 chmod +x "$WORK/python"

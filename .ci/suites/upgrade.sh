@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Goes from the last release to this build and back. The long form also starts from each earlier feature level. Builds
-# each release once from the history of the repository, unless REVGATE_OLD_BINARY names a program.
+# Goes from the last two releases to this build and back. The long form also starts from each earlier feature level.
+# Builds each release once from the history of the repository, unless REVGATE_OLD_BINARY names a program.
 source "$(dirname "$0")/../lib.sh"
 
 # The releases with feature levels 1 to 3.
@@ -10,7 +10,7 @@ programs=()
 if [ -n "${REVGATE_OLD_BINARY:-}" ]; then
     programs=("$REVGATE_OLD_BINARY")
 else
-    for release in $(short_or_long "" "$EARLIER_RELEASES") "$LAST_RELEASE"; do
+    for release in $(short_or_long "" "$EARLIER_RELEASES") "$LEVEL_7_RELEASE" "$LAST_RELEASE"; do
         programs+=("$TOOL_DIR/bin/revgate-$release")
         build_release "$release"
     done
@@ -19,7 +19,10 @@ end_of_setup
 
 for program in "${programs[@]}"; do
     echo "upgrade from $program"
+    # An upgrade has a hold only if it can raise the feature level.
+    count=2 filter=cluster::upgrade::
+    if [[ $program = *-"$LAST_RELEASE" ]]; then count=1 filter+=an_upgrade; fi
     REVGATE_TEST_BINARY="$REVGATE" REVGATE_OLD_BINARY="$program" \
-        run_cargo_tests 2 .ci/cargo test --locked --test it cluster::upgrade:: -- --ignored --show-output
+        run_cargo_tests "$count" .ci/cargo test --locked --test it "$filter" -- --ignored --show-output
 done
 finish

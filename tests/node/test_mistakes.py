@@ -13,7 +13,7 @@ ONE = "--set replicaCount=1"
 
 
 def test_the_released_chart_upgrades_in_place_and_a_bad_setting_costs_one_member():
-    shell(f"mkdir old; git -C {kv.ROOT} archive {os.environ['LAST_RELEASE']} charts grafana | tar -x -C old")
+    shell(f"mkdir old; git -C {kv.ROOT} archive {os.environ['LEVEL_7_RELEASE']} charts grafana | tar -x -C old")
     install("--set image.tag=released,terminationGracePeriodSeconds=20", chart="old/charts/revgate")
     put("kept")
     ids = kv.member_ids()

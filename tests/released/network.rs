@@ -29,7 +29,7 @@ fn routes_remain() {
     assert_all_remain("route", "POST /v3/kv/invented", |entry| {
         let ((method, path), mut client) = (entry.split_once(' ').unwrap(), server.client());
         client.call("/v3/kv/put", &json!({"key": base64("folder/key")}));
-        if path.starts_with("/quota/") {
+        if path.starts_with("/quota/") || path.starts_with("/quota?") {
             client.request("PUT", path, br#"{"keys":0}"#).unwrap();
         }
         // The body is invalid, so that no call has an effect or waits.

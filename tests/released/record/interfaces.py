@@ -62,7 +62,9 @@ def routes(member, source):
     for method, path in listed + UNLISTED_ROUTES:
         example = re.sub(r"{\w+}", lambda match: PARAMETERS[match[0]], path)
         member.put("folder/key", "value")
-        if path.startswith("/quota/"):
+        if path == "/quota" and method != "GET":
+            example += "?prefix=folder/"
+        if example.startswith(("/quota/", "/quota?")):
             member.send("PUT", example, {"keys": 0})
         if (method, path) == ("GET", "/lock/{name}"):
             member.send("PUT", "/lock/held", {})
