@@ -38,9 +38,12 @@ fn parse(text: &str) -> Value {
 fn restore(store: &Store) {
     assert_eq!(parse(&run_on_backup(store, &["backup", "verify", "--json"])), store.expected["verified"]);
     for (revision, expected) in store.expected["exports"].as_object().unwrap() {
-        let exported = run_on_backup(store, &["export", "", "--revision", revision, "--from"]);
-        // Spaces before the closing brace mark the lines that another one follows.
-        assert_eq!(exported.replace("  }\n", "}\n").replace(" }\n", "}\n"), *expected, "export of revision {revision}");
+        let mut exported = run_on_backup(store, &["export", "", "--revision", revision, "--from"]);
+        // Since feature level 8, spaces before the closing brace mark the lines that another one follows.
+        if !expected.as_str().unwrap().contains(" }\n") {
+            exported = exported.replace("  }\n", "}\n").replace(" }\n", "}\n");
+        }
+        assert_eq!(exported, *expected, "export of revision {revision}");
     }
     run_on_backup(store, &["backup", "restore", "--keep-revision", "--data-dir=default"]);
     store.check();
