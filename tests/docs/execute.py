@@ -25,6 +25,8 @@ from pages import FENCE, ROOT, SHELLS, files, simple_commands
 
 RUNNABLE = {"revgate", "curl", "jq", "openssl", "echo", "printf", "base64", "export", "mkdir", "sleep"}
 ELSEWHERE = re.compile(r"[ =]/(var|etc|usr)/|://(?!localhost|127\.0\.0\.1|0\.0\.0\.0)")
+# The server only compares the origins in this flag, and never connects to them.
+ORIGINS = re.compile(r"--cors[ =]\S+")
 # The suites `kubernetes_undo`, `membership_manual`, `recipes` and `web` run these pages.
 OWN_SUITE = {"docs/control-plane-undo.md", "docs/membership.md", "docs/recipes.md", "docs/tutorial.md"}
 # A digit or a variable before the last four digits of a port selects a member of a cluster.
@@ -56,8 +58,8 @@ def steps(text):
         if setup:
             yield setup
         elif language in SHELLS:
-            is_local = not ELSEWHERE.search(code) and all(words[0] in RUNNABLE for words in simple_commands(code))
-            yield code if is_local else None
+            is_local = not ELSEWHERE.search(ORIGINS.sub("", code))
+            yield code if is_local and all(words[0] in RUNNABLE for words in simple_commands(code)) else None
         elif language == "python":
             yield f"python3 -c {shlex.quote(code)}"
         elif language == "yaml" and (name := re.match(r"# ([\w-]+\.yaml)\n", code)):

@@ -121,6 +121,10 @@ class Checks(unittest.TestCase):
         for code in "systemctl stop a", "revgate serve --data-dir /var/lib/a", "revgate ls --endpoint http://a.example":
             self.assertEqual(list(execute.steps(shell(code))), [None])
 
+    def test_runs_a_server_that_names_the_origin_of_a_page(self):
+        code = "revgate serve --cors https://app.example"
+        self.assertEqual(list(execute.steps(shell(code))), [code + "\n"])
+
 
 if __name__ == "__main__":
     unittest.main()
