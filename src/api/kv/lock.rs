@@ -2,7 +2,10 @@
 
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
-use hyper::{StatusCode, header::HeaderValue};
+use hyper::{
+    StatusCode,
+    header::{HeaderValue, WARNING},
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -22,6 +25,7 @@ use crate::{
 /// Maximum size of the text that identifies a holder, in bytes. The text stays in memory while the client waits for the
 /// lock.
 const HOLDER_BYTES_MAX: usize = 4 << 10;
+const RENEWAL_WARNING: &str = r#"299 - "to renew a lock that you hold, send POST /kv/KEY?renew with its key""#;
 
 /// Response to a client that has acquired a lock.
 #[derive(Debug, Serialize)]
@@ -57,15 +61,19 @@ pub(super) async fn acquire(mut context: Context<'_>, name: Bytes, body: Body) -
         context.call.begin_waiting()?;
     }
     let caller = context.call.caller.clone();
-    let hold = context.wait(context.api.services.lock.hold_timed(&caller, HoldRequest { name, holder, ttl, wait }));
+    let request = HoldRequest { name, holder: holder.clone(), ttl, wait };
+    let hold = context.wait(context.api.services.lock.hold_timed(&caller, request));
     match context.call.run(hold).await? {
         Ok(HeldLock { key, revision, ttl }) => {
             let key = String::from_utf8_lossy(&key);
             context.json(StatusCode::OK, &Acquired { key: &key, revision, ttl }, revision)
         }
         // Terraform expects the text of the holder as the whole body.
-        Err(holder) => {
-            let mut response = reply::text(StatusCode::LOCKED, holder);
+        Err(current) => {
+            let warning =
+                is_same_holder(&holder, &current).then(|| (WARNING, HeaderValue::from_static(RENEWAL_WARNING)));
+            let mut response = reply::text(StatusCode::LOCKED, current);
+            response.headers_mut().extend(warning);
             response.headers_mut().extend(SAFE_HEADERS);
             Ok(response)
         }

@@ -9,7 +9,10 @@ use bytes::Bytes;
 
 use super::problem::{Failure, bad_request};
 use crate::{
-    api::request::{path::percent_decoded, spelling::most_similar},
+    api::request::{
+        path::percent_decoded,
+        spelling::{means_renewal, most_similar},
+    },
     input::{parse_bool, parse_duration, parse_ttl},
 };
 
@@ -121,9 +124,7 @@ impl Parameters {
         let Some((name, _)) = self.pairs.first() else { return Ok(()) };
         let closest = most_similar(self.supported.iter().copied(), name);
         let advice = match closest {
-            _ if most_similar(["renew", "refresh", "keepalive", "extend"], name).is_some() => {
-                "to renew a key, or the 'key' of a lock, send POST /kv/KEY?renew.".to_owned()
-            }
+            _ if means_renewal(name) => "to renew a key, or the 'key' of a lock, send POST /kv/KEY?renew.".to_owned(),
             Some(closest) => format!("did you mean '{closest}'?"),
             None if self.supported.is_empty() => "this request has no parameters.".to_owned(),
             None => format!("this request supports {}.", self.supported.join(", ")),

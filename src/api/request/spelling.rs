@@ -14,3 +14,8 @@ pub(crate) fn most_similar<'n>(names: impl IntoIterator<Item = &'n str>, text: &
     let best = rated.filter(|(similarity, _)| *similarity >= SIMILARITY_MIN).max_by(|a, b| a.0.total_cmp(&b.0));
     best.map(|(_, name)| name)
 }
+
+/// Returns true if `text` is one of the words that people guess for the renewal of a lease or a lock.
+pub(crate) fn means_renewal(text: &str) -> bool {
+    most_similar(["renew", "refresh", "keepalive", "extend"], text).is_some()
+}

@@ -23,7 +23,7 @@ use crate::{
             rpc::Definition,
             text::{TextMethod, TextRpc},
         },
-        request::{options, spelling::most_similar},
+        request::{options, spelling},
         telemetry::meter::Meter,
         websocket,
     },
@@ -173,7 +173,9 @@ async fn not_found(paths: Arc<[&'static str]>, exchange: Exchange, request: Requ
     if websocket::wants_upgrade(&request) {
         return json::socket::upgrade(None, exchange, request).await;
     }
-    let similar = most_similar(paths.iter().copied(), request.uri().path());
+    let path = request.uri().path();
+    let renewal = path.split('/').any(spelling::means_renewal).then_some("/v3/lease/keepalive");
+    let similar = renewal.or_else(|| spelling::most_similar(paths.iter().copied(), path));
     refuse(&exchange, ApiError::NoSuchPath(similar.map(|path| format!(": did you mean {path}?")).unwrap_or_default()))
 }
 

@@ -100,6 +100,9 @@ async fn a_wrong_guess_names_the_right_call() {
         ("GET", "/lock/job?keep-alive", 400, "POST /kv/KEY?renew"),
         ("PUT", "/kv/job?refresh=true", 400, "POST /kv/KEY?renew"),
         ("POST", "/kv/job?renew", 404, "PUT /lock/NAME"),
+        ("POST", "/v3/lease/renew", 404, "/v3/lease/keepalive?"),
+        ("POST", "/v3/lock/refresh", 404, "/v3/lease/keepalive?"),
+        ("POST", "/v3/lease/revok", 404, "/v3/lease/revoke?"),
         ("GET", "/v2/keys/a?wait=true", 404, "/kv/KEY"),
         ("PUT", "/v2/keys", 404, "/kv/KEY"),
     ] {
@@ -107,5 +110,18 @@ async fn a_wrong_guess_names_the_right_call() {
         assert!(response.status == status && response.body.contains(advice), "{method} {path}: {response:?}");
     }
     assert_eq!(request("POST", &format!("/kv/{}?renew", lock["key"].as_str().unwrap())).await.status, 200);
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_holder_that_acquires_its_lock_again_learns_how_to_renew_it() {
+    let member = Member::start().await;
+    let client = &mut member.connect().await;
+    assert_eq!(client.request("PUT", "/lock/job?ttl=600", "", "me").await.status, 200);
+    for (holder, has_advice) in [("me", true), ("you", false)] {
+        let refused = client.request("PUT", "/lock/job?ttl=600", "", holder).await;
+        assert_eq!((refused.status, &refused.body[..]), (423, "me"));
+        assert_eq!(refused.head.contains("/kv/KEY?renew"), has_advice, "{}", refused.head);
+    }
     member.stop().await;
 }
