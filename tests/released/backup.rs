@@ -1,5 +1,7 @@
 //! Reads the continuous backups and the exports that releases have written.
 
+use std::{fs, os::unix::fs::MetadataExt as _, time::UNIX_EPOCH};
+
 use serde_json::{Value, json};
 
 use crate::{
@@ -49,8 +51,28 @@ fn restore(store: &Store) {
     store.check();
 }
 
+/// Makes the markers name the unpacked data dir as their writer. It would otherwise count as a copy, which begins a
+/// timeline of its own. Releases before feature level 8 have no markers.
+fn adopt_markers(store: &Store) {
+    let Ok(markers) = fs::read_dir(store.path("bucket/markers")) else { return };
+    let dir = store.path("uploader").metadata().unwrap();
+    let created = dir.created().map_or(0, |time| time.duration_since(UNIX_EPOCH).unwrap().as_nanos() as u64);
+    let (field, sum) = (
+        |identity: u64| format!(r#""data_dir":{identity}"#),
+        |text: &str| format!("-{}.", crc32c::crc32c(text.as_bytes())),
+    );
+    for path in Vec::from_iter(markers.map(|entry| entry.unwrap().path())) {
+        let old = fs::read_to_string(&path).unwrap();
+        let new = old.replace(&field(parse(&old)["data_dir"].as_u64().unwrap()), &field(dir.ino() ^ created));
+        let name = path.file_name().unwrap().to_str().unwrap().replace(&sum(&old), &sum(&new));
+        fs::remove_file(&path).unwrap();
+        fs::write(path.with_file_name(name), new).unwrap();
+    }
+}
+
 /// Starts the member that wrote the backup, which must append to the timeline of the release.
 fn continue_upload(store: &Store) {
+    adopt_markers(store);
     let mut member = store.start_member("uploader", &texts(&store.expected["uploader"]));
     let written = member.write();
     wait_until("the upload of the write", WAIT_MAX, || {
