@@ -301,19 +301,56 @@ pub enum ApiError {
     Internal(String),
 }
 
-// The released `ApiError` can get no variant, so these texts select the code after which clients try again.
-const NO_ISSUER_KEYS: &str = "etcdserver: the keys of the token's issuer are unavailable";
-const TOKEN_ENDED: &str = "etcdserver: the token has expired or lost a permission, resume with a current one";
+/// A reason for a refusal that travels as text, because the released [`ApiError`] and the messages between members have
+/// no field for it. Programs of other releases decide by these texts, so they must never change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reason {
+    NoIssuerKeys,
+    TokenEnded,
+    /// The watches of all streams have reached their limit. The text continues with the limit.
+    WatchesFull,
+    /// A write exceeds the rate of a quota. The text follows the prefix and the limit.
+    RateExceeded,
+    MemberRemoved,
+    /// The receiver runs a release that lacks the call.
+    UnknownMethod,
+}
+
+/// The end of each refusal by the quota of a prefix.
+pub(crate) const QUOTA_ADVICE: &str = ", or raise the limit with revgate quota set";
+
+impl Reason {
+    pub(crate) const fn text(self) -> &'static str {
+        match self {
+            Reason::NoIssuerKeys => "etcdserver: the keys of the token's issuer are unavailable",
+            Reason::TokenEnded => "etcdserver: the token has expired or lost a permission, resume with a current one",
+            Reason::WatchesFull => "etcdserver: too many watches on this member",
+            Reason::RateExceeded => "write less often",
+            Reason::MemberRemoved => "this member was removed from the cluster: start it with --rejoin to add it again",
+            Reason::UnknownMethod => "etcdserver: unknown method",
+        }
+    }
+
+    /// Returns true if a message gives this reason. Only its start or its end counts, because the rest can name a key.
+    pub(crate) fn is_in(self, message: &str) -> bool {
+        match self {
+            Reason::NoIssuerKeys | Reason::TokenEnded | Reason::UnknownMethod => message == self.text(),
+            Reason::WatchesFull => message.starts_with(self.text()),
+            Reason::RateExceeded => message.trim_end_matches(QUOTA_ADVICE).ends_with(self.text()),
+            Reason::MemberRemoved => message.ends_with(self.text()),
+        }
+    }
+}
 
 impl ApiError {
     /// Returns the error of a member that cannot verify OIDC tokens yet.
     pub(crate) fn no_issuer_keys() -> ApiError {
-        ApiError::WatchRefused(NO_ISSUER_KEYS.into())
+        ApiError::WatchRefused(Reason::NoIssuerKeys.text().into())
     }
 
     /// Returns the error that ends a stream with its OIDC token.
     pub(crate) fn token_ended() -> ApiError {
-        ApiError::WatchRefused(TOKEN_ENDED.into())
+        ApiError::WatchRefused(Reason::TokenEnded.text().into())
     }
 
     /// Returns true if a write that failed with this error has changed nothing. After any other error, the outcome is
@@ -406,7 +443,7 @@ impl ApiError {
             | ApiError::RoleNotGranted
             | ApiError::PermissionNotGranted
             | ApiError::AuthNotEnabled => Code::FailedPrecondition,
-            ApiError::WatchRefused(text) if text == NO_ISSUER_KEYS || text == TOKEN_ENDED => Code::Unavailable,
+            ApiError::WatchRefused(text) if Reason::NoIssuerKeys.is_in(text) || Reason::TokenEnded.is_in(text) => Code::Unavailable,
             ApiError::PermissionDenied | ApiError::WatchRefused(_) => Code::PermissionDenied,
             ApiError::InvalidAuthToken => Code::Unauthenticated,
             ApiError::NoLeader
@@ -423,6 +460,35 @@ impl ApiError {
             ApiError::MethodNotAllowed | ApiError::Unimplemented(_) => Code::Unimplemented,
             ApiError::Canceled => Code::Canceled,
             ApiError::Internal(_) => Code::Internal,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Reason::*, *};
+
+    #[test]
+    fn the_texts_of_earlier_releases_keep_their_reasons() {
+        let quota = "etcdserver: mvcc: database space exceeded for";
+        let advice = "or raise the limit with revgate quota set";
+        let removed = "this member was removed from the cluster: start it with --rejoin to add it again";
+        let cases: [(&str, &[Reason]); 8] = [
+            ("etcdserver: the keys of the token's issuer are unavailable", &[NoIssuerKeys]),
+            ("etcdserver: the token has expired or lost a permission, resume with a current one", &[TokenEnded]),
+            ("etcdserver: too many watches on this member: together they may take 256 MiB", &[WatchesFull]),
+            (
+                &format!("{quota} 'a/': its quota allows 5 writes per second: write less often, {advice}"),
+                &[RateExceeded],
+            ),
+            (&format!("{quota} 'per second: write less often': its quota allows 1 key: delete keys, {advice}"), &[]),
+            (&ApiError::MembershipRefused(removed.into()).to_string(), &[MemberRemoved]),
+            (&ApiError::UnknownMethod.to_string(), &[UnknownMethod]),
+            ("etcdserver: too many watches on this stream", &[]),
+        ];
+        for (text, expected) in cases {
+            let all = [NoIssuerKeys, TokenEnded, WatchesFull, RateExceeded, MemberRemoved, UnknownMethod];
+            assert_eq!(Vec::from_iter(all.into_iter().filter(|reason| reason.is_in(text))), expected, "{text}");
         }
     }
 }

@@ -8,7 +8,7 @@ use super::{handle::Consensus, network::transport::PeerCall, read_index::wait_un
 use crate::{mvcc::LogPosition, proto::peerpb as pb, wal::EntryReader};
 
 /// Returns true if no log can contain both positions.
-fn contradicts(applied: LogPosition, other: pb::Position) -> bool {
+pub(crate) fn contradicts(applied: LogPosition, other: pb::Position) -> bool {
     (other.index <= applied.index && other.term > applied.term)
         || (other.index >= applied.index && other.term < applied.term)
 }
@@ -23,6 +23,17 @@ impl Consensus {
     pub(crate) fn is_condemned(&self) -> bool {
         let status = &self.inner.member.status;
         status.is_condemned() || (status.has_stopped() && self.inner.store.faults().damage().is_some())
+    }
+
+    /// Returns true if the member has stopped because a leader lacks entries that it has applied. Its files are intact.
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.inner.member.status.has_diverged.load(Ordering::Acquire)
+    }
+
+    /// Returns the first applied entry from this index on whose term is in memory, or else the last applied entry.
+    pub(crate) fn applied_near(&self, index: u64) -> LogPosition {
+        let applied = self.inner.member.status.applied_position();
+        self.inner.member.log.position_from(index).filter(|found| found.index < applied.index).unwrap_or(applied)
     }
 
     /// Returns true after a fatal failure. Takes no lock.
@@ -48,7 +59,7 @@ impl Consensus {
             applied.index, applied.term
         );
         self.inner.store.faults().set_difference(Some(reason.clone()));
-        status.condemn(reason);
+        status.diverge(reason);
         false
     }
 

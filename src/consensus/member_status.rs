@@ -52,6 +52,7 @@ pub(super) struct MemberStatus {
     overdue: AtomicU64,
     is_retiring: AtomicBool,
     is_condemned: AtomicBool,
+    pub(super) has_diverged: AtomicBool,
     /// True while committed entries or applied changes wait without progress.
     pub(super) is_apply_stuck: AtomicBool,
     /// Set when the disk fails to read entries for a follower.
@@ -272,6 +273,12 @@ impl MemberStatus {
     pub(super) fn condemn(&self, reason: String) {
         self.is_condemned.store(true, Ordering::Release);
         self.fail(reason);
+    }
+
+    /// Records that the log of a leader lacks entries that this member has applied.
+    pub(super) fn diverge(&self, reason: String) {
+        self.has_diverged.store(true, Ordering::Release);
+        self.condemn(reason);
     }
 
     pub(super) fn is_condemned(&self) -> bool {

@@ -24,7 +24,6 @@ mod state_machine;
 mod tests;
 mod types;
 
-pub(crate) use self::network::transport::{CONTROL_BYTES_MAX, HintedResponse};
 pub use self::{
     error::ConsensusError,
     handle::{Consensus, Status},
@@ -37,4 +36,8 @@ pub use self::{
     proposer::ProposalCost,
     raft_thread::{ConsensusOptions, Identity},
     types::restored_voters,
+};
+pub(crate) use self::{
+    integrity::contradicts,
+    network::transport::{CONTROL_BYTES_MAX, HintedResponse},
 };

@@ -3,8 +3,8 @@
 use super::Core;
 use crate::{
     mvcc::{
-        CompactionProgress, Faults, Footprint, LogPosition, OpenReads, Position, RangeQuery, ReclaimStatus, Spans,
-        StampReader, Store,
+        CompactionProgress, Faults, Footprint, KeyRange, LogPosition, OpenReads, Position, RangeQuery, ReclaimStatus,
+        Spans, StampReader, Store,
     },
     usage::Activity,
 };
@@ -42,9 +42,11 @@ impl<'a> Figures<'a> {
         compaction() -> Option<CompactionProgress>;
         reclaim() -> Option<ReclaimStatus>;
         scanned_keys_max(query: &RangeQuery) -> u64;
+        known_and_live_keys(range: &KeyRange) -> (u64, u64);
         was_created(key: &[u8], revision: i64) -> bool;
         stamps() -> StampReader<'a>;
         spans() -> Spans;
+        file_absence() -> Option<String>;
         faults() -> &'a Faults;
         activity() -> Activity;
         take_activity() -> Activity;

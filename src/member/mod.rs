@@ -175,6 +175,10 @@ impl Core {
         self.state.auth.is_enabled()
     }
 
+    pub(crate) fn user_and_role_names(&self) -> impl Iterator<Item = String> {
+        self.state.auth.user_names().into_iter().chain(self.state.auth.role_names())
+    }
+
     /// Returns true if a report for this observer must omit the names of keys and users.
     pub(crate) fn hides_names_from(&self, caller: &Caller) -> bool {
         self.has_authentication() && self.require_admin(caller).is_err()

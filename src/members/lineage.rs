@@ -51,6 +51,7 @@ pub(super) struct Pasts {
     pub(super) opened_index: u64,
     /// Members that have refused the last call because of the lineage.
     others: Vec<u64>,
+    has_diverged: bool,
 }
 
 impl Members {
@@ -58,6 +59,22 @@ impl Members {
         let is_set = self.allows(Feature::Lineage);
         let pasts = self.pasts.read();
         if is_set { pasts.stored } else { Lineage { id: 0, index: pasts.opened_index } }
+    }
+
+    /// Returns the lineage for calls between members. After a divergence it contradicts that of every other member, so
+    /// that no leader overwrites the data.
+    pub(crate) fn peer_lineage(&self) -> Lineage {
+        let own = self.lineage();
+        if self.has_diverged() { Lineage { id: own.id ^ self.local_id, index: 0 } } else { own }
+    }
+
+    /// Returns true if a leader lacked entries that this member has applied.
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.pasts.read().has_diverged
+    }
+
+    pub(crate) fn set_diverged(&self, has_diverged: bool) {
+        self.pasts.write().has_diverged = has_diverged;
     }
 
     /// Sets the lineage. Returns the write that stores it.

@@ -8,6 +8,7 @@
 pub(crate) mod backup;
 mod command_batch;
 pub(crate) mod entry_time;
+pub(crate) mod past;
 pub(crate) mod profile;
 mod secrets;
 pub(crate) mod wire;

@@ -24,7 +24,7 @@ use crate::{
     config::{Config, FirstStart, Settings},
     consensus::{ConsensusError, Identity, PeerCall},
     disk::{self, Disk, OpenMode},
-    features::repair::REMOVED_REFUSAL,
+    error::Reason,
     members::{Member, Members},
     mvcc::LogPosition,
     proto::peerpb::{
@@ -142,9 +142,7 @@ impl Discovery<'_> {
         loop {
             let error = match self.ask(&member).await? {
                 Ok(outcome) => return Ok(outcome),
-                Err(error) if error.contains(REMOVED_REFUSAL) => {
-                    return Err(ServerError::Removed { id: self.local_id });
-                }
+                Err(error) if Reason::MemberRemoved.is_in(&error) => return Err(self.not_listed()),
                 Err(error) => error,
             };
             if Instant::now() >= report_at {
@@ -157,6 +155,19 @@ impl Discovery<'_> {
             }
             sleep(RETRY_INTERVAL).await;
         }
+    }
+
+    fn not_listed(&self) -> ServerError {
+        if self.config.repairing_from.is_some() {
+            return ServerError::Removed { id: self.local_id };
+        }
+        let Config { name, initial_cluster, data_dir, .. } = &**self.config;
+        let urls = initial_cluster.get(name).map(|urls| urls.join(",")).unwrap_or_default();
+        let reason = format!(
+            "the cluster does not list this member, and may have removed it: to add it, run `etcdctl member add {name} \
+             --peer-urls {urls}` on a running member, and start this one again"
+        );
+        ServerError::FirstStart { data_dir: data_dir.clone(), reasons: vec![reason] }
     }
 
     /// Makes one attempt. The inner error is temporary.
@@ -179,7 +190,11 @@ impl Discovery<'_> {
             Err(error) if self.mode == FirstStart::Create => Ok(Err(error)),
             Ok(_) => Ok(self.join(member).await),
             Err(first) => Ok(self.join(member).await.map_err(|error| {
-                if error == first { error } else { format!("cannot join: {error}; cannot create a cluster: {first}") }
+                if error == first || Reason::MemberRemoved.is_in(&error) {
+                    error
+                } else {
+                    format!("cannot join: {error}; cannot create a cluster: {first}")
+                }
             })),
         }
     }
@@ -188,12 +203,15 @@ impl Discovery<'_> {
         let Config { name, initial_cluster, initial_cluster_token, .. } = &**self.config;
         let peer_urls = initial_cluster.get(name).cloned().unwrap_or_default();
         let listed_urls = initial_cluster.values().flatten().cloned().collect();
+        // Tools for etcd remove a member and empty its directory, while its supervisor still restarts it.
+        let stays_removed = self.config.is_named_etcd && !self.config.peers.rejoin;
+        let cluster_id = self.config.repairing_from.or(stays_removed.then_some(0));
         let request = JoinRequest {
             listed_urls,
             name: name.clone(),
             peer_urls,
             cluster_token: initial_cluster_token.clone(),
-            repair: self.config.repairing_from.map(|cluster_id| Repair { cluster_id, may_rejoin: false }),
+            repair: cluster_id.map(|cluster_id| Repair { cluster_id, may_rejoin: false }),
             incarnation: self.incarnation,
         };
         match self.call(self.peers.join(via.id, request)).await? {

@@ -27,7 +27,12 @@ use crate::{
     config::{Config, QUOTA_DEFAULT_BYTES, Settings},
     consensus::{Consensus, ConsensusError, ConsensusOptions, Identity},
     disk::Disk,
-    features::{backup::BackupThreads, follow::Link, upgrade::saved_run_time},
+    features::{
+        backup::BackupThreads,
+        follow::Link,
+        repair::{Past, RepairSite as _},
+        upgrade::saved_run_time,
+    },
     input::text,
     lease::Lessor,
     member::Core,
@@ -58,6 +63,7 @@ pub(super) struct Engine {
     late_answer: AbortOnDropHandle<()>,
     announcing: AbortOnDropHandle<()>,
     _key_fetches: Option<AbortOnDropHandle<()>>,
+    removal_search: Option<AbortOnDropHandle<()>>,
     tasks: BackgroundTasks,
     monitor: Monitor,
     backup: BackupThreads,
@@ -89,7 +95,25 @@ impl Engine {
         // Only a crash leaves this file.
         drop(std::fs::remove_file(download_path));
         state.store.faults().set_difference(site.memory.lock().difference.clone());
-        let peers = PeerPort::connect(host, &data_dir.wal_dir(), &mut state, config, metrics).await?;
+        site.memory.lock().closed = None;
+        if config.peers.force_new_cluster {
+            let path = config.data_dir.clone();
+            site.end_divergence().map_err(|source| ServerError::DataDir { path, action: "write to", source })?;
+        } else if let Some(reason) = site.divergence() {
+            state.members.set_diverged(true);
+            state.store.faults().set_difference(Some(reason));
+        }
+        let (store, wal_dir) = (state.store.clone(), data_dir.wal_dir());
+        let peers = tokio::select! {
+            // A first start can wait for long, and must not write among the files of a volume that arrives meanwhile.
+            biased;
+            absence = peers::displaced(&store) => {
+                tracing::warn!(absence, "other files have appeared in the data dir, starting with them");
+                site.plan_restart();
+                Err(ServerError::Worker(absence))
+            }
+            peers = PeerPort::connect(host, &wal_dir, &mut state, config, metrics) => peers,
+        }?;
         let parts = RaftParts {
             transport: peers.server.transport(),
             options: consensus_options(config, &state, &data_dir),
@@ -103,6 +127,7 @@ impl Engine {
         let upgrade = Arc::clone(&services.features.upgrade);
         *upgrade.earlier.lock() = run_time;
         services.features.repair.site.get_or_init(|| site.clone());
+        services.features.repair.transport.get_or_init(|| peers.server.past_transport());
         let comparison = services.features.repair.compare_at_start();
         peers.server.serve(services.peer.clone());
         let tasks = BackgroundTasks::start(config, &services);
@@ -123,6 +148,9 @@ impl Engine {
         });
         let mut engine = Engine {
             _key_fetches: key_fetches,
+            removal_search: config.peers.rejoin.then(|| {
+                AbortOnDropHandle::new(tokio::spawn(peers::find_removal(services.clone(), Config::clone(config))))
+            }),
             site: Arc::clone(site),
             peers,
             late_answer: AbortOnDropHandle::new(tokio::spawn(await_late_answer(
@@ -172,9 +200,10 @@ impl Engine {
         }
     }
 
-    /// Returns true if the files are condemned, and other members have the data.
+    /// Returns true if the files are condemned, and other members or other files have the data.
     pub(super) fn can_repair(&self) -> bool {
-        self.consensus.is_condemned() && self.services.core.has_other_voters()
+        self.consensus.is_condemned()
+            && (self.services.core.has_other_voters() || self.site.memory.lock().is_restart_planned)
     }
 
     /// Waits until this member is removed from its cluster.
@@ -188,8 +217,14 @@ impl Engine {
 
     /// Closes all layers after a failure, without a further commit.
     pub(super) async fn abandon(self, threads: impl Sized) {
-        drop((self.announcing, self.late_answer, self.tasks, threads));
+        drop((self.announcing, self.late_answer, self.removal_search, self.tasks, threads));
         drop(self.consensus.shutdown().await);
+        let (past, is_present) = (Past::of(&self.services.core), self.state.store.file_absence().is_none());
+        self.site.memory.lock().closed = Some(Past { last: past.last.filter(|_| is_present), ..past });
+        if self.consensus.has_diverged() && is_present {
+            self.site.set_divergence(self.consensus.failed().await);
+            self.site.plan_restart();
+        }
         self.site.memory.lock().difference = self.state.store.faults().difference();
         self.site.memory.lock().log_end = self.consensus.log_end();
         self.site.memory.lock().log = Some(self.consensus.stored_log().0);
@@ -207,7 +242,7 @@ impl Engine {
 
     /// Closes all layers in order. Dropping `threads` must stop the threads that have served clients.
     pub(super) async fn stop(self, threads: impl Sized) -> Result<(), ServerError> {
-        drop((self.announcing, self.late_answer));
+        drop((self.announcing, self.late_answer, self.removal_search));
         // The worker threads must run until the keys of clients that waited for a lock or an election are deleted.
         self.tasks.stop().await;
         drop(threads);

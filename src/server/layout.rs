@@ -17,6 +17,10 @@ pub(super) const ROSTER_FILE: &str = "members.json";
 pub(super) const REPAIRS_FILE: &str = "repairs.json";
 /// Description of the damage, relative to a directory that a repair has set aside.
 pub(super) const DAMAGE_FILE: &str = "damage.txt";
+/// An empty file beside [`DAMAGE_FILE`]: the cluster had every write of these files.
+pub(super) const DISPENSABLE_FILE: &str = "dispensable";
+/// Description of the applied entries that a leader lacked, relative to [`MEMBER_DIR`].
+pub(super) const DIVERGENCE_FILE: &str = "divergence.json";
 /// Directory of the data file, relative to [`MEMBER_DIR`].
 pub(super) const SNAP_DIR: &str = "snap";
 /// The data file, relative to [`MEMBER_DIR`].

@@ -15,8 +15,9 @@ use super::{
     layout::{DB_FILE, MEMBER_DIR, ROSTER_FILE},
     repair::{
         kept, plan,
-        request::{Closed, Outcome},
+        request::{Cause, Closed, Outcome},
         site::{Memory, Site},
+        stored,
     },
     roster::Roster,
 };
@@ -25,11 +26,14 @@ use crate::{
     config::{FirstStart, Settings},
     features::repair::ERROR_TIME_MAX,
     metrics::Metrics,
+    mvcc::LogPosition,
     proto::profile::WAITING_MODE,
 };
 
 /// Pause between two starts while the files are missing or unreadable.
 const ERROR_PAUSE: Duration = Duration::from_millis(500);
+/// Interval between the log messages about two stores between which an operator must choose.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Decides what precedes each attempt to start the engine.
 #[derive(Debug)]
@@ -69,14 +73,52 @@ impl Lifecycle {
     /// Waits until an attempt is due.
     pub(super) async fn prepare(&mut self) -> Result<(), ServerError> {
         let is_restart_planned = mem::take(&mut self.site.memory.lock().is_restart_planned);
+        self.switch_to_arrived_files().await?;
         if let Some(closed) = self.closed.take().filter(|_| !is_restart_planned) {
             self.reopen_or_replace(closed).await?;
+            self.switch_to_arrived_files().await?;
         }
         self.used = plan::resume(&self.site)?.unwrap_or_else(|| self.site.config.clone());
         if self.is_rejoining && self.used.peers.first_start == FirstStart::Create {
             self.used.peers.first_start = FirstStart::Join;
         }
         self.await_data_file().await;
+        Ok(())
+    }
+
+    /// Begins anew if another store has taken the place of the closed one, as when a volume is mounted late. Waits
+    /// while that would hide writes that only the closed store has.
+    async fn switch_to_arrived_files(&mut self) -> Result<(), ServerError> {
+        let site = Arc::clone(&self.site);
+        let Some(own) = site.memory.lock().closed.clone() else { return Ok(()) };
+        let Some(arrived) = stored::other_than(&site, &own) else { return Ok(()) };
+        let (dir, closed) = (site.config.data_dir.display(), self.closed.take());
+        if own.is_unused || !own.lineage.contradicts(arrived.lineage) {
+            tracing::warn!(%dir, "other files have appeared in the data dir, starting with them");
+            *self = Lifecycle::new(Arc::clone(&site.host), site.config.clone());
+            return Ok(());
+        }
+        let conflict = format!(
+            "this member stays out: its store has {}, but {dir} now holds another store with {}. To use that one, \
+             restart the member. To keep the former one, unmount the volume. See docs/damage.md#late-volumes.",
+            own.contents,
+            stored::contents(&site)
+        );
+        let closed = closed.filter(|closed| closed.roster.has_other_voters());
+        let server = closed.as_ref().map(|closed| closed.open_port(&site)).transpose()?;
+        server.iter().zip(&closed).for_each(|(server, closed)| server.set_profile(closed.profile(&site, &conflict)));
+        let mut report_at = Instant::now();
+        // The files may be unreadable for a moment, so only the return of the own ones ends the wait.
+        while stored::past(&site).is_none() || stored::other_than(&site, &own).is_some() {
+            if Instant::now() >= report_at {
+                tracing::error!("{conflict}");
+                report_at = Instant::now() + REPORT_INTERVAL;
+            }
+            sleep(ERROR_PAUSE).await;
+        }
+        if let Some(server) = server {
+            server.close().await;
+        }
         Ok(())
     }
 
@@ -103,7 +145,7 @@ impl Lifecycle {
         if !config.integrity.repairs {
             return Err(ServerError::NeedsRepair { damage: closed.damage });
         }
-        if closed.may_be_intact {
+        if closed.cause == Cause::Absence {
             if self.failing_since.is_none() {
                 tracing::warn!(error = closed.damage, "cannot verify a file, will look again");
             }
@@ -115,11 +157,11 @@ impl Lifecycle {
                 tracing::error!(what = closed.damage, "found damage");
             }
         }
-        if self.site.memory.lock().reported_at.is_none() {
+        if self.site.memory.lock().reported_at.is_none() && closed.cause != Cause::Removed {
             tracing::info!(from = "failed", to = WAITING_MODE, cause = closed.damage, "member changed its mode");
         }
         match closed.request(&self.site, self.patience.next_pause().max(self.attempt_time)).await? {
-            Outcome::Replaced => self.forget_files(),
+            Outcome::Replaced { .. } => self.forget_files(),
             Outcome::Removed => self.rejoin(id)?,
             Outcome::LookAgain => tracing::debug!("opening the files again"),
         }
@@ -149,8 +191,9 @@ impl Lifecycle {
                 (self.was_member, self.failing_since, self.site.memory.lock().reported_at) = (true, None, None);
                 return Ok(Some(engine));
             }
+            (Err(_), _) if self.site.memory.lock().is_restart_planned => {}
             (Err(ServerError::Removed { .. }), Some(damage)) => self.fail(ServerError::NeedsRepair { damage })?,
-            (Err(ServerError::Removed { id }), None) => self.rejoin(id)?,
+            (Err(ServerError::Removed { id }), None) => self.handle_removal(id)?,
             (Err(ServerError::NoSnapshot { id }), _) => self.start_over(id)?,
             (Err(error), _) => self.fail(error)?,
         }
@@ -161,11 +204,23 @@ impl Lifecycle {
     fn fail(&mut self, error: ServerError) -> Result<(), ServerError> {
         let Some(damage) = error.damage().filter(|_| !self.used.peers.force_new_cluster) else { return Err(error) };
         let Some(roster) = self.roster().filter(Roster::has_other_voters) else { return Err(error) };
-        let may_be_intact = error.may_pass();
-        if !may_be_intact && !matches!(error, ServerError::NeedsRepair { .. }) {
+        let cause = if error.may_pass() { Cause::Absence } else { Cause::Damage };
+        if cause == Cause::Damage && !matches!(error, ServerError::NeedsRepair { .. }) {
             tracing::error!(what = damage, "found damage");
         }
-        self.closed = Some(Closed { roster, damage, may_be_intact });
+        self.closed = Some(Closed { roster, damage, cause });
+        Ok(())
+    }
+
+    /// Prepares to ask the cluster if it still lists this member, with the id of a start without these files.
+    fn handle_removal(&mut self, id: u64) -> Result<(), ServerError> {
+        let config = &self.used;
+        let may_ask = config.integrity.repairs && config.repairing_from.is_none();
+        let is_own =
+            |roster: &Roster| roster.local_id == id && roster.has_other_voters() && !roster.has_other_urls(config);
+        let Some(roster) = self.roster().filter(|roster| may_ask && is_own(roster)) else { return self.rejoin(id) };
+        let damage = "the cluster has given this member a new id while these files were away".into();
+        self.closed = Some(Closed { roster, damage, cause: Cause::Removed });
         Ok(())
     }
 
@@ -202,10 +257,14 @@ impl Lifecycle {
     fn start_over(&self, id: u64) -> Result<(), ServerError> {
         let (disk, config, reason) = (self.site.disk(), &self.site.config, ServerError::NoSnapshot { id }.to_string());
         tracing::warn!("{reason}, asking the other members again");
+        // A volume may have arrived in the meantime.
+        if stored::past(&self.site).is_none_or(|found| found.applied != LogPosition::default()) {
+            return Ok(());
+        }
         let _lock = data_dir::lock_existing(disk, &config.data_dir)?;
         let failed = |source| ServerError::DataDir { path: config.data_dir.clone(), action: "empty", source };
         let path = config.data_dir.join(kept::new_name(disk, &config.data_dir, id).map_err(failed)?);
-        kept::set_aside(disk, config, &path, &reason).map_err(failed)?;
+        kept::set_aside(disk, config, &path, &reason, true).map_err(failed)?;
         kept::delete(config, &path);
         Ok(())
     }
@@ -218,7 +277,7 @@ impl Lifecycle {
         engine.abandon(threads).await;
         let roster =
             Roster::of(&members).or_else(|| self.roster()).ok_or(ServerError::Removed { id: members.local_id() })?;
-        self.closed = Some(Closed { roster, damage, may_be_intact: false });
+        self.closed = Some(Closed { roster, damage, cause: Cause::Damage });
         Ok(())
     }
 }

@@ -225,7 +225,8 @@ impl Server {
         async move { consensus.failed().await }
     }
 
-    /// Returns true if the [`failure`](Server::failure) is due to damaged files, and other members have the data.
+    /// Returns true if the [`failure`](Server::failure) is due to damaged files, and other members have the data, or
+    /// if another store has appeared in the data dir.
     pub fn can_repair(&self) -> bool {
         self.engine.can_repair()
     }

@@ -14,11 +14,11 @@ use tokio_util::sync::CancellationToken;
 use super::{
     host::{Host, Priority},
     layout::{MEMBER_DIR, ROSTER_FILE},
-    repair::{kept, site::Site},
+    repair::{kept, site::Site, stored},
     roster::Roster,
 };
 use crate::{
-    features::repair::{PresenceCheck, Scrubber},
+    features::repair::{Past, PresenceCheck, RepairSite as _, Scrubber},
     member::Core,
     service::Services,
 };
@@ -90,7 +90,17 @@ impl FileChecks {
             self.follow_repair();
             sleep(FILE_CHECK_INTERVAL).await;
             presence.step(&self.core).await;
+            self.leave_arrived_files();
             self.free_space();
+        }
+    }
+
+    /// Closes the store at once if another one has taken its place, because new segments would land among those files.
+    fn leave_arrived_files(&self) {
+        if self.core.figures().faults().is_missing() && stored::other_than(&self.site, &Past::of(&self.core)).is_some()
+        {
+            self.site.plan_restart();
+            self.core.consensus.condemn("another store has appeared in the data dir".into());
         }
     }
 
@@ -105,9 +115,8 @@ impl FileChecks {
 
     /// Stores the member list if it has changed. A member that has always been alone needs none.
     fn write_roster(&self, written: &mut Option<Roster>) -> io::Result<()> {
-        let Some(roster) = Roster::of(&self.core.members).filter(|roster| written.as_ref() != Some(roster)) else {
-            return Ok(());
-        };
+        let is_due = |roster: &Roster| written.as_ref() != Some(roster) && self.core.figures().file_absence().is_none();
+        let Some(roster) = Roster::of(&self.core.members).filter(is_due) else { return Ok(()) };
         let (disk, data_dir) = (self.site.disk(), &self.site.config.data_dir);
         let exists = || disk.exists(&data_dir.join(MEMBER_DIR).join(ROSTER_FILE)).unwrap_or(true);
         if roster.members.len() > 1 || exists() {

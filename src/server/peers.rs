@@ -1,6 +1,6 @@
 //! Connects a starting member to its cluster.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, task::Poll, time::Duration};
 
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -12,10 +12,12 @@ use crate::{
     config::{Config, FirstStart, ListenUrl, Settings},
     consensus::{Consensus, ConsensusError},
     error::ApiError,
+    features::repair::Past,
     members::Members,
     metrics::Metrics,
-    mvcc::LogPosition,
-    service::ClusterService,
+    mvcc::{LogPosition, Store},
+    proto::past::PastResponse,
+    service::{ClusterService, Services},
     wal::Wal,
 };
 
@@ -23,6 +25,9 @@ use crate::{
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum time that a member with data waits to catch up before it serves clients, in election timeouts.
 const CATCH_UP_ELECTION_TIMEOUTS: u32 = 3;
+
+/// Interval at which a starting member checks that its data file is still in its place.
+const PRESENCE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Time without a leader after which a member without data begins its first start again, in election timeouts.
 const ORPHAN_ELECTION_TIMEOUTS: u32 = 10;
@@ -152,6 +157,42 @@ pub(super) async fn orphaned(consensus: &Consensus, members: &Members, config: &
         || consensus.has_heard_within(limit)
         || consensus.is_installing_snapshot()
     {
+        sleep(config.election_timeout).await;
+    }
+}
+
+/// Resolves with a description if the data file has lost its name. Each poll looks at the file.
+pub(super) async fn displaced(store: &Store) -> String {
+    let mut interval = tokio::time::interval(PRESENCE_INTERVAL);
+    std::future::poll_fn(|context| {
+        while interval.poll_tick(context).is_ready() {}
+        store.file_absence().map_or(Poll::Pending, Poll::Ready)
+    })
+    .await
+}
+
+/// Looks for a removal that the usual calls cannot report, while a member with `--rejoin` has no leader: its cluster
+/// may have other addresses now, or another past.
+pub(super) async fn find_removal(services: Services, config: Config) {
+    let (core, repair, members) = (&services.core, &services.features.repair, &services.core.members);
+    let (own_urls, listed): (Vec<_>, Vec<_>) =
+        config.initial_cluster.iter().partition(|(name, _)| **name == config.name);
+    let own_urls = own_urls.into_iter().flat_map(|(_, urls)| urls.clone()).chain(members.peer_urls(members.local_id()));
+    let (own_urls, listed) =
+        (Vec::from_iter(own_urls), Vec::from_iter(listed.into_iter().map(|(_, urls)| urls.clone())));
+    let is_unlisted = |other: &PastResponse| !other.peer_urls.iter().any(|url| own_urls.contains(url));
+    loop {
+        if core.consensus.status().leader == 0 && core.has_other_voters() {
+            let own = Past::of(core);
+            let (listed, voters) = tokio::join!(repair.ask(&own, listed.clone()), repair.ask_voters(&own));
+            let has_removed =
+                |other: &PastResponse| other.is_removed && own.has_lineage_of(other) && is_unlisted(other);
+            // One member of another past proves nothing, because it may be the one that is outdated.
+            let without_this = voters.iter().filter(|other| own.contradicts(other) && is_unlisted(other)).count();
+            if listed.iter().chain(&voters).any(has_removed) || without_this > members.voters().len() / 2 {
+                return members.set_local_removed();
+            }
+        }
         sleep(config.election_timeout).await;
     }
 }

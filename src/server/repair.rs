@@ -9,4 +9,5 @@ pub(super) mod plan;
 mod record;
 pub(super) mod request;
 pub(super) mod site;
+pub(super) mod stored;
 mod volumes;

@@ -22,7 +22,7 @@ use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    error::ApiError,
+    error::{ApiError, Reason},
     member::WorkKind,
     mvcc::{KeyRange, StampReader},
     proto::etcdserverpb::{
@@ -349,7 +349,7 @@ impl WatchSession {
 
 /// Returns true if the reason for a refused watch is the limit on all watches of the member.
 pub(crate) fn is_member_full(reason: &str) -> bool {
-    reason == CreateError::MemberFull.to_string()
+    Reason::WatchesFull.is_in(reason)
 }
 
 /// Converts a create request for the hub. As in etcd, an empty key means "\0", so an empty key with the range end "\0"

@@ -24,7 +24,7 @@ use super::{
     rate_clock::RateClock,
     scope::{Scope, name_text},
 };
-use crate::error::ApiError;
+use crate::error::{ApiError, QUOTA_ADVICE, Reason};
 
 /// Maximum number of quotas.
 const QUOTAS_MAX: usize = 10_000;
@@ -33,12 +33,11 @@ const COMPACTION_KEY: &[u8] = b"compact_rev_key";
 /// Kubernetes renews its leases by updating keys with these prefixes.
 const LEASE_PREFIXES: [&[u8]; 2] = [b"/registry/leases/", b"/registry/masterleases/"];
 
-const RATE_ADVICE: &str = "write less often";
-const OPERATOR_ADVICE: &str = ", or raise the limit with revgate quota set";
+const RATE_ADVICE: &str = Reason::RateExceeded.text();
 
 /// Returns true if a rate has refused a write. Members pass this error to each other as text.
 pub(crate) fn exceeds_rate(error: &ApiError) -> bool {
-    matches!(error, ApiError::QuotaExceeded(text) if text.trim_end_matches(OPERATOR_ADVICE).ends_with(RATE_ADVICE))
+    matches!(error, ApiError::QuotaExceeded(text) if Reason::RateExceeded.is_in(text))
 }
 
 /// The change of one key, with its sizes. A key that does not exist has no size.
@@ -141,7 +140,7 @@ impl Violation {
             Limit::BytesPerSecond(bytes) => (format!("{} per second", size(bytes)), RATE_ADVICE),
         };
         let description = format!("'{}': its quota allows {allowed}", self.scope);
-        let text = format!("{description}: {advice}{OPERATOR_ADVICE}");
+        let text = format!("{description}: {advice}{QUOTA_ADVICE}");
         self.rule.violations.fetch_add(1, Ordering::Relaxed);
         let mut unreported = self.rule.unreported.lock();
         *unreported = Some((unreported.as_ref().map_or(0, |(count, _)| *count) + 1, description));

@@ -64,8 +64,8 @@ pub enum CreateError {
     StreamFull,
     /// The watches of all streams would use more than `ALL_WATCHES_BYTES_MAX`.
     #[error(
-        "etcdserver: too many watches on this member: together they may take {} MiB, 1 KiB and the key for each; \
-         cancel watches",
+        "{}: together they may take {} MiB, 1 KiB and the key for each; cancel watches",
+        crate::error::Reason::WatchesFull.text(),
         ALL_WATCHES_BYTES_MAX >> 20
     )]
     MemberFull,

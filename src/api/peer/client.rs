@@ -28,8 +28,12 @@ use super::{
 use crate::{
     client::{Dial, without_status_details},
     consensus::{CONTROL_BYTES_MAX, HintedResponse, PeerCall, PeerError, Transport},
+    features::repair::PastTransport,
     members::{Member, Members},
-    proto::peerpb as pb,
+    proto::{
+        past::{PastRequest, PastResponse},
+        peerpb as pb,
+    },
 };
 
 /// Time limit for the response to a ping, in election timeouts.
@@ -98,6 +102,13 @@ impl PeerTransport {
         let mut request = Request::new(message);
         protocol::identify(request.metadata_mut(), &self.members, to);
         (Grpc::new(MapResponse::new(channel, without_status_details)), request, PathAndQuery::from_static(path))
+    }
+
+    /// Returns a transport whose member 0 is the process at these URLs. That process may have no id, and an open
+    /// connection may lead to its predecessor.
+    fn to_address(&self, peer_urls: Vec<String>) -> PeerTransport {
+        let members = Arc::new(Members::new(0, 0, vec![Member { peer_urls, ..Member::default() }]));
+        PeerTransport::new(members, self.election_timeout, Arc::clone(&self.dial), self.runtime.clone())
     }
 
     /// Makes a call whose result says nothing about this member, because the receiver may belong to a former cluster.
@@ -247,10 +258,7 @@ impl Transport for PeerTransport {
     }
 
     fn claim(&self, peer_urls: Vec<String>) -> PeerCall<Option<u64>> {
-        // The process may have no id, and an open connection may lead to its predecessor.
-        let members = Arc::new(Members::new(0, 0, vec![Member { peer_urls, ..Member::default() }]));
-        let once = PeerTransport::new(members, self.election_timeout, Arc::clone(&self.dial), self.runtime.clone());
-        let call = once.send(0, protocol::CLAIM_PATH, pb::Empty {});
+        let call = self.to_address(peer_urls).send(0, protocol::CLAIM_PATH, pb::Empty {});
         Box::pin(async {
             match call.await? {
                 Err(status) if status.code() == Code::Unimplemented => Ok(None),
@@ -262,6 +270,15 @@ impl Transport for PeerTransport {
     fn reconnect(&self, to: u64) {
         self.links.reset_log(to);
         self.channels.lock().retain(|(id, traffic), _| *id != to || *traffic == Traffic::Control);
+    }
+}
+
+impl PastTransport for PeerTransport {
+    fn past(&self, peer_urls: Vec<String>, request: PastRequest) -> PeerCall<PastResponse> {
+        match self.members.list().iter().find(|member| member.peer_urls == peer_urls) {
+            Some(member) => self.probe(member.id, protocol::PAST_PATH, request),
+            None => self.to_address(peer_urls).probe(0, protocol::PAST_PATH, request),
+        }
     }
 }
 

@@ -33,6 +33,7 @@ use crate::{
     client::Dial,
     config::{Config, TlsPolicy},
     consensus::{PeerCall, Transport},
+    features::repair::PastTransport,
     members::Members,
     metrics::Metrics,
     proto::{
@@ -133,6 +134,10 @@ impl PeerServer {
 
     /// Returns the transport for calls to other members.
     pub fn transport(&self) -> Arc<dyn Transport> {
+        self.transport.clone()
+    }
+
+    pub(crate) fn past_transport(&self) -> Arc<dyn PastTransport> {
         self.transport.clone()
     }
 

@@ -10,6 +10,7 @@ pub(super) const JOIN_PATH: &str = "/peerpb.PeerControl/Join";
 pub(super) const PROFILE_PATH: &str = "/peerpb.PeerControl/Profile";
 pub(super) const CLOCK_PATH: &str = "/peerpb.PeerControl/Clock";
 pub(super) const CLAIM_PATH: &str = "/peerpb.PeerControl/Claim";
+pub(super) const PAST_PATH: &str = "/peerpb.PeerControl/Past";
 pub(super) const LOG_PATH: &str = "/peerpb.PeerLog/Append";
 pub(super) const SNAPSHOT_PATH: &str = "/peerpb.PeerSnapshot/Send";
 
@@ -45,7 +46,7 @@ pub(super) struct Envelope {
 
 impl Envelope {
     pub(super) fn new(members: &Members, to: u64) -> Envelope {
-        let Lineage { id: lineage, index: lineage_index } = members.lineage();
+        let Lineage { id: lineage, index: lineage_index } = members.peer_lineage();
         let (used_level, cluster_id, from) = (members.feature_level(), members.cluster_id(), members.local_id());
         Envelope { used_level, supported_level: FEATURE_LEVEL, cluster_id, from, to, lineage, lineage_index }
     }
@@ -96,7 +97,7 @@ pub(super) fn check_envelope(envelope: Envelope, members: &Members) -> Result<u6
     check_levels(envelope, members)?;
     let Envelope { cluster_id, from, to, lineage: id, lineage_index: index, .. } = envelope;
     // A removal in another past says nothing about the sender, which may have got the same id from a restore.
-    let is_other_past = members.lineage().contradicts(Lineage { id, index });
+    let is_other_past = members.peer_lineage().contradicts(Lineage { id, index });
     let problem = if cluster_id != members.cluster_id() {
         format!(
             "the receiver belongs to cluster {:x}, not {cluster_id:x}: compare --initial-cluster and --initial-cluster-token",

@@ -162,6 +162,7 @@ pub(super) fn router(handlers: &Arc<Handlers>) -> Router {
     let routes = Router::new().route(CONTROL_PATH, post(control)).route(LOG_PATH, post(append));
     let routes = routes.route(protocol::CLAIM_PATH, post(claim)).route("/hooks/{name}", post(hook));
     let routes = routes.route(protocol::PROFILE_PATH, post(profile)).route(protocol::CLOCK_PATH, post(clock));
+    let routes = routes.route(protocol::PAST_PATH, post(past));
     routes.route(JOIN_PATH, post(join)).route(SNAPSHOT_PATH, post(snapshot)).with_state(Arc::clone(handlers))
 }
 
@@ -203,6 +204,19 @@ async fn control(State(handlers): State<Arc<Handlers>>, sender: Sender, request:
 async fn claim(State(handlers): State<Arc<Handlers>>, request: Request) -> impl IntoResponse {
     let claim = *handlers.claim.lock();
     let method = service_fn(move |_: tonic::Request<pb::Empty>| ready(Ok::<_, Status>(tonic::Response::new(claim))));
+    Grpc::new(ProstCodec::default()).max_decoding_message_size(JOIN_BYTES_MAX).unary(method, request).await
+}
+
+/// Checks no ids, because the sender may have another past, or may have been removed.
+async fn past(
+    State(handlers): State<Arc<Handlers>>,
+    Extension(identified): Extension<Identified>,
+    request: Request,
+) -> impl IntoResponse {
+    let method = service_fn(move |request: tonic::Request<_>| {
+        identified.0.notify_one();
+        ready(handlers.service().map(|service| tonic::Response::new(service.past(request.get_ref()))))
+    });
     Grpc::new(ProstCodec::default()).max_decoding_message_size(JOIN_BYTES_MAX).unary(method, request).await
 }
 

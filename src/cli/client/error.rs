@@ -89,6 +89,10 @@ impl ClientError {
         matches!(self, ClientError::Refused { message, .. } if message.contains(text))
     }
 
+    pub(in crate::cli) fn has_reason(&self, reason: crate::error::Reason) -> bool {
+        matches!(self, ClientError::Refused { message, .. } if reason.is_in(message))
+    }
+
     /// Returns true if the member responds, but cannot accept the request at the moment.
     pub(super) fn is_overload(&self) -> bool {
         match self {

@@ -70,6 +70,12 @@ impl EntryCache {
         self.entries.range(self.offset(start)..self.offset(end.max(start)))
     }
 
+    /// Returns the first known position from an index of the log on.
+    pub(super) fn position_from(&self, index: u64) -> Option<LogPosition> {
+        let cached = self.entries.get(self.offset(index.saturating_sub(1))).map(|entry| entry.log_id);
+        self.purged.iter().chain(&cached).map(position_of).find(|position| position.index >= index)
+    }
+
     /// Returns true if the entry with this library index is purged.
     pub(super) fn is_purged(&self, index: u64) -> bool {
         self.purged.is_some_and(|purged| index <= purged.index)

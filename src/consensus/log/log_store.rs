@@ -231,6 +231,11 @@ impl LogStore {
         self.shared.cache.lock().last_log_id().as_ref().map(position_of).unwrap_or_default()
     }
 
+    /// Returns the first position in memory from this index on.
+    pub(in crate::consensus) fn position_from(&self, index: u64) -> Option<LogPosition> {
+        self.shared.cache.lock().position_from(index)
+    }
+
     /// Returns the index of the last durable entry.
     pub(in crate::consensus) fn durable_index(&self) -> u64 {
         self.shared.durable.index()
@@ -553,7 +558,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let last_index = last.map_or(0, |last| position_of(&last).index);
         if last_index < self.shared.status.applied() {
             let reason = format!("the leader lacks the entries after {last_index}, which this member has applied");
-            self.shared.status.condemn(reason.clone());
+            self.shared.status.diverge(reason.clone());
             return Err(io::Error::other(reason));
         }
         {

@@ -46,7 +46,9 @@ impl Repair {
         let keys = damage.and_then(|damage| damage.keys);
         let obstacle = self.obstacle();
         let advice = match keys.as_ref().map(|keys| keys.extent) {
-            _ if is_quarantined && self.core.settings.integrity.repairs => obstacle.as_deref().unwrap_or(AWAIT_REPAIR),
+            _ if is_quarantined && (self.core.settings.integrity.repairs || obstacle.is_some()) => {
+                obstacle.as_deref().unwrap_or(AWAIT_REPAIR)
+            }
             _ if is_quarantined => ALLOW_REPAIR,
             None => AWAIT_SEARCH,
             Some(DamageExtent::Copies) => SAVE_SNAPSHOT,
@@ -63,7 +65,7 @@ impl Repair {
             0 => "verified at the start and at each read; no scrub has ended yet",
             _ => "verified by a scrub and at each read",
         };
-        let codes = ["damaged", "corrupt", "no_intact_majority", "repair", "scrub_", "file_"];
+        let codes = ["damaged", "corrupt", "no_intact_majority", "other_past", "repair", "scrub_", "file_"];
         health.findings.extend(self.unverified().into_iter().chain(self.repeated()));
         health.checks.push(MemberCheck::new("files", &codes, Ok(verified.into())));
         if self.core.has_other_voters() {

@@ -1,16 +1,19 @@
 //! Reacts to damage, and to a state that differs from that of the other members.
 //!
-//! A damaged member refuses keys, but keeps its vote and its files until it knows that a repair can finish.
+//! A damaged member refuses keys, but keeps its vote and its files until it knows that a repair can finish. A
+//! member with another past is not damaged: it stays out until an operator chooses a side.
 
 mod alarm;
 mod comparison;
 mod health;
+mod past;
 mod presence;
 mod scrubber;
 mod source;
 
 use std::{
     fmt::Debug,
+    io,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -22,20 +25,19 @@ use self::comparison::{Verdict, compare};
 pub(crate) use self::{
     alarm::disarm_corrupt_alarms,
     health::DamageReport,
+    past::{Past, PastTransport, describe_choices, describe_contents, describe_past},
     presence::{ERROR_TIME_MAX, PresenceCheck},
     scrubber::Scrubber,
 };
 use crate::{
     member::{Core, spawn_blocking},
-    proto::etcdserverpb::AlarmType,
+    proto::{etcdserverpb::AlarmType, past::PastResponse},
 };
 
 /// Number of repairs in a row after which a member gives up on its disk.
 pub(crate) const REPAIRS_MAX: u32 = 5;
-/// The response of every release to a removed member that asks for its repair.
-pub(crate) const REMOVED_REFUSAL: &str =
-    "this member was removed from the cluster: start it with --rejoin to add it again";
-const OTHER_PAST: &str = "this member and the majority have different pasts, for example after a restore";
+const OTHER_PAST: &str =
+    "this member and the majority have different pasts, for example after a restore or a late volume";
 
 /// Number of consecutive comparisons with a dispute after which a member acts on it. The member that would decide it
 /// may only be slow, or restarting.
@@ -50,16 +52,14 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// The owner of the member's directories, which outlives a repair.
 pub(crate) trait RepairSite: Debug + Send + Sync {
     /// Returns the reason why a repair with a data file of `source_bytes` must not begin now. Waits for the disk.
-    fn check(&self, damage: &str, source_bytes: u64) -> Result<(), String>;
+    /// `is_dispensable` is true if the repair may delete the current files to gain space.
+    fn check(&self, is_dispensable: bool, source_bytes: u64) -> Result<(), String>;
+
+    /// Forgets that a leader lacked entries of this member. Waits for the disk.
+    fn end_divergence(&self) -> io::Result<()>;
 
     /// Makes the next close of the files end in a new start with the same files.
     fn plan_restart(&self);
-}
-
-/// Returns true if files with this damage may hold writes that no other member has. Earlier releases have stored only
-/// the text.
-pub(crate) fn may_be_only_copy(damage: &str) -> bool {
-    damage.contains(OTHER_PAST) || damage.contains("which this member has applied")
 }
 
 /// The checks of this member's data. Cheap to clone.
@@ -67,17 +67,40 @@ pub(crate) fn may_be_only_copy(damage: &str) -> bool {
 pub(crate) struct Repair {
     core: Core,
     pub(crate) site: Arc<OnceLock<Arc<dyn RepairSite>>>,
-    /// The reason why the repair waits, and the time of its last log message.
+    pub(crate) transport: Arc<OnceLock<Arc<dyn PastTransport>>>,
+    /// The reason why the member is not repaired, and the time of its last log message.
     obstacle: Arc<Mutex<Option<(String, Instant)>>>,
 }
 
 impl Repair {
     pub(super) fn new(core: Core) -> Repair {
-        Repair { core, site: Arc::default(), obstacle: Arc::default() }
+        Repair { core, site: Arc::default(), transport: Arc::default(), obstacle: Arc::default() }
     }
 
     fn obstacle(&self) -> Option<String> {
-        self.obstacle.lock().as_ref().map(|(obstacle, _)| format!("the repair waits: {obstacle}"))
+        self.obstacle.lock().as_ref().map(|(obstacle, _)| obstacle.clone())
+    }
+
+    fn set_obstacle(&self, damage: &str, obstacle: String) {
+        let mut known = self.obstacle.lock();
+        let logged_at = known.take().map(|(_, at)| at).filter(|at| at.elapsed() < REPORT_INTERVAL);
+        if logged_at.is_none() {
+            tracing::warn!(damage, "{obstacle}");
+        }
+        *known = Some((obstacle, logged_at.unwrap_or_else(Instant::now)));
+    }
+
+    /// Compares a past with that of the processes at these addresses.
+    pub(crate) async fn ask(&self, own: &Past, addresses: Vec<Vec<String>>) -> Vec<PastResponse> {
+        let Some(transport) = self.transport.get() else { return Vec::new() };
+        own.ask(&**transport, addresses, self.core.settings.election_timeout).await
+    }
+
+    /// Like [`Repair::ask`], for the other voters.
+    pub(crate) async fn ask_voters(&self, own: &Past) -> Vec<PastResponse> {
+        let members = &self.core.members;
+        let others = members.voters().into_iter().filter(|id| *id != members.local_id());
+        self.ask(own, others.map(|id| members.peer_urls(id)).collect()).await
     }
 
     /// Records the result of a comparison. `is_lasting` is true if a dispute must be taken as real.
@@ -100,7 +123,8 @@ impl Repair {
             Verdict::Disputed(_) | Verdict::NoMajority(_) | Verdict::Unknown => return,
         };
         if !faults.is_any() {
-            tracing::error!(what = reason, "found damage");
+            let found = if *verdict == Verdict::OtherPast { "another past" } else { "damage" };
+            tracing::error!(what = reason, "found {found}");
             faults.set_difference(Some(reason.to_owned()));
         }
     }
@@ -109,15 +133,31 @@ impl Repair {
     async fn act(&self, verdict: Verdict) {
         let faults = self.core.figures().faults();
         match verdict {
-            Verdict::OtherPast => self.begin(OTHER_PAST.into()).await,
-            // The kept files must name the first cause if it is a loss of writes.
-            Verdict::Outvoted(reason) => {
-                self.begin(faults.difference().filter(|first| may_be_only_copy(first)).unwrap_or(reason)).await
-            }
+            Verdict::OtherPast if Past::of(&self.core).is_unused => self.begin(OTHER_PAST.into(), true).await,
+            _ if verdict == Verdict::OtherPast || self.core.members.has_diverged() => Box::pin(self.stay_out()).await,
+            Verdict::Outvoted(reason) => self.begin(reason, false).await,
             // A wrong checksum needs no vote.
-            Verdict::Disputed(reason) if faults.damage().is_some() => self.begin(reason).await,
+            Verdict::Disputed(reason) if faults.damage().is_some() => self.begin(reason, false).await,
             _ if faults.is_any() => self.resign().await,
             _ => {}
+        }
+    }
+
+    /// Reports both sides. Ends a divergence if the members that had lost the entries have them again, or are gone.
+    async fn stay_out(&self) {
+        let (own, members) = (Past::of(&self.core), &self.core.members);
+        let others = self.ask_voters(&own).await;
+        let is_shared =
+            others.len() >= members.voters().len() / 2 && others.iter().all(|other| own.is_applied_by(other));
+        match self.site.get().cloned().filter(|_| is_shared && members.has_diverged()) {
+            Some(site) => match spawn_blocking(move || site.end_divergence()).await {
+                Ok(Ok(())) => members.set_diverged(false),
+                Ok(Err(error)) => {
+                    tracing::warn!(%error, "failed to record that a majority has the past of this member")
+                }
+                Err(_) => {}
+            },
+            None => self.set_obstacle(OTHER_PAST, own.describe_conflict(&self.core.settings.name, &others)),
         }
     }
 
@@ -129,31 +169,25 @@ impl Repair {
     }
 
     /// Condemns the files if a repair can finish. Otherwise records why it must wait.
-    async fn begin(&self, damage: String) {
+    async fn begin(&self, damage: String, is_other_past: bool) {
         self.resign().await;
         if !self.core.settings.integrity.repairs {
             return;
         }
         let faults = self.core.figures().faults();
-        match Box::pin(self.check_repair(damage.clone())).await {
+        match Box::pin(self.check_repair(is_other_past)).await {
             Ok(()) if faults.is_any() || faults.lasting_error().is_some() => self.core.consensus.condemn(damage),
             Ok(()) => {}
-            Err(obstacle) => {
-                let mut known = self.obstacle.lock();
-                let logged_at = known.take().map(|(_, at)| at).filter(|at| at.elapsed() < REPORT_INTERVAL);
-                if logged_at.is_none() {
-                    tracing::warn!(damage, "the repair waits: {obstacle}");
-                }
-                *known = Some((obstacle, logged_at.unwrap_or_else(Instant::now)));
-            }
+            Err(obstacle) => self.set_obstacle(&damage, format!("the repair waits: {obstacle}")),
         }
     }
 
-    async fn check_repair(&self, damage: String) -> Result<(), String> {
+    async fn check_repair(&self, is_other_past: bool) -> Result<(), String> {
         // The others answer no call from another past, and have no use for its vote.
-        let source_bytes = if damage == OTHER_PAST { 0 } else { source::find(&self.core).await? };
+        let source_bytes = if is_other_past { 0 } else { source::find(&self.core).await? };
         let Some(site) = self.site.get().cloned() else { return Ok(()) };
-        spawn_blocking(move || site.check(&damage, source_bytes)).await.map_err(|error| error.to_string())?
+        let is_dispensable = self.core.figures().faults().difference().is_none();
+        spawn_blocking(move || site.check(is_dispensable, source_bytes)).await.map_err(|error| error.to_string())?
     }
 
     /// Puts the member into the mode `Comparing`, until the returned future has compared its state with that of the others.
@@ -231,7 +265,7 @@ impl Repair {
             return 0;
         }
         if rounds + 1 >= DISPUTES_MAX {
-            self.begin(error).await;
+            self.begin(error, false).await;
         }
         rounds + 1
     }

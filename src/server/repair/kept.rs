@@ -1,6 +1,6 @@
 //! The files that a member has set aside.
 //!
-//! Only copies with a note of their damage are deleted, because an intact majority had the data when they were made.
+//! A copy is deleted only if another member has proven that it has every write of that copy.
 
 use std::{
     fs, io,
@@ -12,15 +12,16 @@ use super::volumes::{free_bytes, used_bytes};
 use crate::{
     config::Settings,
     disk::{Disk, OpenMode, create_dir_durably},
-    features::repair::may_be_only_copy,
     server::{
-        layout::{self, DAMAGE_FILE, MEMBER_DIR, REMOVED_MEMBER_PREFIX, SNAP_DIR, WAL_DIR},
+        layout::{self, DAMAGE_FILE, DISPENSABLE_FILE, MEMBER_DIR, REMOVED_MEMBER_PREFIX, SNAP_DIR, WAL_DIR},
         wal_link::{self, Link},
     },
 };
 
 /// Number of damaged copies that a member keeps. More could fill its disk.
 const KEPT_COPIES_MAX: usize = 2;
+/// The note of a copy without a proof. Earlier releases keep a copy only if its note has the last five words.
+const ONLY_COPY_NOTE: &str = "These files may hold the only copy of writes which this member has applied.\n";
 
 /// Returns an unused name for the files of the member with this id.
 pub(in crate::server) fn new_name(disk: &dyn Disk, data_dir: &Path, id: u64) -> io::Result<String> {
@@ -55,7 +56,13 @@ pub(in crate::server) fn rename(disk: &dyn Disk, data_dir: &Path, kept: &Path) -
 }
 
 /// Moves all files of the member to `kept`, and notes the reason there. An interrupted move can be repeated.
-pub(in crate::server) fn set_aside(disk: &dyn Disk, config: &Settings, kept: &Path, reason: &str) -> io::Result<()> {
+pub(in crate::server) fn set_aside(
+    disk: &dyn Disk,
+    config: &Settings,
+    kept: &Path,
+    reason: &str,
+    is_dispensable: bool,
+) -> io::Result<()> {
     // The start would move a separate log only if the old data dir still links to it.
     if let Some(wal_dir) = separate_log(config)
         && owns_log(disk, &config.data_dir, wal_dir)?
@@ -63,8 +70,11 @@ pub(in crate::server) fn set_aside(disk: &dyn Disk, config: &Settings, kept: &Pa
         wal_link::set_log_aside(disk, wal_dir, kept)?;
     }
     rename(disk, &config.data_dir, kept)?;
+    if is_dispensable {
+        disk.open(&kept.join(DISPENSABLE_FILE), OpenMode::CreateOrTruncate)?;
+    }
     let note = disk.open(&kept.join(DAMAGE_FILE), OpenMode::CreateOrTruncate)?;
-    note.write_all_at(format!("{reason}\n").as_bytes(), 0)?;
+    note.write_all_at(format!("{reason}\n{}", if is_dispensable { "" } else { ONLY_COPY_NOTE }).as_bytes(), 0)?;
     note.sync_all()?;
     disk.sync_dir(kept)
 }
@@ -80,12 +90,8 @@ pub(in crate::server) fn copies(data_dir: &Path) -> Vec<(SystemTime, PathBuf)> {
 }
 
 /// Returns the copies that the member may delete, newest first.
-pub(super) fn disposable(data_dir: &Path) -> impl DoubleEndedIterator<Item = PathBuf> {
-    let is_disposable = |note: String| note.ends_with('\n') && !may_be_only_copy(&note);
-    copies(data_dir)
-        .into_iter()
-        .map(|(_, dir)| dir)
-        .filter(move |dir| fs::read_to_string(dir.join(DAMAGE_FILE)).is_ok_and(is_disposable))
+pub(super) fn dispensable(data_dir: &Path) -> impl DoubleEndedIterator<Item = PathBuf> {
+    copies(data_dir).into_iter().map(|(_, dir)| dir).filter(|dir| dir.join(DISPENSABLE_FILE).exists())
 }
 
 /// Returns the directory of the separate log of a copy.
@@ -100,7 +106,7 @@ pub(super) fn bytes(dir: &Path) -> u64 {
 
 /// Limits the number of copies, and frees space until files of the size of the `newest` copy fit again.
 pub(super) fn make_room(config: &Settings, newest: &Path) {
-    for dir in disposable(&config.data_dir).filter(|dir| dir != newest).skip(KEPT_COPIES_MAX - 1) {
+    for dir in dispensable(&config.data_dir).filter(|dir| dir != newest).skip(KEPT_COPIES_MAX - 1) {
         delete(config, &dir);
     }
     let dirs = log_of(config, newest).into_iter().chain([newest.to_owned()]);
@@ -110,7 +116,7 @@ pub(super) fn make_room(config: &Settings, newest: &Path) {
 
 /// Deletes the data file and the log of the oldest copy, and keeps its note. Returns false if nothing was deleted.
 pub(in crate::server) fn free_space(config: &Settings) -> bool {
-    disposable(&config.data_dir).rev().any(|copy| {
+    dispensable(&config.data_dir).rev().any(|copy| {
         let dirs = log_of(config, &copy).into_iter().chain([copy.join(WAL_DIR), copy.join(SNAP_DIR)]);
         dirs.filter(|dir| remove_dir(dir)).count() > 0
     })

@@ -5,7 +5,12 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use super::{kept, record::Record, site::Site};
+use super::{
+    kept,
+    record::Record,
+    request::{Cause, Closed},
+    site::Site,
+};
 use crate::{
     config::{FirstStart, Settings},
     disk::create_dir_durably,
@@ -25,6 +30,9 @@ struct Plan {
     damage: String,
     #[serde(default)]
     repairs: Record,
+    /// True if the cluster has every write of the damaged files.
+    #[serde(default)]
+    is_dispensable: bool,
 }
 
 fn failed(site: &Site) -> impl Fn(io::Error) -> ServerError {
@@ -32,10 +40,13 @@ fn failed(site: &Site) -> impl Fn(io::Error) -> ServerError {
 }
 
 /// Stores the plan, after the cluster has replaced this member.
-pub(super) fn store(site: &Site, roster: Roster, damage: String) -> Result<(), ServerError> {
-    let (disk, data_dir) = (site.disk(), &site.config.data_dir);
+pub(super) fn store(site: &Site, closed: Closed, is_dispensable: bool) -> Result<(), ServerError> {
+    let (disk, data_dir, Closed { roster, damage, cause }) = (site.disk(), &site.config.data_dir, closed);
     let kept_as = kept::new_name(disk, data_dir, roster.local_id).map_err(failed(site))?;
-    let plan = Plan { roster, kept_as, damage, repairs: site.record().next(site.host.clock().unix_time()) };
+    // A late volume is no sign of a bad disk.
+    let repairs =
+        if cause == Cause::Removed { site.record() } else { site.record().next(site.host.clock().unix_time()) };
+    let plan = Plan { roster, kept_as, damage, repairs, is_dispensable };
     create_dir_durably(disk, data_dir)
         .and_then(|()| write_json(disk, &data_dir.join(REPAIR_FILE), &plan))
         .map_err(failed(site))
@@ -47,7 +58,7 @@ pub(in crate::server) fn resume(site: &Site) -> Result<Option<Settings>, ServerE
     let Some(plan) = read_json::<Plan>(disk, &data_dir.join(REPAIR_FILE)).map_err(&failed)? else { return Ok(None) };
     let (kept, _lock) = (data_dir.join(&plan.kept_as), data_dir::lock_existing(disk, data_dir)?);
     if !disk.exists(&kept.join(DAMAGE_FILE)).map_err(&failed)? {
-        kept::set_aside(disk, &site.config, &kept, &plan.damage).map_err(&failed)?;
+        kept::set_aside(disk, &site.config, &kept, &plan.damage, plan.is_dispensable).map_err(&failed)?;
     }
     if !disk.exists(&Record::path(data_dir)).map_err(&failed)? {
         kept::make_room(&site.config, &kept);

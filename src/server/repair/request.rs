@@ -8,10 +8,11 @@ use std::{sync::Arc, time::Duration};
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{plan, site::Site};
+use super::{plan, site::Site, stored};
 use crate::{
     api::PeerServer,
-    features::repair::REMOVED_REFUSAL,
+    error::Reason,
+    features::repair::Past,
     members::{Member, Members},
     metrics::Metrics,
     proto::{
@@ -29,14 +30,23 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 pub(in crate::server) struct Closed {
     pub(in crate::server) roster: Roster,
     pub(in crate::server) damage: String,
-    /// True if the files were only missing or unreadable at the last start.
-    pub(in crate::server) may_be_intact: bool,
+    pub(in crate::server) cause: Cause,
+}
+
+/// The reason why a member has closed its files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::server) enum Cause {
+    Damage,
+    /// The files were only missing or unreadable at the last start.
+    Absence,
+    /// The id in the files was removed. The cluster may have given the member a new one while they were away.
+    Removed,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server) enum Outcome {
     /// The cluster has replaced the member, and the plan is stored.
-    Replaced,
+    Replaced { is_dispensable: bool },
     /// An operator has removed the member.
     Removed,
     /// The member should try to start with its files.
@@ -46,32 +56,54 @@ pub(in crate::server) enum Outcome {
 impl Closed {
     /// Repeats the request for about the time `patience`, or for as long as the files are incomplete.
     pub(in crate::server) async fn request(mut self, site: &Site, patience: Duration) -> Result<Outcome, ServerError> {
+        let _lock = data_dir::lock_existing(site.disk(), &site.config.data_dir)?;
+        let server = self.open_port(site)?;
+        let mut outcome = self.repeat(site, &server, patience).await;
+        // `member update` may have changed the URLs while the member was down.
+        if outcome == Outcome::Removed && self.roster.adopt_urls(&site.config) {
+            outcome = self.repeat(site, &server, patience).await;
+        }
+        server.close().await;
+        if let Outcome::Replaced { is_dispensable } = outcome {
+            plan::store(site, self, is_dispensable)?;
+        }
+        Ok(outcome)
+    }
+
+    pub(in crate::server) fn open_port(&self, site: &Site) -> Result<PeerServer, ServerError> {
         let (config, Roster { cluster_id, local_id, members }) = (&site.config, self.roster.clone());
-        let _lock = data_dir::lock_existing(site.disk(), &config.data_dir)?;
         tls::create_for_peers(config)?;
         let server =
             site.host.start_peers(Arc::new(Members::new(cluster_id, local_id, members)), config, &Metrics::new())?;
         site.host.open_peer_port(&server, config)?;
-        let mut outcome = self.repeat(site, &server, patience).await;
-        // `member update` may have changed the URLs while the member was down.
-        if outcome == Outcome::Removed && self.roster.adopt_urls(config) {
-            outcome = self.repeat(site, &server, patience).await;
-        }
-        server.close().await;
-        if outcome == Outcome::Replaced {
-            plan::store(site, self.roster, self.damage)?;
-        }
-        Ok(outcome)
+        Ok(server)
+    }
+
+    /// Returns the past of the files that a repair would set aside.
+    fn past(&self, site: &Site) -> Option<Past> {
+        let closed = site.memory.lock().closed.clone();
+        let is_unused = closed.as_ref().is_some_and(|closed| closed.is_unused);
+        let past = closed.filter(|closed| closed.last.is_some()).or_else(|| {
+            let found = stored::past(site)?;
+            Some(Past { last: stored::last_position(site, found.applied), is_unused, ..found })
+        })?;
+        let member_id = if past.member_id == 0 { self.roster.local_id } else { past.member_id };
+        Some(Past { member_id, contents: String::new(), ..past })
     }
 
     async fn repeat(&self, site: &Site, server: &PeerServer, patience: Duration) -> Outcome {
         let (begun, had_files, claim) = (Instant::now(), site.has_files(), fastrand::u64(1..));
         let limit = if had_files { patience } else { site.config.request_timeout() + site.config.election_timeout };
+        let (may_be_intact, mut past) = (self.cause == Cause::Absence, self.past(site));
         site.memory.lock().refusal.iter().for_each(|(obstacle, _)| server.set_profile(self.profile(site, obstacle)));
         loop {
-            let obstacle = match self.ask(site, server, claim, limit).await {
+            let known = past.clone().or_else(|| site.memory.lock().closed.clone());
+            if known.map_or_else(|| stored::past(site), |known| stored::other_than(site, &known)).is_some() {
+                return Outcome::LookAgain;
+            }
+            let obstacle = match self.ask(site, server, &mut past, (claim, limit)).await {
                 Ok(outcome) => return outcome,
-                Err(obstacle) if had_files && !self.may_be_intact => obstacle,
+                Err(obstacle) if had_files && !may_be_intact => obstacle,
                 Err(obstacle) => format!("bring the files back if you can; otherwise, {obstacle}"),
             };
             server.set_profile(self.profile(site, &obstacle));
@@ -82,7 +114,7 @@ impl Closed {
             sleep(site.config.election_timeout).await;
             let (has_files, is_due) = (site.has_files(), begun.elapsed() >= patience);
             let may_open = if has_files {
-                is_due || self.may_be_intact || !had_files
+                is_due || may_be_intact || !had_files
             } else {
                 is_due && site.has_data_file() && timeout(limit, self.is_log_elsewhere(site, server)).await == Ok(true)
             };
@@ -120,15 +152,44 @@ impl Closed {
     }
 
     /// Makes one attempt. The error is the reason why the repair must wait.
-    async fn ask(&self, site: &Site, server: &PeerServer, claim: u64, limit: Duration) -> Result<Outcome, String> {
-        let (config, roster) = (&site.config, &self.roster);
-        let source_bytes = timeout(config.election_timeout, self.source_bytes(server)).await.unwrap_or(0);
-        site.check_files(&self.damage, source_bytes)?;
-        site.set_requested_for(Some(&self.damage))
-            .map_err(|error| format!("cannot write to {}: {error}", config.data_dir.display()))?;
+    async fn ask(
+        &self,
+        site: &Site,
+        server: &PeerServer,
+        past: &mut Option<Past>,
+        (claim, limit): (u64, Duration),
+    ) -> Result<Outcome, String> {
+        let (config, roster, transport) = (&site.config, &self.roster, server.past_transport());
+        let peer_urls = roster.local().map(|local| local.peer_urls.clone()).unwrap_or_default();
+        let own = past.clone().unwrap_or_default();
+        let addresses = self.others().map(|other| other.peer_urls.clone()).collect();
+        let (source_bytes, mut others) = tokio::join!(
+            timeout(config.election_timeout, self.source_bytes(server)),
+            own.ask(&*transport, addresses, config.election_timeout)
+        );
+        // A cluster that no longer lists this member replaces nothing.
+        others.retain(|other| other.peer_urls.iter().any(|url| peer_urls.contains(url)));
+        if self.cause == Cause::Removed && !others.iter().any(|other| other.is_removed && own.has_lineage_of(other)) {
+            return Ok(Outcome::Removed);
+        }
+        let has_diverged = site.divergence().is_some();
+        let contradicting = others.iter().filter(|other| has_diverged || own.contradicts(other)).count();
+        if let Some(past) = past.as_mut().filter(|past| !past.is_unused && 2 * contradicting >= others.len().max(1)) {
+            if past.contents.is_empty() {
+                past.contents = stored::contents(site);
+            }
+            return Err(past.describe_conflict(&config.name, &others));
+        }
+        let is_dispensable =
+            site.memory.lock().difference.is_none() && others.iter().any(|other| own.is_contained_in(other));
+        site.check_files(is_dispensable, source_bytes.unwrap_or(0))?;
+        if self.cause != Cause::Removed {
+            site.set_requested_for(Some(&self.damage))
+                .map_err(|error| format!("cannot write to {}: {error}", config.data_dir.display()))?;
+        }
         let request = pb::JoinRequest {
             name: config.name.clone(),
-            peer_urls: roster.local().map(|local| local.peer_urls.clone()).unwrap_or_default(),
+            peer_urls,
             cluster_token: config.initial_cluster_token.clone(),
             listed_urls: roster.members.iter().flat_map(|member| member.peer_urls.clone()).collect(),
             repair: Some(pb::join_request::Repair { cluster_id: roster.cluster_id, may_rejoin: false }),
@@ -141,8 +202,8 @@ impl Closed {
         }
         while let Some((name, result)) = calls.next().await {
             let refusal = match result.map(|result| result.map(|response| response.response)) {
-                Ok(Ok(Some(Response::Membership(_)))) => return Ok(Outcome::Replaced),
-                Ok(Ok(Some(Response::Refusal(refusal)))) if refusal.detail.contains(REMOVED_REFUSAL) => {
+                Ok(Ok(Some(Response::Membership(_)))) => return Ok(Outcome::Replaced { is_dispensable }),
+                Ok(Ok(Some(Response::Refusal(refusal)))) if Reason::MemberRemoved.is_in(&refusal.detail) => {
                     return Ok(Outcome::Removed);
                 }
                 Ok(Ok(Some(Response::Refusal(refusal)))) => refusal.detail,
@@ -170,7 +231,7 @@ impl Closed {
         0
     }
 
-    fn profile(&self, site: &Site, obstacle: &str) -> Profile {
+    pub(in crate::server) fn profile(&self, site: &Site, obstacle: &str) -> Profile {
         let (what, advice) = (self.damage.clone(), format!("the repair waits: {obstacle}"));
         let report = pb::MemberReport {
             name: site.config.name.clone(),

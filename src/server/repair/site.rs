@@ -10,12 +10,13 @@ use super::{kept, record::Record, volumes};
 use crate::{
     config::Settings,
     disk::Disk,
-    features::repair::{REPAIRS_MAX, RepairSite, may_be_only_copy},
+    features::repair::{Past, REPAIRS_MAX, RepairSite},
     input::format_bytes,
     mvcc::LogPosition,
     server::{
         host::Host,
-        layout::{DB_FILE, MEMBER_DIR, SNAP_DIR, WAL_DIR},
+        layout::{DB_FILE, DIVERGENCE_FILE, MEMBER_DIR, SNAP_DIR, WAL_DIR},
+        roster::{read_json, write_json},
     },
     wal::{EntryReader, Wal},
 };
@@ -32,6 +33,10 @@ pub(in crate::server) struct Memory {
     /// The log as it was closed. A start would take the loss of its end for an interrupted write.
     pub(in crate::server) log: Option<EntryReader>,
     pub(in crate::server) log_end: LogPosition,
+    /// The past of the store that was closed. It has no last entry if other files had taken the place of that store.
+    pub(in crate::server) closed: Option<Past>,
+    /// The reason of a divergence, in case the disk has no space for it.
+    divergence: Option<String>,
     pub(in crate::server) is_restart_planned: bool,
     /// Time of the last log message about a failed request.
     pub(in crate::server) reported_at: Option<Instant>,
@@ -106,6 +111,22 @@ impl Site {
         }
     }
 
+    /// Returns the description of the applied entries that a leader lacked.
+    pub(in crate::server) fn divergence(&self) -> Option<String> {
+        let stored = read_json(self.disk(), &self.config.data_dir.join(MEMBER_DIR).join(DIVERGENCE_FILE));
+        self.memory.lock().divergence.clone().or(stored.ok().flatten())
+    }
+
+    /// Stores a divergence, because a later leader may send a snapshot that no longer shows it.
+    pub(in crate::server) fn set_divergence(&self, reason: String) {
+        if let Err(error) =
+            write_json(self.disk(), &self.config.data_dir.join(MEMBER_DIR).join(DIVERGENCE_FILE), &reason)
+        {
+            tracing::warn!(%error, "failed to record that this member has another past");
+        }
+        self.memory.lock().divergence = Some(reason);
+    }
+
     pub(super) fn has_data_file(&self) -> bool {
         self.config.data_dir.join(MEMBER_DIR).join(DB_FILE).exists()
     }
@@ -117,7 +138,7 @@ impl Site {
     }
 
     /// Returns the reason why a repair could not finish in these directories, or must wait.
-    pub(super) fn check_files(&self, damage: &str, source_bytes: u64) -> Result<(), String> {
+    pub(super) fn check_files(&self, is_dispensable: bool, source_bytes: u64) -> Result<(), String> {
         let (record, now) = (self.record(), self.host.clock().unix_time());
         if record.recent(now) >= REPAIRS_MAX {
             let path = Record::path(&self.config.data_dir);
@@ -127,7 +148,7 @@ impl Site {
             ));
         }
         self.check_volumes()?;
-        self.check_space(damage, source_bytes)?;
+        self.check_space(is_dispensable, source_bytes)?;
         record.pause(now).map_or(Ok(()), |pause| Err(format!("the last one was less than {pause:?} ago")))
     }
 
@@ -160,9 +181,9 @@ impl Site {
         }
     }
 
-    fn check_space(&self, damage: &str, source_bytes: u64) -> Result<(), String> {
+    fn check_space(&self, is_dispensable: bool, source_bytes: u64) -> Result<(), String> {
         let (config, member_dir) = (&self.config, self.config.data_dir.join(MEMBER_DIR));
-        let own = |bytes: u64| if may_be_only_copy(damage) { 0 } else { bytes };
+        let own = |bytes: u64| if is_dispensable { bytes } else { 0 };
         let source_bytes =
             if source_bytes == 0 { volumes::used_bytes(&member_dir.join(SNAP_DIR)) } else { source_bytes };
         // A member accepts a snapshot only with this margin.
@@ -170,21 +191,21 @@ impl Site {
         let log_bytes = volumes::used_bytes(kept::separate_log(config).unwrap_or(&member_dir.join(WAL_DIR)));
         let new_log_bytes = log_bytes.max(LOG_BYTES_MIN).min(config.wal_segment_bytes.saturating_mul(2));
         if let Some(dir) = kept::separate_log(config) {
-            let logs = kept::disposable(&config.data_dir).filter_map(|copy| kept::log_of(config, &copy));
+            let logs = kept::dispensable(&config.data_dir).filter_map(|copy| kept::log_of(config, &copy));
             check_room(dir, new_log_bytes, own(log_bytes) + logs.map(|log| kept::bytes(&log)).sum::<u64>())?;
         } else {
             needed = needed.saturating_add(new_log_bytes);
         }
-        let copies: u64 = kept::disposable(&config.data_dir).map(|copy| kept::bytes(&copy)).sum();
+        let copies: u64 = kept::dispensable(&config.data_dir).map(|copy| kept::bytes(&copy)).sum();
         check_room(&config.data_dir, needed, own(kept::bytes(&member_dir)) + copies)
     }
 }
 
-/// Checks that `needed` bytes fit into a directory after the member has deleted `disposable` bytes.
-fn check_room(dir: &Path, needed: u64, disposable: u64) -> Result<(), String> {
+/// Checks that `needed` bytes fit into a directory after the member has deleted `dispensable` bytes.
+fn check_room(dir: &Path, needed: u64, dispensable: u64) -> Result<(), String> {
     let free = volumes::free_bytes(dir);
     // The plan is stored before anything is deleted.
-    match needed.saturating_sub(disposable).max(START_BYTES / 32).saturating_sub(free) {
+    match needed.saturating_sub(dispensable).max(START_BYTES / 32).saturating_sub(free) {
         0 => Ok(()),
         missing => Err(format!(
             "{} needs {} more free space: enlarge the disk, or move other files and member.removed-* away",
@@ -195,10 +216,19 @@ fn check_room(dir: &Path, needed: u64, disposable: u64) -> Result<(), String> {
 }
 
 impl RepairSite for Site {
-    fn check(&self, damage: &str, source_bytes: u64) -> Result<(), String> {
-        self.check_files(damage, source_bytes)?;
+    fn check(&self, is_dispensable: bool, source_bytes: u64) -> Result<(), String> {
+        self.check_files(is_dispensable, source_bytes)?;
         let refusal = self.memory.lock().refusal.clone().filter(|(_, next)| Instant::now() < *next);
         refusal.map_or(Ok(()), |(refusal, _)| Err(refusal))
+    }
+
+    fn end_divergence(&self) -> io::Result<()> {
+        let path = self.config.data_dir.join(MEMBER_DIR).join(DIVERGENCE_FILE);
+        if self.disk().exists(&path)? {
+            self.disk().remove(&path)?;
+        }
+        self.memory.lock().divergence = None;
+        Ok(())
     }
 
     fn plan_restart(&self) {

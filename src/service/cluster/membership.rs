@@ -14,8 +14,8 @@ use tokio::{
 use crate::{
     config::VOTERS_MAX,
     consensus::{MembershipDraft, read_refusal},
-    error::ApiError,
-    features::repair::{REMOVED_REFUSAL, disarm_corrupt_alarms},
+    error::{ApiError, Reason},
+    features::repair::disarm_corrupt_alarms,
     member::{Core, WorkKind},
     members::{Feature, Member, NewMember, checked_peer_urls},
     proto::{
@@ -201,8 +201,10 @@ impl Membership {
             ));
         }
         let Some(former) = known else {
-            if request.repair.is_some_and(|repair| !repair.may_rejoin) {
-                return Err(refused(REMOVED_REFUSAL));
+            // A process without data names no cluster. It can be a removed member only if there is one.
+            let may_be_removed = |cluster_id| cluster_id != 0 || self.core.members.has_removed();
+            if request.repair.is_some_and(|repair| !repair.may_rejoin && may_be_removed(repair.cluster_id)) {
+                return Err(refused(Reason::MemberRemoved.text()));
             }
             check_unknown_member(&request, &members).and(claim)?;
             return self.add(NewMember { peer_urls, is_auto_promoted: true }, None).await;
@@ -325,7 +327,7 @@ fn leader_error(refusal: pb::Refusal) -> ApiError {
     if refusal.reason() != pb::refusal::Reason::Other {
         return read_refusal(&refusal);
     }
-    if refusal.detail == ApiError::UnknownMethod.to_string() {
+    if Reason::UnknownMethod.is_in(&refusal.detail) {
         return refused("the leader runs an older version: upgrade it first");
     }
     // All other errors of a change have the same code as `MembershipRefused`.

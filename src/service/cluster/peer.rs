@@ -7,9 +7,10 @@ use super::membership::Membership;
 use crate::{
     consensus::{HintedResponse, refusal},
     error::ApiError,
-    features::usage::UsageService,
+    features::{repair::describe_past, usage::UsageService},
     member::{Caller, Core},
     proto::{
+        past::{PastRequest, PastResponse},
         peerpb as pb,
         peerpb::{control_request::Request, control_response::Response, membership_request::Change},
     },
@@ -55,6 +56,10 @@ impl PeerService {
     /// Returns the time of the wall clock.
     pub(crate) fn unix_millis(&self) -> u64 {
         self.core.unix_millis()
+    }
+
+    pub(crate) fn past(&self, request: &PastRequest) -> PastResponse {
+        describe_past(&self.core, request)
     }
 
     /// Returns the encoded profile of this member.

@@ -32,7 +32,10 @@ use self::{report::IncomingSnapshot, view::Answer};
 use super::pipeline::{PipelineReport, PipelineService};
 use crate::{
     error::ApiError,
-    features::Features,
+    features::{
+        Features,
+        repair::{Past, Repair},
+    },
     member::{Caller, Core},
     members::Member,
     proto::{
@@ -113,7 +116,8 @@ impl StatusService {
             view.members.iter_mut().for_each(MemberView::hide_names);
         }
         let holds = Vec::from_iter(view.members.iter().map(|view| view.profile()?.hold));
-        Ok((details, ClusterView { following, upgrade: Some(self.features.upgrade.status(&holds)), ..view }))
+        let (upgrade, contents) = (Some(self.features.upgrade.status(&holds)), Past::of(&self.core).contents);
+        Ok((details, ClusterView { following, upgrade, contents, ..view }))
     }
 
     /// Returns the profile of this member for another one.
@@ -150,10 +154,10 @@ impl StatusService {
         if let Some((_, round)) = current.as_ref().filter(|(started, _)| started.elapsed() < 2 * ROUND_MAX) {
             return round.clone();
         }
-        let (core, inner) = (self.core.clone(), Arc::clone(&self.inner));
+        let (core, repair, inner) = (self.core.clone(), self.features.repair.clone(), Arc::clone(&self.inner));
         // A task of its own completes the round even if the first caller disconnects.
         let task = tokio::spawn(async move {
-            let answers = join_all(others.iter().map(|id| ask(&core, *id))).await;
+            let answers = join_all(others.iter().map(|id| ask(&core, &repair, *id))).await;
             *inner.round.lock() = None;
             Arc::new(others.into_iter().zip(answers).collect())
         });
@@ -163,7 +167,7 @@ impl StatusService {
     }
 }
 
-async fn ask(core: &Core, id: u64) -> Answer {
+async fn ask(core: &Core, repair: &Repair, id: u64) -> Answer {
     let sent = Instant::now();
     let answer = async {
         let (report, profile) = match core.consensus.profile_of(id).await.map(profile::bounded) {
@@ -174,6 +178,18 @@ async fn ask(core: &Core, id: u64) -> Answer {
             },
         };
         Some(Answer::Report { report, round_trip: Some(sent.elapsed()), profile })
+    };
+    let other_past = async {
+        let own = Past::of(core);
+        let other = repair.ask(&own, vec![core.members.peer_urls(id)]).await.pop()?;
+        (core.members.has_other_past(id) || own.contradicts(&other))
+            .then(|| Answer::OtherPast(text::one_line(&other.contents)))
+    };
+    let answer = async {
+        match answer.await {
+            None => other_past.await,
+            answer => answer,
+        }
     };
     timeout(ROUND_MAX, answer).await.ok().flatten().unwrap_or(Answer::Missing)
 }

@@ -1,4 +1,4 @@
-//! Damaged files, and members with different pasts.
+//! Damaged files.
 
 use std::{
     fs,
@@ -39,7 +39,7 @@ pub(super) fn damage(path: &Path, text: &str) {
     places.into_iter().for_each(|at| file.write_all_at(&[bytes[at] ^ 8], at as u64).unwrap());
 }
 
-fn copy_dir(from: &Path, to: &Path) {
+pub(super) fn copy_dir(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
@@ -57,7 +57,7 @@ fn edit_balance(path: &Path, balance: &str) {
 }
 
 /// Starts three members whose files contain [`BALANCE`].
-fn bank(flags: &[&str]) -> Cluster {
+pub(super) fn bank(flags: &[&str]) -> Cluster {
     let cluster = Cluster::start(3, flags);
     cluster.put(0, "account", BALANCE);
     (0..3).for_each(|member| cluster.wait_for_file(member));
@@ -134,7 +134,7 @@ fn a_follower_that_compares_a_damaged_value_in_a_transaction_does_not_diverge() 
 
 #[test]
 #[ignore = "takes several seconds: .ci/run cluster"]
-fn each_damage_of_a_stopped_member_is_repaired_and_two_copies_are_kept() {
+fn each_damage_of_a_stopped_member_is_repaired_and_only_proven_copies_are_deleted() {
     // These flags would make an empty member fail, and would create a second cluster.
     let mut cluster = bank(&["--initial-cluster-state=new"]);
     let (file, log) = (data_file(&cluster, 0), cluster.data_dir(0).join("member/wal"));
@@ -154,7 +154,15 @@ fn each_damage_of_a_stopped_member_is_repaired_and_two_copies_are_kept() {
         cluster.expect_repair(0, cause);
     }
     cluster.expect_three_equal_voters();
-    assert_eq!(fs::read_dir(cluster.data_dir(0)).unwrap().count(), 3);
+    let dirs = fs::read_dir(cluster.data_dir(0)).unwrap().map(|entry| entry.unwrap().path());
+    let notes = Vec::from_iter(dirs.flat_map(|dir| fs::read_to_string(dir.join("damage.txt"))));
+    let count = |text: &str| notes.iter().filter(|note| note.contains(text)).count();
+    // Files that do not show their past may hold the only copy of a write.
+    assert_eq!(
+        (count("truncated"), count("the value does not match"), count("log is missing")),
+        (1, 0, 1),
+        "{notes:?}"
+    );
 }
 
 #[test]
@@ -237,64 +245,6 @@ fn two_damaged_members_raise_the_alarm_and_follow_the_intact_one_after_the_manua
         cluster.wait_for_probe(member, "/readyz");
         assert_eq!(cluster.get(member, "account"), BALANCE);
     }
-    cluster.expect_three_equal_voters();
-}
-
-#[test]
-#[ignore = "takes several seconds: .ci/run cluster"]
-fn a_data_dir_from_before_a_restore_does_not_take_over_the_restored_cluster() {
-    let mut cluster = bank(&[]);
-    let (file, old) = (cluster.dir.path().join("backup").display().to_string(), cluster.dir.path().join("old"));
-    assert!(revgate(&["snapshot", "save", &file, &format!("--endpoint=http://{}", cluster.addresses[0])]).0 == 0);
-    // The old data dir gets a higher term and a longer log.
-    for _ in 0..3 {
-        cluster.stop(cluster.leader());
-        cluster.start_all();
-        cluster.put(2, "discarded", "value");
-    }
-    (0..3).for_each(|member| cluster.stop(member));
-    copy_dir(&cluster.data_dir(2), &old);
-    for member in 0..3 {
-        fs::remove_dir_all(cluster.data_dir(member)).unwrap();
-        let mut flags = cluster.identity_flags(member);
-        flags.push(format!("--data-dir={}", cluster.data_dir(member).display()));
-        let flags = flags.iter().map(String::as_str);
-        assert!(revgate(&["snapshot", "restore", &file].into_iter().chain(flags).collect::<Vec<_>>()).0 == 0);
-    }
-    cluster.start_all();
-    wait_until("the lineage", WAIT_MAX, || {
-        cluster.members.values().find_map(|all| all.output().find("raised the feature"))
-    });
-    cluster.put(0, "acknowledged", "value");
-    cluster.assert_equal();
-    cluster.stop(2);
-    fs::remove_dir_all(cluster.data_dir(2)).unwrap();
-    fs::rename(&old, cluster.data_dir(2)).unwrap();
-    cluster.spawn(2);
-    cluster.expect_repair(2, "different pasts");
-    assert_eq!([cluster.get(2, "acknowledged"), cluster.get(2, "discarded")], ["value", ""]);
-    cluster.expect_three_equal_voters();
-}
-
-#[test]
-#[ignore = "takes several seconds: .ci/run cluster"]
-fn a_member_whose_applied_entries_the_majority_has_lost_keeps_them_aside() {
-    let mut cluster = bank(&[]);
-    let old = cluster.dir.path().join("old");
-    cluster.stop(1);
-    copy_dir(&cluster.data_dir(1), &old);
-    cluster.start_all();
-    cluster.stop(2);
-    (0..10).for_each(|_| _ = cluster.put(0, "lost", "value"));
-    (0..2).for_each(|member| cluster.stop(member));
-    fs::remove_dir_all(cluster.data_dir(1)).unwrap();
-    fs::rename(&old, cluster.data_dir(1)).unwrap();
-    (1..3).for_each(|member| cluster.spawn(member));
-    (0..20).for_each(|_| _ = cluster.put(1, "new", "value"));
-    cluster.spawn(0);
-    cluster.wait_for_output(0, "repairing this member");
-    cluster.expect_repair(0, "this member");
-    assert_eq!([cluster.get(0, "lost"), cluster.get(0, "new")], ["", "value"]);
     cluster.expect_three_equal_voters();
 }
 

@@ -9,6 +9,7 @@ mod history;
 mod load;
 mod membership;
 mod network;
+mod pasts;
 mod slow;
 mod status;
 mod times;

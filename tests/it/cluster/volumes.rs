@@ -12,10 +12,16 @@ use crate::{files::revgate, full_disk::SmallDisk};
 
 /// Starts three members with 4 MB of data. Member 2 has a file system of its own at a path in its data dir.
 fn with_volume(path: &str) -> (Cluster, SmallDisk) {
+    with_volume_after(path, |_| {})
+}
+
+/// Like [`with_volume`], with a step before the data is written.
+fn with_volume_after(path: &str, step: impl FnOnce(&mut Cluster)) -> (Cluster, SmallDisk) {
     let mut cluster = Cluster::new(3, &["--scrub-interval=200ms"]);
     let disk = SmallDisk::mount(&cluster.data_dir(2).join(path), 48 << 20);
     cluster.start_all();
     cluster.put(0, "account", BALANCE);
+    step(&mut cluster);
     (0..40).for_each(|number| _ = cluster.put(0, &number.to_string(), &"x".repeat(100_000)));
     cluster.wait_for_file(2);
     (cluster, disk)
@@ -48,12 +54,17 @@ fn expect_wait(cluster: &Cluster, reason: &str) {
 #[test]
 #[ignore = "mounts file systems: .ci/run cluster"]
 fn a_member_whose_disk_is_nearly_full_deletes_only_dispensable_files() {
-    let (mut cluster, disk) = with_volume("");
-    let only_copy = cluster.data_dir(2).join("member.removed-1");
-    fs::create_dir_all(only_copy.join("snap")).unwrap();
-    fs::write(only_copy.join("snap/db"), "lost writes").unwrap();
-    fs::write(only_copy.join("damage.txt"), "the leader lacks the entries after 7, which this member has applied\n")
-        .unwrap();
+    // Nothing proves that the others have the writes of files that do not open.
+    let (mut cluster, disk) = with_volume_after("", |cluster| {
+        cluster.wait_for_file(2);
+        cluster.stop(2);
+        fs::File::options().write(true).open(data_file(cluster, 2)).unwrap().set_len(9_000).unwrap();
+        cluster.spawn(2);
+        cluster.expect_repair(2, "truncated");
+        cluster.stop(2);
+        cluster.start_all();
+    });
+    let only_copy = kept(&cluster).remove(0);
     fill_nearly(&disk);
     damage(&data_file(&cluster, 2), BALANCE);
     cluster.expect_repair(2, "the value does not match");

@@ -11,7 +11,7 @@ use tokio::net::TcpSocket;
 
 pub(crate) use self::{
     client::{Client, Lines, Response},
-    server::{ANSWER_MAX, Limits, Server, is_foreign, is_omitted, refusal, wait_until},
+    server::{ANSWER_MAX, Limits, Server, binary, is_foreign, is_omitted, refusal, wait_until},
 };
 
 /// Returns the seed for the random choices of a test: `REVGATE_TEST_SEED`, or 1.

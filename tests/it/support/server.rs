@@ -279,7 +279,7 @@ impl Drop for Server {
     }
 }
 
-fn binary() -> OsString {
+pub(crate) fn binary() -> OsString {
     env::var_os("REVGATE_TEST_BINARY").unwrap_or_else(|| OsString::from(env!("CARGO_BIN_EXE_revgate")))
 }
 

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::plan::{Action, Plan, Step};
 use crate::{
     cli::client::{Client, ClientError, CommandError},
+    error::Reason,
     proto::etcdserverpb::{
         Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, TxnResponse,
         compare::{CompareResult, CompareTarget, TargetUnion},
@@ -168,7 +169,7 @@ async fn send(client: &Client, request: &TxnRequest) -> Result<TxnResponse, Clie
     let deadline = Instant::now() + RATE_WAIT_MAX;
     loop {
         match client.call_once("/v3/kv/txn", request).await {
-            Err(error) if error.mentions("per second: write less often") && Instant::now() < deadline => {
+            Err(error) if error.has_reason(Reason::RateExceeded) && Instant::now() < deadline => {
                 sleep(RATE_PAUSE).await;
             }
             outcome => return outcome,

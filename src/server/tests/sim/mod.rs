@@ -10,3 +10,4 @@ mod host;
 mod machine;
 mod random;
 mod scenarios;
+mod volumes;

@@ -31,7 +31,7 @@ fn scenario<F: Future<Output = ()> + Send>(
 }
 
 impl Machine {
-    fn mode(&self) -> Option<Mode> {
+    pub(super) fn mode(&self) -> Option<Mode> {
         Some(self.running()?.services.core.mode())
     }
 
@@ -43,7 +43,7 @@ impl Machine {
         self.running().unwrap().state.alarms.is_raised(AlarmType::Corrupt)
     }
 
-    async fn restart(self: &Arc<Self>) {
+    pub(super) async fn restart(self: &Arc<Self>) {
         self.kill().await;
         self.start();
     }
@@ -54,7 +54,7 @@ impl Machine {
         self.start();
     }
 
-    async fn expect_finding(&self, text: &str) {
+    pub(super) async fn expect_finding(&self, text: &str) {
         let findings = self.doctor().await;
         assert!(findings.contains(text), "{findings}");
     }

@@ -1,12 +1,13 @@
 //! Diagnosis of the cluster: derives findings from the view, and names the members that they concern.
 //!
 //! A member that could not be checked is a finding. Advice for a member of a cluster never contains a step that would
-//! create a second cluster, such as restoring a snapshot on one member or forcing a new cluster.
+//! create a second cluster, such as restoring a snapshot on one member while the others run.
 
 use serde::{Deserialize, Serialize};
 
 use super::view::{ClusterView, MemberState, MemberView, snapshot_progress};
 use crate::{
+    features::repair::describe_choices,
     input::format_age,
     proto::{
         etcdserverpb::AlarmType,
@@ -57,7 +58,12 @@ impl ClusterView {
     /// Returns all findings, the most severe ones first. With `names_local`, the findings of the local member about its
     /// pipeline begin with its name, like those of the others.
     pub(crate) fn findings(&self, names_local: bool) -> Vec<ClusterFinding> {
-        let mut findings = Vec::from_iter([self.no_quorum(), self.no_intact_majority()].into_iter().flatten());
+        if let Some(only) = self.other_past().filter(|_| self.stays_out()) {
+            // Everything else that this member could report follows from that.
+            return vec![only];
+        }
+        let mut findings =
+            Vec::from_iter([self.other_past(), self.no_quorum(), self.no_intact_majority()].into_iter().flatten());
         for view in &self.members {
             let mut own = Vec::from_iter(self.unreachable(view));
             own.extend(unchecked(view).into_iter().chain(behind(view)));
@@ -73,13 +79,36 @@ impl ClusterView {
         findings.extend(self.corrupt().into_iter().chain(self.partial_backup()));
         findings.extend(self.differing_settings().into_iter().chain(self.differing_clocks()));
         // Damage and the loss of the quorum explain other critical findings, so one of them becomes the verdict.
-        let is_cause = |code: &str| ["no_quorum", "no_intact_majority", "damaged", "corrupt"].contains(&code);
+        let is_cause =
+            |code: &str| ["other_past", "no_quorum", "no_intact_majority", "damaged", "corrupt"].contains(&code);
         findings.sort_by_key(|finding| (finding.severity, !is_cause(&finding.code)));
         findings
     }
 
     fn local_name(&self) -> &str {
         self.local().map_or("this member", |local| &local.name)
+    }
+
+    /// Returns true if a majority has another past than the local member.
+    fn stays_out(&self) -> bool {
+        self.voters().filter(|view| view.other_past().is_some()).count() >= self.majority()
+    }
+
+    fn other_past(&self) -> Option<ClusterFinding> {
+        let (local, others) =
+            (self.local_name(), Vec::from_iter(self.members.iter().filter(|v| v.other_past().is_some())));
+        let advice = match others.first()? {
+            _ if self.stays_out() => describe_choices(local),
+            first if self.has_quorum() => describe_choices(&first.name),
+            _ => "If a volume is missing, mount it. Keep all data directories. See docs/damage.md#different-pasts."
+                .into(),
+        };
+        let sides = others.iter().filter_map(|view| Some((&*view.name, view.other_past()?)));
+        let evidence =
+            [(local, &*self.contents)].into_iter().chain(sides).map(|(name, has)| format!("{name} has {has}"));
+        let evidence = evidence.collect();
+        let sentence = format!("The data of {local} has another past than that of {}.", names(others));
+        Some(ClusterFinding::warning("other_past", sentence, evidence, &advice).critical_if(true))
     }
 
     fn no_quorum(&self) -> Option<ClusterFinding> {
@@ -168,6 +197,7 @@ impl ClusterView {
                 format!("Member {name} runs, but the leader {leader} gets no response from it.")
             }
             (true, _) => return None,
+            (false, _) if view.other_past().is_some() => return None,
             (false, _) if view.member.name.is_empty() => {
                 advice = "Start the member with an empty data directory, --initial-cluster-state existing, and all members \
                           in --initial-cluster. A member that repairs itself does this on its own. If the member is not \

@@ -30,6 +30,8 @@ pub(crate) enum Answer {
     },
     /// The member runs a release without reports.
     Refused { round_trip: Duration },
+    /// The member refuses calls, because it has another past. Contains a description of its data.
+    OtherPast(String),
     /// The member did not respond in time.
     #[default]
     Missing,
@@ -138,7 +140,12 @@ impl MemberView {
     }
 
     pub(crate) fn is_reachable(&self) -> bool {
-        !matches!(self.answer, Answer::Missing)
+        !matches!(self.answer, Answer::Missing | Answer::OtherPast(_))
+    }
+
+    /// Returns a description of the member's data if it has another past.
+    pub(super) fn other_past(&self) -> Option<&str> {
+        if let Answer::OtherPast(contents) = &self.answer { Some(contents) } else { None }
     }
 
     /// Returns true if the member responds, and has not closed its files.
@@ -150,7 +157,7 @@ impl MemberView {
         match self.answer {
             Answer::Report { round_trip, .. } => round_trip,
             Answer::Refused { round_trip } => Some(round_trip),
-            Answer::Missing => None,
+            Answer::Missing | Answer::OtherPast(_) => None,
         }
     }
 
@@ -197,6 +204,7 @@ impl MemberView {
     pub(crate) fn detail(&self) -> String {
         let snapshot = self.report().and_then(|report| report.snapshot).map(snapshot_progress);
         match self.state() {
+            MemberState::Unreachable if self.other_past().is_some() => "has another past".into(),
             MemberState::Unreachable if self.member.name.is_empty() => "added, but not started yet".into(),
             MemberState::Unchecked => "runs an older release".into(),
             MemberState::Repairing => match snapshot {
@@ -237,6 +245,8 @@ pub(crate) struct ClusterView {
     /// A sentence about the state and the lag, if the local member follows etcd.
     pub(crate) following: Option<String>,
     pub(crate) upgrade: Option<UpgradeStatus>,
+    /// A description of the local member's data.
+    pub(super) contents: String,
 }
 
 impl ClusterView {
@@ -261,7 +271,7 @@ impl ClusterView {
                 (_, None) => None,
             };
         }
-        let mut view = ClusterView { cluster_id, members, following: None, upgrade: None };
+        let mut view = ClusterView { cluster_id, members, following: None, upgrade: None, contents: String::new() };
         if !view.has_quorum() {
             // The reports may still name a leader, but its role and its figures are outdated.
             for member in &mut view.members {

@@ -1,0 +1,182 @@
+//! Compares the past of this member with that of others: their lineages, and the terms of their log entries.
+//!
+//! The result tells damage from intact data with another past, and proves that files hold no write that the cluster
+//! lacks.
+
+use std::{fmt::Debug, time::Duration};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use crate::{
+    auth::ROOT,
+    consensus::{PeerCall, contradicts},
+    input::format_time,
+    member::Core,
+    members::Lineage,
+    mvcc::{KeyRange, LogPosition},
+    proto::{
+        past::{PastRequest, PastResponse},
+        peerpb::Position,
+    },
+};
+
+/// Time for a new connection and a response, in election timeouts.
+const RESPONSE_ELECTION_TIMEOUTS: u32 = 3;
+
+/// Reaches a process by its peer URLs, whatever its ids are.
+pub(crate) trait PastTransport: Debug + Send + Sync {
+    fn past(&self, peer_urls: Vec<String>, request: PastRequest) -> PeerCall<PastResponse>;
+}
+
+/// The past of this member's data.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Past {
+    pub(crate) member_id: u64,
+    pub(crate) lineage: Lineage,
+    pub(crate) applied: LogPosition,
+    /// The last entry of the log; `None` if it is unknown.
+    pub(crate) last: Option<LogPosition>,
+    /// True if no client has ever stored a key, a user, a role or a quota.
+    pub(crate) is_unused: bool,
+    pub(crate) contents: String,
+}
+
+/// Describes data for an operator who must choose between two sides.
+pub(crate) fn describe_contents(keys: u64, revision: i64, changed_millis: Option<u64>) -> String {
+    let changed = match changed_millis {
+        _ if revision <= 1 => "no change".into(),
+        Some(millis) => format!("last change {}", format_time(millis)),
+        None => "last change at an unknown time".into(),
+    };
+    format!("{keys} key{}, revision {}, {changed}", if keys == 1 { "" } else { "s" }, revision.max(1))
+}
+
+/// Returns the commands with which an operator decides about a member that has another past than the majority.
+pub(crate) fn describe_choices(name: &str) -> String {
+    format!(
+        "If a volume is missing, mount it. To keep the data of the majority, run `revgate member del {name}` there, and \
+         restart {name} with --rejoin. To keep the data of {name}, stop all members, move the data dirs of the others \
+         away, and start {name} with --force-new-cluster. See docs/damage.md#different-pasts."
+    )
+}
+
+/// Answers another member.
+pub(crate) fn describe_past(core: &Core, request: &PastRequest) -> PastResponse {
+    let Past { lineage, contents, .. } = Past::of(core);
+    let near = |index| {
+        let LogPosition { term, index } = core.consensus.applied_near(index);
+        Some(Position { term, index })
+    };
+    PastResponse {
+        name: core.settings.name.clone(),
+        contents,
+        lineage: lineage.id,
+        lineage_index: lineage.index,
+        near_applied: near(request.applied_index),
+        near_last: near(request.last_index),
+        peer_urls: core.members.list().into_iter().flat_map(|member| member.peer_urls).collect(),
+        is_removed: core.members.is_removed(request.member_id),
+    }
+}
+
+/// Returns true if a log with the entry `found` has the entry `own` too, because one leader has written both.
+fn includes(found: Option<Position>, own: LogPosition) -> bool {
+    found.is_some_and(|found| found.term == own.term && found.index >= own.index)
+}
+
+impl Past {
+    pub(crate) fn of(core: &Core) -> Past {
+        let (figures, revision) = (core.figures(), core.figures().revision());
+        let (_, keys) = figures.known_and_live_keys(&KeyRange::From(Bytes::new()));
+        // With --root-password-file, the member creates root by itself.
+        let has_users =
+            || core.user_and_role_names().any(|name| name != ROOT || core.settings.root_password_file.is_none());
+        // A read of a failed file can end the process. A file that has only lost its name is intact.
+        let is_readable = !core.consensus.has_failed() || figures.file_absence().is_some();
+        let stamp = is_readable.then(|| figures.stamps().of(revision)).flatten();
+        Past {
+            member_id: core.members.local_id(),
+            lineage: core.members.lineage(),
+            applied: core.consensus.applied_near(u64::MAX),
+            last: Some(core.consensus.log_end()),
+            is_unused: revision <= 1 && !has_users() && !core.members.quotas.is_active(),
+            contents: describe_contents(keys, revision, stamp.map(|stamp| stamp.millis)),
+        }
+    }
+
+    /// Returns the responses that arrive in time. Earlier releases send none.
+    pub(crate) async fn ask(
+        &self,
+        transport: &dyn PastTransport,
+        addresses: Vec<Vec<String>>,
+        election_timeout: Duration,
+    ) -> Vec<PastResponse> {
+        let limit = RESPONSE_ELECTION_TIMEOUTS * election_timeout;
+        let (member_id, applied_index) = (self.member_id, self.applied.index);
+        let request = PastRequest { member_id, applied_index, last_index: self.last.unwrap_or_default().index };
+        let calls =
+            Vec::from_iter(addresses.into_iter().map(|urls| timeout(limit, transport.past(urls, request.clone()))));
+        join_all(calls).await.into_iter().flatten().flatten().collect()
+    }
+
+    pub(crate) fn has_lineage_of(&self, other: &PastResponse) -> bool {
+        self.lineage.id != 0 && self.lineage.id == other.lineage
+    }
+
+    /// Returns true if the two members cannot have applied the same log.
+    pub(crate) fn contradicts(&self, other: &PastResponse) -> bool {
+        self.lineage.contradicts(Lineage { id: other.lineage, index: other.lineage_index })
+            || other.near_applied.is_some_and(|found| contradicts(self.applied, found))
+    }
+
+    /// Returns true if the other member has applied every entry that this one has applied.
+    pub(super) fn is_applied_by(&self, other: &PastResponse) -> bool {
+        !self.contradicts(other) && includes(other.near_applied, self.applied)
+    }
+
+    /// Returns true if the other member has applied every entry of these files.
+    pub(crate) fn is_contained_in(&self, other: &PastResponse) -> bool {
+        self.has_lineage_of(other)
+            && !self.contradicts(other)
+            && self.last.is_some_and(|last| includes(other.near_last, last))
+    }
+
+    /// Describes both sides, and the choices of the operator.
+    pub(crate) fn describe_conflict(&self, name: &str, others: &[PastResponse]) -> String {
+        let sides = String::from_iter(others.iter().map(|other| format!("; {} has {}", other.name, other.contents)));
+        format!(
+            "this member has another past, and stays out: it has {}{sides}. {}",
+            self.contents,
+            describe_choices(name)
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_entry_of_the_same_leader_and_lineage_proves_that_files_are_dispensable() {
+        let (applied, last) = (LogPosition { term: 3, index: 10 }, Some(LogPosition { term: 3, index: 12 }));
+        let own = Past { lineage: Lineage { id: 7, index: 5 }, applied, last, ..Past::default() };
+        for (lineage, near_applied, near_last, is_contained, is_other) in [
+            (7, (3, 10), (3, 12), true, false),
+            (7, (3, 900), (3, 900), true, false),
+            // The other member is behind, has purged these entries, or has replaced those that were not committed.
+            (7, (3, 10), (3, 11), false, false),
+            (7, (4, 900), (4, 900), false, false),
+            (7, (3, 10), (4, 12), false, false),
+            (7, (4, 10), (4, 12), false, true),
+            (8, (3, 10), (3, 12), false, true),
+        ] {
+            let [near_applied, near_last] =
+                [near_applied, near_last].map(|(term, index)| Some(Position { term, index }));
+            let other = PastResponse { lineage, lineage_index: 5, near_applied, near_last, ..PastResponse::default() };
+            assert_eq!((own.is_contained_in(&other), own.contradicts(&other)), (is_contained, is_other), "{other:?}");
+            assert!(!Past { last: None, ..own.clone() }.is_contained_in(&other));
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Members that start before their volumes are mounted.
+
+use std::{fs, panic::catch_unwind, sync::Arc};
+
+use tokio::time::sleep;
+
+use super::{
+    cluster::{Cluster, SECOND, with_cluster},
+    machine::{BALANCE, Machine},
+};
+use crate::{member::Mode, service::tests::cluster::seeds};
+
+impl Machine {
+    /// Hides the files of a stopped member, so that it starts on the disk below its mount point.
+    fn unmount(&self) {
+        fs::rename(self.dir(), self.dir().with_extension("volume")).unwrap();
+    }
+
+    /// Brings the volume back. It covers the files below it, which a running process keeps open.
+    async fn mount(self: &Arc<Self>, is_stopped: bool) {
+        tracing::info!(self.number, is_stopped, "mount");
+        if is_stopped {
+            self.kill().await;
+        }
+        fs::create_dir_all(self.dir()).unwrap();
+        fs::rename(self.dir(), self.dir().with_extension("below")).unwrap();
+        fs::rename(self.dir().with_extension("volume"), self.dir()).unwrap();
+        self.start();
+    }
+
+    fn has_set_files_aside(&self) -> bool {
+        fs::read_dir(self.dir()).unwrap().count() > 1
+    }
+}
+
+impl Cluster {
+    async fn start_without_volumes(&self, late: &[Arc<Machine>]) {
+        for machine in late {
+            machine.kill().await;
+        }
+        late.iter().for_each(|machine| machine.unmount());
+        late.iter().for_each(Machine::start);
+    }
+
+    /// Starts all members without their volumes, and waits until they have formed an empty cluster.
+    async fn form_empty_cluster(&self) {
+        self.start_without_volumes(&self.machines).await;
+        self.wait("an empty cluster", || self.machines.iter().all(|each| each.mode() == Some(Mode::Serving))).await;
+        sleep(3 * SECOND).await;
+        self.commit_files();
+    }
+}
+
+async fn pause() {
+    sleep(SECOND * fastrand::u32(..if fastrand::bool() { 400 } else { 15_000 }) / 1_000).await;
+}
+
+fn run_seed(seed: u64) {
+    with_cluster(seed, if seed % 5 == 4 { 5 } else { 3 }, async move |cluster| {
+        let mut late = cluster.machines.clone();
+        fastrand::shuffle(&mut late);
+        late.truncate(if seed % 2 == 1 { late.len() } else { fastrand::usize(1..late.len()) });
+        cluster.start_without_volumes(&late).await;
+        for machine in &late {
+            pause().await;
+            cluster.commit_files();
+            machine.mount(fastrand::bool()).await;
+        }
+        // A running member looks at its files twice a second.
+        sleep(SECOND).await;
+        cluster.expect_service("I23: a late volume needs help", &cluster.machines).await;
+        cluster.machines.iter().for_each(|machine| assert_eq!(*machine.exits.lock(), [""; 0], "I23"));
+    });
+}
+
+#[test]
+fn late_volumes_need_no_help() {
+    let failed: Vec<u64> = seeds()
+        .filter(|seed| catch_unwind(|| run_seed(*seed)).inspect_err(|_| eprintln!("in seed {seed}")).is_err())
+        .take(10)
+        .collect();
+    assert!(failed.is_empty(), "seeds {failed:?} have failed");
+}
+
+#[test]
+fn a_returned_volume_stays_out_of_a_cluster_with_other_writes_until_the_operator_chooses() {
+    with_cluster(1, 3, async |cluster| {
+        cluster.form_empty_cluster().await;
+        let (returned, other) = (&cluster.machines[0], &cluster.machines[1]);
+        other.put("account", "meanwhile").await.unwrap();
+        // The chart always sets this flag, so it is no consent.
+        returned.settings.lock().peers.rejoin = true;
+        returned.mount(true).await;
+        sleep(40 * SECOND).await;
+        assert_eq!((returned.mode(), returned.has_set_files_aside()), (Some(Mode::Quarantined), false));
+        for machine in [returned, other] {
+            for text in ["m0 has 2 keys, revision 3, last change 2027-", "m1 has 1 key, revision 2", "member del m0"] {
+                machine.expect_finding(text).await;
+            }
+        }
+        cluster.remove(returned).await.unwrap();
+        cluster.wait("the member joins", || returned.mode() == Some(Mode::Serving)).await;
+        assert_eq!(returned.get("account").await.unwrap().1, "meanwhile");
+        assert!(returned.has_set_files_aside());
+    });
+}
+
+#[test]
+fn a_volume_under_a_running_member_hides_no_write_until_a_restart() {
+    for size in [1, 3] {
+        with_cluster(1, size, async |cluster| {
+            cluster.form_empty_cluster().await;
+            cluster.machines[0].put("account", "meanwhile").await.unwrap();
+            sleep(SECOND).await;
+            for machine in &cluster.machines {
+                machine.mount(false).await;
+            }
+            sleep(40 * SECOND).await;
+            for machine in &cluster.machines {
+                assert_eq!(
+                    (machine.mode(), machine.has_set_files_aside(), machine.exits.lock().len()),
+                    (None, false, 0)
+                );
+            }
+            for machine in &cluster.machines {
+                machine.restart().await;
+            }
+            cluster.expect_service("the restart", &cluster.machines).await;
+        });
+    }
+}
+
+#[test]
+fn a_single_member_switches_to_its_late_volume() {
+    with_cluster(1, 1, async |cluster| {
+        let machine = &cluster.machines[0];
+        cluster.form_empty_cluster().await;
+        machine.mount(false).await;
+        sleep(3 * SECOND).await;
+        assert_eq!((&*machine.get("account").await.unwrap().1, machine.exits.lock().len()), (BALANCE, 0));
+    });
+}
