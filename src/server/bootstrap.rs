@@ -109,7 +109,8 @@ pub(super) async fn wait_until_empty(peers: &PeerServer, members: &Members) {
             if Instant::now() >= report_at {
                 tracing::warn!(
                     member = member.name,
-                    "waiting for a member: after a restore of one member, all others must start with empty data dirs"
+                    "waiting for a member: only this one was restored, and the other one does not respond or has data, \
+                     which may be newer; see docs/snapshots.md#restore-the-data-of-a-cluster"
                 );
                 report_at = Instant::now() + REPORT_INTERVAL;
             }

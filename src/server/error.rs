@@ -22,6 +22,9 @@ const USUAL_PAGE_BYTES: u64 = 4096;
 /// Advice for a damaged data file.
 const DAMAGE_ADVICE: &str = "nothing was changed; restore the data dir from a backup or a snapshot";
 
+/// Page for files of etcd that may belong to a cluster. A command for one member would create a second store.
+const ETCD_FILES_PAGE: &str = "docs/moving-by-snapshot.md#if-revgate-refuses-the-files-of-etcd";
+
 /// Advice for a missing log, which precedes the description of its loss.
 const MISSING_LOG_ADVICE: &str = "check --wal-dir, and that the volume of the log is mounted; without the log, ";
 
@@ -55,26 +58,27 @@ pub enum ServerError {
     AuthTokens(String),
     /// The data file lists several members, and there is no log that identifies this one.
     #[error(
-        "the data file belongs to a cluster of {count} members, and the log is missing: set --name to the name of \
-         the member that wrote the file; to replace that member, see docs/membership.md"
+        "the data file belongs to a cluster of {count} members, and the log is missing: after revgate snapshot \
+         restore, use the --name of that command; for a snapshot of etcd, see {ETCD_FILES_PAGE}"
     )]
     SeveralMembers { count: usize },
     /// The flags describe another cluster than the data dir.
     #[error(
-        "the data dir was created with different values of --initial-cluster or --initial-cluster-token: use \
-         those values, or another data dir"
+        "the data dir was created with different values of --initial-cluster or --initial-cluster-token: check \
+         these flags and --data-dir; a restore needs the flags of the start, see docs/membership.md#restore-a-snapshot"
     )]
     OtherCluster,
     /// Another member has seen this member with another data dir.
     #[error(
-        "member {witness} has recorded a different data dir for this member. A member that has lost its data needs \
-         a new id: correct --data-dir, or start with an empty data dir and --initial-cluster-state auto"
+        "member {witness} has recorded a different data dir for this member: check --data-dir, and that its volume is \
+         mounted; if the data is lost, start with --initial-cluster-state existing, which gives this member a new id"
     )]
     DataLost { witness: String },
     /// This member was restored, but another one has data of an earlier cluster.
     #[error(
         "this member was restored, but member {other} was not: to restore the cluster, stop all members and restore \
-         the same snapshot on each; to keep the data of the others, start this member with an empty data dir"
+         the same snapshot on each; to keep the data of the others, start this member with an empty data dir, \
+         --initial-cluster-state existing, and all members in --initial-cluster"
     )]
     RestoredAlone { other: String },
     /// The member was removed before this start.
@@ -92,26 +96,29 @@ pub enum ServerError {
     NewerCluster { level: u64 },
     /// The members of a new cluster have different data.
     #[error(
-        "member {other} has different initial data from this member: start all members with empty data dirs and the \
-         same --initial-cluster, or restore the same snapshot on all of them"
+        "member {other} has different initial data from this member: check that the volumes of both are mounted, or \
+         restore the same snapshot on all members; see docs/membership.md#restore-a-snapshot"
     )]
     DataDiffers { other: String },
     /// The server for peers could not start.
     #[error("failed to set up the connections between members: {0}")]
     Peers(#[source] io::Error),
-    /// etcd wrote the files, and its log has a different format.
+    /// A single member of etcd wrote the files, and its log has a different format.
     #[error(
         "the data dir {0} belongs to etcd: leave it unchanged, copy its data with revgate snapshot restore \
          {0}/member/snap/db --data-dir {0}.revgate, and start with that data dir",
         path.display()
     )]
     DataDirOfEtcd { path: PathBuf },
-    /// etcd wrote the log, but not the data file.
+    /// etcd wrote the files, and may have other members.
     #[error(
-        "the log in {} belongs to etcd: leave it unchanged, and choose directories without files of etcd with \
-         --data-dir and --wal-dir; to copy the data of etcd, see docs/moving-from-etcd.md",
-        dir.display()
+        "the data dir {} belongs to etcd, and {evidence}: nothing was changed; revgate cannot join a cluster of etcd, \
+         so all members must move together; see {ETCD_FILES_PAGE}",
+        path.display()
     )]
+    DataDirOfEtcdCluster { path: PathBuf, evidence: String },
+    /// etcd wrote the log, but not the data file.
+    #[error("the log in {} belongs to etcd: nothing was changed; see {ETCD_FILES_PAGE}", dir.display())]
     LogOfEtcd { dir: PathBuf },
     /// The directory of the log cannot be used with this data dir.
     #[error(transparent)]
@@ -137,10 +144,16 @@ pub enum ServerError {
     /// The files are damaged, and belong to a member with another name and another peer URL.
     #[error(
         "{damage}; these are the files of member {original}, and only that member can ask for its repair: use its \
-         --name and peer URL, or read the data with revgate snapshot restore {} --data-dir NEW",
+         --name and peer URL; to read {}, see docs/snapshots.md#restore-the-data-of-a-cluster",
         db_path.display()
     )]
     DamagedCopy { damage: String, original: String, db_path: PathBuf },
+    /// The files are damaged, so `--force-new-cluster` cannot use them.
+    #[error(
+        "{damage}; --force-new-cluster needs intact files, and the other members may have them: see \
+         docs/damage.md#no-intact-majority"
+    )]
+    DamagedSurvivor { damage: String },
     /// The member has joined a cluster, but no leader has sent its data.
     #[error("no leader has sent data to the new member {id:x}")]
     NoSnapshot { id: u64 },

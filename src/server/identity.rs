@@ -58,7 +58,8 @@ pub(super) fn load_or_create(db: &Db, in_log: Option<Identity>, config: &Config)
             |members: &Members| members.list().into_iter().flat_map(|member| member.peer_urls).collect::<BTreeSet<_>>();
         // With equal URLs, only the token differs. As in etcd, the token of a restore need not be that of the start.
         if urls(&stored) != urls(&configured) {
-            if in_log.is_none() && !is_seed {
+            // kubeadm lists only the members that have joined before this one.
+            if in_log.is_none() && !is_seed && !urls(&configured).is_subset(&urls(&stored)) {
                 return Err(ServerError::OtherCluster);
             }
             tracing::warn!("ignoring --initial-cluster: the data dir lists other members");
@@ -94,6 +95,11 @@ pub(super) fn stored(read: &ReadTx, config: &Config) -> Option<Members> {
     let all = all.list();
     let local = all.iter().find(|member| member.name == config.name || all.len() == 1)?.id;
     Some(Members::new(stored_cluster_id(read).ok()??, local, all))
+}
+
+/// Returns the number of members in a data file of revgate or etcd, or 0 if they cannot be read.
+pub(super) fn member_count(read: &ReadTx) -> usize {
+    pairs(read, buckets::MEMBERS).map_or(0, |members| members.len())
 }
 
 /// Returns the member list of a member that has joined a cluster, and still waits for its first snapshot.

@@ -136,7 +136,9 @@ impl Server {
             let metrics = Metrics::with(Time::system(), detail);
             let tls = tls::for_clients(config, &metrics)?;
             let client_urls = listen::advertised_urls(config, &listeners.grpc_urls);
-            if let Some(engine) = Box::pin(lifecycle.start(client_urls, &metrics)).await? {
+            let started = Box::pin(lifecycle.start(client_urls, &metrics)).await;
+            let disk = lifecycle.site.host.disk();
+            if let Some(engine) = started.map_err(|error| start_check::without_restore(error, disk, config))? {
                 break (begun, listeners, metrics, tls, engine);
             }
         };

@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     bolt::{BoltError, Db, ReadTx},
+    config::Settings,
     disk::{Disk, OpenMode, RealDisk},
     mvcc::{self, LogPosition},
     wal::etcd_log,
@@ -78,6 +79,18 @@ pub(crate) fn has_own_data(data_dir: &Path) -> bool {
     let (disk, member_dir): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), data_dir.join(MEMBER_DIR));
     let has_files_of_etcd = etcd_log::exists(&*disk, &member_dir.join(WAL_DIR)).unwrap_or(false);
     !has_files_of_etcd && !matches!(DataFile::read(&disk, &member_dir), Ok(DataFile::Absent | DataFile::OfEtcd))
+}
+
+/// Returns the reason why the etcd that wrote a data dir may have other members. The flags alone cannot tell, because
+/// kubeadm lists no other member on the first host.
+pub(super) fn sign_of_other_members(disk: &Arc<dyn Disk>, config: &Settings) -> Option<String> {
+    let file = Db::open_read_only(disk, &config.data_dir.join(MEMBER_DIR).join(DB_FILE));
+    match (file.map_or(0, |tx| identity::member_count(&tx)), config.initial_cluster.len()) {
+        (0, _) => Some("its members cannot be read, for example because etcd is still running".into()),
+        (1, ..=1) => None,
+        (1, listed) => Some(format!("--initial-cluster lists {listed} members")),
+        (stored, _) => Some(format!("its data file lists {stored} members")),
+    }
 }
 
 /// Returns true if a directory `member` contains Raft snapshots, which only etcd and etcdutl write.

@@ -13,6 +13,7 @@ use super::{
     error::{DamagedLog, ServerError, WalDirProblem},
     layout::{self, DB_FILE, MEMBER_DIR, SNAP_DIR, WAL_DIR},
     ownership::{self, DataFile},
+    roster::Roster,
     wal_link::Link,
 };
 use crate::{
@@ -89,7 +90,7 @@ pub(super) fn check(disk: &Arc<dyn Disk>, config: &Settings) -> Result<LogPlace,
     };
     let link = Link::to_log(&**disk, &member_dir).map_err(read_failed(data_dir))?;
     let found = Found { disk: &**disk, data_dir, member_dir, data_file, inside, outside, link };
-    found.refuse_etcd()?;
+    found.refuse_etcd(disk, config)?;
     found.refuse_part_of_a_store()?;
     let place = found.log_place()?;
     let errors = &config.first_start_errors;
@@ -97,6 +98,13 @@ pub(super) fn check(disk: &Arc<dyn Disk>, config: &Settings) -> Result<LogPlace,
         return Err(ServerError::FirstStart { data_dir: data_dir.to_owned(), reasons: errors.clone() });
     }
     Ok(place)
+}
+
+/// Takes the advice to restore from the error of a forced start if other members may have newer data.
+pub(super) fn without_restore(error: ServerError, disk: &Arc<dyn Disk>, config: &Settings) -> ServerError {
+    let has_peers = || Roster::find(disk, config).is_some_and(|roster| roster.has_other_voters());
+    let damage = error.damage().filter(|_| config.peers.force_new_cluster && has_peers());
+    damage.map_or(error, |damage| ServerError::DamagedSurvivor { damage })
 }
 
 /// Returns the value of `--wal-dir`, unless it names the usual place of the log.
@@ -114,7 +122,7 @@ fn read_failed(data_dir: &Path) -> impl Fn(io::Error) -> ServerError {
 }
 
 impl Found<'_> {
-    fn refuse_etcd(&self) -> Result<(), ServerError> {
+    fn refuse_etcd(&self, disk: &Arc<dyn Disk>, config: &Settings) -> Result<(), ServerError> {
         let etcd_outside = self.outside.filter(|(_, log)| *log == Log::OfEtcd).map(|(dir, _)| dir);
         let has_own_log = self.inside == Log::OfRevgate || matches!(self.outside, Some((_, Log::OfRevgate)));
         let has_snapshots =
@@ -134,6 +142,9 @@ impl Found<'_> {
             DataFile::Absent | DataFile::New | DataFile::Restored => has_snapshots,
         };
         let path = self.data_dir.to_owned();
+        if is_etcd_data && let Some(evidence) = ownership::sign_of_other_members(disk, config) {
+            return Err(ServerError::DataDirOfEtcdCluster { path, evidence });
+        }
         match etcd_outside {
             Some(dir) if is_etcd_data && self.inside != Log::OfEtcd => {
                 Err(WalDirProblem::BothOfEtcd { data_dir: path, wal_dir: dir.to_owned() }.into_error())

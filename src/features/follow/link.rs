@@ -268,8 +268,8 @@ impl Link {
         let followed = members.follow.get().map(|record| record.source_cluster_id);
         if let Some(followed) = followed.filter(|followed| *followed != header.cluster_id) {
             let reason = format!(
-                "it belongs to cluster {:x}, but this is a copy of cluster {followed:x}: correct --follow, or start \
-                 again with empty data dirs",
+                "it belongs to cluster {:x}, but this is a copy of cluster {followed:x}: correct --follow, or see \
+                 docs/moving-from-etcd.md#if-following-stops",
                 header.cluster_id
             );
             return Err(Outage { reason, is_foreign: true, difference: None });

@@ -15,8 +15,8 @@ const COPY_KEYS: &str = "do not write and do not restart, because the member wou
 const AWAIT_SEARCH: &str = "the member is searching for the affected keys: ask again in a moment, before you act";
 const REPLACE_VALUES: &str = "write or delete these keys again, and compact; or restore a backup: see \"Damage on a \
                               single member\" in docs/damage.md";
-const SAVE_SNAPSHOT: &str = "the data is intact, but the next start may fail: run `revgate snapshot save` now, and \
-                             restore that snapshot on another disk";
+const SAVE_SNAPSHOT: &str = "the data is intact, but the next start may fail: run `revgate snapshot save FILE` now, \
+                             and restore that snapshot on another disk";
 const AWAIT_REPAIR: &str = "the member repairs itself as soon as the intact members are a majority, and reachable; \
                             otherwise, see \"No intact majority\" in docs/damage.md";
 const ALLOW_REPAIR: &str = "restart the member without --auto-repair=false, so that it replaces its files as soon as \
@@ -92,8 +92,8 @@ impl Repair {
             code: code.into(),
             sentence: sentence.into(),
             evidence: [error].into_iter().chain(self.obstacle()).collect(),
-            advice: "Check the disk and its mounts, and run `revgate snapshot save`. An error that ends needs no \
-                     restart. See docs/damage.md#errors-of-the-disk."
+            advice: "Check the disk and its mounts, and run `revgate snapshot save FILE`. An error that ends needs \
+                     no restart. See docs/damage.md#errors-of-the-disk."
                 .into(),
         })
     }
@@ -106,8 +106,9 @@ impl Repair {
             sentence: format!("The member has needed {count} repairs in a row: replace this disk."),
             evidence: vec![format!("a member stops repairing itself after {REPAIRS_MAX} repairs")],
             advice:
-                "Start the member with an empty data directory on another disk. If the cause was elsewhere, delete \
-                     member/repairs.json in its data directory. See docs/damage.md#repeated-repairs."
+                "Start the member with an empty data directory on another disk, --initial-cluster-state existing, and \
+                     all members in --initial-cluster. If the cause was elsewhere, delete member/repairs.json in its \
+                     data directory. See docs/damage.md#repeated-repairs."
                     .into(),
         })
     }

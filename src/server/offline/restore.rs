@@ -105,6 +105,13 @@ pub(crate) fn restore_file(
             return Err(OfflineError::DamagedContents { path, first: first.clone(), findings: all.len() as u64 });
         }
     }
+    if let (members @ 2.., 1) = (identity::member_count(&input.tx), options.members.len()) {
+        tracing::warn!(
+            members,
+            "the file belongs to a cluster, and this restore creates a separate store: stop all members of that \
+             cluster before clients write to it; see docs/snapshots.md#restore-the-data-of-a-cluster"
+        );
+    }
     let copy = |path: &Path| {
         let file = disk.open(path, OpenMode::CreateNew).map_err(failed(path, "create"))?;
         input.copy_to(&*file, path, progress).map(|()| ((), options.bump, Origin::of_file(&input.tx)))

@@ -300,7 +300,9 @@ fn check_unknown_member(request: &pb::JoinRequest, members: &[Member]) -> Result
         ));
     }
     if members.iter().any(|member| member.name == request.name) {
-        return Err(refused("a member with a different peer URL has the same name: remove it, or change --name"));
+        return Err(refused(
+            "a member with a different peer URL has the same name: change --name, or see docs/membership.md#replace-a-member",
+        ));
     }
     Ok(())
 }

@@ -203,7 +203,7 @@ fn a_member_that_joins_a_restored_cluster_gets_all_data() {
     cluster.restore(0, &backup);
     cluster.size = 2;
     cluster.spawn(0);
-    cluster.wait_for_output(0, "all others must start with empty data dirs");
+    cluster.wait_for_output(0, "only this one was restored");
     cluster.wipe(1);
     cluster.start_all();
     assert_eq!(cluster.get(1, "key"), "saved");

@@ -29,8 +29,8 @@ pub(super) fn earlier_store(of_etcd: &Path) -> Result<Option<(PathBuf, String)>,
         ));
     }
     let warning = format!(
-        "the store in {earlier_text} stays in use instead of {of_etcd_text}: stop the member and move the store there, \
-         or set --data-dir"
+        "the store in {earlier_text} stays in use instead of {of_etcd_text}: to end this warning, start with \
+         --data-dir {earlier_text}"
     );
     Ok(Some((earlier.to_owned(), warning)))
 }
