@@ -9,5 +9,6 @@ ETCD=$(.ci/fetch-etcd) && etcd_tool etcdctl && etcd_tool etcdutl || skip "etcd i
 end_of_setup
 
 export REVGATE ETCD PATH="$TOOL_DIR/bin:$PATH" PYTHONPATH="$PWD/tests:$PWD/tests/docs" PORT=0
-run_pytest 63 tests/advice --basetemp "$WORK/tests" --tb short
+# The tests mostly wait for elections.
+run_pytest 63 tests/advice --numprocesses 3 --basetemp "$WORK/tests" --tb short
 finish
