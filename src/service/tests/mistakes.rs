@@ -1,11 +1,13 @@
 //! The backup after the mistakes of an operator: wrong clocks, second clusters, clones, drills and different flags.
 //!
-//! Every restore must equal the model of production, or be refused. Without a mistake, nothing may be refused.
+//! Every restore must equal the model of production, or be refused. What no mistake makes ambiguous must not be refused.
 
+mod everyday;
 mod site;
 
 use std::{
     collections::BTreeMap,
+    ops::RangeInclusive,
     panic::{catch_unwind, resume_unwind},
     path::Path,
     sync::atomic::Ordering,
@@ -46,9 +48,17 @@ enum Mistake {
     FailingUploads,
     Clone,
     OtherFlags,
+    SmallClockErrors,
+    Suspend,
+    AbandonedRestore,
+    EmptyStart,
 }
 
-const MISTAKES: [Mistake; 6] = [
+/// The mistakes that leave no doubt about the state of production, except for seconds around a change.
+const EVERYDAY: [Mistake; 4] =
+    [Mistake::SmallClockErrors, Mistake::Suspend, Mistake::AbandonedRestore, Mistake::EmptyStart];
+
+const SERIOUS: [Mistake; 6] = [
     Mistake::SecondCluster,
     Mistake::Drill,
     Mistake::WrongClock,
@@ -75,6 +85,12 @@ struct World {
     /// The first probe that the history of production still has.
     uncompacted: usize,
     made: Vec<Mistake>,
+    /// The largest small error of a clock so far, with the time in which members notice it.
+    clock_error: Duration,
+    /// Probes that are far from all changes.
+    quiet: Vec<Probe>,
+    /// Revisions that an abandoned store has used too.
+    reused: Vec<RangeInclusive<i64>>,
 }
 
 fn pairs_of(state: &RestoredState) -> BTreeMap<String, String> {
@@ -93,15 +109,16 @@ impl World {
         let production = Site::new(size, &bucket, &config, EPOCH);
         production.start().await;
         sleep(Duration::from_secs(1)).await;
-        let (others, probes, made) = Default::default();
-        let mut world = World { began, bucket, config, production, others, probes, uncompacted: 0, made };
+        let (others, probes, uncompacted, made, clock_error, quiet, reused) = Default::default();
+        let mut world =
+            World { began, bucket, config, production, others, probes, uncompacted, made, clock_error, quiet, reused };
         world.write().await;
         sleep(Duration::from_secs(2)).await;
         world
     }
 
     fn now(&self) -> Duration {
-        EPOCH + self.began.elapsed()
+        EPOCH + self.began.elapsed() + *self.bucket.slept.lock()
     }
 
     fn note(&self, what: impl std::fmt::Debug) {
@@ -151,9 +168,9 @@ impl World {
         self.restore_into(tempfile::tempdir().unwrap().path(), timeline, target)
     }
 
-    fn restored_site(&self, config: &BackupConfig) -> Option<Site> {
+    fn restored_site(&self, config: &BackupConfig, target: Target) -> Option<Site> {
         let (dir, site) = (tempfile::tempdir().unwrap(), Site::new(1, &self.bucket, config, self.now()));
-        let state = self.restore_into(dir.path(), None, Target::Newest).ok()?;
+        let state = self.restore_into(dir.path(), None, target).ok()?;
         site.adopt(dir.path(), &state.rebuilt, fastrand::bool().then_some(1_000));
         Some(site)
     }
@@ -182,10 +199,11 @@ impl World {
                     self.uncompacted = self.probes.len();
                 }
             }
-            6 if self.made.is_empty() => {
+            6 if !self.is_ambiguous() => {
                 sleep(Duration::from_secs(5)).await;
                 self.production.stop().await;
-                self.production = self.restored_site(&self.config).expect("a restore is refused without a mistake");
+                let restored = self.restored_site(&self.config, Target::Newest);
+                self.production = restored.expect("refused without ambiguity: the newest state");
                 self.uncompacted = self.probes.len();
                 self.production.start().await;
                 sleep(Duration::from_secs(1)).await;
@@ -224,6 +242,9 @@ impl World {
                 self.lead_with(id).await;
             }
             Mistake::SecondCluster | Mistake::Drill | Mistake::Clone => self.start_other(mistake, &config).await,
+            Mistake::SmallClockErrors => self.shift_clocks().await,
+            Mistake::Suspend => self.suspend().await,
+            Mistake::AbandonedRestore | Mistake::EmptyStart => self.replace_for_a_while(mistake).await,
         }
     }
 
@@ -233,7 +254,7 @@ impl World {
         if restarts {
             self.production.cluster.crash(id).await;
         }
-        self.production.set_clock(id, error_secs);
+        self.production.set_clock(id, error_secs * 1_000);
     }
 
     /// Ends the mistakes that stop the uploads of production.
@@ -253,7 +274,7 @@ impl World {
         self.resume_uploads().await;
         let cluster = self.production.cluster.clone();
         let site = match mistake {
-            Mistake::Drill => self.restored_site(config),
+            Mistake::Drill => self.restored_site(config, Target::Newest),
             Mistake::Clone => Some(Site::new(cluster.size, &self.bucket, config, self.now())),
             _ => Some(Site::new(1, &self.bucket, config, self.now())),
         };
@@ -295,21 +316,24 @@ impl World {
     fn check_restore(&self, target: Target, probe: &Probe) {
         match self.restore(None, target) {
             // While uploads fail, the newest state is an older one, and the command says which.
-            Ok(state) if target == Target::Newest && !self.made.is_empty() => {
+            Ok(state) if target == Target::Newest && self.is_ambiguous() => {
                 let pairs = pairs_of(&state);
                 assert!(self.probes.iter().any(|probe| probe.pairs == pairs), "wrong restore of {target}");
             }
-            Ok(state) => assert_eq!(pairs_of(&state), probe.pairs, "wrong restore of {target}"),
-            Err(error) => assert!(!self.made.is_empty(), "refused without a mistake: {error}"),
+            Ok(state) => assert!(self.is_right(target, probe, &state), "wrong restore of {target}"),
+            Err(error) => {
+                assert!(self.is_ambiguous() || self.is_in_doubt(target), "refused without ambiguity: {error}");
+            }
         }
     }
 
     /// Checks that an operator who names the right timeline gets a state.
     fn check_kept(&self, target: Target, probe: &Probe) {
         let has_state =
-            |timeline| self.restore(Some(timeline), target).is_ok_and(|state| pairs_of(&state) == probe.pairs);
+            |timeline| self.restore(Some(timeline), target).is_ok_and(|state| self.is_right(target, probe, &state));
         let catalogs = self.read(|reader| reader.catalogs().unwrap());
-        assert!(catalogs.iter().any(|catalog| has_state(catalog.timeline)), "lost state: {target}");
+        let is_in_doubt = matches!(target, Target::Time(_)) && self.is_in_doubt(target);
+        assert!(catalogs.iter().any(|catalog| has_state(catalog.timeline)) || is_in_doubt, "lost state: {target}");
         let is_plain = catalogs.iter().flat_map(|catalog| catalog.objects()).any(|object| object.recipients == 0);
         assert_eq!(is_plain, self.config.recipients.is_empty(), "plain text in an encrypted backup");
     }
@@ -319,9 +343,14 @@ impl World {
         self.note(leader.state.store.spans());
         for (number, probe) in self.probes.iter().enumerate().skip(self.uncompacted) {
             match leader.services.kv.revision_at(&Caller::default(), Some(probe.millis), false).await {
-                Ok(revision) => assert_eq!(revision, probe.revision, "wrong revision at {}", probe.millis),
+                Ok(revision) => {
+                    let is_near = self.around(probe.millis).iter().any(|near| near.revision == revision);
+                    assert!(revision == probe.revision || is_near, "wrong revision {revision} at {}", probe.millis);
+                }
                 Err(error) => {
-                    assert!(self.made.contains(&Mistake::WrongClock) && number < corrected, "refused: {error}")
+                    let is_spoiled = self.made.contains(&Mistake::WrongClock) && number < corrected;
+                    let is_in_doubt = self.is_in_doubt(Target::Time(probe.millis));
+                    assert!(is_spoiled || is_in_doubt, "refused without ambiguity: {error}");
                 }
             }
         }
@@ -344,7 +373,7 @@ async fn run(mistakes: Vec<Mistake>) {
         }
         world.write().await;
     }
-    if !world.made.is_empty() {
+    if world.is_ambiguous() {
         world.check_restore(Target::Time(world.last().millis), &world.last());
     }
     world.set_clock(0).await;
@@ -361,6 +390,10 @@ async fn run(mistakes: Vec<Mistake>) {
     world.check_restore(Target::Time(first.millis), &first);
     world.check_restore(Target::Revision(second.revision), &second);
     world.check_restore(Target::Newest, &last);
+    let cutoff = (world.now() - retention).as_millis() as u64;
+    for probe in world.quiet.iter().filter(|probe| probe.millis >= cutoff) {
+        world.check_restore(Target::Time(probe.millis), probe);
+    }
     world.check_kept(Target::Revision(first.revision), &first);
     world.check_kept(Target::Time(last.millis), &last);
     world.check_history(corrected).await;
@@ -371,11 +404,14 @@ async fn run(mistakes: Vec<Mistake>) {
 
 #[test]
 fn no_mistake_causes_a_wrong_restore_or_a_lost_state() {
-    // Each mistake comes alone, then none, then all together.
-    let mistakes = |seed: u64| match (seed % 10) as usize {
-        kind @ ..6 => vec![MISTAKES[kind]],
-        6 | 7 => Vec::new(),
-        _ => MISTAKES.to_vec(),
+    // Each mistake comes alone, then none, then those of a kind, then all together.
+    let mistakes = |seed: u64| match (seed % 15) as usize {
+        kind @ ..6 => vec![SERIOUS[kind]],
+        kind @ 6..10 => vec![EVERYDAY[kind - 6]],
+        10 => Vec::new(),
+        11 => EVERYDAY.to_vec(),
+        12 | 13 => SERIOUS.to_vec(),
+        _ => [&SERIOUS[..], &EVERYDAY].concat(),
     };
     let fails = |seed: &u64| catch_unwind(|| simulate(*seed, Box::pin(run(mistakes(*seed))))).is_err();
     let failed = Vec::from_iter(seeds().filter(fails).take(20));

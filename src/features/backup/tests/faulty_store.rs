@@ -42,6 +42,8 @@ pub(crate) struct FaultyStore {
     pub(crate) faults: Arc<Mutex<BucketFaults>>,
     /// A moment, and the time of the bucket's clock at it. Without this, responses have no date.
     pub(crate) epoch: Option<(Instant, Duration)>,
+    /// Time for which all machines have been suspended.
+    pub(crate) slept: Arc<Mutex<Duration>>,
     clock: BucketClock,
     pub(crate) requests: Arc<AtomicU64>,
 }
@@ -80,7 +82,7 @@ impl FaultyStore {
             [refused, unanswered, delayed].map(|percent| percent > 0 && fastrand::u8(..100) < percent);
         self.requests.fetch_add(1, Ordering::Relaxed);
         if let Some((at, time)) = self.epoch.filter(|_| !is_refused) {
-            self.clock.record((time + at.elapsed()).as_secs() as i64 * 1_000, Instant::now());
+            self.clock.record((time + at.elapsed() + *self.slept.lock()).as_secs() as i64 * 1_000, Instant::now());
         }
         let failure = || Err(object_store::Error::Generic { store: "test", source: "injected fault".into() });
         let request = request(Arc::clone(&self.objects));

@@ -75,12 +75,9 @@ impl Site {
         site
     }
 
-    pub(super) fn set_clock(&self, id: u64, error_secs: i64) {
-        self.cluster
-            .clock
-            .skews
-            .lock()
-            .insert(id, Duration::from_secs(RIGHT_SKEW_SECS.saturating_add_signed(error_secs)));
+    pub(super) fn set_clock(&self, id: u64, error_millis: i64) {
+        let skew = Duration::from_millis((RIGHT_SKEW_SECS * 1_000).saturating_add_signed(error_millis));
+        self.cluster.clock.skews.lock().insert(id, skew);
     }
 
     /// Starts all members, and waits until they date their changes.
