@@ -509,6 +509,16 @@ groups:
           summary: The continuous backup of revgate has a gap.
           description: "The backup of {{ $labels.job }} missed changes in the last hour. Revisions in the gap cannot be restored."
           runbook_url: grafana/runbook.md#revgatebackupgap
+      - alert: RevgateClocksDiffer
+        expr: |
+          abs(revgate_clock_lead_seconds{job=~".*revgate.*"}) > 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: The clocks of revgate differ.
+          description: "The clock of {{ $labels.instance }} differs from that of {{ $labels.clock }} by {{ $value | humanizeDuration }}."
+          runbook_url: grafana/runbook.md#revgateclocksdiffer
       - alert: RevgateFollowUnreachable
         expr: |
           revgate_follow_source_reachable{job=~".*revgate.*"} == 0

@@ -1669,6 +1669,33 @@ tests:
       - eval_time: 15m
         alertname: RevgateBackupGap
         exp_alerts: []
+  - name: 'RevgateClocksDiffer names both clocks after ten minutes, until they agree'
+    interval: 1m
+    input_series:
+      - series: 'revgate_clock_lead_seconds{job="revgate", namespace="kv", instance="revgate-0", clock="revgate-1"}'
+        values: -2x14 0x5
+      - series: 'revgate_clock_lead_seconds{job="revgate", namespace="kv", instance="revgate-0", clock="(bucket)"}'
+        values: 0.5x20
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: RevgateClocksDiffer
+        exp_alerts: []
+      - eval_time: 11m
+        alertname: RevgateClocksDiffer
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+              clock: revgate-1
+            exp_annotations:
+              summary: The clocks of revgate differ.
+              description: "The clock of revgate-0 differs from that of revgate-1 by 2s."
+              runbook_url: grafana/runbook.md#revgateclocksdiffer
+      - eval_time: 16m
+        alertname: RevgateClocksDiffer
+        exp_alerts: []
   - name: 'RevgateFollowUnreachable fires for the member that has lost etcd, until etcd responds'
     interval: 1m
     input_series:

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-pub(crate) use self::timekeeper::{Reading, SourcedTime, TimeSource, Timekeeper, Witness};
+pub(crate) use self::timekeeper::{DOUBT_MILLIS_MAX, Reading, SourcedTime, TimeSource, Timekeeper, Witness};
 
 /// A source of time.
 pub trait Clock: Send + Sync + 'static {

@@ -311,6 +311,10 @@ metrics! {
     repairing: IntGauge = gauge("revgate_repairing", "1 from the start of a repair until the member votes again.");
     recent_repairs: IntGauge =
         gauge("revgate_recent_repairs", "Repairs of this member in a row, each within a week of the one before.");
+    clock_lead: GaugeVec = float_gauge_vec(
+        "revgate_clock_lead_seconds",
+        "Time by which the clock of this member is certainly ahead of another member's or the bucket's.", &["clock"]
+    );
     backup_enabled: IntGauge = gauge("revgate_backup_enabled", "1 if this member has a URL for the continuous backup.");
     backup_uploading: IntGauge = gauge("revgate_backup_uploading", "1 while this member is responsible for the backup.");
     backup_lag: Gauge = float_gauge(

@@ -1,7 +1,8 @@
 //! The time with which a member dates changes: its wall clock, checked against the monotonic clock and other machines.
 //!
 //! A majority of the clocks overrules the wall clock. Each time names its source, which changes whenever the time is not
-//! continuous, so that the times of a source can be disregarded later.
+//! continuous, so that the times of a source can be disregarded later. Clocks that differ only by seconds are not wrong:
+//! the time follows their median, and its source states their distance.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -11,6 +12,8 @@ use super::Clock;
 
 /// Largest difference between two clocks that agree, in milliseconds.
 const AGREEMENT_MILLIS: u64 = 1_000;
+/// Largest difference that costs only precision, in milliseconds. Beyond it, one of the clocks is wrong.
+pub(crate) const DOUBT_MILLIS_MAX: u64 = 90_000;
 /// Time for which the reading of another clock counts.
 const READING_AGE_MAX: Duration = Duration::from_secs(100);
 /// Time for which an earlier majority decides a tie. The monotonic clock drifts less than a second meanwhile.
@@ -29,6 +32,8 @@ pub(crate) struct TimeSource {
     /// The jump with which the source began, if no other clock has contradicted it.
     pub(crate) jump_secs: i32,
     pub(crate) is_confirmed: bool,
+    /// Distance of the clocks that have confirmed the source; 0 if a majority of them agrees.
+    pub(crate) doubt_secs: u8,
 }
 
 impl TimeSource {
@@ -38,13 +43,15 @@ impl TimeSource {
 
     pub(crate) fn encode(self) -> Vec<u8> {
         let words = [self.id, self.refuted, self.jump_secs.cast_unsigned()].map(u32::to_le_bytes);
-        [words.as_flattened(), &[self.is_confirmed.into()]].concat()
+        // Earlier releases read any value above 0 as confirmed.
+        [words.as_flattened(), &[u8::from(self.is_confirmed).saturating_add(self.doubt_secs)]].concat()
     }
 
     pub(crate) fn decode(encoded: &[u8]) -> TimeSource {
         let ([id, refuted, jump], [confirmed]) = encoded.as_chunks() else { return TimeSource::default() };
         let [id, refuted, jump] = [*id, *refuted, *jump].map(u32::from_le_bytes);
-        TimeSource { id, refuted, jump_secs: jump.cast_signed(), is_confirmed: *confirmed != 0 }
+        let (is_confirmed, doubt_secs) = (*confirmed != 0, confirmed.saturating_sub(1));
+        TimeSource { id, refuted, jump_secs: jump.cast_signed(), is_confirmed, doubt_secs }
     }
 }
 
@@ -94,6 +101,7 @@ struct Votes {
     corrected: Option<i64>,
     source: TimeSource,
     majority_at: Option<Duration>,
+    doubted_at: Duration,
     late_from: Option<Duration>,
     witnesses: BTreeMap<Witness, (Offset, Duration)>,
 }
@@ -137,6 +145,17 @@ impl Timekeeper {
         }
     }
 
+    /// Returns the lead of the wall clock over each other one, in milliseconds, without the error of the measurement.
+    pub(crate) fn leads(&self) -> Vec<(Witness, i64)> {
+        let (votes, now) = (self.votes.lock(), self.clock.monotonic());
+        let lead = |(offset, error): Offset| {
+            let lead = votes.wall.saturating_sub(offset);
+            lead.signum() * lead.saturating_abs().saturating_sub_unsigned(error).max(0)
+        };
+        let recent = votes.witnesses.iter().filter(|(_, (_, at))| now.saturating_sub(*at) < READING_AGE_MAX);
+        recent.map(|(witness, (offset, _))| (*witness, lead(*offset))).collect()
+    }
+
     /// Looks for a jump of the wall clock. Returns the monotonic time.
     fn read(&self, votes: &mut Votes) -> Duration {
         let (now, wall) = loop {
@@ -171,8 +190,24 @@ impl Votes {
     }
 
     fn begin_source(&mut self, jump_millis: i64) {
-        let jump_secs = (jump_millis / 1_000).clamp((-i32::MAX).into(), i32::MAX.into()) as i32;
-        self.source = TimeSource { id: fastrand::u32(1..LATE_SOURCE), jump_secs, is_confirmed: false, ..self.source };
+        let rounded = jump_millis.saturating_add(500).div_euclid(1_000);
+        let jump_secs = rounded.clamp((-i32::MAX).into(), i32::MAX.into()) as i32;
+        let (id, refuted) = (fastrand::u32(1..LATE_SOURCE), self.source.refuted);
+        self.source = TimeSource { id, refuted, jump_secs, ..TimeSource::default() };
+    }
+
+    /// Returns the median of a majority of clocks that differ only by seconds, and its distance from the farthest one.
+    fn compromise(&self, clocks: &[Offset]) -> Option<(i64, u8)> {
+        let distances = |offset: i64| {
+            clocks.iter().map(move |(other, _)| other.abs_diff(offset)).filter(|millis| *millis <= DOUBT_MILLIS_MAX)
+        };
+        let mut near = Vec::from_iter(clocks.iter().map(|(offset, _)| *offset));
+        near.retain(|offset| 2 * distances(*offset).count() > clocks.len());
+        near.sort_unstable();
+        let (high, low) = (*near.get(near.len() / 2)?, near[(near.len() - 1) / 2]);
+        let own = if self.source.is_confirmed { self.offset() } else { self.wall };
+        let median = Some(own.clamp(low, high)).filter(|median| median.abs_diff(own) > AGREEMENT_MILLIS).unwrap_or(own);
+        Some((median, distances(median).max()?.div_ceil(1_000) as u8))
     }
 
     fn decide(&mut self, now: Duration) {
@@ -184,13 +219,25 @@ impl Votes {
         };
         let used = self.offset();
         let mut candidates = [self.wall, used].into_iter().chain(clocks.iter().map(|(offset, _)| *offset));
-        if let Some(winner) = candidates.find(|offset| votes_for(*offset) > clocks.len()) {
-            if winner.abs_diff(used) > AGREEMENT_MILLIS || self.source.is_refuted() {
-                if !self.source.is_confirmed && votes_for(used) <= clocks.len() {
+        let agreed = candidates.find(|offset| votes_for(*offset) > clocks.len()).map(|winner| (winner, 0));
+        if let Some((winner, doubt_secs)) = agreed.or_else(|| self.compromise(&clocks)) {
+            let (jump, TimeSource { is_confirmed, doubt_secs: known, .. }) = (winner.saturating_sub(used), self.source);
+            let is_small = jump.unsigned_abs() <= DOUBT_MILLIS_MAX;
+            if doubt_secs > 0 {
+                self.doubted_at = now;
+            }
+            // The delay keeps a clock at the limit from beginning a source with each reading.
+            let changes_doubt = if known == 0 { doubt_secs > 0 } else { now - self.doubted_at > READING_AGE_MAX };
+            if jump.unsigned_abs() > AGREEMENT_MILLIS || self.source.is_refuted() {
+                let has_missed_suspend = self.corrected.is_some() && jump > 0;
+                if !is_confirmed && votes_for(used) <= clocks.len() && (!is_small || has_missed_suspend) {
                     self.source.refuted = self.source.id;
                 }
-                self.begin_source(if self.has_recent_majority(now) { winner.saturating_sub(used) } else { 0 });
+                self.begin_source(if is_small || self.has_recent_majority(now) { jump } else { 0 });
+            } else if is_confirmed && changes_doubt {
+                self.begin_source(0);
             }
+            self.source.doubt_secs = self.source.doubt_secs.max(doubt_secs);
             self.corrected = Some(winner).filter(|winner| *winner != self.wall);
             (self.source.is_confirmed, self.majority_at) = (true, Some(now));
         } else if !self.has_recent_majority(now) || votes_for(used) < clocks.len() {
@@ -244,6 +291,22 @@ mod tests {
         assert_eq!((after.millis, after.source.refuted, after.source.is_confirmed), (NOW, before.source.id, true));
         assert_eq!(TimeSource::decode(&after.source.encode()), after.source);
         assert_eq!(compare(&start(NOW).1, &[u64::MAX, NOW]).millis, NOW);
+    }
+
+    #[test]
+    fn clocks_that_differ_by_seconds_follow_their_median_and_state_their_distance() {
+        let clocks = [NOW, NOW + 2_000, NOW - 30_000];
+        for own in clocks {
+            let others = Vec::from_iter(clocks.into_iter().filter(|other| *other != own));
+            let SourcedTime { millis, source } = compare(&start(own).1, &others);
+            assert_eq!((millis, source.doubt_secs, source.refuted, source.is_confirmed), (NOW, 30, 0, true));
+            assert_eq!(TimeSource::decode(&source.encode()), source);
+        }
+        let (_, keeper) = start(NOW);
+        let doubted = compare(&keeper, &[NOW + 8_000]);
+        assert_eq!((doubted.millis, doubted.source.doubt_secs), (NOW, 8));
+        assert_eq!(keeper.leads(), [(Witness::Member(1), -7_995)]);
+        assert_eq!(compare(&keeper, &[NOW]), doubted, "one reading ends no doubt");
     }
 
     #[test]

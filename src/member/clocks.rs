@@ -25,7 +25,7 @@ impl Core {
     /// Runs until the member stops.
     pub(crate) async fn compare_clocks(self) {
         let (mut leadership, timekeeper) = (self.consensus.leadership(), self.consensus.timekeeper());
-        let (mut due, mut backoff, mut known) = (Instant::now(), BACKOFF, None);
+        let (mut due, mut backoff, mut known, mut published) = (Instant::now(), BACKOFF, None, Vec::new());
         loop {
             let situation = Some((timekeeper.now().source.id, *leadership.borrow_and_update()));
             if std::mem::replace(&mut known, situation) != situation {
@@ -35,10 +35,27 @@ impl Core {
                 let pause = if self.read_clocks().await { COMPARISON_INTERVAL } else { backoff.next_pause() };
                 due = Instant::now() + pause;
             }
+            self.publish_leads(&mut published);
             self.record_time_source().await;
             if let Ok(Err(_)) = timeout(CHECK_INTERVAL.min(due - Instant::now()), leadership.changed()).await {
                 return;
             }
+        }
+    }
+
+    /// Sets the metric of the other clocks. `published` has their names.
+    fn publish_leads(&self, published: &mut Vec<String>) {
+        let before = std::mem::take(published);
+        for (witness, millis) in self.consensus.timekeeper().leads() {
+            let name = match witness {
+                Witness::Member(id) => self.members.get(id).map_or_else(|| format!("{id:x}"), |member| member.name),
+                Witness::Bucket => "(bucket)".into(),
+            };
+            self.metrics.clock_lead.with_label_values(&[&name]).set(millis as f64 / 1_000.0);
+            published.push(name);
+        }
+        for name in before.iter().filter(|name| !published.contains(name)) {
+            drop(self.metrics.clock_lead.remove_label_values(&[name]));
         }
     }
 

@@ -94,7 +94,7 @@ pub(crate) use self::{
     },
     restore::read_tables,
     scrub::FileScrub,
-    spans::{STEP_MILLIS_MAX, Spans, Window},
+    spans::{Doubt, STEP_MILLIS_MAX, Spans, Window},
     stamp_reader::{RevisionAt, StampReader},
     stamps::Stamp,
     tables::{Tables, row_digest, table_of},

@@ -73,7 +73,13 @@ impl StampReader<'_> {
     pub(crate) fn revision_at(&mut self, millis: u64) -> Result<RevisionAt, MvccError> {
         // Revision 1 is the empty store, which has no time.
         let (oldest, current) = (self.store.compact_revision().max(2), self.store.revision());
-        let Window { after, last, millis_max } = match self.store.spans().locate(millis, current) {
+        let spans = self.store.spans();
+        let narrow = |Window { after, last, .. }| match self.first_later(millis, oldest.max(after + 1), last) {
+            Ok(next) if next > oldest => (next - 1, next - 1),
+            Ok(next) => (after, last.min(next - 1)),
+            Err(_) => (after, last),
+        };
+        let Window { after, last, millis_max } = match spans.locate(millis, current, narrow) {
             Ok(Window { last, .. }) | Err((_, last)) if last < self.store.compact_revision() => {
                 return Ok(RevisionAt::Compacted);
             }
@@ -81,15 +87,7 @@ impl StampReader<'_> {
             Err((first, last)) => return Ok(RevisionAt::Uncertain(first, last)),
         };
         let current = current.min(last);
-        // Finds the first revision from which on no known time is early enough.
-        let (mut next, mut end) = (oldest.max(after + 1), current + 1);
-        while next < end {
-            let middle = next + (end - next) / 2;
-            match self.run_from(middle)? {
-                Some(run) if run.first <= current && run.stamp.millis <= millis => next = run.last.min(current) + 1,
-                _ => end = middle,
-            }
-        }
+        let next = self.first_later(millis, oldest.max(after + 1), current)?;
         let (later, compacted) = (self.run_from(next)?, self.store.compact_revision());
         let is_next_later = next > current || later.as_ref().is_some_and(|run| run.first <= next);
         // A restore that skips revisions compacts at a revision without a time.
@@ -107,6 +105,19 @@ impl StampReader<'_> {
             revision if is_next_later => RevisionAt::Known(revision),
             _ => RevisionAt::Unknown(later.map(|run| run.stamp.millis)),
         })
+    }
+
+    /// Returns the first revision from `next` on after which no known time up to `last` is early enough.
+    fn first_later(&mut self, millis: u64, mut next: i64, last: i64) -> Result<i64, MvccError> {
+        let mut end = last + 1;
+        while next < end {
+            let middle = next + (end - next) / 2;
+            match self.run_from(middle)? {
+                Some(run) if run.first <= last && run.stamp.millis <= millis => next = run.last.min(last) + 1,
+                _ => end = middle,
+            }
+        }
+        Ok(next)
     }
 
     /// Returns the first run that ends at `revision` or later.

@@ -18,14 +18,15 @@ def run(*command: object, data: bytes | None = None) -> bytes:
     return subprocess.run(list(map(str, command)), input=data, check=True, capture_output=True).stdout
 
 
-def moment() -> str:
-    """Returns a time for `--at` that is after all earlier changes, and before all later ones."""
+def moment(distance_seconds: float = 0) -> str:
+    """Returns a time for `--at` that is after all earlier changes, and before all later ones, by a distance."""
 
     def now() -> str:
         return datetime.datetime.now(datetime.UTC).isoformat(timespec="milliseconds")
 
     def after(time: str) -> str:
-        until(lambda: now() > time, "the next millisecond begins")
+        limit = datetime.datetime.fromisoformat(time) + datetime.timedelta(seconds=distance_seconds)
+        until(lambda: datetime.datetime.fromisoformat(now()) > limit, "the distance has passed")
         return now()
 
     time = after(now())

@@ -1,11 +1,80 @@
-"""Tests a member whose wall clock is ahead."""
+"""Tests members whose wall clocks are wrong by hours, or by seconds."""
 
+import contextlib
 import re
 from collections.abc import Callable
 from pathlib import Path
 
-from store import until
+from launcher import form_cluster
+from store import Member, leader_of, revgate, until
 from support import Scenario, moment, run
+
+
+def shifted_by(clock: Path) -> dict[str, str]:
+    """Returns the variables that shift the wall clock by the offset in a file."""
+    return {
+        # The program faketime does not pass signals on, so the member loads its library directly.
+        "LD_PRELOAD": run("faketime", "-m", "-f", "+0", "printenv", "LD_PRELOAD").decode().strip(),
+        "FAKETIME_TIMESTAMP_FILE": str(clock),
+        "FAKETIME_NO_CACHE": "1",
+        # The times of the files are the clock of the backup, which stays right.
+        "NO_FAKE_STAT": "1",
+        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+    }
+
+
+def write_offset(clock: Path, offset: str) -> None:
+    staged = Path(f"{clock}.new")
+    staged.write_text(offset)
+    staged.replace(clock)
+
+
+class SmallErrors(Scenario):
+    def shifted(self, offset: str, *flags: str) -> tuple[Member, Path]:
+        member = self.enterContext(contextlib.closing(Member(self.new_path(), *flags, election_seconds=2)))
+        clock = self.new_path()
+        write_offset(clock, offset)
+        member.env |= shifted_by(clock)
+        self.addCleanup(member.stop)
+        return member, clock
+
+    def test_clocks_that_differ_by_seconds_cost_a_stated_precision(self) -> None:
+        def leads(member: Member) -> dict[str, str]:
+            metrics = member.request("GET", "/metrics").decode()
+            return dict(re.findall(r'^revgate_clock_lead_seconds\{clock="(data.*)"\} (.*)', metrics, re.MULTILINE))
+
+        members = [self.shifted(offset, f"--backup-url={self.backup.url}")[0] for offset in ("+0", "+20", "-20")]
+        form_cluster(members)
+        for member in members:
+            member.start()
+        until(lambda: all(len(leads(member)) == 2 for member in members), "the members have compared their clocks")
+        self.assertAlmostEqual(float(leads(members[1])[members[2].name]), 40, delta=3)
+        until(lambda: leader_of(members).upload("key", "good"), "the key is uploaded")
+        # The members follow the median only to within a second.
+        leader, time = leader_of(members), moment(distance_seconds=2)
+        leader.upload("key", "bad")
+        for source in ([], ["--from", self.backup.url]):
+            done = leader.cli("export", "key", "--at", time, *source)
+            self.assertIn("good", done.stdout)
+            self.assertRegex(done.stderr, r"precise to within [2-4]\d s")
+
+    def test_a_suspend_and_a_step_end_no_undo(self) -> None:
+        member, clock = self.shifted("+0")
+        member.run().put("key", "good")
+        time = moment(distance_seconds=1)
+        write_offset(clock, "+8h")
+        member.put("key", "bad")
+        self.assertIn("good", member.cli("export", "key", "--at", time).stdout)
+        self.assertIn("the clock jumped", member.cli("revert", "key", "--at", "-10m", "--yes").stderr)
+        self.assertEqual(member.values(), {"key": "good"})
+        # For a machine that has not slept, the clock of the member is wrong.
+        late = moment(distance_seconds=1)
+        done = revgate("export", "key", "--at", late, "--endpoint", member.url, status=2)
+        self.assertRegex(done.stderr, "has jumped.* a revision from 2 on")
+        write_offset(clock, f"+{8 * 3600 - 30}")
+        member.put("key", "stepped")
+        self.assertIn("good", member.cli("export", "key", "--at", time).stdout)
+        self.assertIn("good", member.cli("export", "key", "--at", "-10m").stdout)
 
 
 class Clocks(Scenario):
@@ -14,15 +83,7 @@ class Clocks(Scenario):
         self.clock = self.work / "clock"
         self.set_clock("+0")
         self.store = self.member()
-        # The program faketime does not pass signals on, so the member loads its library directly.
-        self.store.env |= {
-            "LD_PRELOAD": run("faketime", "-m", "-f", "+0", "printenv", "LD_PRELOAD").decode().strip(),
-            "FAKETIME_TIMESTAMP_FILE": str(self.clock),
-            "FAKETIME_NO_CACHE": "1",
-            # The times of the files are the clock of the backup, which stays right.
-            "NO_FAKE_STAT": "1",
-            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-        }
+        self.store.env |= shifted_by(self.clock)
         # After a kill, the library would leave its shared memory behind.
         self.addCleanup(self.store.stop)
         self.store.run()
@@ -30,9 +91,7 @@ class Clocks(Scenario):
         self.store.upload("first")
 
     def set_clock(self, offset: str) -> None:
-        staged = Path(f"{self.clock}.new")
-        staged.write_text(offset)
-        staged.replace(self.clock)
+        write_offset(self.clock, offset)
 
     def restart_with_clock(self, offset: str) -> None:
         self.store.stop()
@@ -68,6 +127,8 @@ class Clocks(Scenario):
     def check_names_revisions(self, error: str, wrong: int) -> None:
         named = re.search(r"clock.* from (\d+) to (\d+)", error)
         self.assertTrue(named and wrong - 1 <= int(named[1]) <= wrong <= int(named[2]) <= wrong + 1, error)
+        assert named
+        self.assertEqual(self.restored_pairs("--revision", named[1]), self.store.pairs(int(named[1])))
 
     def test_a_jump_of_the_clock_selects_no_wrong_state(self) -> None:
         wrong, time = self.check_other_times(self.set_clock)

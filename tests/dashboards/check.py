@@ -45,6 +45,8 @@ EXTERNAL_METRICS = {
 }
 # Metrics that only a member with TLS has.
 TLS_METRICS = {"revgate_certificate_expiry_timestamp_seconds"}
+# Metrics that only a member with peers or with a backup has.
+CLOCK_METRICS = {"revgate_clock_lead_seconds"}
 # Metrics that exist only while the store grows, as it does at the start of the load.
 GROWTH_METRICS = {"revgate_prefix_store_full_seconds"}
 KEYWORDS = {"and", "or", "unless", "on", "ignoring", "group_left", "group_right", "by", "without", "bool", "offset", "inf", "nan"}
@@ -166,7 +168,7 @@ def check_metrics(path):
             named.setdefault(metric, where)
     yield len(named) > 50, f"the dashboard and the rules use more than 50 metrics: {len(named)}"
     for metric, where in sorted(named.items()):
-        yield metric in live | recorded | TLS_METRICS | GROWTH_METRICS, f"the server has {metric}, which {where} uses"
+        yield metric in live | recorded | TLS_METRICS | CLOCK_METRICS | GROWTH_METRICS, f"the server has {metric}, which {where} uses"
     for metric in MIXIN:
         yield metric in live or metric in MIXIN_ABSENT, f"the server has {metric}, which etcd's mixin uses"
 

@@ -21,6 +21,10 @@ struct Resolved {
     revision: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
     time: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    precision_seconds: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    clock_jump: Option<[String; 2]>,
 }
 
 /// Returns the revision at a time, or the current one.
@@ -33,7 +37,10 @@ pub(super) async fn show(mut context: Context<'_>) -> Result<Response, Failure> 
     let kv = &context.api.services.kv;
     let revision = kv.revision_at(&context.call.caller, at, is_stale).await?;
     let time = kv.stamps().of(revision).map(|stamp| format_time(stamp.millis));
-    context.json(StatusCode::OK, &Resolved { revision, time }, kv.revision())
+    let doubt = at.map(|millis| kv.doubt_at(millis, revision)).unwrap_or_default();
+    let (precision_seconds, clock_jump) =
+        (Some(doubt.secs).filter(|secs| *secs > 0), doubt.jump.map(|times| times.map(format_time)));
+    context.json(StatusCode::OK, &Resolved { revision, time, precision_seconds, clock_jump }, kv.revision())
 }
 
 /// Takes the parameter with this name, which contains a revision of at least `min`, or else the parameter `at`.

@@ -12,9 +12,11 @@ use super::target::Target;
 use crate::{
     cli::{
         client::{Client, ClientError, CommandError, WatchError, WatchStream, query_value, watch_request},
-        output::terminal,
+        output::{terminal, write_error},
     },
-    input::parse_time,
+    clock::{Clock as _, DOUBT_MILLIS_MAX, SystemClock},
+    input::{format_time, parse_time},
+    mvcc::Doubt,
 };
 
 /// Maximum time to find the oldest revision for an error message.
@@ -101,14 +103,34 @@ pub(super) async fn stored_revision_at(
     struct Found {
         revision: i64,
         time: Option<String>,
+        #[serde(default)]
+        precision_seconds: u64,
+        clock_jump: Option<[String; 2]>,
     }
     let failed = |reason: &str| {
         CommandError::Failed(terminal::line(&format!("failed to find the revision at {time}: {reason}")))
     };
     let stale = if client.has_stale_reads() { "&stale" } else { "" };
     match client.get_json(&format!("/revision?at={}{stale}", query_value(time.as_bytes()))).await {
-        // In a request, revision 0 would select the current state.
-        Ok(Found { revision, time }) => Ok(Some((revision.max(1), time))),
+        Ok(Found { revision, time: written, precision_seconds: secs, clock_jump }) => {
+            let millis = |text: &str| parse_time(text, Duration::ZERO).map_or(0, |time| time.as_millis() as u64);
+            let jump = clock_jump.map(|times| times.map(|text| millis(&text)));
+            let now = SystemClock::new().unix_time().as_millis() as u64;
+            // To the member, a jump to a wrong time looks like a suspend. A relative time counts from its own clock.
+            if let Some([_, to]) =
+                jump.filter(|[_, to]| *to > now + DOUBT_MILLIS_MAX && (1..=now).contains(&millis(time)))
+            {
+                let [to, now] = [to, now].map(format_time);
+                return Err(failed(&format!(
+                    "the clock of the member has jumped to {to}, but this machine shows {now}: use a revision from \
+                     {revision} on"
+                )));
+            }
+            // As `Output`, a closed pipe would end a revert with success.
+            Doubt { secs, jump }.warnings().for_each(|warning| drop(write_error(&format!("warning: {warning}\n"))));
+            // In a request, revision 0 would select the current state.
+            Ok(Some((revision.max(1), written)))
+        }
         Err(ClientError::Refused { status: 410, .. }) => Ok(None),
         Err(ClientError::Refused { status: 404, .. }) => Err(failed(
             "the member does not provide times, because it is etcd, an older revgate, or runs with \

@@ -7,7 +7,10 @@ use super::{
     names::{Kind, Object, Timeline},
     target::{Cut, Target},
 };
-use crate::mvcc::{Position, STEP_MILLIS_MAX};
+use crate::{
+    clock::DOUBT_MILLIS_MAX,
+    mvcc::{Position, Window},
+};
 
 /// The objects that restore a target.
 #[derive(Debug)]
@@ -55,17 +58,29 @@ impl Catalog {
         self.marker.as_ref().map_or(0, |marker| marker.first_sequence)
     }
 
-    /// Returns the time until which the timeline has all acknowledged changes. Times after `now` prove nothing.
+    /// Returns the time until which the timeline has all acknowledged changes. Times long after `now` prove nothing.
     pub(crate) fn whole_until(&self, now: u64) -> Option<u64> {
         let Position { revision, millis, .. } = self.end;
-        let is_trusted =
-            |marker: &Marker| marker.spans.locate(millis, revision).is_ok_and(|window| window.last >= revision);
+        let is_trusted = self.locate(millis).is_ok_and(|window| window.last >= revision);
         let stated = match &self.marker {
             Some(marker) => marker.whole_millis,
             None => self.snapshots.last().map(|snapshot| snapshot.created_millis),
         };
-        let times = stated.into_iter().chain(self.marker.as_ref().is_none_or(is_trusted).then_some(millis));
-        times.filter(|millis| (1..=now.saturating_add(STEP_MILLIS_MAX)).contains(millis)).max()
+        let times = stated.into_iter().chain(is_trusted.then_some(millis));
+        times.filter(|millis| (1..=now.saturating_add(DOUBT_MILLIS_MAX)).contains(millis)).max()
+    }
+
+    /// Returns the window for a time, or else the nearest revisions that the names of the objects show.
+    pub(super) fn locate(&self, millis: u64) -> Result<Window, (i64, i64)> {
+        let Some(marker) = &self.marker else { return Ok(Window::ALL) };
+        marker.spans.locate(millis, self.end.revision, |window| {
+            let cut = Cut { target: Target::Time(millis), window };
+            let ends = self.objects().map(|object| object.to).filter(|end| end.millis > 0);
+            ends.fold((window.after, window.last), |(first, last), end| match cut.excludes(end) {
+                true => (first, last.min(end.revision - 1)),
+                false => (first.max(end.revision), last),
+            })
+        })
     }
 
     /// Returns the first revision that two objects date differently, which shows that they have different writers.

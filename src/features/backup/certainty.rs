@@ -1,20 +1,21 @@
 //! Refuses a time for which a timeline cannot prove the state: around a wrong clock, and after its end.
 
 use super::{
-    BackupError, Catalog,
+    BackupError, Catalog, Reader,
+    marker::millis,
     target::{Cut, Target, shown},
 };
 use crate::{
+    clock::DOUBT_MILLIS_MAX,
     input::format_time,
-    mvcc::{Position, STEP_MILLIS_MAX, Window},
+    mvcc::{Doubt, Position, Window},
 };
 
 impl Cut {
     /// Fails for a time around which a clock was wrong.
     pub(super) fn locate(target: Target, catalog: &Catalog) -> Result<Cut, BackupError> {
-        let (Target::Time(millis), Some(marker)) = (target, &catalog.marker) else { return Ok(Cut::new(target)) };
-        let window = marker.spans.locate(millis, catalog.end.revision);
-        let window = window.map_err(|(first, last)| uncertain(target, first, last))?;
+        let Target::Time(millis) = target else { return Ok(Cut::new(target)) };
+        let window = catalog.locate(millis).map_err(|(first, last)| uncertain(target, first, last))?;
         // The empty store counts only from the first snapshot on. An earlier time is a mistake, and a revert would delete all.
         Ok(Cut { target, window: if window.last == 1 { Window { after: 0, ..window } } else { window } })
     }
@@ -49,11 +50,22 @@ impl Cut {
             .filter(|object| self.window.after == 0 && (revision + 1..=self.window.last).contains(&object.to.revision));
         let existed_at = unrecorded.map(|object| object.created_millis).fold(now, u64::min);
         if revision < self.window.last
-            && next_millis > existed_at.saturating_add(STEP_MILLIS_MAX).min(self.window.millis_max)
+            && next_millis > existed_at.saturating_add(DOUBT_MILLIS_MAX).min(self.window.millis_max)
         {
             return Err(uncertain(self.target, revision, catalog.end.revision.min(self.window.last)));
         }
         Ok(())
+    }
+}
+
+impl Reader {
+    /// Returns the limits of the state at a time. `next_millis` is the time of the revision after it.
+    pub(super) fn doubt(&self, catalog: &Catalog, target: Target, next_millis: Option<u64>) -> Doubt {
+        let Target::Time(time) = target else { return Doubt::default() };
+        let (own, now) = (millis(self.clock.unix_time()), self.now());
+        let recorded = catalog.marker.as_ref().map(|marker| marker.spans.doubt(time)).unwrap_or_default();
+        let passed = next_millis.or_else(|| catalog.whole_until(now)).unwrap_or(0);
+        recorded.with_lead(passed, now).with_lead(own.max(now), own.min(now))
     }
 }
 

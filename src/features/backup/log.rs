@@ -24,8 +24,8 @@ impl Reader {
     /// Visits the revisions after a state. For an uncertain time, it begins with the first one that may be later.
     pub(crate) fn log(&self, selection: &Selection, since: Target, visit: Visit<'_>) -> Result<(), BackupError> {
         let (catalog, mut since) = (self.complete(&selection.catalog)?, Cut::new(since));
-        if let (Target::Time(millis), Some(marker)) = (since.target, &catalog.marker) {
-            match marker.spans.locate(millis, catalog.end.revision) {
+        if let Target::Time(millis) = since.target {
+            match catalog.locate(millis) {
                 Ok(window) => since.window = window,
                 Err((first, _)) => since.target = Target::Revision(first),
             }

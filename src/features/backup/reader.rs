@@ -24,7 +24,7 @@ use super::{
     survey::Survey,
 };
 use crate::{
-    clock::{Clock, SystemClock},
+    clock::{Clock, DOUBT_MILLIS_MAX, SystemClock},
     input::format_time,
     proto::backup::StateDigest,
     sha256::Sha256,
@@ -69,12 +69,12 @@ impl Reader {
         self.bucket.clock.read().filter(|reading| reading.contradicts(own)).map_or(own, |reading| reading.millis)
     }
 
-    /// Fails if the clocks of this machine and of the bucket differ.
+    /// Fails if the clocks of this machine and of the bucket differ by more than seconds.
     pub(crate) fn check_clock(&self) -> Result<(), BackupError> {
         self.runtime.block_on(self.bucket.timelines())?;
         let own = millis(self.clock.unix_time());
-        let Some(reading) = self.bucket.clock.read().filter(|reading| reading.contradicts(own)) else { return Ok(()) };
-        let [own, other] = [own, reading.millis].map(format_time);
+        let Some(other) = Some(self.now()).filter(|now| now.abs_diff(own) > DOUBT_MILLIS_MAX) else { return Ok(()) };
+        let [own, other] = [own, other].map(format_time);
         Err(BackupError::Refused(format!(
             "the clock of this machine shows {own}, and that of the bucket {other}: correct the clock, or give a date \
              instead of a relative time"

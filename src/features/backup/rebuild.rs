@@ -76,7 +76,8 @@ impl Reader {
         progress: Progress<'_>,
     ) -> Result<Rebuilt, BackupError> {
         let Selection { catalog, target, note, .. } = selection;
-        let target = &Cut::locate(*target, catalog)?;
+        // The older objects narrow the revisions that a refusal names.
+        let target = &Cut::locate(*target, catalog).or_else(|_| Cut::locate(*target, &self.complete(catalog)?))?;
         let disk: Arc<dyn Disk> = Arc::new(UnsyncedDisk(Arc::clone(disk)));
         // Listing the changes of many days takes long, and most restores need only the newest.
         let mut is_complete = false;
@@ -92,6 +93,10 @@ impl Reader {
                 continue;
             }
             let Some(plan) = plan else { break };
+            // A refusal must not wait for the download.
+            if !target.excludes(catalog.end) {
+                target.check_time(&catalog, catalog.end, None, self.now())?;
+            }
             match self.follow(&catalog, (&plan, *target), (&disk, path), progress) {
                 Ok(mut rebuilt) => {
                     let skipped = problems.iter().map(|(error, _)| format!("{error}; the restore did not use it"));
@@ -240,7 +245,8 @@ impl Reader {
         if matches!(target.target, Target::Exact(wanted) if wanted != state) {
             return refuse("the objects lead to another state. Check the options, or restore all members again".into());
         }
-        let warnings = write_tables(db, tables, revision)?;
+        let mut warnings = write_tables(db, tables, revision)?;
+        warnings.extend(self.doubt(catalog, target.target, next_millis).warnings());
         catalog.marker.iter().try_for_each(|marker| mvcc::write_spans(db, &marker.spans, revision))?;
         Ok(Rebuilt {
             timeline,

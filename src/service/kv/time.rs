@@ -4,16 +4,15 @@ use std::time::Duration;
 
 use super::KvService;
 use crate::{
+    clock::DOUBT_MILLIS_MAX,
     error::ApiError,
     input::format_time,
     member::{Caller, read_error},
-    mvcc::{RevisionAt, StampReader},
+    mvcc::{Doubt, RevisionAt, StampReader},
 };
 
 /// A client's clock may be ahead of this member's by this much.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);
-/// The time of a change may be ahead of this member's clock by this much. Beyond it, one of the clocks is wrong.
-const STAMP_SKEW_MAX: Duration = Duration::from_secs(1);
 
 impl KvService {
     /// Returns the time with which this member would date a change.
@@ -24,6 +23,12 @@ impl KvService {
     /// Returns a reader of stamps. It checks no permissions, so show a stamp only with a change that the client may read.
     pub(crate) fn stamps(&self) -> StampReader<'_> {
         self.core.figures().stamps()
+    }
+
+    /// Returns the limits of `revision` as the state at a time.
+    pub(crate) fn doubt_at(&self, millis: u64, revision: i64) -> Doubt {
+        let next_millis = self.stamps().of(revision + 1).map_or(0, |stamp| stamp.millis);
+        self.core.figures().spans().doubt(millis).with_lead(next_millis, self.unix_time().as_millis() as u64)
     }
 
     /// Returns the newest revision whose time is not later than `millis`, or the current revision.
@@ -41,7 +46,10 @@ impl KvService {
         let newest = self.stamps().of(self.revision()).map_or(0, |stamp| stamp.millis);
         if millis > newest && Duration::from_millis(millis) > now + CLOCK_SKEW_MAX {
             let now = format_time(now.as_millis() as u64);
-            return Err(ApiError::Malformed(format!("{time} is in the future: the clock of the member shows {now}")));
+            return Err(ApiError::Malformed(format!(
+                "{time} is in the future: the clock of the member shows {now}, and the newest revision is {}",
+                self.revision()
+            )));
         }
         let (result, next) = match self.stamps().revision_at(millis).map_err(read_error)? {
             RevisionAt::Known(revision) => (Ok(revision), revision + 1),
@@ -62,12 +70,13 @@ impl KvService {
         };
         // A change that is dated in the future has been made already, possibly before the requested time.
         let (next_millis, now) = (self.stamps().of(next).map_or(0, |stamp| stamp.millis), self.unix_time());
-        if Duration::from_millis(next_millis) > now + STAMP_SKEW_MAX {
+        if next_millis > now.as_millis() as u64 + DOUBT_MILLIS_MAX {
             return Err(ApiError::Malformed(format!(
                 "the revision at {time} is unknown, because revision {next} is dated {}, but the clock of the member shows \
-                 {}: use a revision, and check the clocks of all members",
+                 {}: use a revision from {} on, and check the clocks of all members",
                 format_time(next_millis),
-                format_time(now.as_millis() as u64)
+                format_time(now.as_millis() as u64),
+                (next - 1).max(self.compact_revision()).max(1)
             )));
         }
         result
