@@ -12,7 +12,7 @@ class SharedUrl(Scenario):
         self.original = self.started()
         self.save(self.original, "owner", "original")
 
-    def check_coexistence(self, second: Member) -> None:
+    def check_coexistence(self, second: Member, is_related: bool = True) -> None:
         objects = set(self.objects("*"))
         second.run().upload("owner", "second")
         self.original.upload("later")
@@ -21,16 +21,25 @@ class SharedUrl(Scenario):
         self.original.wait_for_finding("backup_shared", second.timeline())
         second.wait_for_finding("backup_shared", self.original.timeline())
         expected = {member.timeline(): member.pairs() for member in (self.original, second)}
-        second.stop()
         error = self.refused_restore()
         self.assertIn("--timeline", error)
         self.backup.command("verify", "--restore", status=1)
         for timeline, pairs in expected.items():
             self.assertIn(timeline, error)
             self.assertEqual(self.restored_pairs("--timeline", timeline), pairs)
+        second.stop()
+        self.original.upload("last")
+        # The stop of the original writes its next marker at once.
+        pairs = self.original.pairs()
+        self.original.stop()
+        if is_related:
+            self.assertEqual(self.restored_pairs(), pairs)
+            self.backup.command("verify", "--restore")
+        else:
+            self.assertIn("--timeline", self.refused_restore())
 
     def test_a_second_cluster_neither_deletes_nor_hides_the_backup(self) -> None:
-        self.check_coexistence(self.member(SHORT_RETENTION))
+        self.check_coexistence(self.member(SHORT_RETENTION), is_related=False)
 
     def test_a_drill_neither_deletes_nor_hides_the_backup(self) -> None:
         drill = self.member(SHORT_RETENTION)
@@ -43,6 +52,34 @@ class SharedUrl(Scenario):
         shutil.copytree(self.original.data_dir, copy.data_dir)
         self.original.run()
         self.check_coexistence(copy)
+
+    def test_a_restore_replaces_an_original_that_was_stopped_late_once_it_has_a_change(self) -> None:
+        restored = self.member()
+        self.backup.command("restore", *restored.identity())
+        restored.run().upload("owner", "restored")
+        self.original.stop()
+        self.assertIn("--timeline", self.refused_restore())
+        restored.upload("later")
+        pairs = restored.pairs()
+        restored.stop()
+        self.assertEqual(self.restored_pairs(), pairs)
+        self.assertIn("--timeline", self.backup.command("restore", *self.reset(self.original), status=1).stderr)
+
+    def test_a_drill_that_outlasts_a_lost_original_does_not_replace_it(self) -> None:
+        drill = self.member()
+        self.backup.command("restore", *drill.identity())
+        drill.run().upload("owner", "drill")
+        # The final marker of this stop shows that both have run together.
+        self.original.stop()
+        self.original.run().upload("later")
+        self.original.kill()
+        drill.upload("later")
+        drill.stop()
+        self.assertIn("--timeline", self.refused_restore())
+
+    def reset(self, member: Member) -> list[str]:
+        shutil.rmtree(member.data_dir)
+        return member.identity()
 
 
 class Predecessor(Scenario):

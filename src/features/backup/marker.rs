@@ -71,6 +71,10 @@ pub(crate) struct Marker {
     pub(crate) origin: Option<Origin>,
     /// The first sequence number of the timeline; 0 if a release without markers began it.
     pub(super) first_sequence: u64,
+    /// The sequence number with which the timeline went on, after others had run only during its pause; or 0.
+    pub(super) resumed_sequence: u64,
+    /// A timeline with changes that this store lacked at a start, and the age at that start. It has been silent since.
+    pub(super) missed: Option<(Timeline, u64)>,
     pub(super) began_millis: Option<u64>,
     pub(super) written_millis: Option<u64>,
     /// The end of the timeline. It has all changes that were acknowledged until `whole_millis`.

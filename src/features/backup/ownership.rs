@@ -2,7 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::{Backup, Kind, Object, Origin, Timeline, Writer, session::Session, survey::Survey};
+use super::{
+    Backup, Catalog, Kind, Object, Origin, Timeline, Writer,
+    session::Session,
+    survey::{Survey, TIMELINES_MAX},
+};
 use crate::{
     features::Failure,
     member::{Core, WorkKind},
@@ -46,7 +50,17 @@ impl Search<'_> {
         let term = term.ok_or("the leader changed while the bucket was listed")?;
         if let Some(own) = self.choose(&branches, &survey, store) {
             self.check_encryption(&survey, &[own.timeline], false).await?;
-            return Ok((Session::resume(survey, own.timeline, term), self.end_of(&own.ends, store)));
+            let (last, has_paused) = (survey.last_sequence(own.timeline), survey.has_paused(own.timeline));
+            let mut later = survey.timelines(&folders);
+            later.retain(|other| has_paused && survey.last_sequence(*other) > last);
+            let marked = survey.marker(own.timeline).map_or(0, |marker| marker.position.millis);
+            let millis = own.ends.iter().map(|end| end.to.millis).fold(marked, u64::max);
+            let missed = self.find_missed(&survey, later, |end| end.millis > millis).await?;
+            let session = Session::resume(survey, own.timeline, term).with_missed(missed);
+            return Ok((session, self.end_of(&own.ends, store)));
+        }
+        if timelines.len() >= TIMELINES_MAX {
+            return Err(format!("the backup already has {TIMELINES_MAX} timelines: use another --backup-url").into());
         }
         let last_written = |branch: &&Branch| survey.names_of(branch.timeline).last().map(|name| name.sequence);
         let origin = match branches.iter().max_by_key(last_written) {
@@ -60,12 +74,39 @@ impl Search<'_> {
             }
         };
         let others = survey.timelines(&folders);
-        if origin.is_none() && !others.is_empty() {
-            tracing::warn!("the backup has data that this store does not continue: see revgate backup list");
-        }
         self.check_encryption(&survey, &others, origin.is_some_and(|origin| origin.is_encrypted)).await?;
         let branch = branches.last().map_or(1, |last| last.timeline.branch.saturating_add(1));
-        Ok((Session::begin(survey, Timeline { lineage, branch }, term, origin), store.journal_end()))
+        let own = store.journal_end();
+        let missed = match origin {
+            None => self.find_missed(&survey, others, |_| true).await?,
+            // A restore goes back on purpose.
+            Some(_) if branches.is_empty() => None,
+            Some(_) => {
+                self.find_missed(&survey, others, |end| end.revision > own.revision || end.millis > own.millis).await?
+            }
+        };
+        Ok((Session::begin(survey, Timeline { lineage, branch }, term, origin).with_missed(missed), own))
+    }
+
+    /// Returns the last written timeline whose end this store lacks, and names its restore in the log.
+    async fn find_missed(
+        &self,
+        survey: &Survey,
+        mut timelines: Vec<Timeline>,
+        lacks: impl Fn(Position) -> bool,
+    ) -> Result<Option<Timeline>, Failure> {
+        timelines.retain(|timeline| !survey.is_replaced(*timeline));
+        timelines.sort_by_key(|timeline| survey.last_sequence(*timeline));
+        while let Some(timeline) = timelines.pop() {
+            // After a crash, the last marker may lack the last changes.
+            let end = Catalog::recent(&self.writer.bucket, timeline).await?.end;
+            if end.revision > 1 && lacks(end) {
+                let restore = survey.restore_command(&self.writer.bucket, timeline);
+                tracing::warn!(%timeline, restore, "the backup has changes that this store lacks: run revgate doctor");
+                return Ok(Some(timeline));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the branch that this store has written.

@@ -9,7 +9,7 @@ use super::{
     names::Timeline,
     reader::Reader,
     survey::Survey,
-    target::Target,
+    target::{Cut, Target},
 };
 use crate::input::format_time;
 
@@ -24,7 +24,7 @@ pub(crate) struct Selection {
     pub(crate) highest_revision: i64,
     /// A remark on the other timelines, unless the user has named one.
     pub(super) note: Option<String>,
-    /// The cluster of the predecessor, and both timelines, if it is another cluster and only silence says that it has ended.
+    /// The cluster of the predecessor, and both timelines, if it is another cluster and has not stopped before this one began.
     unended: Option<(u64, [String; 2])>,
 }
 
@@ -71,10 +71,10 @@ impl Reader {
                 format!("the backup has {} timelines{order}: to use another one, see revgate backup list", all.len());
             let unended = catalog.marker.as_ref().filter(|_| named.is_none()).and_then(|own| {
                 let earlier = self.find(&all, own.origin?.timeline).ok()?;
-                let marker = earlier
-                    .marker
-                    .as_ref()
-                    .filter(|it| it.next_within_millis.is_some() && it.cluster != own.cluster)?;
+                let marker = earlier.marker.as_ref().filter(|it| it.cluster != own.cluster)?;
+                if marker.next_within_millis.is_none() && survey.succeeds(catalog.timeline, earlier.timeline) {
+                    return None;
+                }
                 Some((marker.cluster, [earlier, catalog].map(|catalog| survey.describe(catalog.timeline))))
             });
             return Ok(Selection {
@@ -104,8 +104,13 @@ impl Reader {
     /// Returns the time in which the writer may still cover the target, or an earlier writer may show that it runs.
     fn time_to_wait(&self, catalog: &Catalog, target: Target, is_named: bool) -> Duration {
         let (Some(marker), now) = (&catalog.marker, self.now()) else { return Duration::ZERO };
+        let is_too_early = |cut: Cut| catalog.snapshots.first().is_some_and(|first| cut.excludes(first.from));
         let time = match target {
-            Target::Time(millis) if catalog.whole_until(now) < Some(millis) => marker.silence(),
+            // No marker changes these refusals.
+            Target::Time(_) if Cut::locate(target, catalog).ok().is_none_or(is_too_early) => Duration::ZERO,
+            Target::Time(millis) if catalog.whole_until(now) < Some(millis) => {
+                marker.written_millis.map_or(Duration::ZERO, |_| marker.silence())
+            }
             _ if is_named => Duration::ZERO,
             _ => Duration::from_millis(marker.unsettled_millis).min(marker.silence()),
         };
@@ -140,11 +145,17 @@ impl Choice<'_> {
         }
         let has_parent = |later: &Catalog| used.iter().any(|earlier| self.continues(later, earlier));
         let mut begun = used.clone();
+        if let Target::Time(_) = self.target {
+            // If none had begun, the history in a first snapshot may still have the time.
+            begun.truncate(
+                used.iter().rposition(|catalog| !self.begins_later(catalog)).map_or(used.len(), |last| last + 1),
+            );
+        }
         begun.retain(|catalog| !(self.begins_later(catalog) && has_parent(catalog)));
         let is_replaced = |earlier: &Catalog| {
             // The marker of an expired timeline stays.
             let mut expired = self.survey.newest.keys().filter(|later| all.iter().all(|kept| kept.timeline != **later));
-            begun.iter().any(|later| self.succeeds(later, earlier))
+            begun.iter().any(|later| self.replaces(later, earlier))
                 || expired.any(|later| {
                     self.survey.succeeds(*later, earlier.timeline)
                         && self.survey.newest.keys().any(|next| self.survey.succeeds(*next, *later))
@@ -153,7 +164,13 @@ impl Choice<'_> {
         let mut meant = begun.clone();
         meant.retain(|catalog| self.has_target(catalog) || !is_replaced(catalog));
         if matches!(self.target, Target::Revision(_)) && meant.iter().any(|catalog| is_replaced(catalog)) {
-            meant.retain(|catalog| self.has_target(catalog) || !has_parent(catalog));
+            let replaces = |later: &Catalog| begun.iter().any(|earlier| self.replaces(later, earlier));
+            meant.retain(|catalog| self.has_target(catalog) || !(has_parent(catalog) || replaces(catalog)));
+        }
+        if matches!(self.target, Target::Revision(_)) && meant.iter().any(|catalog| self.has_target(catalog)) {
+            meant.retain(|catalog| {
+                self.has_target(catalog) || self.survey.missed_predecessor(catalog.timeline).is_none()
+            });
         }
         if let [catalog] = meant[..] {
             return Ok(catalog);
@@ -172,13 +189,13 @@ impl Choice<'_> {
     fn continues(&self, later: &Catalog, earlier: &Catalog) -> bool {
         match self.survey.origin(later.timeline) {
             Some(origin) => origin.names(earlier.timeline) && !origin.is_shared,
-            None => self.succeeds(later, earlier),
+            None => earlier.marker.is_none() && self.replaces(later, earlier),
         }
     }
 
-    fn succeeds(&self, later: &Catalog, earlier: &Catalog) -> bool {
+    fn replaces(&self, later: &Catalog, earlier: &Catalog) -> bool {
         if earlier.marker.is_some() {
-            return self.survey.succeeds(later.timeline, earlier.timeline);
+            return self.survey.replaces(later.timeline, earlier.timeline);
         }
         // An earlier release records nothing but the times of its uploads.
         (later.first_sequence() == 0 || self.survey.succeeds(later.timeline, earlier.timeline))

@@ -43,18 +43,21 @@ pub(super) struct Session {
 impl Session {
     /// Continues a timeline that the survey has found.
     pub(super) fn resume(survey: Survey, timeline: Timeline, term: u64) -> Session {
-        let marker = match survey.marker(timeline) {
+        let mut marker = match survey.marker(timeline) {
             Some(marker) => marker.clone(),
             None if survey.names_of(timeline).is_empty() => Marker::default(),
             // The markers cannot be read, so their writer may run, with any retention.
             None => Marker { retention_millis: u64::MAX, unsettled_millis: u64::MAX, ..Marker::default() },
         };
-        Session::new(survey, (timeline, term), marker.silence(), marker)
+        let mut unsettled = marker.silence();
+        if survey.has_paused(timeline) {
+            (marker.resumed_sequence, unsettled) = (survey.next_sequence(), unsettled.max(survey.silence()));
+        }
+        Session::new(survey, (timeline, term), unsettled, marker)
     }
 
     pub(super) fn begin(survey: Survey, timeline: Timeline, term: u64, origin: Option<Origin>) -> Session {
-        let silences = survey.newest.values().filter(|_| origin.is_some()).map(|(_, marker)| marker.silence());
-        let unsettled = silences.max().unwrap_or_default();
+        let unsettled = origin.map_or(Duration::ZERO, |_| survey.silence());
         let marker = Marker { origin, first_sequence: survey.next_sequence(), ..Marker::default() };
         Session::new(survey, (timeline, term), unsettled, marker)
     }
@@ -82,6 +85,12 @@ impl Session {
         let branch = highest.unwrap_or(shared.branch).saturating_add(fastrand::u32(1..10_000));
         let origin = Origin { is_shared: true, ..Origin::new(shared, 0) };
         Session::begin(self.survey.clone(), Timeline { branch, ..shared }, self.name.term, Some(origin))
+    }
+
+    /// Records a timeline with changes that this store lacks.
+    pub(super) fn with_missed(mut self, missed: Option<Timeline>) -> Session {
+        self.marker.missed = missed.map(|timeline| (timeline, self.marker.age_millis)).or(self.marker.missed);
+        self
     }
 
     pub(super) fn note_upload(&mut self) {
@@ -186,6 +195,9 @@ impl Session {
             spans: core.figures().spans(),
             ..self.marker.clone()
         };
+        // A store that still runs is a neighbor.
+        let started = marker.first_sequence.max(marker.resumed_sequence);
+        marker.missed.take_if(|(missed, _)| self.survey.last_sequence(*missed) >= started);
         let (retention, is_agreed) = backup.retention();
         if millis(retention) > marker.retention_millis || (is_agreed && marker.unsettled_millis == 0) {
             marker.retention_millis = millis(retention);

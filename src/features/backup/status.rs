@@ -66,6 +66,8 @@ struct LeaderState {
     retention_failure: Option<String>,
     clock_difference: Option<String>,
     neighbors: Vec<String>,
+    /// A timeline with changes that this store lacks, and the command that restores it.
+    missed: Option<(String, Option<String>)>,
 }
 
 #[derive(Debug)]
@@ -160,7 +162,8 @@ impl Backup {
         self.progress.lock().leader.clock_difference = difference;
     }
 
-    pub(super) fn set_neighbors(&self, neighbors: Vec<String>) {
+    pub(super) fn set_neighbors(&self, neighbors: Vec<String>, missed: Option<(String, Option<String>)>) {
+        self.progress.lock().leader.missed = missed;
         let before = std::mem::replace(&mut self.progress.lock().leader.neighbors, neighbors.clone());
         if before.len() < neighbors.len() {
             tracing::warn!(?neighbors, "another store uses the URL of the backup: run revgate doctor");
@@ -296,13 +299,27 @@ impl Backup {
                 "Find out what has deleted them. The member uploads a new snapshot; then run `revgate backup verify`.",
             )
         });
-        let LeaderState { retention_failure, clock_difference, neighbors, .. } = &progress.leader;
+        let LeaderState { retention_failure, clock_difference, neighbors, missed, .. } = &progress.leader;
+        let restore = match missed {
+            Some((_, Some(command))) => format!(
+                "If this store should have them, stop all members, and restore each into a new directory, with its flags \
+                 for the cluster: `{command}`. Start them there, with the same --backup-url."
+            ),
+            _ => "Several timelines have data. `revgate backup list` shows them: choose the one to restore.".into(),
+        };
         let others = [
+            (
+                "backup_ahead",
+                "The backup has changes that this store lacks: the store has started empty, or with older data.",
+                Vec::from_iter(missed.as_ref().map(|(timeline, _)| timeline.clone())),
+                &*restore,
+            ),
             (
                 "backup_shared",
                 "Another store has written to the URL of the backup, so a restore needs --timeline.",
                 neighbors.clone(),
-                "Give each cluster its own URL, and none to a drill or a copy. Then delete its timeline.",
+                "Give each cluster its own URL, and none to a drill or a copy. The other timeline may be the only \
+                 copy of its data.",
             ),
             (
                 "backup_retention",
@@ -320,7 +337,7 @@ impl Backup {
                 "backup_clock",
                 "The clock of the backup's bucket differs from that of the leader.",
                 Vec::from_iter(clock_difference.clone()),
-                "Synchronize the clocks. Unless most of them agree, changes cannot be selected by their time.",
+                "Synchronize the clocks. Until then, times select changes less precisely, or not at all.",
             ),
         ];
         let others = others.into_iter().filter(|(_, _, evidence, _)| progress.is_responsible && !evidence.is_empty());

@@ -11,6 +11,8 @@ use crate::{clock::Witness, input::format_time};
 const PROFILE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// An empty store counts as running while fewer markers than this have followed its last one.
 const RECENT_MARKERS: u64 = 8;
+/// Time for which a store reports that it has gone back, in milliseconds. The operator may have wanted it.
+const MISSED_REPORTED_MILLIS: u64 = 24 * 3_600_000;
 
 impl Backup {
     /// Records the timelines that a restore could take for this one. Returns the markers and the folders.
@@ -23,14 +25,25 @@ impl Backup {
         let ((), folders) = tokio::try_join!(survey.refresh(bucket, &wanted), bucket.timelines())?;
         let Some(marker) = survey.marker(own) else { return Ok((survey, folders)) };
         let competes = |other: &Timeline| match survey.newest.get(other) {
-            _ if *other == own || survey.newest.keys().any(|later| survey.succeeds(*later, *other)) => false,
+            _ if *other == own || survey.is_replaced(*other) => false,
             Some((name, other)) => {
                 other.position.revision > 1 || name.sequence + RECENT_MARKERS > survey.next_sequence()
             }
             None => marker.first_sequence > 0 && marker.origin.is_none(),
         };
-        let neighbors = survey.timelines(&folders).into_iter().filter(competes);
-        self.set_neighbors(neighbors.map(|timeline| survey.describe(timeline)).collect());
+        let began_empty = marker.origin.is_none() && survey.missed_predecessor(own).is_some();
+        let missed = marker.missed.filter(|(timeline, age)| {
+            folders.contains(timeline)
+                && (began_empty || marker.age_millis.saturating_sub(*age) < MISSED_REPORTED_MILLIS)
+        });
+        let (missed, mut neighbors) = (missed.map(|(timeline, _)| timeline), survey.timelines(&folders));
+        neighbors.retain(|other| competes(other) && Some(*other) != missed);
+        let missed = missed.map(|timeline| {
+            // Only the operator knows which of several timelines has the right data.
+            let command = neighbors.is_empty().then(|| survey.restore_command(bucket, timeline));
+            (survey.describe(timeline), command)
+        });
+        self.set_neighbors(neighbors.iter().map(|timeline| survey.describe(*timeline)).collect(), missed);
         Ok((survey, folders))
     }
 

@@ -1,18 +1,21 @@
 //! The newest marker of each timeline, and the relations between timelines that they record.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use super::{
     bucket::Bucket,
     error::BackupError,
-    marker::{Marker, MarkerName},
+    marker::{MARKER_DELAY_MAX, MARKER_INTERVAL_MAX, Marker, MarkerName, millis},
     names::Timeline,
     origin::Origin,
 };
 
 /// Number of markers of a timeline that are tried, if the newest ones are damaged.
 const TRIED_MARKERS_MAX: usize = 4;
-const TIMELINES_MAX: usize = 500;
+/// Number of timelines from which on no store begins another. Readers accept twice as many, so a restore still works.
+pub(super) const TIMELINES_MAX: usize = 500;
+/// Number of markers that take longer than the longest silence of a running store.
+const SILENT_MARKERS_MIN: u64 = 20;
 
 /// The markers of a backup at one moment.
 #[derive(Clone, Debug, Default)]
@@ -30,8 +33,8 @@ impl Survey {
     pub(super) async fn refresh(&mut self, bucket: &Bucket, wanted: &[Timeline]) -> Result<(), BackupError> {
         let (names, is_complete) = bucket.markers(wanted).await?;
         let timelines = Vec::from_iter(names.chunk_by(|a, b| a.timeline == b.timeline));
-        if timelines.len() > TIMELINES_MAX {
-            return Err(bucket.failure("list", format!("it has more than {TIMELINES_MAX} timelines: remove old ones")));
+        if timelines.len() > 2 * TIMELINES_MAX {
+            return Err(bucket.failure("list", format!("it has more than {} timelines", 2 * TIMELINES_MAX)));
         }
         self.newest.retain(|timeline, _| !is_complete || timelines.iter().any(|own| own[0].timeline == *timeline));
         self.damaged.clear();
@@ -69,6 +72,23 @@ impl Survey {
         self.names.iter().map(|name| name.sequence).max().unwrap_or(0) + 1
     }
 
+    pub(super) fn last_sequence(&self, timeline: Timeline) -> u64 {
+        let names = self.names_of(timeline).iter().chain(self.newest.get(&timeline).map(|(name, _)| name));
+        names.map(|name| name.sequence).max().unwrap_or(0)
+    }
+
+    /// Returns the time after which the writers of all timelines are overdue.
+    pub(super) fn silence(&self) -> Duration {
+        self.newest.values().map(|(_, marker)| marker.silence()).max().unwrap_or_default()
+    }
+
+    /// Returns true if other timelines have markers after the last one of this timeline, and none of them ran beside it.
+    pub(super) fn has_paused(&self, timeline: Timeline) -> bool {
+        let last = self.last_sequence(timeline);
+        let mut later = self.names.iter().filter(|name| name.sequence > last).peekable();
+        last > 0 && later.peek().is_some() && later.all(|name| name.session > last)
+    }
+
     /// Returns the timelines that have or should have a folder.
     pub(super) fn timelines(&self, folders: &[Timeline]) -> Vec<Timeline> {
         let new = self.newest.iter().filter(|(timeline, _)| self.is_expected(**timeline));
@@ -104,11 +124,67 @@ impl Survey {
     /// Returns true if `later` continues `earlier` or one of its ancestors, and `earlier` has had no marker since.
     pub(super) fn succeeds(&self, later: Timeline, earlier: Timeline) -> bool {
         let Some(Marker { origin: Some(origin), first_sequence, .. }) = self.marker(later) else { return false };
-        let mut names = self.names_of(earlier).iter().chain(self.newest.get(&earlier).map(|(name, _)| name));
         !origin.is_shared
             && (origin.names(earlier) || self.ancestry(earlier).any(|ancestor| origin.names(ancestor.timeline)))
             && self.marker(earlier).is_none_or(|marker| marker.first_sequence < *first_sequence)
-            && names.all(|name| name.sequence <= *first_sequence)
+            && self.last_sequence(earlier) <= *first_sequence
+    }
+
+    /// Returns true if a store has taken the place of a timeline.
+    pub(super) fn is_replaced(&self, earlier: Timeline) -> bool {
+        self.newest.keys().any(|later| self.replaces(*later, earlier))
+    }
+
+    /// Returns true if `earlier` has ended, and `later` goes on in its line of stores. This is no proof for a delete.
+    pub(super) fn replaces(&self, later: Timeline, earlier: Timeline) -> bool {
+        let Some((new, old)) = self.marker(later).zip(self.marker(earlier)) else {
+            return self.succeeds(later, earlier);
+        };
+        if self.missed_predecessor(later) == Some(earlier) && new.position.millis <= old.position.millis {
+            return false;
+        }
+        let (last, is_stopped) = (self.last_sequence(earlier), old.next_within_millis.is_none());
+        let Some(markers) = self.last_sequence(later).checked_sub(last + 1) else {
+            return self.succeeds(later, earlier);
+        };
+        let is_later =
+            |time: Option<u64>, by: u64| old.written_millis.is_some_and(|end| time > Some(end.saturating_add(by)));
+        let is_silent = markers >= SILENT_MARKERS_MIN
+            || is_later(new.written_millis, millis(MARKER_INTERVAL_MAX + MARKER_DELAY_MAX));
+        // A drill that outlasts a lost original must not replace it, so silence ends only a restore beside its original.
+        let is_drill = old.origin.is_some_and(|origin| origin.timeline.lineage != earlier.lineage)
+            && new.resumed_sequence < old.first_sequence;
+        let is_original = || self.ancestry(earlier).any(|origin| origin.names(later) && !origin.is_shared);
+        // One copy of a cluster may leave a shared timeline long before the other.
+        let has_left =
+            |marker: &Marker| marker.origin.is_some_and(|origin| origin.is_shared && origin.timeline == earlier);
+        let has_ended = last < new.resumed_sequence
+            || (last < new.first_sequence && new.origin.is_some_and(|origin| !origin.is_shared))
+            || (is_stopped && new.written_millis.is_some() && is_later(Some(new.position.millis), 0))
+            || ((is_stopped || (is_silent && is_drill)) && is_original())
+            || (has_left(new) && self.newest.values().filter(|(_, marker)| has_left(marker)).count() > 1);
+        (has_ended && self.is_in_line(later, earlier)) || self.succeeds(later, earlier)
+    }
+
+    /// Returns true if `other` has the first ancestor of `timeline`, or has started empty in place of such a store.
+    fn is_in_line(&self, timeline: Timeline, other: Timeline) -> bool {
+        let parent = |child: &Timeline| {
+            let origin = self.origin(*child)?;
+            let mut named = self.newest.keys().filter(|known| origin.names(**known));
+            Some(*named.next().unwrap_or(&origin.timeline))
+        };
+        let first =
+            std::iter::successors(Some(timeline), parent).take(self.newest.len() + 1).last().unwrap_or(timeline);
+        let line =
+            std::iter::successors(Some(other), |child| parent(child).or_else(|| self.missed_predecessor(*child)));
+        line.take(self.newest.len() + 1).any(|ancestor| ancestor.lineage == first.lineage)
+    }
+
+    /// Returns the older timeline in whose place a store has started, empty or behind it.
+    pub(super) fn missed_predecessor(&self, timeline: Timeline) -> Option<Timeline> {
+        let own = self.marker(timeline)?;
+        let is_older = |missed: &Timeline| self.marker(*missed).is_none_or(|it| it.first_sequence < own.first_sequence);
+        own.missed.map(|(missed, _)| missed).filter(is_older)
     }
 
     /// Returns the predecessors that a timeline may delete, oldest first: they have recorded their end, and this timeline
@@ -123,7 +199,8 @@ impl Survey {
                 marker.next_within_millis.is_none() && has_snapshot && own.age_millis >= retention
             });
 
-            if self.marker(earlier).is_some() && !(is_expired && self.succeeds(later, earlier)) {
+            let is_continued = self.succeeds(later, earlier) && self.missed_predecessor(later) != Some(earlier);
+            if self.marker(earlier).is_some() && !(is_expired && is_continued) {
                 break;
             }
             expired.extend(is_expired.then_some(earlier));
@@ -131,6 +208,12 @@ impl Survey {
         }
         expired.reverse();
         expired
+    }
+
+    /// Returns the command that restores the newest state of a timeline.
+    pub(super) fn restore_command(&self, bucket: &Bucket, timeline: Timeline) -> String {
+        let key = if self.marker(timeline).is_some_and(|marker| marker.is_encrypted) { " --identity FILE" } else { "" };
+        format!("revgate backup restore {} --timeline {timeline}{key} --data-dir DIR", bucket.url())
     }
 
     /// Describes a timeline for an operator.

@@ -27,6 +27,11 @@ impl Reader {
         let (survey, mut catalogs) = self.survey(true)?;
         catalogs
             .retain(|catalog| catalog.lifetime().is_some() || catalog.marker.iter().any(|it| !it.snapshots.is_empty()));
+        // A restore that was given up before its first snapshot has nothing to lose.
+        catalogs.retain(|catalog| {
+            let is_unborn = catalog.snapshots.is_empty() && catalog.marker.iter().any(|it| it.snapshots.is_empty());
+            !(is_unborn && survey.is_replaced(catalog.timeline))
+        });
         if let Some(timeline) = named {
             catalogs = vec![self.find(&catalogs, timeline)?.clone()];
         }
