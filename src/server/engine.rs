@@ -104,13 +104,13 @@ impl Engine {
             state.store.faults().set_difference(Some(reason));
         }
         let (store, wal_dir) = (state.store.clone(), data_dir.wal_dir());
+        let is_displaced = || store.file_absence().is_some() || (data_dir.has_separate_log() && site.has_other_log());
         let peers = tokio::select! {
             // A first start can wait for long, and must not write among the files of a volume that arrives meanwhile.
             biased;
-            absence = peers::displaced(&store) => {
-                tracing::warn!(absence, "other files have appeared in the data dir, starting with them");
+            () = peers::poll_until(is_displaced) => {
                 site.plan_restart();
-                Err(ServerError::Worker(absence))
+                Err(ServerError::Worker("other files have appeared during the start".into()))
             }
             peers = PeerPort::connect(host, &wal_dir, &mut state, config, metrics) => peers,
         }?;
@@ -137,7 +137,7 @@ impl Engine {
             future::join(announce, comparison).await;
         };
         let (announcing, members) = (AbortOnDropHandle::new(tokio::spawn(announce)), Arc::clone(&state.members));
-        let monitor = Monitor::start(site, &services)
+        let monitor = Monitor::start(site, &services, data_dir.has_separate_log())
             .map_err(|error| ServerError::Worker(format!("cannot start a thread: {error}")))?;
         let backup = config.backup.as_ref().map(|backup| BackupThreads::start(backup, &services.features.backup));
         let backup =

@@ -32,6 +32,8 @@ use crate::{
 
 /// Pause between two starts while the files are missing or unreadable.
 const ERROR_PAUSE: Duration = Duration::from_millis(500);
+/// Pause between two starts while the data and the log do not belong together.
+const VOLUME_PAUSE: Duration = Duration::from_secs(3);
 /// Interval between the log messages about two stores between which an operator must choose.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -50,6 +52,8 @@ pub(super) struct Lifecycle {
     /// True once this process has belonged to the cluster. `--rejoin` never takes back a later removal.
     was_member: bool,
     is_rejoining: bool,
+    /// True if the directories have changed under this process. The volume of the log or of the data may still follow.
+    awaits_volume: bool,
 }
 
 fn patience(config: &Settings) -> Backoff {
@@ -67,12 +71,14 @@ impl Lifecycle {
             failing_since: None,
             was_member: false,
             is_rejoining: false,
+            awaits_volume: false,
         }
     }
 
     /// Waits until an attempt is due.
     pub(super) async fn prepare(&mut self) -> Result<(), ServerError> {
         let is_restart_planned = mem::take(&mut self.site.memory.lock().is_restart_planned);
+        self.awaits_volume |= is_restart_planned;
         self.switch_to_arrived_files().await?;
         if let Some(closed) = self.closed.take().filter(|_| !is_restart_planned) {
             self.reopen_or_replace(closed).await?;
@@ -95,7 +101,7 @@ impl Lifecycle {
         let (dir, closed) = (site.config.data_dir.display(), self.closed.take());
         if own.is_unused || !own.lineage.contradicts(arrived.lineage) {
             tracing::warn!(%dir, "other files have appeared in the data dir, starting with them");
-            *self = Lifecycle::new(Arc::clone(&site.host), site.config.clone());
+            *self = Lifecycle { awaits_volume: true, ..Lifecycle::new(Arc::clone(&site.host), site.config.clone()) };
             return Ok(());
         }
         let conflict = format!(
@@ -191,7 +197,11 @@ impl Lifecycle {
                 (self.was_member, self.failing_since, self.site.memory.lock().reported_at) = (true, None, None);
                 return Ok(Some(engine));
             }
-            (Err(_), _) if self.site.memory.lock().is_restart_planned => {}
+            (Err(error), _) if self.site.memory.lock().is_restart_planned => tracing::warn!(%error, "starting again"),
+            (Err(error @ ServerError::WalDir(_)), _) if self.awaits_volume => {
+                tracing::warn!(%error, "waiting for a volume");
+                sleep(VOLUME_PAUSE).await;
+            }
             (Err(ServerError::Removed { .. }), Some(damage)) => self.fail(ServerError::NeedsRepair { damage })?,
             (Err(ServerError::Removed { id }), None) => self.handle_removal(id)?,
             (Err(ServerError::NoSnapshot { id }), _) => self.start_over(id)?,

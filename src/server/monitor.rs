@@ -33,7 +33,7 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub(super) fn start(site: &Arc<Site>, services: &Services) -> io::Result<Monitor> {
+    pub(super) fn start(site: &Arc<Site>, services: &Services, has_separate_log: bool) -> io::Result<Monitor> {
         let (host, core) = (&*site.host, services.core.clone());
         if let Some((time, _)) = kept::copies(&site.config.data_dir).first() {
             let time = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
@@ -43,7 +43,7 @@ impl Monitor {
         let mut monitor = Monitor { stop: CancellationToken::default(), threads: Vec::new() };
         let scrubber = Scrubber::new(&services.features.repair, monitor.stop.clone());
         monitor.spawn(host, "scrubber", Priority::Low, scrubber.run())?;
-        let checks = FileChecks { site: Arc::clone(site), core };
+        let checks = FileChecks { site: Arc::clone(site), core, has_separate_log };
         monitor.spawn(host, "file-check", Priority::Normal, checks.run())?;
         Ok(monitor)
     }
@@ -77,6 +77,7 @@ impl Drop for Monitor {
 struct FileChecks {
     site: Arc<Site>,
     core: Core,
+    has_separate_log: bool,
 }
 
 impl FileChecks {
@@ -97,10 +98,13 @@ impl FileChecks {
 
     /// Closes the store at once if another one has taken its place, because new segments would land among those files.
     fn leave_arrived_files(&self) {
-        if self.core.figures().faults().is_missing() && stored::other_than(&self.site, &Past::of(&self.core)).is_some()
-        {
+        let has_arrived = || {
+            stored::other_than(&self.site, &Past::of(&self.core)).is_some()
+                || (self.has_separate_log && self.site.has_other_log())
+        };
+        if self.core.figures().faults().is_missing() && has_arrived() {
             self.site.plan_restart();
-            self.core.consensus.condemn("another store has appeared in the data dir".into());
+            self.core.consensus.condemn("the files of another store have taken their place".into());
         }
     }
 

@@ -15,7 +15,7 @@ use crate::{
     features::repair::Past,
     members::Members,
     metrics::Metrics,
-    mvcc::{LogPosition, Store},
+    mvcc::LogPosition,
     proto::past::PastResponse,
     service::{ClusterService, Services},
     wal::Wal,
@@ -161,14 +161,14 @@ pub(super) async fn orphaned(consensus: &Consensus, members: &Members, config: &
     }
 }
 
-/// Resolves with a description if the data file has lost its name. Each poll looks at the file.
-pub(super) async fn displaced(store: &Store) -> String {
+/// Resolves when a condition holds. Checks it regularly, and whenever the task wakes for another reason.
+pub(super) async fn poll_until(condition: impl Fn() -> bool) {
     let mut interval = tokio::time::interval(PRESENCE_INTERVAL);
-    std::future::poll_fn(|context| {
+    std::future::poll_fn(move |context| {
         while interval.poll_tick(context).is_ready() {}
-        store.file_absence().map_or(Poll::Pending, Poll::Ready)
+        if condition() { Poll::Ready(()) } else { Poll::Pending }
     })
-    .await
+    .await;
 }
 
 /// Looks for a removal that the usual calls cannot report, while a member with `--rejoin` has no leader: its cluster

@@ -42,8 +42,10 @@ pub(super) fn separate_log(config: &Settings) -> Option<&Path> {
 /// Returns true if the log in a separate directory belongs to this data dir, which may have been moved or emptied.
 pub(super) fn owns_log(disk: &dyn Disk, data_dir: &Path, wal_dir: &Path) -> io::Result<bool> {
     let Some(owner) = Link::to_data(disk, wal_dir)? else { return Ok(false) };
-    Ok(owner.path == layout::resolve(data_dir)
-        || Link::to_log(disk, &data_dir.join(MEMBER_DIR))?.is_some_and(|link| link.id == owner.id))
+    Ok(match Link::to_log(disk, &data_dir.join(MEMBER_DIR))? {
+        Some(link) => link.id == owner.id || owner.removed_member(disk, data_dir)?.is_some(),
+        None => owner.path == layout::resolve(data_dir),
+    })
 }
 
 /// Renames the member's directory to `kept`. The next start moves a separate log.

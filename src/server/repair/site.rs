@@ -127,6 +127,13 @@ impl Site {
         self.memory.lock().divergence = Some(reason);
     }
 
+    /// Returns true if `--wal-dir` holds the log of another data dir.
+    pub(in crate::server) fn has_other_log(&self) -> bool {
+        let Some(dir) = kept::separate_log(&self.config) else { return false };
+        Wal::exists(self.disk(), dir).unwrap_or(false)
+            && !kept::owns_log(self.disk(), &self.config.data_dir, dir).unwrap_or(true)
+    }
+
     pub(super) fn has_data_file(&self) -> bool {
         self.config.data_dir.join(MEMBER_DIR).join(DB_FILE).exists()
     }

@@ -1,6 +1,6 @@
 //! Members that start before their volumes are mounted.
 
-use std::{fs, panic::catch_unwind, sync::Arc};
+use std::{fs, panic::catch_unwind, path::Path, sync::Arc};
 
 use tokio::time::sleep;
 
@@ -10,21 +10,25 @@ use super::{
 };
 use crate::{member::Mode, service::tests::cluster::seeds};
 
-impl Machine {
-    /// Hides the files of a stopped member, so that it starts on the disk below its mount point.
-    fn unmount(&self) {
-        fs::rename(self.dir(), self.dir().with_extension("volume")).unwrap();
-    }
+/// Hides the files of a stopped member, so that it starts on the disk below its mount point.
+fn unmount(dir: &Path) {
+    fs::rename(dir, dir.with_extension("volume")).unwrap();
+}
 
-    /// Brings the volume back. It covers the files below it, which a running process keeps open.
+/// Brings a volume back. It covers the files below it, which a running process keeps open.
+fn mount(dir: &Path) {
+    fs::create_dir_all(dir).unwrap();
+    fs::rename(dir, dir.with_extension("below")).unwrap();
+    fs::rename(dir.with_extension("volume"), dir).unwrap();
+}
+
+impl Machine {
     async fn mount(self: &Arc<Self>, is_stopped: bool) {
         tracing::info!(self.number, is_stopped, "mount");
         if is_stopped {
             self.kill().await;
         }
-        fs::create_dir_all(self.dir()).unwrap();
-        fs::rename(self.dir(), self.dir().with_extension("below")).unwrap();
-        fs::rename(self.dir().with_extension("volume"), self.dir()).unwrap();
+        mount(&self.dir());
         self.start();
     }
 
@@ -38,7 +42,7 @@ impl Cluster {
         for machine in late {
             machine.kill().await;
         }
-        late.iter().for_each(|machine| machine.unmount());
+        late.iter().for_each(|machine| unmount(&machine.dir()));
         late.iter().for_each(Machine::start);
     }
 
@@ -139,4 +143,39 @@ fn a_single_member_switches_to_its_late_volume() {
         sleep(3 * SECOND).await;
         assert_eq!((&*machine.get("account").await.unwrap().1, machine.exits.lock().len()), (BALANCE, 0));
     });
+}
+
+#[test]
+fn the_volumes_of_the_data_and_of_the_log_can_arrive_in_any_order() {
+    for (size, late, is_log_first) in [(1, 1, true), (3, 3, true), (3, 3, false), (3, 2, true)] {
+        with_cluster(1, size, async move |cluster| {
+            let (late, log) = (&cluster.machines[..late], |machine: &Machine| {
+                machine.dir().with_file_name(format!("log{}", machine.number))
+            });
+            for machine in late {
+                machine.kill().await;
+                fs::rename(machine.dir().join("member/wal"), log(machine)).unwrap();
+                machine.settings.lock().wal_dir = Some(log(machine));
+                machine.start();
+            }
+            cluster.expect_service("the move of the log", &cluster.machines).await;
+            for machine in late {
+                machine.kill().await;
+                unmount(&log(machine));
+            }
+            cluster.start_without_volumes(late).await;
+            sleep(5 * SECOND).await;
+            for machine in late {
+                let dirs = if is_log_first { [log(machine), machine.dir()] } else { [machine.dir(), log(machine)] };
+                for dir in dirs {
+                    cluster.commit_files();
+                    mount(&dir);
+                    sleep(15 * SECOND).await;
+                }
+            }
+            cluster.expect_service("the mounts", &cluster.machines).await;
+            cluster.machines.iter().for_each(|machine| assert_eq!(*machine.exits.lock(), [""; 0]));
+            assert!(!late[0].has_set_files_aside());
+        });
+    }
 }
