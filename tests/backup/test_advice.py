@@ -125,6 +125,8 @@ class Advice(Scenario):
         self.stop()
         self.use_dirs(copies)
         self.start()
+        self.advice("backup_ahead")
+        self.assertIn("--timeline", self.refused_restore())
         self.follow_backup_ahead()
         self.check_healthy(["app/a", "app/b"])
 

@@ -195,7 +195,10 @@ impl Choice<'_> {
 
     fn replaces(&self, later: &Catalog, earlier: &Catalog) -> bool {
         if earlier.marker.is_some() {
-            return self.survey.replaces(later.timeline, earlier.timeline);
+            // Until it takes a change, a store that has gone back may have done so by accident.
+            let is_behind = self.survey.missed_predecessor(later.timeline) == Some(earlier.timeline)
+                && later.end.millis <= earlier.end.millis;
+            return !is_behind && self.survey.replaces(later.timeline, earlier.timeline);
         }
         // An earlier release records nothing but the times of its uploads.
         (later.first_sequence() == 0 || self.survey.succeeds(later.timeline, earlier.timeline))

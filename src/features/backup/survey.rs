@@ -140,9 +140,6 @@ impl Survey {
         let Some((new, old)) = self.marker(later).zip(self.marker(earlier)) else {
             return self.succeeds(later, earlier);
         };
-        if self.missed_predecessor(later) == Some(earlier) && new.position.millis <= old.position.millis {
-            return false;
-        }
         let (last, is_stopped) = (self.last_sequence(earlier), old.next_within_millis.is_none());
         let Some(markers) = self.last_sequence(later).checked_sub(last + 1) else {
             return self.succeeds(later, earlier);
