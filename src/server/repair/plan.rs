@@ -5,12 +5,7 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    kept,
-    record::Record,
-    request::{Cause, Closed},
-    site::Site,
-};
+use super::{kept, record::Record, site::Site};
 use crate::{
     config::{FirstStart, Settings},
     disk::create_dir_durably,
@@ -40,12 +35,15 @@ fn failed(site: &Site) -> impl Fn(io::Error) -> ServerError {
 }
 
 /// Stores the plan, after the cluster has replaced this member.
-pub(super) fn store(site: &Site, closed: Closed, is_dispensable: bool) -> Result<(), ServerError> {
-    let (disk, data_dir, Closed { roster, damage, cause }) = (site.disk(), &site.config.data_dir, closed);
+pub(super) fn store(
+    site: &Site,
+    roster: Roster,
+    damage: String,
+    repairs: Record,
+    is_dispensable: bool,
+) -> Result<(), ServerError> {
+    let (disk, data_dir) = (site.disk(), &site.config.data_dir);
     let kept_as = kept::new_name(disk, data_dir, roster.local_id).map_err(failed(site))?;
-    // A late volume is no sign of a bad disk.
-    let repairs =
-        if cause == Cause::Removed { site.record() } else { site.record().next(site.host.clock().unix_time()) };
     let plan = Plan { roster, kept_as, damage, repairs, is_dispensable };
     create_dir_durably(disk, data_dir)
         .and_then(|()| write_json(disk, &data_dir.join(REPAIR_FILE), &plan))

@@ -65,7 +65,10 @@ impl Closed {
         }
         server.close().await;
         if let Outcome::Replaced { is_dispensable } = outcome {
-            plan::store(site, self, is_dispensable)?;
+            // A late volume is no sign of a bad disk.
+            let (record, now) = (site.record(), site.host.clock().unix_time());
+            let repairs = if self.cause == Cause::Removed { record } else { record.next(now) };
+            plan::store(site, self.roster, self.damage, repairs, is_dispensable)?;
         }
         Ok(outcome)
     }
