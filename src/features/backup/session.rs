@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use super::{
-    Backup, Origin, Timeline, Writer,
+    Backup, Kind, Origin, Timeline, Writer,
     marker::{MARKER_INTERVAL_MAX, Marker, MarkerName, millis},
     survey::Survey,
 };
@@ -121,11 +121,17 @@ impl Session {
     ) -> Result<bool, Failure> {
         let (core, timeline) = (&backup.core, self.name.timeline);
         self.survey.refresh(&writer.bucket, &[timeline]).await?;
+        // The former writer may be a copy that uploads changes, and ends before its next marker.
+        let uploaded = match self.marker.unsettled_millis {
+            0 => None,
+            _ => writer.bucket.list(timeline, Kind::Changes, self.marker.position.index).await?.pop(),
+        };
         backup.compare_clock(&writer.bucket);
         drop(timeout(core.settings.election_timeout, core.record_time_source()).await);
         let (now, time) = (Instant::now(), core.consensus.timekeeper().now());
         let is_confirmed = self.confirm(core).await;
-        if is_confirmed && self.has_second_writer() {
+        let is_ahead = uploaded.is_some_and(|object| object.to.revision > core.figures().revision());
+        if is_confirmed && (is_ahead || self.has_second_writer()) {
             return Ok(false);
         }
         let mut marker = self.next_marker(backup, end);
