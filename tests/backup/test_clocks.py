@@ -3,6 +3,7 @@
 import contextlib
 import re
 from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from launcher import form_cluster
@@ -54,9 +55,14 @@ class SmallErrors(Scenario):
         leader, time = leader_of(members), moment(distance_seconds=2)
         leader.upload("key", "bad")
         for source in ([], ["--from", self.backup.url]):
-            done = leader.cli("export", "key", "--at", time, *source)
-            self.assertIn("good", done.stdout)
-            self.assertRegex(done.stderr, r"precise to within [2-4]\d s")
+            # Each command has the clock of its member, for which the time may lie in the future.
+            for member in members:
+                done = member.cli("export", "key", "--at", time, *source)
+                self.assertIn("good", done.stdout)
+                self.assertRegex(done.stderr, r"precise to within [2-4]\d s")
+        for seconds, refusal in ((60, "whole only until .* use --revision"), (3600, "in the future")):
+            future = (datetime.now(UTC) + timedelta(seconds=seconds)).isoformat()
+            self.assertRegex(revgate("export", "key", "--at", future, "--from", self.backup.url, status=2).stderr, refusal)
 
     def test_a_suspend_and_a_step_end_no_undo(self) -> None:
         member, clock = self.shifted("+0")

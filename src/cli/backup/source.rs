@@ -6,7 +6,7 @@ use clap::Args;
 
 use crate::{
     cli::output::write_error,
-    clock::{Clock as _, SystemClock},
+    clock::{Clock as _, DOUBT_MILLIS_MAX, SystemClock},
     features::backup::{Identities, Location, Reader, Rebuilt, Retries, Target, Timeline},
     input::{format_time, parse_time},
 };
@@ -66,7 +66,10 @@ pub(in crate::cli) fn target(reader: &Reader, revision: Option<i64>, at: Option<
     let Some(at) = at else { return Ok(revision.map_or(Target::Newest, Target::Revision)) };
     let now = SystemClock::new().unix_time();
     match parse_time(at, now).map_err(|problem| format!("--at: {problem}"))? {
-        time if time > now => Err("--at: the time is in the future: check its zone".into()),
+        // The clock of this machine may be behind by seconds. The backup knows until when it is whole.
+        time if time > now + Duration::from_millis(DOUBT_MILLIS_MAX) => {
+            Err("--at: the time is in the future: check its zone".into())
+        }
         time => {
             if parse_time(at, Duration::ZERO) != Ok(time) {
                 reader.check_clock().map_err(|error| error.to_string())?;

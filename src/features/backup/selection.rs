@@ -105,9 +105,11 @@ impl Reader {
     fn time_to_wait(&self, catalog: &Catalog, target: Target, is_named: bool) -> Duration {
         let (Some(marker), now) = (&catalog.marker, self.now()) else { return Duration::ZERO };
         let is_too_early = |cut: Cut| catalog.snapshots.first().is_some_and(|first| cut.excludes(first.from));
+        let is_future = |millis: u64| millis > now.max(self.clock.unix_time().as_millis() as u64);
         let time = match target {
             // No marker changes these refusals.
             Target::Time(_) if Cut::locate(target, catalog).ok().is_none_or(is_too_early) => Duration::ZERO,
+            Target::Time(millis) if catalog.whole_until(now) < Some(millis) && is_future(millis) => Duration::ZERO,
             Target::Time(millis) if catalog.whole_until(now) < Some(millis) => {
                 marker.written_millis.map_or(Duration::ZERO, |_| marker.silence())
             }
