@@ -99,7 +99,7 @@ impl Lifecycle {
         let Some(own) = site.memory.lock().closed.clone() else { return Ok(()) };
         let Some(arrived) = stored::other_than(&site, &own) else { return Ok(()) };
         let (dir, closed) = (site.config.data_dir.display(), self.closed.take());
-        if own.is_unused || !own.lineage.contradicts(arrived.lineage) {
+        if own.is_unused || own.lineage.id == arrived.lineage.id {
             tracing::warn!(%dir, "other files have appeared in the data dir, starting with them");
             *self = Lifecycle { awaits_volume: true, ..Lifecycle::new(Arc::clone(&site.host), site.config.clone()) };
             return Ok(());

@@ -41,8 +41,10 @@ pub(in crate::server) fn past(site: &Site) -> Option<Past> {
 /// Returns the past of the files if they hold another store than `known`, or that of another member.
 pub(in crate::server) fn other_than(site: &Site, known: &Past) -> Option<Past> {
     let is_other_member = |found: &Past| found.member_id != 0 && found.member_id != known.member_id;
+    // A new cluster has no lineage until all its members have responded, and its files are never ahead of it.
+    let is_other_store = |found: Lineage| found.contradicts(known.lineage) || (found.id != 0 && known.lineage.id == 0);
     past(site).filter(|found| {
-        found.applied != LogPosition::default() && (is_other_member(found) || found.lineage.contradicts(known.lineage))
+        found.applied != LogPosition::default() && (is_other_member(found) || is_other_store(found.lineage))
     })
 }
 

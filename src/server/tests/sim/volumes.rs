@@ -8,7 +8,7 @@ use super::{
     cluster::{Cluster, SECOND, with_cluster},
     machine::{BALANCE, Machine},
 };
-use crate::{member::Mode, service::tests::cluster::seeds};
+use crate::{disk::RealDisk, member::Mode, service::tests::cluster::seeds, wal::Wal};
 
 /// Hides the files of a stopped member, so that it starts on the disk below its mount point.
 fn unmount(dir: &Path) {
@@ -178,4 +178,22 @@ fn the_volumes_of_the_data_and_of_the_log_can_arrive_in_any_order() {
             assert!(!late[0].has_set_files_aside());
         });
     }
+}
+
+#[test]
+fn volumes_return_to_an_empty_cluster_that_has_no_lineage_yet() {
+    with_cluster(1, 3, async |cluster| {
+        cluster.start_without_volumes(&cluster.machines).await;
+        let has_log = |machine: &Arc<Machine>| Wal::exists(&RealDisk, &machine.dir().join("member/wal")).unwrap();
+        cluster.wait("a new cluster", || cluster.machines.iter().all(has_log)).await;
+        // The feature level rises only while all members respond.
+        cluster.machines[0].kill().await;
+        sleep(5 * SECOND).await;
+        assert_eq!(cluster.leader().unwrap().running().unwrap().state.members.lineage().id, 0);
+        for machine in &cluster.machines {
+            machine.mount(false).await;
+        }
+        sleep(SECOND).await;
+        cluster.expect_service("the mounts", &cluster.machines).await;
+    });
 }
