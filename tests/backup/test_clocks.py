@@ -62,7 +62,8 @@ class SmallErrors(Scenario):
                 self.assertRegex(done.stderr, r"precise to within [2-4]\d s")
         for seconds, refusal in ((60, "whole only until .* use --revision"), (3600, "in the future")):
             future = (datetime.now(UTC) + timedelta(seconds=seconds)).isoformat()
-            self.assertRegex(revgate("export", "key", "--at", future, "--from", self.backup.url, status=2).stderr, refusal)
+            done = revgate("export", "key", "--at", future, "--from", self.backup.url, status=2)
+            self.assertRegex(done.stderr, refusal)
 
     def test_a_suspend_and_a_step_end_no_undo(self) -> None:
         member, clock = self.shifted("+0")
