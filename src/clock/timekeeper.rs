@@ -75,6 +75,8 @@ pub(crate) enum Witness {
 pub(crate) struct Reading {
     pub(crate) millis: u64,
     pub(crate) error_millis: u64,
+    /// Monotonic time since the request.
+    pub(crate) age: Duration,
 }
 
 impl Reading {
@@ -82,7 +84,7 @@ impl Reading {
     pub(crate) fn of_response(millis: u64, sent: Duration, arrived: Duration) -> Reading {
         let error = sent.saturating_sub(arrived) / 2;
         let millis = millis.saturating_add((arrived + error).as_millis() as u64);
-        Reading { millis, error_millis: error.as_millis() as u64 }
+        Reading { millis, error_millis: error.as_millis() as u64, age: sent }
     }
 
     pub(crate) fn contradicts(self, millis: u64) -> bool {
@@ -102,6 +104,7 @@ struct Votes {
     source: TimeSource,
     majority_at: Option<Duration>,
     doubted_at: Duration,
+    jumped_at: Duration,
     late_from: Option<Duration>,
     witnesses: BTreeMap<Witness, (Offset, Duration)>,
 }
@@ -135,9 +138,12 @@ impl Timekeeper {
     pub(crate) fn compare(&self, readings: impl IntoIterator<Item = (Witness, Reading)>) {
         let mut votes = self.votes.lock();
         let now = self.read(&mut votes);
-        for (witness, Reading { millis, error_millis }) in readings {
-            let offset = i64::try_from(millis).unwrap_or(i64::MAX) - signed(now);
-            votes.witnesses.insert(witness, ((offset, error_millis), now));
+        for (witness, Reading { millis, error_millis, age }) in readings {
+            // A reading from before a suspend has stood still with the monotonic clock.
+            if now.saturating_sub(age) >= votes.jumped_at {
+                let offset = i64::try_from(millis).unwrap_or(i64::MAX) - signed(now);
+                votes.witnesses.insert(witness, ((offset, error_millis), now));
+            }
         }
         votes.witnesses.retain(|_, (_, at)| now - *at < READING_AGE_MAX);
         if !votes.witnesses.is_empty() {
@@ -175,6 +181,11 @@ impl Timekeeper {
             votes.witnesses.clear();
             votes.corrected = Some(before).filter(|before| is_backed && before.abs_diff(wall) > AGREEMENT_MILLIS);
             votes.begin_source(if is_backed { 0 } else { wall.saturating_sub(before) });
+            votes.jumped_at = now;
+            // Two clocks contradict each other, and the process may end before a third one decides.
+            if votes.corrected.is_some() {
+                votes.source.refuted = votes.source.id;
+            }
         }
         now
     }
@@ -229,8 +240,7 @@ impl Votes {
             // The delay keeps a clock at the limit from beginning a source with each reading.
             let changes_doubt = if known == 0 { doubt_secs > 0 } else { now - self.doubted_at > READING_AGE_MAX };
             if jump.unsigned_abs() > AGREEMENT_MILLIS || self.source.is_refuted() {
-                let has_missed_suspend = self.corrected.is_some() && jump > 0;
-                if !is_confirmed && votes_for(used) <= clocks.len() && (!is_small || has_missed_suspend) {
+                if !is_confirmed && votes_for(used) <= clocks.len() && !is_small {
                     self.source.refuted = self.source.id;
                 }
                 self.begin_source(if is_small || self.has_recent_majority(now) { jump } else { 0 });
@@ -246,6 +256,8 @@ impl Votes {
                 self.begin_source(0);
             }
             (self.source.refuted, self.majority_at, self.corrected) = (self.source.id, None, None);
+        } else if self.source.is_refuted() {
+            self.begin_source(0);
         }
     }
 }
@@ -261,11 +273,11 @@ mod tests {
     const NOW: u64 = 1_000_000_000;
     const WRONG: u64 = NOW + 600_000;
 
-    struct Wall(Mutex<u64>);
+    struct Wall(Mutex<u64>, Mutex<Duration>);
 
     impl Clock for Wall {
         fn monotonic(&self) -> Duration {
-            Duration::ZERO
+            *self.1.lock()
         }
 
         fn unix_time(&self) -> Duration {
@@ -274,12 +286,12 @@ mod tests {
     }
 
     fn start(millis: u64) -> (Arc<Wall>, Timekeeper) {
-        let wall = Arc::new(Wall(millis.into()));
+        let wall = Arc::new(Wall(millis.into(), Mutex::default()));
         (wall.clone(), Timekeeper::new(wall))
     }
 
     fn compare(keeper: &Timekeeper, others: &[u64]) -> SourcedTime {
-        let reading = |millis: &u64| Reading { millis: *millis, error_millis: 5 };
+        let reading = |millis: &u64| Reading { millis: *millis, error_millis: 5, age: Duration::ZERO };
         keeper.compare((1..).map(Witness::Member).zip(others.iter().map(reading)));
         keeper.now()
     }
@@ -325,5 +337,18 @@ mod tests {
         assert_eq!((held.millis, held.source.is_refuted()), (NOW, false));
         let resumed = compare(&keeper, &[WRONG]);
         assert_eq!((resumed.millis, resumed.source.refuted, resumed.source.jump_secs), (WRONG, held.source.id, 600));
+    }
+
+    #[test]
+    fn after_a_jump_only_a_later_reading_restores_the_trust() {
+        let (wall, keeper) = start(NOW);
+        compare(&keeper, &[NOW]);
+        let age = Duration::from_secs(1);
+        (*wall.0.lock(), *wall.1.lock()) = (WRONG, age);
+        assert!(keeper.now().source.is_refuted());
+        keeper.compare([(Witness::Bucket, Reading::of_response(NOW, age, age))]);
+        assert!(keeper.now().source.is_refuted());
+        let resumed = compare(&keeper, &[WRONG]);
+        assert_eq!((resumed.millis, resumed.source.is_refuted()), (WRONG, false));
     }
 }
