@@ -205,7 +205,9 @@ impl Session {
         let started = marker.first_sequence.max(marker.resumed_sequence);
         marker.missed.take_if(|(missed, _)| self.survey.last_sequence(*missed) >= started);
         let (retention, is_agreed) = backup.retention();
-        if millis(retention) > marker.retention_millis || (is_agreed && marker.unsettled_millis == 0) {
+        // The original of a clone was stopped for the copy, and may start a little later.
+        let may_shorten = is_agreed && marker.unsettled_millis == 0 && elapsed >= MARKER_INTERVAL_MAX;
+        if millis(retention) > marker.retention_millis || may_shorten {
             marker.retention_millis = millis(retention);
         }
         let expired = marker.snapshot_older_than(marker.retention_millis).unwrap_or(0);
