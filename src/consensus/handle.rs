@@ -21,6 +21,7 @@ use crate::{
     clock::Timekeeper,
     disk::Disk,
     error::ApiError,
+    members::Members,
     memory::{Budgets, IMPORT_BYTES_MAX},
     metrics::{Metrics, StageTimes},
     mvcc::Store,
@@ -72,6 +73,7 @@ pub struct Consensus {
 
 pub(super) struct Inner {
     pub(super) member: Member,
+    pub(super) members: Arc<Members>,
     pub(super) store: Store,
     pub(super) request_bytes_max: usize,
     pub(super) unwritten_bytes_max: u64,
@@ -109,12 +111,13 @@ impl Consensus {
         applier: Applier,
         metrics: &Metrics,
     ) -> Result<Consensus, ConsensusError> {
-        let request_bytes_max = options.request_bytes_max;
+        let (request_bytes_max, members) = (options.request_bytes_max, Arc::clone(applier.members()));
         let parts = Parts { options, transport, disk, store: store.clone(), metrics: metrics.clone() };
         let (member, stopped) = raft_thread::start(parts, applier).await?;
         let stopped = Mutex::new(Some(stopped));
         let unwritten_bytes_max = Budgets::of_process().unwritten_bytes;
-        Ok(Consensus { inner: Arc::new(Inner { member, store, request_bytes_max, unwritten_bytes_max, stopped }) })
+        let inner = Inner { member, members, store, request_bytes_max, unwritten_bytes_max, stopped };
+        Ok(Consensus { inner: Arc::new(inner) })
     }
 
     /// Commits a command and waits until this member has applied it.

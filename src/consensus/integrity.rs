@@ -33,7 +33,8 @@ impl Consensus {
     /// Returns the first applied entry from this index on whose term is in memory, or else the last applied entry.
     pub(crate) fn applied_near(&self, index: u64) -> LogPosition {
         let applied = self.inner.member.status.applied_position();
-        self.inner.member.log.position_from(index).filter(|found| found.index < applied.index).unwrap_or(applied)
+        let found = self.inner.member.log.position_from(index).map(|(position, _)| position);
+        found.filter(|found| found.index < applied.index).unwrap_or(applied)
     }
 
     /// Returns true after a fatal failure. Takes no lock.
@@ -61,6 +62,23 @@ impl Consensus {
         self.inner.store.faults().set_difference(Some(reason.clone()));
         status.diverge(reason);
         false
+    }
+
+    /// Like [`check_past`](Self::check_past), for an entry that is not applied yet, and that the Raft library would take
+    /// for the one with the lineage of the leader. A cluster that has formed twice repeats its terms and indexes.
+    pub(super) fn check_lineage(&self, leader: u64, mut positions: impl Iterator<Item = pb::Position>) -> bool {
+        let Some(lineage) = self.inner.members.lineage_of(leader) else { return true };
+        let Some((own, id)) = self.inner.member.log.position_from(lineage.index) else { return true };
+        let is_other = own.index == lineage.index
+            && own.index > self.inner.member.status.applied_position().index
+            && id.max(1) != lineage.id
+            && positions.any(|position| position.term == own.term && position.index >= own.index);
+        if is_other {
+            let reason = format!("entry {} of the leader differs: the cluster has formed twice", own.index);
+            self.inner.store.faults().set_difference(Some(reason.clone()));
+            self.inner.member.status.diverge(reason);
+        }
+        !is_other
     }
 
     /// Returns the digest of the state after a log entry. Waits a short time for the entry.

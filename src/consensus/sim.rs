@@ -74,7 +74,7 @@ impl Consensus {
         pause: &Pause,
     ) -> Result<Consensus, ConsensusError> {
         store.run_in_lockstep();
-        let request_bytes_max = options.request_bytes_max;
+        let (request_bytes_max, members) = (options.request_bytes_max, Arc::clone(applier.members()));
         let parts = Parts { options, transport, disk, store: store.clone(), metrics };
         let log = raft_thread::open_log(&parts, DiskThread::default(), DiskThread::default())?;
         let log_disk = LogDisk { power: log_disk.power.child_token(), ..log_disk };
@@ -97,6 +97,7 @@ impl Consensus {
         Ok(Consensus {
             inner: Arc::new(Inner {
                 member,
+                members,
                 store,
                 request_bytes_max,
                 unwritten_bytes_max,

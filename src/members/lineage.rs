@@ -52,6 +52,8 @@ pub(super) struct Pasts {
     /// Members that have refused the last call because of the lineage.
     others: Vec<u64>,
     has_diverged: bool,
+    /// The last sender that has named a lineage while this member had none, and that lineage.
+    announced: Option<(u64, Lineage)>,
 }
 
 impl Members {
@@ -66,6 +68,19 @@ impl Members {
     pub(crate) fn peer_lineage(&self) -> Lineage {
         let own = self.lineage();
         if self.has_diverged() { Lineage { id: own.id ^ self.local_id, index: 0 } } else { own }
+    }
+
+    /// Records the lineage of the sender of a call, unless this member has its own.
+    pub(crate) fn note_lineage_of(&self, sender: u64, lineage: Lineage) {
+        if lineage.id != 0 && !self.allows(Feature::Lineage) {
+            self.pasts.write().announced = Some((sender, lineage));
+        }
+    }
+
+    /// Returns the lineage of a leader, while this member has none.
+    pub(crate) fn lineage_of(&self, leader: u64) -> Option<Lineage> {
+        let announced = self.pasts.read().announced.filter(|(sender, _)| *sender == leader);
+        announced.filter(|_| !self.allows(Feature::Lineage)).map(|(_, lineage)| lineage)
     }
 
     /// Returns true if a leader lacked entries that this member has applied.

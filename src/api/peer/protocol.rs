@@ -112,6 +112,7 @@ pub(super) fn check_envelope(envelope: Envelope, members: &Members) -> Result<u6
     } else if members.is_alone() {
         "the receiver is the only member of its cluster".to_owned()
     } else {
+        members.note_lineage_of(from, Lineage { id, index });
         return Ok(from);
     };
     Err(Status::failed_precondition(problem))

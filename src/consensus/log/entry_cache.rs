@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    consensus::types::{Entry, LogId, Vote, log_id_of, memory_bytes, position_of},
+    consensus::types::{Entry, LogId, Payload, Vote, log_id_of, memory_bytes, position_of},
     memory::CACHE_BYTES_MAX,
     mvcc::LogPosition,
 };
@@ -70,10 +70,14 @@ impl EntryCache {
         self.entries.range(self.offset(start)..self.offset(end.max(start)))
     }
 
-    /// Returns the first known position from an index of the log on.
-    pub(super) fn position_from(&self, index: u64) -> Option<LogPosition> {
-        let cached = self.entries.get(self.offset(index.saturating_sub(1))).map(|entry| entry.log_id);
-        self.purged.iter().chain(&cached).map(position_of).find(|position| position.index >= index)
+    /// Returns the first known position from an index of the log on, with the id of its batch, or else 0.
+    pub(super) fn position_from(&self, index: u64) -> Option<(LogPosition, u64)> {
+        let cached = self.entries.get(self.offset(index.saturating_sub(1))).map(|entry| match &entry.payload {
+            Payload::Normal(batch) => (entry.log_id, batch.id()),
+            Payload::Blank | Payload::Membership(_) => (entry.log_id, 0),
+        });
+        let known = self.purged.map(|purged| (purged, 0)).into_iter().chain(cached);
+        known.map(|(log_id, id)| (position_of(&log_id), id)).find(|(position, _)| position.index >= index)
     }
 
     /// Returns true if the entry with this library index is purged.

@@ -231,8 +231,8 @@ impl LogStore {
         self.shared.cache.lock().last_log_id().as_ref().map(position_of).unwrap_or_default()
     }
 
-    /// Returns the first position in memory from this index on.
-    pub(in crate::consensus) fn position_from(&self, index: u64) -> Option<LogPosition> {
+    /// Returns the first entry in memory from this index on, with the id of its batch, or else 0.
+    pub(in crate::consensus) fn position_from(&self, index: u64) -> Option<(LogPosition, u64)> {
         self.shared.cache.lock().position_from(index)
     }
 

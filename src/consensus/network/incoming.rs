@@ -174,7 +174,8 @@ impl Consensus {
             .ok()?;
         let entries = request.entries.iter().map(|entry| entry.log_id);
         let positions = entries.chain(request.prev_log_id).chain(request.leader_commit).map(wire::write_position);
-        self.check_past(request.vote.leader_id.term, positions).then_some(request)
+        (self.check_lineage(sent.candidate, positions.clone()) && self.check_past(sent.term, positions))
+            .then_some(request)
     }
 
     /// Stores a part of a snapshot. Installs the snapshot after the last part.

@@ -32,6 +32,11 @@ impl Machine {
         self.start();
     }
 
+    fn is_being_replaced(&self) -> bool {
+        let members = self.running().map(|running| running.state.members);
+        members.map_or_else(|| self.has_set_files_aside(), |members| !members.voters().contains(&members.local_id()))
+    }
+
     fn has_set_files_aside(&self) -> bool {
         fs::read_dir(self.dir()).unwrap().count() > 1
     }
@@ -44,6 +49,24 @@ impl Cluster {
         }
         late.iter().for_each(|machine| unmount(&machine.dir()));
         late.iter().for_each(Machine::start);
+    }
+
+    /// Follows the manual if a volume has covered the data of a voter while another member had none. No Raft cluster
+    /// outlasts two such losses by itself. Returns false if the cluster has kept its quorum.
+    async fn regain_quorum_by_unmounting(&self, machine: &Arc<Machine>) -> bool {
+        sleep(40 * SECOND).await;
+        if self.leader().is_some() {
+            return false;
+        }
+        eprintln!("a volume has covered the quorum");
+        machine.kill().await;
+        unmount(&machine.dir());
+        fs::rename(machine.dir().with_extension("below"), machine.dir()).unwrap();
+        machine.start();
+        self.expect_service("the unmount", &self.machines).await;
+        self.commit_files();
+        machine.mount(true).await;
+        true
     }
 
     /// Starts all members without their volumes, and waits until they have formed an empty cluster.
@@ -65,13 +88,20 @@ fn run_seed(seed: u64) {
         fastrand::shuffle(&mut late);
         late.truncate(if seed % 2 == 1 { late.len() } else { fastrand::usize(1..late.len()) });
         cluster.start_without_volumes(&late).await;
+        let mut second_loss = None;
         for machine in &late {
             pause().await;
             cluster.commit_files();
+            if machine.ids.lock().len() > 1 && cluster.machines.iter().any(|other| other.is_being_replaced()) {
+                second_loss = Some(machine);
+            }
             machine.mount(fastrand::bool()).await;
         }
         // A running member looks at its files twice a second.
         sleep(SECOND).await;
+        if let Some(machine) = second_loss {
+            cluster.regain_quorum_by_unmounting(machine).await;
+        }
         cluster.expect_service("I23: a late volume needs help", &cluster.machines).await;
         cluster.machines.iter().for_each(|machine| assert_eq!(*machine.exits.lock(), [""; 0], "I23"));
     });
@@ -84,6 +114,28 @@ fn late_volumes_need_no_help() {
         .take(10)
         .collect();
     assert!(failed.is_empty(), "seeds {failed:?} have failed");
+}
+
+#[test]
+fn the_logs_of_a_cluster_that_has_formed_twice_are_not_joined() {
+    run_seed(1611);
+}
+
+#[test]
+fn unmounting_restores_a_quorum_that_a_volume_has_covered() {
+    with_cluster(1, 3, async |cluster| {
+        let (late, emptied) = (&cluster.machines[0], &cluster.machines[1]);
+        cluster.start_without_volumes(&cluster.machines[..1]).await;
+        cluster.expect_service("the start without a volume", &cluster.machines).await;
+        emptied.kill().await;
+        fs::remove_dir_all(emptied.dir()).unwrap();
+        emptied.start();
+        cluster.wait("the replacement", || emptied.is_being_replaced()).await;
+        cluster.commit_files();
+        late.mount(true).await;
+        assert!(cluster.regain_quorum_by_unmounting(late).await);
+        cluster.expect_service("the second mount", &cluster.machines).await;
+    });
 }
 
 #[test]
