@@ -348,7 +348,10 @@ impl World {
                     assert!(revision == probe.revision || is_near, "wrong revision {revision} at {}", probe.millis);
                 }
                 Err(error) => {
-                    let is_spoiled = self.made.contains(&Mistake::WrongClock) && number < corrected;
+                    // Without the bucket, a single member has no clock that tells a suspend from a wrong step.
+                    let is_undecided =
+                        [Mistake::Suspend, Mistake::FailingUploads].iter().all(|it| self.made.contains(it));
+                    let is_spoiled = (self.made.contains(&Mistake::WrongClock) || is_undecided) && number < corrected;
                     let is_in_doubt = self.is_in_doubt(Target::Time(probe.millis));
                     assert!(is_spoiled || is_in_doubt, "refused without ambiguity: {error}");
                 }

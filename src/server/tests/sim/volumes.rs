@@ -38,7 +38,7 @@ impl Machine {
     }
 
     fn has_set_files_aside(&self) -> bool {
-        fs::read_dir(self.dir()).unwrap().count() > 1
+        fs::read_dir(self.dir()).is_ok_and(|entries| entries.count() > 1)
     }
 }
 
