@@ -42,7 +42,7 @@ export PYTHON="$WORK/python" PORT=0
 if [ $# -gt 0 ]; then
     selection=("$@")
 elif [ -n "${REVGATE_CI_LONG:-}" ]; then
-    selection=(19 tests/node)
+    selection=(20 tests/node)
 else
     selection=(2 tests/node/test_basics.py)
 fi

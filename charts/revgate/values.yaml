@@ -97,6 +97,8 @@ auth:
   rootPassword: ""
   existingSecret: ""
   existingSecretKey: root-password
+  # Gives root the password of these values, although its current one is unknown. Set it for one upgrade.
+  resetRootPassword: false
   token:
     # simple or jwt. jwt needs a secret with the keys jwt.pub and jwt.key.
     type: simple
@@ -110,6 +112,9 @@ auth:
     enabled: false
     # Give each store its own audience if one must not be able to use the tokens of another.
     audience: revgate
+    # The URL of a public issuer, if the API server lacks the key that signs the tokens, as on EKS. Separate several names by
+    # commas; kubernetes stands for the API server.
+    issuer: kubernetes
     # Roles by name. Each upgrade makes them and their accounts equal to these values. A name that ends in a slash is a folder.
     #   shop: {read: [settings/], readWrite: [shop/], accounts: [shop/web]}
     roles: {}

@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 
 from block import block
-from release import ROOT, SERVICE, get, install, shell, until, upgrade
+from release import QUICK, ROOT, SERVICE, get, install, request, run, shell, until, upgrade
 
 PAGE = ROOT / "docs/service-accounts.md"
 TOKEN = "/var/run/secrets/revgate/token"
@@ -80,3 +80,25 @@ def test_a_pod_mirrors_its_folder_across_a_renewal_of_its_token():
     upgrade(f"{roles}.shop.accounts={{shop/other}}")
     assert status("shop/") == 403
     shell("kubectl delete namespace shop")
+
+
+def test_no_command_replaces_the_password_of_root_unasked():
+    def logs_in(password):
+        return request("POST", "/v3/auth/authenticate", json.dumps({"name": "root", "password": password}))[0] == 200
+
+    def generated():
+        return base64.b64decode(get("secret kv-revgate-auth")["data"]["root-password"]).decode()
+
+    values = "--set replicaCount=1,auth.enabled=true,auth.serviceAccounts.enabled=true"
+    shell("kubectl create secret generic own --from-literal=root-password=our-own")
+    install(f"{values},auth.existingSecret=own")
+    forgetful = f"helm upgrade kv charts/revgate {QUICK} {values}"
+    assert "auth.existingSecret=own" in shell(forgetful, succeeds=False)
+    shell(f"helm uninstall kv --wait; ! helm install kv charts/revgate {QUICK} {values} --timeout 40s")
+    until(lambda: logs_in("our-own"), "root still has its password")
+    run(f"{forgetful},auth.resetRootPassword=true")
+    password = generated()
+    until(lambda: logs_in(password), "root has the random password")
+    shell("helm uninstall kv --wait")
+    install(values)
+    until(lambda: generated() == password and logs_in(password), "the password has outlasted the uninstallation")

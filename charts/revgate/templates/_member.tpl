@@ -110,8 +110,10 @@ spec:
         {{- end }}
         {{- end }}
         {{- with include "revgate.audience" . }}
-        - --oidc-issuer=kubernetes
+        - {{ print "--oidc-issuer=" (include "revgate.issuer" $) | quote }}
         - {{ print "--oidc-audience=" . | quote }}
+        {{- end }}
+        {{- if include "revgate.asksApiServer" . }}
         - --oidc-ca-file=/etc/revgate/issuer/ca.crt
         - --oidc-token-file=/etc/revgate/issuer/token
         {{- end }}
@@ -207,7 +209,7 @@ spec:
           mountPath: /etc/revgate/tls
           readOnly: true
         {{- end }}
-        {{- if include "revgate.audience" . }}
+        {{- if include "revgate.asksApiServer" . }}
         - name: issuer
           mountPath: /etc/revgate/issuer
           readOnly: true
@@ -259,7 +261,7 @@ spec:
         secretName: {{ include "revgate.tlsSecretName" . }}
         defaultMode: 0440
     {{- end }}
-    {{- if include "revgate.audience" . }}
+    {{- if include "revgate.asksApiServer" . }}
     - name: issuer
       projected:
         sources:

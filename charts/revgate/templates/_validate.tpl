@@ -89,6 +89,7 @@
 {{- else if or .Values.auth.rootPassword .Values.auth.existingSecret -}}
 {{- fail "auth has a password, but auth.enabled is false: everybody could write. Set auth.enabled to true, or remove the password." -}}
 {{- end -}}
+{{- include "revgate.validateRootSecret" . -}}
 {{- if and (eq .Values.auth.token.type "jwt") (not .Values.auth.token.jwt.existingSecret) -}}
 {{- fail "auth.token.type is jwt: set auth.token.jwt.existingSecret to a secret with jwt.pub and jwt.key." -}}
 {{- end -}}

@@ -4,7 +4,9 @@
 apiVersion: v1
 kind: Secret
 metadata:
-  {{- include "revgate.metadata" (dict "root" . "name" (include "revgate.authSecretName" .)) | nindent 2 }}
+  {{- /* A random password must outlast an uninstallation, as the volumes do. */}}
+  {{- $kept := ternary dict (dict "helm.sh/resource-policy" "keep") (not (empty .Values.auth.rootPassword)) }}
+  {{- include "revgate.metadata" (dict "root" . "name" (include "revgate.authSecretName" .) "annotations" $kept) | nindent 2 }}
 type: Opaque
 data:
   {{- $stored := (lookup "v1" "Secret" .Release.Namespace (include "revgate.authSecretName" .)).data | default dict }}
@@ -54,7 +56,8 @@ spec:
               fi
               # root may exist from an earlier attempt that failed. In this case, set its password again.
               root | call "$ENDPOINT/v3/auth/user/add" -d @- || root | call "$ENDPOINT/v3/auth/user/changepw" -d @- || {
-                  echo "failed to log in as root: store its current password in the key previous-password of the secret"
+                  echo "failed to log in as root: store its current password in the key previous-password of the secret,"
+                  echo "or replace it by an upgrade with auth.resetRootPassword=true"
                   exit 1
               }
               call "$ENDPOINT/v3/auth/user/grant" -d '{"user":"root","role":"root"}'

@@ -55,7 +55,7 @@ spec:
             matchLabels:
               {{- include "revgate.memberLabels" . | nindent 14 }}
     {{- if include "revgate.audience" . }}
-    # The usual ports of the API server, which has the keys of service accounts.
+    # The usual ports of the API server and of a public issuer, which have the keys of service accounts.
     - ports: [{port: 443}, {port: 6443}, {port: 8443}]
     {{- end }}
     {{- with include "revgate.continuousEgress" . }}

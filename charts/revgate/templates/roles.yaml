@@ -1,4 +1,4 @@
-{{- if and (include "revgate.audience" .) (include "revgate.managesAuth" .) }}
+{{- if and (or (include "revgate.audience" .) .Values.auth.resetRootPassword) (include "revgate.managesAuth" .) }}
 # Makes the roles of service accounts equal to the values. They are replicated data, so a change restarts no pod.
 apiVersion: batch/v1
 kind: Job
@@ -33,11 +33,12 @@ spec:
                       done
                   done
               }
-              {{- if not (or .Values.auth.rootPassword .Values.auth.existingSecret) }}
-              # The random password is new after a reinstallation, and whenever Helm cannot read the cluster.
+              {{- if .Values.auth.resetRootPassword }}
               insist root-password "$ROOT_PASSWORD"
               {{- end }}
+              {{- if include "revgate.audience" . }}
               insist roles "$ROLES"
+              {{- end }}
       volumes:
         {{- include "revgate.hookVolumes" . | nindent 8 }}
 {{- end }}
