@@ -132,7 +132,8 @@ impl AuthStore {
         let (user, tables) = (oidc.user_of(token)?, self.tables.read());
         let is_bound =
             tables.users.get(&user).is_some_and(|user| user.has_no_password() && !user.record.roles.is_empty());
-        is_bound.then_some(Identity { user, revision: tables.revision }).ok_or(Refusal::Unbound)
+        is_bound.then(|| oidc.note_accepted()).ok_or(Refusal::Unbound)?;
+        Ok(Identity { user, revision: tables.revision })
     }
 
     /// Replaces the contents with those of the buckets `auth`, `authUsers` and `authRoles`. Users whose password is

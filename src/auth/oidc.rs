@@ -7,7 +7,10 @@ use std::{
     collections::{BTreeMap, HashMap},
     fmt,
     ops::Range,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -29,6 +32,8 @@ const CLOCK_SKEW_SECS: f64 = 60.0;
 const CACHE_BYTES_MAX: usize = 8 << 20;
 /// Shortest time between two log lines with the same reason.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// Refusals without a success in between are reported if they have gone on for this long, and until they are this old.
+const REPORTED_REFUSALS: Range<Duration> = Duration::from_secs(10)..Duration::from_secs(300);
 
 /// Returns the subject of the service account `NAMESPACE/NAME`.
 pub(crate) fn service_account_subject(account: &str) -> Result<String, String> {
@@ -95,32 +100,78 @@ struct Verified {
 /// The keys, and the tokens that they have verified.
 #[derive(Default)]
 struct Trust {
-    keys: Option<Arc<KeySet>>,
+    /// The keys of each configured issuer; `None` until they are loaded.
+    keys: Arc<[Option<Arc<KeySet>>]>,
     verified: HashMap<Box<str>, Verified>,
     verified_bytes: usize,
 }
 
-/// Verifies the tokens of one issuer.
+/// The refusals since the last accepted token.
+#[derive(Default)]
+struct Refusals {
+    logged_at: BTreeMap<Refusal, Duration>,
+    /// `None` if no token was ever accepted.
+    first_at: Option<Duration>,
+    /// The time of the last one, and the description of the last logged one.
+    last: (Duration, String),
+}
+
+/// Verifies the tokens of one issuer, which may have several names.
 pub(crate) struct OidcTokens {
     clock: Arc<dyn Clock>,
     audience: String,
     trust: RwLock<Trust>,
-    logged_at: Mutex<BTreeMap<Refusal, Duration>>,
+    refusals: Mutex<Refusals>,
+    /// True if a token was accepted after the last refusal.
+    has_accepted: AtomicBool,
 }
 
 impl OidcTokens {
-    pub(crate) fn new(clock: Arc<dyn Clock>, audience: String) -> OidcTokens {
-        OidcTokens { clock, audience, trust: RwLock::default(), logged_at: Mutex::default() }
+    pub(crate) fn new(clock: Arc<dyn Clock>, audience: String, issuers: usize) -> OidcTokens {
+        let trust = RwLock::new(Trust { keys: vec![None; issuers].into(), ..Trust::default() });
+        OidcTokens { clock, audience, trust, refusals: Mutex::default(), has_accepted: false.into() }
     }
 
-    /// Replaces the keys. Returns true if they have changed.
-    pub(crate) fn set_keys(&self, keys: KeySet) -> bool {
+    pub(crate) fn issuers(&self) -> usize {
+        self.trust.read().keys.len()
+    }
+
+    /// Replaces the keys of the issuer at a place of the list. Returns true if they have changed.
+    pub(crate) fn set_keys(&self, place: usize, keys: KeySet) -> bool {
         let mut trust = self.trust.write();
-        let is_new = trust.keys.as_deref() != Some(&keys);
+        let is_new = trust.keys[place].as_deref() != Some(&keys);
         if is_new {
-            *trust = Trust { keys: Some(Arc::new(keys)), ..Trust::default() };
+            let mut all = trust.keys.to_vec();
+            all[place] = Some(Arc::new(keys));
+            *trust = Trust { keys: all.into(), ..Trust::default() };
         }
         is_new
+    }
+
+    /// Names the keys that verify no token.
+    pub(crate) fn unusable_keys(&self) -> Vec<String> {
+        self.trust.read().keys.iter().flatten().flat_map(|keys| keys.unusable.clone()).collect()
+    }
+
+    /// Describes a recent refusal, if all tokens are refused.
+    pub(crate) fn lasting_refusal(&self) -> Option<String> {
+        let refusals = self.refusals.lock();
+        let (last_at, description) = &refusals.last;
+        let is_lasting = refusals.first_at.is_none_or(|first_at| *last_at >= first_at + REPORTED_REFUSALS.start);
+        let is_recent = !description.is_empty() && self.clock.monotonic() < *last_at + REPORTED_REFUSALS.end;
+        (is_lasting && is_recent && !self.has_accepted.load(Ordering::Relaxed)).then(|| description.clone())
+    }
+
+    #[cfg(test)]
+    pub(super) fn cached_bytes(&self) -> usize {
+        self.trust.read().verified.keys().map(|token| token.len()).sum()
+    }
+
+    pub(super) fn note_accepted(&self) {
+        // A store would make all threads compete for the cache line.
+        if !self.has_accepted.load(Ordering::Relaxed) {
+            self.has_accepted.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Returns true if only newer keys could verify the token.
@@ -138,11 +189,11 @@ impl OidcTokens {
         let trust = self.trust.read();
         trust.verified.contains_key(token)
             || Parsed::new(token).is_some_and(|Parsed { claims, .. }| {
-                claims["username"].is_null()
-                    || trust
-                        .keys
-                        .as_ref()
-                        .map_or_else(|| self.is_audience(&claims), |keys| claims["iss"] == keys.issuer)
+                let is_named = |keys: &Option<Arc<KeySet>>| match keys {
+                    Some(keys) if claims["iss"] == keys.issuer => true,
+                    keys => keys.as_ref().is_none_or(|keys| keys.has_other_names) && self.is_audience(&claims),
+                };
+                claims["username"].is_null() || trust.keys.iter().any(is_named)
             })
     }
 
@@ -173,15 +224,17 @@ impl OidcTokens {
         let parsed = Parsed::new(token).filter(|parsed| parsed.header.get("crit").is_none());
         let Parsed { header, claims, message, signature } = parsed.ok_or(Refusal::Malformed)?;
         self.is_audience(&claims).then_some(()).ok_or(Refusal::Audience)?;
-        let keys = keys.ok_or(Refusal::NoKeys)?;
-        (claims["iss"] == keys.issuer).then_some(()).ok_or(Refusal::Issuer)?;
+        // A token whose audience is its issuer is meant for the API server.
+        let issuer = claims["iss"].as_str().filter(|issuer| *issuer != self.audience);
+        let is_named = |set: &&Arc<KeySet>| issuer.is_some_and(|issuer| set.has_other_names || issuer == set.issuer);
+        let sets = Vec::from_iter(keys.iter().flatten().filter(is_named));
+        let or_no_keys = |reason| if keys.contains(&None) { Refusal::NoKeys } else { reason };
+        sets.first().ok_or(or_no_keys(Refusal::Issuer))?;
         let subject = claims["sub"].as_str().filter(|subject| !subject.is_empty());
         let times = claims.get("nbf").map_or(Some(0.0), Value::as_f64).zip(claims["exp"].as_f64());
         let (subject, (start, end)) = subject.zip(times).ok_or(Refusal::Incomplete)?;
-        keys.verifies(&header, message, signature)
-            .ok_or(Refusal::UnknownKey)?
-            .then_some(())
-            .ok_or(Refusal::Signature)?;
+        let is_valid = sets.iter().filter_map(|set| set.verifies(&header, message, signature)).max();
+        is_valid.ok_or(or_no_keys(Refusal::UnknownKey))?.then_some(()).ok_or(Refusal::Signature)?;
 
         let verified = Verified {
             user: format!("{BINDING_PREFIX}{subject}"),
@@ -189,9 +242,9 @@ impl OidcTokens {
         };
         let mut trust = self.trust.write();
         // The key may have been withdrawn in the meantime.
-        if trust.keys.as_ref().is_some_and(|current| Arc::ptr_eq(current, &keys)) {
+        if Arc::ptr_eq(&trust.keys, &keys) {
             if trust.verified_bytes + token.len() > CACHE_BYTES_MAX {
-                *trust = Trust { keys: Some(keys), ..Trust::default() };
+                *trust = Trust { keys, ..Trust::default() };
             }
             trust.verified_bytes += token.len();
             trust.verified.insert(token.into(), verified.clone());
@@ -201,14 +254,20 @@ impl OidcTokens {
 
     /// Logs why a token is refused, and returns the error for its client.
     pub(super) fn refuse(&self, token: &str, reason: Refusal) -> ApiError {
-        let (now, mut logged_at) = (self.clock.monotonic(), self.logged_at.lock());
-        if logged_at.get(&reason).is_none_or(|at| *at + LOG_INTERVAL <= now) {
-            logged_at.insert(reason, now);
-            drop(logged_at);
-            let claims = Parsed::new(token).map(|parsed| parsed.claims).unwrap_or_default();
-            let [issuer, audience, subject] =
-                ["iss", "aud", "sub"].map(|name| format!("{:.120}", claims[name].to_string().trim_matches('"')));
-            tracing::warn!(%reason, issuer, audience, subject, "refused a token");
+        let (now, mut refusals) = (self.clock.monotonic(), self.refusals.lock());
+        if self.has_accepted.swap(false, Ordering::Relaxed) {
+            refusals.first_at = Some(now);
+        }
+        refusals.last.0 = now;
+        if refusals.logged_at.get(&reason).is_none_or(|at| *at + LOG_INTERVAL <= now) {
+            refusals.logged_at.insert(reason, now);
+            let (header, claims) = Parsed::new(token).map(|parsed| (parsed.header, parsed.claims)).unwrap_or_default();
+            let [issuer, audience, subject, key_id] = [&claims["iss"], &claims["aud"], &claims["sub"], &header["kid"]]
+                .map(|value| format!("{:.120}", value.to_string().trim_matches('"')));
+            refusals.last.1 =
+                format!("{reason}; it names the issuer {issuer}, the audience {audience} and the key {key_id}");
+            drop(refusals);
+            tracing::warn!(%reason, issuer, audience, subject, key_id, "refused a token");
         }
         match reason {
             Refusal::NoKeys => ApiError::no_issuer_keys(),

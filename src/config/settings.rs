@@ -77,6 +77,7 @@ impl std::fmt::Debug for FollowConfig {
 /// The OIDC issuer whose tokens a member accepts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OidcConfig {
+    /// The names of the issuer, separated by commas.
     pub(crate) issuer: String,
     /// URL of the API server that names the issuer, for `--oidc-issuer=kubernetes`.
     pub(crate) api_server: Option<String>,
@@ -87,6 +88,19 @@ pub(crate) struct OidcConfig {
 }
 
 impl OidcConfig {
+    /// The name that stands for the API server of the pod.
+    pub(crate) const KUBERNETES: &str = "kubernetes";
+
+    /// Returns the settings for each name of the issuer. The token and the CA of the API server are only for it.
+    pub(crate) fn issuers(&self) -> Vec<OidcConfig> {
+        let each = |name: &str| {
+            let own = OidcConfig { issuer: name.trim().into(), ..self.clone() };
+            let is_public = own.api_server.is_some() && own.issuer != OidcConfig::KUBERNETES;
+            if is_public { OidcConfig { api_server: None, ca_file: None, token_file: None, ..own } } else { own }
+        };
+        self.issuer.split(',').map(each).collect()
+    }
+
     pub(crate) fn is_plain(&self) -> bool {
         self.issuer.starts_with("http://")
     }

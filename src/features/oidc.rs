@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use tokio::{
     sync::watch,
     time::{Instant, timeout},
@@ -26,8 +27,8 @@ struct Fetches {
     demanded_at: Option<Instant>,
     /// The last demand that a fetch has answered.
     answered: Option<Instant>,
-    /// Number of keys or error of the last fetch.
-    outcome: Option<Result<usize, String>>,
+    /// Errors of the last fetch; `None` before the first one has ended.
+    errors: Option<Vec<String>>,
 }
 
 /// The keys of the issuer on one member. Cheap to clone.
@@ -42,30 +43,43 @@ impl IssuerKeys {
         IssuerKeys { tokens, fetches: watch::Sender::default() }
     }
 
-    /// Fetches the keys again and again. A failure keeps the previous ones.
-    pub(crate) async fn run<F: Future<Output = Result<KeySet, String>>>(self, fetch: impl Fn() -> F) {
+    /// Fetches the keys again and again. `fetch` gets a place in the list of issuers. A failure keeps the previous keys.
+    pub(crate) async fn run<F: Future<Output = Result<KeySet, String>>>(self, fetch: impl Fn(usize) -> F) {
         let mut fetches = self.fetches.subscribe();
         loop {
-            let demand = fetches.borrow().demanded_at;
-            let keys = timeout(FETCH_TIME_MAX, fetch())
-                .await
-                .unwrap_or_else(|_| Err(format!("no response within {FETCH_TIME_MAX:?}")));
-            let previous_error = fetches.borrow().outcome.clone().and_then(Result::err);
-            let outcome = keys.and_then(|set| {
-                let (issuer, keys) = (set.issuer.clone(), set.len());
-                if (self.tokens.set_keys(set) || previous_error.is_some()) && keys > 0 {
-                    tracing::info!(issuer, keys, "loaded the keys of the OIDC issuer");
-                }
-                if keys > 0 { Ok(keys) } else { Err("the set has no usable key, so every token is refused".into()) }
-            });
-            if let Err(error) = &outcome
-                && previous_error.as_ref() != Some(error)
-            {
+            let (demand, known) = {
+                let fetches = fetches.borrow();
+                (fetches.demanded_at, fetches.errors.clone().unwrap_or_default())
+            };
+            let loads = Vec::from_iter((0..self.tokens.issuers()).map(|place| self.load(place, fetch(place))));
+            let errors = Vec::from_iter(join_all(loads).await.into_iter().filter_map(Result::err));
+            for error in errors.iter().filter(|error| !known.contains(error)) {
                 tracing::warn!(error, "failed to load the keys of the OIDC issuer, will retry");
             }
-            self.fetches.send_modify(|fetches| (fetches.answered, fetches.outcome) = (demand, Some(outcome)));
+            if errors.is_empty() && !known.is_empty() {
+                tracing::info!("the keys of the OIDC issuer can be loaded again");
+            }
+            self.fetches.send_modify(|fetches| (fetches.answered, fetches.errors) = (demand, Some(errors)));
             drop(timeout(FETCH_INTERVAL, fetches.wait_for(|fetches| fetches.demanded_at != demand)).await);
         }
+    }
+
+    async fn load(&self, place: usize, fetch: impl Future<Output = Result<KeySet, String>>) -> Result<(), String> {
+        let set =
+            timeout(FETCH_TIME_MAX, fetch).await.map_err(|_| format!("no response within {FETCH_TIME_MAX:?}"))??;
+        let (issuer, keys, unusable) = (set.issuer.clone(), set.len(), set.unusable.join("; "));
+        let is_new = self.tokens.set_keys(place, set);
+        if keys == 0 {
+            let named = if unusable.is_empty() { unusable } else { format!(": {unusable}") };
+            return Err(format!("the set has no usable key, so every token is refused{named}"));
+        }
+        if is_new {
+            tracing::info!(issuer, keys, "loaded the keys of the OIDC issuer");
+        }
+        if is_new && !unusable.is_empty() {
+            tracing::warn!(issuer, unusable, "skipped keys of the OIDC issuer");
+        }
+        Ok(())
     }
 
     /// Waits for newer keys if the token needs them, and if the rate allows a fetch.
@@ -89,21 +103,29 @@ impl IssuerKeys {
     }
 
     pub(super) fn check(&self, health: &mut Health) {
-        const CODE: &str = "issuer_failing";
-        let outcome = self.fetches.borrow().outcome.clone();
-        health.findings.extend(outcome.clone().and_then(Result::err).map(|error| Finding {
+        const ADVICE: &str = "Check the issuer and the --oidc flags. See docs/service-accounts.md#refusals.";
+        let finding = |code: &str, sentence: &str, evidence| Finding {
             is_critical: false,
-            code: CODE.into(),
-            sentence: "The member cannot load the keys of the OIDC issuer.".into(),
-            evidence: vec![error],
-            advice: "Check the issuer and the --oidc flags. See docs/service-accounts.md.".into(),
-        }));
-        let result = outcome.map(|_| "the keys of the OIDC issuer are current".into());
-        health.checks.push(MemberCheck::new(
-            "issuer",
-            &[CODE],
-            result.ok_or_else(|| "the first fetch is running".into()),
-        ));
+            code: code.into(),
+            sentence: sentence.into(),
+            evidence,
+            advice: ADVICE.into(),
+        };
+        let errors = self.fetches.borrow().errors.clone();
+        if let Some(errors) = errors.clone().filter(|errors| !errors.is_empty()) {
+            health.findings.push(finding(
+                "issuer_failing",
+                "The member cannot load the keys of the OIDC issuer.",
+                errors,
+            ));
+        } else if let Some(refusal) = self.tokens.lasting_refusal() {
+            let evidence = [format!("a recent token: {refusal}")].into_iter().chain(self.tokens.unusable_keys());
+            let sentence = "The member has refused all recent tokens of the OIDC issuer.";
+            health.findings.push(finding("tokens_refused", sentence, evidence.collect()));
+        }
+        let result = errors.map(|_| "the keys of the OIDC issuer are current".into());
+        let result = result.ok_or_else(|| "the first fetch is running".into());
+        health.checks.push(MemberCheck::new("issuer", &["issuer_failing", "tokens_refused"], result));
     }
 }
 
@@ -120,9 +142,9 @@ mod tests {
     async fn fetches_are_limited_in_rate_and_time() {
         for (latency_secs, has_demands, expected) in [(0, false, 4), (0, true, 7), (1_000, false, 3), (1_000, true, 7)]
         {
-            let keys = IssuerKeys::new(Arc::new(OidcTokens::new(Arc::new(SystemClock::new()), String::new())));
+            let keys = IssuerKeys::new(Arc::new(OidcTokens::new(Arc::new(SystemClock::new()), String::new(), 1)));
             let count = AtomicU32::new(0);
-            let fetch = || async {
+            let fetch = |_| async {
                 count.fetch_add(1, Relaxed);
                 sleep(Duration::from_secs(latency_secs)).await;
                 Err(String::new())

@@ -24,7 +24,7 @@ use crate::{
     apply::{Applier, ReplicatedState},
     auth::{AuthStore, oidc::OidcTokens},
     bolt::{self, Db},
-    config::{Config, QUOTA_DEFAULT_BYTES, Settings},
+    config::{Config, OidcConfig, QUOTA_DEFAULT_BYTES, Settings},
     consensus::{Consensus, ConsensusError, ConsensusOptions, Identity},
     disk::Disk,
     features::{
@@ -87,7 +87,12 @@ impl Engine {
         let link = |follow| dialer(follow).map(|dial| Link::new(config, follow, dial, download_path.clone()));
         let link = config.follow.as_ref().map(link).transpose()?;
         let root_password = config.root_password_file.as_deref().map(read_password).transpose()?;
-        config.oidc.iter().try_for_each(issuer::check_files).map_err(ServerError::Worker)?;
+        config
+            .oidc
+            .iter()
+            .flat_map(OidcConfig::issuers)
+            .try_for_each(|oidc| issuer::check_files(&oidc))
+            .map_err(ServerError::Worker)?;
         let (data_dir, mut state) = {
             let (host, config, metrics) = (Arc::clone(host), config.clone(), metrics.clone());
             run_blocking(move || open_files(&*host, &config, &metrics)).await?
@@ -144,7 +149,9 @@ impl Engine {
             backup.transpose().map_err(|error| ServerError::Worker(format!("cannot start the backup: {error}")))?;
         let backup = backup.unwrap_or_default();
         let key_fetches = services.features.issuer_keys.clone().zip(config.oidc.clone()).map(|(keys, oidc)| {
-            AbortOnDropHandle::new(tokio::spawn(keys.run(move || issuer::load_keys(oidc.clone()))))
+            AbortOnDropHandle::new(tokio::spawn(
+                keys.run(move |place| issuer::load_keys(oidc.issuers().swap_remove(place))),
+            ))
         });
         let mut engine = Engine {
             _key_fetches: key_fetches,
@@ -334,7 +341,8 @@ pub(super) fn open_files(
     let members = Arc::new(members?);
 
     let lessor = Lessor::new(clock.clone());
-    let oidc = config.oidc.as_ref().map(|oidc| OidcTokens::new(clock.clone(), oidc.audience.clone()));
+    let oidc =
+        config.oidc.as_ref().map(|oidc| OidcTokens::new(clock.clone(), oidc.audience.clone(), oidc.issuers().len()));
     let StoredState { store, lessor, alarms, auth } =
         StoredState::load(db, lessor, AuthStore::new(tokens).with_oidc(oidc), store_options(config), metrics)?;
     if config.backup.is_some() {

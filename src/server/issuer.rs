@@ -56,6 +56,7 @@ pub(super) async fn load_keys(config: OidcConfig) -> Result<KeySet, String> {
         None => keys_url.to_owned(),
     };
     KeySet::parse(issuer, &get(&client, &keys_url, token.as_deref()).await?)
+        .map(|keys| keys.with_other_names(config.api_server.is_some()))
 }
 
 fn read_keys(config: &OidcConfig, path: &Path) -> Result<KeySet, String> {

@@ -58,7 +58,7 @@ impl Key {
 
 impl Rig {
     fn trusting(mut self, key: &Key) -> Rig {
-        self.store = self.store.with_oidc(Some(OidcTokens::new(self.clock.clone(), "revgate".into())));
+        self.store = self.store.with_oidc(Some(OidcTokens::new(self.clock.clone(), "revgate".into(), 1)));
         self.set_up();
         let user = pb::AuthUserAddRequest {
             name: WEB.into(),
@@ -73,7 +73,7 @@ impl Rig {
     }
 
     fn publish(&self, keys: Value) {
-        self.store.oidc().unwrap().set_keys(KeySet::parse("issuer", &json!({"keys": keys}).to_string()).unwrap());
+        self.store.oidc().unwrap().set_keys(0, KeySet::parse("issuer", &json!({"keys": keys}).to_string()).unwrap());
     }
 
     fn owner(&self, token: &str) -> Result<String, ApiError> {
@@ -154,4 +154,68 @@ fn bindings_and_local_users_never_stand_for_each_other() {
         assert_eq!(rig.owner(&token), Err(ApiError::PermissionDenied));
     }
     assert_eq!(rig.store.identify(None, Some(WEB)), Err(ApiError::PermissionDenied));
+}
+
+#[test]
+fn keys_work_in_the_forms_that_issuers_publish() {
+    let key = Key::new();
+    let (rig, x) = (Rig::new().trusting(&key), URL_SAFE_NO_PAD.decode_to_vec(key.1["x"].as_str().unwrap()).unwrap());
+    let plain = base64_simd::STANDARD.encode_to_string([&[0, 0], &x[..]].concat());
+    for (name, value) in [("kid", json!(null)), ("kid", json!("")), ("x", json!(plain)), ("x5c", json!("text"))] {
+        let mut published = key.1.clone();
+        published[name] = value;
+        rig.publish(json!([published]));
+        assert_eq!(rig.owner(&key.token(json!({}))).unwrap(), WEB, "{published}");
+        assert_eq!(rig.owner(&Key::new().token(json!({}))), Err(ApiError::InvalidAuthToken), "{published}");
+    }
+}
+
+#[test]
+fn unusable_keys_are_named() {
+    let short = json!({"kty": "RSA", "kid": "old", "e": "AQAB", "n": URL_SAFE_NO_PAD.encode_to_string([255; 128])});
+    let set = KeySet::parse("issuer", &json!({"keys": [Key::new().1, short, {"kty": "RSA"}]}).to_string()).unwrap();
+    let named = [r#"key "old" has 1024 bits, but RSA needs 2,048 to 8,192"#, "key number 3 has no valid `n`"];
+    assert_eq!((set.len(), set.unusable), (1, named.map(String::from).into()));
+}
+
+#[test]
+fn only_the_keys_of_the_api_server_sign_for_other_names() {
+    let key = Key::new();
+    let (rig, set) = (Rig::new().trusting(&key), json!({"keys": [key.1]}).to_string());
+    let former = key.token(json!({"iss": "former"}));
+    assert_eq!(rig.owner(&former), Err(ApiError::InvalidAuthToken));
+    rig.store.oidc().unwrap().set_keys(0, KeySet::parse("issuer", &set).unwrap().with_other_names(true));
+    assert_eq!(rig.owner(&former).unwrap(), WEB);
+    for claims in [json!({"iss": null}), json!({"iss": "revgate"}), json!({"aud": "former"}), json!({"exp": null})] {
+        assert_eq!(rig.owner(&key.token(claims.clone())), Err(ApiError::InvalidAuthToken), "{claims}");
+    }
+    assert_eq!(rig.owner(&Key::new().token(json!({"iss": "former"}))), Err(ApiError::InvalidAuthToken));
+}
+
+#[test]
+fn refusals_are_reported_only_while_no_token_passes() {
+    let key = Key::new();
+    let (rig, wrong) = (Rig::new().trusting(&key), key.token(json!({"aud": "other"})));
+    let is_reported_after = |secs, token: &str| {
+        rig.clock.advance(Duration::from_secs(secs));
+        drop(rig.owner(token));
+        rig.store.oidc().unwrap().lasting_refusal().is_some()
+    };
+    let right = key.token(json!({}));
+    let steps =
+        [(0, &wrong), (0, &right), (20, &wrong), (9, &wrong), (1, &wrong), (0, &right), (0, &wrong), (10, &wrong)];
+    assert_eq!(steps.map(|(secs, token)| is_reported_after(secs, token)), [1, 0, 0, 0, 1, 0, 0, 1].map(|it| it == 1));
+    assert!(!is_reported_after(300, "no token of the issuer"));
+}
+
+#[test]
+fn the_cache_of_tokens_begins_again_at_its_limit() {
+    let key = Key::new();
+    let (rig, filler) = (Rig::new().trusting(&key), "x".repeat(11_000));
+    let cached = (0..600).map(|_| {
+        assert_eq!(rig.owner(&key.token(json!({"x": filler}))).unwrap(), WEB);
+        rig.store.oidc().unwrap().cached_bytes()
+    });
+    let cached = Vec::from_iter(cached);
+    assert!(cached.iter().all(|bytes| *bytes <= 8 << 20) && !cached.is_sorted());
 }

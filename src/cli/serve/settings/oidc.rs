@@ -23,7 +23,8 @@ pub(super) fn oidc(flags: &OidcFlags) -> Result<Option<OidcConfig>, FlagError> {
     if audience.is_empty() {
         return invalid("oidc-audience", "is needed with --oidc-issuer: choose a name, such as revgate");
     }
-    if audience == issuer || audience.trim_start_matches("https://").starts_with("kubernetes.default.svc") {
+    let names = Vec::from_iter(issuer.split(',').map(str::trim));
+    if names.contains(&&*audience) || audience.trim_start_matches("https://").starts_with("kubernetes.default.svc") {
         return invalid(
             "oidc-audience",
             "would accept tokens that are meant for the issuer: choose a name, such as revgate",
@@ -34,17 +35,15 @@ pub(super) fn oidc(flags: &OidcFlags) -> Result<Option<OidcConfig>, FlagError> {
         let is_bare = url.username().is_empty() && url.password().or(url.query()).or(url.fragment()).is_none();
         is_bare && (url.scheme() == "https" || (url.scheme() == "http" && OidcConfig::is_loopback(&url)))
     };
-    let api_server = match (&*issuer, &jwks_file) {
-        ("kubernetes", Some(_)) => return invalid("oidc-jwks-file", "needs the exact name in --oidc-issuer"),
-        ("kubernetes", None) => Some(api_server()?),
-        (url, None) if !url.parse().is_ok_and(is_safe) => {
-            return invalid(
-                "oidc-issuer",
-                "must be an https URL without a login or a query; http works only on loopback",
-            );
-        }
-        _ => None,
-    };
+    let has_api_server = names.contains(&OidcConfig::KUBERNETES);
+    let is_fetchable = |name: &&str| *name == OidcConfig::KUBERNETES || name.parse().is_ok_and(is_safe);
+    if has_api_server && jwks_file.is_some() {
+        return invalid("oidc-jwks-file", "needs the exact name in --oidc-issuer");
+    }
+    if names.contains(&"") || (jwks_file.is_none() && !names.iter().all(is_fetchable)) {
+        return invalid("oidc-issuer", "must be an https URL without a login or a query; http works only on loopback");
+    }
+    let api_server = has_api_server.then(api_server).transpose()?;
     Ok(Some(OidcConfig { issuer, api_server, audience, ca_file, token_file, jwks_file }))
 }
 
