@@ -258,8 +258,16 @@ impl AuthService {
         caller: &Caller,
         request: pb::AuthUserGetRequest,
     ) -> Result<pb::AuthUserGetResponse, ApiError> {
-        let store = self.check_query(caller, |_, user| user == request.name).await?;
-        Ok(pb::AuthUserGetResponse { header: self.core.current_header(), roles: store.roles_of(&request.name)? })
+        let mut name = request.name;
+        // A client with a token or a certificate may not know its name.
+        let is_own = |_: &AuthStore, user: &str| {
+            if name.is_empty() {
+                name = user.into();
+            }
+            name == user
+        };
+        let store = self.check_query(caller, is_own).await?;
+        Ok(pb::AuthUserGetResponse { header: self.core.current_header(), roles: store.roles_of(&name)? })
     }
 
     /// Returns the names of all users.

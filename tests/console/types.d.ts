@@ -197,7 +197,7 @@ interface Feed {
 type PlainEntry = Omit<Entry, "key" | "value"> & { key?: string; key64?: string; value?: string; value64?: string };
 type Page = { revision: number; count: number; keys: PlainEntry[]; folders?: string[]; folders64?: string[]; next?: string };
 type KeyValue = { key: string; value?: string; create_revision?: string; mod_revision: string; version?: string; lease?: string };
-type RangeResponse = { kvs?: KeyValue[]; count?: string };
+type RangeResponse = { kvs?: KeyValue[]; count?: string; more?: boolean };
 type WatchEvent = { type?: string; kv: KeyValue; prev_kv?: KeyValue };
 type LeaseList = { leases?: { ID: string }[] };
 type KeyHistory = { history: PlainEntry[]; more?: boolean } | null;

@@ -95,7 +95,65 @@ def test_bindings_of_others_fail_no_request(bound, issuer):
 
         list(pool.map(use, range(8)))
         changes.result()
-    assert store.admin("auth/user/list")["users"] == ["alice", USER, "root"]
+    assert "roles" not in store.admin("auth/user/get", name="oidc:default:sub:x")
+
+
+def test_an_unbind_never_takes_a_role_that_is_bound_at_the_same_time(bound):
+    store = bound()
+    store.admin("auth/role/add", name="other")
+    with ThreadPoolExecutor(2) as pool:
+        for number in range(10):
+            subject = f"--subject {number} --user root:secret"
+            cli(store.url, f"role bind alice {subject}")
+            list(pool.map(cli, [store.url] * 2, [f"role unbind alice {subject}", f"role bind other {subject}"]))
+            assert store.admin("auth/user/get", name=f"oidc:default:sub:{number}")["roles"] == ["other"]
+    # A delete of a binding is never safe, however rarely the two commands meet.
+    cli(store.url, f"role unbind other {subject}")
+    assert "oidc:default:sub:9" in store.admin("auth/user/list")["users"]
+
+
+def test_a_tenant_lists_its_own_locks(bound, issuer, tmp_path):
+    store = bound()
+    for name in ("app/job?ttl=600", "app/forever", "bank/job?ttl=600"):
+        assert send(f"{store.url}/lock/{name}", "PUT", "worker", basic("root")).status == 200
+    (tmp_path / "token").write_text(issuer.token())
+    for login, expected in [
+        ("--user alice:secret", ["app/forever", "app/job"]),
+        (f"--token-file {tmp_path}/token", ["app/forever", "app/job"]),
+        ("--user root:secret", ["app/forever", "app/job", "bank/job"]),
+    ]:
+        done = cli(store.url, f"locks --json {login}")
+        assert ([json.loads(line)["key"] for line in done.stdout.splitlines()], done.stderr) == (expected, "")
+
+
+def test_an_issuer_with_two_names_keeps_both_while_one_fails(start, issuer, tmp_path):
+    (tmp_path / "new").mkdir()
+    with Issuer(tmp_path / "new") as new:
+        store = start(f"--oidc-issuer={issuer.url},{new.url}", "--oidc-audience=revgate")
+        store.enable_auth()
+        cli(store.url, f"role bind alice {WEB}")
+        until(lambda: status(store, issuer.token()) == status(store, new.token()) == 200, "both names work")
+        assert status(store, new.token(iss=issuer.url)) == status(store, new.token(iss="third")) == 401
+        issuer.is_responsive.clear()
+        new.rotate()
+        until(lambda: status(store, new.token()) == 200, "the new key works")
+        assert status(store, issuer.token()) == 200
+
+
+def test_keys_in_other_forms_work_and_doctor_names_an_unusable_one(bound, issuer, tmp_path):
+    [key] = issuer.pages["/keys"]["keys"]
+    padded = base64.b64encode(b"\0" + base64.urlsafe_b64decode(key["n"] + "==")).decode()
+    file, other = tmp_path / "keys", key | {"kid": "other"}
+    file.write_text(json.dumps({"keys": [other, key | {"n": key["n"][:172]}]}))
+    store = bound(f"--oidc-jwks-file={file}")
+    doctor = f"{REVGATE} doctor --user root:secret --endpoint {store.url}"
+    assert "refused all" not in subprocess.getoutput(doctor)
+    assert status(store, issuer.token()) == 401
+    report = subprocess.getoutput(doctor)
+    assert "refused all" in report and f'key "{key["kid"]}" has 1032 bits' in report
+    file.write_text(json.dumps({"keys": [{"kty": "RSA", "e": "AAEAAQ==", "n": padded}]}))
+    until(lambda: status(store, issuer.token()) == 200, "the member reads the file again")
+    assert "refused all" not in subprocess.getoutput(doctor)
 
 
 def test_a_watch_ends_with_its_token_or_binding_and_resumes_with_the_next(bound, issuer, tmp_path):

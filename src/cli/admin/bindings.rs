@@ -1,4 +1,6 @@
-//! `revgate role bind` and `unbind`. An interrupted `bind` leaves a user without roles, which permits nothing.
+//! `revgate role bind` and `unbind`.
+//!
+//! A binding without roles permits nothing. It stays, because a delete could remove a role that was just granted.
 
 use clap::{Args, builder::NonEmptyStringValueParser};
 
@@ -47,18 +49,12 @@ pub(super) async fn bind(client: &Client, role: String, subject: Subject) -> Res
 
 pub(super) async fn unbind(client: &Client, role: String, subject: Subject) -> Result<(), CommandError> {
     let name = subject.user();
-    let roles = match client.call("/v3/auth/user/get", &pb::AuthUserGetRequest { name: name.clone() }).await {
-        Err(error) if is(&error, ApiError::UserNotFound) => None,
-        user => Some(user.map(|user: pb::AuthUserGetResponse| user.roles)?),
-    };
-    match roles {
-        Some(roles) if roles.iter().all(|other| *other == role) => {
-            Ok(client.change("/v3/auth/user/delete", &pb::AuthUserDeleteRequest { name }).await?)
+    let revoke = pb::AuthUserRevokeRoleRequest { name: name.clone(), role: role.clone() };
+    match client.change("/v3/auth/user/revoke", &revoke).await {
+        Err(error) if is(&error, ApiError::UserNotFound) || is(&error, ApiError::RoleNotGranted) => {
+            Err(CommandError::Failed(format!("{name:?} is not bound to the role {role:?}: see `revgate user ls`")))
         }
-        Some(roles) if roles.contains(&role) => {
-            Ok(client.change("/v3/auth/user/revoke", &pb::AuthUserRevokeRoleRequest { name, role }).await?)
-        }
-        _ => Err(CommandError::Failed(format!("{name:?} is not bound to the role {role:?}: see `revgate user ls`"))),
+        revoked => Ok(revoked?),
     }
 }
 

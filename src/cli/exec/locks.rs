@@ -1,7 +1,6 @@
 //! `revgate locks`: lists locks.
 //!
-//! The store has no list of locks. This command finds them through the leases, and through the names of all keys,
-//! because a lock of `/lock` need not have a lease.
+//! The store has no list of locks. This command finds them through the names of all keys that the user may read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,11 +9,15 @@ use clap::Args;
 use crate::{
     api::{entry_json, json_write},
     cli::{
-        client::{Client, ClientError, ClientFlags, CommandError, leases},
+        client::{Client, ClientError, ClientFlags, CommandError},
         keys::{Pages, Target, columns, shown, write_object},
         output::write,
     },
-    proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+    proto::{
+        authpb::permission::Type,
+        etcdserverpb::{self as pb, RangeRequest},
+        mvccpb::KeyValue,
+    },
     service::lock_key::{LockKey, LockProof},
 };
 
@@ -56,26 +59,34 @@ pub(super) async fn run(client: Client, flags: &LocksFlags) -> Result<(), Comman
 /// Returns the keys that may belong to locks, by the name of the lock.
 async fn candidates(client: &Client) -> Result<BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>>, ClientError> {
     let mut locks: BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>> = BTreeMap::new();
-    let mut add = |key: &[u8], is_leased: bool| {
-        if let Some(parsed) = LockKey::parse(key).filter(|parsed| is_leased || parsed.may_be_detached()) {
-            locks.entry(parsed.lock.to_vec()).or_default().insert(key.to_vec());
-        }
-    };
-    for id in leases::list(client).await? {
-        leases::status(client, id, true).await?.keys.iter().for_each(|key| add(key, true));
-    }
-    let mut pages = Pages::new(client, &Target::all(), 0, true);
-    loop {
-        match pages.next().await {
-            Ok(Some(page)) => page.iter().for_each(|entry| add(&entry.key, false)),
-            Ok(None) => return Ok(locks),
-            Err(ClientError::Refused { status: 403, .. }) => {
-                eprintln!("warning: locks without a TTL are not listed, because the user may not read all keys");
-                return Ok(locks);
+    for range in readable_ranges(client).await? {
+        let mut pages = Pages::of(client, range, 0, true);
+        while let Some(page) = pages.next().await? {
+            for entry in &page {
+                if let Some(key) = LockKey::parse(&entry.key).filter(|key| entry.lease != 0 || key.may_be_detached()) {
+                    locks.entry(key.lock.to_vec()).or_default().insert(entry.key.to_vec());
+                }
             }
-            Err(error) => return Err(error),
         }
     }
+    Ok(locks)
+}
+
+/// Returns all keys, or else the ranges that the roles of the user may read.
+async fn readable_ranges(client: &Client) -> Result<Vec<RangeRequest>, ClientError> {
+    let all = Target::all().request();
+    match client.range(&RangeRequest { count_only: true, ..all.clone() }).await {
+        Err(ClientError::Refused { status: 403, .. }) => {}
+        counted => return counted.map(|_| vec![all]),
+    }
+    let mut ranges = Vec::new();
+    let own: pb::AuthUserGetResponse = client.call("/v3/auth/user/get", &pb::AuthUserGetRequest::default()).await?;
+    for role in own.roles {
+        let role: pb::AuthRoleGetResponse = client.call("/v3/auth/role/get", &pb::AuthRoleGetRequest { role }).await?;
+        let readable = role.perm.into_iter().filter(|permission| permission.perm_type() != Type::Write);
+        ranges.extend(readable.map(|it| RangeRequest { key: it.key, range_end: it.range_end, ..Default::default() }));
+    }
+    Ok(ranges)
 }
 
 /// Returns the entries of the keys that belong to a lock. The first one belongs to the holder.

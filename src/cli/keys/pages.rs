@@ -25,8 +25,13 @@ pub(in crate::cli) struct Pages<'a> {
 impl<'a> Pages<'a> {
     /// Reads a range at a revision. Revision 0 is the current one.
     pub(in crate::cli) fn new(client: &'a Client, target: &Target, revision: i64, keys_only: bool) -> Pages<'a> {
+        Pages::of(client, target.request(), revision, keys_only)
+    }
+
+    /// Like [`Pages::new`], for any range.
+    pub(in crate::cli) fn of(client: &'a Client, range: RangeRequest, revision: i64, keys_only: bool) -> Pages<'a> {
         let limit = if keys_only { KEYS_PER_PAGE } else { ENTRIES_PER_PAGE };
-        Pages { client, request: RangeRequest { limit, revision, keys_only, ..target.request() }, has_more: true }
+        Pages { client, request: RangeRequest { limit, revision, keys_only, ..range }, has_more: true }
     }
 
     /// Returns the next page, or `None` after the last one. A page may be empty. After an error, the next call

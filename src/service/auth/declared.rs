@@ -56,14 +56,6 @@ impl AuthService {
         for change in plan(store, &declared).map_err(ApiError::Malformed)? {
             self.change(&Caller::root(), change).await?;
         }
-        for name in store.user_names() {
-            if name.starts_with(BINDING_PREFIX)
-                && store.credentials(&name).is_err()
-                && store.roles_of(&name)?.is_empty()
-            {
-                self.user_delete(&Caller::root(), pb::AuthUserDeleteRequest { name }).await?;
-            }
-        }
         Ok(())
     }
 }

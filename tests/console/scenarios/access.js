@@ -120,6 +120,20 @@ scenario("a user is offered only the writes that the roles allow", refusals, asy
   assert.deepEqual(await offers(), ["Upload…", "Restore…", "Delete folder…", "New key", "Edit", "Delete"]);
 });
 
+scenario("a tenant sees its own leases and locks beside those of others", refusals, async ({ member, open }) => {
+  for (const name of ["app/job?ttl=600", "app/forever", "bank/job?ttl=600"]) {
+    assert.equal((await fetch(`${member.url}/lock/${name}`, { method: "PUT", body: "worker" })).status, 200);
+  }
+  await member.addUser("anna", "developer", ["READWRITE", "app/"]);
+  await member.enableAuthentication();
+  const tab = await open("leases");
+  await tab.logIn("anna");
+  await tab.sees("app/forever");
+  const text = await tab.page.locator(".page").innerText();
+  assert.match(text, /app\/job[^]*Leases[^]*app\/job/);
+  assert.doesNotMatch(text, /bank|may be missing/);
+});
+
 scenario("Users explains permissions and turns authentication on", refusals, async ({ member, open }) => {
   await member.addUser("anna", "developer", ["READ", "app/"], ["WRITE", "app/flags/"]);
   const tab = await open("users");

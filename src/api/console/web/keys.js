@@ -33,7 +33,7 @@ function onEvents(events) {
 export async function load({ folder, key, revision } = route) {
 	await detail.load();
 	limitedUser = await names.load().then(() => null, error => {
-		if (error.status !== 403 || !session.user) throw error;
+		if (error.status !== 403) throw error;
 		return readUser(session.user);
 	});
 	const request = limitedUser ? key && { key: btoa(key) } : range(folder);

@@ -1,8 +1,8 @@
 // The Leases screen. Lease IDs have 64 bits, so they are never converted to numbers.
-import { read, tolerate, write } from "./api.js";
+import { read, session, tolerate, write } from "./api.js";
 import { duration, excerpt, label, leaseHex, number, plural } from "./format.js";
 import { canWrite, reload } from "./state.js";
-import { readPage } from "./store.js";
+import { readPage, readUser } from "./store.js";
 import { folderOf, range } from "./tree.js";
 import { button, code, curlButton, dialog, html, keyLink, limited, notify, when } from "./ui.js";
 import { STALE_PREVIEW } from "./writes.js";
@@ -33,19 +33,33 @@ async function readQueue(folder) {
 	return queue.length === found?.kvs?.length ? queue : queue.filter(kv => kv.lease);
 }
 
+/** Finds the leases of a user who may not list all, through the keys that the user may read. */
+async function readOwnKeys() {
+	const grants = (await readUser(session.user)).grants.filter(({ type }) => type !== "WRITE");
+	/** @type {RangeResponse[]} */
+	const pages = await Promise.all(grants.slice(0, limit).map(({ start, end }) =>
+		read("/v3/kv/range", { ...range(start, end), keys_only: true, limit: 100 * limit })));
+	const kvs = pages.flatMap(page => page.kvs ?? []);
+	const leases = [...new Set(kvs.flatMap(kv => kv.lease ?? []))].map(ID => ({ ID }));
+	const next = grants.length > limit || pages.some(page => page.more);
+	return { leases, keys: kvs.map(kv => ({ key: atob(kv.key) })), next };
+}
+
 export async function load() {
+	// Locks of /lock may have no lease. Their keys end with /0.
+	const page = await readPage("", { contains: "/0", values: "false" }).catch(tolerate(403));
+	const own = page ? null : await readOwnKeys();
+	const unleased = own ?? page;
 	/** @type {LeaseList} */
-	const { leases: ids = [] } = await read("/v3/lease/leases", {});
+	const { leases: ids = [] } = await read("/v3/lease/leases", {}).catch(tolerate(403)) ?? own;
 	ids.sort((a, b) => a.ID < b.ID ? -1 : 1);
 	const found = await Promise.all(ids.slice(0, limit).map(id => readLease(id).catch(tolerate(403))));
 	const leases = found.flatMap(lease => lease && lease.ttl >= 0 ? lease : []);
-	// Locks of /lock may have no lease. Their keys end with /0.
-	const unleased = await readPage("", { contains: "/0", values: "false" }).catch(tolerate(403));
 	const folders = [...new Set([...leases, { ID: "0", keys: unleased?.keys.map(({ key }) => key) ?? [] }]
 		.flatMap(({ ID, keys }) => keys.filter(key => isLockKey(key, ID)).map(folderOf)))];
 	const locks = await Promise.all(folders.slice(0, limit).sort().map(readQueue));
 	const more = Math.max(ids.length, folders.length) > limit;
-	data = { leases, locks: locks.filter(queue => queue.length), more, isPartial: !unleased || !!unleased.next };
+	data = { leases, locks: locks.filter(queue => queue.length), more, isPartial: !!unleased?.next };
 }
 
 /** @param {Lease} lease */
@@ -92,7 +106,7 @@ function showMore() {
 export const view = () => data && html`<div class="page">
 	<div class="bar"><h1>Locks and elections</h1>${curlButton()}</div>
 	<ul class="card table" data-empty="No locks found.">${data.locks.map(lockView)}</ul>
-	${when(data.isPartial, html`<p>Locks without a TTL may be missing: not all keys were searched.</p>`)}
+	${when(data.isPartial, html`<p>Some locks may be missing: not all keys were searched.</p>`)}
 	${when(data.more, html`<p>Both lists cover only ${limit} leases. ${button("Show more", showMore)}</p>`)}
 	<h2>Leases</h2>
 	<ul class="card table" data-empty="No leases.">${data.leases.map(leaseView)}</ul>

@@ -130,6 +130,8 @@ export async function readGrants(role) {
 
 /** @type {ReadUser} */
 export async function readUser(name) {
-	const { roles = [] } = await read("/v3/auth/user/get", { name });
+	// A token or a certificate does not tell its name, for which an empty one stands.
+	const { roles = [] } = await read("/v3/auth/user/get", { name }).catch(tolerate(403))
+		?? await read("/v3/auth/user/get", {});
 	return { name, roles, grants: (await Promise.all(roles.map(readGrants))).flat() };
 }

@@ -126,7 +126,7 @@ export function grantView({ type, start, end }, screen = "keys") {
 }
 
 /** @param {User} user */
-export const accessView = ({ name, grants }) => empty("Your parts of the store", `${name} cannot list this folder.`,
+export const accessView = ({ name, grants }) => empty("Your parts of the store", `${name || "This user"} cannot list this folder.`,
 	grants.map(grant => grantView(grant, route.screen)));
 
 export function breadcrumbs() {
