@@ -509,6 +509,16 @@ groups:
           summary: The continuous backup of revgate has a gap.
           description: "The backup of {{ $labels.job }} missed changes in the last hour. Revisions in the gap cannot be restored."
           runbook_url: grafana/runbook.md#revgatebackupgap
+      - alert: RevgateLimitNear
+        expr: |
+          revgate_limit_used{job=~".*revgate.*"} / revgate_limit_max{job=~".*revgate.*"} > 0.75
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: The clients of revgate have nearly used up a limit.
+          description: "The clients of {{ $labels.instance }} hold {{ $value | humanizePercentage }} of the limit {{ $labels.limit }}."
+          runbook_url: grafana/runbook.md#revgatelimitnear
       - alert: RevgateClocksDiffer
         expr: |
           abs(revgate_clock_lead_seconds{job=~".*revgate.*"}) > 1

@@ -1669,6 +1669,33 @@ tests:
       - eval_time: 15m
         alertname: RevgateBackupGap
         exp_alerts: []
+  - name: 'RevgateLimitNear names the limit before a client is refused, until there is room'
+    interval: 1m
+    input_series:
+      - series: 'revgate_limit_used{job="revgate", namespace="kv", instance="revgate-0", limit="streams"}'
+        values: 700x4 800x4 100x3
+      - series: 'revgate_limit_max{job="revgate", namespace="kv", instance="revgate-0", limit="streams"}'
+        values: 1000x14
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: RevgateLimitNear
+        exp_alerts: []
+      - eval_time: 8m
+        alertname: RevgateLimitNear
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+              limit: streams
+            exp_annotations:
+              summary: The clients of revgate have nearly used up a limit.
+              description: "The clients of revgate-0 hold 80% of the limit streams."
+              runbook_url: grafana/runbook.md#revgatelimitnear
+      - eval_time: 11m
+        alertname: RevgateLimitNear
+        exp_alerts: []
   - name: 'RevgateClocksDiffer names both clocks after ten minutes, until they agree'
     interval: 1m
     input_series:

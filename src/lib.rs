@@ -45,6 +45,7 @@ mod input;
 mod kubernetes;
 #[doc(hidden)]
 pub mod lease;
+mod limits;
 mod member;
 #[doc(hidden)]
 pub mod members;

@@ -11,6 +11,7 @@ pub(crate) mod system;
 pub(crate) struct Budgets {
     pub(crate) requests_bytes: usize,
     pub(crate) long_responses_bytes: usize,
+    pub(crate) streams_bytes: usize,
     pub(crate) unwritten_bytes: u64,
     pub(crate) journal_bytes: usize,
 }
@@ -24,6 +25,7 @@ impl Budgets {
         Budgets {
             requests_bytes: share(8, REQUESTS_BYTES_MAX),
             long_responses_bytes: share(12, LONG_RESPONSES_BYTES_MAX),
+            streams_bytes: share(2, usize::MAX),
             // A commit holds these bytes a second time.
             unwritten_bytes: UNWRITTEN_BYTES_MAX.min(limit / 8),
             journal_bytes: share(16, JOURNAL_BYTES_MAX),
@@ -38,6 +40,12 @@ const REQUESTS_BYTES_MAX: usize = 160 << 20;
 /// Memory for the later parts of long responses, in bytes. This budget is separate, because a request that waits for it
 /// still holds memory for the first part. With one budget, such requests could wait for each other.
 const LONG_RESPONSES_BYTES_MAX: usize = 96 << 20;
+/// Maximum number of calls over HTTP/2 that are no streams. Each one needs up to 40 KiB of memory for its headers.
+pub(crate) const HTTP2_REQUESTS_MAX: usize = 8_000;
+/// Memory that is assumed for a stream with its share of a connection, in bytes.
+pub(crate) const STREAM_BYTES: usize = 12 << 10;
+/// Maximum number of calls that wait for a lock or an election. Each one needs about 130 KiB of memory.
+pub(crate) const LOCK_WAITERS_MAX: usize = 2_000;
 /// One connection may hold at most `1 / CONNECTION_SHARE` of a budget.
 pub(crate) const CONNECTION_SHARE: usize = 5;
 /// Largest request or response that is not counted, in bytes.

@@ -287,6 +287,10 @@ metrics! {
     );
     http_streams: IntGaugeVec =
         gauge_vec("revgate_http_streams", "Open streams: WebSockets, and responses in JSON lines.", &["kind"]);
+    limit_used: IntGaugeVec = gauge_vec("revgate_limit_used", "Used part of a limit that clients share.", &["limit"]);
+    limit_max: IntGaugeVec = gauge_vec("revgate_limit_max", "Size of a limit that clients share.", &["limit"]);
+    limit_refusals: IntCounterVec =
+        counter_vec("revgate_limit_refusals_total", "Requests that were refused at a limit.", &["route", "limit"]);
     range_streamed_bytes: IntCounter = counter(
         "revgate_range_streamed_bytes_total",
         "Bytes of range responses that were sent while the range was read."

@@ -183,6 +183,7 @@ impl HttpServer {
         let metrics_routers = workers.pool().for_each_thread(|| routing::table::for_metrics(&api));
         let wanted = ConnectionLimits { clients: options.connections_max, metrics: METRICS_CONNECTIONS_MAX };
         let limits = ConnectionLimits::within_process_limit(wanted, peer::FILE_DESCRIPTORS, api.services.has_peers());
+        api.services.core.limits.allow_connections(limits.clients);
         let of_clients = Arc::new(Connections::new(limits.clients));
         let of_metrics = Arc::new(Connections::new(limits.metrics));
         for (socket, accepts, serves, requests) in bound {

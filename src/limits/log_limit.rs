@@ -1,17 +1,17 @@
 //! Limits the rate of log lines that clients cause.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
-/// Maximum number of lines in one period.
+/// Maximum number of keys with all their lines in one period.
 const LINES_MAX: usize = 20;
 
-/// A limit of one line for each key in a period, so that a client that retries does not hide others.
+/// A limit of lines for each key in a period, so that a client that retries does not hide others.
 #[derive(Debug)]
 pub(crate) struct LogLimit<K> {
     period: Duration,
+    key_lines_max: usize,
     window: Mutex<Window<K>>,
 }
 
@@ -24,8 +24,14 @@ struct Window<K> {
 }
 
 impl<K: PartialEq> LogLimit<K> {
+    /// Allows one line for each key.
     pub(crate) fn new(period: Duration) -> LogLimit<K> {
-        LogLimit { period, window: Mutex::new(Window { begun: Instant::now(), logged: Vec::new(), omitted: 0 }) }
+        LogLimit::with_lines(period, 1)
+    }
+
+    pub(crate) fn with_lines(period: Duration, key_lines_max: usize) -> LogLimit<K> {
+        let window = Mutex::new(Window { begun: Instant::now(), logged: Vec::new(), omitted: 0 });
+        LogLimit { period, key_lines_max, window }
     }
 
     /// Returns the number of events since the last line, if this event gets a line.
@@ -35,7 +41,8 @@ impl<K: PartialEq> LogLimit<K> {
             window.begun = Instant::now();
             window.logged.clear();
         }
-        if window.logged.len() < LINES_MAX && !window.logged.contains(&key) {
+        let key_lines = window.logged.iter().filter(|logged| **logged == key).count();
+        if window.logged.len() < LINES_MAX * self.key_lines_max && key_lines < self.key_lines_max {
             window.logged.push(key);
             return Some(std::mem::take(&mut window.omitted));
         }
@@ -48,13 +55,13 @@ impl<K: PartialEq> LogLimit<K> {
 mod tests {
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn logs_each_key_once_in_a_period_up_to_a_limit() {
-        let limit = LogLimit::new(Duration::from_secs(10));
+    #[test]
+    fn logs_each_key_once_in_a_period_up_to_a_limit() {
+        let limit = LogLimit::new(Duration::from_secs(3_600));
         assert_eq!([0, 0, -1].map(|key| limit.admit(key)), [Some(0), None, Some(1)]);
         let logged = (1..=100).filter_map(|key| limit.admit(key)).count();
         assert_eq!(logged, LINES_MAX - 2);
-        tokio::time::advance(limit.period).await;
+        let limit = LogLimit { period: Duration::ZERO, ..limit };
         assert_eq!(limit.admit(0), Some(100 - logged as u64));
     }
 }

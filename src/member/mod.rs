@@ -21,7 +21,7 @@ pub(crate) mod quota;
 mod response;
 mod writes;
 
-use std::{ops::Deref, sync::Arc, time::Duration};
+use std::{net::SocketAddr, ops::Deref, sync::Arc, time::Duration};
 
 use tokio::{
     sync::{Mutex, Semaphore, oneshot, watch},
@@ -50,6 +50,7 @@ use crate::{
     config::Settings,
     consensus::Consensus,
     error::ApiError,
+    limits::{Client, SharedLimits},
     members::Members,
     metrics::Metrics,
     mvcc::FileSnapshot,
@@ -79,6 +80,7 @@ pub(crate) struct CoreFields {
     pub(crate) members: Arc<Members>,
     pub(crate) alarms: Arc<Alarms>,
     pub(crate) consensus: Consensus,
+    pub(crate) limits: SharedLimits,
     pub(crate) quota: Quota,
     pub(crate) space_queue: SpaceQueue,
     pub(crate) metrics: Metrics,
@@ -106,6 +108,7 @@ impl Core {
         Core(Arc::new(CoreFields {
             members: Arc::clone(&state.members),
             alarms: Arc::clone(&state.alarms),
+            limits: SharedLimits::new(state.hub.limit(), metrics),
             state,
             modes: ModeState::default(),
             failures: WriteFailures::default(),
@@ -153,6 +156,11 @@ impl Core {
     /// identity.
     pub(crate) fn identify(&self, caller: &Caller) -> Result<Identity, ApiError> {
         self.admit(WorkKind::Identify)?.auth.identify(caller.token.as_deref(), caller.certificate_name.as_deref())
+    }
+
+    /// Returns the caller as limits and logs know it. An invalid token counts as no login.
+    pub(crate) fn client(&self, caller: &Caller, address: SocketAddr) -> Client {
+        Client::new(&self.identify(caller).unwrap_or_default().user, Some(address))
     }
 
     /// Checks that the caller is a known user, for requests that need no permission.

@@ -137,6 +137,7 @@ impl Services {
             lease: lease.clone(),
             watch: watch.clone(),
             requests: TaskTracker::new(),
+            may_wait: true,
         };
         let membership = Membership::new(core.clone());
         let auth = AuthService::new(core.clone(), config.bcrypt_cost, features.issuer_keys.clone());
@@ -162,6 +163,16 @@ impl Services {
             status,
             features,
             core,
+        }
+    }
+
+    /// Returns services that give a client a free lock or leadership, but refuse to wait for one.
+    pub(crate) fn without_waiting(&self) -> Services {
+        let waiters = Waiters { may_wait: false, ..self.lock.waiters.clone() };
+        Services {
+            lock: LockService { waiters: waiters.clone() },
+            election: ElectionService { waiters },
+            ..self.clone()
         }
     }
 

@@ -23,6 +23,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     error::{ApiError, Reason},
+    limits::{LimitKind, LoggedRange},
     member::WorkKind,
     mvcc::{KeyRange, StampReader},
     proto::etcdserverpb::{
@@ -87,6 +88,7 @@ impl WatchService {
             response_bytes_max: self.response_bytes_max,
             waiting: VecDeque::new(),
             finishing: false,
+            route: "other",
             caller,
         }
     }
@@ -141,6 +143,8 @@ pub struct WatchSession {
     waiting: VecDeque<Delivery>,
     /// True if the stream ends after all events in the store are delivered.
     finishing: bool,
+    /// The route under which refusals at a limit are counted.
+    pub(crate) route: &'static str,
     /// Reason why the member ended the stream.
     failure: Option<ApiError>,
     /// Resolves after too much time without a leader. `None` if the client does not require a leader.
@@ -197,10 +201,17 @@ impl WatchSession {
         if spec.start_revision < 0 {
             return Err(CreateError::NegativeRevision.to_string());
         }
-        let stream = &mut self.stream;
-        self.permitted.create(&self.core, &self.caller, spec.range.clone(), || {
-            stream.create(spec).map_err(|refusal| refusal.to_string())
-        })
+        let (core, stream, route, range) = (&self.core, &self.stream, self.route, spec.range.clone());
+        let create = || {
+            stream.create(spec).map_err(|refusal| {
+                if refusal == CreateError::MemberFull {
+                    let text = logged(&range).text();
+                    core.limits.record_refusal(route, LimitKind::Watches.name(), &stream.client(), Some(&text));
+                }
+                refusal.to_string()
+            })
+        };
+        self.permitted.create(core, &self.caller, range.clone(), create)
     }
 
     /// Returns a reader for the stamps of delivered events.
@@ -350,6 +361,13 @@ impl WatchSession {
 /// Returns true if the reason for a refused watch is the limit on all watches of the member.
 pub(crate) fn is_member_full(reason: &str) -> bool {
     Reason::WatchesFull.is_in(reason)
+}
+
+fn logged(range: &KeyRange) -> LoggedRange {
+    match range {
+        KeyRange::Single(key) | KeyRange::From(key) => LoggedRange::new(key, &[]),
+        KeyRange::Bounded { start, end } => LoggedRange::new(start, end),
+    }
 }
 
 /// Converts a create request for the hub. As in etcd, an empty key means "\0", so an empty key with the range end "\0"

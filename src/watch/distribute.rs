@@ -206,9 +206,9 @@ impl Engine {
         let header = self.distributed.max(compact_revision);
         let ended = watcher.stream.queue.lock().end_watch(watcher.key, header, compact_revision, reason);
         // `None` means that the client has canceled the watch in the meantime.
-        if let Some((bytes, waker)) = ended {
+        if let Some(waker) = ended {
             self.wakes.extend(waker);
-            self.shared.watch_ended(bytes);
+            self.shared.metrics.watcher_total.dec();
         }
         self.remove(slot);
     }

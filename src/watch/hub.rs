@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     clock::Clock,
+    limits::Limit,
     memory::INBOX_BYTES_MAX,
     metrics::Metrics,
     mvcc::{ChangeSet, Store},
@@ -112,6 +113,11 @@ impl Hub {
         self.threads.shared.inbox.push_command(Command::Report { streams_max, reply: Box::new(reply) });
         #[cfg(test)]
         self.threads.shared.inbox.wait_for_hub();
+    }
+
+    /// Returns the limit on the memory of all watches.
+    pub(crate) fn limit(&self) -> Arc<Limit> {
+        Arc::clone(&self.threads.shared.watches)
     }
 
     /// Wakes the readers of all streams, so that they check if they may continue.

@@ -2,12 +2,19 @@
 
 use std::{
     fmt,
-    sync::atomic::{AtomicU64, AtomicUsize, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
 use super::{history::History, inbox::Inbox};
-use crate::metrics::Metrics;
+use crate::{
+    limits::{Limit, LimitKind},
+    memory::ALL_WATCHES_BYTES_MAX,
+    metrics::Metrics,
+};
 
 /// Limits and intervals of the hub.
 #[derive(Clone, Debug)]
@@ -31,7 +38,7 @@ pub(super) struct Shared {
     pub(super) metrics: Metrics,
     next_serial: AtomicU64,
     /// Memory of all watches, as counted by `WatchSpec::memory_bytes`.
-    pub(super) watches_bytes: AtomicUsize,
+    pub(super) watches: Arc<Limit>,
 }
 
 impl fmt::Debug for Shared {
@@ -48,7 +55,7 @@ impl Shared {
             options,
             metrics: metrics.clone(),
             next_serial: AtomicU64::new(0),
-            watches_bytes: AtomicUsize::new(0),
+            watches: Limit::new(LimitKind::Watches, ALL_WATCHES_BYTES_MAX, metrics),
         }
     }
 
@@ -60,11 +67,5 @@ impl Shared {
     /// Returns a number that is unique among all streams and watches of this hub.
     pub(super) fn next_serial(&self) -> u64 {
         self.next_serial.fetch_add(1, Ordering::Relaxed)
-    }
-
-    /// Updates the counters after the end of a watch that used `bytes` of memory.
-    pub(super) fn watch_ended(&self, bytes: usize) {
-        self.watches_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        self.metrics.watcher_total.dec();
     }
 }

@@ -19,7 +19,7 @@ use super::{
     event::EventBatch,
     spec::WatchKey,
 };
-use crate::metrics::Metrics;
+use crate::{limits::Hold, metrics::Metrics};
 
 /// Size of a delivery without events, as counted toward the byte limit.
 const CONTROL_DELIVERY_BYTES: usize = 128;
@@ -57,11 +57,10 @@ pub(super) struct Queue {
 }
 
 /// A current watch.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct WatchEntry {
     pub(super) serial: u64,
-    /// Memory of the watch, in bytes.
-    pub(super) bytes: usize,
+    pub(super) memory: Hold,
     /// Revision of the last queued event.
     #[cfg(debug_assertions)]
     pub(super) delivered: i64,
@@ -182,22 +181,22 @@ impl Queue {
         }
     }
 
-    /// Removes a watch and queues its [`Delivery::Canceled`]. Returns its memory in bytes and the task to wake, or
-    /// `None` if there is no such watch.
+    /// Removes a watch and queues its [`Delivery::Canceled`]. Returns the task to wake, or `None` if there is no such
+    /// watch.
     pub(super) fn end_watch(
         &mut self,
         key: WatchKey,
         header: i64,
         compact_revision: i64,
         reason: String,
-    ) -> Option<(usize, Option<Waker>)> {
-        let bytes = self.watches.get(&key.id).filter(|watch| watch.serial == key.serial)?.bytes;
+    ) -> Option<Option<Waker>> {
+        let bytes = self.watches.get(&key.id).filter(|watch| watch.serial == key.serial)?.memory.amount();
         self.watches.remove(&key.id);
         self.watches_bytes -= bytes;
         let revision = self.raise_header(header);
         let WatchKey { id: watch_id, serial } = key;
         let delivery = Delivery::Canceled { watch_id, serial, revision, compact_revision, reason };
-        Some((bytes, self.push_control(delivery)))
+        Some(self.push_control(delivery))
     }
 
     /// Returns an id that no current watch has.

@@ -1,7 +1,7 @@
 //! The client's handle of a stream.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     task::{Context, Poll, Waker},
 };
 
@@ -14,7 +14,7 @@ use super::{
     spec::{CreateError, WatchKey, WatchSpec},
     stream_queue::{Queue, StreamQueue, WatchEntry},
 };
-use crate::memory::{ALL_WATCHES_BYTES_MAX, STREAM_WATCHES_BYTES_MAX};
+use crate::{limits::Client, memory::STREAM_WATCHES_BYTES_MAX};
 
 /// Maximum capacity that an empty queue keeps after a burst.
 const IDLE_CAPACITY_DELIVERIES: usize = 8;
@@ -37,6 +37,10 @@ impl WatchStream {
         WatchStream { stream, shared: shared.clone() }
     }
 
+    pub(crate) fn client(&self) -> Client {
+        Client::new(&self.stream.client.user, self.stream.client.peer)
+    }
+
     /// Creates a watch. The stream returns its [`Delivery::Created`] before any of its events.
     ///
     /// If `start_revision` is 0, the watch receives everything above the revision of its [`Delivery::Created`].
@@ -55,17 +59,14 @@ impl WatchStream {
         if queue.watches_bytes + bytes > STREAM_WATCHES_BYTES_MAX {
             return Err(CreateError::StreamFull);
         }
-        if self.shared.watches_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > ALL_WATCHES_BYTES_MAX {
-            self.shared.watches_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            return Err(CreateError::MemberFull);
-        }
+        let memory = self.shared.watches.take(&self.client(), bytes).ok_or(CreateError::MemberFull)?;
         let watch_id = if spec.watch_id == 0 { queue.next_id() } else { spec.watch_id };
         let serial = self.shared.next_serial();
         queue.watches.insert(
             watch_id,
             WatchEntry {
                 serial,
-                bytes,
+                memory,
                 #[cfg(debug_assertions)]
                 delivered: 0,
             },
@@ -106,12 +107,12 @@ impl WatchStream {
 
     fn end(&self, mut queue: MutexGuard<'_, Queue>, key: WatchKey, reason: String) -> bool {
         let header = (self.shared.history.revision)();
-        let Some((bytes, waker)) = queue.end_watch(key, header, 0, reason) else { return false };
+        let Some(waker) = queue.end_watch(key, header, 0, reason) else { return false };
         // The hub's thread may still push events for this watch.
         queue.canceled.insert(key.serial);
         self.shared.inbox.push_command(Command::Cancel { stream: self.stream.number, serial: key.serial });
         drop(queue);
-        self.shared.watch_ended(bytes);
+        self.shared.metrics.watcher_total.dec();
         waker.into_iter().for_each(Waker::wake);
         true
     }
@@ -183,13 +184,13 @@ impl Drop for WatchStream {
         let mut queue = self.stream.queue.lock();
         let deliveries = queue.clear();
         let watches = std::mem::take(&mut queue.watches);
-        self.shared.watches_bytes.fetch_sub(std::mem::take(&mut queue.watches_bytes), Ordering::Relaxed);
         let waker = queue.waker.take();
         self.shared.inbox.push_command(Command::Dropped(self.stream.number));
         drop(queue);
         // Free the deliveries after the lock is released, because there can be many.
-        drop((deliveries, waker));
-        self.shared.metrics.watcher_total.sub(watches.len() as i64);
+        let count = watches.len();
+        drop((deliveries, waker, watches));
+        self.shared.metrics.watcher_total.sub(count as i64);
         self.shared.metrics.watch_stream_total.dec();
     }
 }

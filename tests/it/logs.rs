@@ -219,6 +219,36 @@ fn logs_each_slow_request_once_and_no_secrets() {
 }
 
 #[test]
+fn lines_of_slow_requests_name_the_client_and_the_folder_at_a_limited_rate() {
+    if is_omitted() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let log = dir.path().join("log");
+    let outputs = log.display().to_string();
+    let flags = ["--log-outputs", &outputs, "--warning-unary-request-duration", "1ns", "--bcrypt-cost", "4"];
+    let server = Server::start_with(&dir.path().join("data"), &flags);
+    let (mut client, root) = (server.client(), json!({"name": "root", "password": PASSWORD}));
+    client.call("/v3/auth/user/add", &root);
+    client.call("/v3/auth/user/grant", &json!({"user": "root", "role": "root"}));
+    client.call("/v3/auth/enable", &json!({}));
+    let token = client.call("/v3/auth/authenticate", &root)["token"].as_str().map(str::to_owned);
+    client.set_token(token);
+    for _ in 0..300 {
+        client.call("/v3/kv/range", &json!({"key": base64("sessions/secret")}));
+    }
+    client.call("/v3/kv/put", &json!({"key": base64("other")}));
+    let slow = slow_lines(&log);
+    let ranges = Vec::from_iter(slow.iter().filter(|line| line["route"] == "/v3/kv/range"));
+    assert!((10..150).contains(&ranges.len()), "{}", ranges.len());
+    assert_eq!([&ranges[0]["user"], &ranges[0]["range"]], ["root", "sessions/*"]);
+    assert!(ranges[0]["address"].as_str().unwrap().starts_with("127.0.0.1:"));
+    assert_eq!(slow.last().unwrap()["route"], "/v3/kv/put");
+    let omitted: u64 = slow.iter().filter_map(|line| line["omitted"].as_u64()).sum();
+    assert_eq!(omitted + ranges.len() as u64, 300);
+}
+
+#[test]
 fn lines_of_slow_requests_contain_sizes_times_and_revisions() {
     if is_omitted() {
         return;

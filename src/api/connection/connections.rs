@@ -1,14 +1,13 @@
 //! Client connections, with a separate limit for each kind of listener.
 //!
 //! A new connection waits while the limit is reached. Idle connections are then closed, the longest idle first, so that
-//! clients that send nothing cannot lock others out. Streams may use only part of the limit. The rest is reserved for
-//! short requests, such as health probes.
+//! clients that send nothing cannot lock others out. Streams may use only a part of the limit.
 
 use std::{
     collections::HashMap,
     net::{IpAddr, SocketAddr},
     sync::{
-        Arc, OnceLock, Weak,
+        Arc, Weak,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -26,12 +25,10 @@ use crate::{
         budget::Account, control::ConnectionControl, detach::BodySlot, listener::Serves, workers,
         write_timeout::Stalled,
     },
-    error::ApiError,
+    limits::Hold,
     service::ClientKey,
 };
 
-/// Reserves `1 / SHORT_REQUESTS_SHARE` of the connections for short requests.
-const SHORT_REQUESTS_SHARE: usize = 8;
 /// A search for idle connections closes at most `1 / CLOSED_TOGETHER_SHARE` of the open ones. It closes several at
 /// once, because each search has to check every connection.
 const CLOSED_TOGETHER_SHARE: usize = 4;
@@ -86,8 +83,8 @@ pub(crate) struct Connection {
     account: Account,
     /// Memory for the later parts of long responses.
     long_answers: Account,
-    /// Permit for connections that carry streams. Acquired with the first stream.
-    stream_permit: OnceLock<OwnedSemaphorePermit>,
+    /// The place among the connections with a stream. The open streams share it.
+    stream_hold: Mutex<Weak<Hold>>,
 }
 
 impl Connection {
@@ -102,7 +99,7 @@ impl Connection {
             account: Account::new(api.budget.clone(), control.clone()),
             long_answers: Account::new(api.long_answers_budget.clone(), control.clone()),
             control,
-            stream_permit: OnceLock::new(),
+            stream_hold: Mutex::default(),
             stalled: Stalled::default(),
             body_slot: BodySlot::default(),
             api,
@@ -149,14 +146,15 @@ impl Connection {
         &self.long_answers
     }
 
-    /// Acquires the permit for carrying streams, unless the connection has it already. Fails if too many connections
-    /// carry streams.
-    pub(crate) fn acquire_stream_permit(&self) -> Result<(), ApiError> {
-        if self.stream_permit.get().is_none() {
-            // If two streams begin at the same time, `set` fails for the second one and drops its permit.
-            let _ = self.stream_permit.set(self.admission.connections.acquire_stream()?);
-        }
-        Ok(())
+    /// Returns true if a request has not got its memory since the last call.
+    pub(crate) fn take_memory_refusal(&self) -> bool {
+        self.account.take_refusal() | self.long_answers.take_refusal()
+    }
+
+    /// Returns the place among the connections with a stream. Calls `take` unless another stream has it.
+    pub(crate) fn stream_hold(&self, take: impl FnOnce() -> Option<Hold>) -> Option<Arc<Hold>> {
+        let mut known = self.stream_hold.lock();
+        known.upgrade().or_else(|| take().map(Arc::new).inspect(|hold| *known = Arc::downgrade(hold)))
     }
 
     /// Returns the routes of the listener.
@@ -206,7 +204,6 @@ impl Drop for Connection {
 #[derive(Debug)]
 pub(crate) struct Connections {
     permits: Arc<Semaphore>,
-    stream_permits: Arc<Semaphore>,
     open: Mutex<HashMap<u64, Weak<Connection>>>,
     last_id: AtomicU64,
 }
@@ -215,13 +212,7 @@ impl Connections {
     /// Allows `connections_max` connections at once, at least one.
     pub(crate) fn new(connections_max: usize) -> Connections {
         let permits = connections_max.clamp(1, Semaphore::MAX_PERMITS);
-        let stream_permits = permits - permits.div_ceil(SHORT_REQUESTS_SHARE).min(permits - 1);
-        Connections {
-            permits: Arc::new(Semaphore::new(permits)),
-            stream_permits: Arc::new(Semaphore::new(stream_permits)),
-            open: Mutex::default(),
-            last_id: AtomicU64::new(0),
-        }
+        Connections { permits: Arc::new(Semaphore::new(permits)), open: Mutex::default(), last_id: AtomicU64::new(0) }
     }
 
     /// Waits until the limit allows another connection. Meanwhile, closes idle connections.
@@ -235,11 +226,6 @@ impl Connections {
                 return permit;
             }
         }
-    }
-
-    /// Returns a permit for a connection that carries streams. Fails if too many connections carry streams.
-    pub(crate) fn acquire_stream(&self) -> Result<OwnedSemaphorePermit, ApiError> {
-        Arc::clone(&self.stream_permits).try_acquire_owned().map_err(|_| ApiError::TooManyRequests)
     }
 
     pub(crate) fn next_id(&self) -> u64 {
@@ -301,24 +287,6 @@ pub(crate) async fn stays_idle(connection: &Arc<Connection>) {
         tokio::time::sleep(CLOSE_WAIT_MAX).await;
         if is_idle(&Arc::downgrade(connection)) {
             return;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-
-    use super::*;
-
-    #[test]
-    fn reserves_connections_for_short_requests() {
-        for (connections_max, streams_max) in [(0, 1), (1, 1), (2, 1), (8, 7), (64, 56), (1000, 875)] {
-            let connections = Connections::new(connections_max);
-            let streams: Vec<_> = (0..streams_max).map(|_| connections.acquire_stream().unwrap()).collect();
-            assert_eq!(connections.acquire_stream().unwrap_err(), ApiError::TooManyRequests, "{connections_max}");
-            drop(streams);
-            assert!(connections.acquire_stream().is_ok());
         }
     }
 }

@@ -11,12 +11,15 @@ use axum::{body::Body, http::Extensions};
 use bytes::Buf as _;
 use futures_util::{StreamExt as _, stream::BoxStream};
 use http_body::{Frame, SizeHint};
-use tokio::sync::OwnedSemaphorePermit;
+use parking_lot::Mutex;
 
 use super::connections::Connection;
-use crate::api::{
-    codec::shared_text::{SharedLines, SharedText},
-    telemetry::meter::Arrival,
+use crate::{
+    api::{
+        codec::shared_text::{SharedLines, SharedText},
+        telemetry::meter::Arrival,
+    },
+    limits::{Client, Hold},
 };
 
 /// The connection and the arrival of a request. Every request has them in its extensions.
@@ -24,6 +27,30 @@ use crate::api::{
 pub(crate) struct Exchange {
     pub(crate) connection: Arc<Connection>,
     pub(crate) arrival: Arrival,
+    pub(crate) slot: RequestSlot,
+}
+
+/// The place of a request in the limit of all HTTP/2 connections.
+#[derive(Clone, Debug)]
+pub(crate) enum RequestSlot {
+    /// The limit on connections bounds requests over HTTP/1.
+    Unneeded,
+    Held(Arc<Mutex<Option<Hold>>>),
+    Refused,
+}
+
+impl RequestSlot {
+    pub(crate) fn take(connection: &Connection) -> RequestSlot {
+        let hold = connection.api().services.core.limits.requests.take(&Client::new("", Some(connection.peer())), 1);
+        hold.map_or(RequestSlot::Refused, |hold| RequestSlot::Held(Arc::new(Mutex::new(Some(hold)))))
+    }
+
+    /// Gives the place back before the response ends.
+    pub(crate) fn release(&self) {
+        if let RequestSlot::Held(hold) = self {
+            hold.lock().take();
+        }
+    }
 }
 
 /// Body of a response on its way to the client.
@@ -33,8 +60,7 @@ pub(crate) struct ResponseBody {
     is_api: bool,
     /// Connection of the request. The connection does not count as idle while the body holds this reference.
     connection: Arc<Connection>,
-    /// Permit that counts towards the limit on open HTTP/2 requests.
-    _permit: Option<OwnedSemaphorePermit>,
+    _slot: RequestSlot,
 }
 
 impl ResponseBody {
@@ -43,11 +69,11 @@ impl ResponseBody {
         body: Body,
         extensions: &mut Extensions,
         is_api: bool,
-        (connection, permit): (Arc<Connection>, Option<OwnedSemaphorePermit>),
+        (connection, slot): (Arc<Connection>, RequestSlot),
     ) -> ResponseBody {
         let lines = extensions.remove::<SharedLines>().and_then(|lines| lines.take());
         let content = lines.map_or(Content::Body(body), Content::Lines);
-        ResponseBody { content, is_api, connection, _permit: permit }
+        ResponseBody { content, is_api, connection, _slot: slot }
     }
 }
 

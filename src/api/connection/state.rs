@@ -2,7 +2,6 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use tokio::sync::Semaphore;
 use tokio_util::{
     sync::CancellationToken,
     task::{TaskTracker, task_tracker::TaskTrackerToken},
@@ -20,14 +19,11 @@ use crate::{
     background,
     config::Transport,
     error::ApiError,
-    memory::Budgets,
+    memory::{Budgets, HTTP2_REQUESTS_MAX},
     metrics::Metrics,
     service::{Caller, FairSemaphore, Services},
 };
 
-/// Maximum number of open requests on all HTTP/2 connections together. Each request needs up to 40 KiB of memory for
-/// its headers.
-const HTTP2_REQUESTS_MAX: usize = 8_000;
 /// Default maximum number of open requests on one HTTP/2 connection. A gRPC client uses a single connection, with an
 /// open request for each lock that it waits for.
 const HTTP2_STREAMS_DEFAULT: u32 = 2_000;
@@ -36,6 +32,8 @@ const HTTP2_STREAMS_DEFAULT: u32 = 2_000;
 #[derive(Debug)]
 pub(crate) struct Api {
     pub(crate) services: Services,
+    /// The services for a request for a lock that a limit does not allow to wait.
+    pub(crate) services_without_waiting: Services,
     pub(crate) metrics: Metrics,
     pub(crate) limits: Limits,
     /// Logs and traces calls.
@@ -66,8 +64,6 @@ pub(crate) struct Api {
     pub(crate) tasks: TaskTracker,
     /// Counts requests that have no route.
     pub(crate) other_requests: Arc<Meter>,
-    /// Limits the open requests of all HTTP/2 connections together.
-    pub(crate) http2_requests: Arc<Semaphore>,
     /// Maximum number of open requests on one HTTP/2 connection.
     pub(crate) http2_streams_max: u32,
     /// Open WebSockets.
@@ -125,11 +121,11 @@ impl Api {
             abort: CancellationToken::new(),
             tasks: TaskTracker::new(),
             other_requests: Arc::new(Meter::new("other", &metrics)),
-            http2_requests: Arc::new(Semaphore::new(HTTP2_REQUESTS_MAX)),
             http2_streams_max: streams_max.unwrap_or(HTTP2_STREAMS_DEFAULT).min(HTTP2_REQUESTS_MAX as u32),
             sockets: OpenStreams::new("websocket", &metrics),
             line_streams: OpenStreams::new("ndjson", &metrics),
             grpc_streams: OpenStreams::new("grpc", &metrics),
+            services_without_waiting: services.without_waiting(),
             services,
             metrics,
         })

@@ -45,7 +45,7 @@ pub(crate) fn server_stream<R: ServerStream>(call: &mut Call, head: Parts, body:
 pub(crate) fn keep_alive(call: &mut Call, head: Parts, body: Body) -> Step<'_, Response> {
     Box::pin(async move {
         let responses = call.renew(None, BodyRequests::of(call, &head, body)?);
-        call.begin_waiting()?;
+        call.begin_renewals(None)?;
         Ok(respond(call, responses))
     })
 }

@@ -20,30 +20,21 @@ use axum::{body::Body, http::request::Parts, response::Response};
 use hyper::{Request, StatusCode, Version, header::CONTENT_TYPE};
 use tonic::Status;
 
+use self::message::GRPC_CONTENT_TYPE;
 pub(crate) use self::{
     handlers::{keep_alive, server_stream, unary},
     range::{range, range_stream},
     watch::watch,
 };
-use self::{
-    message::GRPC_CONTENT_TYPE,
-    status::{status, stream_status},
-};
-use crate::{
-    api::{
-        connection::exchange::Exchange,
-        pipeline::call::{self, Call, Step},
-        request::FrontEnd,
-        telemetry::meter::Meter,
-    },
-    error::ApiError,
+use crate::api::{
+    connection::exchange::Exchange,
+    pipeline::call::{self, Call, Step},
+    request::FrontEnd,
+    telemetry::meter::Meter,
 };
 
 /// Decodes the request of an RPC, and encodes its responses.
 pub(crate) type Handler = for<'a> fn(&'a mut Call, Parts, Body) -> Step<'a, Response>;
-
-/// Methods that respond with a stream.
-const STREAMING_METHODS: [&str; 5] = ["Watch", "LeaseKeepAlive", "Observe", "RangeStream", "Snapshot"];
 
 /// Responds to a call.
 pub(crate) fn serve(
@@ -80,12 +71,6 @@ pub(crate) fn wrong_port() -> Response {
     Status::unimplemented("this port serves no gRPC: use an address of --listen-client-urls").into_http()
 }
 
-/// Returns the response to a call that is refused before it begins.
-pub(crate) fn refuse(path: &str, error: &ApiError) -> Response {
-    let is_stream = path.rsplit_once('/').is_some_and(|(_, method)| STREAMING_METHODS.contains(&method));
-    if is_stream { stream_status(error) } else { status(error) }.into_http()
-}
-
 /// Returns the response to a call whose HTTP method is not POST. The statuses are etcd's.
 pub(crate) fn wrong_http_method() -> Response {
     let mut response: Response = Status::internal("the HTTP method of a gRPC call must be POST").into_http();
@@ -96,17 +81,10 @@ pub(crate) fn wrong_http_method() -> Response {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::ApiError;
 
     #[test]
-    fn overload_is_unavailable_for_exactly_the_streams() {
-        for (path, code) in [
-            ("/etcdserverpb.Watch/Watch", "14"),
-            ("/etcdserverpb.Lease/LeaseKeepAlive", "14"),
-            ("/v3electionpb.Election/Observe", "14"),
-            ("/etcdserverpb.KV/Put", "8"),
-        ] {
-            assert_eq!(refuse(path, &ApiError::TooManyRequests).headers()["grpc-status"], code, "{path}");
-        }
+    fn overload_ends_a_stream_as_unavailable() {
         assert_eq!(message::failure(&ApiError::TooManyRequests)["grpc-status"], "14");
         assert_eq!(message::failure(&ApiError::PermissionDenied)["grpc-status"], "7");
     }

@@ -6,6 +6,7 @@
 
 use axum::{body::Body, extract::Request, http::request::Parts, response::Response};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use http_body::Body as _;
 use hyper::header::{HeaderValue, WARNING};
 use tokio::time::timeout;
 
@@ -63,7 +64,7 @@ async fn handle(
             Ok(lines(call, reader, after_first(call, responses).await?))
         }
         TextMethod::KeepAlive => {
-            call.begin_waiting()?;
+            call.begin_renewals(body.size_hint().exact())?;
             call.check_deadline()?;
             let reader = StreamReader::new(call.api(), &head)?;
             let mut requests = BodyRequests::of(call, &reader, body);

@@ -55,7 +55,11 @@ pub(crate) async fn upgrade(rpc: Option<Arc<TextRpc>>, exchange: Exchange, reque
         let handshake = Handshake::of(&mut head, credentials::TOKEN_PROTOCOL)?;
         let reader = RequestReader::new(api, can_write, &head)?;
         call.admit(&head.headers).await?;
-        call.begin_waiting()?;
+        match rpc.as_ref().map(|rpc| rpc.method) {
+            // Like renewals, single requests must work while watches have used up their part.
+            Some(TextMethod::KeepAlive | TextMethod::Unary { .. }) => call.begin_renewals(None)?,
+            _ => call.begin_waiting()?,
+        }
         Ok((handshake.accept(), reader))
     };
     let ((response, on_upgrade), reader) = match accepted.await {

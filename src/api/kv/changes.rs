@@ -17,7 +17,6 @@ use crate::{
     error::ApiError,
     mvcc::KeyRange,
     proto::etcdserverpb::RangeRequest,
-    service::is_member_full,
     watch::{Delivery, EventBatch, WatchSpec},
 };
 
@@ -76,9 +75,7 @@ impl WatchedKeys {
             fragment: false,
             watch_id: 0,
         };
-        watch.session.create(spec).map_err(|reason| {
-            if is_member_full(&reason) { ApiError::TooManyRequests } else { ApiError::WatchRefused(reason) }
-        })?;
+        watch.session.create(spec).map_err(ApiError::WatchRefused)?;
         match watch.next(&mut ()).await? {
             Delivery::Created { revision, .. } => Ok(Changes {
                 began_at: revision,

@@ -57,12 +57,12 @@ pub(super) async fn acquire(mut context: Context<'_>, name: Bytes, body: Body) -
             "The request body has {bytes} bytes. For a lock, at most {HOLDER_BYTES_MAX} are allowed."
         )));
     }
-    if !wait.is_zero() {
-        context.call.begin_waiting()?;
-    }
+    context.call.record.key(&name, &[]);
+    let may_wait = wait.is_zero() || context.call.begin_lock_wait();
+    let services = if may_wait { &context.api.services } else { &context.api.services_without_waiting };
     let caller = context.call.caller.clone();
     let request = HoldRequest { name, holder: holder.clone(), ttl, wait };
-    let hold = context.wait(context.api.services.lock.hold_timed(&caller, request));
+    let hold = context.wait(services.lock.hold_timed(&caller, request));
     match context.call.run(hold).await? {
         Ok(HeldLock { key, revision, ttl }) => {
             let key = String::from_utf8_lossy(&key);

@@ -89,6 +89,7 @@ pub(super) async fn open(
         )));
     }
 
+    context.call.record.key(&key, &range_end);
     let keys = WatchedKeys { watcher: Watcher::of(context.call)?, writer, key, range_end, with_previous, is_stale };
     context.call.wait(keys.check()).await?;
     let kv = &context.api.services.kv;

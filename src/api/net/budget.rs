@@ -8,7 +8,10 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -320,6 +323,7 @@ struct Share {
     budget: Budget,
     own: Arc<Semaphore>,
     own_bytes_max: usize,
+    has_refused: AtomicBool,
     connection: ConnectionControl,
 }
 
@@ -327,7 +331,18 @@ impl Account {
     pub(crate) fn new(budget: Budget, connection: ConnectionControl) -> Account {
         let bytes_max = usize::try_from(budget.0.lock().bytes_max).unwrap_or(usize::MAX);
         let own_bytes_max = (bytes_max / CONNECTION_SHARE).max(1);
-        Account(Arc::new(Share { budget, own: Arc::new(Semaphore::new(own_bytes_max)), own_bytes_max, connection }))
+        let own = Arc::new(Semaphore::new(own_bytes_max));
+        Account(Arc::new(Share { budget, own, own_bytes_max, has_refused: false.into(), connection }))
+    }
+
+    fn refuse(&self) -> ApiError {
+        self.0.has_refused.store(true, Ordering::Relaxed);
+        ApiError::TooManyRequests
+    }
+
+    /// Returns true if a request has not got its memory since the last call.
+    pub(crate) fn take_refusal(&self) -> bool {
+        self.0.has_refused.swap(false, Ordering::Relaxed)
     }
 
     /// Returns the number of permits that a grant of `bytes` takes from the share of its connection: at most the whole
@@ -353,8 +368,8 @@ impl Account {
     async fn take_more(&self, bytes: usize, held_permits: usize) -> Result<Grant, ApiError> {
         let permits = self.own_bytes(bytes.min(self.0.own_bytes_max.saturating_sub(held_permits)));
         let own = timeout(OWN_WAIT_MAX, Arc::clone(&self.0.own).acquire_many_owned(permits)).await;
-        let own = own.map_err(|_| ApiError::TooManyRequests)?.map_err(|_| ApiError::Stopped)?;
-        let mut grant = self.0.budget.take(bytes, MEMORY_WAIT_MAX).await?;
+        let own = own.map_err(|_| self.refuse())?.map_err(|_| ApiError::Stopped)?;
+        let mut grant = self.0.budget.take(bytes, MEMORY_WAIT_MAX).await.map_err(|_| self.refuse())?;
         grant.own = Some(own);
         Ok(grant)
     }
@@ -389,7 +404,7 @@ impl Memory {
                 let more = bytes - usize::try_from(grant.bytes).unwrap_or(0);
                 let held_permits = grant.own.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
                 let more = timeout(GROWTH_WAIT_MAX, self.account.take_more(more, held_permits)).await;
-                grant.add(more.map_err(|_| ApiError::TooManyRequests)??);
+                grant.add(more.map_err(|_| self.account.refuse())??);
             }
         }
         Ok(())

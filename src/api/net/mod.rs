@@ -7,7 +7,6 @@ pub(crate) mod descriptors;
 pub(crate) mod detach;
 pub(crate) mod dial;
 pub(crate) mod listener;
-pub(crate) mod log_limit;
 pub(crate) mod pem;
 pub(crate) mod reset;
 pub(crate) mod stream_tasks;

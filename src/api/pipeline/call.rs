@@ -13,7 +13,10 @@ use hyper::{HeaderMap, StatusCode, Version, header::EXPECT};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::messages::{Response as _, Unary};
+use super::{
+    admission::Admission,
+    messages::{Response as _, Unary},
+};
 use crate::{
     api::{
         codec::compression::Reserved,
@@ -62,7 +65,7 @@ pub(crate) struct Call {
     pub(super) meter: Option<CallMeter>,
     /// Guard that keeps watches open during a shutdown, until they can deliver the writes of this call.
     guard: Option<TaskTrackerToken>,
-    is_waiting: bool,
+    pub(super) admission: Admission,
     write: Option<AppliedWrite>,
 }
 
@@ -104,6 +107,11 @@ pub(crate) async fn serve(
     {
         response.headers_mut().insert(WARNING_HEADER, warning);
     }
+    if let (Some(ApiError::TooManyRequests), Some(limit)) = (&error, call.admission.refused_by)
+        && let Ok(advice) = format!("the limit {} is used up: see docs/limits.md", limit.name()).try_into()
+    {
+        response.headers_mut().insert("revgate-advice", advice);
+    }
     call.finish(response.status(), error.as_ref());
     response
 }
@@ -140,7 +148,7 @@ pub(crate) async fn within<T>(
 impl Call {
     /// Counts the start of a call, and begins its log record.
     pub(crate) fn begin(front_end: FrontEnd, meter: &Arc<Meter>, exchange: Exchange, request: &Request) -> Call {
-        let Exchange { connection, arrival } = exchange;
+        let Exchange { connection, arrival, slot } = exchange;
         Call {
             record: connection.api().call_log.begin(meter.route(), arrival.at(), request.headers()),
             memory: Memory::new(connection.account()),
@@ -150,7 +158,7 @@ impl Call {
             requires_leader: false,
             deadline: None,
             guard: None,
-            is_waiting: false,
+            admission: Admission::new(slot),
             write: None,
             connection,
             front_end,
@@ -163,6 +171,7 @@ impl Call {
         if headers.len() > HEADERS_MAX {
             return Err(ApiError::LimitExceeded(format!("it has more than {HEADERS_MAX} headers")));
         }
+        self.admission.check(headers)?;
         let CallOptions { timeout, requires_leader } = CallOptions::read(self.front_end, headers)?;
         if requires_leader && !api.services.has_leader() {
             return Err(ApiError::NoLeader);
@@ -220,19 +229,6 @@ impl Call {
         Ok(())
     }
 
-    /// Marks a call whose duration is up to clients: a stream, a long poll, or the wait for a lock. Such a call is
-    /// never logged as slow. Fails if too many connections carry such calls.
-    pub(crate) fn begin_waiting(&mut self) -> Result<(), ApiError> {
-        self.is_waiting = true;
-        self.record.set_waits_for_clients();
-        self.connection.acquire_stream_permit()
-    }
-
-    /// Returns true after [`Call::begin_waiting`].
-    pub(crate) fn is_waiting(&self) -> bool {
-        self.is_waiting
-    }
-
     /// Waits for other clients, until the member shuts down.
     pub(crate) async fn wait<T>(&self, work: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
         self.api().shutting_down.run_until_cancelled(work).await.unwrap_or(Err(ApiError::Stopped))
@@ -243,11 +239,10 @@ impl Call {
         request.check_conditions()?;
         self.record.request_parsed();
         request.describe(&mut self.record);
-        if R::WAITS_FOR_CLIENTS {
-            self.begin_waiting()?;
-        }
+        let may_wait = !R::WAITS_FOR_CLIENTS || self.begin_lock_wait();
         self.memory.reserve(request.response_memory(&self.connection.api().services.kv)).await?;
-        let execution = request.execute(&self.api().services, &self.caller);
+        let services = if may_wait { &self.api().services } else { &self.api().services_without_waiting };
+        let execution = request.execute(services, &self.caller);
         let answer = if R::WAITS_FOR_CLIENTS { self.wait(execution).await? } else { execution.await? };
         let header = answer.response.header().copied();
         Ok(self.executed(answer, header))
@@ -310,9 +305,14 @@ impl Call {
     }
 
     /// Records the result and the duration of the call. A stream records its own when it ends.
-    pub(crate) fn finish(mut self, status: StatusCode, error: Option<&ApiError>) {
+    pub(crate) fn finish(mut self, mut status: StatusCode, error: Option<&ApiError>) {
         self.record.set_result(error);
-        if let Some(AppliedWrite { stages, .. }) = self.write {
+        if error == Some(&ApiError::TooManyRequests) {
+            self.record_refusal();
+            // gRPC sends its errors with status 200.
+            status = if status == StatusCode::OK { StatusCode::TOO_MANY_REQUESTS } else { status };
+        }
+        if let Some(AppliedWrite { stages, .. }) = self.write.take() {
             let metrics = &self.connection.api().metrics;
             metrics.stages.of(Stage::Respond).observe(metrics.time.now().saturating_sub(stages.applied_at));
             self.record.set_write_stages(stages);
@@ -321,9 +321,15 @@ impl Call {
             meter.set_result(error);
             meter.count_response(status);
             meter.observe_duration();
-            if self.front_end == FrontEnd::Kv && !self.is_waiting {
+            if self.front_end == FrontEnd::Kv && !self.admission.is_waiting {
                 meter.observe_like_rpc(&self.connection.api().metrics);
             }
         }
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        self.record.end(&self.api().call_log, || self.client());
     }
 }

@@ -3,6 +3,7 @@
 //! A front end decodes a request, and encodes a response or an error. [`call`] does everything else, and hands a call
 //! that outlasts its handler to [`stream`]. [`watch`] drives a watch, and [`range`] writes a range of any size.
 
+mod admission;
 pub(crate) mod call;
 pub(crate) mod messages;
 pub(crate) mod range;

@@ -6,7 +6,10 @@ use futures_util::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, st
 use hyper::StatusCode;
 use tokio::time::sleep_until;
 
-use super::call::{Call, within};
+use super::{
+    admission::StreamHolds,
+    call::{Call, within},
+};
 use crate::{
     api::{
         connection::connections::Connection,
@@ -54,6 +57,7 @@ pub(crate) struct StreamCall {
     /// Reason for the end of a watch, if it is known.
     pub(crate) disconnect: Option<Disconnect>,
     _open: Option<OpenStream>,
+    _holds: Option<Box<StreamHolds>>,
 }
 
 impl Call {
@@ -71,7 +75,7 @@ impl Call {
             FrontEnd::WebSocket => None,
         };
         let (connection, end) = (Arc::clone(&self.connection), self.stream_end(kind));
-        StreamCall { kind, connection, meter, end, disconnect: None, _open }
+        StreamCall { kind, connection, meter, end, disconnect: None, _open, _holds: self.admission.holds.take() }
     }
 
     /// Returns a future that resolves to the error that ends a stream early.

@@ -27,17 +27,19 @@ use crate::{
 pub(crate) struct Watcher {
     pub(crate) connection: Arc<Connection>,
     pub(crate) caller: Caller,
+    route: &'static str,
     requires_leader: bool,
     uncounted_bytes_max: usize,
 }
 
 impl Watcher {
-    /// Returns the client of a call. Fails if too many connections carry streams.
+    /// Returns the client of a call. Fails at a limit on streams.
     pub(crate) fn of(call: &mut Call) -> Result<Watcher, ApiError> {
         call.begin_waiting()?;
         Ok(Watcher {
             connection: Arc::clone(&call.connection),
             caller: call.caller.clone(),
+            route: call.record.route(),
             requires_leader: call.requires_leader,
             uncounted_bytes_max: uncounted_bytes_max(call.version),
         })
@@ -52,7 +54,8 @@ impl Watcher {
     pub(crate) fn open<E: WatchEncoder>(&self, encoder: E) -> Watch<E> {
         let (connection, uncounted_bytes_max) = (Arc::clone(&self.connection), self.uncounted_bytes_max);
         let service = &connection.api().services.watch;
-        let session = service.open(self.caller.clone(), self.requires_leader, Some(connection.peer()));
+        let mut session = service.open(self.caller.clone(), self.requires_leader, Some(connection.peer()));
+        session.route = self.route;
         Watch { session, connection, encoder, has_requests: true, must_yield: false, uncounted_bytes_max, memory: None }
     }
 }

@@ -20,8 +20,9 @@ use hyper::{
 use axum::response::Response;
 
 use crate::{
-    api::{codec::reply, net::log_limit::LogLimit},
+    api::codec::reply,
     config::{Allowed, ConsoleConfig, Transport},
+    limits::LogLimit,
 };
 
 /// Header in which a browser relates the page to the target. A proxy that replaces `Host` keeps it.

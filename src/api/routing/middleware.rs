@@ -15,7 +15,7 @@ use futures_util::future::Either;
 use hyper::{
     Method, StatusCode, Uri, Version,
     body::Incoming,
-    header::{CACHE_CONTROL, HeaderValue, LOCATION, RETRY_AFTER},
+    header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER, SEC_WEBSOCKET_VERSION},
 };
 use tower::Service as _;
 
@@ -27,10 +27,9 @@ use crate::{
         },
         connection::{
             connections::Connection,
-            exchange::{Exchange, ResponseBody},
+            exchange::{Exchange, RequestSlot, ResponseBody},
         },
-        console, grpc,
-        kv::{self, event_source},
+        console, grpc, kv,
         net::listener::Serves,
         request::{
             access,
@@ -41,6 +40,7 @@ use crate::{
         websocket,
     },
     error::ApiError,
+    limits::{Client, LimitKind},
 };
 
 /// Prefixes of the paths of RPCs. Only responses to RPCs and to `/kv` count in the metric of sent bytes.
@@ -61,7 +61,9 @@ pub(crate) fn respond(
     let (arrival, version) = (Arrival::of(request.method()), request.version());
     connection.note_request(arrival.at());
     let mut request = request.map(Body::new);
-    request.extensions_mut().insert(Exchange { connection: Arc::clone(&connection), arrival });
+    // Taken here and not in the future: thousands of requests can arrive before the first future is polled.
+    let slot = if version == Version::HTTP_2 { RequestSlot::take(&connection) } else { RequestSlot::Unneeded };
+    request.extensions_mut().insert(Exchange { connection: Arc::clone(&connection), arrival, slot: slot.clone() });
     let (path, api, is_grpc) = (request.uri().path(), connection.api(), grpc::is_grpc(&request));
     let is_plain = kv::owns(path);
     let is_api = is_plain || API_PREFIXES.iter().any(|prefix| path.starts_with(prefix));
@@ -75,26 +77,27 @@ pub(crate) fn respond(
     if allowed_origin.is_none() && !is_grpc && connection.serves() == Serves::Everything {
         api.access.log_refusal(&request);
     }
-    // Acquire the permit here and not in the future: thousands of requests can arrive before the first future is
-    // polled.
-    let permit = (version == Version::HTTP_2).then(|| Arc::clone(&api.http2_requests).try_acquire_owned()).transpose();
-    let mut has_cors = connection.serves() == Serves::Everything;
-    let refusal = match (&permit, connection.serves()) {
-        (Err(_), _) => Some(overloaded(&request)),
-        (Ok(_), Serves::Everything) if is_grpc => None,
-        (Ok(_), Serves::Everything) => {
-            refuse_page(&connection, origins, &request).inspect(|_| has_cors = false).or_else(|| {
-                if request.method() == Method::OPTIONS {
-                    Some(Response::new(Body::empty()))
-                } else {
-                    canonical(&mut request)
-                }
-            })
-        }
+    let (mut has_cors, is_refused) = (connection.serves() == Serves::Everything, matches!(slot, RequestSlot::Refused));
+    let refusal = match connection.serves() {
+        _ if is_refused && !is_api && !is_grpc => Some(overloaded(&connection)),
+        Serves::Everything if is_grpc => None,
+        Serves::Everything => refuse_page(&connection, origins, &request).inspect(|_| has_cors = false).or_else(|| {
+            if request.method() == Method::OPTIONS {
+                Some(Response::new(Body::empty()))
+            } else {
+                canonical(&mut request)
+            }
+        }),
         // Probes use the address of a pod, and no browser page uses a listener for metrics.
-        (Ok(_), Serves::Metrics) => refuse_host_headers(&request)
+        Serves::Metrics => refuse_host_headers(&request)
             .or_else(|| canonical(&mut request).map(|_| ApiError::NoSuchPath(String::new()).into_response())),
     };
+    if is_refused {
+        // The route refuses and counts the call. Until then, the request keeps only what selects the form of the error.
+        let headers = std::mem::take(request.headers_mut());
+        let kept = [ACCEPT, CONTENT_TYPE, SEC_WEBSOCKET_VERSION].into_iter();
+        request.headers_mut().extend(kept.filter_map(|name| Some((name.clone(), headers.get(name)?.clone()))));
+    }
     let response = match refusal {
         None => Either::Left(routes.call(request)),
         Some(refusal) => {
@@ -120,20 +123,16 @@ pub(crate) fn respond(
             response.headers_mut().entry(CACHE_CONTROL).or_insert(const { HeaderValue::from_static("no-store") });
         }
         let (mut head, body) = response.into_parts();
-        let body = ResponseBody::new(body, &mut head.extensions, is_api, (connection, permit.unwrap_or_default()));
+        let body = ResponseBody::new(body, &mut head.extensions, is_api, (connection, slot));
         Ok(hyper::Response::from_parts(head, body))
     }
 }
 
-/// Returns the response to a request above the limit on open requests. An `EventSource` reconnects after it.
-fn overloaded(request: &Request) -> Response {
-    if grpc::is_grpc(request) {
-        grpc::refuse(request.uri().path(), &ApiError::TooManyRequests)
-    } else if kv::owns(request.uri().path()) && event_source::is_client(request.method(), request.headers()) {
-        event_source::reconnect_later()
-    } else {
-        ApiError::TooManyRequests.into_response()
-    }
+/// Refuses a request above the limit on open requests that is no call of the API.
+fn overloaded(connection: &Connection) -> Response {
+    let (api, client) = (connection.api(), Client::new("", Some(connection.peer())));
+    api.services.core.limits.record_refusal(api.other_requests.route(), LimitKind::Requests.name(), &client, None);
+    ApiError::TooManyRequests.into_response()
 }
 
 /// Refuses a request for another host, or from a web page whose origin is not allowed.

@@ -1,7 +1,7 @@
 //! Records of calls, for the log lines of slow calls and for traces.
 //!
 //! A record contains sizes, counts, revisions, and the time that each stage took. It never contains a value, a password
-//! or a token. It contains the length of a key, but the first bytes of the key only if the configuration enables that.
+//! or a token. It contains the folder of a key, but the first bytes of its name only if the configuration enables that.
 
 use std::time::{Duration, Instant};
 
@@ -11,8 +11,9 @@ use super::trace::{FinishedCall, Trace, Tracing};
 use crate::{
     config::SlowRequestLog,
     error::{ApiError, Code},
+    limits::{Client, LogLimit, LoggedRange},
     metrics::StageTimes,
-    proto::etcdserverpb as pb,
+    proto::etcdserverpb::{self as pb, request_op::Request as Operation},
 };
 
 /// Longest key prefix in a log line, in bytes.
@@ -23,19 +24,25 @@ const STAGES: [&str; 4] = ["read", "parse", "execute", "respond"];
 /// HTTP status for a call whose client has disconnected. It appears only in traces.
 const CLIENT_GONE: u16 = 499;
 
+const LOG_PERIOD: Duration = Duration::from_secs(10);
+/// Maximum number of lines for one client and route in that time.
+const SLOW_LINES_MAX: usize = 10;
+
 /// Settings for the logging and tracing of calls.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct CallLog {
     /// Calls that take longer than this are logged. Zero disables the log lines.
     slow: Duration,
     /// True if key prefixes are logged.
     logs_key_prefixes: bool,
+    limit: LogLimit<(&'static str, String)>,
     tracing: Option<Tracing>,
 }
 
 impl CallLog {
     pub(crate) fn new(log: &SlowRequestLog, tracing: Option<Tracing>) -> CallLog {
-        CallLog { slow: log.slow, logs_key_prefixes: log.key_prefixes, tracing }
+        let limit = LogLimit::with_lines(LOG_PERIOD, SLOW_LINES_MAX);
+        CallLog { slow: log.slow, logs_key_prefixes: log.key_prefixes, limit, tracing }
     }
 
     /// Sends the waiting traces, for a limited time.
@@ -45,7 +52,7 @@ impl CallLog {
         }
     }
 
-    /// Begins the record of a call. Dropping the record logs and traces the call, however it ended.
+    /// Begins the record of a call.
     pub(crate) fn begin(&self, route: &'static str, began: Instant, headers: &HeaderMap) -> CallRecord {
         CallRecord {
             slow: self.slow,
@@ -96,6 +103,7 @@ pub(crate) struct CallRecord {
 /// Details of the request and its result. `None` where they do not apply.
 #[derive(Debug, Default)]
 struct Details {
+    range: Option<LoggedRange>,
     key_bytes: Option<usize>,
     key_prefix: Option<Box<str>>,
     value_bytes: Option<usize>,
@@ -112,6 +120,14 @@ impl CallRecord {
     /// Marks the call as one that waits for other clients, so it is never logged as slow.
     pub(crate) fn set_waits_for_clients(&mut self) {
         self.waits_for_clients = true;
+    }
+
+    pub(crate) fn route(&self) -> &'static str {
+        self.route
+    }
+
+    pub(crate) fn range_text(&self) -> Option<String> {
+        self.details.range.as_ref().map(LoggedRange::text)
     }
 
     pub(crate) fn began(&self) -> Instant {
@@ -172,6 +188,13 @@ impl CallRecord {
     }
 
     pub(crate) fn txn(&mut self, request: &pb::TxnRequest) {
+        let operation = request.success.iter().chain(&request.failure).find_map(|operation| match &operation.request {
+            Some(Operation::RequestRange(range)) => Some(LoggedRange::new(&range.key, &range.range_end)),
+            Some(Operation::RequestPut(put)) => Some(LoggedRange::new(&put.key, &[])),
+            Some(Operation::RequestDeleteRange(range)) => Some(LoggedRange::new(&range.key, &range.range_end)),
+            Some(Operation::RequestTxn(_)) | None => None,
+        });
+        self.details.range = operation;
         self.details.compares = Some(request.compare.len());
         self.details.operations = Some(request.success.len() + request.failure.len());
     }
@@ -181,7 +204,8 @@ impl CallRecord {
         self.details.count = Some(count);
     }
 
-    fn key(&mut self, key: &[u8], range_end: &[u8]) {
+    pub(crate) fn key(&mut self, key: &[u8], range_end: &[u8]) {
+        self.details.range = Some(LoggedRange::new(key, range_end));
         self.details.key_bytes = Some(key.len());
         self.details.is_range = Some(!range_end.is_empty());
         if self.logs_key_prefixes {
@@ -202,11 +226,13 @@ impl CallRecord {
         })
     }
 
-    fn log_slow(&self, took: Duration, now: Instant) {
+    fn log_slow(&self, log: &CallLog, client: &Client, took: Duration, now: Instant) {
+        let Some(omitted) = log.limit.admit((self.route, client.to_string())) else { return };
         let [read, parse, execute, respond] = self.stages(now);
         let shown = |stage: Option<Duration>| stage.map(tracing::field::debug);
         let write = |stage: fn(&StageTimes) -> Duration| shown(self.write.as_deref().map(stage));
         let Details {
+            range: _,
             key_bytes,
             key_prefix,
             value_bytes,
@@ -221,6 +247,9 @@ impl CallRecord {
         tracing::warn!(
             route = self.route,
             code = self.code.name(),
+            user = client.user.as_deref(),
+            address = %client.address,
+            range = self.range_text(),
             ?took,
             expected = ?self.slow,
             read = shown(read),
@@ -246,6 +275,7 @@ impl CallRecord {
             operations,
             count,
             revision,
+            omitted = Some(omitted).filter(|count| *count > 0),
             "a request took longer than expected"
         );
     }
@@ -274,10 +304,9 @@ impl CallRecord {
             ],
         });
     }
-}
 
-impl Drop for CallRecord {
-    fn drop(&mut self) {
+    /// Logs and traces the call, however it has ended.
+    pub(crate) fn end(&self, log: &CallLog, client: impl FnOnce() -> Client) {
         let slow = if self.waits_for_clients { Duration::ZERO } else { self.slow };
         if slow.is_zero() && self.trace.is_none() {
             return;
@@ -285,7 +314,7 @@ impl Drop for CallRecord {
         let now = Instant::now();
         let took = now.saturating_duration_since(self.began);
         if !slow.is_zero() && took > slow {
-            self.log_slow(took, now);
+            self.log_slow(log, &client(), took, now);
         }
         if let Some(trace) = &self.trace {
             self.export_trace(trace, now);
@@ -299,9 +328,13 @@ mod tests {
 
     const MILLI: Duration = Duration::from_millis(1);
 
+    fn quiet_log() -> CallLog {
+        CallLog::new(&SlowRequestLog { slow: Duration::ZERO, key_prefixes: false }, None)
+    }
+
     #[test]
     fn measures_each_stage_until_the_next_begins() {
-        let call_log = CallLog::default();
+        let call_log = quiet_log();
         let began = Instant::now();
         let mut record = call_log.begin("/r", began, &HeaderMap::new());
         let now = began + 10 * MILLI;
@@ -315,7 +348,7 @@ mod tests {
 
     #[test]
     fn keeps_write_stages_only_of_slow_calls() {
-        let call_log = CallLog { slow: MILLI, ..CallLog::default() };
+        let call_log = CallLog { slow: MILLI, ..quiet_log() };
         let stages = StageTimes { fsync: 7 * MILLI, ..StageTimes::default() };
         let mut quick = call_log.begin("/r", Instant::now() + Duration::from_secs(60), &HeaderMap::new());
         quick.set_write_stages(Box::new(stages));
@@ -328,11 +361,11 @@ mod tests {
     #[test]
     fn logs_key_prefixes_only_if_enabled() {
         let request = pb::PutRequest { key: b"\xffsecret-key-of-somebody"[..].into(), ..Default::default() };
-        let quiet = CallLog::default();
+        let quiet = quiet_log();
         let mut record = quiet.begin("/r", Instant::now(), &HeaderMap::new());
         record.put(&request);
         assert_eq!((record.details.key_bytes, record.details.key_prefix.as_deref()), (Some(23), None));
-        let telling = CallLog { logs_key_prefixes: true, ..CallLog::default() };
+        let telling = CallLog { logs_key_prefixes: true, ..quiet_log() };
         let mut record = telling.begin("/r", Instant::now(), &HeaderMap::new());
         record.put(&request);
         assert_eq!(record.details.key_prefix.as_deref(), Some("\\xffsecret-key-of-s"));

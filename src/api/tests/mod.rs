@@ -23,6 +23,7 @@ mod plain_responses;
 mod plain_sockets;
 mod ranges;
 mod routing;
+mod shared_limits;
 mod slow_clients;
 mod sockets;
 mod stream_warnings;

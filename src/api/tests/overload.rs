@@ -29,10 +29,12 @@ async fn streams_without_a_permit_are_unavailable() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn too_many_http2_requests_let_streams_reconnect() {
     let member = Member::start().await;
-    member.server.api.http2_requests.forget_permits(usize::MAX);
+    member.server.api.services.core.limits.requests.set_max(0);
     for (line, code) in STREAMS.map(|line| (line, "14")).into_iter().chain([(PUT, "8")]) {
         assert_eq!(outcome(send(&member, line, "", framed(0, b"")).await).await["grpc-status"], code, "{line}");
     }
+    let refused = member.metrics.http_requests.with_label_values(&["/etcdserverpb.KV/Put", "POST", "429"]);
+    assert_eq!(refused.get(), 1);
     let request = Request::get("http://x/kv/a?watch").header("accept", "text/event-stream").body(Full::default());
     let response = connect(&member).await.0.send_request(request.unwrap()).await.unwrap();
     assert_eq!(response.status(), 200);

@@ -111,6 +111,7 @@ impl LockService {
                 Some(oldest) if request.wait.is_zero() => {
                     return self.refusal(caller, request, oldest).await.map(|text| Err(text).into());
                 }
+                Some(_) if !self.waiters.may_wait => return Err(ApiError::TooManyRequests),
                 Some(_) => return self.wait_and_hold(caller, request, disconnected).await,
                 None => {
                     if let Some(held) = self.hold_if_free(caller, request, &prefix).await? {

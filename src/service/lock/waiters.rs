@@ -20,6 +20,7 @@ use super::lock_key::hex;
 use crate::{
     error::ApiError,
     member::{Caller, Core, UnaryResponse, read_error},
+    memory::LOCK_WAITERS_MAX,
     proto::{
         etcdserverpb as pb,
         etcdserverpb::{
@@ -42,9 +43,8 @@ use crate::{
     watch::Event,
 };
 
-/// Maximum number of requests that wait for a lock or an election. Each needs about 130 KiB of memory, also for a
-/// moment after its client has disconnected.
-const WAITING_REQUESTS_MAX: usize = 2_000;
+/// Maximum number of running requests. Beside those that wait, some find a free lock or clean up after their client.
+const REQUESTS_MAX: usize = 2 * LOCK_WAITERS_MAX;
 /// TTL of the lease for a client that has none, in seconds. The lease is never renewed, so the client loses the lock or
 /// the leadership when it expires.
 const SESSION_TTL_SECS: i64 = 60;
@@ -58,6 +58,8 @@ pub(in crate::service) struct Waiters {
     pub(in crate::service) watch: WatchService,
     /// Requests that wait in a queue, or clean up after a disconnected client.
     pub(in crate::service) requests: TaskTracker,
+    /// False if a request must fail instead of waiting.
+    pub(in crate::service) may_wait: bool,
 }
 
 /// The lease that a waiter's key is attached to.
@@ -92,7 +94,7 @@ impl Waiters {
         T: Send + 'static,
         F: Future<Output = Result<T, ApiError>> + Send + 'static,
     {
-        if self.requests.len() >= WAITING_REQUESTS_MAX {
+        if self.requests.len() >= REQUESTS_MAX {
             return Err(ApiError::TooManyRequests);
         }
         let disconnected = CancellationToken::new();
@@ -200,6 +202,9 @@ impl Waiters {
                     Ok(has_waited.then_some(header))
                 };
             };
+            if !self.may_wait {
+                return Err(ApiError::TooManyRequests);
+            }
             let deletions = [&waiter.key, &older.key].map(|key| pb::WatchCreateRequest {
                 key: key.clone(),
                 start_revision: header.revision + 1,

@@ -110,7 +110,7 @@ fn limits_the_memory_of_watches() {
     assert!(last.create(long.clone()).is_ok());
     drop((first, last));
     rig.settle();
-    assert_eq!(rig.shared.watches_bytes.load(std::sync::atomic::Ordering::Relaxed), 0);
+    assert_eq!(rig.shared.watches.usage()[0], 0);
 }
 
 #[test]

@@ -13,11 +13,7 @@ use super::{
     Port,
     defect::{Defect, LABELS, Reason},
 };
-use crate::{
-    api::net::{log_limit::LogLimit, tls_failure},
-    config::TlsFiles,
-    metrics::Metrics,
-};
+use crate::{api::net::tls_failure, config::TlsFiles, limits::LogLimit, metrics::Metrics};
 
 /// Period in which each host is logged once for each reason, so that a client that retries does not hide others.
 const WINDOW: Duration = Duration::from_secs(10);

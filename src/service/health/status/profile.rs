@@ -8,6 +8,7 @@ use super::{
 use crate::{
     config::{AuthTokens, AutoCompaction, Settings},
     features::Health,
+    limits::Limit,
     member::{Core, Mode},
     proto::{
         peerpb::{MemberReport, member_report::Finding},
@@ -15,10 +16,16 @@ use crate::{
     },
 };
 
+const LIMIT_CODE: &str = "limit_near";
+/// Used share of a limit from which on it is reported. A single client is refused from 87 % on.
+const LIMIT_WARNING_PERCENT: usize = 75;
+const NAMED_HOLDERS: usize = 3;
+
 /// Returns the profile of this member.
 pub(super) fn create(core: &Core, mut report: MemberReport, health: Health, hold: Hold) -> Profile {
     let (mode, Health { mut checks, findings, settings }) = (core.mode(), health);
-    report.findings.extend(findings);
+    report.findings.extend(findings.into_iter().chain(core.limits.all().into_iter().filter_map(nearly_used_up)));
+    checks.push(MemberCheck::new("limits", &[LIMIT_CODE], Ok("the limits that clients share have room".into())));
     for finding in report.findings.iter_mut().filter(|finding| SPACE_CODES.contains(&finding.code.as_str())) {
         if let Some(advice) = core.history_advice(finding.code.starts_with("disk_")) {
             finding.advice = format!("The {advice}. Other ways: {}", finding.advice);
@@ -48,6 +55,18 @@ pub(super) fn create(core: &Core, mut report: MemberReport, health: Health, hold
         unix_millis: core.unix_millis(),
         hold: Some(hold),
         ..Profile::default()
+    })
+}
+
+fn nearly_used_up(limit: &Limit) -> Option<Finding> {
+    let [used, max] = limit.usage();
+    (100 * used as u128 > (LIMIT_WARNING_PERCENT as u128) * max as u128).then(|| Finding {
+        is_critical: false,
+        code: LIMIT_CODE.into(),
+        sentence: format!("Clients hold {used} of the {max} that the limit {} allows.", limit.kind.name()),
+        evidence: limit.largest_holders(NAMED_HOLDERS),
+        advice: "If one client holds most of it, look for a leak there. Otherwise, see docs/limits.md#shared-limits."
+            .into(),
     })
 }
 

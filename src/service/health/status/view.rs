@@ -116,7 +116,7 @@ impl MemberView {
             let sentence = match finding.code.as_str() {
                 "store_filling" => "A prefix fills the store.",
                 "quota_exceeded" => "Writes exceed the quota of a prefix.",
-                "writes_failing" => &finding.sentence,
+                "writes_failing" | "limit_near" | "tokens_refused" => &finding.sentence,
                 _ => continue,
             };
             (finding.sentence, finding.evidence) = (sentence.into(), vec![HIDDEN.into()]);
