@@ -16,7 +16,7 @@
 //! 8. `lease`, `auth`, `watch`, `members`
 //! 9. `mvcc`
 //! 10. `wal`, `bolt`
-//! 11. `disk`, `usage`
+//! 11. `disk`, `usage`, `limits`
 //! 12. `proto`, [`config`], `error`, `clock`, `background`, `metrics`, `memory`, `sha256`, `input`, `kubernetes`
 
 #[doc(hidden)]

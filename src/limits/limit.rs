@@ -130,18 +130,18 @@ impl Limit {
             self.used.add(amount as i64);
             return Some(Hold { limit: Arc::clone(self), amount, client: None });
         }
-        self.take_below(max, client, amount)
+        self.take_leaving(0, client, amount)
     }
 
     /// Like [`Limit::take`], but leaves a part to the renewals of leases.
     pub(crate) fn take_beside_renewals(self: &Arc<Self>, client: &Client, amount: usize) -> Option<Hold> {
-        let [_, max] = self.usage();
-        self.take_below(max - max / RENEWALS_SHARE, client, amount)
+        self.take_leaving(self.usage()[1] / RENEWALS_SHARE, client, amount)
     }
 
-    fn take_below(self: &Arc<Self>, max: usize, client: &Client, amount: usize) -> Option<Hold> {
+    fn take_leaving(self: &Arc<Self>, left: usize, client: &Client, amount: usize) -> Option<Hold> {
         let mut holders = self.holders.lock();
-        let (free, reserve) = (max.saturating_sub(self.usage()[0]), max / RESERVE_SHARE);
+        let [used, max] = self.usage();
+        let (free, reserve) = (max.saturating_sub(used + left), max / RESERVE_SHARE);
         let would_hold = |holder: &Holder| holders.get(holder).map_or(0, |(held, _)| *held) + amount;
         let (holder, connection) = self.holders_of(client);
         // Many connections of one address can take only half of the reserve.
@@ -245,6 +245,6 @@ mod tests {
     fn a_client_that_has_leaked_watches_can_still_renew() {
         let (limit, client) = (Limit::new(LimitKind::Streams, 3_200, &Metrics::new()), client("a", 1, 1));
         let watches = Vec::from_iter(std::iter::from_fn(|| limit.take_beside_renewals(&client, 1)));
-        assert_eq!((watches.len(), leak(&limit, &client).len()), (2_790, 90));
+        assert_eq!((watches.len(), leak(&limit, &client).len()), (2_780, 100));
     }
 }

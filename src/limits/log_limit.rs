@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Maximum number of keys with all their lines in one period.
+/// Default number of lines in one period.
 const LINES_MAX: usize = 20;
 
 /// A limit of lines for each key in a period, so that a client that retries does not hide others.
@@ -12,6 +12,7 @@ const LINES_MAX: usize = 20;
 pub(crate) struct LogLimit<K> {
     period: Duration,
     key_lines_max: usize,
+    lines_max: usize,
     window: Mutex<Window<K>>,
 }
 
@@ -26,12 +27,12 @@ struct Window<K> {
 impl<K: PartialEq> LogLimit<K> {
     /// Allows one line for each key.
     pub(crate) fn new(period: Duration) -> LogLimit<K> {
-        LogLimit::with_lines(period, 1)
+        LogLimit::with_lines(period, 1, LINES_MAX)
     }
 
-    pub(crate) fn with_lines(period: Duration, key_lines_max: usize) -> LogLimit<K> {
+    pub(crate) fn with_lines(period: Duration, key_lines_max: usize, lines_max: usize) -> LogLimit<K> {
         let window = Mutex::new(Window { begun: Instant::now(), logged: Vec::new(), omitted: 0 });
-        LogLimit { period, key_lines_max, window }
+        LogLimit { period, key_lines_max, lines_max, window }
     }
 
     /// Returns the number of events since the last line, if this event gets a line.
@@ -42,7 +43,7 @@ impl<K: PartialEq> LogLimit<K> {
             window.logged.clear();
         }
         let key_lines = window.logged.iter().filter(|logged| **logged == key).count();
-        if window.logged.len() < LINES_MAX * self.key_lines_max && key_lines < self.key_lines_max {
+        if window.logged.len() < self.lines_max && key_lines < self.key_lines_max {
             window.logged.push(key);
             return Some(std::mem::take(&mut window.omitted));
         }

@@ -240,7 +240,7 @@ fn lines_of_slow_requests_name_the_client_and_the_folder_at_a_limited_rate() {
     client.call("/v3/kv/put", &json!({"key": base64("other")}));
     let slow = slow_lines(&log);
     let ranges = Vec::from_iter(slow.iter().filter(|line| line["route"] == "/v3/kv/range"));
-    assert!((10..150).contains(&ranges.len()), "{}", ranges.len());
+    assert!((30..200).contains(&ranges.len()), "{}", ranges.len());
     assert_eq!([&ranges[0]["user"], &ranges[0]["range"]], ["root", "sessions/*"]);
     assert!(ranges[0]["address"].as_str().unwrap().starts_with("127.0.0.1:"));
     assert_eq!(slow.last().unwrap()["route"], "/v3/kv/put");

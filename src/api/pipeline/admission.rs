@@ -1,20 +1,16 @@
-//! The parts of the shared limits that a call holds while it stays open.
+//! The parts of the shared limits that a call holds.
 
 use std::sync::Arc;
 
 use hyper::HeaderMap;
-use tokio::time::Instant;
 
-use super::call::Call;
 use crate::{
-    api::{connection::exchange::RequestSlot, request::limits::BODY_READ_MAX},
+    api::connection::exchange::RequestSlot,
     error::ApiError,
-    limits::{Client, Hold, Limit, LimitKind},
+    limits::{Hold, LimitKind},
     memory::STREAM_BYTES,
 };
 
-/// Largest body of renewals that counts as a request that ends at once, in bytes.
-const SHORT_RENEWALS_BYTES_MAX: u64 = 4 << 10;
 /// Memory of a header besides its value, in bytes.
 const HEADER_BYTES: usize = 64;
 /// Number of copies of its token that a stream keeps.
@@ -22,18 +18,18 @@ const HEADER_COPIES: usize = 3;
 
 #[derive(Debug)]
 pub(super) struct StreamHolds {
-    _stream: Hold,
-    _connection: Arc<Hold>,
+    pub(super) _stream: Hold,
+    pub(super) _connection: Arc<Hold>,
 }
 
 /// The state of a call in the shared limits.
 #[derive(Debug)]
 pub(super) struct Admission {
-    slot: RequestSlot,
+    pub(super) slot: RequestSlot,
     /// Number of streams as which the call counts. Large headers make it more than one.
-    weight: usize,
+    pub(super) weight: usize,
     pub(super) holds: Option<Box<StreamHolds>>,
-    lock_wait: Option<Box<Hold>>,
+    pub(super) lock_wait: Option<Box<Hold>>,
     pub(super) refused_by: Option<LimitKind>,
     /// True if the duration of the call is up to clients.
     pub(super) is_waiting: bool,
@@ -51,76 +47,8 @@ impl Admission {
         if let RequestSlot::Refused = self.slot { Err(self.refuse(LimitKind::Requests)) } else { Ok(()) }
     }
 
-    fn refuse(&mut self, limit: LimitKind) -> ApiError {
+    pub(super) fn refuse(&mut self, limit: LimitKind) -> ApiError {
         self.refused_by = Some(limit);
         ApiError::TooManyRequests
-    }
-}
-
-impl Call {
-    /// Marks a call whose duration is up to clients: a stream or a long poll. Such a call is never logged as slow.
-    pub(crate) fn begin_waiting(&mut self) -> Result<(), ApiError> {
-        self.begin_stream(Limit::take_beside_renewals)
-    }
-
-    /// Like [`Call::begin_waiting`], for renewals of leases with a body of this size. Only a stream of them needs a limit.
-    pub(crate) fn begin_renewals(&mut self, body_bytes: Option<u64>) -> Result<(), ApiError> {
-        if body_bytes.is_none_or(|bytes| bytes > SHORT_RENEWALS_BYTES_MAX) {
-            return self.begin_stream(Limit::take);
-        }
-        self.set_waiting();
-        self.deadline = self.deadline.into_iter().chain([Instant::now() + BODY_READ_MAX]).min();
-        Ok(())
-    }
-
-    /// Like [`Call::begin_waiting`], for a lock or an election. Returns false if the call can get only a free one.
-    pub(crate) fn begin_lock_wait(&mut self) -> bool {
-        self.set_waiting();
-        match self.api().services.core.limits.lock_waiters.take(&self.client(), 1) {
-            Some(hold) => self.admission.lock_wait = self.begin_waiting().ok().map(|()| Box::new(hold)),
-            None => self.admission.refused_by = Some(LimitKind::LockWaiters),
-        }
-        self.admission.lock_wait.is_some()
-    }
-
-    /// Returns true if the duration of the call is up to clients.
-    pub(crate) fn is_waiting(&self) -> bool {
-        self.admission.is_waiting
-    }
-
-    pub(super) fn client(&self) -> Client {
-        self.api().services.core.client(&self.caller, self.connection.peer())
-    }
-
-    fn set_waiting(&mut self) {
-        self.admission.is_waiting = true;
-        self.record.set_waits_for_clients();
-    }
-
-    fn begin_stream(&mut self, take: fn(&Arc<Limit>, &Client, usize) -> Option<Hold>) -> Result<(), ApiError> {
-        self.set_waiting();
-        if self.admission.holds.is_some() {
-            return Ok(());
-        }
-        let client = self.client();
-        let (limits, admission) = (&self.connection.api().services.core.limits, &mut self.admission);
-        let stream = take(&limits.streams, &client, admission.weight);
-        let _stream = stream.ok_or_else(|| admission.refuse(LimitKind::Streams))?;
-        let connection = self.connection.stream_hold(|| take(&limits.connections, &client, 1));
-        let _connection = connection.ok_or_else(|| admission.refuse(LimitKind::Connections))?;
-        admission.holds = Some(Box::new(StreamHolds { _stream, _connection }));
-        admission.slot.release();
-        Ok(())
-    }
-
-    /// Counts and logs a call that has failed with [`ApiError::TooManyRequests`].
-    pub(super) fn record_refusal(&self) {
-        let limit = match self.admission.refused_by {
-            Some(limit) => limit.name(),
-            None if self.connection.take_memory_refusal() => "request_bytes",
-            None => "queues",
-        };
-        let (route, range) = (self.record.route(), self.record.range_text());
-        self.api().services.core.limits.record_refusal(route, limit, &self.client(), range.as_deref());
     }
 }

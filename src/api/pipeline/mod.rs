@@ -11,4 +11,5 @@ pub(crate) mod rpc;
 pub(crate) mod stream;
 pub(crate) mod stream_reader;
 pub(crate) mod text;
+mod waiting;
 pub(crate) mod watch;

@@ -25,8 +25,9 @@ const STAGES: [&str; 4] = ["read", "parse", "execute", "respond"];
 const CLIENT_GONE: u16 = 499;
 
 const LOG_PERIOD: Duration = Duration::from_secs(10);
-/// Maximum number of lines for one client and route in that time.
-const SLOW_LINES_MAX: usize = 10;
+/// Maximum number of lines in that time: for one client and route, and for all.
+const CLIENT_LINES_MAX: usize = 30;
+const LINES_MAX: usize = 200;
 
 /// Settings for the logging and tracing of calls.
 #[derive(Debug)]
@@ -41,7 +42,7 @@ pub(crate) struct CallLog {
 
 impl CallLog {
     pub(crate) fn new(log: &SlowRequestLog, tracing: Option<Tracing>) -> CallLog {
-        let limit = LogLimit::with_lines(LOG_PERIOD, SLOW_LINES_MAX);
+        let limit = LogLimit::with_lines(LOG_PERIOD, CLIENT_LINES_MAX, LINES_MAX);
         CallLog { slow: log.slow, logs_key_prefixes: log.key_prefixes, limit, tracing }
     }
 

@@ -63,6 +63,9 @@ async fn a_full_member_lets_a_new_stream_reconnect() {
             }
         }
     }
+    // Other clients would still get the reserve.
+    let limit = &member.server.api.services.core.limits.watches;
+    limit.set_max(limit.usage()[0]);
     let watch = framed(0, &watch_of(b"a".to_vec()).encode_to_vec());
     assert_eq!(outcome(send(&member, WATCH, "", watch).await).await["grpc-status"], "14");
     let mut socket = Socket::open(&member, "/v3/watch").await;
