@@ -172,18 +172,20 @@ impl Timekeeper {
             }
         };
         let (before, has_jumped) = (votes.offset(), votes.wall.abs_diff(wall) > AGREEMENT_MILLIS);
-        let is_backed = votes.has_recent_majority(now);
+        let (is_backed, may_have_slept) = (votes.has_recent_majority(now), wall > votes.wall);
         votes.wall = wall;
         if votes.source.id == 0 {
             votes.begin_source(0);
         } else if has_jumped || (votes.corrected.is_some() && !is_backed) {
             // The monotonic clock stands still while a machine is suspended, so the other clocks must decide again.
             votes.witnesses.clear();
-            votes.corrected = Some(before).filter(|before| is_backed && before.abs_diff(wall) > AGREEMENT_MILLIS);
-            votes.begin_source(if is_backed { 0 } else { wall.saturating_sub(before) });
+            // A short sleep is likelier than a wrong step, which would cost only precision.
+            let followed_max = if may_have_slept { DOUBT_MILLIS_MAX } else { AGREEMENT_MILLIS };
+            votes.corrected = Some(before).filter(|before| is_backed && before.abs_diff(wall) > followed_max);
+            votes.begin_source(if votes.corrected.is_some() { 0 } else { wall.saturating_sub(before) });
             votes.jumped_at = now;
             // Two clocks contradict each other, and the process may end before a third one decides.
-            if votes.corrected.is_some() {
+            if votes.corrected.is_some() && may_have_slept {
                 votes.source.refuted = votes.source.id;
             }
         }
@@ -337,6 +339,16 @@ mod tests {
         assert_eq!((held.millis, held.source.is_refuted()), (NOW, false));
         let resumed = compare(&keeper, &[WRONG]);
         assert_eq!((resumed.millis, resumed.source.refuted, resumed.source.jump_secs), (WRONG, held.source.id, 600));
+    }
+
+    #[test]
+    fn a_step_of_seconds_needs_no_other_clock() {
+        for (stepped, expected) in [(NOW - 2_000, NOW), (NOW + 80_000, NOW + 80_000)] {
+            let (wall, keeper) = start(NOW);
+            compare(&keeper, &[NOW]);
+            *wall.0.lock() = stepped;
+            assert_eq!((keeper.now().millis, keeper.now().source.is_refuted()), (expected, false));
+        }
     }
 
     #[test]
