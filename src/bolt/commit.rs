@@ -11,6 +11,7 @@ use super::{
     meta::Meta,
     spill::{DirtyPage, Spill},
 };
+use crate::disk::Pacer;
 
 /// Maximum size of one write, in bytes. A larger page is written on its own.
 const WRITE_BYTES_MAX: usize = 4 << 20;
@@ -29,7 +30,7 @@ fn write_pages(inner: &Inner, meta: &Meta, spill: &Spill<'_, '_>) -> Result<u64,
     let page_bytes = u64::from(meta.page_bytes);
     let mut dirty = spill.dirty.clone();
     dirty.sort_unstable_by_key(|page| page.id);
-    let mut buffer = Vec::new();
+    let (mut buffer, mut pacer) = (Vec::new(), Pacer::default());
     for pages in adjacent(&dirty, page_bytes) {
         let bytes = if pages.is_sorted_by(|left, right| left.start + left.bytes == right.start) {
             &spill.buffer[pages[0].start..][..pages.iter().map(|page| page.bytes).sum::<usize>()]
@@ -38,7 +39,7 @@ fn write_pages(inner: &Inner, meta: &Meta, spill: &Spill<'_, '_>) -> Result<u64,
             pages.iter().for_each(|page| buffer.extend_from_slice(&spill.buffer[page.start..page.start + page.bytes]));
             &buffer
         };
-        inner.file.write_all_at(bytes, pages[0].id * page_bytes).map_err(failed("writing pages"))?;
+        pacer.write(&*inner.file, bytes, pages[0].id * page_bytes).map_err(failed("writing pages"))?;
     }
     inner.file.sync_data().map_err(failed("syncing pages"))?;
     let meta_page = meta.encode();

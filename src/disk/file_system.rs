@@ -52,6 +52,10 @@ pub trait File: Debug + Send + Sync + 'static {
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()>;
     /// Makes the data, and the size needed to read it, durable (`fdatasync`).
     fn sync_data(&self) -> io::Result<()>;
+    /// Hands the written data to the disk, and waits for it. Promises no durability, so it may do nothing.
+    fn write_back(&self) -> io::Result<()> {
+        Ok(())
+    }
     /// Makes data and all metadata durable (`fsync`).
     fn sync_all(&self) -> io::Result<()>;
     /// Reserves blocks for `offset..offset + len` and grows the file to cover them.

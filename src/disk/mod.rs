@@ -19,7 +19,7 @@ mod unnamed;
 mod unsynced;
 
 pub(crate) use self::{
-    file_system::is_failed_read, paced::write_paced, reservation::reservation_limit, unnamed::UnnamedFile,
+    file_system::is_failed_read, paced::Pacer, reservation::reservation_limit, unnamed::UnnamedFile,
     unsynced::UnsyncedDisk,
 };
 pub use self::{

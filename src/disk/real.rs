@@ -113,6 +113,10 @@ impl File for RealFile {
         self.0.sync_data()
     }
 
+    fn write_back(&self) -> io::Result<()> {
+        self.0.sync_data()
+    }
+
     fn sync_all(&self) -> io::Result<()> {
         self.0.sync_all()
     }

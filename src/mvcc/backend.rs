@@ -15,6 +15,8 @@ use super::{
     commit_queue::{CommitQueue, CompactionRequest, PendingWrites},
 };
 
+/// A commit starts when `1 / URGENT_SHARE` of its maximum size waits, so that a long interval takes no more memory.
+const URGENT_SHARE: u64 = 4;
 /// Maximum number of waiting defragmentation requests.
 const DEFRAGMENTS_WAITING_MAX: usize = 64;
 
@@ -198,7 +200,7 @@ impl Backend {
 
     /// Returns true if a commit should start before the commit interval is over.
     pub(super) fn is_urgent(&self, pending: &Pending) -> bool {
-        pending.queue.is_urgent(self.commit_ops_max, self.commit_bytes_max)
+        pending.queue.is_urgent(self.commit_ops_max, self.commit_bytes_max / URGENT_SHARE)
     }
 
     /// Updates the metric of the unwritten bytes.

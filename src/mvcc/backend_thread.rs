@@ -4,7 +4,7 @@
 //! A failed write or sync is fatal: the content of the file is unknown, so nothing is retried, every later call fails
 //! and the member stops. The only exception is a full disk or a file at its size limit, which the `bolt` module reports
 //! before it changes anything. Applied changes then stay in memory and in the log, and the thread retries the commit
-//! after the commit interval.
+//! after a pause.
 //!
 //! A follower may apply an entry before its own write-ahead log holds it durably. A commit therefore waits for the log:
 //! after a crash, the file must not be ahead of the log.
@@ -33,6 +33,8 @@ use crate::{background::BackgroundThread, bolt};
 
 /// A compaction pauses as long as its last step took, but at most for this time. The configured pause may be longer.
 const STEP_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// Longest pause before the next attempt on a full disk.
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 pub(super) struct BackendThread {
     shared: Arc<Shared>,
@@ -157,6 +159,10 @@ impl BackendThread {
         since.map(|since| since + self.shared.options.commit_interval)
     }
 
+    fn retry_pause(&self) -> Duration {
+        self.shared.options.commit_interval.min(RETRY_PAUSE_MAX)
+    }
+
     /// Writes the oldest log entries in one transaction, up to the limit in bytes.
     fn commit(&mut self) -> Result<(), MvccError> {
         let outcome = self.commit_oldest();
@@ -217,7 +223,7 @@ impl BackendThread {
             return Err(error.into());
         }
         self.shared.reserve.report_shortage(&error);
-        let retry_at = Instant::now() + self.shared.options.commit_interval;
+        let retry_at = Instant::now() + self.retry_pause();
         self.reserve_at = Some(retry_at);
         self.postponed = Some((error.into(), retry_at));
         Ok(())
@@ -368,7 +374,7 @@ impl BackendThread {
             }
             Err(MvccError::Bolt(error)) if is_disk_full(&error) => {
                 tracing::warn!(%error, "disk full: compaction paused until space is available");
-                self.shared.options.commit_interval
+                self.retry_pause()
             }
             // The other keys can still be served. The next compaction, or the next start, tries again.
             Err(error) if error.is_damage() => {
@@ -436,7 +442,7 @@ impl BackendThread {
     fn allocate_reserve(&mut self) -> Result<(), MvccError> {
         // While a commit waits for space, leave all available space to it.
         let is_complete = self.postponed.is_none() && self.shared.reserve.allocate(&self.db)?;
-        self.reserve_at = (!is_complete).then(|| Instant::now() + self.shared.options.commit_interval);
+        self.reserve_at = (!is_complete).then(|| Instant::now() + self.retry_pause());
         if is_complete {
             self.shared.metrics.db_total_size.set(self.db.size_bytes() as i64);
         }

@@ -56,13 +56,17 @@ impl DiskReserve {
 
     /// Like [`check_commit`](Self::check_commit), but accepts a commit that cannot use up a complete reserve.
     pub(super) fn check_large_commit(db: &bolt::Db, commit_bytes: u64) -> Result<(), bolt::BoltError> {
-        if commit_bytes < RESERVE_BYTES_MIN / 2 { Ok(()) } else { DiskReserve::check_commit(db, commit_bytes) }
+        if commit_bytes < RESERVE_BYTES_MIN / 2 {
+            Ok(())
+        } else {
+            ensure_free_bytes(db, commit_bytes + RESERVE_BYTES_MIN)
+        }
     }
 
     /// Allocates the reserve. Returns false if there is not enough space. Any error is fatal.
     pub(super) fn allocate(&self, db: &bolt::Db) -> Result<bool, bolt::BoltError> {
         let bytes = (db.size_in_use_bytes() / RESERVE_DIVISOR).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX);
-        let allocated = db.ensure_free_bytes(bytes);
+        let allocated = ensure_free_bytes(db, bytes);
         self.measure_free_bytes(db)?;
         match allocated {
             Err(error) if is_disk_full(&error) => {
@@ -83,6 +87,17 @@ impl DiskReserve {
             tracing::error!(%error, "disk full: cannot extend the backend file, refusing writes until space is free");
         }
         self.disk_full.set(1);
+    }
+}
+
+/// Ensures the free space, and grows the file by half as much again if it must grow. Each growth costs a sync.
+fn ensure_free_bytes(db: &bolt::Db, bytes: u64) -> Result<(), bolt::BoltError> {
+    if db.free_bytes()? >= bytes {
+        return db.ensure_free_bytes(bytes);
+    }
+    match db.ensure_free_bytes(bytes + bytes / 2) {
+        Err(error) if is_disk_full(&error) => db.ensure_free_bytes(bytes),
+        grown => grown,
     }
 }
 

@@ -10,7 +10,7 @@ pub struct StoreOptions {
     /// A commit starts immediately when this many applied operations are waiting (10,000).
     pub commit_ops_max: usize,
     /// Maximum size of a commit, in bytes of keys, values and records (16 MiB). A commit contains whole log entries, so
-    /// a larger entry is committed alone. A commit starts immediately when this many bytes are waiting.
+    /// a larger entry is committed alone. A commit starts immediately when a quarter of this is waiting.
     pub commit_bytes_max: u64,
     /// The apply loop waits for a commit while more applied bytes than this are not in the file yet (64 MiB).
     pub unwritten_bytes_max: u64,

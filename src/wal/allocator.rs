@@ -1,8 +1,8 @@
 //! Prepares the next segment file and removes purged ones, on a thread of its own.
 //!
 //! The space of the next segment is reserved at once, so the log can continue there at any time. The thread fills the
-//! next segment with zeros while the log writes to the current one, and finishes when the current one is half full. An
-//! idle log writes no zeros.
+//! next segment with zeros while the log writes to the current one, and finishes when half of the free space of that one
+//! is used. An idle log writes no zeros, not even after a start.
 //!
 //! Zeros are written and synced in small pieces, so that a sync of the log never waits for much other data. If the log
 //! needs the segment earlier, it waits only for the current piece. The rest of the segment is then reserved, but not
@@ -14,6 +14,7 @@
 
 use std::{
     mem,
+    ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
     thread::JoinHandle,
@@ -34,6 +35,8 @@ use crate::disk::{Disk, File, OpenMode, ZEROS_BYTES_MAX, write_zeros};
 const ALLOCATION_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Bytes of zeros to write to the next segment for each byte written to the current one, if both have the same size.
 const ZEROS_PER_LOG_BYTE: u64 = 2;
+/// After a start late in a segment, the zeros come at most this many times as fast.
+const CATCH_UP_FACTOR_MAX: u64 = 4;
 /// Granularity in which zeros are requested, in bytes.
 const ZEROS_STEP_BYTES: u64 = 1 << 20;
 
@@ -55,8 +58,8 @@ pub(super) struct SegmentAllocator {
     thread: Option<JoinHandle<()>>,
     /// Full size of a segment. The first segments of a log are smaller.
     full_bytes: u64,
-    /// Size of the segment being written.
-    current_bytes: u64,
+    /// The part of the current segment that this process writes.
+    current: Range<u64>,
     /// Size of the next segment.
     next_bytes: u64,
     /// End of the zeros requested so far for the next segment.
@@ -161,15 +164,15 @@ impl Shared {
 }
 
 impl SegmentAllocator {
-    /// Starts the thread, which immediately prepares the next segment. `current_bytes` is the size of the current one.
+    /// Starts the thread, which immediately prepares the next segment. `current` is the free part of the current one.
     pub(super) fn start(
         disk: Arc<dyn Disk>,
         dir: &Path,
-        (current_bytes, full_bytes): (u64, u64),
+        (current, full_bytes): (Range<u64>, u64),
         queue: Arc<AppendQueue>,
         reserve: Arc<Reserve>,
     ) -> Result<Self, WalError> {
-        let next_bytes = next_bytes(current_bytes, full_bytes);
+        let next_bytes = next_bytes(current.end, full_bytes);
         let work = Mutex::new(Work { next_bytes, ..Work::default() });
         let shared = Arc::new(Shared { work, changed: Condvar::new() });
         let worker = Worker {
@@ -184,7 +187,7 @@ impl SegmentAllocator {
             .name("wal-allocator".into())
             .spawn(move || worker.run(&queue))
             .map_err(io_error(dir, "starting a thread of the log"))?;
-        Ok(SegmentAllocator { shared, thread: Some(thread), full_bytes, current_bytes, next_bytes, zeros_requested: 0 })
+        Ok(SegmentAllocator { shared, thread: Some(thread), full_bytes, current, next_bytes, zeros_requested: 0 })
     }
 
     /// Requests the zeros that are due in the next segment when the log is at `offset` of the current one.
@@ -201,7 +204,10 @@ impl SegmentAllocator {
     }
 
     fn zeros_due(&self, offset: u64) -> u64 {
-        let due = offset.saturating_mul(ZEROS_PER_LOG_BYTE).saturating_mul(self.next_bytes) / self.current_bytes.max(1);
+        let Range { start, end } = self.current;
+        let free = end.saturating_sub(start).max(end / CATCH_UP_FACTOR_MAX).max(1);
+        let due =
+            offset.saturating_sub(start).saturating_mul(ZEROS_PER_LOG_BYTE).saturating_mul(self.next_bytes) / free;
         if due < self.next_bytes { due - due % ZEROS_STEP_BYTES } else { self.next_bytes }
     }
 
@@ -216,7 +222,7 @@ impl SegmentAllocator {
         work.is_awaited = false;
         match mem::replace(&mut work.next, NextSegment::Missing) {
             NextSegment::Ready(prepared) => {
-                self.current_bytes = prepared.bytes;
+                self.current = 0..prepared.bytes;
                 self.next_bytes = next_bytes(prepared.bytes, self.full_bytes);
                 self.zeros_requested = 0;
                 (work.next_bytes, work.zeros_due) = (self.next_bytes, 0);
@@ -415,7 +421,7 @@ mod tests {
         let queue = Arc::new(AppendQueue::new(1 << 20));
         let disk = Arc::new(disk.clone());
         (
-            SegmentAllocator::start(disk, dir.path(), (SEGMENT_BYTES, SEGMENT_BYTES), queue, Arc::clone(&reserve))
+            SegmentAllocator::start(disk, dir.path(), (0..SEGMENT_BYTES, SEGMENT_BYTES), queue, Arc::clone(&reserve))
                 .unwrap(),
             reserve,
         )

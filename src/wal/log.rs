@@ -165,7 +165,7 @@ impl Wal {
         let queue = Arc::new(AppendQueue::new(options.queue_bytes_max));
         let free_bytes = segment.reserved_end.saturating_sub(segment.offset);
         let reserve = Arc::new(Reserve::new(metrics.disk_full.with_label_values(&["wal"]), free_bytes));
-        let sizes = (segment.bytes, options.segment_bytes);
+        let sizes = (segment.offset..segment.bytes, options.segment_bytes);
         let allocator = SegmentAllocator::start(disk.clone(), dir, sizes, queue.clone(), reserve.clone())?;
         extents.mark_durable();
         let extents = Arc::new(Mutex::new(extents));
@@ -294,9 +294,10 @@ fn resume(
         length = offset;
         repaired = Some(TornTail { path: path.clone(), offset, backup });
     }
-    // Write the valid records again, so that the sync below includes them. If a sync failed in the earlier process, the
+    // Write the last records again, so that the sync below includes them. If a sync failed in the earlier process, the
     // kernel may return these bytes from its cache although they never reached the disk.
-    file.write_all_at(&last.bytes[..last.valid_bytes], 0).map_err(io_error(&path, "writing"))?;
+    let doubtful = last.valid_bytes.saturating_sub(writer::UNSYNCED_BYTES_MAX);
+    file.write_all_at(&last.bytes[doubtful..last.valid_bytes], doubtful as u64).map_err(io_error(&path, "writing"))?;
     // An existing segment keeps its size. `segment_bytes` applies to later ones.
     let bytes = (last.bytes.len() as u64).max(segment::first_bytes(segment_bytes));
     let reserved_end = match segment::reserve(file.as_ref(), &path, length, bytes) {

@@ -30,6 +30,9 @@ use crate::{
 /// Maximum capacity that the write buffer keeps after a large batch, in bytes.
 const BUFFER_BYTES_KEPT_MAX: usize = 4 << 20;
 
+/// Maximum number of written bytes that are not synced. A failed sync leaves no earlier bytes in doubt.
+pub(super) const UNSYNCED_BYTES_MAX: usize = 2 << 20;
+
 /// Delay before the next attempt to extend the segment on a full disk.
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -160,7 +163,12 @@ impl Writer {
         debug_assert!(*offset + buffer.len() as u64 <= *reserved_end, "the log writes only to reserved space");
         let write = self.metrics.stages.of(Stage::WalWrite).begin();
         let started = write.began();
-        file.write_all_at(buffer, *offset).map_err(io_error(path, "writing"))?;
+        for (part, at) in buffer.chunks(UNSYNCED_BYTES_MAX).zip((*offset..).step_by(UNSYNCED_BYTES_MAX)) {
+            if at > *offset {
+                file.sync_data().map_err(io_error(path, "syncing"))?;
+            }
+            file.write_all_at(part, at).map_err(io_error(path, "writing"))?;
+        }
         let written = write.end();
         let sync = self.metrics.stages.of(Stage::Fsync).begin();
         file.sync_data().map_err(io_error(path, "syncing"))?;

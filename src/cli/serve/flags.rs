@@ -135,7 +135,7 @@ pub(in crate::cli) struct ServeFlags {
     #[arg(long, value_name = "BYTES", default_value_t = 64_000_000, value_parser = parse_bytes::<u64>)]
     pub(super) wal_segment_bytes: u64,
 
-    /// Longest time between two commits of the data file; 0 means 100ms. (The log is synced before each response.)
+    /// Longest time between two commits of the data file; 0 means 1s. (The log is synced before each response.)
     #[arg(long, value_name = "DURATION", default_value = "0", value_parser = duration)]
     pub(super) backend_batch_interval: Duration,
 

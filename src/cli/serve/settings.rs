@@ -87,7 +87,7 @@ pub(in crate::cli) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> 
         election_timeout: Duration::from_millis(flags.election_timeout),
         quota_backend_bytes: or_default(flags.quota_backend_bytes, QUOTA_DEFAULT_BYTES),
         nospace_low_water_percent: nospace_low_water(flags)?,
-        backend_batch_interval: or_default(flags.backend_batch_interval, Duration::from_millis(100)),
+        backend_batch_interval: or_default(flags.backend_batch_interval, Duration::from_secs(1)),
         backend_batch_limit: or_default(flags.backend_batch_limit, 10_000),
         txn_ops_max: within("max-txn-ops", flags.max_txn_ops, 1..=1_000_000)?,
         request_bytes_max: within(

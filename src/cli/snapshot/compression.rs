@@ -7,18 +7,17 @@ use std::{
 
 use flate2::{Compression, write::GzEncoder};
 
-use crate::disk::{File, write_paced};
+use crate::disk::{File, Pacer};
 
 /// A writer that fills a file from its beginning.
 pub(super) struct Appender<'a> {
     file: &'a dyn File,
-    at: u64,
+    pacer: Pacer,
 }
 
 impl Write for Appender<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        write_paced(self.file, bytes, self.at)?;
-        self.at += bytes.len() as u64;
+        self.pacer.append(self.file, bytes)?;
         Ok(bytes.len())
     }
 
@@ -37,7 +36,7 @@ pub(super) enum Encoder<'a> {
 impl<'a> Encoder<'a> {
     /// Creates the encoder for a file whose final name is `path`.
     pub(super) fn new(file: &'a dyn File, path: &Path) -> io::Result<Encoder<'a>> {
-        let file = Appender { file, at: 0 };
+        let file = Appender { file, pacer: Pacer::default() };
         Ok(match path.extension().unwrap_or_default().to_ascii_lowercase().to_str() {
             Some("gz" | "gzip") => Encoder::Gzip(Box::new(GzEncoder::new(file, Compression::default()))),
             Some("zst" | "zstd") => {
@@ -64,6 +63,6 @@ impl<'a> Encoder<'a> {
             Encoder::Gzip(encoder) => encoder.finish()?,
             Encoder::Zstd(encoder) => encoder.finish()?,
         };
-        Ok(file.at)
+        Ok(file.pacer.end)
     }
 }

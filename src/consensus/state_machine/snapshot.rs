@@ -220,6 +220,7 @@ struct Transfer {
     name: IncomingName,
     last_chunk_at: Instant,
     file: Box<dyn File>,
+    pacer: disk::Pacer,
     received_bytes: u64,
     sha256: Sha256,
 }
@@ -238,7 +239,7 @@ impl SnapshotReceiver {
         };
         // A repeated chunk has a lower offset. The hash detects a missing chunk.
         if chunk.offset == transfer.received_bytes {
-            disk::write_paced(&*transfer.file, &chunk.data, chunk.offset)?;
+            transfer.pacer.append(&*transfer.file, &chunk.data)?;
             transfer.sha256.update(&chunk.data);
             transfer.received_bytes += chunk.data.len() as u64;
         }
@@ -276,6 +277,7 @@ impl SnapshotReceiver {
             name,
             last_chunk_at: Instant::now(),
             file,
+            pacer: disk::Pacer::default(),
             received_bytes: 0,
             sha256: Sha256::new(),
         })

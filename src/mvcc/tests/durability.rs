@@ -146,7 +146,7 @@ fn writes_whole_entries_up_to_the_limit_in_one_commit() {
     let record = BucketWrite {
         bucket: buckets::AUTH_ROLES,
         key: Bytes::from_static(b"r"),
-        value: Some(Bytes::from(vec![b'r'; COMMIT_BYTES_MAX as usize / 2])),
+        value: Some(Bytes::from(vec![b'r'; COMMIT_BYTES_MAX as usize / 8])),
     };
     for index in 101..=500 {
         store.stage(vec![record.clone()]);

@@ -141,3 +141,36 @@ fn a_failed_creation_on_a_full_disk_leaves_no_files() {
     let (wal, _) = open_on(Arc::new(disk), dir.path(), 1, LARGE).unwrap();
     append(&wal, vec![entry(1, "a")]).unwrap();
 }
+
+#[test]
+fn a_start_writes_only_what_a_failed_sync_can_have_left_in_doubt() {
+    const DOUBTFUL_BYTES: usize = 2 << 20;
+    let dir = scratch();
+    let disk = SimDisk::recording(dir.path());
+    let options = Options { segment_bytes: 64 << 20, ..LARGE };
+    let (wal, _) = open_on(Arc::new(disk.clone()), dir.path(), 1, options.clone()).unwrap();
+    let from = disk.recorded().ops().len();
+    append(&wal, vec![entry(1, vec![1; 7 << 20])]).unwrap();
+    wal.close().unwrap();
+    let mut unsynced = BTreeMap::new();
+    for op in &disk.recorded().ops()[from..] {
+        match op {
+            Op::Write { file, bytes, .. } => *unsynced.entry(*file).or_insert(0) += bytes.len(),
+            Op::Sync { file } => assert!(unsynced.remove(file).unwrap_or(0) <= DOUBTFUL_BYTES),
+            _ => {}
+        }
+    }
+
+    let from = disk.recorded().ops().len();
+    let (wal, _) = open_on(Arc::new(disk.clone()), dir.path(), 1, options).unwrap();
+    append(&wal, vec![entry(2, "a")]).unwrap();
+    let recording = disk.recorded();
+    let writes = Vec::from_iter(recording.ops()[from..].iter().filter_map(|op| match op {
+        Op::Write { offset, bytes, .. } => Some((*offset as usize, bytes.len())),
+        _ => None,
+    }));
+    let [(start, DOUBTFUL_BYTES), (next, _)] = writes[..] else { panic!("{writes:?}") };
+    assert_eq!(start + DOUBTFUL_BYTES, next);
+    append(&wal, vec![entry(3, vec![1; 999 << 10])]).unwrap();
+    wait_zeros(&disk, 8 << 20);
+}

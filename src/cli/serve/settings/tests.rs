@@ -33,7 +33,7 @@ fn defaults_are_those_of_etcd() {
     assert_eq!(config.election_timeout, Duration::from_millis(1000));
     assert_eq!(config.quota_backend_bytes, 2 << 30);
     assert_eq!(config.nospace_low_water_percent, Some(90));
-    assert_eq!((config.backend_batch_interval, config.backend_batch_limit), (Duration::from_millis(100), 10_000));
+    assert_eq!((config.backend_batch_interval, config.backend_batch_limit), (Duration::from_secs(1), 10_000));
     assert_eq!((config.txn_ops_max, config.request_bytes_max), (128, 1_572_864));
     assert_eq!(config.auto_compaction, AutoCompaction::Off);
     assert_eq!((config.compaction_batch_limit, config.compaction_sleep_interval), (1000, Duration::from_millis(10)));
@@ -142,7 +142,7 @@ fn zeros_and_negative_numbers_mean_the_same_as_in_etcd() {
     assert_eq!((quota("8GiB"), quota("1000")), (Ok(8 << 30), Ok(1000)));
     let config = config_of(&["--quota-backend-bytes=0", "--backend-batch-interval=0"]).expect("defaults");
     assert_eq!(config.quota_backend_bytes, QUOTA_DEFAULT_BYTES);
-    assert_eq!(config.backend_batch_interval, Duration::from_millis(100));
+    assert_eq!(config.backend_batch_interval, Duration::from_secs(1));
     let defaults = format!("{:?}", config_of(&[]));
     for flag in ["--snapshot-count", "--auth-token-ttl", "--bcrypt-cost", "--max-request-bytes"] {
         assert_eq!(format!("{:?}", config_of(&[flag, "0"])), defaults, "{flag}");
