@@ -132,10 +132,6 @@ impl OidcTokens {
         OidcTokens { clock, audience, trust, refusals: Mutex::default(), has_accepted: false.into() }
     }
 
-    pub(crate) fn issuers(&self) -> usize {
-        self.trust.read().keys.len()
-    }
-
     /// Replaces the keys of the issuer at a place of the list. Returns true if they have changed.
     pub(crate) fn set_keys(&self, place: usize, keys: KeySet) -> bool {
         let mut trust = self.trust.write();

@@ -43,16 +43,22 @@ impl IssuerKeys {
         IssuerKeys { tokens, fetches: watch::Sender::default() }
     }
 
-    /// Fetches the keys again and again. `fetch` gets a place in the list of issuers. A failure keeps the previous keys.
-    pub(crate) async fn run<F: Future<Output = Result<KeySet, String>>>(self, fetch: impl Fn(usize) -> F) {
+    /// Fetches the keys again and again. `fetch` gets a place in `issuers`. A failure keeps the previous keys.
+    pub(crate) async fn run<F: Future<Output = Result<KeySet, String>>>(
+        self,
+        issuers: Vec<String>,
+        fetch: impl Fn(usize) -> F,
+    ) {
         let mut fetches = self.fetches.subscribe();
         loop {
             let (demand, known) = {
                 let fetches = fetches.borrow();
                 (fetches.demanded_at, fetches.errors.clone().unwrap_or_default())
             };
-            let loads = Vec::from_iter((0..self.tokens.issuers()).map(|place| self.load(place, fetch(place))));
-            let errors = Vec::from_iter(join_all(loads).await.into_iter().filter_map(Result::err));
+            let loads = Vec::from_iter((0..issuers.len()).map(|place| self.load(place, fetch(place))));
+            let results = join_all(loads).await.into_iter().zip(&issuers);
+            let errors =
+                Vec::from_iter(results.filter_map(|(result, name)| Some(format!("{name}: {}", result.err()?))));
             for error in errors.iter().filter(|error| !known.contains(error)) {
                 tracing::warn!(error, "failed to load the keys of the OIDC issuer, will retry");
             }
@@ -155,8 +161,11 @@ mod tests {
                     assert!(!has_demands || timeout(2 * WAIT_MAX, keys.demand()).await.is_ok());
                 }
             };
-            let _ =
-                timeout(Duration::from_secs(59), futures_util::future::join(keys.clone().run(fetch), clients)).await;
+            let _ = timeout(
+                Duration::from_secs(59),
+                futures_util::future::join(keys.clone().run(vec![String::new()], fetch), clients),
+            )
+            .await;
             assert_eq!(count.into_inner(), expected, "{latency_secs} s, {has_demands}");
         }
     }

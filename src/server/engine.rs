@@ -149,9 +149,9 @@ impl Engine {
             backup.transpose().map_err(|error| ServerError::Worker(format!("cannot start the backup: {error}")))?;
         let backup = backup.unwrap_or_default();
         let key_fetches = services.features.issuer_keys.clone().zip(config.oidc.clone()).map(|(keys, oidc)| {
-            AbortOnDropHandle::new(tokio::spawn(
-                keys.run(move |place| issuer::load_keys(oidc.issuers().swap_remove(place))),
-            ))
+            let names = oidc.issuers().into_iter().map(|each| each.issuer).collect();
+            let fetch = move |place| issuer::load_keys(oidc.issuers().swap_remove(place));
+            AbortOnDropHandle::new(tokio::spawn(keys.run(names, fetch)))
         });
         let mut engine = Engine {
             _key_fetches: key_fetches,

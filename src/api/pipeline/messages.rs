@@ -9,7 +9,11 @@ use crate::{
     api::{request::writes, telemetry::record::CallRecord},
     apply::validate::is_read_only,
     error::ApiError,
-    proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest},
+    proto::{
+        etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest},
+        v3electionpb::{CampaignRequest, LeaderRequest},
+        v3lockpb::LockRequest,
+    },
     service::{Caller, KvService, ResponseStream, Services, UnaryResponse},
 };
 
@@ -99,6 +103,24 @@ pub(crate) trait Response: Message + 'static {
 }
 
 impl Request for RangeRequest {}
+
+impl Request for LockRequest {
+    fn describe(&self, record: &mut CallRecord) {
+        record.key(&self.name, &[]);
+    }
+}
+
+impl Request for CampaignRequest {
+    fn describe(&self, record: &mut CallRecord) {
+        record.key(&self.name, &[]);
+    }
+}
+
+impl Request for LeaderRequest {
+    fn describe(&self, record: &mut CallRecord) {
+        record.key(&self.name, &[]);
+    }
+}
 
 impl Request for PutRequest {
     fn describe(&self, record: &mut CallRecord) {

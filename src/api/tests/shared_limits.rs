@@ -1,6 +1,6 @@
 //! One tenant uses up each limit that clients share, and another one goes on.
 
-use std::convert::Infallible;
+use std::{convert::Infallible, net::Shutdown};
 
 use axum::body::Body;
 use base64_simd::STANDARD;
@@ -28,21 +28,30 @@ const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
 /// A user with one folder, and an HTTP/2 connection.
-#[derive(Clone)]
 struct Tenant {
     name: &'static str,
     token: String,
     sender: SendRequest<Body>,
+    socket: std::net::TcpStream,
+}
+
+impl Drop for Tenant {
+    fn drop(&mut self) {
+        // hyper keeps a connection while the body of a request is open.
+        drop(self.socket.shutdown(Shutdown::Both));
+    }
 }
 
 impl Tenant {
     async fn log_in(member: &Member, name: &'static str) -> Tenant {
-        let stream = TokioIo::new(TcpStream::connect(member.address).await.unwrap());
+        let socket = TcpStream::connect(member.address).await.unwrap().into_std().unwrap();
+        let stream = TokioIo::new(TcpStream::from_std(socket.try_clone().unwrap()).unwrap());
         let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
         tokio::spawn(connection);
-        let tenant = Tenant { name, token: String::new(), sender };
+        let mut tenant = Tenant { name, token: String::new(), sender, socket };
         let login = tenant.call("/v3/auth/authenticate", json!({"name": name, "password": "sesame"})).await;
-        Tenant { token: login["token"].as_str().unwrap().into(), ..tenant }
+        tenant.token = login["token"].as_str().unwrap().into();
+        tenant
     }
 
     fn key(&self, name: &str) -> String {
@@ -136,9 +145,10 @@ async fn a_tenant_that_uses_up_a_limit_stops_no_other() {
 
         let (refusals, mut leaked) =
             (member.metrics.limit_refusals.with_label_values(&[route, kind.name()]), JoinSet::new());
+        let mut former = Vec::new();
         while refusals.get() == 0 {
             if kind == LimitKind::Connections {
-                bank = Tenant::log_in(&member, "bank").await;
+                former.push(std::mem::replace(&mut bank, Tenant::log_in(&member, "bank").await));
             }
             let ([used, _], lock) = (limit.usage(), json!({"name": bank.key("held")}).to_string());
             let response: BoxFuture<'_, _> = match route {
@@ -157,6 +167,9 @@ async fn a_tenant_that_uses_up_a_limit_stops_no_other() {
         let report = findings().await;
         assert!(["limit_near", kind.name(), holder].iter().all(|text| report.contains(text)), "{report}");
 
+        if route == WATCH {
+            bank.renew_in_a_stream(leases[0]).await;
+        }
         Tenant::log_in(&member, "shop").await;
         shop.work(leases[1]).await;
         shop.renew_in_a_stream(leases[1]).await;
@@ -167,12 +180,10 @@ async fn a_tenant_that_uses_up_a_limit_stops_no_other() {
         if kind != LimitKind::Requests {
             bank.work(leases[0]).await;
         }
-        if route == WATCH {
-            bank.renew_in_a_stream(leases[0]).await;
-        }
         assert_eq!(refusals.get(), 1);
 
-        drop((leaked, events, bank, shop, root));
+        leaked.shutdown().await;
+        drop((former, events, bank, shop, root));
         member.until(|_| limit.usage()[0] == 0).await;
         member.stop().await;
     }

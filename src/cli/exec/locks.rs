@@ -107,7 +107,11 @@ async fn is_lock(client: &Client, entry: &KeyValue) -> Result<bool, ClientError>
     match LockKey::parse(&entry.key).and_then(|key| key.proof(entry.lease, entry.version)) {
         None => Ok(false),
         Some(LockProof::Complete) => Ok(true),
-        Some(LockProof::Missing(other)) => Ok(read(client, &other, 0).await?.is_none()),
+        Some(LockProof::Missing(other)) => match read(client, &other, 0).await {
+            // A permission for one key does not reveal if that key is a lock.
+            Err(ClientError::Refused { status: 403, .. }) => Ok(false),
+            other => Ok(other?.is_none()),
+        },
         Some(LockProof::FirstLease(lease)) => match read(client, &entry.key, entry.create_revision).await {
             Err(ClientError::Refused { message, .. }) if message.contains("compacted") => Ok(true),
             first => Ok(first?.is_some_and(|first| first.lease == lease)),
