@@ -190,7 +190,7 @@ impl Applier {
         if let Some(time) = time.filter(|time| time.source.id != 0 && self.state.members.allows(Feature::Spans)) {
             self.state.store.record_time_source(time);
         }
-        let mut author = None;
+        let (mut author, origins) = (None, self.origins());
         for command in commands {
             let user = command.header.as_ref().map_or("", |header| &header.username);
             if author.replace(user) != Some(user) {
@@ -215,8 +215,17 @@ impl Applier {
             outcomes.push(outcome);
         }
         self.state.store.end_entry(position);
+        if self.origins() != origins && !self.state.members.is_alone() {
+            // After a crash, only the data file tells this cluster from one that has formed again with the same ids.
+            self.state.store.flush(Box::new(drop));
+        }
         self.position = position;
         Ok(outcomes)
+    }
+
+    /// Returns whether the store has a lineage, and whether it has ever had a key.
+    fn origins(&self) -> [bool; 2] {
+        [self.state.members.allows(Feature::Lineage), self.state.store.revision() > 1]
     }
 
     fn apply_command(&mut self, position: LogPosition, command: &InternalRaftRequest) -> Result<Applied, Failure> {

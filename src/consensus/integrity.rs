@@ -5,7 +5,11 @@ use std::{sync::atomic::Ordering, time::Duration};
 use tokio::time::Instant;
 
 use super::{handle::Consensus, network::transport::PeerCall, read_index::wait_until_applied};
-use crate::{mvcc::LogPosition, proto::peerpb as pb, wal::EntryReader};
+use crate::{
+    mvcc::LogPosition,
+    proto::{peerpb as pb, revgatepb::internal_raft_request::Request},
+    wal::EntryReader,
+};
 
 /// Returns true if no log can contain both positions.
 pub(crate) fn contradicts(applied: LogPosition, other: pb::Position) -> bool {
@@ -33,8 +37,18 @@ impl Consensus {
     /// Returns the first applied entry from this index on whose term is in memory, or else the last applied entry.
     pub(crate) fn applied_near(&self, index: u64) -> LogPosition {
         let applied = self.inner.member.status.applied_position();
-        let found = self.inner.member.log.position_from(index).map(|(position, _)| position);
+        let found = self.inner.member.log.cache().position_from(index).map(|(position, _)| position);
         found.filter(|found| found.index < applied.index).unwrap_or(applied)
+    }
+
+    /// Returns true if the log may have keys, users or roles that are not applied. After a crash, they can have been
+    /// acknowledged: a member learns only from a leader which of its entries are committed.
+    pub(crate) fn has_unapplied_writes(&self) -> bool {
+        let applied = self.inner.member.status.applied_position();
+        let is_write = |request: &Request| {
+            matches!(request, Request::Put(_) | Request::Txn(_) | Request::AuthUserAdd(_) | Request::AuthRoleAdd(_))
+        };
+        self.inner.member.log.cache().may_have_after(applied.index, is_write)
     }
 
     /// Returns true after a fatal failure. Takes no lock.
@@ -68,7 +82,7 @@ impl Consensus {
     /// for the one with the lineage of the leader. A cluster that has formed twice repeats its terms and indexes.
     pub(super) fn check_lineage(&self, leader: u64, mut positions: impl Iterator<Item = pb::Position>) -> bool {
         let Some(lineage) = self.inner.members.lineage_of(leader) else { return true };
-        let Some((own, id)) = self.inner.member.log.position_from(lineage.index) else { return true };
+        let Some((own, id)) = self.inner.member.log.cache().position_from(lineage.index) else { return true };
         let is_other = own.index == lineage.index
             && own.index > self.inner.member.status.applied_position().index
             && id.max(1) != lineage.id

@@ -9,6 +9,7 @@ use crate::{
     consensus::types::{Entry, LogId, Payload, Vote, log_id_of, memory_bytes, position_of},
     memory::CACHE_BYTES_MAX,
     mvcc::LogPosition,
+    proto::revgatepb::internal_raft_request::Request,
 };
 
 /// The newest entries, and the vote.
@@ -71,13 +72,25 @@ impl EntryCache {
     }
 
     /// Returns the first known position from an index of the log on, with the id of its batch, or else 0.
-    pub(super) fn position_from(&self, index: u64) -> Option<(LogPosition, u64)> {
+    pub(in crate::consensus) fn position_from(&self, index: u64) -> Option<(LogPosition, u64)> {
         let cached = self.entries.get(self.offset(index.saturating_sub(1))).map(|entry| match &entry.payload {
             Payload::Normal(batch) => (entry.log_id, batch.id()),
             Payload::Blank | Payload::Membership(_) => (entry.log_id, 0),
         });
         let known = self.purged.map(|purged| (purged, 0)).into_iter().chain(cached);
         known.map(|(log_id, id)| (position_of(&log_id), id)).find(|(position, _)| position.index >= index)
+    }
+
+    /// Returns false if no entry behind this index of the log has a command that `is_wanted` accepts.
+    pub(in crate::consensus) fn may_have_after(&self, index: u64, is_wanted: fn(&Request) -> bool) -> bool {
+        let has_wanted = |entry: &Entry| match &entry.payload {
+            Payload::Normal(batch) => batch
+                .commands()
+                .map_or(true, |commands| commands.iter().any(|it| it.request.as_ref().is_none_or(is_wanted))),
+            Payload::Blank | Payload::Membership(_) => false,
+        };
+        // The library counts from 0, so this is its index of the next entry.
+        self.on_disk(index, u64::MAX).is_some() || self.slice(index, u64::MAX).any(has_wanted)
     }
 
     /// Returns true if the entry with this library index is purged.

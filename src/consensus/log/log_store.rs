@@ -231,9 +231,9 @@ impl LogStore {
         self.shared.cache.lock().last_log_id().as_ref().map(position_of).unwrap_or_default()
     }
 
-    /// Returns the first entry in memory from this index on, with the id of its batch, or else 0.
-    pub(in crate::consensus) fn position_from(&self, index: u64) -> Option<(LogPosition, u64)> {
-        self.shared.cache.lock().position_from(index)
+    /// Locks the entries in memory.
+    pub(in crate::consensus) fn cache(&self) -> parking_lot::MutexGuard<'_, EntryCache> {
+        self.shared.cache.lock()
     }
 
     /// Returns the index of the last durable entry.
@@ -443,7 +443,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     // A former leader purges its log while its replication tasks may still read. An error would stop the member, and
-    // only the later entries would leave a gap in the log of the follower, so the result is empty.
+    // only the later entries would leave a gap in the log of the follower, so the result is empty. The trait forbids
+    // that, but its only caller then sends a heartbeat, pauses, and reads the same range again.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let on_disk = {
             let cache = self.shared.cache.lock();

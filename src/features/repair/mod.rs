@@ -133,7 +133,7 @@ impl Repair {
     async fn act(&self, verdict: Verdict) {
         let faults = self.core.figures().faults();
         match verdict {
-            Verdict::OtherPast if Past::of(&self.core).is_unused => self.begin(OTHER_PAST.into(), true).await,
+            Verdict::OtherPast if Past::of(&self.core).may_yield() => self.begin(OTHER_PAST.into(), true).await,
             _ if verdict == Verdict::OtherPast || self.core.members.has_diverged() => Box::pin(self.stay_out()).await,
             Verdict::Outvoted(reason) => self.begin(reason, false).await,
             // A wrong checksum needs no vote.

@@ -40,6 +40,8 @@ pub(crate) struct Past {
     pub(crate) last: Option<LogPosition>,
     /// True if no client has ever stored a key, a user, a role or a quota.
     pub(crate) is_unused: bool,
+    /// True if the store has no key, but the log has writes that may have been acknowledged.
+    pub(crate) is_in_log: bool,
     pub(crate) contents: String,
 }
 
@@ -88,6 +90,8 @@ fn includes(found: Option<Position>, own: LogPosition) -> bool {
 
 impl Past {
     pub(crate) fn of(core: &Core) -> Past {
+        // The log is read first, so that a write that is being applied shows in at least one place.
+        let is_in_log = core.figures().revision() <= 1 && core.consensus.has_unapplied_writes();
         let (figures, revision) = (core.figures(), core.figures().revision());
         let (_, keys) = figures.known_and_live_keys(&KeyRange::From(Bytes::new()));
         // With --root-password-file, the member creates root by itself.
@@ -101,9 +105,16 @@ impl Past {
             lineage: core.members.lineage(),
             applied: core.consensus.applied_near(u64::MAX),
             last: Some(core.consensus.log_end()),
+            is_in_log,
             is_unused: revision <= 1 && !has_users() && !core.members.quotas.is_active(),
-            contents: describe_contents(keys, revision, stamp.map(|stamp| stamp.millis)),
+            contents: describe_contents(keys, revision, stamp.map(|stamp| stamp.millis))
+                + if is_in_log { " except in its log" } else { "" },
         }
+    }
+
+    /// Returns true if the files can give way to another past, because they have nothing to lose.
+    pub(crate) fn may_yield(&self) -> bool {
+        self.is_unused && !self.is_in_log
     }
 
     /// Returns the responses that arrive in time. Earlier releases send none.

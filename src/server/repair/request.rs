@@ -85,7 +85,7 @@ impl Closed {
     /// Returns the past of the files that a repair would set aside.
     fn past(&self, site: &Site) -> Option<Past> {
         let closed = site.memory.lock().closed.clone();
-        let is_unused = closed.as_ref().is_some_and(|closed| closed.is_unused);
+        let is_unused = closed.as_ref().is_some_and(Past::may_yield);
         let past = closed.filter(|closed| closed.last.is_some()).or_else(|| {
             let found = stored::past(site)?;
             Some(Past { last: stored::last_position(site, found.applied), is_unused, ..found })
@@ -177,7 +177,7 @@ impl Closed {
         }
         let has_diverged = site.divergence().is_some();
         let contradicting = others.iter().filter(|other| has_diverged || own.contradicts(other)).count();
-        if let Some(past) = past.as_mut().filter(|past| !past.is_unused && 2 * contradicting >= others.len().max(1)) {
+        if let Some(past) = past.as_mut().filter(|past| !past.may_yield() && 2 * contradicting >= others.len().max(1)) {
             if past.contents.is_empty() {
                 past.contents = stored::contents(site);
             }

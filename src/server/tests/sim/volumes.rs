@@ -122,6 +122,39 @@ fn the_logs_of_a_cluster_that_has_formed_twice_are_not_joined() {
 }
 
 #[test]
+fn a_store_whose_first_keys_are_only_in_its_log_is_not_taken_for_an_unused_one() {
+    with_cluster(1, 3, async |cluster| {
+        let returned = &cluster.machines[0];
+        for machine in &cluster.machines {
+            machine.kill().await;
+            fs::remove_dir_all(machine.dir()).unwrap();
+        }
+        cluster.machines.iter().for_each(Machine::start);
+        cluster.wait("a new cluster", || cluster.machines.iter().all(|each| each.mode() == Some(Mode::Serving))).await;
+        sleep(3 * SECOND).await;
+        cluster.commit_files();
+        let data_file = returned.dir().join("member/snap/db");
+        let before = fs::read(&data_file).unwrap();
+        returned.put("first", "value").await.unwrap();
+        returned.kill().await;
+        fs::write(&data_file, before).unwrap();
+
+        cluster.form_empty_cluster().await;
+        returned.mount(true).await;
+        sleep(40 * SECOND).await;
+        assert_eq!((returned.mode(), returned.has_set_files_aside()), (Some(Mode::Quarantined), false));
+        returned.expect_finding("no change except in its log").await;
+        for machine in &cluster.machines[1..] {
+            machine.mount(true).await;
+        }
+        cluster
+            .wait("the volumes serve", || cluster.machines.iter().all(|each| each.mode() == Some(Mode::Serving)))
+            .await;
+        assert_eq!(returned.get("first").await.unwrap().1, "value");
+    });
+}
+
+#[test]
 fn unmounting_restores_a_quorum_that_a_volume_has_covered() {
     with_cluster(1, 3, async |cluster| {
         let (late, emptied) = (&cluster.machines[0], &cluster.machines[1]);
