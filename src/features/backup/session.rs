@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use super::{
-    Backup, Kind, Origin, Timeline, Writer,
+    Backup, Kind, Object, Origin, Timeline, Writer,
     marker::{MARKER_INTERVAL_MAX, Marker, MarkerName, millis},
     survey::Survey,
 };
@@ -13,7 +13,7 @@ use crate::{
     clock::TimeSource,
     features::Failure,
     member::{Core, WorkKind},
-    mvcc::{Position, STEP_MILLIS_MAX},
+    mvcc::{Past, Position, STEP_MILLIS_MAX},
 };
 
 /// Time after the last change until the next marker. Later intervals double.
@@ -28,6 +28,8 @@ pub(super) struct Session {
     marker: Marker,
     survey: Survey,
     began: Instant,
+    /// Log index at which the timeline ended at `began`.
+    first_index: u64,
     /// Age of the timeline at `began`, and the time from then on in which an earlier writer may show up.
     age: Duration,
     unsettled: Duration,
@@ -68,6 +70,7 @@ impl Session {
             name: MarkerName { timeline, session, term, sequence: 0, serial: 0, writer, is_confirmed: false, sum: 0 },
             age: Duration::from_millis(marker.age_millis),
             checked_times: (marker.began_millis, marker.whole_millis),
+            first_index: marker.position.index,
             marker,
             survey,
             began: now,
@@ -123,15 +126,18 @@ impl Session {
         self.survey.refresh(&writer.bucket, &[timeline]).await?;
         // The former writer may be a copy that uploads changes, and ends before its next marker.
         let uploaded = match self.marker.unsettled_millis {
-            0 => None,
-            _ => writer.bucket.list(timeline, Kind::Changes, self.marker.position.index).await?.pop(),
+            0 => Vec::new(),
+            _ => writer.bucket.list(timeline, Kind::Changes, self.first_index).await?,
         };
         backup.compare_clock(&writer.bucket);
         drop(timeout(core.settings.election_timeout, core.record_time_source()).await);
         let (now, time) = (Instant::now(), core.consensus.timekeeper().now());
         let is_confirmed = self.confirm(core).await;
-        let is_ahead = uploaded.is_some_and(|object| object.to.revision > core.figures().revision());
-        if is_confirmed && (is_ahead || self.has_second_writer()) {
+        let is_foreign = |object: &Object| {
+            object.to.revision > core.figures().revision()
+                || core.admit(WorkKind::BackUp).is_ok_and(|state| state.store.past_of(object.to) == Past::Other)
+        };
+        if is_confirmed && (uploaded.iter().any(is_foreign) || self.has_second_writer()) {
             return Ok(false);
         }
         let mut marker = self.next_marker(backup, end);
