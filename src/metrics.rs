@@ -66,6 +66,10 @@ metrics! {
     proposals_pending: IntGauge =
         gauge("etcd_server_proposals_pending", "Requests waiting to be committed and applied.");
     proposals_failed: IntCounter = counter("etcd_server_proposals_failed_total", "Requests that were not committed.");
+    late_heartbeats: IntCounter = counter(
+        "etcd_server_heartbeat_send_failures_total",
+        "Rounds of heartbeats that this leader began more than one interval late."
+    );
     slow_apply: IntCounter =
         counter("etcd_server_slow_apply_total", "Requests that took longer than the warning limit to apply.");
     slow_read_indexes: IntCounter =
@@ -136,7 +140,7 @@ metrics! {
     db_open_read_transactions: IntGauge =
         gauge("etcd_mvcc_db_open_read_transactions", "Open read transactions of the backend file.");
     // etcd_debugging_
-    keys_total: IntGauge = gauge("etcd_debugging_mvcc_keys_total", "Keys in the index.");
+    keys_total: IntGauge = gauge("etcd_debugging_mvcc_keys_total", "Keys that exist at the current revision.");
     current_revision: IntGauge = gauge("etcd_debugging_mvcc_current_revision", "Revision of the latest change.");
     compact_revision: IntGauge = gauge("etcd_debugging_mvcc_compact_revision", "Revision of the last compaction.");
     compaction_keys: IntCounter =

@@ -69,7 +69,7 @@ impl Leadership {
     /// Publishes the leader, and the term in which this member is the leader, until the library stops.
     pub(super) async fn publish(&self, led_term: watch::Sender<Option<u64>>, metrics: &Metrics) {
         let (mut server, local_id) = (self.raft.server_metrics(), *self.raft.node_id());
-        let mut last_leader = None;
+        let (mut last_leader, mut warn_at) = (None, None);
         loop {
             let now = server.borrow_and_update().clone();
             let (term, is_elected) = (now.vote.leader_id.term, now.state == ServerState::Leader);
@@ -92,8 +92,13 @@ impl Leadership {
             if replace(&self.leader, leader) && !is_sole {
                 match leader {
                     Some(leader) => tracing::info!(leader = format!("{leader:x}"), term, "cluster has a leader"),
-                    None => tracing::warn!(term, "member has no leader"),
+                    None => tracing::info!(term, "member has no leader"),
                 }
+                // A planned transfer also leaves the members without a leader for a moment.
+                warn_at = leader.is_none().then(|| Instant::now() + self.election_timeout);
+            }
+            if warn_at.take_if(|at| *at <= Instant::now()).is_some() && !self.status.is_retiring() {
+                tracing::warn!(term, "member still has no leader");
             }
             replace(&led_term, leads.then_some(term));
             // The library reports no change when a member gains or loses contact.

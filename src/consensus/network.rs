@@ -24,8 +24,8 @@ use openraft::{
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption},
     raft::{
-        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-        VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 
@@ -99,6 +99,14 @@ fn unreachable(error: impl ToString) -> Unreachable<TypeConfig> {
     Unreachable::from_string(error.to_string())
 }
 
+/// Returns the vote that a leader adopts when the member `from` reports a higher one.
+///
+/// That vote can name the leader itself, if the leader has lost it with a disk. The library would then neither lead nor
+/// step down. A vote for `from` binds the leader to nothing, because `from` has voted in that term, and cannot campaign.
+fn adoptable(higher: Vote, leader: u64, from: u64) -> Vote {
+    if higher.leader_id.voted_for == leader { Vote::new(higher.leader_id.term, from) } else { higher }
+}
+
 impl RaftClient {
     async fn request_vote(&self, request: Request) -> RpcResult<VoteResponse<TypeConfig>> {
         match self.peer.call_slow(request).await.map_err(unreachable)? {
@@ -127,7 +135,7 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
         let requests = requests.map(|request| wire::write_append(&request)).inspect(move |request| {
             own_status.sent_committed.fetch_max(request.committed.unwrap_or_default().index, Ordering::SeqCst);
         });
-        let sends_entries = self.heartbeats.is_none();
+        let (sends_entries, follower) = (self.heartbeats.is_none(), self.peer.id);
         let responses = match &mut self.heartbeats {
             Some(sender) => stream::unfold((sender, requests), async |(sender, mut requests)| {
                 Some((sender.send(requests.next().await?).await.map(|response| (response, None)), (sender, requests)))
@@ -141,6 +149,9 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
                 // After an error, the library purges the log and sends a snapshot.
                 Ok(Some(matched)) if sends_entries && status.is_overdue(position_of(&matched).index) => {
                     Err(unreachable("the follower is too far behind").into())
+                }
+                Err(AppendError::HigherVote(vote)) => {
+                    Ok(Err(AppendError::HigherVote(adoptable(vote, status.member_id, follower))))
                 }
                 result => Ok(result),
             }
@@ -160,7 +171,9 @@ impl NetVote<TypeConfig> for RaftClient {
 
     async fn pre_vote(&mut self, rpc: VoteRequest<TypeConfig>, _: RPCOption) -> RpcResult<VoteResponse<TypeConfig>> {
         let response = self.request_vote(Request::PreVote(wire::write_vote_request(&rpc))).await?;
-        if response.vote_granted && self.status.election_timer().has_yielded() {
+        if !response.vote_granted {
+            self.status.election_timer().refused_at = Some(tokio::time::Instant::now());
+        } else if self.status.election_timer().has_yielded() {
             return Err(unreachable("another candidate goes first").into());
         }
         Ok(response)
@@ -199,7 +212,10 @@ impl NetSnapshot<TypeConfig> for RaftClient {
             biased;
             closed = cancel => Err(closed.into()),
             sent = snapshot::send(&self.peer, &self.disk_thread, vote, snapshot) => {
-                Ok(SnapshotResponse::new(sent.map_err(unreachable)?))
+                let theirs = sent.map_err(unreachable)?;
+                let is_higher = theirs.leader_id.term > vote.leader_id.term;
+                let theirs = if is_higher { adoptable(theirs, self.status.member_id, self.peer.id) } else { theirs };
+                Ok(SnapshotResponse::new(theirs))
             }
         }
     }

@@ -130,12 +130,18 @@ pub(super) fn proposal_queue(request_timeout: Duration, metrics: &Metrics) -> (P
     (queue.clone(), Proposer { queue, requests, carried: None, delay })
 }
 
-/// A guard that decrements the number of pending requests when it is dropped.
-struct Pending<'a>(&'a Metrics);
+/// A pending request. If it is dropped without a response, such as when its client gives up, it counts as failed.
+struct Pending<'a> {
+    metrics: &'a Metrics,
+    has_response: bool,
+}
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        self.0.proposals_pending.dec();
+        self.metrics.proposals_pending.dec();
+        if !self.has_response {
+            self.metrics.proposals_failed.inc();
+        }
     }
 }
 
@@ -156,16 +162,15 @@ impl ProposalQueue {
 
     async fn wait(&self, response: oneshot::Receiver<Response>, deadline: Instant) -> TimedOutcome {
         self.metrics.proposals_pending.inc();
-        let _pending = Pending(&self.metrics);
+        let mut pending = Pending { metrics: &self.metrics, has_response: false };
         // The proposer enforces the deadline too, with a more precise error. But its thread may be blocked by the disk.
-        match timeout_at(deadline + RESPONSE_GRACE, response).await {
+        let response = timeout_at(deadline + RESPONSE_GRACE, response).await;
+        pending.has_response = matches!(response, Ok(Ok(_)));
+        match response {
             Ok(Ok((outcome, stages))) => (outcome, stages.map(Box::new)),
             // No response was sent: the member stopped, and the outcome is unknown.
             Ok(Err(_)) => (Err(ApiError::Stopped), None),
-            Err(_) => {
-                self.metrics.proposals_failed.inc();
-                (Err(ApiError::Timeout), None)
-            }
+            Err(_) => (Err(ApiError::Timeout), None),
         }
     }
 

@@ -347,7 +347,7 @@ impl Tasks {
         };
         let maintain = async {
             tokio::join!(
-                self.leadership.send_heartbeats(),
+                self.leadership.send_heartbeats(&self.metrics.late_heartbeats),
                 self.leadership.hold_elections(&self.log),
                 self.leadership.survey_logs(),
                 self.leadership.publish(led_term_sender, &self.metrics),

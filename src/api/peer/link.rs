@@ -76,12 +76,19 @@ impl FrameLink {
         };
         tokio::spawn(async move {
             let ((sink, mut responses), unanswered_pings) = (frames.split(), AtomicU32::new(0));
+            // Pings and their responses keep their order. The response to the ping `last_ping_behind_calls` therefore
+            // shows that all requests have arrived.
+            let [sent_pings, answered_pings, last_ping_behind_calls] = [0; 3].map(AtomicU64::new);
             let caller = |frame: &Frame| callers.lock().as_ref()?.get(&frame.call).cloned();
             let requests = stream::poll_fn(|context| {
                 loop {
                     let Some(frame) = std::task::ready!(queued.poll_recv(context)) else { return Poll::Ready(None) };
                     // The entries of an abandoned call would delay its successor on a slow network.
                     if frame.content.is_none() || caller(&frame).is_some() {
+                        let pings = sent_pings.fetch_add(frame.content.is_none().into(), Ordering::Relaxed);
+                        if frame.content.is_some() {
+                            last_ping_behind_calls.store(pings + 1, Ordering::Relaxed);
+                        }
                         let envelope = Envelope::new(&members, to);
                         let envelope =
                             (std::mem::replace(&mut sent_envelope, envelope) != envelope).then_some(envelope);
@@ -92,16 +99,20 @@ impl FrameLink {
             let receive = async {
                 while let Some(Ok(frame)) = responses.next().await {
                     unanswered_pings.store(0, Ordering::Relaxed);
+                    answered_pings.fetch_add((frame == Frame::default()).into(), Ordering::Relaxed);
                     if let Some((caller, content)) = caller(&frame).zip(frame.content) {
                         drop(caller.send(content).await);
                     }
                 }
             };
             let ping = async {
-                // A ping can wait behind a slow transfer of entries. There, it only keeps the connection open.
-                while unanswered_pings.fetch_add(1, Ordering::Relaxed) < UNANSWERED_PINGS_MAX
-                    || preface != CONTROL_PREFACE
-                {
+                // A ping can wait behind a slow transfer of entries, whose caller has its own time limit.
+                let may_be_late = || {
+                    preface != CONTROL_PREFACE
+                        && answered_pings.load(Ordering::Relaxed) < last_ping_behind_calls.load(Ordering::Relaxed)
+                        && callers.lock().as_ref().is_some_and(|callers| !callers.is_empty())
+                };
+                while unanswered_pings.fetch_add(1, Ordering::Relaxed) < UNANSWERED_PINGS_MAX || may_be_late() {
                     drop(queue.send(Frame::default()));
                     sleep(ping_interval).await;
                 }
@@ -191,4 +202,55 @@ fn outcome(content: Option<Content>) -> Result<Content, PeerError> {
 
 pub(super) fn unexpected_frame() -> PeerError {
     PeerError::Unknown("the member sent an unexpected frame".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, duplex};
+
+    use super::*;
+    use crate::{api::peer::frame::LOG_PREFACE, members::Member};
+
+    const INTERVAL: Duration = Duration::from_secs(1);
+
+    /// Opens a connection for entries to a member that responds to pings until the token is canceled.
+    async fn open() -> (Arc<FrameLink>, CancellationToken) {
+        let ((near, mut far), silence) = (duplex(1 << 20), CancellationToken::new());
+        let is_silent = silence.clone();
+        tokio::spawn(async move {
+            far.read_exact(&mut Preface::default()).await.unwrap();
+            let mut frames = Framed::new(far, FrameCodec::default());
+            while let Some(Ok(frame)) = frames.next().await {
+                if frame.content.is_none() && !is_silent.is_cancelled() {
+                    frames.send(Frame::default()).await.unwrap();
+                }
+            }
+        });
+        let members = Members::new(7, 1, Vec::from([1, 2].map(|id| Member { id, ..Member::default() })));
+        let link = FrameLink::open(Box::new(near), LOG_PREFACE, (Arc::new(members), 2), INTERVAL).await.unwrap();
+        (Arc::new(link), silence)
+    }
+
+    async fn ends(link: &FrameLink) -> bool {
+        timeout(4 * INTERVAL, link.closed().cancelled()).await.is_ok()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_dead_connection_ends_unless_entries_may_delay_its_pings() {
+        let entries = || Content::Append(pb::AppendRequest::default());
+        let (link, silence) = open().await;
+        let call = FrameCall::begin(Arc::clone(&link));
+        call.send(entries()).unwrap();
+        assert!(!ends(&link).await);
+        silence.cancel();
+        assert!(ends(&link).await, "the call is idle");
+
+        let (link, silence) = open().await;
+        silence.cancel();
+        let call = FrameCall::begin(Arc::clone(&link));
+        call.send(entries()).unwrap();
+        assert!(!ends(&link).await);
+        drop(call);
+        assert!(ends(&link).await, "the member is no longer the leader");
+    }
 }

@@ -26,7 +26,7 @@ use crate::{
 /// Time for which a member that has not accepted frames gets gRPC, in election timeouts.
 const FALLBACK_ELECTION_TIMEOUTS: u32 = 5;
 /// Pauses before the attempts to connect after a crash. The kernel may close the listener after the connections.
-const CRASH_PAUSES: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(50)];
+const CRASH_PAUSES: [Duration; 3] = [Duration::from_millis(5), Duration::from_millis(50), Duration::from_millis(150)];
 
 /// The result of an attempt to open a connection.
 #[derive(Clone, Debug)]

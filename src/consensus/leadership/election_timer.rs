@@ -20,6 +20,8 @@ pub(in crate::consensus) struct ElectionTimer {
     crash: Option<(Instant, Duration)>,
     /// Start of the last pre-vote of this member.
     pub(super) campaigned_at: Option<Instant>,
+    /// Time at which a member last refused a pre-vote of this one.
+    pub(in crate::consensus) refused_at: Option<Instant>,
     /// Time at which this member last gave way to another candidate.
     yielded_at: Option<Instant>,
     /// Start of the sync of a vote, while it lasts.
@@ -36,9 +38,10 @@ impl ElectionTimer {
     }
 
     /// Returns the silence that proves a crash. A firewall can also refuse the connections to a leader that still
-    /// sends, so one heartbeat must be missing. A later heartbeat ends the suspicion.
+    /// sends, so one heartbeat must be missing. Later heartbeats end the suspicion. The first ones do not, because a
+    /// busy member may read them after it has noticed the crash.
     pub(super) fn silence_after_crash(&self) -> Option<Duration> {
-        let (_, interval) = self.crash.filter(|(at, interval)| self.heard_at < Some(*at + *interval / 2))?;
+        let (_, interval) = self.crash.filter(|(at, interval)| self.heard_at < Some(*at + *interval * 3))?;
         Some(interval * 3 / 2)
     }
 
@@ -75,13 +78,19 @@ impl ElectionTimer {
             0 => timeout,
             candidacies => retry * candidacies.min(BACKOFF_MAX),
         };
-        let after_crash = self.silence_after_crash().filter(|_| self.campaigned_at <= self.heard_at);
+        // The other members may notice a crash later, so early attempts continue until the usual one is due.
+        let refused_at = self.refused_at.filter(|at| {
+            Some(*at) >= self.campaigned_at && self.heard_at.is_some_and(|heard_at| *at < heard_at + timeout)
+        });
+        let after_crash =
+            self.silence_after_crash().filter(|_| self.campaigned_at <= self.heard_at || refused_at.is_some());
+        let early_retry = refused_at.zip(after_crash).map(|(at, silence)| at + silence / 3);
         let (silence, jitter) = after_crash.map_or((timeout, jitter), |silence| (silence.min(timeout), jitter / 4));
         // The election of a leader that has crashed is over.
         let voted = self.voted.filter(|(at, _)| after_crash.is_none() || Some(*at) > self.heard_at);
         let ends = [
             self.heard_at.map(|at| at + silence),
-            self.campaigned_at.map(|at| at + retry),
+            early_retry.or(self.campaigned_at.map(|at| at + retry)),
             self.yielded_at.filter(|at| Some(*at) > self.heard_at).map(|at| at + timeout * 3 / 2),
             self.voting_since.map(|_| Instant::now() + retry),
             // The other members probably need as long for their syncs.

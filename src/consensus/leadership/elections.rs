@@ -35,10 +35,12 @@ impl Leadership {
             while server.borrow_and_update().state == ServerState::Leader {
                 server.changed().await.map_err(|_| Fatal::Stopped)?;
             }
-            let due = self.status.election_timer().due(self.election_timeout, jitter);
+            let timer = *self.status.election_timer();
+            let due = timer.due(self.election_timeout, jitter);
             if let Some(due) = due.filter(|due| *due > Instant::now()) {
                 // A later event can shorten the wait.
-                drop(timeout_at(due.min(Instant::now() + self.election_timeout / 2), self.crashed.notified()).await);
+                let check_after = timer.silence_after_crash().map_or(self.election_timeout / 2, |silence| silence / 3);
+                drop(timeout_at(due.min(Instant::now() + check_after), self.crashed.notified()).await);
             } else if self.status.is_retiring() {
                 return Ok(());
             } else if self.status.disputed_term.swap(0, Ordering::Relaxed) == self.status.term().max(1) {
@@ -98,6 +100,7 @@ impl Leadership {
     }
 
     /// Returns true if this member is in contact with a leader, or is a leader with a quorum. It then grants no vote.
+    /// The lease of the library cannot decide that, because `campaign` ends it for the rest of the term.
     fn protects_leader(&self) -> bool {
         // Shorter than the timer, because the last heartbeat may have reached only some members.
         let after_crash = self.status.election_timer().silence_after_crash().unwrap_or(Duration::MAX);
@@ -111,15 +114,13 @@ impl Leadership {
         is_transfer: bool,
     ) -> Result<VoteResponse<TypeConfig>, ApiError> {
         // The target of a transfer has the log of its leader.
-        if !is_transfer && !self.may_elect(request.last_log_id) {
+        if !is_transfer && (self.protects_leader() || !self.may_elect(request.last_log_id)) {
             // A pre-vote gives the content of the refusal, and changes nothing.
             let response = self.raft.pre_vote(request).await.map_err(|_| ApiError::Stopped)?;
             return Ok(VoteResponse::new(response.vote, response.last_log_id, false));
         }
-        if is_transfer || !self.protects_leader() {
-            // The library ignores the lease of the leader that is named here.
-            request.leadership_transfer_from = Some(self.raft.server_metrics().borrow_watched().vote);
-        }
+        // The library ignores the lease of the leader that is named here.
+        request.leadership_transfer_from = Some(self.raft.server_metrics().borrow_watched().vote);
         self.raft.vote(request).await.map_err(|_| ApiError::Stopped)
     }
 
@@ -130,8 +131,8 @@ impl Leadership {
         let (vote, last) = (request.vote, request.last_log_id);
         let mut response = self.raft.pre_vote(request).await.map_err(|_| ApiError::Stopped)?;
         // The library has no flag to ignore the lease here. A pre-vote binds this member to nothing.
-        response.vote_granted |= !self.protects_leader() && vote > response.vote && last >= response.last_log_id;
-        response.vote_granted = response.vote_granted && vote.leader_id.term > 0 && self.may_elect(last);
+        response.vote_granted |= vote > response.vote && last >= response.last_log_id;
+        response.vote_granted &= !self.protects_leader() && vote.leader_id.term > 0 && self.may_elect(last);
         if response.vote_granted {
             let is_preferred = (last, vote.leader_id.voted_for) > (response.last_log_id, self.status.member_id);
             self.status.election_timer().grant_pre_vote(is_preferred);

@@ -9,6 +9,7 @@ use std::{
 };
 
 use openraft::{ServerState, async_runtime::watch::WatchReceiver as _, type_config::TypeConfigExt as _};
+use prometheus::IntCounter;
 use tokio::{
     sync::{Semaphore, watch},
     time::{Instant, timeout},
@@ -27,13 +28,13 @@ const SILENCE_ELECTION_TIMEOUTS: u32 = 2;
 
 impl Leadership {
     /// Starts a round of heartbeats in each interval while this member is the leader. Ends when the library stops.
-    pub(in crate::consensus) async fn send_heartbeats(&self) {
+    pub(in crate::consensus) async fn send_heartbeats(&self, late: &IntCounter) {
         let (mut server, phase) = (self.raft.server_metrics(), SILENCE_ELECTION_TIMEOUTS * self.election_timeout);
         // The term of this leader, and the last time at which it had a quorum.
         let mut had_quorum = (0, Instant::now());
         let mut first_index = 0;
         loop {
-            let now = server.borrow_and_update().clone();
+            let (began, now) = (Instant::now(), server.borrow_and_update().clone());
             let (term, membership) = (now.vote.leader_id.term, now.membership_config.membership());
             let has_followers = now.state == ServerState::Leader && membership.nodes().count() > 1;
             if has_followers {
@@ -57,6 +58,9 @@ impl Leadership {
             let pause = if has_followers { self.heartbeat_interval } else { Duration::MAX };
             if let Ok(Err(_)) = timeout(pause, server.changed()).await {
                 return;
+            }
+            if has_followers && began.elapsed() > 2 * self.heartbeat_interval {
+                late.inc();
             }
         }
     }
@@ -94,6 +98,9 @@ impl HeartbeatSender {
     ///
     /// Only reads depend on the time of a response: the follower must have accepted this leader after the read began.
     /// The response to an earlier heartbeat therefore counts too, unless a read has begun since that one was sent.
+    ///
+    /// The library takes it for the response to `request`. That is safe: a sender serves one term, a heartbeat advances
+    /// no commit index, and no read relies on the library's lease.
     pub(in crate::consensus) async fn send(
         &mut self,
         request: pb::AppendRequest,

@@ -23,6 +23,9 @@ use crate::{
     proto::peerpb::{self as pb, append_response::Outcome, control_request::Request, control_response::Response},
 };
 
+/// Time for which a member can be unreachable without a warning, in election timeouts.
+const RESTART_ELECTION_TIMEOUTS: u32 = 10;
+
 /// Time limit for a request that the member answers from memory, in election timeouts. It allows for a new connection.
 const CALL_ELECTION_TIMEOUTS: u32 = 2;
 /// Time limit for a request that waits for a disk or for a quorum, in election timeouts.
@@ -101,6 +104,7 @@ impl Peers {
                 transport: Arc::clone(&self.transport),
                 snapshot_transfers: self.snapshot_transfers.clone(),
                 is_failing: AtomicBool::new(false),
+                warn_at: Mutex::default(),
                 accepted: Mutex::default(),
                 acknowledged: Mutex::default(),
                 log_reversions: metrics.log_reversions.clone(),
@@ -128,6 +132,8 @@ pub(in crate::consensus) struct Peer {
     pub(in crate::consensus) transport: Arc<dyn Transport>,
     /// True if the last control call failed.
     is_failing: AtomicBool,
+    /// Time from which on a failed call causes a warning.
+    warn_at: Mutex<Option<Instant>>,
     /// Term and arrival time of the last response in which the member accepted this leader.
     accepted: Mutex<Option<(u64, Instant)>>,
     /// Term of this leader, and index of the last entry that the member has acknowledged to it.
@@ -281,7 +287,14 @@ impl Peer {
     fn record(&self, error: Option<&PeerError>) {
         self.active.set(i64::from(error.is_none()));
         match (error, self.is_failing.swap(error.is_some(), Ordering::Relaxed)) {
-            (Some(error), false) => tracing::warn!(member = self.name, %error, "member is unreachable"),
+            (Some(error), false) => {
+                // The member may only be restarting.
+                *self.warn_at.lock() = Some(Instant::now() + RESTART_ELECTION_TIMEOUTS * self.election_timeout);
+                tracing::info!(member = self.name, %error, "member is unreachable");
+            }
+            (Some(error), true) if self.warn_at.lock().take_if(|at| *at <= Instant::now()).is_some() => {
+                tracing::warn!(member = self.name, %error, "member is still unreachable");
+            }
             (None, true) => tracing::info!(member = self.name, "member is reachable again"),
             _ => {}
         }

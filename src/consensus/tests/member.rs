@@ -298,6 +298,18 @@ async fn a_failed_sync_stops_the_member() {
 
 // Here the Raft thread itself writes to the log, so a blocked disk blocks the thread.
 #[tokio::test]
+async fn a_request_whose_client_gives_up_counts_as_failed() {
+    let member = Member::start_in(tempfile::tempdir().unwrap(), |_| {}).await.unwrap();
+    member.propose(put("a", "1")).await.unwrap();
+    assert_eq!(member.metrics.proposals_failed.get(), 0);
+    member.disk.hold(Call::SyncData);
+    assert!(tokio::time::timeout(Duration::ZERO, member.propose(put("a", "2"))).await.is_err());
+    member.disk.release();
+    member.propose(put("a", "3")).await.unwrap();
+    assert_eq!((member.metrics.proposals_failed.get(), member.metrics.proposals_pending.get()), (1, 0));
+}
+
+#[tokio::test]
 async fn requests_time_out_while_the_disk_hangs() {
     let adjust = |options: &mut ConsensusOptions| options.request_timeout = Duration::from_millis(50);
     let member = Member::start_in(tempfile::tempdir().unwrap(), adjust).await.unwrap();

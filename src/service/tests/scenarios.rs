@@ -116,6 +116,49 @@ fn a_member_that_returns_causes_no_election() {
 }
 
 #[test]
+fn a_follower_that_was_once_cut_off_still_protects_its_leader() {
+    scenario(3, async |cluster, leader, followers| {
+        let term = leader.consensus.term();
+        cluster.isolate(followers[0].id);
+        cluster.run_for(2 * ELECTION_TIMEOUT).await;
+        cluster.repair().await;
+        cluster.run_for(3 * ELECTION_TIMEOUT).await;
+        cluster.network.lock().cut.extend([(leader.id, followers[1].id), (followers[1].id, leader.id)]);
+        cluster.run_for(10 * ELECTION_TIMEOUT).await;
+        assert_eq!(followers[0].consensus.term(), term);
+    });
+}
+
+#[test]
+fn a_refused_early_campaign_is_repeated_after_a_crash() {
+    scenario(3, async |cluster, leader, followers| {
+        // The survey of the logs after the start must have ended.
+        cluster.run_for(ELECTION_TIMEOUT).await;
+        // Only the first follower can win, and it campaigns while the second one still protects the leader.
+        cluster.network.lock().rates.insert((leader.id, followers[1].id), 20_000);
+        leader.put("large", &"x".repeat(100_000)).await.unwrap();
+        cluster.network.lock().cut.insert((leader.id, followers[0].id));
+        cluster.run_for(ELECTION_TIMEOUT / 5).await;
+        cluster.network.lock().cut.clear();
+        cluster.crash(leader.id).await;
+        cluster.run_within(ELECTION_TIMEOUT * 45 / 100, "a new leader", || cluster.leader()).await;
+    });
+}
+
+#[test]
+fn a_leader_steps_down_for_a_vote_of_its_own_that_it_has_lost() {
+    scenario(3, async |cluster, leader, followers| {
+        let term = leader.consensus.term() + 1;
+        let vote = Some(peerpb::Vote { term, candidate: leader.id, committed: false });
+        let last = Some(peerpb::Position { term: term - 1, index: leader.consensus.status().last_log_index });
+        let request = Request::Vote(peerpb::VoteRequest { vote, last, is_transfer: true });
+        followers[0].consensus.receive_control(request).await.unwrap();
+        let later = || cluster.leader().filter(|leader| leader.consensus.term() > term);
+        cluster.run_until("a later term has a leader", later).await.put("key", "new").await.unwrap();
+    });
+}
+
+#[test]
 fn a_leader_with_a_minority_does_not_prevent_an_election() {
     scenario(5, async |cluster, leader, followers| {
         cluster.crash(followers[0].id).await;
