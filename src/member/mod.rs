@@ -90,8 +90,8 @@ pub(crate) struct CoreFields {
     pub(crate) unready_until: parking_lot::Mutex<Option<Instant>>,
     /// Term in which leases count down on this member; `None` while it is not the leader.
     primary: watch::Sender<Option<u64>>,
-    /// Held while this member raises its NOSPACE alarm.
-    raising_alarm: Mutex<()>,
+    /// Revision at which this member last raised its NOSPACE alarm. Held while it raises the alarm.
+    raising_alarm: Mutex<Option<i64>>,
     /// Permit for commands that read many keys. Only one of them is in the log at a time, so that small commands are
     /// applied in between.
     heavy_commands: Arc<Semaphore>,

@@ -59,13 +59,14 @@ impl Core {
 
     async fn raise_alarm(&self) {
         // Concurrent requests propose the alarm only once.
-        let _guard = self.raising_alarm.lock().await;
+        let mut raised_at = self.raising_alarm.lock().await;
         if self.alarms.is_raised_by(self.members.local_id(), AlarmType::Nospace) {
             return;
         }
         let used_bytes = self.state.store.used_bytes();
         match self.propose_own(self.alarm_request(AlarmAction::Activate)).await {
             Ok(_) => {
+                *raised_at = Some(self.state.store.revision());
                 self.metrics.nospace_raised.inc();
                 tracing::warn!(
                     used_bytes,
@@ -123,6 +124,8 @@ pub(crate) async fn maintain(core: Core) {
         match change {
             // Writes through other members can exceed the quota of this one until its next compaction ends.
             AlarmChange::Raise if may_wait && core.expects_space(0) => {}
+            // As in etcd, an alarm that a client has disarmed returns only with a write.
+            AlarmChange::Raise if *core.raising_alarm.lock().await == Some(store.revision()) => {}
             AlarmChange::Raise => core.raise_alarm().await,
             AlarmChange::Disarm => core.disarm_alarm(used_bytes).await,
             AlarmChange::None => {}

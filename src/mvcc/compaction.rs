@@ -95,7 +95,6 @@ impl Compaction {
             Phase::Index(after) => {
                 let (mut revisions, mut removed) = (shared.revisions.write(), Vec::new());
                 let next = revisions.index.compact_step(after.as_deref(), revision, INDEX_STEP_KEYS, &mut removed);
-                shared.metrics.keys_total.set(revisions.index.len() as i64);
                 // Pass the lock to the next waiting thread. Otherwise, this thread could take it again before that
                 // thread wakes up.
                 RwLockWriteGuard::unlock_fair(revisions);

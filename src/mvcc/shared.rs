@@ -71,7 +71,7 @@ impl Revisions {
     ) -> Revisions {
         metrics.current_revision.set(current);
         metrics.compact_revision.set(compacted);
-        metrics.keys_total.set(index.len() as i64);
+        metrics.keys_total.set(index.live_len() as i64);
         Revisions {
             index,
             sums,

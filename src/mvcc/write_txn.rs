@@ -233,7 +233,7 @@ impl<'a> WriteTxn<'a> {
         let stamp = stamp.as_ref().map(|stamp| (revisions.stamps.push(revision, stamp), &*stamp.user));
         revisions.sums.live = revisions.sums.live.wrapping_add(self.live_sum);
         revisions.sums.add_changes(checksum::block_of(revision).0, [(revision, self.changes_sum)]);
-        metrics.keys_total.set(revisions.index.len() as i64);
+        metrics.keys_total.set(revisions.index.live_len() as i64);
         drop(revisions);
         metrics.current_revision.set(revision);
         let (mut activity, user) = (self.shared.activity.lock(), stamp.map_or("", |(_, user)| user));

@@ -1,6 +1,7 @@
 //! Runs a member as a process: start, signals and exit code.
 
 use std::{
+    convert::Infallible,
     io::{self, Write},
     process::ExitCode,
 };
@@ -59,7 +60,7 @@ async fn serve(config: Settings) -> u8 {
     };
     let (transport, is_named_etcd) = (config.transport.clone(), config.is_named_etcd);
     let mut starting = Server::start_with(config).boxed_local();
-    let mut is_first = true;
+    let (mut is_first, mut is_announced) = (true, false);
     let server = loop {
         let server = tokio::select! {
             started = starting => match started {
@@ -78,13 +79,21 @@ async fn serve(config: Settings) -> u8 {
         };
         if std::mem::take(&mut is_first) {
             greet(&server, &transport);
-            if is_named_etcd {
-                // Tools that start etcd wait for this line.
-                tracing::info!("ready to serve client requests");
-            }
-            systemd::notify("READY=1");
         }
+        let announce = async {
+            // A rolling restart stops the next member at these signals, so they need a quorum.
+            if !is_announced && server.ready().await.is_ok() {
+                is_announced = true;
+                if is_named_etcd {
+                    // Tools that start etcd wait for this line.
+                    tracing::info!("ready to serve client requests");
+                }
+                systemd::notify("READY=1");
+            }
+            std::future::pending::<Infallible>().await
+        };
         tokio::select! {
+            never = announce => match never {},
             reason = server.failure() => if !server.can_repair() {
                 return report_failure(&reason);
             },

@@ -145,6 +145,29 @@ fn an_alarm_stays_until_a_client_disarms_it_if_so_configured() {
 }
 
 #[test]
+fn a_disarmed_alarm_returns_only_with_a_write() {
+    if is_omitted() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    // Even the empty store exceeds this quota.
+    let server = Server::start_with(dir.path(), &["--quota-backend-bytes=5120"]);
+    let mut client = server.client();
+    let wait_for_check = |line: &str| {
+        let has_line = || server.client().get("/metrics").unwrap().text().contains(line).then_some(());
+        wait_until(line, Duration::from_secs(60), has_line);
+    };
+    wait_for_check("\nrevgate_nospace_alarm 1");
+    let disarm = json!({"action": "DEACTIVATE", "alarm": "NOSPACE", "memberID": alarms(&mut client)[0]["memberID"]});
+    client.call("/v3/maintenance/alarm", &disarm);
+    wait_for_check("\nrevgate_nospace_alarm 0");
+    assert!(alarms(&mut client).is_null());
+    let refused = client.post("/v3/kv/put", json!({"key": key(0)}).to_string()).unwrap();
+    expect_refusal(refused.status, &refused.json());
+    assert!(!alarms(&mut client).is_null());
+}
+
+#[test]
 fn disarms_its_own_alarm_after_a_restart_but_not_that_of_a_client() {
     if is_omitted() {
         return;

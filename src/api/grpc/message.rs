@@ -112,7 +112,13 @@ pub(super) fn respond_with_frames(
     let mut success = HeaderMap::with_capacity(1);
     success.insert(const { HeaderName::from_static("grpc-status") }, HeaderValue::from_static("0"));
     // hyper polls no frame after the first trailers.
-    let frames = frames.chain(stream::iter([Ok(Frame::trailers(success))]));
+    let frames = frames.chain(stream::iter([Ok(Frame::trailers(success))])).map(|frame| {
+        frame.map_err(|error| match error {
+            // Clients report this reason as an exceeded deadline, and the default one as `Internal`.
+            ApiError::DeadlineExceeded => axum::BoxError::from(h2::Error::from(h2::Reason::CANCEL)),
+            error => error.into(),
+        })
+    });
     let mut response = Response::new(Body::new(StreamBody::new(frames)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(GRPC_CONTENT_TYPE));
     response

@@ -241,7 +241,12 @@ impl Drop for CallMeter {
         if let Some(handling) = &rpc.handling {
             // As in etcd, this includes streams. The alerting rules of etcd select unary calls only.
             let handled_in = rpc.handled_in.get_or_init(|| handling.with_label_values(&rpc.labels));
-            handled_in.observe(self.duration.unwrap_or_else(|| self.arrival.at.elapsed()).as_secs_f64());
+            let duration = match method {
+                // These calls wait for other clients, which those rules would report as a slow member.
+                "Lock" | "Campaign" => Duration::ZERO,
+                _ => self.duration.unwrap_or_else(|| self.arrival.at.elapsed()),
+            };
+            handled_in.observe(duration.as_secs_f64());
         }
     }
 }
@@ -270,5 +275,23 @@ impl OpenStreams {
 impl Drop for OpenStream {
     fn drop(&mut self) {
         self.0.dec();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metrics::{Detail, Time};
+
+    #[test]
+    fn a_wait_for_other_clients_is_no_slow_call() {
+        let metrics = Metrics::with(Time::system(), Detail::Extensive);
+        for (method, is_slow) in [("Put", true), ("Lock", false), ("Campaign", false)] {
+            let labels = ["unary", "service", method];
+            let arrival = Arrival { method: "POST", at: Instant::now().checked_sub(Duration::from_secs(1)).unwrap() };
+            drop(Arc::new(Meter::of_rpc("/", labels, &metrics)).start(arrival));
+            let handled = metrics.rpc_handling.as_ref().unwrap().with_label_values(&labels);
+            assert_eq!((handled.get_sample_count(), handled.get_sample_sum() >= 1.0), (1, is_slow), "{method}");
+        }
     }
 }

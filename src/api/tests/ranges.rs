@@ -172,6 +172,24 @@ async fn aborts_a_range_after_the_deadline() {
     member.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes several seconds: .ci/run long_tests"]
+async fn a_deadline_within_a_grpc_message_cancels_the_stream() {
+    use std::error::Error as _;
+
+    use http_body_util::BodyExt as _;
+
+    let member = filled().await;
+    let all = super::grpc::framed(0, b"\x0a\x01\x00\x12\x01\x00");
+    let response = super::grpc::send(&member, "POST /etcdserverpb.KV/Range", "grpc-timeout: 2S", all).await;
+    // The client reads nothing until its deadline has passed.
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    let error = response.into_body().collect().await.unwrap_err();
+    let reset = error.source().and_then(|source| source.downcast_ref::<h2::Error>());
+    assert_eq!(reset.and_then(h2::Error::reason), Some(h2::Reason::CANCEL), "{error:?}");
+    member.stop().await;
+}
+
 fn handled(metrics: &crate::metrics::Metrics, code: &str) -> u64 {
     metrics.rpc_handled.with_label_values(&["unary", "etcdserverpb.KV", "Range", code]).get()
 }

@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use tracing::Level;
+use tracing::{Level, level_filters::LevelFilter};
 use tracing_subscriber::{filter::Targets, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
 use super::{
@@ -37,6 +37,8 @@ pub(in crate::cli) fn init(level: LogLevel, format: Option<LogFormat>, outputs: 
     let filter = Targets::new()
         .with_default(level)
         .with_target("openraft", Level::ERROR)
+        // This module logs an error for each call that meets a clean stop.
+        .with_target("openraft::raft::", LevelFilter::OFF)
         .with_target(malformed_requests::TARGET, Level::DEBUG);
     let is_terminal = outputs.iter().all(File::is_terminal);
     let format = format.unwrap_or(if is_terminal { LogFormat::Text } else { LogFormat::Json });

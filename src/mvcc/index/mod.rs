@@ -64,6 +64,11 @@ impl Index {
         self.root.totals().keys as usize
     }
 
+    /// Returns the number of keys that exist at the newest revision.
+    pub(super) fn live_len(&self) -> usize {
+        self.root.totals().live as usize
+    }
+
     /// Returns the approximate memory that the next start needs to build the index, in bytes. Building the index takes
     /// more memory than the finished index. Counts a tombstone for each live key, because deletes are accepted even
     /// when all other writes are refused.

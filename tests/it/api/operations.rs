@@ -79,6 +79,15 @@ fn health_pages() {
 }
 
 #[test]
+fn the_metric_of_keys_leaves_out_deleted_keys() {
+    let mut member = Member::start();
+    member.call("/v3/kv/put", r#"{"key":'foo'}"#);
+    member.call("/v3/kv/put", r#"{"key":'bar'}"#);
+    member.call("/v3/kv/deleterange", r#"{"key":'foo'}"#);
+    assert_eq!(metric(&member.client.get("/metrics").unwrap().text(), "etcd_debugging_mvcc_keys_total"), 1.0);
+}
+
+#[test]
 fn metrics_have_the_names_that_dashboards_use() {
     let mut member = Member::start();
     member.call("/v3/kv/put", r#"{"key":'foo',"value":'bar'}"#);

@@ -10,6 +10,7 @@ mod load;
 mod membership;
 mod network;
 mod pasts;
+mod signals;
 mod slow;
 mod status;
 mod times;
