@@ -12,7 +12,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
     install --strip -D "${CARGO_TARGET_DIR:-target}/$host/dist/revgate" /out/bin/revgate && \
     ln -s revgate /out/bin/etcd && mkdir -m 0700 /out/data
 
-FROM scratch
+FROM scratch AS image
 # The link `etcd` is the command of kubeadm's static pod.
 COPY --from=build /out/bin/ /usr/local/bin/
 ENV PATH=/usr/local/bin
@@ -27,3 +27,10 @@ EXPOSE 2379
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["/usr/local/bin/revgate"]
 CMD ["serve", "--data-dir", "/data", "--listen-client-urls", "http://0.0.0.0:2379"]
+
+# The variant for kubeadm, whose keys only root can read: docker build --target etcd -t REPOSITORY/etcd:VERSION .
+FROM image AS etcd
+USER 0:0
+
+# The last stage is the default.
+FROM image

@@ -31,7 +31,7 @@ image_stage() {
         cp -a "$WORK/out/data" "$TREE/data" && chown -R 65532:65532 "$TREE/data" && chmod 0755 "$WORK" "$TREE"
 }
 
-instruction() { sed -nE "s/^$1 //p" Dockerfile; }
+instruction() { sed -nE "/^FROM image/q; s/^$1 //p" Dockerfile; }
 words() { python3 -c 'import json, sys; print(*json.loads(sys.argv[1]))' "$1"; }
 is_small() {
     local bytes

@@ -27,6 +27,7 @@ node() { tests/node/node.sh "$1" "$NODE" "${@:2}"; }
 trap 'node down; clean_up' EXIT
 node up
 node image revgate:0.1.0 revgate "etcd=$REVGATE"
+IMAGE_USER=0:0 node image registry.example/etcd:0.1.0 "etcd=$REVGATE"
 node image curlimages/curl:8.11.1 curl busybox
 if [ -n "${REVGATE_CI_LONG:-}" ]; then
     node image revgate:released "revgate=$TOOL_DIR/bin/revgate-$LEVEL_7_RELEASE"

@@ -22,17 +22,15 @@ def test_three_members_upgrade_and_roll_back_under_writes():
 
 
 def test_the_image_runs_as_the_static_pod_of_kubeadm(tmp_path):
-    head = "apiVersion: kubeadm.k8s.io/v1beta4\nkind:"
+    image = block(ROOT / "docs/control-plane.md", "The image as", "yaml")
     Path("kubeadm.yaml").write_text(
-        f"{head} InitConfiguration\nlocalAPIEndpoint: {{advertiseAddress: {NODE_ADDRESS}}}\n"
-        "patches: {directory: /etc/kubernetes/patches}\n---\n"
-        f"{head} ClusterConfiguration\nkubernetesVersion: v1.34.3\ncertificatesDir: {tmp_path}/pki\n"
+        f"{image}kubernetesVersion: v1.34.3\ncertificatesDir: {tmp_path}/pki\n---\napiVersion: kubeadm.k8s.io/v1beta4\n"
+        f"kind: InitConfiguration\nlocalAPIEndpoint: {{advertiseAddress: {NODE_ADDRESS}}}\n"
     )
     shell("for name in ca server peer; do kubeadm init phase certs etcd-$name --config kubeadm.yaml; done")
-    Path("steps").write_text(block(ROOT / "docs/control-plane.md", "The image as", "sh"))
     # The node shares /etc with the machine, so kubeadm gets an empty one.
     private = "mount -t tmpfs tmpfs /etc; mount --mkdir --bind ~/manifests /etc/kubernetes/manifests"
-    shell(f"unshare --mount bash -ec '{private}; source steps'")
+    shell(f"unshare --mount bash -ec '{private}; kubeadm init phase etcd local --config kubeadm.yaml'")
     try:
         until(lambda: request("GET", "/readyz", to="127.0.0.1", port=2381)[0] == 200, "the static pod is ready")
         tls = "--cacert pki/etcd/ca.crt --cert pki/etcd/peer.crt --key pki/etcd/peer.key"
