@@ -57,8 +57,12 @@ if [ $# -gt 0 ]; then
 else
     grep -vxEf <(grep -v '/.*/' "$WORK/excluded") "$WORK/all" | grep -E "$(short_or_long "$SHORT" .)" >"$WORK/selected"
 fi
-# The tests mostly wait, so several run at a time.
-xargs -P "$(short_or_long 2 4)" -I{} bash -c 'run_test {}' <"$WORK/selected" | tee "$WORK/results"
+# The tests mostly wait, so several run at a time. Those that measure delays under load need the machine for themselves.
+run_tests() { xargs -r -P "$1" -I{} bash -c 'run_test {}'; }
+{
+    sed '/WatchDelay/d' "$WORK/selected" | run_tests "$(short_or_long 2 4)"
+    sed '/WatchDelay/!d' "$WORK/selected" | run_tests 1
+} | tee "$WORK/results"
 while read -r test; do print_repeat "REVGATE_CI_TEST=$test"; done < <(sed -nE 's/^FAILED: ([^,]*),.*/\1/p' "$WORK/results")
 for class in intended internals; do
     echo "left out as $class: $(grep -cxEf <(awk -v class="$class:" '$2 == class { print $1 }' "$EXCLUDED") "$WORK/all") whole tests"

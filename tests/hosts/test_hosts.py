@@ -56,7 +56,7 @@ def test_kubeadm_creates_renews_shrinks_and_upgrades_a_control_plane(hosts):
 def test_a_control_plane_moves_from_etcd_and_renews_its_certificates(hosts):
     hosts.init("join")
     mark = hosts.run("a", f"{MARK} >&2; {READ_MARK}")
-    check, serve, probe, finish, stop_etcd, renew = (documented(*MOVE, "sh", index) for index in range(6))
+    check, serve, probe, finish, stop_etcd = (documented(*MOVE, "sh", index) for index in range(5))
 
     def variables(host):
         return "".join(check.splitlines(True)[:3]).replace("a ADDRESS=10.0.0.11", f"{host} ADDRESS={ADDRESSES[host]}")
@@ -79,7 +79,7 @@ def test_a_control_plane_moves_from_etcd_and_renews_its_certificates(hosts):
     hosts.change_configuration(lambda text: re.sub(r"etcd:\n( .*\n)+", external.replace(":2379", ":12379"), text))
 
     for host in ADDRESSES:
-        hosts.renew(host, 12379, renew)
+        hosts.renew(host, 12379, documented("control-plane.md", "Renew the certificates"))
     assert hosts.voters("c", 12379) == ["a", "b", "c"]
     hosts.run("b", "kubectl create configmap later")
     assert hosts.run("c", READ_MARK) == mark

@@ -62,7 +62,7 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 /// A watch that has passed all checks.
 pub(super) enum Opened {
     Stream(Box<WatchStream>),
-    LongPoll { keys: WatchedKeys, since: Option<i64>, wait: Duration },
+    LongPoll { keys: Box<WatchedKeys>, since: Option<i64>, wait: Duration },
 }
 
 /// Opens a watch of the keys from `key` to `range_end`; an empty `range_end` stands for a single key.
@@ -100,7 +100,7 @@ pub(super) async fn open(
         return Err(gap.into_failure(kv));
     }
     if let Some(wait) = wait {
-        return Ok(Opened::LongPoll { keys, since, wait });
+        return Ok(Opened::LongPoll { keys: Box::new(keys), since, wait });
     }
     let phase = match (gap, since) {
         (Some(gap), _) => Phase::Reset(gap),
@@ -128,7 +128,7 @@ pub(super) async fn watch(
 ) -> Result<Response, Failure> {
     let stream = match open(&mut context, range, format).await? {
         Opened::Stream(stream) => stream,
-        Opened::LongPoll { keys, since, wait } => return next_change(context, keys, since, wait).await,
+        Opened::LongPoll { keys, since, wait } => return next_change(context, *keys, since, wait).await,
     };
     let parts = stream::unfold(stream, async |mut stream| Some((stream.next().await, stream))).boxed();
     // The format has no message for an error: the stream just ends.

@@ -206,6 +206,8 @@ pub(super) fn unexpected_frame() -> PeerError {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
     use tokio::io::{AsyncReadExt as _, duplex};
 
     use super::*;

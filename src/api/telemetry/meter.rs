@@ -280,6 +280,8 @@ impl Drop for OpenStream {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
     use super::*;
     use crate::metrics::{Detail, Time};
 

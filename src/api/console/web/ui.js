@@ -126,8 +126,8 @@ export function grantView({ type, start, end }, screen = "keys") {
 }
 
 /** @param {User} user */
-export const accessView = ({ name, grants }) => empty("Your parts of the store", `${name || "This user"} cannot list this folder.`,
-	grants.map(grant => grantView(grant, route.screen)));
+export const accessView = ({ name, grants }) => empty("Your parts of the store",
+	`${name || "This user"} cannot list this folder.`, grants.map(grant => grantView(grant, route.screen)));
 
 export function breadcrumbs() {
 	const names = ["", ...route.folder.match(/[^/]*\/|.+/gs) ?? []];
