@@ -17,6 +17,8 @@ const RESERVE_BYTES_MIN: u64 = 1 << 20;
 const RESERVE_BYTES_MAX: u64 = 16 << 20;
 /// The reserve is `1 / RESERVE_DIVISOR` of the bytes in use, within the minimum and the maximum.
 const RESERVE_DIVISOR: u64 = 16;
+/// Free space of a file after a defragmentation, in bytes.
+const SHRUNK_FREE_BYTES: u64 = 48 << 10;
 
 #[derive(Debug)]
 pub(super) struct DiskReserve {
@@ -61,6 +63,12 @@ impl DiskReserve {
         } else {
             ensure_free_bytes(db, commit_bytes + RESERVE_BYTES_MIN)
         }
+    }
+
+    /// Leaves a few free pages in a file that was shrunk. The whole reserve returns only after the next commit, and
+    /// that commit may be the delete that must free a full disk.
+    pub(super) fn keep_pages_for_deletes(db: &bolt::Db) -> Result<(), bolt::BoltError> {
+        db.ensure_free_bytes(SHRUNK_FREE_BYTES).or_else(|error| if is_disk_full(&error) { Ok(()) } else { Err(error) })
     }
 
     /// Allocates the reserve. Returns false if there is not enough space. Any error is fatal.
