@@ -48,7 +48,9 @@ fn concurrent_defragmentations_share_one_run() {
     let metrics = &store.shared().metrics;
     assert!(metric(metrics, "etcd_disk_backend_defrag_duration_seconds_count") <= 2.0);
     assert_eq!(metric(metrics, "etcd_disk_defrag_inflight"), 0.0);
-    assert_eq!(metric(metrics, "revgate_reclaim_given_back_bytes_total"), (before - after) as f64);
+    // The file has grown again by the free pages that deletes need.
+    let grown_again = metric(metrics, "revgate_reclaim_given_back_bytes_total") - (before - after) as f64;
+    assert!((0.0..=f64::from(48 << 10)).contains(&grown_again), "{grown_again}");
     assert!(metric(metrics, "revgate_reclaim_pages_moved_total") > 0.0);
 }
 
