@@ -18,7 +18,7 @@ const RESERVE_SHARE: usize = 10;
 /// Other streams leave `1 / RENEWALS_SHARE` of a limit to the renewals of leases.
 const RENEWALS_SHARE: usize = 32;
 
-/// What a limit counts.
+/// The resource that a limit counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LimitKind {
     /// Connections that have a stream.

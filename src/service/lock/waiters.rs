@@ -43,7 +43,7 @@ use crate::{
     watch::Event,
 };
 
-/// Maximum number of running requests. Beside those that wait, some find a free lock or clean up after their client.
+/// Maximum number of running requests. It exceeds the limit of waiters, so that free locks and clean-ups still run.
 const REQUESTS_MAX: usize = 2 * LOCK_WAITERS_MAX;
 /// TTL of the lease for a client that has none, in seconds. The lease is never renewed, so the client loses the lock or
 /// the leadership when it expires.
