@@ -96,6 +96,8 @@ pub struct Reclaim {
     has_moved_pages: bool,
     /// Total size of the pages with overflow that did not fit anywhere in this pass, in pages of the file.
     unplaced_pages: u64,
+    /// Free space that a truncation leaves in the file, in bytes.
+    kept_free_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,12 +139,25 @@ struct Tree {
 impl Reclaim {
     /// Creates a run that merges sparse leaves, moves pages towards the start of the file, and truncates the free end.
     pub fn new(limits: ReclaimLimits) -> Reclaim {
-        Reclaim { limits, phase: Phase::Merge, position: START, passes: 0, has_moved_pages: false, unplaced_pages: 0 }
+        Reclaim {
+            limits,
+            phase: Phase::Merge,
+            position: START,
+            passes: 0,
+            has_moved_pages: false,
+            unplaced_pages: 0,
+            kept_free_bytes: 0,
+        }
     }
 
     /// Creates a run that only truncates the free end of the file, without moving pages.
     pub fn truncate_only(limits: ReclaimLimits) -> Reclaim {
         Reclaim { phase: Phase::Truncate, ..Reclaim::new(limits) }
+    }
+
+    /// Makes the run leave free space for later commits, which cannot grow the file on a full disk.
+    pub(crate) fn keeping_free(self, bytes: u64) -> Reclaim {
+        Reclaim { kept_free_bytes: bytes, ..self }
     }
 
     pub(super) fn step(&mut self, inner: &Inner) -> Result<ReclaimStep, BoltError> {
@@ -236,7 +251,8 @@ impl Reclaim {
         let mut state = inner.state.lock();
         let by_metas = slots.into_iter().fold(tx.meta.high_water, u64::max) * page_bytes;
         let by_readers = state.readers.values().map(|readers| readers.high_water * page_bytes).fold(by_metas, u64::max);
-        let bytes_max = self.limits.step_truncated_bytes_max.max(page_bytes);
+        let spare_bytes = state.free_bytes().saturating_sub(self.kept_free_bytes.next_multiple_of(page_bytes));
+        let bytes_max = self.limits.step_truncated_bytes_max.max(page_bytes).min(spare_bytes);
         let kept_bytes = by_readers.max(state.file_bytes.saturating_sub(bytes_max));
         let bytes_truncated = state.file_bytes.saturating_sub(kept_bytes);
         if bytes_truncated == 0 {

@@ -429,8 +429,6 @@ impl BackendThread {
         if let Some(result) = self.reclaimer.step(&self.shared, &self.db)?
             && is_requested
         {
-            DiskReserve::keep_pages_for_deletes(&self.db)?;
-            self.shared.publish_file_metrics(&self.db);
             let mut pending = self.shared.backend.pending.lock();
             let result = result.map(|()| pending.durable);
             let callbacks = std::mem::take(&mut pending.defragments);

@@ -17,8 +17,6 @@ const RESERVE_BYTES_MIN: u64 = 1 << 20;
 const RESERVE_BYTES_MAX: u64 = 16 << 20;
 /// The reserve is `1 / RESERVE_DIVISOR` of the bytes in use, within the minimum and the maximum.
 const RESERVE_DIVISOR: u64 = 16;
-/// Free space of a file after a defragmentation, in bytes.
-const SHRUNK_FREE_BYTES: u64 = 48 << 10;
 
 #[derive(Debug)]
 pub(super) struct DiskReserve {
@@ -65,16 +63,9 @@ impl DiskReserve {
         }
     }
 
-    /// Leaves a few free pages in a file that was shrunk. The whole reserve returns only after the next commit, and
-    /// that commit may be the delete that must free a full disk.
-    pub(super) fn keep_pages_for_deletes(db: &bolt::Db) -> Result<(), bolt::BoltError> {
-        db.ensure_free_bytes(SHRUNK_FREE_BYTES).or_else(|error| if is_disk_full(&error) { Ok(()) } else { Err(error) })
-    }
-
     /// Allocates the reserve. Returns false if there is not enough space. Any error is fatal.
     pub(super) fn allocate(&self, db: &bolt::Db) -> Result<bool, bolt::BoltError> {
-        let bytes = (db.size_in_use_bytes() / RESERVE_DIVISOR).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX);
-        let allocated = ensure_free_bytes(db, bytes);
+        let allocated = ensure_free_bytes(db, reserve_bytes(db));
         self.measure_free_bytes(db)?;
         match allocated {
             Err(error) if is_disk_full(&error) => {
@@ -98,9 +89,14 @@ impl DiskReserve {
     }
 }
 
+/// Returns the size of a complete reserve, in bytes.
+pub(super) fn reserve_bytes(db: &bolt::Db) -> u64 {
+    (db.size_in_use_bytes() / RESERVE_DIVISOR).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
+}
+
 /// Ensures the free space, and grows the file by half as much again if it must grow. Each growth costs a sync.
 fn ensure_free_bytes(db: &bolt::Db, bytes: u64) -> Result<(), bolt::BoltError> {
-    if db.free_bytes()? >= bytes {
+    if db.size_bytes().saturating_sub(db.size_in_use_bytes()) >= bytes {
         return db.ensure_free_bytes(bytes);
     }
     match db.ensure_free_bytes(bytes + bytes / 2) {

@@ -8,11 +8,13 @@
 
 use std::time::{Duration, Instant};
 
-use super::{MvccError, ReclaimOptions, buckets, progress::ReclaimStatus, shared::Shared};
+use super::{MvccError, ReclaimOptions, buckets, disk_reserve::reserve_bytes, progress::ReclaimStatus, shared::Shared};
 use crate::bolt::{self, BoltError, Db, Reclaim, ReclaimLimits};
 
 /// Free space left by a requested run, in percent of the space in use.
 const REQUESTED_KEPT_PERCENT: u64 = 1;
+/// Minimum of that space, in bytes. The whole reserve returns after the next commit, which may have to free a full disk.
+const REQUESTED_KEPT_BYTES_MIN: u64 = 48 << 10;
 /// Maximum number of leaves that a background run writes for each leaf that it saves.
 const BACKGROUND_MERGED_PER_SAVED_MAX: usize = 8;
 /// Pause after a step, as (multiple of the duration of the step, minimum). Background runs pause longer than requested
@@ -28,7 +30,7 @@ const BACKGROUND_INTERVAL: Duration = Duration::from_secs(30);
 /// Additional time before the next background run if a run failed.
 const INTERVAL_AFTER_ERROR: Duration = Duration::from_secs(600);
 /// The unused end of the file is cut off after this time without a commit, if it has at least `UNUSED_END_BYTES_MIN`
-/// bytes.
+/// bytes beyond the reserve and its step of growth.
 const STORE_IDLE_MIN: Duration = Duration::from_secs(10);
 const UNUSED_END_BYTES_MIN: u64 = 1 << 20;
 
@@ -105,7 +107,7 @@ impl Reclaimer {
     pub(super) fn step(&mut self, shared: &Shared, db: &Db) -> Result<Option<Result<(), MvccError>>, MvccError> {
         let Some(run) = &mut self.run else {
             self.idle_at = None;
-            if db.unused_end_bytes() >= UNUSED_END_BYTES_MIN {
+            if has_large_unused_end(db) {
                 self.start(Reason::Idle, Reclaim::truncate_only(limits(0)), shared, db);
             }
             return Ok(None);
@@ -127,9 +129,10 @@ impl Reclaimer {
     fn start(&mut self, reason: Reason, reclaim: Reclaim, shared: &Shared, db: &Db) {
         let size_before_bytes = db.size_bytes();
         tracing::info!(?reason, size_before_bytes, in_use_bytes = db.size_in_use_bytes(), "reclaiming unused space");
+        let kept_bytes = if reason == Reason::Requested { REQUESTED_KEPT_BYTES_MIN } else { reserve_bytes(db) };
         let run = Run {
             reason,
-            reclaim,
+            reclaim: reclaim.keeping_free(kept_bytes),
             started: shared.metrics.time.now(),
             step_at: Instant::now(),
             blocked_since: None,
@@ -208,7 +211,11 @@ impl Run {
 
 /// Returns `at` if the unused end of the file is large enough to be cut off then.
 fn cut_at(db: &Db, at: Instant) -> Option<Instant> {
-    (db.unused_end_bytes() >= UNUSED_END_BYTES_MIN).then_some(at)
+    has_large_unused_end(db).then_some(at)
+}
+
+fn has_large_unused_end(db: &Db) -> bool {
+    db.unused_end_bytes() >= UNUSED_END_BYTES_MIN + reserve_bytes(db) * 3 / 2
 }
 
 fn limits(kept_free_percent: u64) -> ReclaimLimits {

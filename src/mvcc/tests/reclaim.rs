@@ -45,12 +45,11 @@ fn concurrent_defragmentations_share_one_run() {
     let after = store.db_size_bytes();
     assert!(after < before / 5, "{before} before, {after} after");
     assert!(after <= store.db_size_in_use_bytes() * 102 / 100 + (16 << 12));
+    assert!(after >= store.db_size_in_use_bytes() + (48 << 10), "a delete needs free pages");
     let metrics = &store.shared().metrics;
     assert!(metric(metrics, "etcd_disk_backend_defrag_duration_seconds_count") <= 2.0);
     assert_eq!(metric(metrics, "etcd_disk_defrag_inflight"), 0.0);
-    // The file has grown again by the free pages that deletes need.
-    let grown_again = metric(metrics, "revgate_reclaim_given_back_bytes_total") - (before - after) as f64;
-    assert!((0.0..=f64::from(48 << 10)).contains(&grown_again), "{grown_again}");
+    assert_eq!(metric(metrics, "revgate_reclaim_given_back_bytes_total"), (before - after) as f64);
     assert!(metric(metrics, "revgate_reclaim_pages_moved_total") > 0.0);
 }
 
@@ -70,6 +69,7 @@ fn reclaims_a_large_free_share_automatically() {
         flush(&store).unwrap();
         std::thread::yield_now();
     }
+    assert!(store.db_size_bytes() - store.db_size_in_use_bytes() >= 1 << 20, "the reserve stays");
     assert_eq!(store.hash_keys(0).unwrap(), hash);
     store.close().unwrap();
     drop(store);
@@ -93,7 +93,7 @@ fn does_not_reclaim_space_automatically_during_a_compaction() {
     flush(&store).unwrap();
     let is_mostly_free = |store: &Store| {
         let free = store.db_size_bytes() - store.db_size_in_use_bytes();
-        free * 100 > store.db_size_bytes() * reclaim.free_percent
+        free > reclaim.free_bytes && free * 100 > store.db_size_bytes() * reclaim.free_percent
     };
     let deadline = std::time::Instant::now() + RESULT_WAIT_MAX;
     while !is_mostly_free(&store) {
@@ -165,4 +165,20 @@ fn closing_the_store_writes_the_list_of_free_pages() {
     let db = bolt::Db::open(Arc::new(RealDisk), &path, &bolt::Options { map_bytes_max: MAP_BYTES_MAX }).unwrap();
     assert!(!db.has_stored_freelist());
     assert_eq!(db.check().unwrap().len(), 0);
+}
+
+/// Each growth costs an allocation and a sync.
+#[test]
+fn a_growing_store_extends_its_file_in_steps() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, _) = open(&dir.path().join("db"));
+    let mut sizes = Vec::new();
+    for n in 1..=100 {
+        put(&store, &format!("k{n}"), &"v".repeat(10_000));
+        store.end_entry(at(n));
+        flush(&store).unwrap();
+        sizes.push(store.db_size_bytes());
+    }
+    sizes.dedup();
+    assert!((2..=6).contains(&sizes.len()), "{sizes:?}");
 }
