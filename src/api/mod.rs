@@ -44,25 +44,23 @@ use self::{
     routing::accept::{Listener, accept},
     telemetry::record::CallLog,
 };
+pub(crate) use self::{
+    net::{
+        dial::{connect_tcp, dialer},
+        tls::self_signed::ensure as ensure_self_signed,
+    },
+    routing::split::ClientRequests,
+};
 pub use self::{
     net::{
-        client_tls::ClientTls,
         listener::{ListenSocket, Protocols, Serves},
         tls::Tls,
-        tls_error::TlsError,
         workers::Workers,
     },
     peer::PeerServer,
     telemetry::trace::{Tracing, TracingError},
 };
-pub(crate) use self::{
-    net::{
-        dial::{connect_tcp, dialer},
-        pem::read_pem_key,
-        tls::{Port, RevocationList, self_signed::ensure as ensure_self_signed},
-    },
-    routing::split::ClientRequests,
-};
+pub use crate::client::tls::{ClientTls, TlsError};
 // Formats that the command line shares with the API.
 pub(crate) use self::{
     codec::{

@@ -11,7 +11,7 @@ use super::{
     data_dir::DataDir,
     error::{DamagedLog, ServerError},
     host::{Host, RaftParts},
-    identity, issuer, layout,
+    identity, layout,
     monitor::Monitor,
     peers,
     peers::PeerPort,
@@ -30,6 +30,7 @@ use crate::{
     features::{
         backup::BackupThreads,
         follow::Link,
+        oidc::issuer,
         repair::{Past, RepairSite as _},
         upgrade::saved_run_time,
     },

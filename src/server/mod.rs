@@ -10,7 +10,6 @@ mod engine;
 mod error;
 mod host;
 mod identity;
-mod issuer;
 mod layout;
 mod lifecycle;
 mod listen;

@@ -6,7 +6,8 @@ use hyper::Uri;
 
 use super::error::ServerError;
 use crate::{
-    api::{Port, RevocationList, Tls, ensure_self_signed},
+    api::{Tls, ensure_self_signed},
+    client::tls::{Port, RevocationList},
     config::{Settings, TlsFiles, TlsPolicy},
     metrics::Metrics,
 };

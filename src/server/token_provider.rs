@@ -4,8 +4,8 @@ use std::{fs, path::Path, sync::Arc};
 
 use super::error::ServerError;
 use crate::{
-    api::read_pem_key,
     auth::{JwtTokens, SimpleTokens, Tokens},
+    client::tls::pem::read_pem_key,
     clock::Clock,
     config::AuthTokens,
 };

@@ -1,4 +1,4 @@
-//! Opens outgoing connections: to other members, to a followed etcd, to the trace collector, and from the command line.
+//! Opens outgoing connections: to other members, to a followed etcd, and from the command line.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -7,9 +7,11 @@ use hyper::Uri;
 use rustix::net::sockopt;
 use tokio::{net::TcpStream, time::timeout};
 
-use super::{client_tls::ClientTls, tls_error::TlsError};
 use crate::{
-    client::{Dial, Socket},
+    client::{
+        Dial, Socket,
+        tls::{ClientTls, TlsError},
+    },
     config::FollowConfig,
     member::spawn_blocking,
 };

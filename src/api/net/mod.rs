@@ -1,18 +1,14 @@
 //! Connections: accepting them, TLS, limits, and the threads that serve them.
 
 pub(crate) mod budget;
-pub(crate) mod client_tls;
 pub(crate) mod control;
 pub(crate) mod descriptors;
 pub(crate) mod detach;
 pub(crate) mod dial;
 pub(crate) mod listener;
-pub(crate) mod pem;
 pub(crate) mod reset;
 pub(crate) mod stream_tasks;
 pub(crate) mod tls;
-pub(crate) mod tls_error;
-mod tls_failure;
 pub(crate) mod workers;
 pub(crate) mod write_collector;
 pub(crate) mod write_timeout;

@@ -4,30 +4,14 @@
 //! middle of a rotation, the previous ones stay in use and the files are tried again later. A handshake runs in the
 //! task of its connection, so a slow client does not delay other clients.
 //!
-//! The submodules decide which certificates are accepted, for outgoing connections too.
+//! `client::tls` decides which certificates are accepted.
 
-mod certificate;
-pub(super) mod defect;
 mod expiry;
-mod name_constraints;
-pub(super) mod path;
 mod refusals;
-mod revocation;
 pub(crate) mod self_signed;
-mod signatures;
 mod source_address;
-#[cfg(test)]
-mod tests;
-mod verifier;
 
-use std::{
-    fs, io,
-    net::SocketAddr,
-    os::unix::fs::MetadataExt as _,
-    path::Path,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use prometheus::IntGaugeVec;
@@ -37,29 +21,18 @@ use tokio::{
 };
 use tokio_rustls::{
     TlsAcceptor,
-    rustls::{
-        self, ServerConfig, SupportedProtocolVersion,
-        crypto::{CryptoProvider, aws_lc_rs},
-        server::NoServerSessionStorage,
-        sign::{CertifiedKey, SingleCertAndKey},
-        version::{TLS12, TLS13},
-    },
+    rustls::{self, ServerConfig, server::NoServerSessionStorage},
     server::TlsStream,
 };
-use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use self::{refusals::Refusals, verifier::ClientVerifier};
-pub(crate) use self::{
-    revocation::{Revocable, RevocationList},
-    verifier::{ServerVerifier, Trust},
-};
-use super::{
-    pem::{authorities, certificates, content, private_key},
-    reset::Reset,
-    tls_error::TlsError,
-};
+use self::refusals::Refusals;
+use super::reset::Reset;
 use crate::{
-    config::{TlsFiles, TlsPolicy, TlsVersion},
+    client::tls::{
+        CHECK_INTERVAL, ClientVerifier, Port, Revocable, RevocationList, Stamp, TlsError, Trust, certificate, identity,
+        pem::authorities, protocols, setup, stamp,
+    },
+    config::{TlsFiles, TlsPolicy},
     metrics::Metrics,
     service::spawn_blocking,
 };
@@ -68,8 +41,6 @@ use crate::{
 pub(crate) const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// Longest time for the handshake of a peer. The peer port has few connections, so they must become free sooner.
 const PEER_HANDSHAKE_MAX: Duration = Duration::from_secs(5);
-/// Shortest time between two checks of the files.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time between two checks of the files without a handshake.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Response to a request without TLS. Its body ends with the connection.
@@ -79,24 +50,6 @@ const USE_HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\
 const DISCARDED_BYTES_MAX: u64 = 64 * 1024;
 /// Protocols inside TLS, in order of preference.
 const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
-
-/// Kind of a listener.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Port {
-    /// For clients or for metrics.
-    Client,
-    Peer,
-}
-
-impl Port {
-    /// Returns the word for the port in flags, metrics and logs.
-    fn name(self) -> &'static str {
-        match self {
-            Port::Client => "client",
-            Port::Peer => "peer",
-        }
-    }
-}
 
 /// Certificates of a server. Reloaded when their files change.
 #[derive(Debug)]
@@ -125,8 +78,6 @@ struct Loaded {
     checked_at: Instant,
 }
 
-/// Modification time, length, inode and change time of a file, to detect changes. `cp -p` keeps the modification time.
-type Stamp = (SystemTime, u64, u64, [i64; 2]);
 type Stamps = Vec<Option<Stamp>>;
 
 impl Tls {
@@ -290,11 +241,6 @@ fn leaf<Io>(stream: &TlsStream<Io>) -> Option<&[u8]> {
     Some(stream.get_ref().1.peer_certificates()?.first()?)
 }
 
-fn stamp(path: &Path) -> Option<Stamp> {
-    let metadata = fs::metadata(path).ok()?;
-    Some((metadata.modified().ok()?, metadata.len(), metadata.ino(), [metadata.ctime(), metadata.ctime_nsec()]))
-}
-
 fn stamps(files: &TlsFiles) -> Stamps {
     [Some(&files.cert), Some(&files.key), files.trusted_ca.as_ref()]
         .into_iter()
@@ -328,39 +274,6 @@ fn server_config(Rules { files, policy, port, revocations }: &Rules) -> Result<S
     Ok(config)
 }
 
-/// Returns the allowed cipher suites and versions.
-pub(super) fn protocols(
-    min: TlsVersion,
-    policy: &TlsPolicy,
-) -> (Arc<CryptoProvider>, Vec<&'static SupportedProtocolVersion>) {
-    let mut provider = aws_lc_rs::default_provider();
-    if let Some(allowed) = &policy.tls12_suites {
-        provider.cipher_suites.retain(|suite| suite.tls13().is_some() || allowed.contains(&suite.suite().into()));
-    }
-    let has_tls12 = min == TlsVersion::Tls12 && provider.cipher_suites.iter().any(|suite| suite.tls13().is_none());
-    let versions = [(!policy.excludes_tls13).then_some(&TLS13), has_tls12.then_some(&TLS12)];
-    (Arc::new(provider), versions.into_iter().flatten().collect())
-}
-
-pub(crate) fn setup(error: impl std::fmt::Display) -> TlsError {
-    TlsError::Setup(error.to_string())
-}
-
-/// Reads a certificate chain and its key, and checks that they match. The check of the TLS library would refuse
-/// certificates of X.509 version 1.
-pub(super) fn identity(cert_path: &Path, key_path: &Path) -> Result<Arc<SingleCertAndKey>, TlsError> {
-    let chain = certificates(cert_path)?;
-    let key = aws_lc_rs::sign::any_supported_type(&private_key(key_path)?).map_err(|_| {
-        content(key_path, "invalid private key: use RSA with 2048 to 8192 bits, P-256, P-384, P-521 or Ed25519")
-    })?;
-    let leaf = chain.first().and_then(|der| X509Certificate::from_der(der).ok());
-    let (_, leaf) = leaf.ok_or_else(|| content(cert_path, "the first certificate cannot be read"))?;
-    if key.public_key().is_some_and(|own| own.as_ref() != leaf.public_key().raw) {
-        return Err(TlsError::Mismatch { cert: cert_path.to_owned(), key: key_path.to_owned() });
-    }
-    Ok(Arc::new(CertifiedKey::new(chain, key).into()))
-}
-
 /// Returns the common name in the subject of a certificate.
 pub(crate) fn common_name(der: &[u8]) -> Option<String> {
     certificate::common_name(&certificate::parse(der).ok()?)
@@ -369,5 +282,11 @@ pub(crate) fn common_name(der: &[u8]) -> Option<String> {
 impl<Io: Reset> Reset for TlsStream<Io> {
     fn reset_on_close(&self) {
         self.get_ref().0.reset_on_close();
+    }
+}
+
+impl<S: Reset> Reset for Revocable<S> {
+    fn reset_on_close(&self) {
+        self.get_ref().reset_on_close();
     }
 }

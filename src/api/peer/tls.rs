@@ -6,11 +6,10 @@ use std::{io, sync::Arc};
 
 use crate::{
     api::net::{
-        client_tls::ClientTls,
         listener::{Accepts, ListenSocket, Protocols},
-        tls::{Port, RevocationList, Tls},
-        tls_error::TlsError,
+        tls::Tls,
     },
+    client::tls::{ClientTls, Port, RevocationList, TlsError},
     config::{Config, PeerConfig, TlsFiles, TlsPolicy, TlsVersion},
     metrics::Metrics,
 };

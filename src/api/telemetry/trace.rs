@@ -25,7 +25,7 @@ use opentelemetry_sdk::{
 use thiserror::Error;
 
 use self::export::Collector;
-use crate::{api::net::client_tls::ClientTls, config::TracingConfig, service::spawn_blocking};
+use crate::{config::TracingConfig, service::spawn_blocking};
 
 /// Maximum number of spans that wait for the collector. Above it, new spans are dropped.
 const QUEUE_SPANS_MAX: usize = 2048;
@@ -65,8 +65,8 @@ impl Tracing {
     /// Returns an error if the endpoint is not a URL, or if the certificates cannot be read.
     pub fn start(config: &TracingConfig, member_id: u64) -> Result<Tracing, TracingError> {
         let failed = |what: String| TracingError { endpoint: config.endpoint.clone(), what };
-        let tls = config.trusted_ca.as_ref().map(|ca| ClientTls::load(ca, None)).transpose();
-        let collector = Collector::new(tls.map_err(|error| failed(error.to_string()))?, EXPORT_MAX);
+        let collector =
+            Collector::new(config.trusted_ca.as_deref(), EXPORT_MAX).map_err(|error| failed(error.to_string()))?;
         let exporter = SpanExporter::builder()
             .with_http()
             .with_http_client(collector)

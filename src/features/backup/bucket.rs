@@ -18,11 +18,12 @@ use tokio::time::timeout;
 
 use super::{
     clock::BucketClock,
-    error::{BackupError, with_causes},
+    error::BackupError,
     http::Retries,
     names::{Kind, Object, Timeline, index_prefix},
     staged,
 };
+use crate::client::with_causes;
 
 /// Slowest upload that stays within its time limit.
 const UPLOAD_BYTES_PER_SECOND_MIN: usize = 32 << 10;

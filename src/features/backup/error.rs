@@ -1,13 +1,10 @@
 //! Errors of the backup. The texts say what to do.
 
-use std::{error::Error, io, path::PathBuf};
+use std::{io, path::PathBuf};
 
 use thiserror::Error;
 
 use crate::{bolt::BoltError, mvcc::MvccError};
-
-/// Maximum length of the reason that a bucket gives, in characters.
-const REASON_CHARS_MAX: usize = 600;
 
 #[derive(Debug, Error)]
 pub(crate) enum BackupError {
@@ -38,15 +35,4 @@ impl From<BoltError> for BackupError {
     fn from(error: BoltError) -> BackupError {
         BackupError::Store(error.into())
     }
-}
-
-/// Returns the text of an error with its causes, in one line.
-pub(super) fn with_causes(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    for cause in std::iter::successors(error.source(), |cause| (*cause).source()).map(ToString::to_string) {
-        if !text.contains(&cause) {
-            text = format!("{text}: {cause}");
-        }
-    }
-    text.chars().take(REASON_CHARS_MAX).map(|letter| if letter.is_control() { ' ' } else { letter }).collect()
 }

@@ -9,14 +9,13 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::header::DATE;
 use object_store::{
     BackoffConfig, ClientOptions, RetryConfig,
-    client::{
-        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
-    },
+    client::{HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService},
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{clock::BucketClock, error::with_causes};
+use super::{clock::BucketClock, http_options};
+use crate::client::{tls::Authorities, with_causes};
 
 /// Attempts after the first one, to bridge a short failure.
 const FEW_RETRIES: usize = 4;
@@ -56,15 +55,17 @@ impl Retries {
 pub(super) struct Connector {
     pub(super) clock: BucketClock,
     pub(super) retries: Retries,
-    /// The client for a server whose certificate is itself in the CA bundle.
-    pub(super) pinned: Option<HttpClient>,
+    /// The certificates of the CA bundle.
+    pub(super) authorities: Authorities,
 }
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let (client, settings) = (ReqwestConnector::default().connect(options)?, self.clone());
-        let (is_pinned, has_responded, failures, warned_at) = Default::default();
-        Ok(HttpClient::new(S3Connection { client, settings, is_pinned, has_responded, failures, warned_at }))
+        let client = http_options::client(options, self.authorities.clone());
+        let client = client.map_err(|source| object_store::Error::Generic { store: "S3", source })?;
+        let (client, settings) = (HttpClient::new(client), self.clone());
+        let (has_responded, failures, warned_at) = Default::default();
+        Ok(HttpClient::new(S3Connection { client, settings, has_responded, failures, warned_at }))
     }
 }
 
@@ -72,7 +73,6 @@ impl HttpConnector for Connector {
 struct S3Connection {
     client: HttpClient,
     settings: Connector,
-    is_pinned: AtomicBool,
     has_responded: AtomicBool,
     failures: AtomicUsize,
     warned_at: Mutex<Option<Instant>>,
@@ -83,7 +83,7 @@ impl HttpService for S3Connection {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let is_list = request.uri().query().is_some_and(|query| query.contains("list-type="));
         let sent = Instant::now();
-        let response = self.send(request).await.map_err(|error| self.classify(error))?;
+        let response = self.client.execute(request).await.map_err(|error| self.classify(error))?;
         self.has_responded.store(true, Ordering::Relaxed);
         let date = response.headers().get(DATE).and_then(|date| date.to_str().ok());
         // A cache may repeat the date of an object, but not that of a list.
@@ -105,19 +105,6 @@ impl HttpService for S3Connection {
 }
 
 impl S3Connection {
-    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let Some(pinned) = &self.settings.pinned else { return self.client.execute(request).await };
-        if !self.is_pinned.load(Ordering::Relaxed) {
-            match self.client.execute(request.clone()).await {
-                Err(error) if with_causes(&error).contains("CaUsedAsEndEntity") => {}
-                result => return result,
-            }
-        }
-        let result = pinned.execute(request).await;
-        self.is_pinned.store(result.is_ok(), Ordering::Relaxed);
-        result
-    }
-
     /// Gives an error the kind by which the library decides on a retry.
     fn classify(&self, error: HttpError) -> HttpError {
         if self.settings.retries == Retries::Few {

@@ -4,8 +4,8 @@ use std::{fmt, fs::DirBuilder, os::unix::fs::DirBuilderExt as _, path::PathBuf, 
 
 use object_store::{local::LocalFileSystem, path::Path};
 
-use super::{bucket::Bucket, clock::BucketClock, error::with_causes, http::Retries, s3};
-use crate::input::lowercase_scheme;
+use super::{bucket::Bucket, clock::BucketClock, http::Retries, s3};
+use crate::{client::with_causes, input::lowercase_scheme};
 
 const URL_EXPECTED: &str = "expected s3://BUCKET/FOLDER or file:///DIRECTORY";
 

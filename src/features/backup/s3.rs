@@ -11,17 +11,18 @@ use std::{
 };
 
 use object_store::{
-    Certificate, ClientOptions, CredentialProvider,
+    ClientOptions, CredentialProvider,
     aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential, Checksum},
 };
 
 use super::{
     clock::BucketClock,
-    error::with_causes,
     http::{Connector, Retries},
-    pinned_tls,
 };
-use crate::input::{lowercase_scheme, text};
+use crate::{
+    client::{tls::pem, with_causes},
+    input::{lowercase_scheme, text},
+};
 
 const SETTINGS_FILE_BYTES_MAX: u64 = 4 << 20;
 
@@ -55,15 +56,9 @@ pub(super) fn open(
     // `Bucket` limits the time of each request by its size.
     let mut options = ClientOptions::new().with_timeout_disabled();
     options = retries.silence_max().into_iter().fold(options, ClientOptions::with_read_timeout);
-    let mut connector = Connector { clock: clock.clone(), retries, pinned: None };
-    if let Some(path) = setting(&["AWS_CA_BUNDLE"], "ca_bundle") {
-        let failed = |reason: String| format!("failed to read the CA bundle {path}: {reason}");
-        let pem =
-            text::read_file(Path::new(path), SETTINGS_FILE_BYTES_MAX).map_err(|error| failed(error.to_string()))?;
-        options = authorities(&pem).map_err(failed)?.into_iter().fold(options, ClientOptions::with_root_certificate);
-        let pinned = pinned_tls::client(&pem, variable("AWS_PROXY_URL"), retries.silence_max());
-        connector.pinned = Some(pinned.map_err(|error| failed(error.to_string()))?);
-    }
+    let bundle = setting(&["AWS_CA_BUNDLE"], "ca_bundle").map(|path| pem::authorities(Path::new(path))).transpose();
+    let authorities = bundle.map_err(|error| format!("failed to read the CA bundle: {error}"))?.unwrap_or_default();
+    let connector = Connector { clock: clock.clone(), retries, authorities };
     let mut builder =
         AmazonS3Builder::new().with_client_options(options).with_retry(retries.config()).with_http_connector(connector);
     for name in variables.keys().filter_map(|name| name.to_str()).filter(|name| name.starts_with("AWS_")) {
@@ -110,11 +105,6 @@ fn checked_endpoint(text: &str) -> Result<String, String> {
     });
     let is_valid = is_valid && url::Url::parse(&text).is_ok_and(|url| url.username().is_empty());
     is_valid.then_some(text).ok_or_else(|| "AWS_ENDPOINT_URL must be a URL such as https://s3.example.com".into())
-}
-
-fn authorities(pem: &str) -> Result<Vec<Certificate>, String> {
-    let certificates = Certificate::from_pem_bundle(pem.as_bytes()).map_err(|error| with_causes(&error))?;
-    if certificates.is_empty() { Err("it contains no certificate".into()) } else { Ok(certificates) }
 }
 
 /// Returns the settings of a profile. They are empty if the file lacks the profile.

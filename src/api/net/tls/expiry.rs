@@ -5,9 +5,8 @@ use std::path::Path;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::Port;
 use crate::{
-    api::net::pem::certificates,
+    client::tls::{Port, pem::certificates},
     config::{TlsFiles, TlsPolicy},
 };
 

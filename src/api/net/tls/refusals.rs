@@ -9,18 +9,23 @@ use std::{
 use prometheus::IntCounterVec;
 use tokio_rustls::rustls::{CertificateError, Error};
 
-use super::{
-    Port,
-    defect::{Defect, LABELS, Reason},
+use crate::{
+    client::tls::{
+        Port,
+        defect::{Defect, LABELS, Reason},
+        failure,
+    },
+    config::TlsFiles,
+    limits::LogLimit,
+    metrics::Metrics,
 };
-use crate::{api::net::tls_failure, config::TlsFiles, limits::LogLimit, metrics::Metrics};
 
 /// Period in which each host is logged once for each reason, so that a client that retries does not hide others.
 const WINDOW: Duration = Duration::from_secs(10);
 
 impl Reason {
     fn of(error: &io::Error) -> Reason {
-        match tls_failure::cause(error) {
+        match failure::cause(error) {
             Some(Error::NoCertificatesPresented) => Reason::NoCertificate,
             Some(Error::InvalidCertificate(problem)) => match problem {
                 CertificateError::UnknownIssuer => Reason::UnknownAuthority,
@@ -61,9 +66,10 @@ impl Refusals {
             counters.with_label_values(&[port, LABELS[reason as usize]]).inc();
         }
         let Some(omitted) = self.log.admit((address.ip(), reason)) else { return };
-        let cause = tls_failure::of_server(error, &files.cert, files.trusted_ca.as_deref());
+        let cause = failure::of_server(error, &files.cert, files.trusted_ca.as_deref());
         // The error of a defect only repeats the cause.
-        let is_defect = matches!(tls_failure::cause(error), Some(Error::InvalidCertificate(problem)) if Defect::of(problem).is_some());
+        let is_defect =
+            matches!(failure::cause(error), Some(Error::InvalidCertificate(problem)) if Defect::of(problem).is_some());
         let error = (!is_defect).then_some(tracing::field::display(error));
         tracing::warn!(port, %address, cause, error, omitted, "TLS handshake failed");
     }

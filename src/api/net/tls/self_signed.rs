@@ -11,9 +11,8 @@ use std::{
 use rcgen::{CertificateParams, DistinguishedName, DnType, IsCa, KeyPair};
 use x509_parser::time::ASN1Time;
 
-use super::{certificate, setup};
 use crate::{
-    api::net::{pem, tls_error::TlsError},
+    client::tls::{TlsError, certificate, pem, setup},
     config::TlsFiles,
 };
 

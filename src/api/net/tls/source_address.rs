@@ -6,7 +6,7 @@ use tokio::task::JoinSet;
 use tokio_rustls::rustls::CertificateError;
 use x509_parser::prelude::GeneralName;
 
-use super::{
+use crate::client::tls::{
     certificate,
     defect::{Defect, Reason},
 };

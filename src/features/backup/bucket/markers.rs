@@ -7,10 +7,12 @@ use object_store::{ObjectStoreExt as _, path::Path};
 use tokio::time::Instant;
 
 use super::{Bucket, DELETED_OBJECTS_MAX};
-use crate::features::backup::{
-    BackupError, Timeline,
-    error::with_causes,
-    marker::{MARKERS_FOLDER, Marker, MarkerName},
+use crate::{
+    client::with_causes,
+    features::backup::{
+        BackupError, Timeline,
+        marker::{MARKERS_FOLDER, Marker, MarkerName},
+    },
 };
 
 /// Number of the newest markers that a list always has. They fit into one response of S3.

@@ -7,7 +7,7 @@ use tokio_rustls::rustls::{CertificateError, OtherError};
 
 /// Kind of a failed handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Reason {
+pub(crate) enum Reason {
     NoCertificate,
     UnknownAuthority,
     Expired,
@@ -20,7 +20,7 @@ pub(super) enum Reason {
 }
 
 /// Label of each reason in the metric, in the order of the variants.
-pub(super) const LABELS: [&str; 9] = [
+pub(crate) const LABELS: [&str; 9] = [
     "no_certificate",
     "unknown_authority",
     "expired",
@@ -36,17 +36,17 @@ pub(super) const LABELS: [&str; 9] = [
 #[derive(Debug, Error)]
 #[error("{text}")]
 pub(crate) struct Defect {
-    pub(super) reason: Reason,
+    pub(crate) reason: Reason,
     /// Continuation of a sentence that begins with "the certificate".
     text: String,
 }
 
 impl Defect {
-    pub(super) fn error(reason: Reason, text: impl Into<String>) -> CertificateError {
+    pub(crate) fn error(reason: Reason, text: impl Into<String>) -> CertificateError {
         CertificateError::Other(OtherError(Arc::new(Defect { reason, text: text.into() })))
     }
 
-    pub(super) fn invalid(text: impl Into<String>) -> CertificateError {
+    pub(crate) fn invalid(text: impl Into<String>) -> CertificateError {
         Defect::error(Reason::InvalidCertificate, text)
     }
 

@@ -9,7 +9,7 @@ use std::{cell::OnceCell, time::Duration};
 use tokio_rustls::rustls::{
     CertificateError, DistinguishedName,
     crypto::WebPkiSupportedAlgorithms,
-    pki_types::{CertificateDer, UnixTime},
+    pki_types::{CertificateDer, UnixTime, pem::PemObject as _},
 };
 use x509_parser::{
     asn1_rs::{Oid, oid},
@@ -39,7 +39,7 @@ pub(super) enum Purpose {
 }
 
 /// Trusted certificates.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Authorities {
     certificates: Vec<CertificateDer<'static>>,
     /// Subject of each certificate.
@@ -54,6 +54,18 @@ impl Authorities {
         self.subjects.push(parsed.subject().as_raw().to_vec().into());
         self.certificates.push(der);
         true
+    }
+
+    /// Adds the certificates of a PEM text. Returns false if one of them cannot be parsed.
+    pub(crate) fn add_pem(&mut self, text: &str) -> bool {
+        CertificateDer::pem_slice_iter(text.as_bytes()).all(|der| der.is_ok_and(|der| self.add(der)))
+    }
+
+    /// Adds the readable certificates of the operating system. Returns the first error.
+    pub(crate) fn add_system_roots(&mut self) -> Option<String> {
+        let found = rustls_native_certs::load_native_certs();
+        found.certs.into_iter().for_each(|der| _ = self.add(der));
+        found.errors.first().map(ToString::to_string)
     }
 
     pub(crate) fn subjects(&self) -> &[DistinguishedName] {

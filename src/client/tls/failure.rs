@@ -4,10 +4,10 @@ use std::{error::Error, io, path::Path};
 
 use tokio_rustls::rustls::{self, AlertDescription as Alert, CertificateError};
 
-use super::tls::defect::Defect;
+use super::defect::Defect;
 
 /// Returns the error of the TLS library among the causes of an error.
-pub(super) fn cause<'a>(mut error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+pub(crate) fn cause<'a>(mut error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     loop {
         if let Some(found) = error.downcast_ref() {
             return Some(found);
@@ -81,7 +81,7 @@ pub(super) fn of_client(error: &(dyn Error + 'static), ca: Option<&Path>, cert: 
 
 /// Explains an error of a server that presents the file `cert`, and trusts the file `ca`. Returns `None` if
 /// there is nothing to add to the error.
-pub(super) fn of_server(error: &io::Error, cert: &Path, ca: Option<&Path>) -> Option<String> {
+pub(crate) fn of_server(error: &io::Error, cert: &Path, ca: Option<&Path>) -> Option<String> {
     Some(match (cause(error)?, ca.map(Path::display)) {
         (rustls::Error::NoCertificatesPresented, Some(ca)) => {
             format!("the client sent no certificate, but needs one from a CA in {ca}")

@@ -1,5 +1,4 @@
-//! TLS for outgoing connections: from the command-line client to a member, and from a member to its peers and to its
-//! trace collector.
+//! The TLS settings of each kind of outgoing connection.
 //!
 //! Trusted certificate authorities come from a file, or else from the operating system. Sessions are not resumed,
 //! because that would skip the check of the server's certificate.
@@ -19,10 +18,8 @@ use tokio_rustls::{
 };
 
 use super::{
-    pem::authorities,
-    tls::{Revocable, RevocationList, ServerVerifier, Trust, identity, path::Authorities, protocols, setup},
-    tls_error::TlsError,
-    tls_failure,
+    Authorities, Revocable, RevocationList, TlsError, Trust, failure, identity, pem::authorities, protocols, setup,
+    verifier::ServerVerifier,
 };
 use crate::config::{FollowConfig, TlsFiles, TlsPolicy, TlsVersion};
 
@@ -74,24 +71,33 @@ impl ClientTls {
         let trust = authorities.map(|authorities| Trust { authorities, revocations });
         let separate = policy.dial_identity.as_ref().map(|(cert, key)| (&**cert, &**key));
         let identity = separate.or(files.map(|files| (&*files.cert, &*files.key)));
-        Ok(ClientTls::new((trust, ca), identity, min_version, policy)?.with_http2())
+        Ok(ClientTls::new((trust, ca), identity, min_version, policy)?.offering(&["h2"]))
     }
 
     /// Returns the settings for a connection to a followed etcd, with HTTP/2 as the protocol inside TLS.
-    pub(super) fn for_source(config: &FollowConfig) -> Result<ClientTls, TlsError> {
+    pub(crate) fn for_source(config: &FollowConfig) -> Result<ClientTls, TlsError> {
         let ca = config.ca.as_deref();
         let authorities = ca.map_or_else(|| system_authorities("--follow-cacert"), authorities)?;
         let identity = config.identity.as_ref().map(|(cert, key)| (&**cert, &**key));
         let trust = Some(Trust { authorities, revocations: None });
-        Ok(ClientTls::new((trust, ca), identity, TlsVersion::default(), &TlsPolicy::default())?.with_http2())
+        Ok(ClientTls::new((trust, ca), identity, TlsVersion::default(), &TlsPolicy::default())?.offering(&["h2"]))
     }
 
     /// Returns the settings for a connection to the OIDC issuer.
-    pub(crate) fn for_issuer(ca: Option<&Path>) -> Result<ClientConfig, TlsError> {
-        let authorities = ca.map_or_else(|| system_authorities("--oidc-ca-file"), authorities)?;
-        let trust = Some(Trust { authorities, revocations: None });
-        let tls = ClientTls::new((trust, ca), None, TlsVersion::default(), &TlsPolicy::default())?;
-        Ok(ClientConfig::clone(tls.connector.config()))
+    pub(crate) fn for_issuer(ca: Option<&Path>) -> Result<ClientTls, TlsError> {
+        ClientTls::trusting(Some(ca.map_or_else(|| system_authorities("--oidc-ca-file"), authorities)?))
+    }
+
+    /// Returns the settings of a client without a certificate. `None` accepts every server.
+    pub(crate) fn trusting(authorities: Option<Authorities>) -> Result<ClientTls, TlsError> {
+        let trust = authorities.map(|authorities| Trust { authorities, revocations: None });
+        ClientTls::new((trust, None), None, TlsVersion::default(), &TlsPolicy::default())
+    }
+
+    /// Starts to build an HTTP client with these settings.
+    pub(crate) fn http_client(&self) -> reqwest::ClientBuilder {
+        let config = ClientConfig::clone(self.connector.config());
+        reqwest::Client::builder().user_agent("revgate").tls_backend_preconfigured(config)
     }
 
     /// Checks that two files contain a certificate and its key.
@@ -135,13 +141,13 @@ impl ClientTls {
     /// Explains an error of a connection, with the file that is wrong or missing. Returns `None` if TLS is not the
     /// cause. In TLS 1.3, the refusal of a client's certificate arrives with the first read after the handshake.
     pub(crate) fn explain(&self, error: &(dyn Error + 'static)) -> Option<String> {
-        tls_failure::of_client(error, self.ca.as_deref(), self.cert.as_deref())
+        failure::of_client(error, self.ca.as_deref(), self.cert.as_deref())
     }
 
-    /// Selects HTTP/2 as the protocol inside TLS.
-    fn with_http2(self) -> ClientTls {
+    /// Selects the protocols inside TLS, in order of preference.
+    pub(crate) fn offering(self, protocols: &[&str]) -> ClientTls {
         let mut config = ClientConfig::clone(self.connector.config());
-        config.alpn_protocols = vec![b"h2".to_vec()];
+        config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
         ClientTls { connector: TlsConnector::from(Arc::new(config)), ..self }
     }
 
@@ -169,13 +175,10 @@ impl ClientTls {
 
 /// Returns the authorities of the operating system. `flag` is the way to name others.
 fn system_authorities(flag: &str) -> Result<Authorities, TlsError> {
-    let found = rustls_native_certs::load_native_certs();
     let mut authorities = Authorities::default();
-    for certificate in found.certs {
-        authorities.add(certificate);
-    }
+    let error = authorities.add_system_roots();
     if authorities.subjects().is_empty() {
-        let cause = found.errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
+        let cause = error.map(|error| format!(" ({error})")).unwrap_or_default();
         return Err(setup(format!("this system has no CA certificates{cause}: name the server's CA with {flag}")));
     }
     Ok(authorities)

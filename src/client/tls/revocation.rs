@@ -25,11 +25,10 @@ use x509_parser::{
 };
 
 use super::{
-    CHECK_INTERVAL, Stamp, certificate,
+    CHECK_INTERVAL, Stamp, TlsError, certificate,
     defect::{Defect, Reason},
-    setup, stamp,
+    pem, setup, stamp,
 };
-use crate::api::net::{pem, reset::Reset, tls_error::TlsError};
 
 /// The serial numbers in a file of revocation lists. Follows changes of the file.
 #[derive(Debug)]
@@ -201,11 +200,5 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Revocable<S> {
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.get_mut().checked()?.poll_shutdown(context)
-    }
-}
-
-impl<S: Reset> Reset for Revocable<S> {
-    fn reset_on_close(&self) {
-        self.stream.reset_on_close();
     }
 }

@@ -1,18 +1,26 @@
 //! Loads the keys of the OIDC issuer, by discovery or from a file. Each load reads all files again.
 
-use std::{error::Error, iter, path::Path};
+use std::{error::Error, path::Path};
 
 use reqwest::{Client, header::ACCEPT, redirect::Policy};
 use serde_json::Value;
 use tokio::task::spawn_blocking;
 use url::Url;
 
-use crate::{api::ClientTls, auth::KeySet, config::OidcConfig, input::text};
+use crate::{
+    auth::KeySet,
+    client::{
+        tls::{Authorities, ClientTls},
+        with_causes,
+    },
+    config::OidcConfig,
+    input::text,
+};
 
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 
 /// Checks the files that an operator provides, without a call to the issuer.
-pub(super) fn check_files(config: &OidcConfig) -> Result<(), String> {
+pub(crate) fn check_files(config: &OidcConfig) -> Result<(), String> {
     if let Some(path) = &config.jwks_file {
         if config.ca_file.is_some() || config.token_file.is_some() {
             tracing::warn!(
@@ -24,7 +32,7 @@ pub(super) fn check_files(config: &OidcConfig) -> Result<(), String> {
     config.ca_file.as_ref().map_or(Ok(()), |_| client(config).map(drop))
 }
 
-pub(super) async fn load_keys(config: OidcConfig) -> Result<KeySet, String> {
+pub(crate) async fn load_keys(config: OidcConfig) -> Result<KeySet, String> {
     if let Some(path) = config.jwks_file.clone() {
         return spawn_blocking(move || read_keys(&config, &path)).await.map_err(describe)?;
     }
@@ -66,15 +74,15 @@ fn read_keys(config: &OidcConfig, path: &Path) -> Result<KeySet, String> {
 }
 
 fn client(config: &OidcConfig) -> Result<Client, String> {
-    let mut builder = Client::builder().redirect(Policy::none()).user_agent("revgate");
+    let tls = match ClientTls::for_issuer(config.ca_file.as_deref()) {
+        Err(_) if config.is_plain() && config.ca_file.is_none() => ClientTls::trusting(Some(Authorities::default())),
+        tls => tls,
+    };
+    let tls = tls.map_err(|error| format!("cannot use --oidc-ca-file: {error}"))?;
+    let mut builder = tls.http_client().redirect(Policy::none());
     if config.api_server.is_some() || config.issuer.parse().is_ok_and(|url| OidcConfig::is_loopback(&url)) {
         builder = builder.no_proxy();
     }
-    let builder = match ClientTls::for_issuer(config.ca_file.as_deref()) {
-        Ok(tls) => builder.tls_backend_preconfigured(tls),
-        Err(_) if config.is_plain() && config.ca_file.is_none() => builder.tls_certs_only([]),
-        Err(error) => return Err(format!("cannot use --oidc-ca-file: {error}")),
-    };
     builder.build().map_err(describe)
 }
 
@@ -97,8 +105,6 @@ async fn get(client: &Client, url: &str, token: Option<&str>) -> Result<String, 
     String::from_utf8(body).map_err(describe)
 }
 
-/// Returns the text of an error with its causes.
 fn describe(error: impl Error) -> String {
-    iter::successors(error.source(), |&cause| cause.source())
-        .fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
+    with_causes(&error)
 }

@@ -1,5 +1,7 @@
 //! Keeps the keys of the OIDC issuer current. Only a request whose key is unknown waits for the issuer.
 
+pub(crate) mod issuer;
+
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;

@@ -64,12 +64,12 @@ fn check_allowed(
 
 /// Verifier of the clients or the peers that connect to a port.
 #[derive(Debug)]
-pub(super) struct ClientVerifier {
-    pub(super) trust: Trust,
-    pub(super) algorithms: WebPkiSupportedAlgorithms,
-    pub(super) port: Port,
-    pub(super) allowed_names: Vec<String>,
-    pub(super) allowed_hosts: Vec<String>,
+pub(crate) struct ClientVerifier {
+    pub(crate) trust: Trust,
+    pub(crate) algorithms: WebPkiSupportedAlgorithms,
+    pub(crate) port: Port,
+    pub(crate) allowed_names: Vec<String>,
+    pub(crate) allowed_hosts: Vec<String>,
 }
 
 impl ClientCertVerifier for ClientVerifier {
@@ -134,7 +134,8 @@ impl ServerCertVerifier for ServerVerifier {
         if let Some(trust) = &self.trust {
             let leaf = trust.check((leaf, others), Purpose::Server, self.algorithms, now)?;
             if !certificate::is_valid_for(&leaf, &host.to_str()) {
-                return Err(CertificateError::NotValidForName.into());
+                let presented = certificate::names(&leaf).iter().map(ToString::to_string).collect();
+                return Err(CertificateError::NotValidForNameContext { expected: host.to_owned(), presented }.into());
             }
             check_allowed(&leaf, (&self.allowed_names, &self.allowed_hosts), Port::Peer)?;
         }

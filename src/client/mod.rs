@@ -1,12 +1,17 @@
 //! Parts that all outgoing connections share. `api/net/dial.rs` opens the connections.
 
-use std::{io, sync::Arc, time::Duration};
+pub(crate) mod tls;
+
+use std::{error::Error, io, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::Response;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::{Status, body::Body};
+
+/// Maximum length of the reason that a bucket gives, in characters.
+const REASON_CHARS_MAX: usize = 600;
 
 /// A connection, with or without TLS.
 pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -47,4 +52,15 @@ impl Backoff {
         self.next = self.max.min(pause.saturating_mul(2));
         pause
     }
+}
+
+/// Returns the text of an error with its causes, in one line.
+pub(crate) fn with_causes(error: &dyn Error) -> String {
+    let mut text = error.to_string();
+    for cause in std::iter::successors(error.source(), |cause| (*cause).source()).map(ToString::to_string) {
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text.chars().take(REASON_CHARS_MAX).map(|letter| if letter.is_control() { ' ' } else { letter }).collect()
 }

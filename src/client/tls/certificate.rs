@@ -39,7 +39,7 @@ const ED25519_KEY_BYTES: usize = 32;
 const SHOWN_OID_BYTES_MAX: usize = 32;
 
 /// Parses a certificate in DER.
-pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
+pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
     check_envelope(der).ok_or(CertificateError::BadEncoding)?;
     let (_, certificate) = X509Certificate::from_der(der).map_err(|_| CertificateError::BadEncoding)?;
     match mistake(&certificate) {
@@ -148,12 +148,12 @@ fn text(value: &Any<'_>) -> Option<String> {
 }
 
 /// Returns the common name in the subject. If there are several, the last one counts, as in Go.
-pub(super) fn common_name(certificate: &X509Certificate<'_>) -> Option<String> {
+pub(crate) fn common_name(certificate: &X509Certificate<'_>) -> Option<String> {
     text(certificate.subject().iter_common_name().last()?.attr_value()).filter(|name| !name.is_empty())
 }
 
 /// Returns a short name of the certificate for messages. The name is escaped, because it can come from the network.
-pub(super) fn describe(certificate: &X509Certificate<'_>) -> String {
+pub(crate) fn describe(certificate: &X509Certificate<'_>) -> String {
     format!("{:?}", format!("CN={:.64}", common_name(certificate).unwrap_or_default()))
 }
 
@@ -167,11 +167,11 @@ pub(super) fn describe_extension(extension: &X509Extension<'_>) -> String {
 }
 
 /// Returns the subject alternative names.
-pub(super) fn names<'a>(certificate: &'a X509Certificate<'_>) -> &'a [GeneralName<'a>] {
+pub(crate) fn names<'a>(certificate: &'a X509Certificate<'_>) -> &'a [GeneralName<'a>] {
     certificate.subject_alternative_name().ok().flatten().map_or(&[], |names| &names.value.general_names)
 }
 
-pub(super) fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
+pub(crate) fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
     <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
@@ -199,7 +199,7 @@ pub(super) fn uri_host(uri: &str) -> Option<&str> {
 }
 
 /// Returns true if the certificate is valid for a host name or an IP address. The common name does not count.
-pub(super) fn is_valid_for(certificate: &X509Certificate<'_>, host: &str) -> bool {
+pub(crate) fn is_valid_for(certificate: &X509Certificate<'_>, host: &str) -> bool {
     let address = host.trim_matches(['[', ']']).parse::<IpAddr>().ok().map(|address| address.to_canonical());
     names(certificate).iter().any(|name| match (name, address) {
         (GeneralName::IPAddress(bytes), Some(_)) => ip_address(bytes).map(|own| own.to_canonical()) == address,

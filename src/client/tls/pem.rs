@@ -7,7 +7,7 @@ use tokio_rustls::rustls::pki_types::{
     pem::{self, PemObject as _},
 };
 
-use super::{tls::path::Authorities, tls_error::TlsError};
+use super::{Authorities, TlsError};
 use crate::input::text::{self, TextError};
 
 /// Largest certificate or key file, in bytes.
@@ -27,7 +27,7 @@ const BLOCKS: [(&str, &str); 6] = [
     ("PKCS7-----", "a PKCS #7 bundle: convert it with `openssl pkcs7 -print_certs`"),
 ];
 
-pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let text = read(path, "openssl x509 -inform der")?;
     let found = CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>();
     let found = found.map_err(|error| malformed(path, &error))?;
@@ -47,7 +47,7 @@ pub(super) fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsErro
     Ok(PrivateKeyDer::try_from(key.secret_der()).map_or_else(|_| key.clone_key(), |detected| detected.clone_key()))
 }
 
-pub(super) fn authorities(path: &Path) -> Result<Authorities, TlsError> {
+pub(crate) fn authorities(path: &Path) -> Result<Authorities, TlsError> {
     let mut authorities = Authorities::default();
     for (index, certificate) in certificates(path)?.into_iter().enumerate() {
         if !authorities.add(certificate) {
@@ -132,6 +132,6 @@ fn malformed(path: &Path, error: &pem::Error) -> TlsError {
     content(path, format!("bad PEM: {problem}"))
 }
 
-pub(super) fn content(path: &Path, what: impl Into<String>) -> TlsError {
+pub(crate) fn content(path: &Path, what: impl Into<String>) -> TlsError {
     TlsError::Content { path: path.to_owned(), what: what.into() }
 }
