@@ -26,7 +26,7 @@ use crate::{
     metrics::StageTimes,
     mvcc::{BucketWrite, LogPosition, buckets},
     proto::{
-        entry_time::EntryTime,
+        privatepb::EntryTime,
         revgatepb::{CommandBatch, InternalRaftRequest},
     },
     wal,

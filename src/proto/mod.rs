@@ -7,8 +7,6 @@
 
 pub(crate) mod backup;
 mod command_batch;
-pub(crate) mod entry_time;
-pub(crate) mod past;
 pub(crate) mod profile;
 mod secrets;
 pub(crate) mod wire;
@@ -16,6 +14,11 @@ pub(crate) mod wire;
 // One module for each package: `mvccpb`, `authpb`, `leasepb`, `etcdserverpb`, `v3lockpb`, `v3electionpb`, `revgatepb`,
 // `peerpb`, `grpc::health::v1`.
 include!(concat!(env!("OUT_DIR"), "/packages.rs"));
+
+#[allow(unreachable_pub, dead_code, reason = "generated code")]
+pub(crate) mod privatepb {
+    include!(concat!(env!("OUT_DIR"), "/privatepb.rs"));
+}
 
 /// Descriptors of all .proto files, for reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

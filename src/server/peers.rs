@@ -16,7 +16,7 @@ use crate::{
     members::Members,
     metrics::Metrics,
     mvcc::LogPosition,
-    proto::past::PastResponse,
+    proto::privatepb::PastResponse,
     service::{ClusterService, Services},
     wal::Wal,
 };

@@ -31,8 +31,8 @@ use crate::{
     features::repair::PastTransport,
     members::{Member, Members},
     proto::{
-        past::{PastRequest, PastResponse},
         peerpb as pb,
+        privatepb::{PastRequest, PastResponse},
     },
 };
 

@@ -6,11 +6,11 @@
 use std::io;
 
 use bytes::{BufMut as _, BytesMut};
-use prost::{Message, Oneof};
+use prost::Message as _;
 use tokio_util::codec::{Decoder, Encoder, LengthDelimitedCodec};
 
-use super::protocol::Envelope;
-use crate::{consensus::CONTROL_BYTES_MAX, proto::peerpb as pb};
+use crate::consensus::CONTROL_BYTES_MAX;
+pub(super) use crate::proto::privatepb::{Appended, Frame, Hint, frame::Content};
 
 /// First bytes of a connection. They are as long as those of HTTP/2.
 pub(super) type Preface = [u8; 24];
@@ -21,55 +21,6 @@ pub(super) const LOG_PREFACE: Preface = *b"revgate/1 log       \r\n\r\n";
 const SMALL_FRAME_BYTES_MAX: usize = 2 * CONTROL_BYTES_MAX;
 /// Maximum number of calls in progress on one connection.
 pub(super) const CALLS_MAX: usize = 1024;
-
-/// A frame without content is a ping, or the response to one.
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Frame {
-    /// Number of the call. It rises with each call of a connection.
-    #[prost(uint64, tag = "1")]
-    pub(super) call: u64,
-    /// Set in the first request, and after each change.
-    #[prost(message, optional, tag = "2")]
-    pub(super) envelope: Option<Envelope>,
-    #[prost(oneof = "Content", tags = "3, 4, 5, 6, 7, 8, 9")]
-    pub(super) content: Option<Content>,
-}
-
-#[derive(Clone, PartialEq, Oneof)]
-pub(super) enum Content {
-    #[prost(message, tag = "3")]
-    Request(pb::ControlRequest),
-    /// A request for a read index, with the term of the caller.
-    #[prost(uint64, tag = "4")]
-    ReadIndex(u64),
-    #[prost(message, boxed, tag = "5")]
-    Response(Box<pb::ControlResponse>),
-    /// A request for the term, or the term.
-    #[prost(uint64, tag = "6")]
-    Term(u64),
-    /// Entries. A connection has one such call at a time.
-    #[prost(message, tag = "7")]
-    Append(pb::AppendRequest),
-    #[prost(message, tag = "8")]
-    Appended(Appended),
-    /// The end of a call whose outcome is unknown.
-    #[prost(string, tag = "9")]
-    Failed(String),
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Appended {
-    #[prost(message, required, tag = "1")]
-    pub(super) response: pb::AppendResponse,
-    #[prost(message, optional, tag = "2")]
-    pub(super) hint: Option<Hint>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Hint {
-    #[prost(message, repeated, tag = "1")]
-    pub(super) positions: Vec<pb::Position>,
-}
 
 impl Frame {
     pub(super) fn new(call: u64, content: Content) -> Frame {

@@ -51,7 +51,7 @@ impl Replication {
             Err(status) => (stream::empty().boxed(), status.message().to_owned()),
         };
         let responses = responses.map(|(response, hint)| {
-            Content::Appended(Appended { response, hint: hint.map(|positions| Hint { positions }) })
+            Content::Appended(Appended { response: Some(response), hint: hint.map(|positions| Hint { positions }) })
         });
         Replication { call, requests, responses: responses.chain(stream::iter([Content::Failed(end)])).boxed().fuse() }
     }

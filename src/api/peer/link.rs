@@ -153,7 +153,9 @@ impl FrameLink {
             call.responses.poll_recv(context).map(|content| Some(outcome(content)))
         });
         let read = |content: Result<_, _>| match content? {
-            Content::Appended(Appended { response, hint }) => Ok((response, hint.map(|hint| hint.positions))),
+            Content::Appended(Appended { response: Some(response), hint }) => {
+                Ok((response, hint.map(|hint| hint.positions)))
+            }
             _ => Err(unexpected_frame()),
         };
         responses.map(read).boxed()

@@ -4,6 +4,7 @@ use hyper::HeaderMap;
 use tonic::{Status, metadata::MetadataMap};
 
 use crate::members::{FEATURE_LEVEL, Lineage, Members};
+pub(super) use crate::proto::privatepb::Envelope;
 
 pub(super) const CONTROL_PATH: &str = "/peerpb.PeerControl/Call";
 pub(super) const JOIN_PATH: &str = "/peerpb.PeerControl/Join";
@@ -24,25 +25,6 @@ const LINEAGE_HEADERS: [&str; 2] = ["revgate-lineage", "revgate-lineage-index"];
 pub(super) const OTHER_PAST: &str = "the members have different pasts: one data dir is from before a restore";
 /// Status message that tells a member to stop.
 pub(super) const REMOVED: &str = "the sender was removed from the cluster";
-
-/// What the sender of a call says about itself and about the receiver.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub(super) struct Envelope {
-    #[prost(uint64, tag = "1")]
-    used_level: u64,
-    #[prost(uint64, tag = "2")]
-    supported_level: u64,
-    #[prost(uint64, tag = "3")]
-    cluster_id: u64,
-    #[prost(uint64, tag = "4")]
-    from: u64,
-    #[prost(uint64, tag = "5")]
-    to: u64,
-    #[prost(uint64, tag = "6")]
-    lineage: u64,
-    #[prost(uint64, tag = "7")]
-    lineage_index: u64,
-}
 
 impl Envelope {
     pub(super) fn new(members: &Members, to: u64) -> Envelope {

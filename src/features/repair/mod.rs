@@ -31,7 +31,7 @@ pub(crate) use self::{
 };
 use crate::{
     member::{Core, spawn_blocking},
-    proto::{etcdserverpb::AlarmType, past::PastResponse},
+    proto::{etcdserverpb::AlarmType, privatepb::PastResponse},
 };
 
 /// Number of repairs in a row after which a member gives up on its disk.

@@ -17,8 +17,8 @@ use crate::{
     members::Lineage,
     mvcc::{KeyRange, LogPosition},
     proto::{
-        past::{PastRequest, PastResponse},
         peerpb::Position,
+        privatepb::{PastRequest, PastResponse},
     },
 };
 

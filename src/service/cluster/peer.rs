@@ -10,9 +10,9 @@ use crate::{
     features::{repair::describe_past, usage::UsageService},
     member::{Caller, Core},
     proto::{
-        past::{PastRequest, PastResponse},
         peerpb as pb,
         peerpb::{control_request::Request, control_response::Response, membership_request::Change},
+        privatepb::{PastRequest, PastResponse},
     },
     service::auth::AuthService,
 };
