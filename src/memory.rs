@@ -4,6 +4,8 @@
 //! the budget of requests, which then counts it until the client has read it. `docs/limits.md` lists the limits that
 //! clients can reach.
 
+#[cfg(target_env = "gnu")]
+pub(crate) mod allocator;
 pub(crate) mod system;
 
 /// The limits that shrink with the memory of the process.

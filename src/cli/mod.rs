@@ -104,15 +104,17 @@ enum Command {
 ///
 /// Tools print results to standard output, and errors to standard error.
 pub fn run() -> ExitCode {
+    #[cfg(target_env = "gnu")]
+    crate::memory::allocator::limit_arenas();
     let root = help::arranged(Cli::command());
     let mut args: Vec<OsString> = std::env::args_os().collect();
     if let Some(code) = as_etcd::run_without_member(&mut args) {
         return code;
     }
     let args = with_default_command(leading_options::moved_behind_command(&root, args));
+    #[cfg(target_env = "gnu")]
     if args.get(1).is_some_and(|command| command == "serve") {
-        // The configuration may come from a pipe, which a second start could not read again.
-        serve::allocator::adapt_to_limit();
+        crate::memory::allocator::limit_kept_blocks();
     }
     let root = if args.iter().any(|arg| arg == "-h") { help::with_common_options(root) } else { root };
     let merged = match config_sources::read(&root, args, std::env::vars_os()) {

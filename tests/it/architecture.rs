@@ -4,7 +4,7 @@
 //! inside `api`. Import cycles between files are not allowed.
 //!
 //! The test also checks that there is no async code below `consensus`, that each library is used only in its module,
-//! that `unsafe` is used in one file only, that files are short and start with a module comment, and that the comment
+//! that `unsafe` is used in two files only, that files are short and start with a module comment, and that the comment
 //! in `lib.rs` lists every module. Code under `#[cfg(test)]` may import anything, but must not use `unsafe` either.
 
 mod cycles;
@@ -22,7 +22,7 @@ use self::{
     cycles::CircularImport,
     layers::{
         API_MODULES, ASYNC_LAYER_MIN, FILE_LINES_MAX, GATED_METHODS, LIBRARIES, MODULES, Module, PROST_NAMES_FOR_ALL,
-        UNSAFE_FILE, layer_of, may_import,
+        UNSAFE_FILES, layer_of, may_import,
     },
     scan::{PathFound, Token},
 };
@@ -139,9 +139,9 @@ fn check_form(source: &Source, is_test_only: bool, violations: &mut Vec<Violatio
     if !is_test_only && !source.text.starts_with("//!") {
         report(1, "does not begin with a //! comment".to_owned());
     }
-    if source.file != UNSAFE_FILE {
+    if UNSAFE_FILES.iter().all(|file| source.file != *file) {
         for token in source.tokens.iter().filter(|token| token.text == "unsafe") {
-            report(token.line, format!("`unsafe` outside {UNSAFE_FILE}"));
+            report(token.line, format!("`unsafe` outside {}", UNSAFE_FILES.join(", ")));
         }
     }
 }

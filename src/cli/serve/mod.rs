@@ -1,6 +1,5 @@
 //! The command line of a member: flags, their sources, and their conversion to settings.
 
-pub(super) mod allocator;
 pub(super) mod as_etcd;
 pub(super) mod auth_token;
 mod backup_flags;

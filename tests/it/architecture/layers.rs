@@ -106,8 +106,8 @@ pub(super) const PROST_NAMES_FOR_ALL: [&str; 3] = ["Message", "DecodeError", "le
 /// Methods of `consensus` that write to the log. Above it, only `member` calls them, behind the gate.
 pub(super) const GATED_METHODS: [&str; 3] = ["propose", "propose_timed", "propose_membership"];
 
-/// The only file that may contain `unsafe`.
-pub(super) const UNSAFE_FILE: &str = "bolt/map.rs";
+/// The only files that may contain `unsafe`.
+pub(super) const UNSAFE_FILES: [&str; 2] = ["bolt/map.rs", "memory/allocator.rs"];
 
 /// Maximum length of a source file, in lines.
 pub(super) const FILE_LINES_MAX: usize = 600;

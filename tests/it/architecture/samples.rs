@@ -145,7 +145,7 @@ fn library_outside_its_module_is_found() {
 #[test]
 fn unsafe_outside_the_map_is_found_even_in_tests() {
     let text = "//! Log.\n#[cfg(test)]\nmod tests {\n    fn f() { unsafe { g() } }\n}\n";
-    assert_eq!(violation_of("wal/mod.rs", text), "src/wal/mod.rs:4: `unsafe` outside bolt/map.rs");
+    assert_eq!(violation_of("wal/mod.rs", text), "src/wal/mod.rs:4: `unsafe` outside bolt/map.rs, memory/allocator.rs");
 }
 
 #[test]
