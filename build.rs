@@ -1,5 +1,5 @@
 //! Compiles the .proto files: to Rust types, to a descriptor set, and to a table of the RPCs with their HTTP paths.
-//! Also lists the files of the web console.
+//! Also lists the files of the web console, and names the build.
 //!
 //! protox is a protobuf compiler in Rust, so no protoc is needed.
 
@@ -10,6 +10,7 @@ use std::{
     fmt::Write as _,
     fs,
     path::{Path, PathBuf},
+    process::Command,
 };
 
 use heck::{ToSnakeCase as _, ToUpperCamelCase as _};
@@ -50,10 +51,14 @@ const IMPLEMENTED_BY_HAND: [&str; 6] =
 /// Packages whose messages have a JSON mapping.
 const JSON_PACKAGES: [&str; 5] = ["mvccpb", "authpb", "etcdserverpb", "v3lockpb", "v3electionpb"];
 const CONSOLE_DIR: &str = "src/api/console/web";
+/// The inputs of the program.
+const SOURCES: [&str; 4] = ["src", "build.rs", "Cargo.toml", "Cargo.lock"];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo:rerun-if-changed=src/proto");
-    println!("cargo:rerun-if-changed={CONSOLE_DIR}");
+    // A commit that changes no source causes no new build, so the program keeps the name of the earlier commit.
+    SOURCES.iter().for_each(|path| println!("cargo:rerun-if-changed={path}"));
+    println!("cargo:rerun-if-env-changed=REVGATE_BUILD");
+    println!("cargo:rustc-env=BUILD_ID={}", build_id()?);
     let mut compiler = Compiler::new(INCLUDE_DIRS)?;
     compiler.include_imports(true).open_files(PROTO_FILES)?;
     let out_dir = PathBuf::from(env::var("OUT_DIR")?);
@@ -76,6 +81,37 @@ fn main() -> Result<(), Box<dyn Error>> {
     config.boxed(".peerpb.ControlResponse.response.report");
     config.bytes(["."]).skip_debug(SECRETS).enable_type_names().include_file("packages.rs").compile_fds(files)?;
     Ok(())
+}
+
+/// Returns the name that tells builds of one version apart.
+fn build_id() -> Result<String, String> {
+    let named = env::var("REVGATE_BUILD").ok().filter(|name| !name.is_empty());
+    let id = named.or_else(checked_out_commit).or_else(packaged_commit).unwrap_or_else(|| "unknown".into());
+    match id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte)) {
+        true => Ok(id),
+        false => Err(format!("REVGATE_BUILD is {id:?}: use only letters, digits, dots and hyphens")),
+    }
+}
+
+fn checked_out_commit() -> Option<String> {
+    // Without `--git-dir`, unpacked sources inside another repository would get its commit.
+    let git = |arguments: &[&str]| {
+        let output =
+            Command::new("git").args(["--git-dir=.git", "--no-optional-locks"]).args(arguments).output().ok()?;
+        String::from_utf8(output.stdout).ok().filter(|_| output.status.success())
+    };
+    let changes = git(&[&["status", "--porcelain", "--"][..], &SOURCES].concat())?;
+    short_commit(&git(&["rev-parse", "HEAD"])?, !changes.is_empty())
+}
+
+/// Reads the commit that `cargo package` has recorded.
+fn packaged_commit() -> Option<String> {
+    let json = fs::read_to_string(".cargo_vcs_info.json").ok()?;
+    short_commit(json.split('"').skip_while(|part| *part != "sha1").nth(2)?, json.contains(r#""dirty": true"#))
+}
+
+fn short_commit(commit: &str, is_dirty: bool) -> Option<String> {
+    Some(format!("{}{}", commit.get(..8)?, if is_dirty { "-dirty" } else { "" }))
 }
 
 /// Generates a `(name, content)` pair for each file below `dir`. Skips hidden files.

@@ -17,7 +17,8 @@
 //! 9. `mvcc`
 //! 10. `wal`, `bolt`
 //! 11. `disk`, `usage`, `limits`
-//! 12. `proto`, [`config`], `error`, `clock`, `background`, `metrics`, `memory`, `sha256`, `input`, `kubernetes`
+//! 12. `proto`, [`config`], `error`, `clock`, `background`, `metrics`, `memory`, `sha256`, `input`, `kubernetes`,
+//!     `version`
 
 #[doc(hidden)]
 pub mod api;
@@ -61,6 +62,7 @@ pub mod server;
 pub mod service;
 mod sha256;
 mod usage;
+mod version;
 #[doc(hidden)]
 pub mod wal;
 #[doc(hidden)]

@@ -97,6 +97,8 @@ metrics! {
         gauge("etcd_server_quota_backend_bytes", "Used space at which writes that add data are refused.");
     version: IntGaugeVec =
         gauge_vec("etcd_server_version", "Version of this member, as a label. Always 1.", &["server_version"]);
+    build: IntGaugeVec =
+        gauge_vec("revgate_build_info", "Version and build of revgate, as labels. Always 1.", &["version", "build"]);
     id: IntGaugeVec = gauge_vec("etcd_server_id", "Id of this member, as a label. Always 1.", &["server_id"]);
     cluster_version: IntGaugeVec = gauge_vec(
         "etcd_cluster_version",

@@ -45,7 +45,7 @@ use crate::{config::Settings, server};
 #[derive(Debug, Parser)]
 #[command(
     name = "revgate",
-    version,
+    version = crate::version::TEXT,
     about,
     after_help = "Without a command, `revgate` means `revgate serve`.",
     // As in etcd, the last one wins if a flag is repeated.

@@ -163,6 +163,7 @@ impl Server {
             }
         };
 
+        metrics.build.with_label_values(&[crate::version::NUMBER, crate::version::BUILD]).set(1);
         metrics.version.with_label_values(&[&services.maintenance.versions().server]).set(1);
         metrics.cluster_version.with_label_values(&[&services.maintenance.cluster_version()]).set(1);
         metrics.id.with_label_values(&[&format!("{:x}", state.members.local_id())]).set(1);

@@ -14,6 +14,7 @@ mod store;
 #[path = "../it/support/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "shared with the tests in tests/it")]
 mod support;
+mod version;
 
 /// The tests that `release!` can name.
 mod checks {

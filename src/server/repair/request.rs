@@ -238,7 +238,7 @@ impl Closed {
         let (what, advice) = (self.damage.clone(), format!("the repair waits: {obstacle}"));
         let report = pb::MemberReport {
             name: site.config.name.clone(),
-            version: env!("CARGO_PKG_VERSION").into(),
+            version: crate::version::WITH_BUILD.into(),
             damage: Some(pb::member_report::Damage { what, advice, is_quarantined: true, ..Default::default() }),
             has_backup: site.config.backup.is_some(),
             ..Default::default()

@@ -34,7 +34,7 @@ fn a_follower_names_a_dead_member_and_answers_without_a_quorum() {
     for (number, member) in status["members"].as_array().unwrap().iter().enumerate() {
         assert_eq!(
             (&member["name"], &member["version"]),
-            (&json!(format!("m{number}")), &json!(env!("CARGO_PKG_VERSION")))
+            (&json!(format!("m{number}")), &json!(concat!(env!("CARGO_PKG_VERSION"), "+", env!("BUILD_ID"))))
         );
         assert_eq!(member["round_trip_seconds"].is_number(), number != asked, "{member}");
         assert!(member["size_bytes"].as_u64() > Some(0) && member["certificate_days"].is_null(), "{member}");

@@ -79,7 +79,7 @@ pub(super) fn create(
     });
     bounded(pb::MemberReport {
         name: core.settings.name.clone(),
-        version: env!("CARGO_PKG_VERSION").into(),
+        version: crate::version::WITH_BUILD.into(),
         uptime_secs: details.member.uptime.as_secs(),
         leader: details.leader,
         term: details.term,
