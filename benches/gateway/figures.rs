@@ -132,3 +132,7 @@ fn with_thousands(number: i64) -> String {
     }
     text
 }
+
+pub(crate) fn mib(bytes: u64) -> f64 {
+    bytes as f64 / 1048576.0
+}

@@ -22,6 +22,7 @@ mod options;
 mod profile;
 mod report;
 mod rows;
+mod schedule;
 mod server;
 mod table;
 mod watch;
@@ -49,7 +50,7 @@ fn main() -> ExitCode {
     let files_max = raise_file_limit();
     let targets = targets(&options);
     println!("limit of open files: {files_max}\n");
-    let (figures, mut failures) = rows::run(&options, &targets);
+    let (figures, mut failures) = schedule::run(&options, &targets);
     failures.extend(report::missing_values(&options, &targets, &figures));
     if !figures.by_row().is_empty() {
         report::write(&options, &targets, &figures, &failures, started.elapsed());
@@ -90,8 +91,4 @@ fn raise_file_limit() -> u64 {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }).unwrap();
     limit.maximum.unwrap_or(u64::MAX)
-}
-
-fn mib(bytes: u64) -> f64 {
-    bytes as f64 / 1048576.0
 }

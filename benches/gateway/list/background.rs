@@ -11,7 +11,7 @@ use super::{
     client::{Connection, TransferError},
     keys,
 };
-use crate::{load::Load, mib, server::Running};
+use crate::{figures::mib, load::Load, server::Running};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
 const PUTS_PER_SECOND: u32 = 100;

@@ -21,9 +21,9 @@ use self::{
     client::{Connection, ResponseSummary, TransferError},
 };
 use crate::{
+    figures::mib,
     fill::field,
     load::{self, Load},
-    mib,
     options::Options,
     server::{Running, Target, remove},
     table::Table,

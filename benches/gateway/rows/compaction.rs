@@ -37,7 +37,7 @@ pub(crate) const P99_COMPACTING: &str = "p99 ms while compacting";
 const P99_RATIO: &str = "p99 while compacting / before";
 
 /// Fills each server once, and compacts a copy in each round.
-pub(super) fn run(options: &Options, targets: &[Target], figures: &mut Figures) {
+pub(crate) fn run(options: &Options, targets: &[Target], figures: &mut Figures) {
     let revisions = options.revisions.unwrap_or(REVISIONS);
     println!("compaction of {revisions} revisions of {KEYS} keys during {PUTS_PER_SECOND} puts/s");
     let value_bytes = options.value_bytes();

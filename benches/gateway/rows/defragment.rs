@@ -34,7 +34,7 @@ const OVERWRITTEN_DIVISOR: usize = 10;
 pub(crate) const MAX_MILLIS: &str = "max ms while defragmenting";
 
 /// Fills each server once, and defragments a copy in each round.
-pub(super) fn run(options: &Options, targets: &[Target], figures: &mut Figures) {
+pub(crate) fn run(options: &Options, targets: &[Target], figures: &mut Figures) {
     let value_bytes = options.value_bytes.unwrap_or(VALUE_BYTES);
     let keys = options.defragment_mb * 1_000_000 / (value_bytes + KEY_OVERHEAD_BYTES);
     println!(

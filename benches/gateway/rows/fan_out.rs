@@ -45,7 +45,7 @@ struct Delivery {
 }
 
 /// Measures the throughput of each server, then the latency at a rate that every server can sustain.
-pub(super) fn run(options: &Options, targets: &[Target], figures: &mut Figures) {
+pub(crate) fn run(options: &Options, targets: &[Target], figures: &mut Figures) {
     println!("puts that are delivered to {} watchers, {} s each", watchers(options), options.seconds);
     for round in 0..options.rounds(Row::FanOut) {
         let mut slowest = f64::INFINITY;

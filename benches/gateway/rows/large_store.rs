@@ -4,20 +4,19 @@ use std::time::{Duration, Instant};
 
 use super::{CpuTime, PER_SECOND, print_progress, turns};
 use crate::{
-    figures::{Figures, Side},
+    figures::{Figures, Side, mib},
     list::{FilledServer, pages},
-    mib,
     options::{Options, Row},
     profile::Profile,
     server::Target,
 };
 
-pub(super) const ROWS: [Row; 4] = [Row::Memory, Row::Restart, Row::List, Row::Page];
+pub(crate) const ROWS: [Row; 4] = [Row::Memory, Row::Restart, Row::List, Row::Page];
 pub(crate) const START_SECONDS: &str = "start s";
 pub(crate) const RESIDENT_MIB: &str = "resident MiB";
 
 /// Fills each server once, and measures the servers in turn.
-pub(super) fn run(options: &Options, targets: &[Target], figures: &mut Figures) {
+pub(crate) fn run(options: &Options, targets: &[Target], figures: &mut Figures) {
     println!("a store with {} keys of 32 bytes and values of {} bytes", options.keys, options.value_bytes());
     let mut filled: Vec<FilledServer<'_>> = targets.iter().map(|target| fill(options, target, figures)).collect();
     for round in 0..options.rounds(Row::Restart) {

@@ -40,7 +40,7 @@ const PHASES: [Phase; 6] = [
     Phase { row: Row::GetSerializable, connections: 64, path: RANGE, body: get_serializable, has_baseline: false },
 ];
 
-pub(super) const ROWS: [Row; 7] =
+pub(crate) const ROWS: [Row; 7] =
     [Row::Put1, Row::Put64, Row::Put512, Row::ComparePut, Row::Get, Row::GetSerializable, Row::Mixed];
 
 fn get_serializable(key: &str, _: &str) -> String {
@@ -57,7 +57,7 @@ fn compare_and_put(key: &str, value: &str) -> String {
 }
 
 /// Runs all rounds.
-pub(super) fn run(options: &Options, targets: &[Target], figures: &mut Figures) {
+pub(crate) fn run(options: &Options, targets: &[Target], figures: &mut Figures) {
     println!("single requests with values of {} bytes, {} s each", options.value_bytes(), options.seconds);
     let baseline = Target::baseline(options);
     let mut all: Vec<&Target> = targets.iter().collect();

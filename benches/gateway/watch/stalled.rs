@@ -12,7 +12,7 @@ use super::{
     watchers::{WatchOptions, Watchers},
 };
 use crate::{
-    mib,
+    figures::mib,
     options::{Options, Row},
     server::{Target, remove},
 };
