@@ -122,6 +122,10 @@ impl File for RealFile {
     }
 
     fn allocate(&self, offset: u64, len: u64) -> io::Result<()> {
+        // On macOS, the library sets the length of the file to the end of the range, even if that shrinks it.
+        if cfg!(target_vendor = "apple") && offset.saturating_add(len) <= self.len()? {
+            return Ok(());
+        }
         Ok(rustix::fs::fallocate(&self.0, FallocateFlags::empty(), offset, len)?)
     }
 
