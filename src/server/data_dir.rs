@@ -189,7 +189,11 @@ fn open_lock(disk: &dyn Disk, path: &Path) -> io::Result<Box<dyn File>> {
 /// Writes the process id to the lock file, for error messages only. The lock itself is held by the kernel.
 fn write_holder(lock: &dyn File) -> io::Result<()> {
     lock.set_len(0)?;
-    lock.write_all_at(std::process::id().to_string().as_bytes(), 0)
+    match lock.write_all_at(std::process::id().to_string().as_bytes(), 0) {
+        // A member must start on a full disk, so that clients can read and delete.
+        Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => Ok(()),
+        written => written,
+    }
 }
 
 fn read_holder(lock: &dyn File) -> io::Result<Option<u32>> {

@@ -236,6 +236,26 @@ fn refuses_writes_on_a_full_disk_until_there_is_space() {
     member.kill_and_restart(&data_dir);
 }
 
+#[test]
+#[ignore = "mounts a file system: .ci/run full_disk"]
+fn starts_on_a_disk_that_has_filled_after_a_clean_stop() {
+    let dir = tempfile::tempdir().unwrap();
+    let data_dir = dir.path().join("disk");
+    let disk = SmallDisk::mount(&data_dir, 48 << 20);
+    let mut member = Member::start(&data_dir);
+    member.put().unwrap();
+    let Member { server, acknowledged, next, .. } = member;
+    server.terminate();
+    assert!(server.wait().success());
+    disk.fill();
+    let mut member = Member { acknowledged, next, ..Member::start(&data_dir) };
+    member.expect_acknowledged();
+    member.delete_and_compact();
+    disk.make_room();
+    member.wait_ready();
+    member.put().unwrap();
+}
+
 /// Most of the disk is used by purged log segments, and another program fills the rest.
 #[test]
 #[ignore = "mounts a file system: .ci/run full_disk"]

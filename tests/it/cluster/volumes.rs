@@ -80,7 +80,7 @@ fn a_member_whose_disk_cannot_hold_the_data_of_the_leader_keeps_its_files() {
     (0..20).for_each(|number| _ = cluster.put(0, &number.to_string(), &"y".repeat(1_000_000)));
     (0..2).for_each(|member| cluster.wait_for_file(member));
     damage(&data_file(&cluster, 2), "account");
-    fill_nearly(&disk);
+    disk.fill();
     cluster.spawn(2);
     cluster.wait_for_output(2, "more free space");
     assert_eq!(kept(&cluster).len(), 0);
