@@ -38,8 +38,8 @@ check "a copy keeps to one history" simulate keys_and_users_belong_to_one "$(sho
 check "all features work together" simulate all_features_work_together "$(short_or_long 1..8 1..1000)"
 if [ -z "${REVGATE_SEEDS:-}" ]; then
     check "a seed repeats a run" simulate a_seed_repeats_a_run "$(short_or_long 1..4 1..200)"
+    check "a seed repeats its repairs" simulate a_seed_repeats_its_repairs "$(short_or_long 33..36 1..100)"
     if [ -n "${REVGATE_CI_LONG:-}" ]; then
-        check "a seed repeats its repairs" simulate a_seed_repeats_its_repairs 1..100
         check "the checks detect deliberate defects" detect_defects
     fi
 fi

@@ -10,7 +10,7 @@ use hyper::Response;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::{Status, body::Body};
 
-/// Maximum length of the reason that a bucket gives, in characters.
+/// Maximum length of the reason that a server gives, in characters.
 const REASON_CHARS_MAX: usize = 600;
 
 /// A connection, with or without TLS.

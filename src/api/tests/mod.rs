@@ -9,6 +9,7 @@ mod grpc;
 mod harness;
 mod http2;
 mod interop;
+mod issuer;
 mod limits;
 mod long_reads;
 mod meter;

@@ -223,7 +223,6 @@ fn an_intact_majority_serves_without_help() {
 
 #[cfg(tokio_unstable)]
 #[test]
-#[ignore = "needs the optimized build, because HTTP/2 forgets streams after a real second: .ci/run simulation:long"]
 fn a_seed_repeats_its_repairs() {
     seeds().for_each(|seed| assert_eq!(run_seed(seed).changes, run_seed(seed).changes, "seed {seed}"));
 }

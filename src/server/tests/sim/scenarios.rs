@@ -11,6 +11,7 @@ use super::{
 use crate::{
     error::ApiError,
     member::Mode,
+    memory::CACHE_BYTES_MAX,
     mvcc::{BucketWrite, buckets},
     proto::etcdserverpb::AlarmType,
     server::repair::kept,
@@ -73,6 +74,26 @@ impl Cluster {
         let old = self.listed_id(machine);
         self.wait("the leader replaces the member", || self.listed_id(machine).is_some_and(|id| Some(id) != old)).await;
     }
+}
+
+#[test]
+fn a_leader_repeats_failed_reads_of_its_log_for_a_follower() {
+    scenario(|cluster, [leader, a, b]| async move {
+        a.kill().await;
+        let (value, mut revision) = ("v".repeat(200_000), 0);
+        // The first of these entries stay only on the disk.
+        for _ in 0..CACHE_BYTES_MAX / value.len() + 4 {
+            revision = leader.put("key", &value).await.unwrap();
+        }
+        [&leader, &b].iter().for_each(|machine| machine.fail_reads());
+        a.start();
+        sleep(3 * SECOND).await;
+        let has_caught_up = || a.running().is_some_and(|running| running.state.store.revision() >= revision);
+        assert!(!has_caught_up());
+        [&leader, &b].iter().for_each(|machine| machine.heal());
+        cluster.wait("the follower catches up", has_caught_up).await;
+        cluster.expect_recovery(0).await;
+    });
 }
 
 #[test]
