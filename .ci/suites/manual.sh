@@ -9,22 +9,24 @@ export REVGATE PYTHONDONTWRITEBYTECODE=1
 
 # True if the JavaScript example of the HTTP API opens a watch.
 opens_watch() {
-    python3 tests/docs/block.py docs/http-api.md Watches js | sed "s/localhost:2379/127.0.0.1:$PORT/g" >"$WORK/example.js"
+    python3 tests/docs/block.py docs/watches.md "Watches on /v3" js | sed "s/localhost:2379/127.0.0.1:$PORT/g" >"$WORK/example.js"
     # The example runs until the server stops.
     grep -q 'created: true' < <(timeout 30 node --experimental-websocket "$WORK/example.js" 2>"$WORK/example.log")
 }
 parses_as_javascript() { python3 tests/docs/block.py "$@" js | node --check -; }
 
 check "each check finds its fault" python3 tests/docs/test_checks.py
-check "all links are valid, and all pages are short and reachable" python3 tests/docs/links.py
+check "all links are valid, including released ones, and all pages are short and reachable" python3 tests/docs/links.py
+check "the references have the routes, settings and metrics of the program" python3 tests/docs/reference.py "$REVGATE"
 check "the README has the figures of the benchmarks" python3 tests/docs/figures.py
 check "all commands, flags, suites and values of the chart exist" python3 tests/docs/commands.py "$REVGATE"
 check "the commands that need only a server succeed" python3 tests/docs/execute.py "$REVGATE"
 
 start_revgate "$WORK/data"
 check "the commands of docs/keys.md print what the page shows" python3 tests/docs/console.py docs/keys.md "$PORT"
+check "the commands of docs/locks.md print what the page shows" python3 tests/docs/console.py docs/locks.md "$PORT"
 if have node nodejs && node --experimental-websocket -e WebSocket 2>/dev/null; then
-    check "the JavaScript example of docs/http-api.md opens a watch" opens_watch
+    check "the JavaScript example for /v3 opens a watch" opens_watch
     check "the JavaScript example of docs/watches.md is valid" parses_as_javascript docs/watches.md Browsers
 else
     skipped "the JavaScript examples: no Node.js with WebSocket is available here"

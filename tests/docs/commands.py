@@ -25,8 +25,10 @@ FOREIGN_FLAGS = set(
     """--etcd-cafile --etcd-certfile --etcd-keyfile --etcd-servers --experimental-websocket --kube-version --no-hooks
     --proxy --reuse-values --set-json""".split()
 )
-# In these files, a flag without a program is a flag of revgate. The suite etcd_flags checks the page of etcd's flags.
-MANUAL = re.compile(r"docs/(?!etcd-flags).*|README\.md|CHANGELOG\.md|grafana/runbook\.md")
+# In these files, a flag without a program is a flag of revgate.
+MANUAL = re.compile(r"docs/.*|README\.md|CHANGELOG\.md|grafana/runbook\.md")
+# The suite etcd_flags checks the flags after this mark.
+ETCD_FLAGS = "<!-- The rest of this page is generated from src/cli/serve/etcd_flags/"
 PLACEHOLDER = re.compile(r"[A-Z][A-Z_.-]*|.*[$…].*")
 
 
@@ -128,7 +130,7 @@ class Checker:
                 yield f"unknown program: {program} (if it is correct, add it to PROGRAMS in tests/docs/commands.py)"
 
     def page_errors(self, page):
-        text = page.read_text()
+        text = page.read_text().partition(ETCD_FLAGS)[0]
         for language, code in blocks(text):
             if language in SHELLS:
                 scripts = [code]

@@ -1,4 +1,4 @@
-"""Compares the flags in etcd's help text with docs/etcd-flags.md, and with the behavior of revgate.
+"""Compares the flags in etcd's help text with docs/settings.md, and with the behavior of revgate.
 
 Usage: etcd_flags.py classes|defaults|empty HELP_FILE REVGATE
 """
@@ -11,7 +11,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "etcd-flags.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "settings.md"
 FLAGS_MIN = 100
 # The help text describes these defaults instead of giving them.
 DESCRIBED = {"${name}.etcd": "default.etcd", "math.MaxUint32": "4294967295"}
@@ -30,7 +30,7 @@ def flags_of_etcd(help_text):
 
 def classes_in_page():
     classes = {}
-    for section in PAGE.read_text().split("\n## ")[1:]:
+    for section in PAGE.read_text().partition("\n## Flags of etcd\n")[2].split("\n## ")[1:]:
         heading, body = section.split("\n", 1)
         classes.update(dict.fromkeys(re.findall(r"`--([a-z0-9-]+)`", body), heading))
     return classes

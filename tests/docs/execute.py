@@ -27,8 +27,8 @@ RUNNABLE = {"revgate", "curl", "jq", "openssl", "echo", "printf", "base64", "exp
 ELSEWHERE = re.compile(r"[ =]/(var|etc|usr)/|://(?!localhost|127\.0\.0\.1|0\.0\.0\.0)")
 # The server only compares the origins in this flag, and never connects to them.
 ORIGINS = re.compile(r"--cors[ =]\S+")
-# The suites `kubernetes_undo`, `membership_manual`, `recipes` and `web` run these pages.
-OWN_SUITE = {"docs/control-plane-undo.md", "docs/membership.md", "docs/recipes.md", "docs/tutorial.md"}
+# The suites `hosts`, `kubernetes_undo`, `membership_manual`, `recipes` and `web` run these pages.
+OWN_SUITE = {"docs/control-plane.md", "docs/membership.md", "docs/recipes.md", "docs/tutorial.md"}
 # A digit or a variable before the last four digits of a port selects a member of a cluster.
 ADDRESS = re.compile(r"(?:localhost|127\.0\.0\.1|0\.0\.0\.0):(\d|\$\{\w+\})?(\d{4})\b")
 STEP = re.compile(rf"{FENCE.pattern}|^<!-- test setup: (.*?) -->$", FENCE.flags)

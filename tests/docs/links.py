@@ -14,6 +14,12 @@ COLUMNS_MAX = 160
 REFERENCE = re.compile(rf'(?:"([^"\\\n]+)\\?" in )?(?<![\w/.-])({FOLDERS}/[\w/-]+\.md)(?:#([\w-]+))?')
 # These files contain references of released versions, or faults for the tests of this check.
 UNCHECKED = ("tests/released/", "tests/docs/")
+RELEASED_LINKS = "tests/docs/released_links.txt"
+# Limits of the manual for users. Pointers count as words, but not as pages.
+PAGES_MAX = 26
+WORDS_MAX = 33_000
+# A pointer replaces a page that a release links to. Each of its sections only links to the new place.
+POINTER = re.compile(r"# Moved\n\nSee \[.*\)\.\n(\n## .*\n\nSee \[.*#.*\)\.\n)*")
 
 
 def anchor_of(heading):
@@ -69,14 +75,27 @@ def reachable(start):
     return found
 
 
+def is_pointer(page):
+    return POINTER.fullmatch(page.read_text()) is not None
+
+
+def size_errors(root):
+    manual = [root / "README.md", *root.glob("docs/*.md")]
+    if (pages := sum(not is_pointer(page) for page in manual)) > PAGES_MAX:
+        yield f"the manual has {pages} pages, more than {PAGES_MAX}"
+    if (words := sum(len(page.read_text().split()) for page in manual)) > WORDS_MAX:
+        yield f"the manual has {words} words, more than {WORDS_MAX}"
+
+
 def errors(root):
+    yield from size_errors(root)
     linked = reachable(root / "README.md")
     for file in files(root):
         name = str(file.relative_to(root))
-        if name.startswith(UNCHECKED) and file.name != "README.md":
+        if name.startswith(UNCHECKED) and file.name != "README.md" and name != RELEASED_LINKS:
             continue
         found = list(page_errors(root, file) if file.suffix == ".md" else reference_errors(root, file))
-        if file.suffix == ".md" and file not in linked:
+        if file.suffix == ".md" and file not in linked and not is_pointer(file):
             found.append("no chain of links leads here from README.md")
         yield from (f"{name}: {error}" for error in found)
 

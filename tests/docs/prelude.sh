@@ -23,11 +23,14 @@ start_etcd() {
     kill "$server" && wait "$server"
     server=
     "$PROGRAM" serve --data-dir etcd.data --listen-client-urls http://localhost:2379 --listen-peer-urls http://localhost:22380 &
+    etcd=$!
     until command curl -fs -o /dev/null localhost:2379/readyz; do
-        kill -0 "$!"
+        kill -0 "$etcd"
         sleep 0.05
     done
 }
+
+stop_etcd() { kill "$etcd" && wait "$etcd"; }
 
 revgate() {
     case " $* " in

@@ -10,6 +10,7 @@ import commands
 import execute
 import figures
 import links
+import reference
 from pages import ROOT
 
 REVGATE = os.environ["REVGATE"]
@@ -27,6 +28,7 @@ class Checks(unittest.TestCase):
         (root / "docs").mkdir()
         texts = {"README.md": "[page](docs/page.md)\n", "docs/page.md": f"# Title\n\n{page}\n", **(others or {})}
         for name, text in texts.items():
+            (root / name).parent.mkdir(parents=True, exist_ok=True)
             (root / name).write_text(text)
         return root
 
@@ -60,6 +62,41 @@ class Checks(unittest.TestCase):
         other = {"docs/other.md": "[itself](other.md)"}
         self.assertEqual(list(links.errors(self.repository("[other](other.md)", other))), [])
         self.assert_finds("docs/other.md: no chain of links", list(links.errors(self.repository("", other))))
+
+    def test_follows_a_released_link_through_a_pointer(self):
+        released = {links.RELEASED_LINKS: "docs/old.md#part"}
+        title, part = "# Moved\n\nSee [a](page.md).\n", "\n## Part\n\nSee [a](page.md#part).\n"
+
+        def errors(page, pointer):
+            return list(links.errors(self.repository(page, released | {"docs/old.md": pointer})))
+
+        self.assertEqual(errors("## Part", title + part), [])
+        self.assert_finds("missing heading: page.md#part", errors("", title + part))
+        self.assert_finds("missing heading: docs/old.md#part", errors("## Part", title))
+        self.assert_finds("missing file", list(links.errors(self.repository("## Part", released))))
+
+    def test_finds_a_manual_that_is_too_long(self):
+        pages = {f"docs/{number}.md": "" for number in range(24)}
+        self.assertEqual(list(links.size_errors(self.repository("a " * 32_997, pages))), [])
+        self.assert_finds("33001 words", list(links.size_errors(self.repository("a " * 32_998))))
+        self.assert_finds("27 pages", list(links.size_errors(self.repository("", pages | {"docs/more.md": ""}))))
+
+    def test_finds_a_reference_that_differs_from_the_program(self):
+        program = reference.read_program(REVGATE)
+        for page, good, bad, error in [
+            ("limits", ", `hashkv`", "", "the manual lacks POST /v3/maintenance/hashkv"),
+            ("limits", "GET /revision", "GET,PUT /revision", "the program lacks PUT /revision"),
+            ("settings", "`--rejoin`", "", "the manual lacks --rejoin"),
+            ("settings", "`--rejoin`", "`--rejoin`, `--other`", "the program lacks --other"),
+            ("settings", "`300ms`", "`1s`", "the default of --warning-unary-request-duration"),
+            ("monitoring", "`os_fd_used`", "", "the manual lacks os_fd_used"),
+            ("monitoring", "`os_fd_used`", "`os_fd_used`, `etcd_other`", "the program lacks etcd_other"),
+            ("monitoring", "rate(revgate_", "rate(revgate_other_", "a query uses the unknown metric"),
+            ("monitoring", "`revgate_mode` |", "`revgate_mode` | Other.", "outdated"),
+        ]:
+            with self.subTest(error):
+                check, text = reference.CHECKS[f"docs/{page}.md"], (ROOT / f"docs/{page}.md").read_text()
+                self.assert_finds(error, [*set(check(text.replace(good, bad), program)) - set(check(text, program))])
 
     def test_finds_a_readme_with_only_the_better_figures(self):
         put, get = ("grpc-k8s", "cluster-put-1 requests/s"), ("cluster", "get requests/s")
