@@ -84,8 +84,8 @@ struct LockOptions {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     wait: Option<Duration>,
 
-    /// Time until the lock is free again if this process or its connection fails. The program is stopped earlier.
-    /// The default is 30s.
+    /// Time until the lock is free again if this process or its connection fails. The default is 30s.
+    /// `revgate exec` stops its program earlier.
     #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
     ttl: Option<i64>,
 }

@@ -1,6 +1,6 @@
 //! The flags of etcd 3.4 to 3.7, and what revgate does with each: it works, it is harmless, or it is refused.
 //!
-//! One table drives the parser and `docs/etcd-flags.md`. A flag that affects access, membership, durability or the
+//! One table drives the parser and `docs/settings.md`. A flag that affects access, membership, durability or the
 //! place of data is never harmless. An empty or default value is never refused.
 
 mod table;

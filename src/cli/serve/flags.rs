@@ -160,8 +160,8 @@ pub(in crate::cli) struct ServeFlags {
     #[arg(long, value_name = "URLS")]
     pub(super) listen_client_http_urls: Option<String>,
 
-    /// Additional http or https URLs that serve only health probes, /metrics, /version and /debug. No login is required
-    /// there, not even for /debug.
+    /// Additional http or https URLs that serve only health probes, /metrics, /version and /debug. Only /debug/usage
+    /// needs a login there.
     #[arg(long, value_name = "URLS")]
     pub(super) listen_metrics_urls: Option<String>,
 

@@ -46,7 +46,7 @@ fn generated() -> String {
 
 #[test]
 fn the_manual_shows_the_table() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/etcd-flags.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/settings.md");
     let page = fs::read_to_string(&path).expect("the page");
     let (introduction, table) = page.split_once(BEGIN).expect("the marker");
     if env::var_os("REVGATE_UPDATE_DOCS").is_some() {
