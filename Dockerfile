@@ -1,24 +1,28 @@
 # syntax=docker/dockerfile:1
-# docker build -t revgate .
+# docker build --build-arg REVGATE_BUILD="$(git rev-parse --short HEAD)" -t revgate .
 # docker run -p 2379:2379 -v revgate-data:/data revgate
 
-FROM rust:1-bookworm AS build
+# .ci/release reads the version of Rust from this line. conda-forge must have it, with the standard library for aarch64.
+FROM rust:1.94.0-bookworm AS build
 WORKDIR /src
 COPY . .
+# The id that `revgate --version` prints. The context has no git history, so the default is `unknown`.
+ARG REVGATE_BUILD
 # A static binary: the image needs no libraries. Naming the target keeps the flag away from build scripts and macros.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
     host=$(rustc -vV | sed -n 's/^host: //p') && \
     RUSTFLAGS='-C target-feature=+crt-static' cargo build --profile dist --locked --bin revgate --target "$host" && \
     install --strip -D "${CARGO_TARGET_DIR:-target}/$host/dist/revgate" /out/bin/revgate && \
-    ln -s revgate /out/bin/etcd && mkdir -m 0700 /out/data
+    ln -s revgate /out/bin/etcd && mkdir /out/data
 
+# .ci/release builds the following stages for two platforms without emulation, so they must run no command.
 FROM scratch AS image
 # The link `etcd` is the command of kubeadm's static pod.
 COPY --from=build /out/bin/ /usr/local/bin/
 ENV PATH=/usr/local/bin
 # The continuous backup verifies the certificate of its bucket with these CAs.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
-# A volume takes its owner and mode from here when it is first made.
+# A new volume takes its owner from this directory.
 COPY --from=build --chown=65532:65532 /out/data /data
 USER 65532:65532
 VOLUME /data

@@ -65,7 +65,7 @@ resolves_names() {
 if [ -n "${IMAGE_BINARY:-}" ]; then
     install -D "$IMAGE_BINARY" "$WORK/out/bin/revgate"
     ln -s revgate "$WORK/out/bin/etcd"
-    mkdir -m 0700 "$WORK/out/data"
+    mkdir "$WORK/out/data"
 else
     check "the build succeeds" build_stage
 fi
