@@ -34,13 +34,14 @@ have() {
     command -v "$1" >/dev/null
 }
 
-# Installs a package of conda-forge if it is missing, and adds its programs to PATH.
-# conda_tool COMMAND PACKAGE=VERSION
+# Installs a package of conda-forge if it is missing, and adds its programs to PATH. Further packages share its directory.
+# conda_tool COMMAND PACKAGE=VERSION...
 conda_tool() {
-    local prefix="$TOOL_DIR/conda/${2/=/-}"
+    local packages="${*:2}"
+    local prefix="$TOOL_DIR/conda/${packages//[= ]/-}"
     if [ ! -x "$prefix/bin/$1" ]; then
         command -v micromamba >/dev/null || { echo "micromamba is needed to install $2" >&2 && return 1; }
-        exclusively conda micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "$2" >&2 ||
+        exclusively conda micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "${@:2}" >&2 ||
             return 1
     fi
     export PATH="$prefix/bin:$PATH"
