@@ -73,11 +73,11 @@ image_has_settings() {
     )
 }
 
-# Runs the command of the image in its file tree, with the device that a container runtime would add. Only the address differs.
+# Runs the command of the image in its file tree, with the devices that a container runtime would add. Only the address differs.
 image_serves() {
     local root=$WORK/image-amd64/rootfs status=0 command
     mapfile -t command < <(jq -r '.process.args[]' "$WORK/image-amd64/config.json")
-    mkdir "$root/dev" && mknod -m 0666 "$root/dev/urandom" c 1 9 &&
+    mkdir "$root/dev" && mknod -m 0666 "$root/dev/random" c 1 8 && mknod -m 0666 "$root/dev/urandom" c 1 9 &&
         start_member env -i "$(command -v chroot)" --userspec=65532:65532 "$root" "${command[@]/0.0.0.0:2379/127.0.0.1:0}" &&
         prints_as_shown "$PWD/README.md" || status=1
     stop_revgate && return "$status"
