@@ -75,7 +75,7 @@ def script(suite: str) -> Path:
 
 
 def select(names: list[str], groups: Groups) -> list[str]:
-    """Returns each selected suite once. The former name of a suite is a link to its file."""
+    """Returns each selected suite once."""
     suites = []
     for suite in (suite for name in names for suite in groups.get(name, [name])):
         name, colon, form = suite.partition(":")
@@ -83,7 +83,7 @@ def select(names: list[str], groups: Groups) -> list[str]:
             sys.exit(f"no suite or group is called {suite}; `.ci/run --list` shows the names")
         if form and not re.search("REVGATE_CI_LONG|short_or_long", script(name).read_text()):
             sys.exit(f"the suite {name} has only one form; run `.ci/run {name}`")
-        suites.append(script(name).resolve().stem + colon + form)
+        suites.append(suite)
     return list(dict.fromkeys(suites))
 
 

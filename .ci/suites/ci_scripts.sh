@@ -59,7 +59,7 @@ check "a suite that ends early fails" counts 1 "1 passed, 1 failed, 0 skipped" '
 suite format 'sleep 600; check a true; finish'
 check "a suite that hangs fails" with_short_limit ends_with 1 "0 passed, 1 failed, 0 skipped" format
 check "a run without etcd fails" without_go ends_with 1 "2 passed, 2 failed, 0 skipped" differential api_on_etcd
-check "a former name selects its suite" without_go with_skips ends_with 0 "1 passed, 0 failed, 1 skipped" original api_on_etcd
+check "a suite that is named twice runs once" without_go with_skips ends_with 0 "1 passed, 0 failed, 1 skipped" api_on_etcd api_on_etcd
 check "tests that do not compile fail" with_skips counts 1 "1 passed, 1 failed, 0 skipped" 'run_cargo_tests 0 false; finish'
 check "too few tests fail" counts 1 "4 passed, 1 failed, 0 skipped" "run_cargo_tests 4 $RESULTS; finish"
 check "omitted tests are not counted" counts 0 "3 passed, 0 failed, 0 skipped" \

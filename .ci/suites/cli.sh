@@ -1,1 +1,0 @@
-cli_on_etcd.sh

@@ -1,1 +1,0 @@
-grpc_interop.sh

@@ -1,1 +1,0 @@
-membership_manual.sh

@@ -1,1 +1,0 @@
-api_on_etcd.sh

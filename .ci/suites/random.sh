@@ -1,1 +1,0 @@
-random_requests.sh
