@@ -16,6 +16,9 @@ PASSED=0
 FAILED=0
 SKIPPED=0
 
+# The Python tests import the package `kit`, and the modules that read the manual.
+export PYTHONPATH="$PWD/tests:$PWD/tests/docs" PYTHONDONTWRITEBYTECODE=1
+
 export LAST_RELEASE=32e11b4
 # The last release with a lower feature level, and with chart 0.2.
 export LEVEL_7_RELEASE=4d680eb
@@ -193,7 +196,7 @@ run_pytest() {
     shift
     if [ -n "${REVGATE_CI_TEST:-}" ]; then set -- "$@" -k "$REVGATE_CI_TEST"; fi
     rm -f "$report"
-    REVGATE_ENDPOINT="http://127.0.0.1:$PORT" ORIGINAL="$ORIGINAL" PYTHONDONTWRITEBYTECODE=1 PYTHONWARNINGS=ignore \
+    REVGATE_ENDPOINT="http://127.0.0.1:$PORT" ORIGINAL="$ORIGINAL" PYTHONWARNINGS=ignore \
         timeout "$PYTEST_SECONDS_MAX" "$PYTHON" -m pytest -q -p no:cacheprovider --junit-xml "$report" "$@" |
         tee "$WORK/pytest.log" || status=$?
     while read -r name; do

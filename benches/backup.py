@@ -19,7 +19,6 @@ import shutil
 import socket
 import statistics
 import subprocess
-import sys
 import tempfile
 import time
 import urllib.request
@@ -27,9 +26,8 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
-from bucket import BUCKET, Minio, s3_environment
-from launcher import HOST, Member
+from kit.bucket import BUCKET, Minio, s3_environment
+from kit.launcher import HOST, Member
 
 CONNECTIONS = 64
 VALUE_BYTES = 256

@@ -8,16 +8,14 @@ import argparse
 import contextlib
 import random
 import statistics
-import sys
 import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
-sys.path += [str(Path(__file__).resolve().parents[1] / folder) for folder in ("tests", "tests/disks")]
-from stores import Load, Server, servers, start
-from volume import Volume, workshop
+from disks.stores import Load, Server, servers, start
+from disks.volume import Volume, workshop
 
 Figures = Iterator[tuple[str, float]]
 KEYS = 20_000
@@ -86,13 +84,13 @@ def upkeep(members: list[Server], options: argparse.Namespace) -> Figures:
         Load(leader, 1_500, clients=256, total=KEYS, key="k/{}".format).finish()
         for _ in range(2):
             Load(leader, 1_500, clients=256, total=5_000, key=any_key).finish()
-            leader.compact()
+            leader.compact_all()
         Load(leader, 15_000, clients=64, total=5_000, key=lambda number: f"busy/{number % 50}").finish()
         Load(leader, 1_500, clients=256, total=5_000, key=any_key).finish()
     load = Load(leader, 1_000, rate=50, key=any_key)
     time.sleep(options.seconds)
     began = time.monotonic()
-    leader.compact()
+    leader.compact_all()
     ended = time.monotonic()
     load.finish(2 * options.seconds)
     yield "p99 in ms before a compaction", load.p99_ms(0, began - 0.5)
@@ -109,7 +107,7 @@ def measure(root: Path, command: list[str], part: str, options: argparse.Namespa
         limits = [stack.enter_context(cpu_limit(options.cores)) if options.cores else [] for _ in range(options.size)]
         members = stack.enter_context(servers([limit + command for limit in limits], lambda: Volume(root)))
         start(members)
-        yield from PARTS[part](sorted(members, key=Server.leads, reverse=True), options)
+        yield from PARTS[part](sorted(members, key=Server.is_leader, reverse=True), options)
 
 
 def main() -> None:

@@ -4,7 +4,6 @@ import base64
 import contextlib
 import http.client
 import json
-import sys
 import threading
 import time
 from collections.abc import Callable
@@ -13,10 +12,8 @@ from pathlib import Path
 from typing import Any, Self, TypeVar
 
 from delay_proxy import HOST, DelayProxy
-
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
-import launcher
-from launcher import Unavailable as Unavailable
+from kit import launcher
+from kit.launcher import Unavailable as Unavailable
 
 MEMBER_COUNT = 3
 POLL_SECONDS = 0.025

@@ -6,30 +6,22 @@ Each program runs three members. The programs take turns, beside processes that 
 
 import argparse
 import contextlib
-import http.client
-import json
 import random
 import statistics
 import subprocess
-import sys
 import tempfile
 import time
 from pathlib import Path
 from typing import Any
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
-from launcher import HOST, Member, form_cluster
+from kit.client import RequestFailed, fetch_json
+from kit.launcher import Member, form_cluster
 
 
 def call(member: Member, path: str, body: object) -> Any:
     """Returns None if the call fails, or takes long. A forwarded write can wait for the former leader."""
-    with contextlib.closing(http.client.HTTPConnection(HOST, member.port, timeout=0.1)) as connection:
-        try:
-            connection.request("POST", f"/v3/{path}", json.dumps(body))
-            response = connection.getresponse()
-            return json.load(response) if response.status == http.HTTPStatus.OK else None
-        except (OSError, http.client.HTTPException):
-            return None
+    with contextlib.suppress(RequestFailed):
+        return fetch_json(f"{member.url}/v3/{path}", "POST", body, seconds=0.1)
 
 
 def put(member: Member) -> bool:

@@ -16,7 +16,6 @@ import resource
 import socket
 import statistics
 import struct
-import sys
 import tempfile
 import time
 from collections.abc import Callable
@@ -24,8 +23,7 @@ from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
-from launcher import HOST, Member, form_cluster
+from kit.launcher import HOST, Member, form_cluster
 
 TTL_SECONDS, GETS_SECONDS, WAIT_SECONDS_MAX = 45, 15, 120
 # Descriptors that a member needs for other things than streams.

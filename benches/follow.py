@@ -29,8 +29,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
-from launcher import HOST, WAIT_SECONDS_MAX, Member, Process
+from kit.launcher import HOST, WAIT_SECONDS_MAX, Member, Process
 
 ETCD, PROXY, FOLLOWER, ALONE = "etcd", "grpc-proxy", "revgate, following", "revgate, alone"
 QUOTA = f"--quota-backend-bytes={8 << 30}"

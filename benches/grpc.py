@@ -22,16 +22,14 @@ import resource
 import shlex
 import statistics
 import subprocess
-import sys
 import tempfile
 import urllib.request
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
 import grpc_rows
 from grpc_rows import COLUMNS, profile_name
 from grpc_servers import recording
-from launcher import Member
+from kit.launcher import Member
 
 WRITE_FLAGS = ["--key-size=32", "--val-size=256", "--key-space-size=100000"]
 WORKLOADS = {"put": ["put", *WRITE_FLAGS], "txn-put": ["txn-put", *WRITE_FLAGS], "range": ["range", "key"]}

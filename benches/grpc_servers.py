@@ -9,7 +9,6 @@ import shlex
 import signal
 import ssl
 import subprocess
-import sys
 import tempfile
 import time
 import urllib.request
@@ -18,8 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
-from launcher import HOST, Member, Process, form_cluster, free_port
+from kit.launcher import HOST, Member, Process, form_cluster, free_port
 
 # The key that gets read.
 KEY = b"key"

@@ -10,17 +10,15 @@ import random
 import re
 import select
 import statistics
-import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import Executor, ProcessPoolExecutor
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
 from follow import PAGE_KEYS, STORE_VALUE_BYTES, Grpc, Table, cpu_seconds, field, spread, store_key
+from kit.launcher import WAIT_SECONDS_MAX, Member
 from large_store_cache import CACHED_SHARE, Evictor, cached_share, evict, memory_cgroup
 from large_store_members import NO_QUOTA, data_file, fill, p99, repeating, require_space, start, status
-from launcher import WAIT_SECONDS_MAX, Member
 from usage import CONNECTIONS
 
 HOT_KEYS = range(8)

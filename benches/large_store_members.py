@@ -18,10 +18,9 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
 from backup import CORPUS_BYTES
 from follow import MARKER, STORE_VALUE_BYTES, store_key
-from launcher import HOST, Member, Unavailable, form_cluster
+from kit.launcher import HOST, Member, Unavailable, form_cluster
 from usage import PUTS_PER_TXN, call
 
 NO_QUOTA = "--quota-backend-bytes=-1"

@@ -17,10 +17,9 @@ from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
 import large_store_members as store
 from follow import STORE_VALUE_BYTES, store_key
-from launcher import HOST, Member
+from kit.launcher import HOST, Member
 from usage import call
 
 MEMBERS = 3

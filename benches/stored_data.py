@@ -11,13 +11,10 @@ import contextlib
 import json
 import re
 import subprocess
-import sys
 import tempfile
-from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
 from follow import Table, cpu_seconds
-from launcher import Member
+from kit.launcher import Member
 from usage import call
 
 KEYS = 40_000

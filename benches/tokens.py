@@ -15,11 +15,10 @@ import time
 import urllib.request
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
 from grpc_rows import GET, RATE, Row, load
 from grpc_servers import Service
-from issuer import Issuer
-from launcher import HOST, Member
+from kit.issuer import Issuer
+from kit.launcher import HOST, Member
 
 ROUNDS, CONNECTIONS, PIPELINED, BATCHES = 11, 8, 8, 600
 SETUP = (

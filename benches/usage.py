@@ -15,7 +15,6 @@ import select
 import shutil
 import socket
 import statistics
-import sys
 import tempfile
 import time
 import urllib.request
@@ -23,9 +22,8 @@ from collections.abc import Iterator
 from http.client import HTTPConnection
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
 from follow import READ_BYTES, REQUESTS_AT_A_TIME, Grpc, Table, cpu_seconds, field, peak_memory
-from launcher import HOST, WAIT_SECONDS_MAX, Member
+from kit.launcher import HOST, WAIT_SECONDS_MAX, Member
 
 FOLDERS = 100
 PUTS_PER_TXN = 125

@@ -8,7 +8,7 @@ have openssl openssl && python_environment advice --requirement tests/advice/req
 ETCD=$(.ci/fetch-etcd) && etcd_tool etcdctl && etcd_tool etcdutl || skip "etcd is not available here"
 end_of_setup
 
-export REVGATE ETCD PATH="$TOOL_DIR/bin:$PATH" PYTHONPATH="$PWD/tests:$PWD/tests/docs" PORT=0
+export REVGATE ETCD PATH="$TOOL_DIR/bin:$PATH" PORT=0
 # The tests mostly wait for elections.
 run_pytest 63 tests/advice --numprocesses 3 --basetemp "$WORK/tests" --tb short
 finish

@@ -9,7 +9,7 @@ have python3 python3 && have age age && have zstd zstd && have faketime faketime
     etcd_tool etcdutl || skip "python3, age, zstd, faketime, openssl or etcdutl is not available here"
 conda_tool minio minio-server=2025.01.20 || skip "MinIO is not available here"
 end_of_setup
-export REVGATE PATH="$TOOL_DIR/bin:$PATH" PYTHONPATH="$PWD/tests" PYTHONDONTWRITEBYTECODE=1
+export REVGATE PATH="$TOOL_DIR/bin:$PATH"
 
 rounds=1 restores=10
 if [ -n "${REVGATE_CI_LONG:-}" ]; then rounds=2 restores=40; fi

@@ -7,7 +7,7 @@ have python3 python3 && have openssl openssl && etcd_tool etcdctl && ETCD=$(.ci/
     skip "Python, openssl or etcd is not available here"
 end_of_setup
 REVGATE=$(realpath "$REVGATE")
-export REVGATE ETCD ETCDCTL="$TOOL_DIR/bin/etcdctl" PYTHONDONTWRITEBYTECODE=1
+export REVGATE ETCD ETCDCTL="$TOOL_DIR/bin/etcdctl"
 
 check "revgate and etcd accept the same certificates, except the documented ones" \
     python3 tests/certificates/compare.py "$WORK"

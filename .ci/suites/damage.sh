@@ -7,7 +7,6 @@ source "$(dirname "$0")/../lib.sh"
 
 have python3 python3 || skip "python3 is not available here"
 end_of_setup
-export PYTHONPATH="$PWD/tests" PYTHONDONTWRITEBYTECODE=1
 
 # Each kind of damage in each file, and each kind of victim in each state.
 seeds=0,1,2,3,7,8,9,10,11,15,18,19,22,23,29,30,38,40,68,70

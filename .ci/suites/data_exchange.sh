@@ -9,7 +9,7 @@ etcd_tool etcdutl || skip "etcdutl cannot be built here"
 end_of_setup
 
 status=0
-PYTHONDONTWRITEBYTECODE=1 timeout 900 python3 tests/interop/interchange.py "$REVGATE" "$ETCD" "$BIN/etcdutl" |
+timeout 900 python3 tests/interop/interchange.py "$REVGATE" "$ETCD" "$BIN/etcdutl" |
     tee "$WORK/results" || status=$?
 PASSED=$(grep -c '^ok: ' "$WORK/results" || true)
 check "the comparison succeeds" test "$status" -eq 0

@@ -6,7 +6,7 @@ source "$(dirname "$0")/../lib.sh"
 have python3 python3 && have openssl openssl && etcd_tool etcdctl || skip "Python, openssl or etcdctl is not available here"
 if [ -n "$ORIGINAL" ]; then REVGATE=$(.ci/fetch-etcd) || skip "etcd is not available here"; fi
 end_of_setup
-export REVGATE ORIGINAL ETCDCTL="$TOOL_DIR/bin/etcdctl" PYTHONDONTWRITEBYTECODE=1
+export REVGATE ORIGINAL ETCDCTL="$TOOL_DIR/bin/etcdctl"
 read -ra tools <<<"${TOOLS:-kubeadm kubeadm_external debian kubespray k3s}"
 
 # The clusters run at the same time, because they mostly wait for elections.

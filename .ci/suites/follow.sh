@@ -7,7 +7,7 @@ source "$(dirname "$0")/../lib.sh"
 have python3 python3 && have openssl openssl && ETCD=$(.ci/fetch-etcd) && etcd_tool etcdutl ||
     skip "python3, openssl, etcd or etcdutl is not available here"
 end_of_setup
-export REVGATE ETCD PATH="$TOOL_DIR/bin:$PATH" PYTHONPATH="$PWD/tests" PYTHONDONTWRITEBYTECODE=1
+export REVGATE ETCD PATH="$TOOL_DIR/bin:$PATH"
 
 read -ra selection <<<"${FOLLOW_SCENARIOS:-}"
 if [ -z "${REVGATE_CI_LONG:-}" ] && [ "${#selection[@]}" -eq 0 ]; then selection=(--short); fi

@@ -11,7 +11,7 @@ go_program tests/interop/porcupine . porcupine
 end_of_setup
 # A build may replace the binary while the suite runs.
 cp "$REVGATE" "$WORK/revgate"
-export REVGATE="$WORK/revgate" ETCD PATH="$TOOL_DIR/bin:$PATH" PYTHONPATH="$PWD/tests" PYTHONDONTWRITEBYTECODE=1
+export REVGATE="$WORK/revgate" ETCD PATH="$TOOL_DIR/bin:$PATH"
 
 check "each move keeps all writes, events, leases and locks" \
     python3 tests/follow/campaign.py --rounds "${FOLLOW_ROUNDS:-20}" --first "${FOLLOW_FIRST_ROUND:-0}" \

@@ -5,7 +5,7 @@ source "$(dirname "$0")/../lib.sh"
 
 have python3 python3 && have openssl openssl && etcd_tool etcdctl ||
     skip "python3, openssl or etcdctl is not available here"
-export REVGATE PATH="$TOOL_DIR/bin:$PATH" PYTHONPATH="$PWD/tests" PYTHONDONTWRITEBYTECODE=1
+export REVGATE PATH="$TOOL_DIR/bin:$PATH"
 
 read -ra versions <<<"${FOLLOW_VERSIONS:-current 3.4.16 3.5.16 3.5.37 3.6.18}"
 declare -A programs

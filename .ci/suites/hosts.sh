@@ -21,7 +21,7 @@ install -D "$REVGATE" "$WORK/bin/revgate"
 ln -s "$TOOL_DIR/bin/etcdctl" "$WORK/bin"
 printf '#!/bin/sh\nLD_LIBRARY_PATH=%q exec %q "$@"\n' "$(echo "$PROXIES"/usr/lib/*-gnu)" "$PROXIES/usr/sbin/haproxy" >"$WORK/bin/haproxy"
 chmod +x "$WORK/bin/haproxy"
-export REVGATE="$WORK/bin/revgate" ETCD CNI_PATH="$RUNTIME/usr/lib/cni" PYTHONPATH="$PWD/tests/docs" PORT=0
+export REVGATE="$WORK/bin/revgate" ETCD CNI_PATH="$RUNTIME/usr/lib/cni" PORT=0
 export PATH="$WORK/bin:$RUNTIME/usr/bin:$RUNTIME/usr/sbin:$RUNTIME/bin:$PATH"
 # pytest stops the hosts itself, unless it is interrupted.
 stop_hosts() { for hosts in "$WORK"/tests/*/hosts; do tests/hosts/nodes.sh down "$hosts"; done; }

@@ -18,7 +18,7 @@ if [ -z "${SUITE_IS_ISOLATED:-}" ]; then
     exit
 fi
 
-export REVGATE HOME="$WORK" PYTHONPATH="$PWD/tests/docs" no_proxy='*' NO_PROXY='*'
+export REVGATE HOME="$WORK" no_proxy='*' NO_PROXY='*'
 # The tests start their own servers.
 PORT=0
 run_pytest 2 tests/kubernetes --basetemp "$WORK/tests" --tb short

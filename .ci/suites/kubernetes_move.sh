@@ -11,7 +11,7 @@ readonly UNSHARE=(unshare --net --pid --kill-child --mount-proc)
 have ip iproute2 && have openssl openssl && have python3 python3 || skip "the tools are not available here"
 conda_tool kube-apiserver kubernetes-server=1.34.3 && ETCD_BINARY=$(.ci/fetch-etcd) ||
     skip "Kubernetes or etcd is not available here"
-export REVGATE ETCD_BINARY PYTHONPATH="$PWD/tests:$PWD/tests/control_plane" no_proxy='*' NO_PROXY='*'
+export REVGATE ETCD_BINARY PYTHONPATH+=":$PWD/tests/control_plane" no_proxy='*' NO_PROXY='*'
 
 rm -rf "$DIRECTORY"
 mkdir "$DIRECTORY"

@@ -21,8 +21,8 @@ language() {
 }
 
 ruff_accepts() { "$PYTHON" -m ruff check --no-cache --config .ci/lint/ruff.toml "$@"; }
-# The benchmarks import tests/launcher.py.
-mypy_accepts() { MYPYPATH=tests:tests/disks "$PYTHON" -m mypy --strict --scripts-are-modules --follow-imports=silent --cache-dir "$TOOL_DIR/mypy" "$@"; }
+# mypy would not report errors below PYTHONPATH.
+mypy_accepts() { PYTHONPATH='' MYPYPATH=tests "$PYTHON" -m mypy --strict --scripts-are-modules --follow-imports=silent --cache-dir "$TOOL_DIR/mypy" "$@"; }
 shellcheck_accepts() { shellcheck --external-sources --source-path=. --exclude="$SHELLCHECK_EXCLUDED" "$@"; }
 biome_accepts() { "$NODE_TOOLS/biome" lint --error-on-warnings --config-path .ci/lint/biome.json "$@"; }
 tsc_accepts() {

@@ -35,7 +35,7 @@ if [ -n "${REVGATE_CI_LONG:-}" ]; then
 fi
 
 # The tests run on the node, where the names of services work.
-variables=(ON_NODE=1 PYTHONDONTWRITEBYTECODE=1 "PYTHONPATH=$PWD/tests/docs" "ETCD=${ETCD:-}" "LEVEL_7_RELEASE=$LEVEL_7_RELEASE"
+variables=(ON_NODE=1 PYTHONDONTWRITEBYTECODE=1 "PYTHONPATH=$PYTHONPATH" "ETCD=${ETCD:-}" "LEVEL_7_RELEASE=$LEVEL_7_RELEASE"
     "CAMPAIGN_SEED=${CAMPAIGN_SEED:-1}" "CAMPAIGN_ROUNDS=${CAMPAIGN_ROUNDS:-100}")
 echo "exec $(printf '%q ' tests/node/node.sh exec "$NODE" env "${variables[@]}" "$PYTHON") \"\$@\"" >"$WORK/python"
 chmod +x "$WORK/python"

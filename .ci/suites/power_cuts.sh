@@ -11,7 +11,7 @@ if [ -n "${REVGATE_CI_LONG:-}" ]; then
 fi
 end_of_setup
 
-cut_power() { TMPDIR="$WORK" PYTHONPATH=tests python3 -B tests/disks/power_cut.py "$REVGATE" --seed "${REVGATE_TEST_SEED:-1}" "$@"; }
+cut_power() { TMPDIR="$WORK" python3 -B tests/disks/power_cut.py "$REVGATE" --seed "${REVGATE_TEST_SEED:-1}" "$@"; }
 notices_loss() { ! cut_power --fs ext4 --parts single --flag=--unsafe-no-fsync >"$WORK/unsafe" && grep -q '[1-9][0-9]* of .* cuts failed' "$WORK/unsafe"; }
 
 if [ -n "${REVGATE_CI_LONG:-}" ]; then

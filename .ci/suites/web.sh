@@ -22,6 +22,6 @@ end_of_setup
 PATH="$PROXIES/usr/sbin:$(dirname "$PYTHON"):$TOOL_DIR/web/node_modules/.bin:$TOOL_DIR/bin:$PATH"
 LD_LIBRARY_PATH="$PROXIES/usr/lib/$(uname -m)-linux-gnu"
 export REVGATE ETCD LD_LIBRARY_PATH NODE_PATH="$TOOL_DIR/web/node_modules" PORT=0
-export PYTHONPATH="$PWD/tests:$PWD/tests/docs:$PWD/tests/follow:$PWD/examples"
+PYTHONPATH+=":$PWD/examples"
 run_pytest "${selection[@]}" --basetemp "$WORK/tests" --tb short
 finish

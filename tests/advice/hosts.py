@@ -1,19 +1,18 @@
 """Members with the flags of real deployments, and an operator who does what a message says and nothing else."""
 
-import base64
 import contextlib
 import json
 import os
 import re
 import shlex
 import subprocess
-import time
-import urllib.error
-import urllib.request
 import uuid
+from functools import partial
 from pathlib import Path
 
-from launcher import POLL_SECONDS, WAIT_SECONDS_MAX, Member, Unavailable
+from kit import client
+from kit.client import Refused, b64, fetch_json, unb64
+from kit.launcher import WAIT_SECONDS_MAX, Member, Unavailable
 from links import REFERENCE, anchor_of, anchors
 from pages import ROOT
 
@@ -24,22 +23,7 @@ VALUE = "the first value of the store"
 SAVED = {"account": VALUE}
 LATEST = {**SAVED, "later": "not in the snapshot"}
 
-
-def until(condition, what):
-    """Returns the first true result of `condition`. Failed requests count as false."""
-    deadline, error = time.monotonic() + WAIT_SECONDS_MAX, None
-    while time.monotonic() < deadline:
-        try:
-            if result := condition():
-                return result
-        except OSError as failure:
-            error = failure
-        time.sleep(POLL_SECONDS)
-    raise Unavailable(f"{what}: not within {WAIT_SECONDS_MAX} s, last error: {error}")
-
-
-def b64(text):
-    return base64.b64encode(text.encode()).decode()
+until = partial(client.until, tolerate=OSError)
 
 
 def run(program, *arguments, succeeds=True, **options):
@@ -126,9 +110,7 @@ class Host(Member):
         return self.says(text)
 
     def call(self, path, **body):
-        request = (f"{self.url}/v3/{path}", json.dumps(body).encode(), REQUEST_SECONDS_MAX)
-        with urllib.request.urlopen(*request) as response:
-            return json.load(response)
+        return fetch_json(f"{self.url}/v3/{path}", "POST", body, seconds=REQUEST_SECONDS_MAX)
 
     def ask(self, path, **body):
         """Repeats a call until it succeeds."""
@@ -141,7 +123,7 @@ class Host(Member):
 
     def data(self):
         pairs = self.ask("kv/range", key=b64("\0"), range_end=b64("\0")).get("kvs", [])
-        return {base64.b64decode(kv["key"]).decode(): base64.b64decode(kv["value"]).decode() for kv in pairs}
+        return {unb64(kv["key"]).decode(): unb64(kv["value"]).decode() for kv in pairs}
 
     def members(self):
         return self.ask("cluster/member/list", linearizable=True)["members"]
@@ -168,8 +150,8 @@ class Host(Member):
         def is_refused():
             try:
                 self.call("kv/put", key=b64("large"), value=b64("x" * 100_000))
-            except urllib.error.HTTPError as error:
-                return b"database space exceeded" in error.read()
+            except Refused as error:
+                return "database space exceeded" in error.message
 
         self.wait_ready(is_refused)
 

@@ -3,20 +3,8 @@
 import shutil
 
 import pytest
-from hosts import (
-    LATEST,
-    SAVED,
-    VALUE,
-    assert_one_store,
-    b64,
-    flip,
-    linked,
-    move_away,
-    printed,
-    run,
-    start,
-    stop,
-)
+from hosts import LATEST, SAVED, VALUE, assert_one_store, flip, linked, move_away, printed, run, start, stop
+from kit.client import b64
 
 SCRUB = {"--scrub-interval": "200ms"}
 on_one_and_three = pytest.mark.parametrize("count", [1, 3])

@@ -1,9 +1,9 @@
 """Advice for members that follow an etcd."""
 
-import urllib.error
 
 import pytest
-from hosts import ETCD, LATEST, SAVED, assert_one_store, b64, linked, move_away, printed, run, start, stop
+from hosts import ETCD, LATEST, SAVED, assert_one_store, linked, move_away, printed, run, start, stop
+from kit.client import Refused, b64
 
 on_one_and_three = pytest.mark.parametrize("count", [1, 3])
 
@@ -87,5 +87,5 @@ def test_the_alarm_of_etcd_is_disarmed_before_the_takeover(site, count):
     run(*disarm, f"--endpoints={etcd.url}")
     hosts[0].cli(*finish)
     assert_one_store(hosts, SAVED)
-    with pytest.raises(urllib.error.HTTPError):
+    with pytest.raises(Refused):
         etcd.call("kv/put", key=b64("after"))

@@ -19,7 +19,7 @@ from hosts import (
     stop,
     until,
 )
-from launcher import Process
+from kit.launcher import Process
 
 on_one_and_three = pytest.mark.parametrize("count", [1, 3])
 

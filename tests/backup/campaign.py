@@ -17,9 +17,10 @@ import time
 from collections import defaultdict
 from pathlib import Path
 
-from bucket import BUCKET, FAULTS, Minio, Proxy, s3_environment
-from launcher import form_cluster
-from store import REVISION_JUMP_MIN, Backup, Member, leader_of, until
+from kit.bucket import BUCKET, FAULTS, Minio, Proxy, s3_environment
+from kit.client import until
+from kit.launcher import form_cluster
+from store import REVISION_JUMP_MIN, Backup, Member, leader_of
 from workload import Workload
 
 URL = f"s3://{BUCKET}/campaign"

@@ -3,7 +3,6 @@
 The port of the API server is fixed, because the suite has its own network.
 """
 
-import base64
 import contextlib
 import json
 import os
@@ -13,9 +12,10 @@ from pathlib import Path
 
 import similar_keys
 from block import block
-from bucket import BUCKET, Minio, s3_environment
-from launcher import WAIT_SECONDS_MAX, Process
-from store import REVGATE, REVISION_JUMP_MIN, Backup, Member, revgate, until
+from kit.bucket import BUCKET, Minio, s3_environment
+from kit.client import unb64, until
+from kit.launcher import WAIT_SECONDS_MAX, Process
+from store import REVGATE, REVISION_JUMP_MIN, Backup, Member, revgate
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/control-plane-undo.md"
 URL = f"s3://{BUCKET}/prod"
@@ -149,7 +149,7 @@ def recover_namespace(cluster: Cluster) -> None:
     until(lambda: len(cluster.items("pods")) == 2, "the deployment has new pods")
     after = cluster.contents()
     assert after == before, f"{after}\ninstead of\n{before}"
-    assert base64.b64decode(cluster.items("secrets")["Secret/database"]["data"]["password"]) == b"opensesame"
+    assert unb64(cluster.items("secrets")["Secret/database"]["data"]["password"]) == b"opensesame"
     assert cluster.items("configmaps", "default")["ConfigMap/bystander"]["data"] == {"state": "new"}
     print(f"recovered with their UIDs: {', '.join(after)}")
 

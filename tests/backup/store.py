@@ -1,21 +1,19 @@
 """Starts members, calls their JSON API, and runs the commands of `revgate backup`."""
 
-import base64
 import contextlib
-import http.client
 import json
 import os
 import re
 import subprocess
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import NamedTuple, Self
 
-import launcher
-from bucket import plain_environment
-from launcher import HOST, POLL_SECONDS, WAIT_SECONDS_MAX, Unavailable
+from kit import launcher
+from kit.bucket import plain_environment
+from kit.client import Client, Json, until
+from kit.launcher import WAIT_SECONDS_MAX, Unavailable
 
 REVGATE = os.environ["REVGATE"]
 FLAGS = ("--heartbeat-interval=100", "--bcrypt-cost=4", "--drain-timeout=1s")
@@ -25,9 +23,6 @@ ELECTION_SECONDS = 10
 COMMAND_POLL_SECONDS = 0.2
 REVISION_JUMP_MIN = 1_000_000_000
 
-Json = dict[str, Any]
-T = TypeVar("T")
-
 
 class Pair(NamedTuple):
     value: bytes
@@ -35,25 +30,6 @@ class Pair(NamedTuple):
     mod_revision: int
     version: int
     lease: int
-
-
-def encode(data: str | bytes) -> str:
-    return base64.b64encode(data.encode() if isinstance(data, str) else data).decode()
-
-
-def revision_of(reply: Json) -> int:
-    return int(reply["header"]["revision"])
-
-
-def until(condition: Callable[[], T], what: str, pause: float = POLL_SECONDS) -> T:
-    """Waits until `condition()` returns a true value, and returns it. Failed requests count as false."""
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
-    while True:
-        with contextlib.suppress(Unavailable):
-            if found := condition():
-                return found
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(pause)
 
 
 def revgate(*arguments: object, env: dict[str, str] | None = None, status: int | None = 0):
@@ -65,59 +41,29 @@ def revgate(*arguments: object, env: dict[str, str] | None = None, status: int |
     return done
 
 
-class Member(launcher.Member):
+class Member(launcher.Member, Client):
     def __init__(
         self, data_dir: Path, *flags: str, env: dict[str, str] | None = None, election_seconds: int = ELECTION_SECONDS
     ) -> None:
         command = [REVGATE, "serve", *FLAGS, f"--election-timeout={1000 * election_seconds}", *flags]
         super().__init__(command, data_dir, env=env or plain_environment())
-        self.headers: dict[str, str] = {}
+        Client.__init__(self, self.port)
 
     def run(self) -> Self:
         return self.start().wait_ready(self.is_ready)
 
-    def request(self, verb: str, path: str, body: bytes | None = None) -> bytes:
-        connection = http.client.HTTPConnection(HOST, self.port, timeout=WAIT_SECONDS_MAX)
-        try:
-            connection.request(verb, path, body, self.headers)
-            response = connection.getresponse()
-            content = response.read()
-        except (OSError, http.client.HTTPException) as error:
-            raise Unavailable(f"{path}: {error!r}") from error
-        finally:
-            connection.close()
-        if response.status != http.HTTPStatus.OK:
-            raise Unavailable(f"{path}: {response.status} {content[:300]!r}")
-        return content
-
-    def call(self, method: str, **request: object) -> Json:
-        return json.loads(self.request("POST", f"/v3/{method}", json.dumps(request).encode()))
-
-    def put(self, key: str, value: str | bytes = "value", lease: int = 0) -> int:
-        return revision_of(self.call("kv/put", key=encode(key), value=encode(value), lease=lease))
-
-    def revision(self) -> int:
-        return revision_of(self.call("kv/range", key="AA=="))
-
-    def compact(self) -> None:
-        self.call("kv/compaction", revision=self.revision(), physical=True)
+    def compact_all(self) -> None:
+        self.compact(self.revision())
 
     def pairs(self, revision: int = 0) -> dict[str, Pair]:
-        return {
-            base64.b64decode(kv["key"]).decode(): Pair(
-                base64.b64decode(kv.get("value", "")), *(int(kv.get(name, 0)) for name in Pair._fields[1:])
-            )
-            for kv in self.call("kv/range", key="AA==", range_end="AA==", revision=revision).get("kvs", [])
-        }
+        return {key: Pair(*rest) for key, *rest in self.records(revision=revision)}
 
     def values(self) -> dict[str, str]:
         return {key: pair.value.decode() for key, pair in self.pairs().items()}
 
     def facts(self) -> set[tuple]:
         """Returns the state that has no revisions: leases, users, roles and their grants."""
-        found: set[tuple] = set()
-        for lease in self.call("lease/leases").get("leases", []):
-            found.add(("lease", int(lease["ID"])))
+        found: set[tuple] = {("lease", lease) for lease in self.leases()}
         for user in self.call("auth/user/list").get("users", []):
             found.add(("user", user))
             found |= {("grant", user, role) for role in self.call("auth/user/get", name=user).get("roles", [])}
@@ -127,9 +73,7 @@ class Member(launcher.Member):
         return found
 
     def metric(self, name: str) -> float:
-        match = re.search(rf"^revgate_backup_{name} (\S+)$", self.request("GET", "/metrics").decode(), re.MULTILINE)
-        assert match, f"the metric revgate_backup_{name} is missing"
-        return float(match[1])
+        return super().metric(f"revgate_backup_{name}")
 
     def upload(self, key: str, value: str = "value") -> int:
         """Writes a key, and waits until this member has uploaded it. Works with several timelines in the backup."""
@@ -159,10 +103,6 @@ class Member(launcher.Member):
             return code in findings and evidence in findings[code]
 
         until(is_reported, f"doctor reports {code} {evidence}", COMMAND_POLL_SECONDS)
-
-    def is_leader(self) -> bool:
-        status = self.call("maintenance/status")
-        return status.get("leader") == status["header"]["member_id"]
 
 
 def leader_of(members: list[Member]) -> Member:

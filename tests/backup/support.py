@@ -8,8 +8,9 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from bucket import BUCKET, Minio, Proxy, s3_environment
-from store import COMMAND_POLL_SECONDS, Backup, Member, Pair, until
+from kit.bucket import BUCKET, Minio, Proxy, s3_environment
+from kit.client import until
+from store import COMMAND_POLL_SECONDS, Backup, Member, Pair
 
 SHORT_RETENTION = "--backup-retention=1s"
 

@@ -6,8 +6,9 @@ import re
 import shutil
 from pathlib import Path
 
-from launcher import form_cluster
-from store import COMMAND_POLL_SECONDS, Backup, Json, Member, Unavailable, leader_of, revgate, until
+from kit.client import Json, until
+from kit.launcher import form_cluster
+from store import COMMAND_POLL_SECONDS, Backup, Member, Unavailable, leader_of, revgate
 from support import Scenario, moment
 
 ELECTION_SECONDS = 2
@@ -188,7 +189,7 @@ class Advice(Scenario):
         self.write("app/b")
         self.write("app/c")
         leader = leader_of(self.members)
-        leader.compact()
+        leader.compact_all()
         self.assertIn("--from URL", leader.cli("export", "app/", "--at", time, status=2).stderr)
         self.assertEqual(self.exported("--at", time), ["app/a"])
         self.stop()

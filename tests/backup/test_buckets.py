@@ -4,9 +4,10 @@ import contextlib
 import ssl
 from pathlib import Path
 
-from bucket import Forwarder, Proxy, s3_environment
-from launcher import HOST
-from store import COMMAND_POLL_SECONDS, Backup, until
+from kit.bucket import Forwarder, Proxy, s3_environment
+from kit.client import until
+from kit.launcher import HOST
+from store import COMMAND_POLL_SECONDS, Backup
 from support import SHORT_RETENTION, BucketScenario, run
 
 

@@ -6,8 +6,9 @@ from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from launcher import form_cluster
-from store import Member, leader_of, revgate, until
+from kit.client import until
+from kit.launcher import form_cluster
+from store import Member, leader_of, revgate
 from support import Scenario, moment, run
 
 

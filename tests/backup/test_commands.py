@@ -3,8 +3,9 @@
 import json
 import re
 
-from launcher import form_cluster
-from store import COMMAND_POLL_SECONDS, until
+from kit.client import until
+from kit.launcher import form_cluster
+from store import COMMAND_POLL_SECONDS
 from support import Scenario
 
 
@@ -61,7 +62,7 @@ class Commands(Scenario):
         variants = [(), ("--json",), ("--since", first), ("--since", "1h")]
         logs = [member.cli("log", "app/", *flags).stdout for flags in variants]
         self.assertEqual([len(log.splitlines()) for log in logs], [3, 3, 2, 3])
-        member.compact()
+        member.compact_all()
         member.cli("log", "app/", "--since", first, status=2)
         for flags, log in zip(variants, logs, strict=True):
             self.assertEqual(member.cli("log", "app/", "--from", self.backup.url, *flags).stdout, log)

@@ -72,7 +72,7 @@ class WholeExport(Scenario):
             # The full pipe blocks the export until its revision is compacted.
             first = export.stdout.readline()
             last = member.put("other")
-            member.compact()
+            member.compact_all()
             file.write_bytes(first + export.stdout.read())
         self.assertEqual(export.returncode, 2)
         for flags in (["--delete"], []):

@@ -5,8 +5,9 @@ import random
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from launcher import form_cluster
-from store import Member, leader_of, until
+from kit.client import until
+from kit.launcher import form_cluster
+from store import Member, leader_of
 from support import BucketScenario, Scenario
 
 FLAG = "--compact-before-full"

@@ -4,8 +4,8 @@ import contextlib
 import json
 from pathlib import Path
 
-from bucket import Forwarder
-from launcher import WAIT_SECONDS_MAX, Process
+from kit.bucket import Forwarder
+from kit.launcher import WAIT_SECONDS_MAX, Process
 from store import REVGATE, Member, revgate
 from support import BucketScenario, files_in
 

@@ -3,8 +3,9 @@
 import json
 import shutil
 
-from launcher import Unavailable, form_cluster
-from store import REVISION_JUMP_MIN, Member, leader_of, revgate, until
+from kit.client import until
+from kit.launcher import Unavailable, form_cluster
+from store import REVISION_JUMP_MIN, Member, leader_of, revgate
 from support import Scenario, run
 
 
@@ -99,7 +100,7 @@ class Restore(Scenario):
         member.put("app/name", "wrong")
         member.put("app/debug")
         self.save(member, "other", "kept")
-        member.compact()
+        member.compact_all()
         source = ("--revision", target, "--from", self.backup.url, "--endpoint", member.url)
         self.assertEqual(json.loads(revgate("export", "app/", *source).stdout)["value"], "shop")
         changes = revgate("diff", "app/", "--keys-only", *source).stdout

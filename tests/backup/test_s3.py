@@ -2,8 +2,9 @@
 
 import random
 
-from bucket import ACCESS_KEY, REGION, SECRET_KEY
-from store import COMMAND_POLL_SECONDS, Member, revgate, until
+from kit.bucket import ACCESS_KEY, REGION, SECRET_KEY
+from kit.client import until
+from store import COMMAND_POLL_SECONDS, Member, revgate
 from support import BucketScenario
 
 LARGE_VALUES = 40
@@ -75,7 +76,7 @@ class S3(BucketScenario):
         member.put("missed", "second")
         member.put("missed", "third")
         if compacts:
-            member.compact()
+            member.compact_all()
         member.kill()
         self.proxy.drain()
         self.proxy.recover()

@@ -11,9 +11,10 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 
-from launcher import HOST, POLL_SECONDS, Unavailable
+from kit.client import Json, b64, revision_of
+from kit.launcher import HOST, POLL_SECONDS, Unavailable
 from model import Acknowledgement, Change, Lifetime, Model, Revision, Window
-from store import Json, Member, encode, revision_of
+from store import Member
 
 KEYS = [f"app/{group}/{number}" for group in range(8) for number in range(12)]
 WRITERS = 3
@@ -101,7 +102,7 @@ class Writer:
     def new_version(self, key: str, lease: int) -> tuple[Change, Json]:
         size = self.rng.choice((0, 10, 10, 100, 100, 100, 3000))
         value = self.rng.randbytes(size).hex().encode()
-        return Change(key, value, lease), {"key": encode(key), "value": encode(value), "lease": lease}
+        return Change(key, value, lease), {"key": b64(key), "value": b64(value), "lease": lease}
 
     def any_lease(self) -> int:
         return self.rng.choice(self.leases[-4:]) if self.leases and self.rng.random() < 0.2 else 0
@@ -112,18 +113,18 @@ class Writer:
 
     def delete(self) -> None:
         key = self.rng.choice(KEYS)
-        self.write([Change(key, None)], "kv/deleterange", key=encode(key))
+        self.write([Change(key, None)], "kv/deleterange", key=b64(key))
 
     def delete_folder(self) -> None:
         folder = self.rng.choice(KEYS).rpartition("/")[0]
-        self.write([], "kv/deleterange", key=encode(f"{folder}/"), range_end=encode(f"{folder}0"))
+        self.write([], "kv/deleterange", key=b64(f"{folder}/"), range_end=b64(f"{folder}0"))
 
     def transact(self) -> None:
         guard, deleted, *written = self.rng.sample(KEYS, self.rng.randint(3, 7))
         versions = [self.new_version(key, self.any_lease()) for key in written]
         steps = [{"request_put": request} for _, request in versions]
-        steps.append({"request_delete_range": {"key": encode(deleted)}})
-        exists = {"key": encode(guard), "target": "VERSION", "result": "GREATER", "version": 0}
+        steps.append({"request_delete_range": {"key": b64(deleted)}})
+        exists = {"key": b64(guard), "target": "VERSION", "result": "GREATER", "version": 0}
         self.write([change for change, _ in versions], "kv/txn", compare=[exists], success=steps)
 
     def create(self, fact: tuple, method: str, **request: object) -> None:
@@ -153,7 +154,7 @@ class Writer:
 
     def add_account(self) -> None:
         name = f"account-{next(self.shared.serials)}"
-        key = encode(self.rng.choice(KEYS))
+        key = b64(self.rng.choice(KEYS))
         self.create(("role", name), "auth/role/add", name=name)
         self.create(("permission", name, key), "auth/role/grant", name=name, perm={"permType": "READ", "key": key})
         self.create(("user", name), "auth/user/add", name=name, password="secret")

@@ -15,9 +15,7 @@ import sys
 
 import x509
 from cases import all_cases
-
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
-from launcher import Member, Process
+from kit.launcher import Member, Process
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 WAIT_SECONDS_MAX = 30

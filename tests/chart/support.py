@@ -10,14 +10,12 @@ import shutil
 import socket
 import ssl
 import subprocess
-import sys
 import tempfile
 import urllib.request
 
 import yaml
 
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
-from launcher import Process, free_port
+from kit.launcher import Process, free_port
 
 ROOT = pathlib.Path(__file__).parents[2]
 CHART = ROOT / "charts" / "revgate"

@@ -1,8 +1,8 @@
 """Tests the value `auth.serviceAccounts`. tests/node/test_accounts.py runs it."""
 
-import base64
 
 import kubernetes_validate
+from kit.client import unb64
 from support import FULLNAME, error_of, find, objects
 
 
@@ -14,7 +14,7 @@ def test_two_values_set_the_issuer_and_a_password():
     rendered = objects(accounts(), {"networkPolicy": {"enabled": True}})
     members = find(rendered, "StatefulSet")
     assert "--oidc-audience=revgate" in members["spec"]["template"]["spec"]["containers"][0]["args"]
-    assert len(base64.b64decode(find(rendered, "Secret", f"{FULLNAME}-auth")["data"]["root-password"])) == 32
+    assert len(unb64(find(rendered, "Secret", f"{FULLNAME}-auth")["data"]["root-password"])) == 32
     assert {"port": 6443} in find(rendered, "NetworkPolicy")["spec"]["egress"][-1]["ports"]
     for found in (members, find(rendered, "Job", f"{FULLNAME}-roles")):
         kubernetes_validate.validate(found, "1.30", strict=True)

@@ -1,15 +1,13 @@
 """Tests the values for the continuous backup, and for a restore from it. S3 is MinIO on loopback."""
 
-import base64
 import contextlib
 import datetime
-import json
 import shutil
 import subprocess
-import urllib.request
 
 import kubernetes_validate
 import pytest
+from kit.client import Client, b64, unb64
 from support import (
     FULLNAME,
     REVGATE,
@@ -200,24 +198,11 @@ def minio(work):
         yield f"https://{address}"
 
 
-def request(pod, path, **body):
-    url = f"http://127.0.0.1:{pod.ports['client']}/v3/kv/{path}"
-    fields = {name: base64.b64encode(value.encode()).decode() for name, value in body.items()}
-    with urllib.request.urlopen(url, json.dumps(fields).encode(), timeout=WAIT_SECONDS_MAX) as response:
-        return json.load(response)
-
-
 def put_and_upload(pod, value):
     """Writes the key `state`, and waits until the backup contains the write. Returns its revision."""
-    revision = int(request(pod, "put", key="state", value=value)["header"]["revision"])
-
-    def is_uploaded():
-        url = f"http://127.0.0.1:{pod.ports['metrics']}/metrics"
-        with urllib.request.urlopen(url, timeout=WAIT_SECONDS_MAX) as response:
-            metrics = dict(line.rpartition(" ")[::2] for line in response.read().decode().splitlines())
-        return float(metrics["revgate_backup_revision"]) >= revision
-
-    pod.wait_ready(is_uploaded)
+    revision = Client(pod.ports["client"], seconds=WAIT_SECONDS_MAX).put("state", value)
+    metrics = Client(pod.ports["metrics"], seconds=WAIT_SECONDS_MAX)
+    pod.wait_ready(lambda: metrics.metric("revgate_backup_revision") >= revision)
     return revision
 
 
@@ -251,8 +236,8 @@ def revision_of_good_state(rendered, work):
     """Starts the restored member, checks its data and its upload, and returns its first revision."""
     with Pod(work, rendered, ACCESS_KEY) as pod:
         pod.wait_until_ready()
-        found = request(pod, "range", key="state")
-        assert base64.b64decode(found["kvs"][0]["value"]) == b"good"
+        found = Client(pod.ports["client"], seconds=WAIT_SECONDS_MAX).call("kv/range", key=b64("state"))
+        assert unb64(found["kvs"][0]["value"]) == b"good"
         put_and_upload(pod, "new")
         return int(found["header"]["revision"])
 

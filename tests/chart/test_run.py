@@ -1,12 +1,10 @@
 """Runs the containers of the chart: one member and the jobs. tests/node covers clusters and backups."""
 
-import json
 import shutil
-import urllib.error
-import urllib.request
 
 import pytest
 
+from kit.client import Refused, fetch, fetch_json
 from support import (
     AUTH, FULLNAME, MUTUAL_TLS, ONE_PORT, PASSWORD, SECRET_TLS, WAIT_SECONDS_MAX, Pod, cluster, containers,
     make_certificates, merged, objects, pods, run_script,
@@ -28,9 +26,7 @@ def container(rendered, pod, name):
 
 
 def ask(pod, path, body):
-    request = urllib.request.Request(f"http://127.0.0.1:{pod.ports['client']}{path}", json.dumps(body).encode())
-    with urllib.request.urlopen(request, timeout=WAIT_SECONDS_MAX) as response:
-        return json.load(response)
+    return fetch_json(f"http://127.0.0.1:{pod.ports['client']}{path}", "POST", body, seconds=WAIT_SECONDS_MAX)
 
 
 @pytest.fixture
@@ -50,8 +46,7 @@ def test_probes_succeed_and_the_member_stops(work, values):
 def test_the_metrics_port_needs_no_certificate(work):
     with Pod(work, one_member(MUTUAL_TLS)) as pod:
         pod.wait_until_ready()
-        with urllib.request.urlopen(f"http://127.0.0.1:{pod.ports['metrics']}/metrics", timeout=WAIT_SECONDS_MAX) as response:
-            assert b"etcd_server_has_leader 1" in response.read()
+        assert b"etcd_server_has_leader 1" in fetch(f"http://127.0.0.1:{pod.ports['metrics']}/metrics", seconds=WAIT_SECONDS_MAX)
         assert pod.stop() == 0
 
 
@@ -60,9 +55,8 @@ def test_a_member_uses_its_settings(work):
     with Pod(work, one_member(values)) as pod:
         pod.wait_until_ready()
         put = {"request_put": {"key": "Zm9v"}}
-        with pytest.raises(urllib.error.HTTPError) as refused:
+        with pytest.raises(Refused, match="too many operations"):
             ask(pod, "/v3/kv/txn", {"success": [put, put]})
-        assert b"too many operations" in refused.value.read()
         # The log names each setting that only etcd needs.
         assert "max-snapshots" in pod.log_text()
         assert pod.stop() == 0

@@ -1,27 +1,20 @@
 """Shared by the client tests: the address of the server, HTTP requests, and waiting for a condition."""
 
-import base64
 import json
 import os
-import time
 import urllib.error
 import urllib.parse
 import urllib.request
+from functools import partial
+
+from kit import client
 
 ENDPOINT = os.environ["REVGATE_ENDPOINT"]
 HOST = urllib.parse.urlsplit(ENDPOINT).hostname
 PORT = urllib.parse.urlsplit(ENDPOINT).port
 WAIT_SECONDS_MAX = 15
 
-
-def b64(data):
-    """Encodes a string or bytes as base64."""
-    return base64.b64encode(data.encode() if isinstance(data, str) else data).decode()
-
-
-def unb64(text):
-    """Decodes base64 to bytes."""
-    return base64.b64decode(text)
+until = partial(client.until, seconds=WAIT_SECONDS_MAX, tolerate=())
 
 
 def prefix_end(key):
@@ -47,14 +40,3 @@ def post(path, body, headers=None):
     status, _, text = call(path, body, headers)
     assert status == 200, f"{path}: {status} {text}"
     return json.loads(text)
-
-
-def until(condition, what, seconds_max=WAIT_SECONDS_MAX):
-    """Waits until `condition()` returns a true value, and returns it. Fails after `seconds_max`."""
-    deadline = time.monotonic() + seconds_max
-    while True:
-        found = condition()
-        if found:
-            return found
-        assert time.monotonic() < deadline, f"timeout after {seconds_max} s: {what}"
-        time.sleep(0.02)

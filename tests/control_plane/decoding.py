@@ -1,6 +1,5 @@
 """Compares every value in a store of Kubernetes, as revgate decodes it, with the JSON of the API server."""
 
-import base64
 import functools
 import json
 import urllib.error
@@ -12,6 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from cluster import Client
+from kit import client
+from kit.client import unb64
 from processes import log
 
 PROTOBUF_MAGIC = b"k8s\0"
@@ -40,11 +41,7 @@ DEFAULTS = {
 
 
 def fetch(url: str, body: bytes | None = None) -> bytes:
-    try:
-        with urllib.request.urlopen(url, body, REQUEST_SECONDS_MAX) as response:
-            return response.read()
-    except urllib.error.HTTPError as error:
-        raise OSError(f"{url}: {error.code} {error.read()[:300]!r}") from None
+    return client.fetch(url, "POST" if body else "GET", body, seconds=REQUEST_SECONDS_MAX)
 
 
 def get(store_url: str, target: dict[str, str], flags: str) -> bytes:
@@ -55,7 +52,7 @@ def get(store_url: str, target: dict[str, str], flags: str) -> bytes:
 def stored_values(store_url: str) -> Iterator[tuple[str, bytes, str]]:
     """Returns all keys with their values and revisions."""
     for entry in json.loads(fetch(f"{store_url}/v3/kv/range", b'{"key":"AA==","range_end":"AA=="}'))["kvs"]:
-        yield base64.b64decode(entry["key"]).decode(), base64.b64decode(entry.get("value", "")), entry["mod_revision"]
+        yield unb64(entry["key"]).decode(), unb64(entry.get("value", "")), entry["mod_revision"]
 
 
 def stored_type(value: bytes) -> tuple[str, str]:

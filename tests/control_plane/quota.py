@@ -13,13 +13,14 @@ import subprocess
 import sys
 import threading
 import time
-import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import decoding
 from cluster import Client, create_credentials
-from processes import launcher, log, start
+from kit import launcher
+from kit.client import fetch_json
+from processes import log, start
 
 STORE_BYTES = 32 << 20
 RESOURCE_BYTES = 4 << 20
@@ -174,8 +175,8 @@ class Scenario:
         return run(self.binary, *arguments, f"--endpoint={self.store.url}")
 
     def alarms(self) -> list[str]:
-        with urllib.request.urlopen(f"{self.store.url}/v3/maintenance/alarm", b"{}", WAIT_SECONDS_MAX) as response:
-            return [alarm["alarm"] for alarm in json.load(response).get("alarms", [])]
+        reply = fetch_json(f"{self.store.url}/v3/maintenance/alarm", "POST", {}, seconds=WAIT_SECONDS_MAX)
+        return [alarm["alarm"] for alarm in reply.get("alarms", [])]
 
     def create_objects(self) -> None:
         """Creates objects of many kinds. The controllers add more, and stop before the measurements."""

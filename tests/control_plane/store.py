@@ -1,10 +1,10 @@
 """Runs etcd or revgate. As with kubeadm, kube-apiserver connects with TLS and a client certificate."""
 
-import json
 import os
-import urllib.request
 
-from processes import launcher, shell, until
+from kit import launcher
+from kit.client import fetch_json
+from processes import shell, until
 
 REVGATE = os.environ["REVGATE"]
 SERVERS = {"etcd": [os.environ["ETCD_BINARY"]], "revgate": [REVGATE, "serve"]}
@@ -43,8 +43,7 @@ class Store:
         until(self.leader, "the store has a leader")
 
     def call(self, path, request, member=0):
-        with urllib.request.urlopen(f"{plain_url(member)}/v3/{path}", json.dumps(request).encode(), timeout=60) as response:
-            return json.load(response)
+        return fetch_json(f"{plain_url(member)}/v3/{path}", "POST", request, seconds=60)
 
     def revision(self):
         return int(self.call("kv/range", {"key": "AA=="})["header"]["revision"])

@@ -15,12 +15,9 @@ import sys
 import time
 from collections import Counter
 from concurrent.futures import ProcessPoolExecutor, as_completed
-from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1]))
-
-from damages import SIZES, STATES, Plan, plan  # noqa: E402
-from trial import Options, Result, run_series  # noqa: E402
+from damages import SIZES, STATES, Plan, plan
+from trial import Options, Result, run_series
 
 WRONG_LINES_MAX = 3
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)

@@ -1,6 +1,5 @@
 """Clients that read and write, and record each response in the model. Failed requests raise `Unavailable`."""
 
-import base64
 import contextlib
 import functools
 import itertools
@@ -10,7 +9,8 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 
-from launcher import Unavailable
+from kit.client import b64, unb64
+from kit.launcher import Unavailable
 from model import Lease, Model, Pair, Response, Write
 from supervisor import REQUEST_SECONDS_MAX, Connection, Json, Member, NotSent
 
@@ -35,14 +35,10 @@ AUTH_READS: list[tuple[str, Json]] = [
 ]
 
 
-def encode(data: bytes) -> str:
-    return base64.b64encode(data).decode()
-
-
 def to_pair(kv: Json, is_deletion: bool = False) -> Pair:
-    value = None if is_deletion else base64.b64decode(kv.get("value", ""))
+    value = None if is_deletion else unb64(kv.get("value", ""))
     numbers = (int(kv.get(name, 0)) for name in ("mod_revision", "create_revision", "version", "lease"))
-    return Pair(base64.b64decode(kv.get("key", "")), value, *numbers)
+    return Pair(unb64(kv.get("key", "")), value, *numbers)
 
 
 def only(key: bytes) -> tuple[bytes, bytes]:
@@ -118,7 +114,7 @@ class Client:
 
     def setup_steps(self) -> list[Callable[[], object]]:
         """Returns the requests that fill all buckets. Each can be repeated after a failure."""
-        permission = {"permType": "READ", "key": encode(b"cold/"), "range_end": encode(b"cold0")}
+        permission = {"permType": "READ", "key": b64(b"cold/"), "range_end": b64(b"cold0")}
         creations: list[tuple[str, Json]] = [
             ("auth/role/add", {"name": "readers"}),
             ("auth/role/grant", {"name": "readers", "perm": permission}),
@@ -155,9 +151,9 @@ class Client:
         return served
 
     def read(self, span: tuple[bytes, bytes], revision: int = 0, serializable: bool = False) -> None:
-        request: Json = {"key": encode(span[0]), "revision": revision, "serializable": serializable}
+        request: Json = {"key": b64(span[0]), "revision": revision, "serializable": serializable}
         if span != only(span[0]):
-            request["range_end"] = encode(span[1])
+            request["range_end"] = b64(span[1])
         floor = 0 if serializable else self._model.floor
         reply = self._connection.call("kv/range", request)
         response = self._response("range", reply, floor)
@@ -170,7 +166,7 @@ class Client:
     def put(self, key: bytes, is_large: bool = False) -> None:
         value, lease = self._new_value(is_large), self._rng.choice((0, 0, *PERMANENT_LEASES))
         write, wants_previous = self._model.begin(key, value, lease), self._rng.random() < 0.5
-        request = {"key": encode(key), "value": encode(value), "lease": lease, "prev_kv": wants_previous}
+        request = {"key": b64(key), "value": b64(value), "lease": lease, "prev_kv": wants_previous}
         reply = self._send(write, "kv/put", request)
         response = self._response("put", reply, write.floor)
         response.applied, self._shared.last_values[key] = write, value
@@ -181,7 +177,7 @@ class Client:
 
     def delete(self, key: bytes) -> None:
         write = self._model.begin(key, None)
-        reply = self._send(write, "kv/deleterange", {"key": encode(key)})
+        reply = self._send(write, "kv/deleterange", {"key": b64(key)})
         response = self._response("delete", reply, write.floor)
         if int(reply.get("deleted", 0)):
             response.applied = write
@@ -193,16 +189,16 @@ class Client:
     def compare(self, key: bytes, then_put: bool) -> None:
         """Compares a value. No branch reads the key, because a refused read would hide a wrong branch."""
         expected = self._shared.last_values[key] if self._rng.random() < 0.8 else b"never written"
-        request: Json = {"compare": [{"key": encode(key), "target": "VALUE", "value": encode(expected)}]}
+        request: Json = {"compare": [{"key": b64(key), "target": "VALUE", "value": b64(expected)}]}
         if then_put:
             value = self._new_value()
             write = self._model.begin(key, value, 0, expected)
-            request["success"] = [{"request_put": {"key": encode(key), "value": encode(value)}}]
+            request["success"] = [{"request_put": {"key": b64(key), "value": b64(value)}}]
             reply = self._send(write, "kv/txn", request)
         else:
             write = Write(key, None, 0, self._model.floor, expected)
             # A transaction without any operation would count as serializable.
-            request["success"] = [{"request_range": {"key": encode(b"absent")}}]
+            request["success"] = [{"request_range": {"key": b64(b"absent")}}]
             reply = self._connection.call("kv/txn", request)
         response = self._response("txn", reply, write.floor)
         if not reply.get("succeeded"):

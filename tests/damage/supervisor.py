@@ -13,8 +13,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
-import launcher
-from launcher import HOST, Unavailable
+from kit import launcher
+from kit.launcher import HOST, Unavailable
 
 REQUEST_SECONDS_MAX = 30
 RESTART_PAUSE_SECONDS = 0.5

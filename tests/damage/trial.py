@@ -20,7 +20,7 @@ from typing import TypeVar
 
 from clients import HOT_KEYS, KEYS, Client, Workload
 from damages import SIZES, Damage, Files, Plan, inflict, read_files
-from launcher import Unavailable
+from kit.launcher import Unavailable
 from layout import DataFile
 from supervisor import FLAGS, Cluster, Exit, Member
 

@@ -16,7 +16,8 @@ import re
 import sys
 import time
 import urllib.parse
-import urllib.request
+
+from kit.client import fetch_json
 
 GRAFANA = pathlib.Path(__file__).parents[2] / "grafana"
 
@@ -175,8 +176,7 @@ def check_metrics(path):
 
 def query_result(prometheus, query):
     url = f"{prometheus}/api/v1/query?" + urllib.parse.urlencode({"query": query})
-    with urllib.request.urlopen(url, timeout=WAIT_SECONDS_MAX) as response:
-        return json.load(response)["data"]["result"]
+    return fetch_json(url, seconds=WAIT_SECONDS_MAX)["data"]["result"]
 
 
 def returns_data(prometheus, query, deadline):

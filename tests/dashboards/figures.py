@@ -10,7 +10,8 @@ import pathlib
 import sys
 import time
 import urllib.parse
-import urllib.request
+
+from kit.client import fetch_json
 
 SETTLED_SECONDS_MAX = 120
 LOOK_PAUSE_SECONDS = 0.2
@@ -20,14 +21,12 @@ FIRST_BUCKET_SECONDS = 0.001
 def ask(prometheus, query):
     """Returns the value of a query, or NaN."""
     url = f"{prometheus}/api/v1/query?" + urllib.parse.urlencode({"query": query})
-    with urllib.request.urlopen(url, timeout=SETTLED_SECONDS_MAX) as response:
-        result = json.load(response)["data"]["result"]
+    result = fetch_json(url, seconds=SETTLED_SECONDS_MAX)["data"]["result"]
     return float(result[0]["value"][1]) if result else float("nan")
 
 
 def status(server):
-    with urllib.request.urlopen(f"{server}/v3/maintenance/status", b"{}", timeout=SETTLED_SECONDS_MAX) as response:
-        return json.load(response)
+    return fetch_json(f"{server}/v3/maintenance/status", "POST", {}, seconds=SETTLED_SECONDS_MAX)
 
 
 def matching_values(prometheus, server):

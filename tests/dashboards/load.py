@@ -22,6 +22,8 @@ import time
 import urllib.parse
 import urllib.request
 
+from kit.client import b64
+
 ANSWER_SECONDS_MAX = 120
 WRITERS = 4
 # Pauses between the requests of a thread. They only limit the rate.
@@ -33,10 +35,6 @@ WATCH_SECONDS = 5.0
 WATCH_SILENCE_SECONDS_MAX = 1
 KEYS = 500
 VALUE = base64.b64encode(bytes(range(256)) * 2).decode()
-
-
-def text(value):
-    return base64.b64encode(value.encode()).decode()
 
 
 def rounds(ended):
@@ -80,7 +78,7 @@ class Tally:
 def write(server, tally, number, ended):
     at = 0
     for _ in rounds(ended):
-        key = text(f"load/{number}/{at % KEYS:04}")
+        key = b64(f"load/{number}/{at % KEYS:04}")
         begun = time.monotonic()
         server.ask("/v3/kv/put", {"key": key, "value": VALUE})
         took = time.monotonic() - begun
@@ -93,19 +91,19 @@ def write(server, tally, number, ended):
 def read(server, tally, number, ended):
     at = 0
     for _ in rounds(ended):
-        key = text(f"load/{number}/{at % KEYS:04}")
+        key = b64(f"load/{number}/{at % KEYS:04}")
         server.ask("/v3/kv/range", {"key": key, "serializable": at % 2 == 0})
         if at % 10 == 0:
-            server.ask("/v3/kv/range", {"key": text("load/"), "range_end": text("load0"), "limit": 100})
+            server.ask("/v3/kv/range", {"key": b64("load/"), "range_end": b64("load0"), "limit": 100})
         if at % 50 == 0:
-            server.ask("/v3/kv/range", {"key": text("load/"), "range_end": text("load0")})
+            server.ask("/v3/kv/range", {"key": b64("load/"), "range_end": b64("load0")})
         if at % 5 == 0:
             server.ask(
                 "/v3/kv/txn",
                 {
                     "compare": [{"key": key, "target": "VERSION", "result": "GREATER", "version": "0"}],
-                    "success": [{"request_put": {"key": text(f"txn/{at % 100}"), "value": VALUE}}],
-                    "failure": [{"request_put": {"key": text(f"txn/{at % 100}"), "value": VALUE}}],
+                    "success": [{"request_put": {"key": b64(f"txn/{at % 100}"), "value": VALUE}}],
+                    "failure": [{"request_put": {"key": b64(f"txn/{at % 100}"), "value": VALUE}}],
                 },
             )
             with tally.lock:
@@ -119,13 +117,13 @@ def run_other_requests(server, tally, number, ended):
     for _ in rounds(ended):
         lease += 1
         server.ask("/v3/lease/grant", {"TTL": 3600, "ID": lease})
-        server.ask("/v3/kv/put", {"key": text(f"leased/{lease}"), "value": VALUE, "lease": lease})
+        server.ask("/v3/kv/put", {"key": b64(f"leased/{lease}"), "value": VALUE, "lease": lease})
         server.ask("/v3/lease/keepalive", {"ID": lease})
         server.ask("/v3/lease/revoke", {"ID": lease})
         server.ask("/v3/lease/revoke", {"ID": lease}, status=404)
-        server.ask("/v3/kv/deleterange", {"key": text("txn/"), "range_end": text("txn0")})
+        server.ask("/v3/kv/deleterange", {"key": b64("txn/"), "range_end": b64("txn0")})
         server.ask("/v3/kv/put", {"key": ""}, status=400)
-        revision = int(server.ask("/v3/kv/range", {"key": text("x"), "count_only": True})["header"]["revision"])
+        revision = int(server.ask("/v3/kv/range", {"key": b64("x"), "count_only": True})["header"]["revision"])
         if lease % 10 == 1:
             server.ask("/v3/kv/compaction", {"revision": revision - 1, "physical": True})
         time.sleep(OTHER_PAUSE_SECONDS)
@@ -134,7 +132,7 @@ def run_other_requests(server, tally, number, ended):
 
 def watch_lines(address, ended):
     """Opens watches over HTTP, one after the other."""
-    body = json.dumps({"create_request": {"key": text("load/"), "range_end": text("load0")}})
+    body = json.dumps({"create_request": {"key": b64("load/"), "range_end": b64("load0")}})
     for _ in rounds(ended):
         connection = http.client.HTTPConnection(address.hostname, address.port, timeout=ANSWER_SECONDS_MAX)
         connection.request("POST", "/v3/watch", body)
@@ -149,7 +147,7 @@ def watch_lines(address, ended):
 
 def watch_frames(address, ended):
     """Opens watches over WebSocket, one after the other. Discards the events."""
-    request = json.dumps({"create_request": {"key": text("load/"), "range_end": text("load0")}}).encode()
+    request = json.dumps({"create_request": {"key": b64("load/"), "range_end": b64("load0")}}).encode()
     mask = b"mask"
     masked = bytes(byte ^ mask[at % 4] for at, byte in enumerate(request))
     hello = (

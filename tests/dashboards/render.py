@@ -13,7 +13,8 @@ import re
 import sys
 import time
 import urllib.parse
-import urllib.request
+
+from kit.client import fetch_json
 
 DASHBOARD = pathlib.Path(__file__).parents[2] / "grafana" / "dashboard.json"
 POINTS = 240
@@ -66,8 +67,7 @@ class Prometheus:
         query = re.sub(r"\$(job|namespace|instance)\b", ".*", query.replace("$__rate_interval", RATE_SPAN))
         span = {"start": self.start, "end": self.end, "step": (self.end - self.start) / POINTS}
         url = f"{self.address}/api/v1/query_range?" + urllib.parse.urlencode({"query": query, **span})
-        with urllib.request.urlopen(url, timeout=30) as response:
-            result = json.load(response)["data"]["result"]
+        result = fetch_json(url, seconds=30)["data"]["result"]
         for series in result:
             points = [(float(at), float(value)) for at, value in series["values"] if value != "NaN"]
             if points:

@@ -1,12 +1,12 @@
 """Calls members over gRPC, HTTP and plain TLS. A failed call raises an OSError."""
 
-import contextlib
-import http.client
 import json
 import os
 import socket
 import ssl
 import subprocess
+
+from kit.client import fetch, fetch_json
 
 CALL_SECONDS_MAX = 10
 
@@ -35,8 +35,8 @@ class Client:
         return json.loads(done.stdout)
 
     def https(self, port, path, body=None):
-        connection = http.client.HTTPSConnection("127.0.0.1", port, timeout=CALL_SECONDS_MAX, context=self.context)
-        return json.loads(request(connection, path, body))
+        url, method = f"https://127.0.0.1:{port}{path}", "POST" if body else "GET"
+        return fetch_json(url, method, body, seconds=CALL_SECONDS_MAX, context=self.context)
 
     def is_refused(self, address, port):
         """Returns true if the server ends the handshake with an alert."""
@@ -54,18 +54,5 @@ class Client:
         return False
 
 
-def request(connection, path, body=None):
-    with contextlib.closing(connection):
-        try:
-            connection.request("POST" if body else "GET", path, body and json.dumps(body))
-            response = connection.getresponse()
-            text = response.read()
-        except http.client.HTTPException as error:
-            raise OSError(f"{path}: {error!r}") from error
-    if response.status != 200:
-        raise OSError(f"{path}: status {response.status}: {text}")
-    return text
-
-
 def probe(port, path):
-    return request(http.client.HTTPConnection("127.0.0.1", port, timeout=CALL_SECONDS_MAX), path)
+    return fetch(f"http://127.0.0.1:{port}{path}", seconds=CALL_SECONDS_MAX)

@@ -4,11 +4,9 @@ import os
 import pathlib
 import socket
 import string
-import sys
-import time
 
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
-from launcher import Process, free_port
+from kit import client
+from kit.launcher import Process, free_port
 
 HERE = pathlib.Path(__file__).resolve().parent
 PROGRAM = pathlib.Path(os.environ["REVGATE"]).resolve()
@@ -18,13 +16,7 @@ WAIT_SECONDS_MAX = 40
 
 def until(what, attempt):
     """Repeats `attempt` until it raises no error. Returns its result."""
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
-    while True:
-        try:
-            return attempt()
-        except OSError as error:
-            assert time.monotonic() < deadline, f"timeout: {what}: {error}"
-            time.sleep(0.2)
+    return client.until(lambda: [attempt()], what, interval=0.2, seconds=WAIT_SECONDS_MAX, tolerate=OSError)[0]
 
 
 class Host(Process):

@@ -3,13 +3,13 @@
 Usage: run.py TOOL DIRECTORY. REVGATE names the server, and ETCDCTL the client.
 """
 
-import base64
 import pathlib
 import signal
 import sys
 
 from clients import Client
 from host import Host, until
+from kit.client import unb64
 from tools import TOOLS
 
 LOG_LINES_SHOWN = 15
@@ -55,7 +55,7 @@ def member_ids(client, hosts):
 
 def check_keys(client, host, expected):
     found = client.etcdctl(host, "get", "", "--prefix").get("kvs", [])
-    keys = {base64.b64decode(pair["key"]).decode() for pair in found}
+    keys = {unb64(pair["key"]).decode() for pair in found}
     assert keys == expected, f"{host.name} has the keys {keys}, not {expected}"
 
 

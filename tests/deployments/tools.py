@@ -1,10 +1,10 @@
 """Installs and starts members like each deployment tool. Only addresses, ports and the root directory differ."""
 
-import base64
 
 from certificates import EC_SEC1, RSA_PKCS1, RSA_PKCS8, create, names_of
 from clients import Client, probe
 from host import ORIGINAL
+from kit.client import b64
 
 GO_AUTHORITY = ["keyUsage=critical,digitalSignature,keyEncipherment,keyCertSign", "basicConstraints=critical,CA:TRUE"]
 GO_LEAF = ["keyUsage=critical,digitalSignature,keyEncipherment"]
@@ -35,7 +35,7 @@ class Tool:
 
 
 def check_gateway(client, port):
-    found = client.https(port, "/v3/kv/range", {"key": base64.b64encode(b"node1").decode()})
+    found = client.https(port, "/v3/kv/range", {"key": b64(b"node1")})
     assert found["count"] == "1", found
     assert client.https(port, "/health")["health"] == "true"
 

@@ -3,14 +3,12 @@
 import contextlib
 import json
 import shutil
-import sys
 import tempfile
 from pathlib import Path
 
 from wire import request
 
-sys.path.append(str(Path(__file__).resolve().parents[1]))
-from launcher import Member, Unavailable
+from kit.launcher import Member, Unavailable
 
 READY_SECONDS_MAX = 180
 

@@ -5,19 +5,18 @@ all members lose power together. Exits with 1 after a failed cut, as it must wit
 """
 
 import argparse
-import base64
 import collections
 import contextlib
-import http.client
 import random
 import signal
 import sys
 import threading
 import time
 
-from launcher import Unavailable, form_cluster
-from stores import Load, Server, servers, start, value_of
-from volume import Volume, run, workshop
+from disks.stores import Load, Server, servers, start, value_of
+from disks.volume import Volume, run, workshop
+from kit.client import unb64
+from kit.launcher import Unavailable, form_cluster
 
 SMALL = ["--wal-segment-bytes=2000000", "--max-wals=1", "--snapshot-count=500", "--reclaim-free-bytes=1MiB"]
 PROBE = {"key": "cHJvYmU=", "value": "eA=="}
@@ -67,16 +66,16 @@ class Life:
         self.load(3_000, clients=16, total=3_000).finish()
         steady = self.load(700, clients=8, rate=100)
         self.phase = "compaction"
-        first.compact()
+        first.compact_all()
         self.phase = "shrinking"
         first.wait_ready(lambda: "unused space reclaimed" in first.log_text())
         if last is not first:
             last.kill()
-            first.wait_ready(lambda: first.call("kv/put", PROBE))
+            first.wait_ready(lambda: first.call("kv/put", **PROBE))
         self.phase = "writes"
         self.load(9_000, clients=16, total=1_500).finish()
         self.phase = "compaction"
-        first.compact()
+        first.compact_all()
         self.phase = "defragment"
         first.call("maintenance/defragment")
         if last is not first:
@@ -108,7 +107,7 @@ class Trial:
         self.tried[phase] += 1
         try:
             check(*arguments)
-        except (AssertionError, Unavailable, http.client.HTTPException) as error:
+        except (AssertionError, Unavailable) as error:
             self.failed[phase] += 1
             print(f"{phase}: {error}", flush=True)
 
@@ -116,9 +115,9 @@ class Trial:
         try:
             start(members)
             for member in members:
-                member.wait_ready(lambda member=member: member.call("kv/put", PROBE))
-                pairs = member.call("kv/range", ALL_KEYS).get("kvs", [])
-                found = {base64.b64decode(it["key"]).decode(): base64.b64decode(it["value"]) for it in pairs}
+                member.wait_ready(lambda member=member: member.call("kv/put", **PROBE))
+                pairs = member.call("kv/range", **ALL_KEYS).get("kvs", [])
+                found = {unb64(it["key"]).decode(): unb64(it["value"]) for it in pairs}
                 lost = [key for key, number in expected.items() if key not in found or int(found[key][:12]) < number]
                 assert not lost, f"{len(lost)} of {len(expected)} keys lack an acknowledged write"
                 assert all(value == value_of(int(value[:12]), len(value)) for value in found.values()), "wrong values"

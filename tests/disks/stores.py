@@ -1,8 +1,6 @@
 """Members of revgate or etcd on volumes, and a load of puts for them."""
 
 import contextlib
-import http.client
-import json
 import random
 import select
 import socket
@@ -12,20 +10,22 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple, Self
+from typing import NamedTuple, Self
 
-from launcher import HOST, WAIT_SECONDS_MAX, Member, form_cluster
-from volume import Volume
+from disks.volume import Volume
+from kit.client import Client, revision_of
+from kit.launcher import HOST, WAIT_SECONDS_MAX, Member, form_cluster
 
 NOISE = random.Random(1).randbytes(1 << 20)
 DATA, HEADERS, RESET, SETTINGS, PING, WINDOW_UPDATE = 0, 1, 3, 4, 6, 8
 
 
-class Server(Member):
+class Server(Member, Client):
     """A member whose log messages stay outside its volume."""
 
     def __init__(self, command: Sequence[str], volume: Volume, name: str = "m0") -> None:
         super().__init__(command, Path(tempfile.mkdtemp(dir=volume.root)) / name)
+        Client.__init__(self, self.port, seconds=600)
         self.use(volume)
 
     def use(self, volume: Volume, folder: str = "data") -> Self:
@@ -35,22 +35,8 @@ class Server(Member):
     def wait(self) -> Self:
         return self.wait_ready(self.is_ready)
 
-    def call(self, path: str, body: object = None) -> Any:
-        with contextlib.closing(http.client.HTTPConnection(HOST, self.port, timeout=600)) as connection:
-            connection.request("POST", f"/v3/{path}", json.dumps(body or {}))
-            response = connection.getresponse()
-            text = response.read()
-        if response.status != http.HTTPStatus.OK:
-            raise http.client.HTTPException(f"{path}: {text!r}")
-        return json.loads(text)
-
-    def leads(self) -> bool:
-        status = self.call("maintenance/status")
-        return bool(status.get("leader") == status["header"]["member_id"])
-
-    def compact(self) -> None:
-        revision = self.call("maintenance/status")["header"]["revision"]
-        self.call("kv/compaction", {"revision": revision, "physical": True})
+    def compact_all(self) -> None:
+        self.compact(revision_of(self.call("maintenance/status")))
 
 
 @contextlib.contextmanager

@@ -20,9 +20,9 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from client import refusal, until
-from launcher import WAIT_SECONDS_MAX, form_cluster
-from relay import Relay
+from kit.client import refusal, until
+from kit.launcher import WAIT_SECONDS_MAX, form_cluster
+from kit.relay import Relay
 from servers import SHORT_TIMEOUTS, Etcd, Revgate, Server, leader_of, start_all
 from workload import Workload
 

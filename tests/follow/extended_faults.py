@@ -3,8 +3,8 @@
 import re
 import time
 
-from client import until
-from launcher import form_cluster
+from kit.client import until
+from kit.launcher import form_cluster
 from servers import SHORT_TIMEOUTS, Etcd, Revgate, leader_of, start_all
 from support import NO_LEADER, Scenario, write_history
 

@@ -14,7 +14,8 @@ import urllib.request
 from collections import defaultdict
 
 from cluster import TOKEN, Client, create_credentials
-from launcher import WAIT_SECONDS_MAX, Member, Process, form_cluster
+from kit.client import fetch
+from kit.launcher import WAIT_SECONDS_MAX, Member, Process, form_cluster
 from processes import log
 from store import FLAGS, REVGATE, SERVERS, create_certificates
 
@@ -58,9 +59,7 @@ def migration(member):
 def call(member, path, body=None):
     context = ssl.create_default_context(cafile="ca.crt")
     context.load_cert_chain("store.crt", "store.key")
-    data = body and json.dumps(body).encode()
-    with urllib.request.urlopen(member.url + path, data, WAIT_SECONDS_MAX, context=context) as response:
-        return response.read()
+    return fetch(member.url + path, "GET" if body is None else "POST", body, context=context)
 
 
 def revision(member):

@@ -11,9 +11,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Self, TypeVar
 
-import launcher
-from client import Client, Json, Refused, refusal, span, until
-from launcher import POLL_SECONDS, WAIT_SECONDS_MAX
+from kit import launcher
+from kit.client import Client, Json, Refused, refusal, span, until
+from kit.launcher import POLL_SECONDS, WAIT_SECONDS_MAX
 
 REVGATE, ETCD = os.environ["REVGATE"], os.environ["ETCD"]
 ETCD_VERSION = re.search(r"Version: (\S+)", subprocess.check_output([ETCD, "--version"], text=True))[1]

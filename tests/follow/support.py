@@ -10,9 +10,9 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
 
-from client import ALL_KEYS, Client, Json, Refused, Watch, delete_op, put_op, refusal, until
-from launcher import form_cluster
-from relay import Relay
+from kit.client import ALL_KEYS, Client, Json, Refused, Watch, delete_op, put_op, refusal, until
+from kit.launcher import form_cluster
+from kit.relay import Relay
 from servers import SHORT_TIMEOUTS, SINGLE_ETCD, Etcd, Revgate, Server, start_all
 
 NO_LEADER = "etcdserver: no leader"

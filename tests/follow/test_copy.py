@@ -2,7 +2,7 @@
 
 import json
 
-from client import ALL_KEYS, LONG_TTL, delete_op, put_op, refusal, span, until
+from kit.client import ALL_KEYS, LONG_TTL, delete_op, put_op, refusal, span, until
 from servers import REVGATE, Revgate, execute
 from support import NO_LEADER, Scenario, central, long_only, write_history
 

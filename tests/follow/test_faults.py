@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from client import ALL_KEYS, put_op, refusal, until
-from launcher import form_cluster
-from relay import Relay
+from kit.client import ALL_KEYS, put_op, refusal, until
+from kit.launcher import form_cluster
+from kit.relay import Relay
 from servers import SHORT_TIMEOUTS, Etcd, Revgate, leader_of, start_all
 from support import NO_LEADER, Scenario, central, long_only, write_history
 

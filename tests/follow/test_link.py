@@ -2,7 +2,7 @@
 
 import json
 
-from client import LONG_TTL, put_op, until
+from kit.client import LONG_TTL, put_op, until
 from servers import SHORT_TIMEOUTS, Proxy
 from support import Scenario, central, long_only
 

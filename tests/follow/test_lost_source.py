@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from client import Client, until
+from kit.client import Client, until
 from servers import REVGATE, ROOT_PASSWORD, Etcd, Proxy, Revgate, execute
 from support import Scenario, central, write_history
 from test_faults import save

@@ -3,9 +3,9 @@
 import json
 from concurrent.futures import Future
 
-from client import LONG_TTL, refusal, until
-from launcher import Unavailable
-from relay import Relay
+from kit.client import LONG_TTL, refusal, until
+from kit.launcher import Unavailable
+from kit.relay import Relay
 from servers import ETCD_VERSION, REVGATE, SHORT_TIMEOUTS, Etcd, Revgate, execute, leader_of
 from support import FAILED_PRECONDITION, Scenario, central, long_only, write_history
 

@@ -5,8 +5,8 @@ import re
 import shlex
 from pathlib import Path
 
-from client import ALL_KEYS, Client, encode, put_op, refusal, until
-from relay import Relay
+from kit.client import ALL_KEYS, Client, b64, put_op, refusal, until
+from kit.relay import Relay
 from servers import ETCD_MINOR, ETCDUTL, REVGATE, ROOT_PASSWORD, SINGLE_ETCD, Etcd, Revgate, Server, execute
 from support import Scenario, central, write_history
 
@@ -139,7 +139,7 @@ class RoundTrip(Scenario):
                 "nested": lambda c: c.txn({"request_txn": {"success": [{"request_range": ALL_KEYS}]}}),
                 "prev_kv": lambda c: c.txn(put_op("inbox/key", prev_kv=True)),
                 "a lease to write": lambda c: c.txn(put_op("app/key", lease=lease)),
-                "sort order": lambda c: c.call("kv/range", key=encode("app/key"), sort_order=9),
+                "sort order": lambda c: c.call("kv/range", key=b64("app/key"), sort_order=9),
             }
             clients = list(enumerate([Client(server.port), server.as_user("alice", "first")]))
             return {(name, n) for name, call in calls.items() for n, client in clients if not refusal(call, client)}

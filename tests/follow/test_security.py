@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from client import ALL_KEYS, delete_op, encode, put_op, refusal, span, until
-from launcher import HOST, reserve_port
+from kit.client import ALL_KEYS, b64, delete_op, put_op, refusal, span, until
+from kit.launcher import HOST, reserve_port
 from servers import ETCD_MINOR, REVGATE, ROOT_PASSWORD, SINGLE_ETCD, Etcd, Revgate, execute
 from support import FAILED_PRECONDITION, Scenario, central, write_history
 
@@ -71,7 +71,7 @@ class Users(Scenario):
         alice.put("inbox/key")
         self.assertEqual(alice.get("app/key"), etcd.get("app/key"))
         revision = etcd.put("secret/leased", lease=lease)
-        compare = [{"key": encode("secret/a"), "target": "VERSION", "version": 2}]
+        compare = [{"key": b64("secret/a"), "target": "VERSION", "version": 2}]
         for call in (
             lambda: alice.call("lease/revoke", ID=lease),
             lambda: alice.call("lease/timetolive", ID=lease, keys=True),
@@ -87,7 +87,7 @@ class Users(Scenario):
             lambda: alice.txn({"request_txn": {"success": [delete_op("secret/")]}}),
             lambda: alice.call("kv/txn", compare=compare, success=[put_op("app/key")]),
             lambda: alice.lock("secret/lock", alice.grant()),
-            lambda: alice.call("election/campaign", name=encode("secret/election"), lease=alice.grant()),
+            lambda: alice.call("election/campaign", name=b64("secret/election"), lease=alice.grant()),
             lambda: alice.compact(revision),
         ):
             with self.subTest(line=call.__code__.co_firstlineno):

@@ -3,7 +3,7 @@
 import json
 import threading
 
-from client import LONG_TTL, Client, delete_op, encode, put_op, refusal, revision_of, span, until
+from kit.client import LONG_TTL, Client, b64, delete_op, put_op, refusal, revision_of, span, until
 from servers import SHORT_TIMEOUTS, Etcd
 from support import FAILED_PRECONDITION, NO_LEADER, Scenario, central, write_history
 
@@ -75,18 +75,18 @@ class Writes(Scenario):
             revision = member.put("key", str(count))
             stored = member.get("key", serializable=True)
             self.assertEqual((stored.mod_revision, stored.version), (revision, count))
-        reply = member.call("kv/put", key=encode("key"), value=encode("last"), prev_kv=True)
-        self.assertEqual(reply["prev_kv"]["value"], encode("30"))
+        reply = member.call("kv/put", key=b64("key"), value=b64("last"), prev_kv=True)
+        self.assertEqual(reply["prev_kv"]["value"], b64("30"))
         own = member.call("maintenance/status")["header"]
         self.assertEqual(reply["header"], own | {"revision": str(etcd.revision())})
-        compare = [{"key": encode("key"), "target": "VERSION", "version": 1}]
+        compare = [{"key": b64("key"), "target": "VERSION", "version": 1}]
         otherwise = [{"request_range": span("key")}, {"request_txn": {"success": [put_op("nested")]}}]
         reply = member.call("kv/txn", compare=compare, success=[delete_op("key")], failure=otherwise)
         self.assertNotIn("succeeded", reply)
-        self.assertEqual(reply["responses"][0]["response_range"]["kvs"][0]["value"], encode("last"))
+        self.assertEqual(reply["responses"][0]["response_range"]["kvs"][0]["value"], b64("last"))
         self.assertEqual(member.get("nested", serializable=True).mod_revision, revision_of(reply))
-        reply = member.call("kv/deleterange", key=encode("key"), prev_kv=True)
-        self.assertEqual((reply["deleted"], reply["prev_kvs"][0]["value"]), ("1", encode("last")))
+        reply = member.call("kv/deleterange", key=b64("key"), prev_kv=True)
+        self.assertEqual((reply["deleted"], reply["prev_kvs"][0]["value"]), ("1", b64("last")))
         self.assertIsNone(member.get("key", serializable=True))
         revision = write_history(member, "app")
         member.compact(revision - 1)
@@ -166,7 +166,7 @@ class Writes(Scenario):
         self.assertEqual((ours, member.leases(), etcd.leases()), (7, {7, theirs}, {7, theirs}))
         self.assertEqual([member.renew(lease) for lease in (ours, theirs, 404)], [LONG_TTL, LONG_TTL + 1, 0])
         member.put("leased", lease=theirs)
-        self.assertEqual(member.call("lease/timetolive", ID=theirs, keys=True)["keys"], [encode("leased")])
+        self.assertEqual(member.call("lease/timetolive", ID=theirs, keys=True)["keys"], [b64("leased")])
         member.call("lease/revoke", ID=theirs)
         self.assertIsNone(member.get("leased", serializable=True))
         self.assertEqual(member.call("lease/timetolive", ID=theirs)["TTL"], "-1")
@@ -218,11 +218,11 @@ class Writes(Scenario):
 
     @central
     def test_an_election_includes_the_clients_of_both_sides(self) -> None:
-        etcd, name = self.etcd(), encode("service")
+        etcd, name = self.etcd(), b64("service")
         member = self.follower(etcd)
 
         def campaign(server: Client, value: str) -> dict:
-            return server.call("election/campaign", name=name, lease=server.grant(), value=encode(value))["leader"]
+            return server.call("election/campaign", name=name, lease=server.grant(), value=b64(value))["leader"]
 
         def values() -> set[str]:
             return {server.call("election/leader", name=name)["kv"]["value"] for server in (member, etcd)}
@@ -230,12 +230,12 @@ class Writes(Scenario):
         leader = campaign(member, "first")
         second = self.in_background(campaign, etcd, "second")
         until(lambda: len(etcd.records()) == 2, "the second candidate waits")
-        member.call("election/proclaim", leader=leader, value=encode("proclaimed"))
-        self.assertEqual(values(), {encode("proclaimed")})
+        member.call("election/proclaim", leader=leader, value=b64("proclaimed"))
+        self.assertEqual(values(), {b64("proclaimed")})
         member.call("election/resign", leader=leader)
         second.result()
-        self.assertEqual(values(), {encode("second")})
-        self.refused("not leader", member.call, "election/proclaim", leader=leader, value=encode("late"))
+        self.assertEqual(values(), {b64("second")})
+        self.refused("not leader", member.call, "election/proclaim", leader=leader, value=b64("late"))
 
     def test_a_read_only_member_changes_nothing(self) -> None:
         etcd = self.etcd()
@@ -250,7 +250,7 @@ class Writes(Scenario):
             lambda: member.renew(lease),
             lambda: member.call("lease/revoke", ID=lease),
             lambda: member.lock("job", lease),
-            lambda: member.call("election/campaign", name=encode("service"), lease=lease),
+            lambda: member.call("election/campaign", name=b64("service"), lease=lease),
         ):
             self.assertEqual(self.refused("read-only", write).code, FAILED_PRECONDITION)
         self.refused("read-only", member.request, "PUT", "/kv/key", b"value")

@@ -13,9 +13,9 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-from client import LONG_TTL, Client, Record, encode, put_op, revision_of, span, until
-from launcher import Unavailable
-from relay import shut_down
+from kit.client import LONG_TTL, Client, Record, b64, put_op, revision_of, span, until
+from kit.launcher import Unavailable
+from kit.relay import shut_down
 from servers import Etcd, Revgate, execute
 
 KEYS = [f"register/{n}" for n in range(25)]
@@ -99,7 +99,7 @@ class Workload:
                     call.value = record.value.decode() if (record := client.get(key)) else ""
                 elif kind == "swap" and seen.get(key):
                     call.expected = seen[key]
-                    compare = [{"key": encode(key), "target": "VALUE", "value": encode(call.expected)}]
+                    compare = [{"key": b64(key), "target": "VALUE", "value": b64(call.expected)}]
                     reply = client.call("kv/txn", compare=compare, success=[put_op(key, call.value)])
                     call.outcome = "Written" if reply.get("succeeded") else "Conflict"
                     call.revision = revision_of(reply)

@@ -6,15 +6,19 @@ import re
 import subprocess
 import textwrap
 import time
+from functools import partial
 from pathlib import Path
 
 from block import block
+from kit import client
 
 ROOT = Path(__file__).resolve().parents[2]
 ADDRESSES = {"a": "10.0.0.11", "b": "10.0.0.12", "c": "10.0.0.13"}
 PKI = "/etc/kubernetes/pki/etcd"
 TLS = f"--cacert {PKI}/ca.crt --cert {PKI}/peer.crt --key {PKI}/peer.key"
 WAIT_SECONDS_MAX = 600
+
+until = partial(client.until, interval=2, seconds=WAIT_SECONDS_MAX, tolerate=())
 
 
 def documented(page, heading, language="sh", index=0):
@@ -24,14 +28,6 @@ def documented(page, heading, language="sh", index=0):
     copy = Path(page)
     copy.write_text(text)
     return block(copy, heading, language, index)
-
-
-def until(condition, what):
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
-    while not (found := condition()):
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(2)
-    return found
 
 
 class Hosts:

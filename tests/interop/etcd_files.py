@@ -10,7 +10,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-from member import Member, b64, everything
+from kit.client import b64
+from member import Member, everything
 
 REVGATE, ETCD, ETCDUTL = sys.argv[1:]
 KEYS = 50

@@ -15,7 +15,8 @@ import sys
 import tempfile
 import time
 
-from member import Member, RequestFailed, b64, everything
+from kit.client import Refused, b64
+from member import Member, everything
 
 KEYS = int(os.environ.get("KEYS", "10000"))
 USER, PASSWORD = "root", "root's own"
@@ -143,7 +144,7 @@ def compare(one, other, what):
 def expect_error(what, status, member, path, body):
     try:
         member.call(path, body)
-    except RequestFailed as refusal:
+    except Refused as refusal:
         expect(what, refusal.status, status)
     else:
         raise SystemExit(f"FAILED: {what}: did not fail")

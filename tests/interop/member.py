@@ -1,13 +1,9 @@
 """Runs etcd or revgate as a child process, and sends requests to its JSON API."""
-import base64
 import http.client
 import json
-import pathlib
-import sys
-import time
 
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
-import launcher
+from kit import launcher
+from kit.client import Refused, b64, send, unb64, until
 
 READY_SECONDS_MAX = 90
 ANSWER_SECONDS_MAX = 60
@@ -15,27 +11,17 @@ LOOK_SECONDS = 0.05
 PAGE_KEYS = 2000
 
 
-class RequestFailed(Exception):
-    def __init__(self, path, status, text):
-        super().__init__(f"{path}: {status} {text}")
-        self.status = status
-
-
-def b64(text):
-    return base64.b64encode(text.encode()).decode()
-
-
 def everything(member, revision):
     """Returns all key-value pairs at a revision."""
     pairs, start = [], b"\0"
     while True:
-        key = base64.b64encode(start).decode()
+        key = b64(start)
         body = {"key": key, "range_end": "AA==", "revision": str(revision), "limit": str(PAGE_KEYS)}
         response = member.call("kv/range", body)
         pairs += response.get("kvs", [])
         if not response.get("more"):
             return pairs
-        start = base64.b64decode(pairs[-1]["key"]) + b"\0"
+        start = unb64(pairs[-1]["key"]) + b"\0"
 
 
 class Member(launcher.Member):
@@ -77,7 +63,7 @@ class Member(launcher.Member):
         response = self.connection.getresponse()
         text = response.read()
         if response.status != 200:
-            raise RequestFailed(path, response.status, text)
+            raise Refused(path, response.status, text)
         return json.loads(text)
 
     def revision(self):
@@ -85,15 +71,10 @@ class Member(launcher.Member):
 
     def watch(self, create):
         """Returns the messages of a watch."""
-        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=ANSWER_SECONDS_MAX)
         headers = {"Content-Type": "application/json", **self.token}
-        connection.request("POST", "/v3/watch", json.dumps({"create_request": create}), headers)
-        response = connection.getresponse()
-        try:
+        with send(f"{self.url}/v3/watch", "POST", {"create_request": create}, headers, ANSWER_SECONDS_MAX) as response:
             for line in response:
                 yield json.loads(line)["result"]
-        finally:
-            connection.close()
 
     def watch_once(self, create):
         """Returns the message that cancels a watch."""
@@ -117,8 +98,7 @@ class Member(launcher.Member):
                 return events
 
     def wait_compacted(self, revision):
-        deadline = time.monotonic() + READY_SECONDS_MAX
-        while int(self.call("maintenance/hashkv", {}).get("compact_revision", 0)) != revision:
-            if time.monotonic() > deadline:
-                raise SystemExit(f"FAILED: {self.name} does not compact up to {revision}")
-            time.sleep(LOOK_SECONDS)
+        def is_compacted():
+            return int(self.call("maintenance/hashkv", {}).get("compact_revision", 0)) == revision
+
+        until(is_compacted, f"{self.name} compacts up to {revision}", LOOK_SECONDS, READY_SECONDS_MAX, tolerate=())

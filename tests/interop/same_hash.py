@@ -5,12 +5,10 @@
 
 If the servers already have a history, only compares the hashes.
 """
-import base64
-import json
 import random
 import sys
-import urllib.error
-import urllib.request
+
+from kit.client import b64, fetch_json
 
 STEPS = 400
 COMPACT_EVERY = 90
@@ -18,16 +16,7 @@ COMPARE_EVERY = 40
 
 
 def call(url, path, body):
-    request = urllib.request.Request(url + "/v3/" + path, json.dumps(body).encode())
-    try:
-        with urllib.request.urlopen(request, timeout=30) as response:
-            return json.load(response)
-    except urllib.error.HTTPError as error:
-        raise SystemExit(f"{url} {path} {body}: {error.code} {error.read()!r}") from error
-
-
-def b64(text):
-    return base64.b64encode(text.encode()).decode()
+    return fetch_json(f"{url}/v3/{path}", "POST", body, seconds=30)
 
 
 def steps(rng, revision_of):

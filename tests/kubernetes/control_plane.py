@@ -2,16 +2,14 @@
 
 import json
 import os
-import pathlib
 import ssl
 import subprocess
-import sys
-import time
 import urllib.error
 import urllib.request
+from functools import partial
 
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
-from launcher import Member
+from kit import client
+from kit.launcher import Member
 
 REVGATE = os.environ["REVGATE"]
 SERVER = "https://127.0.0.1:6443"
@@ -23,6 +21,8 @@ PROBE_SECONDS_MAX = 10
 UNCACHED = "podtemplates"
 UNVERIFIED = ssl._create_unverified_context()
 
+until = partial(client.until, interval=0.1, seconds=WAIT_SECONDS_MAX, tolerate=())
+
 
 def shell(script, succeeds=True):
     """Runs a script, checks its exit code, and returns its output."""
@@ -32,15 +32,6 @@ def shell(script, succeeds=True):
     )
     assert (done.returncode == 0) == succeeds, f"{script}\n{done.stdout}"
     return done.stdout
-
-
-def until(condition, what):
-    """Waits until `condition()` returns a true value, and returns it."""
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
-    while not (found := condition()):
-        assert time.monotonic() < deadline, f"timeout: {what}"
-        time.sleep(0.1)
-    return found
 
 
 def responds(url):

@@ -1,6 +1,5 @@
 """A writer and a watcher that use the service, and the checks of their results."""
 
-import base64
 import contextlib
 import http.client
 import itertools
@@ -11,6 +10,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
+from kit.client import unb64
 from release import REQUEST_ERRORS, SERVICE, host, keys, member_ids, put, try_put, until
 
 
@@ -49,7 +49,7 @@ class Load:
                 for line in connection.getresponse():
                     for event in json.loads(line).get("result", {}).get("events", []):
                         assert int(event["kv"]["mod_revision"]) == revision, "the watch has a gap"
-                        self.watched[revision] = base64.b64decode(event["kv"]["key"]).decode()
+                        self.watched[revision] = unb64(event["kv"]["key"]).decode()
                         revision += 1
 
     @contextlib.contextmanager

@@ -1,17 +1,18 @@
 """Operates the release `kv` in the namespace `default`."""
 
-import base64
 import contextlib
 import http.client
 import json
 import re
 import subprocess
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from block import block
+from kit import client
+from kit.client import b64, unb64
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted((ROOT / "docs").glob("kubernetes*.md"))
@@ -30,7 +31,7 @@ AUTH = "--set auth.enabled=true,auth.rootPassword=first"
 BAD, GOOD = (f"--set config.settings.compaction-reads-wait={value}" for value in ("soon", "1m"))
 USED_BLOCKS: set[str] = set()
 
-T = TypeVar("T")
+until = partial(client.until, interval=0.5, seconds=WAIT_SECONDS_MAX, tolerate=())
 
 
 def shell(script: str, succeeds: bool | None = True) -> str:
@@ -51,14 +52,6 @@ def daemon(command: str) -> Iterator[None]:
     finally:
         process.kill()
         process.wait()
-
-
-def until(condition: Callable[[], T], what: str) -> T:
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
-    while not (found := condition()):
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(0.5)
-    return found
 
 
 def documented(heading: str, index: int = 0) -> str:
@@ -141,7 +134,7 @@ def call(method: str, to: str = SERVICE, **fields: object) -> Any:
 
 
 def try_put(key: str) -> Any:
-    return call("kv/put", key=base64.b64encode(key.encode()).decode())
+    return call("kv/put", key=b64(key))
 
 
 def put(key: str) -> None:
@@ -150,7 +143,7 @@ def put(key: str) -> None:
 
 def keys(number: int = 0) -> set[str]:
     found = until(lambda: call("kv/range", host(number), key="AA==", range_end="AA=="), "the member serves reads")
-    return {base64.b64decode(pair["key"]).decode() for pair in found.get("kvs", [])}
+    return {unb64(pair["key"]).decode() for pair in found.get("kvs", [])}
 
 
 def log_in(password: str) -> None:

@@ -1,12 +1,12 @@
 """Follows docs/service-accounts.md. The kubelet grants no token for less than 10 minutes, so this takes 12."""
 
-import base64
 import json
 import textwrap
 import time
 from pathlib import Path
 
 from block import block
+from kit.client import unb64
 from release import QUICK, ROOT, SERVICE, get, install, request, run, shell, until, upgrade
 
 PAGE = ROOT / "docs/service-accounts.md"
@@ -44,7 +44,7 @@ def start_pod():
 def test_a_pod_mirrors_its_folder_across_a_renewal_of_its_token():
     Path("accounts.yaml").write_text(block(PAGE, "Install", "yaml"))
     install("--values accounts.yaml --set config.settings.election-timeout=3000")
-    password = base64.b64decode(get("secret kv-revgate-auth")["data"]["root-password"]).decode()
+    password = unb64(get("secret kv-revgate-auth")["data"]["root-password"]).decode()
     root = f"revgate --endpoint {SERVICE}:2379 --user root:{password}"
     start_pod()
     first_token = shell(f"{IN_POD} cat {TOKEN}")
@@ -87,7 +87,7 @@ def test_no_command_replaces_the_password_of_root_unasked():
         return request("POST", "/v3/auth/authenticate", json.dumps({"name": "root", "password": password}))[0] == 200
 
     def generated():
-        return base64.b64decode(get("secret kv-revgate-auth")["data"]["root-password"]).decode()
+        return unb64(get("secret kv-revgate-auth")["data"]["root-password"]).decode()
 
     values = "--set replicaCount=1,auth.enabled=true,auth.serviceAccounts.enabled=true"
     shell("kubectl create secret generic own --from-literal=root-password=our-own")

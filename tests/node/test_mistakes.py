@@ -1,11 +1,11 @@
 """Ordinary mistakes and failures of the second day."""
 
-import base64
 import json
 import os
 from concurrent.futures import ThreadPoolExecutor
 
 import release as kv
+from kit.client import b64
 from load import under_load
 from release import AUTH, GOOD, NAMES, host, install, keys, put, request, run, settle, shell, uids, until, upgrade
 
@@ -127,7 +127,7 @@ def test_a_small_memory_limit_causes_refusals_and_is_named():
         statuses = set(threads.map(lambda n: request("PUT", f"/kv/{n}", "v" * 1_000_000)[0], range(600)))
     assert statuses & {200, 201}
     for batch in range(10_000):
-        names = (base64.b64encode(b"%01000d" % (batch * 128 + n)).decode() for n in range(128))
+        names = (b64(b"%01000d" % (batch * 128 + n)) for n in range(128))
         body = json.dumps({"success": [{"request_put": {"key": name}} for name in names]})
         if (refusal := request("POST", "/v3/kv/txn", body))[0] != 200 and "too many" not in refusal[1]:
             break

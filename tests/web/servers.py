@@ -1,43 +1,30 @@
 """A cluster whose members can be cut off, the proxies of the manual, and requests to them."""
 
-import base64
 import contextlib
 import http.client
 import json
 import os
 import subprocess
-import time
+from functools import partial
 from pathlib import Path
-from urllib.parse import urlsplit
 
 from block import block
-from launcher import HOST, WAIT_SECONDS_MAX, Member, Process, form_cluster, reserve_port
-from relay import Relay
+from kit import client
+from kit.client import b64, fetch_json, send
+from kit.launcher import HOST, Member, Process, form_cluster, reserve_port
+from kit.relay import Relay
 
 ROOT = Path(__file__).resolve().parents[2]
 REVGATE = os.environ["REVGATE"]
 NODE = ["node", "--experimental-websocket"]
 EVENTS = {"Accept": "text/event-stream"}
 
+call = fetch_json
+until = partial(client.until, interval=0.05, tolerate=(OSError, http.client.HTTPException))
+
 
 def basic(user):
-    return {"Authorization": "Basic " + base64.b64encode(f"{user}:secret".encode()).decode()}
-
-
-def send(url, method="GET", body=None, headers=None):
-    """Returns a response as soon as it begins."""
-    host = urlsplit(url).netloc
-    connection = http.client.HTTPConnection(host, timeout=WAIT_SECONDS_MAX)
-    text = json.dumps(body) if isinstance(body, dict) else body
-    connection.request(method, url.split(host, 1)[1], text, headers or {})
-    return connection.getresponse()
-
-
-def call(*request, **options):
-    response = send(*request, **options)
-    if response.status >= 300:
-        raise http.client.HTTPException(response.status, response.read())
-    return json.load(response)
+    return {"Authorization": "Basic " + b64(f"{user}:secret")}
 
 
 def lines(response):
@@ -55,18 +42,6 @@ def exchange(socket, request):
     text = json.dumps(request).encode()
     os.write(socket.fileno(), bytes([0x81, 0x80 + len(text), 0, 0, 0, 0]) + text)
     return socket.fp.read1(4096)
-
-
-def until(condition, what):
-    deadline, error = time.monotonic() + WAIT_SECONDS_MAX, None
-    while time.monotonic() < deadline:
-        try:
-            if found := condition():
-                return found
-        except (OSError, http.client.HTTPException) as failure:
-            error = failure
-        time.sleep(0.05)
-    raise AssertionError(f"timed out waiting until {what}: {error!r}")
 
 
 def run(*command, **options):

@@ -3,8 +3,9 @@
 import json
 import time
 
-from launcher import HOST, Process, free_port
-from servers import ROOT, call, lines, send, until
+from kit.client import send
+from kit.launcher import HOST, Process, free_port
+from servers import ROOT, call, lines, until
 
 BATCH_PAUSE_SECONDS = 30
 

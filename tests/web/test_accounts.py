@@ -9,9 +9,10 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from issuer import DISCOVERY, Issuer
-from launcher import HOST, Member, Process, free_port
-from servers import EVENTS, REVGATE, ROOT, basic, call, cli, exchange, lines, open_socket, run, send, until
+from kit.client import b64, send
+from kit.issuer import DISCOVERY, Issuer
+from kit.launcher import HOST, Member, Process, free_port
+from servers import EVENTS, REVGATE, ROOT, basic, call, cli, exchange, lines, open_socket, run, until
 
 WEB = "--service-account shop/web --user root:secret"
 USER = "oidc:default:sub:system:serviceaccount:shop:web"
@@ -45,7 +46,7 @@ def status(store, token, path="kv/app/", *request):
 def test_a_large_token_works_on_every_front_end_and_member(bound, issuer):
     store, token = bound(size=3), issuer.token(groups="g" * 11_750)
     assert 16_200 < len(token) <= 16_384
-    password = {"Authorization": "Basic " + base64.b64encode(f"oidc:{token}".encode()).decode()}
+    password = {"Authorization": "Basic " + b64(f"oidc:{token}")}
     for member in store.members:
         for headers in (bearer(token), password, {**EVENTS, "Cookie": f"token={token}"}):
             assert send(f"{member.url}/kv/app/", headers=headers).status == 200
@@ -146,7 +147,7 @@ def test_an_issuer_with_two_names_keeps_both_while_one_fails(start, issuer, tmp_
 
 def test_keys_in_other_forms_work_and_doctor_names_an_unusable_one(bound, issuer, tmp_path):
     [key] = issuer.pages["/keys"]["keys"]
-    padded = base64.b64encode(b"\0" + base64.urlsafe_b64decode(key["n"] + "==")).decode()
+    padded = b64(b"\0" + base64.urlsafe_b64decode(key["n"] + "=="))
     file, other = tmp_path / "keys", key | {"kid": "other"}
     file.write_text(json.dumps({"keys": [other, key | {"n": key["n"][:172]}]}))
     store = bound(f"--oidc-jwks-file={file}")

@@ -8,8 +8,9 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
-from launcher import HOST, Process
-from servers import ROOT, call, run, send, until
+from kit.client import send
+from kit.launcher import HOST, Process
+from servers import ROOT, call, run, until
 
 REFUSED = b"HTTP/1.0 503 Service Unavailable\r\n\r\n"
 TRUNCATED = b'HTTP/1.0 200 OK\r\nContent-Length: 99\r\n\r\n{"header'

@@ -1,6 +1,7 @@
 """Credentials of browsers, and the statuses that ask for new ones."""
 
-from servers import EVENTS, basic, exchange, open_socket, send
+from kit.client import send
+from servers import EVENTS, basic, exchange, open_socket
 
 FRIEND, STRANGER = "https://friend.example", "https://stranger.example"
 

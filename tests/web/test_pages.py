@@ -12,9 +12,10 @@ import pytest
 from block import block
 from console import examples, matches
 from execute import with_free_ports
-from launcher import HOST, Member
+from kit.client import send
+from kit.launcher import HOST, Member
 from pages import FENCE, blocks, simple_commands
-from servers import REVGATE, ROOT, run, send, until
+from servers import REVGATE, ROOT, run, until
 
 TUTORIAL_STEP = re.compile(rf"{FENCE.pattern}|Open <(.*?)>|The page shows (.*?)\.", FENCE.flags)
 

@@ -6,7 +6,8 @@ import sys
 
 import pytest
 from block import block
-from servers import ROOT, call, cli, lines, run, send
+from kit.client import send
+from servers import ROOT, call, cli, lines, run
 
 
 @pytest.mark.parametrize("name", ["nginx", "haproxy"])

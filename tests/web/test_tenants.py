@@ -2,7 +2,8 @@
 
 import json
 
-from servers import basic, call, cli, send, until
+from kit.client import send
+from servers import basic, call, cli, until
 
 
 def test_a_refusal_says_whether_waiting_helps_and_is_no_failure_of_the_cluster(start):

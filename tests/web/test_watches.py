@@ -2,8 +2,9 @@
 
 import json
 
-from launcher import Process
-from servers import EVENTS, REVGATE, call, cli, exchange, lines, open_socket, send, until
+from kit.client import send
+from kit.launcher import Process
+from servers import EVENTS, REVGATE, call, cli, exchange, lines, open_socket, until
 
 
 def test_every_list_names_its_revision(start):

@@ -8,7 +8,8 @@ import time
 import pytest
 from async_etcd3gw import AsyncEtcd3Client
 from async_etcd3gw.exceptions import AsyncEtcd3Exception, WatchTimedOut
-from support import HOST, PORT, WAIT_SECONDS_MAX, b64
+from kit.client import b64
+from support import HOST, PORT, WAIT_SECONDS_MAX
 
 
 def with_client(test):

@@ -4,7 +4,8 @@ import etcd3
 import pytest
 from etcd3 import errors
 from etcd3.models import authpbPermissionType
-from support import HOST, PORT, WAIT_SECONDS_MAX, b64
+from kit.client import b64
+from support import HOST, PORT, WAIT_SECONDS_MAX
 
 ROOT = ("root", "root's secret")
 ALICE = ("alice", "alice's secret")

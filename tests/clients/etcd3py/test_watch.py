@@ -8,7 +8,8 @@ import threading
 import etcd3
 import pytest
 from etcd3 import errors
-from support import HOST, PORT, WAIT_SECONDS_MAX, b64, until
+from kit.client import b64
+from support import HOST, PORT, WAIT_SECONDS_MAX, until
 
 PUT, DELETE = etcd3.EventType.PUT, etcd3.EventType.DELETE
 

@@ -2,20 +2,17 @@
 
 import contextlib
 import glob
-import http.client
 import json
 import os
-import pathlib
 import sys
 import time
-import urllib.request
 
 import psycopg
 import pytest
-from support import b64, unb64, until
+from support import until
 
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[2]))
-import launcher
+from kit import launcher
+from kit.client import RequestFailed, b64, fetch_json, unb64
 
 # The smallest TTL that Patroni accepts.
 TTL_SECONDS = 20
@@ -29,15 +26,14 @@ def free_address():
 
 
 def wait(condition, what):
-    return until(condition, what, WAIT_SECONDS_MAX)
+    return until(condition, what, seconds=WAIT_SECONDS_MAX)
 
 
 class Member(launcher.Member):
     def post(self, path, body):
         """Returns the response, or None if the request fails."""
-        with contextlib.suppress(OSError, http.client.HTTPException):
-            with urllib.request.urlopen(f"{self.url}/v3/{path}", json.dumps(body).encode(), 10) as response:
-                return json.load(response)
+        with contextlib.suppress(RequestFailed):
+            return fetch_json(f"{self.url}/v3/{path}", "POST", body, seconds=10)
 
     def is_leader(self):
         status = self.post("maintenance/status", {})

@@ -4,7 +4,8 @@ import json
 import threading
 import time
 
-from support import ENDPOINT, WAIT_SECONDS_MAX, b64, post, prefix_end, unb64, until
+from kit.client import b64, unb64
+from support import ENDPOINT, WAIT_SECONDS_MAX, post, prefix_end, until
 
 
 def stored(path):

@@ -3,7 +3,8 @@
 import json
 
 import pytest
-from support import b64, call, post, prefix_end
+from kit.client import b64
+from support import call, post, prefix_end
 
 PATRONI = {"username": "patroni", "password": "patroni's secret"}
 

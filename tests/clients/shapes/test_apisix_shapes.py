@@ -6,7 +6,8 @@ import threading
 
 import pytest
 from conftest import revgate_only
-from support import HOST, PORT, WAIT_SECONDS_MAX, b64, call, post, prefix_end, until
+from kit.client import b64
+from support import HOST, PORT, WAIT_SECONDS_MAX, call, post, prefix_end, until
 
 RANGE = {
     "limit": 0,

@@ -5,7 +5,8 @@ import socket
 
 import pytest
 from conftest import revgate_only
-from support import HOST, PORT, WAIT_SECONDS_MAX, b64, post
+from kit.client import b64
+from support import HOST, PORT, WAIT_SECONDS_MAX, post
 
 
 class Duplex:

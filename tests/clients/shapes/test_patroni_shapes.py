@@ -4,7 +4,8 @@ import json
 
 import pytest
 from conftest import revgate_only
-from support import b64, call, post, prefix_end
+from kit.client import b64
+from support import call, post, prefix_end
 
 
 def test_versions_consist_of_numbers():

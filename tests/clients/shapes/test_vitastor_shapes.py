@@ -2,7 +2,8 @@
 
 import json
 
-from support import b64, call, post, prefix_end
+from kit.client import b64
+from support import call, post, prefix_end
 
 OPERATIONS = 20_000
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree
 
-from launcher import HOST, WAIT_SECONDS_MAX, Process, reserve_port
+from kit.launcher import HOST, WAIT_SECONDS_MAX, Process, reserve_port
 
 ACCESS_KEY = "backup-tests"
 SECRET_KEY = "backup-tests-secret"

@@ -7,7 +7,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from launcher import HOST, POLL_SECONDS
+from kit.launcher import HOST, POLL_SECONDS
 
 CHUNK_BYTES = 1 << 16
 

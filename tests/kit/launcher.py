@@ -1,7 +1,4 @@
-"""Starts and stops revgate, etcd and other programs for the Python tests and benchmarks.
-
-Uses only the standard library, because the suites run in different virtual environments.
-"""
+"""Starts and stops revgate, etcd and other programs."""
 
 import contextlib
 import http.client
@@ -27,7 +24,7 @@ class Unavailable(Exception):
 
 def free_port() -> int:
     """Returns a port that is reserved for one minute."""
-    return int(subprocess.check_output(Path(__file__).resolve().with_name("free-port")))
+    return int(subprocess.check_output(Path(__file__).resolve().parents[1] / "free-port"))
 
 
 def reserve_port() -> socket.socket:

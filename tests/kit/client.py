@@ -1,4 +1,4 @@
-"""A client of the JSON API that etcd and revgate share."""
+"""HTTP requests, polling, and a client of the JSON API that etcd and revgate share."""
 
 import base64
 import contextlib
@@ -6,12 +6,14 @@ import http.client
 import json
 import re
 import socket
+import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple, TypeVar
+from urllib.parse import urlsplit
 
-from launcher import HOST, POLL_SECONDS, WAIT_SECONDS_MAX, Unavailable
+from kit.launcher import HOST, POLL_SECONDS, WAIT_SECONDS_MAX, Unavailable
 
 ALL_KEYS = {"key": "AA==", "range_end": "AA=="}
 LONG_TTL = 3600
@@ -20,7 +22,11 @@ Json = dict[str, Any]
 T = TypeVar("T")
 
 
-class Refused(Unavailable):
+class RequestFailed(Unavailable, OSError):
+    """A request had no successful response."""
+
+
+class Refused(RequestFailed):
     """The server responded with an error."""
 
     def __init__(self, path: str, status: int, content: bytes) -> None:
@@ -45,21 +51,25 @@ class Record(NamedTuple):
 
     @staticmethod
     def of(kv: Json) -> "Record":
-        key, value = (base64.b64decode(kv.get(name, "")) for name in ("key", "value"))
+        key, value = (unb64(kv.get(name, "")) for name in ("key", "value"))
         return Record(key.decode(), value, *(int(kv.get(name, 0)) for name in Record._fields[2:]))
 
 
-def encode(data: str | bytes) -> str:
+def b64(data: str | bytes) -> str:
     return base64.b64encode(data.encode() if isinstance(data, str) else data).decode()
+
+
+def unb64(text: str) -> bytes:
+    return base64.b64decode(text)
 
 
 def span(key: str) -> Json:
     """Returns the range of a key. A key that ends with a slash stands for all keys below it."""
-    return {"key": encode(key), "range_end": encode(key[:-1] + "0")} if key.endswith("/") else {"key": encode(key)}
+    return {"key": b64(key), "range_end": b64(key[:-1] + "0")} if key.endswith("/") else {"key": b64(key)}
 
 
 def put_op(key: str, value: str | bytes = "value", **fields: object) -> Json:
-    return {"request_put": {"key": encode(key), "value": encode(value), **fields}}
+    return {"request_put": {"key": b64(key), "value": b64(value), **fields}}
 
 
 def delete_op(key: str) -> Json:
@@ -70,17 +80,65 @@ def revision_of(reply: Json) -> int:
     return int(reply["header"]["revision"])
 
 
-def until(condition: Callable[[], T], what: str) -> T:
-    """Waits until `condition()` returns a true value, and returns it. Failed requests count as false."""
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
+def until(
+    condition: Callable[[], T],
+    what: str,
+    interval: float = POLL_SECONDS,
+    seconds: float = WAIT_SECONDS_MAX,
+    tolerate: type[Exception] | tuple[type[Exception], ...] = Unavailable,
+) -> T:
+    """Waits until `condition()` returns a true value, and returns it. The exceptions in `tolerate` count as false."""
+    deadline = time.monotonic() + seconds
     while True:
         try:
             if found := condition():
                 return found
-        except Unavailable as error:
-            found = error
-        assert time.monotonic() < deadline, f"timed out waiting until {what}; last result: {found!r}"
-        time.sleep(POLL_SECONDS)
+            last: object = found
+        except tolerate as error:
+            last = error
+        assert time.monotonic() < deadline, f"timed out after {seconds:g} s waiting until {what}; last result: {last!r}"
+        time.sleep(interval)
+
+
+def send(
+    url: str,
+    method: str = "GET",
+    body: Json | str | bytes | None = None,
+    headers: dict[str, str] | None = None,
+    seconds: float = WAIT_SECONDS_MAX,
+    context: ssl.SSLContext | None = None,
+) -> http.client.HTTPResponse:
+    """Returns a response of any status as soon as it begins. A `context` selects TLS."""
+    host = urlsplit(url).netloc
+    connection = http.client.HTTPConnection(host, timeout=seconds)
+    if context:
+        connection = http.client.HTTPSConnection(host, timeout=seconds, context=context)
+    content = json.dumps(body) if isinstance(body, dict) else body
+    try:
+        connection.request(method, url.split(host, 1)[1], content, headers or {})
+        return connection.getresponse()
+    finally:
+        # The descriptor stays open until the response is closed too.
+        if connection.sock:
+            connection.sock.close()
+
+
+def fetch(url: str, method: str = "GET", *request: Any, **options: Any) -> bytes:
+    """Returns the body of a successful response. Takes the arguments of `send`."""
+    path = urlsplit(url).path
+    try:
+        with send(url, method, *request, **options) as response:
+            content = response.read()
+    except (OSError, http.client.HTTPException) as error:
+        raise RequestFailed(f"{path}: {error!r}") from error
+    is_created = response.status == http.HTTPStatus.CREATED and method != "GET" and not path.startswith("/v3/")
+    if response.status != http.HTTPStatus.OK and not is_created:
+        raise Refused(path, response.status, content)
+    return content
+
+
+def fetch_json(*request: Any, **options: Any) -> Any:
+    return json.loads(fetch(*request, **options))
 
 
 def refusal(call: Callable[..., object], *arguments: object, **fields: object) -> Refused | None:
@@ -97,16 +155,7 @@ class Client:
         self.port, self.headers, self.seconds = port, headers or {}, seconds
 
     def request(self, verb: str, path: str, body: bytes | None = None, headers: dict[str, str] | None = None) -> bytes:
-        with contextlib.closing(http.client.HTTPConnection(HOST, self.port, timeout=self.seconds)) as connection:
-            try:
-                connection.request(verb, path, body, self.headers | (headers or {}))
-                response = connection.getresponse()
-                content = response.read()
-            except (OSError, http.client.HTTPException) as error:
-                raise Unavailable(f"{path}: {error!r}") from error
-        if response.status >= http.HTTPStatus.MULTIPLE_CHOICES:
-            raise Refused(path, response.status, content)
-        return content
+        return fetch(f"http://{HOST}:{self.port}{path}", verb, body, self.headers | (headers or {}), self.seconds)
 
     def call(self, method: str, **request: object) -> Json:
         return json.loads(self.request("POST", f"/v3/{method}", json.dumps(request).encode()))
@@ -119,7 +168,7 @@ class Client:
         self.headers = self.as_user(name, password).headers
 
     def put(self, key: str, value: str | bytes = "value", **fields: object) -> int:
-        return revision_of(self.call("kv/put", key=encode(key), value=encode(value), **fields))
+        return revision_of(self.call("kv/put", key=b64(key), value=b64(value), **fields))
 
     def delete(self, key: str) -> int:
         return revision_of(self.call("kv/deleterange", **span(key)))
@@ -128,7 +177,7 @@ class Client:
         return revision_of(self.call("kv/txn", success=operations))
 
     def get(self, key: str, **fields: object) -> Record | None:
-        kvs = self.call("kv/range", key=encode(key), **fields).get("kvs")
+        kvs = self.call("kv/range", key=b64(key), **fields).get("kvs")
         return Record.of(kvs[0]) if kvs else None
 
     def records(self, **fields: object) -> list[Record]:
@@ -166,14 +215,18 @@ class Client:
         return {int(lease["ID"]) for lease in self.call("lease/leases").get("leases", [])}
 
     def lock(self, name: str, lease: int) -> str:
-        return base64.b64decode(self.call("lock/lock", name=encode(name), lease=lease)["key"]).decode()
+        return unb64(self.call("lock/lock", name=b64(name), lease=lease)["key"]).decode()
 
     def unlock(self, key: str) -> None:
-        self.call("lock/unlock", key=encode(key))
+        self.call("lock/unlock", key=b64(key))
 
     def alarms(self) -> list[tuple[str, int]]:
         found = self.call("maintenance/alarm", action="GET").get("alarms", [])
         return [(alarm["alarm"], int(alarm.get("memberID", 0))) for alarm in found]
+
+    def is_leader(self) -> bool:
+        status = self.call("maintenance/status")
+        return bool(status.get("leader") == status["header"]["member_id"])
 
     def metric(self, name: str) -> float:
         match = re.search(rf"^{name} (\S+)$", self.request("GET", "/metrics").decode(), re.MULTILINE)
