@@ -223,3 +223,11 @@ PY
     FAILED=$((FAILED + bad))
     if [ "$bad" -eq 0 ] && [ "$status" -ne 0 ]; then fail "pytest ended with exit code $status"; fi
 }
+
+# Runs scenarios that start their own servers. The variable with the name SELECTOR selects those whose name contains one
+# of its words. ASSIGNMENTS are the other variables that the command to repeat a failure needs.
+# run_scenarios SELECTOR ASSIGNMENTS PYTEST_ARGUMENTS...
+run_scenarios() {
+    "$PYTHON" -m pytest -q -p kit.scenarios -p no:cacheprovider -p no:warnings --assert plain --max-worker-restart 0 \
+        --tb short --show-capture no -rN --durations 3 --scenarios="${!1:-}" --repeat="$(print_repeat "$1={}${2:+ $2}")" "${@:3}"
+}

@@ -5,20 +5,21 @@
 # BACKUP_SCENARIOS runs only the scenarios whose name contains one of its words.
 source "$(dirname "$0")/../lib.sh"
 
-have python3 python3 && have age age && have zstd zstd && have faketime faketime && have openssl openssl &&
-    etcd_tool etcdutl || skip "python3, age, zstd, faketime, openssl or etcdutl is not available here"
+python_environment kit --requirement tests/kit/requirements.txt || skip "pytest is not available here"
+have age age && have zstd zstd && have faketime faketime && have openssl openssl &&
+    etcd_tool etcdutl || skip "age, zstd, faketime, openssl or etcdutl is not available here"
 conda_tool minio minio-server=2025.01.20 || skip "MinIO is not available here"
 end_of_setup
 export REVGATE PATH="$TOOL_DIR/bin:$PATH"
 
 rounds=1 restores=10
 if [ -n "${REVGATE_CI_LONG:-}" ]; then rounds=2 restores=40; fi
-read -ra words <<<"${BACKUP_SCENARIOS:-}"
 
-# Both parts mostly wait for uploads, so they run at the same time.
+# Both parts mostly wait for uploads, so they run at the same time, and each class of scenarios has its own process.
+classes=$(cat tests/backup/test_*.py | grep -c '^class .*Scenario)')
 scenarios=
 if [ -n "${BACKUP_SCENARIOS:-}" ] || [ -z "${BACKUP_SEED:-}" ]; then
-    python3 tests/backup/run.py "${words[@]}" >"$WORK/scenarios" 2>&1 &
+    run_scenarios BACKUP_SCENARIOS "" tests/backup --numprocesses "$classes" --dist loadscope >"$WORK/scenarios" 2>&1 &
     scenarios=$!
 fi
 if [ -n "${BACKUP_SEED:-}" ] || [ -z "${BACKUP_SCENARIOS:-}" ]; then

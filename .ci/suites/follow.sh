@@ -4,12 +4,13 @@
 # marked as long_only.
 source "$(dirname "$0")/../lib.sh"
 
-have python3 python3 && have openssl openssl && ETCD=$(.ci/fetch-etcd) && etcd_tool etcdutl ||
-    skip "python3, openssl, etcd or etcdutl is not available here"
+python_environment kit --requirement tests/kit/requirements.txt || skip "pytest is not available here"
+have openssl openssl && ETCD=$(.ci/fetch-etcd) && etcd_tool etcdutl ||
+    skip "openssl, etcd or etcdutl is not available here"
 end_of_setup
 export REVGATE ETCD PATH="$TOOL_DIR/bin:$PATH"
 
-read -ra selection <<<"${FOLLOW_SCENARIOS:-}"
-if [ -z "${REVGATE_CI_LONG:-}" ] && [ "${#selection[@]}" -eq 0 ]; then selection=(--short); fi
-check "the scenarios pass" python3 tests/follow/run.py "${selection[@]}"
+selection=()
+if [ -z "${REVGATE_CI_LONG:-}${FOLLOW_SCENARIOS:-}" ]; then selection=(-m "not long_only"); fi
+check "the scenarios pass" run_scenarios FOLLOW_SCENARIOS "" tests/follow "${selection[@]}" --numprocesses 2 --dist worksteal
 finish

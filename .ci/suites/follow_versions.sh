@@ -3,8 +3,9 @@
 # FOLLOW_VERSIONS selects the versions, with `current` for the slow scenarios. FOLLOW_SCENARIOS is as in `follow`.
 source "$(dirname "$0")/../lib.sh"
 
-have python3 python3 && have openssl openssl && etcd_tool etcdctl ||
-    skip "python3, openssl or etcdctl is not available here"
+python_environment kit --requirement tests/kit/requirements.txt || skip "pytest is not available here"
+have openssl openssl && etcd_tool etcdctl ||
+    skip "openssl or etcdctl is not available here"
 export REVGATE PATH="$TOOL_DIR/bin:$PATH"
 
 read -ra versions <<<"${FOLLOW_VERSIONS:-current 3.4.16 3.5.16 3.5.37 3.6.18}"
@@ -15,11 +16,11 @@ for version in "${versions[@]}"; do
 done
 end_of_setup
 
-read -ra words <<<"${FOLLOW_SCENARIOS:-}"
 for version in "${versions[@]}"; do
     [ -n "${programs[$version]}" ] || continue
-    if [ "$version" = current ]; then kind=extended; else kind=central; fi
-    check "the $kind scenarios pass with etcd ($version)" env ETCD="${programs[$version]}" python3 tests/follow/run.py \
-        "--$kind" --repeat "FOLLOW_VERSIONS=$version .ci/run follow_versions" "${words[@]}"
+    kind=central selection=(tests/follow -m central)
+    if [ "$version" = current ]; then kind=extended selection=(tests/follow/extended_*.py); fi
+    ETCD="${programs[$version]}" check "the $kind scenarios pass with etcd ($version)" \
+        run_scenarios FOLLOW_SCENARIOS "FOLLOW_VERSIONS=$version" "${selection[@]}" --numprocesses 2 --dist worksteal
 done
 finish

@@ -10,6 +10,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
 
+import pytest
 from kit.client import ALL_KEYS, Client, Json, Refused, Watch, delete_op, put_op, refusal, until
 from kit.launcher import form_cluster
 from kit.relay import Relay
@@ -19,18 +20,7 @@ NO_LEADER = "etcdserver: no leader"
 FAILED_PRECONDITION = 9
 
 T = TypeVar("T")
-
-
-def central(test: T) -> T:
-    """Marks a scenario that also runs against older versions of etcd."""
-    test.is_central = True
-    return test
-
-
-def long_only(test: T) -> T:
-    """Marks a scenario that the short form of the suite omits."""
-    test.is_long_only = True
-    return test
+central, long_only = pytest.mark.central, pytest.mark.long_only
 
 
 def write_history(client: Client, folder: str) -> int:
@@ -51,12 +41,11 @@ class Scenario(unittest.TestCase):
         self.work = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.serials = itertools.count()
         self.servers: list[Server] = []
-        self.logs = ""
         # Registered before the servers, so that their end releases the calls that still wait.
         self.threads = self.enterContext(ThreadPoolExecutor(16))
 
     def tearDown(self) -> None:
-        self.logs = "\n".join(str(server.failure("ran")) for server in self.servers if server.log.exists())
+        print(*(server.failure("ran") for server in self.servers if server.log.exists()), sep="\n")
 
     def closing(self, resource: T) -> T:
         if isinstance(resource, Server):
