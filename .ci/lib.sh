@@ -19,6 +19,10 @@ SKIPPED=0
 # The Python tests import the package `kit`, and the modules that read the manual.
 export PYTHONPATH="$PWD/tests:$PWD/tests/docs" PYTHONDONTWRITEBYTECODE=1
 
+# The chart's default tag, which is the version of the program.
+IMAGE_TAG=$(sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q}' Cargo.toml)
+export IMAGE_TAG
+
 export LAST_RELEASE=32e11b4
 # The last release with a lower feature level, and with chart 0.2.
 export LEVEL_7_RELEASE=4d680eb

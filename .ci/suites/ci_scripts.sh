@@ -6,7 +6,7 @@ unset REVGATE REVGATE_CI_TEST REVGATE_CI_JOBS REVGATE_ALLOW_SKIPS REVGATE_CI_SEC
 export REVGATE_CI_CACHE="$WORK/cache"
 readonly COPY="$WORK/repository"
 mkdir -p "$COPY/tests/interop/etcd" "$WORK/bin"
-cp -r .ci "$COPY"
+cp -r .ci Cargo.toml "$COPY"
 cp tests/interop/etcd/go.mod "$COPY/tests/interop/etcd"
 
 # suite NAME COMMANDS

@@ -26,8 +26,8 @@ export PATH="$WORK/bin:$RUNTIME/usr/bin:$RUNTIME/usr/sbin:$RUNTIME/bin:$PATH"
 node() { tests/node/node.sh "$1" "$NODE" "${@:2}"; }
 trap 'node down; clean_up' EXIT
 node up
-node image revgate:0.1.0 revgate "etcd=$REVGATE"
-IMAGE_USER=0:0 node image registry.example/etcd:0.1.0 "etcd=$REVGATE"
+node image "revgate:$IMAGE_TAG" revgate "etcd=$REVGATE"
+IMAGE_USER=0:0 node image "registry.example/etcd:$IMAGE_TAG" "etcd=$REVGATE"
 node image curlimages/curl:8.11.1 curl busybox
 if [ -n "${REVGATE_CI_LONG:-}" ]; then
     node image revgate:released "revgate=$TOOL_DIR/bin/revgate-$LEVEL_7_RELEASE"
@@ -36,7 +36,7 @@ fi
 
 # The tests run on the node, where the names of services work.
 variables=(ON_NODE=1 PYTHONDONTWRITEBYTECODE=1 "PYTHONPATH=$PYTHONPATH" "ETCD=${ETCD:-}" "LEVEL_7_RELEASE=$LEVEL_7_RELEASE"
-    "CAMPAIGN_SEED=${CAMPAIGN_SEED:-1}" "CAMPAIGN_ROUNDS=${CAMPAIGN_ROUNDS:-100}")
+    "IMAGE_TAG=$IMAGE_TAG" "CAMPAIGN_SEED=${CAMPAIGN_SEED:-1}" "CAMPAIGN_ROUNDS=${CAMPAIGN_ROUNDS:-100}")
 echo "exec $(printf '%q ' tests/node/node.sh exec "$NODE" env "${variables[@]}" "$PYTHON") \"\$@\"" >"$WORK/python"
 chmod +x "$WORK/python"
 export PYTHON="$WORK/python" PORT=0

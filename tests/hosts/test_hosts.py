@@ -9,6 +9,8 @@ import pytest
 from hosts import ADDRESSES, ROOT, Hosts, documented, until
 
 MOVE = ("moving-from-etcd.md", "A kubeadm control plane")
+TAG = os.environ["IMAGE_TAG"]
+NEXT_TAG = re.sub(r"\d+$", lambda patch: str(int(patch[0]) + 1), TAG)
 STATIC_POD = ("control-plane.md", "The image as")
 MARK = "kubectl create configmap mark --from-literal=a=b"
 READ_MARK = "kubectl get configmap mark --output jsonpath='{.metadata.uid} {.metadata.resourceVersion}'"
@@ -26,7 +28,7 @@ def hosts(tmp_path, monkeypatch):
 
 
 def test_kubeadm_creates_renews_shrinks_and_upgrades_a_control_plane(hosts):
-    images = "registry.example/etcd:0.1.0 registry.example/etcd:0.1.1"
+    images = f"registry.example/etcd:{TAG} registry.example/etcd:{NEXT_TAG}"
     hosts.control("image", images, f"etcd={os.environ['REVGATE']}", IMAGE_USER="0:0")
     Path("etcd.yaml").write_text("etcd:" + documented(*STATIC_POD, "yaml").partition("\netcd:")[2])
     hosts.run("a", "sed -i '/^kind: ClusterConfiguration/r etcd.yaml' /etc/kubeadm.yaml")
@@ -41,7 +43,7 @@ def test_kubeadm_creates_renews_shrinks_and_upgrades_a_control_plane(hosts):
     hosts.wait("a", "kubectl delete node c --ignore-not-found")
     hosts.renew("b", 2379, "kubeadm certs renew all")
 
-    hosts.change_configuration(lambda text: text.replace("imageTag: 0.1.0", "imageTag: 0.1.1"))
+    hosts.change_configuration(lambda text: text.replace(f"imageTag: {TAG}", f"imageTag: {NEXT_TAG}"))
     ignored = "--ignore-preflight-errors=CoreDNSUnsupportedPlugins,CoreDNSMigration,SystemVerification"
     hosts.run("a", f"kubeadm upgrade apply --yes $(kubeadm version -o short) {ignored}")
     hosts.run("b", f"kubeadm upgrade node {ignored}")
@@ -88,7 +90,7 @@ def test_a_control_plane_moves_from_etcd_and_renews_its_certificates(hosts):
 def test_the_chart_outlasts_three_drains_and_a_dead_node(hosts):
     hosts.init("worker")
     hosts.control("services")
-    hosts.control("image", "revgate:0.1.0", f"revgate={os.environ['REVGATE']}")
+    hosts.control("image", f"revgate:{TAG}", f"revgate={os.environ['REVGATE']}")
     quick = "resources.requests.cpu=100m,resources.requests.memory=64Mi,shutdownDelaySeconds=2"
     quick += ",startupProbe.periodSeconds=1,readinessProbe.periodSeconds=1"
     hosts.run("hub", f"helm install kv {ROOT}/charts/revgate --set {quick} --wait")

@@ -1,18 +1,20 @@
 """Gives each test a directory with the chart, and empties the namespace afterwards."""
 
 import os
+import re
 
 import pytest
-from release import ROOT, shell
+from release import PAGES, ROOT, TAG, shell
 
 
 @pytest.fixture(scope="session", autouse=True)
 def node():
     assert os.environ.get("ON_NODE"), "these tests delete objects of Kubernetes: run them with `.ci/run node`"
-    shell("""
+    pushed = set(re.findall(r"docker push (\S+)", "".join(page.read_text() for page in PAGES)))
+    shell(f"""
         kubectl label namespace default pod-security.kubernetes.io/enforce=restricted
         kubectl create quota team --hard=requests.cpu=10,requests.memory=20Gi,limits.memory=40Gi
-        ctr --namespace k8s.io images tag docker.io/library/revgate:0.1.0 registry.example/revgate:0.1.{0,1}
+        ctr --namespace k8s.io images tag docker.io/library/revgate:{TAG} {" ".join(pushed)}
     """)
 
 

@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import os
 import re
 import subprocess
 from collections.abc import Iterator
@@ -16,6 +17,7 @@ from kit.client import b64, unb64
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted((ROOT / "docs").glob("kubernetes*.md"))
+TAG = os.environ["IMAGE_TAG"]
 NODE_ADDRESS = "10.244.0.1"
 NAMES = [f"kv-revgate-{number}" for number in range(5)]
 SERVICE = "kv-revgate.default.svc.cluster.local"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from block import block
 from kit.client import unb64
-from release import QUICK, ROOT, SERVICE, get, install, request, run, shell, until, upgrade
+from release import QUICK, ROOT, SERVICE, TAG, get, install, request, run, shell, until, upgrade
 
 PAGE = ROOT / "docs/service-accounts.md"
 TOKEN = "/var/run/secrets/revgate/token"
@@ -29,7 +29,7 @@ def start_pod():
     watch = [*block(PAGE, "The pod", "sh").splitlines()[1].split()[1:], "--json", "--since=1"]
     spec["containers"] = [
         {**web, "image": "curlimages/curl:8.11.1", "command": ["sleep", "3600"]},
-        {**web, "name": "mirror", "image": "revgate:0.1.0", "args": watch},
+        {**web, "name": "mirror", "image": f"revgate:{TAG}", "args": watch},
     ]
     spec |= {"restartPolicy": "Never", "terminationGracePeriodSeconds": 1}
     Path("pod.json").write_text(json.dumps(pod))

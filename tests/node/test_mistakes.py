@@ -17,7 +17,7 @@ def test_the_released_chart_upgrades_in_place_and_a_bad_setting_costs_one_member
     install("--set image.tag=released,terminationGracePeriodSeconds=20", chart="old/charts/revgate")
     put("kept")
     ids = kv.member_ids()
-    for tag in ("released", "0.1.0"):
+    for tag in ("released", kv.TAG):
         kv.break_last_pod()
         shell(f"kubectl delete pod {NAMES[0]}")
         assert keys(0) == {"kept"}
