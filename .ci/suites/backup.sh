@@ -5,7 +5,7 @@
 # BACKUP_SCENARIOS runs only the scenarios whose name contains one of its words.
 source "$(dirname "$0")/../lib.sh"
 
-python_environment kit --requirement tests/kit/requirements.txt || skip "pytest is not available here"
+python_environment backup --requirement tests/kit/requirements.txt || skip "pytest is not available here"
 have age age && have zstd zstd && have faketime faketime && have openssl openssl &&
     etcd_tool etcdutl || skip "age, zstd, faketime, openssl or etcdutl is not available here"
 conda_tool minio minio-server=2025.01.20 || skip "MinIO is not available here"

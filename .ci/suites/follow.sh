@@ -4,7 +4,7 @@
 # marked as long_only.
 source "$(dirname "$0")/../lib.sh"
 
-python_environment kit --requirement tests/kit/requirements.txt || skip "pytest is not available here"
+python_environment follow --requirement tests/kit/requirements.txt || skip "pytest is not available here"
 have openssl openssl && ETCD=$(.ci/fetch-etcd) && etcd_tool etcdutl ||
     skip "openssl, etcd or etcdutl is not available here"
 end_of_setup

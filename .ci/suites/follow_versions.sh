@@ -3,7 +3,7 @@
 # FOLLOW_VERSIONS selects the versions, with `current` for the slow scenarios. FOLLOW_SCENARIOS is as in `follow`.
 source "$(dirname "$0")/../lib.sh"
 
-python_environment kit --requirement tests/kit/requirements.txt || skip "pytest is not available here"
+python_environment follow --requirement tests/kit/requirements.txt || skip "pytest is not available here"
 have openssl openssl && etcd_tool etcdctl ||
     skip "openssl or etcdctl is not available here"
 export REVGATE PATH="$TOOL_DIR/bin:$PATH"
