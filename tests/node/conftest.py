@@ -10,11 +10,12 @@ from release import PAGES, ROOT, TAG, shell
 @pytest.fixture(scope="session", autouse=True)
 def node():
     assert os.environ.get("ON_NODE"), "these tests delete objects of Kubernetes: run them with `.ci/run node`"
-    pushed = set(re.findall(r"docker push (\S+)", "".join(page.read_text() for page in PAGES)))
+    tags = re.findall(r"image\.tag=(\d[\w.]*\w)", "".join(page.read_text() for page in PAGES))
+    documented = " ".join(f"registry.example/revgate:{tag}" for tag in {TAG, *tags})
     shell(f"""
         kubectl label namespace default pod-security.kubernetes.io/enforce=restricted
         kubectl create quota team --hard=requests.cpu=10,requests.memory=20Gi,limits.memory=40Gi
-        ctr --namespace k8s.io images tag docker.io/library/revgate:{TAG} {" ".join(pushed)}
+        ctr --namespace k8s.io images tag docker.io/library/revgate:{TAG} {documented}
     """)
 
 
