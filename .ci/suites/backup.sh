@@ -16,7 +16,7 @@ rounds=1 restores=10
 if [ -n "${REVGATE_CI_LONG:-}" ]; then rounds=2 restores=40; fi
 
 # Both parts mostly wait for uploads, so they run at the same time, and each class of scenarios has its own process.
-classes=$(cat tests/backup/test_*.py | grep -c '^class .*Scenario)')
+classes=$(cat tests/backup/test_*.py | grep -c '^class ')
 scenarios=
 if [ -n "${BACKUP_SCENARIOS:-}" ] || [ -z "${BACKUP_SEED:-}" ]; then
     run_scenarios BACKUP_SCENARIOS "" tests/backup --numprocesses "$classes" --dist loadscope >"$WORK/scenarios" 2>&1 &
