@@ -2,6 +2,7 @@
 
 import contextlib
 import datetime
+import glob
 import itertools
 import subprocess
 import tempfile
@@ -99,8 +100,10 @@ class Scenario(unittest.TestCase):
         return done.stderr
 
     def objects(self, kind: str, timeline: str = "*") -> list[Path]:
+        # Unlike `Path.glob`, this function allows the retention to delete a folder during the search.
+        names = glob.glob(f"{timeline}/{kind}/*", root_dir=self.folder, include_hidden=True)
         # The file of an upload, NAME#NUMBER, still exists for a moment after its object has appeared.
-        return sorted(path for path in self.folder.glob(f"{timeline}/{kind}/*") if "#" not in path.name)
+        return sorted(self.folder / name for name in names if "#" not in name)
 
 
 class BucketScenario(Scenario):
