@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tries generated certificates against revgate and etcd. revgate must accept none that etcd refuses, and docs/tls.md
+# Tries generated certificates against revgate and etcd. revgate must accept none that etcd refuses, and docs/internals/security.md
 # must list those that only etcd accepts.
 source "$(dirname "$0")/../lib.sh"
 

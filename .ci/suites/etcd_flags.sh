@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Compares docs/etcd-flags.md with `etcd --help`, and tries each flag of etcd on revgate.
+# Compares docs/settings.md with `etcd --help`, and tries each flag of etcd on revgate.
 source "$(dirname "$0")/../lib.sh"
 
 have python3 python3 || skip "python3 is not available here"

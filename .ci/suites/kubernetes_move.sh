@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Moves a Kubernetes control plane under load from etcd to revgate, by the steps of docs/moving-from-etcd.md.
+# Moves a Kubernetes control plane under load from etcd to revgate, by the steps of docs/control-plane.md.
 # Needs root, and micromamba to install Kubernetes. Logs and data stay in target/ci/kubernetes-move.
 source "$(dirname "$0")/../lib.sh"
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Follows docs/control-plane-undo.md with the API server and the controllers of Kubernetes, and a backup in MinIO.
+# Follows docs/control-plane.md with the API server and the controllers of Kubernetes, and a backup in MinIO.
 # Needs root, and micromamba to install Kubernetes.
 source "$(dirname "$0")/../lib.sh"
 

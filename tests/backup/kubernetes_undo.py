@@ -1,4 +1,4 @@
-"""Runs the commands of docs/control-plane-undo.md against Kubernetes, in the current directory.
+"""Runs the commands of docs/control-plane.md against Kubernetes, in the current directory.
 
 The port of the API server is fixed, because the suite has its own network.
 """
@@ -17,7 +17,7 @@ from kit.client import unb64, until
 from kit.launcher import WAIT_SECONDS_MAX, Process
 from store import REVGATE, REVISION_JUMP_MIN, Backup, Member, revgate
 
-PAGE = Path(__file__).resolve().parents[2] / "docs/control-plane-undo.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/control-plane.md"
 URL = f"s3://{BUCKET}/prod"
 FIND, RECOVER = "Find the moment", "Recover a deleted namespace"
 KINDS = f"deployments,replicasets,services,secrets,configmaps,serviceaccounts,roles,{similar_keys.CUSTOM_KINDS}"

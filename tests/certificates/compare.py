@@ -1,7 +1,7 @@
 """Tries generated certificates against revgate and etcd, in every role in which they check one.
 
 Fails if revgate accepts a certificate that etcd refuses, or if those that only etcd accepts differ from the table in
-docs/tls.md. Usage: compare.py WORK_DIR, with REVGATE, ETCD and ETCDCTL in the environment.
+docs/internals/security.md. Usage: compare.py WORK_DIR, with REVGATE, ETCD and ETCDCTL in the environment.
 """
 
 import concurrent.futures
@@ -138,7 +138,7 @@ def accepted_by_each(cases):
 
 def documented():
     """Returns the cases in the last column of the table of certificates that only etcd accepts."""
-    section = (ROOT / "docs/tls.md").read_text().split("\n### Only etcd accepts\n")[1].split("\n#")[0]
+    section = (ROOT / "docs/internals/security.md").read_text().split("\n### Only etcd accepts\n")[1].split("\n#")[0]
     cells = [row.split("|")[-2] for row in section.splitlines() if row.startswith("|")]
     return set(re.findall("`([^`]+)`", " ".join(cells)))
 
@@ -155,8 +155,8 @@ def main():
     # A case that revgate accepts in no role stands alone. Otherwise, the role follows it.
     known = {label for label, _ in ours}
     only_etcd = {f"{label}@{role}" if label in known else label for label, role in theirs - ours}
-    problems += [f"only etcd accepts {case}: add it to docs/tls.md" for case in sorted(only_etcd - documented())]
-    problems += [f"docs/tls.md lists {case}, which is no difference" for case in sorted(documented() - only_etcd)]
+    problems += [f"only etcd accepts {case}: add it to docs/internals/security.md" for case in sorted(only_etcd - documented())]
+    problems += [f"docs/internals/security.md lists {case}, which is no difference" for case in sorted(documented() - only_etcd)]
     print(
         f"{len(cases)} certificates in {len(roles)} roles: both accept {len(ours & theirs)},",
         f"both refuse {len(cases) * len(roles) - len(ours | theirs)},",

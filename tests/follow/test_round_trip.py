@@ -12,7 +12,7 @@ from support import Scenario, central, write_history
 
 NOSPACE = {"alarm": "NOSPACE", "memberID": 1234}
 ROOT = f"root:{ROOT_PASSWORD}"
-PAGE = Path(__file__).parents[2] / "docs/moving-by-snapshot.md"
+PAGE = Path(__file__).parents[2] / "docs/moving-from-etcd.md"
 
 
 def commands_back() -> list[list[str]]:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from hosts import ADDRESSES, ROOT, Hosts, documented, until
 
-MOVE = ("moving-from-etcd.md", "A kubeadm control plane")
+MOVE = ("control-plane.md", "A kubeadm control plane")
 TAG = os.environ["IMAGE_TAG"]
 NEXT_TAG = re.sub(r"\d+$", lambda patch: str(int(patch[0]) + 1), TAG)
 STATIC_POD = ("control-plane.md", "The image as")

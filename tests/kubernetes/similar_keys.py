@@ -1,4 +1,4 @@
-"""Objects whose keys contain the name of a namespace at every level, for the tests of docs/control-plane-undo.md."""
+"""Objects whose keys contain the name of a namespace at every level, for the tests of docs/control-plane.md."""
 
 import json
 from collections.abc import Callable

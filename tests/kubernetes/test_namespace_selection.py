@@ -1,4 +1,4 @@
-"""Tests the keys that docs/control-plane-undo.md selects. The suite `kubernetes_undo` runs the whole procedure."""
+"""Tests the keys that docs/control-plane.md selects. The suite `kubernetes_undo` runs the whole procedure."""
 
 from pathlib import Path
 
@@ -6,7 +6,7 @@ import similar_keys
 from block import block
 from control_plane import REVGATE, api, shell, until
 
-PAGE = Path(__file__).resolve().parents[2] / "docs/control-plane-undo.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/control-plane.md"
 CREATED_BY_CONTROLLERS = {"serviceaccounts": "default", "configmaps": "kube-root-ca.crt"}
 
 

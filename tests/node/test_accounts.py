@@ -1,4 +1,4 @@
-"""Follows docs/service-accounts.md. The kubelet grants no token for less than 10 minutes, so this takes 12."""
+"""Follows docs/authentication.md. The kubelet grants no token for less than 10 minutes, so this takes 12."""
 
 import json
 import textwrap
@@ -9,7 +9,7 @@ from block import block
 from kit.client import unb64
 from release import QUICK, ROOT, SERVICE, TAG, get, install, request, run, shell, until, upgrade
 
-PAGE = ROOT / "docs/service-accounts.md"
+PAGE = ROOT / "docs/authentication.md"
 TOKEN = "/var/run/secrets/revgate/token"
 IN_POD = "kubectl --namespace shop exec web --container web --"
 LOGS = "kubectl --namespace shop logs web --container mirror"
@@ -42,7 +42,7 @@ def start_pod():
 
 
 def test_a_pod_mirrors_its_folder_across_a_renewal_of_its_token():
-    Path("accounts.yaml").write_text(block(PAGE, "Install", "yaml"))
+    Path("accounts.yaml").write_text(block(PAGE, "Service accounts", "yaml"))
     install("--values accounts.yaml --set config.settings.election-timeout=3000")
     password = unb64(get("secret kv-revgate-auth")["data"]["root-password"]).decode()
     root = f"revgate --endpoint {SERVICE}:2379 --user root:{password}"

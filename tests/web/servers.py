@@ -124,7 +124,7 @@ class Cluster:
     def proxy(self, name):
         """Starts nginx or haproxy with the settings of the manual, and Debian's timeouts."""
         address = f"{HOST}:{self.stack.enter_context(reserve_port()).getsockname()[1]}"
-        text, file = block(ROOT / "docs/proxies.md", name, name).replace("*:8080", address), self.directory / name
+        text, file = block(ROOT / "docs/server.md", name, name).replace("*:8080", address), self.directory / name
         for number, member in enumerate((self.members * 3)[:3], 1):
             text = text.replace(f"10.0.0.{number}:2379", f"{HOST}:{member.port}")
         if name == "nginx":

@@ -1,7 +1,7 @@
 //! `GET /debug/watchers`: the watch streams of this member, those with the largest lag first.
 //!
 //! The response is text, or JSON with `?format=json`. It names users and their addresses, so it requires the role
-//! `root` if authentication is enabled. Listeners for metrics never require a user.
+//! `root` if authentication is enabled. Listeners for metrics need no user for this route.
 
 use std::sync::Arc;
 

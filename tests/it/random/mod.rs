@@ -58,7 +58,7 @@ const ENDLESS: [&str; 6] = [
 ];
 
 #[test]
-#[ignore = "takes several seconds: .ci/run random"]
+#[ignore = "takes several seconds: .ci/run random_requests"]
 fn survives_random_requests_and_keeps_acknowledged_writes() {
     let seed = number_from("REVGATE_RANDOM_SEED").unwrap_or_else(crate::support::seed);
     let run = Duration::from_secs(number_from("REVGATE_RANDOM_SECONDS").unwrap_or(RUN_SECONDS));

@@ -64,6 +64,8 @@ def main():
             record_stores(program, work, release)
             (release / "rust_breaks.txt").write_text("# Breaks of the Rust API that a later release contains.\n")
         (release / "interfaces.txt").write_text(interfaces.record(program, source, work))
+        version = subprocess.check_output([program, "--version"], text=True).split()[1]
+        (release / "version.txt").write_text(f"{version}\n")
         shutil.copyfile(source / "charts" / "revgate" / "values.yaml", release / "values.yaml")
         record_rust_api(commit, work, release)
     print(f"recorded {release}; add it to tests/released/main.rs")
