@@ -74,6 +74,7 @@ impl Resolve for ShuffledAddresses {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 mod tests {
     use tokio::{io::AsyncReadExt as _, net::TcpListener};
 
