@@ -127,8 +127,7 @@ impl Past {
         let limit = RESPONSE_ELECTION_TIMEOUTS * election_timeout;
         let (member_id, applied_index) = (self.member_id, self.applied.index);
         let request = PastRequest { member_id, applied_index, last_index: self.last.unwrap_or_default().index };
-        let calls =
-            Vec::from_iter(addresses.into_iter().map(|urls| timeout(limit, transport.past(urls, request.clone()))));
+        let calls = Vec::from_iter(addresses.into_iter().map(|urls| timeout(limit, transport.past(urls, request))));
         join_all(calls).await.into_iter().flatten().flatten().collect()
     }
 
