@@ -155,8 +155,9 @@ def main():
     # A case that revgate accepts in no role stands alone. Otherwise, the role follows it.
     known = {label for label, _ in ours}
     only_etcd = {f"{label}@{role}" if label in known else label for label, role in theirs - ours}
-    problems += [f"only etcd accepts {case}: add it to docs/internals/security.md" for case in sorted(only_etcd - documented())]
-    problems += [f"docs/internals/security.md lists {case}, which is no difference" for case in sorted(documented() - only_etcd)]
+    page = "docs/internals/security.md"
+    problems += [f"only etcd accepts {case}: add it to {page}" for case in sorted(only_etcd - documented())]
+    problems += [f"{page} lists {case}, which is no difference" for case in sorted(documented() - only_etcd)]
     print(
         f"{len(cases)} certificates in {len(roles)} roles: both accept {len(ours & theirs)},",
         f"both refuse {len(cases) * len(roles) - len(ours | theirs)},",
