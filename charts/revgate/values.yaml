@@ -106,7 +106,7 @@ auth:
     jwt:
       existingSecret: ""
       signMethod: RS256
-  # Lets pods log in with a projected token of their service account. See docs/service-accounts.md. Without a password above,
+  # Lets pods log in with a projected token of their service account. See docs/authentication.md. Without a password above,
   # root then gets a random one.
   serviceAccounts:
     enabled: false
@@ -161,7 +161,7 @@ service:
   type: ClusterIP
   port: 2379
   nodePort: null
-  # If null, a value with which a service mesh forwards HTTP, WebSocket and gRPC; see docs/kubernetes-security.md. "" omits the field.
+  # If null, a value with which a service mesh forwards HTTP, WebSocket and gRPC; see docs/kubernetes.md. "" omits the field.
   appProtocol: null
   annotations: {}
   loadBalancerClass: ""

@@ -110,7 +110,7 @@ pub(super) async fn wait_until_empty(peers: &PeerServer, members: &Members) {
                 tracing::warn!(
                     member = member.name,
                     "waiting for a member: only this one was restored, and the other one does not respond or has data, \
-                     which may be newer; see docs/snapshots.md#restore-the-data-of-a-cluster"
+                     which may be newer; see docs/backups.md#restore-the-data-of-a-cluster"
                 );
                 report_at = Instant::now() + REPORT_INTERVAL;
             }

@@ -23,7 +23,7 @@ const USUAL_PAGE_BYTES: u64 = 4096;
 const DAMAGE_ADVICE: &str = "nothing was changed; restore the data dir from a backup or a snapshot";
 
 /// Page for files of etcd that may belong to a cluster. A command for one member would create a second store.
-const ETCD_FILES_PAGE: &str = "docs/moving-by-snapshot.md#if-revgate-refuses-the-files-of-etcd";
+const ETCD_FILES_PAGE: &str = "docs/moving-from-etcd.md#if-revgate-refuses-the-files-of-etcd";
 
 /// Advice for a missing log, which precedes the description of its loss.
 const MISSING_LOG_ADVICE: &str = "check --wal-dir, and that the volume of the log is mounted; without the log, ";
@@ -144,7 +144,7 @@ pub enum ServerError {
     /// The files are damaged, and belong to a member with another name and another peer URL.
     #[error(
         "{damage}; these are the files of member {original}, and only that member can ask for its repair: use its \
-         --name and peer URL; to read {}, see docs/snapshots.md#restore-the-data-of-a-cluster",
+         --name and peer URL; to read {}, see docs/backups.md#restore-the-data-of-a-cluster",
         db_path.display()
     )]
     DamagedCopy { damage: String, original: String, db_path: PathBuf },

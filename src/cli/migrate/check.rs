@@ -263,7 +263,7 @@ fn contents(store: &Store, capacity: Capacity) -> [Finding; 6] {
             "memory",
             "The keys do not fit into the memory of this machine.",
             Vec::from_iter((needed >= available).then_some(memory)),
-            "Run the members with more memory, or they raise the NOSPACE alarm. See docs/sizing.md#memory.",
+            "Run the members with more memory, or they raise the NOSPACE alarm. See docs/server.md#memory.",
         ),
         finding(
             false,

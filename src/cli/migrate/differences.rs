@@ -21,7 +21,7 @@ const BY_VERSION: [(Since, &str); 4] = [
     ([NEVER, NEVER, 0, 0], "Range and Txn refuse an unknown sort order or target."),
     ([NEVER, 24, 6, 0], "Watch refuses a negative start revision."),
     ([NEVER, 16, 0, 0], "RoleGrantPermission refuses an empty key, and a range that ends before it begins."),
-    ([0, 0, NEVER, 0], "The way back to etcd 3.6 needs `etcdutl migrate`. See docs/moving-by-snapshot.md."),
+    ([0, 0, NEVER, 0], "The way back to etcd 3.6 needs `etcdutl migrate`. See docs/moving-from-etcd.md."),
 ];
 
 const WITH_AUTHENTICATION: [(Since, &str); 10] = [

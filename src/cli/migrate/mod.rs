@@ -32,7 +32,7 @@ const FINISH_WAIT_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 const STOP_ETCD: &str = "revgate has taken over. Stop all members of etcd now: etcd refuses writes, but still answers \
                          reads, and its data is outdated.\nThe way back is a snapshot, for etcd 3.6 with \
-                         `etcdutl migrate`: see docs/moving-by-snapshot.md#move-back-to-etcd.\n";
+                         `etcdutl migrate`: see docs/moving-from-etcd.md#move-back-to-etcd.\n";
 
 /// Commands for a move from etcd.
 #[derive(Debug, Subcommand)]

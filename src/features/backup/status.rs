@@ -258,7 +258,7 @@ impl Backup {
             code: code.into(),
             sentence,
             evidence,
-            advice: format!("{advice} See docs/continuous-backup.md#when-the-bucket-fails."),
+            advice: format!("{advice} See docs/backups.md#when-the-bucket-fails."),
         };
         let progress = self.progress.lock();
         let mut evidence = Vec::from_iter(progress.tasks.iter().filter_map(|task| Some(task.failure.clone()?.0)));

@@ -111,7 +111,7 @@ impl IssuerKeys {
     }
 
     pub(super) fn check(&self, health: &mut Health) {
-        const ADVICE: &str = "Check the issuer and the --oidc flags. See docs/service-accounts.md#refusals.";
+        const ADVICE: &str = "Check the issuer and the --oidc flags. See docs/authentication.md#refusals.";
         let finding = |code: &str, sentence: &str, evidence| Finding {
             is_critical: false,
             code: code.into(),

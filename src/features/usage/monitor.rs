@@ -208,7 +208,7 @@ fn low_memory(core: &Core) -> Option<Finding> {
         sentence: format!("The keys use {percent} % of their memory: from 100 % on, writes that add data are refused."),
         evidence: vec![format!("{} of {} of memory used", format_bytes(used), format_bytes(limit))],
         advice: "Delete keys and compact, or raise the memory limit of the member (chart: resources.limits.memory). A \
-                 higher quota does not help. See docs/sizing.md#memory."
+                 higher quota does not help. See docs/server.md#memory."
             .into(),
     })
 }

@@ -109,7 +109,7 @@ pub(crate) fn restore_file(
         tracing::warn!(
             members,
             "the file belongs to a cluster, and this restore creates a separate store: stop all members of that \
-             cluster before clients write to it; see docs/snapshots.md#restore-the-data-of-a-cluster"
+             cluster before clients write to it; see docs/backups.md#restore-the-data-of-a-cluster"
         );
     }
     let copy = |path: &Path| {

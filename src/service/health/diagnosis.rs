@@ -392,7 +392,7 @@ fn quota(report: &PipelineReport) -> Option<Finding> {
         let sentence =
             "The NOSPACE alarm is raised, and writes that add data are refused, although the quota has space.";
         let advice = "Look at the member that has raised the alarm: its memory for keys may be full, or its quota lower. \
-                      Delete keys and compact, or raise that limit. See docs/sizing.md#memory.";
+                      Delete keys and compact, or raise that limit. See docs/server.md#memory.";
         return Some(critical("quota_full", sentence, ["alarm NOSPACE".into(), used], advice));
     }
     if storage.nospace {

@@ -158,7 +158,7 @@ impl ClusterView {
                 "backup_partial",
                 format!("The backup stops under the leadership of {}.", names(without)),
                 vec![format!("--backup-url is set only on {}", names(with))],
-                "Give all members the same flags for the backup. See docs/continuous-backup.md.",
+                "Give all members the same flags for the backup. See docs/backups.md.",
             )
         })
     }
