@@ -1,7 +1,7 @@
 //! History as the cause of a full store: writes that wait for `--compact-before-full`, and the advice without it.
 
 use std::{
-    sync::atomic::{AtomicU64, Ordering},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
     time::Duration,
 };
 
@@ -17,7 +17,9 @@ use crate::{apply::Reservation, input::format_bytes, mvcc::Footprint, proto::etc
 const LIVE_PERCENT_MAX: u64 = 90;
 /// Smallest history that can be the cause of a full disk, in bytes.
 pub(crate) const DISK_HISTORY_BYTES_MIN: u64 = 4 << 20;
-/// Interval at which the first waiting write checks the quota.
+/// Disk space for the reserve of the data file and for writes in progress, in bytes.
+const DISK_SPARE_BYTES: u64 = 32 << 20;
+/// Interval at which the first waiting write checks its limit.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// Longest time that a write waits behind other writes, in request timeouts.
 const QUEUE_TIMEOUTS_MAX: u32 = 4;
@@ -30,6 +32,8 @@ pub(crate) const HISTORY_REMEDY: &str = "set --compact-before-full to delete the
 pub(crate) struct SpaceQueue {
     first: Mutex<()>,
     wanted_bytes: AtomicU64,
+    /// True if the disk is nearly full and no compaction is expected to help, so that waiting would be useless.
+    pub(crate) disk_stays_full: AtomicBool,
     /// Wakes the task that compacts.
     pub(crate) wake: Notify,
 }
@@ -82,6 +86,39 @@ impl Core {
             wanted.0.store(bytes, Ordering::Relaxed);
             queue.wake.notify_one();
             sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Returns the size that the store can have on its disk, and the space that then remains, in bytes.
+    pub(crate) fn disk_limit(&self) -> (u64, u64) {
+        let space = self.state.store.db_size_in_use_bytes().saturating_add(self.state.store.free_bytes());
+        // The log allocates its next segment ahead of time.
+        let spare = (DISK_SPARE_BYTES + 2 * self.settings.wal_segment_bytes).min(space / 2);
+        (space - spare, spare)
+    }
+
+    /// Returns true if further writes could fill the disk before a compaction frees it.
+    pub(super) fn must_wait_for_disk(&self) -> bool {
+        if !self.compacts_before_full() || self.space_queue.disk_stays_full.load(Ordering::Relaxed) {
+            return false;
+        }
+        let (store, (_, spare)) = (&self.state.store, self.disk_limit());
+        // Changes take space in both the log and the data file until a commit has written them.
+        2 * store.unwritten_bytes() + spare > store.free_bytes() && self.consensus.disk_full_reason().is_none()
+    }
+
+    /// Waits for a compaction to free the disk. After the request timeout, writes may use the remaining space.
+    pub(super) async fn wait_for_disk(&self) {
+        let queue = &self.space_queue;
+        let freed = async {
+            let _first = queue.first.lock().await;
+            while self.must_wait_for_disk() && self.flush().await.is_ok() {
+                queue.wake.notify_one();
+                sleep(RETRY_INTERVAL).await;
+            }
+        };
+        if timeout(self.request_timeout, freed).await.is_err() {
+            queue.disk_stays_full.store(true, Ordering::Relaxed);
         }
     }
 

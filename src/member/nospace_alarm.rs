@@ -39,6 +39,9 @@ impl Core {
         if self.alarms.is_raised(AlarmType::Nospace) {
             return Err(ApiError::NoSpace);
         }
+        if self.must_wait_for_disk() {
+            Box::pin(self.wait_for_disk()).await;
+        }
         // Small writes must not take the space that was freed for a waiting one.
         if self.space_queue.wanted_bytes() == 0
             && let Some(reservation) = self.quota.admit(self.state.store.used_bytes(), bytes + kept_bytes)

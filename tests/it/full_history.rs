@@ -107,3 +107,18 @@ fn prevents_a_full_disk_unless_other_files_cause_it() {
     (0..2_000).for_each(|_| put(&mut client, 0, 100_000).unwrap_or_else(|error| panic!("{error} {}", server.output())));
     assert!(is_readable(&mut client, 2_200));
 }
+
+#[test]
+#[ignore = "mounts a file system: .ci/run full_disk"]
+fn writes_wait_for_a_slow_compaction_but_not_for_a_full_disk_of_live_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let _disk = SmallDisk::mount(dir.path(), 128 << 20);
+    let slow = ["--compaction-batch-limit=10", "--compaction-sleep-interval=1s"];
+    let flags = [FLAG, LONG_TIMEOUT, "--wal-segment-bytes=1MiB", "--snapshot-count=50", slow[0], slow[1]];
+    let server = Server::start_with(&dir.path().join("data"), &flags);
+    let mut client = server.client();
+    (0..1_600).for_each(|_| put(&mut client, 0, 100_000).unwrap_or_else(|error| panic!("{error} {}", server.output())));
+    assert!(is_readable(&mut client, 1_150), "{}", server.output());
+    let refusal = fill(&mut client, usize::MAX).to_string();
+    assert!(refusal.contains("the disk is full"), "{refusal}");
+}

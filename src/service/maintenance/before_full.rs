@@ -3,7 +3,7 @@
 //! Limits are local, so each member checks its own, as for the NOSPACE alarm. A follower begins later than the leader,
 //! and therefore acts only for a lower limit or in a burst. Targets are revisions, so two proposals do not add up.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use tokio::time::{Instant, sleep, timeout};
 
@@ -31,8 +31,6 @@ const FOLLOWER_START_PERCENT: u64 = 79;
 const GOAL_PERCENT: u64 = 65;
 /// Time without an upload after which the backup no longer delays an urgent compaction. Below the request timeout.
 const BACKUP_WAIT_MAX: Duration = Duration::from_secs(3);
-/// Disk space for the reserve of the data file and for writes in progress, in bytes.
-const DISK_SPARE_BYTES: u64 = 32 << 20;
 const MEMORY: &str = "memory";
 
 #[derive(Clone, Copy, Debug)]
@@ -142,14 +140,14 @@ impl Compactor {
         let has_alarm = core.alarms.is_own(core.members.local_id(), AlarmType::Nospace);
         let (file_mark, memory_mark) = quota.low_water_marks().filter(|_| has_alarm).unzip();
         let required = |bytes: u64| file_mark.or(bytes.checked_sub(core.space_queue.wanted_bytes()));
-        let space = core.figures().db_size_in_use_bytes().saturating_add(core.figures().free_bytes());
-        // The log allocates its next segment ahead of time.
-        let disk_bytes = space - (DISK_SPARE_BYTES + 2 * core.settings.wal_segment_bytes).min(space / 2);
+        let (disk_bytes, _) = core.disk_limit();
         let disk = Limit { name: "disk", size: file, bytes: disk_bytes, required: None };
+        let disk = (self.fills_disk(file, disk_bytes) && live_keys_fit(file, 0, disk_bytes)).then_some(disk);
+        core.space_queue.disk_stays_full.store(disk.is_none() && file.used >= disk_bytes, Ordering::Relaxed);
         [
             quota.bytes_max.map(|bytes| Limit { name: "quota", size: file, bytes, required: required(bytes) }),
             Some(Limit { name: MEMORY, size: memory, bytes: quota.key_memory_bytes_max, required: memory_mark }),
-            self.fills_disk(file, disk_bytes).then_some(disk),
+            disk,
         ]
     }
 
