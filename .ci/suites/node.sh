@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs the chart, and kubeadm's static pod, on a real kubelet. The short form installs three members, and upgrades and rolls
 # back under writes. The long form adds mistakes of operators, and each command of the chart's pages. Needs root and cgroup v1.
+# With NODE_RELEASE_FILES, the node gets the image from these files of .ci/release, and an image of the last release.
 source "$(dirname "$0")/../lib.sh"
 
 readonly NODE="$WORK/node" RUNTIME="$TOOL_DIR/container-runtime"
@@ -26,7 +27,14 @@ export PATH="$WORK/bin:$RUNTIME/usr/bin:$RUNTIME/usr/sbin:$RUNTIME/bin:$PATH"
 node() { tests/node/node.sh "$1" "$NODE" "${@:2}"; }
 trap 'node down; clean_up' EXIT
 node up
-node image "revgate:$IMAGE_TAG" revgate "etcd=$REVGATE"
+if [ -n "${NODE_RELEASE_FILES:-}" ]; then
+    node exec ctr --namespace k8s.io images import --base-name docker.io/library/revgate - \
+        <"$NODE_RELEASE_FILES/revgate-$IMAGE_TAG-image.oci.tar"
+    released="$TOOL_DIR/bin/revgate-$LAST_RELEASE"
+    node image "revgate:$("$released" --version | awk 'NR == 1 { print $2 }')" "revgate=$released"
+else
+    node image "revgate:$IMAGE_TAG" revgate "etcd=$REVGATE"
+fi
 IMAGE_USER=0:0 node image "registry.example/etcd:$IMAGE_TAG" "etcd=$REVGATE"
 node image curlimages/curl:8.11.1 curl busybox
 if [ -n "${REVGATE_CI_LONG:-}" ]; then
@@ -36,6 +44,7 @@ fi
 
 # The tests run on the node, where the names of services work.
 variables=(ON_NODE=1 PYTHONDONTWRITEBYTECODE=1 "PYTHONPATH=$PYTHONPATH" "ETCD=${ETCD:-}" "LEVEL_7_RELEASE=$LEVEL_7_RELEASE"
+    "LAST_RELEASE=$LAST_RELEASE" "NODE_RELEASE_FILES=${NODE_RELEASE_FILES:-}"
     "IMAGE_TAG=$IMAGE_TAG" "CAMPAIGN_SEED=${CAMPAIGN_SEED:-1}" "CAMPAIGN_ROUNDS=${CAMPAIGN_ROUNDS:-100}")
 echo "exec $(printf '%q ' tests/node/node.sh exec "$NODE" env "${variables[@]}" "$PYTHON") \"\$@\"" >"$WORK/python"
 chmod +x "$WORK/python"

@@ -8,6 +8,7 @@ source tests/package/cluster.sh
 [ "$(id -u)" -eq 0 ] || skip "the user is not root"
 .ci/release --tools && have_readme_tools && have qemu-aarch64 qemu-user && have skopeo skopeo && have umoci umoci &&
     conda_tool helm kubernetes-helm=4.2.0 || skip "the tools for a release, QEMU or Node.js with WebSocket are not available here"
+build_release "$LAST_RELEASE"
 end_of_setup
 
 VERSION=$(cargo metadata --no-deps --format-version 1 | jq -r '.packages[0].version')
@@ -105,6 +106,8 @@ check "the image serves the README's commands as an unprivileged user" image_ser
 check "Helm accepts the chart" helm lint --strict "$FILES/$NAME.tgz"
 check "the chart uses the image of this version" chart_uses_image
 check "the chart contains the dashboard and the rules" chart_has_linked_files
+check "the chart and the image upgrade the last release, and roll back" env REVGATE="${AMD64[0]}" \
+    NODE_RELEASE_FILES="$(realpath "$FILES")" bash .ci/suites/node.sh 1 tests/node/packaged.py --capture no
 check_readme amd64 "${AMD64[@]}"
 check_readme arm64 "${ARM64[@]}"
 
