@@ -102,8 +102,7 @@ fn a_restore_from_a_killed_member_warns_about_the_writes_in_its_log() {
     put(&revgate.start(&["--backend-batch-interval=1h"]), "only-in-the-log");
     assert!(warnings("a").contains("the log has entries that the restored data lacks"));
     let server = revgate.start(&[]);
-    server.terminate();
-    assert!(server.wait().success());
+    server.stop();
     assert_eq!(warnings("b"), "");
 }
 

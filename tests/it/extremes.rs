@@ -199,6 +199,5 @@ fn a_member_works_with_the_largest_values_of_its_flags() {
     client.call("/v3/kv/compaction", &json!({"revision": "3", "physical": true}));
     client.call("/v3/maintenance/defragment", &json!({}));
     assert_works(&server);
-    server.terminate();
-    assert!(server.wait().success());
+    server.stop();
 }

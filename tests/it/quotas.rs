@@ -484,8 +484,7 @@ fn quotas_survive_restarts_and_restores() {
     server.kill();
     let stopped = Server::start(&dir.path().join("killed"));
     assert_eq!(read(&mut stopped.client(), "/quota")["quotas"], quotas);
-    stopped.terminate();
-    assert!(stopped.wait().success());
+    stopped.stop();
     for name in ["killed", "from-snapshot", "from-backup"] {
         let server = Server::start(&dir.path().join(name));
         let mut client = server.client();

@@ -69,8 +69,7 @@ fn second_process_is_refused() {
     let data = tempfile::tempdir().unwrap();
     let server = Server::start(data.path());
     put_keys(&mut server.client(), 3, 10);
-    let (status, said) = Server::refused(data.path());
-    assert!(!status.success(), "{said}");
+    let said = Server::refused(data.path());
     assert!(said.contains("in use by another process"), "{said}");
     // The first server still works.
     assert_keys(&mut server.client(), 3);
@@ -85,8 +84,7 @@ fn an_address_in_use_is_refused_and_named() {
     let server = Server::start(first.path());
     let second = tempfile::tempdir().unwrap();
     let address = server.address();
-    let (status, said) = Server::refused_with(second.path(), &["--listen-client-urls", &format!("http://{address}")]);
-    assert!(!status.success(), "{said}");
+    let said = Server::refused_with(second.path(), &["--listen-client-urls", &format!("http://{address}")]);
     assert!(said.contains(&address.to_string()), "{said}");
 }
 
@@ -137,14 +135,12 @@ fn damage_in_the_middle_of_the_log_is_refused() {
     file.write_all_at(&[bytes[middle] ^ 0x10], middle as u64).unwrap();
     drop(file);
 
-    let (status, said) = Server::refused(data.path());
-    assert!(!status.success(), "{said}");
+    let said = Server::refused(data.path());
     assert!(said.contains(&*segment.to_string_lossy()), "says which file: {said}");
     assert!(said.contains("offset"), "says where: {said}");
     // The server did not change the damaged file, so it can still be examined.
     assert_eq!(fs::read(&segment).unwrap()[middle], bytes[middle] ^ 0x10);
-    let (status, _) = Server::refused(data.path());
-    assert!(!status.success());
+    Server::refused(data.path());
 }
 
 #[test]
@@ -155,8 +151,7 @@ fn file_without_a_valid_meta_page_is_refused() {
     let data = tempfile::tempdir().unwrap();
     let server = Server::start(data.path());
     put_keys(&mut server.client(), 3, 10);
-    server.terminate();
-    assert!(server.wait().success());
+    server.stop();
 
     let db = data.path().join("member/snap/db");
     let file = OpenOptions::new().read(true).write(true).open(&db).unwrap();
@@ -169,8 +164,7 @@ fn file_without_a_valid_meta_page_is_refused() {
     }
     drop(file);
 
-    let (status, said) = Server::refused(data.path());
-    assert!(!status.success(), "{said}");
+    let said = Server::refused(data.path());
     assert!(said.contains(&*db.to_string_lossy()), "says which file: {said}");
     assert!(said.contains("meta"), "says what is wrong: {said}");
 }
@@ -253,8 +247,7 @@ fn a_clean_stop_writes_the_list_of_free_pages() {
     put_keys(&mut server.client(), 50, 300);
     // Wait for a commit, which writes no free list. A crash would leave the file in this state.
     wait_until("a commit of the file", ANSWER_MAX, || free_list_page(&data_dir).is_none().then_some(()));
-    server.terminate();
-    assert!(server.wait().success());
+    server.stop();
     assert!(free_list_page(&data_dir).is_some());
     let server = Server::start(&data_dir);
     assert_keys(&mut server.client(), 50);

@@ -194,8 +194,7 @@ fn http_and_https_share_a_port_and_a_unix_socket_serves_the_same_member() {
     let mut answer = String::new();
     client.read_to_string(&mut answer).unwrap();
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.contains(r#""count":"1""#), "{answer}");
-    server.terminate();
-    assert!(server.wait().success());
+    server.stop();
     assert!(!Path::new(&socket).exists(), "a stopped member removes its socket");
 }
 
@@ -215,8 +214,8 @@ fn rejects_invalid_tls_flags_before_creating_files() {
         (vec!["--cert-file", &none, "--key-file", &key], "none.pem: No such file"),
         (vec!["--cert-file", &key, "--key-file", &key], "holds no certificate"),
     ] {
-        let (status, said) = Server::refused_with(&data, &[&url[..], &more[..]].concat());
-        assert!(!status.success() && said.contains(expected), "{more:?}: {status}: {said}");
+        let said = Server::refused_with(&data, &[&url[..], &more[..]].concat());
+        assert!(said.contains(expected), "{more:?}: {said}");
         assert!(!data.exists(), "{more:?}");
     }
 }

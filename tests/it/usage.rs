@@ -291,8 +291,7 @@ fn usage_equals_a_model_after_random_writes_restarts_and_kills() {
             if round % 2 == 0 {
                 server.kill();
             } else {
-                server.terminate();
-                assert!(server.wait().success());
+                server.stop();
             }
         }
     }

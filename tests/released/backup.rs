@@ -80,8 +80,7 @@ fn continue_upload(store: &Store) {
         let [timeline] = list(&listed["timelines"]) else { panic!("the member began another timeline: {listed}") };
         (timeline["ranges"][0]["last_revision"] == written).then_some(())
     });
-    member.server.terminate();
-    assert!(member.server.wait().success());
+    member.server.stop();
     run_on_backup(store, &["backup", "verify"]);
     assert_eq!(parse(&run_on_backup(store, &["export", "new", "--from"]))["revision"], written);
 }

@@ -34,8 +34,8 @@ pub(crate) fn recovers_a_killed_member(commit: &str) {
 pub(crate) fn recovers_a_log_in_its_own_directory(commit: &str) {
     let store = Store::unpack(commit, "wal_dir");
     // A member also accepts a log without links, so only this refusal shows that it can read them.
-    let (status, output) = Server::refused(&store.path("default"));
-    assert!(!status.success() && output.contains("/nonexistent/log"), "{output}");
+    let output = Server::refused(&store.path("default"));
+    assert!(output.contains("/nonexistent/log"), "{output}");
     recover(&store);
 }
 

@@ -414,8 +414,8 @@ fn rejects_invalid_token_keys_at_startup() {
         ("jwt", "sign-method"),
         ("magic", "magic"),
     ] {
-        let (status, said) = Server::refused_with(&data.path().join("data"), &["--auth-token", flag]);
-        assert!(!status.success() && said.contains(told) && said.contains("--auth-token"), "{flag}: {said}");
+        let said = Server::refused_with(&data.path().join("data"), &["--auth-token", flag]);
+        assert!(said.contains(told) && said.contains("--auth-token"), "{flag}: {said}");
     }
 }
 

@@ -195,7 +195,7 @@ fn a_revocation_ends_open_connections_and_sessions() {
 fn does_not_start_with_an_unusable_file() {
     let pki = pki();
     let flags = pki.arguments(&format!("{URLS} {SERVER} --client-crl-file=@ann.crt"));
-    let (_, output) = Server::refused_with(&pki.path("data"), &flags.iter().map(String::as_str).collect::<Vec<_>>());
+    let output = Server::refused_with(&pki.path("data"), &flags.iter().map(String::as_str).collect::<Vec<_>>());
     assert!(output.contains("ann.crt: holds no revocation list"), "{output}");
 }
 

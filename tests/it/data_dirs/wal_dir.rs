@@ -54,8 +54,8 @@ fn write_and_kill(data_dir: &Path, wal_dir: Option<&Path>, key: &str) {
 
 #[track_caller]
 fn assert_refused(data_dir: &Path, wal_dir: Option<&Path>, expected: &str) {
-    let (status, output) = Server::refused_with(data_dir, &flags(wal_dir));
-    assert!(!status.success() && output.contains(expected), "{output}");
+    let output = Server::refused_with(data_dir, &flags(wal_dir));
+    assert!(output.contains(expected), "{output}");
 }
 
 fn has_segments(dir: &Path) -> bool {
@@ -97,8 +97,7 @@ fn a_log_in_the_data_dir_stays_in_use_until_it_is_moved() {
     let server = start(&dirs.data, Some(&dirs.wal));
     assert!(server.output().contains("ignoring --wal-dir"), "{}", server.output());
     assert!(key_count(&server) == 1 && !dirs.wal.exists());
-    server.terminate();
-    assert!(server.wait().success());
+    server.stop();
 
     let inside = dirs.data.join("member/wal");
     fs::rename(&inside, &dirs.wal).unwrap();
@@ -123,8 +122,8 @@ fn a_start_without_the_log_is_refused() {
     fs::rename(&dirs.wal, &other).unwrap();
     fs::create_dir(&dirs.wal).unwrap();
     assert_refused(&dirs.data, Some(&dirs.wal), "volume of the log is mounted");
-    let (status, output) = Server::refused_with(&dirs.data, &["--wal-dir", text(&dirs.wal), "--force-new-cluster"]);
-    assert!(!status.success() && output.contains("log is missing"), "{output}");
+    let output = Server::refused_with(&dirs.data, &["--wal-dir", text(&dirs.wal), "--force-new-cluster"]);
+    assert!(output.contains("log is missing"), "{output}");
     assert_eq!(fs::read_dir(&dirs.wal).unwrap().count(), 0);
 
     // Both directories may move.
@@ -194,8 +193,7 @@ fn a_restore_accepts_new_volumes_but_no_old_log() {
     }
     let (source, target) = (Dirs::used(), Dirs::new());
     let server = start(&source.data, Some(&source.wal));
-    server.terminate();
-    assert!(server.wait().success());
+    server.stop();
     for dir in [&target.data, &target.wal] {
         fs::create_dir_all(dir.join("lost+found")).unwrap();
     }

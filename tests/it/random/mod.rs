@@ -187,8 +187,7 @@ fn live(
     let is_graceful = random.u32(..6) == 0;
     drop(stop);
     if is_graceful {
-        server.terminate();
-        assert!(server.wait().success(), "the server did not stop cleanly");
+        server.stop();
     } else {
         server.kill();
     }

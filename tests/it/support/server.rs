@@ -156,13 +156,13 @@ impl Server {
         output.close();
     }
 
-    /// Starts a server that must refuse to run. Returns its exit status and its output.
-    pub(crate) fn refused(data_dir: &Path) -> (ExitStatus, String) {
+    /// Starts a server that must refuse to run. Returns its output.
+    pub(crate) fn refused(data_dir: &Path) -> String {
         Server::refused_with(data_dir, &[])
     }
 
     /// Like [`Server::refused`], with additional flags.
-    pub(crate) fn refused_with(data_dir: &Path, flags: &[&str]) -> (ExitStatus, String) {
+    pub(crate) fn refused_with(data_dir: &Path, flags: &[&str]) -> String {
         let (mut child, output) = spawn(data_dir, flags);
         let deadline = Instant::now() + START_MAX;
         let status = loop {
@@ -176,7 +176,8 @@ impl Server {
             thread::sleep(POLL_INTERVAL);
         };
         output.close();
-        (status, output.text())
+        assert!(!status.success(), "the server ended without an error:\n{}", output.text());
+        output.text()
     }
 
     /// Returns the client address of the server.
@@ -248,6 +249,13 @@ impl Server {
         // `utime` and `stime` are the 12th and 13th field after the program name, which may contain spaces.
         let (_, fields) = stat.rsplit_once(')').unwrap();
         fields.split_whitespace().skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum()
+    }
+
+    /// Sends SIGTERM to the process, which must then end without an error.
+    #[track_caller]
+    pub(crate) fn stop(self) {
+        self.terminate();
+        assert!(self.wait().success(), "the server did not stop cleanly");
     }
 
     /// Sends SIGTERM to the process without waiting for its end.
