@@ -91,9 +91,7 @@ fn reports_missing_credentials_and_invalid_addresses() {
     let dir = data_dir();
     let server = Server::start(dir.path());
     let mut client = server.client();
-    client.call("/v3/auth/user/add", &json!({"name": "root", "password": "sesame"}));
-    client.call("/v3/auth/user/grant", &json!({"user": "root", "role": "root"}));
-    client.call("/v3/auth/enable", &json!({}));
+    client.enable_auth("sesame");
     let (code, said, _) = revgate(&["doctor", "--endpoint", &url(&server)]);
     assert!(code == 2 && said.contains("use --user with a user that has the role root"), "{code} {said}");
     let (code, said, _) = revgate(&["doctor", "--endpoint", &url(&server), "--user", "root:sesame"]);

@@ -228,12 +228,9 @@ fn lines_of_slow_requests_name_the_client_and_the_folder_at_a_limited_rate() {
     let outputs = log.display().to_string();
     let flags = ["--log-outputs", &outputs, "--warning-unary-request-duration", "1ns", "--bcrypt-cost", "4"];
     let server = Server::start_with(&dir.path().join("data"), &flags);
-    let (mut client, root) = (server.client(), json!({"name": "root", "password": PASSWORD}));
-    client.call("/v3/auth/user/add", &root);
-    client.call("/v3/auth/user/grant", &json!({"user": "root", "role": "root"}));
-    client.call("/v3/auth/enable", &json!({}));
-    let token = client.call("/v3/auth/authenticate", &root)["token"].as_str().map(str::to_owned);
-    client.set_token(token);
+    let mut client = server.client();
+    client.enable_auth(PASSWORD);
+    client.log_in("root", PASSWORD);
     for _ in 0..300 {
         client.call("/v3/kv/range", &json!({"key": base64("sessions/secret")}));
     }

@@ -30,11 +30,6 @@ fn history(client: &mut Client, key: &str) -> Vec<Value> {
     client.get(&format!("/kv/{key}?history")).unwrap().json()["history"].as_array().unwrap().clone()
 }
 
-fn log_in(client: &mut Client, name: &str) {
-    let token = client.call("/v3/auth/authenticate", &json!({"name": name, "password": "secret"}))["token"].clone();
-    client.set_token(token.as_str().map(str::to_owned));
-}
-
 #[test]
 fn changes_keep_their_time_and_author_after_a_crash() {
     if is_omitted() {
@@ -51,10 +46,10 @@ fn changes_keep_their_time_and_author_after_a_crash() {
     }
     client.call("/v3/auth/enable", &json!({}));
     assert_eq!(client.get("/revision?at=-1s").unwrap().status, 401);
-    log_in(&mut client, "ann");
+    client.log_in("ann", "secret");
     client.call("/v3/kv/put", &json!({"key": base64("a"), "value": base64("2")}));
     client.call("/v3/auth/role/add", &json!({"name": "reader"}));
-    log_in(&mut client, "root");
+    client.log_in("root", "secret");
     write(&mut client, "DELETE", "/kv/a", "");
 
     let before = history(&mut client, "a");
@@ -82,7 +77,7 @@ fn changes_keep_their_time_and_author_after_a_crash() {
     server.kill();
     let server = Server::start_with(dir.path(), &flags);
     let mut client = server.client();
-    log_in(&mut client, "root");
+    client.log_in("root", "secret");
     assert_eq!(history(&mut client, "a"), before);
 }
 

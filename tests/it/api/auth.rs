@@ -25,11 +25,6 @@ const NO_ROLE: (u16, u64, &str) = (400, 9, "etcdserver: role name not found");
 
 const PASSWORD: &str = "open-sesame-8317";
 
-fn token(client: &mut Client, name: &str, password: &str) -> String {
-    let answer = client.call("/v3/auth/authenticate", &json!({"name": name, "password": password}));
-    answer["token"].as_str().unwrap().to_owned()
-}
-
 impl Member {
     /// Starts a member with authentication on and the users `root` and `ann`. `ann` may read `k`, and may read and
     /// write from `a` up to `b`. The client is logged in as `root`.
@@ -56,15 +51,13 @@ impl Member {
 
     fn become_user(&mut self, name: &str, password: &str) {
         self.client.set_token(None);
-        let token = token(&mut self.client, name, password);
-        self.client.set_token(Some(token));
+        self.client.log_in(name, password);
     }
 
     /// Returns a client that is logged in as `ann`.
     fn ann(&self) -> Client {
         let mut client = self.server.client();
-        let token = token(&mut client, "ann", "ann");
-        client.set_token(Some(token));
+        client.log_in("ann", "ann");
         client
     }
 }
@@ -441,8 +434,7 @@ fn users_and_roles_survive_a_restart() {
     let after = client.call("/v3/auth/status", &json!({}));
     assert_eq!((&after["enabled"], &after["authRevision"]), (&before["enabled"], &before["authRevision"]));
     assert_eq!(client.post("/v3/kv/range", with_base64(r#"{"key":'k'}"#)).unwrap().status, no_token().0);
-    let root = token(&mut client, "root", PASSWORD);
-    client.set_token(Some(root));
+    client.log_in("root", PASSWORD);
     assert_eq!(client.call("/v3/auth/user/list", &json!({}))["users"], json!(["root"]));
     assert_eq!(client.call("/v3/auth/role/list", &json!({}))["roles"], json!(["some"]));
 }
@@ -464,16 +456,14 @@ fn an_operator_can_log_in_and_disarm_every_alarm_after_a_restart() {
     for alarm in ["NOSPACE", "CORRUPT"] {
         let raise = json!({"action": "ACTIVATE", "memberID": member, "alarm": alarm});
         client.call("/v3/auth/enable", &json!({}));
-        let root = token(&mut client, "root", PASSWORD);
-        client.set_token(Some(root));
+        client.log_in("root", PASSWORD);
         client.call("/v3/maintenance/alarm", &raise);
     }
     server.kill();
 
     let server = Server::start_unready(&dir, &CHEAP);
     let mut client = server.client();
-    let root = token(&mut client, "root", PASSWORD);
-    client.set_token(Some(root));
+    client.log_in("root", PASSWORD);
     assert_ne!(client.post("/v3/kv/put", with_base64(r#"{"key":'a'}"#)).unwrap().status, 200);
     client.call("/v3/auth/disable", &json!({}));
     client.set_token(None);
@@ -517,9 +507,7 @@ fn failed_logins_take_the_same_work_for_every_user_and_password() {
 
     let server = Server::start_with(&dir, &["--bcrypt-cost", "9"]);
     let mut client = server.client();
-    client.call("/v3/auth/user/add", &json!({"name": "root", "password": PASSWORD}));
-    client.call("/v3/auth/user/grant", &json!({"user": "root", "role": "root"}));
-    client.call("/v3/auth/enable", &json!({}));
+    client.enable_auth(PASSWORD);
     let mut work = std::collections::BTreeMap::new();
     for name in ["root", "cheap", "cert", "unknown"].repeat(ROUNDS) {
         for password in ["wrong".to_owned(), "w".repeat(73)] {
@@ -543,14 +531,11 @@ fn cve_2021_28235_passwords_are_neither_logged_nor_stored() {
     let flags: &[&str] = if is_foreign() { &CHEAP } else { &["--bcrypt-cost", "4", "--log-level", "debug"] };
     let server = Server::start_with(&dir, flags);
     let mut client = server.client();
-    client.call("/v3/auth/user/add", &json!({"name": "root", "password": PASSWORD}));
-    client.call("/v3/auth/user/grant", &json!({"user": "root", "role": "root"}));
-    client.call("/v3/auth/enable", &json!({}));
-    let root = token(&mut client, "root", PASSWORD);
-    client.set_token(Some(root));
+    client.enable_auth(PASSWORD);
+    client.log_in("root", PASSWORD);
     client.call("/v3/auth/user/changepw", &json!({"name": "root", "password": PASSWORD}));
     client.set_token(None);
-    token(&mut client, "root", PASSWORD);
+    client.log_in("root", PASSWORD);
     assert!(!server.output().contains(PASSWORD));
     server.kill();
     let mut files = Vec::new();

@@ -13,7 +13,6 @@ use aws_lc_rs::{
     signature::{ECDSA_P521_SHA512_ASN1_SIGNING, EcdsaKeyPair},
 };
 use rcgen::{BasicConstraints, CertifiedIssuer, IsCa, KeyPair, SanType, date_time_ymd};
-use serde_json::json;
 use tokio_rustls::rustls::{
     CipherSuite, ClientConfig, ClientConnection, HandshakeKind, ProtocolVersion, RootCertStore, StreamOwned,
     crypto::aws_lc_rs::default_provider,
@@ -218,9 +217,7 @@ fn a_name_is_no_login_if_client_cert_auth_is_false() {
     pki.issue("root", |_| {});
     let server = start(&pki, &format!("{SERVER} --bcrypt-cost=4"));
     let mut client = server.client();
-    client.call("/v3/auth/user/add", &json!({"name": "root", "password": "secret"}));
-    client.call("/v3/auth/user/grant", &json!({"user": "root", "role": "root"}));
-    client.call("/v3/auth/enable", &json!({}));
+    client.enable_auth("secret");
     put_as(&pki, &server, "root").unwrap();
     server.kill();
 

@@ -5,7 +5,7 @@ use std::{
     net::{SocketAddr, TcpStream},
 };
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::ANSWER_MAX;
 
@@ -81,6 +81,19 @@ impl Client {
         let answer = self.post(path, body.to_string()).unwrap_or_else(|error| panic!("{path} {body}: {error}"));
         assert_eq!(answer.status, 200, "{path} {body}: {}", answer.text());
         answer.json()
+    }
+
+    /// Adds the user `root`, and turns authentication on.
+    pub(crate) fn enable_auth(&mut self, password: &str) {
+        self.call("/v3/auth/user/add", &json!({"name": "root", "password": password}));
+        self.call("/v3/auth/user/grant", &json!({"user": "root", "role": "root"}));
+        self.call("/v3/auth/enable", &json!({}));
+    }
+
+    /// Authenticates, and sends the new token with every further request.
+    pub(crate) fn log_in(&mut self, name: &str, password: &str) {
+        let answer = self.call("/v3/auth/authenticate", &json!({"name": name, "password": password}));
+        self.token = Some(answer["token"].as_str().unwrap().to_owned());
     }
 
     /// Sends a POST request whose response is a stream of lines. Consumes the connection.
