@@ -30,12 +30,6 @@ fn revision(client: &mut Client) -> i64 {
     answer["header"]["revision"].as_str().unwrap().parse().unwrap()
 }
 
-fn metric(client: &mut Client, name: &str) -> f64 {
-    let text = client.get("/metrics").unwrap().text();
-    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    line.unwrap_or_else(|| panic!("no {name}")).parse().unwrap()
-}
-
 /// Returns the hashes at the given revisions, and the number of bytes in use.
 fn hashes(client: &mut Client, revisions: &[i64]) -> (Vec<Value>, u64) {
     let hash = |revision: &i64| {
@@ -77,10 +71,10 @@ fn a_restart_finishes_an_interrupted_compaction() {
     fill(&mut client);
     client.call("/v3/kv/compaction", &json!({"revision": compacted}));
     let deleted = wait_until("the middle of a compaction", FINISHED_MAX, || {
-        let deleted = metric(&mut client, DELETED);
+        let deleted = client.metric(DELETED);
         (deleted > 0.0).then_some(deleted)
     });
-    assert_eq!(metric(&mut client, DURATION_COUNT), 0.0, "it is not finished");
+    assert_eq!(client.metric(DURATION_COUNT), 0.0, "it is not finished");
     server.kill();
 
     let server = Server::start(&data_dir);
@@ -89,10 +83,8 @@ fn a_restart_finishes_an_interrupted_compaction() {
     let answer =
         client.post("/v3/kv/range", json!({"key": base64("foo"), "revision": compacted - 1}).to_string()).unwrap();
     assert_eq!(answer.status, 400, "{}", answer.text());
-    wait_until("the rest of the compaction", FINISHED_MAX, || {
-        (metric(&mut client, DURATION_COUNT) == 1.0).then_some(())
-    });
-    assert!(metric(&mut client, DELETED) > 0.0, "{deleted} of {compacted} were deleted before");
+    wait_until("the rest of the compaction", FINISHED_MAX, || (client.metric(DURATION_COUNT) == 1.0).then_some(()));
+    assert!(client.metric(DELETED) > 0.0, "{deleted} of {compacted} were deleted before");
     let (found, bytes) = hashes(&mut client, &looked_at);
     assert_eq!(found, expected);
     // The sizes are not equal: the layout of the pages depends on the steps of the compaction.
@@ -112,7 +104,7 @@ fn compacts_history_older_than_the_retention_automatically() {
     }
     // The member samples its revision ten times per retention period, so it takes a sample after the puts.
     wait_until("a compaction", FINISHED_MAX, || {
-        (metric(&mut client, "etcd_debugging_mvcc_compact_revision") >= 11.0).then_some(())
+        (client.metric("etcd_debugging_mvcc_compact_revision") >= 11.0).then_some(())
     });
     assert_eq!(revision(&mut client), 11, "and what lives is kept");
     assert_eq!(client.call("/v3/kv/range", &json!({"key": base64("foo")}))["count"], "1");

@@ -5,14 +5,7 @@ use std::{io::Write, net::TcpStream};
 use serde_json::{Value, json};
 
 use super::Member;
-use crate::support::{ANSWER_MAX, is_foreign, wait_until, with_base64};
-
-/// Returns the value of a metric without labels from the Prometheus text format.
-fn metric(text: &str, name: &str) -> f64 {
-    text.lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
-        .unwrap_or_else(|| panic!("no metric {name} in:\n{text}"))
-}
+use crate::support::{ANSWER_MAX, is_foreign, metric, wait_until, with_base64};
 
 #[test]
 fn status_contains_sizes_and_log_positions() {
@@ -84,7 +77,7 @@ fn the_metric_of_keys_leaves_out_deleted_keys() {
     member.call("/v3/kv/put", r#"{"key":'foo'}"#);
     member.call("/v3/kv/put", r#"{"key":'bar'}"#);
     member.call("/v3/kv/deleterange", r#"{"key":'foo'}"#);
-    assert_eq!(metric(&member.client.get("/metrics").unwrap().text(), "etcd_debugging_mvcc_keys_total"), 1.0);
+    assert_eq!(member.client.metric("etcd_debugging_mvcc_keys_total"), 1.0);
 }
 
 #[test]
@@ -166,7 +159,7 @@ fn disconnected_clients_leave_no_watches_or_connections() {
         assert_eq!(watch.next_json()["result"]["created"], json!(true));
     }
     let watchers = "etcd_debugging_mvcc_watcher_total";
-    assert_eq!(metric(&member.client.get("/metrics").unwrap().text(), watchers), 5.0);
+    assert_eq!(member.client.metric(watchers), 5.0);
     drop((half_sent, watches));
     wait_until("no watcher, and one connection", ANSWER_MAX, || {
         let text = member.client.get("/metrics").unwrap().text();

@@ -7,15 +7,11 @@ use std::{
 
 use serde_json::Value;
 
-use super::{exec::server, revgate, run};
+use super::{exec::server, revgate, run, text};
 use crate::{
     decode::{DAMAGED, ENCRYPTED, deployment, put, secret},
-    support::{Server, base64},
+    support::base64,
 };
-
-fn text(server: &Server, line: &str) -> String {
-    String::from_utf8(run(server, &Vec::from_iter(line.split(' ')))).unwrap()
-}
 
 #[test]
 fn commands_show_objects_and_their_changed_fields() {

@@ -47,3 +47,8 @@ fn run(server: &Server, args: &[impl AsRef<OsStr>]) -> Vec<u8> {
     assert!(status.success(), "{command:?}: {status} {}", String::from_utf8_lossy(&stderr));
     stdout
 }
+
+/// Like [`run`], for arguments that are separated by spaces, and output that is text.
+fn text(server: &Server, line: &str) -> String {
+    String::from_utf8(run(server, &Vec::from_iter(line.split(' ')))).unwrap()
+}

@@ -11,7 +11,7 @@ use super::{
     command,
     exec::{restart, server},
     mock::Mock,
-    revgate, run,
+    revgate, run, text,
 };
 use crate::support::Server;
 
@@ -40,10 +40,6 @@ impl Question {
         let output = self.0.wait_with_output().unwrap();
         (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
     }
-}
-
-fn text(server: &Server, line: &str) -> String {
-    String::from_utf8(run(server, &Vec::from_iter(line.split(' ')))).unwrap()
 }
 
 /// Returns the keys and values of the store as `key=value`, separated by spaces.

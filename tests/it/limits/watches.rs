@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::support::{Client, Limits, Server, base64, wait_until};
+use crate::support::{Limits, Server, base64, wait_until};
 
 const WATCHERS: usize = 400;
 const VALUE_BYTES: usize = 1_400_000;
@@ -13,12 +13,6 @@ const DELIVERED_MAX: Duration = Duration::from_secs(60);
 const PUTS: usize = 5;
 /// Memory limit of the server. It is far too small for a separate copy of an event for each watcher.
 const MEMORY_BYTES_MAX: u64 = 600 << 20;
-
-fn events_delivered(client: &mut Client) -> usize {
-    let metrics = client.get("/metrics").unwrap().text();
-    let line = metrics.lines().find_map(|line| line.strip_prefix("revgate_watch_events_delivered_total "));
-    line.unwrap().parse().unwrap()
-}
 
 /// The watches have different ids and ranges, but share one copy of each event.
 #[test]
@@ -43,7 +37,7 @@ fn slow_watchers_share_the_memory_of_a_large_event() {
         client.call("/v3/kv/put", &json!({"key": base64("key"), "value": value}));
     }
     wait_until("events that are on their way to all watchers", DELIVERED_MAX, || {
-        (events_delivered(&mut client) >= WATCHERS).then_some(())
+        (client.metric("revgate_watch_events_delivered_total") >= WATCHERS as f64).then_some(())
     });
     assert!(server.data_bytes() < MEMORY_BYTES_MAX, "{} bytes", server.data_bytes());
     let told = lines[WATCHERS / 2].next_json();

@@ -83,6 +83,11 @@ impl Client {
         answer.json()
     }
 
+    /// Returns the value of a metric without labels.
+    pub(crate) fn metric(&mut self, name: &str) -> f64 {
+        metric(&self.get("/metrics").unwrap().text(), name)
+    }
+
     /// Adds the user `root`, and turns authentication on.
     pub(crate) fn enable_auth(&mut self, password: &str) {
         self.call("/v3/auth/user/add", &json!({"name": "root", "password": password}));
@@ -125,6 +130,13 @@ impl Client {
         // response counts, not the write error.
         Body::read_head(connection).map_err(|error| sent.err().unwrap_or(error))
     }
+}
+
+/// Returns the value of a metric without labels from the Prometheus text format.
+pub(crate) fn metric(text: &str, name: &str) -> f64 {
+    text.lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+        .unwrap_or_else(|| panic!("no metric {name} in:\n{text}"))
 }
 
 fn connect(address: SocketAddr) -> io::Result<TcpStream> {

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use tokio::net::TcpSocket;
 
 pub(crate) use self::{
-    client::{Client, Lines, Response},
+    client::{Client, Lines, Response, metric},
     server::{ANSWER_MAX, Limits, Server, binary, is_foreign, is_omitted, refusal, wait_until},
 };
 
