@@ -8,7 +8,7 @@ import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple, Self
+from typing import NamedTuple
 
 from kit import launcher
 from kit.bucket import plain_environment
@@ -48,9 +48,6 @@ class Member(launcher.Member, Client):
         command = [REVGATE, "serve", *FLAGS, f"--election-timeout={1000 * election_seconds}", *flags]
         super().__init__(command, data_dir, env=env or plain_environment())
         Client.__init__(self, self.port)
-
-    def run(self) -> Self:
-        return self.start().wait_ready(self.is_ready)
 
     def compact_all(self) -> None:
         self.compact(self.revision())

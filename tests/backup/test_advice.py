@@ -7,7 +7,7 @@ import shutil
 from pathlib import Path
 
 from kit.client import Json, until
-from kit.launcher import form_cluster
+from kit.launcher import form_cluster, start_all
 from store import COMMAND_POLL_SECONDS, Backup, Member, Unavailable, leader_of, revgate
 from support import Scenario, moment
 
@@ -25,12 +25,6 @@ class Advice(Scenario):
         members = (Member(self.new_path(), flag, election_seconds=ELECTION_SECONDS) for _ in range(self.size))
         self.members = [self.enterContext(contextlib.closing(member)) for member in members]
         form_cluster(self.members)
-
-    def start(self) -> None:
-        for member in self.members:
-            member.start()
-        for member in self.members:
-            member.wait_ready(member.is_ready)
 
     def stop(self) -> None:
         leader = leader_of(self.members)
@@ -64,7 +58,7 @@ class Advice(Scenario):
         output = self.restore(first, *flags).stdout
         for member in others:
             self.restore(member, *re.findall(r"the other members with (.*), and start", output)[0].split())
-        self.start()
+        start_all(self.members)
         return former
 
     def backup_findings(self) -> dict[str, Json]:
@@ -93,7 +87,7 @@ class Advice(Scenario):
         for member in self.members:
             words = [{"DIR": member.data_dir, "FILE": identity}.get(word, word) for word in command.split()]
             revgate(*words, f"--name={member.name}", *member.identity()[1:])
-        self.start()
+        start_all(self.members)
 
     def first_timeline(self) -> str:
         return str(self.backup.timelines()[0]["timeline"])
@@ -102,12 +96,12 @@ class Advice(Scenario):
         identity, recipient = self.new_identity()
         for member in self.members:
             member.command.append(f"--backup-recipient={recipient}")
-        self.start()
+        start_all(self.members)
         self.write("app/a")
         for member in self.members:
             member.kill()
         self.use_dirs()
-        self.start()
+        start_all(self.members)
         self.write("app/written-to-the-empty-store")
         other_key = ("--identity", self.new_identity()[0])
         error = self.refused_restore("--timeline", self.first_timeline(), *other_key)
@@ -117,22 +111,22 @@ class Advice(Scenario):
         self.check_healthy(["app/a"], "--identity", identity)
 
     def test_a_store_behind_its_backup_names_its_restore(self) -> None:
-        self.start()
+        start_all(self.members)
         self.write("app/a")
         self.stop()
         copies = [shutil.copytree(member.data_dir, self.new_path()) for member in self.members]
-        self.start()
+        start_all(self.members)
         self.write("app/b")
         self.stop()
         self.use_dirs(copies)
-        self.start()
+        start_all(self.members)
         self.advice("backup_ahead")
         self.assertIn("--timeline", self.refused_restore())
         self.follow_backup_ahead()
         self.check_healthy(["app/a", "app/b"])
 
     def test_an_abandoned_restore_blocks_nothing_and_keeps_its_changes(self) -> None:
-        self.start()
+        start_all(self.members)
         early = self.write("app/a")
         self.write("app/b")
         self.stop()
@@ -142,7 +136,7 @@ class Advice(Scenario):
         self.write("app/restored-later")
         self.stop()
         self.use_dirs(kept)
-        self.start()
+        start_all(self.members)
         self.write("app/c")
         self.assertEqual(self.exported(), ["app/a", "app/b", "app/c"])
         self.backup.command("verify", "--restore")
@@ -154,7 +148,7 @@ class Advice(Scenario):
         self.check_healthy(["app/a", "app/restored", "app/restored-later"])
 
     def test_another_url_ends_the_refusals_that_a_second_cluster_causes(self) -> None:
-        self.start()
+        start_all(self.members)
         self.write("app/a")
         self.member().run().upload("app/second")
         self.assertIn("its own URL", self.advice("backup_shared"))
@@ -162,11 +156,11 @@ class Advice(Scenario):
         shared, self.backup = f"--backup-url={self.backup.url}", Backup(self.new_path().as_uri())
         for member in self.members:
             member.command[member.command.index(shared)] = f"--backup-url={self.backup.url}"
-        self.start()
+        start_all(self.members)
         self.check_healthy(["app/a"])
 
     def test_a_lost_cluster_is_restored_by_the_timeline_that_the_refusal_names(self) -> None:
-        self.start()
+        start_all(self.members)
         self.write("app/a")
         for member in self.members:
             member.kill()
@@ -183,7 +177,7 @@ class Advice(Scenario):
         def advised(*flags: object) -> list[str]:
             return re.findall(r"use (--revision \d+)", self.refused_restore(*flags))[0].split()
 
-        self.start()
+        start_all(self.members)
         self.write("app/a")
         time = moment()
         self.write("app/b")

@@ -6,7 +6,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from kit.client import until
-from kit.launcher import form_cluster
+from kit.launcher import form_cluster, start_all
 from store import Member, leader_of
 from support import BucketScenario, Scenario
 
@@ -22,9 +22,8 @@ def quota(size: int) -> str:
 
 def start(members: list[Member]) -> list[Member]:
     form_cluster(members)
-    for member in members:
-        member.start()
-    return [member.wait_ready(member.is_ready) for member in members]
+    start_all(members)
+    return members
 
 
 def move_leader(members: list[Member], target: Member) -> None:

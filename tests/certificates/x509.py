@@ -6,8 +6,9 @@ import functools
 import ipaddress
 import itertools
 import pathlib
-import subprocess
 import time
+
+from kit.launcher import openssl
 
 DAY = 86400
 KEY_OPTIONS = {
@@ -84,12 +85,6 @@ def general_name(text):
 
 def pem(label, der):
     return f"-----BEGIN {label}-----\n{base64.encodebytes(der).decode()}-----END {label}-----\n"
-
-
-def openssl(*arguments):
-    done = subprocess.run(["openssl", *arguments], capture_output=True)
-    assert done.returncode == 0, done
-    return done.stdout
 
 
 @dataclasses.dataclass

@@ -3,7 +3,8 @@
 import dataclasses
 import pathlib
 import shutil
-import subprocess
+
+from kit.launcher import openssl
 
 # Commands that print a key in PKCS #1, PKCS #8 and SEC 1.
 RSA_PKCS1 = ["genrsa", "-traditional", "2048"]
@@ -23,12 +24,6 @@ class Identity:
             shutil.copy(self.key, key)
 
 
-def openssl(*arguments, stdin=None):
-    done = subprocess.run(["openssl", *arguments], input=stdin, capture_output=True)
-    assert done.returncode == 0, done
-    return done.stdout
-
-
 def create(path, name, key_command, extensions, issuer=None):
     """Creates PATH.crt and PATH.key. Without an issuer, the certificate is self-signed."""
     made = Identity(path.with_suffix(".crt"), path.with_suffix(".key"))
@@ -39,7 +34,7 @@ def create(path, name, key_command, extensions, issuer=None):
     if extensions:
         path.with_suffix(".cnf").write_text("\n".join(extensions))
         options += ["-extfile", path.with_suffix(".cnf")]
-    made.certificate.write_bytes(openssl("x509", "-req", "-days", "2", *options, stdin=request))
+    made.certificate.write_bytes(openssl("x509", "-req", "-days", "2", *options, data=request))
     return made
 
 

@@ -21,9 +21,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from kit.client import refusal, until
-from kit.launcher import WAIT_SECONDS_MAX, form_cluster
+from kit.launcher import WAIT_SECONDS_MAX, form_cluster, start_all
 from kit.relay import Relay
-from servers import SHORT_TIMEOUTS, Etcd, Revgate, Server, leader_of, start_all
+from servers import SHORT_TIMEOUTS, Etcd, Revgate, Server, leader_of
 from workload import Workload
 
 STEPS = ("verify", "hold", "freeze", "import", "take_over")

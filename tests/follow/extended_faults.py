@@ -4,8 +4,8 @@ import re
 import time
 
 from kit.client import until
-from kit.launcher import form_cluster
-from servers import SHORT_TIMEOUTS, Etcd, Revgate, leader_of, start_all
+from kit.launcher import form_cluster, start_all
+from servers import SHORT_TIMEOUTS, Etcd, Revgate, leader_of
 from support import NO_LEADER, Scenario, write_history
 
 KIB = 1 << 10

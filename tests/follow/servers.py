@@ -50,9 +50,6 @@ class Server(launcher.Member, Client):
         launcher.Member.__init__(self, command, data_dir)
         Client.__init__(self, self.port)
 
-    def run(self) -> Self:
-        return self.start().wait_ready(self.is_ready)
-
     def call(self, method: str, **request: object) -> Json:
         send = functools.partial(super().call, method, **request)
         return self.across_elections(send) if method in READS or request.get("action") == "GET" else send()
@@ -190,10 +187,3 @@ S = TypeVar("S", bound=Server)
 
 def leader_of(members: Sequence[S]) -> S:
     return until(lambda: next((m for m in members if m.child and m.is_leader()), None), "a member is the leader")
-
-
-def start_all(members: Sequence[Server]) -> None:
-    for member in members:
-        member.start()
-    for member in members:
-        member.wait_ready(member.is_ready)

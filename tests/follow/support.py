@@ -12,9 +12,9 @@ from typing import TypeVar
 
 import pytest
 from kit.client import ALL_KEYS, Client, Json, Refused, Watch, delete_op, put_op, refusal, until
-from kit.launcher import form_cluster
+from kit.launcher import form_cluster, start_all
 from kit.relay import Relay
-from servers import SHORT_TIMEOUTS, SINGLE_ETCD, Etcd, Revgate, Server, start_all
+from servers import SHORT_TIMEOUTS, SINGLE_ETCD, Etcd, Revgate, Server
 
 NO_LEADER = "etcdserver: no leader"
 FAILED_PRECONDITION = 9

@@ -3,9 +3,9 @@
 from pathlib import Path
 
 from kit.client import ALL_KEYS, put_op, refusal, until
-from kit.launcher import form_cluster
+from kit.launcher import form_cluster, start_all
 from kit.relay import Relay
-from servers import SHORT_TIMEOUTS, Etcd, Revgate, leader_of, start_all
+from servers import SHORT_TIMEOUTS, Etcd, Revgate, leader_of
 from support import NO_LEADER, Scenario, central, long_only, write_history
 
 KIB = 1 << 10

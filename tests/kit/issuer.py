@@ -2,17 +2,14 @@
 
 import base64
 import json
-import subprocess
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+from kit.launcher import openssl
+
 DISCOVERY = "/.well-known/openid-configuration"
-
-
-def openssl(*arguments: str | Path, data: bytes = b"") -> bytes:
-    return subprocess.run(["openssl", *arguments], input=data, capture_output=True, check=True).stdout
 
 
 def encoded(data: bytes) -> str:

@@ -35,6 +35,12 @@ def reserve_port() -> socket.socket:
     return placeholder
 
 
+def openssl(*arguments: str | Path, data: bytes = b"") -> bytes:
+    done = subprocess.run(["openssl", *arguments], input=data, capture_output=True, check=False)
+    assert done.returncode == 0, done
+    return done.stdout
+
+
 class Process:
     """A program that appends its output to a log. It can start again after it has stopped."""
 
@@ -142,6 +148,9 @@ class Member(Process):
         peers = [f"--listen-peer-urls={self._listen_peer_url}"] if self.has_peers else []
         return [*self.command, *self.identity(), *clients, *peers]
 
+    def run(self) -> Self:
+        return self.start().wait_ready(self.is_ready)
+
     def is_ready(self) -> bool:
         with contextlib.closing(http.client.HTTPConnection(HOST, self.port, timeout=WAIT_SECONDS_MAX)) as connection:
             connection.request("GET", "/readyz")
@@ -158,3 +167,10 @@ def form_cluster(members: Sequence[Member]) -> None:
     for member in members:
         member.command.append(f"--name={member.name}")
         member.cluster = ",".join(f"{other.name}={other.peer_url}" for other in members)
+
+
+def start_all(members: Sequence[Member]) -> None:
+    for member in members:
+        member.start()
+    for member in members:
+        member.wait_ready(member.is_ready)
