@@ -9,6 +9,8 @@ import socket
 import struct
 import threading
 
+from kit.relay import shut_down
+
 ANSWER_SECONDS_MAX = 60
 
 
@@ -81,6 +83,10 @@ class Stream:
         self.has_head = self.has_head or kind == "head"
         return kind, value
 
+    def hang_up(self):
+        shut_down(self.link)
+        self.link.close()
+
 
 class HttpStream(Stream):
     """A request with a stream of lines as response. With `chunked`, the request body stays open."""
@@ -101,13 +107,6 @@ class HttpStream(Stream):
 
     def finish(self):
         self.link.sendall(b"0\r\n\r\n")
-
-    def hang_up(self):
-        try:
-            self.link.shutdown(socket.SHUT_RDWR)
-        except OSError:
-            pass
-        self.link.close()
 
     def _receive(self):
         response = self.connection.getresponse()
@@ -151,13 +150,6 @@ class WebSocket(Stream):
 
     def finish(self):
         self.send(struct.pack("!H", 1000), self.CLOSE)
-
-    def hang_up(self):
-        try:
-            self.link.shutdown(socket.SHUT_RDWR)
-        except OSError:
-            pass
-        self.link.close()
 
     def _receive(self):
         try:

@@ -1,22 +1,11 @@
 // Tests how a WebSocket opens and closes, and calls other than watches.
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
-import { afterEach, test } from 'node:test';
-import { Socket, b64, post, put } from './socket.js';
+import { test } from 'node:test';
+import { b64, connect, post, put } from './socket.js';
 
 // Skips tests of features that etcd does not have.
 const revgateOnly = { skip: process.env.ORIGINAL ? 'etcd does not support this' : false };
-
-let open = [];
-afterEach(() => {
-    for (const socket of open) socket.ws.terminate();
-    open = [];
-});
-const connect = async (...args) => {
-    const socket = await Socket.open(...args);
-    open.push(socket);
-    return socket;
-};
 
 test('selects the subprotocol of a token without the token', async () => {
     const socket = await connect('/v3/watch', ['Bearer', 'some.token']);

@@ -1,4 +1,5 @@
 // A WebSocket that queues its messages. Every wait has a time limit.
+import { afterEach } from 'node:test';
 import WebSocket from 'ws';
 
 export const endpoint = process.env.REVGATE_ENDPOINT;
@@ -20,7 +21,7 @@ export async function put(key, value = '') {
     return (await post('/v3/kv/put', { key: b64(key), value: b64(value) })).header.revision;
 }
 
-export class Socket {
+class Socket {
     static async open(path = '/v3/watch', protocols = [], options = {}) {
         const socket = new Socket();
         socket.ws = new WebSocket(endpoint.replace(/^http/, 'ws') + path, protocols, options);
@@ -108,3 +109,16 @@ export class Socket {
         return this.end();
     }
 }
+
+let open = [];
+afterEach(() => {
+    for (const socket of open) socket.ws.terminate();
+    open = [];
+});
+
+/** Opens a socket that is closed after the test. */
+export const connect = async (...args) => {
+    const socket = await Socket.open(...args);
+    open.push(socket);
+    return socket;
+};

@@ -1,21 +1,11 @@
 // Tests several watches on one WebSocket, as Vitastor uses them.
 import assert from 'node:assert/strict';
-import { afterEach, test } from 'node:test';
-import { Socket, b64, post, put } from './socket.js';
+import { test } from 'node:test';
+import { b64, connect, post, put } from './socket.js';
 
 const ROUNDS = 5;
 const ROUND_MS = 1000;
 
-let open = [];
-afterEach(() => {
-    for (const socket of open) socket.ws.terminate();
-    open = [];
-});
-const connect = async (...args) => {
-    const socket = await Socket.open(...args);
-    open.push(socket);
-    return socket;
-};
 const below = (prefix) => ({ key: b64(prefix), range_end: b64(prefix.slice(0, -1) + '0') });
 const revision = async () => (await post('/v3/kv/range', { key: b64('absent') })).header.revision;
 
