@@ -102,6 +102,11 @@ def install(flags: str = "", chart: str = "charts/revgate") -> str:
     return run(f"helm install kv {chart} {QUICK} {flags}")
 
 
+def uninstall() -> None:
+    """Waits until the pods are gone. The default strategy of Helm 4.2 can give up before it has seen them."""
+    shell("helm uninstall kv --wait=legacy --cascade foreground")
+
+
 def upgrade(flags: str, succeeds: bool | None = True) -> str:
     """Begins an upgrade, and does not wait for the pods."""
     return shell(f"helm upgrade kv charts/revgate --reuse-values {flags}", succeeds)

@@ -54,7 +54,7 @@ def test_installs_connects_upgrades_and_uninstalls():
         until(lambda: "ok" in shell(documented("Connect", 1), succeeds=None).split(), "the member is ready")
     with under_load() as load, load.step("upgrade"):
         shell(documented("Upgrade"))
-    shell("helm uninstall kv --wait --cascade foreground")
+    kv.uninstall()
     install()
     assert kv.member_ids() == ids and "first" in keys()
     shell(documented("Upgrade", 1))
@@ -130,7 +130,7 @@ def test_sets_up_authentication_and_tls():
     kv.make_certificates()
     run(f"{documented('TLS').strip()} {kv.AUTH} --wait")
     follow_notes("first")
-    shell("helm uninstall kv --wait --cascade foreground")
+    kv.uninstall()
     define("Certificate.cert-manager.io")
     shell("kubectl create secret generic kv-revgate-tls --from-file=tls.crt --from-file=tls.key --from-file=ca.crt")
     install(f"{ONE} {kv.AUTH}")
