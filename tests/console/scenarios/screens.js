@@ -51,7 +51,7 @@ scenario("a change at the compaction revision is explained", { failures: /410/ }
 
 scenario("Leases reports an incomplete search for locks", {}, async ({ member, open }) => {
   await member.fill(1100, i => [`a/0${i}`, ""]);
-  await (await open("leases")).sees("Locks without a TTL may be missing");
+  await (await open("leases")).sees("Some locks may be missing");
 });
 
 scenario("Health marks the database if the quota is full", { failures: /503/ }, async ({ member, open }) => {
