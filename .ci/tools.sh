@@ -60,7 +60,7 @@ go_program() { exclusively "go-$3" go -C "$1" build -o "$TOOL_DIR/bin/$3" "$2"; 
 etcd_tool() {
     local package="go.etcd.io/etcd/$1/v3"
     if [ "$1" = bbolt ]; then package=go.etcd.io/bbolt/cmd/bbolt; fi
-    go_modules tests/interop/etcd && go_program tests/interop/etcd "$package" "$1"
+    go_modules tests/etcd && go_program tests/etcd "$package" "$1"
 }
 
 # Prints a directory with an older etcd, and with its etcdutl (3.4: etcdctl). conda-forge has no version after 3.4, and Go

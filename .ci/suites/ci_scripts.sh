@@ -5,9 +5,9 @@ source "$(dirname "$0")/../lib.sh"
 unset REVGATE REVGATE_CI_TEST REVGATE_CI_JOBS REVGATE_ALLOW_SKIPS REVGATE_CI_SECONDS
 export REVGATE_CI_CACHE="$WORK/cache"
 readonly COPY="$WORK/repository"
-mkdir -p "$COPY/tests/interop/etcd" "$WORK/bin"
+mkdir -p "$COPY/tests/etcd" "$WORK/bin"
 cp -r .ci Cargo.toml "$COPY"
-cp tests/interop/etcd/go.mod "$COPY/tests/interop/etcd"
+cp tests/etcd/go.mod "$COPY/tests/etcd"
 
 # suite NAME COMMANDS
 suite() { printf 'source .ci/lib.sh\n%s\n' "$2" >"$COPY/.ci/suites/$1.sh"; }

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The etcd version that this member reports. Clients use it to decide which features they may use. The differential
-/// tests compare this member with the same version, which is set in `tests/interop/etcd/go.mod`.
+/// tests compare this member with the same version, which is set in `tests/etcd/go.mod`.
 pub const SERVER_VERSION: &str = "3.7.3";
 /// The lowest version among the members. As in etcd, it has no patch level.
 const CLUSTER_VERSION: ClusterVersion = ClusterVersion { major: 3, minor: 7 };
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn reports_the_version_that_the_differential_tests_use() {
-        let modules = include_str!("../../tests/interop/etcd/go.mod");
+        let modules = include_str!("../../tests/etcd/go.mod");
         let compared = modules.lines().find_map(|line| line.trim().strip_prefix("go.etcd.io/etcd/server/v3 v"));
         assert_eq!(compared.and_then(|rest| rest.split_whitespace().next()), Some(SERVER_VERSION));
         assert_eq!(ClusterVersion::parse(SERVER_VERSION), Ok(CLUSTER_VERSION));
