@@ -388,7 +388,11 @@ impl AuthService {
     /// Proposes a change of users or roles and returns the response header.
     async fn change(&self, caller: &Caller, request: Request) -> Result<Option<pb::ResponseHeader>, ApiError> {
         let change = AuditedChange::of_auth(&self.core, caller, &request);
-        let applied = self.core.propose(caller, request).await;
+        let mut applied = self.core.propose(caller, request).await;
+        if self.core.members.follow.is_active() {
+            // The gate refuses the change before its permission is checked, but etcd reports a missing permission.
+            applied = applied.map_err(|refusal| self.core.require_admin(caller).err().unwrap_or(refusal));
+        }
         change.end(None, applied.as_ref().err());
         let Applied::AuthChanged(mut header) = applied?.response else {
             return Err(wrong_outcome("change of users or roles"));

@@ -89,6 +89,8 @@ class Users(Scenario):
             lambda: alice.lock("secret/lock", alice.grant()),
             lambda: alice.call("election/campaign", name=b64("secret/election"), lease=alice.grant()),
             lambda: alice.compact(revision),
+            lambda: alice.call("auth/disable"),
+            lambda: alice.call("auth/role/add", name="mine"),
         ):
             with self.subTest(line=call.__code__.co_firstlineno):
                 self.refused(DENIED, call)
@@ -96,7 +98,7 @@ class Users(Scenario):
             self.assertEqual(self.refused("", alice.request, verb, path).status, 403)
         self.assertIn(DENIED, str(self.watch(alice, span("secret/")).canceled))
         alice.headers = {}
-        for call in (alice.records, alice.grant, lambda: alice.put("app/key")):
+        for call in (alice.records, alice.grant, lambda: alice.put("app/key"), lambda: alice.call("auth/enable")):
             self.refused("user name is empty", call)
         self.assertEqual((etcd.revision(), etcd.alarms()), (revision, []))
 
