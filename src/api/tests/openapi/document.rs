@@ -165,7 +165,7 @@ fn responses(
                 "schema": {"oneOf": [
                     {
                         "type": "object", "required": ["result"], "additionalProperties": false,
-                        "properties": {"result": response},
+                        "properties": {"result": response, "warning": warning()},
                     },
                     reference("StreamError"),
                 ]},
@@ -210,6 +210,11 @@ fn errors() -> BTreeMap<u16, Vec<ApiError>> {
         errors.entry(error.http_status()).or_default().push(error);
     }
     errors
+}
+
+/// Returns the schema of the warning that each message of a stream can carry.
+fn warning() -> Value {
+    json!({"type": "string", "description": "The parts of a request that had no effect."})
 }
 
 fn response_name(status: u16, streams: bool) -> String {
@@ -288,7 +293,7 @@ fn error_schemas() -> [(String, Value); 3] {
             },
         },
     });
-    let stream_error = json!({
+    let mut stream_error = json!({
         "type": "object",
         "description": "Why a stream failed: its last line.",
         "required": ["error"],
@@ -308,5 +313,6 @@ fn error_schemas() -> [(String, Value); 3] {
             },
         }},
     });
+    stream_error["properties"]["warning"] = warning();
     [("Code".into(), code), ("Error".into(), error), ("StreamError".into(), stream_error)]
 }
