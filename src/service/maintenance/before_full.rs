@@ -63,6 +63,8 @@ struct Compactor {
     flushed_compaction: i64,
     /// Size of the store when it last had twice as much disk space; 0 once the store itself has filled that space.
     uncrowded_bytes: u64,
+    /// Limit of the disk at the previous check, in bytes.
+    disk_bytes: u64,
     /// Term and revision at which the backup began to delay a compaction, and the time.
     backup_wait: Option<((u64, i64), Instant)>,
 }
@@ -153,7 +155,9 @@ impl Compactor {
 
     /// Returns true if the history fills the disk. If space gets short while the store hardly grows, other files do.
     fn fills_disk(&mut self, file: Footprint, disk_bytes: u64) -> bool {
-        if file.used < disk_bytes / 2 {
+        // The store may have grown first, and other files may have taken the space afterwards.
+        let previous_bytes = std::mem::replace(&mut self.disk_bytes, disk_bytes);
+        if file.used < disk_bytes.max(previous_bytes) / 2 {
             self.uncrowded_bytes = file.used;
         } else if file.used > self.uncrowded_bytes + self.uncrowded_bytes / 8 {
             self.uncrowded_bytes = 0;
@@ -195,6 +199,25 @@ mod tests {
             let limit = Limit { name: "quota", size: Footprint { used, live }, bytes: 1_000, required };
             let left = |(share, is_urgent): (f64, _)| (used - (share * (used - live) as f64).round() as u64, is_urgent);
             assert_eq!(limit.excess(LEADER_START_PERCENT).map(left), expected, "{limit:?}");
+        }
+    }
+
+    #[test]
+    fn blames_the_history_only_if_the_store_grows_into_a_crowded_disk() {
+        // Each check sees the size of the store and the limit of the disk, in MiB.
+        for (checks, expected) in [
+            (&[(30, 90), (30, 35), (33, 16)][..], false),
+            (&[(20, 90), (30, 35), (33, 16)], false),
+            (&[(1, 90), (30, 16), (30, 16)], false),
+            (&[(20, 90), (30, 35), (34, 35)], true),
+            (&[(20, 90), (70, 85)], true),
+            (&[(30, 16)], true),
+        ] {
+            let mut compactor = Compactor::default();
+            let verdict = checks.iter().fold(false, |_, &(used, limit): &(u64, u64)| {
+                compactor.fills_disk(Footprint { used: used << 20, live: 0 }, limit << 20)
+            });
+            assert_eq!(verdict, expected, "{checks:?}");
         }
     }
 
