@@ -92,9 +92,13 @@ impl Core {
     /// Returns the size that the store can have on its disk, and the space that then remains, in bytes.
     pub(crate) fn disk_limit(&self) -> (u64, u64) {
         let space = self.state.store.db_size_in_use_bytes().saturating_add(self.state.store.free_bytes());
-        // The log allocates its next segment ahead of time.
-        let spare = (DISK_SPARE_BYTES + 2 * self.settings.wal_segment_bytes).min(space / 2);
+        let spare = self.disk_spare_bytes_max().min(space / 2);
         (space - spare, spare)
+    }
+
+    fn disk_spare_bytes_max(&self) -> u64 {
+        // The log allocates its next segment ahead of time.
+        DISK_SPARE_BYTES + 2 * self.settings.wal_segment_bytes
     }
 
     /// Returns true if further writes could fill the disk before a compaction frees it.
@@ -102,9 +106,10 @@ impl Core {
         if !self.compacts_before_full() || self.space_queue.disk_stays_full.load(Ordering::Relaxed) {
             return false;
         }
-        let (store, (_, spare)) = (&self.state.store, self.disk_limit());
         // Changes take space in both the log and the data file until a commit has written them.
-        2 * store.unwritten_bytes() + spare > store.free_bytes() && self.consensus.disk_full_reason().is_none()
+        let free = self.state.store.free_bytes().saturating_sub(2 * self.state.store.unwritten_bytes());
+        // The first comparison spares most writes the locks of `disk_limit`.
+        free < self.disk_spare_bytes_max() && free < self.disk_limit().1 && self.consensus.disk_full_reason().is_none()
     }
 
     /// Waits for a compaction to free the disk. After the request timeout, writes may use the remaining space.
@@ -117,8 +122,8 @@ impl Core {
                 sleep(RETRY_INTERVAL).await;
             }
         };
-        if timeout(self.request_timeout, freed).await.is_err() {
-            queue.disk_stays_full.store(true, Ordering::Relaxed);
+        if timeout(self.request_timeout, freed).await.is_err() && !queue.disk_stays_full.swap(true, Ordering::Relaxed) {
+            tracing::warn!("no compaction freed the disk within the request timeout, writes use the remaining space");
         }
     }
 

@@ -387,7 +387,8 @@ impl BackendThread {
             Err(error) => return Err(error),
         };
         self.compact_at = Instant::now() + pause;
-        // An outdated value would make `--compact-before-full` delete more. The next commit reports an error.
+        // An outdated value would make `--compact-before-full` delete more.
+        // An error can be ignored here, because the next commit measures again.
         drop(self.shared.reserve.measure_free_bytes(&self.db));
         self.after_commit();
         Ok(())

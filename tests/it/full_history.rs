@@ -14,6 +14,7 @@ const QUOTA: &str = "--quota-backend-bytes=4MiB";
 /// Flag for a long request timeout, because a busy machine delays compactions.
 const LONG_TIMEOUT: &str = "--election-timeout=20000";
 const DELETED: &str = "deleted the oldest history";
+const TIMED_OUT: &str = "no compaction freed the disk";
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 fn put(client: &mut Client, key: usize, bytes: usize) -> Result<(), Value> {
@@ -97,8 +98,13 @@ fn prevents_a_full_disk_unless_other_files_cause_it() {
     let mut client = server.client();
     (0..300).for_each(|_| put(&mut client, 0, 100_000).unwrap());
     disk.fill();
+    // Each request takes space in the log. The store must hardly grow, or it becomes a cause of the full disk.
+    let txn = json!({
+        "compare": [{"key": base64("0"), "target": "VERSION", "result": "LESS", "version": 320}],
+        "success": [{"request_put": {"key": base64("0"), "value": base64(vec![b'v'; 100_000])}}],
+    });
     wait_until("a full disk", WAIT_MAX, || {
-        drop(put(&mut client, 0, 100_000));
+        client.post("/v3/kv/txn", txn.to_string()).unwrap();
         (client.get("/readyz").unwrap().status == 503).then_some(())
     });
     assert!(is_readable(&mut client, 1), "{}", server.output());
@@ -121,4 +127,18 @@ fn writes_wait_for_a_slow_compaction_but_not_for_a_full_disk_of_live_keys() {
     assert!(is_readable(&mut client, 1_150), "{}", server.output());
     let refusal = fill(&mut client, usize::MAX).to_string();
     assert!(refusal.contains("the disk is full"), "{refusal}");
+    assert!(!server.output().contains(TIMED_OUT), "{}", server.output());
+}
+
+#[test]
+#[ignore = "mounts a file system: .ci/run full_disk"]
+fn writes_continue_until_a_full_disk_if_the_compaction_stalls() {
+    let dir = tempfile::tempdir().unwrap();
+    let _disk = SmallDisk::mount(dir.path(), 128 << 20);
+    let stalled = ["--compaction-batch-limit=1", "--compaction-sleep-interval=1h"];
+    let flags = [FLAG, "--wal-segment-bytes=1MiB", "--snapshot-count=50", stalled[0], stalled[1]];
+    let server = Server::start_with(&dir.path().join("data"), &flags);
+    let refusal = fill(&mut server.client(), 1).to_string();
+    assert!(refusal.contains("the disk is full"), "{refusal}");
+    wait_until("the warning", WAIT_MAX, || server.output().contains(TIMED_OUT).then_some(()));
 }
