@@ -97,13 +97,14 @@ fn prevents_a_full_disk_unless_other_files_cause_it() {
     let server = Server::start_with(&dir.path().join("data"), &flags);
     let mut client = server.client();
     (0..300).for_each(|_| put(&mut client, 0, 100_000).unwrap());
-    disk.fill();
     // Each request takes space in the log. The store must hardly grow, or it becomes a cause of the full disk.
     let txn = json!({
         "compare": [{"key": base64("0"), "target": "VERSION", "result": "LESS", "version": 320}],
         "success": [{"request_put": {"key": base64("0"), "value": base64(vec![b'v'; 100_000])}}],
     });
     wait_until("a full disk", WAIT_MAX, || {
+        // The log frees its old segments, which could be enough for all later ones.
+        disk.fill();
         client.post("/v3/kv/txn", txn.to_string()).unwrap();
         (client.get("/readyz").unwrap().status == 503).then_some(())
     });
