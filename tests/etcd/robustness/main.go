@@ -43,6 +43,7 @@ func main() {
 		fatalf("-dir is required")
 	}
 	if *revalidate {
+		limitMemory()
 		check(loadHistory().validate())
 		return
 	}
