@@ -1,0 +1,179 @@
+"""Runs the applications on a cluster while a script injects faults, and audits the keys that must expire."""
+
+import asyncio
+import contextlib
+import itertools
+import os
+import random
+import signal
+from collections import Counter, defaultdict
+from time import monotonic
+from typing import NamedTuple
+
+import model
+import uvloop
+from applications import APPLICATIONS, EXPIRING, LOCKS, RATES, STATUS
+from cluster import Cluster
+from kit.client import Client, Record, RequestFailed, span
+from kit.launcher import WAIT_SECONDS_MAX
+from model import TTL, Entry
+from user import BROKEN, User
+
+SEED, IS_LONG = int(os.environ["APPLICATIONS_SEED"]), bool(os.environ.get("REVGATE_CI_LONG"))
+AUDIT_SECONDS = 0.25
+FAULTS = list(itertools.product(["kill", "pause"], ["leader", "follower"]))
+
+
+class Size(NamedTuple):
+    # The number of clients of each application.
+    clients: dict[str, int]
+    # The operations by which an application may be ahead of the slowest. This keeps the mix the same at all times.
+    lead: int
+    requests_per_cut: int
+    # The seconds by which a key may outlive the promise of the manual, because the machine is busy.
+    slack: float
+    checks_speed: bool
+
+
+SHORT = Size(dict.fromkeys(APPLICATIONS, 4) | {"election": 12}, 40, 300, 45, False)
+LONG = Size(dict.fromkeys(APPLICATIONS, 30) | {"counter": 200, "election": 90, "queue": 20}, 1000, 2000, 3, True)
+
+
+def entry_of(record: Record) -> Entry:
+    if record.key.startswith(LOCKS):
+        # The key of a waiter that has left can still get the lock, with a new TTL.
+        return Entry(record.key, record.value.decode(), record.create_revision, record.create_revision, 2 * TTL)
+    restarted = record.create_revision if record.key.startswith(RATES) else record.mod_revision
+    return Entry(record.key, record.key, record.create_revision, restarted)
+
+
+class Campaign:
+    def __init__(self, cluster: Cluster, size: Size, has_new_calls: bool) -> None:
+        self.cluster, self.size, self.seed, self.has_new_calls = cluster, size, SEED, has_new_calls
+        self.random, self.serials = random.Random(SEED), itertools.count()
+        self.findings = model.Findings()
+        self.lifetimes = model.Lifetimes(self.findings, size.slack)
+        self.applications = {name: kind() for name, kind in APPLICATIONS.items()}
+        self.users = [User(self, name, number) for name, count in size.clients.items() for number in range(count)]
+        self.operations = dict.fromkeys(APPLICATIONS, 0)
+        self.statuses, self.events, self.samples = defaultdict(Counter), Counter(), []
+        self.allowed, self.may_continue, self.is_ending = 2 * size.lead, asyncio.Event(), False
+        self.term, self.keys, self.leases, self.audited = 0, [], set(), 0.0
+        # Below level 9, the key of a lost waiter and the leases of rewritten keys stay. An upgrade excuses them.
+        self.excuses_former_waiters, self.excused_leases = False, set()
+
+    def progress(self) -> int:
+        return min(self.operations.values())
+
+    def count(self, application: str, status: object) -> None:
+        self.statuses[application][status] += 1
+        self.operations[application] += status != BROKEN
+        if self.progress() >= self.allowed - self.size.lead:
+            self.allowed += self.size.lead
+            self.may_continue.set()
+            self.may_continue.clear()
+
+    async def until(self, condition, what: str) -> None:
+        deadline = monotonic() + WAIT_SECONDS_MAX
+        while not condition():
+            assert monotonic() < deadline, f"timed out waiting until {what}"
+            await asyncio.sleep(0.05)
+
+    async def reach(self, operations: int) -> None:
+        while (before := self.progress()) < operations:
+            await self.until(lambda: self.progress() > before, "each application makes progress")
+
+    async def inject(self, fault: str, role: str) -> None:
+        leader, seconds = await self.cluster.leader(), self.random.uniform(0.5, TTL + 1)
+        follower = self.random.choice([member for member in self.cluster.members if member is not leader])
+        member = leader if role == "leader" else follower
+        self.events[f"{fault} of a {role}"] += 1
+        if fault == "kill":
+            await self.cluster.restart(member, signal.SIGKILL, seconds / 2)
+        else:
+            await self.cluster.pause(member, seconds)
+            # The member now forwards the renewals that have waited in its sockets.
+            self.lifetimes.restart_all(monotonic())
+
+    async def serve(self, user: User) -> None:
+        while not self.is_ending:
+            user.has_new_calls = self.has_new_calls
+            if self.operations[user.application] < self.allowed:
+                await self.applications[user.application].session(user)
+            else:
+                await self.may_continue.wait()
+        user.disconnect()
+
+    async def audit(self) -> None:
+        store, sent = Client(random.choice(self.cluster.healthy()).port), monotonic()
+        found = await asyncio.to_thread(store.call, "kv/range", **span(f"{EXPIRING}/"))
+        if (term := int(found["header"]["raft_term"])) > self.term:
+            self.term = term
+            self.lifetimes.restart_all(monotonic())
+        entries = [entry_of(Record.of(kv)) for kv in found.get("kvs", [])]
+        for entry, lateness in self.lifetimes.audit(entries, sent, monotonic()).items():
+            if self.excuses_former_waiters and entry.name.startswith("former/"):
+                may_stay = self.lifetimes.used.get(entry.name, 0) + TTL > sent
+            else:
+                may_stay = self.lifetimes.is_in_time(entry, lateness)
+            if not may_stay:
+                # A dead key would block its lock, and with it the campaign.
+                await asyncio.to_thread(store.delete, entry.key)
+        self.keys, self.leases, self.audited = entries, await asyncio.to_thread(store.leases), sent
+        totals = sum(self.operations.values()), self.cluster.cpu_seconds()
+        self.samples.append(model.Sample(self.progress(), *totals, len(self.leases)))
+
+    async def keep_auditing(self) -> None:
+        while True:
+            for member in self.cluster.healthy():
+                member.assert_running()
+            with contextlib.suppress(RequestFailed):
+                await self.audit()
+            await asyncio.sleep(AUDIT_SECONDS)
+
+    async def next_audit(self) -> None:
+        now = monotonic()
+        await self.until(lambda: self.audited > now, "an audit succeeds")
+
+    async def check_leftovers(self) -> None:
+        """Waits until the keys have expired. Then no lease may be left, not even one with a long TTL."""
+        await self.next_audit()
+        await self.until(lambda: not self.keys, "all keys have expired")
+        deadline, status_keys = monotonic() + TTL + self.size.slack, User(self, "registry", 0)
+        while (left := self.leases - self.excused_leases) and monotonic() < deadline:
+            await status_keys.request("DELETE", f"/kv/{STATUS}?recursive")
+            await self.next_audit()
+        self.findings.require(not left, "leases were left behind", f"{len(left)} leases")
+
+    async def play(self, script) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            auditor = tasks.create_task(self.keep_auditing())
+            clients = [tasks.create_task(self.serve(user)) for user in self.users]
+            await script(self)
+            if self.has_new_calls:
+                await self.until(lambda: self.events["key ended by a close"], "a close ends a key before its TTL")
+            self.is_ending = True
+            self.may_continue.set()
+            await self.until(lambda: all(client.done() for client in clients), "all clients have ended")
+            await self.check_leftovers()
+            auditor.cancel()
+
+    def run(self, script, goal: int = 0) -> None:
+        """Runs `script(campaign)` beside the applications, prints the figures, and fails if the model has findings."""
+        began = monotonic()
+        try:
+            uvloop.run(self.play(script))
+            for name, application in self.applications.items():
+                application.check(self.findings, Client(self.cluster.members[0].port))
+                done = sum(self.statuses[name][status] for status in (200, 201, "held"))
+                self.findings.require(done > self.operations[name] / 4, "most operations failed", name)
+            if goal and self.size.checks_speed:
+                print(model.check_growth(self.findings, self.samples, goal))
+        finally:
+            print(f"seed {self.seed}: {len(self.users)} clients, {monotonic() - began:.0f} s, {self.term} terms")
+            print(f"the members used {self.samples[-1].cpu_seconds if self.samples else 0:.0f} s of CPU time")
+            for name, statuses in self.statuses.items():
+                print(f"{name}: {self.operations[name]} operations, by status {dict(statuses.most_common())}")
+            print(f"events: {dict(sorted(self.events.items()))}")
+            print(f"a key outlived its TTL by at most {self.lifetimes.lateness_max:.1f} s\n{self.findings}")
+        assert not self.findings, str(self.findings)
