@@ -23,8 +23,8 @@ export PYTHONPATH="$PWD/tests:$PWD/tests/docs" PYTHONDONTWRITEBYTECODE=1
 IMAGE_TAG=$(sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q}' Cargo.toml)
 export IMAGE_TAG
 
-export LAST_RELEASE=32e11b4
-# The last release with a lower feature level, and with chart 0.2.
+export LAST_RELEASE=b2cb5cd
+# The last release with feature level 7, and with chart 0.2.
 export LEVEL_7_RELEASE=4d680eb
 
 # Builds TOOL_DIR/bin/revgate-COMMIT from the history of the repository, unless it exists.

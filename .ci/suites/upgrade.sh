@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Goes from the last two releases to this build and back. The long form also starts from each earlier feature level.
+# Goes from the releases of the last two feature levels to this build and back. The long form also starts from each earlier feature level.
 # Builds each release once from the history of the repository, unless REVGATE_OLD_BINARY names a program.
 source "$(dirname "$0")/../lib.sh"
 
-# The releases with feature levels 1 to 3.
-readonly EARLIER_RELEASES="bb319e8 84c466f 102593b"
+# The releases with feature levels 1 to 3, and the first one with level 8.
+readonly EARLIER_RELEASES="bb319e8 84c466f 102593b 32e11b4"
 
 programs=()
 if [ -n "${REVGATE_OLD_BINARY:-}" ]; then
@@ -19,9 +19,9 @@ end_of_setup
 
 for program in "${programs[@]}"; do
     echo "upgrade from $program"
-    # An upgrade has a hold only if it can raise the feature level.
+    # The test of the hold needs a single member that begins at feature level 1.
     count=2 filter=cluster::upgrade::
-    if [[ $program = *-"$LAST_RELEASE" ]]; then count=1 filter+=an_upgrade; fi
+    if [[ $program = *-"$LAST_RELEASE" || $program = *-32e11b4 ]]; then count=1 filter+=an_upgrade; fi
     REVGATE_TEST_BINARY="$REVGATE" REVGATE_OLD_BINARY="$program" \
         run_cargo_tests "$count" .ci/cargo test --locked --test it "$filter" -- --ignored --show-output
 done
