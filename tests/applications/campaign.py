@@ -6,6 +6,7 @@ import itertools
 import os
 import random
 import signal
+import time
 from collections import Counter, defaultdict
 from time import monotonic
 from typing import NamedTuple
@@ -88,6 +89,7 @@ class Campaign:
         follower = self.random.choice([member for member in self.cluster.members if member is not leader])
         member = leader if role == "leader" else follower
         self.events[f"{fault} of a {role}"] += 1
+        print(f"{time.strftime('%X')} {fault} of the {role} {member.name}", *self.samples[-1:], flush=True)
         if fault == "kill":
             await self.cluster.restart(member, signal.SIGKILL, seconds / 2)
         else:
