@@ -1,5 +1,6 @@
 //! Parts that all outgoing connections share. `api/net/dial.rs` opens the connections.
 
+pub(crate) mod body;
 pub(crate) mod tls;
 
 use std::{error::Error, io, sync::Arc, time::Duration};

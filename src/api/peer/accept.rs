@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     api::net::listener::{Acceptor, Accepts, Stream, next, speaks_tls},
+    client::body::CompleteBody,
     config::Config,
 };
 
@@ -100,7 +101,8 @@ impl PeerListener {
         }
         let (reader, writer) = split(stream);
         let stream = join(io::Cursor::new(preface).chain(reader), writer);
-        let calls = service_fn(|mut request| {
+        let calls = service_fn(|request| {
+            let mut request = CompleteBody::of_request(request);
             request.extensions_mut().insert(identified.clone());
             self.routes.clone().oneshot(request)
         });

@@ -39,6 +39,7 @@ use crate::{
         telemetry::meter::Arrival,
         websocket,
     },
+    client::body::CompleteBody,
     error::ApiError,
     limits::{Client, LimitKind},
 };
@@ -60,7 +61,7 @@ pub(crate) fn respond(
 ) -> impl Future<Output = Result<hyper::Response<ResponseBody>, Infallible>> {
     let (arrival, version) = (Arrival::of(request.method()), request.version());
     connection.note_request(arrival.at());
-    let mut request = request.map(Body::new);
+    let mut request = CompleteBody::of_request(request).map(Body::new);
     // Taken here and not in the future: thousands of requests can arrive before the first future is polled.
     let slot = if version == Version::HTTP_2 { RequestSlot::take(&connection) } else { RequestSlot::Unneeded };
     request.extensions_mut().insert(Exchange { connection: Arc::clone(&connection), arrival, slot: slot.clone() });

@@ -13,7 +13,7 @@ use prost::Message as _;
 use tokio::{net::TcpStream, task::JoinHandle};
 
 use super::harness::Member;
-use crate::{disk::sim::Call, proto::etcdserverpb::PutRequest};
+use crate::{client::body::CompleteBody, disk::sim::Call, proto::etcdserverpb::PutRequest};
 
 pub(super) type Sender = SendRequest<Full<Bytes>>;
 
@@ -44,6 +44,59 @@ async fn all_responses_contain_the_date() {
         assert!(httpdate::parse_http_date(response.headers()["date"].to_str().unwrap()).is_ok(), "{path}");
     }
     assert!(put(sender).await.unwrap().headers().contains_key("date"));
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_body_is_complete_only_with_the_end_of_its_stream() {
+    for (length, ends, is_complete) in [
+        (None, true, true),
+        (Some(4), true, true),
+        (None, false, false),
+        (Some(4), false, false),
+        (Some(9), false, false),
+    ] {
+        let (client_io, server_io) = tokio::io::duplex(4096);
+        let (bodies, mut received) = tokio::sync::mpsc::unbounded_channel();
+        // The body outlives its request, so the reset cannot cancel the read.
+        let service = hyper::service::service_fn(move |request| {
+            bodies.send(CompleteBody::of_request(request).into_body()).unwrap();
+            std::future::pending::<hyper::Result<Response<Full<Bytes>>>>()
+        });
+        let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+        tokio::spawn(server.serve_connection(TokioIo::new(server_io), service));
+        let (mut sender, connection) = h2::client::handshake(client_io).await.unwrap();
+        tokio::spawn(connection);
+        let request =
+            length.into_iter().fold(Request::put("http://x/"), |it, bytes| it.header("content-length", bytes));
+        let (_response, mut upload) = sender.send_request(request.body(()).unwrap(), false).unwrap();
+        upload.send_data("part".into(), ends).unwrap();
+        let mut body = received.recv().await.unwrap();
+        assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "part");
+        if !ends {
+            upload.send_reset(h2::Reason::NO_ERROR);
+        }
+        assert_eq!(body.collect().await.is_ok(), is_complete, "{length:?} {ends}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upload_that_is_reset_changes_nothing() {
+    let member = Member::start().await;
+    let (mut sender, connection) =
+        h2::client::handshake(TcpStream::connect(member.address).await.unwrap()).await.unwrap();
+    tokio::spawn(connection);
+    let requests = [("PUT", "/kv/a", "part"), ("PUT", "/lock/a", "me"), ("POST", "/v3/kv/put", r#"{"key":"YQ=="}"#)];
+    for (method, path, part) in requests.into_iter().cycle().take(60) {
+        let request = Request::builder().method(method).uri(format!("http://x{path}")).body(()).unwrap();
+        let (_response, mut upload) = sender.send_request(request, false).unwrap();
+        upload.send_data(part.into(), false).unwrap();
+        // The member has received the part once it responds to a later request.
+        let version = Request::get("http://x/version").body(()).unwrap();
+        sender.send_request(version, true).unwrap().0.await.unwrap();
+        upload.send_reset(h2::Reason::NO_ERROR);
+    }
+    assert_eq!(member.connect().await.request("PUT", "/kv/b", "", "").await.body, "{\"revision\":2}\n");
     member.stop().await;
 }
 
