@@ -33,7 +33,7 @@ use crate::{
     error::ApiError,
     features::follow::Link,
     members::{self, Members},
-    metrics::Metrics,
+    metrics::{Detail, Metrics, Time},
     mvcc::{FileScrub, KeyChange, buckets},
     proto::etcdserverpb::{self as pb, watch_request::RequestUnion},
     service::{BackgroundTasks, Caller, Services, WatchOutput, WatchSession},
@@ -308,7 +308,9 @@ impl Cluster {
         if self.member(id).is_some() {
             return;
         }
-        let (dir, metrics, mut config) = (self.data_dir(id), Metrics::new(), Settings::from(fixture::config(-1)));
+        // With the system's clock, a busy host would cause findings about a slow disk or a slow apply.
+        let metrics = Metrics::with(Time::new(|| Duration::ZERO), Detail::default());
+        let (dir, mut config) = (self.data_dir(id), Settings::from(fixture::config(-1)));
         config.data_dir.clone_from(&dir);
         config.peers.learners_max = 1;
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::default());
