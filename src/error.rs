@@ -314,6 +314,14 @@ pub(crate) enum Reason {
     MemberRemoved,
     /// The receiver runs a release that lacks the call.
     UnknownMethod,
+    /// The number of leases has reached its limit. The text follows the limit.
+    LeasesFull,
+    /// An addition has found another value. The text follows the key.
+    NotANumber,
+    /// The sum of an addition is too large. The text follows the key.
+    Overflow,
+    /// A later request with the same claim owns the lease.
+    Replaced,
 }
 
 /// The end of each refusal by the quota of a prefix.
@@ -328,16 +336,24 @@ impl Reason {
             Reason::RateExceeded => "write less often",
             Reason::MemberRemoved => "this member was removed from the cluster: start it with --rejoin to add it again",
             Reason::UnknownMethod => "etcdserver: unknown method",
+            Reason::LeasesFull => "leases, which is the most that can exist at once: revoke some",
+            Reason::NotANumber => "is not a whole number.",
+            Reason::Overflow => "would exceed 64 bits.",
+            Reason::Replaced => "A later request with the same claim has replaced this one.",
         }
     }
 
     /// Returns true if a message gives this reason. Only its start or its end counts, because the rest can name a key.
     pub(crate) fn is_in(self, message: &str) -> bool {
         match self {
-            Reason::NoIssuerKeys | Reason::TokenEnded | Reason::UnknownMethod => message == self.text(),
+            Reason::NoIssuerKeys | Reason::TokenEnded | Reason::UnknownMethod | Reason::Replaced => {
+                message == self.text()
+            }
             Reason::WatchesFull => message.starts_with(self.text()),
             Reason::RateExceeded => message.trim_end_matches(QUOTA_ADVICE).ends_with(self.text()),
-            Reason::MemberRemoved => message.ends_with(self.text()),
+            Reason::MemberRemoved | Reason::LeasesFull | Reason::NotANumber | Reason::Overflow => {
+                message.ends_with(self.text())
+            }
         }
     }
 }
@@ -351,6 +367,16 @@ impl ApiError {
     /// Returns the error that ends a stream with its OIDC token.
     pub(crate) fn token_ended() -> ApiError {
         ApiError::WatchRefused(Reason::TokenEnded.text().into())
+    }
+
+    /// Returns the error of a request whose lease a later request has taken over.
+    pub(crate) fn replaced() -> ApiError {
+        ApiError::Malformed(Reason::Replaced.text().into())
+    }
+
+    /// Returns true if the text of a refusal gives this reason.
+    pub(crate) fn has_reason(&self, reason: Reason) -> bool {
+        matches!(self, ApiError::Malformed(text) | ApiError::LimitExceeded(text) if reason.is_in(text))
     }
 
     /// Returns true if a write that failed with this error has changed nothing. After any other error, the outcome is

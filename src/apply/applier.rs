@@ -16,9 +16,11 @@ use super::{
     alarms::Origin,
     attach_keys, auth, cluster, follow, header,
     invariants::Observed,
-    limits::{COMMAND_KEYS_MAX, DELETED_BYTES_MAX, DELETED_KEYS_MAX, Sizes, check_work, range_of_delete},
+    limits::{
+        COMMAND_KEYS_MAX, DELETED_BYTES_MAX, DELETED_KEYS_MAX, Sizes, check_work, estimate_work, range_of_delete,
+    },
     metrics::ApplyMetrics,
-    permissions::authorize_command,
+    permissions::{authorize_command, authorize_extension},
     prefix_quotas,
     quota::growth_bytes,
     reservation::{Reservation, ReservedBytes},
@@ -36,6 +38,7 @@ use crate::{
     metrics::{Metrics, Time},
     mvcc::{Callback, ChangeSet, KeyRange, LogPosition, Replacement, Stamp},
     proto::{
+        command::{Command, Extension},
         etcdserverpb::{
             AlarmRequest, AlarmResponse, AlarmType, CompactionRequest, CompactionResponse, DeleteRangeRequest,
             DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse,
@@ -106,8 +109,8 @@ impl Applier {
     }
 
     /// Sets the lineage if the commands of the entry that is applied next raise the feature level to the one that has it.
-    pub(crate) fn prepare_lineage(&mut self, commands: &[InternalRaftRequest], lineage: Lineage) {
-        let raises = |command: &InternalRaftRequest| matches!(command.request, Some(Request::FeatureLevelSet(level)) if level >= Feature::Lineage.level());
+    pub(crate) fn prepare_lineage(&mut self, commands: &[Command], lineage: Lineage) {
+        let raises = |command: &Command| matches!(command.base.request, Some(Request::FeatureLevelSet(level)) if level >= Feature::Lineage.level());
         if commands.iter().any(raises)
             && !self.state.members.allows(Feature::Lineage)
             && lineage.index > self.position.index
@@ -132,14 +135,13 @@ impl Applier {
     }
 
     /// Returns an estimate of the number of keys that the commands read or write.
-    pub(crate) fn keys_of(&self, commands: &[InternalRaftRequest]) -> u64 {
+    pub(crate) fn keys_of(&self, commands: &[Command]) -> u64 {
         let ReplicatedState { store, lessor, .. } = &self.state;
-        let sizes = Sizes { keys_in: &|range| store.known_and_live_keys(range).0, value_bytes: &|_| 0 };
-        let keys = commands.iter().flat_map(|command| &command.request).map(|request| match request {
+        let keys = commands.iter().flat_map(|command| &command.base.request).map(|request| match request {
             Request::LeaseRevoke(revoke) => lessor.key_count(revoke.id),
             Request::Follow(request) => follow::keys_of(request),
-            // This estimate includes deleted keys, so apply may execute a command that exceeds the limit here.
-            _ => check_work(request, &sizes).map_or(COMMAND_KEYS_MAX, |work| work.keys),
+            // For earlier revisions, the estimate can exceed a limit although apply executes the command.
+            _ => estimate_work(store, request, &|_| 0).map_or(COMMAND_KEYS_MAX, |work| work.keys),
         });
         keys.sum()
     }
@@ -153,6 +155,7 @@ impl Applier {
         records.restore(&self.state)?;
         self.metrics.set_auth_revision(&self.state);
         self.metrics.set_members(&self.state);
+        self.metrics.set_leases(&self.state);
         self.position = file.position();
         let (state, revision) = (self.state.clone(), file.revision());
         // The store counts as incomplete for as long as either file is.
@@ -178,6 +181,16 @@ impl Applier {
         commands: &[InternalRaftRequest],
         is_awaited: bool,
     ) -> Result<Vec<Result<Applied, ApiError>>, ApplyFatal> {
+        self.apply_extended(position, &mut commands.iter().map(|command| (command, None)), is_awaited)
+    }
+
+    /// Like [`Applier::apply`], for commands with their extensions.
+    pub(crate) fn apply_extended(
+        &mut self,
+        position: LogPosition,
+        commands: &mut dyn ExactSizeIterator<Item = (&InternalRaftRequest, Option<&Extension>)>,
+        is_awaited: bool,
+    ) -> Result<Vec<Result<Applied, ApiError>>, ApplyFatal> {
         let time = self.entry_time.take();
         if position.index <= self.position.index {
             return Ok(Vec::new());
@@ -191,13 +204,13 @@ impl Applier {
             self.state.store.record_time_source(time);
         }
         let (mut author, origins) = (None, self.origins());
-        for command in commands {
+        for (command, extension) in commands {
             let user = command.header.as_ref().map_or("", |header| &header.username);
             if author.replace(user) != Some(user) {
                 self.state.store.set_stamp(millis.map(|millis| Stamp { millis, user: user.into() }));
             }
             let before = cfg!(debug_assertions).then(|| Observed::of(&self.state));
-            let outcome = match self.apply_command(position, command) {
+            let outcome = match self.apply_command(position, command, extension) {
                 Ok(applied) => Ok(applied),
                 Err(Failure::Refused(error)) => Err(error),
                 // Only a single member may refuse this, and only if no client was told that the command has succeeded.
@@ -215,6 +228,7 @@ impl Applier {
             outcomes.push(outcome);
         }
         self.state.store.end_entry(position);
+        self.metrics.set_leases(&self.state);
         if self.origins() != origins && !self.state.members.is_alone() {
             // After a crash, only the data file tells this cluster from one that has formed again with the same ids.
             self.state.store.flush(Box::new(drop));
@@ -228,7 +242,12 @@ impl Applier {
         [self.state.members.allows(Feature::Lineage), self.state.store.revision() > 1]
     }
 
-    fn apply_command(&mut self, position: LogPosition, command: &InternalRaftRequest) -> Result<Applied, Failure> {
+    fn apply_command(
+        &mut self,
+        position: LogPosition,
+        command: &InternalRaftRequest,
+        extension: Option<&Extension>,
+    ) -> Result<Applied, Failure> {
         let request = command.request.as_ref().ok_or(Failure::Fatal(FatalCause::UnknownCommand))?;
         // A former leader has proposed the command.
         if ![0, position.term].contains(&command.required_term) {
@@ -272,22 +291,33 @@ impl Applier {
         if let Some(header) = &command.header {
             let identity = Identity { user: header.username.clone(), revision: header.auth_revision };
             authorize_command(&self.state, &identity, request)?;
+            extension.map_or(Ok(()), |extension| authorize_extension(&self.state, &identity, extension))?;
+        }
+        if let Some(lease) = extension.and_then(|extension| extension.required) {
+            self.state.lessor.check_owner(lease)?;
         }
         // Store sizes differ between members, but a command must have the same outcome on all of them. `service`
         // therefore checks the size on its own member, and raises the alarm through the log.
         if self.state.alarms.is_raised(AlarmType::Nospace) && growth_bytes(request) > 0 {
             return Err(ApiError::NoSpace.into());
         }
-        self.execute(request, if command.header.is_some() { Origin::Client } else { Origin::Member }, command.is_atomic)
+        let origin = if command.header.is_some() { Origin::Client } else { Origin::Member };
+        self.execute(request, extension, origin, command.is_atomic)
     }
 
-    fn execute(&mut self, request: &Request, origin: Origin, is_atomic: bool) -> Result<Applied, Failure> {
+    fn execute(
+        &mut self,
+        request: &Request,
+        extension: Option<&Extension>,
+        origin: Origin,
+        is_atomic: bool,
+    ) -> Result<Applied, Failure> {
         let state = &self.state;
         match request {
             Request::Put(request) => self.put(request),
             Request::DeleteRange(request) if !request.prev_kv && is_atomic => self.delete_all(request),
             Request::DeleteRange(request) => self.delete_range(request),
-            Request::Txn(request) => self.txn(request),
+            Request::Txn(request) => self.txn(request, extension),
             Request::Compaction(request) => self.compact(*request),
             Request::LeaseGrant(request) => self.lease_grant(*request),
             Request::LeaseRevoke(request) => self.lease_revoke(*request, is_atomic),
@@ -347,11 +377,20 @@ impl Applier {
         Ok(Applied::DeleteRange { response, memory: self.publish_and_reserve(finished)?, is_done })
     }
 
-    fn txn(&mut self, request: &TxnRequest) -> Result<Applied, Failure> {
+    fn txn(&mut self, request: &TxnRequest, extension: Option<&Extension>) -> Result<Applied, Failure> {
         let compact_revision = self.state.store.compact_revision();
-        let mut execution = Execution::begin_limited(&self.state, self.is_awaited);
+        let mut execution = Execution::begin_limited(&self.state, self.is_awaited).with_extension(extension);
         let (response, operations) = execution.txn(compact_revision, request)?;
         execution.check_quotas(&self.state, self.current_time)?;
+        let leases = execution.take_leases(response.succeeded)?;
+        if !leases.is_empty() {
+            // The backup must have the leases before the revision, because a restore can end at that revision.
+            let (writes, added_ttls) = self.state.lessor.grant_bound(&leases)?;
+            self.state.store.stage(writes);
+            if self.is_awaited {
+                self.metrics.count_grants(&added_ttls);
+            }
+        }
         let finished = execution.finish();
         self.metrics.count_txn(operations);
         Ok(Applied::Txn(response, self.publish_and_reserve(finished)?))
@@ -391,12 +430,13 @@ impl Applier {
             write.delete_range(&KeyRange::Single(key), false)?;
         }
         let changes = write.end();
-        self.publish(changes);
         if !is_done {
+            self.publish(changes);
             self.state.lessor.expire(request.id);
             return Ok(Applied::LeaseRevoke(None));
         }
         self.state.store.stage(vec![self.state.lessor.revoke(request.id)?]);
+        self.publish(changes);
         Ok(Applied::LeaseRevoke(Some(LeaseRevokeResponse { header: header(self.state.store.revision()) })))
     }
 
@@ -417,10 +457,19 @@ impl Applier {
         Ok(Some(reservation))
     }
 
-    /// Attaches the changed keys to their new leases, and passes the changes to the watch hub.
+    /// Attaches the changed keys to their new leases, ends the bound leases that have no key left, and passes the
+    /// changes to the watch hub.
     fn publish(&mut self, changes: Option<ChangeSet>) {
         let Some(changes) = changes else { return };
         attach_keys(&self.state.lessor, &changes);
+        // A restored store has bound leases before it has a level, and its members may run an earlier release.
+        let ended = self.state.lessor.remove_emptied(self.state.members.allows(Feature::Extensions));
+        if !ended.is_empty() {
+            if self.is_awaited {
+                self.metrics.count_revocations(ended.len());
+            }
+            self.state.store.stage(ended);
+        }
         let began = self.time.now();
         self.state.hub.notify(changes);
         self.notify_time += self.time.now().saturating_sub(began);

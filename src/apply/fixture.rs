@@ -17,6 +17,7 @@ use crate::{
     metrics::Metrics,
     mvcc::{LogPosition, MvccError, Store, StoreOptions, buckets},
     proto::{
+        command::Extension,
         etcdserverpb as pb,
         revgatepb::{InternalRaftRequest, RequestHeader, internal_raft_request::Request},
     },
@@ -171,6 +172,12 @@ impl Fixture {
     ) -> Result<Vec<Result<Applied, ApiError>>, ApplyFatal> {
         let index = self.position().index + 1;
         self.applier.apply(LogPosition { term: 1, index }, commands, true)
+    }
+
+    /// Applies a command with an extension as the next log entry.
+    pub(crate) fn apply_extended(&mut self, request: Request, extension: &Extension) -> Result<Applied, ApiError> {
+        let (position, command) = (LogPosition { term: 1, index: self.position().index + 1 }, command(request));
+        self.applier.apply_extended(position, &mut [(&command, Some(extension))].into_iter(), true).unwrap().remove(0)
     }
 
     /// Applies a command of a user that was identified at the given auth revision.

@@ -4,10 +4,12 @@
 //! so at every start. `service` checks the work of a command before it proposes the command. Apply checks it again,
 //! because the store may have changed. This check uses replicated state only, so that all members decide the same way.
 
+use std::cell::Cell;
+
 use crate::{
     error::ApiError,
     memory::RESPONSE_BYTES_MAX,
-    mvcc::{KeyRange, KeyValueRef},
+    mvcc::{KeyRange, KeyValueRef, Store, skipped_keys_max},
     proto::{
         etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op},
         revgatepb::internal_raft_request::Request,
@@ -26,12 +28,21 @@ pub(super) const KEPT_BYTES_MAX: u64 = if cfg!(test) { 2 << 20 } else { 16 * 102
 /// Memory that a pair takes in a response besides its key and its value, in bytes.
 const PAIR_OVERHEAD_BYTES: u64 = 128;
 
+/// Number of deleted keys that a scan skips in the time for reading one live key.
+const SKIPPED_KEYS_PER_KEY: u64 = 16;
+
 /// Sizes in the store that the work of a command depends on.
 pub struct Sizes<'s> {
     /// Returns the number of keys in a range.
     pub keys_in: &'s dyn Fn(&KeyRange) -> u64,
     /// Returns the bytes of a key's value.
     pub value_bytes: &'s dyn Fn(&[u8]) -> u64,
+}
+
+/// Like [`Sizes`], with the revision at which a range is read; 0 for the current one.
+struct SizesAt<'s> {
+    keys_in: &'s dyn Fn(&KeyRange, i64) -> u64,
+    value_bytes: &'s dyn Fn(&[u8]) -> u64,
 }
 
 /// Estimated cost of applying a command.
@@ -46,12 +57,36 @@ pub struct Work {
 
 /// Returns the work of a command, both branches of a txn together. Fails if it exceeds a limit.
 pub fn check_work(request: &Request, sizes: &Sizes<'_>) -> Result<Work, ApiError> {
+    work_of(request, &SizesAt { keys_in: &|range, _| (sizes.keys_in)(range), value_bytes: sizes.value_bytes })
+}
+
+/// Like [`check_work`], with this member's index. Its deleted keys add to the result, but count towards no limit
+/// unless the command reads an earlier revision, at which they may exist.
+pub(crate) fn estimate_work(
+    store: &Store,
+    request: &Request,
+    value_bytes: &dyn Fn(&[u8]) -> u64,
+) -> Result<Work, ApiError> {
+    let skipped_keys = Cell::new(0);
+    let keys_in = |range: &KeyRange, revision: i64| {
+        let (known, live) = store.known_and_live_keys(range);
+        if revision > 0 {
+            return known;
+        }
+        skipped_keys.set(skipped_keys.get() + skipped_keys_max(known, live));
+        live
+    };
+    let work = work_of(request, &SizesAt { keys_in: &keys_in, value_bytes })?;
+    Ok(Work { keys: work.keys + skipped_keys.get() / SKIPPED_KEYS_PER_KEY, ..work })
+}
+
+fn work_of(request: &Request, sizes: &SizesAt<'_>) -> Result<Work, ApiError> {
     let mut work = Work::default();
     match request {
         Request::Put(put) => work.put(put, sizes)?,
         // A delete without `prev_kv` is not refused here: `service` checks that it fits into the memory.
         Request::DeleteRange(delete) if !delete.prev_kv => {
-            work.keys = (sizes.keys_in)(&range_of_delete(delete)).min(DELETED_KEYS_MAX);
+            work.keys = (sizes.keys_in)(&range_of_delete(delete), 0).min(DELETED_KEYS_MAX);
         }
         Request::DeleteRange(delete) => work.delete(delete, sizes)?,
         Request::Txn(txn) => work.txn(txn, sizes)?,
@@ -61,14 +96,14 @@ pub fn check_work(request: &Request, sizes: &Sizes<'_>) -> Result<Work, ApiError
 }
 
 impl Work {
-    fn txn(&mut self, txn: &TxnRequest, sizes: &Sizes<'_>) -> Result<(), ApiError> {
+    fn txn(&mut self, txn: &TxnRequest, sizes: &SizesAt<'_>) -> Result<(), ApiError> {
         for compare in &txn.compare {
-            self.read(&KeyRange::new(compare.key.clone(), compare.range_end.clone()), sizes)?;
+            self.read(&KeyRange::new(compare.key.clone(), compare.range_end.clone()), 0, sizes)?;
         }
         for RequestOp { request } in txn.success.iter().chain(&txn.failure) {
             match request {
                 Some(request_op::Request::RequestRange(range)) => {
-                    self.read(&KeyRange::new(range.key.clone(), range.range_end.clone()), sizes)?;
+                    self.read(&KeyRange::new(range.key.clone(), range.range_end.clone()), range.revision, sizes)?;
                 }
                 Some(request_op::Request::RequestPut(put)) => self.put(put, sizes)?,
                 Some(request_op::Request::RequestDeleteRange(delete)) => self.delete(delete, sizes)?,
@@ -79,7 +114,7 @@ impl Work {
         Ok(())
     }
 
-    fn put(&mut self, put: &PutRequest, sizes: &Sizes<'_>) -> Result<(), ApiError> {
+    fn put(&mut self, put: &PutRequest, sizes: &SizesAt<'_>) -> Result<(), ApiError> {
         self.keys += 1;
         if put.ignore_value {
             self.kept_bytes += (sizes.value_bytes)(&put.key);
@@ -88,20 +123,21 @@ impl Work {
         Ok(())
     }
 
-    fn read(&mut self, range: &KeyRange, sizes: &Sizes<'_>) -> Result<u64, ApiError> {
-        let keys = (sizes.keys_in)(range);
+    fn read(&mut self, range: &KeyRange, revision: i64, sizes: &SizesAt<'_>) -> Result<u64, ApiError> {
+        let keys = (sizes.keys_in)(range, revision);
         self.keys += keys;
         if self.keys > COMMAND_KEYS_MAX {
+            let deleted = if revision > 0 { ", deleted keys that are not compacted included" } else { "" };
             return Err(ApiError::LimitExceeded(format!(
-                "its compares and operations cover more than {COMMAND_KEYS_MAX} keys, deleted keys that are not compacted included: use \
-                 smaller ranges, or send several requests"
+                "its compares and operations cover more than {COMMAND_KEYS_MAX} keys{deleted}: use smaller ranges, or \
+                 send several requests"
             )));
         }
         Ok(keys)
     }
 
-    fn delete(&mut self, delete: &DeleteRangeRequest, sizes: &Sizes<'_>) -> Result<(), ApiError> {
-        self.deleted_keys += self.read(&range_of_delete(delete), sizes)?;
+    fn delete(&mut self, delete: &DeleteRangeRequest, sizes: &SizesAt<'_>) -> Result<(), ApiError> {
+        self.deleted_keys += self.read(&range_of_delete(delete), 0, sizes)?;
         if self.deleted_keys > DELETED_KEYS_MAX {
             return Err(ApiError::LimitExceeded(format!(
                 "it deletes more than {DELETED_KEYS_MAX} keys at once: delete smaller ranges, or delete outside of a txn and \

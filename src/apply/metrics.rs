@@ -7,6 +7,7 @@ use prost::Message;
 
 use super::ReplicatedState;
 use crate::{
+    limits::LimitKind,
     metrics::Metrics,
     proto::revgatepb::{InternalRaftRequest, internal_raft_request::Request},
 };
@@ -38,6 +39,10 @@ pub(super) struct ApplyMetrics {
     auth_revision: IntGauge,
     known_peers: IntGaugeVec,
     is_learner: IntGauge,
+    leases: IntGauge,
+    lease_granted: IntCounter,
+    lease_revoked: IntCounter,
+    lease_ttl: Histogram,
 }
 
 impl ApplyMetrics {
@@ -54,9 +59,14 @@ impl ApplyMetrics {
             auth_revision: metrics.auth_revision.clone(),
             known_peers: metrics.known_peers.clone(),
             is_learner: metrics.is_learner.clone(),
+            leases: metrics.limit_used.with_label_values(&[LimitKind::Leases.name()]),
+            lease_granted: metrics.lease_granted.clone(),
+            lease_revoked: metrics.lease_revoked.clone(),
+            lease_ttl: metrics.lease_ttl.clone(),
         };
         apply_metrics.set_auth_revision(state);
         apply_metrics.set_members(state);
+        apply_metrics.set_leases(state);
         apply_metrics
     }
 
@@ -82,6 +92,20 @@ impl ApplyMetrics {
         if operations > 1 {
             self.txns.inc();
         }
+    }
+
+    /// Counts bound leases. Like other leases, they count on the member that has received the request.
+    pub(super) fn count_grants(&self, ttls_secs: &[i64]) {
+        self.lease_granted.inc_by(ttls_secs.len() as u64);
+        ttls_secs.iter().for_each(|ttl| self.lease_ttl.observe(*ttl as f64));
+    }
+
+    pub(super) fn count_revocations(&self, leases: usize) {
+        self.lease_revoked.inc_by(leases as u64);
+    }
+
+    pub(super) fn set_leases(&self, state: &ReplicatedState) {
+        self.leases.set(state.lessor.count() as i64);
     }
 
     pub(super) fn set_auth_revision(&self, state: &ReplicatedState) {

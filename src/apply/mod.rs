@@ -7,6 +7,7 @@
 //! If the state can no longer be read or written, or a command is unknown, apply fails with [`ApplyFatal`]. The member
 //! must stop then, because it would diverge from its peers. Apply never waits for the disk.
 
+mod addition;
 mod alarms;
 mod applier;
 mod auth;
@@ -34,6 +35,12 @@ use std::sync::Arc;
 use thiserror::Error;
 use tokio::sync::oneshot;
 
+pub(crate) use self::{
+    addition::sum,
+    follow::{is_local, refused_while_following},
+    limits::{DELETED_BYTES_MAX, estimate_work},
+    prefix_quotas::{possible_puts, predict_violation},
+};
 pub use self::{
     alarms::Alarms,
     applier::Applier,
@@ -44,11 +51,6 @@ pub use self::{
     snapshot::SnapshotRecords,
     txn::evaluate_read_only,
     view::range_query,
-};
-pub(crate) use self::{
-    follow::{is_local, refused_while_following},
-    limits::DELETED_BYTES_MAX,
-    prefix_quotas::{possible_puts, predict_violation},
 };
 use crate::{
     auth::AuthStore,

@@ -13,6 +13,7 @@ use crate::{
     lease::Lessor,
     mvcc::KeyRange,
     proto::{
+        command::Extension,
         etcdserverpb::{
             AlarmRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
             alarm_request::AlarmAction, request_op,
@@ -37,6 +38,20 @@ pub fn authorize_command(state: &ReplicatedState, identity: &Identity, request: 
         // A command without a rule needs the role `root`, so that new commands are safe by default.
         _ => state.auth.check_admin(&identity.user),
     }
+}
+
+/// Checks that a user may read the sums of an extension, and may take over its leases.
+pub(super) fn authorize_extension(
+    state: &ReplicatedState,
+    identity: &Identity,
+    extension: &Extension,
+) -> Result<(), ApiError> {
+    let permissions = state.auth.permissions(identity)?;
+    for addition in &extension.additions {
+        permissions.check_read(&KeyRange::Single(addition.key.clone()))?;
+    }
+    let mut owned = extension.leases.iter().filter(|lease| lease.owner != 0);
+    owned.try_for_each(|lease| authorize_lease_write(&permissions, &state.lessor, lease.id))
 }
 
 /// Checks that a user may read a range.

@@ -5,8 +5,10 @@
 
 use std::{collections::HashSet, ops::ControlFlow, slice};
 
+use bytes::Bytes;
+
 use super::{
-    Failure, ReplicatedState,
+    Failure, ReplicatedState, addition,
     compare::{Path, branch},
     header,
     limits::{DELETED_BYTES_MAX, DELETED_KEYS_MAX, Usage, range_of_delete},
@@ -19,6 +21,7 @@ use crate::{
     lease::Lessor,
     mvcc::{ChangeSet, KeyRange, MvccError, RangeQuery, Store, WriteTxn},
     proto::{
+        command::{Extension, NewLease},
         etcdserverpb::{
             self as pb, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseOp,
             TxnRequest, TxnResponse, request_op::Request, response_op::Response,
@@ -55,6 +58,9 @@ pub(super) struct Execution<'s> {
     usage: Usage,
     /// True if a client waits for the response. Otherwise, the response contains no pairs.
     is_awaited: bool,
+    extension: Option<&'s Extension>,
+    /// Leases of the extension to which the command has attached keys.
+    attached: Vec<NewLease>,
 }
 
 impl<'s> Execution<'s> {
@@ -77,7 +83,32 @@ impl<'s> Execution<'s> {
     }
 
     fn new(view: View<'s>, is_awaited: bool) -> Execution<'s> {
-        Execution { view, usage: Usage::default(), is_awaited }
+        Execution { view, usage: Usage::default(), is_awaited, extension: None, attached: Vec::new() }
+    }
+
+    pub(super) fn with_extension(self, extension: Option<&'s Extension>) -> Execution<'s> {
+        Execution { extension, ..self }
+    }
+
+    /// Returns the leases of the extension that a txn with this result must create or take over.
+    pub(super) fn take_leases(&mut self, succeeded: bool) -> Result<Vec<NewLease>, ApiError> {
+        let mut leases = std::mem::take(&mut self.attached);
+        if let Some(extension) = self.extension.filter(|_| succeeded) {
+            let lessor = self.writer()?.1;
+            leases.extend(extension.leases.iter().filter(|lease| lease.owner != 0 && lessor.contains(lease.id)));
+        }
+        leases.sort_unstable_by_key(|lease| lease.id);
+        leases.dedup();
+        Ok(leases)
+    }
+
+    fn new_lease(&self, id: i64) -> Option<NewLease> {
+        self.extension?.lease(id).copied()
+    }
+
+    fn check_lease(&mut self, id: i64) -> Result<(), ApiError> {
+        let is_known = id == 0 || self.new_lease(id).is_some() || self.writer()?.1.contains(id);
+        if is_known { Ok(()) } else { Err(ApiError::LeaseNotFound) }
     }
 
     /// Makes the changes visible. Returns them, or `None` if nothing changed, and the size of the response in bytes.
@@ -116,7 +147,10 @@ impl<'s> Execution<'s> {
         for operation in operations {
             let response = match &operation.request {
                 Some(Request::RequestRange(range)) => Response::ResponseRange(self.range(range)?),
-                Some(Request::RequestPut(put)) => Response::ResponsePut(self.put(put)?),
+                Some(Request::RequestPut(put)) => match self.extension.and_then(|it| it.amount_for(&put.key)) {
+                    Some(amount) => Response::ResponseRange(self.add(put, amount)?),
+                    None => Response::ResponsePut(self.put(put)?),
+                },
                 Some(Request::RequestDeleteRange(delete)) => {
                     Response::ResponseDeleteRange(self.delete_range(&range_of_delete(delete), delete.prev_kv)?)
                 }
@@ -151,11 +185,11 @@ impl<'s> Execution<'s> {
     }
 
     pub(super) fn put(&mut self, request: &PutRequest) -> Result<PutResponse, Failure> {
-        let (txn, lessor) = self.writer()?;
         let (mut value, mut lease) = (request.value.clone(), request.lease);
         if !request.ignore_lease {
-            check_lease(lessor, lease)?;
+            self.check_lease(lease)?;
         }
+        let txn = self.writer()?.0;
         let keeps_some = request.ignore_value || request.ignore_lease;
         let previous = if keeps_some || request.prev_kv { txn.get(&request.key)? } else { None };
         if keeps_some {
@@ -172,8 +206,27 @@ impl<'s> Execution<'s> {
         if let Some(kv) = &prev_kv {
             self.usage.add_response(&kv.into())?;
         }
-        self.writer()?.0.put(request.key.clone(), value, lease, false)?;
+        self.write(request.key.clone(), value, lease)?;
         Ok(PutResponse { header: header(self.view.revision()), prev_kv })
+    }
+
+    /// Adds to the number in a key, which keeps its lease if it exists. Responds like a read of the key afterwards.
+    fn add(&mut self, request: &PutRequest, amount: i64) -> Result<RangeResponse, Failure> {
+        let key = request.key.clone();
+        let previous = self.writer()?.0.get(&key)?;
+        let value = Bytes::from(addition::sum(&key, previous.as_ref().map(|kv| &kv.value[..]), amount)?);
+        let lease = previous.as_ref().map_or(request.lease, |kv| kv.lease);
+        self.write(key.clone(), value.clone(), lease)?;
+        let mod_revision = self.view.revision();
+        let (create_revision, version) = previous.map_or((mod_revision, 1), |kv| (kv.create_revision, kv.version + 1));
+        let kvs = vec![mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease }];
+        Ok(RangeResponse { header: header(mod_revision), kvs, count: 1, ..Default::default() })
+    }
+
+    fn write(&mut self, key: Bytes, value: Bytes, lease: i64) -> Result<(), Failure> {
+        self.attached.extend(self.new_lease(lease));
+        self.writer()?.0.put(key, value, lease, false)?;
+        Ok(())
     }
 
     pub(super) fn delete_range(&mut self, keys: &KeyRange, prev_kv: bool) -> Result<DeleteRangeResponse, Failure> {
@@ -203,13 +256,13 @@ impl<'s> Execution<'s> {
         let mut put_keys = HashSet::new();
         for operation in operations {
             let Request::RequestPut(put) = operation else { continue };
-            let (txn, lessor) = self.writer()?;
+            let txn = self.writer()?.0;
             let keeps_some = put.ignore_value || put.ignore_lease;
             if keeps_some && !put_keys.contains(&put.key) && txn.key_meta(&put.key).is_none() {
                 return Err(ApiError::KeyNotFound);
             }
             if !put.ignore_lease {
-                check_lease(lessor, put.lease)?;
+                self.check_lease(put.lease)?;
             }
             if operations.len() > 1 {
                 put_keys.insert(&put.key);
@@ -231,10 +284,6 @@ fn check_ranges(operations: &[&Request], revision: i64, compact_revision: i64) -
         }
     }
     Ok(())
-}
-
-fn check_lease(lessor: &Lessor, lease: i64) -> Result<(), ApiError> {
-    if lease != 0 && !lessor.contains(lease) { Err(ApiError::LeaseNotFound) } else { Ok(()) }
 }
 
 /// Returns the part of a range that one command may delete, and true if that is the whole range.

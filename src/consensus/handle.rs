@@ -26,6 +26,7 @@ use crate::{
     metrics::{Metrics, StageTimes},
     mvcc::Store,
     proto::{
+        command::Command,
         peerpb::{control_request, control_response},
         profile::Profile,
         revgatepb::{InternalRaftRequest, internal_raft_request},
@@ -139,9 +140,19 @@ impl Consensus {
         command: InternalRaftRequest,
         cost: ProposalCost,
     ) -> impl Future<Output = (Result<Applied, ApiError>, Option<Box<StageTimes>>)> {
+        self.propose_extended(command.into(), cost)
+    }
+
+    /// Like [`propose_timed`](Self::propose_timed), for a command that may have an extension.
+    pub(crate) fn propose_extended(
+        &self,
+        command: Command,
+        cost: ProposalCost,
+    ) -> impl Future<Output = (Result<Applied, ApiError>, Option<Box<StageTimes>>)> {
         // Submit the command before creating the future, so that the future does not contain the command.
-        let submitted = self.check(&command).and_then(|bytes| {
-            let mut encoded = Vec::with_capacity(bytes);
+        let submitted = self.check(&command.base).and_then(|bytes| {
+            let mut encoded =
+                Vec::with_capacity(if command.extension.is_some() { command.encoded_len() } else { bytes });
             command.encode_raw(&mut encoded);
             self.inner.member.proposals.propose(encoded, cost)
         });

@@ -32,7 +32,7 @@ use crate::{
     members::Lineage,
     metrics::{Metrics, Stage, StageTimes},
     mvcc::{Callback, LogPosition, Store},
-    proto::revgatepb::InternalRaftRequest,
+    proto::command::Command,
 };
 
 /// Once the apply loop has run for this time, it yields to other tasks.
@@ -88,7 +88,7 @@ impl StateMachine {
         let has_waiters = waiting.is_some_and(ProposalBatch::has_waiters);
         let commands = match &entry.payload {
             Payload::Normal(batch) => batch
-                .commands()
+                .extended_commands()
                 .map_err(|error| io::Error::other(format!("failed to decode log entry {}: {error}", position.index)))?,
             Payload::Blank => Vec::new(),
             Payload::Membership(membership) => {
@@ -139,7 +139,7 @@ impl StateMachine {
     async fn apply_commands(
         &self,
         position: LogPosition,
-        commands: Vec<InternalRaftRequest>,
+        commands: Vec<Command>,
         is_awaited: bool,
     ) -> io::Result<Vec<Result<Applied, ApiError>>> {
         let is_only_member = self.status.is_only_member();
@@ -149,7 +149,10 @@ impl StateMachine {
         #[cfg(test)]
         super::pause::spend_apply_time(keys, is_inline).await;
         let applier = Arc::clone(&self.applier);
-        let apply = move || applier.lock().apply(position, &commands, is_awaited).map_err(io::Error::other);
+        let apply = move || {
+            let mut commands = commands.iter().map(|command| (&command.base, command.extension.as_deref()));
+            applier.lock().apply_extended(position, &mut commands, is_awaited).map_err(io::Error::other)
+        };
         if is_inline { apply() } else { self.log.disk_thread().run(apply).await }
     }
 

@@ -26,6 +26,7 @@ use crate::{
     metrics::StageTimes,
     mvcc::{BucketWrite, LogPosition, buckets},
     proto::{
+        command::Command,
         privatepb::EntryTime,
         revgatepb::{CommandBatch, InternalRaftRequest},
     },
@@ -119,7 +120,7 @@ impl ProposalBatch {
     /// Creates a batch that was read from the log or received from another member. Fails if it is malformed.
     pub(super) fn decode(encoded: Bytes) -> Result<ProposalBatch, prost::DecodeError> {
         let CommandBatch { commands, id } = CommandBatch::decode(encoded.clone())?;
-        commands.into_iter().try_for_each(|command| InternalRaftRequest::decode(command).map(drop))?;
+        commands.into_iter().try_for_each(|command| Command::decode(command).map(drop))?;
         let EntryTime { millis, source } = EntryTime::decode(&encoded[..])?;
         let time = Some(SourcedTime { millis, source: TimeSource::decode(&source) });
         Ok(ProposalBatch::from_parts((id, time), encoded, Vec::new()))
@@ -161,13 +162,18 @@ impl ProposalBatch {
         &self.0.encoded
     }
 
-    /// Decodes the commands. Each gets its own buffer, so that a small value cannot keep the whole entry in memory.
+    /// Decodes the commands without their extensions.
     pub(super) fn commands(&self) -> Result<Vec<InternalRaftRequest>, prost::DecodeError> {
+        Ok(self.extended_commands()?.into_iter().map(|command| command.base).collect())
+    }
+
+    /// Decodes the commands. Each gets its own buffer, so that a small value cannot keep the whole entry in memory.
+    pub(super) fn extended_commands(&self) -> Result<Vec<Command>, prost::DecodeError> {
         // Decoding from a slice copies the commands.
         let encoded = CommandBatch::decode(&self.0.encoded[..])?.commands;
         let mut commands = Vec::with_capacity(encoded.len());
         for command in encoded {
-            commands.push(InternalRaftRequest::decode(command)?);
+            commands.push(Command::decode(command)?);
         }
         Ok(commands)
     }

@@ -6,6 +6,7 @@
 //! This module does not access the store or the log, and never removes an expired lease by itself. The caller revokes
 //! expired leases through the log. A lease never expires before its full TTL has passed on one primary.
 
+mod bound;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -16,13 +17,15 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
 
-pub use self::table::EXPIRIES_PER_SEC_MAX;
 use self::table::LeaseTable;
 use crate::{
     clock::Clock,
-    error::ApiError,
+    error::{ApiError, Reason},
     mvcc::{BucketWrite, buckets},
-    proto::{etcdserverpb::LeaseTimeToLiveResponse, leasepb},
+    proto::{
+        command::{LeaseRecord, OwnedLease},
+        etcdserverpb::LeaseTimeToLiveResponse,
+    },
 };
 
 /// Minimum TTL of a lease, in seconds.
@@ -34,6 +37,9 @@ pub(crate) const PLACEHOLDER_TTL_SECS: i64 = 59;
 /// Leases can only be granted while fewer than this number exist. A million leases take about 250 MB of memory. A
 /// restore may load more leases.
 pub const LEASES_MAX: usize = if cfg!(test) { 10_000 } else { 1_000_000 };
+/// A name of an earlier release. The rate of expiries has no limit.
+#[doc(hidden)]
+pub const EXPIRIES_PER_SEC_MAX: usize = 1_000;
 
 /// All leases and their attached keys.
 ///
@@ -77,8 +83,7 @@ impl Lessor {
     pub fn restore(&self, stored: &[(Bytes, Bytes)], attachments: Vec<(i64, Bytes)>) -> Result<(), String> {
         let mut table = LeaseTable::default();
         for (key, value) in stored {
-            let (id, ttl_secs) = decode(key, value)?;
-            table.insert(id, ttl_secs, Duration::MAX);
+            table.insert(decode(key, value)?, Duration::MAX);
         }
         for (id, key) in attachments {
             if id != 0 && table.attach(&key, id).is_err() {
@@ -102,15 +107,21 @@ impl Lessor {
         if table.get(id).is_some() {
             return Err(ApiError::LeaseExists);
         }
-        if table.len() >= LEASES_MAX {
-            return Err(ApiError::LimitExceeded(format!(
-                "there are {LEASES_MAX} leases, which is the most that can exist at once: revoke some"
-            )));
-        }
+        check_capacity(&table, 1)?;
         let ttl_secs = ttl_secs.max(TTL_MIN_SECS);
-        let expiry = if table.primary { self.now() + secs(ttl_secs) } else { Duration::MAX };
-        table.insert(id, ttl_secs, expiry);
-        Ok((ttl_secs, stored(id, ttl_secs)))
+        Ok((ttl_secs, self.insert(&mut table, LeaseRecord { id, ttl_secs, ..LeaseRecord::default() })))
+    }
+
+    /// Adds a lease, and starts its countdown on the primary. Returns the write that stores it.
+    fn insert(&self, table: &mut LeaseTable, record: LeaseRecord) -> BucketWrite {
+        let expiry = if table.primary { self.now() + secs(record.ttl_secs) } else { Duration::MAX };
+        table.insert(record, expiry);
+        write_of(record)
+    }
+
+    /// Returns the number of leases.
+    pub(crate) fn count(&self) -> usize {
+        self.table.lock().len()
     }
 
     /// Adds a lease of a followed etcd, or corrects its TTL. A new lease does not count down before
@@ -170,7 +181,7 @@ impl Lessor {
     /// Removes a lease and detaches its keys. Returns the write that deletes the stored lease.
     pub fn revoke(&self, id: i64) -> Result<BucketWrite, ApiError> {
         self.table.lock().remove(id)?;
-        Ok(BucketWrite { bucket: buckets::LEASE, key: bucket_key(id), value: None })
+        Ok(deletion(id))
     }
 
     /// Returns the id of the lease that a key is attached to, or 0 if there is none.
@@ -238,12 +249,16 @@ impl Lessor {
     /// returned again. The result is empty if this member is not the primary. The call reads only the leases that it
     /// returns.
     pub fn expired(&self, max: usize, retry_after: Duration) -> Vec<i64> {
-        let now = self.now();
-        self.table.lock().take_due(max, now, now + retry_after)
+        self.expired_batch(max, usize::MAX, retry_after).into_iter().map(|lease| lease.id).collect()
     }
 
-    /// Makes this member the primary and restarts all countdowns. Every lease gets its full TTL plus `extend`. Expiries
-    /// are spread so that at most [`EXPIRIES_PER_SEC_MAX`] leases expire within one second.
+    /// Like [`expired`](Self::expired), with the owners. Stops after the lease with which they have `keys_max` keys.
+    pub(crate) fn expired_batch(&self, leases_max: usize, keys_max: usize, retry_after: Duration) -> Vec<OwnedLease> {
+        let now = self.now();
+        self.table.lock().take_due(leases_max, keys_max, now, now + retry_after)
+    }
+
+    /// Makes this member the primary and restarts all countdowns. Every lease gets its full TTL plus `extend`.
     pub fn promote(&self, extend: Duration) {
         let mut table = self.table.lock();
         // The time is read under the lock. Otherwise a lease granted in between could expire before an older one.
@@ -292,17 +307,29 @@ fn secs(ttl_secs: i64) -> Duration {
     Duration::from_secs(u64::try_from(ttl_secs).unwrap_or(0))
 }
 
-/// Returns the write that stores a lease.
+/// Fails unless the table can take `added` further leases.
+fn check_capacity(table: &LeaseTable, added: usize) -> Result<(), ApiError> {
+    if added == 0 || table.len() + added <= LEASES_MAX {
+        return Ok(());
+    }
+    Err(ApiError::LimitExceeded(format!("there are {LEASES_MAX} {}", Reason::LeasesFull.text())))
+}
+
+/// Returns the write that stores a lease that a client has granted.
 pub(crate) fn stored(id: i64, ttl_secs: i64) -> BucketWrite {
-    BucketWrite { bucket: buckets::LEASE, key: bucket_key(id), value: Some(encode(id, ttl_secs)) }
+    write_of(LeaseRecord { id, ttl_secs, ..LeaseRecord::default() })
+}
+
+fn write_of(record: LeaseRecord) -> BucketWrite {
+    BucketWrite { bucket: buckets::LEASE, key: bucket_key(record.id), value: Some(record.encode_to_vec().into()) }
+}
+
+fn deletion(id: i64) -> BucketWrite {
+    BucketWrite { bucket: buckets::LEASE, key: bucket_key(id), value: None }
 }
 
 fn bucket_key(id: i64) -> Bytes {
     Bytes::copy_from_slice(&id.to_be_bytes())
-}
-
-fn encode(id: i64, ttl_secs: i64) -> Bytes {
-    leasepb::Lease { id, ttl: ttl_secs, remaining_ttl: 0 }.encode_to_vec().into()
 }
 
 /// Checks a stored key-value pair of the bucket `lease`.
@@ -313,20 +340,20 @@ pub fn check_record(key: &[u8], value: &[u8]) -> Result<(), String> {
     decode(key, value).map(drop)
 }
 
-/// Decodes a stored lease. Returns its id and its TTL in seconds.
+/// Decodes a stored lease.
 ///
 /// With checkpoints enabled, etcd also stores a remaining TTL. It is ignored, because a promotion restores the full
 /// TTL.
-fn decode(key: &[u8], value: &[u8]) -> Result<(i64, i64), String> {
+fn decode(key: &[u8], value: &[u8]) -> Result<LeaseRecord, String> {
     let id = <[u8; 8]>::try_from(key)
         .map(i64::from_be_bytes)
         .map_err(|_| format!("lease bucket: key {:?} is not 8 bytes long", key.escape_ascii().to_string()))?;
-    let lease = leasepb::Lease::decode(value).map_err(|e| format!("lease bucket: record of lease {id:016x}: {e}"))?;
+    let lease = LeaseRecord::decode(value).map_err(|e| format!("lease bucket: record of lease {id:016x}: {e}"))?;
     if lease.id != id {
         return Err(format!("lease bucket: record of lease {id:016x} is about lease {:016x}", lease.id));
     }
-    if id == 0 || !(0..=TTL_MAX_SECS).contains(&lease.ttl) {
-        return Err(format!("lease bucket: record of lease {id:016x} has TTL {} s", lease.ttl));
+    if id == 0 || !(0..=TTL_MAX_SECS).contains(&lease.ttl_secs) {
+        return Err(format!("lease bucket: record of lease {id:016x} has TTL {} s", lease.ttl_secs));
     }
-    Ok((id, lease.ttl))
+    Ok(lease)
 }

@@ -6,12 +6,12 @@ use std::{
 };
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 
-use crate::error::ApiError;
-
-/// Maximum number of leases that expire within one second after a promotion. Without this limit, all leases with the
-/// same TTL would expire at once, and their revocations would fill the log.
-pub const EXPIRIES_PER_SEC_MAX: usize = 1_000;
+use crate::{
+    error::ApiError,
+    proto::command::{LeaseRecord, OwnedLease},
+};
 
 /// A lease. Its times refer to the monotonic clock. [`Duration::MAX`] means "never".
 #[derive(Debug)]
@@ -21,6 +21,12 @@ pub(super) struct Lease {
     /// Time at which the lease is next returned for revoking: its expiry, or later if it was already returned.
     due: Duration,
     pub(super) keys: BTreeSet<Bytes>,
+    /// True if the lease ends with its last key.
+    is_bound: bool,
+    /// Number of the request that keeps the lease, or 0.
+    pub(super) owner: u64,
+    /// Dropped to wake the owner when the lease ends, loses a key or gets another owner.
+    pub(super) observer: Option<oneshot::Sender<()>>,
 }
 
 #[derive(Debug, Default)]
@@ -31,6 +37,8 @@ pub(super) struct LeaseTable {
     lease_of: HashMap<Bytes, i64>,
     /// All leases that count down, by the time at which they are next due.
     due: BTreeSet<(Duration, i64)>,
+    /// Bound leases that have lost their last key during the current command.
+    pub(super) emptied: Vec<i64>,
 }
 
 impl LeaseTable {
@@ -42,6 +50,16 @@ impl LeaseTable {
         self.leases.get(&id)
     }
 
+    pub(super) fn get_mut(&mut self, id: i64) -> Option<&mut Lease> {
+        self.leases.get_mut(&id)
+    }
+
+    /// Returns a lease if it has the given owner.
+    pub(super) fn owned(&mut self, OwnedLease { id, owner }: OwnedLease) -> Result<&mut Lease, ApiError> {
+        let lease = self.get_mut(id).ok_or(ApiError::LeaseNotFound)?;
+        if lease.owner == owner { Ok(lease) } else { Err(ApiError::replaced()) }
+    }
+
     /// Returns a lease that has not expired. Fails if this member is not the primary.
     pub(super) fn live(&self, id: i64, now: Duration) -> Result<&Lease, ApiError> {
         if !self.primary {
@@ -51,8 +69,9 @@ impl LeaseTable {
     }
 
     /// Adds a lease. Its id must not be in use.
-    pub(super) fn insert(&mut self, id: i64, ttl_secs: i64, expiry: Duration) {
-        self.leases.insert(id, Lease { ttl_secs, expiry, due: expiry, keys: BTreeSet::new() });
+    pub(super) fn insert(&mut self, LeaseRecord { id, ttl_secs, is_bound, owner }: LeaseRecord, expiry: Duration) {
+        let lease = Lease { ttl_secs, expiry, due: expiry, keys: BTreeSet::new(), is_bound, owner, observer: None };
+        self.leases.insert(id, lease);
         self.set_expiry(id, expiry);
     }
 
@@ -60,7 +79,7 @@ impl LeaseTable {
     pub(super) fn set_ttl(&mut self, id: i64, ttl_secs: i64) {
         match self.leases.get_mut(&id) {
             Some(lease) => lease.ttl_secs = ttl_secs,
-            None => self.insert(id, ttl_secs, Duration::MAX),
+            None => self.insert(LeaseRecord { id, ttl_secs, ..LeaseRecord::default() }, Duration::MAX),
         }
     }
 
@@ -99,6 +118,10 @@ impl LeaseTable {
             && let Some(lease) = self.leases.get_mut(&id)
         {
             lease.keys.remove(key);
+            lease.observer = None;
+            if lease.is_bound && lease.keys.is_empty() {
+                self.emptied.push(id);
+            }
         }
     }
 
@@ -116,33 +139,40 @@ impl LeaseTable {
         self.leases.iter().map(|(id, lease)| (lease.expiry, *id)).collect()
     }
 
-    /// Returns up to `max` leases that are due at `now`, in the order of their due times, and makes them due again at
-    /// `again`.
-    pub(super) fn take_due(&mut self, max: usize, now: Duration, again: Duration) -> Vec<i64> {
-        let due: Vec<(Duration, i64)> = self.due.range(..=(now, i64::MAX)).take(max).copied().collect();
-        for entry @ (_, id) in &due {
-            self.due.remove(entry);
-            self.due.insert((again, *id));
-            if let Some(lease) = self.leases.get_mut(id) {
+    /// Returns leases that are due at `now`, in the order of their due times, and makes them due again at `again`.
+    /// Stops after `leases_max` leases, or after the lease with which they have `keys_max` keys.
+    pub(super) fn take_due(
+        &mut self,
+        leases_max: usize,
+        keys_max: usize,
+        now: Duration,
+        again: Duration,
+    ) -> Vec<OwnedLease> {
+        let mut taken = Vec::new();
+        let mut keys = 0;
+        while taken.len() < leases_max
+            && keys < keys_max
+            && let Some(&(_, id)) = self.due.first().filter(|(due, _)| *due <= now)
+        {
+            self.due.pop_first();
+            if let Some(lease) = self.leases.get_mut(&id) {
                 lease.due = again;
+                keys += lease.keys.len();
+                taken.push(OwnedLease { id, owner: lease.owner });
             }
         }
-        due.into_iter().map(|(_, id)| id).collect()
+        self.due.extend(taken.iter().map(|lease| (again, lease.id)));
+        taken
     }
 
-    /// Sets the expiry of every lease to `expiry_of(ttl_secs)`, or later if too many leases would expire within one
-    /// second.
+    /// Sets the expiry of every lease to `expiry_of(ttl_secs)`.
     pub(super) fn restart_all(&mut self, expiry_of: impl Fn(i64) -> Duration) {
-        let mut expiries: Vec<(Duration, i64)> =
-            self.leases.iter().map(|(id, lease)| (expiry_of(lease.ttl_secs), *id)).collect();
-        expiries.sort_unstable();
-        for index in EXPIRIES_PER_SEC_MAX..expiries.len() {
-            let earliest = expiries[index - EXPIRIES_PER_SEC_MAX].0 + Duration::from_secs(1);
-            expiries[index].0 = expiries[index].0.max(earliest);
-        }
-        for (expiry, id) in expiries {
-            self.set_expiry(id, expiry);
-        }
+        let restart = |(id, lease): (&i64, &mut Lease)| {
+            lease.expiry = expiry_of(lease.ttl_secs);
+            lease.due = lease.expiry;
+            (lease.due, *id)
+        };
+        self.due = self.leases.iter_mut().map(restart).collect();
     }
 
     /// Stops all countdowns, so that no lease expires.

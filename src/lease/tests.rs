@@ -124,7 +124,7 @@ fn leases_expire_only_on_the_primary() {
 }
 
 #[test]
-fn a_promotion_spreads_expiries() {
+fn no_lease_expires_late_after_a_promotion() {
     let (clock, lessor) = primary();
     for id in 1..=2500 {
         lessor.grant(id, 10).unwrap();
@@ -133,11 +133,19 @@ fn a_promotion_spreads_expiries() {
     clock.advance(11 * SEC - Duration::from_nanos(1));
     assert_eq!(lessor.expired(5000, 100 * SEC).len(), 0);
     clock.advance(Duration::from_nanos(1));
-    assert_eq!(lessor.expired(5000, 100 * SEC).len(), 1000);
+    assert_eq!(lessor.expired(5000, 100 * SEC).len(), 2500);
+}
+
+#[test]
+fn a_batch_of_expired_leases_has_a_limited_number_of_keys() {
+    let (clock, lessor) = primary();
+    for id in 1..=5 {
+        lessor.grant(id, 1).unwrap();
+        (0..3).for_each(|n| lessor.attach(&Bytes::from(format!("{id}/{n}")), id).unwrap());
+    }
     clock.advance(SEC);
-    assert_eq!(lessor.expired(5000, 100 * SEC).len(), 1000);
-    clock.advance(SEC);
-    assert_eq!(lessor.expired(5000, 100 * SEC).len(), 500);
+    let batch = |keys_max| lessor.expired_batch(100, keys_max, SEC).len();
+    assert_eq!([batch(1), batch(4), batch(100), batch(100)], [1, 2, 2, 0]);
 }
 
 #[test]
@@ -160,6 +168,7 @@ fn restores_granted_leases() {
 #[test]
 fn restore_names_the_damaged_record() {
     let lessor = Lessor::new(Arc::new(ManualClock::default()));
+    let encode = |id, ttl_secs| stored(id, ttl_secs).value.unwrap();
     let good = encode(1, 5);
     let error = |key: &'static [u8], value: Bytes| lessor.restore(&[(key.into(), value)], Vec::new()).unwrap_err();
     assert_eq!(error(b"ab\xff", good.clone()), r#"lease bucket: key "ab\\xff" is not 8 bytes long"#);

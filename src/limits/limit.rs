@@ -30,6 +30,8 @@ pub(crate) enum LimitKind {
     Watches,
     /// Calls over HTTP/2 that are no streams.
     Requests,
+    /// Leases of the cluster. Apply counts and limits them, and they have no holders.
+    Leases,
 }
 
 impl LimitKind {
@@ -41,6 +43,7 @@ impl LimitKind {
             LimitKind::LockWaiters => "lock_waiters",
             LimitKind::Watches => "watch_bytes",
             LimitKind::Requests => "http2_requests",
+            LimitKind::Leases => "leases",
         }
     }
 }

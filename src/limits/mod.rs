@@ -34,19 +34,21 @@ pub(crate) struct SharedLimits {
     pub(crate) lock_waiters: Arc<Limit>,
     pub(crate) requests: Arc<Limit>,
     pub(crate) watches: Arc<Limit>,
+    leases: Arc<Limit>,
     refusals: IntCounterVec,
     log: LogLimit<(&'static str, String)>,
 }
 
 impl SharedLimits {
     /// Allows no streams until [`SharedLimits::allow_connections`] is called.
-    pub(crate) fn new(watches: Arc<Limit>, metrics: &Metrics) -> SharedLimits {
+    pub(crate) fn new(watches: Arc<Limit>, leases_max: usize, metrics: &Metrics) -> SharedLimits {
         SharedLimits {
             connections: Limit::new(LimitKind::Connections, 0, metrics),
             streams: Limit::new(LimitKind::Streams, 0, metrics),
             lock_waiters: Limit::new(LimitKind::LockWaiters, LOCK_WAITERS_MAX, metrics),
             requests: Limit::new(LimitKind::Requests, HTTP2_REQUESTS_MAX, metrics),
             watches,
+            leases: Limit::new(LimitKind::Leases, leases_max, metrics),
             refusals: metrics.limit_refusals.clone(),
             log: LogLimit::new(LOG_PERIOD),
         }
@@ -59,8 +61,8 @@ impl SharedLimits {
         self.streams.set_max(streams.min(Budgets::of_process().streams_bytes / STREAM_BYTES));
     }
 
-    pub(crate) fn all(&self) -> [&Limit; 5] {
-        [&self.connections, &self.streams, &self.lock_waiters, &self.watches, &self.requests]
+    pub(crate) fn all(&self) -> [&Limit; 6] {
+        [&self.connections, &self.streams, &self.lock_waiters, &self.watches, &self.requests, &self.leases]
     }
 
     /// Counts a refusal, and logs it at a limited rate.

@@ -3,24 +3,22 @@
 
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, future, stream};
+use futures_util::{StreamExt as _, future, stream::FuturesUnordered};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::{Core, WorkKind};
 use crate::{
     apply::Applied,
-    error::ApiError,
-    proto::{
-        etcdserverpb::LeaseRevokeRequest,
-        revgatepb::{InternalRaftRequest, internal_raft_request::Request},
-    },
+    error::{ApiError, Reason},
+    proto::command::OwnedLease,
 };
 
 /// Interval at which the leader checks for expired leases, in milliseconds.
 const EXPIRY_INTERVAL_MILLIS: u64 = 500;
-const REVOKES_PER_CHECK_MAX: usize = 500;
-/// Each round of revocations takes a round trip, so a slow network needs many in flight.
-const REVOKES_IN_FLIGHT_MAX: usize = 256;
+/// Maximum number of leases that are revoked at once. Other writes wait for at most one such batch.
+const BATCH_LEASES_MAX: usize = 1_024;
+/// A batch ends with the lease that brings it to this number of keys.
+const BATCH_KEYS_MAX: usize = 2_048;
 /// Time after which a failed revocation is retried, in seconds.
 const REVOKE_RETRY_SECS: u64 = 3;
 
@@ -57,23 +55,28 @@ pub(crate) async fn revoke_expired(core: Core) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let Some(term) = core.primary.borrow().filter(|_| core.admit(WorkKind::Expire).is_ok()) else { continue };
-        let expired = core.state.lessor.expired(REVOKES_PER_CHECK_MAX, Duration::from_secs(REVOKE_RETRY_SECS));
-        let revocations =
-            stream::iter(expired).map(|id| revoke(&core, id, term)).buffer_unordered(REVOKES_IN_FLIGHT_MAX);
-        let failures: Vec<(i64, ApiError)> = revocations.filter_map(future::ready).collect().await;
-        // Log one line per check, not one per lease.
-        if let Some((lease, error)) = failures.first() {
-            tracing::warn!(failed = failures.len(), lease, %error, "failed to revoke expired leases, will retry");
-        }
+        while revoke_batch(&core).await {}
     }
 }
 
+/// Revokes the leases that have expired first. Returns true if the next batch should follow at once.
+async fn revoke_batch(core: &Core) -> bool {
+    let Some(term) = core.primary.borrow().filter(|_| core.admit(WorkKind::Expire).is_ok()) else { return false };
+    let retry_after = Duration::from_secs(REVOKE_RETRY_SECS);
+    let expired = core.state.lessor.expired_batch(BATCH_LEASES_MAX, BATCH_KEYS_MAX, retry_after);
+    let revocations: FuturesUnordered<_> = expired.iter().map(|lease| revoke(core, *lease, term)).collect();
+    let failures: Vec<(i64, ApiError)> = revocations.filter_map(future::ready).collect().await;
+    // Log one line per batch, not one per lease.
+    if let Some((lease, error)) = failures.first() {
+        tracing::warn!(failed = failures.len(), lease, %error, "failed to revoke expired leases, will retry");
+    }
+    failures.is_empty() && !expired.is_empty()
+}
+
 /// Revokes a lease. Returns its ID and the error if that fails.
-async fn revoke(core: &Core, id: i64, term: u64) -> Option<(i64, ApiError)> {
+async fn revoke(core: &Core, lease: OwnedLease, term: u64) -> Option<(i64, ApiError)> {
     loop {
-        let command = core.own_command(Request::LeaseRevoke(LeaseRevokeRequest { id }));
-        match core.commit(WorkKind::Expire, InternalRaftRequest { required_term: term, ..command }).await {
+        match core.commit_revocation(WorkKind::Expire, lease, term).await {
             // The lease has more keys than one command may delete.
             Ok(Applied::LeaseRevoke(None)) => {}
             Ok(_) => {
@@ -81,9 +84,10 @@ async fn revoke(core: &Core, id: i64, term: u64) -> Option<(i64, ApiError)> {
                 core.metrics.lease_revoked.inc();
                 return None;
             }
-            // A client has revoked the lease in the meantime.
+            // A client has ended the lease in the meantime, and may have created it again with the same claim.
             Err(ApiError::LeaseNotFound) => return None,
-            Err(error) => return Some((id, error)),
+            Err(error) if error.has_reason(Reason::Replaced) => return None,
+            Err(error) => return Some((lease.id, error)),
         }
     }
 }

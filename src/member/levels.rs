@@ -2,8 +2,9 @@
 
 use futures_util::future::join_all;
 
-use super::{Core, WorkKind};
+use super::{Caller, Core, WorkKind};
 use crate::{
+    apply::refused_while_following,
     error::ApiError,
     members::{FEATURE_LEVEL, Feature},
     proto::{
@@ -30,6 +31,35 @@ impl Core {
             self.confirm(WorkKind::Control).await?;
         }
         if self.members.allows(feature) { Ok(()) } else { self.raise_level(feature.level(), None, cause).await }
+    }
+
+    /// Returns true if commands may have an extension. A followed etcd knows none.
+    pub(crate) fn has_extensions(&self) -> bool {
+        self.members.allows(Feature::Extensions) && self.source().is_none() && !self.members.follow.is_active()
+    }
+
+    /// Fails unless commands may have an extension. `cause` names the part of a request that needs one. Any client may
+    /// send that request, so it does not end the hold after an upgrade.
+    pub(crate) async fn require_extensions(&self, caller: &Caller, cause: &str) -> Result<(), ApiError> {
+        if self.has_extensions() {
+            return Ok(());
+        }
+        // This member may not have applied the rise of the level, or the takeover.
+        Box::pin(self.confirm(WorkKind::Write)).await?;
+        self.require_user(caller)?;
+        if self.source().is_some() {
+            return Err(refused_while_following(&format!("{cause} works only after revgate migrate finish")));
+        }
+        let level = Feature::Extensions.level();
+        if self.members.is_new_store() {
+            Box::pin(self.raise_level(level, None, cause)).await?;
+        }
+        if self.has_extensions() {
+            return Ok(());
+        }
+        Err(ApiError::MembershipRefused(format!(
+            "{cause} needs feature level {level}: upgrade all members, and run revgate upgrade finish"
+        )))
     }
 
     /// Raises the level to the highest one that all members except `leaving` support. Fails if that is below `needed`.

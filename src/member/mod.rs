@@ -50,6 +50,7 @@ use crate::{
     config::Settings,
     consensus::Consensus,
     error::ApiError,
+    lease::LEASES_MAX,
     limits::{Client, SharedLimits},
     members::Members,
     metrics::Metrics,
@@ -108,7 +109,7 @@ impl Core {
         Core(Arc::new(CoreFields {
             members: Arc::clone(&state.members),
             alarms: Arc::clone(&state.alarms),
-            limits: SharedLimits::new(state.hub.limit(), metrics),
+            limits: SharedLimits::new(state.hub.limit(), LEASES_MAX, metrics),
             state,
             modes: ModeState::default(),
             failures: WriteFailures::default(),

@@ -10,13 +10,17 @@ use tokio::{
 
 use super::{Caller, Core, UnaryResponse, WorkKind};
 use crate::{
-    apply::{self, Applied, ReplicatedState, Sizes},
+    apply::{self, Applied, ReplicatedState},
     auth::Identity,
     consensus::{MembershipDraft, ProposalCost},
     error::ApiError,
     members::Feature,
     mvcc::KeyRange,
-    proto::revgatepb::{InternalRaftRequest, RequestHeader, internal_raft_request::Request},
+    proto::{
+        command::{Command, Extension, OwnedLease},
+        etcdserverpb::LeaseRevokeRequest,
+        revgatepb::{InternalRaftRequest, RequestHeader, internal_raft_request::Request},
+    },
     usage::RateReservation,
 };
 
@@ -32,16 +36,26 @@ impl Core {
         caller: &Caller,
         request: Request,
     ) -> impl Future<Output = Result<UnaryResponse<Applied>, ApiError>> {
+        self.propose_with(caller, request, None)
+    }
+
+    /// Like [`Core::propose`], with an extension if [`Core::has_extensions`] allows one.
+    pub(crate) fn propose_with(
+        &self,
+        caller: &Caller,
+        request: Request,
+        extension: Option<&Extension>,
+    ) -> impl Future<Output = Result<UnaryResponse<Applied>, ApiError>> {
         if (caller.token.is_none() && caller.certificate_name.is_none())
             || !(self.members.has_peers() || self.has_authentication())
         {
-            return Either::Left(self.propose_once(caller, request));
+            return Either::Left(self.propose_once(caller, request, extension));
         }
         Either::Right(Box::pin(async move {
             let deadline = Instant::now() + self.request_timeout;
             loop {
                 let generation = self.state.auth.generation();
-                match self.propose_once(caller, request.clone()).await {
+                match self.propose_once(caller, request.clone(), extension).await {
                     // The credentials were checked against outdated users or roles, so the command had no effect. This
                     // member has since applied the change, so retry.
                     Err(ApiError::AuthOldRevision | ApiError::CredentialsMissing)
@@ -52,9 +66,19 @@ impl Core {
         }))
     }
 
-    async fn propose_once(&self, caller: &Caller, request: Request) -> Result<UnaryResponse<Applied>, ApiError> {
+    async fn propose_once(
+        &self,
+        caller: &Caller,
+        request: Request,
+        extension: Option<&Extension>,
+    ) -> Result<UnaryResponse<Applied>, ApiError> {
         let work = WorkKind::of(&request);
-        let outcome = self.authority(work).await?.write(self, Some(caller), request).await;
+        let authority = self.authority(work).await?;
+        let write = match extension {
+            None => authority.write(self, Some(caller), request),
+            Some(_) => Box::pin(self.commit_for(caller, request, extension)),
+        };
+        let outcome = write.await;
         if work == WorkKind::Write {
             self.record_write(outcome.as_ref().err());
         }
@@ -66,6 +90,7 @@ impl Core {
         &self,
         caller: &Caller,
         request: Request,
+        extension: Option<&Extension>,
     ) -> Result<UnaryResponse<Applied>, ApiError> {
         if self.members.has_peers()
             && !self.members.allows(Feature::AtomicDeletes)
@@ -85,8 +110,8 @@ impl Core {
         let is_atomic = self.may_be_atomic(&request)?;
         let must_flush = is_atomic && self.may_replay_in_part(&request);
         let proposal = {
-            let command = InternalRaftRequest { required_auth_revision, is_atomic, ..command(Some(identity), request) };
-            self.consensus.propose_timed(command, cost)
+            let base = InternalRaftRequest { required_auth_revision, is_atomic, ..command(Some(identity), request) };
+            self.consensus.propose_extended(Command { base, extension: extension.cloned().map(Box::new) }, cost)
         };
         let (outcome, stages) = proposal.await;
         if must_flush && outcome.is_ok() {
@@ -121,14 +146,9 @@ impl Core {
     /// Returns the cost of a command, once it may run. Fails if it exceeds a limit.
     pub(crate) async fn cost_of(&self, request: &Request) -> Result<ProposalCost, ApiError> {
         let store = &self.state.store;
-        let apply::Work { keys, kept_bytes, .. } = apply::check_work(
-            request,
-            &Sizes {
-                keys_in: &|range| store.known_and_live_keys(range).0,
-                // If the store cannot be read, apply fails as well.
-                value_bytes: &|key| store.value_bytes(key).unwrap_or(0),
-            },
-        )?;
+        // If the store cannot be read, apply fails as well.
+        let value_bytes = |key: &[u8]| store.value_bytes(key).unwrap_or(0);
+        let apply::Work { keys, kept_bytes, .. } = apply::estimate_work(store, request, &value_bytes)?;
         // Boxed to keep the future of a request small, because it is moved often and few requests are heavy.
         let permit =
             if keys > LIGHT_COMMAND_KEYS_MAX { Some(Box::pin(self.wait_for_heavy_commands()).await?) } else { None };
@@ -151,6 +171,21 @@ impl Core {
     pub(crate) async fn commit(&self, work: WorkKind, command: InternalRaftRequest) -> Result<Applied, ApiError> {
         self.enter(work).await?;
         self.consensus.propose(command).await
+    }
+
+    /// Revokes a lease in the log of this cluster, unless a later request has taken it over. A `required_term` of 0
+    /// stands for any term.
+    pub(crate) async fn commit_revocation(
+        &self,
+        work: WorkKind,
+        lease: OwnedLease,
+        required_term: u64,
+    ) -> Result<Applied, ApiError> {
+        self.enter(work).await?;
+        let command = self.own_command(Request::LeaseRevoke(LeaseRevokeRequest { id: lease.id }));
+        let base = InternalRaftRequest { required_term, ..command };
+        let extension = (lease.owner != 0 && self.has_extensions()).then(|| Box::new(Extension::requiring(lease)));
+        self.consensus.propose_extended(Command { base, extension }, ProposalCost::default()).await.0
     }
 
     pub(crate) async fn commit_membership(&self, draft: MembershipDraft) -> Result<(), ApiError> {

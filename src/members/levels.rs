@@ -6,7 +6,7 @@ use super::Members;
 use crate::mvcc::{BucketWrite, LogPosition, buckets};
 
 /// Highest feature level of this version. A cluster uses a level only after all members support it.
-pub const FEATURE_LEVEL: u64 = 8;
+pub const FEATURE_LEVEL: u64 = 9;
 
 /// A log entry, stored record or peer message that an older release would misinterpret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +25,8 @@ pub(crate) enum Feature {
     Quotas,
     /// Sources of times, and times that go back after a clock is corrected.
     Spans,
+    /// Commands with an extension, and leases that end with their last key.
+    Extensions,
 }
 
 impl Feature {
@@ -37,6 +39,7 @@ impl Feature {
             Feature::Following => 6,
             Feature::QuotaChanges | Feature::Quotas => 7,
             Feature::Spans => 8,
+            Feature::Extensions => 9,
         }
     }
 }

@@ -84,6 +84,7 @@ pub(crate) use self::{
     batches::Past,
     faults::{DamageExtent, Faults, FileCheck},
     history_size::Footprint,
+    index::skipped_keys_max,
     journal::{Batch, Position},
     offline::{
         rebuild::{

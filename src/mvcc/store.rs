@@ -105,11 +105,9 @@ impl Store {
     /// memory of a read.
     pub fn scanned_keys_max(&self, query: &RangeQuery) -> u64 {
         let (known, live) = self.known_and_live_keys(&query.range);
-        match query.returned_keys_max() {
-            // A read also has to skip deleted keys that still have history.
-            Some(returned) => known.min(returned.saturating_add(known - live)),
-            None => known,
-        }
+        // A read also has to skip deleted keys that still have history.
+        let skipped = if query.revision > 0 { known - live } else { super::skipped_keys_max(known, live) };
+        query.returned_keys_max().map_or(live, |returned| returned.min(live)) + skipped
     }
 
     /// Returns the number of keys in a range that have history, deleted ones included, and the number of keys that

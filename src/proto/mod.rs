@@ -6,6 +6,7 @@
 #![allow(missing_docs, clippy::all, reason = "generated code")]
 
 pub(crate) mod backup;
+pub(crate) mod command;
 mod command_batch;
 pub(crate) mod profile;
 mod secrets;

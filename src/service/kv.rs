@@ -3,6 +3,8 @@
 //! Linearizable reads wait for a read index and then read the local store. Writes go through the log. A txn without
 //! writes is handled like a read.
 
+pub(crate) mod extended_txn;
+pub(crate) mod held_key;
 pub(super) mod page_token;
 pub(super) mod response_memory;
 pub(crate) mod simple_txn;
@@ -14,7 +16,10 @@ use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use self::page_token::{PageToken, PageTokenEncoder};
+use self::{
+    extended_txn::AdditionQueues,
+    page_token::{PageToken, PageTokenEncoder},
+};
 use crate::{
     apply::{self, Applied, validate},
     config::Config,
@@ -69,6 +74,7 @@ pub struct KvService {
     pub(super) value_bytes_max: u64,
     long_reads: FairSemaphore,
     cold_reads: FairSemaphore,
+    addition_queues: AdditionQueues,
 }
 
 impl KvService {
@@ -79,6 +85,7 @@ impl KvService {
             value_bytes_max: config.request_bytes_max as u64,
             long_reads: FairSemaphore::new(long_reads_max()),
             cold_reads: FairSemaphore::new(COLD_READS_MAX),
+            addition_queues: AdditionQueues::new(),
         }
     }
 

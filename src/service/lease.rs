@@ -3,6 +3,7 @@
 //! Renewing a lease does not write to the log. Only the leader knows the remaining TTLs, so a new leader restarts every
 //! lease with its full TTL.
 
+pub(super) mod kept;
 pub(super) mod renewals;
 
 use std::ops::RangeInclusive;

@@ -3,6 +3,7 @@
 //! A lock is released when its lease ends. As in etcd, a client without a lease gets one with a TTL of 60 seconds that
 //! is never renewed, so it always loses the lock after that time.
 
+pub(super) mod contender;
 pub(super) mod election;
 pub(crate) mod lock_key;
 pub(super) mod simple_lock;

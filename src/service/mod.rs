@@ -35,7 +35,15 @@ pub use self::{
     maintenance::{MaintenanceService, SERVER_VERSION, Versions},
     watch::{WatchOutput, WatchService, WatchSession},
 };
-pub(crate) use self::{kv::simple_txn, lease::renewals::Renewals, lock::lock_key, watch::is_member_full};
+pub(crate) use self::{
+    kv::{extended_txn::new_lease, held_key::HeldKey, simple_txn},
+    lease::{kept::KeptLease, renewals::Renewals},
+    lock::{
+        contender::{Contender, Place},
+        lock_key,
+    },
+    watch::is_member_full,
+};
 pub use crate::{
     input::{format_bytes, format_duration},
     member::{

@@ -22,8 +22,12 @@ use super::{
 use crate::{
     api::{codec::reply, connection::state::Api, pipeline::call::Call},
     error::ApiError,
-    proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
-    service::{RangeRead, read_error},
+    proto::{
+        command::Extension,
+        etcdserverpb::{RangeRequest, TxnRequest, TxnResponse},
+        mvccpb::KeyValue,
+    },
+    service::{Caller, RangeRead, read_error},
 };
 
 /// Header with the current revision of the store.
@@ -85,18 +89,8 @@ impl<'a> Context<'a> {
     where
         F: Future<Output = Result<T, ApiError>>,
     {
-        let (auth, caller) = (&self.api.services.auth, self.call.caller.clone());
         let wait = self.api.shutting_down.run_until_cancelled(wait).map(|outcome| outcome.ok_or(ApiError::Stopped)?);
-        async move {
-            let Some(ttl) = auth.token_ttl().filter(|_| caller.token.is_some()) else { return wait.await };
-            let (mut uses, mut wait) = (interval(ttl / 2), pin!(wait));
-            loop {
-                tokio::select! {
-                    outcome = &mut wait => return outcome,
-                    _ = uses.tick() => auth.is_known(&caller),
-                };
-            }
-        }
+        using_token(self.api, self.call.caller.clone(), wait)
     }
 
     /// Reads one key. Returns the current revision of the store as well.
@@ -114,6 +108,27 @@ impl<'a> Context<'a> {
         Ok((header.revision, found))
     }
 
+    /// Fails unless the feature level allows a part of the request, which `cause` names.
+    pub(super) async fn require_extensions(&self, cause: &str) -> Result<(), ApiError> {
+        self.api.services.core.require_extensions(&self.call.caller, cause).await
+    }
+
+    /// Executes a txn that may have an extension.
+    pub(super) async fn execute_txn(
+        &mut self,
+        txn: TxnRequest,
+        extension: &mut Extension,
+    ) -> Result<TxnResponse, ApiError> {
+        if extension.is_empty() {
+            return self.call.execute(txn).await;
+        }
+        let kv = &self.api.services.kv;
+        self.call.record.txn(&txn);
+        self.call.memory.reserve(kv.txn_memory(&txn)).await?;
+        let caller = self.call.caller.clone();
+        self.call.run(kv.extended_txn(&caller, txn, extension)).await
+    }
+
     /// Returns a response with the revision of the store.
     pub(super) fn respond(self, content_type: HeaderValue, body: impl Into<Bytes>, revision: i64) -> Response {
         let mut response = reply::whole(StatusCode::OK, content_type, body.into());
@@ -129,6 +144,19 @@ impl<'a> Context<'a> {
         let mut response = self.respond(HeaderValue::from_static("application/json"), text, revision);
         *response.status_mut() = status;
         Ok(response)
+    }
+}
+
+/// Runs `work`, and regularly uses the client's token meanwhile, so that the token does not expire.
+pub(super) async fn using_token<F: Future>(api: &Api, caller: Caller, work: F) -> F::Output {
+    let auth = &api.services.auth;
+    let Some(ttl) = auth.token_ttl().filter(|_| caller.token.is_some()) else { return work.await };
+    let (mut uses, mut work) = (interval(ttl / 2), pin!(work));
+    loop {
+        tokio::select! {
+            outcome = &mut work => return outcome,
+            _ = uses.tick() => auth.is_known(&caller),
+        };
     }
 }
 

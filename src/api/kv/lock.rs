@@ -45,24 +45,18 @@ struct Released {
 pub(super) async fn acquire(mut context: Context<'_>, name: Bytes, body: Body) -> Result<Response, Failure> {
     let ttl = context.parameters.ttl()?;
     let wait = context.parameters.wait()?.unwrap_or_default();
+    let claim = context.parameters.claim()?;
     context.parameters.finish()?;
     conditions::refuse(context.headers(), "A lock is acquired only if it is free.")?;
-    if std::str::from_utf8(&name).is_err() {
-        return Err(bad_request("The name of a lock must be valid UTF-8."));
-    }
+    check_name(&name)?;
     let holder = context.read_body(body).await?;
-    if holder.len() > HOLDER_BYTES_MAX {
-        let bytes = holder.len();
-        return Err(bad_request(format!(
-            "The request body has {bytes} bytes. For a lock, at most {HOLDER_BYTES_MAX} are allowed."
-        )));
-    }
+    check_holder(&holder, "request body")?;
     context.call.record.key(&name, &[]);
     let may_wait = wait.is_zero() || context.call.begin_lock_wait();
     let services = if may_wait { &context.api.services } else { &context.api.services_without_waiting };
     let caller = context.call.caller.clone();
     let request = HoldRequest { name, holder: holder.clone(), ttl, wait };
-    let hold = context.wait(services.lock.hold_timed(&caller, request));
+    let hold = context.wait(services.lock.hold_timed(&caller, request, claim));
     match context.call.run(hold).await? {
         Ok(HeldLock { key, revision, ttl }) => {
             let key = String::from_utf8_lossy(&key);
@@ -78,6 +72,19 @@ pub(super) async fn acquire(mut context: Context<'_>, name: Bytes, body: Body) -
             Ok(response)
         }
     }
+}
+
+pub(super) fn check_name(name: &[u8]) -> Result<(), Failure> {
+    std::str::from_utf8(name).map(drop).map_err(|_| bad_request("The name of a lock must be valid UTF-8."))
+}
+
+/// Fails if the text of a holder is too long. `source` names the part of the request that contains it.
+pub(super) fn check_holder(holder: &[u8], source: &str) -> Result<(), Failure> {
+    let bytes = holder.len();
+    if bytes <= HOLDER_BYTES_MAX {
+        return Ok(());
+    }
+    Err(bad_request(format!("The {source} has {bytes} bytes. For a lock, at most {HOLDER_BYTES_MAX} are allowed.")))
 }
 
 /// Returns the holder of a lock.

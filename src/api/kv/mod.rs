@@ -14,6 +14,7 @@ mod events;
 mod folder;
 mod formats;
 mod history;
+mod hold;
 mod lock;
 mod page;
 mod parameters;

@@ -18,6 +18,8 @@ use crate::{
 
 /// Maximum number of parameters in a query.
 const PARAMETERS_MAX: usize = 32;
+/// Maximum length of a claim, in bytes.
+const CLAIM_BYTES_MAX: usize = 256;
 /// Parameter that Terraform adds to every request. It has no effect.
 const IGNORED: &str = "ID";
 /// Longest time that a request waits for a change.
@@ -102,6 +104,18 @@ impl Parameters {
         self.parsed("ttl", parse_ttl)
     }
 
+    /// Takes the value with which a client continues its earlier request.
+    pub(super) fn claim(&mut self) -> Result<Option<Bytes>, Failure> {
+        let claim = self.take("claim");
+        // Scripts with an empty variable would all count as one client.
+        if claim.as_ref().is_some_and(|claim| claim.trim_ascii().is_empty() || claim.len() > CLAIM_BYTES_MAX) {
+            return Err(bad_request(format!(
+                "The parameter 'claim' needs a random value of 1 to {CLAIM_BYTES_MAX} bytes, such as a UUID."
+            )));
+        }
+        Ok(claim)
+    }
+
     /// Takes the time that the client waits for a change.
     pub(super) fn wait(&mut self) -> Result<Option<Duration>, Failure> {
         let wait = self.parsed("wait", parse_duration)?;
@@ -125,6 +139,7 @@ impl Parameters {
         let closest = most_similar(self.supported.iter().copied(), name);
         let advice = match closest {
             _ if means_renewal(name) => "to renew a key, or the 'key' of a lock, send POST /kv/KEY?renew.".to_owned(),
+            _ if name == "hold" => "to hold a key or a lock, open this URL as a WebSocket.".to_owned(),
             Some(closest) => format!("did you mean '{closest}'?"),
             None if self.supported.is_empty() => "this request has no parameters.".to_owned(),
             None => format!("this request supports {}.", self.supported.join(", ")),

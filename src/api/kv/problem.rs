@@ -16,7 +16,7 @@ use serde_json::value::RawValue;
 
 use crate::{
     api::{codec::reply, connection::state::Api, request::credentials::token_cookie},
-    error::{ApiError, Code},
+    error::{ApiError, Code, Reason},
     usage::exceeds_rate,
 };
 
@@ -90,6 +90,7 @@ pub(super) struct RequestKind {
 
 impl RequestKind {
     pub(super) const SOCKET: RequestKind = RequestKind { is_read: true, is_script: true };
+    pub(super) const WRITING_SOCKET: RequestKind = RequestKind { is_read: false, is_script: true };
 
     pub(super) fn of(request: &Request) -> RequestKind {
         let is_script = request.headers().get("sec-fetch-dest").is_some_and(|target| target == "empty")
@@ -103,6 +104,10 @@ pub(super) fn of_service(error: &ApiError, api: &Api, RequestKind { is_read, is_
     let (status, code) = match (error, error.code()) {
         (ApiError::NoSpace | ApiError::DiskFull(_), _) => (StatusCode::INSUFFICIENT_STORAGE, "no_space"),
         (ApiError::QuotaExceeded(_), _) => (StatusCode::INSUFFICIENT_STORAGE, "quota_exceeded"),
+        _ if error.has_reason(Reason::NotANumber) || error.has_reason(Reason::Overflow) => {
+            (StatusCode::CONFLICT, "not_a_number")
+        }
+        _ if error.has_reason(Reason::Replaced) => (StatusCode::CONFLICT, "replaced"),
         (ApiError::Compacted | ApiError::PageExpired { .. }, _) => (StatusCode::GONE, "compacted"),
         (ApiError::RequestTooLarge | ApiError::MessageTooLarge { .. } | ApiError::LimitExceeded(_), _) => {
             (StatusCode::PAYLOAD_TOO_LARGE, "too_large")
@@ -227,10 +232,15 @@ pub(super) fn conditions_failed(failed: Vec<u8>) -> Failure {
     Problem { failed, ..problem }.into()
 }
 
-/// Returns the error for a key whose value cannot be increased.
-pub(super) fn not_a_number(key: &[u8], reason: &str) -> Failure {
-    let detail = format!("The value of '{}' {reason}.", key.escape_ascii());
-    Problem::new(StatusCode::CONFLICT, "not_a_number", detail).into()
+/// Returns the error for a socket whose key has ended.
+pub(super) fn lost(key: &[u8]) -> Failure {
+    let detail = format!("'{}' was deleted or overwritten, or has expired. Open a new socket.", key.escape_ascii());
+    Problem::new(StatusCode::GONE, "lost", detail).into()
+}
+
+/// Returns the error for a socket that cannot wait for its lock.
+pub(super) fn blocked(detail: impl Into<String>) -> Failure {
+    Problem::new(StatusCode::LOCKED, "blocked", detail).into()
 }
 
 impl IntoResponse for Problem {

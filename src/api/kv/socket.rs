@@ -1,4 +1,4 @@
-//! Watches over a WebSocket, with one object in each text message.
+//! WebSockets of the plain API, for a watch or for a held key. The server sends one object in each text message.
 //!
 //! A browser cannot read the status of a refused handshake. The handshake therefore succeeds, and every error is a last
 //! message and a close code.
@@ -21,6 +21,7 @@ use super::{
     changes::WatchedKeys,
     context::Context,
     events::EventFormat,
+    hold::{self, Hold},
     parameters::Parameters,
     problem::{self, Failure, Problem, RequestKind, bad_request, unavailable},
     target::Target,
@@ -33,7 +34,7 @@ use crate::{
             call::Call,
             stream::{StreamCall, StreamKind},
         },
-        request::{FrontEnd, credentials, login},
+        request::{FrontEnd, access, credentials, login},
         telemetry::meter::Meter,
         websocket::{self, Client, GATHERED_BYTES, Handshake},
     },
@@ -52,8 +53,14 @@ struct ErrorMessage<'a> {
     problem: &'a Problem,
 }
 
-/// A running watch, or the reason why it did not begin.
-type Outcome = Result<Box<(StreamCall, Box<WatchStream>)>, Box<Problem>>;
+/// The work of a socket.
+enum Purpose {
+    Watch(Box<WatchStream>),
+    Hold(Box<Hold>),
+}
+
+/// An admitted socket, or the reason why it was refused.
+type Outcome = Result<Box<(StreamCall, Purpose)>, Box<Problem>>;
 
 pub(super) fn is_requested(request: &Request) -> bool {
     matches!(*request.method(), Method::GET | Method::CONNECT) && websocket::wants_upgrade(request)
@@ -65,7 +72,7 @@ pub(super) async fn upgrade(meter: &Arc<Meter>, exchange: Exchange, request: Req
     let connection = Arc::clone(&exchange.connection);
     let api = connection.api();
     let mut call = Call::begin(FrontEnd::WebSocket, meter, exchange, &request);
-    let is_known_page = api.access.accepts_socket_cookie(&request, false);
+    let is_known_page = api.access.accepts_socket_cookie(&request, access::holds(request.uri()));
     let (mut head, _) = request.into_parts();
     let (response, on_upgrade) = match Handshake::of(&mut head, credentials::TOKEN_PROTOCOL) {
         Ok(handshake) => handshake.accept(),
@@ -75,15 +82,16 @@ pub(super) async fn upgrade(meter: &Arc<Meter>, exchange: Exchange, request: Req
         }
     };
     let outcome = match open(&mut call, api, head, is_known_page).await {
-        Ok(watch) => {
+        Ok(purpose) => {
             call.upgrade();
-            let stream = call.open_stream(StreamKind::Watch);
+            let is_watch = matches!(purpose, Purpose::Watch(_));
+            let stream = call.open_stream(if is_watch { StreamKind::Watch } else { StreamKind::Responses });
             call.finish(StatusCode::SWITCHING_PROTOCOLS, None);
-            Ok(Box::new((stream, watch)))
+            Ok(Box::new((stream, purpose)))
         }
         Err(failure) => {
             let error = if let Failure::Service(error) = &failure { Some(error.clone()) } else { None };
-            let problem = problem_of(failure, api, &call.caller);
+            let problem = problem_of(failure, api, &call.caller, RequestKind::SOCKET);
             // The metrics count the status that the client reads in the socket.
             call.finish(problem.status, error.as_ref());
             Err(problem)
@@ -98,7 +106,12 @@ pub(super) async fn upgrade(meter: &Arc<Meter>, exchange: Exchange, request: Req
     response
 }
 
-async fn open(call: &mut Call, api: &Api, mut head: Parts, is_known_page: bool) -> Result<Box<WatchStream>, Failure> {
+async fn open(call: &mut Call, api: &Api, mut head: Parts, is_known_page: bool) -> Result<Purpose, Failure> {
+    let holds = access::holds(&head.uri);
+    // As for `PUT`, a cookie authorizes no write.
+    if holds {
+        head.headers.remove(COOKIE);
+    }
     // A browser adds its cookie, stored password and certificate to the socket of any page.
     if !is_known_page {
         head.headers.remove(COOKIE);
@@ -113,13 +126,19 @@ async fn open(call: &mut Call, api: &Api, mut head: Parts, is_known_page: bool) 
     }
     call.request_received(0)?;
     let mut parameters = Parameters::parse(head.uri.query().unwrap_or_default())?;
+    if parameters.switch("hold", false)? {
+        let context = Context { call, api, head: &head, parameters, resolved_revision: None };
+        return Ok(Purpose::Hold(Box::pin(hold::open(context)).await?));
+    }
     if !head.uri.path().starts_with("/kv") || !parameters.switch("watch", true)? {
-        return Err(bad_request("A WebSocket can only watch: open /kv/KEY?watch or /kv/FOLDER/?watch."));
+        return Err(bad_request(
+            "A WebSocket can only watch or hold: open /kv/KEY?watch, /kv/FOLDER/?watch, /kv/KEY?hold or /lock/NAME?hold.",
+        ));
     }
     let range = Target::parse(&Method::GET, head.uri.path(), &mut parameters)?.range();
     let mut context = Context { call, api, head: &head, parameters, resolved_revision: None };
     match watch::open(&mut context, range, EventFormat::Frames).await? {
-        Opened::Stream(watch) => Ok(watch),
+        Opened::Stream(watch) => Ok(Purpose::Watch(watch)),
         Opened::LongPoll { .. } => Err(bad_request("A WebSocket stays open for all changes: omit 'wait'.")),
     }
 }
@@ -131,14 +150,20 @@ async fn serve(on_upgrade: OnUpgrade, connection: &Connection, outcome: Outcome)
     let mut client = Box::pin(Client::new(upgraded, connection)).await;
     let _open = connection.api().sockets.open();
     let problem = match outcome {
-        Ok(mut running) => {
-            let (stream, watch) = &mut *running;
-            let error = stream.run(pin!(send_events(&mut client, watch))).await.err().unwrap_or(ApiError::Stopped);
-            if client.has_ended() {
-                stream.disconnect = client.disconnect();
+        Ok(mut running) => match &mut *running {
+            (stream, Purpose::Watch(watch)) => {
+                let error = stream.run(pin!(send_events(&mut client, watch))).await.err().unwrap_or(ApiError::Stopped);
+                if client.has_ended() {
+                    stream.disconnect = client.disconnect();
+                }
+                let failure = Box::pin(explain(error, &watch.keys)).await;
+                problem_of(failure, connection.api(), &watch.keys.watcher.caller, RequestKind::SOCKET)
             }
-            problem_of(Box::pin(explain(error, &watch.keys)).await, connection.api(), &watch.keys.watcher.caller)
-        }
+            (stream, Purpose::Hold(hold)) => {
+                let failure = Box::pin(hold.serve(&mut client, connection, stream)).await;
+                problem_of(failure, connection.api(), &hold.caller, RequestKind::WRITING_SOCKET)
+            }
+        },
         Err(problem) => problem,
     };
     let message = serde_json::to_vec(&ErrorMessage { problem: &problem }).ok();
@@ -171,11 +196,9 @@ async fn explain(error: ApiError, keys: &WatchedKeys) -> Failure {
     }
 }
 
-fn problem_of(failure: Failure, api: &Api, caller: &Caller) -> Box<Problem> {
+fn problem_of(failure: Failure, api: &Api, caller: &Caller, kind: RequestKind) -> Box<Problem> {
     match failure {
         Failure::Problem(problem) => problem,
-        Failure::Service(error) => {
-            Box::new(problem::of_service(api.own_error(caller, &error), api, RequestKind::SOCKET))
-        }
+        Failure::Service(error) => Box::new(problem::of_service(api.own_error(caller, &error), api, kind)),
     }
 }

@@ -3,19 +3,21 @@
 use super::entry::{write_entry, write_key};
 use crate::{
     api::codec::write::{self, Array, Object},
-    proto::etcdserverpb::{Compare, ResponseOp, TxnResponse, response_op::Response as OpResponse},
-    service::simple_txn,
+    proto::{
+        command::Extension,
+        etcdserverpb::{Compare, ResponseOp, TxnResponse, response_op::Response as OpResponse},
+    },
+    service::simple_txn::{self, ResultForm},
 };
 
-/// Returns the revision and the results of a transaction whose conditions held. `reads_folder` has an item for each
-/// step.
-pub(crate) fn results(response: &TxnResponse, reads_folder: &[bool]) -> Vec<u8> {
+/// Returns the revision and the results of a transaction whose conditions held. `forms` has an item for each step.
+pub(crate) fn results(response: &TxnResponse, forms: &[ResultForm], extension: &Extension) -> Vec<u8> {
     let mut text = Vec::new();
     let mut object = Object::begin(&mut text);
     write::number(object.name("revision"), response.header.unwrap_or_default().revision);
     let mut results = Array::begin(object.name("results"));
-    for (op, reads_folder) in response.responses.iter().zip(reads_folder) {
-        write_result(results.item(), op, *reads_folder);
+    for (op, form) in response.responses.iter().zip(forms) {
+        write_result(results.item(), op, *form, extension);
     }
     results.end();
     object.end();
@@ -23,10 +25,10 @@ pub(crate) fn results(response: &TxnResponse, reads_folder: &[bool]) -> Vec<u8> 
 }
 
 /// Writes the result of a step: the entries of a folder, the entry of a key or `null`, the number of deleted keys, or
-/// an empty object.
-fn write_result(out: &mut Vec<u8>, op: &ResponseOp, reads_folder: bool) {
+/// the lease that a put has created.
+fn write_result(out: &mut Vec<u8>, op: &ResponseOp, form: ResultForm, extension: &Extension) {
     match &op.response {
-        Some(OpResponse::ResponseRange(range)) if reads_folder => {
+        Some(OpResponse::ResponseRange(range)) if matches!(form, ResultForm::Folder) => {
             let mut object = Object::begin(out);
             let mut keys = Array::begin(object.name("keys"));
             range.kvs.iter().for_each(|kv| write_entry(keys.item(), kv.into(), true));
@@ -42,7 +44,16 @@ fn write_result(out: &mut Vec<u8>, op: &ResponseOp, reads_folder: bool) {
             write::number(object.name("deleted"), delete.deleted);
             object.end();
         }
-        _ => out.extend_from_slice(b"{}"),
+        _ => {
+            let mut object = Object::begin(out);
+            if let ResultForm::Put(id) = form
+                && let Some(lease) = extension.lease(id)
+            {
+                write::quoted_number(object.name("lease"), id);
+                write::number(object.name("ttl"), lease.ttl_secs);
+            }
+            object.end();
+        }
     }
 }
 

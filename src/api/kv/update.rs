@@ -11,18 +11,25 @@ use tokio::time::Instant;
 use super::{
     conditions::Condition,
     context::{Context, set_etag},
-    problem::{Failure, bad_request, not_a_number, not_found, with_renewal_advice},
-    value::revision_of,
+    problem::{Failure, bad_request, not_found, with_renewal_advice},
+    value::{revision_of, write_if},
 };
 use crate::{
+    apply,
     error::ApiError,
+    member::wrong_outcome,
     proto::{
-        etcdserverpb::{LeaseKeepAliveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request},
+        command::{Addition, Extension},
+        etcdserverpb::{LeaseKeepAliveRequest, PutRequest, RangeRequest, TxnRequest, request_op::Request},
         mvccpb::KeyValue,
+    },
+    service::{
+        new_lease,
+        simple_txn::{first_entry, operation},
     },
 };
 
-/// Maximum time for retrying an addition that conflicts with writes of other clients.
+/// Maximum time for retrying an addition that conflicts with writes through other members.
 const ADD_TIME_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Serialize)]
@@ -33,6 +40,7 @@ struct Renewed {
 pub(super) async fn post(mut context: Context<'_>, key: Bytes, body: Body) -> Result<Response, Failure> {
     let is_renewal = context.parameters.switch("renew", false)?;
     let amount = context.parameters.number("add", i64::MIN)?;
+    let ttl = if amount.is_some() { context.parameters.ttl()? } else { None };
     context.parameters.finish()?;
     if is_renewal == amount.is_some() {
         return Err(bad_request("POST needs either ?renew or ?add=N. To set a value, use PUT."));
@@ -41,7 +49,7 @@ pub(super) async fn post(mut context: Context<'_>, key: Bytes, body: Body) -> Re
     context.refuse_body(body).await?;
     match amount {
         None => renew(context, key, condition).await,
-        Some(amount) => add(context, key, amount, condition).await,
+        Some(amount) => add(context, Addition { key, amount }, ttl, condition).await,
     }
 }
 
@@ -86,44 +94,55 @@ async fn renew(mut context: Context<'_>, key: Bytes, condition: Option<Condition
     }
 }
 
-/// Adds to the number in a key. A missing key counts as 0.
+/// Adds to the number in a key. A missing key counts as 0, and gets the TTL.
 async fn add(
     mut context: Context<'_>,
-    key: Bytes,
-    amount: i64,
+    addition: Addition,
+    ttl: Option<i64>,
     condition: Option<Condition>,
 ) -> Result<Response, Failure> {
+    if ttl.is_some() {
+        context.require_extensions("'add' with 'ttl'").await?;
+    }
+    let (sum, revision) = if context.api.services.core.has_extensions() {
+        let key = addition.key.clone();
+        let lease = ttl.map(new_lease);
+        let put = PutRequest { key: key.clone(), lease: lease.map_or(0, |lease| lease.id), ..Default::default() };
+        context.call.record.put(&put);
+        let mut extension = Extension { leases: Vec::from_iter(lease), additions: vec![addition], required: None };
+        let response = write_if(&mut context, condition, key, Request::RequestPut(put), &mut extension).await?;
+        let entry = response.responses.first().and_then(first_entry).ok_or_else(|| wrong_outcome("addition"))?;
+        (entry.value.clone(), entry.mod_revision)
+    } else {
+        Box::pin(read_and_replace(&mut context, addition, condition)).await?
+    };
+    let plain_text = HeaderValue::from_static("text/plain; charset=utf-8");
+    let mut response = context.respond(plain_text, [&sum[..], b"\n"].concat(), revision);
+    set_etag(&mut response, revision);
+    Ok(response)
+}
+
+/// Adds in several commands, below feature level 9 and through a followed etcd. Returns the sum and its revision.
+async fn read_and_replace(
+    context: &mut Context<'_>,
+    Addition { key, amount }: Addition,
+    condition: Option<Condition>,
+) -> Result<(Bytes, i64), Failure> {
+    let mut last_duration = context.api.services.kv.queue_addition(&key).await?;
     let deadline = Instant::now() + ADD_TIME_MAX;
     while Instant::now() < deadline {
-        let (_, found) = read_if(&mut context, &key, condition).await?;
-        let sum = match &found {
-            None => amount,
-            Some(KeyValue { value, .. }) => {
-                let number = std::str::from_utf8(value).ok().and_then(|text| text.trim().parse::<i64>().ok());
-                let number = number.ok_or_else(|| not_a_number(&key, "is not a whole number"))?;
-                number.checked_add(amount).ok_or_else(|| not_a_number(&key, "would exceed 64 bits"))?
-            }
-        };
+        let began = Instant::now();
+        let (_, found) = read_if(context, &key, condition).await?;
+        let sum = Bytes::from(apply::sum(&key, found.as_ref().map(|kv| &kv.value[..]), amount)?);
         let unchanged = found.as_ref().map_or(Condition::Missing, |kv| Condition::Revision(kv.mod_revision));
-        let text = sum.to_string();
-        let put = PutRequest {
-            key: key.clone(),
-            value: text.clone().into(),
-            lease: found.map_or(0, |kv| kv.lease),
-            ..Default::default()
-        };
-        let txn = TxnRequest {
-            compare: vec![unchanged.compare(key.clone())],
-            success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
-            failure: Vec::new(),
-        };
+        let lease = found.map_or(0, |kv| kv.lease);
+        let put = PutRequest { key: key.clone(), value: sum.clone(), lease, ..Default::default() };
+        let success = vec![operation(Request::RequestPut(put))];
+        let txn = TxnRequest { compare: vec![unchanged.compare(key.clone())], success, failure: Vec::new() };
         let response = context.call.execute(txn).await?;
         if response.succeeded {
-            let revision = revision_of(response.header);
-            let plain_text = HeaderValue::from_static("text/plain; charset=utf-8");
-            let mut response = context.respond(plain_text, text + "\n", revision);
-            set_etag(&mut response, revision);
-            return Ok(response);
+            *last_duration = began.elapsed();
+            return Ok((sum, revision_of(response.header)));
         }
     }
     Err(ApiError::TooManyRequests.into())

@@ -32,9 +32,15 @@ use crate::{
         request::options::preferences,
     },
     input::parse_duration,
-    proto::etcdserverpb::{
-        DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader,
-        TxnRequest, TxnResponse, request_op::Request, response_op::Response as OpResponse,
+    proto::{
+        command::Extension,
+        etcdserverpb::{
+            DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest, TxnResponse, request_op::Request,
+        },
+    },
+    service::{
+        new_lease,
+        simple_txn::{first_entry, operation},
     },
 };
 
@@ -176,45 +182,23 @@ pub(super) async fn put(mut context: Context<'_>, key: Bytes, body: Body) -> Res
     let condition = Condition::for_write(context.headers())?;
     let value = context.read_body(body).await?;
 
-    let put = PutRequest { key, value, lease: lease.unwrap_or_default(), ..Default::default() };
+    let mut extension = ttl.map(new_lease).map_or_else(Extension::default, Extension::with_lease);
+    let lease = lease.or(extension.leases.first().map(|lease| lease.id)).unwrap_or_default();
+    let put = PutRequest { key: key.clone(), value, lease, ..Default::default() };
     context.call.record.put(&put);
-    let Some(ttl) = ttl else {
-        let (revision, is_new) = write(&mut context, put, condition).await?;
-        return written(context, Written { revision, ..Written::default() }, is_new);
+    let header = if condition.is_none() && ttl.is_none() {
+        context.call.execute(put).await?.header
+    } else {
+        write_if(&mut context, condition, key.clone(), Request::RequestPut(put), &mut extension).await?.header
     };
-    let granted = leases.grant(&context.call.caller, LeaseGrantRequest { id: 0, ttl }).await?;
-    match write(&mut context, PutRequest { lease: granted.id, ..put }, condition).await {
-        Ok((revision, is_new)) => {
-            let lease = Some(granted.id.to_string());
-            written(context, Written { revision, lease, ttl: Some(granted.ttl), deleted: None }, is_new)
-        }
-        Err(failure) => {
-            // If the key may have been written, the lease must stay until it expires: revoking it would delete the key.
-            if !matches!(&failure, Failure::Service(error) if !error.is_refusal()) {
-                let _ = leases.revoke(&context.call.caller, LeaseRevokeRequest { id: granted.id }).await;
-            }
-            Err(failure)
-        }
-    }
-}
-
-/// Executes a put. Returns its revision, and true if it has created the key.
-async fn write(
-    context: &mut Context<'_>,
-    put: PutRequest,
-    condition: Option<Condition>,
-) -> Result<(i64, bool), Failure> {
-    let (kv, key) = (&context.api.services.kv, put.key.clone());
-    match condition {
-        None => {
-            let revision = revision_of(context.call.execute(put).await?.header);
-            Ok((revision, kv.was_created(&key, revision)))
-        }
-        Some(condition) => {
-            let header = write_if(context, condition, key, Request::RequestPut(put)).await?.header;
-            Ok((revision_of(header), condition == Condition::Missing))
-        }
-    }
+    let revision = revision_of(header);
+    let is_new = match condition {
+        None => context.api.services.kv.was_created(&key, revision),
+        Some(condition) => condition == Condition::Missing,
+    };
+    let granted = extension.leases.first();
+    let (lease, ttl) = granted.map(|lease| (lease.id.to_string(), lease.ttl_secs)).unzip();
+    written(context, Written { revision, lease, ttl, deleted: None }, is_new)
 }
 
 fn written(context: Context<'_>, written: Written, is_new: bool) -> Result<Response, Failure> {
@@ -241,7 +225,14 @@ pub(super) async fn delete(mut context: Context<'_>, key: Bytes, body: Body) -> 
             (response.header, response.deleted)
         }
         Some(condition) => {
-            let response = write_if(&mut context, condition, key, Request::RequestDeleteRange(delete)).await?;
+            let response = write_if(
+                &mut context,
+                Some(condition),
+                key,
+                Request::RequestDeleteRange(delete),
+                &mut Extension::default(),
+            )
+            .await?;
             (response.header, i64::from(condition != Condition::Missing))
         }
     };
@@ -249,27 +240,23 @@ pub(super) async fn delete(mut context: Context<'_>, key: Bytes, body: Body) -> 
     context.json(StatusCode::OK, &Written::deleted(revision, deleted), revision)
 }
 
-/// Executes a write if the condition holds for the key.
-async fn write_if(
+/// Executes a write in a txn, unless a condition fails for the key.
+pub(super) async fn write_if(
     context: &mut Context<'_>,
-    condition: Condition,
+    condition: Option<Condition>,
     key: Bytes,
     write: Request,
+    extension: &mut Extension,
 ) -> Result<TxnResponse, Failure> {
-    let current = RangeRequest { key: key.clone(), keys_only: true, ..Default::default() };
-    let txn = TxnRequest {
-        compare: vec![condition.compare(key.clone())],
-        success: vec![RequestOp { request: Some(write) }],
-        failure: vec![RequestOp { request: Some(Request::RequestRange(current)) }],
-    };
-    let response = context.call.execute(txn).await?;
-    if response.succeeded {
-        return Ok(response);
+    let mut txn = TxnRequest { success: vec![operation(write)], ..Default::default() };
+    if let Some(condition) = condition {
+        let current = RangeRequest { key: key.clone(), keys_only: true, ..Default::default() };
+        txn.compare = vec![condition.compare(key.clone())];
+        txn.failure = vec![operation(Request::RequestRange(current))];
     }
-    let found = response.responses.into_iter().find_map(|op| match op.response? {
-        OpResponse::ResponseRange(range) => range.kvs.into_iter().next(),
-        _ => None,
-    });
+    let response = context.execute_txn(txn, extension).await?;
+    let Some(condition) = condition.filter(|_| !response.succeeded) else { return Ok(response) };
+    let found = response.responses.first().and_then(first_entry);
     Err(condition.failed(&key, found.map_or(0, |kv| kv.mod_revision)))
 }
 

@@ -33,7 +33,8 @@ use crate::{
         },
     },
     apply::Reservation,
-    error::ApiError,
+    error::{ApiError, Reason},
+    limits::LimitKind,
     member::NO_WAY_BACK,
     members::FEATURE_LEVEL,
     metrics::{Stage, StageTimes},
@@ -307,6 +308,10 @@ impl Call {
     /// Records the result and the duration of the call. A stream records its own when it ends.
     pub(crate) fn finish(mut self, mut status: StatusCode, error: Option<&ApiError>) {
         self.record.set_result(error);
+        if error.is_some_and(|error| error.has_reason(Reason::LeasesFull)) {
+            self.admission.refused_by = Some(LimitKind::Leases);
+            self.record_refusal();
+        }
         if error == Some(&ApiError::TooManyRequests) {
             self.record_refusal();
             // gRPC sends its errors with status 200.

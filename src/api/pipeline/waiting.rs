@@ -40,6 +40,11 @@ impl Call {
         self.admission.lock_wait.is_some()
     }
 
+    /// Hands the part of the limit on waiters to a socket, which gives it back when it has the lock.
+    pub(crate) fn take_lock_wait(&mut self) -> Option<Box<Hold>> {
+        self.admission.lock_wait.take()
+    }
+
     /// Returns true if the duration of the call is up to clients.
     pub(crate) fn is_waiting(&self) -> bool {
         self.admission.is_waiting
@@ -70,7 +75,7 @@ impl Call {
         Ok(())
     }
 
-    /// Counts and logs a call that has failed with [`ApiError::TooManyRequests`].
+    /// Counts and logs a call that has failed at a shared limit.
     pub(super) fn record_refusal(&self) {
         let limit = match self.admission.refused_by {
             Some(limit) => limit.name(),

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use hyper::{
-    HeaderMap, Method, Request, StatusCode, Version,
+    HeaderMap, Method, Request, StatusCode, Uri, Version,
     header::{
         ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
         ACCESS_CONTROL_REQUEST_METHOD, HOST, HeaderValue, ORIGIN, VARY, X_CONTENT_TYPE_OPTIONS,
@@ -204,15 +204,20 @@ impl Origins {
     }
 }
 
-/// Returns true if a request to the plain API reads, or is the preflight of one that does. Its WebSockets only read.
+/// Returns true if a request to the plain API reads, or is the preflight of one that does.
 pub(crate) fn is_read<B>(request: &Request<B>) -> bool {
     match *request.method() {
         Method::OPTIONS => request
             .headers()
             .get(ACCESS_CONTROL_REQUEST_METHOD)
             .is_some_and(|method| method == "GET" || method == "HEAD"),
-        ref method => matches!(*method, Method::GET | Method::HEAD | Method::CONNECT),
+        ref method => matches!(*method, Method::GET | Method::HEAD | Method::CONNECT) && !holds(request.uri()),
     }
+}
+
+/// Returns true if a query has the parameter `hold`, which makes a WebSocket of the plain API write.
+pub(crate) fn holds(uri: &Uri) -> bool {
+    uri.query().is_some_and(|query| query.split('&').any(|pair| pair.split('=').next() == Some("hold")))
 }
 
 /// Returns true if a request comes from a page of the same origin. No page of another origin can set these headers.

@@ -27,7 +27,7 @@ const REFUSED_BODY_READ_MAX: Duration = Duration::from_secs(10);
 pub(crate) const BODY_READ_MAX: Duration = Duration::from_secs(60);
 /// Memory that a large request needs until its response begins, per byte of its body: the text, the message, and the
 /// log entry.
-const MEMORY_PER_BODY_BYTE: usize = 4;
+pub(crate) const MEMORY_PER_BODY_BYTE: usize = 4;
 /// Number of lists in a txn: one for compares and two for operations.
 const LISTS_PER_TXN: usize = 3;
 /// Lower bound for `items_max`, regardless of `--max-txn-ops`.

@@ -29,7 +29,7 @@ async fn status(socket: &mut Socket) -> u16 {
     status
 }
 
-async fn log_in(member: &Member, name: &str) -> String {
+pub(super) async fn log_in(member: &Member, name: &str) -> String {
     let response = member.post("/v3/auth/authenticate", &format!(r#"{{"name":"{name}","password":"sesame"}}"#)).await;
     serde_json::from_str::<Value>(&response.body).unwrap()["token"].as_str().unwrap().to_owned()
 }

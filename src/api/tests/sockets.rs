@@ -41,6 +41,22 @@ impl Socket {
         self.0.send(Message::text(text)).await.unwrap();
     }
 
+    /// Sends a close frame, and reads until the server has responded to it.
+    pub(super) async fn close(mut self) {
+        self.0.close(None).await.unwrap();
+        while let Some(Ok(_)) = self.0.next().await {}
+    }
+
+    /// Like [`Socket::json`], but responds to pings.
+    pub(super) async fn json_after_pings(&mut self) -> Value {
+        loop {
+            match self.message().await {
+                Message::Ping(_) => {}
+                message => return serde_json::from_str(message.to_text().unwrap()).unwrap(),
+            }
+        }
+    }
+
     async fn message(&mut self) -> Message {
         tokio::time::timeout(Duration::from_secs(60), self.0.next()).await.unwrap().unwrap().unwrap()
     }

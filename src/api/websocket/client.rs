@@ -67,6 +67,20 @@ impl<'a> Client<'a> {
     /// Returns the next message that is not empty. Sends pings while it waits. Cancel safe.
     pub(crate) async fn receive(&mut self) -> Result<Bytes, ApiError> {
         loop {
+            if let Some(text) = self.receive_any().await?.filter(|text| !text.is_empty()) {
+                return Ok(text);
+            }
+        }
+    }
+
+    /// Makes the next read send a ping.
+    pub(crate) fn request_ping(&mut self) {
+        self.is_ping_due = true;
+    }
+
+    /// Like [`Client::receive`], but also returns empty messages, and `None` for a ping or a pong.
+    pub(crate) async fn receive_any(&mut self) -> Result<Option<Bytes>, ApiError> {
+        loop {
             if self.is_ping_due {
                 self.socket.send_control(Message::Ping(Bytes::new())).await.map_err(|error| self.broke(error))?;
                 self.is_ping_due = false;
@@ -74,16 +88,14 @@ impl<'a> Client<'a> {
             tokio::select! {
                 message = self.socket.recv() => {
                     self.received_at = Instant::now();
-                    let text = match message.unwrap_or(Err(Error::ConnectionClosed)).map_err(|error| self.broke(error))? {
+                    let text: Bytes = match message.unwrap_or(Err(Error::ConnectionClosed)).map_err(|error| self.broke(error))? {
                         Message::Text(text) => text.into(),
                         Message::Binary(bytes) => bytes,
                         Message::Close(_) => return Err(self.ended(End::ClosedByClient)),
-                        Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => continue,
+                        Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => return Ok(None),
                     };
-                    if !text.is_empty() {
-                        self.api.metrics.client_received_bytes.inc_by(text.len() as u64);
-                        return Ok(text);
-                    }
+                    self.api.metrics.client_received_bytes.inc_by(text.len() as u64);
+                    return Ok(Some(text));
                 }
                 _ = self.pings.tick() => {
                     if self.received_at.elapsed() >= self.api.stall_timeout {

@@ -2,6 +2,7 @@
 
 mod auth;
 mod commands;
+mod extensions;
 mod follow;
 mod limits;
 mod refusals;

@@ -6,15 +6,17 @@ use std::{
     os::unix::ffi::OsStrExt as _,
 };
 
+use base64_simd::STANDARD;
 use clap::Args;
-use serde_json::json;
+use hyper::Method;
+use serde_json::{Value, json};
 
 use super::{
     target::single_key,
     text::{shown, write_json},
 };
 use crate::{
-    cli::client::{Client, ClientFlags, CommandError, leases, only_one, put_if},
+    cli::client::{Client, ClientError, ClientFlags, CommandError, leases, only_one, put_if},
     input::{Id, parse_ttl},
     proto::etcdserverpb::{PutRequest, TxnResponse},
     service::simple_txn::first_entry,
@@ -61,29 +63,79 @@ pub(super) async fn run(client: Client, flags: &PutFlags) -> Result<(), CommandE
         Some(value) => value.as_bytes().to_owned(),
         None => read_stdin()?,
     };
+    let condition = if flags.new { Some(0) } else { if_revision };
+    let expiring = match flags.ttl {
+        Some(ttl) => put_expiring(&client, &key, &value, ttl, condition).await?,
+        None => None,
+    };
+    let result = match expiring {
+        Some(result) => result,
+        None => {
+            put_with_lease(&client, PutRequest { key, value: value.into(), ..Default::default() }, flags, if_revision)
+                .await?
+        }
+    };
+    if flags.json {
+        write_json(&result)?;
+    }
+    Ok(())
+}
+
+/// Writes a key in one command, with a lease that ends with the key. Returns `None` if the server cannot do that, or if
+/// the condition fails. Nothing was written then.
+async fn put_expiring(
+    client: &Client,
+    key: &[u8],
+    value: &[u8],
+    ttl: i64,
+    revision: Option<i64>,
+) -> Result<Option<Value>, ClientError> {
+    let key64 = STANDARD.encode_to_string(key);
+    let conditions = Vec::from_iter(revision.map(|revision| json!({ "key64": key64, "revision": revision })));
+    let step = json!({ "put": "", "key64": key64, "value64": STANDARD.encode_to_string(value), "ttl": ttl });
+    let body = json!({ "if": conditions, "do": [step] }).to_string();
+    match client.send_json::<Value>(Method::POST, "/kv", body.into()).await {
+        Ok(response) => {
+            let step = &response["results"][0];
+            Ok(Some(json!({ "revision": response["revision"], "lease": step["lease"], "ttl": step["ttl"] })))
+        }
+        // etcd's API gives the exact error.
+        Err(ClientError::Refused { status: 400..500, .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Writes a key through etcd's API, with the lease that the flags ask for.
+async fn put_with_lease(
+    client: &Client,
+    request: PutRequest,
+    flags: &PutFlags,
+    if_revision: Option<i64>,
+) -> Result<Value, CommandError> {
     let lease = match flags.ttl {
-        Some(ttl) => Some(leases::grant(&client, ttl).await?),
+        Some(ttl) => Some(leases::grant(client, ttl).await?),
         None => None,
     };
     let id = match flags.lease {
-        Some(id) => Some(leases::resolve(&client, id).await?),
+        Some(id) => Some(leases::resolve(client, id).await?),
         None => lease.as_ref().map(|lease| lease.id),
     };
-    let request = PutRequest { key, value: value.into(), lease: id.unwrap_or(0), ..Default::default() };
-    let written = put(&client, request, flags.new, if_revision).await;
-    if let (Err(_), Some(lease)) = (&written, &lease) {
+    let written = put(client, PutRequest { lease: id.unwrap_or(0), ..request }, flags.new, if_revision).await;
+    // After any other error, the key may have been written, and the revocation would delete it.
+    let is_refused = matches!(
+        written,
+        Err(CommandError::No(_) | CommandError::Client(ClientError::Refused { status: 400..499, .. }))
+    );
+    if is_refused && let Some(lease) = &lease {
         // An error is ignored: the lease expires anyway, and the user needs to see the error of the write.
-        let _ = leases::revoke(&client, lease.id).await;
+        let _ = leases::revoke(client, lease.id).await;
     }
     let mut result = json!({ "revision": written? });
     if let Some(lease) = &lease {
         result["lease"] = lease.id.to_string().into();
         result["ttl"] = lease.ttl.into();
     }
-    if flags.json {
-        write_json(&result)?;
-    }
-    Ok(())
+    Ok(result)
 }
 
 fn read_stdin() -> Result<Vec<u8>, CommandError> {

@@ -3,12 +3,14 @@
 use std::{fs::File, io, path::PathBuf};
 
 use clap::Args;
+use hyper::Method;
+use serde_json::value::RawValue;
 
 use super::text::shown;
 use crate::{
     api::txn_result,
     cli::{
-        client::{Client, ClientFlags, CommandError},
+        client::{Client, ClientError, ClientFlags, CommandError},
         output,
     },
     input::{
@@ -33,18 +35,36 @@ pub(in crate::cli) struct TxnFlags {
 }
 
 pub(super) async fn run(client: Client, flags: &TxnFlags) -> Result<(), CommandError> {
+    let text = read(flags)?;
     // The member limits the number of items.
-    let txn = simple_txn::parse(&read(flags)?, usize::MAX, Id::lease).map_err(|error| match error {
+    let (txn, extension) = simple_txn::parse(&text, usize::MAX, Id::lease).map_err(|error| match error {
         TxnError::Invalid(reason) => CommandError::Failed(format!("invalid transaction: {reason}")),
         TxnError::TooManyItems => CommandError::Failed("invalid transaction: it has too many steps".into()),
     })?;
+    if !extension.is_empty() {
+        return post_unchanged(&client, text).await;
+    }
     let response: TxnResponse = client.call_once("/v3/kv/txn", &txn).await?;
     if !response.succeeded {
         return Err(refused(&txn.compare, &response.responses));
     }
-    let reads_folder = Vec::from_iter(txn.success.iter().map(simple_txn::reads_folder));
-    output::write(output::json_line(&txn_result::results(&response, &reads_folder)).as_bytes())?;
+    let forms = Vec::from_iter(txn.success.iter().map(simple_txn::result_form));
+    output::write(output::json_line(&txn_result::results(&response, &forms, &extension)).as_bytes())?;
     Ok(())
+}
+
+/// Runs a transaction with steps that etcd's API lacks.
+async fn post_unchanged(client: &Client, text: Vec<u8>) -> Result<(), CommandError> {
+    match client.send_json::<Box<RawValue>>(Method::POST, "/kv", text.into()).await {
+        Ok(results) => Ok(output::write(output::json_line(results.get().as_bytes()).as_bytes())?),
+        Err(ClientError::Refused { status: 412, .. }) => {
+            Err(CommandError::No("nothing was written, because a condition does not hold".into()))
+        }
+        Err(error @ ClientError::Refused { status: 404, .. }) if !error.mentions("lease") => Err(CommandError::Failed(
+            "steps with ttl or add need /kv, which this server lacks: it is etcd, or has --plain-http=false".into(),
+        )),
+        Err(error) => Err(error.into()),
+    }
 }
 
 fn read(flags: &TxnFlags) -> Result<Vec<u8>, CommandError> {

@@ -34,6 +34,12 @@ pub(super) const RECORD_OVERHEAD_BYTES: u64 = 56;
 /// Number of revisions after which a step of [`Index::visit_history`] ends.
 const HISTORY_STEP_REVISIONS: usize = 8_192;
 
+/// Returns the most deleted keys that a scan of the newest revision checks, in a range with these numbers of keys. It
+/// enters only the leaves that have a live key, and those at the two ends of the range.
+pub(crate) fn skipped_keys_max(known: u64, live: u64) -> u64 {
+    (known - live).min((live + 2) * tree::NODE_ITEMS_MAX as u64)
+}
+
 /// Key after which a scan continues; `None` at its end.
 pub(super) type ResumeKey = Option<Box<[u8]>>;
 

@@ -8,7 +8,7 @@ use super::KvService;
 use crate::{
     apply,
     memory::RESERVED_RESPONSE_BYTES_MAX,
-    mvcc::{KeyRange, RangeQuery},
+    mvcc::KeyRange,
     proto::etcdserverpb::{self as pb, range_request::SortTarget, request_op::Request as Op},
 };
 
@@ -45,7 +45,7 @@ impl KvService {
                     Some(Op::RequestRange(range)) if range.count_only => {}
                     Some(Op::RequestRange(range)) if range.range_end.is_empty() => single_keys += 1,
                     Some(Op::RequestRange(range)) => {
-                        keys += self.core.figures().scanned_keys_max(&apply::range_query(range));
+                        keys += self.returned_keys(range);
                     }
                     Some(Op::RequestDeleteRange(delete)) if delete.prev_kv => keys += self.deleted_keys(delete),
                     Some(Op::RequestPut(put)) if put.prev_kv => single_keys += 1,
@@ -71,7 +71,19 @@ impl KvService {
 
     fn deleted_keys(&self, request: &pb::DeleteRangeRequest) -> u64 {
         let range = KeyRange::new(request.key.clone(), request.range_end.clone());
-        self.core.figures().scanned_keys_max(&RangeQuery::all(range))
+        self.core.figures().known_and_live_keys(&range).1
+    }
+
+    /// Returns the maximum number of pairs that a range in a txn holds in memory.
+    fn returned_keys(&self, request: &pb::RangeRequest) -> u64 {
+        let range = KeyRange::new(request.key.clone(), request.range_end.clone());
+        let (known, live) = self.core.figures().known_and_live_keys(&range);
+        let keys = if request.revision > 0 { known } else { live };
+        let limit = u64::try_from(request.limit).ok().filter(|limit| *limit > 0);
+        match limit {
+            Some(limit) if request.sort_target != SortTarget::Value as i32 => keys.min(limit),
+            _ => keys,
+        }
     }
 
     /// Returns the maximum size of the values of `keys` keys, in bytes. It is never larger than the store.

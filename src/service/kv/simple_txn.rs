@@ -4,18 +4,22 @@
 //! request, and finds the conditions that failed. The caller executes the request, and `api::kv::txn_result`
 //! writes the result.
 
+use std::fmt;
+
 use base64_simd::STANDARD;
 use bytes::Bytes;
 use serde::{
     Deserialize, Deserializer,
-    de::{Error as _, IgnoredAny},
+    de::{self, Error as _, IgnoredAny, Visitor},
 };
 use serde_json::Value;
 
+use super::extended_txn::new_lease;
 use crate::{
-    input::{Id, text},
+    input::{Id, parse_ttl, text},
     mvcc,
     proto::{
+        command::{Addition, Extension},
         etcdserverpb::{
             Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest,
             compare::{CompareResult, CompareTarget, TargetUnion},
@@ -62,42 +66,91 @@ struct Condition {
     value64: Option<String>,
 }
 
-/// A step. Exactly one of `put`, `delete` and `get` is set. That field contains the key, or is empty if `key64`
-/// contains the key.
+/// A step. Exactly one of `put`, `add`, `delete` and `get` is set. That field contains the key, or is empty if
+/// `key64` contains the key.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Step {
     put: Option<String>,
+    add: Option<String>,
     delete: Option<String>,
     get: Option<String>,
     key64: Option<String>,
-    value: Option<String>,
+    value: Option<Scalar>,
     value64: Option<String>,
     #[serde(deserialize_with = "not_null")]
-    lease: Option<Lease>,
+    lease: Option<Scalar>,
+    #[serde(deserialize_with = "not_null")]
+    ttl: Option<Scalar>,
 }
 
-/// The ID of a lease.
-#[derive(Debug, Deserialize)]
-#[serde(untagged, expecting = "a lease is a string or a whole number")]
-enum Lease {
+/// A value, an amount, a TTL or the ID of a lease.
+#[derive(Debug)]
+enum Scalar {
     Number(i64),
     Text(String),
+}
+
+impl Scalar {
+    fn into_text(self) -> String {
+        match self {
+            Scalar::Number(number) => number.to_string(),
+            Scalar::Text(text) => text,
+        }
+    }
+}
+
+// An untagged enum would first load a value of any other type into memory.
+impl<'de> Deserialize<'de> for Scalar {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Scalar, D::Error> {
+        deserializer.deserialize_any(ScalarVisitor)
+    }
+}
+
+struct ScalarVisitor;
+
+impl Visitor<'_> for ScalarVisitor {
+    type Value = Scalar;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string or a whole number")
+    }
+
+    fn visit_i64<E: de::Error>(self, number: i64) -> Result<Scalar, E> {
+        Ok(Scalar::Number(number))
+    }
+
+    fn visit_u64<E: de::Error>(self, number: u64) -> Result<Scalar, E> {
+        i64::try_from(number).map(Scalar::Number).map_err(|_| E::custom(format!("{number} is too large")))
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Scalar, E> {
+        Ok(Scalar::Text(text.to_owned()))
+    }
+}
+
+/// The form of a step's result.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ResultForm {
+    Folder,
+    /// A put, with its lease.
+    Put(i64),
+    Other,
 }
 
 /// Refuses `null` in a field that limits a write. jq writes `null` for a value that is missing.
 fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
     let value = Option::deserialize(deserializer)?;
-    value.map(Some).ok_or_else(|| D::Error::custom("a condition or a lease is null: set it, or omit the field"))
+    value.map(Some).ok_or_else(|| D::Error::custom("a condition, a lease or a TTL is null: set it, or omit the field"))
 }
 
-/// Converts a text to a request. If a condition fails, the request reads the first key of each condition. `lease`
-/// returns the lease that an ID stands for.
+/// Converts a text to a request and its extension. If a condition fails, the request reads the first key of each
+/// condition. `lease` returns the lease that an ID stands for.
 pub(crate) fn parse(
     bytes: &[u8],
     items_max: usize,
     lease: impl Fn(Id) -> Result<i64, String>,
-) -> Result<TxnRequest, TxnError> {
+) -> Result<(TxnRequest, Extension), TxnError> {
     let text = text::decode(bytes).map_err(|error| TxnError::Invalid(error.to_string()))?;
     let malformed = |error| TxnError::Invalid(format!("expected JSON such as {EXAMPLE}: {error}"));
     // Counts the items first. Ignored items take no memory.
@@ -108,12 +161,14 @@ pub(crate) fn parse(
     let Transaction::<Condition, Step> { conditions, steps } = serde_json::from_str(&text).map_err(malformed)?;
     let compare: Result<Vec<_>, _> = conditions.into_iter().map(Condition::compare).collect();
     let compare = compare.map_err(TxnError::Invalid)?;
-    let success: Result<_, _> = steps.into_iter().map(|step| step.request(&lease).map(operation)).collect();
+    let mut extension = Extension::default();
+    let success: Result<_, _> =
+        steps.into_iter().map(|step| step.request(&lease, &mut extension).map(operation)).collect();
     let current = compare.iter().map(|Compare { key, range_end, .. }| {
         let (key, range_end) = (key.clone(), range_end.clone());
         operation(Request::RequestRange(RangeRequest { key, range_end, limit: 1, ..Default::default() }))
     });
-    Ok(TxnRequest { failure: current.collect(), success: success.map_err(TxnError::Invalid)?, compare })
+    Ok((TxnRequest { failure: current.collect(), success: success.map_err(TxnError::Invalid)?, compare }, extension))
 }
 
 pub(crate) fn operation(request: Request) -> RequestOp {
@@ -141,9 +196,13 @@ fn holds(compare: &Compare, first: Option<&KeyValue>) -> bool {
     }
 }
 
-/// Returns true if a step of [`parse`] reads a folder.
-pub(crate) fn reads_folder(step: &RequestOp) -> bool {
-    matches!(&step.request, Some(Request::RequestRange(range)) if !range.range_end.is_empty())
+/// Returns the form of the result of a step of [`parse`].
+pub(crate) fn result_form(step: &RequestOp) -> ResultForm {
+    match &step.request {
+        Some(Request::RequestRange(range)) if !range.range_end.is_empty() => ResultForm::Folder,
+        Some(Request::RequestPut(put)) => ResultForm::Put(put.lease),
+        _ => ResultForm::Other,
+    }
 }
 
 impl Condition {
@@ -167,40 +226,66 @@ impl Condition {
 }
 
 impl Step {
-    fn request(self, lease: impl Fn(Id) -> Result<i64, String>) -> Result<Request, String> {
-        let value = data(self.value, self.value64)?;
-        if self.put.is_none() && (value.is_some() || self.lease.is_some()) {
-            return Err("only a put has a value or a lease".into());
+    fn request(self, lease: impl Fn(Id) -> Result<i64, String>, extension: &mut Extension) -> Result<Request, String> {
+        let has_value = self.value.is_some() || self.value64.is_some();
+        if self.put.is_none() && self.add.is_none() && (has_value || self.lease.is_some() || self.ttl.is_some()) {
+            return Err("only a put has a value or a lease, and an add has a value: both can have a ttl".into());
         }
-        match (self.put, self.delete, self.get) {
-            (Some(key), None, None) => {
-                let (key, range_end) = range(key, self.key64)?;
-                if !range_end.is_empty() {
-                    return Err(format!("{} is a folder, because it ends in a slash: a put needs a key", quoted(&key)));
+        let lease = match (self.lease, self.ttl) {
+            (None, None) => 0,
+            (Some(_), Some(_)) => return Err("use either a lease or a ttl, not both".into()),
+            (Some(_), None) if self.add.is_some() => return Err("an add has no lease: use a ttl".into()),
+            (Some(Scalar::Number(id)), None) => id,
+            (Some(Scalar::Text(text)), None) => {
+                let invalid = |error| format!("the lease {} is invalid: {error}", quoted(text.as_bytes()));
+                text.parse().and_then(lease).map_err(invalid)?
+            }
+            (None, Some(ttl)) => {
+                let text = ttl.into_text();
+                let invalid = |error| format!("the ttl {} is invalid: {error}", quoted(text.as_bytes()));
+                let lease = new_lease(parse_ttl(&text).map_err(invalid)?);
+                extension.leases.push(lease);
+                lease.id
+            }
+        };
+        match (self.put, self.add, self.delete, self.get) {
+            (Some(key), None, None, None) => {
+                let key = single_key(key, self.key64, "a put")?;
+                if let Some(Scalar::Number(number)) = self.value {
+                    return Err(format!("the value of {} is a number: write \"{number}\"", quoted(&key)));
                 }
                 let missing = || format!("the put of {} has no value: for an empty one, write \"\"", quoted(&key));
-                let value = value.ok_or_else(missing)?;
-                let lease = match self.lease {
-                    None => 0,
-                    Some(Lease::Number(id)) => id,
-                    Some(Lease::Text(text)) => {
-                        let invalid = |error| format!("the lease {} is invalid: {error}", quoted(text.as_bytes()));
-                        text.parse().and_then(lease).map_err(invalid)?
-                    }
-                };
+                let value = data(self.value.map(Scalar::into_text), self.value64)?.ok_or_else(missing)?;
                 Ok(Request::RequestPut(PutRequest { key, value, lease, ..Default::default() }))
             }
-            (None, Some(key), None) => {
+            (None, Some(key), None, None) => {
+                let key = single_key(key, self.key64, "an add")?;
+                let value = self.value.filter(|_| self.value64.is_none());
+                let amount = value.and_then(|value| value.into_text().trim().parse().ok());
+                let missing = || format!("the add of {} needs a whole number as its value", quoted(&key));
+                extension.additions.push(Addition { key: key.clone(), amount: amount.ok_or_else(missing)? });
+                Ok(Request::RequestPut(PutRequest { key, lease, ..Default::default() }))
+            }
+            (None, None, Some(key), None) => {
                 let (key, range_end) = range(key, self.key64)?;
                 Ok(Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false }))
             }
-            (None, None, Some(key)) => {
+            (None, None, None, Some(key)) => {
                 let (key, range_end) = range(key, self.key64)?;
                 Ok(Request::RequestRange(RangeRequest { key, range_end, ..Default::default() }))
             }
-            _ => Err("a step is one of put, delete and get".into()),
+            _ => Err("a step is one of put, add, delete and get".into()),
         }
     }
+}
+
+/// Returns the key of a step that cannot have a folder.
+fn single_key(text: String, base64: Option<String>, step: &str) -> Result<Bytes, String> {
+    let (key, range_end) = range(text, base64)?;
+    if !range_end.is_empty() {
+        return Err(format!("{} is a folder, because it ends in a slash: {step} needs a key", quoted(&key)));
+    }
+    Ok(key)
 }
 
 /// Returns the range of a name. Its end is empty unless the name is a folder.

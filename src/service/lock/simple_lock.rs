@@ -3,32 +3,29 @@
 //! These locks use the same keys as [`LockService::lock`], so that all clients wait in the same queue. The value of a
 //! key is a text that identifies the holder.
 
-use std::{future::pending, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    lock_key::{LockKey, LockProof, hex},
-    waiters::{if_created_at, prefix_end, prefix_of},
+    contender::{Contender, Holding, Place},
+    lock_key::{LockKey, LockProof},
+    waiters::prefix_of,
 };
 use crate::{
     error::ApiError,
     member::{Caller, UnaryResponse},
     proto::{
-        etcdserverpb::{
-            DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse, PutRequest, RangeRequest, TxnResponse,
-            request_op::Request as Op,
-        },
+        etcdserverpb::{DeleteRangeRequest, RangeRequest, request_op::Request as Op},
         mvccpb::KeyValue,
     },
     service::LockService,
 };
 
-/// The lease of a waiting client lasts this many seconds longer than the client may wait. If this member stops, the
-/// client's key is deleted when the lease expires.
-const WAITING_TTL_EXTRA_SECS: u64 = 60;
+/// A longer wait counts as this one, so that its deadline can be computed.
+const WAIT_MAX: Duration = Duration::from_secs(u32::MAX as u64);
 
 /// Request for a lock.
 #[derive(Clone, Debug)]
@@ -61,64 +58,89 @@ impl LockService {
     /// Acquires a lock. If another client holds it, waits in the queue for at most `request.wait`, and then returns the
     /// text of the holder. Dropping the future removes the client from the queue, or releases the lock.
     pub async fn hold(&self, caller: &Caller, request: HoldRequest) -> Result<Result<HeldLock, Bytes>, ApiError> {
-        Ok(self.hold_timed(caller, request).await?.response)
+        Ok(self.hold_timed(caller, request, None).await?.response)
     }
 
-    /// Like [`LockService::hold`], with the stages of the write.
-    pub(crate) async fn hold_timed(&self, caller: &Caller, request: HoldRequest) -> Result<Attempt, ApiError> {
+    /// Like [`LockService::hold`], with the stages of the write. A request with a claim continues an earlier one with
+    /// the same claim. If it fails or is dropped while it waits, its key stays in the queue until its lease expires.
+    pub(crate) async fn hold_timed(
+        &self,
+        caller: &Caller,
+        request: HoldRequest,
+        claim: Option<Bytes>,
+    ) -> Result<Attempt, ApiError> {
+        if claim.is_some() {
+            self.waiters.core.require_extensions(caller, "'claim'").await?;
+        }
         let (service, caller) = (self.clone(), caller.clone());
         let hold = async move |disconnected: CancellationToken| {
-            let outcome = service.hold_or_wait(&caller, &request, &disconnected).await?;
-            let Ok(held) = &outcome.response else { return Ok(outcome) };
-            let confirmed = service.confirm(&caller, held).await;
-            if confirmed.is_err() || disconnected.is_cancelled() {
-                // The client does not get the revision, so no other request would release the lock.
-                let error = confirmed.err().unwrap_or(ApiError::Canceled);
-                if error != ApiError::LockSessionExpired
-                    && let Err(error) = service.release(&caller, &request.name, Some(held.revision)).await
-                {
-                    tracing::warn!(%error, "failed to release a lock that its client did not receive");
-                    // The lock may still be held, and only this error tells the client that the outcome is unknown.
-                    return Err(ApiError::Timeout);
+            let deadline = Instant::now() + request.wait.min(WAIT_MAX);
+            loop {
+                let attempt = service.attempt(&caller, &request, claim.as_deref(), deadline, &disconnected);
+                if let Some(outcome) = attempt.await? {
+                    return Ok(outcome);
                 }
-                return Err(error);
             }
-            Ok(outcome)
         };
         self.waiters.run(hold).await
     }
 
+    /// Returns `None` if the client must join the queue again, because this member could not renew its lease in time.
+    async fn attempt(
+        &self,
+        caller: &Caller,
+        request: &HoldRequest,
+        claim: Option<&[u8]>,
+        deadline: Instant,
+        disconnected: &CancellationToken,
+    ) -> Result<Option<Attempt>, ApiError> {
+        let mut contender = self.contender(caller, request.name.clone(), request.ttl, claim, false)?;
+        contender.holder = request.holder.clone();
+        let held = match acquire(&mut contender, deadline, disconnected).await {
+            Ok(Ok(held)) => held,
+            Ok(Err(oldest)) => {
+                contender.leave().await;
+                return Ok(Some(Err(self.refusal(caller, &request.name, oldest).await?).into()));
+            }
+            Err(ApiError::LockSessionExpired | ApiError::LeaseNotFound) if contender.waiting.has_lapsed() => {
+                return contender.waiting.end().await.map(|()| None);
+            }
+            Err(error) => {
+                if claim.is_none() {
+                    contender.leave().await;
+                }
+                return Err(if error == ApiError::LeaseNotFound { ApiError::LockSessionExpired } else { error });
+            }
+        };
+        let confirmed = self.confirm(caller, &held.response).await;
+        let Some(error) = confirmed.err().or(disconnected.is_cancelled().then_some(ApiError::Canceled)) else {
+            let ttl = request.ttl.map(|_| contender.holding.lease.ttl_secs);
+            return Ok(Some(held.map(|Holding { key, revision, .. }| Ok(HeldLock { key, revision, ttl }))));
+        };
+        // The client does not get the revision, so no other request would release the lock. The client of a continued
+        // request may have got it earlier.
+        if error != ApiError::LockSessionExpired && !held.response.is_continued {
+            let released = match claim {
+                Some(_) => contender.holding.end().await,
+                None => self.release(caller, &request.name, Some(held.response.revision)).await.map(drop),
+            };
+            if let Err(error) = released {
+                tracing::warn!(%error, "failed to release a lock that its client did not receive");
+                // The lock may still be held, and only this error tells the client that the outcome is unknown.
+                return Err(ApiError::Timeout);
+            }
+        }
+        Err(error)
+    }
+
     /// Checks with the quorum that a lock is still held. This member may have applied its key only after its lease has
     /// ended.
-    async fn confirm(&self, caller: &Caller, held: &HeldLock) -> Result<(), ApiError> {
+    async fn confirm(&self, caller: &Caller, held: &Holding) -> Result<(), ApiError> {
         let (_, kv) = self.waiters.first(caller, RangeRequest { key: held.key.clone(), ..Default::default() }).await?;
         if kv.is_some_and(|kv| kv.create_revision <= held.revision) {
             Ok(())
         } else {
             Err(ApiError::LockSessionExpired)
-        }
-    }
-
-    async fn hold_or_wait(
-        &self,
-        caller: &Caller,
-        request: &HoldRequest,
-        disconnected: &CancellationToken,
-    ) -> Result<Attempt, ApiError> {
-        let prefix = prefix_of(&request.name);
-        loop {
-            match self.waiters.owner(caller, &prefix).await?.1 {
-                Some(oldest) if request.wait.is_zero() => {
-                    return self.refusal(caller, request, oldest).await.map(|text| Err(text).into());
-                }
-                Some(_) if !self.waiters.may_wait => return Err(ApiError::TooManyRequests),
-                Some(_) => return self.wait_and_hold(caller, request, disconnected).await,
-                None => {
-                    if let Some(held) = self.hold_if_free(caller, request, &prefix).await? {
-                        return Ok(held.map(Ok));
-                    }
-                }
-            }
         }
     }
 
@@ -151,8 +173,8 @@ impl LockService {
     }
 
     /// Returns the text for a client that did not get the lock, because the key `oldest` came first.
-    async fn refusal(&self, caller: &Caller, request: &HoldRequest, oldest: KeyValue) -> Result<Bytes, ApiError> {
-        if self.belongs_to(caller, &request.name, &oldest).await? {
+    pub(crate) async fn refusal(&self, caller: &Caller, name: &[u8], oldest: KeyValue) -> Result<Bytes, ApiError> {
+        if self.belongs_to(caller, name, &oldest).await? {
             return Ok(oldest.value);
         }
         let key = oldest.key.escape_ascii();
@@ -191,81 +213,30 @@ impl LockService {
             }
         }
     }
-
-    /// Acquires the lock if its queue is empty. Returns `None` if another client was faster.
-    async fn hold_if_free(
-        &self,
-        caller: &Caller,
-        request: &HoldRequest,
-        prefix: &[u8],
-    ) -> Result<Option<UnaryResponse<HeldLock>>, ApiError> {
-        let lease = self.lease(caller, request.ttl).await?;
-        let key = Bytes::from([prefix, hex(lease.id).as_bytes()].concat());
-        let put = PutRequest { key: key.clone(), value: request.holder.clone(), lease: lease.id, ..Default::default() };
-        let mut txn = if_created_at(Bytes::copy_from_slice(prefix), 0, Op::RequestPut(put));
-        txn.compare[0].range_end = prefix_end(prefix);
-        let answer = self.waiters.kv.txn(caller, txn).await;
-        if !answer.as_ref().is_ok_and(|answer| answer.response.succeeded) {
-            self.waiters.revoke_own(lease.id).await;
-        }
-        Ok(acquired(answer?, key, request.ttl.map(|_| lease.ttl)))
-    }
-
-    /// Waits in the queue with a temporary lease. Once the client has the lock, its key gets the requested TTL.
-    async fn wait_and_hold(
-        &self,
-        caller: &Caller,
-        request: &HoldRequest,
-        disconnected: &CancellationToken,
-    ) -> Result<Attempt, ApiError> {
-        let waiters = &self.waiters;
-        let waiting_ttl = i64::try_from(request.wait.as_secs() + WAITING_TTL_EXTRA_SECS).unwrap_or(i64::MAX);
-        let waiting = self.lease(caller, Some(waiting_ttl)).await?;
-        let held = async {
-            let waiter = waiters.enqueue(caller, &request.name, waiting.id, request.holder.clone()).await?;
-            let (key, created) = (waiter.key.clone(), waiter.create_revision);
-            let stop = disconnected.child_token();
-            let timeout = async {
-                sleep(request.wait).await;
-                stop.cancel();
-                pending().await
-            };
-            let waited = tokio::select! {
-                waited = waiters.wait(waiter, &stop, ApiError::LockSessionExpired) => waited,
-                never = timeout => never,
-            };
-            match waited {
-                Err(ApiError::Canceled) if !disconnected.is_cancelled() => return Ok(None),
-                waited => waited?,
-            };
-            let lease = self.lease(caller, request.ttl).await?;
-            let put =
-                PutRequest { key: key.clone(), value: request.holder.clone(), lease: lease.id, ..Default::default() };
-            let answer = waiters.execute_if_created_at(caller, (key.clone(), created), Op::RequestPut(put)).await?;
-            acquired(answer, key, request.ttl.map(|_| lease.ttl)).map(Some).ok_or(ApiError::LockSessionExpired)
-        };
-        let held = held.await;
-        waiters.revoke_own(waiting.id).await;
-        match held? {
-            Some(held) => Ok(held.map(Ok)),
-            None => match waiters.owner(caller, &prefix_of(&request.name)).await?.1 {
-                Some(oldest) => self.refusal(caller, request, oldest).await.map(|text| Err(text).into()),
-                None => Ok(Err(Bytes::new()).into()),
-            },
-        }
-    }
-
-    /// Grants a lease with a TTL in seconds. Without a TTL, returns the ID 0, which stands for no lease.
-    async fn lease(&self, caller: &Caller, ttl: Option<i64>) -> Result<LeaseGrantResponse, ApiError> {
-        match ttl {
-            Some(ttl) => self.waiters.lease.grant(caller, LeaseGrantRequest { id: 0, ttl }).await,
-            None => Ok(LeaseGrantResponse::default()),
-        }
-    }
 }
 
-/// Returns the lock if the txn that writes its key has succeeded.
-fn acquired(answer: UnaryResponse<TxnResponse>, key: Bytes, ttl: Option<i64>) -> Option<UnaryResponse<HeldLock>> {
-    let revision = answer.response.header.map_or(0, |header| header.revision);
-    answer.response.succeeded.then(|| answer.map(|_| HeldLock { key, revision, ttl }))
+/// Acquires the lock, and waits in the queue if necessary. At the deadline, returns the key that still blocks it.
+async fn acquire(
+    contender: &mut Contender,
+    deadline: Instant,
+    disconnected: &CancellationToken,
+) -> Result<Result<UnaryResponse<Holding>, KeyValue>, ApiError> {
+    let queued = match contender.enter(Instant::now() < deadline).await? {
+        Place::Held(held) => return Ok(Ok(held)),
+        Place::Refused(oldest) => return Ok(Err(oldest)),
+        Place::Waiting(queued) => queued,
+    };
+    let first = contender.first_in_queue(&queued, disconnected.clone());
+    let is_first = tokio::select! {
+        first = first => first.map(|()| true)?,
+        error = contender.waiting.keep(queued.key.clone()) => return Err(error),
+        () = sleep_until(deadline) => false,
+    };
+    if !is_first {
+        let oldest = contender.oldest().await?.ok_or(ApiError::LockSessionExpired)?;
+        if oldest.key != queued.key {
+            return Ok(Err(oldest));
+        }
+    }
+    contender.take_after_waiting(queued).await.map(Ok)
 }

@@ -83,6 +83,15 @@ pub(in crate::service) struct Waiter {
     pub(super) existing_value: Option<Bytes>,
 }
 
+impl Waiter {
+    /// Returns the waiter for a key that the caller has put into the queue, with its create revision.
+    pub(super) fn new(caller: &Caller, name: &[u8], (key, create_revision): (Bytes, i64), lease: i64) -> Waiter {
+        let session = Session { lease, is_own: false };
+        let (caller, prefix) = (caller.clone(), prefix_of(name));
+        Waiter { caller, prefix, key, session, create_revision, header: None, existing_value: None }
+    }
+}
+
 impl Waiters {
     /// Runs a request that may wait, on a task of its own. If the client disconnects, the token is canceled, and the
     /// request continues until it has deleted its key and its lease.
@@ -119,12 +128,6 @@ impl Waiters {
         if session.is_own {
             self.clean_up(session, Request::LeaseRevoke(pb::LeaseRevokeRequest { id: session.lease })).await;
         }
-    }
-
-    /// Revokes a lease that was granted here. Does nothing for the ID 0. Does not use the token of the client, which
-    /// may have expired.
-    pub(super) async fn revoke_own(&self, lease: i64) {
-        self.close_session(Session { lease, is_own: lease != 0 }).await;
     }
 
     /// Adds a client to the queue of `name`, or returns the existing waiter with the same lease.
@@ -183,7 +186,8 @@ impl Waiters {
         outcome
     }
 
-    async fn wait_for_deletions(
+    /// Like [`Waiters::wait`], but leaves the key in the queue after a failure.
+    pub(super) async fn wait_for_deletions(
         &self,
         waiter: &Waiter,
         disconnected: &CancellationToken,

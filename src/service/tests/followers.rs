@@ -102,7 +102,7 @@ fn a_follower_that_cannot_call_its_leader_has_no_leader_until_it_can() {
 #[test]
 fn a_lagging_follower_does_not_report_a_free_lock_as_held_after_its_ttl() {
     scenario(3, async |_, leader, followers| {
-        followers[0].pause.apply_times.lock().per_entry = Duration::from_millis(1_700);
+        followers[0].pause.apply_times.lock().per_entry = Duration::from_secs(3);
         let request = HoldRequest { name: "name".into(), holder: "late".into(), ttl: Some(2), wait: Duration::ZERO };
         let held = followers[0].services.lock.hold(&Caller::default(), request).await;
         assert_eq!((held, leader.state.lessor.ids()), (Err(ApiError::LockSessionExpired), Vec::new()));

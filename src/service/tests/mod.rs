@@ -18,6 +18,7 @@ mod full_history;
 mod gate;
 mod health;
 pub(crate) mod history;
+mod kept_leases;
 mod locks;
 mod lost_log_ends;
 mod membership;

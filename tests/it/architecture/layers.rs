@@ -105,7 +105,7 @@ pub(super) const LIBRARIES: [(&str, &[&str]); 22] = [
 pub(super) const PROST_NAMES_FOR_ALL: [&str; 3] = ["Message", "DecodeError", "length_delimiter_len"];
 
 /// Methods of `consensus` that write to the log. Above it, only `member` calls them, behind the gate.
-pub(super) const GATED_METHODS: [&str; 3] = ["propose", "propose_timed", "propose_membership"];
+pub(super) const GATED_METHODS: [&str; 4] = ["propose", "propose_timed", "propose_extended", "propose_membership"];
 
 /// The only files that may contain `unsafe`.
 pub(super) const UNSAFE_FILES: [&str; 2] = ["bolt/map.rs", "memory/allocator.rs"];

@@ -1,0 +1,182 @@
+//! Leases that a member renews for as long as their client is there: those of held keys, of held locks, and of waiters.
+//!
+//! The ID of such a lease follows from the client's claim, so a repeated request finds the lease on any member and
+//! becomes its owner. If the member crashes, the lease expires after one TTL.
+
+use std::{future::pending, time::Duration};
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::LeaseService;
+use crate::{
+    error::{ApiError, Code, Reason},
+    member::{Caller, WorkKind},
+    proto::{
+        command::{NewLease, OwnedLease},
+        etcdserverpb::{LeaseKeepAliveRequest, LeaseRevokeRequest},
+        revgatepb::internal_raft_request::Request,
+    },
+    sha256::Sha256,
+};
+
+/// Number of renewals within one TTL.
+const RENEWALS_PER_TTL: u32 = 3;
+/// Pause after a renewal that has failed for a temporary reason.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// A lease that this member renews. The write of its key creates it.
+#[derive(Clone, Debug)]
+pub(crate) struct KeptLease {
+    service: LeaseService,
+    caller: Caller,
+    pub(in crate::service) lease: NewLease,
+    /// The lease expires no earlier than one TTL after this time.
+    renewed_at: Instant,
+}
+
+impl LeaseService {
+    /// Returns the bits of a lease ID for a claim. Other users and other subjects get other bits.
+    pub(in crate::service) fn hash_claim(
+        &self,
+        caller: &Caller,
+        subject: [&[u8]; 2],
+        claim: &[u8],
+    ) -> Result<i64, ApiError> {
+        let user = self.core.identify(caller)?.user;
+        let mut hash = Sha256::new();
+        for part in [user.as_bytes(), subject[0], subject[1], claim] {
+            hash.update(&(part.len() as u64).to_be_bytes());
+            hash.update(part);
+        }
+        Ok(hash.finish()[..8].iter().fold(0, |id, byte| id << 8 | i64::from(*byte)) & i64::MAX)
+    }
+}
+
+impl KeptLease {
+    /// Prepares a lease. Only one that `is_owned` can be taken over, which needs feature level 9.
+    pub(in crate::service) fn new(
+        service: &LeaseService,
+        caller: &Caller,
+        id: i64,
+        ttl_secs: i64,
+        is_owned: bool,
+    ) -> KeptLease {
+        let ttl_secs = ttl_secs.max(service.core.settings.lease_ttl_min_secs());
+        let lease = NewLease { id, ttl_secs, owner: if is_owned { fastrand::u64(1..) } else { 0 } };
+        KeptLease { service: service.clone(), caller: caller.clone(), lease, renewed_at: Instant::now() }
+    }
+
+    pub(in crate::service) fn owned(&self) -> OwnedLease {
+        OwnedLease { id: self.lease.id, owner: self.lease.owner }
+    }
+
+    pub(crate) fn ttl(&self) -> Duration {
+        Duration::from_secs(self.lease.ttl_secs.unsigned_abs())
+    }
+
+    /// Returns the time of the next renewal.
+    pub(crate) fn due(&self) -> Instant {
+        self.renewed_at + self.ttl() / RENEWALS_PER_TTL
+    }
+
+    /// Returns true if the lease may have expired, because no renewal has succeeded for one TTL.
+    pub(in crate::service) fn has_lapsed(&self) -> bool {
+        self.renewed_at.elapsed() >= self.ttl()
+    }
+
+    /// Restarts the TTL. Fails with [`ApiError::LeaseNotFound`] if the lease has ended.
+    pub(in crate::service) async fn renew_once(&mut self) -> Result<(), ApiError> {
+        let began = Instant::now();
+        if self.service.keep_alive(&self.caller, LeaseKeepAliveRequest { id: self.lease.id }).await?.ttl == 0 {
+            return Err(ApiError::LeaseNotFound);
+        }
+        self.renewed_at = began;
+        Ok(())
+    }
+
+    /// Like [`KeptLease::renew_once`], but retries for as long as the cluster is unavailable.
+    pub(crate) async fn renew(&mut self) -> Result<(), ApiError> {
+        loop {
+            match self.renew_once().await {
+                Err(error) if is_temporary(&error) => sleep(RETRY_PAUSE).await,
+                result => return result,
+            }
+        }
+    }
+
+    /// Renews the lease after a write that may have taken it over. Returns false if the lease had expired before, in
+    /// which case it is gone now, and the write can be repeated.
+    pub(in crate::service) async fn renew_or_end(&mut self) -> Result<bool, ApiError> {
+        match self.renew_once().await {
+            Err(ApiError::LeaseNotFound) => self.end().await?,
+            result => return result.map(|()| true),
+        }
+        // The leader's own revocation may still arrive, and must not hit the next lease with this ID.
+        self.lease.owner = fastrand::u64(1..);
+        Ok(false)
+    }
+
+    /// Renews the lease in time, until that fails or the lease loses `key`.
+    pub(in crate::service) async fn keep(&mut self, key: Bytes) -> ApiError {
+        let lost = self.lost(key);
+        let renewals = async {
+            loop {
+                sleep_until(self.due()).await;
+                if let Err(error) = self.renew().await {
+                    return error;
+                }
+            }
+        };
+        tokio::select! { error = lost => error, error = renewals => error }
+    }
+
+    /// Fails if a lease with an owner has lost `key` in the state of this member, or has got another owner.
+    pub(crate) fn check(&self, key: &[u8]) -> Result<(), ApiError> {
+        let lessor = &self.service.core.admit(WorkKind::Renew)?.lessor;
+        lessor.check_owner(self.owned())?;
+        if lessor.lease_of(key) == self.lease.id { Ok(()) } else { Err(ApiError::LeaseNotFound) }
+    }
+
+    /// Resolves when a lease with an owner has lost `key`, or has got another owner.
+    pub(crate) fn lost(&self, key: Bytes) -> impl Future<Output = ApiError> + use<> {
+        let core = self.service.core.clone();
+        let lease = self.owned();
+        async move {
+            if lease.owner == 0 {
+                return pending().await;
+            }
+            loop {
+                match core.admit(WorkKind::Renew).and_then(|state| state.lessor.observe(lease, &key)) {
+                    Ok(changed) => drop(changed.await),
+                    Err(error) => return error,
+                }
+            }
+        }
+    }
+
+    /// Ends the lease and deletes its keys, unless a later request has taken it over. The member proposes this itself,
+    /// because the client's token may have expired.
+    pub(crate) async fn end(&self) -> Result<(), ApiError> {
+        let core = &self.service.core;
+        let revoked = match self.lease.owner {
+            0 => core.propose_own(Request::LeaseRevoke(LeaseRevokeRequest { id: self.lease.id })).await,
+            _ => core.commit_revocation(WorkKind::CleanUp, self.owned(), 0).await,
+        };
+        match revoked {
+            Err(error) if error != ApiError::LeaseNotFound && !error.has_reason(Reason::Replaced) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`KeptLease::end`], for a client that cannot receive the error.
+    pub(crate) async fn clean_up(&self) {
+        if let Err(error) = self.end().await {
+            tracing::warn!(lease = self.lease.id, %error, "failed to clean up, the key remains until its lease ends");
+        }
+    }
+}
+
+fn is_temporary(error: &ApiError) -> bool {
+    *error == ApiError::TooManyRequests || (error.code() == Code::Unavailable && *error != ApiError::Stopped)
+}
