@@ -13,6 +13,18 @@ opens_watch() {
     # The example runs until the server stops.
     grep -q 'created: true' < <(timeout 30 node --experimental-websocket "$WORK/example.js" 2>"$WORK/example.log")
 }
+# True if the election of the manual gets its lock, and then a fenced write succeeds.
+elects_a_leader() {
+    python3 tests/docs/block.py docs/locks.md "Keys and locks" js | sed "s/localhost:2379/127.0.0.1:$PORT/g" >"$WORK/election.js"
+    cat >>"$WORK/election.js" <<JS
+setInterval(async () => {
+  if (!lock) return;
+  const body = JSON.stringify({ if: [{ key: lock.key, revision: lock.revision }], do: [{ add: "terms", value: 1 }] });
+  process.exit((await fetch("http://127.0.0.1:$PORT/kv", { method: "POST", body })).ok ? 0 : 1);
+}, 100);
+JS
+    timeout 60 node --experimental-websocket "$WORK/election.js"
+}
 parses_as_javascript() { python3 tests/docs/block.py "$@" js | node --check -; }
 
 check "each check finds its fault" python3 tests/docs/test_checks.py
@@ -27,6 +39,7 @@ check "the commands of docs/keys.md print what the page shows" python3 tests/doc
 check "the commands of docs/locks.md print what the page shows" python3 tests/docs/console.py docs/locks.md "$PORT"
 if have node nodejs && node --experimental-websocket -e WebSocket 2>/dev/null; then
     check "the JavaScript example for /v3 opens a watch" opens_watch
+    check "the election of docs/locks.md elects a leader" elects_a_leader
     check "the JavaScript example of docs/watches.md is valid" parses_as_javascript docs/watches.md Browsers
 else
     skipped "the JavaScript examples: no Node.js with WebSocket is available here"
