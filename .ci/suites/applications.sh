@@ -19,8 +19,8 @@ APPLICATIONS_OPERATIONS=${APPLICATIONS_OPERATIONS:-$(short_or_long 500 250000)}
 export REVGATE ETCD ETCDUTL="$TOOL_DIR/bin/etcdutl" RELEASE="$TOOL_DIR/bin/revgate-$LEVEL_8_RELEASE"
 export APPLICATIONS_OPERATIONS APPLICATIONS_SEED=${APPLICATIONS_SEED:-0}
 
-# The short scenarios mostly wait for TTLs and elections. The long form measures CPU time, so its scenarios run in turn.
-options=(--numprocesses 3 --dist loadfile)
+# The short scenarios mostly wait, so each file has its own process. The long form measures CPU time, and runs them in turn.
+options=(--numprocesses 4 --dist loadfile)
 if [ -n "${REVGATE_CI_LONG:-}" ]; then options=(--capture no); fi
 check "the scenarios pass" run_scenarios APPLICATIONS_SCENARIOS "APPLICATIONS_SEED=$APPLICATIONS_SEED" tests/applications \
     -o tmp_path_retention_policy=failed "${options[@]}"
