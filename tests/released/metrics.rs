@@ -23,8 +23,8 @@ fn described(text: &str) -> Vec<String> {
     text.lines().filter_map(|line| line.strip_prefix("# TYPE ")).map(describe).collect()
 }
 
-/// Returns the metrics that appear only with TLS, or after an event in a cluster such as a failed transfer.
-fn metrics_of_peers_and_tls() -> Vec<String> {
+/// Returns the metrics that appear only with TLS, with peers, or after an event such as a failed transfer.
+fn metrics_of_rare_events() -> Vec<String> {
     let metrics = Metrics::new();
     let Metrics { snapshots_sent, snapshots_failed, peer_received_bytes, peer_sent_bytes, peer_sent_failures, .. } =
         &metrics;
@@ -35,8 +35,10 @@ fn metrics_of_peers_and_tls() -> Vec<String> {
     metrics.peer_round_trip_time.with_label_values(&["1"]).observe(0.001);
     metrics.tls_handshake_failures.with_label_values(&["client", "expired"]).inc();
     metrics.certificate_expiry.with_label_values(&["client"]).set(1);
+    metrics.clock_lead.with_label_values(&["bucket"]).set(1.0);
+    metrics.limit_refusals.with_label_values(&["/kv/{key}", "streams"]).inc();
     let mut found = described(&String::from_utf8(metrics.render().unwrap()).unwrap());
-    let prefixes = ["etcd_network_", "revgate_tls_", "revgate_certificate_"];
+    let prefixes = ["etcd_network_", "revgate_tls_", "revgate_certificate_", "revgate_clock_", "revgate_limit_"];
     found.retain(|metric| prefixes.iter().any(|prefix| metric.starts_with(prefix)));
     found
 }
@@ -52,11 +54,13 @@ fn metrics_remain() {
     }
     let watch = json!({"create_request": {"key": base64("key")}});
     server.client().open_lines("/v3/watch", &watch.to_string()).next_json();
-    let late = ["revgate_watch_disconnects_total{", "_quota_used_ratio{", "_quota_violations_total{"];
-    let text = wait_until("the metrics of the ended watch and of the quota", ANSWER_MAX, || {
+    let late =
+        ["revgate_watch_disconnects_total{", "_quota_used_ratio{", "_quota_violations_total{", "_store_full_seconds{"];
+    let text = wait_until("the metrics of the ended watch, of the quota and of growth", ANSWER_MAX * 2, || {
+        client.call("/v3/kv/put", &json!({"key": base64("key")}));
         Some(client.get("/metrics").unwrap().text()).filter(|text| late.iter().all(|name| text.contains(name)))
     });
     let mut exported = described(&text);
-    exported.extend(metrics_of_peers_and_tls());
+    exported.extend(metrics_of_rare_events());
     assert_all_remain("metric", "etcd_server_id gauge invented", |metric| exported.iter().any(|own| own == metric));
 }
