@@ -147,6 +147,12 @@ impl Store {
         state.is_some_and(|state| state.created == revision)
     }
 
+    /// Returns the revision of the last change of a key, if the key exists. Does not read its value.
+    pub(crate) fn mod_revision(&self, key: &[u8]) -> Option<i64> {
+        let revisions = self.shared().revisions.read();
+        revisions.index.get(key, revisions.current).map(|state| state.revision().main)
+    }
+
     /// Returns the size of the key's current value in bytes; 0 if the key does not exist.
     pub fn value_bytes(&self, key: &[u8]) -> Result<u64, MvccError> {
         Ok(self.get(key, 0)?.map_or(0, |kv| kv.value.len() as u64))

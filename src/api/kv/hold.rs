@@ -23,7 +23,7 @@ use crate::{
         codec::write::{self, Object},
         connection::connections::Connection,
         net::budget::Memory,
-        pipeline::stream::{Disconnect, StreamCall},
+        pipeline::stream::StreamCall,
         request::{limits::MEMORY_PER_BODY_BYTE, writes},
         websocket::Client,
     },
@@ -48,7 +48,6 @@ enum Subject {
 }
 
 struct HeldLock {
-    name: Bytes,
     contender: Contender,
     /// The part of the limit on waiters, until the client has the lock.
     lock_wait: Option<Box<limits::Hold>>,
@@ -89,9 +88,9 @@ pub(super) async fn open(mut context: Context<'_>) -> Result<Box<Hold>, Failure>
             let services = if may_wait { &context.api.services } else { &context.api.services_without_waiting };
             // A client without permission must not keep a socket open.
             services.lock.holder(&caller, &name).await?;
-            let contender = services.lock.contender(&caller, name.clone(), Some(ttl_secs), claim.as_deref(), true)?;
+            let contender = services.lock.contender(&caller, name, Some(ttl_secs), claim.as_deref(), true)?;
             let lock_wait = context.call.take_lock_wait();
-            Subject::Lock(Box::new(HeldLock { name, contender, lock_wait, has_entered: false }))
+            Subject::Lock(Box::new(HeldLock { contender, lock_wait, has_entered: false }))
         }
         Target::Folder(_) | Target::Transaction => return Err(no_key()),
     };
@@ -111,7 +110,7 @@ impl Hold {
         let work = async {
             let failure = match &mut self.subject {
                 Subject::Key(held) => Box::pin(socket.hold_key(held)).await,
-                Subject::Lock(held) => Box::pin(socket.hold_lock(held, &self.caller)).await,
+                Subject::Lock(held) => Box::pin(socket.hold_lock(held)).await,
             };
             match failure {
                 Err(Failure::Service(error)) => return Err(error),
@@ -120,7 +119,7 @@ impl Hold {
             Ok(None::<()>)
         };
         let error = stream.run(using_token(connection.api(), self.caller.clone(), work)).await.err();
-        let is_closed = socket.client.disconnect() == Some(Disconnect::Closed);
+        let is_closed = Box::pin(socket.client.has_sent_close()).await;
         Box::pin(self.subject.clean_up(is_closed)).await;
         match error {
             Some(ApiError::LeaseNotFound | ApiError::LockSessionExpired) => problem::lost(&socket.key),
@@ -170,18 +169,18 @@ impl Socket<'_, '_> {
         let value = self.first_message().await?;
         let mut revision = self.writing(value.len(), Box::pin(held.begin(value))).await?;
         loop {
-            self.report(Some(revision)).await?;
+            self.report(&held.lease, Some(revision)).await?;
             let value = match self.keep(&mut held.lease, Some(revision), pending::<Infallible>(), true).await? {
                 Wakeup::Message(value) => value,
                 Wakeup::Done(never) => match never {},
             };
             revision = self.writing(value.len(), Box::pin(held.write(value))).await?;
             // A client counts the TTL from each report.
-            self.renew(&mut held.lease).await?;
+            renew(&mut held.lease).await?;
         }
     }
 
-    async fn hold_lock(&mut self, held: &mut HeldLock, caller: &Caller) -> Endless {
+    async fn hold_lock(&mut self, held: &mut HeldLock) -> Endless {
         let contender = &mut held.contender;
         let holder = self.first_message().await?;
         lock::check_holder(&holder, "first message")?;
@@ -197,15 +196,12 @@ impl Socket<'_, '_> {
                 }
                 self.writing(0, Box::pin(contender.take_after_waiting(queued))).await?
             }
-            Place::Refused(other) => {
-                let text = self.connection.api().services.lock.refusal(caller, &held.name, other).await?;
-                return Err(problem::blocked(String::from_utf8_lossy(&text).trim_end()));
-            }
+            Place::Refused(overwritten) => return Err(problem::blocked(&overwritten.key)),
         };
         held.lock_wait = None;
         self.key = holding.response.key;
         let revision = Some(holding.response.revision);
-        self.report(revision).await?;
+        self.report(&contender.holding, revision).await?;
         loop {
             self.keep(&mut contender.holding, revision, pending::<()>(), false).await?;
         }
@@ -256,8 +252,8 @@ impl Socket<'_, '_> {
                 frame = self.client.receive_any() => match frame? {
                     Some(message) if takes_messages => return Ok(Wakeup::Message(message)),
                     _ if is_due => {
-                        self.renew(lease).await?;
-                        self.report(revision).await?;
+                        renew(lease).await?;
+                        self.report(lease, revision).await?;
                         is_due = false;
                     }
                     _ => {}
@@ -266,16 +262,9 @@ impl Socket<'_, '_> {
         }
     }
 
-    /// Restarts the TTL, and checks that the lease still has this socket's key.
-    async fn renew(&mut self, lease: &mut KeptLease) -> Result<(), Failure> {
-        let cut_off =
-            |_| unavailable("The member cannot renew the key. Continue on another one, with the same 'claim'.");
-        timeout(lease.ttl(), Box::pin(lease.renew())).await.map_err(cut_off)??;
-        Ok(lease.check(&self.key)?)
-    }
-
     /// Tells the client that it holds its key at a revision, or else that it still waits.
-    async fn report(&mut self, revision: Option<i64>) -> Result<(), ApiError> {
+    async fn report(&mut self, lease: &KeptLease, revision: Option<i64>) -> Result<(), ApiError> {
+        revision.map_or(Ok(()), |revision| lease.check(&self.key, revision))?;
         let mut text = Vec::new();
         let mut object = Object::begin(&mut text);
         object.string("type", if revision.is_some() { "held" } else { "waiting" });
@@ -284,4 +273,10 @@ impl Socket<'_, '_> {
         object.end();
         self.client.send(text).await
     }
+}
+
+/// Restarts the TTL of a lease. Gives up when the lease may have expired.
+async fn renew(lease: &mut KeptLease) -> Result<(), Failure> {
+    let cut_off = |_| unavailable("The member cannot renew the key. Continue on another one, with the same 'claim'.");
+    Ok(timeout(lease.ttl(), Box::pin(lease.renew())).await.map_err(cut_off)??)
 }

@@ -238,8 +238,10 @@ pub(super) fn lost(key: &[u8]) -> Failure {
     Problem::new(StatusCode::GONE, "lost", detail).into()
 }
 
-/// Returns the error for a socket that cannot wait for its lock.
-pub(super) fn blocked(detail: impl Into<String>) -> Failure {
+/// Returns the error for a socket whose key in the queue of a lock belongs to another client.
+pub(super) fn blocked(key: &[u8]) -> Failure {
+    let key = key.escape_ascii();
+    let detail = format!("Another client has overwritten '{key}', the key of this claim. Delete that key.");
     Problem::new(StatusCode::LOCKED, "blocked", detail).into()
 }
 

@@ -107,6 +107,41 @@ async fn reports_a_lost_key_at_once_and_leaves_its_successor_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_that_keeps_the_lease_ends_the_socket_too() {
+    let member = start().await;
+    for path in ["/kv/a?hold&ttl=6", "/lock/b?hold&ttl=6"] {
+        let mut socket = open(&member, path, "1").await;
+        let held = next(&mut socket, "held").await;
+        let addition = format!("/kv/{}?add=1", held["key"].as_str().unwrap());
+        assert_eq!(ask(&member, "POST", &addition, "").await.0, 200);
+        assert_eq!(next(&mut socket, "error").await["code"], "lost");
+    }
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_close_frame_counts_although_the_client_does_not_wait_for_responses() {
+    let member = start().await;
+    let mut socket = open(&member, "/kv/a?hold&ttl=600", "1").await;
+    next(&mut socket, "held").await;
+    socket.leave_after(&["2", "3", "4", "5"]).await;
+    member.until(|metrics| used(metrics, "leases") == 0).await;
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn names_the_key_of_a_claim_that_another_client_has_overwritten() {
+    let member = start().await;
+    let key = ask(&member, "PUT", "/lock/a?ttl=600&claim=x", "").await.1["key"].as_str().unwrap().to_owned();
+    ask(&member, "PUT", &format!("/kv/{key}"), "other").await;
+    let error = next(&mut open(&member, "/lock/a?hold&claim=x", "").await, "error").await;
+    assert!(error["code"] == "blocked" && error["detail"].as_str().unwrap().contains(&key), "{error}");
+    ask(&member, "DELETE", &format!("/kv/{key}"), "").await;
+    assert_eq!(outcome(open(&member, "/lock/a?hold&claim=x", "").await).await, "held");
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_moves_a_key_to_a_new_socket() {
     let member = start().await;
     for (name, revisions) in [("/kv/a", 2), ("/lock/b", 1)] {

@@ -47,6 +47,14 @@ impl Socket {
         while let Some(Ok(_)) = self.0.next().await {}
     }
 
+    /// Sends messages and a close frame in one write, and disconnects at once.
+    pub(super) async fn leave_after(mut self, texts: &[&str]) {
+        for text in texts {
+            self.0.feed(Message::text(*text)).await.unwrap();
+        }
+        self.0.close(None).await.unwrap();
+    }
+
     /// Like [`Socket::json`], but responds to pings.
     pub(super) async fn json_after_pings(&mut self) -> Value {
         loop {

@@ -164,6 +164,24 @@ impl<'a> Client<'a> {
         self.end.is_some()
     }
 
+    /// Returns true if the client has ended the socket with a close frame. A client that disconnects right after that
+    /// frame can fail a write before the frame is read.
+    pub(crate) async fn has_sent_close(&mut self) -> bool {
+        if !matches!(self.end, Some(End::ConnectionLost)) {
+            return matches!(self.end, Some(End::ClosedByClient));
+        }
+        self.socket.discard_texts();
+        let search = async {
+            while let Some(Ok(message)) = self.socket.recv().await {
+                if message.is_close() {
+                    return true;
+                }
+            }
+            false
+        };
+        timeout(CLOSE_FRAME_WAIT_MAX, search).await.unwrap_or(false)
+    }
+
     /// Returns the reason for the end of the socket, unless its connection was lost.
     pub(crate) fn disconnect(&self) -> Option<Disconnect> {
         match self.end.as_ref()? {

@@ -127,6 +127,11 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Socket<C> {
         poll_fn(|context| self.poll_flush(context)).await
     }
 
+    /// Discards the queued text messages, so that a failed write does not fail the next read.
+    pub(super) fn discard_texts(&mut self) {
+        self.frames.clear();
+    }
+
     /// Sends a control frame.
     pub(super) async fn send_control(&mut self, message: Message) -> Result<(), Error> {
         self.flush().await?;

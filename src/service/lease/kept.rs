@@ -131,11 +131,14 @@ impl KeptLease {
         tokio::select! { error = lost => error, error = renewals => error }
     }
 
-    /// Fails if a lease with an owner has lost `key` in the state of this member, or has got another owner.
-    pub(crate) fn check(&self, key: &[u8]) -> Result<(), ApiError> {
-        let lessor = &self.service.core.admit(WorkKind::Renew)?.lessor;
-        lessor.check_owner(self.owned())?;
-        if lessor.lease_of(key) == self.lease.id { Ok(()) } else { Err(ApiError::LeaseNotFound) }
+    /// Fails if this member knows that a lease has another owner, or that its key is no longer at `revision`. A write
+    /// of another client can keep the lease, but ends the use of the revision as a fence.
+    pub(crate) fn check(&self, key: &[u8], revision: i64) -> Result<(), ApiError> {
+        let state = self.service.core.admit(WorkKind::Renew)?;
+        // Read first, so that the write of a later owner gives the error about that owner.
+        let current = state.store.mod_revision(key);
+        state.lessor.check_owner(self.owned())?;
+        if current == Some(revision) { Ok(()) } else { Err(ApiError::LeaseNotFound) }
     }
 
     /// Resolves when a lease with an owner has lost `key`, or has got another owner.

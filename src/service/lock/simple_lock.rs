@@ -173,7 +173,7 @@ impl LockService {
     }
 
     /// Returns the text for a client that did not get the lock, because the key `oldest` came first.
-    pub(crate) async fn refusal(&self, caller: &Caller, name: &[u8], oldest: KeyValue) -> Result<Bytes, ApiError> {
+    async fn refusal(&self, caller: &Caller, name: &[u8], oldest: KeyValue) -> Result<Bytes, ApiError> {
         if self.belongs_to(caller, name, &oldest).await? {
             return Ok(oldest.value);
         }

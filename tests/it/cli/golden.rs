@@ -83,6 +83,13 @@ fn times() {
 }
 
 #[test]
+fn leases_of_the_server() {
+    if !crate::support::is_omitted() {
+        check_file("leases.txt");
+    }
+}
+
+#[test]
 fn transactions() {
     check_file("transactions.txt");
 }
