@@ -38,7 +38,7 @@ use crate::{
     metrics::{Metrics, Time},
     mvcc::{Callback, ChangeSet, KeyRange, LogPosition, Replacement, Stamp},
     proto::{
-        command::{Command, Extension},
+        command::{Command, Extension, NewLease},
         etcdserverpb::{
             AlarmRequest, AlarmResponse, AlarmType, CompactionRequest, CompactionResponse, DeleteRangeRequest,
             DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse,
@@ -314,7 +314,7 @@ impl Applier {
     ) -> Result<Applied, Failure> {
         let state = &self.state;
         match request {
-            Request::Put(request) => self.put(request),
+            Request::Put(request) => self.put(request, extension),
             Request::DeleteRange(request) if !request.prev_kv && is_atomic => self.delete_all(request),
             Request::DeleteRange(request) => self.delete_range(request),
             Request::Txn(request) => self.txn(request, extension),
@@ -348,10 +348,11 @@ impl Applier {
         }
     }
 
-    fn put(&mut self, request: &PutRequest) -> Result<Applied, Failure> {
-        let mut execution = Execution::begin_limited(&self.state, self.is_awaited);
+    fn put(&mut self, request: &PutRequest, extension: Option<&Extension>) -> Result<Applied, Failure> {
+        let mut execution = Execution::begin_limited(&self.state, self.is_awaited).with_extension(extension);
         let response = execution.put(request)?;
         execution.check_quotas(&self.state, self.current_time)?;
+        self.grant_leases(&execution.take_leases(true)?)?;
         let finished = execution.finish();
         Ok(Applied::Put(response, self.publish_and_reserve(finished)?))
     }
@@ -382,18 +383,24 @@ impl Applier {
         let mut execution = Execution::begin_limited(&self.state, self.is_awaited).with_extension(extension);
         let (response, operations) = execution.txn(compact_revision, request)?;
         execution.check_quotas(&self.state, self.current_time)?;
-        let leases = execution.take_leases(response.succeeded)?;
-        if !leases.is_empty() {
-            // The backup must have the leases before the revision, because a restore can end at that revision.
-            let (writes, added_ttls) = self.state.lessor.grant_bound(&leases)?;
-            self.state.store.stage(writes);
-            if self.is_awaited {
-                self.metrics.count_grants(&added_ttls);
-            }
-        }
+        self.grant_leases(&execution.take_leases(response.succeeded)?)?;
         let finished = execution.finish();
         self.metrics.count_txn(operations);
         Ok(Applied::Txn(response, self.publish_and_reserve(finished)?))
+    }
+
+    /// Creates or takes over the leases of a command, as its last step that can fail. The backup must have them before
+    /// the revision of the command, because a restore can end at that revision.
+    fn grant_leases(&self, leases: &[NewLease]) -> Result<(), ApiError> {
+        if leases.is_empty() {
+            return Ok(());
+        }
+        let (writes, added_ttls) = self.state.lessor.grant_bound(leases)?;
+        self.state.store.stage(writes);
+        if self.is_awaited {
+            self.metrics.count_grants(&added_ttls);
+        }
+        Ok(())
     }
 
     fn compact(&self, request: CompactionRequest) -> Result<Applied, Failure> {

@@ -10,7 +10,6 @@
 //! after a crash, the file must not be ahead of the log.
 
 use std::{
-    collections::BTreeMap,
     iter,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
@@ -304,8 +303,10 @@ impl BackendThread {
         }
         let runs = self.shared.revisions.read().stamps.through(last.revision);
         stamps::write(&mut tx, &runs)?;
-        let mut writes = BTreeMap::new();
-        writes.extend(groups.iter().flat_map(|group| &group.writes.buckets));
+        let mut writes = Vec::from_iter(groups.iter().rev().flat_map(|group| &group.writes.buckets));
+        // The sort is stable, so the newest write of each key comes first, and stays.
+        writes.sort_by_key(|(name, _)| *name);
+        writes.dedup_by_key(|(name, _)| *name);
         for ((bucket, key), value) in writes {
             tx.write(bucket, key, value.as_deref())?;
         }

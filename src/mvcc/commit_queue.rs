@@ -5,7 +5,7 @@
 //! in [`RecentChanges`](super::recent_changes::RecentChanges).
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{HashMap, VecDeque, hash_map::Entry},
     time::Instant,
 };
 
@@ -77,7 +77,7 @@ impl CompactionRequest {
 #[derive(Default)]
 pub(super) struct PendingWrites {
     /// Values to write, or `None` for keys to delete, by bucket and key.
-    pub(super) buckets: BTreeMap<(&'static [u8], Bytes), Option<Bytes>>,
+    pub(super) buckets: HashMap<(&'static [u8], Bytes), Option<Bytes>>,
     pub(super) compaction: Option<CompactionRequest>,
     ops: usize,
     bytes: u64,
@@ -98,9 +98,12 @@ impl PendingWrites {
     pub(super) fn write(&mut self, BucketWrite { bucket, key, value }: BucketWrite) {
         self.ops += 1;
         self.bytes += cost_bytes(&key, value.as_ref());
-        let key_bytes = key.clone();
-        if let Some(replaced) = self.buckets.insert((bucket, key), value) {
-            self.bytes -= cost_bytes(&key_bytes, replaced.as_ref());
+        match self.buckets.entry((bucket, key)) {
+            Entry::Vacant(entry) => _ = entry.insert(value),
+            Entry::Occupied(mut entry) => {
+                let replaced = entry.insert(value);
+                self.bytes -= cost_bytes(&entry.key().1, replaced.as_ref());
+            }
         }
     }
 

@@ -18,13 +18,13 @@ pub(crate) struct Command {
     pub(crate) extension: Option<Box<Extension>>,
 }
 
-/// The parts of a txn or a revocation that etcd's messages cannot express.
+/// The parts of a put, a txn or a revocation that etcd's messages cannot express.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Extension {
-    /// Leases that the txn creates if it attaches a key to them. Sorted by ID.
+    /// Leases that the command creates if it attaches a key to them. Sorted by ID.
     #[prost(message, repeated, tag = "1")]
     pub(crate) leases: Vec<NewLease>,
-    /// Puts that add to a number instead of setting their value. Sorted by key.
+    /// Puts of a txn that add to a number instead of setting their value. Sorted by key.
     #[prost(message, repeated, tag = "2")]
     pub(crate) additions: Vec<Addition>,
     /// If set, the command is refused unless this lease exists and has this owner.
@@ -39,7 +39,7 @@ pub(crate) struct NewLease {
     pub(crate) id: i64,
     #[prost(int64, tag = "2")]
     pub(crate) ttl_secs: i64,
-    /// Random number of the request that keeps the lease, or 0. If the lease exists with another owner, a txn that
+    /// Random number of the request that keeps the lease, or 0. If the lease exists with another owner, a command that
     /// succeeds replaces the owner and the TTL.
     #[prost(fixed64, tag = "3")]
     pub(crate) owner: u64,

@@ -3,7 +3,7 @@
 //! Linearizable reads wait for a read index and then read the local store. Writes go through the log. A txn without
 //! writes is handled like a read.
 
-pub(crate) mod extended_txn;
+pub(crate) mod extended;
 pub(crate) mod held_key;
 pub(super) mod page_token;
 pub(super) mod response_memory;
@@ -17,7 +17,7 @@ use bytes::Bytes;
 use tokio::time::timeout;
 
 use self::{
-    extended_txn::AdditionQueues,
+    extended::AdditionQueues,
     page_token::{PageToken, PageTokenEncoder},
 };
 use crate::{

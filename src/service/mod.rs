@@ -36,7 +36,7 @@ pub use self::{
     watch::{WatchOutput, WatchService, WatchSession},
 };
 pub(crate) use self::{
-    kv::{extended_txn::new_lease, held_key::HeldKey, simple_txn},
+    kv::{extended::new_lease, held_key::HeldKey, simple_txn},
     lease::{kept::KeptLease, renewals::Renewals},
     lock::{
         contender::{Contender, Place},

@@ -188,6 +188,9 @@ pub(super) async fn put(mut context: Context<'_>, key: Bytes, body: Body) -> Res
     context.call.record.put(&put);
     let header = if condition.is_none() && ttl.is_none() {
         context.call.execute(put).await?.header
+    } else if condition.is_none() && context.api.services.core.has_extensions() {
+        let caller = context.call.caller.clone();
+        context.call.run(context.api.services.kv.extended_put(&caller, put, &mut extension)).await?.header
     } else {
         write_if(&mut context, condition, key.clone(), Request::RequestPut(put), &mut extension).await?.header
     };

@@ -4,17 +4,13 @@ use bytes::Bytes;
 
 use super::{
     KvService,
-    extended_txn::{LONG_ID_BIT, new_lease},
-    simple_txn::operation,
+    extended::{LONG_ID_BIT, new_lease},
 };
 use crate::{
     error::ApiError,
     member::Caller,
     mvcc::KeyRange,
-    proto::{
-        command::Extension,
-        etcdserverpb::{PutRequest, TxnRequest, request_op::Request},
-    },
+    proto::{command::Extension, etcdserverpb::PutRequest},
     service::lease::{LeaseService, kept::KeptLease},
 };
 
@@ -67,8 +63,7 @@ impl HeldKey {
 
     async fn put(&self, value: Bytes, mut extension: Extension) -> Result<i64, ApiError> {
         let put = PutRequest { key: self.key.clone(), value, lease: self.lease.lease.id, ..Default::default() };
-        let txn = TxnRequest { success: vec![operation(Request::RequestPut(put))], ..Default::default() };
-        let response = self.kv.extended_txn(&self.caller, txn, &mut extension).await?.response;
+        let response = self.kv.extended_put(&self.caller, put, &mut extension).await?.response;
         Ok(response.header.unwrap_or_default().revision)
     }
 }

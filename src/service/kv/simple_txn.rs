@@ -14,7 +14,7 @@ use serde::{
 };
 use serde_json::Value;
 
-use super::extended_txn::new_lease;
+use super::extended::new_lease;
 use crate::{
     input::{Id, parse_ttl, text},
     mvcc,

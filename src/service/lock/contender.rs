@@ -22,7 +22,7 @@ use crate::{
     },
     service::{
         kv::{
-            extended_txn::{LONG_ID_BIT, new_lease},
+            extended::{LONG_ID_BIT, new_lease},
             simple_txn::first_entry,
         },
         lease::kept::KeptLease,

@@ -1,6 +1,6 @@
-//! Transactions that create leases for their keys, or add to numbers.
+//! Writes that create leases for their keys, or add to numbers.
 //!
-//! At feature level 9, such a txn is one command. Below it, and while the cluster follows an etcd, the released calls
+//! At feature level 9, such a write is one command. Below it, and while the cluster follows an etcd, the released calls
 //! take several commands.
 
 use std::{sync::Arc, time::Duration};
@@ -17,7 +17,7 @@ use crate::{
     member::{Caller, UnaryResponse, wrong_outcome},
     proto::{
         command::{Extension, NewLease},
-        etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, TxnRequest, TxnResponse},
+        etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest, PutResponse, TxnRequest, TxnResponse},
         revgatepb::internal_raft_request::Request,
     },
     service::lease::LeaseService,
@@ -46,7 +46,24 @@ impl AdditionQueues {
 }
 
 impl KvService {
-    /// Executes a txn with an extension, whose TTLs become those that were granted. Without
+    /// Executes a put with an extension, and stores the granted TTL there. Needs feature level 9.
+    pub(crate) async fn extended_put(
+        &self,
+        caller: &Caller,
+        request: PutRequest,
+        extension: &mut Extension,
+    ) -> Result<UnaryResponse<PutResponse>, ApiError> {
+        debug_assert!(self.core.has_extensions(), "a member of an earlier release would ignore the extension");
+        validate::check_put(&request)?;
+        self.prepare_extension(extension);
+        let UnaryResponse { response, stages, .. } =
+            self.core.propose_with(caller, Request::Put(request), Some(extension)).await?;
+        let Applied::Put(mut response, memory) = response else { return Err(wrong_outcome("put")) };
+        self.core.complete(&mut response.header);
+        Ok(UnaryResponse { response, stages, memory })
+    }
+
+    /// Executes a txn with an extension, and stores the granted TTLs there. Without
     /// [`Core::has_extensions`](crate::member::Core::has_extensions), the extension may contain only leases without an
     /// owner, for puts in the branch `success`.
     pub(crate) async fn extended_txn(
@@ -56,10 +73,7 @@ impl KvService {
         extension: &mut Extension,
     ) -> Result<UnaryResponse<TxnResponse>, ApiError> {
         validate::check_txn(&request, self.txn_ops_max)?;
-        extension.sort();
-        // The minimum is a setting of this member, so apply must not use it.
-        let ttl_min_secs = self.core.settings.lease_ttl_min_secs();
-        extension.leases.iter_mut().for_each(|lease| lease.ttl_secs = lease.ttl_secs.max(ttl_min_secs));
+        self.prepare_extension(extension);
         if !self.core.has_extensions() {
             return Box::pin(self.grant_and_execute(caller, request, extension)).await;
         }
@@ -68,6 +82,13 @@ impl KvService {
         let Applied::Txn(mut response, memory) = response else { return Err(wrong_outcome("txn")) };
         self.core.complete(&mut response.header);
         Ok(UnaryResponse { response, stages, memory })
+    }
+
+    fn prepare_extension(&self, extension: &mut Extension) {
+        extension.sort();
+        // The minimum is a setting of this member, so apply must not use it.
+        let ttl_min_secs = self.core.settings.lease_ttl_min_secs();
+        extension.leases.iter_mut().for_each(|lease| lease.ttl_secs = lease.ttl_secs.max(ttl_min_secs));
     }
 
     async fn grant_and_execute(
