@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Three members serve a registry, a counter, a work queue, an election, a rate limiter and presence, with kills, pauses and cut
-# connections. A model checks each outcome. The long form also compares the CPU time and the leases of its last tenth with those
-# of its first. Other scenarios upgrade and roll back under this load, and restore such keys. Their files stay in TMPDIR if they fail.
+# connections. A model checks each outcome. The long form also compares the CPU time and the leases of its last tenth with the first
+# tenth of a fresh cluster beside it. Other scenarios upgrade and roll back under this load, and restore such keys. Their files stay in
+# TMPDIR if they fail.
 # APPLICATIONS_SCENARIOS runs only the scenarios whose name contains one of its words.
 # APPLICATIONS_SEED selects the faults, and APPLICATIONS_OPERATIONS sets the operations of each application.
 # APPLICATIONS_AGED=N begins with N deleted keys in the queue and in one lock.

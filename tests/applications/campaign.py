@@ -160,7 +160,7 @@ class Campaign:
             await self.check_leftovers()
             auditor.cancel()
 
-    def run(self, script, goal: int = 0) -> None:
+    def run(self, script) -> None:
         """Runs `script(campaign)` beside the applications, prints the figures, and fails if the model has findings."""
         began = monotonic()
         try:
@@ -169,8 +169,6 @@ class Campaign:
                 application.check(self.findings, Client(self.cluster.members[0].port))
                 done = sum(self.statuses[name][status] for status in (200, 201, "held"))
                 self.findings.require(done > self.operations[name] / 4, "most operations failed", name)
-            if goal and self.size.checks_speed:
-                print(model.check_growth(self.findings, self.samples, goal))
         finally:
             print(f"seed {self.seed}: {len(self.users)} clients, {monotonic() - began:.0f} s, {self.term} terms")
             print(f"the members used {self.samples[-1].cpu_seconds if self.samples else 0:.0f} s of CPU time")

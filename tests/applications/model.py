@@ -11,7 +11,9 @@ from typing import NamedTuple
 TTL = 3
 EXPIRY_INTERVAL = 0.5
 ELECTION_TIMEOUT = 1
-GROWTH_MAX = 1.5
+# The last tenth of a campaign, as a multiple of the first.
+CPU_GROWTH_MAX = 1.2
+LEASE_GROWTH_MAX = 1.5
 
 DONE, REFUSED, UNKNOWN = "done", "refused", "unknown"
 
@@ -184,14 +186,14 @@ class Sample(NamedTuple):
     leases: int
 
 
-def check_growth(findings: Findings, samples: list[Sample], goal: int) -> str:
-    """Compares the last tenth of a campaign with the first, and returns the figures."""
-    first = [sample for sample in samples if sample.progress <= goal / 10]
-    last = [sample for sample in samples if goal * 0.9 <= sample.progress <= goal]
+def check_growth(findings: Findings, fresh: list[Sample], aged: list[Sample], goal: int) -> str:
+    """Compares the last tenth of one campaign with the first tenth of another, and returns the figures."""
+    first = [sample for sample in fresh if sample.progress <= goal / 10]
+    last = [sample for sample in aged if goal * 0.9 <= sample.progress <= goal]
     cpu = [(p[-1].cpu_seconds - p[0].cpu_seconds) / (p[-1].operations - p[0].operations) * 1e6 for p in (first, last)]
     leases = [mean(sample.leases for sample in part) for part in (first, last)]
     figures = "first and last tenth: {:.0f} and {:.0f} us of CPU for an operation, {:.0f} and {:.0f} leases"
     figures = figures.format(*cpu, *leases)
-    findings.require(cpu[1] <= GROWTH_MAX * cpu[0], "operations became more expensive", figures)
-    findings.require(leases[1] <= GROWTH_MAX * leases[0], "leases piled up", figures)
+    findings.require(cpu[1] <= CPU_GROWTH_MAX * cpu[0], "operations became more expensive", figures)
+    findings.require(leases[1] <= LEASE_GROWTH_MAX * leases[0], "leases piled up", figures)
     return figures

@@ -1,15 +1,16 @@
 """The campaign under faults. `.ci/suites/applications.sh` describes the variables."""
 
+import asyncio
 import contextlib
 import os
 
+import model
 from applications import JOBS, LOCKS
 from campaign import FAULTS, IS_LONG, LONG, SHORT, Campaign
 from cluster import REVGATE, Cluster, wait_for_level
 from kit.client import Client, put_op
 
 STEPS_PER_TXN = 128
-OPERATIONS_PER_ROUND = 25_000
 
 
 def age(store: Client, folder: str, keys: int) -> None:
@@ -19,22 +20,41 @@ def age(store: Client, folder: str, keys: int) -> None:
         store.delete(f"{folder}aged-{first}/")
 
 
+async def run_round(campaign: Campaign, first: int, last: int) -> None:
+    """Injects each kind of fault once, while the applications go from the operation `first` to `last`."""
+    for number, fault in enumerate(campaign.random.sample(FAULTS, len(FAULTS))):
+        await campaign.reach(max(first + (last - first) * (number + 0.5) / len(FAULTS), campaign.progress() + 50))
+        await campaign.inject(*fault)
+    await campaign.reach(max(last, campaign.progress() + 50))
+
+
 def test_faults(tmp_path):
     goal, has_new_calls = int(os.environ["APPLICATIONS_OPERATIONS"]), not os.environ.get("APPLICATIONS_LEVEL_8")
 
-    async def script(campaign: Campaign) -> None:
-        # Each tenth of the long form has the same faults, so that the tenths can be compared.
-        rounds = range(max(goal // OPERATIONS_PER_ROUND, 1))
-        faults = [fault for _ in rounds for fault in campaign.random.sample(FAULTS, len(FAULTS))]
-        for number, fault in enumerate(faults):
-            await campaign.reach(max(goal * (number + 0.5) / len(faults), campaign.progress() + 50))
-            await campaign.inject(*fault)
-        await campaign.reach(max(goal, campaign.progress() + 50))
-
-    with contextlib.closing(Cluster(REVGATE, tmp_path)) as cluster:
+    def campaign_in(name: str) -> Campaign:
+        (tmp_path / name).mkdir()
+        cluster = clusters.enter_context(contextlib.closing(Cluster(REVGATE, tmp_path / name)))
         cluster.start()
         wait_for_level(cluster.members, 9 if has_new_calls else 8)
-        if aged := int(os.environ.get("APPLICATIONS_AGED", 0)):
+        return Campaign(cluster, LONG if IS_LONG else SHORT, has_new_calls)
+
+    async def long_script(aged: Campaign) -> None:
+        tenth = goal // 10
+        for first in range(0, 9 * tenth, tenth):
+            await run_round(aged, first, first + tenth)
+        # The speed of a machine drifts. So the last tenth runs beside the first tenth of a fresh cluster.
+        last_tenth = run_round(aged, 9 * tenth, goal)
+        await asyncio.gather(last_tenth, fresh.play(lambda fresh: run_round(fresh, 0, tenth)))
+        aged.findings.require(not fresh.findings, "the fresh cluster has findings", str(fresh.findings))
+        print(model.check_growth(aged.findings, fresh.samples, aged.samples, goal))
+
+    with contextlib.ExitStack() as clusters:
+        campaign = campaign_in("main")
+        if keys := int(os.environ.get("APPLICATIONS_AGED", 0)):
             for folder in (JOBS, f"{LOCKS}/0/"):
-                age(Client(cluster.members[0].port), folder, aged)
-        Campaign(cluster, LONG if IS_LONG else SHORT, has_new_calls).run(script, goal)
+                age(Client(campaign.cluster.members[0].port), folder, keys)
+        if IS_LONG:
+            fresh = campaign_in("fresh")
+            campaign.run(long_script)
+        else:
+            campaign.run(lambda campaign: run_round(campaign, 0, goal))

@@ -37,8 +37,9 @@ def holders(findings, *second):
 
 
 def growth(findings, cpu, leases):
-    samples = [Sample(0, 0, 0, 9), Sample(1, 6, 1, 9), Sample(9, 54, 9, leases), Sample(10, 60, 9 + cpu, leases)]
-    model.check_growth(findings, samples, goal=10)
+    fresh = [Sample(0, 0, 0, 9), Sample(1, 6, 1, 9)]
+    aged = [Sample(0, 0, 0, 1), Sample(9, 54, 9, leases), Sample(10, 60, 9 + cpu, leases)]
+    model.check_growth(findings, fresh, aged, goal=10)
 
 
 # The finding, the check, right arguments, and wrong arguments.
@@ -61,7 +62,7 @@ CASES = [
     ("a holder was not first in the queue", holders, (6, "b", "b"), (6, "b", "a")),
     ("a lock had two holders", holders, (5, "a", "a"), (4, "b", "b")),
     ("a lock had two holders", holders, (6, "b", "b"), (5, "b", "b")),
-    ("operations became more expensive", growth, (1.4, 9), (1.6, 9)),
+    ("operations became more expensive", growth, (1.15, 9), (1.25, 9)),
     ("leases piled up", growth, (1, 13), (1, 14)),
 ]
 
