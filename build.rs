@@ -166,8 +166,9 @@ fn rpcs(pool: &DescriptorPool) -> Result<(String, String), Box<dyn Error>> {
             )
         } else {
             format!(
-                "impl ServerStream for {request} {{ type Response = {response}; async fn open{parameters} -> \
-                 Result<ResponseStream<{response}>, ApiError> {{ {call} }} }}"
+                "impl ServerStream for {request} {{ type Response = {response}; const WAITS_FOR_CLIENTS: bool = {}; async \
+                 fn open{parameters} -> Result<ResponseStream<{response}>, ApiError> {{ {call} }} }}",
+                method.name() != "Snapshot"
             )
         });
         // Messages of services without HTTP paths have no JSON mapping.

@@ -70,6 +70,7 @@ pub(crate) use self::{
     kv::{entry as entry_json, txn_result},
     operator::cluster::{ClusterDiagnosis, ClusterJson, MemberJson},
     pipeline::call::WARNING_HEADER,
+    request::options::{HINT_BRIEF, HINT_HEADER, HINT_NO_COUNT},
 };
 use crate::{
     config::{SlowRequestLog, Transport},

@@ -30,7 +30,7 @@ const OPTION_HEADINGS: [(&str, &str); 12] = [
 const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
     ("Keys", &["get", "put", "del", "ls", "watch", "history", "txn"]),
     ("Changes and undo", &["log", "diff", "revert", "export", "import"]),
-    ("Running programs", &["exec", "lock", "locks"]),
+    ("Running programs", &["exec", "lock", "locks", "sync"]),
     ("Usage and quotas", &["du", "top", "quota"]),
     (
         "Operating",

@@ -15,8 +15,10 @@ mod help;
 mod keys;
 mod migrate;
 mod output;
+mod process;
 mod serve;
 mod snapshot;
+mod sync;
 mod upgrade;
 mod usage;
 
@@ -92,6 +94,8 @@ enum Command {
     Usage(usage::UsageCommand),
     #[command(flatten)]
     Exec(exec::ExecCommand),
+    /// Keep a directory equal to a folder, with one file for each key, and reload a program after changes.
+    Sync(sync::SyncFlags),
     #[command(flatten)]
     Admin(admin::AdminCommand),
     /// Print a script that completes commands and options in a shell.
@@ -148,6 +152,7 @@ pub fn run() -> ExitCode {
         Command::Keys(command) => command.run(),
         Command::Usage(command) => command.run(),
         Command::Exec(command) => command.run(),
+        Command::Sync(flags) => sync::run(&flags),
         Command::Admin(command) => command.run(),
         Command::Completions(flags) => manual::completions(&flags, help::arranged(Cli::command())),
         Command::Man(flags) => manual::man(&flags, help::arranged(Cli::command())),

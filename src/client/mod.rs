@@ -2,6 +2,7 @@
 
 pub(crate) mod body;
 pub(crate) mod tls;
+pub(crate) mod webhook;
 
 use std::{error::Error, io, sync::Arc, time::Duration};
 

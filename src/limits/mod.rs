@@ -81,6 +81,11 @@ impl SharedLimits {
     }
 }
 
+/// Returns the advice for a client that a limit has refused.
+pub(crate) fn advice(limit: &str) -> String {
+    format!("the limit {limit} is used up: see docs/limits.md")
+}
+
 /// The start of a key, from which the log shows the folder. The last part of a name can be a secret.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LoggedRange {

@@ -49,6 +49,15 @@ const SHORT_READ_KEYS_MAX: u64 = 1_000;
 /// Maximum number of reads of single keys that wait for the disk at the same time.
 const COLD_READS_MAX: usize = 16;
 
+/// The number of keys in the range of a read. At an earlier revision, a count checks the neighbours of each key that has
+/// changed since, so it can cost far more than a page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Count {
+    Exact,
+    /// The count is 0. The response has no page token, because a token contains the count.
+    Omitted,
+}
+
 /// A range read in progress. The transport sends the header first, then the pairs from the cursor, then `more` and
 /// `count`.
 #[derive(Debug)]
@@ -97,7 +106,7 @@ impl KvService {
 
     /// Starts a range read. The caller reads the pairs from the returned cursor.
     pub async fn range(&self, caller: &Caller, request: &pb::RangeRequest) -> Result<RangeRead, ApiError> {
-        self.range_with_names(caller, request, Bytes::new()).await
+        self.open_range(caller, request, Bytes::new(), Count::Exact).await
     }
 
     /// Returns up to `versions_max` stored versions of a key, newest first. Stops after `bytes_max` bytes of values.
@@ -134,15 +143,28 @@ impl KvService {
         request: &pb::RangeRequest,
         name_contains: Bytes,
     ) -> Result<RangeRead, ApiError> {
+        self.open_range(caller, request, name_contains, Count::Exact).await
+    }
+
+    /// Like [`KvService::range_with_names`], but can omit the count.
+    pub(crate) async fn open_range(
+        &self,
+        caller: &Caller,
+        request: &pb::RangeRequest,
+        name_contains: Bytes,
+        count: Count,
+    ) -> Result<RangeRead, ApiError> {
         validate::check_range(request)?;
         let state = self.core.read(request.serializable).await?;
         let permissions = self.core.permissions(caller)?;
         apply::authorize_range(&permissions, request)?;
         // Must follow the permission check, because the first paginated request of a cluster writes to the log.
-        let page_key = self.page_key(request).await;
+        let is_next_page = !request.r#continue.is_empty();
+        let omits_count = count == Count::Omitted && !is_next_page && !request.count_only;
+        let page_key = if omits_count { None } else { self.page_key(request).await };
         let (open, is_long) = {
-            let mut query = RangeQuery { name_contains, ..apply::range_query(request) };
-            let is_next_page = !request.r#continue.is_empty();
+            let mut query =
+                RangeQuery { name_contains, known_count: omits_count.then_some(0), ..apply::range_query(request) };
             if is_next_page {
                 let token = PageToken::decode(&page_key.ok_or(ApiError::PageTokenInvalid)?, request)?;
                 (query.revision, query.after, query.known_count) =

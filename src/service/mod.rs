@@ -36,13 +36,13 @@ pub use self::{
     watch::{WatchOutput, WatchService, WatchSession},
 };
 pub(crate) use self::{
-    kv::{extended::new_lease, held_key::HeldKey, simple_txn},
+    kv::{Count, extended::new_lease, held_key::HeldKey, simple_txn},
     lease::{kept::KeptLease, renewals::Renewals},
     lock::{
         contender::{Contender, Place},
         lock_key,
     },
-    watch::is_member_full,
+    watch::Refusal as WatchRefusal,
 };
 pub use crate::{
     input::{format_bytes, format_duration},

@@ -19,10 +19,11 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future::BoxFuture};
+use thiserror::Error;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    error::{ApiError, Reason},
+    error::ApiError,
     limits::{LimitKind, LoggedRange},
     member::WorkKind,
     mvcc::{KeyRange, StampReader},
@@ -108,6 +109,17 @@ impl WatchService {
     }
 }
 
+/// The cause of a refused watch. Its text is the `cancel_reason` of etcd's protocol.
+#[derive(Debug, Error)]
+pub(crate) enum Refusal {
+    /// The client may not watch the keys, or the member serves no watches.
+    #[error("{}", permissions::reason(.0))]
+    Denied(ApiError),
+    /// The watch is invalid, or exceeds a limit.
+    #[error(transparent)]
+    Invalid(CreateError),
+}
+
 /// A response to the client, with a complete header.
 #[derive(Debug)]
 pub enum WatchOutput {
@@ -164,8 +176,8 @@ impl WatchSession {
     pub fn handle(&mut self, request: pb::WatchRequest) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
-                if let Err(reason) = self.create(watch_spec(create)) {
-                    self.stream.refuse(reason);
+                if let Err(refusal) = self.create(watch_spec(create)) {
+                    self.stream.refuse(refusal.to_string());
                 }
             }
             // As in etcd, there is no response if the watch does not exist.
@@ -184,10 +196,10 @@ impl WatchSession {
             Ok(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }) => {
                 match self.create(watch_spec(create)) {
                     Ok(()) => {}
-                    Err(reason) if self.permitted.is_empty() && is_member_full(&reason) => {
+                    Err(Refusal::Invalid(CreateError::MemberFull)) if self.permitted.is_empty() => {
                         self.failure = Some(ApiError::TooManyRequests);
                     }
-                    Err(reason) => self.stream.refuse(reason),
+                    Err(refusal) => self.stream.refuse(refusal.to_string()),
                 }
             }
             Ok(request) => self.handle(request),
@@ -197,9 +209,9 @@ impl WatchSession {
 
     /// Creates a watch, or returns the reason why it is refused. As in etcd, only a negative revision is refused before
     /// permissions are checked. The permissions must cover the whole requested range, even if it has no end.
-    pub(crate) fn create(&mut self, spec: WatchSpec) -> Result<(), String> {
+    pub(crate) fn create(&mut self, spec: WatchSpec) -> Result<(), Refusal> {
         if spec.start_revision < 0 {
-            return Err(CreateError::NegativeRevision.to_string());
+            return Err(Refusal::Invalid(CreateError::NegativeRevision));
         }
         let (core, stream, route, range) = (&self.core, &self.stream, self.route, spec.range.clone());
         let create = || {
@@ -208,10 +220,15 @@ impl WatchSession {
                     let text = logged(&range).text();
                     core.limits.record_refusal(route, LimitKind::Watches.name(), &stream.client(), Some(&text));
                 }
-                refusal.to_string()
+                Refusal::Invalid(refusal)
             })
         };
         self.permitted.create(core, &self.caller, range.clone(), create)
+    }
+
+    /// Returns the error with which the client has last lost its login or the permission for a watch.
+    pub(crate) fn take_revocation(&mut self) -> Option<ApiError> {
+        self.permitted.revocation.take().map(|error| *error)
     }
 
     /// Returns a reader for the stamps of delivered events.
@@ -356,11 +373,6 @@ impl WatchSession {
         };
         WatchOutput::Events { header: self.core.header(revision), watch_id, fragment, events, applied_at }
     }
-}
-
-/// Returns true if the reason for a refused watch is the limit on all watches of the member.
-pub(crate) fn is_member_full(reason: &str) -> bool {
-    Reason::WatchesFull.is_in(reason)
 }
 
 fn logged(range: &KeyRange) -> LoggedRange {

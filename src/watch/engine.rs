@@ -17,11 +17,12 @@ use std::{
 use slab::Slab;
 
 use super::{
-    history_queue::HistoryQueue,
+    history_queue::{HistoryQueue, Membership},
     history_read::HistoryRequest,
     inbox::Command,
     matcher::{Interest, Matcher},
     recent_changes::RecentChanges,
+    schedule::Schedule,
     shared::Shared,
     spec::{WatchKey, WatchSpec},
     stream_queue::StreamQueue,
@@ -36,8 +37,10 @@ const WAITING_READS_MAX: usize = 1;
 pub(super) enum Phase {
     /// Has received everything up to the distributed revision, and receives changes live.
     Synced,
-    /// Reads history, and waits in the [`HistoryQueue`] with this ticket.
-    Reading { ticket: u64 },
+    /// Needs history, and waits in the [`HistoryQueue`] for a scan.
+    Waiting,
+    /// Reads history in a scan.
+    Reading(Membership),
     /// Needs history, but its stream is full.
     Blocked,
 }
@@ -48,7 +51,7 @@ pub(super) struct Watcher {
     pub(super) group: usize,
     /// Index of the watcher in the group's `members`.
     member_at: usize,
-    /// Lowest revision to deliver. If the watcher is not synced, this is the first revision that it has not received.
+    /// Lowest revision to deliver. A scan does not update it: see [`Engine::next_revision`].
     pub(super) next: i64,
     pub(super) phase: Phase,
     pub(super) fragment: bool,
@@ -95,6 +98,7 @@ pub(super) struct Engine {
     pub(super) watchers: Slab<Watcher>,
     pub(super) streams: HashMap<u64, StreamState>,
     pub(super) history_queue: HistoryQueue,
+    pub(super) schedule: Schedule,
     pub(super) history_requests: SyncSender<HistoryRequest>,
     /// Changes that were distributed since history was requested; `None` if no read is in progress.
     pub(super) recent_changes: Option<RecentChanges>,
@@ -120,6 +124,7 @@ impl Engine {
             watchers: Slab::new(),
             streams: HashMap::new(),
             history_queue: HistoryQueue::default(),
+            schedule: Schedule::default(),
             history_requests,
             recent_changes: None,
             waiting: BTreeSet::new(),
@@ -189,7 +194,7 @@ impl Engine {
                 // If the start revision already exists, the watch reads history, even if distribution has not reached
                 // that revision yet. Only a read of history detects that the revision was compacted.
                 if reads_history || from <= self.distributed {
-                    self.set_reading(slot);
+                    self.set_waiting(slot);
                 }
             }
             Command::Cancel { stream, serial } => {
@@ -283,7 +288,7 @@ impl Engine {
         let blocked = std::mem::take(&mut state.blocked);
         let slots: Vec<usize> = state.watchers.values().copied().collect();
         for slot in blocked {
-            self.set_reading(slot);
+            self.set_waiting(slot);
         }
         for slot in slots {
             self.remove(slot);
@@ -298,7 +303,7 @@ impl Engine {
     fn unblock(&mut self, stream: u64) {
         let Some(state) = self.streams.get_mut(&stream) else { return };
         for slot in std::mem::take(&mut state.blocked) {
-            self.set_reading(slot);
+            self.set_waiting(slot);
         }
     }
 
@@ -307,8 +312,25 @@ impl Engine {
     }
 
     /// Queues a watcher to read history from its `next` revision on.
-    pub(super) fn set_reading(&mut self, slot: usize) {
-        self.set_phase(slot, |queue, next, _| Phase::Reading { ticket: queue.insert(slot, next) });
+    pub(super) fn set_waiting(&mut self, slot: usize) {
+        self.set_phase(slot, |queue, next, _| {
+            queue.add_waiting(slot, next);
+            Phase::Waiting
+        });
+    }
+
+    /// Moves a watcher into a scan, whose read has this matcher.
+    pub(super) fn set_reading(&mut self, slot: usize, scan: usize, matcher: &mut Matcher) {
+        let interest = self.matcher.groups[self.watchers[slot].group].interest.clone();
+        self.set_phase(slot, |queue, _, _| Phase::Reading(queue.join(scan, matcher, slot, interest)));
+    }
+
+    /// Returns the lowest revision to deliver. If the watcher is not synced, it has not received this revision.
+    pub(super) fn next_revision(&self, watcher: &Watcher) -> i64 {
+        match watcher.phase {
+            Phase::Reading(Membership { scan, .. }) => watcher.next.max(self.history_queue.position(scan)),
+            _ => watcher.next,
+        }
     }
 
     pub(super) fn set_blocked(&mut self, slot: usize) {
@@ -319,14 +341,18 @@ impl Engine {
     }
 
     /// Changes the phase of a watcher and updates all counters. The `next` revision of a watcher must not change while
-    /// it is in [`Phase::Reading`], because the history queue is sorted by it.
+    /// it is in [`Phase::Waiting`], because the history queue is sorted by it.
     fn set_phase(&mut self, slot: usize, enter: impl FnOnce(&mut HistoryQueue, i64, &mut StreamState) -> Phase) {
         let Some(watcher) = self.watchers.get_mut(slot) else { return };
         let Some(state) = self.streams.get_mut(&watcher.stream.number) else { return };
         let was_synced = watcher.phase == Phase::Synced;
         match watcher.phase {
             Phase::Synced => {}
-            Phase::Reading { ticket } => self.history_queue.remove(slot, watcher.next, ticket),
+            Phase::Waiting => self.history_queue.remove_waiting(slot, watcher.next),
+            Phase::Reading(membership) => {
+                watcher.next = watcher.next.max(self.history_queue.position(membership.scan));
+                self.history_queue.leave(membership, slot);
+            }
             Phase::Blocked => state.blocked.retain(|blocked| *blocked != slot),
         }
         watcher.phase = enter(&mut self.history_queue, watcher.next, state);

@@ -42,13 +42,13 @@ pub(super) fn collect(
     history: &History,
     matcher: &Matcher,
     changes: &[ChangeSet],
-    wanted: impl Fn(usize, &Group) -> bool,
+    wanted: impl Fn(&Group) -> bool,
 ) -> BTreeMap<usize, EventList> {
     let mut lists: BTreeMap<usize, EventList> = BTreeMap::new();
     for record in changes.iter().flat_map(|set| set.changes.iter()) {
         let mut forms = Forms { history, record, plain: None, with_previous: None };
         matcher.visit(record, &mut |at, group| {
-            if wanted(at, group) {
+            if wanted(group) {
                 let list = lists.entry(at).or_default();
                 match forms.get(group.interest.prev_kv) {
                     Ok(event) => list.events.push(event),

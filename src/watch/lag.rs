@@ -22,7 +22,8 @@ impl Engine {
     fn stream_report(&self, state: &StreamState) -> StreamReport {
         let queue = state.stream.queue.lock();
         let watchers = state.watchers.values().map(|slot| &self.watchers[*slot]);
-        let unsynced = watchers.filter(|watcher| watcher.phase != Phase::Synced).map(|watcher| watcher.next);
+        let unsynced =
+            watchers.filter(|watcher| watcher.phase != Phase::Synced).map(|watcher| self.next_revision(watcher));
         let first_missing = unsynced.chain(queue.first_revision()).min();
         StreamReport {
             number: state.stream.number,
@@ -51,7 +52,7 @@ impl Engine {
         self.lag_due = now + LAG_INTERVAL;
         let mut lag_max = 0;
         for (_, watcher) in self.watchers.iter().filter(|(_, watcher)| watcher.phase != Phase::Synced) {
-            let lag = (self.distributed + 1 - watcher.next).max(0);
+            let lag = (self.distributed + 1 - self.next_revision(watcher)).max(0);
             metrics.watch_lag_revisions.observe(lag as f64);
             lag_max = lag_max.max(lag);
         }

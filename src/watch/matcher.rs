@@ -53,15 +53,6 @@ pub(super) struct Matcher {
 }
 
 impl Matcher {
-    /// Creates a matcher with one group for each interest, numbered in the same order. The interests must be distinct.
-    pub(super) fn of(interests: Vec<Interest>) -> Matcher {
-        let mut matcher = Matcher::default();
-        for interest in interests {
-            matcher.group_for(interest);
-        }
-        matcher
-    }
-
     /// Returns the group of an interest. Creates it if it does not exist.
     pub(super) fn group_for(&mut self, interest: Interest) -> usize {
         if let Some(at) = self.by_interest.get(&interest) {

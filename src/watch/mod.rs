@@ -8,6 +8,7 @@
 //!
 //! The hub does not depend on the wire format of events or on the source of changes, and does not check permissions.
 
+mod catch_up;
 mod delivery;
 mod distribute;
 mod engine;
@@ -24,6 +25,7 @@ mod matcher;
 mod progress;
 mod recent_changes;
 mod report;
+mod schedule;
 mod shared;
 mod spec;
 mod stream_queue;

@@ -12,7 +12,7 @@ use axum::{
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use hyper::{
-    StatusCode,
+    HeaderMap, StatusCode,
     header::{CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUTHENTICATE},
 };
 
@@ -83,9 +83,9 @@ pub(crate) fn failure(error: &ApiError, advice: Option<&str>) -> Response {
 }
 
 /// Returns the response to a streaming call that failed before its first message.
-pub(crate) fn stream_error(error: &ApiError) -> Response {
+pub(crate) fn stream_error(error: &ApiError, advice: Option<&str>) -> Response {
     let mut body = Vec::new();
-    write_stream_error(&mut body, error, None);
+    write_stream_error(&mut body, error, advice);
     body.push(b'\n');
     with_challenge(json(status_of(error), body), error)
 }
@@ -100,6 +100,13 @@ fn with_challenge(mut reply: Response, error: &ApiError) -> Response {
         reply.headers_mut().insert(WWW_AUTHENTICATE, challenge);
     }
     reply
+}
+
+/// Adds the header or trailer that names the limit behind an error.
+pub(crate) fn add_advice(headers: &mut HeaderMap, advice: Option<String>) {
+    if let Some(advice) = advice.and_then(|advice| HeaderValue::try_from(advice).ok()) {
+        headers.insert("revgate-advice", advice);
+    }
 }
 
 /// Returns the HTTP status for an error.

@@ -86,9 +86,9 @@ pub(crate) fn result(response: &impl Value) -> Vec<u8> {
 }
 
 /// Returns the last line of a stream that failed, which contains the error.
-pub(crate) fn error_line(error: &ApiError) -> Bytes {
+pub(crate) fn error_line(error: &ApiError, advice: Option<&str>) -> Bytes {
     let mut text = Vec::new();
-    write_stream_error(&mut text, error, None);
+    write_stream_error(&mut text, error, advice);
     line(text)
 }
 

@@ -8,7 +8,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     sync::{
         Arc, Weak,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -25,7 +25,8 @@ use crate::{
         budget::Account, control::ConnectionControl, detach::BodySlot, listener::Serves, workers,
         write_timeout::Stalled,
     },
-    limits::Hold,
+    error::ApiError,
+    limits::{self, Hold, LimitKind},
     service::ClientKey,
 };
 
@@ -72,6 +73,7 @@ pub(crate) struct Connection {
     api: Arc<Api>,
     admission: Admission,
     security: Security,
+    has_refused_watch: AtomicBool,
     stalled: Stalled,
     body_slot: BodySlot,
     id: u64,
@@ -100,6 +102,7 @@ impl Connection {
             long_answers: Account::new(api.long_answers_budget.clone(), control.clone()),
             control,
             stream_hold: Mutex::default(),
+            has_refused_watch: AtomicBool::new(false),
             stalled: Stalled::default(),
             body_slot: BodySlot::default(),
             api,
@@ -146,9 +149,25 @@ impl Connection {
         &self.long_answers
     }
 
-    /// Returns true if a request has not got its memory since the last call.
-    pub(crate) fn take_memory_refusal(&self) -> bool {
-        self.account.take_refusal() | self.long_answers.take_refusal()
+    /// Records that a stream ends because the watches of the member have used up their memory.
+    pub(crate) fn note_refused_watch(&self) {
+        self.has_refused_watch.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the name of the limit that has refused a request or a stream since the last call.
+    pub(crate) fn take_refusal(&self) -> &'static str {
+        if self.has_refused_watch.swap(false, Ordering::Relaxed) {
+            return LimitKind::Watches.name();
+        }
+        if self.account.take_refusal() | self.long_answers.take_refusal() { "request_bytes" } else { "queues" }
+    }
+
+    /// Returns the limit behind the error that ends a stream, and what to do.
+    pub(crate) fn advice(&self, error: &ApiError) -> Option<String> {
+        match error {
+            ApiError::TooManyRequests => Some(limits::advice(self.take_refusal())),
+            _ => self.api.advice(error),
+        }
     }
 
     /// Returns the place among the connections with a stream. Calls `take` unless another stream has it.

@@ -31,7 +31,7 @@ pub(crate) fn unary<R: Unary>(call: &mut Call, head: Parts, body: Body) -> Step<
 /// Answers one request with a stream of responses.
 pub(crate) fn server_stream<R: ServerStream>(call: &mut Call, head: Parts, body: Body) -> Step<'_, Response> {
     Box::pin(async move {
-        call.begin_waiting()?;
+        call.begin_responses(R::WAITS_FOR_CLIENTS)?;
         let (request, bytes) = message::read::<R>(call, head, body).await?;
         if bytes > STREAM_REQUEST_BYTES_MAX {
             return Err(ApiError::MessageTooLarge { received: bytes as u64, max: STREAM_REQUEST_BYTES_MAX as u64 });

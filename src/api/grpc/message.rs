@@ -1,5 +1,7 @@
 //! Framing of gRPC messages: a prefix with the compression flag and the length, then protobuf.
 
+use std::sync::Arc;
+
 use axum::{body::Body, http::request::Parts, response::Response};
 use bytes::{Buf as _, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt as _, stream};
@@ -14,6 +16,8 @@ use prost::Message;
 use super::{compression::Compression, decode::decode, status::stream_status};
 use crate::{
     api::{
+        codec::reply::add_advice,
+        connection::connections::Connection,
         pipeline::{call::Call, messages::Request},
         request::limits::{next_piece, reserve_message},
     },
@@ -103,6 +107,19 @@ pub(super) fn respond(messages: impl Stream<Item = Result<Bytes, ApiError>> + Se
     respond_with_frames(
         messages.map(|message| Ok(message.map_or_else(|error| Frame::trailers(failure(&error)), Frame::data))),
     )
+}
+
+/// Like [`respond`], for a stream that a limit can end. The trailers then name the limit.
+pub(super) fn respond_with_advice(
+    connection: Arc<Connection>,
+    messages: impl Stream<Item = Result<Bytes, ApiError>> + Send + 'static,
+) -> Response {
+    let end = move |error: ApiError| {
+        let mut trailers = failure(&error);
+        add_advice(&mut trailers, connection.advice(&error));
+        Frame::trailers(trailers)
+    };
+    respond_with_frames(messages.map(move |message| Ok(message.map_or_else(&end, Frame::data))))
 }
 
 /// Creates a response that ends with success, unless a frame contains trailers. An error resets the stream.

@@ -5,7 +5,10 @@ use hyper::header::HeaderValue;
 use tonic::{Code, Status};
 
 use super::compression::ACCEPTED_ENCODINGS;
-use crate::{api::pipeline::call::Call, error::ApiError, service::is_member_full};
+use crate::{
+    api::{codec::reply::add_advice, pipeline::call::Call},
+    error::ApiError,
+};
 
 /// Converts an error to a gRPC status. etcd's clients recognize errors by their text.
 pub(super) fn status(error: &ApiError) -> Status {
@@ -17,7 +20,6 @@ pub(super) fn status(error: &ApiError) -> Status {
 pub(super) fn stream_status(error: &ApiError) -> Status {
     match error {
         ApiError::TooManyRequests | ApiError::BackendBusy => Status::unavailable(error.to_string()),
-        ApiError::WatchRefused(reason) if is_member_full(reason) => Status::unavailable(reason),
         _ => status(error),
     }
 }
@@ -29,8 +31,6 @@ pub(super) fn fail(call: &Call, error: &ApiError, is_stream: bool) -> Response {
     if matches!(error, ApiError::Unimplemented(_)) {
         response.headers_mut().insert("grpc-accept-encoding", HeaderValue::from_static(ACCEPTED_ENCODINGS));
     }
-    if let Some(advice) = call.api().advice(error).and_then(|advice| HeaderValue::try_from(advice).ok()) {
-        response.headers_mut().insert("revgate-advice", advice);
-    }
+    add_advice(response.headers_mut(), call.advice(error));
     response
 }

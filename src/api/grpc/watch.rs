@@ -31,7 +31,8 @@ pub(crate) fn watch(call: &mut Call, head: Parts, body: Body) -> Step<'_, Respon
     Box::pin(async move {
         let requests = BodyRequests::of(call, &head, body)?;
         let responses = Watcher::of(call)?.open(ProtobufEncoder).serve(requests);
-        Ok(message::respond(call.open_stream(StreamKind::Watch).send(responses).map_ok(SharedText::into_bytes)))
+        let messages = call.open_stream(StreamKind::Watch).send(responses).map_ok(SharedText::into_bytes);
+        Ok(message::respond_with_advice(call.connection.clone(), messages))
     })
 }
 

@@ -37,10 +37,10 @@ use crate::{
 /// Responds to a call.
 pub(crate) fn serve(rpc: &TextRpc, exchange: Exchange, request: Request) -> impl Future<Output = Response> + use<> {
     let (method, can_write) = (rpc.method, rpc.can_write);
-    let fail = move |call: &Call, error: &ApiError| match method {
-        TextMethod::Unary { .. } => reply::failure(error, call.api().advice(error).as_deref()),
-        _ if call.is_waiting() => reply::stream_error(error),
-        _ => reply::failure(error, None),
+    let fail = move |call: &Call, error: &ApiError| {
+        let is_stream = call.is_waiting() && !matches!(method, TextMethod::Unary { .. });
+        let respond = if is_stream { reply::stream_error } else { reply::failure };
+        respond(error, call.advice(error).as_deref())
     };
     let call = Call::begin(FrontEnd::Json, &rpc.meter, exchange, &request);
     call::serve(call, request, move |call, head, body| Box::pin(handle(call, method, can_write, head, body)), fail)
@@ -56,8 +56,8 @@ async fn handle(
     let reader = RequestReader::new(call.api(), can_write, &head)?;
     match method {
         TextMethod::Unary { call: method, .. } => unary(call, method, reader, head, body).await,
-        TextMethod::ServerStream(method) => {
-            call.begin_waiting()?;
+        TextMethod::ServerStream { call: method, waits_for_clients } => {
+            call.begin_responses(waits_for_clients)?;
             let reader = StreamReader::new(call.api(), &head)?;
             let text = call.read_body(&head.headers, body).await?;
             let responses = method(call, &reader, text).await?;
@@ -78,7 +78,8 @@ async fn handle(
             let reader = StreamReader::new(call.api(), &head)?;
             let mut requests = BodyRequests::of(call, &reader, body);
             begin_watches(&mut watch.session, &mut requests).await?;
-            Ok(stream_of_lines(reader, call.open_stream(StreamKind::Watch).send(watch.serve(requests))))
+            let lines = call.open_stream(StreamKind::Watch).send(watch.serve(requests));
+            Ok(stream_of_lines(call, reader, lines))
         }
     }
 }
@@ -118,15 +119,17 @@ async fn after_first(call: &Call, mut responses: ResponseStream<Vec<u8>>) -> Res
 
 fn lines(call: &mut Call, reader: StreamReader, responses: ResponseStream<Vec<u8>>) -> Response {
     let lines = responses.map_ok(|response| stream_messages::line(response).into());
-    stream_of_lines(reader, call.open_stream(StreamKind::Responses).send(lines))
+    let lines = call.open_stream(StreamKind::Responses).send(lines);
+    stream_of_lines(call, reader, lines)
 }
 
 /// Sends each line as a chunk of its own, because some clients parse each chunk separately. Chunks that are ready at
 /// the same time are still written together.
-fn stream_of_lines(reader: StreamReader, lines: ResponseStream<SharedText>) -> Response {
+fn stream_of_lines(call: &Call, reader: StreamReader, lines: ResponseStream<SharedText>) -> Response {
     let warning = reader.first_warning().map(|text| text.replace('"', ""));
-    let lines =
-        lines.map(move |line| reader.annotate(line.unwrap_or_else(|error| stream_messages::error_line(&error).into())));
+    let connection = call.connection.clone();
+    let last_line = move |error| stream_messages::error_line(&error, connection.advice(&error).as_deref()).into();
+    let lines = lines.map(move |line| reader.annotate(line.unwrap_or_else(&last_line)));
     with_warning(reply::lines(lines), warning)
 }
 

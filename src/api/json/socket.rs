@@ -57,7 +57,11 @@ pub(crate) async fn upgrade(rpc: Option<Arc<TextRpc>>, exchange: Exchange, reque
         call.admit(&head.headers).await?;
         match rpc.as_ref().map(|rpc| rpc.method) {
             // Like renewals, single requests must work while watches have used up their part.
-            Some(TextMethod::KeepAlive | TextMethod::Unary { .. }) => call.begin_renewals(None)?,
+            Some(
+                TextMethod::KeepAlive
+                | TextMethod::Unary { .. }
+                | TextMethod::ServerStream { waits_for_clients: false, .. },
+            ) => call.begin_renewals(None)?,
             _ => call.begin_waiting()?,
         }
         Ok((handshake.accept(), reader))
@@ -65,8 +69,9 @@ pub(crate) async fn upgrade(rpc: Option<Arc<TextRpc>>, exchange: Exchange, reque
     let ((response, on_upgrade), reader) = match accepted.await {
         Ok(accepted) => accepted,
         Err(error) => {
-            call.finish(reply::status_of(&error), Some(&error));
-            return reply::failure(&error, None);
+            let response = reply::failure(&error, call.advice(&error).as_deref());
+            call.finish(response.status(), Some(&error));
+            return response;
         }
     };
     call.upgrade();
@@ -109,7 +114,7 @@ async fn serve(
         (Some(TextMethod::KeepAlive), Ok(reader)) => {
             Box::pin(keep_alive(&mut requests(&mut client, reader), call)).await
         }
-        (Some(TextMethod::ServerStream(method)), Ok(reader)) => {
+        (Some(TextMethod::ServerStream { call: method, .. }), Ok(reader)) => {
             Box::pin(server_stream(&mut client, *call, method, reader)).await
         }
     };
@@ -137,7 +142,7 @@ async fn unary(
         call.hold(response).await
     });
     let response = response.await;
-    let advice = response.as_ref().err().and_then(|error| call.api().advice(error));
+    let advice = response.as_ref().err().and_then(|error| call.advice(error));
     call.finish(UPGRADED, response.as_ref().err());
     match response {
         Ok(response) => client.send(response).await,

@@ -17,7 +17,8 @@ use crate::{
     error::ApiError,
     mvcc::KeyRange,
     proto::etcdserverpb::RangeRequest,
-    watch::{Delivery, EventBatch, WatchSpec},
+    service::{Count, WatchRefusal},
+    watch::{CreateError, Delivery, EventBatch, WatchSpec},
 };
 
 /// Maximum number of events in a decoded part.
@@ -57,7 +58,7 @@ impl WatchedKeys {
         let services = &self.watcher.connection.api().services;
         tokio::select! {
             biased;
-            read = services.kv.range(&self.watcher.caller, &read) => read.map(drop),
+            read = services.kv.open_range(&self.watcher.caller, &read, Bytes::new(), Count::Omitted) => read.map(drop),
             () = services.watch.leader_lost() => Err(ApiError::NoLeader),
         }
     }
@@ -75,7 +76,14 @@ impl WatchedKeys {
             fragment: false,
             watch_id: 0,
         };
-        watch.session.create(spec).map_err(ApiError::WatchRefused)?;
+        watch.session.create(spec).map_err(|refusal| match refusal {
+            WatchRefusal::Denied(error) => error,
+            WatchRefusal::Invalid(CreateError::MemberFull) => {
+                self.watcher.connection.note_refused_watch();
+                ApiError::TooManyRequests
+            }
+            WatchRefusal::Invalid(error) => ApiError::Malformed(error.to_string()),
+        })?;
         match watch.next(&mut ()).await? {
             Delivery::Created { revision, .. } => Ok(Changes {
                 began_at: revision,
@@ -91,6 +99,11 @@ impl WatchedKeys {
 }
 
 impl Changes {
+    /// Returns the error with which the client has lost its login or its permission.
+    pub(super) fn take_revocation(&mut self) -> Option<ApiError> {
+        self.watch.session.take_revocation()
+    }
+
     /// Returns true if live changes are ready, and need no decoding.
     pub(super) fn are_ready(&self) -> bool {
         !self.writer.values.are_decoded() && matches!(self.watch.session.peek(), (1.., true))

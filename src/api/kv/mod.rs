@@ -120,7 +120,7 @@ async fn respond(meter: Arc<Meter>, exchange: Exchange, mut request: Request) ->
     let fail = |call: &Call, error: &ApiError| {
         // A request with a password gets a new token when it is repeated.
         let error = if has_password { error } else { call.own_error(error) };
-        problem::of_service(error, call.api(), kind).into_response()
+        problem::of_service(error, call.advice(error), call.api(), kind).into_response()
     };
     let response = call::serve(call, request, |call, head, body| Box::pin(handle(call, head, body)), fail).await;
     let is_temporary = matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);

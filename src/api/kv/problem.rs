@@ -100,7 +100,8 @@ impl RequestKind {
 }
 
 /// Returns the response to an error of the pipeline or of a service.
-pub(super) fn of_service(error: &ApiError, api: &Api, RequestKind { is_read, is_script }: RequestKind) -> Problem {
+pub(super) fn of_service(error: &ApiError, advice: Option<String>, api: &Api, kind: RequestKind) -> Problem {
+    let RequestKind { is_read, is_script } = kind;
     let (status, code) = match (error, error.code()) {
         (ApiError::NoSpace | ApiError::DiskFull(_), _) => (StatusCode::INSUFFICIENT_STORAGE, "no_space"),
         (ApiError::QuotaExceeded(_), _) => (StatusCode::INSUFFICIENT_STORAGE, "quota_exceeded"),
@@ -127,7 +128,7 @@ pub(super) fn of_service(error: &ApiError, api: &Api, RequestKind { is_read, is_
         }
         _ => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
     };
-    let problem = Problem::new(status, code, detail(error, api));
+    let problem = Problem::new(status, code, detail(error, advice));
     match status {
         StatusCode::GONE => Problem { compact_revision: Some(api.services.kv.compact_revision()), ..problem },
         _ if exceeds_rate(error) => {
@@ -144,8 +145,8 @@ pub(super) fn of_service(error: &ApiError, api: &Api, RequestKind { is_read, is_
 }
 
 /// Returns the text of an error. For a limit, adds its value and its flag to etcd's text.
-fn detail(error: &ApiError, api: &Api) -> String {
-    match (error, api.advice(error)) {
+fn detail(error: &ApiError, advice: Option<String>) -> String {
+    match (error, advice) {
         // The text of gRPC names a size that is not the limit.
         (ApiError::MessageTooLarge { .. }, Some(advice)) => format!("{}: {advice}", ApiError::RequestTooLarge),
         (_, Some(advice)) => format!("{error}: {advice}"),

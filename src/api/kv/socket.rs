@@ -18,7 +18,6 @@ use hyper::{
 use serde::Serialize;
 
 use super::{
-    changes::WatchedKeys,
     context::Context,
     events::EventFormat,
     hold::{self, Hold},
@@ -78,7 +77,7 @@ pub(super) async fn upgrade(meter: &Arc<Meter>, exchange: Exchange, request: Req
         Ok(handshake) => handshake.accept(),
         Err(error) => {
             call.finish(StatusCode::BAD_REQUEST, Some(&error));
-            return problem::of_service(&error, api, RequestKind::SOCKET).into_response();
+            return problem::of_service(&error, None, api, RequestKind::SOCKET).into_response();
         }
     };
     let outcome = match open(&mut call, api, head, is_known_page).await {
@@ -91,7 +90,7 @@ pub(super) async fn upgrade(meter: &Arc<Meter>, exchange: Exchange, request: Req
         }
         Err(failure) => {
             let error = if let Failure::Service(error) = &failure { Some(error.clone()) } else { None };
-            let problem = problem_of(failure, api, &call.caller, RequestKind::SOCKET);
+            let problem = problem_of(failure, |error| call.advice(error), api, &call.caller, RequestKind::SOCKET);
             // The metrics count the status that the client reads in the socket.
             call.finish(problem.status, error.as_ref());
             Err(problem)
@@ -149,6 +148,7 @@ async fn serve(on_upgrade: OnUpgrade, connection: &Connection, outcome: Outcome)
     let Ok(upgraded) = on_upgrade.await else { return };
     let mut client = Box::pin(Client::new(upgraded, connection)).await;
     let _open = connection.api().sockets.open();
+    let advice = |error: &ApiError| connection.advice(error);
     let problem = match outcome {
         Ok(mut running) => match &mut *running {
             (stream, Purpose::Watch(watch)) => {
@@ -156,12 +156,12 @@ async fn serve(on_upgrade: OnUpgrade, connection: &Connection, outcome: Outcome)
                 if client.has_ended() {
                     stream.disconnect = client.disconnect();
                 }
-                let failure = Box::pin(explain(error, &watch.keys)).await;
-                problem_of(failure, connection.api(), &watch.keys.watcher.caller, RequestKind::SOCKET)
+                let failure = explain(error, watch);
+                problem_of(failure, advice, connection.api(), &watch.keys.watcher.caller, RequestKind::SOCKET)
             }
             (stream, Purpose::Hold(hold)) => {
                 let failure = Box::pin(hold.serve(&mut client, connection, stream)).await;
-                problem_of(failure, connection.api(), &hold.caller, RequestKind::WRITING_SOCKET)
+                problem_of(failure, advice, connection.api(), &hold.caller, RequestKind::WRITING_SOCKET)
             }
         },
         Err(problem) => problem,
@@ -188,17 +188,24 @@ async fn send_events(client: &mut Client<'_>, watch: &mut WatchStream) -> Result
 }
 
 /// Returns the failure that tells a client what to do after the end of its watch.
-async fn explain(error: ApiError, keys: &WatchedKeys) -> Failure {
+fn explain(error: ApiError, watch: &mut WatchStream) -> Failure {
     match error {
-        // The reason is only a text. A new check tells an ended login from a revoked permission.
-        ApiError::WatchRefused(reason) => keys.check().await.map_or_else(Failure::from, |()| unavailable(reason)),
+        ApiError::WatchRefused(reason) => watch.take_revocation().map_or_else(|| unavailable(reason), Failure::from),
         error => error.into(),
     }
 }
 
-fn problem_of(failure: Failure, api: &Api, caller: &Caller, kind: RequestKind) -> Box<Problem> {
+fn problem_of(
+    failure: Failure,
+    advice: impl Fn(&ApiError) -> Option<String>,
+    api: &Api,
+    caller: &Caller,
+    kind: RequestKind,
+) -> Box<Problem> {
     match failure {
         Failure::Problem(problem) => problem,
-        Failure::Service(error) => Box::new(problem::of_service(api.own_error(caller, &error), api, kind)),
+        Failure::Service(error) => {
+            Box::new(problem::of_service(api.own_error(caller, &error), advice(&error), api, kind))
+        }
     }
 }

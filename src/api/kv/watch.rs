@@ -30,7 +30,7 @@ use crate::{
     error::ApiError,
     input::{format_time, parse_duration},
     proto::etcdserverpb::RangeRequest,
-    service::read_error,
+    service::{Count, read_error},
 };
 
 /// After this time without a change, the server sends `progress`. This message also keeps proxies from closing the
@@ -183,6 +183,11 @@ impl WatchStream {
         matches!(&self.phase, Phase::Changes(changes) if changes.are_ready())
     }
 
+    /// Returns the error with which the client has lost its login or its permission.
+    pub(super) fn take_revocation(&mut self) -> Option<ApiError> {
+        if let Phase::Changes(changes) = &mut self.phase { changes.take_revocation() } else { None }
+    }
+
     /// Returns the next part of the text. Not cancel safe.
     pub(super) async fn next(&mut self) -> Result<Bytes, ApiError> {
         let mut text = Vec::new();
@@ -195,7 +200,10 @@ impl WatchStream {
                 &mut Phase::Reset(gap) => Box::pin(self.reset(&mut text, gap)).await?,
                 Phase::Initial { revision, next_key } => {
                     let (revision, next_key) = (*revision, next_key.clone());
-                    Box::pin(self.send_initial(&mut text, revision, next_key)).await?;
+                    match Box::pin(self.send_initial(&mut text, revision, next_key)).await {
+                        Err(ApiError::Compacted) => self.phase = Phase::Reset(Gap::Compacted),
+                        sent => sent?,
+                    }
                 }
                 Phase::Changes(changes) => {
                     let deadline = self.schedule.map_or_else(|| Instant::now() + PROGRESS_INTERVAL, |(due, _)| due);
@@ -241,8 +249,8 @@ impl WatchStream {
             keys_only: self.keys.writer.values == Values::Omitted,
             ..Default::default()
         };
-        let mut read =
-            self.keys.watcher.connection.api().services.kv.range(&self.keys.watcher.caller, &request).await?;
+        let Watcher { connection, caller, .. } = &self.keys.watcher;
+        let mut read = connection.api().services.kv.open_range(caller, &request, Bytes::new(), Count::Omitted).await?;
         let revision = read.cursor.revision();
         let (mut last_key, mut bytes) = (None, 0);
         let (writer, mut undecoded) = (self.keys.writer, Vec::new());

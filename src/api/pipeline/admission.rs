@@ -1,6 +1,6 @@
 //! The parts of the shared limits that a call holds.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use hyper::HeaderMap;
 
@@ -30,14 +30,25 @@ pub(super) struct Admission {
     pub(super) weight: usize,
     pub(super) holds: Option<Box<StreamHolds>>,
     pub(super) lock_wait: Option<Box<Hold>>,
-    pub(super) refused_by: Option<LimitKind>,
+    /// Name of the limit that has refused the call.
+    pub(super) refused_by: OnceLock<&'static str>,
+    /// True if the client ends its stream without waiting for changes.
+    pub(super) is_brief: bool,
     /// True if the duration of the call is up to clients.
     pub(super) is_waiting: bool,
 }
 
 impl Admission {
     pub(super) fn new(slot: RequestSlot) -> Admission {
-        Admission { slot, weight: 1, holds: None, lock_wait: None, refused_by: None, is_waiting: false }
+        Admission {
+            slot,
+            weight: 1,
+            holds: None,
+            lock_wait: None,
+            refused_by: OnceLock::new(),
+            is_brief: false,
+            is_waiting: false,
+        }
     }
 
     /// Fails if the request has found no place.
@@ -48,7 +59,7 @@ impl Admission {
     }
 
     pub(super) fn refuse(&mut self, limit: LimitKind) -> ApiError {
-        self.refused_by = Some(limit);
+        self.refused_by = limit.name().into();
         ApiError::TooManyRequests
     }
 }

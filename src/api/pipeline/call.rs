@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     api::{
-        codec::compression::Reserved,
+        codec::{compression::Reserved, reply::add_advice},
         connection::{
             connections::{self, Connection},
             exchange::Exchange,
@@ -39,7 +39,7 @@ use crate::{
     members::FEATURE_LEVEL,
     metrics::{Stage, StageTimes},
     proto::etcdserverpb::ResponseHeader,
-    service::{Caller, UnaryResponse},
+    service::{Caller, Count, UnaryResponse},
 };
 
 /// Header with a text for the person who has made the call.
@@ -59,6 +59,7 @@ pub(crate) struct Call {
     pub(crate) memory: Memory,
     /// True if a stream must end when this member has no leader.
     pub(super) requires_leader: bool,
+    pub(super) count: Count,
     pub(super) front_end: FrontEnd,
     pub(super) version: Version,
     pub(super) deadline: Option<Instant>,
@@ -108,10 +109,8 @@ pub(crate) async fn serve(
     {
         response.headers_mut().insert(WARNING_HEADER, warning);
     }
-    if let (Some(ApiError::TooManyRequests), Some(limit)) = (&error, call.admission.refused_by)
-        && let Ok(advice) = format!("the limit {} is used up: see docs/limits.md", limit.name()).try_into()
-    {
-        response.headers_mut().insert("revgate-advice", advice);
+    if let Some(error @ ApiError::TooManyRequests) = &error {
+        add_advice(response.headers_mut(), call.advice(error));
     }
     call.finish(response.status(), error.as_ref());
     response
@@ -157,6 +156,7 @@ impl Call {
             version: request.version(),
             caller: Caller::default(),
             requires_leader: false,
+            count: Count::Exact,
             deadline: None,
             guard: None,
             admission: Admission::new(slot),
@@ -173,11 +173,14 @@ impl Call {
             return Err(ApiError::LimitExceeded(format!("it has more than {HEADERS_MAX} headers")));
         }
         self.admission.check(headers)?;
-        let CallOptions { timeout, requires_leader } = CallOptions::read(self.front_end, headers)?;
+        let CallOptions { timeout, requires_leader, omits_count, is_brief } =
+            CallOptions::read(self.front_end, headers)?;
         if requires_leader && !api.services.has_leader() {
             return Err(ApiError::NoLeader);
         }
         self.requires_leader = requires_leader;
+        self.count = if omits_count { Count::Omitted } else { Count::Exact };
+        self.admission.is_brief = is_brief;
         self.deadline = timeout.map(|timeout| Instant::from_std(self.record.began()) + timeout);
         let caller = async {
             let mut caller = identify(&self.connection, self.front_end, headers).await;
@@ -309,7 +312,7 @@ impl Call {
     pub(crate) fn finish(mut self, mut status: StatusCode, error: Option<&ApiError>) {
         self.record.set_result(error);
         if error.is_some_and(|error| error.has_reason(Reason::LeasesFull)) {
-            self.admission.refused_by = Some(LimitKind::Leases);
+            self.admission.refused_by = LimitKind::Leases.name().into();
             self.record_refusal();
         }
         if error == Some(&ApiError::TooManyRequests) {

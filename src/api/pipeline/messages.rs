@@ -87,6 +87,8 @@ pub(crate) trait Unary: Request {
 /// A request that gets a stream of responses.
 pub(crate) trait ServerStream: Request {
     type Response: Response;
+    /// True if the stream stays open for the writes of other clients, instead of ending by itself.
+    const WAITS_FOR_CLIENTS: bool = true;
 
     /// Calls the service method.
     fn open(

@@ -43,7 +43,7 @@ pub(crate) struct TextRpc {
 #[derive(Clone, Copy)]
 pub(crate) enum TextMethod {
     Unary { call: UnaryMethod, waits_for_clients: bool },
-    ServerStream(StreamMethod),
+    ServerStream { call: StreamMethod, waits_for_clients: bool },
     Watch,
     KeepAlive,
 }
@@ -131,13 +131,14 @@ impl TextMethod {
     }
 
     pub(crate) fn server_stream<R: ServerStream<Response: JsonMessage> + JsonMessage>() -> TextMethod {
-        TextMethod::ServerStream(|call, reader, text| {
+        let call: StreamMethod = |call, reader, text| {
             async move {
                 let responses = reader.read::<R>(&text)?.open(&call.api().services, &call.caller).await?;
                 Ok(responses.map(|response| Ok(stream_messages::result(&response?))).boxed())
             }
             .boxed()
-        })
+        };
+        TextMethod::ServerStream { call, waits_for_clients: R::WAITS_FOR_CLIENTS }
     }
 }
 

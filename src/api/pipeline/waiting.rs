@@ -8,7 +8,7 @@ use super::{admission::StreamHolds, call::Call};
 use crate::{
     api::request::limits::BODY_READ_MAX,
     error::ApiError,
-    limits::{Client, Hold, Limit, LimitKind},
+    limits::{self, Client, Hold, Limit, LimitKind},
 };
 
 /// Largest body of renewals that counts as a request that ends at once, in bytes.
@@ -17,7 +17,13 @@ const SHORT_RENEWALS_BYTES_MAX: u64 = 4 << 10;
 impl Call {
     /// Marks a call whose duration is up to clients: a stream or a long poll. Such a call is never logged as slow.
     pub(crate) fn begin_waiting(&mut self) -> Result<(), ApiError> {
-        self.begin_stream(Limit::take_beside_renewals)
+        self.begin_stream(if self.admission.is_brief { Limit::take } else { Limit::take_beside_renewals })
+    }
+
+    /// Like [`Call::begin_waiting`], for a stream of responses. One that ends by itself needs no limit on streams.
+    pub(crate) fn begin_responses(&mut self, waits_for_clients: bool) -> Result<(), ApiError> {
+        self.set_waiting();
+        if waits_for_clients { self.begin_waiting() } else { Ok(()) }
     }
 
     /// Like [`Call::begin_waiting`], for renewals of leases with a body of this size. Only a stream of them needs a limit.
@@ -35,7 +41,7 @@ impl Call {
         self.set_waiting();
         match self.api().services.core.limits.lock_waiters.take(&self.client(), 1) {
             Some(hold) => self.admission.lock_wait = self.begin_waiting().ok().map(|()| Box::new(hold)),
-            None => self.admission.refused_by = Some(LimitKind::LockWaiters),
+            None => self.admission.refused_by = LimitKind::LockWaiters.name().into(),
         }
         self.admission.lock_wait.is_some()
     }
@@ -75,14 +81,21 @@ impl Call {
         Ok(())
     }
 
+    /// Returns the limit behind an error of this call, and what to do.
+    pub(crate) fn advice(&self, error: &ApiError) -> Option<String> {
+        match error {
+            ApiError::TooManyRequests => Some(limits::advice(self.refusing_limit())),
+            _ => self.api().advice(error),
+        }
+    }
+
+    fn refusing_limit(&self) -> &'static str {
+        self.admission.refused_by.get_or_init(|| self.connection.take_refusal())
+    }
+
     /// Counts and logs a call that has failed at a shared limit.
     pub(super) fn record_refusal(&self) {
-        let limit = match self.admission.refused_by {
-            Some(limit) => limit.name(),
-            None if self.connection.take_memory_refusal() => "request_bytes",
-            None => "queues",
-        };
-        let (route, range) = (self.record.route(), self.record.range_text());
+        let (route, limit, range) = (self.record.route(), self.refusing_limit(), self.record.range_text());
         self.api().services.core.limits.record_refusal(route, limit, &self.client(), range.as_deref());
     }
 }

@@ -91,7 +91,7 @@ impl<E: WatchEncoder> Watch<E> {
             });
             tokio::select! {
                 delivery = delivery => match delivery {
-                    Ok(delivery) => return delivery.ok_or_else(|| self.session.failure().unwrap_or(ApiError::Stopped)),
+                    Ok(delivery) => return delivery.ok_or_else(|| self.failure()),
                     // Boxed, because every idle watch holds this future.
                     Err(bytes) => Box::pin(self.reserve(bytes)).await?,
                 },
@@ -102,6 +102,15 @@ impl<E: WatchEncoder> Watch<E> {
                 () = connection.api().watches_end.cancelled(), if !is_finishing => self.session.finish(),
             }
         }
+    }
+
+    /// Returns the error that has ended the session.
+    fn failure(&self) -> ApiError {
+        let error = self.session.failure().unwrap_or(ApiError::Stopped);
+        if error == ApiError::TooManyRequests {
+            self.connection.note_refused_watch();
+        }
+        error
     }
 
     /// Returns the next delivery if it is ready, so that a front end can write several together.

@@ -1,4 +1,4 @@
-//! Options that a client sends in the headers of a request: its timeout, and whether it requires a leader.
+//! Options that a client sends in the headers of a request: its timeout, whether it requires a leader, and hints.
 
 use std::time::Duration;
 
@@ -15,6 +15,12 @@ static LEADER_METADATA: HeaderName = HeaderName::from_static("hasleader");
 /// HTTP header that etcd's gateway converts to [`LEADER_METADATA`].
 static LEADER_HEADER: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
 static TIMEOUT_HEADER: HeaderName = HeaderName::from_static("grpc-timeout");
+/// Header with which the commands describe a call. Other servers ignore it.
+pub(crate) const HINT_HEADER: &str = "revgate-hint";
+/// Hint for a range of the JSON gateway whose client does not read the count.
+pub(crate) const HINT_NO_COUNT: &str = "no-count";
+/// Hint for a watch that only reads the history.
+pub(crate) const HINT_BRIEF: &str = "brief";
 static PREFER: HeaderName = HeaderName::from_static("prefer");
 
 /// Longest timeout of a client, a hundred years. Adding a longer one to the current time would overflow.
@@ -27,6 +33,10 @@ pub(crate) struct CallOptions {
     pub(crate) timeout: Option<Duration>,
     /// True if the client prefers an error to waiting for a leader.
     pub(crate) requires_leader: bool,
+    /// True if the client does not read the count of a range.
+    pub(crate) omits_count: bool,
+    /// True if the client ends its stream without waiting for changes.
+    pub(crate) is_brief: bool,
 }
 
 impl CallOptions {
@@ -38,7 +48,13 @@ impl CallOptions {
             return Err(ApiError::DeadlineExceeded);
         }
         let leader = headers.get(if is_grpc { &LEADER_METADATA } else { &LEADER_HEADER });
-        Ok(CallOptions { timeout, requires_leader: leader.is_some_and(|value| value == "true") })
+        let hint = headers.get(const { HeaderName::from_static(HINT_HEADER) });
+        Ok(CallOptions {
+            timeout,
+            requires_leader: leader.is_some_and(|value| value == "true"),
+            omits_count: front_end == FrontEnd::Json && hint.is_some_and(|hint| hint == HINT_NO_COUNT),
+            is_brief: hint.is_some_and(|hint| hint == HINT_BRIEF),
+        })
     }
 }
 

@@ -41,7 +41,7 @@ use crate::{
     },
     client::body::CompleteBody,
     error::ApiError,
-    limits::{Client, LimitKind},
+    limits::{self, Client, LimitKind},
 };
 
 /// Prefixes of the paths of RPCs. Only responses to RPCs and to `/kv` count in the metric of sent bytes.
@@ -133,7 +133,7 @@ pub(crate) fn respond(
 fn overloaded(connection: &Connection) -> Response {
     let (api, client) = (connection.api(), Client::new("", Some(connection.peer())));
     api.services.core.limits.record_refusal(api.other_requests.route(), LimitKind::Requests.name(), &client, None);
-    ApiError::TooManyRequests.into_response()
+    reply::failure(&ApiError::TooManyRequests, Some(&limits::advice(LimitKind::Requests.name())))
 }
 
 /// Refuses a request for another host, or from a web page whose origin is not allowed.

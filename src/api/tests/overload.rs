@@ -11,7 +11,7 @@ use super::{
     http2::connect,
     sockets::Socket,
 };
-use crate::service::{Caller, WatchOutput, is_member_full};
+use crate::service::{Caller, WatchOutput};
 
 const STREAMS: [&str; 3] = [WATCH, KEEP_ALIVE, "POST /v3electionpb.Election/Observe"];
 
@@ -58,7 +58,7 @@ async fn a_full_member_lets_a_new_stream_reconnect() {
                 }
             };
             sessions.push(session);
-            if is_member_full(&reason) {
+            if crate::error::Reason::WatchesFull.is_in(&reason) {
                 break;
             }
         }

@@ -15,11 +15,10 @@ use super::frames::Socket;
 use crate::{
     api::{
         codec::{reply, shared_text::SharedText},
-        connection::{connections::Connection, state::Api},
+        connection::connections::Connection,
         pipeline::stream::Disconnect,
     },
     error::{ApiError, Code},
-    service::is_member_full,
 };
 
 /// Largest message, as a multiple of the largest request. Up to this size, a request that is too large gets an error
@@ -45,7 +44,7 @@ enum End {
 /// The server's side of a WebSocket connection. Once the socket has ended, its methods fail with
 /// [`ApiError::Canceled`].
 pub(crate) struct Client<'a> {
-    api: &'a Api,
+    connection: &'a Connection,
     socket: Socket,
     pings: Interval,
     is_ping_due: bool,
@@ -61,7 +60,7 @@ impl<'a> Client<'a> {
         let socket = Socket::new(upgraded, message_bytes_max, connection.account().clone()).await;
         let mut pings = interval_at(Instant::now() + api.ping_interval, api.ping_interval);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Client { api, socket, pings, is_ping_due: false, received_at: Instant::now(), end: None }
+        Client { connection, socket, pings, is_ping_due: false, received_at: Instant::now(), end: None }
     }
 
     /// Returns the next message that is not empty. Sends pings while it waits. Cancel safe.
@@ -94,11 +93,11 @@ impl<'a> Client<'a> {
                         Message::Close(_) => return Err(self.ended(End::ClosedByClient)),
                         Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => return Ok(None),
                     };
-                    self.api.metrics.client_received_bytes.inc_by(text.len() as u64);
+                    self.connection.api().metrics.client_received_bytes.inc_by(text.len() as u64);
                     return Ok(Some(text));
                 }
                 _ = self.pings.tick() => {
-                    if self.received_at.elapsed() >= self.api.stall_timeout {
+                    if self.received_at.elapsed() >= self.connection.api().stall_timeout {
                         return Err(self.ended(End::PingTimeout));
                     }
                     self.is_ping_due = true;
@@ -124,13 +123,13 @@ impl<'a> Client<'a> {
 
     /// Queues a text message for the next flush.
     pub(crate) fn feed(&mut self, text: SharedText) {
-        self.api.metrics.client_sent_bytes.inc_by(text.remaining() as u64);
+        self.connection.api().metrics.client_sent_bytes.inc_by(text.remaining() as u64);
         self.socket.feed(text);
     }
 
     /// Queues text messages that already have their frames.
     pub(crate) fn feed_frames(&mut self, frames: Bytes) {
-        self.api.metrics.client_sent_bytes.inc_by(frames.len() as u64);
+        self.connection.api().metrics.client_sent_bytes.inc_by(frames.len() as u64);
         self.socket.feed_frames(frames.into());
     }
 
@@ -196,7 +195,7 @@ impl<'a> Client<'a> {
     pub(crate) async fn close(&mut self, result: Result<(), ApiError>) {
         let Err(error) = result else { return self.close_with(None, CloseCode::Normal.into(), String::new()).await };
         let mut message = Vec::new();
-        reply::write_stream_error(&mut message, &error, self.api.advice(&error).as_deref());
+        reply::write_stream_error(&mut message, &error, self.connection.advice(&error).as_deref());
         let reason = if error == ApiError::Stopped { "going away".into() } else { error.to_string() };
         self.close_with(Some(message), close_code(&error).into(), reason).await;
     }
@@ -240,7 +239,6 @@ fn close_code(error: &ApiError) -> CloseCode {
         ApiError::Malformed(_) => CloseCode::Invalid,
         ApiError::MessageTooLarge { .. } => CloseCode::Size,
         ApiError::TooManyRequests | ApiError::BackendBusy => CloseCode::Again,
-        ApiError::WatchRefused(reason) if is_member_full(reason) => CloseCode::Again,
         _ if error.code() == Code::Unavailable => CloseCode::Again,
         _ if error.code() == Code::Internal => CloseCode::Error,
         _ => CloseCode::Policy,

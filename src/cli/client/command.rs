@@ -8,7 +8,10 @@ use std::{
 use thiserror::Error;
 
 use super::{connection::Client, error::ClientError, flags::ClientFlags, watch::WatchError};
-use crate::cli::output::{EXIT_FAILED, failed};
+use crate::cli::{
+    output::{EXIT_FAILED, failed},
+    process::signals,
+};
 
 /// Exit code of a command that failed, for example because no member is reachable.
 const EXIT_ERROR: u8 = 2;
@@ -28,6 +31,8 @@ pub(in crate::cli) enum CommandError {
     /// The command failed for another reason.
     #[error("{0}")]
     Failed(String),
+    #[error("failed to register for signals: {0}")]
+    Signals(io::Error),
     /// Standard output cannot be written.
     #[error("failed to write to standard output: {0}")]
     Output(#[from] io::Error),
@@ -47,8 +52,20 @@ pub(in crate::cli) fn run<F, T: Termination>(flags: &ClientFlags, action: F) -> 
 where
     F: AsyncFnOnce(Client) -> Result<T, CommandError>,
 {
+    run_handling_signals(flags, async |client| {
+        signals::end_as_first_process().map_err(CommandError::Signals)?;
+        client.authenticate().await?;
+        action(client).await
+    })
+}
+
+/// Like [`run`], for an action that handles signals, and logs in itself.
+pub(in crate::cli) fn run_handling_signals<F, T: Termination>(flags: &ClientFlags, action: F) -> ExitCode
+where
+    F: AsyncFnOnce(Client) -> Result<T, CommandError>,
+{
     block_on(EXIT_ERROR, async {
-        match async { action(Client::new(flags).await?).await }.await {
+        match async { action(Client::logged_out(flags)?).await }.await {
             Ok(outcome) => outcome.report(),
             // The reader has closed the pipe, as in `revgate watch app/ | head`.
             Err(CommandError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,

@@ -32,7 +32,10 @@ use super::{
     messages::{decode, encode},
 };
 use crate::{
-    api::{ClientTls, JsonMessage, JsonObject, JsonValue, WARNING_HEADER, connect_tcp},
+    api::{
+        ClientTls, HINT_BRIEF, HINT_HEADER, HINT_NO_COUNT, JsonMessage, JsonObject, JsonValue, WARNING_HEADER,
+        connect_tcp,
+    },
     cli::output::write_error,
     input::text::read_token,
     proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse},
@@ -42,6 +45,9 @@ use crate::{
 const BUFFERED_RESPONSE_BYTES_MAX: usize = 1 << 30;
 /// Maximum time to wait for a member before the request is sent to the next one.
 const FAILOVER_MAX: Duration = Duration::from_secs(5);
+
+/// Further headers of a request.
+pub(super) type Headers<'a> = &'a [(&'static str, &'a str)];
 
 /// Client of one or more members of a cluster.
 #[derive(Debug)]
@@ -56,6 +62,8 @@ pub(in crate::cli) struct Client {
     timeout: Duration,
     /// True if [`Client::range`] reads without a quorum.
     has_stale_reads: bool,
+    /// True if the watches of this client only read the history.
+    is_brief: bool,
 }
 
 impl Client {
@@ -77,12 +85,18 @@ impl Client {
             token_file: flags.token_file(),
             timeout: flags.command_timeout,
             has_stale_reads: false,
+            is_brief: false,
         })
     }
 
     /// Selects if [`Client::range`] reads from one member without a quorum.
     pub(in crate::cli) fn with_stale_reads(self, has_stale_reads: bool) -> Client {
         Client { has_stale_reads, ..self }
+    }
+
+    /// Announces that the watches only read the history. They then work while other watches have used up their limit.
+    pub(in crate::cli) fn with_brief_watches(self) -> Client {
+        Client { is_brief: true, ..self }
     }
 
     /// Replaces the value of `--command-timeout`.
@@ -96,12 +110,23 @@ impl Client {
 
     /// Reads keys. The client sets the field `serializable`, which must be false in `request`.
     pub(in crate::cli) async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, ClientError> {
+        self.range_with(request, &[]).await
+    }
+
+    /// Like [`Client::range`], but the response may lack the count, which can cost far more than a page.
+    pub(in crate::cli) async fn page(&self, request: &RangeRequest) -> Result<RangeResponse, ClientError> {
+        self.range_with(request, &[(HINT_HEADER, HINT_NO_COUNT)]).await
+    }
+
+    async fn range_with(&self, request: &RangeRequest, headers: Headers<'_>) -> Result<RangeResponse, ClientError> {
         let mut body = Vec::new();
         let mut object = JsonObject::begin(&mut body);
         request.write_fields(&mut object);
         JsonValue::write(&self.has_stale_reads, object.name("serializable"));
         object.end();
-        decode(&self.read_body(self.open("/v3/kv/range", body.into()).await?).await?)
+        let body = Bytes::from(body);
+        let response = self.try_members(|| self.request(Method::POST, "/v3/kv/range", body.clone(), headers)).await?;
+        decode(&self.read_body(response).await?)
     }
 
     /// Sends a request that can be repeated, and decodes its response. If a member fails, sends the request to the next
@@ -140,13 +165,13 @@ impl Client {
 
     /// Sends a request. If the member fails or does not respond, sends the request to the next one. It must be safe to
     /// repeat the request.
-    async fn try_members<T, Answer>(&self, request: impl Fn() -> Answer) -> Result<T, ClientError>
+    pub(super) async fn try_members<T, Answer>(&self, request: impl Fn() -> Answer) -> Result<T, ClientError>
     where
         Answer: Future<Output = Result<T, ClientError>>,
     {
         for _ in 1..self.urls.len() {
             let member = self.member();
-            let limit = self.timeout.min(FAILOVER_MAX);
+            let limit = self.failover_time();
             let answer = time::timeout(limit, request()).await;
             match answer.unwrap_or_else(|_| Err(self.timed_out(limit))) {
                 Err(error) if error.is_transient() => self.leave_member(member),
@@ -161,12 +186,12 @@ impl Client {
     /// # Errors
     /// The request failed, or the member refused it. The error for a refusal contains the member's message.
     pub(in crate::cli) async fn post(&self, path: &str, body: Bytes) -> Result<Response<Incoming>, ClientError> {
-        self.request(Method::POST, path, body).await
+        self.request(Method::POST, path, body, &[]).await
     }
 
     /// Like [`Client::open`], for a GET request.
     pub(in crate::cli) async fn open_get(&self, path: &str) -> Result<Response<Incoming>, ClientError> {
-        self.try_members(|| self.request(Method::GET, path, Bytes::new())).await
+        self.try_members(|| self.request(Method::GET, path, Bytes::new(), &[])).await
     }
 
     /// Like [`Client::call`], for a GET request.
@@ -186,24 +211,34 @@ impl Client {
         path: &str,
         body: Bytes,
     ) -> Result<T, ClientError> {
-        Ok(serde_json::from_slice(&self.read_body(self.request(method, path, body).await?).await?)?)
+        Ok(serde_json::from_slice(&self.read_body(self.request(method, path, body, &[]).await?).await?)?)
     }
 
-    async fn request(&self, method: Method, path: &str, body: Bytes) -> Result<Response<Incoming>, ClientError> {
-        match self.request_once(method.clone(), path, body.clone()).await {
+    async fn request(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        headers: Headers<'_>,
+    ) -> Result<Response<Incoming>, ClientError> {
+        match self.request_once(method.clone(), path, body.clone(), headers).await {
             // Tokens expire, and become invalid when users or roles change.
-            Err(ClientError::Refused { status, message })
-                if self.login.is_some() && (status == 401 || message.contains("revision of auth store is old")) =>
-            {
+            Err(error) if self.login.is_some() && error.needs_login() => {
                 self.authenticate().await?;
-                self.request_once(method, path, body).await
+                self.request_once(method, path, body, headers).await
             }
             answer => answer,
         }
     }
 
-    async fn request_once(&self, method: Method, path: &str, body: Bytes) -> Result<Response<Incoming>, ClientError> {
-        let response = self.send(method, path, body).await?;
+    async fn request_once(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        headers: Headers<'_>,
+    ) -> Result<Response<Incoming>, ClientError> {
+        let response = self.send(method, path, body, headers).await?;
         // A value with control characters is no valid text.
         if let Some(Ok(warning)) = response.headers().get(WARNING_HEADER).map(|value| value.to_str()) {
             drop(write_error(&format!("warning: {warning}\n")));
@@ -217,7 +252,7 @@ impl Client {
 
     /// Sends a GET request. Returns the status and the whole body, even if the status is an error.
     pub(in crate::cli) async fn get(&self, path: &str) -> Result<(StatusCode, Bytes), ClientError> {
-        let response = self.send(Method::GET, path, Bytes::new()).await?;
+        let response = self.send(Method::GET, path, Bytes::new(), &[]).await?;
         Ok((response.status(), self.read_body(response).await?))
     }
 
@@ -234,7 +269,13 @@ impl Client {
     }
 
     /// Sends a request to the first member that accepts a connection.
-    async fn send(&self, method: Method, path: &str, body: Bytes) -> Result<Response<Incoming>, ClientError> {
+    pub(super) async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        headers: Headers<'_>,
+    ) -> Result<Response<Incoming>, ClientError> {
         let mut tried = 1;
         let (MemberUrl { authority, host, base }, stream) = loop {
             let member = self.member();
@@ -247,12 +288,12 @@ impl Client {
         };
         let mut request = Request::builder().method(method).uri(format!("{base}{path}")).header(HOST, host);
         request = request.header(CONTENT_TYPE, "application/json");
-        if let Some(token) = &*self.token.lock() {
-            request = request.header(AUTHORIZATION, token);
+        for (name, value) in headers.iter().chain(self.is_brief.then_some(&(HINT_HEADER, HINT_BRIEF))) {
+            request = request.header(*name, *value);
         }
-        if let Some(path) = &self.token_file {
-            let token = read_token(path).map_err(|error| ClientError::Flags(format!("--token-file {error}")))?;
-            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+        if let Some(token) = self.token()? {
+            let scheme = if self.token_file.is_some() { "Bearer " } else { "" };
+            request = request.header(AUTHORIZATION, format!("{scheme}{token}"));
         }
         let request = request.body(Full::new(body)).map_err(|error| ClientError::Flags(error.to_string()))?;
         let exchange = async {
@@ -264,9 +305,20 @@ impl Client {
         response.map_err(|error| error.explained(authority, self.tls.as_ref()))
     }
 
+    /// Returns the token of the last login, or the current one in the file.
+    pub(super) fn token(&self) -> Result<Option<String>, ClientError> {
+        let Some(path) = &self.token_file else { return Ok(self.token.lock().clone()) };
+        read_token(path).map(Some).map_err(|error| ClientError::Flags(format!("--token-file {error}")))
+    }
+
+    /// Returns true if the client can get a new token.
+    pub(super) fn has_credentials(&self) -> bool {
+        self.login.is_some() || self.token_file.is_some()
+    }
+
     async fn connect(&self, authority: &str) -> Result<TcpStream, ClientError> {
         let has_others = self.urls.len() > 1;
-        let limit = if has_others { self.timeout.min(FAILOVER_MAX) } else { self.timeout };
+        let limit = if has_others { self.failover_time() } else { self.timeout };
         let connected = time::timeout(limit, connect_tcp(authority)).await;
         connected.map_err(|_| self.timed_out(limit))?.map_err(unreachable(authority))
     }
@@ -281,7 +333,7 @@ impl Client {
         let Some(login) = &self.login else { return Ok(()) };
         *self.token.lock() = None;
         let response =
-            self.try_members(|| self.request_once(Method::POST, "/v3/auth/authenticate", encode(login))).await?;
+            self.try_members(|| self.request_once(Method::POST, "/v3/auth/authenticate", encode(login), &[])).await?;
         let AuthenticateResponse { token, .. } = decode(&self.read_body(response).await?)?;
         *self.token.lock() = Some(token);
         Ok(())
@@ -300,6 +352,11 @@ impl Client {
     /// Returns the value of `--command-timeout`.
     pub(in crate::cli) fn timeout(&self) -> Duration {
         self.timeout
+    }
+
+    /// Returns the time after which a silent member is left for the next one.
+    pub(super) fn failover_time(&self) -> Duration {
+        self.timeout.min(FAILOVER_MAX)
     }
 
     /// Returns the error for a member that did not respond in time.
@@ -334,7 +391,7 @@ where
 {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     // The task ends when the response is read or dropped. Its errors also appear in the response.
-    tokio::spawn(connection);
+    tokio::spawn(connection.with_upgrades());
     Ok(sender.send_request(request).await?)
 }
 

@@ -31,6 +31,9 @@ pub(in crate::cli) enum ClientError {
     /// The HTTP exchange failed.
     #[error("the connection to the member failed: {0}")]
     Http(#[from] hyper::Error),
+    /// A WebSocket broke, or its member fell silent.
+    #[error("the connection to the member failed: {0}")]
+    Socket(String),
     /// The member responded with an error status.
     #[error("the member responded with status {status}: {}", terminal::line(.message))]
     Refused {
@@ -78,6 +81,7 @@ impl ClientError {
             ClientError::Unreachable { .. }
             | ClientError::Tls { .. }
             | ClientError::Http(_)
+            | ClientError::Socket(_)
             | ClientError::TimedOut { .. } => true,
             ClientError::Refused { status, .. } => *status >= 500 || self.is_overload(),
             ClientError::Flags(_) | ClientError::InvalidResponse(_) => false,
@@ -87,6 +91,23 @@ impl ClientError {
     /// Returns true if the member refused the request with this text. etcd's API has no codes for single errors.
     pub(in crate::cli) fn mentions(&self, text: &str) -> bool {
         matches!(self, ClientError::Refused { message, .. } if message.contains(text))
+    }
+
+    /// Returns true if the token is invalid or missing. It is missing after a login that was interrupted.
+    pub(super) fn needs_login(&self) -> bool {
+        matches!(self, ClientError::Refused { status: 401, .. })
+            || self.mentions("revision of auth store is old")
+            || self.mentions("user name is empty")
+    }
+
+    /// Returns true if the revision of a read is compacted.
+    pub(in crate::cli) fn is_compacted(&self) -> bool {
+        self.mentions("has been compacted")
+    }
+
+    /// Returns true if the store no longer has the revision of a later page, after a compaction or a restore.
+    pub(in crate::cli) fn has_lost_revision(&self) -> bool {
+        self.is_compacted() || self.mentions("is a future revision")
     }
 
     pub(in crate::cli) fn has_reason(&self, reason: crate::error::Reason) -> bool {

@@ -1,5 +1,6 @@
 //! HTTP client for the JSON API of members, used by all commands that call a server.
 
+mod changes;
 mod command;
 mod connection;
 mod endpoint;
@@ -10,15 +11,19 @@ pub(super) mod leases;
 mod lines;
 mod messages;
 mod password;
+mod retry;
+mod socket;
 mod watch;
 
 pub(super) use self::{
-    command::{CommandError, block_on, only_one, run},
+    changes::{Changes, Update},
+    command::{CommandError, block_on, only_one, run, run_handling_signals},
     connection::{Client, query_value, refusal},
     error::ClientError,
     flags::ClientFlags,
     lines::Lines,
     messages::{Change, decode_line, encode, put_if},
     password::{read_password, read_piped_password},
-    watch::{Changes, WatchError, WatchStream, despite_overload, watch_request},
+    retry::{despite_outage, despite_overload},
+    watch::{WatchError, WatchStream, watch_request},
 };

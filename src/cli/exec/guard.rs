@@ -15,11 +15,13 @@ use std::{
 use clap::Args;
 use rustix::process::{Pid, getppid};
 
-use super::{
-    child::{Child, EXIT_NOT_STARTED, command, not_started},
-    signals::Signals,
+use crate::cli::{
+    output::failed,
+    process::{
+        child::{Child, EXIT_NOT_STARTED, command, not_started},
+        signals::Signals,
+    },
 };
-use crate::cli::output::failed;
 
 /// Name of the hidden command that runs the guard.
 pub(super) const NAME: &str = "exec-guard";

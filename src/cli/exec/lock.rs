@@ -13,7 +13,7 @@ use tokio::time::{self, Instant};
 use super::lease::Lease;
 use crate::{
     cli::{
-        client::{Changes, Client, ClientError, CommandError, leases, put_if},
+        client::{Changes, Client, ClientError, CommandError, Update, leases, put_if},
         keys::{Target, shown},
         output::terminal,
     },
@@ -273,9 +273,11 @@ fn holder_name() -> String {
 /// Waits until a key is deleted after a revision, or until the watch fails.
 async fn deleted(client: &Client, key: &Bytes, revision: i64) {
     if let Ok(mut changes) = Changes::open(client, (key.clone(), Bytes::new()), revision + 1).await {
-        while let Ok(changes) = changes.next().await {
-            if changes.iter().any(|change| change.is_deletion) {
-                return;
+        loop {
+            match changes.next().await {
+                Ok(Update::Changed(changes)) if changes.iter().any(|change| change.is_deletion) => return,
+                Ok(_) => {}
+                Err(_) => break,
             }
         }
     }

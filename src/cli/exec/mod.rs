@@ -1,6 +1,5 @@
 //! Commands that hold locks: `exec` runs a program while it holds a lock, and `lock` only holds a lock.
 
-mod child;
 mod environment;
 mod guard;
 mod lease;
@@ -8,13 +7,12 @@ mod lock;
 mod locks;
 mod protected;
 mod run;
-mod signals;
 
 use std::process::ExitCode;
 
 use clap::Subcommand;
 
-use super::client;
+use super::{client, process::child};
 
 /// Commands for programs that use the store.
 #[derive(Debug, Subcommand)]
@@ -33,8 +31,12 @@ impl ExecCommand {
     /// Runs the command and returns the exit code.
     pub(super) fn run(self) -> ExitCode {
         match self {
-            ExecCommand::Exec(flags) => client::run(&flags.client, async |client| run::exec(client, &flags).await),
-            ExecCommand::Lock(flags) => client::run(&flags.client, async |client| run::lock(client, &flags).await),
+            ExecCommand::Exec(flags) => {
+                client::run_handling_signals(&flags.client, async |client| run::exec(client, &flags).await)
+            }
+            ExecCommand::Lock(flags) => {
+                client::run_handling_signals(&flags.client, async |client| run::lock(client, &flags).await)
+            }
             ExecCommand::Locks(flags) => client::run(&flags.client, async |client| locks::run(client, &flags).await),
             ExecCommand::Guard(flags) => client::block_on(child::EXIT_NOT_STARTED, guard::run(&flags)),
         }

@@ -17,11 +17,9 @@ use rustix::process::Signal;
 use tokio::time::{self, Instant};
 
 use super::{
-    child::{Child, replace_process},
     environment::EnvOptions,
     guard,
     lock::{Lock, Queue},
-    signals::Signals,
 };
 use crate::{
     api::{entry_json, json_write},
@@ -29,6 +27,10 @@ use crate::{
         client::{Client, ClientFlags, CommandError, only_one},
         keys::{shown, write_object},
         output::write,
+        process::{
+            child::{Child, replace_process},
+            signals::Signals,
+        },
     },
     input::{parse_duration, parse_ttl},
 };
@@ -91,6 +93,7 @@ struct LockOptions {
 }
 
 pub(super) async fn exec(client: Client, flags: &ExecFlags) -> Result<ExitCode, CommandError> {
+    client.authenticate().await?;
     let Some(name) = only_one("--lock", &flags.lock)?.or(only_one("--leader", &flags.leader)?) else {
         if flags.lock_options.wait.is_some() || flags.lock_options.ttl.is_some() {
             let problem = "--wait and --ttl apply to a lock: add --lock NAME, or leave them out";
@@ -108,7 +111,7 @@ pub(super) async fn exec(client: Client, flags: &ExecFlags) -> Result<ExitCode, 
         variables.push(("REVGATE_LOCK_KEY".into(), OsString::from_vec(lock.key.to_vec())));
         variables.push(("REVGATE_LOCK_REVISION".into(), lock.revision.to_string().into()));
         if !io::stdin().is_terminal() {
-            signals.add(Signal::TSTP).map_err(no_signals)?;
+            signals.add(Signal::TSTP).map_err(CommandError::Signals)?;
         }
         let child = guard::spawn(&flags.program, &variables)
             .map_err(|error| CommandError::Failed(format!("failed to start a process: {error}")))?;
@@ -118,6 +121,7 @@ pub(super) async fn exec(client: Client, flags: &ExecFlags) -> Result<ExitCode, 
 }
 
 pub(super) async fn lock(client: Client, flags: &LockFlags) -> Result<ExitCode, CommandError> {
+    client.authenticate().await?;
     with_lock(client, &flags.name, &flags.options, async |_, queue, lock, signals| {
         if flags.json {
             write_object(|object| {
@@ -145,7 +149,7 @@ where
         return Err(CommandError::Failed("the name of the lock is empty".into()));
     }
     let client = Arc::new(client);
-    let mut signals = Signals::receive().map_err(no_signals)?;
+    let mut signals = Signals::receive().map_err(CommandError::Signals)?;
     let queue = Queue::new(client.clone(), name.as_bytes(), options.ttl.unwrap_or(TTL_DEFAULT));
     let acquired = tokio::select! {
         acquired = queue.acquire(options.wait) => acquired,
@@ -207,10 +211,6 @@ async fn supervise(child: &Child, queue: &Queue, lock: &Lock, signals: &mut Sign
     // If the guard was killed, the program may still be running.
     child.kill_all();
     loss.map_or(Ok(ExitCode::from(code)), |problem| Err(lost(problem)))
-}
-
-fn no_signals(error: io::Error) -> CommandError {
-    CommandError::Failed(format!("failed to register for signals: {error}"))
 }
 
 fn lost(problem: &str) -> CommandError {

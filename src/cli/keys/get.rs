@@ -21,11 +21,11 @@ use super::{
 use crate::{
     api::entry_json,
     cli::{
-        client::{Changes, Client, ClientFlags, CommandError},
+        client::{Changes, Client, ClientFlags, CommandError, Update, WatchError, despite_outage},
         output::write,
     },
     input::parse_duration,
-    proto::mvccpb::KeyValue,
+    proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
 
 /// Flags of `revgate get`.
@@ -112,9 +112,19 @@ async fn wait_for_key(
     let written = async {
         let mut changes = Changes::open(client, target.range(), revision.saturating_add(1)).await?;
         loop {
-            let put = changes.next().await?.into_iter().find(|change| !change.is_deletion);
-            if let Some(change) = put {
-                return Ok(change.entry);
+            let written = match changes.next().await {
+                Ok(Update::Changed(changes)) => changes.into_iter().find(|it| !it.is_deletion).map(|put| put.entry),
+                Ok(Update::Connected) => None,
+                Err(WatchError::Compacted(_)) => {
+                    let first = RangeRequest { limit: 1, ..target.request() };
+                    let current = despite_outage(client, async || client.page(&first).await).await?;
+                    changes.skip_to(current.header.unwrap_or_default().revision);
+                    current.kvs.into_iter().next()
+                }
+                Err(error) => return Err(error.into()),
+            };
+            if let Some(entry) = written {
+                return Ok(entry);
             }
         }
     };

@@ -211,7 +211,7 @@ impl Log<'_> {
         match self.client.range(&keys(self.listed.max(1))).await {
             Ok(listed) => Ok(later.kvs.is_empty() && later.count == listed.count),
             // The list begins at the oldest revision, and has no changes so far.
-            Err(error) if error.mentions("has been compacted") => Ok(later.kvs.is_empty()),
+            Err(error) if error.is_compacted() => Ok(later.kvs.is_empty()),
             Err(error) => Err(error),
         }
     }

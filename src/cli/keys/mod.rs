@@ -2,6 +2,7 @@
 
 mod changes;
 mod compact;
+mod continuity;
 mod decode;
 mod del;
 mod fields;
@@ -13,6 +14,7 @@ mod missing;
 mod moment;
 mod pages;
 mod put;
+mod reported;
 mod stamps;
 mod target;
 mod text;
@@ -32,7 +34,7 @@ pub(super) use self::{
     target::Target,
     text::{columns, shown, write_json, write_name, write_object},
 };
-use super::client::run;
+use super::client::{run, run_handling_signals};
 
 /// Commands for keys.
 #[derive(Debug, Subcommand)]
@@ -76,9 +78,15 @@ impl KeyCommand {
             KeyCommand::Put(flags) => run(&flags.client, async |client| put::run(client, &flags).await),
             KeyCommand::Del(flags) => run(&flags.client, async |client| del::run(client, &flags).await),
             KeyCommand::Ls(flags) => run(&flags.client, async |client| ls::run(client, &flags).await),
-            KeyCommand::Watch(flags) => run(&flags.client, async |client| watch::run(client, &flags).await),
-            KeyCommand::History(flags) => run(&flags.client, async |client| history::run(client, &flags).await),
-            KeyCommand::Log(flags) => run(&flags.client, async |client| log::run(client, &flags).await),
+            KeyCommand::Watch(flags) => {
+                run_handling_signals(&flags.client, async |client| watch::run(client, &flags).await)
+            }
+            KeyCommand::History(flags) => {
+                run(&flags.client, async |client| history::run(client.with_brief_watches(), &flags).await)
+            }
+            KeyCommand::Log(flags) => {
+                run(&flags.client, async |client| log::run(client.with_brief_watches(), &flags).await)
+            }
             KeyCommand::Diff(flags) => run(&flags.client, async |client| diff::run(client, &flags).await),
             KeyCommand::Revert(flags) => run(&flags.client, async |client| revert::run(client, &flags).await),
             KeyCommand::Export(flags) => run(&flags.client, async |client| export::run(client, &flags).await),

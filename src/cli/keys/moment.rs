@@ -145,7 +145,7 @@ pub(super) async fn stored_revision_at(
 pub(super) async fn read_error(client: &Client, target: &Target, revision: i64, error: ClientError) -> CommandError {
     if error.mentions("is a future revision") {
         CommandError::Failed(format!("revision {revision} does not exist yet. To list the revisions, use revgate log"))
-    } else if !error.mentions("has been compacted") {
+    } else if !error.is_compacted() {
         error.into()
     } else if revision == 0 {
         CommandError::Failed("the history was compacted while the keys were read: run the command again".into())

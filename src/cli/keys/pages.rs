@@ -40,7 +40,7 @@ impl<'a> Pages<'a> {
         if !self.has_more {
             return Ok(None);
         }
-        let page = self.client.range(&self.request).await?;
+        let page = self.client.page(&self.request).await?;
         if self.request.revision == 0 {
             self.request.revision = page.header.unwrap_or_default().revision;
         }
@@ -57,7 +57,7 @@ impl<'a> Pages<'a> {
     }
 
     /// Returns the revision of the pages, or 0 before the first page.
-    pub(super) fn revision(&self) -> i64 {
+    pub(in crate::cli) fn revision(&self) -> i64 {
         self.request.revision
     }
 }

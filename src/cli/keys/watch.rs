@@ -3,10 +3,10 @@
 use std::{
     ffi::{OsStr, OsString},
     fs::File,
-    future,
-    io::{self, Write as _},
+    future, io,
+    ops::ControlFlow,
     os::{fd::AsFd as _, unix::ffi::OsStrExt as _},
-    process::{Command, Stdio},
+    process::ExitCode,
     time::Duration,
 };
 
@@ -16,15 +16,22 @@ use tokio::{io::Interest, net::unix::pipe};
 
 use super::{
     changes::{write_change, write_change_json, write_decoded_change},
+    continuity::Continuity,
     decode::DecodeFlags,
     missing::hint_at_folder,
     moment::Since,
     pages::Pages,
+    reported::Reported,
     stamps::{Stamp, Stamps},
     target::Target,
     text::shown,
 };
-use crate::cli::client::{Change, Changes, Client, ClientFlags, CommandError, despite_overload};
+use crate::cli::{
+    client::{
+        Change, Changes, Client, ClientFlags, CommandError, Update, WatchError, despite_outage, despite_overload,
+    },
+    process::{child, runner::Runner, signals},
+};
 
 /// Maximum time for which a change waits for its time and author.
 const STAMP_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -40,7 +47,7 @@ pub(in crate::cli) struct WatchFlags {
     #[arg(long, visible_alias = "at", value_name = "WHEN", allow_hyphen_values = true, value_parser = Since::parse)]
     since: Option<Since>,
 
-    /// Print the current keys first.
+    /// Print the current keys first. If changes are lost to a compaction or a restore, print the differences.
     #[arg(long, conflicts_with = "since")]
     initial: bool,
 
@@ -60,30 +67,163 @@ pub(in crate::cli) struct WatchFlags {
     command: Vec<OsString>,
 }
 
-pub(super) async fn run(client: Client, flags: &WatchFlags) -> Result<(), CommandError> {
-    let target = Target::new(&flags.name);
-    let since = match &flags.since {
-        Some(since) => Some(since.revision(&client).await?),
-        None if flags.initial => Some(report_current(&client, flags, &target).await?),
-        None => None,
-    };
-    let mut stamps = Stamps::new(&client, &target, client.timeout().min(STAMP_WAIT_MAX));
-    let mut changes = Changes::open(&client, target.range(), since.map_or(0, |since| since.saturating_add(1))).await?;
-    let mut is_new = true;
-    loop {
-        let next = tokio::select! {
-            next = changes.next_message() => next?,
-            () = output_closed() => return Ok(()),
+pub(super) async fn run(client: Client, flags: &WatchFlags) -> Result<ExitCode, CommandError> {
+    let (target, runner) = (Target::new(&flags.name), Runner::default());
+    let reported = flags.initial.then(Reported::default);
+    let mut watch = Watch { client: &client, flags, target: &target, runner: &runner, reported };
+    // Without a program, signals keep their usual effect, which also ends a blocked write.
+    if flags.command.is_empty() {
+        signals::end_as_first_process().map_err(CommandError::Signals)?;
+        return watch.run().await;
+    }
+    match runner.supervise(watch.run()).await.map_err(CommandError::Signals)? {
+        ControlFlow::Continue(result) => result,
+        ControlFlow::Break(signal) => Ok(signals::end_by(signal)),
+    }
+}
+
+struct Watch<'a> {
+    client: &'a Client,
+    flags: &'a WatchFlags,
+    target: &'a Target,
+    runner: &'a Runner,
+    /// `None` without `--initial`.
+    reported: Option<Reported>,
+}
+
+impl<'a> Watch<'a> {
+    async fn run(&mut self) -> Result<ExitCode, CommandError> {
+        let client = self.client;
+        client.authenticate().await?;
+        let since = match &self.flags.since {
+            Some(since) => Some(since.revision(client).await?),
+            None if self.flags.initial => Some(self.report_current(true).await?),
+            None => None,
         };
-        // The hint comes after the confirmation, so that it does not delay the start.
-        if std::mem::take(&mut is_new) && next.is_empty() {
-            hint_at_folder(&client, &target).await;
+        let start_revision = since.map_or(0, |since| since.saturating_add(1));
+        let mut changes = Changes::open(client, self.target.range(), start_revision).await?;
+        let mut is_first = true;
+        while let Some(gap) = self.report_changes(&mut changes, std::mem::take(&mut is_first)).await? {
+            if !self.flags.initial {
+                return Err(gap.into());
+            }
+            tracing::warn!(%gap, "changes are missing, reporting the differences");
+            changes.skip_to(self.report_current(false).await?);
         }
-        for change in &next {
-            let is_printed = flags.command.is_empty();
-            let stamp = if is_printed { stamps.of(change.entry.mod_revision).await } else { Stamp::default() };
-            report(flags, change, &stamp)?;
+        Ok(ExitCode::SUCCESS)
+    }
+
+    /// Reports changes until some are missing, and returns the cause. Returns `None` if the output is closed.
+    async fn report_changes(
+        &mut self,
+        changes: &mut Changes<'a>,
+        mut may_hint: bool,
+    ) -> Result<Option<WatchError>, CommandError> {
+        let (client, target) = (self.client, self.target);
+        let mut continuity = Continuity::new(client, target, self.reported.as_ref().map(Reported::count));
+        let new_stamps = || Stamps::new(client, target, client.timeout().min(STAMP_WAIT_MAX));
+        let mut stamps = new_stamps();
+        loop {
+            let update = tokio::select! {
+                update = changes.next() => update,
+                () = output_closed() => return Ok(None),
+            };
+            let seen = changes.revision();
+            match update {
+                Ok(Update::Connected) => {
+                    // The watch for the stamps may still be on the lost member.
+                    stamps = new_stamps();
+                    if !continuity.has_same_past(seen).await? {
+                        return Ok(Some(WatchError::OtherHistory(seen)));
+                    }
+                    // The hint comes after the confirmation, so that it does not delay the start.
+                    if std::mem::take(&mut may_hint) {
+                        hint_at_folder(client, target).await;
+                    }
+                }
+                Ok(Update::Changed(changes)) => {
+                    for change in &changes {
+                        let is_printed = self.flags.command.is_empty();
+                        let stamp =
+                            if is_printed { stamps.of(change.entry.mod_revision).await } else { Stamp::default() };
+                        continuity.record(change);
+                        self.report(change, &stamp).await?;
+                    }
+                }
+                Err(WatchError::Compacted(oldest)) => match continuity.is_unchanged(seen, oldest).await {
+                    Ok(true) => {
+                        tracing::warn!(
+                            since = seen,
+                            oldest,
+                            "history was compacted, continuing because the keys are unchanged"
+                        );
+                        changes.skip_to(oldest);
+                    }
+                    Ok(false) => return Ok(Some(WatchError::Compacted(oldest))),
+                    // The next watch reports the revision of the later compaction.
+                    Err(error) if error.is_compacted() => changes.skip_to(seen),
+                    Err(error) => return Err(error.into()),
+                },
+                Err(error) => return Err(error.into()),
+            }
         }
+    }
+
+    /// Reports the current keys as if each had just been written, except those that are reported already. Returns the
+    /// revision of the store. Only the first request of the command fails if no member can be reached.
+    async fn report_current(&mut self, mut is_first: bool) -> Result<i64, CommandError> {
+        let client = self.client;
+        'listing: loop {
+            self.reported.iter_mut().for_each(Reported::begin_listing);
+            let mut pages = Pages::new(client, self.target, 0, false);
+            loop {
+                let next = async || pages.next().await;
+                let page = match std::mem::take(&mut is_first) {
+                    true => despite_overload(client, next).await,
+                    false => despite_outage(client, next).await,
+                };
+                let entries = match page {
+                    Ok(Some(entries)) => entries,
+                    Ok(None) => break,
+                    Err(error) if error.has_lost_revision() => continue 'listing,
+                    Err(error) => return Err(error.into()),
+                };
+                for entry in entries {
+                    self.report(&Change { is_deletion: false, entry }, &Stamp::default()).await?;
+                }
+            }
+            for deletion in self.reported.as_ref().map_or_else(Vec::new, |keys| keys.missing(pages.revision())) {
+                self.report(&deletion, &Stamp::default()).await?;
+            }
+            return Ok(pages.revision());
+        }
+    }
+
+    async fn report(&mut self, change: &Change, stamp: &Stamp) -> Result<(), CommandError> {
+        if self.reported.as_mut().is_some_and(|reported| !reported.record(change)) {
+            return Ok(());
+        }
+        match self.flags.command.first() {
+            Some(program) => self.run_program(program, change).await,
+            None => Ok(print(self.flags, change, stamp)?),
+        }
+    }
+
+    /// Runs the program for a change, and waits until it has ended. A failure of the program only causes a warning.
+    async fn run_program(&self, program: &OsStr, change: &Change) -> Result<(), CommandError> {
+        let (program, entry) = (program.display(), &change.entry);
+        let mut command = child::command(&self.flags.command);
+        command
+            .env("REVGATE_EVENT", change.command())
+            .env("REVGATE_EVENT_KEY", OsStr::from_bytes(&entry.key))
+            .env("REVGATE_EVENT_REVISION", entry.mod_revision.to_string());
+        let not_run =
+            |error| CommandError::Failed(format!("failed to run {program} for {}: {error}", shown(&entry.key)));
+        let exit_code = self.runner.run(command, entry.value.clone()).await.map_err(not_run)?;
+        if exit_code != 0 {
+            tracing::warn!(%program, exit_code, "program failed");
+        }
+        Ok(())
     }
 }
 
@@ -97,58 +237,16 @@ async fn output_closed() {
     }
 }
 
-/// Reports the current keys as if each had just been written. Returns the revision of the store.
-async fn report_current(client: &Client, flags: &WatchFlags, target: &Target) -> Result<i64, CommandError> {
-    let mut pages = Pages::new(client, target, 0, false);
-    while let Some(entries) = despite_overload(client, async || pages.next().await).await? {
-        for entry in entries {
-            report(flags, &Change { is_deletion: false, entry }, &Stamp::default())?;
-        }
-    }
-    Ok(pages.revision())
-}
-
-fn report(flags: &WatchFlags, change: &Change, stamp: &Stamp) -> Result<(), CommandError> {
-    if let Some((program, args)) = flags.command.split_first() {
-        return run_program(program, args, change).map_err(|error| {
-            CommandError::Failed(format!(
-                "failed to run {} for {}: {error}",
-                program.display(),
-                shown(&change.entry.key)
-            ))
-        });
-    }
+fn print(flags: &WatchFlags, change: &Change, stamp: &Stamp) -> io::Result<()> {
     if flags.json {
-        return Ok(write_change_json(change, stamp, flags.decoding.values())?);
+        return write_change_json(change, stamp, flags.decoding.values());
     }
     let time = stamp.time.as_deref().and_then(|time| DateTime::parse_from_rfc3339(time).ok());
     let time = time.map(|time| time.with_timezone(&Local).format("%H:%M:%S  ").to_string());
     // The placeholder keeps the positions of the other fields.
     let begin = time.as_deref().unwrap_or("--:--:--  ");
     match flags.decoding.read(&change.entry) {
-        Some(object) => Ok(write_decoded_change(begin, change, None, &object)?),
-        None => Ok(write_change(begin, change)?),
+        Some(object) => write_decoded_change(begin, change, None, &object),
+        None => write_change(begin, change),
     }
-}
-
-/// Runs the program for a change, and waits until it has ended. A failure of the program only causes a warning.
-fn run_program(program: &OsStr, args: &[OsString], change: &Change) -> io::Result<()> {
-    let mut child = Command::new(program)
-        .args(args)
-        .env("REVGATE_EVENT", change.command())
-        .env("REVGATE_EVENT_KEY", OsStr::from_bytes(&change.entry.key))
-        .env("REVGATE_EVENT_REVISION", change.entry.mod_revision.to_string())
-        .stdin(Stdio::piped())
-        .spawn()?;
-    if let Some(mut stdin) = child.stdin.take()
-        && let Err(error) = stdin.write_all(&change.entry.value)
-        && error.kind() != io::ErrorKind::BrokenPipe
-    {
-        return Err(error);
-    }
-    let status = child.wait()?;
-    if !status.success() {
-        tracing::warn!(program = %program.display(), %status, "program failed");
-    }
-    Ok(())
 }

@@ -29,7 +29,9 @@ impl UsageCommand {
     pub(super) fn run(self) -> ExitCode {
         match self {
             UsageCommand::Du(flags) => run(&flags.client, async |client| du::run(&client, &flags).await),
-            UsageCommand::Top(flags) => run(&flags.client, async |client| top::run(client, &flags).await),
+            UsageCommand::Top(flags) => {
+                run(&flags.client, async |client| top::run(client.with_brief_watches(), &flags).await)
+            }
             UsageCommand::Quota(flags) => run(&flags.client, async |client| quota::run(&client, &flags).await),
         }
     }

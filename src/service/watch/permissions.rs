@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use super::Refusal;
 use crate::{
     auth::Identity,
     error::ApiError,
@@ -24,6 +25,8 @@ pub(super) struct PermittedWatches {
     ending: BTreeSet<u64>,
     /// Generation of the permissions when all watches were last checked.
     generation: u64,
+    /// The last error that has ended a watch or the login. Boxed, because every idle stream has this field.
+    pub(super) revocation: Option<Box<ApiError>>,
 }
 
 #[derive(Debug)]
@@ -35,20 +38,20 @@ struct PermittedWatch {
 }
 
 impl PermittedWatches {
-    /// Creates a watch with `create` if the caller may read its range. Otherwise, returns the reason for the client.
+    /// Creates a watch with `create` if the caller may read its range.
     pub(super) fn create(
         &mut self,
         core: &Core,
         caller: &Caller,
         range: KeyRange,
-        create: impl FnOnce() -> Result<WatchKey, String>,
-    ) -> Result<(), String> {
+        create: impl FnOnce() -> Result<WatchKey, Refusal>,
+    ) -> Result<(), Refusal> {
         let permit = || {
             let (identity, permissions) = core.authorize(WorkKind::Watch, caller)?;
             permissions.check_read(&range)?;
             Ok((identity, permissions.generation()))
         };
-        let (identity, generation) = permit().map_err(|error| reason(&error))?;
+        let (identity, generation) = permit().map_err(Refusal::Denied)?;
         let WatchKey { id, serial } = create()?;
         self.generation = if self.watches.is_empty() { generation } else { self.generation.min(generation) };
         self.watches.insert(serial, PermittedWatch { id, range, identity });
@@ -86,6 +89,7 @@ impl PermittedWatches {
             Err(error) => {
                 self.ending.insert(*serial);
                 revoked.push((WatchKey { id: watch.id, serial: *serial }, reason(&error)));
+                self.revocation = Some(Box::new(error));
                 false
             }
         });

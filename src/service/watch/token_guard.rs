@@ -65,7 +65,11 @@ impl TokenGuard {
         }
         let is_valid = match core.identify(caller) {
             Err(error) if error.code() == Code::Unavailable => return Some(error),
-            identity => identity.is_ok(),
+            Err(error) => {
+                watches.revocation = Some(Box::new(error));
+                false
+            }
+            Ok(_) => true,
         };
         self.was_valid |= is_valid || !watches.is_empty();
         let has_ended = self.was_valid && !(is_valid && watches.take_revoked(core, caller).is_empty());

@@ -80,7 +80,7 @@ pub(super) const LIBRARIES: [(&str, &[&str]); 22] = [
     ("axum", &["api/"]),
     ("tonic", &["client/mod.rs", "api/grpc/", "api/peer/", "features/follow/source/"]),
     ("tonic_prost", &["api/grpc/", "api/peer/", "features/follow/source/"]),
-    ("tokio_tungstenite", &["api/websocket/"]),
+    ("tokio_tungstenite", &["api/websocket/", "cli/client/socket.rs"]),
     ("object_store", &["features/backup/"]),
     ("reqwest", &["client/", "features/backup/http_options.rs", "features/oidc/", "api/telemetry/trace/"]),
     ("similar", &["cli/keys/text.rs"]),

@@ -62,7 +62,7 @@ pub(crate) async fn read(
     name_contains: Bytes,
     writer: impl Fn(ResponseHeader) -> RangeWriter,
 ) -> Result<EncodedResponse, ApiError> {
-    let Call { connection, caller, record, memory, .. } = call;
+    let Call { connection, caller, record, memory, count, .. } = call;
     let kv = &connection.api().services.kv;
     record.request_parsed();
     record.range(request);
@@ -75,7 +75,7 @@ pub(crate) async fn read(
             memory.release();
             memory.reserve(response_bytes.saturating_add(sorting_bytes)).await?;
         }
-        let read = kv.range_with_names(caller, request, name_contains.clone()).await?;
+        let read = kv.open_range(caller, request, name_contains.clone(), *count).await?;
         record.request_executed(Some(&read.header));
         match RangeBody::new(read, &writer, sorting_bytes).begin(record, memory).await? {
             FirstPart::Encoded(answer) => return Ok(answer),

@@ -1,4 +1,4 @@
-//! Processes that `revgate exec` starts.
+//! Processes that the commands start.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -9,21 +9,22 @@ use std::{
 
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, wait};
 
+use super::table;
 use crate::cli::output::failed;
 
 /// Signals that a terminal sends to the program directly, so this process does not forward them.
 const FROM_TERMINAL: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::WINCH];
 
 /// Exit code if the program could not be started, as in shells.
-pub(super) const EXIT_NOT_STARTED: u8 = 126;
+pub(in crate::cli) const EXIT_NOT_STARTED: u8 = 126;
 /// Exit code if the program does not exist, as in shells.
 const EXIT_NOT_FOUND: u8 = 127;
 /// If a signal ended the program, the exit code is this number plus the number of the signal, as in shells.
-const EXIT_SIGNALED: i32 = 128;
+pub(super) const EXIT_SIGNALED: i32 = 128;
 
 /// A running child process.
-#[derive(Debug)]
-pub(super) struct Child {
+#[derive(Clone, Copy, Debug)]
+pub(in crate::cli) struct Child {
     pid: Pid,
     /// True if the terminal sends its signals to this process and to the child.
     shares_terminal: bool,
@@ -31,7 +32,7 @@ pub(super) struct Child {
 
 impl Child {
     /// Starts a command. On Linux, this process adopts the orphaned descendants of the child.
-    pub(super) fn spawn(command: &mut Command) -> io::Result<Child> {
+    pub(in crate::cli) fn spawn(command: &mut Command) -> io::Result<Child> {
         #[cfg(target_os = "linux")]
         rustix::process::set_child_subreaper(Some(getpid()))?;
         // The handle is not needed, because `exit_code` waits for the child.
@@ -40,21 +41,33 @@ impl Child {
     }
 
     /// Forwards a signal that this process has received.
-    pub(super) fn forward(&self, signal: Signal) {
-        if !(self.shares_terminal && FROM_TERMINAL.contains(&signal)) {
+    pub(in crate::cli) fn forward(&self, signal: Signal) {
+        if !self.gets_directly(signal) {
             self.send(signal);
         }
     }
 
+    /// Like [`Child::forward`], also for the descendants of the child. A shell does not pass signals on.
+    pub(super) fn forward_to_family(&self, signal: Signal) {
+        for pid in table::family(self.pid).into_iter().filter(|_| !self.gets_directly(signal)) {
+            // Fails if the process has ended.
+            let _ = kill_process(pid, signal);
+        }
+    }
+
+    fn gets_directly(&self, signal: Signal) -> bool {
+        self.shares_terminal && FROM_TERMINAL.contains(&signal)
+    }
+
     /// Sends a signal to the child.
-    pub(super) fn send(&self, signal: Signal) {
+    pub(in crate::cli) fn send(&self, signal: Signal) {
         if let Err(error) = kill_process(self.pid, signal) {
             tracing::warn!(%error, ?signal, "failed to send a signal to the program");
         }
     }
 
     /// Sends a signal to the child's process group, which the child must lead.
-    pub(super) fn send_to_group(&self, signal: Signal) {
+    pub(in crate::cli) fn send_to_group(&self, signal: Signal) {
         if let Err(error) = kill_process_group(self.pid, signal) {
             tracing::warn!(%error, ?signal, "failed to send a signal to the processes of the program");
         }
@@ -64,7 +77,7 @@ impl Child {
     ///
     /// Also reaps other ended processes, which this process may have adopted, for example as the first process of a
     /// container.
-    pub(super) fn exit_code(&self) -> Option<u8> {
+    pub(in crate::cli) fn exit_code(&self) -> Option<u8> {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
             if pid == self.pid {
                 let signaled = status.terminating_signal().map(|signal| EXIT_SIGNALED + signal);
@@ -77,7 +90,7 @@ impl Child {
 
     /// Kills the child and its process group. Does not wait for their end.
     #[cfg(not(target_os = "linux"))]
-    pub(super) fn kill_all(&self) {
+    pub(in crate::cli) fn kill_all(&self) {
         // Both calls fail if the processes have already ended.
         let _ = kill_process_group(self.pid, Signal::KILL);
         let _ = kill_process(self.pid, Signal::KILL);
@@ -85,7 +98,7 @@ impl Child {
 
     /// Kills the child and all its descendants, and waits for their end.
     #[cfg(target_os = "linux")]
-    pub(super) fn kill_all(&self) {
+    pub(in crate::cli) fn kill_all(&self) {
         // The children of a killed process become children of this process, and are killed in the next round.
         loop {
             let children = own_children().unwrap_or_else(|error| {
@@ -114,22 +127,12 @@ impl Child {
 /// Returns the child processes of this process, including ended ones.
 #[cfg(target_os = "linux")]
 fn own_children() -> io::Result<Vec<Pid>> {
-    let own = getpid().as_raw_pid().to_string();
-    let is_child = |stat: &str| {
-        // The name of the program is in parentheses, and may contain any character. The state and the parent follow.
-        let (_, fields) = stat.rsplit_once(')')?;
-        Some(fields.split_whitespace().nth(1)? == own)
-    };
-    let children = std::fs::read_dir("/proc")?.flatten().filter_map(|process| {
-        let pid = Pid::from_raw(process.file_name().to_str()?.parse().ok()?)?;
-        let stat = std::fs::read(process.path().join("stat")).ok()?;
-        is_child(&String::from_utf8_lossy(&stat))?.then_some(pid)
-    });
-    Ok(children.collect())
+    let children = table::all()?.into_iter().filter(|process| process.parent == Some(getpid()));
+    Ok(children.map(|process| process.pid).collect())
 }
 
 /// Returns the command for a program with its arguments.
-pub(super) fn command(program: &[OsString]) -> Command {
+pub(in crate::cli) fn command(program: &[OsString]) -> Command {
     let (name, args) = program.split_first().map_or((OsStr::new(""), &[][..]), |(name, args)| (name, args));
     let mut command = Command::new(name);
     command.args(args);
@@ -137,7 +140,7 @@ pub(super) fn command(program: &[OsString]) -> Command {
 }
 
 /// Replaces this process by a program. Returns only if that fails.
-pub(super) fn replace_process(program: &[OsString], variables: &[(OsString, OsString)]) -> ExitCode {
+pub(in crate::cli) fn replace_process(program: &[OsString], variables: &[(OsString, OsString)]) -> ExitCode {
     let variables = variables.iter().map(|(name, value)| (name, value));
     let mut command = command(program);
     let error = command.envs(variables).exec();
@@ -145,7 +148,7 @@ pub(super) fn replace_process(program: &[OsString], variables: &[(OsString, OsSt
 }
 
 /// Reports that a program could not be started, and returns the exit code for it.
-pub(super) fn not_started(command: &Command, error: &io::Error) -> ExitCode {
+pub(in crate::cli) fn not_started(command: &Command, error: &io::Error) -> ExitCode {
     let code = if error.kind() == io::ErrorKind::NotFound { EXIT_NOT_FOUND } else { EXIT_NOT_STARTED };
     failed(format!("failed to run {}: {error}", command.get_program().display()), code)
 }

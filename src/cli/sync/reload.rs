@@ -1,0 +1,204 @@
+//! Tells a program that its files have changed: runs a command, sends a signal, or calls a URL.
+
+use std::{ffi::OsString, os::unix::ffi::OsStrExt as _, time::Duration};
+
+use bytes::Bytes;
+use clap::{ArgGroup, Args, ValueEnum, ValueHint};
+use rustix::process::{Pid, Signal, getpid, kill_process};
+use thiserror::Error;
+use tokio::time::Instant;
+use url::Url;
+
+use crate::{
+    cli::{
+        client::CommandError,
+        process::{child, runner::Runner, table},
+    },
+    client::{Backoff, webhook::Webhook},
+    input::parse_duration,
+};
+
+/// Changes that never pause postpone a reload by at most this many delays.
+const DELAYS_MAX: u32 = 10;
+/// Pauses between attempts to reach the URL.
+const RETRIES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+/// Length at which Linux cuts the name of a process, in bytes.
+const PROCESS_NAME_BYTES_MAX: usize = 15;
+
+/// Options that select the reload.
+#[derive(Args, Clone, Debug)]
+#[command(group = ArgGroup::new("reload").args(["reload_process", "reload_url", "program"]))]
+pub(super) struct ReloadFlags {
+    /// After a change, send a signal to the processes with this name, but not to their children. In a pod, this needs
+    /// shareProcessNamespace and the same user.
+    #[arg(long, value_name = "NAME")]
+    reload_process: Option<OsString>,
+
+    /// Signal for --reload-process.
+    #[arg(long, value_name = "SIGNAL", default_value = "HUP", ignore_case = true, requires = "reload_process")]
+    #[arg(conflicts_with_all = ["reload_url", "program"])]
+    reload_signal: ReloadSignal,
+
+    /// After a change, send a POST request to this URL.
+    #[arg(long, value_name = "URL", value_hint = ValueHint::Url)]
+    reload_url: Option<String>,
+
+    /// Reload when the files have not changed for this time, or after ten times as long.
+    #[arg(long, value_name = "DURATION", default_value = "500ms", value_parser = parse_delay, requires = "reload")]
+    reload_delay: Duration,
+
+    /// Program to run after a change. It gets REVGATE_EVENT_REVISION. The files do not change until it has ended.
+    #[arg(last = true, value_name = "CMD")]
+    program: Vec<OsString>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+#[value(rename_all = "UPPER")]
+enum ReloadSignal {
+    #[value(alias = "SIGHUP")]
+    Hup,
+    #[value(alias = "SIGINT")]
+    Int,
+    #[value(alias = "SIGQUIT")]
+    Quit,
+    #[value(alias = "SIGTERM")]
+    Term,
+    #[value(alias = "SIGUSR1")]
+    Usr1,
+    #[value(alias = "SIGUSR2")]
+    Usr2,
+}
+
+impl From<ReloadSignal> for Signal {
+    fn from(signal: ReloadSignal) -> Signal {
+        match signal {
+            ReloadSignal::Hup => Signal::HUP,
+            ReloadSignal::Int => Signal::INT,
+            ReloadSignal::Quit => Signal::QUIT,
+            ReloadSignal::Term => Signal::TERM,
+            ReloadSignal::Usr1 => Signal::USR1,
+            ReloadSignal::Usr2 => Signal::USR2,
+        }
+    }
+}
+
+fn parse_delay(text: &str) -> Result<Duration, String> {
+    Some(parse_duration(text)?).filter(|delay| delay.as_secs() <= 3_600).ok_or_else(|| "expected at most 1h".into())
+}
+
+#[derive(Debug, Error)]
+pub(super) enum ReloadError {
+    /// The program has not learned of the change, and may have read the previous files.
+    #[error("failed to reach --reload-url: {0}")]
+    Unreachable(String),
+    #[error("{0}")]
+    Failed(String),
+}
+
+enum Action<'a> {
+    Run(&'a Runner),
+    Signal(&'a OsString),
+    Call(Webhook),
+}
+
+pub(super) struct Reload<'a> {
+    flags: &'a ReloadFlags,
+    action: Action<'a>,
+    /// Time of the planned reload, and the time to which further changes can postpone it.
+    planned: Option<(Instant, Instant)>,
+    is_new: bool,
+    retries: Backoff,
+}
+
+impl<'a> Reload<'a> {
+    /// Returns `None` if the flags ask for no reload. `timeout` applies to the URL.
+    pub(super) fn new(
+        flags: &'a ReloadFlags,
+        runner: &'a Runner,
+        timeout: Duration,
+    ) -> Result<Option<Reload<'a>>, CommandError> {
+        let action = match (&flags.reload_process, &flags.reload_url) {
+            (Some(name), _) => Action::Signal(name),
+            (None, Some(url)) => {
+                // The URL may contain a password, so no message shows it.
+                let invalid = |problem| CommandError::Failed(format!("--reload-url: {problem}"));
+                let url = Url::parse(url).ok().filter(|url| ["http", "https"].contains(&url.scheme()));
+                let url = url.ok_or_else(|| invalid("expected a URL such as http://localhost:9090/-/reload".into()))?;
+                Action::Call(Webhook::new(url, timeout).map_err(invalid)?)
+            }
+            (None, None) if flags.program.is_empty() => return Ok(None),
+            (None, None) => Action::Run(runner),
+        };
+        Ok(Some(Reload { flags, action, planned: None, is_new: true, retries: RETRIES }))
+    }
+
+    /// Returns true if no reload was planned yet.
+    pub(super) fn is_new(&self) -> bool {
+        self.is_new
+    }
+
+    /// Plans a reload, or postpones the planned one.
+    pub(super) fn plan(&mut self) {
+        let (now, delay) = (Instant::now(), self.flags.reload_delay);
+        let latest = self.planned.map_or(now + delay * DELAYS_MAX, |(_, latest)| latest);
+        (self.planned, self.is_new) = (Some((latest.min(now + delay), latest)), false);
+    }
+
+    /// Returns the time of the planned reload.
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.planned.map(|(due, _)| due)
+    }
+
+    /// Runs the planned reload, and logs a failure. Returns false if it has planned another attempt.
+    pub(super) async fn run_planned(&mut self, revision: i64) -> bool {
+        let result = self.run(revision).await;
+        if let Err(error) = &result {
+            tracing::warn!(%error, revision, "reload failed");
+        }
+        if let Err(ReloadError::Unreachable(_)) = result {
+            let retry_at = Instant::now() + self.retries.next_pause();
+            self.planned = Some((retry_at, retry_at));
+        } else {
+            (self.planned, self.retries) = (None, RETRIES);
+        }
+        self.planned.is_none()
+    }
+
+    pub(super) async fn run(&self, revision: i64) -> Result<(), ReloadError> {
+        match &self.action {
+            Action::Run(runner) => {
+                let mut command = child::command(&self.flags.program);
+                command.env("REVGATE_EVENT_REVISION", revision.to_string());
+                let name = command.get_program().display().to_string();
+                match runner.run(command, Bytes::new()).await {
+                    Ok(0) => Ok(()),
+                    Ok(code) => Err(ReloadError::Failed(format!("{name} has ended with exit code {code}"))),
+                    Err(error) => Err(ReloadError::Failed(format!("failed to run {name}: {error}"))),
+                }
+            }
+            Action::Signal(name) => signal_all(name, self.flags.reload_signal.into()).map_err(ReloadError::Failed),
+            Action::Call(webhook) => match webhook.call().await.map_err(ReloadError::Unreachable)? {
+                200..300 => Ok(()),
+                status @ (429 | 502..=504) => Err(ReloadError::Unreachable(format!("status {status}"))),
+                status => Err(ReloadError::Failed(format!("--reload-url has responded with status {status}"))),
+            },
+        }
+    }
+}
+
+/// Sends a signal to the processes with a name. A server with workers, such as nginx, expects it only in their parent.
+fn signal_all(name: &OsString, signal: Signal) -> Result<(), String> {
+    let cut_name = &name.as_bytes()[..name.len().min(PROCESS_NAME_BYTES_MAX)];
+    let mut named = table::all().map_err(|error| format!("failed to list the processes: {error}"))?;
+    named.retain(|process| process.name == cut_name && process.pid != getpid());
+    if named.is_empty() {
+        return Err(format!("no process is named {}. In a pod, set shareProcessNamespace", name.display()));
+    }
+    let is_named = |pid: Pid| named.iter().any(|process| process.pid == pid);
+    let parents = named.iter().filter(|process| !process.parent.is_some_and(is_named));
+    let send = |pid: Pid| {
+        let failed = |error| format!("failed to signal process {pid}: {error}. Run both programs as the same user");
+        kill_process(pid, signal).map_err(failed)
+    };
+    parents.map(|process| send(process.pid)).fold(Ok(()), Result::and)
+}

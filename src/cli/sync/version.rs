@@ -1,0 +1,113 @@
+//! A directory with the files of one revision. It never changes once it is complete.
+//!
+//! Its first file lists the others, so that a later process deletes only these.
+
+use std::{
+    collections::BTreeSet,
+    ffi::OsStr,
+    fs::{self, DirBuilder, File, Permissions},
+    io::{self, Write as _},
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
+    },
+    path::{Path, PathBuf},
+};
+
+use super::files::Files;
+
+/// Name of the file with the paths of the other files, each followed by a zero byte.
+const LIST: &str = "..files";
+/// Bit of a directory whose files get its group, as on a volume with Kubernetes' `fsGroup`.
+const SET_GROUP: u32 = 0o2000;
+
+#[derive(Debug)]
+pub(super) struct Version {
+    pub(super) path: PathBuf,
+}
+
+impl Version {
+    /// Returns true if the version has exactly these files.
+    pub(super) fn equals(&self, files: &Files<'_>, mode: u32) -> bool {
+        self.has(LIST.as_ref(), &list(files), mode) && files.iter().all(|(path, content)| self.has(path, content, mode))
+    }
+
+    fn has(&self, path: &Path, content: &[u8], mode: u32) -> bool {
+        let path = self.path.join(path);
+        let fits =
+            |file: fs::Metadata| file.is_file() && file.len() == content.len() as u64 && file.mode() & 0o7777 == mode;
+        fs::symlink_metadata(&path).is_ok_and(fits) && fs::read(&path).is_ok_and(|stored| stored == content)
+    }
+
+    /// Writes the version, and syncs it to the disk. It shares the unchanged files with `previous`.
+    pub(super) fn create(&self, files: &Files<'_>, mode: u32, previous: Option<&Version>) -> io::Result<()> {
+        create_directory(&self.path, mode)?;
+        let add = |path: &Path, content: &[u8]| {
+            let (target, same) = (self.path.join(path), previous.filter(|previous| previous.has(path, content, mode)));
+            // Not every file system has hard links.
+            let is_shared = same.is_some_and(|same| fs::hard_link(same.path.join(path), &target).is_ok());
+            if is_shared { Ok(()) } else { create_file(&target, content, mode) }
+        };
+        add(LIST.as_ref(), &list(files))?;
+        let folders = folders(files.keys().copied());
+        folders.iter().try_for_each(|folder| create_directory(&self.path.join(folder), mode))?;
+        files.iter().try_for_each(|(path, content)| add(path, content))?;
+        folders.iter().try_for_each(|folder| File::open(self.path.join(folder))?.sync_all())?;
+        File::open(&self.path)?.sync_all()
+    }
+
+    /// Deletes the files in the list. Fails if another program has added a file, which stays.
+    pub(super) fn remove(&self) -> io::Result<()> {
+        let list = fs::read(self.path.join(LIST)).unwrap_or_default();
+        let listed = BTreeSet::from_iter(list.split(|byte| *byte == 0).map(|path| Path::new(OsStr::from_bytes(path))));
+        let folders = folders(listed.iter().copied());
+        // The walk follows no link, and visits only real entries, whatever the list contains.
+        let (mut found, mut visited) = (vec![PathBuf::new()], 0);
+        while let Some(folder) = found.get(visited).cloned() {
+            for entry in fs::read_dir(self.path.join(&folder))? {
+                let entry = entry?;
+                let (path, kind) = (folder.join(entry.file_name()), entry.file_type()?);
+                if kind.is_dir() && folders.contains(path.as_path()) {
+                    found.push(path);
+                } else if kind.is_file() && listed.contains(path.as_path()) {
+                    fs::remove_file(entry.path())?;
+                }
+            }
+            visited += 1;
+        }
+        let removed =
+            found[1..].iter().rev().map(|folder| fs::remove_dir(self.path.join(folder))).fold(Ok(()), Result::and);
+        // The list is missing if the version was interrupted at its start.
+        drop(fs::remove_file(self.path.join(LIST)));
+        removed.and(fs::remove_dir(&self.path))
+    }
+}
+
+fn list(files: &Files<'_>) -> Vec<u8> {
+    files.keys().flat_map(|path| path.as_os_str().as_bytes().iter().copied().chain([0])).collect()
+}
+
+/// Returns the folders of files, each after its parent.
+fn folders<'a>(paths: impl Iterator<Item = &'a Path>) -> BTreeSet<&'a Path> {
+    paths.flat_map(|path| path.ancestors().skip(1)).filter(|folder| !folder.as_os_str().is_empty()).collect()
+}
+
+/// Creates a directory that those can search who can read its files.
+fn create_directory(path: &Path, file_mode: u32) -> io::Result<()> {
+    let readers = file_mode & 0o444;
+    let mode = 0o700 | readers | readers >> 2;
+    DirBuilder::new().mode(mode).create(path)?;
+    // Only a umask needs the second call, which can clear the inherited bit.
+    let created = fs::metadata(path)?.mode();
+    if created & 0o777 != mode {
+        fs::set_permissions(path, Permissions::from_mode(mode | created & SET_GROUP))?;
+    }
+    Ok(())
+}
+
+fn create_file(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    let mut file = File::options().write(true).create_new(true).mode(mode).open(path)?;
+    file.set_permissions(Permissions::from_mode(mode))?;
+    file.write_all(content)?;
+    file.sync_all()
+}
