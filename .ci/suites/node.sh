@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs the chart, and kubeadm's static pod, on a real kubelet. The short form installs three members, and upgrades and rolls
-# back under writes. The long form adds mistakes of operators, and each command of the chart's pages. Needs root and cgroup v1.
+# back under writes, and runs the pod of docs/recipes.md. The long form adds mistakes of operators, and each command of the
+# chart's pages. Needs root and cgroup v1.
 # With NODE_RELEASE_FILES, the node gets the image from these files of .ci/release, and an image of the last release.
 source "$(dirname "$0")/../lib.sh"
 
@@ -10,6 +11,7 @@ export PYTEST_SECONDS_MAX=7200
 [ "$(id -u)" -eq 0 ] && [ -e /sys/fs/cgroup/memory/tasks ] || skip "the user is not root, or the machine lacks cgroup v1"
 have ip iproute2 && have iptables iptables && have curl curl && have openssl openssl &&
     unpacked_packages container-runtime containerd runc containernetworking-plugins busybox-static &&
+    unpacked_packages nginx nginx &&
     python_environment kubernetes --requirement tests/kubernetes/requirements.txt ||
     skip "the Debian or Python packages are not available here"
 conda_tool kubelet kubernetes-server=1.34.3 && conda_tool kubectl kubernetes-client=1.34.3 &&
@@ -37,6 +39,9 @@ else
 fi
 IMAGE_USER=0:0 node image "registry.example/etcd:$IMAGE_TAG" "etcd=$REVGATE"
 node image curlimages/curl:8.11.1 curl busybox
+install -D -m 644 tests/node/nginx.conf "$WORK/nginx/etc/nginx/nginx.conf"
+install -d -m 1777 "$WORK/nginx/tmp"
+IMAGE_FILES="$WORK/nginx" IMAGE_USER=101 node image nginxinc/nginx-unprivileged:stable "$TOOL_DIR/nginx/usr/sbin/nginx"
 if [ -n "${REVGATE_CI_LONG:-}" ]; then
     node image revgate:released "revgate=$TOOL_DIR/bin/revgate-$LEVEL_7_RELEASE"
     node image rclone/rclone:1.73.3 rclone busybox
@@ -52,9 +57,9 @@ export PYTHON="$WORK/python" PORT=0
 if [ $# -gt 0 ]; then
     selection=("$@")
 elif [ -n "${REVGATE_CI_LONG:-}" ]; then
-    selection=(20 tests/node)
+    selection=(21 tests/node)
 else
-    selection=(2 tests/node/test_basics.py)
+    selection=(3 tests/node/test_basics.py tests/node/test_sync.py)
 fi
 run_pytest "${selection[@]}" --basetemp "$WORK/tests" --tb short -o junit_family=xunit1
 finish

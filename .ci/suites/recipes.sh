@@ -125,21 +125,36 @@ cron_recipe() (
     [ "$(paste -sd ' ' "$WORK/cron.log")" = "first later" ]
 )
 
-# The script of the pod creates the file, replaces it after a change, and continues after a restart of the server.
-file_is() { [ "$(cat "$WORK/settings/nginx.conf" 2>/dev/null)" = "$1" ]; }
+# Prints the arguments of the pod's last container of a kind. The stand-in for nginx has a unique name, so that no real
+# nginx gets the signal.
+pod_arguments() {
+    recipe Kubernetes yaml | python3 -c 'import sys, yaml
+print(*yaml.safe_load(sys.stdin)["spec"][sys.argv[1]][-1]["args"], sep="\n")' "$1" |
+        sed "/^--token-file=/d; s|^/settings|$WORK&|; s/=kv-revgate.default:2379/=127.0.0.1:$PORT/; s/=nginx$/=nginx-$$/"
+}
+file_is() { [ "$(cat "$WORK/$1" 2>/dev/null)" = "$2" ]; }
+# The init container creates the file. The sidecar replaces it and sends the signal, also after a restart of the server.
+# The suite `node` runs the whole pod, with nginx and the login.
 pod_recipe() {
-    local url="http://127.0.0.1:$PORT/kv/app/nginx.conf"
-    recipe "Kubernetes" yaml >"$WORK/pod.yaml"
-    python3 -c 'import sys, yaml; print(yaml.safe_load(sys.stdin)["spec"]["initContainers"][0]["command"][2])' \
-        <"$WORK/pod.yaml" >"$WORK/follow.sh"
-    mkdir "$WORK/settings"
-    (cd "$WORK/settings" && exec setsid sh "$WORK/follow.sh") &
+    local url="http://127.0.0.1:$PORT/kv/shop/nginx/web.conf" init sidecar nginx status=0
+    mapfile -t init < <(pod_arguments initContainers)
+    mapfile -t sidecar < <(pod_arguments containers)
+    request -X PUT -d one "$url" && "$REVGATE" "${init[@]}" && file_is settings/web.conf one || return 1
+    cat >"$WORK/nginx-$$" <<'END'
+#!/bin/sh
+trap 'cp settings/web.conf loaded' HUP
+cp settings/web.conf loaded
+while :; do sleep 0.1; done
+END
+    chmod +x "$WORK/nginx-$$"
+    env -C "$WORK" --default-signal=HUP "./nginx-$$" &
+    nginx=$!
+    "$REVGATE" "${sidecar[@]}" &
     PROGRAM_PID=$!
-    request -X PUT -d one "$url" && eventually file_is one && request -X PUT -d two "$url" && eventually file_is two &&
+    eventually file_is loaded one && request -X PUT -d two "$url" && eventually file_is loaded two &&
         stop_revgate && start_revgate "$WORK/data" --listen-client-urls "http://127.0.0.1:$PORT" &&
-        request -X PUT -d three "$url" && eventually file_is three
-    local status=$?
-    kill -- "-$PROGRAM_PID"
+        request -X PUT -d three "$url" && eventually file_is loaded three || status=1
+    kill "$nginx"
     return "$status"
 }
 
@@ -173,6 +188,6 @@ fi
 check "Open Policy Agent gets the responses that it expects" opa_requests
 check "a cron job runs on one machine at a time" cron_recipe
 check "a configuration file in a pod follows the store" pod_recipe
-PROGRAM_PID=
+stop_program
 check "revgate stops without an error" stop_revgate
 finish
