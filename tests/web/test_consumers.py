@@ -1,6 +1,8 @@
-"""The consumers of examples/, behind both proxies, under seeded faults."""
+"""The consumers of examples/, `revgate sync` and `revgate watch`, behind both proxies, under seeded faults."""
 
+import base64
 import contextlib
+import hashlib
 import json
 import os
 import random
@@ -9,11 +11,36 @@ import signal
 import subprocess
 import threading
 import time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+from followers import Sync, Watch
+from kit.client import send
+from kit.launcher import HOST
 from mirror import Mirror
-from servers import NODE, REVGATE, ROOT, basic, call, cli, run, until
+from servers import NODE, REVGATE, ROOT, basic, call, cli, lines, run, until
 
 CONSUMERS = 10
+WEBSOCKET_GUID = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
+
+
+@contextlib.contextmanager
+def javascript_consumers(urls, report):
+    command = [*NODE, ROOT / "tests/web/consumers.cjs", ROOT / "examples/mirror.mjs", *urls]
+    node = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    try:
+        threading.Thread(target=lambda: [report(*json.loads(line)) for line in node.stdout], daemon=True).start()
+        yield
+    finally:
+        node.stdin.close()
+        node.wait()
+
+
+def consume(url, login, report, is_over):
+    for state in Mirror(url, "/app/", login):
+        if is_over.is_set():
+            return
+        keys = {key: value.decode() for key, value in state.keys.items()}
+        report(f"Python {url}", keys, state.revision, state.stale)
 
 
 class Campaign:
@@ -23,8 +50,12 @@ class Campaign:
         # The folder at each revision, as the store returns it.
         self.history = [None]
         self.unchecked, self.latest, self.stale_at = [], {}, {}
-        self.checked = self.logins = self.longest = 0
-        self.is_over = False
+        self.checked = self.logins = self.longest = self.longest_failover = 0
+        self.is_over = threading.Event()
+        # The last key that was written, and its value.
+        self.newest = None
+        self.syncs = [Sync(store, proxy, self.unchecked.append) for proxy in self.proxies]
+        self.commands = [*self.syncs, *(Watch(store, proxy) for proxy in self.proxies)]
 
     def report(self, name, keys, revision, stale):
         if stale:
@@ -33,16 +64,9 @@ class Campaign:
             self.unchecked.append((name, revision, keys))
         self.latest[name] = 0 if stale else revision
 
-    def consume(self, url):
-        def login():
-            self.logins += 1
-            return "alice", "secret"
-
-        for state in Mirror(url, "/app/", login):
-            if self.is_over:
-                return
-            keys = {key: value.decode() for key, value in state.keys.items()}
-            self.report(f"Python {url}", keys, state.revision, state.stale)
+    def login(self):
+        self.logins += 1
+        return "alice", "secret"
 
     def write(self, member=None):
         url = (member or self.store).url
@@ -50,6 +74,7 @@ class Campaign:
             gone, *keys = (f"/app/{number}" for number in self.random.sample(range(300), 20))
             steps = {"do": [{"delete": gone}, *({"put": key, "value": str(self.random.random())} for key in keys)]}
             done = until(lambda steps=steps: call(f"{url}/kv", "POST", steps, basic("root")), "a write succeeds")
+        self.newest = steps["do"][-1]["put"], steps["do"][-1]["value"]
         return done["revision"]
 
     def record(self, revision):
@@ -64,6 +89,9 @@ class Campaign:
         self.store.start()
         revision = self.write()
         until(lambda: sum(found >= revision for found in list(self.latest.values())) == CONSUMERS, self.latest)
+        self.record(revision)
+        for command in self.commands:
+            command.await_state(self.history[revision])
         while self.unchecked:
             name, revision, keys = self.unchecked.pop()
             self.record(revision)
@@ -79,6 +107,11 @@ class Campaign:
             self.write(others[0])
         until(lambda: all(name in self.stale_at or self.latest[name] > before[name] for name in before), self.latest)
         self.longest = max([self.longest, *(moment - began for moment in list(self.stale_at.values()))])
+        if lost:
+            # The commands do not report that they are stale, so they must reach another member.
+            for command in self.commands:
+                command.await_write(*self.newest)
+            self.longest_failover = max(self.longest_failover, time.monotonic() - began)
 
     @contextlib.contextmanager
     def without_proxies(self):
@@ -148,24 +181,77 @@ def test_every_state_that_a_consumer_calls_current_is_that_of_the_store(start):
     faults = [*faults, "restore", "restore_that_overtakes"] * (25 if os.environ.get("REVGATE_CI_LONG") else 1)
     campaign.random.shuffle(faults)
     urls = [proxy.url for proxy in campaign.proxies]
-    command = [*NODE, ROOT / "tests/web/consumers.cjs", ROOT / "examples/mirror.mjs", *urls]
-    node = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-    try:
-        threading.Thread(
-            target=lambda: [campaign.report(*json.loads(line)) for line in node.stdout], daemon=True
-        ).start()
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(javascript_consumers(urls, campaign.report))
+        stack.callback(campaign.is_over.set)
         for url in urls:
-            threading.Thread(target=campaign.consume, args=[url], daemon=True).start()
+            arguments = [url, campaign.login, campaign.report, campaign.is_over]
+            threading.Thread(target=consume, args=arguments, daemon=True).start()
         campaign.settle()
         for fault in faults:
             print(fault, end=" ", flush=True)
             getattr(campaign, fault)(campaign.random.choice(store.members))
             campaign.settle()
-    finally:
-        campaign.is_over = True
-        node.stdin.close()
-        node.wait()
     assert campaign.logins > len(urls)
     print(
         f"\n{len(faults)} faults, {campaign.checked} states, known to be stale after {campaign.longest:.1f} s at most"
     )
+    for sync in campaign.syncs:
+        count = len(sync.leftovers())
+        sync.await_none(sync.leftovers)
+        print(f"{sync.name}: {sync.versions} versions checked; {count} replaced ones at the end, and then none")
+    print(f"the commands had left a lost member after {campaign.longest_failover:.1f} s at most")
+    assert [command.stop() for command in campaign.commands] == [0, 0, -signal.SIGTERM, -signal.SIGTERM]
+
+
+class Replay(BaseHTTPRequestHandler):
+    """Responds to each watch with the lines in `server.lines`, as a stream or over a WebSocket."""
+
+    def do_GET(self):
+        messages = [json.dumps(line).encode() for line in self.server.lines]
+        if key := self.headers["Sec-WebSocket-Key"]:
+            accept = base64.b64encode(hashlib.sha1(key.encode() + WEBSOCKET_GUID).digest())
+            head = b"101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: "
+            frames = b"".join(bytes([0x81, len(message)]) + message for message in messages)
+            self.wfile.write(b"HTTP/1.1 " + head + accept + b"\r\n\r\n" + frames)
+            # The client closes the socket. Otherwise, it might discard unread messages.
+            self.rfile.read(1)
+        else:
+            self.wfile.write(b"HTTP/1.0 200 OK\r\nContent-Type: text/plain\r\n\r\n" + b"\n".join(messages) + b"\n")
+
+
+def record_reset(store, keys):
+    """Returns the lines of a watch whose first key is deleted and compacted while the server sends the others."""
+    # The folder exceeds the buffers of a connection, so the server reads its end only after the compaction.
+    for first in range(0, len(keys), 100):
+        call(f"{store.url}/kv", "POST", {"do": [{"put": key, "value": "x" * 10_000} for key in keys[first:][:100]]})
+    watch = lines(send(f"{store.url}/kv?prefix=/app/&watch&initial&progress=1s"))
+    found = [next(watch)]
+    cli(store.url, f"compact {call(f'{store.url}/kv', 'POST', {'do': [{'delete': keys[0]}]})['revision']}")
+    while found[-1]["type"] != "progress":
+        found.append(next(watch))
+    # Without values, each line fits into a frame with a length of one byte.
+    return [{name: line[name] for name in ("type", "key", "revision", "more") if name in line} for line in found]
+
+
+def test_a_reset_discards_the_first_part_of_the_initial_state(start):
+    keys, states, is_over = [f"/app/{number:04}" for number in range(1200)], {}, threading.Event()
+    # The consumers get a recording, because they would leave a connection that stalls until the compaction.
+    recording = record_reset(start(), keys)
+    assert recording[0]["key"] == keys[0]
+    assert [line["type"] for line in recording if line["type"] != "put"] == ["reset", "synced", "progress"]
+
+    def report(name, found, revision, stale):
+        if not stale:
+            states.setdefault(name, (revision, sorted(found)))
+
+    with ThreadingHTTPServer((HOST, 0), Replay) as server, contextlib.ExitStack() as stack:
+        server.lines, url = recording, f"http://{HOST}:{server.server_port}"
+        threading.Thread(target=server.serve_forever, args=[0.05], daemon=True).start()
+        stack.callback(server.shutdown)
+        stack.callback(is_over.set)
+        stack.enter_context(javascript_consumers([url], report))
+        threading.Thread(target=consume, args=[url, None, report, is_over], daemon=True).start()
+        until(lambda: len(states) == CONSUMERS // 2, "each consumer has a current state")
+    for name, state in states.items():
+        assert state == (recording[-1]["revision"], keys[1:]), name
