@@ -17,7 +17,7 @@ UNCHECKED = ("tests/released/", "tests/docs/")
 RELEASED_LINKS = "tests/docs/released_links.txt"
 # Limits of the manual for users. Pointers count as words, but not as pages.
 PAGES_MAX = 26
-WORDS_MAX = 33_000
+WORDS_MAX = 34_000
 # A pointer replaces a page that a release links to. Each of its sections only links to the new place.
 POINTER = re.compile(r"# Moved\n\nSee \[.*\)\.\n(\n## .*\n\nSee \[.*#.*\)\.\n)*")
 

@@ -25,6 +25,8 @@ use crate::error::ApiError;
 /// Header that tells nginx to pass on each part of a stream at once.
 pub(crate) const UNBUFFERED: (HeaderName, HeaderValue) =
     (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
+/// Header or trailer that names the limit behind an error.
+pub(crate) const ADVICE: &str = "revgate-advice";
 /// Seconds after which a client should repeat a request that the server could not process.
 pub(crate) const RETRY_AFTER_SECS: HeaderValue = HeaderValue::from_static("1");
 
@@ -102,10 +104,10 @@ fn with_challenge(mut reply: Response, error: &ApiError) -> Response {
     reply
 }
 
-/// Adds the header or trailer that names the limit behind an error.
+/// Adds [`ADVICE`], if there is any.
 pub(crate) fn add_advice(headers: &mut HeaderMap, advice: Option<String>) {
     if let Some(advice) = advice.and_then(|advice| HeaderValue::try_from(advice).ok()) {
-        headers.insert("revgate-advice", advice);
+        headers.insert(ADVICE, advice);
     }
 }
 

@@ -19,6 +19,10 @@ pub(crate) fn is_client(method: &Method, headers: &HeaderMap) -> bool {
 
 /// Returns a stream that ends at once, in place of a temporary error. A browser reconnects after the end of a stream,
 /// but never after an error status.
-pub(crate) fn reconnect_later() -> Response {
-    reply::whole(StatusCode::OK, HeaderValue::from_static(CONTENT_TYPE), "retry: 1000\n\n".into())
+pub(crate) fn reconnect_later(refusal: &Response) -> Response {
+    let mut response = reply::whole(StatusCode::OK, HeaderValue::from_static(CONTENT_TYPE), "retry: 1000\n\n".into());
+    if let Some(advice) = refusal.headers().get(reply::ADVICE) {
+        response.headers_mut().insert(reply::ADVICE, advice.clone());
+    }
+    response
 }

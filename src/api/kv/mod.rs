@@ -124,7 +124,7 @@ async fn respond(meter: Arc<Meter>, exchange: Exchange, mut request: Request) ->
     };
     let response = call::serve(call, request, |call, head, body| Box::pin(handle(call, head, body)), fail).await;
     let is_temporary = matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
-    if is_temporary && is_event_source { event_source::reconnect_later() } else { response }
+    if is_temporary && is_event_source { event_source::reconnect_later(&response) } else { response }
 }
 
 async fn handle(call: &mut Call, head: Parts, body: Body) -> Result<Response, ApiError> {

@@ -96,6 +96,9 @@ impl Call {
     /// Counts and logs a call that has failed at a shared limit.
     pub(super) fn record_refusal(&self) {
         let (route, limit, range) = (self.record.route(), self.refusing_limit(), self.record.range_text());
-        self.api().services.core.limits.record_refusal(route, limit, &self.client(), range.as_deref());
+        // The session counts its refusals itself, because most of them end no call.
+        if limit != LimitKind::Watches.name() {
+            self.api().services.core.limits.record_refusal(route, limit, &self.client(), range.as_deref());
+        }
     }
 }

@@ -19,6 +19,7 @@ mod metrics_port;
 mod migration;
 pub(crate) mod openapi;
 mod overload;
+mod pages;
 mod pipeline;
 mod plain;
 mod plain_keys;

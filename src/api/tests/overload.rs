@@ -14,6 +14,7 @@ use super::{
 use crate::service::{Caller, WatchOutput};
 
 const STREAMS: [&str; 3] = [WATCH, KEEP_ALIVE, "POST /v3electionpb.Election/Observe"];
+const CREATE: &str = r#"{"create_request":{"key":"YQ=="}}"#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_without_a_permit_are_unavailable() {
@@ -39,6 +40,7 @@ async fn too_many_http2_requests_let_streams_reconnect() {
     let response = connect(&member).await.0.send_request(request.unwrap()).await.unwrap();
     assert_eq!(response.status(), 200);
     assert_eq!(response.headers()["content-type"], "text/event-stream");
+    assert!(response.headers()["revgate-advice"].to_str().unwrap().contains("http2_requests"));
     assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "retry: 1000\n\n");
     member.stop().await;
 }
@@ -67,12 +69,55 @@ async fn a_full_member_lets_a_new_stream_reconnect() {
     let limit = &member.server.api.services.core.limits.watches;
     limit.set_max(limit.usage()[0]);
     let watch = framed(0, &watch_of(b"a".to_vec()).encode_to_vec());
-    assert_eq!(outcome(send(&member, WATCH, "", watch).await).await["grpc-status"], "14");
+    let trailers = outcome(send(&member, WATCH, "", watch).await).await;
+    assert_eq!(trailers["grpc-status"], "14");
     let mut socket = Socket::open(&member, "/v3/watch").await;
-    socket.send(r#"{"create_request":{"key":"YQ=="}}"#).await;
-    assert!(socket.text().await.contains("too many requests"));
+    socket.send(CREATE).await;
+    let plain = member.get("/kv/a?watch").await;
+    assert_eq!(plain.status, 503);
+    let mut lines = member.connect().await;
+    lines
+        .send(
+            format!("POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{CREATE}", CREATE.len())
+                .as_bytes(),
+        )
+        .await;
+    lines.head().await;
+    let texts = [
+        socket.text().await,
+        plain.body,
+        lines.chunk().await.unwrap(),
+        Socket::open(&member, "/kv/a").await.text().await,
+    ];
+    for text in texts {
+        assert!(text.contains("too many requests") && text.contains("the limit watch_bytes"), "{text}");
+    }
+    assert!(trailers["revgate-advice"].to_str().unwrap().contains("the limit watch_bytes"));
+    drop(lines);
     assert_eq!(socket.closed().await.0, CloseCode::Again);
     drop((socket, sessions));
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_limit_on_streams_names_itself_and_lets_snapshots_pass() {
+    let member = Member::start().await;
+    member.server.api.services.core.limits.streams.set_max(0);
+    let upgrade = "Connection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
+                   Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n";
+    for text in [
+        member.get("/kv/a?watch").await.body,
+        member.get("/kv/a?watch&wait=1").await.body,
+        member.post("/v3/watch", CREATE).await.body,
+        member.connect().await.request("GET", "/v3/watch", upgrade, "").await.body,
+        Socket::open(&member, "/kv/a").await.text().await,
+        Socket::open(&member, "/kv/a?hold&ttl=10").await.text().await,
+    ] {
+        assert!(text.contains("the limit streams is used up"), "{text}");
+    }
+    assert_eq!(member.status_of("/v3/maintenance/snapshot", "{}").await, 200);
+    let snapshot = send(&member, "POST /etcdserverpb.Maintenance/Snapshot", "", framed(0, b"")).await;
+    assert_eq!(outcome(snapshot).await["grpc-status"], "0");
     member.stop().await;
 }
 

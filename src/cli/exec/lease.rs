@@ -100,24 +100,26 @@ impl Drop for Lease {
 async fn renew(client: Arc<Client>, id: i64, ttl: Duration, state: watch::Sender<Option<Instant>>) {
     let mut ticks = time::interval(ttl / RENEWALS_PER_TTL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut requests: JoinSet<(Instant, Result<i64, ClientError>)> = JoinSet::new();
+    let mut requests: JoinSet<(Instant, usize, Result<i64, ClientError>)> = JoinSet::new();
     let mut is_failing = false;
+    // The member of the last renewal, until it responds.
+    let mut silent_member = None;
     loop {
         tokio::select! {
             _ = ticks.tick() => {
-                if !requests.is_empty() {
-                    client.leave_member(client.member());
-                }
-                let client = client.clone();
+                silent_member.into_iter().for_each(|member| client.leave_member(member));
+                let (client, member) = (client.clone(), client.member());
+                silent_member = Some(member);
                 requests.spawn(async move {
                     let sent_at = Instant::now();
                     let renewed = time::timeout(ttl, leases::renew(&client, id)).await;
-                    (sent_at, renewed.unwrap_or_else(|_| Err(client.timed_out(ttl))))
+                    (sent_at, member, renewed.unwrap_or_else(|_| Err(client.timed_out(ttl))))
                 });
             }
-            Some(Ok((sent_at, renewed))) = requests.join_next() => match renewed {
+            Some(Ok((sent_at, member, renewed))) = requests.join_next() => match renewed {
                 Ok(1..) => {
                     is_failing = false;
+                    silent_member.take_if(|silent| *silent == member);
                     state.send_modify(|last| *last = Some(sent_at).max(*last));
                 }
                 Ok(_) => {
@@ -129,7 +131,8 @@ async fn renew(client: Arc<Client>, id: i64, ttl: Duration, state: watch::Sender
                         tracing::warn!(%error, "failed to renew the lease, trying again");
                     }
                     is_failing = true;
-                    client.leave_member(client.member());
+                    // A late failure must not end the use of another member.
+                    client.leave_member(member);
                 }
             },
         }

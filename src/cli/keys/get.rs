@@ -28,6 +28,9 @@ use crate::{
     proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
 
+/// Time for the read at the end of `--wait`. It lets the client pass two silent members.
+const LAST_READ_MAX: Duration = Duration::from_secs(15);
+
 /// Flags of `revgate get`.
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct GetFlags {
@@ -109,16 +112,19 @@ async fn wait_for_key(
     revision: i64,
     limit: Duration,
 ) -> Result<KeyValue, CommandError> {
+    let first = RangeRequest { limit: 1, ..target.request() };
     let written = async {
         let mut changes = Changes::open(client, target.range(), revision.saturating_add(1)).await?;
         loop {
             let written = match changes.next().await {
                 Ok(Update::Changed(changes)) => changes.into_iter().find(|it| !it.is_deletion).map(|put| put.entry),
-                Ok(Update::Connected) => None,
-                Err(WatchError::Compacted(_)) => {
-                    let first = RangeRequest { limit: 1, ..target.request() };
+                // A compaction or a restore can hide the write from the watch.
+                gap @ (Ok(Update::Connected) | Err(WatchError::Compacted(_))) => {
                     let current = despite_outage(client, async || client.page(&first).await).await?;
-                    changes.skip_to(current.header.unwrap_or_default().revision);
+                    let revision = current.header.unwrap_or_default().revision;
+                    if gap.is_err() || revision < changes.revision() {
+                        changes.skip_to(revision);
+                    }
                     current.kvs.into_iter().next()
                 }
                 Err(error) => return Err(error.into()),
@@ -128,8 +134,14 @@ async fn wait_for_key(
             }
         }
     };
+    if let Ok(written) = time::timeout(limit, written).await {
+        return written;
+    }
+    // The watch may never have begun, so only a read shows that the key does not exist.
+    let last_read = time::timeout(LAST_READ_MAX, client.page(&first)).await;
+    let current = last_read.map_err(|_| client.timed_out(LAST_READ_MAX))??;
     let late = || CommandError::No(format!("{} does not exist after {limit:?}", shown(target.name())));
-    time::timeout(limit, written).await.unwrap_or_else(|_| Err(late()))
+    current.kvs.into_iter().next().ok_or_else(late)
 }
 
 fn print(flags: &GetFlags, entry: &KeyValue, is_list: bool, problems: &mut Vec<String>) -> io::Result<()> {

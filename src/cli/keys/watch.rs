@@ -76,7 +76,7 @@ pub(super) async fn run(client: Client, flags: &WatchFlags) -> Result<ExitCode, 
         signals::end_as_first_process().map_err(CommandError::Signals)?;
         return watch.run().await;
     }
-    match runner.supervise(watch.run()).await.map_err(CommandError::Signals)? {
+    match runner.supervise(Box::pin(watch.run())).await.map_err(CommandError::Signals)? {
         ControlFlow::Continue(result) => result,
         ControlFlow::Break(signal) => Ok(signals::end_by(signal)),
     }

@@ -131,6 +131,11 @@ fn own_children() -> io::Result<Vec<Pid>> {
     Ok(children.map(|process| process.pid).collect())
 }
 
+/// Reaps the ended processes that this process has adopted. No [`Child`] may be running.
+pub(super) fn reap_orphans() {
+    while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
+}
+
 /// Returns the command for a program with its arguments.
 pub(in crate::cli) fn command(program: &[OsString]) -> Command {
     let (name, args) = program.split_first().map_or((OsStr::new(""), &[][..]), |(name, args)| (name, args));

@@ -12,7 +12,7 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    child::Child,
+    child::{self, Child},
     signals::{ENDING, Signals},
 };
 
@@ -53,6 +53,7 @@ impl Runner {
                 biased;
                 signal = signals.next() => match (signal, self.running.get()) {
                     _ if ENDING.contains(&signal) => break signal,
+                    (Signal::CHILD, None) => child::reap_orphans(),
                     (Signal::CHILD, _) | (_, None) => {}
                     (_, Some(child)) => child.forward(signal),
                 },

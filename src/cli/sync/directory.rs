@@ -15,7 +15,10 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::{files::Files, version::Version};
+use super::{
+    files::Files,
+    version::{Version, create_directory},
+};
 use crate::cli::client::CommandError;
 
 /// Link to the current version.
@@ -42,12 +45,7 @@ impl Directory {
     /// Opens or creates the directory, for files with this mode.
     pub(super) fn open(path: &Path, mode: u32, has_reload: bool) -> Result<Directory, CommandError> {
         let failed = |problem: String| CommandError::Failed(format!("cannot use {}: {problem}", path.display()));
-        let handle =
-            fs::create_dir_all(path).and_then(|()| File::open(path)).map_err(|error| failed(error.to_string()))?;
-        // Some network file systems cannot lock a directory.
-        if let Err(TryLockError::WouldBlock) = handle.try_lock() {
-            return Err(failed("another revgate sync writes to it: stop that one, or choose another directory".into()));
-        }
+        let handle = lock(path, mode).map_err(|error| failed(error.to_string()))?;
         let mut directory = Directory { path: path.to_owned(), handle, mode, has_reload, replaced: VecDeque::new() };
         let current = directory.current().map(|version| version.path);
         if current.is_none() && fs::symlink_metadata(path.join(DATA)).is_ok() {
@@ -84,6 +82,9 @@ impl Directory {
     }
 
     fn replace(&mut self, files: &Files<'_>, revision: i64) -> io::Result<bool> {
+        if !self.path.exists() {
+            self.handle = lock(&self.path, self.mode)?;
+        }
         let names = BTreeSet::from_iter(files.keys().filter_map(|path| path.iter().next()));
         let entries = fs::read_dir(&self.path)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
         let links = BTreeSet::from_iter(entries.iter().map(AsRef::as_ref).filter(|name| self.is_linked(name)));
@@ -152,6 +153,25 @@ impl Directory {
     pub(super) fn note_reload(&self) {
         // If the mark stays, the next start reloads once more.
         drop(fs::remove_file(self.path.join(RELOAD_MARK)));
+    }
+}
+
+/// Opens and locks a directory. Creates a missing one for files with this mode.
+fn lock(path: &Path, mode: u32) -> io::Result<File> {
+    if fs::symlink_metadata(path).is_err() {
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        create_directory(path, mode)?;
+    }
+    if !path.is_dir() {
+        return Err(io::Error::other("it is no directory"));
+    }
+    let handle = File::open(path)?;
+    match handle.try_lock() {
+        Err(TryLockError::WouldBlock) => {
+            Err(io::Error::other("another revgate sync writes to it: stop that one, or choose another directory"))
+        }
+        // Some network file systems cannot lock a directory.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(handle),
     }
 }
 

@@ -5,6 +5,7 @@
 mod directory;
 mod files;
 mod reload;
+mod timers;
 mod version;
 
 use std::{
@@ -13,13 +14,18 @@ use std::{
 
 use bytes::Bytes;
 use clap::{Args, ValueHint};
-use futures_util::{StreamExt as _, stream};
-use tokio::time::{self, Instant};
+use futures_util::{
+    FutureExt as _, StreamExt as _,
+    future::{Fuse, FusedFuture as _},
+    stream,
+};
+use tokio::time;
 
 use self::{
     directory::Directory,
     files::Keys,
     reload::{Reload, ReloadFlags},
+    timers::{ReloadTimer, WriteTimer, at},
 };
 use super::{
     client::{self, Change, Changes, Client, ClientError, ClientFlags, CommandError, Update, despite_outage},
@@ -29,10 +35,6 @@ use super::{
 };
 use crate::proto::etcdserverpb::RangeRequest;
 
-/// Minimum time between two versions of the files. A busy folder gets fewer versions than revisions.
-const WRITE_INTERVAL_MIN: Duration = Duration::from_millis(20);
-/// Time before a failed write is repeated.
-const WRITE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which replaced files stay, for programs that are reading them.
 const REPLACED_FILES_TIME: Duration = Duration::from_secs(2);
 
@@ -77,9 +79,16 @@ pub(super) fn run(flags: &SyncFlags) -> ExitCode {
         let reload = Reload::new(&flags.reload, &runner, client.timeout())?;
         let directory = Directory::open(&flags.directory, flags.mode, reload.is_some())?;
         let (keys, skipped) = (Keys::new(), BTreeSet::new());
-        let mut sync = Synchronizer { client: &client, folder, directory, reload, keys, revision: 0, skipped };
-        let work = async { if flags.once { sync.once().await } else { sync.follow().await } };
-        let outcome = runner.supervise(work).await.map_err(CommandError::Signals)?;
+        let mut sync =
+            Synchronizer { client: &client, folder, directory, keys, revision: 0, written_revision: 0, skipped };
+        let work = async {
+            if flags.once {
+                sync.once(reload.as_ref()).await
+            } else {
+                Box::pin(sync.follow(reload.as_ref(), flags.reload.reload_delay)).await
+            }
+        };
+        let outcome = runner.supervise(Box::pin(work)).await.map_err(CommandError::Signals)?;
         sync.directory.remove_replaced(Duration::ZERO);
         match outcome {
             ControlFlow::Continue(result) => result.map(|()| ExitCode::SUCCESS),
@@ -93,16 +102,17 @@ struct Synchronizer<'a> {
     client: &'a Client,
     folder: Target,
     directory: Directory,
-    reload: Option<Reload<'a>>,
     /// The folder at `revision`, which is 0 before the first read.
     keys: Keys,
     revision: i64,
+    /// Revision of the files.
+    written_revision: i64,
     /// Keys that have no file, and have had their warning.
     skipped: BTreeSet<Bytes>,
 }
 
 impl Synchronizer<'_> {
-    async fn once(&mut self) -> Result<(), CommandError> {
+    async fn once(&mut self, reload: Option<&Reload<'_>>) -> Result<(), CommandError> {
         let client = self.client;
         let first = RangeRequest { count_only: true, ..self.folder.request() };
         let reach = despite_outage(client, async || {
@@ -112,7 +122,7 @@ impl Synchronizer<'_> {
         time::timeout(client.timeout(), reach).await.map_err(|_| client.timed_out(client.timeout()))??;
         self.read(false).await?;
         self.write()?;
-        if let Some(reload) = self.reload.as_ref().filter(|_| self.directory.needs_reload()) {
+        if let Some(reload) = reload.filter(|_| self.directory.needs_reload()) {
             reload.run(self.revision).await.map_err(|failure| CommandError::Failed(failure.to_string()))?;
             self.directory.note_reload();
         }
@@ -120,27 +130,43 @@ impl Synchronizer<'_> {
     }
 
     /// Follows the folder until the store refuses the client.
-    async fn follow(&mut self) -> Result<(), CommandError> {
+    async fn follow(&mut self, reload: Option<&Reload<'_>>, reload_delay: Duration) -> Result<(), CommandError> {
         let client = self.client;
         despite_outage(client, async || client.authenticate().await).await?;
+        // The first files do not wait for the watch, which a limit may refuse.
+        self.read(true).await?;
         // A timer must not cancel a slow attempt to connect, so the stream keeps the pending call.
         let changes = Changes::without_history(client, self.folder.range());
         let mut updates = pin!(stream::unfold(changes, async |mut changes| Some((changes.next().await, changes))));
-        let mut writes = WriteTimer { is_needed: false, allowed_at: Instant::now(), last_error: None };
+        let (mut writes, mut reloads) = (WriteTimer::new(), ReloadTimer::new(reload_delay));
+        // An earlier process may have ended before its reload.
+        if self.directory.needs_reload() {
+            reloads.note_change();
+        }
+        let mut reloading = pin!(Fuse::terminated());
         loop {
-            let reload_at = self.reload.as_ref().and_then(Reload::due);
+            let is_reloading = !reloading.is_terminated();
+            let may_write = !(is_reloading && reload.is_some_and(Reload::holds_files));
             let remove_at = self.directory.replaced_at().map(|replaced| replaced + REPLACED_FILES_TIME);
             tokio::select! {
                 biased;
                 () = at(remove_at) => self.directory.remove_replaced(REPLACED_FILES_TIME),
-                () = at(reload_at) => self.reload().await,
-                () = at(writes.is_needed.then_some(writes.allowed_at)) => writes.run(|| self.write()),
+                result = &mut reloading => if reloads.note_result(result) {
+                    self.directory.note_reload();
+                },
+                () = at(writes.due()), if may_write => if writes.run(|| self.write()) {
+                    reloads.note_change();
+                },
+                () = at(reloads.due()), if !is_reloading => {
+                    reloads.note_start();
+                    reloading.set(reload.map_or_else(Fuse::terminated, |reload| reload.run(self.written_revision).fuse()));
+                }
                 Some(update) = updates.next() => {
                     match update? {
                         Update::Connected => self.read(true).await?,
                         Update::Changed(changes) => self.apply(changes),
                     }
-                    writes.is_needed = true;
+                    writes.note_change();
                 }
             }
         }
@@ -183,57 +209,13 @@ impl Synchronizer<'_> {
         }
     }
 
-    /// Makes the files equal to the keys, and plans a reload if they have changed.
-    fn write(&mut self) -> Result<(), CommandError> {
+    /// Makes the files equal to the keys. Returns false if they were already.
+    fn write(&mut self) -> Result<bool, CommandError> {
         let (files, skipped) = files::of(&self.keys, self.folder.name().len(), |name| self.directory.is_foreign(name));
         for (key, reason) in skipped.iter().filter(|(key, _)| !self.skipped.contains(*key)) {
             tracing::warn!(key = %terminal::line(&shown(key)), reason, "skipped a key that cannot be a file");
         }
         self.skipped = skipped.into_iter().map(|(key, _)| key.clone()).collect();
-        let has_changed = self.directory.write(&files, self.revision)?;
-        if let Some(reload) = &mut self.reload
-            && (has_changed || (reload.is_new() && self.directory.needs_reload()))
-        {
-            reload.plan();
-        }
-        Ok(())
-    }
-
-    /// Reloads the program. The files stay as they are meanwhile.
-    async fn reload(&mut self) {
-        if let Some(reload) = &mut self.reload
-            && reload.run_planned(self.revision).await
-        {
-            self.directory.note_reload();
-        }
-    }
-}
-
-/// Decides when the files are written.
-struct WriteTimer {
-    is_needed: bool,
-    allowed_at: Instant,
-    /// The error of the last write, which is logged only once.
-    last_error: Option<String>,
-}
-
-impl WriteTimer {
-    fn run(&mut self, write: impl FnOnce() -> Result<(), CommandError>) {
-        let began = Instant::now();
-        let error = write().err().map(|error| error.to_string());
-        if let Some(error) = error.as_ref().filter(|error| self.last_error.as_ref() != Some(error)) {
-            tracing::warn!(error = %terminal::line(error), "keeping the previous files, trying again");
-        }
-        // A large folder leaves at least half of the time to read the changes.
-        let pause = if error.is_some() { WRITE_RETRY_INTERVAL } else { began.elapsed().max(WRITE_INTERVAL_MIN) };
-        *self = WriteTimer { is_needed: error.is_some(), allowed_at: Instant::now() + pause, last_error: error };
-    }
-}
-
-/// Waits until a time, or forever.
-async fn at(time: Option<Instant>) {
-    match time {
-        Some(time) => time::sleep_until(time).await,
-        None => std::future::pending().await,
+        self.directory.write(&files, self.revision).inspect(|_| self.written_revision = self.revision)
     }
 }

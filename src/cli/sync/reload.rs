@@ -6,7 +6,6 @@ use bytes::Bytes;
 use clap::{ArgGroup, Args, ValueEnum, ValueHint};
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use thiserror::Error;
-use tokio::time::Instant;
 use url::Url;
 
 use crate::{
@@ -14,14 +13,10 @@ use crate::{
         client::CommandError,
         process::{child, runner::Runner, table},
     },
-    client::{Backoff, webhook::Webhook},
+    client::webhook::Webhook,
     input::parse_duration,
 };
 
-/// Changes that never pause postpone a reload by at most this many delays.
-const DELAYS_MAX: u32 = 10;
-/// Pauses between attempts to reach the URL.
-const RETRIES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// Length at which Linux cuts the name of a process, in bytes.
 const PROCESS_NAME_BYTES_MAX: usize = 15;
 
@@ -45,7 +40,7 @@ pub(super) struct ReloadFlags {
 
     /// Reload when the files have not changed for this time, or after ten times as long.
     #[arg(long, value_name = "DURATION", default_value = "500ms", value_parser = parse_delay, requires = "reload")]
-    reload_delay: Duration,
+    pub(super) reload_delay: Duration,
 
     /// Program to run after a change. It gets REVGATE_EVENT_REVISION. The files do not change until it has ended.
     #[arg(last = true, value_name = "CMD")]
@@ -91,6 +86,9 @@ pub(super) enum ReloadError {
     /// The program has not learned of the change, and may have read the previous files.
     #[error("failed to reach --reload-url: {0}")]
     Unreachable(String),
+    /// The program will read the files at its start.
+    #[error("no process is named {0}. In a pod, set shareProcessNamespace")]
+    NotRunning(String),
     #[error("{0}")]
     Failed(String),
 }
@@ -104,10 +102,6 @@ enum Action<'a> {
 pub(super) struct Reload<'a> {
     flags: &'a ReloadFlags,
     action: Action<'a>,
-    /// Time of the planned reload, and the time to which further changes can postpone it.
-    planned: Option<(Instant, Instant)>,
-    is_new: bool,
-    retries: Backoff,
 }
 
 impl<'a> Reload<'a> {
@@ -129,39 +123,12 @@ impl<'a> Reload<'a> {
             (None, None) if flags.program.is_empty() => return Ok(None),
             (None, None) => Action::Run(runner),
         };
-        Ok(Some(Reload { flags, action, planned: None, is_new: true, retries: RETRIES }))
+        Ok(Some(Reload { flags, action }))
     }
 
-    /// Returns true if no reload was planned yet.
-    pub(super) fn is_new(&self) -> bool {
-        self.is_new
-    }
-
-    /// Plans a reload, or postpones the planned one.
-    pub(super) fn plan(&mut self) {
-        let (now, delay) = (Instant::now(), self.flags.reload_delay);
-        let latest = self.planned.map_or(now + delay * DELAYS_MAX, |(_, latest)| latest);
-        (self.planned, self.is_new) = (Some((latest.min(now + delay), latest)), false);
-    }
-
-    /// Returns the time of the planned reload.
-    pub(super) fn due(&self) -> Option<Instant> {
-        self.planned.map(|(due, _)| due)
-    }
-
-    /// Runs the planned reload, and logs a failure. Returns false if it has planned another attempt.
-    pub(super) async fn run_planned(&mut self, revision: i64) -> bool {
-        let result = self.run(revision).await;
-        if let Err(error) = &result {
-            tracing::warn!(%error, revision, "reload failed");
-        }
-        if let Err(ReloadError::Unreachable(_)) = result {
-            let retry_at = Instant::now() + self.retries.next_pause();
-            self.planned = Some((retry_at, retry_at));
-        } else {
-            (self.planned, self.retries) = (None, RETRIES);
-        }
-        self.planned.is_none()
+    /// Returns true if the files must not change during a reload.
+    pub(super) fn holds_files(&self) -> bool {
+        matches!(self.action, Action::Run(_))
     }
 
     pub(super) async fn run(&self, revision: i64) -> Result<(), ReloadError> {
@@ -176,7 +143,7 @@ impl<'a> Reload<'a> {
                     Err(error) => Err(ReloadError::Failed(format!("failed to run {name}: {error}"))),
                 }
             }
-            Action::Signal(name) => signal_all(name, self.flags.reload_signal.into()).map_err(ReloadError::Failed),
+            Action::Signal(name) => signal_all(name, self.flags.reload_signal.into()),
             Action::Call(webhook) => match webhook.call().await.map_err(ReloadError::Unreachable)? {
                 200..300 => Ok(()),
                 status @ (429 | 502..=504) => Err(ReloadError::Unreachable(format!("status {status}"))),
@@ -187,12 +154,13 @@ impl<'a> Reload<'a> {
 }
 
 /// Sends a signal to the processes with a name. A server with workers, such as nginx, expects it only in their parent.
-fn signal_all(name: &OsString, signal: Signal) -> Result<(), String> {
+fn signal_all(name: &OsString, signal: Signal) -> Result<(), ReloadError> {
     let cut_name = &name.as_bytes()[..name.len().min(PROCESS_NAME_BYTES_MAX)];
-    let mut named = table::all().map_err(|error| format!("failed to list the processes: {error}"))?;
+    let mut named =
+        table::all().map_err(|error| ReloadError::Failed(format!("failed to list the processes: {error}")))?;
     named.retain(|process| process.name == cut_name && process.pid != getpid());
     if named.is_empty() {
-        return Err(format!("no process is named {}. In a pod, set shareProcessNamespace", name.display()));
+        return Err(ReloadError::NotRunning(name.display().to_string()));
     }
     let is_named = |pid: Pid| named.iter().any(|process| process.pid == pid);
     let parents = named.iter().filter(|process| !process.parent.is_some_and(is_named));
@@ -200,5 +168,5 @@ fn signal_all(name: &OsString, signal: Signal) -> Result<(), String> {
         let failed = |error| format!("failed to signal process {pid}: {error}. Run both programs as the same user");
         kill_process(pid, signal).map_err(failed)
     };
-    parents.map(|process| send(process.pid)).fold(Ok(()), Result::and)
+    parents.map(|process| send(process.pid)).fold(Ok(()), Result::and).map_err(ReloadError::Failed)
 }

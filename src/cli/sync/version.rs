@@ -18,6 +18,9 @@ use super::files::Files;
 
 /// Name of the file with the paths of the other files, each followed by a zero byte.
 const LIST: &str = "..files";
+/// Number of files and directories up to which a sync of each is preferred to one of the whole file system.
+#[cfg(target_os = "linux")]
+const SINGLE_SYNCS_MAX: usize = 32;
 /// Bit of a directory whose files get its group, as on a volume with Kubernetes' `fsGroup`.
 const SET_GROUP: u32 = 0o2000;
 
@@ -42,18 +45,28 @@ impl Version {
     /// Writes the version, and syncs it to the disk. It shares the unchanged files with `previous`.
     pub(super) fn create(&self, files: &Files<'_>, mode: u32, previous: Option<&Version>) -> io::Result<()> {
         create_directory(&self.path, mode)?;
-        let add = |path: &Path, content: &[u8]| {
+        let mut written = Vec::new();
+        let mut add = |path: &Path, content: &[u8]| {
             let (target, same) = (self.path.join(path), previous.filter(|previous| previous.has(path, content, mode)));
             // Not every file system has hard links.
             let is_shared = same.is_some_and(|same| fs::hard_link(same.path.join(path), &target).is_ok());
-            if is_shared { Ok(()) } else { create_file(&target, content, mode) }
+            if !is_shared {
+                create_file(&target, content, mode)?;
+                written.push(target);
+            }
+            io::Result::Ok(())
         };
         add(LIST.as_ref(), &list(files))?;
         let folders = folders(files.keys().copied());
         folders.iter().try_for_each(|folder| create_directory(&self.path.join(folder), mode))?;
         files.iter().try_for_each(|(path, content)| add(path, content))?;
-        folders.iter().try_for_each(|folder| File::open(self.path.join(folder))?.sync_all())?;
-        File::open(&self.path)?.sync_all()
+        written.extend(folders.iter().map(|folder| self.path.join(folder)));
+        written.push(self.path.clone());
+        #[cfg(target_os = "linux")]
+        if written.len() > SINGLE_SYNCS_MAX {
+            return Ok(rustix::fs::syncfs(File::open(&self.path)?)?);
+        }
+        written.iter().try_for_each(|path| File::open(path)?.sync_all())
     }
 
     /// Deletes the files in the list. Fails if another program has added a file, which stays.
@@ -92,8 +105,8 @@ fn folders<'a>(paths: impl Iterator<Item = &'a Path>) -> BTreeSet<&'a Path> {
     paths.flat_map(|path| path.ancestors().skip(1)).filter(|folder| !folder.as_os_str().is_empty()).collect()
 }
 
-/// Creates a directory that those can search who can read its files.
-fn create_directory(path: &Path, file_mode: u32) -> io::Result<()> {
+/// Creates a directory for files with this mode. A user who may read the files may also search it.
+pub(super) fn create_directory(path: &Path, file_mode: u32) -> io::Result<()> {
     let readers = file_mode & 0o444;
     let mode = 0o700 | readers | readers >> 2;
     DirBuilder::new().mode(mode).create(path)?;
@@ -108,6 +121,5 @@ fn create_directory(path: &Path, file_mode: u32) -> io::Result<()> {
 fn create_file(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let mut file = File::options().write(true).create_new(true).mode(mode).open(path)?;
     file.set_permissions(Permissions::from_mode(mode))?;
-    file.write_all(content)?;
-    file.sync_all()
+    file.write_all(content)
 }

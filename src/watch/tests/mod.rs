@@ -9,5 +9,6 @@ mod reads;
 mod real_store;
 mod report;
 mod rig;
+mod scans;
 mod slow;
 mod threads;

@@ -132,7 +132,7 @@ fn async_below_consensus_is_found() {
 fn library_outside_its_module_is_found() {
     let cases = [
         ("service/mod.rs", "openraft::Raft", "consensus/"),
-        ("service/mod.rs", "tokio_tungstenite::WebSocketStream", "api/websocket/"),
+        ("service/mod.rs", "tokio_tungstenite::WebSocketStream", "api/websocket/, cli/client/socket.rs"),
         ("bolt/mod.rs", "memmap2::Mmap", "bolt/map.rs"),
         ("service/mod.rs", "prost::Name", "proto/, api/"),
     ];

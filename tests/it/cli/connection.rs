@@ -1,11 +1,6 @@
 //! Members that are stopped, hang or lose connections.
 
-use std::{
-    io::{Read as _, Write as _},
-    net::TcpListener,
-    process::Output,
-    thread,
-};
+use std::{io::Write as _, net::TcpListener, process::Output, thread};
 
 use rustix::process::Signal;
 
@@ -67,13 +62,7 @@ fn a_watch_continues_after_its_stream_was_canceled() {
             r#"{"error":{"code":1,"message":"grpc: the client connection is closing"}}"#,
             r#"{"result":{"header":{"revision":"2"},"events":[{"kv":{"key":"YQ==","value":"eA==","mod_revision":"2"}}]}}"#,
         ] {
-            let (mut connection, _) = listener.accept().unwrap();
-            let mut request = Vec::new();
-            while !request.ends_with(b"}") {
-                let mut received = [0; 1024];
-                let length = connection.read(&mut received).unwrap();
-                request.extend_from_slice(&received[..length]);
-            }
+            let (mut connection, _) = super::mock::accept(&listener);
             let length = line.len() + 1;
             write!(connection, "HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{line}\n").unwrap();
         }

@@ -48,7 +48,7 @@ impl Running {
     }
 
     /// Returns the process ID that the program prints first.
-    fn program(&mut self) -> Pid {
+    pub(super) fn program(&mut self) -> Pid {
         Pid::from_raw(self.line().parse().unwrap()).unwrap()
     }
 
@@ -61,13 +61,20 @@ impl Running {
     }
 }
 
+impl Drop for Running {
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
+
 pub(super) fn server() -> (TempDir, Server) {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(&dir.path().join("data"));
     (dir, server)
 }
 
-fn is_alive(pid: Pid) -> bool {
+pub(super) fn is_alive(pid: Pid) -> bool {
     test_kill_process(pid).is_ok()
 }
 

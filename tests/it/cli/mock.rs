@@ -2,7 +2,7 @@
 
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
-    net::TcpListener,
+    net::{TcpListener, TcpStream},
     thread::{self, JoinHandle},
 };
 
@@ -21,13 +21,9 @@ impl Mock {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let answer = move |(status, body): (u16, String)| {
-            let mut connection = BufReader::new(listener.accept().unwrap().0);
-            let head = connection.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty());
-            let length = head.filter_map(|line| line.strip_prefix("content-length: ")?.parse::<usize>().ok()).sum();
-            let mut request = vec![0; length];
-            connection.read_exact(&mut request).unwrap();
+            let (mut connection, request) = accept(&listener);
             let response = format!("HTTP/1.1 {status} -\r\ncontent-length: {}\r\n\r\n{body}\n", body.len() + 1);
-            connection.get_mut().write_all(response.as_bytes()).unwrap();
+            connection.write_all(response.as_bytes()).unwrap();
             serde_json::from_slice(&request).unwrap_or_default()
         };
         Mock { url, requests: thread::spawn(move || responses.into_iter().map(answer).collect()) }
@@ -36,5 +32,21 @@ impl Mock {
     /// Waits until all responses are sent. Returns the bodies of the requests.
     pub(super) fn requests(self) -> Vec<Value> {
         self.requests.join().unwrap()
+    }
+}
+
+/// Returns the next connection and the body of its request. Refuses WebSockets, as some proxies do.
+pub(super) fn accept(listener: &TcpListener) -> (TcpStream, Vec<u8>) {
+    loop {
+        let mut connection = BufReader::new(listener.accept().unwrap().0);
+        let head = Vec::from_iter(connection.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()));
+        if head.iter().any(|line| line == "upgrade: websocket") {
+            connection.get_mut().write_all(b"HTTP/1.1 501 -\r\ncontent-length: 0\r\n\r\n").unwrap();
+            continue;
+        }
+        let length = head.iter().filter_map(|line| line.strip_prefix("content-length: ")?.parse::<usize>().ok()).sum();
+        let mut request = vec![0; length];
+        connection.read_exact(&mut request).unwrap();
+        return (connection.into_inner(), request);
     }
 }

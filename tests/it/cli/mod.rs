@@ -9,9 +9,11 @@ mod mock;
 mod names;
 mod options;
 mod proxy;
+mod sync;
 mod terminal;
 mod undo;
 mod usage;
+mod watch;
 
 use std::{
     ffi::OsStr,
