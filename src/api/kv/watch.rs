@@ -9,7 +9,7 @@ use hyper::{
     Version,
     header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue},
 };
-use tokio::time::Instant;
+use tokio::{task::yield_now, time::Instant};
 
 use super::{
     changes::{Changes, Delivered, WatchedKeys},
@@ -200,6 +200,8 @@ impl WatchStream {
                 &mut Phase::Reset(gap) => Box::pin(self.reset(&mut text, gap)).await?,
                 Phase::Initial { revision, next_key } => {
                     let (revision, next_key) = (*revision, next_key.clone());
+                    // The next part is always ready, so a fast client would hold up the other clients of this thread.
+                    yield_now().await;
                     match Box::pin(self.send_initial(&mut text, revision, next_key)).await {
                         Err(ApiError::Compacted) => self.phase = Phase::Reset(Gap::Compacted),
                         sent => sent?,

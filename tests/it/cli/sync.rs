@@ -235,7 +235,7 @@ fn the_files_outlast_an_outage_a_compaction_and_a_restore() {
     drop(running);
     let mut offline = sync(&server, dir.path(), &["--once", "--command-timeout=1s"]);
     let address = server.address();
-    server.stop();
+    server.kill();
     let _port = crate::support::reserve_port(address);
     assert_eq!((offline.output().unwrap().status.code(), files(&target)), (Some(2), vec!["x=3".into()]));
 }

@@ -30,15 +30,15 @@ pub(super) fn compact(server: &Server) {
     client.call("/v3/kv/compaction", &json!({"revision": revision}));
 }
 
-/// Stops a command, and restarts the member after `meanwhile`. The command misses all changes in between.
+/// Pauses a command, kills the member, and restarts it after `meanwhile`. The command misses all changes in between.
 pub(super) fn while_away(command: &Running, server: Server, dir: &Path, meanwhile: impl FnOnce(&Server)) -> Server {
     command.send(Signal::STOP);
     let address = server.address();
-    server.stop();
+    server.kill();
     let _port = crate::support::reserve_port(address);
     let other = Server::start(dir);
     meanwhile(&other);
-    other.stop();
+    other.kill();
     let server = restart(dir, &format!("http://{address}"));
     command.send(Signal::CONT);
     server
@@ -239,7 +239,8 @@ fn the_first_process_of_a_container_ends_after_sigterm() {
 }
 
 #[test]
-fn reads_of_the_history_work_while_watches_have_used_up_their_limit() {
+#[ignore = "takes several seconds: .ci/run long_tests"]
+fn commands_work_while_watches_have_used_up_their_limit() {
     if is_omitted() {
         return;
     }
@@ -251,6 +252,16 @@ fn reads_of_the_history_work_while_watches_have_used_up_their_limit() {
     assert!((100..200).contains(&watches.len()), "{}", watches.len());
     assert!(text(&server, "log a/ --json").contains(r#""time":"#));
     assert!(text(&server, "history a/1").contains("put"));
+    let refusals = || {
+        let metrics = server.client().get("/metrics").unwrap().text();
+        Vec::from_iter(
+            metrics.lines().filter(|line| line.starts_with("revgate_limit_refusals_total")).map(str::to_owned),
+        )
+    };
+    let (before, mut get) = (refusals(), start(&server, "get late --json --wait=15s"));
+    wait_until("the refusal of the watch", ANSWER_MAX, || (refusals() != before).then_some(()));
+    text(&server, "put late x");
+    assert_eq!(change(&mut get), "late x");
     let mut sync = revgate(&server, &["sync", "a/", "files"]);
     sync.current_dir(dir.path());
     let _sync = Running::start(sync);
