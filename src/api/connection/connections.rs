@@ -1,7 +1,8 @@
 //! Client connections, with a separate limit for each kind of listener.
 //!
 //! A new connection waits while the limit is reached. Idle connections are then closed, the longest idle first, so that
-//! clients that send nothing cannot lock others out. Streams may use only a part of the limit.
+//! clients that send nothing cannot lock others out. So are connections whose request has stopped halfway. Streams
+//! may use only a part of the limit.
 
 use std::{
     collections::HashMap,
@@ -19,7 +20,10 @@ use tokio::{
     time::timeout,
 };
 
-use super::state::Api;
+use super::{
+    state::Api,
+    uploads::{Upload, Uploads},
+};
 use crate::{
     api::net::{
         budget::Account, control::ConnectionControl, detach::BodySlot, listener::Serves, workers,
@@ -74,6 +78,7 @@ pub(crate) struct Connection {
     admission: Admission,
     security: Security,
     has_refused_watch: AtomicBool,
+    uploads: Uploads,
     stalled: Stalled,
     body_slot: BodySlot,
     id: u64,
@@ -103,6 +108,7 @@ impl Connection {
             control,
             stream_hold: Mutex::default(),
             has_refused_watch: AtomicBool::new(false),
+            uploads: Uploads::default(),
             stalled: Stalled::default(),
             body_slot: BodySlot::default(),
             api,
@@ -147,6 +153,17 @@ impl Connection {
     /// Returns the memory account for the later parts of long responses.
     pub(crate) fn long_answers(&self) -> &Account {
         &self.long_answers
+    }
+
+    /// Registers a request whose body is being read.
+    pub(crate) fn begin_upload(&self) -> Upload<'_> {
+        self.uploads.begin()
+    }
+
+    /// Returns true if the connection waits for the rest of a request from a silent client, and has no stream.
+    fn has_stalled_upload(&self) -> bool {
+        self.uploads.is_stalled(self.control.traffic_bytes(), Instant::now())
+            && self.stream_hold.lock().strong_count() == 0
     }
 
     /// Records that a stream ends because the watches of the member have used up their memory.
@@ -241,6 +258,7 @@ impl Connections {
                 return permit;
             }
             self.close_idle();
+            self.close_stalled_uploads();
             if let Ok(Ok(permit)) = timeout(SEARCH_INTERVAL, Arc::clone(&self.permits).acquire_owned()).await {
                 return permit;
             }
@@ -259,6 +277,14 @@ impl Connections {
     /// Removes a connection that has ended.
     pub(crate) fn remove(&self, id: u64) {
         self.open.lock().remove(&id);
+    }
+
+    fn close_stalled_uploads(&self) {
+        // The lock is released first, because dropping the last reference to a connection takes it again.
+        let open = Vec::from_iter(self.open.lock().values().filter_map(Weak::upgrade));
+        for connection in open.iter().filter(|connection| connection.has_stalled_upload()) {
+            connection.control().close_now();
+        }
     }
 
     /// Closes the connections that have been idle for the longest time.

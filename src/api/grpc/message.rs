@@ -36,6 +36,7 @@ pub(super) async fn read<M: Request>(call: &mut Call, head: Parts, mut body: Bod
     let (api, memory) = (call.connection.api(), &mut call.memory);
     let (mut deadline, mut received) = (None, BytesMut::new());
     let mut announced_bytes = None;
+    let upload = call.connection.begin_upload();
     while let Some(piece) = next_piece(&mut body, &mut deadline).await? {
         api.metrics.client_received_bytes.inc_by(piece.len() as u64);
         // The piece is copied, because a stored value must not keep the read buffer of the connection in memory.
@@ -59,6 +60,7 @@ pub(super) async fn read<M: Request>(call: &mut Call, head: Parts, mut body: Bod
             return Err(ApiError::Malformed("malformed request: more than one message".into()));
         }
     }
+    drop(upload);
     memory.set_held_by_client(false);
     if announced_bytes.is_none_or(|length| received.len() < length + PREFIX_BYTES) {
         return Err(ApiError::Malformed("malformed request: the message is incomplete".into()));

@@ -215,7 +215,9 @@ impl Call {
     /// Reads the whole body of a request, and checks it against the checksums in the headers.
     pub(crate) async fn read_body(&mut self, headers: &HeaderMap, body: Body) -> Result<Bytes, ApiError> {
         let api = self.connection.api();
+        let upload = self.connection.begin_upload();
         let body = api.limits.read_body(body, headers.contains_key(EXPECT), &mut self.memory).await?;
+        drop(upload);
         api.metrics.client_received_bytes.inc_by(body.len() as u64);
         self.request_received(body.len())?;
         if digests::are_present(headers) {

@@ -122,6 +122,21 @@ async fn a_limit_on_streams_names_itself_and_lets_snapshots_pass() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn half_a_request_gives_way_to_a_new_connection_and_a_quiet_watch_does_not() {
+    let member = Member::with_connections_max(2).await;
+    let mut watch = Socket::open(&member, "/kv/a").await;
+    let mut half = member.connect().await;
+    half.send(b"PUT /kv/a HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 9\r\n\r\n").await;
+    assert!(half.head().await.contains("100 Continue"));
+    half.send(b"half").await;
+    assert_eq!(member.connect().await.request("PUT", "/kv/a", "", "whole").await.status, 201);
+    assert!(half.rest().await.is_empty());
+    assert_eq!(watch.json().await["value"], "whole");
+    drop(watch);
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn limit_errors_name_the_limit_and_its_flag() {
     let member = Member::start().await;
     let put = |bytes: usize| format!(r#"{{"key":"YQ==","value":"{}"}}"#, "A".repeat(bytes));

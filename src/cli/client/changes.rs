@@ -183,11 +183,14 @@ impl<'a> Changes<'a> {
     fn recover(&mut self, error: WatchError) -> Result<(), WatchError> {
         let may_log_in = self.client.has_credentials() && self.login_retries < LOGIN_RETRIES_MAX;
         match error {
-            // The member is healthy, so a pause would only delay changes.
-            WatchError::Client(error) if error.mentions(&ApiError::token_ended().to_string()) => self.connection = None,
             WatchError::Client(error) if error.is_transient() => {
                 tracing::warn!(%error, "watch interrupted, connecting again");
-                self.leave_member();
+                if error.mentions(&ApiError::token_ended().to_string()) {
+                    // The member is healthy, so a pause would only delay changes.
+                    self.connection = None;
+                } else {
+                    self.leave_member();
+                }
             }
             // Only the check of the permissions gives such a reason.
             WatchError::Canceled(reason) if may_log_in && reason.starts_with("rpc error") => {

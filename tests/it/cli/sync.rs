@@ -283,7 +283,7 @@ fn a_reload_calls_its_url_until_it_is_reached() {
 }
 
 #[test]
-#[ignore = "needs user namespaces: .ci/run long_tests"]
+#[ignore = "needs user namespaces: .ci/run full_disk"]
 fn the_files_outlast_a_full_disk() {
     let (dir, server) = server();
     text(&server, "put a/x 1");
