@@ -1,4 +1,4 @@
-//! A URL that is told of an event by a POST request without a body.
+//! Sends an empty POST request to a URL, to report an event.
 
 use std::time::Duration;
 

@@ -15,7 +15,7 @@ pub(super) struct Schedule {
     near_lag: i64,
 }
 
-/// The way of the oldest watchers through the history.
+/// One traversal of the history, from the oldest watcher to the newest revision.
 struct Pass {
     /// Revision of the last read.
     position: i64,

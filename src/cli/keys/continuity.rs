@@ -1,4 +1,4 @@
-//! Checks that the keys of the store are those that a watch has reported, after a reconnect or a compaction.
+//! Detects changes that a watch has missed during a reconnect or a compaction.
 //!
 //! A restored store uses revisions a second time, and a compaction can pass a watch that has missed nothing. etcd's API
 //! reports neither, so the check compares the number of keys and the last change.
@@ -43,7 +43,7 @@ impl<'a> Continuity<'a> {
         }
     }
 
-    /// Returns true if the keys at the revision `compacted` are those at `seen`.
+    /// Returns true if the keys have not changed between the revisions `seen` and `compacted`.
     pub(super) async fn is_unchanged(&mut self, seen: i64, compacted: i64) -> Result<bool, ClientError> {
         let later = RangeRequest {
             revision: compacted,

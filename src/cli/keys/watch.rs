@@ -169,8 +169,8 @@ impl<'a> Watch<'a> {
         }
     }
 
-    /// Reports the current keys as if each had just been written, except those that are reported already. Returns the
-    /// revision of the store. Only the first request of the command fails if no member can be reached.
+    /// Lists the keys, and reports the differences from the last report as puts and deletes. Returns the revision of
+    /// the list. If `is_first` is true, the first request fails when no member is reachable, instead of waiting.
     async fn report_current(&mut self, mut is_first: bool) -> Result<i64, CommandError> {
         let client = self.client;
         'listing: loop {
