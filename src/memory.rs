@@ -8,6 +8,39 @@
 pub(crate) mod allocator;
 pub(crate) mod system;
 
+/// Lowest limit that holds some keys, and one request of the default size.
+pub(crate) const LIMIT_BYTES_MIN: u64 = 64 << 20;
+/// Share of the limit that the keys may need when the member starts, in percent.
+pub(crate) const KEY_MEMORY_PERCENT: u64 = 75;
+/// Memory that a busy member with a small limit needs beside its keys, in bytes.
+const WORKING_BYTES: u64 = 40 << 20;
+
+/// Returns the memory that the keys may need under a limit, in bytes.
+fn key_bytes_within(limit: u64) -> u64 {
+    let share = limit / 100 * KEY_MEMORY_PERCENT;
+    limit.saturating_sub(WORKING_BYTES).clamp(share / 2, share)
+}
+
+/// Returns the lowest limit for keys that need `key_bytes`.
+pub(crate) fn limit_bytes_for(key_bytes: u64) -> u64 {
+    (key_bytes.div_ceil(KEY_MEMORY_PERCENT) * 100).max(key_bytes + WORKING_BYTES).max(LIMIT_BYTES_MIN)
+}
+
+/// Returns the memory that keys may reach while writes in progress complete, if their maximum is `key_bytes_max`.
+pub(crate) fn with_tolerance(key_bytes_max: u64) -> u64 {
+    key_bytes_max + key_bytes_max / 8
+}
+
+/// Logs that the limit of the process is too small for keys that need `key_bytes`.
+pub(crate) fn warn_of_small_limit(key_bytes: u64) {
+    let limit_mib = system::limit_bytes() >> 20;
+    let minimum_mib = limit_bytes_for(key_bytes).div_ceil(1 << 20);
+    tracing::warn!(
+        "the memory limit of {limit_mib} MiB is too small, so the member may refuse writes or be killed: raise it to at \
+         least {minimum_mib} MiB"
+    );
+}
+
 /// The limits that shrink with the memory of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Budgets {
@@ -16,13 +49,15 @@ pub(crate) struct Budgets {
     pub(crate) streams_bytes: usize,
     pub(crate) unwritten_bytes: u64,
     pub(crate) journal_bytes: usize,
+    pub(crate) loaded_log_bytes: usize,
+    /// Memory that the keys and their history may need at a start.
+    pub(crate) key_bytes: u64,
 }
 
 impl Budgets {
     pub(crate) fn of_process() -> Budgets {
-        /// A lower limit could not hold one request of the default size.
-        const LIMIT_BYTES_MIN: u64 = 64 << 20;
-        let limit = system::limit_bytes().max(LIMIT_BYTES_MIN);
+        let actual_limit = system::limit_bytes();
+        let limit = actual_limit.max(LIMIT_BYTES_MIN);
         let share = |divisor: u64, bytes_max: usize| (limit / divisor).min(bytes_max as u64) as usize;
         Budgets {
             requests_bytes: share(8, REQUESTS_BYTES_MAX),
@@ -31,6 +66,8 @@ impl Budgets {
             // A commit holds these bytes a second time.
             unwritten_bytes: UNWRITTEN_BYTES_MAX.min(limit / 8),
             journal_bytes: share(16, JOURNAL_BYTES_MAX),
+            loaded_log_bytes: share(16, LOADED_BYTES_MAX),
+            key_bytes: key_bytes_within(actual_limit),
         }
     }
 }
@@ -86,7 +123,7 @@ pub(crate) const WAL_QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum size of the log entries in memory, in bytes. Above it, the oldest ones are removed until half of it is free.
 pub(crate) const CACHE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// A start loads already applied entries only while all entries have at most this size, in bytes.
-pub(crate) const LOADED_BYTES_MAX: usize = 32 << 20;
+const LOADED_BYTES_MAX: usize = 32 << 20;
 /// Maximum size of the requests that a follower has not answered, in bytes. The last request may exceed it.
 pub(crate) const UNANSWERED_BYTES_MAX: usize = 16 << 20;
 /// A follower refuses more entries while this many bytes wait for the disk, or wait to be applied.
@@ -134,3 +171,20 @@ const _: () = {
     assert!(2 * CATCH_UP_BYTES_MAX <= WATCH_STREAM_BYTES_MAX, "a step of history must fit into a half-empty queue");
     assert!(RECENT_BYTES_MAX <= INBOX_BYTES_MAX && STREAM_WATCHES_BYTES_MAX <= ALL_WATCHES_BYTES_MAX);
 };
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_named_minimum_is_the_lowest_limit_that_holds_the_keys() {
+        for (limit_mib, key_mib) in [(32, 11), (64, 24), (128, 88), (160, 119), (1_024, 767)] {
+            assert_eq!(key_bytes_within(limit_mib << 20) >> 20, key_mib);
+        }
+        for key_bytes in (25..2_000).map(|mib: u64| mib << 20) {
+            let limit = limit_bytes_for(key_bytes);
+            assert!(key_bytes_within(limit) >= key_bytes && key_bytes_within(limit - 1_024) < key_bytes, "{key_bytes}");
+        }
+        assert_eq!(limit_bytes_for(0), LIMIT_BYTES_MIN);
+    }
+}

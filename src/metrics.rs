@@ -344,6 +344,16 @@ metrics! {
     key_memory: IntGauge = gauge("revgate_key_memory_bytes", "Memory that the keys and their history need at a start.");
     key_memory_limit: IntGauge =
         gauge("revgate_key_memory_limit_bytes", "Memory for keys from which on writes that add data are refused.");
+    history_age: IntGauge =
+        gauge("revgate_history_age_seconds", "Age of the oldest revision that is readable and has a time.");
+    limit_compactions: IntCounterVec = counter_vec(
+        "revgate_limit_compactions_total",
+        "Compactions that this member has proposed with --compact-before-full.", &["limit", "history"]
+    );
+    expendable_history: IntGaugeVec = gauge_vec(
+        "revgate_expendable_history_bytes",
+        "Part of a limit's use that --compact-before-full frees when writes need it.", &["limit"]
+    );
     follow_active: IntGauge = gauge("revgate_follow_active", "1 while this member follows an etcd.");
     follow_reachable: IntGauge =
         gauge("revgate_follow_source_reachable", "1 while this member reaches the etcd that it follows.");

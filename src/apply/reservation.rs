@@ -17,6 +17,11 @@ pub struct Reservation {
 }
 
 impl ReservedBytes {
+    /// Returns the total of all reservations.
+    pub(crate) fn total(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
     /// Reserves bytes. Returns the reservation and the new total of all reservations.
     pub fn reserve(&self, bytes: u64) -> (Reservation, u64) {
         let before = self.0.fetch_add(bytes, Ordering::Relaxed);

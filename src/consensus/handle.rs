@@ -40,7 +40,7 @@ const APPLY_LAG_ENTRIES_MAX: u64 = 5_000;
 const APPLY_LAG_PRIORITY_ENTRIES_MAX: u64 = 10_000;
 
 /// Free disk space required per byte of a write. Each write goes to the log and to the backend file.
-const DISK_BYTES_PER_BYTE: u64 = 2;
+pub(crate) const DISK_BYTES_PER_BYTE: u64 = 2;
 
 /// Space that commands must leave free in the log while the disk is full, in bytes. Votes and purges need it.
 pub(super) const LOG_KEPT_BYTES: u64 = 64 * 1024;

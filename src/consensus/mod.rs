@@ -8,6 +8,7 @@ mod handle;
 mod integrity;
 mod leadership;
 mod log;
+mod log_space;
 mod member_status;
 mod membership;
 mod network;
@@ -38,6 +39,7 @@ pub use self::{
     types::restored_voters,
 };
 pub(crate) use self::{
+    handle::DISK_BYTES_PER_BYTE,
     integrity::contradicts,
     network::transport::{CONTROL_BYTES_MAX, HintedResponse},
 };

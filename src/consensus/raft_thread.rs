@@ -25,6 +25,7 @@ use super::{
         log_store::{LogStore, ReplicationOptions},
         recovery,
     },
+    log_space::last_unneeded,
     member_status::MemberStatus,
     network::{
         Network,
@@ -45,7 +46,7 @@ use crate::{
     clock::Timekeeper,
     disk::Disk,
     members::{Members, NewMember},
-    memory::{LOADED_BYTES_MAX, WAL_QUEUE_BYTES_MAX},
+    memory::{Budgets, WAL_QUEUE_BYTES_MAX},
     metrics::Metrics,
     mvcc::{LogPosition, Store},
     wal::{self, Wal, WalError},
@@ -249,7 +250,8 @@ pub(super) fn open_log(
         queue_bytes_max: WAL_QUEUE_BYTES_MAX,
         purged_segments_kept: options.wals_max,
     };
-    let wanted = wal::Wanted { from_index, needed_index: applied.index, bytes_max: LOADED_BYTES_MAX };
+    let bytes_max = Budgets::of_process().loaded_log_bytes;
+    let wanted = wal::Wanted { from_index, needed_index: applied.index, bytes_max };
     let (wal, recovered) = Wal::open_with(disk, &options.wal_dir, &metadata, wanted, wal_options, metrics)?;
     if recovered.metadata != metadata {
         let dir = options.wal_dir.display();
@@ -431,12 +433,13 @@ impl Tasks {
         let mut checks = tokio::time::interval(DISK_FULL_CHECK_INTERVAL);
         loop {
             checks.tick().await;
-            if self.is_disk_full() {
+            let is_full = self.is_disk_full();
+            // A follower that is receiving a snapshot will need all entries after it.
+            if is_full || (!self.status.is_only_member() && self.leadership.peers.snapshot_transfers.is_empty()) {
                 self.log.request_purge();
+            }
+            if is_full || self.log.reserve().is_disk_short() {
                 self.log.free_space();
-            } else if !self.status.is_only_member() && self.leadership.peers.snapshot_transfers.is_empty() {
-                // A follower that is receiving a snapshot will need all entries after it.
-                self.log.request_purge();
             }
             if let Some(transfer) = self.snapshots.try_lock().ok().and_then(|mut receiver| receiver.take_abandoned()) {
                 let remove = move || {
@@ -452,10 +455,7 @@ impl Tasks {
     /// Returns the library's index of the last entry to purge. `previous` is the result for the previous purge.
     fn purge_point(&self, previous: u64) -> Option<u64> {
         let wanted = self.log.purge_point(self.is_disk_full(), previous, self.store.used_bytes())?;
-        // Keep the newest entries even if the disk is full, because followers may have no space for a snapshot.
-        // No follower needs the first entry.
-        let slowest = self.leadership.followers().iter().map(|follower| follower.matched).min();
-        let unneeded = slowest.map_or(u64::MAX, |matched| matched.max(self.log.last_before_newest_segment()).max(1));
+        let unneeded = last_unneeded(&self.log, &self.leadership);
         // The library counts entries from 0, the log from 1.
         Some(wanted.min(unneeded.min(self.status.applied()).checked_sub(1)?))
     }

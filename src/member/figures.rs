@@ -3,8 +3,8 @@
 use super::Core;
 use crate::{
     mvcc::{
-        CompactionProgress, Faults, Footprint, KeyRange, LogPosition, OpenReads, Position, RangeQuery, ReclaimStatus,
-        Spans, StampReader, Store,
+        CompactionProgress, Faults, KeyRange, LogPosition, OpenReads, Position, RangeQuery, ReclaimStatus, Spans,
+        StampReader, Store,
     },
     usage::Activity,
 };
@@ -31,7 +31,6 @@ impl<'a> Figures<'a> {
         compact_revision() -> i64;
         durable_position() -> LogPosition;
         used_bytes() -> u64;
-        footprints() -> (Footprint, Footprint);
         revision_freeing(share: f64, is_memory: bool) -> Option<i64>;
         db_size_bytes() -> u64;
         db_size_in_use_bytes() -> u64;

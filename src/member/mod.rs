@@ -13,12 +13,14 @@ mod fair_semaphore;
 mod figures;
 mod gate;
 pub(crate) mod headroom;
+pub(crate) mod history_advice;
 mod leases;
 mod levels;
 mod mode;
 pub(crate) mod nospace_alarm;
 pub(crate) mod quota;
 mod response;
+pub(crate) mod space_rule;
 mod writes;
 
 use std::{net::SocketAddr, ops::Deref, sync::Arc, time::Duration};
@@ -96,6 +98,14 @@ pub(crate) struct CoreFields {
     /// Permit for commands that read many keys. Only one of them is in the log at a time, so that small commands are
     /// applied in between.
     heavy_commands: Arc<Semaphore>,
+}
+
+/// Returns true if no client has ever stored a key, a user, a role or a quota.
+pub(crate) fn is_unused(state: &ReplicatedState, settings: &Settings) -> bool {
+    let mut names = state.auth.user_names().into_iter().chain(state.auth.role_names());
+    // With --root-password-file, the member creates root by itself.
+    let has_users = names.any(|name| name != crate::auth::ROOT || settings.root_password_file.is_none());
+    state.store.revision() <= 1 && !has_users && !state.members.quotas.is_active()
 }
 
 impl Core {
@@ -184,8 +194,8 @@ impl Core {
         self.state.auth.is_enabled()
     }
 
-    pub(crate) fn user_and_role_names(&self) -> impl Iterator<Item = String> {
-        self.state.auth.user_names().into_iter().chain(self.state.auth.role_names())
+    pub(crate) fn is_unused(&self) -> bool {
+        is_unused(&self.state, &self.settings)
     }
 
     /// Returns true if a report for this observer must omit the names of keys and users.

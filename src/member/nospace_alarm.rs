@@ -3,7 +3,7 @@
 //! Each member checks its own size and proposes its alarm through the Raft log, so that all members refuse the same
 //! writes.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -13,6 +13,7 @@ use crate::{
     apply::Reservation,
     auth::Identity,
     error::ApiError,
+    memory,
     proto::{
         etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
         revgatepb::internal_raft_request::Request,
@@ -39,12 +40,11 @@ impl Core {
         if self.alarms.is_raised(AlarmType::Nospace) {
             return Err(ApiError::NoSpace);
         }
-        if self.must_wait_for_disk() {
-            Box::pin(self.wait_for_disk()).await;
-        }
+        let bytes = bytes + kept_bytes;
         // Small writes must not take the space that was freed for a waiting one.
-        if self.space_queue.wanted_bytes() == 0
-            && let Some(reservation) = self.quota.admit(self.state.store.used_bytes(), bytes + kept_bytes)
+        if self.space_queue.wanted_bytes.load(Ordering::Relaxed) == 0
+            && !self.is_tight(bytes)
+            && let Some(reservation) = self.try_reserve(bytes)
         {
             return Ok(Some(reservation));
         }
@@ -52,7 +52,7 @@ impl Core {
         apply::authorize_command(&self.state, identity, request)?;
         // Boxed to keep the future of a write small.
         if self.compacts_before_full()
-            && let Some(reservation) = Box::pin(self.wait_for_space(bytes + kept_bytes)).await
+            && let Some(reservation) = Box::pin(self.wait_for_space(bytes)).await
         {
             return Ok(Some(reservation));
         }
@@ -100,13 +100,33 @@ impl Core {
     }
 }
 
+/// Writes that exceed a limit of this member while it should compact. Only other members accept such writes.
+#[derive(Debug, Default)]
+struct Overrun {
+    last_put: i64,
+    deleted_records: u64,
+    /// Time of the first such write since a compaction last made progress.
+    since: Option<Instant>,
+}
+
+impl Overrun {
+    /// Returns true if such writes have continued for the request timeout.
+    fn lasts(&mut self, core: &Core, is_full: bool) -> bool {
+        let (last_put, deleted_records) = (core.state.store.last_put(), core.metrics.compaction_keys.get());
+        let has_put = std::mem::replace(&mut self.last_put, last_put) != last_put;
+        let has_progress = std::mem::replace(&mut self.deleted_records, deleted_records) != deleted_records;
+        self.since.take_if(|_| has_progress || !is_full);
+        is_full && has_put && self.since.get_or_insert_with(Instant::now).elapsed() >= core.request_timeout
+    }
+}
+
 /// Raises and disarms this member's alarm, depending on its size, until the task is stopped. Does not disarm an alarm
 /// that a client raised.
 pub(crate) async fn maintain(core: Core) {
     let mut ticks = interval(Duration::from_millis(CHECK_INTERVAL_MILLIS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (store, alarms, local_id) = (&core.state.store, &core.alarms, core.members.local_id());
-    let (mut progress_at, mut last_compacted) = (Instant::now(), 0);
+    let mut overrun = Overrun::default();
     loop {
         ticks.tick().await;
         let used_bytes = store.used_bytes();
@@ -114,19 +134,22 @@ pub(crate) async fn maintain(core: Core) {
         core.metrics.quota_used_bytes.set(i64::try_from(used_bytes).unwrap_or(i64::MAX));
         core.metrics.nospace_alarm.set(i64::from(is_raised));
         let key_memory_bytes = store.key_memory_bytes();
-        core.metrics.key_memory.set(key_memory_bytes.try_into().unwrap_or(i64::MAX));
         core.metrics.key_memory_limit.set(core.quota.key_memory_bytes_max.try_into().unwrap_or(i64::MAX));
         let is_own = alarms.is_own(local_id, AlarmType::Nospace);
         let change = core.quota.alarm_change(used_bytes, key_memory_bytes, is_raised, is_own);
-        let compacted = store.compact_revision();
-        if std::mem::replace(&mut last_compacted, compacted) < compacted || change != AlarmChange::Raise {
-            progress_at = Instant::now();
-        }
-        let may_wait =
-            key_memory_bytes < core.quota.key_memory_bytes_max && progress_at.elapsed() < core.request_timeout;
+        let is_overrun = overrun.lasts(&core, change == AlarmChange::Raise);
+        let can_compact =
+            || key_memory_bytes < memory::with_tolerance(core.quota.key_memory_bytes_max) && core.expects_space(0);
+        let live_keys_are_low = || {
+            let (file, memory) = store.footprints();
+            core.quota.alarm_change(file.live, memory.live, is_raised, is_own) == AlarmChange::Disarm
+        };
         match change {
-            // Writes through other members can exceed the quota of this one until its next compaction ends.
-            AlarmChange::Raise if may_wait && core.expects_space(0) => {}
+            // With `--compact-before-full`, writes wait for a compaction instead of being refused.
+            AlarmChange::Raise if !is_overrun && can_compact() => {}
+            AlarmChange::None if is_own && can_compact() && store.compaction().is_none() && live_keys_are_low() => {
+                core.disarm_alarm(used_bytes).await;
+            }
             // As in etcd, an alarm that a client has disarmed returns only with a write.
             AlarmChange::Raise if *core.raising_alarm.lock().await == Some(store.revision()) => {}
             AlarmChange::Raise => core.raise_alarm().await,

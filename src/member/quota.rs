@@ -7,18 +7,16 @@
 use crate::{
     apply::{Reservation, ReservedBytes},
     config::{Config, QUOTA_DEFAULT_BYTES},
-    memory::system,
+    memory::{Budgets, KEY_MEMORY_PERCENT},
     metrics::Metrics,
 };
 
-/// Share of the memory limit that the keys may need when the member starts, in percent.
-const KEY_MEMORY_PERCENT: u64 = 75;
 /// The alarm stays raised until the keys need less than this share of the maximum memory for keys, in percent.
 const KEY_MEMORY_LOW_WATER_PERCENT: u64 = 90;
 
 /// Returns the memory that the keys may need on this machine, in bytes.
 pub(crate) fn key_memory_bytes_max() -> u64 {
-    system::limit_bytes() / 100 * KEY_MEMORY_PERCENT
+    Budgets::of_process().key_bytes
 }
 
 /// Limits on the size of this member, and the size of admitted requests. Cheap to clone.
@@ -31,7 +29,7 @@ pub(crate) struct Quota {
     /// Maximum memory for keys, in bytes. A member must be able to load all accepted keys when it starts.
     pub(crate) key_memory_bytes_max: u64,
     /// Estimated size of admitted requests that are not applied yet.
-    in_flight: ReservedBytes,
+    pub(super) in_flight: ReservedBytes,
 }
 
 /// Required change of the NOSPACE alarm.
@@ -72,11 +70,6 @@ impl Quota {
         free_bytes / (2 * key_memory_bytes / known_keys.max(1)).max(1)
     }
 
-    /// Returns the used bytes and the memory for keys below which the member disarms its alarm, if it ever does.
-    pub(crate) fn low_water_marks(&self) -> Option<(u64, u64)> {
-        Some((self.low_water_bytes?, self.key_memory_bytes_max / 100 * KEY_MEMORY_LOW_WATER_PERCENT))
-    }
-
     /// Decides if the NOSPACE alarm must be raised or disarmed. It is disarmed below a low-water mark, which is lower
     /// than the quota so that the alarm does not flap. `key_memory_bytes` is the memory that the keys need at the next
     /// start. `is_own` is true if this member raised the alarm, and not a client.
@@ -87,8 +80,8 @@ impl Quota {
         is_raised: bool,
         is_own: bool,
     ) -> AlarmChange {
-        let is_low =
-            self.low_water_marks().is_some_and(|(file, memory)| used_bytes < file && key_memory_bytes < memory);
+        let is_low = self.low_water_bytes.is_some_and(|low_water_bytes| used_bytes < low_water_bytes)
+            && key_memory_bytes < self.key_memory_bytes_max / 100 * KEY_MEMORY_LOW_WATER_PERCENT;
         // Without a low-water mark, a full quota does not raise the alarm here. As in etcd, the next write that exceeds
         // the quota raises it.
         let is_full = self.low_water_bytes.is_some() && self.bytes_max.is_some_and(|bytes_max| used_bytes >= bytes_max);

@@ -327,6 +327,7 @@ impl BackendThread {
             let new = Revisions::of_file(
                 (contents.index, contents.key_sums, RecentStamps::of_file(&db)),
                 revision,
+                contents.last_put,
                 contents.compact_revision,
                 metrics,
             );
@@ -364,7 +365,9 @@ impl BackendThread {
         let outcome = compaction.step(&self.shared, &self.db, &self.helper, &mut self.obsolete);
         // Pause at least as long as the step took, to use no more than half of a processor and half of the disk's
         // syncs. The duration includes waiting for a processor on the low-priority thread, so it is capped.
-        let took = started.elapsed().min(STEP_PAUSE_MAX);
+        // Writes that wait for the compaction leave it the processor and the disk.
+        let is_urgent = self.shared.is_compaction_urgent.load(Ordering::Relaxed);
+        let took = if is_urgent { Duration::ZERO } else { started.elapsed().min(STEP_PAUSE_MAX) };
         let pause = match outcome {
             Ok(Some(pause)) => pause.max(took),
             Ok(None) => {

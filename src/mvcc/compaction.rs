@@ -10,7 +10,11 @@
 //! that need the lock of the index run on the backend thread. Deletions run on a low-priority thread, which holds no
 //! such lock.
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{
+    mem,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use parking_lot::RwLockWriteGuard;
@@ -35,6 +39,8 @@ const DELETIONS_PER_COMMIT: usize = 1_500;
 const BATCHES_PER_COMMIT: usize = 10;
 /// Interval at which a compaction checks whether the reads that it waits for have ended.
 const READS_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// Longest time that an urgent compaction waits for reads.
+const URGENT_READS_WAIT: Duration = Duration::from_secs(1);
 
 /// A compaction in progress.
 pub(super) struct Compaction {
@@ -85,7 +91,11 @@ impl Compaction {
         match &mut self.phase {
             Phase::Reads => {
                 let waited = shared.metrics.time.now().saturating_sub(self.started);
-                if waited < shared.options.compaction_reads_wait && shared.reads.has_range_below(revision) {
+                let is_overdue = waited >= URGENT_READS_WAIT && shared.is_compaction_urgent.load(Ordering::Relaxed);
+                if !is_overdue
+                    && waited < shared.options.compaction_reads_wait
+                    && shared.reads.has_range_below(revision)
+                {
                     return Ok(Some(READS_CHECK_INTERVAL));
                 }
                 let mut revisions = shared.revisions.write();
@@ -95,6 +105,7 @@ impl Compaction {
             Phase::Index(after) => {
                 let (mut revisions, mut removed) = (shared.revisions.write(), Vec::new());
                 let next = revisions.index.compact_step(after.as_deref(), revision, INDEX_STEP_KEYS, &mut removed);
+                revisions.publish_sizes(&shared.metrics);
                 // Pass the lock to the next waiting thread. Otherwise, this thread could take it again before that
                 // thread wakes up.
                 RwLockWriteGuard::unlock_fair(revisions);

@@ -91,7 +91,12 @@ impl DiskReserve {
 
 /// Returns the size of a complete reserve, in bytes.
 pub(super) fn reserve_bytes(db: &bolt::Db) -> u64 {
-    (db.size_in_use_bytes() / RESERVE_DIVISOR).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
+    disk_reserve_bytes(db.size_in_use_bytes())
+}
+
+/// Returns the size of a complete reserve for a file with this many bytes in use.
+pub(crate) fn disk_reserve_bytes(in_use_bytes: u64) -> u64 {
+    (in_use_bytes / RESERVE_DIVISOR).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
 }
 
 /// Ensures the free space, and grows the file by half as much again if it must grow. Each growth costs a sync.

@@ -33,6 +33,11 @@ impl Store {
         )
     }
 
+    /// Returns the revision of the newest put; 0 if the store has none.
+    pub(crate) fn last_put(&self) -> i64 {
+        self.shared().revisions.read().last_put
+    }
+
     /// Returns the lowest revision whose compaction frees a share of the history, in memory or in the file. Returns
     /// `None` without history. Reads the whole index, in short steps.
     pub(crate) fn revision_freeing(&self, share: f64, is_memory: bool) -> Option<i64> {

@@ -4,7 +4,7 @@
 //! therefore compares words that were copied out of the keys. The next word of a key is copied only if the key equals
 //! another key so far.
 
-use super::index::{COPIED_KEY_BYTES_MAX, KeyState, LARGE_PAIR_BYTES_MIN};
+use super::index::{COPIED_KEY_BYTES_MAX, KeyState, LARGE_PAIR_BYTES_MIN, RECORD_OVERHEAD_BYTES};
 
 /// Number of key bytes in a word. The last byte of the word contains the length of the key from this word on, at most
 /// 8.
@@ -23,6 +23,13 @@ pub(super) struct StoredRevision<'tx> {
     pub(super) key: &'tx [u8],
     pub(super) state: KeyState,
     pub(super) lease: i64,
+}
+
+impl StoredRevision<'_> {
+    /// Returns the part of the file that must stay in the page cache for the sort, in bytes. Pages may be half empty.
+    pub(super) fn cached_bytes(&self) -> u64 {
+        if is_copied(self) { 0 } else { 2 * (self.state.bytes() + RECORD_OVERHEAD_BYTES) }
+    }
 }
 
 /// Revisions in the order of a scan, with copies of the keys of large values.

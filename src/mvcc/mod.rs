@@ -32,6 +32,7 @@ mod obsolete;
 mod offline;
 mod open_reads;
 mod options;
+mod pressure;
 mod progress;
 mod query;
 mod range_cursor;
@@ -40,6 +41,7 @@ mod recent_changes;
 mod reclaim;
 mod replacement;
 mod restore;
+mod restore_in_order;
 mod revision;
 mod scrub;
 mod shared;
@@ -82,6 +84,7 @@ pub use write_txn::{DeleteOutcome, PutOutcome, WriteTxn};
 
 pub(crate) use self::{
     batches::Past,
+    disk_reserve::disk_reserve_bytes,
     faults::{DamageExtent, Faults, FileCheck},
     history_size::Footprint,
     index::skipped_keys_max,

@@ -2,12 +2,16 @@
 //!
 //! Several threads scan parts of the bucket, and divide the revisions by key into ranges. Then each thread builds the
 //! index for a range of keys. The scan verifies every record, so damaged records are found here and not on a later read.
+//!
+//! That method reads the keys in the file several times. If the memory cannot hold them, `restore_in_order` builds the
+//! index instead.
 
 use std::{
+    collections::BTreeMap,
     iter,
     num::NonZero,
     panic::resume_unwind,
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::atomic::{AtomicU64, AtomicUsize, Ordering},
     thread,
     time::{Duration, Instant},
 };
@@ -18,18 +22,19 @@ use parking_lot::Mutex;
 use super::{
     KeyValueRef, LogPosition, MvccError, Revision,
     buckets::{self, STORAGE_VERSION},
-    checksum,
+    checksum::{self, BlockSums},
     digest::{Digests, KeySums},
-    index::{Index, KeyState, Part},
+    index::{Index, KeyState, Part, REVISION_START_BYTES},
     key_sort::{ScannedRevisions, StoredRevision, sort_by_key},
     key_value::stored_key,
+    restore_in_order,
     revision::REVISION_MAX,
     stored_sums::{StoredSums, Sums},
     tables::{self, Tables, table_of},
     values::KeyBucket,
     verify::{self, ScannedBlocks},
 };
-use crate::bolt;
+use crate::{bolt, memory::Budgets};
 
 /// Maximum number of threads that scan a file.
 const RESTORE_THREADS_MAX: usize = 8;
@@ -38,7 +43,7 @@ const PARTS_PER_THREAD_MIN: usize = 16;
 /// Minimum number of parts of a large file: enough for all threads.
 const PARTS_MIN: usize = RESTORE_THREADS_MAX * PARTS_PER_THREAD_MIN;
 /// Interval of progress messages in the log.
-const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(3);
+pub(super) const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(3);
 
 /// State found in the file when it was opened.
 #[derive(Debug)]
@@ -54,6 +59,7 @@ pub(super) struct Contents {
     pub(super) restored: Restored,
     pub(super) index: Index,
     pub(super) current_revision: i64,
+    pub(super) last_put: i64,
     /// The compact revision; -1 if there was no compaction.
     pub(super) compact_revision: i64,
     /// Revision of a compaction that was scheduled but not finished.
@@ -63,6 +69,34 @@ pub(super) struct Contents {
     pub(super) digests: Digests,
     /// The first damaged value, if there is one. The index has a wrong checksum for each of them.
     pub(super) damage: Option<MvccError>,
+}
+
+/// The result of reading bucket `key`.
+#[derive(Default)]
+pub(super) struct Keys {
+    pub(super) index: Index,
+    pub(super) lease_attachments: Vec<(i64, Bytes)>,
+    pub(super) sums: KeySums,
+    pub(super) last_put: i64,
+}
+
+/// The sums that the file stores for its blocks of revisions, and the main revisions whose values contradict them.
+pub(super) struct Verified {
+    blocks: BTreeMap<i64, BlockSums>,
+    pub(super) damaged: Vec<i64>,
+}
+
+impl Verified {
+    pub(super) fn new(tx: &bolt::ReadTx, scanned: &ScannedBlocks) -> Result<Verified, MvccError> {
+        let blocks = if tx.is_sealed() { verify::stored_blocks(tx, 0..i64::MAX)? } else { scanned.sums() };
+        Ok(Verified { damaged: scanned.compare(&blocks)?, blocks })
+    }
+}
+
+/// Returns the state with a wrong checksum if its revision is among the `damaged` ones, so that reads of it fail.
+pub(super) fn marked(state: KeyState, damaged: &[i64]) -> KeyState {
+    let is_damaged = damaged.binary_search(&state.revision().main).is_ok();
+    if is_damaged { state.with_checksum(!state.checksum()) } else { state }
 }
 
 /// Creates missing buckets and writes the storage version. Fails if the file is newer than this program.
@@ -117,6 +151,11 @@ pub(super) fn newest_revision(tx: &bolt::ReadTx) -> Result<i64, MvccError> {
 
 /// Prepares, reads and verifies the whole file.
 pub(super) fn open(db: &bolt::Db) -> Result<Contents, MvccError> {
+    open_within(db, Budgets::of_process().key_bytes)
+}
+
+/// Like [`open`], with this much memory for the index and for the pages of the file that hold its keys.
+pub(super) fn open_within(db: &bolt::Db, memory_bytes: u64) -> Result<Contents, MvccError> {
     // A write would break the seal, and with it hide the damage.
     if db.read()?.is_sealed() {
         verify::verify_small_buckets(&db.read()?)?;
@@ -134,19 +173,13 @@ pub(super) fn open(db: &bolt::Db) -> Result<Contents, MvccError> {
         let what = format!("it is above the highest revision, {REVISION_MAX}");
         return Err(MvccError::damaged(Revision { main: current_revision, sub: 0 }, what));
     }
-    let (mut lists, scanned_blocks) = scan(&tx)?;
-    let mut scanned: Vec<Ranges<'_>> =
-        lists.iter_mut().map(|ranges| ranges.iter_mut().map(ScannedRevisions::take).collect()).collect();
-    let blocks = if tx.is_sealed() { verify::stored_blocks(&tx, 0..i64::MAX)? } else { scanned_blocks.sums() };
-    let damaged = scanned_blocks.compare(&blocks)?;
-    for stored in scanned.iter_mut().flatten().flatten().take_while(|_| !damaged.is_empty()) {
-        if damaged.binary_search(&stored.state.revision().main).is_ok() {
-            stored.state = stored.state.with_checksum(!stored.state.checksum());
-        }
-    }
     let compact_revision = finished.max(scheduled).unwrap_or(-1);
-    let (index, lease_attachments, live) = build_index(&scanned);
-    let key_sums = sum_history(&scanned, compact_revision.max(stored_gaps_below(&tx)?.unwrap_or(-1)), live);
+    let summed_from = compact_revision.max(stored_gaps_below(&tx)?.unwrap_or(-1));
+    let (keys, Verified { blocks, damaged }) = match read_sorted(&tx, summed_from, memory_bytes)? {
+        Some(read) => read,
+        None => restore_in_order::read(&tx, summed_from, memory_bytes)?,
+    };
+    let Keys { index, lease_attachments, sums: key_sums, last_put } = keys;
     if started.elapsed() >= PROGRESS_LOG_INTERVAL {
         tracing::info!(keys = index.len(), took = ?started.elapsed(), "key index built");
     }
@@ -156,6 +189,7 @@ pub(super) fn open(db: &bolt::Db) -> Result<Contents, MvccError> {
         compact_revision,
         unfinished_compaction: scheduled.filter(|scheduled| Some(*scheduled) > finished),
         index,
+        last_put,
         key_sums,
         stored_sums: StoredSums::new(Sums { blocks, totals }, tx.is_sealed()),
         digests: Digests::read(&tx)?,
@@ -233,23 +267,64 @@ struct Parts<'tx> {
     /// First name of each part. Empty for the first part, which begins at the start of the bucket.
     starts: Vec<&'tx [u8]>,
     taken: AtomicUsize,
+    /// Memory that the scanned parts need for the sort, and for their pages of the file, in bytes.
+    sorted_bytes: AtomicU64,
+    cached_bytes: AtomicU64,
+    file_bytes: u64,
+    memory_bytes: u64,
     reported: Mutex<Instant>,
 }
 
 /// Stored revisions, as one list for each range of keys.
 type Ranges<'tx> = Vec<Vec<StoredRevision<'tx>>>;
 
-/// Reads bucket `key`. Returns the revisions that each thread has found, and the sums of all.
-fn scan(tx: &bolt::ReadTx) -> Result<(Vec<Vec<ScannedRevisions<'_>>>, ScannedBlocks), MvccError> {
-    let bucket = KeyBucket::open(tx)?;
+/// Returns the first name of each part of bucket `key`. That of the first part is empty.
+pub(super) fn part_starts<'tx>(bucket: &KeyBucket<'tx>) -> Result<Vec<&'tx [u8]>, MvccError> {
     let mut starts = bucket.split_keys(PARTS_MIN)?;
     match starts.first_mut() {
         Some(first) => *first = &[],
         None => starts.push(&[]),
     }
+    Ok(starts)
+}
+
+/// Reads bucket `key` on several threads, and sums the changes from `summed_from` on. Returns `None` if that needs more
+/// than `memory_bytes`.
+fn read_sorted(tx: &bolt::ReadTx, summed_from: i64, memory_bytes: u64) -> Result<Option<(Keys, Verified)>, MvccError> {
+    let Some((mut lists, blocks)) = scan(tx, memory_bytes)? else { return Ok(None) };
+    let mut scanned: Vec<Ranges<'_>> =
+        lists.iter_mut().map(|ranges| ranges.iter_mut().map(ScannedRevisions::take).collect()).collect();
+    let verified = Verified::new(tx, &blocks)?;
+    for stored in scanned.iter_mut().flatten().flatten().take_while(|_| !verified.damaged.is_empty()) {
+        stored.state = marked(stored.state, &verified.damaged);
+    }
+    let (index, lease_attachments, live) = build_index(&scanned);
+    let sums = sum_history(&scanned, summed_from, live);
+    // Each list is in the order of the file.
+    let last_puts = scanned.iter().flatten().filter_map(|list| list.iter().rfind(|each| !each.state.is_tombstone()));
+    let last_put = last_puts.map(|stored| stored.state.revision().main).max().unwrap_or(0);
+    Ok(Some((Keys { index, lease_attachments, sums, last_put }, verified)))
+}
+
+/// The revisions that each thread has found, and the sums of all.
+type Scanned<'tx> = (Vec<Vec<ScannedRevisions<'tx>>>, ScannedBlocks);
+
+/// Reads bucket `key`. Returns `None` as soon as the revisions need more than `memory_bytes`.
+fn scan(tx: &bolt::ReadTx, memory_bytes: u64) -> Result<Option<Scanned<'_>>, MvccError> {
+    let bucket = KeyBucket::open(tx)?;
+    let starts = part_starts(&bucket)?;
     let processors = thread::available_parallelism().map_or(1, NonZero::get);
     let threads = processors.min(RESTORE_THREADS_MAX).min(starts.len() / PARTS_PER_THREAD_MIN).max(1);
-    let parts = Parts { bucket, starts, taken: AtomicUsize::new(0), reported: Mutex::new(Instant::now()) };
+    let parts = Parts {
+        bucket,
+        starts,
+        taken: AtomicUsize::new(0),
+        sorted_bytes: AtomicU64::new(0),
+        cached_bytes: AtomicU64::new(0),
+        file_bytes: tx.snapshot_bytes(),
+        memory_bytes,
+        reported: Mutex::new(Instant::now()),
+    };
     let bounds = parts.range_bounds(threads);
     let outcomes = run_on_threads(threads, || parts.scan(&bounds));
     // If several records are damaged, report the first.
@@ -257,10 +332,13 @@ fn scan(tx: &bolt::ReadTx) -> Result<(Vec<Vec<ScannedRevisions<'_>>>, ScannedBlo
     {
         return Err(error.clone());
     }
+    if parts.exceeds_memory() {
+        return Ok(None);
+    }
     let (scanned, sums): (Vec<_>, Vec<_>) = outcomes.into_iter().flatten().unzip();
     let mut blocks = ScannedBlocks::default();
     sums.into_iter().for_each(|sums| blocks.merge(sums));
-    Ok((scanned, blocks))
+    Ok(Some((scanned, blocks)))
 }
 
 /// Builds the index. Also returns the existing keys with a lease, and the sum over all existing keys.
@@ -319,18 +397,31 @@ impl<'tx> Parts<'tx> {
         (1..ranges).filter_map(|range| keys.get(keys.len() * range / ranges).copied()).collect()
     }
 
-    /// Scans parts until none are left. An error contains the number of the part.
+    fn exceeds_memory(&self) -> bool {
+        let cached_bytes = self.cached_bytes.load(Ordering::Relaxed).min(self.file_bytes);
+        self.sorted_bytes.load(Ordering::Relaxed) + cached_bytes > self.memory_bytes
+    }
+
+    /// Scans parts until none are left, or the memory is used up. An error contains the number of the part.
     fn scan(&self, bounds: &[&[u8]]) -> Result<(Vec<ScannedRevisions<'tx>>, ScannedBlocks), (usize, MvccError)> {
         let mut blocks = ScannedBlocks::default();
         let mut ranges = Vec::from_iter((0..=bounds.len()).map(|_| ScannedRevisions::default()));
         loop {
             let part = self.taken.fetch_add(1, Ordering::Relaxed);
-            let Some(start) = self.starts.get(part) else { return Ok((ranges, blocks)) };
+            let Some(start) = self.starts.get(part).filter(|_| !self.exceeds_memory()) else {
+                return Ok((ranges, blocks));
+            };
             let end = self.starts.get(part + 1).copied();
+            let mut sorted_bytes = 0;
+            let mut cached_bytes = 0;
             let mut add = |stored: StoredRevision<'tx>| {
+                sorted_bytes += REVISION_START_BYTES + stored.key.len() as u64;
+                cached_bytes += stored.cached_bytes();
                 ranges[bounds.partition_point(|bound| *bound <= stored.key)].push(stored);
             };
             scan_part(&self.bucket, start, end, &mut blocks, &mut add).map_err(|error| (part, error))?;
+            self.sorted_bytes.fetch_add(sorted_bytes, Ordering::Relaxed);
+            self.cached_bytes.fetch_add(cached_bytes, Ordering::Relaxed);
             if let Some(mut reported) = self.reported.try_lock()
                 && reported.elapsed() >= PROGRESS_LOG_INTERVAL
             {
@@ -343,7 +434,7 @@ impl<'tx> Parts<'tx> {
 
 /// Reads one part, from `start` up to `end`. Both bounds are names from branch pages, and every leaf must start with
 /// its name in the branch page. A leaf with names on both sides of `end` is therefore damaged.
-fn scan_part<'tx>(
+pub(super) fn scan_part<'tx>(
     bucket: &KeyBucket<'tx>,
     start: &[u8],
     end: Option<&[u8]>,

@@ -13,7 +13,7 @@ use std::{
     ops::ControlFlow,
     sync::{
         Arc,
-        atomic::{AtomicI64, Ordering},
+        atomic::{AtomicBool, AtomicI64, Ordering},
     },
     time::Duration,
 };
@@ -54,6 +54,8 @@ pub(super) struct Revisions {
     pub(super) stamps: RecentStamps,
     /// Revision of the last complete write transaction.
     pub(super) current: i64,
+    /// Revision of the newest put; 0 if the store has none.
+    pub(super) last_put: i64,
     /// Compact revision. New reads below it are refused.
     pub(super) compacted: i64,
     /// Reads in progress below this revision fail too, because their history may be deleted. Never above the compact
@@ -66,21 +68,31 @@ impl Revisions {
     pub(super) fn of_file(
         (index, sums, stamps): (Index, KeySums, RecentStamps),
         current: i64,
+        last_put: i64,
         compacted: i64,
         metrics: &Metrics,
     ) -> Revisions {
         metrics.current_revision.set(current);
         metrics.compact_revision.set(compacted);
-        metrics.keys_total.set(index.live_len() as i64);
-        Revisions {
+        let revisions = Revisions {
             index,
             sums,
             stamps,
             recent: RecentChanges::new(current),
             current,
+            last_put,
             compacted,
             deleted_below: compacted,
-        }
+        };
+        revisions.publish_sizes(metrics);
+        revisions
+    }
+
+    /// Updates the metrics of the number of keys and of their memory.
+    pub(super) fn publish_sizes(&self, metrics: &Metrics) {
+        let (keys, start_bytes) = self.index.live_len_and_start_bytes();
+        metrics.keys_total.set(keys.cast_signed());
+        metrics.key_memory.set(start_bytes.cast_signed());
     }
 
     /// Returns the revision for a new read; `requested` is 0 or less for the current one.
@@ -155,6 +167,8 @@ pub(super) struct Shared {
     /// clock of the metrics.
     pub(super) compaction: Mutex<Option<(Duration, CompactionProgress)>>,
     pub(super) reclaim: Mutex<Option<(Duration, ReclaimStatus)>>,
+    /// True while writes depend on the compaction.
+    pub(super) is_compaction_urgent: AtomicBool,
     pub(super) reserve: DiskReserve,
     pub(super) on_fatal: Mutex<Option<FatalCallback>>,
     pub(super) options: StoreOptions,

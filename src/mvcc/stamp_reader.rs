@@ -69,6 +69,11 @@ impl StampReader<'_> {
         (revision >= self.store.compact_revision()).then_some(run.stamp)
     }
 
+    /// Returns the first known time in the history, in milliseconds since the Unix epoch.
+    pub(crate) fn oldest_millis(&mut self) -> Option<u64> {
+        Some(self.run_from(self.store.compact_revision().max(0)).ok()??.stamp.millis)
+    }
+
     /// Returns the state at a time, in milliseconds since the Unix epoch.
     pub(crate) fn revision_at(&mut self, millis: u64) -> Result<RevisionAt, MvccError> {
         // Revision 1 is the empty store, which has no time.

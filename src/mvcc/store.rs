@@ -4,7 +4,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicI64, Ordering},
+        atomic::{AtomicBool, AtomicI64, Ordering},
     },
     thread::{self, JoinHandle},
     time::Instant,
@@ -56,6 +56,7 @@ impl Store {
             revisions: RwLock::new(Revisions::of_file(
                 (contents.index, contents.key_sums, RecentStamps::of_file(&db)),
                 contents.current_revision,
+                contents.last_put,
                 contents.compact_revision,
                 metrics,
             )),
@@ -73,6 +74,7 @@ impl Store {
             reads: Arc::new(ReadRegistry::new(metrics.time.clone())),
             compaction: Mutex::new(None),
             reclaim: Mutex::new(None),
+            is_compaction_urgent: AtomicBool::new(false),
             reserve: DiskReserve::new(metrics),
             on_fatal: Mutex::new(None),
             options,
@@ -122,7 +124,7 @@ impl Store {
 
     /// Returns the approximate memory that the next start needs for all keys and revisions, in bytes.
     pub fn key_memory_bytes(&self) -> u64 {
-        self.shared().revisions.read().index.start_bytes()
+        self.shared().metrics.key_memory.get().cast_unsigned()
     }
 
     /// Returns up to `versions_max` stored versions of a key, newest first. Stops after `bytes_max` bytes of values.

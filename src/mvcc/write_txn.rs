@@ -229,11 +229,14 @@ impl<'a> WriteTxn<'a> {
         self.shared.backend.count_changes(changes.len(), bytes);
         let mut revisions = self.shared.revisions.write();
         revisions.current = revision;
+        if self.puts > 0 {
+            revisions.last_put = revision;
+        }
         let stamp = self.shared.next_stamp.lock();
         let stamp = stamp.as_ref().map(|stamp| (revisions.stamps.push(revision, stamp), &*stamp.user));
         revisions.sums.live = revisions.sums.live.wrapping_add(self.live_sum);
         revisions.sums.add_changes(checksum::block_of(revision).0, [(revision, self.changes_sum)]);
-        metrics.keys_total.set(revisions.index.live_len() as i64);
+        revisions.publish_sizes(metrics);
         drop(revisions);
         metrics.current_revision.set(revision);
         let (mut activity, user) = (self.shared.activity.lock(), stamp.map_or("", |(_, user)| user));

@@ -21,6 +21,8 @@ use crate::{
 
 /// Maximum number of bytes read from the lock file to find the process that holds it.
 const PROCESS_ID_BYTES_MAX: u64 = 16;
+/// Content of the lock file of a store that a volume has covered before it held any data.
+const ABANDONED: &[u8] = b"abandoned";
 
 /// A locked data dir, with the directory of its log. The locks are released on drop.
 #[derive(Debug)]
@@ -120,6 +122,13 @@ impl DataDir {
         self.path.join(MEMBER_DIR).join(DB_FILE)
     }
 
+    /// Marks the store so that no later start uses it. Only the open lock file still leads to a covered directory.
+    pub(super) fn mark_abandoned(&self) -> io::Result<()> {
+        self.lock.set_len(0)?;
+        self.lock.write_all_at(ABANDONED, 0)?;
+        self.lock.sync_all()
+    }
+
     /// Releases the data dir, and removes the process id from the lock file.
     pub(super) fn release(self) -> Result<(), ServerError> {
         let failed = |source| ServerError::DataDir { path: self.path.clone(), action: "release", source };
@@ -157,6 +166,13 @@ fn check_restore_finished(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 /// Locks a data dir without looking at its files. Returns `None` if it has no directory `member`.
 pub(super) fn lock_existing(disk: &dyn Disk, path: &Path) -> Result<Option<Box<dyn File>>, ServerError> {
     disk.exists(&path.join(MEMBER_DIR)).unwrap_or(false).then(|| lock_data_dir(disk, path)).transpose()
+}
+
+/// Returns true if the store in a data dir has the mark of [`DataDir::mark_abandoned`].
+pub(super) fn is_abandoned(disk: &dyn Disk, path: &Path) -> bool {
+    let mut text = [0; ABANDONED.len()];
+    let lock = disk.open(&path.join(MEMBER_DIR).join(LOCK_FILE), OpenMode::Read);
+    lock.and_then(|lock| lock.read_exact_at(&mut text, 0)).is_ok() && text == ABANDONED
 }
 
 fn lock_data_dir(disk: &dyn Disk, path: &Path) -> Result<Box<dyn File>, ServerError> {

@@ -9,13 +9,14 @@ use zeroize::Zeroizing;
 
 use super::{
     data_dir::DataDir,
+    empty_store,
     error::{DamagedLog, ServerError},
     host::{Host, RaftParts},
     identity, layout,
     monitor::Monitor,
     peers,
     peers::PeerPort,
-    repair::site::Site,
+    repair::{site::Site, stored},
     stored_state::StoredState,
     token_provider,
 };
@@ -37,7 +38,7 @@ use crate::{
     input::text,
     lease::Lessor,
     member::Core,
-    memory::{Budgets, CATCH_UP_BYTES_MAX, WATCH_STREAM_BYTES_MAX},
+    memory::{Budgets, CATCH_UP_BYTES_MAX, LIMIT_BYTES_MIN, WATCH_STREAM_BYTES_MAX, system, warn_of_small_limit},
     metrics::Metrics,
     mvcc::{LogPosition, ReclaimOptions, Store, StoreOptions},
     service::{BackgroundTasks, Services, spawn_blocking},
@@ -118,7 +119,11 @@ impl Engine {
                 site.plan_restart();
                 Err(ServerError::Worker("other files have appeared during the start".into()))
             }
-            peers = PeerPort::connect(host, &wal_dir, &mut state, config, metrics) => peers,
+            peers = async {
+                let peers = PeerPort::connect(host, &wal_dir, &mut state, config, metrics).await?;
+                empty_store::wait_while_others_have_data(&peers.server, &state, config).await;
+                Ok(peers)
+            } => peers,
         }?;
         let parts = RaftParts {
             transport: peers.server.transport(),
@@ -228,6 +233,12 @@ impl Engine {
         drop((self.announcing, self.late_answer, self.removal_search, self.tasks, threads));
         drop(self.consensus.shutdown().await);
         let (past, is_present) = (Past::of(&self.services.core), self.state.store.file_absence().is_none());
+        if past.may_yield()
+            && stored::other_than(&self.site, &past).is_some()
+            && let Err(error) = self.data_dir.mark_abandoned()
+        {
+            tracing::warn!(%error, "failed to mark the empty store below the volume as abandoned");
+        }
         self.site.memory.lock().closed = Some(Past { last: past.last.filter(|_| is_present), ..past });
         if self.consensus.has_diverged() && is_present {
             self.site.set_divergence(self.consensus.failed().await);
@@ -321,6 +332,9 @@ pub(super) fn open_files(
 ) -> Result<(DataDir, ReplicatedState), ServerError> {
     let (disk, clock) = (host.disk(), host.clock());
     let tokens = token_provider::token_provider(&config.auth_tokens, clock.clone())?;
+    if system::limit_bytes() < LIMIT_BYTES_MIN {
+        warn_of_small_limit(0);
+    }
     let data_dir = DataDir::open(disk, config)?;
     data_dir.log_warnings(config);
     let db = Db::open(disk.clone(), &data_dir.db_path(), &bolt::Options { map_bytes_max: map_bytes_max(config) })?;
@@ -399,7 +413,12 @@ fn map_bytes_max(config: &Config) -> u64 {
 }
 
 fn store_options(config: &Config) -> StoreOptions {
+    let defaults = StoreOptions::default();
+    // Apply must wait for a commit before requests are refused for lack of memory.
+    let unwritten_bytes_max = defaults.unwritten_bytes_max.min(Budgets::of_process().unwritten_bytes / 2);
     StoreOptions {
+        unwritten_bytes_max,
+        commit_bytes_max: defaults.commit_bytes_max.min(unwritten_bytes_max),
         commit_interval: config.backend_batch_interval,
         commit_ops_max: config.backend_batch_limit,
         compaction_batch_revisions: config.compaction_batch_limit,
@@ -411,7 +430,7 @@ fn store_options(config: &Config) -> StoreOptions {
             0 => QUOTA_DEFAULT_BYTES as u64,
             quota => u64::try_from(quota).unwrap_or(u64::MAX),
         },
-        ..StoreOptions::default()
+        ..defaults
     }
 }
 

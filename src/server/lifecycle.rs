@@ -84,6 +84,11 @@ impl Lifecycle {
             self.reopen_or_replace(closed).await?;
             self.switch_to_arrived_files().await?;
         }
+        if data_dir::is_abandoned(self.site.disk(), &self.site.config.data_dir) {
+            let reason = "a volume has covered this empty store at an earlier start";
+            tracing::warn!("{reason}, starting without it: check that the volume is mounted");
+            self.discard(0, reason)?;
+        }
         self.used = plan::resume(&self.site)?.unwrap_or_else(|| self.site.config.clone());
         if self.is_rejoining && self.used.peers.first_start == FirstStart::Create {
             self.used.peers.first_start = FirstStart::Join;
@@ -265,16 +270,22 @@ impl Lifecycle {
 
     /// Discards the id of a learner that has never had data or a vote. Its cluster may no longer exist.
     fn start_over(&self, id: u64) -> Result<(), ServerError> {
-        let (disk, config, reason) = (self.site.disk(), &self.site.config, ServerError::NoSnapshot { id }.to_string());
+        let reason = ServerError::NoSnapshot { id }.to_string();
         tracing::warn!("{reason}, asking the other members again");
         // A volume may have arrived in the meantime.
         if stored::past(&self.site).is_none_or(|found| found.applied != LogPosition::default()) {
             return Ok(());
         }
+        self.discard(id, &reason)
+    }
+
+    /// Deletes the files of a member that hold no data.
+    fn discard(&self, id: u64, reason: &str) -> Result<(), ServerError> {
+        let (disk, config) = (self.site.disk(), &self.site.config);
         let _lock = data_dir::lock_existing(disk, &config.data_dir)?;
         let failed = |source| ServerError::DataDir { path: config.data_dir.clone(), action: "empty", source };
         let path = config.data_dir.join(kept::new_name(disk, &config.data_dir, id).map_err(failed)?);
-        kept::set_aside(disk, config, &path, &reason, true).map_err(failed)?;
+        kept::set_aside(disk, config, &path, reason, true).map_err(failed)?;
         kept::delete(config, &path);
         Ok(())
     }

@@ -6,6 +6,7 @@
 mod bootstrap;
 mod clients;
 mod data_dir;
+mod empty_store;
 mod engine;
 mod error;
 mod host;

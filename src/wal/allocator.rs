@@ -291,6 +291,7 @@ impl Worker {
         while let Some(job) = self.shared.wait_job(self.least_bytes, has_removed) {
             has_removed = matches!(job, Job::Remove(_));
             match job {
+                Job::Create(_) if self.reserve.is_disk_short() => self.create(self.least_bytes),
                 Job::Create(bytes) => self.create(bytes),
                 Job::Shrink(prepared) => self.shrink(prepared),
                 Job::WriteZeros(prepared, end) => self.write_zeros(prepared, end),

@@ -9,6 +9,7 @@ use super::{
     error::{WalError, io_error},
     extents::{Extent, Extents},
     record::{LogEntry, LogRecord},
+    segment::{self, FIRST_SEGMENT_BYTES},
 };
 use crate::disk::{Disk, OpenMode};
 
@@ -56,6 +57,18 @@ impl EntryReader {
     /// `None` if all of them fit.
     pub fn first_within(&self, bytes_max: u64) -> Option<u64> {
         self.extents.lock().first_within(bytes_max)
+    }
+
+    /// Returns the size of the segments that hold no entry after `last`, and of the part of the prepared segment that
+    /// the log can give up, in bytes.
+    pub(crate) fn spare_bytes(&self, last: u64) -> Result<u64, WalError> {
+        let segments = segment::list(&*self.disk, &self.dir)?;
+        // The log may remove or rename a file at any time.
+        let size = |path: PathBuf| self.disk.open(&path, OpenMode::Read).and_then(|file| file.len()).unwrap_or(0);
+        let unneeded = segments.windows(2).take_while(|pair| pair[1].last_before() <= last);
+        let unneeded_bytes: u64 = unneeded.map(|pair| size(pair[0].path(&self.dir))).sum();
+        let prepared_bytes = size(segment::temporary_path(&self.dir, 0)) + size(segment::temporary_path(&self.dir, 1));
+        Ok(unneeded_bytes + prepared_bytes.saturating_sub(FIRST_SEGMENT_BYTES))
     }
 
     pub(super) fn find(&self, index: u64) -> Option<(Extent, u64)> {

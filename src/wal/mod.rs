@@ -31,7 +31,6 @@ mod writer;
 #[cfg(feature = "instructions")]
 #[doc(hidden)]
 pub use self::codec::encode;
-pub(crate) use self::reader::Wanted;
 pub use self::{
     entry_reader::EntryReader,
     error::WalError,
@@ -41,6 +40,7 @@ pub use self::{
     reserve::Reserve,
     writer::Options,
 };
+pub(crate) use self::{reader::Wanted, segment::first_bytes};
 
 // Names of an earlier release.
 #[doc(hidden)]

@@ -4,7 +4,7 @@
 //! reserved, the rest of the current one is kept for commands that free space: callers must refuse commands that add
 //! data.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use prometheus::IntGauge;
@@ -17,6 +17,7 @@ pub struct Reserve {
     free_bytes: AtomicU64,
     disk_full_reason: Mutex<Option<String>>,
     disk_full_gauge: IntGauge,
+    is_disk_short: AtomicBool,
     /// Free space of a simulated full disk, in bytes. Replaces the real state.
     #[cfg(test)]
     pub(crate) simulated: Mutex<Option<u64>>,
@@ -28,6 +29,7 @@ impl Reserve {
             free_bytes: AtomicU64::new(free_bytes),
             disk_full_reason: Mutex::default(),
             disk_full_gauge,
+            is_disk_short: AtomicBool::new(false),
             #[cfg(test)]
             simulated: Mutex::default(),
         }
@@ -49,6 +51,15 @@ impl Reserve {
             return bytes;
         }
         self.free_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if the log must leave as much of the disk as possible to the data file.
+    pub(crate) fn is_disk_short(&self) -> bool {
+        self.is_disk_short.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_disk_short(&self, is_short: bool) {
+        self.is_disk_short.store(is_short, Ordering::Relaxed);
     }
 
     pub(super) fn set_free_bytes(&self, bytes: u64) {

@@ -23,7 +23,7 @@ use crate::disk::{Disk, File, OpenMode, durable_rename, with_needed_bytes, write
 
 /// Size of the first segment of a new log, in bytes. It is small because the first start of a member waits until the
 /// segment is filled with zeros.
-const FIRST_SEGMENT_BYTES: u64 = 8 << 20;
+pub(super) const FIRST_SEGMENT_BYTES: u64 = 8 << 20;
 /// Each segment is this many times as large as the previous one, until segments reach their full size.
 const SEGMENT_GROWTH: u64 = 2;
 
@@ -78,8 +78,8 @@ pub(super) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentName>, WalE
     Ok(names)
 }
 
-/// Returns the size of a log's first segment, if later segments have `full_bytes`.
-pub(super) fn first_bytes(full_bytes: u64) -> u64 {
+/// Returns the size of a log's first and smallest segment, if later segments have `full_bytes`.
+pub(crate) fn first_bytes(full_bytes: u64) -> u64 {
     FIRST_SEGMENT_BYTES.min(full_bytes)
 }
 

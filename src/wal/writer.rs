@@ -218,7 +218,7 @@ impl Writer {
 
     fn needs_maintenance(&self) -> bool {
         self.is_full()
-            || self.removable_segments(self.options.purged_segments_kept) > 0
+            || self.removable_segments(self.kept_segments()) > 0
             || self.allocator.needs_zeros(self.segment.offset)
     }
 
@@ -264,9 +264,14 @@ impl Writer {
         last_purged.map_or(0, |at| at + 1).saturating_sub(kept)
     }
 
-    /// Removes the segments whose entries are all purged, except the newest `purged_segments_kept`.
+    /// Returns the number of purged segments that stay.
+    fn kept_segments(&self) -> usize {
+        if self.reserve.is_disk_short() { 0 } else { self.options.purged_segments_kept }
+    }
+
+    /// Removes the segments whose entries are all purged, except the newest ones that stay.
     pub(super) fn remove_purged(&mut self) {
-        self.remove_segments(self.removable_segments(self.options.purged_segments_kept));
+        self.remove_segments(self.removable_segments(self.kept_segments()));
     }
 
     /// Removes the oldest segments.
@@ -283,7 +288,10 @@ impl Writer {
     pub(super) fn free_space(&mut self) {
         let removable = self.removable_segments(0);
         if removable > 0 {
-            tracing::info!(segments = removable, "disk full: removing log segments that are no longer needed");
+            tracing::info!(
+                segments = removable,
+                "disk space is short: removing log segments that are no longer needed"
+            );
             self.remove_segments(removable);
         }
         self.allocator.shrink();

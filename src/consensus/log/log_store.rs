@@ -40,7 +40,7 @@ use crate::{
     memory::{BACKLOG_BYTES_MAX, CACHE_BYTES_MAX},
     metrics::Metrics,
     mvcc::LogPosition,
-    wal::{EntryReader, LogRecord, OnDurable, Recovered, Reserve, Wal, WalError, WriteTimes},
+    wal::{self, EntryReader, LogRecord, OnDurable, Recovered, Reserve, Wal, WalError, WriteTimes},
 };
 
 /// Maximum size of the entries that are kept on the disk for followers, in bytes.
@@ -198,8 +198,11 @@ impl LogStore {
     }
 
     /// Returns the size of the entries that a purge keeps for followers, in bytes. A follower that misses more than the
-    /// size of the stored data catches up faster with a snapshot.
+    /// size of the stored data catches up faster with a snapshot. A disk that is short keeps only a small segment.
     fn kept_bytes(&self, store_bytes: u64) -> u64 {
+        if self.shared.reserve.is_disk_short() {
+            return wal::first_bytes(self.shared.replication.segment_bytes);
+        }
         store_bytes.max(2 * self.shared.replication.segment_bytes).min(DISK_BYTES_MAX / 2)
     }
 

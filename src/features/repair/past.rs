@@ -10,7 +10,6 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use crate::{
-    auth::ROOT,
     consensus::{PeerCall, contradicts},
     input::format_time,
     member::Core,
@@ -66,7 +65,9 @@ pub(crate) fn describe_choices(name: &str) -> String {
 
 /// Answers another member.
 pub(crate) fn describe_past(core: &Core, request: &PastRequest) -> PastResponse {
-    let Past { lineage, contents, .. } = Past::of(core);
+    let own = Past::of(core);
+    let may_yield = own.may_yield();
+    let Past { lineage, contents, .. } = own;
     let near = |index| {
         let LogPosition { term, index } = core.consensus.applied_near(index);
         Some(Position { term, index })
@@ -80,6 +81,7 @@ pub(crate) fn describe_past(core: &Core, request: &PastRequest) -> PastResponse 
         near_last: near(request.last_index),
         peer_urls: core.members.list().into_iter().flat_map(|member| member.peer_urls).collect(),
         is_removed: core.members.is_removed(request.member_id),
+        may_yield,
     }
 }
 
@@ -94,9 +96,6 @@ impl Past {
         let is_in_log = core.figures().revision() <= 1 && core.consensus.has_unapplied_writes();
         let (figures, revision) = (core.figures(), core.figures().revision());
         let (_, keys) = figures.known_and_live_keys(&KeyRange::From(Bytes::new()));
-        // With --root-password-file, the member creates root by itself.
-        let has_users =
-            || core.user_and_role_names().any(|name| name != ROOT || core.settings.root_password_file.is_none());
         // A read of a failed file can end the process. A file that has only lost its name is intact.
         let is_readable = !core.consensus.has_failed() || figures.file_absence().is_some();
         let stamp = is_readable.then(|| figures.stamps().of(revision)).flatten();
@@ -106,7 +105,7 @@ impl Past {
             applied: core.consensus.applied_near(u64::MAX),
             last: Some(core.consensus.log_end()),
             is_in_log,
-            is_unused: revision <= 1 && !has_users() && !core.members.quotas.is_active(),
+            is_unused: core.is_unused(),
             contents: describe_contents(keys, revision, stamp.map(|stamp| stamp.millis))
                 + if is_in_log { " except in its log" } else { "" },
         }

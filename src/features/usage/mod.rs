@@ -3,14 +3,18 @@
 mod growth;
 mod metrics;
 mod monitor;
+mod retention;
 mod scan;
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 
-pub(crate) use self::monitor::{Monitor, UsageReport, run};
 use self::scan::{COMPARED_CHILDREN_MAX, FolderUsage};
+pub(crate) use self::{
+    monitor::{Monitor, UsageReport, run},
+    retention::Retention,
+};
 use crate::{
     auth::KeyPermissions,
     error::ApiError,

@@ -12,12 +12,13 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     growth::{Forecast, Growth, Sample},
+    retention::{RETENTION_CODE, Retention},
     scan::{self, Largest, SCOPES_MAX, for_any_key},
 };
 use crate::{
     features::Health,
     input::{format_age, format_bytes},
-    member::{Core, WorkKind},
+    member::{Core, WorkKind, space_rule::Limit},
     mvcc::Store,
     proto::{etcdserverpb::AlarmType, peerpb::member_report::Finding, profile::MemberCheck},
     usage::{Activity, PREFIX_BYTES_MAX, Scope, Usage},
@@ -50,6 +51,7 @@ const MEMORY_CRITICAL_PERCENT: u64 = 95;
 pub(crate) struct Monitor {
     writes: Mutex<Writes>,
     sizes: Mutex<Sizes>,
+    pub(crate) retention: Retention,
 }
 
 #[derive(Debug)]
@@ -94,7 +96,7 @@ impl Default for Monitor {
     fn default() -> Monitor {
         let (intervals, violations, recent) = Default::default();
         let writes = Writes { intervals, current_since: Instant::now(), violations, recent };
-        Monitor { writes: Mutex::new(writes), sizes: Mutex::default() }
+        Monitor { writes: Mutex::new(writes), sizes: Mutex::default(), retention: Retention::default() }
     }
 }
 
@@ -132,11 +134,16 @@ impl Monitor {
                     .into(),
         });
         health.findings.extend(filling.into_iter().chain(exceeded).chain(low_memory(core)));
+        health.findings.extend(self.retention.finding(core));
         let result = match core.admit(WorkKind::StaleRead) {
             Ok(_) => Ok("no prefix fills the store, and no write exceeds a quota".into()),
             Err(_) => Err("the member reads no keys".into()),
         };
-        health.checks.push(MemberCheck::new("usage", &["store_filling", "quota_exceeded", "memory_low"], result));
+        health.checks.push(MemberCheck::new(
+            "usage",
+            &["store_filling", "quota_exceeded", "memory_low", RETENTION_CODE],
+            result,
+        ));
     }
 
     fn filling(&self) -> Option<Finding> {
@@ -200,7 +207,8 @@ impl Monitor {
 }
 
 fn low_memory(core: &Core) -> Option<Finding> {
-    let (used, limit) = (core.metrics.key_memory.get().unsigned_abs(), core.quota.key_memory_bytes_max);
+    let used = core.lasting_bytes(Limit::Memory, core.metrics.key_memory.get().unsigned_abs());
+    let limit = core.quota.key_memory_bytes_max;
     let percent = used.saturating_mul(100) / limit.max(1);
     (percent >= MEMORY_WARNING_PERCENT).then(|| Finding {
         is_critical: percent >= MEMORY_CRITICAL_PERCENT,
@@ -236,6 +244,7 @@ async fn follow_sizes(core: &Core, monitor: &Monitor) {
             sleep(INTERVAL).await;
             continue;
         };
+        Retention::publish(&core);
         let status = core.consensus.status();
         if status.cluster_committed >= status.applied + CATCH_UP_ENTRIES_MIN {
             growth = Growth::default();

@@ -13,7 +13,7 @@ mod walk;
 use std::ops::{Bound, ControlFlow};
 
 use key_index::KeyIndex;
-use tree::{Compaction, Level, Node};
+use tree::{Compaction, Level, Node, Totals};
 use walk::{Bounds, Count};
 
 use super::{KeyRange, Revision};
@@ -25,7 +25,7 @@ pub(super) use walk::Direction;
 /// Memory of a key in the index in addition to its own bytes, including the overhead of the allocator.
 const KEY_START_BYTES: u64 = 64;
 /// Memory of a revision while the store sorts all revisions by key on startup.
-const REVISION_START_BYTES: u64 = 112;
+pub(super) const REVISION_START_BYTES: u64 = 112;
 /// The start copies the key of a pair with at least this size, in bytes, unless the key is longer than the maximum.
 pub(super) const LARGE_PAIR_BYTES_MIN: u64 = 1_024;
 pub(super) const COPIED_KEY_BYTES_MAX: u64 = 256;
@@ -59,6 +59,16 @@ impl Part {
     }
 }
 
+fn start_bytes(totals: &Totals) -> u64 {
+    let Usage { bytes, history_bytes, .. } = totals.usage();
+    let large_pairs = totals.revisions.min((bytes + history_bytes) / LARGE_PAIR_BYTES_MIN);
+    let copied_bytes = large_pairs * (totals.key_bytes / totals.keys.max(1)).min(COPIED_KEY_BYTES_MAX);
+    copied_bytes
+        + totals.keys * KEY_START_BYTES
+        + (totals.revisions + totals.live) * REVISION_START_BYTES
+        + totals.key_bytes
+}
+
 impl Index {
     /// Joins parts into an index. The parts must be in key order and have no common keys.
     pub(super) fn from_parts(parts: impl Iterator<Item = Part>) -> Index {
@@ -71,22 +81,22 @@ impl Index {
     }
 
     /// Returns the number of keys that exist at the newest revision.
+    #[cfg(test)]
     pub(super) fn live_len(&self) -> usize {
         self.root.totals().live as usize
+    }
+
+    /// Returns the number of keys that exist at the newest revision, and [`Index::start_bytes`].
+    pub(super) fn live_len_and_start_bytes(&self) -> (u64, u64) {
+        let totals = self.root.totals();
+        (totals.live, start_bytes(&totals))
     }
 
     /// Returns the approximate memory that the next start needs to build the index, in bytes. Building the index takes
     /// more memory than the finished index. Counts a tombstone for each live key, because deletes are accepted even
     /// when all other writes are refused.
     pub(super) fn start_bytes(&self) -> u64 {
-        let totals = self.root.totals();
-        let Usage { bytes, history_bytes, .. } = totals.usage();
-        let large_pairs = totals.revisions.min((bytes + history_bytes) / LARGE_PAIR_BYTES_MIN);
-        let copied_bytes = large_pairs * (totals.key_bytes / totals.keys.max(1)).min(COPIED_KEY_BYTES_MAX);
-        copied_bytes
-            + totals.keys * KEY_START_BYTES
-            + (totals.revisions + totals.live) * REVISION_START_BYTES
-            + totals.key_bytes
+        start_bytes(&self.root.totals())
     }
 
     /// Returns the share of the history in the stored records, and its part of [`Index::start_bytes`].

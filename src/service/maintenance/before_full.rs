@@ -1,70 +1,33 @@
-//! `--compact-before-full`: compacts the oldest history before the quota, the memory for keys or the disk is full.
+//! `--compact-before-full`: measures the limits, frees cheaper space, and proposes the compactions that the rule requires.
 //!
-//! Limits are local, so each member checks its own, as for the NOSPACE alarm. A follower begins later than the leader,
-//! and therefore acts only for a lower limit or in a burst. Targets are revisions, so two proposals do not add up.
+//! Limits are local, so each member checks its own. Targets are revisions, so two proposals do not add up.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
+    apply::ReplicatedState,
     error::ApiError,
-    features::Features,
+    features::{Features, usage::Retention},
     member::{
         Core, WorkKind, command,
-        headroom::{DISK_HISTORY_BYTES_MIN, live_keys_fit},
+        space_rule::{Cut, Limit, Marks, Space, decide},
         spawn_blocking,
     },
-    mvcc::Footprint,
-    proto::{
-        etcdserverpb::{AlarmType, CompactionRequest},
-        revgatepb::internal_raft_request::Request,
-    },
+    mvcc::Store,
+    proto::{etcdserverpb::CompactionRequest, profile::Profile, revgatepb::internal_raft_request::Request},
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Used shares of a limit at which a compaction begins, in percent. Findings and alerts begin at 80 %.
-const LEADER_START_PERCENT: u64 = 75;
-const FOLLOWER_START_PERCENT: u64 = 79;
-/// Used share of a limit after a compaction, in percent.
-const GOAL_PERCENT: u64 = 65;
 /// Time without an upload after which the backup no longer delays an urgent compaction. Below the request timeout.
 const BACKUP_WAIT_MAX: Duration = Duration::from_secs(3);
-const MEMORY: &str = "memory";
-
-#[derive(Clone, Copy, Debug)]
-struct Limit {
-    name: &'static str,
-    size: Footprint,
-    bytes: u64,
-    /// Size below which a waiting write fits, or the alarm ends.
-    required: Option<u64>,
-}
-
-impl Limit {
-    /// Returns the share of the history to delete, and true if writes are about to stop.
-    fn excess(&self, start_percent: u64) -> Option<(f64, bool)> {
-        let Footprint { used, live } = self.size;
-        let spare = live_keys_fit(self.size, 0, self.bytes).then(|| self.bytes - live)?;
-        // Many live keys move both marks up, so that some history always stays.
-        let start = (self.bytes / 100 * start_percent).max(live + spare / 2);
-        let goal = (self.bytes / 100 * GOAL_PERCENT).max(live + spare / 4);
-        let required = self.required.filter(|required| live < *required && *required <= used);
-        let goal = required.map_or(goal, |required| goal.min(required - (required - live).div_ceil(8)));
-        let is_urgent = required.is_some() || used >= start.midpoint(self.bytes);
-        (is_urgent || used >= start).then(|| ((used - goal) as f64 / self.size.history() as f64, is_urgent))
-    }
-}
 
 #[derive(Debug, Default)]
 struct Compactor {
     /// The last compaction that the backend thread is known to have received.
     flushed_compaction: i64,
-    /// Size of the store when it last had twice as much disk space; 0 once the store itself has filled that space.
-    uncrowded_bytes: u64,
-    /// Limit of the disk at the previous check, in bytes.
-    disk_bytes: u64,
     /// Term and revision at which the backup began to delay a compaction, and the time.
     backup_wait: Option<((u64, i64), Instant)>,
 }
@@ -77,9 +40,9 @@ pub(in crate::service) async fn run(core: Core, features: Features) {
     let mut compactor = Compactor::default();
     loop {
         drop(timeout(CHECK_INTERVAL, core.space_queue.wake.notified()).await);
-        if core.admit(WorkKind::Expire).is_ok()
+        if let Ok(ReplicatedState { store, .. }) = core.admit(WorkKind::Expire)
             && core.leader() != 0
-            && let Err(error) = compactor.step(&core, &features).await
+            && let Err(error) = compactor.step(&core, store, &features).await
         {
             tracing::warn!(%error, "failed to compact before the store is full, will retry");
             sleep(RETRY_PAUSE).await;
@@ -87,82 +50,107 @@ pub(in crate::service) async fn run(core: Core, features: Features) {
     }
 }
 
+/// Returns the use of all limits. If the disk is short, begins to free the log and free pages, and counts them as free.
+async fn measure(core: &Core, store: &Store) -> [Space; 3] {
+    let wanted = || core.space_queue.wanted_bytes.load(Ordering::Relaxed);
+    let [.., disk] = core.spaces(wanted(), 0);
+    // The log can take two further segments at any time.
+    let is_short = disk.is_near(2 * core.settings.wal_segment_bytes);
+    core.consensus.set_disk_short(is_short);
+    let mut log_bytes = 0;
+    if is_short {
+        let (core, store) = (core.clone(), store.clone());
+        let free_cheap_space = move || {
+            // In this order, a segment that is being removed counts twice, and never not at all.
+            let log_bytes = core.consensus.spare_log_bytes();
+            store.measure_free_bytes();
+            if log_bytes == 0 {
+                store.release_free_pages(core.disk_spare_bytes());
+            }
+            log_bytes
+        };
+        log_bytes = spawn_blocking(free_cheap_space).await.unwrap_or(0);
+    }
+    core.spaces(wanted(), log_bytes)
+}
+
+/// Returns the newest revision in the backup of a leader: 0 if it is unknown, and `None` without a backup.
+fn saved_revision(leader: &Profile) -> Option<i64> {
+    // Releases before 1.0.0 report only the setting.
+    leader.saved_revision.or(leader.settings.contains_key("backup-url").then_some(0))
+}
+
 impl Compactor {
-    async fn step(&mut self, core: &Core, features: &Features) -> Result<(), ApiError> {
-        let (store, status) = (core.figures(), core.consensus.status());
+    async fn step(&mut self, core: &Core, store: &Store, features: &Features) -> Result<(), ApiError> {
         let compacted = store.compact_revision();
         if std::mem::replace(&mut self.flushed_compaction, compacted) != compacted {
             // A compaction shows as running only after its commit. On a full disk, that may need a further compaction.
             drop(timeout(core.request_timeout, core.flush()).await);
         }
-        if store.compaction().is_some() {
+        let was_compacting = store.compaction().is_some();
+        let spaces @ [.., disk] = measure(core, store).await;
+        store.set_compaction_urgent(spaces.iter().any(Space::is_full));
+        for Space { limit, size, .. } in spaces {
+            core.metrics.expendable_history.with_label_values(&[limit.name()]).set(size.history().cast_signed());
+        }
+        if was_compacting {
             return Ok(());
         }
-        let start = if status.is_leader { LEADER_START_PERCENT } else { FOLLOWER_START_PERCENT };
-        let excesses = self.limits(core).into_iter().flatten().filter_map(|limit| Some((limit.excess(start)?, limit)));
-        let worst = excesses.max_by(|(a, _), (b, _)| a.1.cmp(&b.1).then(a.0.total_cmp(&b.0)));
-        let Some(((share, is_urgent), limit)) = worst else { return Ok(()) };
-        let saved = if status.is_leader {
-            features.backup.saved_revision()
-        } else {
-            let profile = timeout(2 * RETRY_PAUSE, core.consensus.profile_of(status.leader)).await.ok().flatten();
-            profile.map_or(features.backup.saved_revision(), |profile| profile.saved_revision)
+        // Writes that have waited in vain for another disk, such as that of the log, must not wait again.
+        let is_other_disk_full = !disk.is_full() && core.consensus.disk_full_reason().is_some();
+        let stays_full = &core.space_queue.disk_stays_full;
+        if !is_other_disk_full {
+            stays_full.store(disk.history_bytes_max().is_none(), Ordering::Relaxed);
+        }
+        if !spaces.iter().any(|space| space.is_near(0)) {
+            return Ok(());
+        }
+        let old = Retention::last_old_revision(core);
+        let marks = Marks { compacted, old, last_put: store.last_put(), current: store.revision() };
+        let cuts = spaces.into_iter().filter_map(|space| decide(space, marks));
+        let worst = cuts.max_by(|a, b| a.space.is_full().cmp(&b.space.is_full()).then(a.share.total_cmp(&b.share)));
+        match worst {
+            Some(cut) => self.compact(core, features, cut, marks).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn compact(&mut self, core: &Core, features: &Features, cut: Cut, marks: Marks) -> Result<(), ApiError> {
+        let Cut { space, share, revision_max } = cut;
+        let status = core.consensus.status();
+        let leader = match status.is_leader {
+            true => None,
+            false => timeout(2 * RETRY_PAUSE, core.consensus.profile_of(status.leader)).await.ok().flatten(),
         };
-        let Some(revision_max) = self.revision_max(saved, (status.term, compacted), is_urgent) else {
-            sleep(if is_urgent { CHECK_INTERVAL } else { RETRY_PAUSE }).await;
+        let saved = leader.as_ref().map_or(features.backup.saved_revision(), saved_revision);
+        let Some(saved_max) = self.revision_max(saved, (status.term, marks.compacted), space.is_full()) else {
+            sleep(if space.is_full() { CHECK_INTERVAL } else { RETRY_PAUSE }).await;
             return Ok(());
         };
         let scanned = core.clone();
-        let found = spawn_blocking(move || scanned.figures().revision_freeing(share, limit.name == MEMORY)).await;
+        let found = spawn_blocking(move || scanned.figures().revision_freeing(share, space.limit == Limit::Memory));
         // Another compaction in the meantime has made the sizes obsolete.
-        let Some(revision) = found.ok().flatten().filter(|_| store.compact_revision() == compacted) else {
-            return Ok(());
-        };
-        let revision = revision.min(revision_max);
+        let found = found.await.ok().flatten().filter(|_| core.figures().compact_revision() == marks.compacted);
+        let Some(revision) = found.map(|found| found.min(revision_max).min(saved_max)) else { return Ok(()) };
         let request = Request::Compaction(CompactionRequest { revision, physical: false });
         match core.commit(WorkKind::Expire, command(None, request)).await {
             Err(ApiError::Compacted) => return Ok(()),
             outcome => drop(outcome?),
         }
+        let is_recent = revision > marks.old;
+        features.usage.monitor.retention.record_compaction(core, space.limit, is_recent);
         tracing::info!(
-            limit = limit.name,
-            limit_bytes = limit.bytes,
-            used_bytes = limit.size.used,
-            history_bytes = limit.size.history(),
-            first_deleted_revision = compacted.max(1),
+            limit = space.limit.name(),
+            limit_bytes = space.bytes_max,
+            used_bytes = space.size.used,
+            history_bytes = space.size.history(),
+            first_deleted_revision = marks.compacted.max(1),
             first_kept_revision = revision,
+            is_recent,
             is_ahead_of_backup = saved.map(|saved| saved < revision),
             "deleted the oldest history because a limit is near (--compact-before-full)"
         );
         Ok(())
-    }
-
-    fn limits(&mut self, core: &Core) -> [Option<Limit>; 3] {
-        let ((file, memory), quota) = (core.figures().footprints(), &core.quota);
-        let has_alarm = core.alarms.is_own(core.members.local_id(), AlarmType::Nospace);
-        let (file_mark, memory_mark) = quota.low_water_marks().filter(|_| has_alarm).unzip();
-        let required = |bytes: u64| file_mark.or(bytes.checked_sub(core.space_queue.wanted_bytes()));
-        let (disk_bytes, _) = core.disk_limit();
-        let disk = Limit { name: "disk", size: file, bytes: disk_bytes, required: None };
-        let disk = (self.fills_disk(file, disk_bytes) && live_keys_fit(file, 0, disk_bytes)).then_some(disk);
-        core.space_queue.disk_stays_full.store(disk.is_none() && file.used >= disk_bytes, Ordering::Relaxed);
-        [
-            quota.bytes_max.map(|bytes| Limit { name: "quota", size: file, bytes, required: required(bytes) }),
-            Some(Limit { name: MEMORY, size: memory, bytes: quota.key_memory_bytes_max, required: memory_mark }),
-            disk,
-        ]
-    }
-
-    /// Returns true if the history fills the disk. If space gets short while the store hardly grows, other files do.
-    fn fills_disk(&mut self, file: Footprint, disk_bytes: u64) -> bool {
-        // The store may have grown first, and other files may have taken the space afterwards.
-        let previous_bytes = std::mem::replace(&mut self.disk_bytes, disk_bytes);
-        if file.used < disk_bytes.max(previous_bytes) / 2 {
-            self.uncrowded_bytes = file.used;
-        } else if file.used > self.uncrowded_bytes + self.uncrowded_bytes / 8 {
-            self.uncrowded_bytes = 0;
-        }
-        self.uncrowded_bytes == 0 && file.history() >= DISK_HISTORY_BYTES_MIN
     }
 
     /// Returns the highest target that a backup up to revision `saved` allows, or `None` to wait for an upload.
@@ -184,41 +172,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_as_much_history_as_fits() {
-        for (used, live, required, expected) in [
-            (749, 400, None, None),
-            (750, 400, None, Some((650, false))),
-            (2_000, 400, None, Some((650, true))),
-            (899, 800, None, None),
-            (900, 800, None, Some((850, false))),
-            (1_000, 900, Some(900), None),
-            (1_000, 892, Some(900), Some((899, true))),
-            (600, 100, Some(500), Some((450, true))),
-            (600, 500, Some(500), None),
-        ] {
-            let limit = Limit { name: "quota", size: Footprint { used, live }, bytes: 1_000, required };
-            let left = |(share, is_urgent): (f64, _)| (used - (share * (used - live) as f64).round() as u64, is_urgent);
-            assert_eq!(limit.excess(LEADER_START_PERCENT).map(left), expected, "{limit:?}");
-        }
-    }
-
-    #[test]
-    fn blames_the_history_only_if_the_store_grows_into_a_crowded_disk() {
-        // Each check sees the size of the store and the limit of the disk, in MiB.
-        for (checks, expected) in [
-            (&[(30, 90), (30, 35), (33, 16)][..], false),
-            (&[(20, 90), (30, 35), (33, 16)], false),
-            (&[(1, 90), (30, 16), (30, 16)], false),
-            (&[(20, 90), (30, 35), (34, 35)], true),
-            (&[(20, 90), (70, 85)], true),
-            (&[(30, 16)], true),
-        ] {
-            let mut compactor = Compactor::default();
-            let verdict = checks.iter().fold(false, |_, &(used, limit): &(u64, u64)| {
-                compactor.fills_disk(Footprint { used: used << 20, live: 0 }, limit << 20)
-            });
-            assert_eq!(verdict, expected, "{checks:?}");
-        }
+    fn a_leader_that_reports_only_the_url_has_a_backup() {
+        let settings = [("backup-url".to_owned(), "s3://bucket".to_owned())].into();
+        let earlier_release = Profile { settings, ..Profile::default() };
+        assert_eq!(saved_revision(&earlier_release), Some(0));
+        assert_eq!(saved_revision(&Profile { saved_revision: Some(7), ..earlier_release }), Some(7));
+        assert_eq!(saved_revision(&Profile::default()), None);
     }
 
     #[tokio::test(start_paused = true)]

@@ -14,3 +14,4 @@ mod past;
 mod plan;
 mod restore;
 pub(super) mod revert;
+mod spool;

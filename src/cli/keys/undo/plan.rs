@@ -7,7 +7,10 @@ use std::{collections::HashMap, io, vec};
 
 use bytes::Bytes;
 
-use super::comparison::{Comparison, Difference, Source};
+use super::{
+    comparison::{Comparison, Difference, Source},
+    spool::{Spool, SpoolWriter},
+};
 use crate::{
     cli::{
         client::{Client, CommandError, leases},
@@ -16,8 +19,8 @@ use crate::{
     proto::mvccpb::KeyValue,
 };
 
-/// Maximum size of the steps that stay in memory, in bytes. A larger plan is computed again from the same revisions,
-/// which fails if they are compacted in between.
+/// Maximum size of the steps that stay in memory, in bytes. A larger plan goes to a temporary file. If that fails, it
+/// is computed again from the same revisions, which fails if they are compacted in between.
 const KEPT_STEPS_BYTES_MAX: usize = 16 << 20;
 
 /// Effect of a step on its key.
@@ -30,6 +33,9 @@ pub(super) enum Action {
 }
 
 impl Action {
+    /// All actions, in the order of their numbers.
+    pub(super) const ALL: [Action; 4] = [Action::Create, Action::Update, Action::Delete, Action::Skip];
+
     pub(super) fn name(self) -> &'static str {
         match self {
             Action::Create => "create",
@@ -52,7 +58,7 @@ pub(super) struct Step {
     /// True if the key has a lease in the source, and that lease no longer exists.
     pub(super) has_ended_lease: bool,
     /// True if the step makes the folder smaller. These steps come first, so that the others fit into its quota.
-    frees_space: bool,
+    pub(super) frees_space: bool,
 }
 
 impl Step {
@@ -85,7 +91,9 @@ pub(super) struct Plan<'a> {
     pub(super) largest: Option<Step>,
     /// Remaining steps, unless they exceed [`KEPT_STEPS_BYTES_MAX`].
     kept: Option<vec::IntoIter<Step>>,
-    /// Number of remaining steps that free space, in a plan that is computed again.
+    /// All steps of a larger plan. The writes of a revert can cause the compaction of the revision that it restores.
+    spool: Option<Spool>,
+    /// Number of remaining steps that free space, in a larger plan.
     freeing_steps: u64,
     planner: Planner<'a>,
 }
@@ -102,6 +110,7 @@ impl<'a> Plan<'a> {
         let mut planner = Planner { client, goal, comparison, live_leases: HashMap::new() };
         let (mut counts, mut largest, mut kept, mut bytes) = ([0; 4], None::<Step>, Some(Vec::new()), 0);
         let mut freeing_steps = 0;
+        let mut spool = None;
         while let Some(step) = planner.next().await? {
             show(&step)?;
             counts[step.action as usize] += 1;
@@ -113,7 +122,10 @@ impl<'a> Plan<'a> {
                 largest = Some(step.clone());
             }
             bytes = step.bytes().saturating_add(bytes);
-            kept = kept.filter(|_| bytes <= KEPT_STEPS_BYTES_MAX);
+            if let Some(earlier) = kept.take_if(|_| bytes > KEPT_STEPS_BYTES_MAX) {
+                spool = SpoolWriter::create(&earlier).ok();
+            }
+            spool = spool.and_then(|spool| spool.with(&step).ok());
             if let Some(kept) = &mut kept {
                 kept.push(step);
             }
@@ -124,7 +136,8 @@ impl<'a> Plan<'a> {
             Some(kept) => kept.sort_by_key(|step| !step.frees_space),
             None => planner.restart(revision),
         }
-        Ok(Plan { revision, counts, largest, kept: kept.map(Vec::into_iter), freeing_steps, planner })
+        let spool = spool.and_then(|spool| spool.finish().ok());
+        Ok(Plan { revision, counts, largest, kept: kept.map(Vec::into_iter), spool, freeing_steps, planner })
     }
 
     pub(super) fn count(&self, action: Action) -> u64 {
@@ -142,13 +155,18 @@ impl<'a> Plan<'a> {
             return Ok(kept.next());
         }
         loop {
-            match self.planner.next().await? {
+            let step = match &mut self.spool {
+                Some(spool) => spool.next().map_err(unreadable)?,
+                None => self.planner.next().await?,
+            };
+            match step {
                 Some(Step { action: Action::Skip, .. }) => {}
                 Some(step) if step.frees_space != (self.freeing_steps > 0) => {}
                 Some(step) if step.frees_space => {
                     self.freeing_steps -= 1;
                     if self.freeing_steps == 0 {
                         self.planner.restart(self.revision);
+                        self.spool.iter_mut().try_for_each(Spool::rewind).map_err(unreadable)?;
                     }
                     return Ok(Some(step));
                 }
@@ -156,6 +174,10 @@ impl<'a> Plan<'a> {
             }
         }
     }
+}
+
+fn unreadable(error: io::Error) -> CommandError {
+    CommandError::Failed(format!("cannot read the plan from its temporary file: {error}"))
 }
 
 /// Converts differences to steps.

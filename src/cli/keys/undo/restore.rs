@@ -167,8 +167,7 @@ impl RestoreFlags {
 
     fn show_plan(&self, plans: &[Plan<'_>], source: Source<'_>, time: Option<&str>) -> io::Result<()> {
         let count = |action| plans.iter().map(|plan| plan.count(action)).sum::<u64>();
-        let counts = [Action::Create, Action::Update, Action::Delete, Action::Skip];
-        let counts = counts.map(|action| (action.name(), count(action)));
+        let counts = Action::ALL.map(|action| (action.name(), count(action)));
         if self.json {
             return write_object(|object| {
                 object.string("type", "plan");

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::text::one_line;
 use crate::{
     features::{Features, repair::DamageReport},
-    member::Core,
+    member::{Core, space_rule::Limit},
     proto::{peerpb as pb, peerpb::member_report as part},
     service::{Severity, diagnose, health::pipeline::PipelineReport},
 };
@@ -60,7 +60,11 @@ pub(super) fn create(
         matched: follower.matched,
         is_reachable: follower.is_reachable,
     });
-    let findings = diagnose(details).into_iter().map(|finding| part::Finding {
+    let mut lasting = details.clone();
+    if !details.storage.nospace {
+        lasting.storage.used_bytes = core.lasting_bytes(Limit::Quota, details.storage.used_bytes);
+    }
+    let findings = diagnose(&lasting).into_iter().map(|finding| part::Finding {
         is_critical: finding.severity == Severity::Critical,
         code: finding.code.into(),
         sentence: finding.sentence,

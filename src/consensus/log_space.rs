@@ -1,0 +1,32 @@
+//! The disk space of the log: which entries followers need, and how much the log can free when the disk is short.
+
+use super::{handle::Consensus, leadership::Leadership, log::log_store::LogStore, raft_thread::Member};
+
+/// Returns the index of the last entry that a purge may remove, as far as followers are concerned.
+///
+/// The newest entries stay even if the disk is full, because followers may have no space for a snapshot. No follower
+/// needs the first entry.
+pub(super) fn last_unneeded(log: &LogStore, leadership: &Leadership) -> u64 {
+    let slowest = leadership.followers().iter().map(|follower| follower.matched).min();
+    slowest.map_or(u64::MAX, |matched| matched.max(log.last_before_newest_segment()).max(1))
+}
+
+impl Consensus {
+    /// Makes the log keep few entries, no purged segments, and only small new segments. False ends that.
+    pub(crate) fn set_disk_short(&self, is_short: bool) {
+        self.inner.member.reserve.set_disk_short(is_short);
+    }
+
+    /// Returns the disk space that the log is about to free while the disk is short, in bytes. Waits for the disk.
+    pub(crate) fn spare_log_bytes(&self) -> u64 {
+        let Member { log, leadership, .. } = &self.inner.member;
+        let (entries, purged) = log.stored();
+        let is_purging = leadership.peers.snapshot_transfers.is_empty();
+        let due = log.purge_point(false, 0, self.inner.store.used_bytes()).filter(|_| is_purging);
+        let last_due = due.unwrap_or(0).min(last_unneeded(log, leadership));
+        // A purge waits for the data file, which a full disk may stop.
+        let last = last_due.min(self.inner.store.durable_position().index).max(purged);
+        // If the directory cannot be read, the log cannot remove its files either.
+        entries.spare_bytes(last).unwrap_or(0)
+    }
+}

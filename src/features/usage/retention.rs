@@ -1,0 +1,104 @@
+//! The age of the history, and the report when a limit cuts it below the retention.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::{
+    config::AutoCompaction,
+    input::format_age,
+    member::{Core, space_rule::Limit},
+    mvcc::RevisionAt,
+    proto::peerpb::member_report::Finding,
+};
+
+pub(super) const RETENTION_CODE: &str = "retention_cut";
+/// Age up to which history is recent if no retention is set, and time for which a cut is reported.
+const RECENT: Duration = Duration::from_secs(3_600);
+
+#[derive(Debug, Default)]
+pub(crate) struct Retention {
+    /// The limit for which this member has last deleted recent history, and the time.
+    last_cut: Mutex<Option<(Limit, Instant)>>,
+}
+
+/// Returns `now - kept`, rounded down to a tenth of `kept`. Otherwise each check would find a little more old history.
+fn cutoff(now: u64, kept: u64) -> u64 {
+    let exact = now.saturating_sub(kept);
+    exact - exact % (kept / 10).max(1)
+}
+
+fn count_label(is_recent: bool) -> &'static str {
+    if is_recent { "recent" } else { "old" }
+}
+
+/// Returns the age of the oldest revision that has a time, in seconds.
+fn history_age_secs(core: &Core) -> u64 {
+    core.figures().stamps().oldest_millis().map_or(0, |millis| core.unix_millis().saturating_sub(millis) / 1_000)
+}
+
+impl Retention {
+    /// Returns the highest revision whose compaction deletes no recent history. Revisions of unknown age are recent.
+    pub(crate) fn last_old_revision(core: &Core) -> i64 {
+        let kept = match core.settings.auto_compaction {
+            AutoCompaction::Off => RECENT,
+            AutoCompaction::Periodic(time) => time,
+            AutoCompaction::Revision(count) => {
+                return cutoff(core.figures().revision().unsigned_abs(), count.unsigned_abs()).cast_signed();
+            }
+        };
+        let millis = cutoff(core.unix_millis(), u64::try_from(kept.as_millis()).unwrap_or(u64::MAX));
+        match core.figures().stamps().revision_at(millis) {
+            Ok(RevisionAt::Known(revision) | RevisionAt::Uncertain(revision, _)) => revision,
+            Ok(RevisionAt::Compacted | RevisionAt::Unknown(_)) | Err(_) => 0,
+        }
+    }
+
+    pub(crate) fn record_compaction(&self, core: &Core, limit: Limit, is_recent: bool) {
+        core.metrics.limit_compactions.with_label_values(&[limit.name(), count_label(is_recent)]).inc();
+        if is_recent {
+            *self.last_cut.lock() = Some((limit, Instant::now()));
+        }
+        Retention::publish(core);
+    }
+
+    /// Updates the metrics of the history. Reads the data file.
+    pub(super) fn publish(core: &Core) {
+        core.metrics.history_age.set(history_age_secs(core).cast_signed());
+        // `increase` misses the first count of a series that did not exist before.
+        for limit in [Limit::Quota, Limit::Memory, Limit::Disk].iter().filter(|_| core.settings.compacts_before_full) {
+            for is_recent in [false, true] {
+                core.metrics.limit_compactions.with_label_values(&[limit.name(), count_label(is_recent)]);
+            }
+        }
+    }
+
+    pub(super) fn finding(&self, core: &Core) -> Option<Finding> {
+        let (limit, at) = self.last_cut.lock().filter(|(_, at)| at.elapsed() < RECENT)?;
+        let remedy = match limit {
+            Limit::Quota => "raise --quota-backend-bytes",
+            Limit::Memory => "raise the memory limit of the member (chart: resources.limits.memory)",
+            Limit::Disk => "enlarge the volume, or remove other files from it",
+        };
+        let wanted = match core.settings.auto_compaction {
+            AutoCompaction::Off => "an hour".into(),
+            AutoCompaction::Periodic(time) => format!("its retention of {}", format_age(time.as_secs())),
+            AutoCompaction::Revision(count) => format!("its retention of {count} revisions"),
+        };
+        let age = format_age(core.metrics.history_age.get().unsigned_abs());
+        Some(Finding {
+            is_critical: false,
+            code: RETENTION_CODE.into(),
+            sentence: format!("The {} was full, so the history was cut to less than {wanted}.", limit.name()),
+            evidence: vec![
+                format!("the oldest revision is {age} old"),
+                format!("the last such compaction was {} ago", format_age(at.elapsed().as_secs())),
+            ],
+            advice: format!(
+                "To keep more history, {remedy}. If you need less, set a shorter --auto-compaction-retention. See \
+                 docs/usage.md#compact-before-the-store-is-full."
+            ),
+        })
+    }
+}
