@@ -203,7 +203,7 @@ groups:
             or
           increase(revgate_nospace_raised_total{job=~".*revgate.*"}[10m]) > 0
             or
-          instance:revgate_quota_used:ratio >= 1
+          instance:revgate_quota_lasting:ratio >= 1
         labels:
           severity: critical
         annotations:
@@ -212,7 +212,7 @@ groups:
           runbook_url: grafana/runbook.md#revgatenospace
       - alert: RevgateQuotaLow
         expr: |
-          instance:revgate_quota_used:ratio > 0.8
+          instance:revgate_quota_lasting:ratio > 0.8
         for: 10m
         labels:
           severity: warning
@@ -222,7 +222,7 @@ groups:
           runbook_url: grafana/runbook.md#revgatequotalow
       - alert: RevgateQuotaLow
         expr: |
-          instance:revgate_quota_used:ratio > 0.95
+          instance:revgate_quota_lasting:ratio > 0.95
         for: 10m
         labels:
           severity: critical
@@ -230,11 +230,23 @@ groups:
           summary: revgate is close to its storage quota.
           description: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its storage quota."
           runbook_url: grafana/runbook.md#revgatequotalow
+      # With --compact-before-full, the forecast uses only samples with the flag. Otherwise, setting it would look like a drop in use.
       - alert: RevgateQuotaFullSoon
         expr: |
-          predict_linear(revgate_quota_used_bytes{job=~".*revgate.*"}[4h], 4 * 60 * 60) > (etcd_server_quota_backend_bytes{job=~".*revgate.*"} > 0)
+          (
+            predict_linear(revgate_quota_used_bytes{job=~".*revgate.*"}[4h], 4 * 60 * 60)
+              unless ignoring (limit)
+            revgate_expendable_history_bytes{job=~".*revgate.*", limit="quota"}
+              or
+            predict_linear(
+              (revgate_quota_used_bytes{job=~".*revgate.*"} - ignoring (limit) revgate_expendable_history_bytes{job=~".*revgate.*", limit="quota"})[4h:1m],
+              4 * 60 * 60
+            )
+              and ignoring (limit)
+            revgate_expendable_history_bytes{job=~".*revgate.*", limit="quota"}
+          ) > (etcd_server_quota_backend_bytes{job=~".*revgate.*"} > 0)
             and
-          revgate_quota_used_bytes{job=~".*revgate.*"} > 0.3 * etcd_server_quota_backend_bytes{job=~".*revgate.*"}
+          instance:revgate_quota_lasting:ratio > 0.3
         for: 10m
         labels:
           severity: warning
@@ -242,6 +254,20 @@ groups:
           summary: revgate will reach its storage quota within four hours.
           description: "At the growth rate of the last four hours, {{ $labels.instance }} will reach its storage quota within the next four hours."
           runbook_url: grafana/runbook.md#revgatequotafullsoon
+      # Only the member that proposes a compaction counts it, but all members lose the history.
+      - alert: RevgateRetentionCut
+        expr: |
+          sum by (job, namespace, limit) (increase(revgate_limit_compactions_total{job=~".*revgate.*", history="recent"}[1h])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: revgate has deleted recent history to make space for writes.
+          description: >-
+            {{ $labels.job }} cut its history below the retention in the last hour. To keep more history,
+            {{ if eq $labels.limit "quota" }}raise --quota-backend-bytes
+            {{- else if eq $labels.limit "memory" }}raise the memory limit of the members
+            {{- else }}enlarge the volumes{{ end }}.
+          runbook_url: grafana/runbook.md#revgateretentioncut
       # Every member sees the keys and the writes of the whole cluster, so the alerts on prefixes have no label instance.
       - alert: RevgatePrefixFillsStore
         expr: |
@@ -581,7 +607,11 @@ groups:
           runbook_url: grafana/runbook.md#revgatefollowunfrozen
       - alert: RevgateMemoryLow
         expr: |
-          revgate_key_memory_bytes{job=~".*revgate.*"} / revgate_key_memory_limit_bytes{job=~".*revgate.*"} > 0.8
+          (
+            revgate_key_memory_bytes{job=~".*revgate.*"} - ignoring (limit) revgate_expendable_history_bytes{job=~".*revgate.*", limit="memory"}
+              or
+            revgate_key_memory_bytes{job=~".*revgate.*"}
+          ) / revgate_key_memory_limit_bytes{job=~".*revgate.*"} > 0.8
         for: 1m
         labels:
           severity: warning

@@ -604,6 +604,55 @@ tests:
       - eval_time: 30m
         alertname: RevgateNospace
         exp_alerts: []
+  - name: 'RevgateNospace ignores a quota that expendable history fills, until the alarm is raised'
+    interval: 1m
+    input_series:
+      - series: 'etcd_server_quota_backend_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1000x10
+      - series: 'revgate_quota_used_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1000x10
+      - series: 'revgate_expendable_history_bytes{job="revgate", namespace="kv", instance="revgate-0", limit="quota"}'
+        values: 600x10
+      - series: 'revgate_nospace_alarm{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0x5 1x4
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: RevgateNospace
+        exp_alerts: []
+      - eval_time: 8m
+        alertname: RevgateNospace
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: revgate has reached its storage quota.
+              description: "revgate-0 has reached its storage quota, or its memory for keys. Writes that need space are refused."
+              runbook_url: grafana/runbook.md#revgatenospace
+  - name: 'RevgateNospace fires if live keys fill the quota with --compact-before-full'
+    interval: 1m
+    input_series:
+      - series: 'etcd_server_quota_backend_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1000x10
+      - series: 'revgate_quota_used_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1010x10
+      - series: 'revgate_expendable_history_bytes{job="revgate", namespace="kv", instance="revgate-0", limit="quota"}'
+        values: 10x10
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: RevgateNospace
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: revgate has reached its storage quota.
+              description: "revgate-0 has reached its storage quota, or its memory for keys. Writes that need space are refused."
+              runbook_url: grafana/runbook.md#revgatenospace
   - name: 'RevgateQuotaLow fires as warning at 90 %'
     interval: 1m
     input_series:
@@ -675,6 +724,84 @@ tests:
       - eval_time: 20m
         alertname: RevgateQuotaLow
         exp_alerts: []
+  - name: 'RevgateQuotaLow ignores expendable history, but only on the member that reports it'
+    interval: 1m
+    input_series:
+      - series: 'etcd_server_quota_backend_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1000x20
+      - series: 'revgate_quota_used_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 990x20
+      - series: 'revgate_expendable_history_bytes{job="revgate", namespace="kv", instance="revgate-0", limit="quota"}'
+        values: 600x20
+      - series: 'revgate_expendable_history_bytes{job="revgate", namespace="kv", instance="revgate-0", limit="memory"}'
+        values: 0x20
+      - series: 'etcd_server_quota_backend_bytes{job="revgate", namespace="kv", instance="revgate-1"}'
+        values: 1000x20
+      - series: 'revgate_quota_used_bytes{job="revgate", namespace="kv", instance="revgate-1"}'
+        values: 900x20
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: RevgateQuotaLow
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              instance: revgate-1
+            exp_annotations:
+              summary: revgate is close to its storage quota.
+              description: "revgate-1 uses 90% of its storage quota."
+              runbook_url: grafana/runbook.md#revgatequotalow
+  - name: 'RevgateQuotaLow fires if live keys fill the quota with --compact-before-full'
+    interval: 1m
+    input_series:
+      - series: 'etcd_server_quota_backend_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1000x45
+      - series: 'revgate_quota_used_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 990x45
+      - series: 'revgate_expendable_history_bytes{job="revgate", namespace="kv", instance="revgate-0", limit="quota"}'
+        values: 190x14 140x14 20x15
+      - series: 'revgate_expendable_history_bytes{job="revgate", namespace="kv", instance="revgate-0", limit="memory"}'
+        values: 900x45
+      - series: 'revgate_expendable_history_bytes{job="revgate", namespace="kv", instance="revgate-0", limit="disk"}'
+        values: 900x45
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: RevgateQuotaLow
+        exp_alerts: []
+      - eval_time: 29m
+        alertname: RevgateQuotaLow
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: revgate is close to its storage quota.
+              description: "revgate-0 uses 85% of its storage quota."
+              runbook_url: grafana/runbook.md#revgatequotalow
+      - eval_time: 44m
+        alertname: RevgateQuotaLow
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: revgate is close to its storage quota.
+              description: "revgate-0 uses 97% of its storage quota."
+              runbook_url: grafana/runbook.md#revgatequotalow
+          - exp_labels:
+              severity: critical
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: revgate is close to its storage quota.
+              description: "revgate-0 uses 97% of its storage quota."
+              runbook_url: grafana/runbook.md#revgatequotalow
   - name: 'RevgateQuotaFullSoon fires for growth from 40 % to almost 80 % in four hours'
     interval: 1m
     input_series:
@@ -684,6 +811,131 @@ tests:
         values: 400+1.5x280
     alert_rule_test:
       - eval_time: 4h
+        alertname: RevgateQuotaFullSoon
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: revgate will reach its storage quota within four hours.
+              description: "At the growth rate of the last four hours, revgate-0 will reach its storage quota within the next four hours."
+              runbook_url: grafana/runbook.md#revgatequotafullsoon
+  - name: 'RevgateQuotaFullSoon ignores the growth of expendable history'
+    interval: 1m
+    input_series:
+      - series: 'etcd_server_quota_backend_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1000x240
+      - series: 'revgate_quota_used_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 400+2x240
+      - series: 'revgate_expendable_history_bytes{job="revgate", namespace="kv", instance="revgate-0", limit="quota"}'
+        values: 0+2x240
+    alert_rule_test:
+      - eval_time: 4h
+        alertname: RevgateQuotaFullSoon
+        exp_alerts: []
+  - name: 'RevgateQuotaFullSoon fires if live keys displace the history'
+    interval: 1m
+    input_series:
+      - series: 'etcd_server_quota_backend_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1000x240
+      - series: 'revgate_quota_used_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 950x240
+      - series: 'revgate_expendable_history_bytes{job="revgate", namespace="kv", instance="revgate-0", limit="quota"}'
+        values: 550-1.5x240
+      - series: 'revgate_expendable_history_bytes{job="revgate", namespace="kv", instance="revgate-0", limit="disk"}'
+        values: 900x240
+    alert_rule_test:
+      - eval_time: 4h
+        alertname: RevgateQuotaFullSoon
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: revgate will reach its storage quota within four hours.
+              description: "At the growth rate of the last four hours, revgate-0 will reach its storage quota within the next four hours."
+              runbook_url: grafana/runbook.md#revgatequotafullsoon
+  - name: 'RevgateQuotaFullSoon ignores fast growth of few live keys in a full store'
+    interval: 1m
+    input_series:
+      - series: 'etcd_server_quota_backend_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1000x60
+      - series: 'revgate_quota_used_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 950x60
+      - series: 'revgate_expendable_history_bytes{job="revgate", namespace="kv", instance="revgate-0", limit="quota"}'
+        values: 940-4x60
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: RevgateQuotaFullSoon
+        exp_alerts: []
+  - name: 'RevgateQuotaFullSoon ignores earlier growth of history once --compact-before-full is set'
+    interval: 1m
+    input_series:
+      - series: 'etcd_server_quota_backend_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1000x90
+      - series: 'revgate_quota_used_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 400+5x90
+      - series: 'revgate_expendable_history_bytes{job="revgate", namespace="kv", instance="revgate-0", limit="quota"}'
+        values: _x60 300+5x30
+    alert_rule_test:
+      - eval_time: 59m
+        alertname: RevgateQuotaFullSoon
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: revgate will reach its storage quota within four hours.
+              description: "At the growth rate of the last four hours, revgate-0 will reach its storage quota within the next four hours."
+              runbook_url: grafana/runbook.md#revgatequotafullsoon
+      - eval_time: 65m
+        alertname: RevgateQuotaFullSoon
+        exp_alerts: []
+      - eval_time: 90m
+        alertname: RevgateQuotaFullSoon
+        exp_alerts: []
+  - name: 'RevgateQuotaFullSoon fires for the growth of live keys soon after --compact-before-full is set'
+    interval: 1m
+    input_series:
+      - series: 'etcd_server_quota_backend_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1000x90
+      - series: 'revgate_quota_used_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 700+3x90
+      - series: 'revgate_expendable_history_bytes{job="revgate", namespace="kv", instance="revgate-0", limit="quota"}'
+        values: _x60 300x30
+    alert_rule_test:
+      - eval_time: 90m
+        alertname: RevgateQuotaFullSoon
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: revgate will reach its storage quota within four hours.
+              description: "At the growth rate of the last four hours, revgate-0 will reach its storage quota within the next four hours."
+              runbook_url: grafana/runbook.md#revgatequotafullsoon
+  - name: 'RevgateQuotaFullSoon counts history again once --compact-before-full is removed'
+    interval: 1m
+    input_series:
+      - series: 'etcd_server_quota_backend_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 1000x90
+      - series: 'revgate_quota_used_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 400+5x90
+      - series: 'revgate_expendable_history_bytes{job="revgate", namespace="kv", instance="revgate-0", limit="quota"}'
+        values: 0+5x59 stale
+    alert_rule_test:
+      - eval_time: 59m
+        alertname: RevgateQuotaFullSoon
+        exp_alerts: []
+      - eval_time: 75m
         alertname: RevgateQuotaFullSoon
         exp_alerts:
           - exp_labels:
@@ -1839,6 +2091,99 @@ tests:
       - eval_time: 12m
         alertname: RevgateFollowBehind
         exp_alerts: []
+  - name: 'RevgateRetentionCut fires for one hour, once for the cluster'
+    interval: 1m
+    input_series:
+      - series: 'revgate_limit_compactions_total{job="revgate", namespace="kv", instance="revgate-0", limit="quota", history="recent"}'
+        values: 0x9 1x70
+      - series: 'revgate_limit_compactions_total{job="revgate", namespace="kv", instance="revgate-1", limit="quota", history="recent"}'
+        values: 0x9 2x70
+      - series: 'revgate_limit_compactions_total{job="revgate", namespace="kv", instance="revgate-2", limit="quota", history="recent"}'
+        values: 0x80
+      - series: 'revgate_limit_compactions_total{job="revgate", namespace="kv", instance="revgate-0", limit="memory", history="recent"}'
+        values: 0x80
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: RevgateRetentionCut
+        exp_alerts: []
+      - eval_time: 11m
+        alertname: RevgateRetentionCut
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              limit: quota
+            exp_annotations:
+              summary: revgate has deleted recent history to make space for writes.
+              description: "revgate cut its history below the retention in the last hour. To keep more history, raise --quota-backend-bytes."
+              runbook_url: grafana/runbook.md#revgateretentioncut
+      - eval_time: 65m
+        alertname: RevgateRetentionCut
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              limit: quota
+            exp_annotations:
+              summary: revgate has deleted recent history to make space for writes.
+              description: "revgate cut its history below the retention in the last hour. To keep more history, raise --quota-backend-bytes."
+              runbook_url: grafana/runbook.md#revgateretentioncut
+      - eval_time: 75m
+        alertname: RevgateRetentionCut
+        exp_alerts: []
+  - name: 'RevgateRetentionCut names each limit of each cluster'
+    interval: 1m
+    input_series:
+      - series: 'revgate_limit_compactions_total{job="revgate", namespace="kv", instance="revgate-0", limit="memory", history="recent"}'
+        values: 0 1x5
+      - series: 'revgate_limit_compactions_total{job="revgate", namespace="kv", instance="revgate-1", limit="disk", history="recent"}'
+        values: 0 1x5
+      - series: 'revgate_limit_compactions_total{job="revgate", namespace="other", instance="revgate-0", limit="disk", history="recent"}'
+        values: 0 1x5
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: RevgateRetentionCut
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              limit: memory
+            exp_annotations:
+              summary: revgate has deleted recent history to make space for writes.
+              description: "revgate cut its history below the retention in the last hour. To keep more history, raise the memory limit of the members."
+              runbook_url: grafana/runbook.md#revgateretentioncut
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              limit: disk
+            exp_annotations:
+              summary: revgate has deleted recent history to make space for writes.
+              description: "revgate cut its history below the retention in the last hour. To keep more history, enlarge the volumes."
+              runbook_url: grafana/runbook.md#revgateretentioncut
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: other
+              limit: disk
+            exp_annotations:
+              summary: revgate has deleted recent history to make space for writes.
+              description: "revgate cut its history below the retention in the last hour. To keep more history, enlarge the volumes."
+              runbook_url: grafana/runbook.md#revgateretentioncut
+  - name: 'RevgateRetentionCut ignores old history, and the restart of a member'
+    interval: 1m
+    input_series:
+      - series: 'revgate_limit_compactions_total{job="revgate", namespace="kv", instance="revgate-0", limit="quota", history="old"}'
+        values: 0+1x20
+      - series: 'revgate_limit_compactions_total{job="revgate", namespace="kv", instance="revgate-0", limit="quota", history="recent"}'
+        values: 2x9 0x10
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: RevgateRetentionCut
+        exp_alerts: []
   - name: 'RevgatePrefixFillsStore names the prefix and the time, once for the cluster'
     interval: 1m
     input_series:
@@ -2005,6 +2350,61 @@ tests:
               summary: etcd accepts writes after the takeover.
               description: "revgate has taken over, but its former etcd is no longer frozen."
               runbook_url: grafana/runbook.md#revgatefollowunfrozen
+  - name: 'RevgateMemoryLow ignores expendable history, but only on the member that reports it'
+    interval: 1m
+    input_series:
+      - series: 'revgate_key_memory_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 99x5
+      - series: 'revgate_key_memory_limit_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 100x5
+      - series: 'revgate_expendable_history_bytes{job="revgate", namespace="kv", instance="revgate-0", limit="memory"}'
+        values: 60x5
+      - series: 'revgate_expendable_history_bytes{job="revgate", namespace="kv", instance="revgate-0", limit="quota"}'
+        values: 0x5
+      - series: 'revgate_key_memory_bytes{job="revgate", namespace="kv", instance="revgate-1"}'
+        values: 99x5
+      - series: 'revgate_key_memory_limit_bytes{job="revgate", namespace="kv", instance="revgate-1"}'
+        values: 100x5
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: RevgateMemoryLow
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              instance: revgate-1
+            exp_annotations:
+              summary: The keys of revgate nearly fill its memory.
+              description: "revgate-1 will refuse writes at its memory limit, whatever its storage quota is."
+              runbook_url: grafana/runbook.md#revgatememorylow
+  - name: 'RevgateMemoryLow fires if live keys fill the memory with --compact-before-full'
+    interval: 1m
+    input_series:
+      - series: 'revgate_key_memory_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 99x5
+      - series: 'revgate_key_memory_limit_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 100x5
+      - series: 'revgate_expendable_history_bytes{job="revgate", namespace="kv", instance="revgate-0", limit="memory"}'
+        values: 19x2 18x2
+      - series: 'revgate_expendable_history_bytes{job="revgate", namespace="kv", instance="revgate-0", limit="quota"}'
+        values: 90x5
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: RevgateMemoryLow
+        exp_alerts: []
+      - eval_time: 5m
+        alertname: RevgateMemoryLow
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: The keys of revgate nearly fill its memory.
+              description: "revgate-0 will refuse writes at its memory limit, whatever its storage quota is."
+              runbook_url: grafana/runbook.md#revgatememorylow
   - name: 'RevgateMemoryLow fires only beyond its limit'
     interval: 1m
     input_series:

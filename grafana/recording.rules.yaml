@@ -48,3 +48,13 @@ groups:
       # Has no series for members without a quota.
       - record: instance:revgate_quota_used:ratio
         expr: revgate_quota_used_bytes{job=~".*revgate.*"} / (etcd_server_quota_backend_bytes{job=~".*revgate.*"} > 0)
+      # The same share without the history that --compact-before-full deletes when writes need the space.
+      - record: instance:revgate_quota_lasting:ratio
+        expr: |
+          (
+            revgate_quota_used_bytes{job=~".*revgate.*"} - ignoring (limit) revgate_expendable_history_bytes{job=~".*revgate.*", limit="quota"}
+              or
+            revgate_quota_used_bytes{job=~".*revgate.*"}
+          )
+            /
+          (etcd_server_quota_backend_bytes{job=~".*revgate.*"} > 0)

@@ -100,7 +100,8 @@ draw() {
 }
 
 check "dashboard, rules and runbook match" $CHECK style
-start_revgate "$WORK/data"
+# Some metrics exist only with --compact-before-full.
+start_revgate "$WORK/data" --compact-before-full
 check "the server handles a short load" load true
 check "the server has all metrics in use" $CHECK metrics "$WORK/metrics"
 echo "metrics of etcd's mixin that revgate does not have:"
@@ -111,7 +112,7 @@ if command -v promtool >/dev/null; then
     $CHECK rules >"$WORK/dashboard.rules.yaml"
     check "promtool accepts the queries of the dashboard" promtool check rules "$WORK/dashboard.rules.yaml"
     stop_revgate
-    start_revgate "$WORK/scraped" --backup-url "file://$WORK/backup"
+    start_revgate "$WORK/scraped" --compact-before-full --backup-url "file://$WORK/backup"
     start_prometheus
     # Prometheus needs several seconds to discover its target, so these tests run in the meantime.
     check "alerts fire when they should" test_alerts
