@@ -22,7 +22,7 @@ impl Consensus {
         let Member { log, leadership, .. } = &self.inner.member;
         let (entries, purged) = log.stored();
         let is_purging = leadership.peers.snapshot_transfers.is_empty();
-        let due = log.purge_point(false, 0, self.inner.store.used_bytes()).filter(|_| is_purging);
+        let due = log.purge_point(false, purged, self.inner.store.used_bytes()).filter(|_| is_purging);
         let last_due = due.unwrap_or(0).min(last_unneeded(log, leadership));
         // A purge waits for the data file, which a full disk may stop.
         let last = last_due.min(self.inner.store.durable_position().index).max(purged);

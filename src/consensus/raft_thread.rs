@@ -434,11 +434,13 @@ impl Tasks {
         loop {
             checks.tick().await;
             let is_full = self.is_disk_full();
+            let is_short = self.log.reserve().is_disk_short();
+            let is_due = is_short || !self.status.is_only_member();
             // A follower that is receiving a snapshot will need all entries after it.
-            if is_full || (!self.status.is_only_member() && self.leadership.peers.snapshot_transfers.is_empty()) {
+            if is_full || (is_due && self.leadership.peers.snapshot_transfers.is_empty()) {
                 self.log.request_purge();
             }
-            if is_full || self.log.reserve().is_disk_short() {
+            if is_full || is_short {
                 self.log.free_space();
             }
             if let Some(transfer) = self.snapshots.try_lock().ok().and_then(|mut receiver| receiver.take_abandoned()) {

@@ -30,6 +30,8 @@ pub(crate) struct Marks {
     pub(crate) compacted: i64,
     /// Highest revision whose compaction deletes no recent history.
     pub(crate) old: i64,
+    /// Revision at which a limit was first found full. A later put shows that other members accept writes.
+    pub(crate) full_since: i64,
     pub(crate) last_put: i64,
     pub(crate) current: i64,
 }
@@ -72,15 +74,22 @@ impl Space {
 pub(crate) fn decide(space: Space, marks: Marks) -> Option<Cut> {
     let Footprint { used, live } = space.size;
     let history_max = space.history_bytes_max()?;
-    // Only a write that waits may take the undo of the deletes after the last put.
-    let newest = if space.wanted > 0 && space.is_full() { marks.current } else { marks.last_put };
-    let old = marks.old.min(newest);
     let compacted = marks.compacted.max(1);
     let (goal, revision_max) = if space.is_full() {
+        let revision_max = if marks.old > compacted {
+            marks.old
+        } else if space.wanted > 0 {
+            marks.current
+        } else if marks.last_put > marks.full_since || space.limit == Limit::Memory {
+            // Only puts fill the memory. The deletes after the last put keep their undo.
+            marks.last_put
+        } else {
+            return None;
+        };
         // The margin lets many writes pass before the next one waits.
-        (live + history_max - history_max.div_ceil(8), if old > compacted { old } else { newest })
+        (live + history_max - history_max.div_ceil(8), revision_max)
     } else if used >= (space.bytes_max / 100 * START_PERCENT).max(live + history_max.div_ceil(2)) {
-        ((space.bytes_max / 100 * GOAL_PERCENT).max(live + history_max / 4), old)
+        ((space.bytes_max / 100 * GOAL_PERCENT).max(live + history_max / 4), marks.old)
     } else {
         return None;
     };

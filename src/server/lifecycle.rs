@@ -84,11 +84,7 @@ impl Lifecycle {
             self.reopen_or_replace(closed).await?;
             self.switch_to_arrived_files().await?;
         }
-        if data_dir::is_abandoned(self.site.disk(), &self.site.config.data_dir) {
-            let reason = "a volume has covered this empty store at an earlier start";
-            tracing::warn!("{reason}, starting without it: check that the volume is mounted");
-            self.discard(0, reason)?;
-        }
+        self.await_volume().await;
         self.used = plan::resume(&self.site)?.unwrap_or_else(|| self.site.config.clone());
         if self.is_rejoining && self.used.peers.first_start == FirstStart::Create {
             self.used.peers.first_start = FirstStart::Join;
@@ -131,6 +127,24 @@ impl Lifecycle {
             server.close().await;
         }
         Ok(())
+    }
+
+    /// Waits while the data dir holds a store that a volume has covered before. That store is not deleted, because the
+    /// volume can take its path at any moment.
+    async fn await_volume(&mut self) {
+        let (data_dir, mut report_at) = (&self.site.config.data_dir, Instant::now());
+        while data_dir::is_abandoned(self.site.disk(), data_dir) {
+            if Instant::now() >= report_at {
+                tracing::error!(
+                    "this member waits for its volume: {} holds an empty store that the volume has covered before. Mount \
+                     the volume. To start without it, move that directory away. See docs/damage.md#late-volumes.",
+                    data_dir.join(MEMBER_DIR).display()
+                );
+                report_at = Instant::now() + REPORT_INTERVAL;
+            }
+            self.awaits_volume = true;
+            sleep(ERROR_PAUSE).await;
+        }
     }
 
     /// Gives the missing data file of a member of a cluster time to return, because the start would create a new one.
@@ -270,22 +284,16 @@ impl Lifecycle {
 
     /// Discards the id of a learner that has never had data or a vote. Its cluster may no longer exist.
     fn start_over(&self, id: u64) -> Result<(), ServerError> {
-        let reason = ServerError::NoSnapshot { id }.to_string();
+        let (disk, config, reason) = (self.site.disk(), &self.site.config, ServerError::NoSnapshot { id }.to_string());
         tracing::warn!("{reason}, asking the other members again");
         // A volume may have arrived in the meantime.
         if stored::past(&self.site).is_none_or(|found| found.applied != LogPosition::default()) {
             return Ok(());
         }
-        self.discard(id, &reason)
-    }
-
-    /// Deletes the files of a member that hold no data.
-    fn discard(&self, id: u64, reason: &str) -> Result<(), ServerError> {
-        let (disk, config) = (self.site.disk(), &self.site.config);
         let _lock = data_dir::lock_existing(disk, &config.data_dir)?;
         let failed = |source| ServerError::DataDir { path: config.data_dir.clone(), action: "empty", source };
         let path = config.data_dir.join(kept::new_name(disk, &config.data_dir, id).map_err(failed)?);
-        kept::set_aside(disk, config, &path, reason, true).map_err(failed)?;
+        kept::set_aside(disk, config, &path, &reason, true).map_err(failed)?;
         kept::delete(config, &path);
         Ok(())
     }

@@ -65,11 +65,29 @@ fn neither_blames_nor_deletes_the_history_if_live_keys_fill_the_store() {
         let dir = tempfile::tempdir().unwrap();
         let server = Server::start_with(dir.path(), flags);
         let mut client = server.client();
-        put(&mut client, 0, 50_000).unwrap();
+        put(&mut client, 0, 3).unwrap();
         let refusal = fill(&mut client, usize::MAX).to_string();
         assert!(refusal.contains("delete keys") && !refusal.contains(FLAG), "{refusal}");
         assert!(is_readable(&mut client, 1));
     }
+}
+
+#[test]
+fn a_delete_keeps_its_undo_until_a_write_needs_the_space() {
+    if is_omitted() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start_with(dir.path(), &[QUOTA, FLAG]);
+    let mut client = server.client();
+    fill(&mut client, usize::MAX);
+    let everything = json!({"key": base64("\0"), "range_end": base64("\0")});
+    let deleted = client.post("/v3/kv/deleterange", everything.to_string()).unwrap().json();
+    let before = deleted["header"]["revision"].as_str().unwrap().parse::<usize>().unwrap() - 1;
+    wait_until("the end of the alarm", WAIT_MAX, || server.output().contains("disarmed the NOSPACE").then_some(()));
+    assert!(is_readable(&mut client, before), "{}", server.output());
+    put(&mut client, 0, 300_000).unwrap();
+    assert!(!is_readable(&mut client, before));
 }
 
 #[test]
@@ -90,16 +108,16 @@ fn accepts_a_burst_of_large_values_within_the_retention() {
 
 #[test]
 #[ignore = "mounts a file system: .ci/run full_disk"]
-fn prevents_a_full_disk_unless_other_files_cause_it() {
+fn history_pays_for_a_full_disk_only_if_that_helps() {
     let dir = tempfile::tempdir().unwrap();
     let disk = SmallDisk::mount(dir.path(), 128 << 20);
     let flags = [FLAG, "--wal-segment-bytes=1MiB", "--snapshot-count=50"];
     let server = Server::start_with(&dir.path().join("data"), &flags);
     let mut client = server.client();
-    (0..300).for_each(|_| put(&mut client, 0, 100_000).unwrap());
-    // Each request takes space in the log. The store must hardly grow, or it becomes a cause of the full disk.
+    (0..10).for_each(|_| put(&mut client, 0, 100_000).unwrap());
+    // Each request takes space in the log. The history must stay smaller than the reserves, or deleting it helps.
     let txn = json!({
-        "compare": [{"key": base64("0"), "target": "VERSION", "result": "LESS", "version": 320}],
+        "compare": [{"key": base64("0"), "target": "VERSION", "result": "LESS", "version": 20}],
         "success": [{"request_put": {"key": base64("0"), "value": base64(vec![b'v'; 100_000])}}],
     });
     wait_until("a full disk", WAIT_MAX, || {
@@ -112,7 +130,7 @@ fn prevents_a_full_disk_unless_other_files_cause_it() {
     std::fs::remove_file(disk.ballast()).unwrap();
     wait_until("space", WAIT_MAX, || put(&mut client, 0, 100_000).ok());
     (0..2_000).for_each(|_| put(&mut client, 0, 100_000).unwrap_or_else(|error| panic!("{error} {}", server.output())));
-    assert!(is_readable(&mut client, 2_200));
+    assert!(is_readable(&mut client, 1_900));
 }
 
 #[test]

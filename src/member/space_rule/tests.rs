@@ -23,6 +23,7 @@ struct Model {
     changes: Vec<Change>,
     compacted: i64,
     last_put: i64,
+    full_since: Option<i64>,
     /// Space that other files take from the limit.
     other_bytes: u64,
     recent_compactions: usize,
@@ -32,7 +33,9 @@ struct Model {
 impl Model {
     fn marks(&self) -> Marks {
         let old = 1 + self.changes.partition_point(|change| change.step + RECENT_STEPS < self.step) as i64;
-        Marks { compacted: self.compacted, old, last_put: self.last_put, current: 1 + self.changes.len() as i64 }
+        let current = 1 + self.changes.len() as i64;
+        let full_since = self.full_since.unwrap_or(current);
+        Marks { compacted: self.compacted, old, full_since, last_put: self.last_put, current }
     }
 
     fn history(&self) -> impl Iterator<Item = (i64, u64)> {
@@ -58,12 +61,14 @@ impl Model {
             let revision = enough.map_or(revision_max, |(revision, _)| revision.min(revision_max));
             let is_recent = revision > self.marks().old;
             let fits = space.size.used + wanted < space.bytes_max;
-            if revision > self.last_put && wanted == 0 {
+            if is_recent && revision > self.last_put && wanted == 0 {
                 return Err("a delete has ended its own undo");
             } else if space.size.live + wanted >= space.bytes_max {
                 return Err("history went in vain");
             } else if is_recent && fits {
                 return Err("recent history went while writes fit");
+            } else if is_recent && wanted == 0 && self.last_put <= self.marks().full_since {
+                return Err("recent history went without a write");
             } else if is_recent && self.marks().old > self.compacted.max(1) {
                 return Err("recent history went before old history");
             }
@@ -71,6 +76,7 @@ impl Model {
             self.compacted = revision;
             *if is_recent { &mut self.recent_compactions } else { &mut self.old_compactions } += 1;
         }
+        self.full_since = Some(self.marks().full_since).filter(|_| self.space(0).is_full());
         Ok(())
     }
 
@@ -86,10 +92,15 @@ impl Model {
                 Ok(())
             };
         }
+        self.apply_put(key, bytes);
+        Ok(())
+    }
+
+    /// Applies a put without a check, as if another member had accepted it.
+    fn apply_put(&mut self, key: usize, bytes: u64) {
         let freed_bytes = std::mem::replace(&mut self.values[key], bytes);
         self.changes.push(Change { step: self.step, freed_bytes });
         self.last_put = self.marks().current;
-        Ok(())
     }
 
     fn delete(&mut self, keys: usize) {
@@ -107,6 +118,9 @@ fn run(rule: Rule, seed: u64) -> Result<Model, &'static str> {
             0 => model.delete(random.usize(1..=keys)),
             1 => model.other_bytes = if random.bool() { 0 } else { random.u64(..LIMIT_BYTES) },
             2 => model.step += random.usize(..RECENT_STEPS),
+            3..20 => model.apply_put(random.usize(..keys), random.u64(1..value_bytes_max)),
+            // A restart.
+            20 => model.full_since = None,
             _ => model.put(rule, random.usize(..keys), random.u64(1..value_bytes_max))?,
         }
         model.settle(rule, 0)?;
@@ -150,7 +164,7 @@ fn the_model_finds_the_faults_of_fixed_thresholds() {
 
 #[test]
 fn keeps_as_much_history_as_fits() {
-    let all_old = Marks { compacted: 1, old: 9, last_put: 9, current: 9 };
+    let all_old = Marks { compacted: 1, old: 9, full_since: 8, last_put: 9, current: 9 };
     let all_recent = Marks { old: 0, ..all_old };
     for (used, live, wanted, marks, expected) in [
         (749, 400, 0, all_old, None),
@@ -159,6 +173,7 @@ fn keeps_as_much_history_as_fits() {
         (900, 800, 0, all_old, Some(850)),
         (999, 200, 0, all_recent, None),
         (1_000, 200, 0, all_recent, Some(900)),
+        (1_000, 200, 0, Marks { full_since: 9, ..all_recent }, None),
         (899, 100, 100, all_recent, None),
         (900, 100, 100, all_recent, Some(800)),
         (1_000, 898, 100, all_recent, Some(899)),

@@ -7,19 +7,19 @@ use super::*;
 const PAGE_BYTES: usize = 4096;
 
 /// Overwrites the first byte of every copy of a text in the file. The store may be open.
-fn damage(path: &Path, text: &str) {
+pub(super) fn damage(path: &Path, text: &str) {
     let (bytes, file) = (fs::read(path).unwrap(), fs::OpenOptions::new().write(true).open(path).unwrap());
     let places: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(text.as_bytes())).collect();
     assert!(!places.is_empty(), "{text} is not in the file");
     places.into_iter().for_each(|at| file.write_all_at(&[bytes[at] ^ 1], at as u64).unwrap());
 }
 
-fn commit(store: &Store) {
+pub(super) fn commit(store: &Store) {
     store.end_entry(at(store.newest_digest().0 + 1));
     flush(store).unwrap();
 }
 
-fn compact(store: &Store, revision: i64) -> Result<LogPosition, MvccError> {
+pub(super) fn compact(store: &Store, revision: i64) -> Result<LogPosition, MvccError> {
     let (done, result) = callback();
     store.compact(revision, Some(done)).unwrap();
     commit(store);

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Creates a store in which most of the file is free, after a compaction removed all but one revision of each key.
-fn mostly_free(options: StoreOptions) -> (tempfile::TempDir, PathBuf, Store) {
+pub(super) fn mostly_free(options: StoreOptions) -> (tempfile::TempDir, PathBuf, Store) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("db");
     let (store, _) = open_with(&path, options);
@@ -20,7 +20,7 @@ fn mostly_free(options: StoreOptions) -> (tempfile::TempDir, PathBuf, Store) {
     (dir, path, store)
 }
 
-fn large_steps() -> StoreOptions {
+pub(super) fn large_steps() -> StoreOptions {
     StoreOptions { compaction_batch_revisions: 1_000, ..options() }
 }
 

@@ -28,6 +28,7 @@ const BACKUP_WAIT_MAX: Duration = Duration::from_secs(3);
 struct Compactor {
     /// The last compaction that the backend thread is known to have received.
     flushed_compaction: i64,
+    full_since: Option<i64>,
     /// Term and revision at which the backup began to delay a compaction, and the time.
     backup_wait: Option<((u64, i64), Instant)>,
 }
@@ -63,10 +64,8 @@ async fn measure(core: &Core, store: &Store) -> [Space; 3] {
         let free_cheap_space = move || {
             // In this order, a segment that is being removed counts twice, and never not at all.
             let log_bytes = core.consensus.spare_log_bytes();
-            store.measure_free_bytes();
-            if log_bytes == 0 {
-                store.release_free_pages(core.disk_spare_bytes());
-            }
+            store
+                .release_free_pages(core.disk_spare_bytes(), store.measure_disk_free_bytes().saturating_add(log_bytes));
             log_bytes
         };
         log_bytes = spawn_blocking(free_cheap_space).await.unwrap_or(0);
@@ -89,7 +88,10 @@ impl Compactor {
         }
         let was_compacting = store.compaction().is_some();
         let spaces @ [.., disk] = measure(core, store).await;
+        let is_full = spaces.iter().any(|space| space.is_full() && space.history_bytes_max().is_some());
         store.set_compaction_urgent(spaces.iter().any(Space::is_full));
+        let current = store.revision();
+        self.full_since = self.full_since.or(Some(current)).filter(|_| is_full);
         for Space { limit, size, .. } in spaces {
             core.metrics.expendable_history.with_label_values(&[limit.name()]).set(size.history().cast_signed());
         }
@@ -106,7 +108,8 @@ impl Compactor {
             return Ok(());
         }
         let old = Retention::last_old_revision(core);
-        let marks = Marks { compacted, old, last_put: store.last_put(), current: store.revision() };
+        let full_since = self.full_since.unwrap_or(current);
+        let marks = Marks { compacted, old, full_since, last_put: store.last_put(), current };
         let cuts = spaces.into_iter().filter_map(|space| decide(space, marks));
         let worst = cuts.max_by(|a, b| a.space.is_full().cmp(&b.space.is_full()).then(a.share.total_cmp(&b.share)));
         match worst {

@@ -1,17 +1,80 @@
-//! `--compact-before-full` with little memory, and while the cluster follows an etcd.
+//! `--compact-before-full` under random loads, with little memory, and while the cluster follows an etcd.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use super::{
-    cluster::simulate,
+    cluster::{Cluster, seeds, simulate},
     scenarios::scenario,
     stack::{Stack, follow},
 };
 use crate::{
     config::Settings,
     member::{Core, Mode},
-    service::before_full,
+    proto::etcdserverpb::DeleteRangeRequest,
+    service::{Caller, before_full},
 };
+
+const QUOTA_BYTES: u64 = 1 << 20;
+const VALUE_BYTES_MAX: u64 = 40_000;
+/// Time in which the members commit a change, and complete the compaction that it causes.
+const REACTION_TIME: Duration = Duration::from_millis(400);
+
+/// Makes all history old.
+fn pass_two_hours(cluster: &Cluster) {
+    *cluster.clock.step.lock() += Duration::from_secs(2 * 3_600);
+}
+
+/// Puts or deletes keys through a random member. Returns true for a put.
+async fn write_randomly(cluster: &Arc<Cluster>) -> bool {
+    let member = cluster.member(cluster.random_id()).unwrap();
+    if fastrand::u8(..15) == 0 {
+        let request = DeleteRangeRequest { key: "0".into(), range_end: "8".into(), prev_kv: false };
+        member.call(member.services.kv.delete_range(&Caller::default(), request)).await.unwrap();
+        return false;
+    }
+    let value = "v".repeat(fastrand::u64(1..VALUE_BYTES_MAX) as usize);
+    member.put(&fastrand::u8(..16).to_string(), &value).await.expect("history could make room");
+    true
+}
+
+#[test]
+fn no_write_is_refused_and_no_recent_history_goes_while_writes_fit() {
+    for seed in seeds() {
+        simulate(seed, async move {
+            let (cluster, _stack) = Stack::start(move |_, settings| {
+                settings.compacts_before_full = true;
+                settings.quota_backend_bytes = QUOTA_BYTES as i64;
+            })
+            .await;
+            let (mut old, mut old_compactions, mut recent_compactions) = (0, 0, 0);
+            for step in 1..=200 {
+                let store = cluster.settle().await.state.store.clone();
+                let used_bytes = cluster.members().iter().map(|member| member.state.store.used_bytes()).max().unwrap();
+                let compacted = store.compact_revision();
+                if step % 70 == 0 {
+                    pass_two_hours(&cluster);
+                    old = store.revision();
+                }
+                let is_put = write_randomly(&cluster).await;
+                cluster.run_for(REACTION_TIME).await;
+                if store.compact_revision() > compacted.max(old) {
+                    // A value takes whole pages.
+                    assert!(used_bytes + 2 * VALUE_BYTES_MAX >= QUOTA_BYTES, "seed {seed}: {used_bytes} bytes used");
+                    assert!(is_put || store.compact_revision() < store.revision(), "seed {seed}: the undo is lost");
+                    recent_compactions += 1;
+                } else if store.compact_revision() > compacted {
+                    old_compactions += 1;
+                }
+                if step % 25 == 0 {
+                    cluster.crash(cluster.random_id()).await;
+                    cluster.repair().await;
+                }
+            }
+            assert!(old_compactions > 0 && recent_compactions > 0, "{old_compactions} {recent_compactions}");
+            cluster.finish().await;
+        });
+    }
+}
 
 #[test]
 fn a_follower_with_little_memory_compacts_a_part_of_the_history() {
@@ -26,13 +89,12 @@ fn a_follower_with_little_memory_compacts_a_part_of_the_history() {
         core.quota_mut().unwrap().key_memory_bytes_max = full_bytes;
         cluster.run_during(Duration::from_secs(3), before_full::run(core, follower.services.features.clone())).await;
         let compacted = leader.state.store.compact_revision();
-        assert!((35..45).contains(&compacted), "{compacted}");
+        assert!((12..18).contains(&compacted), "{compacted}");
     });
 }
 
 #[test]
 fn compacts_only_if_the_cluster_follows_no_etcd() {
-    const QUOTA_BYTES: u64 = 1 << 20;
     for mode in [Mode::Serving, Mode::Following] {
         simulate(1, async move {
             let (cluster, _stack) = Stack::start(move |_, settings| {
@@ -47,6 +109,7 @@ fn compacts_only_if_the_cluster_follows_no_etcd() {
             for _ in 0..14 {
                 leader.put("key", &"v".repeat(60_000)).await.unwrap();
             }
+            pass_two_hours(&cluster);
             cluster.run_for(Duration::from_secs(3)).await;
             assert_eq!(store.compact_revision() > before, mode == Mode::Serving);
         });

@@ -12,6 +12,7 @@ mod file;
 pub(super) mod import;
 mod past;
 mod plan;
+mod rescue;
 mod restore;
 pub(super) mod revert;
 mod spool;

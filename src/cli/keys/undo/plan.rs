@@ -3,7 +3,7 @@
 //! A key whose lease has ended is skipped by default: such keys are locks and registrations of programs that are gone,
 //! and without a lease they would stay forever.
 
-use std::{collections::HashMap, io, vec};
+use std::{collections::HashMap, io};
 
 use bytes::Bytes;
 
@@ -89,8 +89,9 @@ pub(super) struct Plan<'a> {
     counts: [u64; 4],
     /// Largest step that writes.
     pub(super) largest: Option<Step>,
-    /// Remaining steps, unless they exceed [`KEPT_STEPS_BYTES_MAX`].
-    kept: Option<vec::IntoIter<Step>>,
+    /// All steps that write, unless they exceed [`KEPT_STEPS_BYTES_MAX`], and the number of those that were returned.
+    kept: Option<Vec<Step>>,
+    returned: usize,
     /// All steps of a larger plan. The writes of a revert can cause the compaction of the revision that it restores.
     spool: Option<Spool>,
     /// Number of remaining steps that free space, in a larger plan.
@@ -137,7 +138,7 @@ impl<'a> Plan<'a> {
             None => planner.restart(revision),
         }
         let spool = spool.and_then(|spool| spool.finish().ok());
-        Ok(Plan { revision, counts, largest, kept: kept.map(Vec::into_iter), spool, freeing_steps, planner })
+        Ok(Plan { revision, counts, largest, kept, returned: 0, spool, freeing_steps, planner })
     }
 
     pub(super) fn count(&self, action: Action) -> u64 {
@@ -149,10 +150,25 @@ impl<'a> Plan<'a> {
         self.counts.iter().sum::<u64>() - self.count(Action::Skip)
     }
 
+    /// Passes all steps that write to `visit`, without reading the store. Fails if the plan has no copy of them.
+    pub(super) fn visit_copy(&mut self, visit: &mut dyn FnMut(&Step) -> io::Result<()>) -> io::Result<()> {
+        if let Some(kept) = &self.kept {
+            return kept.iter().try_for_each(visit);
+        }
+        let spool =
+            self.spool.as_mut().ok_or_else(|| io::Error::other("the plan did not fit into a temporary file"))?;
+        spool.rewind()?;
+        while let Some(step) = spool.next()? {
+            visit(&step)?;
+        }
+        Ok(())
+    }
+
     /// Returns the next step that writes, or `None` after the last one.
     pub(super) async fn next_write(&mut self) -> Result<Option<Step>, CommandError> {
-        if let Some(kept) = &mut self.kept {
-            return Ok(kept.next());
+        if let Some(kept) = &self.kept {
+            self.returned += 1;
+            return Ok(kept.get(self.returned - 1).cloned());
         }
         loop {
             let step = match &mut self.spool {

@@ -8,6 +8,7 @@ use super::{
     apply::{Obstacle, Outcome, Writer, try_out},
     comparison::Source,
     plan::{Action, Goal, Plan, Step},
+    rescue::rescue,
 };
 use crate::{
     api::{entry_json, json_write},
@@ -130,8 +131,10 @@ impl RestoreFlags {
                 Source::Revision(revision) | Source::Backup(revision, _) => format!(" with --revision {revision}"),
                 Source::File(_) => String::new(),
             };
+            let rescued = rescue(client, goals, &mut plans).await;
+            let advice = rescued.unwrap_or_else(|| format!("To continue, run the command again{option}"));
             return Err(CommandError::Failed(format!(
-                "{error}\nerror: stopped after {} of {}. To continue, run the command again{option}",
+                "{error}\nerror: stopped after {} of {}. {advice}",
                 outcome.written,
                 changes(writes)
             )));

@@ -5,6 +5,7 @@ use std::{
     fs::{self, File},
     io::{self, BufRead as _, BufReader, BufWriter, Read as _, Seek as _, Write as _},
     os::unix::fs::OpenOptionsExt as _,
+    path::PathBuf,
 };
 
 use bytes::Bytes;
@@ -17,10 +18,15 @@ pub(super) struct SpoolWriter(BufWriter<File>);
 #[derive(Debug)]
 pub(super) struct Spool(BufReader<File>);
 
+/// Creates a temporary file that only its owner can read.
+pub(super) fn create_private_file() -> io::Result<(File, PathBuf)> {
+    let path = env::temp_dir().join(format!("revgate-plan-{:016x}", fastrand::u64(..)));
+    Ok((File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?, path))
+}
+
 impl SpoolWriter {
     pub(super) fn create(steps: &[Step]) -> io::Result<SpoolWriter> {
-        let path = env::temp_dir().join(format!("revgate-plan-{:016x}", fastrand::u64(..)));
-        let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+        let (file, path) = create_private_file()?;
         fs::remove_file(path)?;
         steps.iter().try_fold(SpoolWriter(BufWriter::new(file)), SpoolWriter::with)
     }

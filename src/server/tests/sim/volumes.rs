@@ -220,6 +220,57 @@ fn a_volume_under_a_running_member_hides_no_write_until_a_restart() {
 }
 
 #[test]
+fn leftover_empty_stores_form_no_quorum_at_a_later_boot() {
+    // A process that sees its volume arrive marks its store, so it needs no member with data to tell it.
+    for (is_stopped_for_mount, is_witness_up) in [(false, false), (false, true), (true, true)] {
+        with_cluster(1, 3, async move |cluster| {
+            let (witness, late) = (&cluster.machines[0], &cluster.machines[1..]);
+            cluster.form_empty_cluster().await;
+            for machine in &cluster.machines {
+                machine.mount(is_stopped_for_mount).await;
+            }
+            sleep(SECOND).await;
+            cluster.expect_service("the first boot", &cluster.machines).await;
+            for machine in &cluster.machines {
+                machine.kill().await;
+            }
+            for machine in late {
+                unmount(&machine.dir());
+                fs::rename(machine.dir().with_extension("below"), machine.dir()).unwrap();
+                machine.start();
+            }
+            if is_witness_up {
+                witness.start();
+            }
+            for _ in 0..200 {
+                sleep(SECOND / 10).await;
+                assert!(late.iter().all(|machine| machine.mode().is_none()), "{is_stopped_for_mount}");
+            }
+            witness.start();
+            for machine in late {
+                machine.mount(false).await;
+            }
+            sleep(SECOND).await;
+            cluster.expect_service("the second boot", &cluster.machines).await;
+        });
+    }
+}
+
+#[test]
+fn an_empty_cluster_serves_again_without_one_of_its_members() {
+    with_cluster(1, 3, async |cluster| {
+        cluster.form_empty_cluster().await;
+        for machine in &cluster.machines {
+            machine.kill().await;
+        }
+        let returned = &cluster.machines[1..];
+        returned.iter().for_each(Machine::start);
+        cluster.wait("a quorum", || returned.iter().all(|each| each.mode() == Some(Mode::Serving))).await;
+        returned[0].put("first", "value").await.unwrap();
+    });
+}
+
+#[test]
 fn a_single_member_switches_to_its_late_volume() {
     with_cluster(1, 1, async |cluster| {
         let machine = &cluster.machines[0];

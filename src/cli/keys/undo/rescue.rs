@@ -1,0 +1,58 @@
+//! Saves the values of a revert that has failed after its revision was compacted. The plan is then their only copy.
+
+use std::{
+    io::{self, BufWriter, Write as _},
+    path::PathBuf,
+};
+
+use super::{
+    comparison::Source,
+    plan::{Action, Goal, Plan},
+    spool::create_private_file,
+};
+use crate::{
+    api::{
+        JsonObject,
+        entry_json::{self, Values},
+    },
+    cli::{client::Client, keys::text::shown},
+    proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+};
+
+/// Saves each plan in a file, and returns the advice for the user. Returns `None` if a second revert can still work.
+pub(super) async fn rescue(client: &Client, goals: &[Goal<'_>], plans: &mut [Plan<'_>]) -> Option<String> {
+    let Source::Revision(revision) = goals.first()?.source else { return None };
+    let key = plans.iter().find_map(|plan| plan.largest.as_ref())?.key.clone();
+    let read = client.range(&RangeRequest { key, revision, count_only: true, ..Default::default() }).await;
+    read.err().filter(|error| error.is_compacted())?;
+    let mut advice = format!("Revision {revision} was compacted meanwhile.");
+    for (goal, plan) in goals.iter().zip(plans) {
+        let name = shown(goal.target.name());
+        advice += &match save(plan) {
+            Ok(path) => format!(" To restore the values of {name}, pass {} to `revgate import`.", path.display()),
+            Err(error) => format!(" The values of {name} cannot be saved: {error}."),
+        };
+    }
+    Some(advice)
+}
+
+/// Writes the puts of a plan in the format of `revgate export`.
+fn save(plan: &mut Plan<'_>) -> io::Result<PathBuf> {
+    let (file, path) = create_private_file()?;
+    let mut file = BufWriter::new(file);
+    plan.visit_copy(&mut |step| {
+        if step.action == Action::Delete {
+            return Ok(());
+        }
+        let entry =
+            KeyValue { key: step.key.clone(), value: step.value.clone(), lease: step.lease, ..Default::default() };
+        let mut line = Vec::new();
+        let mut object = JsonObject::begin(&mut line);
+        entry_json::write_fields(&mut object, (&entry).into(), Values::raw_if(true));
+        object.end();
+        line.push(b'\n');
+        file.write_all(&line)
+    })?;
+    file.into_inner()?.sync_all()?;
+    Ok(path)
+}

@@ -1,0 +1,46 @@
+//! Tests that a start with little memory builds the same state as one with much.
+
+use super::{
+    checksums::{commit, compact, damage},
+    *,
+};
+use crate::mvcc::restore::open_within;
+
+/// Returns everything that a start derives from bucket `key`, as text.
+fn restored(path: &Path, memory_bytes: u64) -> String {
+    let db = bolt::Db::open(Arc::new(RealDisk), path, &bolt::Options { map_bytes_max: MAP_BYTES_MAX }).unwrap();
+    let contents = open_within(&db, memory_bytes).unwrap();
+    let states = Vec::from_iter((0..300).map(|key| contents.index.states(format!("key-{key}").as_bytes())));
+    let (index, leases) = (&contents.index, &contents.restored.lease_attachments);
+    let figures = (index.len(), index.live_len(), index.start_bytes(), contents.last_put);
+    format!("{states:?} {leases:?} {figures:?} {:?} {:?}", contents.key_sums, contents.damage)
+}
+
+#[test]
+fn both_methods_restore_the_same_keys_leases_sums_and_damage() {
+    for seed in 0..8 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let (_dir, path, store) = fresh();
+        for number in 0..2_000 {
+            let key = format!("key-{}", random.u32(..300));
+            match random.u8(..4) {
+                0 => delete(&store, &key),
+                _ => put_leased(&store, &key, &format!("<{number}>").repeat(random.usize(1..300)), random.i64(0..3)),
+            };
+        }
+        let last_put = put(&store, "key-0", "the last value");
+        delete(&store, "key-0");
+        commit(&store);
+        if seed % 2 == 1 {
+            compact(&store, 100).unwrap();
+        }
+        assert_eq!(store.last_put(), last_put);
+        store.close().unwrap();
+        let intact = restored(&path, u64::MAX);
+        assert!(intact.contains(&format!(", {last_put}) KeySums")) && intact.ends_with("None"));
+        assert!(restored(&path, 0) == intact, "seed {seed}");
+        damage(&path, "the last value");
+        let damaged = restored(&path, u64::MAX);
+        assert!(!damaged.ends_with("None") && restored(&path, 0) == damaged, "seed {seed}");
+    }
+}
