@@ -1,0 +1,159 @@
+"""Tests clusters on small, crowded and late volumes. Must run in a mount namespace of its own."""
+
+import contextlib
+import os
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from kit.client import Client, RequestFailed, put_op, until
+from kit.launcher import start_all
+from support import MIB, Member, Scenario, files_in, value_of
+
+VALUE_BYTES = 100_000
+WAITED_IN_VAIN = "no compaction freed the disk"
+DATA = {"app/name": b"shop"}
+
+
+def free_bytes(directory: Path) -> int:
+    space = os.statvfs(directory)
+    return space.f_bavail * space.f_frsize
+
+
+def log_bytes(member: Member) -> int:
+    """Returns the disk space of the log. The member may remove segments at any time."""
+
+    def measure() -> int:
+        return sum(path.stat().st_blocks * 512 for path in files_in(member.data_dir) if "wal" in path.parent.name)
+
+    return until(measure, "the log is measured", tolerate=FileNotFoundError)
+
+
+def accepts_write(member: Member) -> bool:
+    # A member that waits may not respond at all.
+    with contextlib.suppress(RequestFailed):
+        return Client(member.port, seconds=0.5).put("lost") > 0
+    return False
+
+
+def unmount(directory: Path) -> None:
+    if subprocess.run(["mountpoint", "--quiet", directory]).returncode == 0:
+        subprocess.run(["umount", "--lazy", directory], check=True)
+
+
+class VolumeScenario(Scenario):
+    def mount(self, directory: Path, *source: object) -> None:
+        directory.mkdir(0o700, exist_ok=True)
+        subprocess.run(["mount", *map(str, source), directory], check=True)
+        self.addCleanup(unmount, directory)
+
+    def member_on_volume(self, size: int) -> Member:
+        self.mount(directory := self.new_path(), "-t", "tmpfs", "-o", f"size={size},mode=700", "tmpfs")
+        return self.member(data_dir=directory)
+
+
+class SmallVolumes(VolumeScenario):
+    def test_three_members_accept_updates_of_several_volumes(self) -> None:
+        size, clients, keys_per_client = 128 * MIB, 6, 10
+        members = [self.member_on_volume(size) for _ in range(3)]
+        self.start_cluster(members)
+
+        def update(client: int) -> dict[str, bytes]:
+            values = {}
+            for number in range(3 * size // VALUE_BYTES // clients):
+                key = f"app/{client}/{number % keys_per_client}"
+                values[key] = value_of(number * clients + client, VALUE_BYTES)
+                members[client % 3].request("PUT", f"/kv/{key}", values[key])
+                self.assertFalse(WAITED_IN_VAIN in members[client % 3].log_text(), WAITED_IN_VAIN)
+            return values
+
+        with ThreadPoolExecutor(clients) as pool:
+            expected = {key: value for own in pool.map(update, range(clients)) for key, value in own.items()}
+        for member in members:
+            self.assert_values(member.values(), expected)
+            self.assert_never_full(member)
+            until(lambda member=member: log_bytes(member) < size // 4, "the log is small")
+        until(lambda: len({member.hash() for member in members}) == 1, "the members have the same history")
+        self.assertEqual({labels for member in members for labels in member.compactions()}, {("disk", "recent")})
+        kept_bytes = (members[0].revision() - members[0].compacted_revision()) * VALUE_BYTES
+        self.assertGreater(kept_bytes, size // 4, "the history must get the space that the log has freed")
+        self.assertIn("enlarge the volume", members[0].wait_for_finding("retention_cut")["advice"])
+
+    def test_a_crowded_follower_deletes_nothing_at_a_restart(self) -> None:
+        leader, _, crowded = members = [self.member(), self.member(), self.member_on_volume(400 * MIB)]
+        self.start_cluster(members)
+        leader_id = leader.call("maintenance/status")["header"]["member_id"]
+        current = until(lambda: next(filter(Member.is_leader, members), None), "a member is the leader")
+        current.call("maintenance/transfer-leadership", targetID=leader_id)
+        until(leader.is_leader, "the leader has changed")
+        first, *_ = [leader.put(f"app/{number % 10}", value_of(number, VALUE_BYTES)) for number in range(400)]
+        until(lambda: crowded.revision() and crowded.used_bytes() > 400 * VALUE_BYTES, "the follower has all values")
+        with (crowded.data_dir / "other").open("wb") as other:
+            os.posix_fallocate(other.fileno(), 0, free_bytes(crowded.data_dir) - 20 * MIB)
+
+        self.assertEqual(crowded.stop(), 0)
+        crowded.run()
+        # Each change of the metric proves a further check of the limits.
+        for _ in range(3):
+            before = until(lambda: crowded.expendable_bytes("disk"), "the metric exists", tolerate=AssertionError)
+            crowded.put("app/0", bytes(VALUE_BYTES))
+            until(lambda before=before: crowded.expendable_bytes("disk") != before, "the history has grown")
+        for member in members:
+            self.assertEqual(member.compacted_revision(), 0)
+            self.assert_values(member.values(first), {"app/0": value_of(0, VALUE_BYTES)})
+            self.assertEqual(member.compactions(), {})
+
+
+class LateVolumes(VolumeScenario):
+    def attach(self, members: list[Member]) -> None:
+        for member in members:
+            (volume := member.data_dir.with_suffix(".volume")).mkdir(0o700, exist_ok=True)
+            self.mount(member.data_dir, "--bind", volume)
+
+    def reboot(self, members: list[Member], late: list[Member]) -> None:
+        for member in members:
+            member.stop()
+            member.log.write_text("")
+        for member in late:
+            unmount(member.data_dir)
+        for member in members:
+            member.start()
+
+    def cluster_after_a_boot_without_volumes(self) -> list[Member]:
+        """Returns members that serve an empty store. Their volumes have `DATA`."""
+        members = [self.member(election_seconds=1) for _ in range(3)]
+        self.attach(members)
+        self.start_cluster(members)
+        until(lambda: members[0].txn(*(put_op(*pair) for pair in DATA.items())), "the keys are written")
+        self.wait_for_values(members, DATA)
+        self.reboot(members, late=members)
+        self.wait_for_values(members, {})
+        return members
+
+    def wait_for_values(self, members: list[Member], values: dict[str, bytes]) -> None:
+        for member in members:
+            until(lambda member=member: member.values() == values, f"{member.name} serves {values}")
+
+    def assert_two_late_members_wait(self, members: list[Member], report: str) -> None:
+        self.wait_for_values(members, DATA)
+        self.reboot(members, late := members[1:])
+        for member in late:
+            until(lambda member=member: accepts_write(member) or report in member.log_text(), f"{member.name} waits")
+            self.assertIn(report, member.log_text())
+            self.assertFalse(accepts_write(member))
+        self.attach(late)
+        self.wait_for_values(members, DATA)
+
+    def test_empty_stores_that_were_covered_while_running_form_no_quorum(self) -> None:
+        members = self.cluster_after_a_boot_without_volumes()
+        self.attach(members)
+        self.assert_two_late_members_wait(members, "waiting for a member: the first start needs all members")
+        self.assertIn("a volume has covered this empty store", members[1].log_text())
+
+    def test_empty_stores_that_were_covered_while_stopped_form_no_quorum(self) -> None:
+        members = self.cluster_after_a_boot_without_volumes()
+        for member in members:
+            member.stop()
+        self.attach(members)
+        start_all(members)
+        self.assert_two_late_members_wait(members, "this member waits: its store is empty")
