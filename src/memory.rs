@@ -26,9 +26,15 @@ pub(crate) fn limit_bytes_for(key_bytes: u64) -> u64 {
     (key_bytes.div_ceil(KEY_MEMORY_PERCENT) * 100).max(key_bytes + WORKING_BYTES).max(LIMIT_BYTES_MIN)
 }
 
-/// Returns the memory that keys may reach while writes in progress complete, if their maximum is `key_bytes_max`.
+/// Returns true if the limit of the process is so low that small buffers matter more than speed.
+pub(crate) fn is_scarce() -> bool {
+    system::limit_bytes() <= 4 * LIMIT_BYTES_MIN
+}
+
+/// Returns the memory that keys may reach while a compaction lags behind that of another member. History takes less
+/// memory in a running member than `key_bytes_max` assumes.
 pub(crate) fn with_tolerance(key_bytes_max: u64) -> u64 {
-    key_bytes_max + key_bytes_max / 8
+    key_bytes_max + key_bytes_max.max(WORKING_BYTES) / 4
 }
 
 /// Logs that the limit of the process is too small for keys that need `key_bytes`.

@@ -288,7 +288,7 @@ fn resume(
     let mut repaired = None;
     if last.torn {
         let backup = last.name.backup_path(dir);
-        keep_copy(disk, dir, &backup, &last.bytes[..used_bytes(&last.bytes)])?;
+        keep_copy(disk, dir, &backup, &*file, used_bytes(&last.bytes))?;
         // Truncate and reserve again instead of overwriting, so that no part of the torn record can be read later.
         file.set_len(offset).map_err(io_error(&path, "cutting off a torn record"))?;
         length = offset;
@@ -310,9 +310,16 @@ fn resume(
     Ok((ActiveSegment { name: last.name, path, file, bytes, header_end: 0, offset, reserved_end }, repaired))
 }
 
-fn keep_copy(disk: &dyn Disk, dir: &Path, path: &Path, bytes: &[u8]) -> Result<(), WalError> {
+/// Copies the first `length` bytes of a segment to `path`.
+fn keep_copy(disk: &dyn Disk, dir: &Path, path: &Path, segment: &dyn File, length: usize) -> Result<(), WalError> {
+    const PART_BYTES: usize = 1 << 20;
     let file = disk.open(path, OpenMode::CreateOrTruncate).map_err(io_error(path, "copying a torn segment"))?;
-    file.write_all_at(bytes, 0).map_err(io_error(path, "copying a torn segment"))?;
+    for offset in (0..length).step_by(PART_BYTES) {
+        let mut part = vec![0; PART_BYTES.min(length - offset)];
+        let copied =
+            segment.read_exact_at(&mut part, offset as u64).and_then(|()| file.write_all_at(&part, offset as u64));
+        copied.map_err(io_error(path, "copying a torn segment"))?;
+    }
     file.sync_all().map_err(io_error(path, "syncing the copy of a torn segment"))?;
     disk.sync_dir(dir).map_err(io_error(dir, "syncing the directory"))
 }

@@ -26,6 +26,7 @@ mod segment;
 #[cfg(test)]
 mod tests;
 mod torn;
+mod window;
 mod writer;
 
 #[cfg(feature = "instructions")]

@@ -16,6 +16,7 @@ use super::{
     record::{LogEntry, LogRecord},
     segment::{SegmentHeader, SegmentName},
     torn::{is_torn, used_bytes},
+    window::Window,
 };
 use crate::disk::{Disk, OpenMode};
 
@@ -36,7 +37,7 @@ pub(super) struct Replay {
 #[derive(Debug)]
 pub(super) struct LastSegment {
     pub(super) name: SegmentName,
-    /// Contents of the file.
+    /// Contents of the file. Only the end is present: the last valid records that may be unsynced, and all after them.
     pub(super) bytes: Vec<u8>,
     /// End of the valid records.
     pub(super) valid_bytes: usize,
@@ -91,7 +92,10 @@ pub(super) fn replay(
 /// to find that entry.
 pub(super) fn last_entry(disk: &dyn Disk, dir: &Path, segments: &[SegmentName]) -> Result<Option<u64>, WalError> {
     let Some(last) = segments.last() else { return Ok(None) };
-    let bytes = read_file(disk, &last.path(dir))?;
+    let path = last.path(dir);
+    let mut window = Window::open(disk, &path)?;
+    window.read_up_to(window.bytes.len())?;
+    let bytes = window.bytes;
     let (mut offset, mut index) = (0, last.last_before());
     loop {
         match read_unverified(&bytes, offset) {
@@ -174,10 +178,11 @@ impl Reader {
         name: SegmentName,
         is_last: bool,
     ) -> Result<LastSegment, WalError> {
-        let bytes = read_file(disk, &name.path(dir))?;
+        let path = name.path(dir);
+        let mut window = Window::open(disk, &path)?;
         let (mut offset, mut records) = (0, 0);
         let torn = loop {
-            let fault = match decode_frame(&bytes, offset, self.crc) {
+            let fault = match decode_frame(&window.bytes, offset, self.crc) {
                 Ok(Some(Frame { record, crc, next })) => {
                     if let Decoded::Record(record) = &record {
                         let (begin, end) = (offset as u64, next as u64);
@@ -187,11 +192,16 @@ impl Reader {
                     (offset, self.crc, records) = (next, crc, records + 1);
                     continue;
                 }
-                Ok(None) if used_bytes(&bytes) <= offset => break false,
+                // The record may continue in the next part.
+                _ if !window.is_at_end() => {
+                    window.advance(offset)?;
+                    continue;
+                }
+                Ok(None) if used_bytes(&window.bytes) <= offset => break false,
                 Ok(None) => Fault("unexpected data after the last record"),
                 Err(fault) => fault,
             };
-            if is_last && records >= HEADER_RECORDS_MIN && is_torn(&bytes, offset) {
+            if is_last && records >= HEADER_RECORDS_MIN && is_torn(&window.bytes, offset) {
                 break true;
             }
             return Err(damaged(dir, name, offset, fault.0.into()));
@@ -199,7 +209,7 @@ impl Reader {
         if records < HEADER_RECORDS_MIN {
             return Err(damaged(dir, name, offset, "the beginning of the segment is missing".into()));
         }
-        Ok(LastSegment { name, bytes, valid_bytes: offset, torn })
+        Ok(LastSegment { name, bytes: window.bytes, valid_bytes: offset, torn })
     }
 
     /// Applies record `number` of a segment, counted from 0. `crc` is the checksum after it.
@@ -273,31 +283,7 @@ impl Reader {
 const HEADER_RECORDS_MIN: usize = 2;
 /// Maximum number of bytes that are read to find the initial records of a segment.
 const START_BYTES_MAX: usize = 4096;
-/// Maximum size of a single read, in bytes.
-const READ_BYTES_MAX: usize = 1 << 20;
 
 fn damaged(dir: &Path, name: SegmentName, offset: usize, what: String) -> WalError {
     WalError::Damaged { path: name.path(dir), offset: offset as u64, what }
-}
-
-fn read_file(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, WalError> {
-    let file = disk.open(path, OpenMode::Read).map_err(io_error(path, "opening a segment"))?;
-    let length = file.len().map_err(io_error(path, "asking for the length of a segment"))?;
-    let too_large = || std::io::Error::new(std::io::ErrorKind::OutOfMemory, "the segment does not fit into memory");
-    let length = usize::try_from(length).map_err(|_| io_error(path, "reading a segment")(too_large()))?;
-    // Most of a fresh segment is zeros, and zeroed memory uses no physical pages until it is written. So copy only
-    // chunks that are not all zeros.
-    let mut bytes = vec![0; length];
-    let mut chunk = vec![0; READ_BYTES_MAX.min(length)];
-    let zeros = vec![0; chunk.len()];
-    let mut offset = 0;
-    while offset < length {
-        let chunk = &mut chunk[..READ_BYTES_MAX.min(length - offset)];
-        file.read_exact_at(chunk, offset as u64).map_err(io_error(path, "reading a segment"))?;
-        if *chunk != zeros[..chunk.len()] {
-            bytes[offset..offset + chunk.len()].copy_from_slice(chunk);
-        }
-        offset += chunk.len();
-    }
-    Ok(bytes)
 }

@@ -54,6 +54,8 @@ pub(crate) struct Api {
     pub(crate) budget: Budget,
     /// Memory for range responses that are sent in pieces.
     pub(crate) long_answers_budget: Budget,
+    /// True if connections must use small buffers.
+    pub(crate) has_scarce_memory: bool,
     /// Interval between pings to a client.
     pub(crate) ping_interval: Duration,
     /// If a client answers no pings or reads no data for this long, its connection is closed.
@@ -116,6 +118,7 @@ impl Api {
             long_response_permits: FairSemaphore::new(background::threads_max()),
             budget: Budget::new(Budgets::of_process().requests_bytes),
             long_answers_budget: Budget::new(Budgets::of_process().long_responses_bytes),
+            has_scarce_memory: crate::memory::is_scarce(),
             ping_interval: transport.ping_interval,
             stall_timeout: transport.stall_timeout,
             abort: CancellationToken::new(),

@@ -46,6 +46,8 @@ pub(crate) struct WriteTimeout<C: Reset> {
     timer: Option<Pin<Box<Sleep>>>,
     /// Time at which the last bytes arrived.
     read_at: Instant,
+    /// Maximum size of one read, in bytes.
+    pub(crate) read_bytes_max: Option<usize>,
     has_written: bool,
 }
 
@@ -64,6 +66,7 @@ impl<C: Reset> WriteTimeout<C> {
             control,
             timer: None,
             read_at: Instant::now(),
+            read_bytes_max: None,
             has_written: false,
         }
     }
@@ -108,7 +111,16 @@ impl<C: Reset> Drop for WriteTimeout<C> {
 impl<C: AsyncRead + Reset + Unpin> AsyncRead for WriteTimeout<C> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = into.filled().len();
-        let outcome = Pin::new(&mut self.connection).poll_read(context, into);
+        let outcome = match self.read_bytes_max {
+            None => Pin::new(&mut self.connection).poll_read(context, into),
+            Some(bytes_max) => {
+                let mut part = ReadBuf::new(into.initialize_unfilled_to(bytes_max.min(into.remaining())));
+                let outcome = Pin::new(&mut self.connection).poll_read(context, &mut part);
+                let bytes = part.filled().len();
+                into.advance(bytes);
+                outcome
+            }
+        };
         let bytes = into.filled().len() - before;
         if bytes > 0 {
             self.control.add_traffic(bytes);

@@ -52,6 +52,10 @@ const HTTP2_ERRORS_MAX: usize = 16 * 1024;
 /// Flow-control window of an HTTP/2 stream: bytes of a request body that the client may send before the server reads
 /// them.
 const HTTP2_STREAM_WINDOW_BYTES: u32 = 256 * 1024;
+/// The window with scarce memory. Clients may use this much before they learn of any window.
+const SMALL_STREAM_WINDOW_BYTES: u32 = 65_535;
+/// Size of a read with scarce memory. hyper enlarges the buffer of a connection whenever a read fills it.
+const SMALL_READ_BYTES: usize = 15 * 1024;
 /// Smallest flow-control window of an HTTP/2 connection, for all its streams together.
 const HTTP2_CONNECTION_WINDOW_BYTES_MIN: u32 = 1024 * 1024;
 /// Share of each stream in the window of its connection. The h2 library closes a connection with more than
@@ -177,9 +181,10 @@ async fn serve(
     let api = connection.api();
     let head_read_max = head_read_max(connection.serves());
     let (stalled, control) = (connection.stalled().clone(), connection.control().clone());
-    let socket = Some(WriteTimeout::new(stream, api.stall_timeout, stalled, control.clone()));
+    let mut socket = WriteTimeout::new(stream, api.stall_timeout, stalled, control.clone());
+    socket.read_bytes_max = api.has_scarce_memory.then_some(SMALL_READ_BYTES);
     let stream = WriteCollector::new(Detachable {
-        socket,
+        socket: Some(socket),
         slot: connection.body_slot().clone(),
         control,
         tasks: api.tasks.clone(),
@@ -202,7 +207,11 @@ async fn serve(
         // The limit applies to the whole lifetime of a connection, so hyper's default (1024) would eventually close
         // connections whose clients only sometimes cancel a call.
         .max_local_error_reset_streams(Some(HTTP2_ERRORS_MAX))
-        .initial_stream_window_size(HTTP2_STREAM_WINDOW_BYTES)
+        .initial_stream_window_size(if api.has_scarce_memory {
+            SMALL_STREAM_WINDOW_BYTES
+        } else {
+            HTTP2_STREAM_WINDOW_BYTES
+        })
         .initial_connection_window_size(
             HTTP2_CONNECTION_WINDOW_BYTES_MIN.max(api.http2_streams_max * HTTP2_WINDOW_BYTES_PER_STREAM),
         )

@@ -8,6 +8,7 @@ mod disk_full;
 mod model;
 mod scrub;
 mod torn;
+mod window;
 mod zeros;
 
 use std::{

@@ -125,6 +125,23 @@ fn an_interrupted_revert_can_be_repeated() {
 }
 
 #[test]
+fn a_revert_that_fails_after_the_compaction_of_its_revision_saves_the_values() {
+    let (_dir, server) = server();
+    let revision = fill(&server, 3, "");
+    text(&server, "del -r app/");
+    let question = Question::of(&server, &format!("revert app/ --revision {revision}"));
+    text(&server, &format!("compact {}", revision + 1));
+    text(&server, "quota set app/ --keys 1");
+    let (code, screen) = question.answer("y");
+    assert!(code == 2 && screen.contains("was compacted meanwhile"), "{screen}");
+    let file = screen.split_once(", pass ").unwrap().1.split_once(" to `revgate import`").unwrap().0;
+    text(&server, "quota rm app/");
+    text(&server, &format!("import app/ {file} --yes"));
+    std::fs::remove_file(file).unwrap();
+    assert_eq!(contents(&server), "app/000=0 app/001=1 app/002=2");
+}
+
+#[test]
 fn transactions_fit_the_limits_of_the_member() {
     for flags in [["--max-txn-ops", "128"], ["--max-txn-ops", "7"], ["--max-request-bytes", "4096"]] {
         let dir = tempfile::tempdir().unwrap();
