@@ -11,6 +11,8 @@ from kit.launcher import start_all
 from support import MIB, Member, Scenario, files_in, value_of
 
 VALUE_BYTES = 100_000
+# Less than one segment of the default size.
+LOG_BYTES_MAX = 56 * MIB
 WAITED_IN_VAIN = "no compaction freed the disk"
 DATA = {"app/name": b"shop"}
 
@@ -72,7 +74,7 @@ class SmallVolumes(VolumeScenario):
         for member in members:
             self.assert_values(member.values(), expected)
             self.assert_never_full(member)
-            until(lambda member=member: log_bytes(member) < size // 4, "the log is small")
+            until(lambda member=member: log_bytes(member) < LOG_BYTES_MAX, "the log is small")
         until(lambda: len({member.hash() for member in members}) == 1, "the members have the same history")
         self.assertEqual({labels for member in members for labels in member.compactions()}, {("disk", "recent")})
         kept_bytes = (members[0].revision() - members[0].compacted_revision()) * VALUE_BYTES
