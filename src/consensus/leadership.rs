@@ -186,6 +186,14 @@ impl Leadership {
         }
     }
 
+    /// Returns the index of the last entry that a purge may remove. No follower keeps the entries up to `overdue`.
+    pub(super) fn last_unneeded(&self, overdue: u64) -> u64 {
+        // Keep the newest entries even if the disk is full, because followers may have no space for a snapshot.
+        // No follower needs the first entry.
+        let slowest = self.followers().iter().map(|follower| follower.matched).min();
+        slowest.map_or(u64::MAX, |matched| matched.max(overdue).max(1))
+    }
+
     /// Returns the followers of this member. The list is empty unless this member was elected.
     pub(super) fn followers(&self) -> Vec<Follower> {
         let metrics = self.raft.metrics();

@@ -1,15 +1,6 @@
-//! The disk space of the log: which entries followers need, and how much the log can free when the disk is short.
+//! The disk space that the log gives up when the disk is short.
 
-use super::{handle::Consensus, leadership::Leadership, log::log_store::LogStore, raft_thread::Member};
-
-/// Returns the index of the last entry that a purge may remove, as far as followers are concerned.
-///
-/// The newest entries stay even if the disk is full, because followers may have no space for a snapshot. No follower
-/// needs the first entry.
-pub(super) fn last_unneeded(log: &LogStore, leadership: &Leadership) -> u64 {
-    let slowest = leadership.followers().iter().map(|follower| follower.matched).min();
-    slowest.map_or(u64::MAX, |matched| matched.max(log.last_before_newest_segment()).max(1))
-}
+use super::{handle::Consensus, raft_thread::Member};
 
 impl Consensus {
     /// Makes the log keep few entries, no purged segments, and only small new segments. False ends that.
@@ -23,7 +14,7 @@ impl Consensus {
         let (entries, purged) = log.stored();
         let is_purging = leadership.peers.snapshot_transfers.is_empty();
         let due = log.purge_point(false, purged, self.inner.store.used_bytes()).filter(|_| is_purging);
-        let last_due = due.unwrap_or(0).min(last_unneeded(log, leadership));
+        let last_due = due.unwrap_or(0).min(leadership.last_unneeded(log.last_before_newest_segment()));
         // A purge waits for the data file, which a full disk may stop.
         let last = last_due.min(self.inner.store.durable_position().index).max(purged);
         // If the directory cannot be read, the log cannot remove its files either.

@@ -25,7 +25,6 @@ use super::{
         log_store::{LogStore, ReplicationOptions},
         recovery,
     },
-    log_space::last_unneeded,
     member_status::MemberStatus,
     network::{
         Network,
@@ -457,7 +456,7 @@ impl Tasks {
     /// Returns the library's index of the last entry to purge. `previous` is the result for the previous purge.
     fn purge_point(&self, previous: u64) -> Option<u64> {
         let wanted = self.log.purge_point(self.is_disk_full(), previous, self.store.used_bytes())?;
-        let unneeded = last_unneeded(&self.log, &self.leadership);
+        let unneeded = self.leadership.last_unneeded(self.log.last_before_newest_segment());
         // The library counts entries from 0, the log from 1.
         Some(wanted.min(unneeded.min(self.status.applied()).checked_sub(1)?))
     }

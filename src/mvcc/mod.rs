@@ -26,6 +26,7 @@ mod history_size;
 mod import;
 mod index;
 mod journal;
+mod key_scan;
 mod key_sort;
 mod key_value;
 mod obsolete;

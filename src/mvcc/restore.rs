@@ -7,24 +7,27 @@
 //! index instead.
 
 use std::{
-    collections::BTreeMap,
     iter,
     num::NonZero,
     panic::resume_unwind,
     sync::atomic::{AtomicU64, AtomicUsize, Ordering},
     thread,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::{
-    KeyValueRef, LogPosition, MvccError, Revision,
+    LogPosition, MvccError, Revision,
     buckets::{self, STORAGE_VERSION},
-    checksum::{self, BlockSums},
+    checksum,
     digest::{Digests, KeySums},
-    index::{Index, KeyState, Part, REVISION_START_BYTES},
+    index::{Index, Part, REVISION_START_BYTES},
+    key_scan::{
+        Keys, PARTS_PER_THREAD_MIN, PROGRESS_LOG_INTERVAL, RESTORE_THREADS_MAX, Verified, marked, part_starts,
+        scan_part,
+    },
     key_sort::{ScannedRevisions, StoredRevision, sort_by_key},
     key_value::stored_key,
     restore_in_order,
@@ -35,15 +38,6 @@ use super::{
     verify::{self, ScannedBlocks},
 };
 use crate::{bolt, memory::Budgets};
-
-/// Maximum number of threads that scan a file.
-const RESTORE_THREADS_MAX: usize = 8;
-/// Minimum number of parts for each thread. With fewer parts, starting another thread costs more than it saves.
-const PARTS_PER_THREAD_MIN: usize = 16;
-/// Minimum number of parts of a large file: enough for all threads.
-const PARTS_MIN: usize = RESTORE_THREADS_MAX * PARTS_PER_THREAD_MIN;
-/// Interval of progress messages in the log.
-pub(super) const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(3);
 
 /// State found in the file when it was opened.
 #[derive(Debug)]
@@ -69,34 +63,6 @@ pub(super) struct Contents {
     pub(super) digests: Digests,
     /// The first damaged value, if there is one. The index has a wrong checksum for each of them.
     pub(super) damage: Option<MvccError>,
-}
-
-/// The result of reading bucket `key`.
-#[derive(Default)]
-pub(super) struct Keys {
-    pub(super) index: Index,
-    pub(super) lease_attachments: Vec<(i64, Bytes)>,
-    pub(super) sums: KeySums,
-    pub(super) last_put: i64,
-}
-
-/// The sums that the file stores for its blocks of revisions, and the main revisions whose values contradict them.
-pub(super) struct Verified {
-    blocks: BTreeMap<i64, BlockSums>,
-    pub(super) damaged: Vec<i64>,
-}
-
-impl Verified {
-    pub(super) fn new(tx: &bolt::ReadTx, scanned: &ScannedBlocks) -> Result<Verified, MvccError> {
-        let blocks = if tx.is_sealed() { verify::stored_blocks(tx, 0..i64::MAX)? } else { scanned.sums() };
-        Ok(Verified { damaged: scanned.compare(&blocks)?, blocks })
-    }
-}
-
-/// Returns the state with a wrong checksum if its revision is among the `damaged` ones, so that reads of it fail.
-pub(super) fn marked(state: KeyState, damaged: &[i64]) -> KeyState {
-    let is_damaged = damaged.binary_search(&state.revision().main).is_ok();
-    if is_damaged { state.with_checksum(!state.checksum()) } else { state }
 }
 
 /// Creates missing buckets and writes the storage version. Fails if the file is newer than this program.
@@ -278,16 +244,6 @@ struct Parts<'tx> {
 /// Stored revisions, as one list for each range of keys.
 type Ranges<'tx> = Vec<Vec<StoredRevision<'tx>>>;
 
-/// Returns the first name of each part of bucket `key`. That of the first part is empty.
-pub(super) fn part_starts<'tx>(bucket: &KeyBucket<'tx>) -> Result<Vec<&'tx [u8]>, MvccError> {
-    let mut starts = bucket.split_keys(PARTS_MIN)?;
-    match starts.first_mut() {
-        Some(first) => *first = &[],
-        None => starts.push(&[]),
-    }
-    Ok(starts)
-}
-
 /// Reads bucket `key` on several threads, and sums the changes from `summed_from` on. Returns `None` if that needs more
 /// than `memory_bytes`.
 fn read_sorted(tx: &bolt::ReadTx, summed_from: i64, memory_bytes: u64) -> Result<Option<(Keys, Verified)>, MvccError> {
@@ -432,43 +388,6 @@ impl<'tx> Parts<'tx> {
     }
 }
 
-/// Reads one part, from `start` up to `end`. Both bounds are names from branch pages, and every leaf must start with
-/// its name in the branch page. A leaf with names on both sides of `end` is therefore damaged.
-pub(super) fn scan_part<'tx>(
-    bucket: &KeyBucket<'tx>,
-    start: &[u8],
-    end: Option<&[u8]>,
-    blocks: &mut ScannedBlocks,
-    add: &mut dyn FnMut(StoredRevision<'tx>),
-) -> Result<(), MvccError> {
-    let mut cursor = bucket.cursor();
-    let mut pair = cursor.seek_leaf(start)?;
-    let mut last_page = None;
-    while let Some((name, encoded)) = pair {
-        if end.is_some_and(|end| name >= end) {
-            if last_page == cursor.page() {
-                let what = format!("{name:02x?} in bucket key is not below the names of the next page");
-                return Err(MvccError::damaged(Revision::default(), what).in_page(last_page));
-            }
-            break;
-        }
-        let decoded = Revision::decode(name);
-        let (revision, tombstone) = decoded.ok_or_else(|| MvccError::misnamed(name).in_page(cursor.page()))?;
-        if cursor.is_bucket() {
-            return Err(MvccError::damaged(revision, "is a bucket").in_page(cursor.page()));
-        }
-        let kv = KeyValueRef::decode_at(revision, encoded).map_err(|error| error.in_page(cursor.page()))?;
-        let state = state_of(revision, tombstone, &kv, encoded).map_err(|error| error.in_page(cursor.page()))?;
-        let (checksum, lease) = (checksum::of_record(encoded), if tombstone { 0 } else { kv.lease });
-        blocks.add(revision, tombstone, &kv, checksum);
-        let state = state.with_checksum(checksum).with_bytes(kv.key.len() + kv.value.len());
-        add(StoredRevision { key: kv.key, state, lease });
-        last_page = cursor.page();
-        pair = cursor.next()?;
-    }
-    Ok(())
-}
-
 /// Builds the index for one range of keys, with the other results of [`build_index`].
 fn build_part(scanned: &[Ranges<'_>], range: usize) -> (Part, Vec<(i64, Bytes)>, u64) {
     let sorted = sort_by_key(scanned.iter().flat_map(|ranges| &ranges[range]));
@@ -484,19 +403,4 @@ fn build_part(scanned: &[Ranges<'_>], range: usize) -> (Part, Vec<(i64, Bytes)>,
         (newest.key, history.iter().map(|stored| stored.state))
     }));
     (part, attachments, live)
-}
-
-fn state_of(revision: Revision, tombstone: bool, kv: &KeyValueRef<'_>, encoded: &[u8]) -> Result<KeyState, MvccError> {
-    if tombstone {
-        return Ok(KeyState::tombstone(revision));
-    }
-    if encoded.is_empty() {
-        // A revision without a change, written by a restore with a revision bump. Keep and hash it like a change of a
-        // key with an empty name, which no request can address.
-        return Ok(KeyState::after_put(revision, None, false));
-    }
-    if kv.mod_revision != revision.main || kv.version < 1 || kv.create_revision < 1 {
-        return Err(MvccError::damaged(revision, "invalid revisions or version"));
-    }
-    Ok(KeyState::new(revision, kv.create_revision, kv.version, kv.lease != 0))
 }

@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use super::{
     MvccError, checksum,
+    key_scan::{Keys, PROGRESS_LOG_INTERVAL, Verified, marked, part_starts, scan_part},
     key_sort::StoredRevision,
-    restore::{Keys, PROGRESS_LOG_INTERVAL, Verified, marked, part_starts, scan_part},
     values::KeyBucket,
     verify::ScannedBlocks,
 };

@@ -123,9 +123,13 @@ impl DataDir {
     }
 
     /// Marks the store so that no later start uses it. Only the open lock file still leads to a covered directory.
-    pub(super) fn mark_abandoned(&self) -> io::Result<()> {
+    pub(super) fn mark_abandoned(&self, disk: &dyn Disk) -> io::Result<()> {
         self.lock.set_len(0)?;
         self.lock.write_all_at(ABANDONED, 0)?;
+        // If only the files were exchanged, the lock file now belongs to the other store.
+        if is_abandoned(disk, &self.path) {
+            self.lock.set_len(0)?;
+        }
         self.lock.sync_all()
     }
 

@@ -235,7 +235,7 @@ impl Engine {
         let (past, is_present) = (Past::of(&self.services.core), self.state.store.file_absence().is_none());
         if past.may_yield()
             && stored::other_than(&self.site, &past).is_some()
-            && let Err(error) = self.data_dir.mark_abandoned()
+            && let Err(error) = self.data_dir.mark_abandoned(self.site.disk())
         {
             tracing::warn!(%error, "failed to mark the empty store below the volume as abandoned");
         }
@@ -430,7 +430,6 @@ fn store_options(config: &Config) -> StoreOptions {
             0 => QUOTA_DEFAULT_BYTES as u64,
             quota => u64::try_from(quota).unwrap_or(u64::MAX),
         },
-        ..defaults
     }
 }
 

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::disk::{Disk, File, OpenMode};
 
-/// Size of a part, in bytes.
+/// Number of bytes by which a part advances.
 const WINDOW_BYTES: usize = 4 << 20;
 /// Maximum size of a single read, in bytes.
 const READ_BYTES_MAX: usize = 1 << 20;
@@ -21,8 +21,8 @@ pub(super) struct Window<'a> {
     path: &'a Path,
     file: Box<dyn File>,
     pub(super) bytes: Vec<u8>,
-    /// Offset of the last move, and the end of the part.
-    start: Option<usize>,
+    /// Bounds of the part.
+    start: usize,
     end: usize,
 }
 
@@ -33,27 +33,24 @@ impl<'a> Window<'a> {
         let length = file.len().map_err(io_error(path, "asking for the length of a segment"))?;
         let too_large = || io::Error::new(io::ErrorKind::OutOfMemory, "the segment does not fit into memory");
         let length = usize::try_from(length).map_err(|_| io_error(path, "reading a segment")(too_large()))?;
-        Ok(Window { path, file, bytes: vec![0; length], start: None, end: 0 })
+        Ok(Window { path, file, bytes: vec![0; length], start: 0, end: 0 })
     }
 
     pub(super) fn is_at_end(&self) -> bool {
         self.end == self.bytes.len()
     }
 
-    /// Reads on from `offset`, which must lie in the part. A second call with the same offset reads the whole rest.
+    /// Reads further, and forgets the bytes before `offset`, which must lie in the part.
     ///
-    /// Keeps the bytes before `offset` that a failed sync may have left only in the cache, because a start writes them
-    /// again.
+    /// Keeps those that a failed sync may have left only in the cache, because a start writes them again.
     pub(super) fn advance(&mut self, offset: usize) -> Result<(), WalError> {
-        let length = self.bytes.len();
-        if self.start.replace(offset) == Some(offset) {
-            return self.read_up_to(length);
+        let start = offset.saturating_sub(UNSYNCED_BYTES_MAX);
+        if start > self.start {
+            let mut bytes = vec![0; self.bytes.len()];
+            bytes[start..self.end].copy_from_slice(&self.bytes[start..self.end]);
+            (self.bytes, self.start) = (bytes, start);
         }
-        let kept = offset.saturating_sub(UNSYNCED_BYTES_MAX)..self.end;
-        let mut bytes = vec![0; length];
-        bytes[kept.clone()].copy_from_slice(&self.bytes[kept]);
-        self.bytes = bytes;
-        self.read_up_to(length.min(self.end + WINDOW_BYTES))
+        self.read_up_to(self.bytes.len().min(self.end + WINDOW_BYTES))
     }
 
     /// Extends the part up to `end`.

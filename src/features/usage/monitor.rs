@@ -244,7 +244,7 @@ async fn follow_sizes(core: &Core, monitor: &Monitor) {
             sleep(INTERVAL).await;
             continue;
         };
-        Retention::publish(&core);
+        monitor.retention.publish(core);
         let status = core.consensus.status();
         if status.cluster_committed >= status.applied + CATCH_UP_ENTRIES_MIN {
             growth = Growth::default();

@@ -21,6 +21,8 @@ const RECENT: Duration = Duration::from_secs(3_600);
 pub(crate) struct Retention {
     /// The limit for which this member has last deleted recent history, and the time.
     last_cut: Mutex<Option<(Limit, Instant)>>,
+    /// A compact revision, and the first known time from it on, in milliseconds since the Unix epoch.
+    oldest: Mutex<Option<(i64, u64)>>,
 }
 
 /// Returns `now - kept`, rounded down to a tenth of `kept`. Otherwise each check would find a little more old history.
@@ -31,11 +33,6 @@ fn cutoff(now: u64, kept: u64) -> u64 {
 
 fn count_label(is_recent: bool) -> &'static str {
     if is_recent { "recent" } else { "old" }
-}
-
-/// Returns the age of the oldest revision that has a time, in seconds.
-fn history_age_secs(core: &Core) -> u64 {
-    core.figures().stamps().oldest_millis().map_or(0, |millis| core.unix_millis().saturating_sub(millis) / 1_000)
 }
 
 impl Retention {
@@ -60,12 +57,22 @@ impl Retention {
         if is_recent {
             *self.last_cut.lock() = Some((limit, Instant::now()));
         }
-        Retention::publish(core);
+        self.publish(core);
     }
 
-    /// Updates the metrics of the history. Reads the data file.
-    pub(super) fn publish(core: &Core) {
-        core.metrics.history_age.set(history_age_secs(core).cast_signed());
+    /// Returns the age of the oldest revision that has a time, in seconds. Reads the data file after a compaction.
+    fn history_age_secs(&self, core: &Core) -> u64 {
+        let store = core.figures();
+        let compacted = store.compact_revision();
+        let mut oldest = self.oldest.lock();
+        if oldest.is_none_or(|(known_for, _)| known_for != compacted) && store.revision() > 1 {
+            *oldest = store.stamps().oldest_millis().map(|millis| (compacted, millis));
+        }
+        oldest.map_or(0, |(_, millis)| core.unix_millis().saturating_sub(millis) / 1_000)
+    }
+
+    pub(super) fn publish(&self, core: &Core) {
+        core.metrics.history_age.set(self.history_age_secs(core).cast_signed());
         // `increase` misses the first count of a series that did not exist before.
         for limit in [Limit::Quota, Limit::Memory, Limit::Disk].iter().filter(|_| core.settings.compacts_before_full) {
             for is_recent in [false, true] {

@@ -7,7 +7,10 @@ use std::{io, time::Duration};
 
 use tokio::time::{Instant, sleep};
 
-use super::plan::{Action, Plan, Step};
+use super::{
+    plan::Plan,
+    step::{Action, Step},
+};
 use crate::{
     cli::client::{Client, ClientError, CommandError},
     error::Reason,

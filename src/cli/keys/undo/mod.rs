@@ -16,3 +16,4 @@ mod rescue;
 mod restore;
 pub(super) mod revert;
 mod spool;
+mod step;

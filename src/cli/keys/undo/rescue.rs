@@ -7,8 +7,9 @@ use std::{
 
 use super::{
     comparison::Source,
-    plan::{Action, Goal, Plan},
+    plan::{Goal, Plan},
     spool::create_private_file,
+    step::Action,
 };
 use crate::{
     api::{

@@ -7,8 +7,9 @@ use clap::Args;
 use super::{
     apply::{Obstacle, Outcome, Writer, try_out},
     comparison::Source,
-    plan::{Action, Goal, Plan, Step},
+    plan::{Goal, Plan},
     rescue::rescue,
+    step::{Action, Step},
 };
 use crate::{
     api::{entry_json, json_write},

@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::plan::{Action, Step};
+use super::step::{Action, Step};
 
 #[derive(Debug)]
 pub(super) struct SpoolWriter(BufWriter<File>);

@@ -257,6 +257,20 @@ fn leftover_empty_stores_form_no_quorum_at_a_later_boot() {
 }
 
 #[test]
+fn files_that_replace_those_of_an_empty_store_are_not_marked_as_abandoned() {
+    with_cluster(1, 1, async |cluster| {
+        let machine = &cluster.machines[0];
+        cluster.form_empty_cluster().await;
+        for name in ["member/wal", "member/snap"] {
+            fs::remove_dir_all(machine.dir().join(name)).unwrap();
+            fs::rename(machine.dir().with_extension("volume").join(name), machine.dir().join(name)).unwrap();
+        }
+        sleep(3 * SECOND).await;
+        assert_eq!(machine.get("account").await.unwrap().1, BALANCE);
+    });
+}
+
+#[test]
 fn an_empty_cluster_serves_again_without_one_of_its_members() {
     with_cluster(1, 3, async |cluster| {
         cluster.form_empty_cluster().await;
