@@ -73,9 +73,13 @@ impl Core {
         2 * (disk_reserve_bytes(self.state.store.used_bytes()) + wal::first_bytes(self.settings.wal_segment_bytes))
     }
 
-    /// Returns true if a compaction is expected to make space in the quota and the memory for a write of `bytes`.
+    /// Returns true if the member expects to make space in the quota and the memory for a write of `bytes`.
     pub(super) fn expects_space(&self, bytes: u64) -> bool {
-        let fits = || self.spaces(bytes, 0)[..2].iter().all(|space| space.history_bytes_max().is_some());
+        let fits = || {
+            let [quota, memory, _] = self.spaces(bytes, 0);
+            (quota.history_bytes_max().is_some() || self.state.store.is_sparse())
+                && memory.history_bytes_max().is_some()
+        };
         // The estimate is too high during a compaction, which may begin or end between these calls.
         self.compacts_before_full() && (fits() || self.state.store.compaction().is_some() || fits())
     }

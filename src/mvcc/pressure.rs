@@ -1,13 +1,55 @@
 //! Space that the store can free without deleting history, when writes are about to stop.
 
-use std::sync::atomic::Ordering;
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
-use super::{Store, disk_reserve::reserve_bytes};
+use super::{Store, disk_reserve::reserve_bytes, shared::Shared};
+
+/// Growth of the overhead of the pages from which on merging them is worthwhile, as a factor.
+const SPARSE_FACTOR: f64 = 1.1;
+/// Time for which merging pages should precede a compaction. A large file needs longer than writes can wait.
+const MERGE_WAIT: Duration = Duration::from_secs(1);
+
+impl Shared {
+    /// Returns the used space as a multiple of the size of the records.
+    fn page_overhead(&self) -> f64 {
+        let used_bytes = self.metrics.db_total_size_in_use.get() as f64 + self.backend.unwritten_bytes() as f64;
+        used_bytes / self.revisions.read().index.record_bytes().max(1) as f64
+    }
+}
 
 impl Store {
     /// Makes compactions omit their own pauses, and wait only briefly for slow reads. False ends that.
     pub(crate) fn set_compaction_urgent(&self, is_urgent: bool) {
         self.shared().is_compaction_urgent.store(is_urgent, Ordering::Relaxed);
+    }
+
+    /// Returns true if a defragmentation is expected to lower the used space. A compaction leaves pages partly empty.
+    pub(crate) fn is_sparse(&self) -> bool {
+        let dense_overhead = *self.shared().dense_overhead.lock();
+        dense_overhead.is_none_or(|dense| self.shared().page_overhead() > dense * SPARSE_FACTOR)
+    }
+
+    /// Starts a defragmentation if the file is sparse. Returns true if a compaction should wait for it.
+    pub(crate) fn merge_sparse_pages(&self) -> bool {
+        if !self.is_sparse() {
+            return false;
+        }
+        let known = self.shared().dense_overhead.lock().take();
+        if let Some(known) = known {
+            let shared = Arc::clone(self.shared());
+            let compacted = self.compact_revision();
+            self.defragment(Box::new(move |_| {
+                // The overhead that remains, as with large values, must not cause another run. After a compaction
+                // during the run, it is unknown.
+                let is_undisturbed = shared.revisions.read().compacted == compacted;
+                let overhead = if is_undisturbed { shared.page_overhead() } else { known };
+                *shared.dense_overhead.lock() = Some(overhead);
+            }));
+        }
+        self.reclaim().is_none_or(|run| run.age < MERGE_WAIT)
     }
 
     /// Measures the free space, and returns the part of it that is outside the file, in bytes. Waits for the disk.

@@ -169,6 +169,8 @@ pub(super) struct Shared {
     pub(super) reclaim: Mutex<Option<(Duration, ReclaimStatus)>>,
     /// True while writes depend on the compaction.
     pub(super) is_compaction_urgent: AtomicBool,
+    /// Overhead of the pages after they were last merged, as a factor; `None` while they are being merged.
+    pub(super) dense_overhead: Mutex<Option<f64>>,
     pub(super) reserve: DiskReserve,
     pub(super) on_fatal: Mutex<Option<FatalCallback>>,
     pub(super) options: StoreOptions,

@@ -75,6 +75,7 @@ impl Store {
             compaction: Mutex::new(None),
             reclaim: Mutex::new(None),
             is_compaction_urgent: AtomicBool::new(false),
+            dense_overhead: Mutex::new(Some(1.0)),
             reserve: DiskReserve::new(metrics),
             on_fatal: Mutex::new(None),
             options,

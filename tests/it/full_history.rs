@@ -1,6 +1,6 @@
 //! Tests of a store that fills with history, with and without `--compact-before-full`.
 
-use std::{thread, time::Duration};
+use std::{collections::BTreeSet, thread, time::Duration};
 
 use serde_json::{Value, json};
 
@@ -88,6 +88,25 @@ fn a_delete_keeps_its_undo_until_a_write_needs_the_space() {
     assert!(is_readable(&mut client, before), "{}", server.output());
     put(&mut client, 0, 300_000).unwrap();
     assert!(!is_readable(&mut client, before));
+}
+
+#[test]
+fn accepts_scattered_updates_that_leave_pages_partly_empty() {
+    if is_omitted() {
+        return;
+    }
+    // The live keys take three quarters of the quota.
+    const KEYS: usize = 2_300;
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start_with(dir.path(), &[QUOTA, FLAG, LONG_TIMEOUT]);
+    let (mut client, mut random) = (server.client(), fastrand::Rng::with_seed(1));
+    let keys = Vec::from_iter((0..KEYS).chain((0..2 * KEYS).map(|_| random.usize(..KEYS))));
+    let value = base64(vec![b'v'; 1_000]);
+    for keys in keys.chunks(20).map(|keys| BTreeSet::from_iter(keys.iter().map(usize::to_string))) {
+        let puts = Vec::from_iter(keys.iter().map(|key| json!({"request_put": {"key": base64(key), "value": value}})));
+        let answer = client.post("/v3/kv/txn", json!({"success": puts}).to_string()).unwrap();
+        assert_eq!(answer.status, 200, "{}", server.output());
+    }
 }
 
 #[test]

@@ -99,14 +99,19 @@ impl Index {
         start_bytes(&self.root.totals())
     }
 
+    /// Returns the size of all records, as if they filled their pages.
+    pub(super) fn record_bytes(&self) -> u64 {
+        let totals = self.root.totals();
+        totals.usage().stored_bytes() + totals.revisions * RECORD_OVERHEAD_BYTES
+    }
+
     /// Returns the share of the history in the stored records, and its part of [`Index::start_bytes`].
     pub(super) fn history_size(&self) -> (f64, u64) {
         let totals = self.root.totals();
         let (usage, records) = (totals.usage(), totals.revisions - totals.live);
-        let all_bytes = usage.stored_bytes() + totals.revisions * RECORD_OVERHEAD_BYTES;
         let key_bytes = KEY_START_BYTES + totals.key_bytes / totals.keys.max(1);
         (
-            (usage.history_bytes + records * RECORD_OVERHEAD_BYTES) as f64 / all_bytes.max(1) as f64,
+            (usage.history_bytes + records * RECORD_OVERHEAD_BYTES) as f64 / self.record_bytes().max(1) as f64,
             records * REVISION_START_BYTES + (totals.keys - totals.live) * key_bytes,
         )
     }

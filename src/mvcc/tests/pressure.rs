@@ -41,6 +41,30 @@ fn free_pages_return_only_to_a_disk_that_lacks_space() {
 }
 
 #[test]
+fn pages_are_merged_once_after_a_compaction_has_thinned_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, _) = open_with(&dir.path().join("db"), large_steps());
+    let merge = || {
+        let deadline = Instant::now() + RESULT_WAIT_MAX;
+        while store.is_sparse() {
+            assert!(Instant::now() < deadline, "the file stays sparse");
+            store.merge_sparse_pages();
+            flush(&store).unwrap();
+        }
+    };
+    for key in (0..4_000).chain((0..4_000).step_by(3)) {
+        put(&store, &key.to_string(), &"v".repeat(200));
+    }
+    commit(&store);
+    merge();
+    compact(&store, store.revision()).unwrap();
+    let thinned_bytes = store.used_bytes();
+    merge();
+    assert!(store.used_bytes() < thinned_bytes / 100 * 85, "{} of {thinned_bytes}", store.used_bytes());
+    assert!(!store.merge_sparse_pages() && store.reclaim().is_none());
+}
+
+#[test]
 fn a_snapshot_ends_only_if_it_keeps_the_last_free_pages() {
     let dir = tempfile::tempdir().unwrap();
     let (store, _) = open_with(&dir.path().join("db"), large_steps());

@@ -62,10 +62,10 @@ async fn measure(core: &Core, store: &Store) -> [Space; 3] {
     if is_short {
         let (core, store) = (core.clone(), store.clone());
         let free_cheap_space = move || {
-            // In this order, a segment that is being removed counts twice, and never not at all.
+            // The log is measured first, so that a segment that is being removed cannot be missed.
             let log_bytes = core.consensus.spare_log_bytes();
-            store
-                .release_free_pages(core.disk_spare_bytes(), store.measure_disk_free_bytes().saturating_add(log_bytes));
+            let disk_free_bytes = store.measure_disk_free_bytes().saturating_add(log_bytes);
+            store.release_free_pages(core.disk_spare_bytes(), disk_free_bytes);
             log_bytes
         };
         log_bytes = spawn_blocking(free_cheap_space).await.unwrap_or(0);
@@ -87,7 +87,7 @@ impl Compactor {
             drop(timeout(core.request_timeout, core.flush()).await);
         }
         let was_compacting = store.compaction().is_some();
-        let spaces @ [.., disk] = measure(core, store).await;
+        let spaces @ [quota, _, disk] = measure(core, store).await;
         let is_full = spaces.iter().any(|space| space.is_full() && space.history_bytes_max().is_some());
         store.set_compaction_urgent(spaces.iter().any(Space::is_full));
         let current = store.revision();
@@ -95,7 +95,10 @@ impl Compactor {
         for Space { limit, size, .. } in spaces {
             core.metrics.expendable_history.with_label_values(&[limit.name()]).set(size.history().cast_signed());
         }
-        if was_compacting {
+        let is_nearly_full = |space: Space| space.size.used / 7 * 8 + space.wanted >= space.bytes_max;
+        // A defragmentation gives up the reserve for a moment, and a disk that stays full would not return it.
+        let may_merge = is_nearly_full(quota) || (is_nearly_full(disk) && disk.history_bytes_max().is_some());
+        if was_compacting || (may_merge && store.merge_sparse_pages()) {
             return Ok(());
         }
         // Writes that have waited in vain for another disk, such as that of the log, must not wait again.

@@ -32,7 +32,8 @@ async fn write_randomly(cluster: &Arc<Cluster>) -> bool {
         member.call(member.services.kv.delete_range(&Caller::default(), request)).await.unwrap();
         return false;
     }
-    let value = "v".repeat(fastrand::u64(1..VALUE_BYTES_MAX) as usize);
+    // The check of the history needs unique values.
+    let value = fastrand::u64(..).to_string() + &"v".repeat(fastrand::u64(..VALUE_BYTES_MAX - 20) as usize);
     member.put(&fastrand::u8(..16).to_string(), &value).await.expect("history could make room");
     true
 }
