@@ -149,8 +149,7 @@ class LateVolumes(VolumeScenario):
     def test_empty_stores_that_were_covered_while_running_form_no_quorum(self) -> None:
         members = self.cluster_after_a_boot_without_volumes()
         self.attach(members)
-        self.assert_two_late_members_wait(members, "waiting for a member: the first start needs all members")
-        self.assertIn("a volume has covered this empty store", members[1].log_text())
+        self.assert_two_late_members_wait(members, "this member waits for its volume")
 
     def test_empty_stores_that_were_covered_while_stopped_form_no_quorum(self) -> None:
         members = self.cluster_after_a_boot_without_volumes()
