@@ -186,7 +186,7 @@ impl Leadership {
         }
     }
 
-    /// Returns the index of the last entry that a purge may remove. No follower keeps the entries up to `overdue`.
+    /// Returns the index of the last entry that a purge may remove. A follower behind `overdue` does not delay it.
     pub(super) fn last_unneeded(&self, overdue: u64) -> u64 {
         // Keep the newest entries even if the disk is full, because followers may have no space for a snapshot.
         // No follower needs the first entry.

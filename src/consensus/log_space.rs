@@ -3,7 +3,8 @@
 use super::{handle::Consensus, raft_thread::Member};
 
 impl Consensus {
-    /// Makes the log keep few entries, no purged segments, and only small new segments. False ends that.
+    /// Records whether disk space is short. While it is, the log keeps few entries, no purged segments, and creates
+    /// only small segments.
     pub(crate) fn set_disk_short(&self, is_short: bool) {
         self.inner.member.reserve.set_disk_short(is_short);
     }

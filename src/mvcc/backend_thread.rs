@@ -365,7 +365,7 @@ impl BackendThread {
         let outcome = compaction.step(&self.shared, &self.db, &self.helper, &mut self.obsolete);
         // Pause at least as long as the step took, to use no more than half of a processor and half of the disk's
         // syncs. The duration includes waiting for a processor on the low-priority thread, so it is capped.
-        // Writes that wait for the compaction leave it the processor and the disk.
+        // An urgent compaction omits that pause, because writes are waiting for it.
         let is_urgent = self.shared.is_compaction_urgent.load(Ordering::Relaxed);
         let took = if is_urgent { Duration::ZERO } else { started.elapsed().min(STEP_PAUSE_MAX) };
         let pause = match outcome {

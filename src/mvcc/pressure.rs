@@ -7,7 +7,7 @@ use std::{
 
 use super::{Store, disk_reserve::reserve_bytes, shared::Shared};
 
-/// Growth of the overhead of the pages from which on merging them is worthwhile, as a factor.
+/// The file is sparse once its page overhead has grown by this factor since the last defragmentation.
 const SPARSE_FACTOR: f64 = 1.1;
 /// Time for which merging pages should precede a compaction. A large file needs longer than writes can wait.
 const MERGE_WAIT: Duration = Duration::from_secs(1);
@@ -21,7 +21,7 @@ impl Shared {
 }
 
 impl Store {
-    /// Makes compactions omit their own pauses, and wait only briefly for slow reads. False ends that.
+    /// Marks compactions as urgent or not. An urgent one makes only the configured pauses, and waits 1 s for slow reads.
     pub(crate) fn set_compaction_urgent(&self, is_urgent: bool) {
         self.shared().is_compaction_urgent.store(is_urgent, Ordering::Relaxed);
     }
@@ -57,8 +57,9 @@ impl Store {
         self.measure_free_bytes().saturating_sub(self.db_size_bytes().saturating_sub(self.db_size_in_use_bytes()))
     }
 
-    /// Starts to return the free pages beyond the reserve to the file system, if that has less than half of `spare_bytes`.
-    /// Ends the oldest snapshot instead if snapshots keep most of these pages. Waits for a commit in progress.
+    /// Starts to shrink the file if it has free pages beyond its reserve, and the disk has less than half of
+    /// `spare_bytes` free. Ends the oldest snapshot instead if snapshots keep most of these pages. Waits for a commit
+    /// in progress.
     pub(crate) fn release_free_pages(&self, spare_bytes: u64, disk_free_bytes: u64) {
         let Ok(db) = self.shared().db() else { return };
         let file_free_bytes = db.size_bytes().saturating_sub(db.size_in_use_bytes());

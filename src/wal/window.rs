@@ -40,9 +40,9 @@ impl<'a> Window<'a> {
         self.end == self.bytes.len()
     }
 
-    /// Reads further, and forgets the bytes before `offset`, which must lie in the part.
+    /// Reads further, and drops the bytes before `offset`, which must lie in the part.
     ///
-    /// Keeps those that a failed sync may have left only in the cache, because a start writes them again.
+    /// The last [`UNSYNCED_BYTES_MAX`] bytes before `offset` stay, because a start writes them to the disk again.
     pub(super) fn advance(&mut self, offset: usize) -> Result<(), WalError> {
         let start = offset.saturating_sub(UNSYNCED_BYTES_MAX);
         if start > self.start {

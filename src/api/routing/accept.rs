@@ -52,7 +52,7 @@ const HTTP2_ERRORS_MAX: usize = 16 * 1024;
 /// Flow-control window of an HTTP/2 stream: bytes of a request body that the client may send before the server reads
 /// them.
 const HTTP2_STREAM_WINDOW_BYTES: u32 = 256 * 1024;
-/// The window with scarce memory. Clients may use this much before they learn of any window.
+/// Stream window of a member with scarce memory. This is the initial window of HTTP/2.
 const SMALL_STREAM_WINDOW_BYTES: u32 = 65_535;
 /// Size of a read with scarce memory. hyper enlarges the buffer of a connection whenever a read fills it.
 const SMALL_READ_BYTES: usize = 15 * 1024;

@@ -44,8 +44,9 @@ pub(super) struct Plan<'a> {
     counts: [u64; 4],
     /// Largest step that writes.
     pub(super) largest: Option<Step>,
-    /// All steps that write, unless they exceed [`KEPT_STEPS_BYTES_MAX`], and the number of those that were returned.
+    /// All steps that write, unless they exceed [`KEPT_STEPS_BYTES_MAX`].
     kept: Option<Vec<Step>>,
+    /// Index of the next step in `kept`.
     returned: usize,
     /// All steps of a larger plan. The writes of a revert can cause the compaction of the revision that it restores.
     spool: Option<Spool>,
