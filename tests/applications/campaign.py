@@ -54,14 +54,22 @@ class Campaign:
         self.random, self.serials = random.Random(SEED), itertools.count()
         self.findings = model.Findings()
         self.lifetimes = model.Lifetimes(self.findings, size.slack)
-        self.applications = {name: kind() for name, kind in APPLICATIONS.items()}
-        self.users = [User(self, name, number) for name, count in size.clients.items() for number in range(count)]
-        self.operations = dict.fromkeys(APPLICATIONS, 0)
+        self.applications, self.users = self.populate()
+        self.operations = {user.application: 0 for user in self.users}
         self.statuses, self.events, self.samples = defaultdict(Counter), Counter(), []
         self.allowed, self.may_continue, self.is_ending = 2 * size.lead, asyncio.Event(), False
         self.term, self.keys, self.leases, self.audited = 0, [], set(), 0.0
         # Below level 9, the key of a lost waiter and the leases of rewritten keys stay. An upgrade excuses them.
         self.excuses_former_waiters, self.excused_leases = False, set()
+
+    def populate(self) -> tuple[dict, list]:
+        """Returns the applications by name, and their clients."""
+        users = [User(self, name, number) for name, count in self.size.clients.items() for number in range(count)]
+        return {name: kind() for name, kind in APPLICATIONS.items()}, users
+
+    def store(self) -> Client:
+        """Returns a client for the checks. May block."""
+        return Client(random.choice(self.cluster.healthy()).port)
 
     def progress(self) -> int:
         return min(self.operations.values())
@@ -107,7 +115,7 @@ class Campaign:
         user.disconnect()
 
     async def audit(self) -> None:
-        store, sent = Client(random.choice(self.cluster.healthy()).port), monotonic()
+        store, sent = await asyncio.to_thread(self.store), monotonic()
         found = await asyncio.to_thread(store.call, "kv/range", **span(f"{EXPIRING}/"))
         if (term := int(found["header"]["raft_term"])) > self.term:
             self.term = term
@@ -141,9 +149,10 @@ class Campaign:
         """Waits until the keys have expired. Then no lease may be left, not even one with a long TTL."""
         await self.next_audit()
         await self.until(lambda: not self.keys, "all keys have expired")
-        deadline, status_keys = monotonic() + TTL + self.size.slack, User(self, "registry", 0)
+        deadline = monotonic() + TTL + self.size.slack
         while (left := self.leases - self.excused_leases) and monotonic() < deadline:
-            await status_keys.request("DELETE", f"/kv/{STATUS}?recursive")
+            with contextlib.suppress(RequestFailed):
+                await asyncio.to_thread(lambda: self.store().delete(STATUS))
             await self.next_audit()
         self.findings.require(not left, "leases were left behind", f"{len(left)} leases")
 
@@ -160,15 +169,18 @@ class Campaign:
             await self.check_leftovers()
             auditor.cancel()
 
+    def check(self) -> None:
+        for name, application in self.applications.items():
+            application.check(self.findings, self.store())
+            done = sum(self.statuses[name][status] for status in (200, 201, "held"))
+            self.findings.require(done > self.operations[name] / 4, "most operations failed", name)
+
     def run(self, script) -> None:
         """Runs `script(campaign)` beside the applications, prints the figures, and fails if the model has findings."""
         began = monotonic()
         try:
             uvloop.run(self.play(script))
-            for name, application in self.applications.items():
-                application.check(self.findings, Client(self.cluster.members[0].port))
-                done = sum(self.statuses[name][status] for status in (200, 201, "held"))
-                self.findings.require(done > self.operations[name] / 4, "most operations failed", name)
+            self.check()
         finally:
             print(f"seed {self.seed}: {len(self.users)} clients, {monotonic() - began:.0f} s, {self.term} terms")
             print(f"the members used {self.samples[-1].cpu_seconds if self.samples else 0:.0f} s of CPU time")
@@ -177,3 +189,14 @@ class Campaign:
             print(f"events: {dict(sorted(self.events.items()))}")
             print(f"a key outlived its TTL by at most {self.lifetimes.lateness_max:.1f} s\n{self.findings}")
         assert not self.findings, str(self.findings)
+
+
+async def run_round(campaign: Campaign, first: int, last: int, step: int = 50) -> None:
+    """Injects each kind of fault once, while the applications go from the operation `first` to `last`.
+
+    At least `step` operations follow each fault.
+    """
+    for number, fault in enumerate(campaign.random.sample(FAULTS, len(FAULTS))):
+        await campaign.reach(max(first + (last - first) * (number + 0.5) / len(FAULTS), campaign.progress() + step))
+        await campaign.inject(*fault)
+    await campaign.reach(max(last, campaign.progress() + step))

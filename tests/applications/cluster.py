@@ -33,8 +33,8 @@ def wait_for_level(members: list[Member], level: int) -> None:
 
 
 class Cluster:
-    def __init__(self, program: str, directory: Path) -> None:
-        self.members = [Member([program, "serve"], directory / name) for name in ("a", "b", "c")]
+    def __init__(self, program: str, directory: Path, *flags: str) -> None:
+        self.members = [Member([program, "serve", *flags], directory / name) for name in ("a", "b", "c")]
         form_cluster(self.members)
         # The CPU time of each running member when it became ready. A start reads the whole store, so it is left out.
         self.ready_cpu: dict[Member, float] = {}

@@ -2,7 +2,7 @@
 
 import math
 from bisect import bisect
-from collections import Counter
+from collections import Counter, deque
 from dataclasses import dataclass
 from statistics import mean
 from typing import NamedTuple
@@ -176,6 +176,51 @@ def check_holders(findings: Findings, writes: list[FencedWrite]) -> None:
         findings.require(
             is_same or before.lock_revision < after.lock_revision, "a lock had two holders", (before, after)
         )
+
+
+class Write(NamedTuple):
+    """A write of a value that no other write has."""
+
+    outcome: str
+    # The revision that a successful call has returned.
+    revision: int | None = None
+
+
+def check_writes(findings: Findings, writes: dict[str, Write], applied: dict[str, list[int]]) -> None:
+    """`applied` has the revisions at which the history of the store shows each value."""
+    for value, write in writes.items():
+        revisions = applied.get(value, [])
+        example = value, write, revisions
+        findings.require(len(revisions) <= 1, "a write was applied twice", example)
+        findings.require(write.outcome != REFUSED or not revisions, "a refused write was applied", example)
+        findings.require(write.outcome != DONE or write.revision in revisions, "a write was lost", example)
+
+
+class Change(NamedTuple):
+    revision: int
+    key: str
+    # None for a deletion.
+    value: str | None
+
+
+class View(NamedTuple):
+    """A folder as a mirror or a list has shown it: the value and the revision of each key."""
+
+    revision: int
+    keys: dict[str, tuple[str, int]]
+
+
+def check_views(findings: Findings, views: list[View], history: list[Change]) -> None:
+    """Compares each view of one folder with the history of that folder."""
+    keys, pending = {}, deque(history)
+    for view in sorted(views, key=lambda view: view.revision):
+        while pending and pending[0].revision <= view.revision:
+            change = pending.popleft()
+            keys[change.key] = change.value, change.revision
+            if change.value is None:
+                del keys[change.key]
+        difference = view.keys.items() ^ keys.items()
+        findings.require(not difference, "a view differs from the store", (view.revision, difference))
 
 
 class Sample(NamedTuple):

@@ -6,7 +6,7 @@ import os
 
 import model
 from applications import JOBS, LOCKS
-from campaign import FAULTS, IS_LONG, LONG, SHORT, Campaign
+from campaign import IS_LONG, LONG, SHORT, Campaign, run_round
 from cluster import REVGATE, Cluster, wait_for_level
 from kit.client import Client, put_op
 
@@ -18,14 +18,6 @@ def age(store: Client, folder: str, keys: int) -> None:
     for first in range(0, keys, STEPS_PER_TXN):
         store.txn(*(put_op(f"{folder}aged-{first}/{number}") for number in range(STEPS_PER_TXN)))
         store.delete(f"{folder}aged-{first}/")
-
-
-async def run_round(campaign: Campaign, first: int, last: int) -> None:
-    """Injects each kind of fault once, while the applications go from the operation `first` to `last`."""
-    for number, fault in enumerate(campaign.random.sample(FAULTS, len(FAULTS))):
-        await campaign.reach(max(first + (last - first) * (number + 0.5) / len(FAULTS), campaign.progress() + 50))
-        await campaign.inject(*fault)
-    await campaign.reach(max(last, campaign.progress() + 50))
 
 
 def test_faults(tmp_path):

@@ -4,7 +4,7 @@ import math
 
 import model
 import pytest
-from model import DONE, REFUSED, TTL, UNKNOWN, Entry, FencedWrite, Hit, Sample
+from model import DONE, REFUSED, TTL, UNKNOWN, Change, Entry, FencedWrite, Hit, Sample, View, Write
 
 KEY = Entry("key", "key", created=5, restarted=5)
 
@@ -36,6 +36,14 @@ def holders(findings, *second):
     model.check_holders(findings, [FencedWrite(10, 5, "a", "a"), FencedWrite(11, *second)])
 
 
+def writes(findings, write, revisions):
+    model.check_writes(findings, {"value": write}, {"value": revisions})
+
+
+def views(findings, revision, keys):
+    model.check_views(findings, [View(revision, keys)], [Change(2, "key", "up"), Change(4, "key", None)])
+
+
 def growth(findings, cpu, leases):
     fresh = [Sample(0, 0, 0, 9), Sample(1, 6, 1, 9)]
     aged = [Sample(0, 0, 0, 1), Sample(9, 54, 9, leases), Sample(10, 60, 9 + cpu, leases)]
@@ -62,6 +70,14 @@ CASES = [
     ("a holder was not first in the queue", holders, (6, "b", "b"), (6, "b", "a")),
     ("a lock had two holders", holders, (5, "a", "a"), (4, "b", "b")),
     ("a lock had two holders", holders, (6, "b", "b"), (5, "b", "b")),
+    ("a write was applied twice", writes, (Write(UNKNOWN), [5]), (Write(UNKNOWN), [5, 6])),
+    ("a write was applied twice", writes, (Write(DONE, 6), [6]), (Write(DONE, 6), [5, 6])),
+    ("a refused write was applied", writes, (Write(REFUSED), []), (Write(REFUSED), [5])),
+    ("a write was lost", writes, (Write(UNKNOWN), []), (Write(DONE, 5), [])),
+    ("a write was lost", writes, (Write(DONE, 5), [5]), (Write(DONE, 5), [6])),
+    ("a view differs from the store", views, (3, {"key": ("up", 2)}), (3, {"key": ("up", 3)})),
+    ("a view differs from the store", views, (4, {}), (4, {"key": ("up", 2)})),
+    ("a view differs from the store", views, (1, {}), (2, {})),
     ("operations became more expensive", growth, (1.15, 9), (1.25, 9)),
     ("leases piled up", growth, (1, 13), (1, 14)),
 ]
