@@ -1,0 +1,1 @@
+../clients/python/revgate/__init__.py
