@@ -1,4 +1,4 @@
-"""The examples, behind a proxy that fails their first requests."""
+"""The examples, behind a proxy that fails their first requests, and with members that are killed."""
 
 import contextlib
 import os
@@ -13,19 +13,22 @@ from kit.launcher import HOST, Process
 from servers import ROOT, call, run, until
 
 REFUSED = b"HTTP/1.0 503 Service Unavailable\r\n\r\n"
+FORBIDDEN = b"HTTP/1.0 403 Forbidden\r\n\r\n"
 TRUNCATED = b'HTTP/1.0 200 OK\r\nContent-Length: 99\r\n\r\n{"header'
 STREAM_ERROR = b'HTTP/1.0 200 OK\r\n\r\n{"error":{"code":14,"message":"etcdserver: no leader"}}'
 
 
 class Handler(BaseHTTPRequestHandler):
     def do_POST(self):
-        body, name = self.rfile.read(int(self.headers["Content-Length"])), self.path.rpartition("/")[2]
+        body, name = self.rfile.read(int(self.headers["Content-Length"] or 0)), self.path.rpartition("/")[2]
         if faults := self.server.faults.get(name):
             self.wfile.write(faults.pop(0))
             return
-        response = send(self.server.store.url + self.path, "POST", body)
+        response = send(self.server.store.url + self.path, self.command, body, dict(self.headers))
         self.wfile.write(b"HTTP/1.0 %d Passed\r\n\r\n%s" % (response.status, response.read()))
         self.server.passed.add(name)
+
+    do_GET = do_DELETE = do_POST
 
 
 @pytest.fixture
@@ -50,13 +53,49 @@ def running(proxy, *command):
 
 def test_the_registry_survives_failed_requests(proxy):
     registry = [sys.executable, ROOT / "examples/registry.py"]
-    proxy.faults.update(grant=[TRUNCATED], put=[REFUSED] * 3, keepalive=[STREAM_ERROR])
-    proxy.faults.update(range=[b""], revoke=[REFUSED] * 3)
+    proxy.faults.update(grant=[TRUNCATED], kv=[REFUSED] * 3 + [FORBIDDEN], revoke=[REFUSED] * 3)
+    proxy.faults["kv?prefix=services%2Fweb%2F"] = [b""]
     with running(proxy, *registry, "register", "web", "a:80") as example:
         example.wait_ready(lambda: "registered" in example.log_text())
         assert run(*registry, "list", "web", env=proxy.env).stdout == "a:80\n"
         assert example.stop(signal.SIGINT) == 0
     assert not any(proxy.faults.values())
+    assert call(f"{proxy.store.url}/kv/")["count"] == 0
+
+
+def test_the_elected_registry_survives_a_member_and_its_own_leader(start):
+    store, program = start(size=3), ROOT / "examples/elected_registry.py"
+    assert len(program.read_text().splitlines()) <= 30
+
+    def is_leader(member):
+        status = call(f"{member.url}/v3/maintenance/status", "POST", {})
+        return status["leader"] == status["header"]["member_id"]
+
+    # All instances begin with the leader of the cluster.
+    *_, survivor, victim = members = sorted(store.members, key=is_leader)
+    env = {**os.environ, "REVGATE_ENDPOINT": ",".join(member.url for member in reversed(members))}
+
+    def begin(address):
+        command = ["env", "--default-signal=INT", sys.executable, program, address]
+        instance = Process(command, store.directory / f"{address}.log", env)
+        store.stack.callback(instance.close)
+        return instance.start()
+
+    def await_published():
+        expected = " ".join(sorted(instances))
+        until(lambda: call(f"{survivor.url}/kv/upstreams?meta")["value"] == expected, f"'{expected}' is published")
+
+    instances = {address: begin(address) for address in "ab"}
+    await_published()
+    victim.kill()
+    instances["c"] = begin("c")
+    await_published()
+    elected = until(lambda: call(f"{survivor.url}/lock/publisher")["holder"], "an instance is elected")
+    assert f"{elected} is elected" in instances[elected].log_text()
+    instances.pop(elected).kill()
+    await_published()
+    assert [instance.stop(signal.SIGINT) for instance in instances.values()] == [0, 0]
+    assert call(f"{survivor.url}/kv/instances/")["count"] == 0
 
 
 def test_the_lock_survives_failed_requests_but_not_the_end_of_its_lease(proxy):

@@ -150,15 +150,15 @@ class Client:
 
     def put(self, key: str, value: Value, *, if_revision: int | None = None, ttl: float | None = None) -> int:
         """Returns the new revision. With `if_revision=0`, the key must not exist."""
-        return int(self._write("PUT", key, _bytes(value), if_revision, ttl=ttl)["revision"])
+        return self._write("put", key, if_revision, value=_bytes(value), ttl=ttl).revision
 
     def delete(self, key: str, *, if_revision: int | None = None) -> bool:
         """Returns True if the key existed."""
-        return bool(self._write("DELETE", key, None, if_revision)["deleted"])
+        return bool(self._write("delete", key, if_revision).results[0]["deleted"])
 
     def add(self, key: str, amount: int = 1, *, ttl: float | None = None) -> int:
         """Returns the sum. The TTL applies only if the call creates the key."""
-        return int(self._write("POST", key, None, None, add=str(amount), ttl=ttl))
+        return int(self._write("add", key, None, value=str(amount), ttl=ttl).results[0].value)
 
     def update(self, key: str, change: Callable[[bytes | None], Value], *, ttl: float | None = None) -> Entry:
         """Writes `change(old value)`, and begins again if another client has written first."""
@@ -168,14 +168,13 @@ class Client:
             value = _bytes(change(old.value if old else None))
             lease = old.lease if old and ttl is None else None
             try:
-                written = self._write("PUT", key, value, old.revision if old else 0, ttl=ttl, lease=lease)
+                revision, results = self._write("put", key, _revision_of(old), value=value, ttl=ttl, lease=lease)
             except Refused as error:
                 if error.code == "changed" and retries.pause():
                     continue
                 raise
-            revision = written["revision"]
             created, version = (old.created, old.version + 1) if old else (revision, 1)
-            return Entry(key, value, revision, created, version, written.get("lease", lease))
+            return Entry(key, value, revision, created, version, results[0].get("lease", lease))
 
     def list(self, prefix: str) -> Listing:
         """Returns all keys that start with `prefix`, at one revision."""
@@ -193,10 +192,11 @@ class Client:
     def transaction(self, steps: Steps, conditions: Steps = ()) -> Committed:
         """Applies all steps if all conditions hold. They have the form of `do` and `if` in docs/keys.md."""
         body = {"if": [_encoded(item) for item in conditions], "do": [_encoded(item) for item in steps]}
-        request = _Request("POST", "/kv", json.dumps(body).encode())
+        request = _Request("POST", "/kv", _json(**body))
         if all("get" in step for step in body["do"]):
             reply = self._read(request)
         else:
+            # A key never returns to a revision, so only one of two attempts can succeed. It can be missing twice.
             written = {step.get(verb) for step in body["do"] for verb in ("put", "add", "delete")} - {None, ""}
             is_guarded = any(item.get("revision") and item.get("key") in written for item in body["if"])
             reply = self._call(request, tries=2 if is_guarded else 1)
@@ -208,16 +208,16 @@ class Client:
 
     def hold(self, key: str, value: Value, *, ttl: float = 10) -> Held:
         """Writes a key, and keeps it alive until `release`."""
-        return Held(self, key, _bytes(value), ttl)
+        return Held(self, key, value, ttl)
 
     def lock(self, name: str, *, holder: Value = "", ttl: float = 10, wait: float | None = None) -> Lock:
         """Waits for a lock, by default without a limit. After `wait`, raises `Refused` with the code `locked`."""
-        return Lock(self, name, _bytes(holder), ttl, math.inf if wait is None else wait)
+        return Lock(self, name, holder, ttl, math.inf if wait is None else wait)
 
     def _within(self, seconds: float, stop: threading.Event | None = None) -> Client:
-        """Returns a view of this client whose calls give up after `seconds`, or when `stop` is set."""
+        """Returns a view of this client whose calls also give up after `seconds`, or when `stop` is set."""
         view = copy.copy(self)
-        view._timeout, view._stop = seconds, stop or threading.Event()
+        view._timeout, view._stop = min(seconds, self._timeout), stop or threading.Event()
         return view
 
     def _read(self, request: _Request) -> Any:
@@ -227,10 +227,9 @@ class Client:
         except OutcomeUnknown as error:
             raise Refused(*error.args) from None
 
-    def _write(self, method: str, key: str, body: bytes | None, revision: int | None, **query: object) -> Any:
-        request = _Request(method, _url("/kv", key=key, **query), body, _if_match(revision))
-        # A key never returns to a revision, so only one of two attempts can succeed. It can be missing twice, though.
-        return self._call(request, tries=2 if revision else 1)
+    def _write(self, verb: str, key: str, revision: int | None, **fields: object) -> Committed:
+        # A transaction is a POST. A proxy such as nginx repeats a PUT or a DELETE after it has lost the response.
+        return self.transaction(*_single_step(verb, key, revision, fields))
 
     def _call(self, request: _Request, tries: float) -> Any:
         """Repeats a request until the timeout, or until `tries` attempts have had an unknown outcome.
@@ -280,74 +279,84 @@ class Client:
 class _KeptKey:
     """A key that a thread renews until its release."""
 
-    def __init__(self, client: Client, ended: threading.Event) -> None:
-        self._client, self._ended, self._is_removed = client, ended, False
+    def __init__(self, client: Client, key: str, ttl: float) -> None:
+        if not 0 < ttl < math.inf:
+            raise ValueError("ttl must be a positive number of seconds")
+        self.key, self._client, self._ttl = key, client, math.ceil(ttl)
+        self._ended, self._needs_removal = threading.Event(), False
 
     def __enter__(self: _Kept) -> _Kept:
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
-        if kind:
-            self._abandon()
-            return
-        with _logged("release a key, which expires with its TTL"):
-            self.release()
+        self._release_quietly(_CLEANUP_SECONDS if kind else math.inf)
 
     def release(self) -> None:
         """Ends the renewals, and deletes the key unless another client has written it."""
+        self._release(math.inf)
+
+    def _release(self, seconds: float) -> None:
+        self._ended.set()
         try:
-            self._end(self._client)
+            if self._needs_removal:
+                self._remove(self._client._within(seconds))
+            self._needs_removal = False
         except KeyboardInterrupt:
-            self._abandon()
+            # A second Ctrl+C ends the cleanup.
+            if seconds > _CLEANUP_SECONDS:
+                self._release_quietly(_CLEANUP_SECONDS)
             raise
 
-    def _abandon(self) -> None:
-        with _logged("release a key, which expires with its TTL"):
-            self._end(self._client._within(min(self._client._timeout, _CLEANUP_SECONDS)))
+    def _release_quietly(self, seconds: float) -> None:
+        try:
+            self._release(seconds)
+        except RevgateError as error:
+            _log.warning("failed to release %r, which ends with its TTL: %s", self.key, error)
 
-    def _end(self, client: Client) -> None:
-        self._ended.set()
-        if not self._is_removed:
-            self._remove(client)
-            self._is_removed = True
+    def _start(self, write: Callable[[], None], *tasks: Callable[[], None]) -> None:
+        """Writes the key and starts its threads. Removes what a failed or interrupted write has left."""
+        try:
+            write()
+            for task in tasks:
+                threading.Thread(target=task, name=f"revgate {self.key!r}", daemon=True).start()
+        except BaseException as error:
+            if not isinstance(error, _WrongPassword):
+                self._release_quietly(_CLEANUP_SECONDS)
+            raise
+
+    def _keep(self, pause: float) -> None:
+        next_pause = pause
+        while not self._ended.wait(next_pause):
+            try:
+                self._refresh()
+                next_pause = pause
+            except RevgateError as error:
+                next_pause = self._ttl / 10
+                if not self._ended.is_set():
+                    _log.warning("failed to renew %r: %s", self.key, error)
+                if isinstance(error, _WrongPassword):
+                    self._needs_removal = False
+                    self._ended.set()
+
+    def _refresh(self) -> None:
+        raise NotImplementedError
 
     def _remove(self, client: Client) -> None:
         raise NotImplementedError
-
-    @contextlib.contextmanager
-    def _starting(self) -> Iterator[None]:
-        """Removes what a failed or interrupted start may have written."""
-        try:
-            yield
-        except _WrongPassword:
-            raise
-        except BaseException as error:
-            if not isinstance(error, Refused) or self._has_leftovers():
-                self._abandon()
-            raise
-
-    def _has_leftovers(self) -> bool:
-        return False
 
 
 class Held(_KeptKey):
     """A key that exists while this process runs. It has a lease of its own, whose end also stops delayed writes."""
 
-    def __init__(self, client: Client, key: str, value: bytes, ttl: float) -> None:
-        super().__init__(client, threading.Event())
-        if not ttl > 0:
-            raise ValueError("ttl must be a positive number of seconds")
-        self.key, self._value, self._ttl = key, value, math.ceil(ttl)
-        self._lease, self._has_lease = str(1 << 62 | secrets.randbits(62)), False
+    def __init__(self, client: Client, key: str, value: Value, ttl: float) -> None:
+        super().__init__(client, key, ttl)
+        self._value, self._lease, self._mutex = b"", str(1 << 62 | secrets.randbits(62)), threading.Lock()
         # None while the outcome of the last write is unknown.
         self._revision: int | None = 0
-        self._mutex = threading.Lock()
-        with self._starting():
-            self._store(client, overwrites=True)
-            threading.Thread(target=self._keep, name="revgate-hold", daemon=True).start()
+        self._start(lambda: self.set(value), lambda: self._keep(self._ttl / 3))
 
     def set(self, value: Value) -> None:
-        """Writes another value. After `OutcomeUnknown`, the write goes on in the background."""
+        """Writes another value. After `OutcomeUnknown`, the attempts go on in the background."""
         with self._mutex:
             if self._ended.is_set():
                 raise Refused("released", f"{self.key!r} is not held")
@@ -358,51 +367,35 @@ class Held(_KeptKey):
                 self._value = previous
                 raise
 
-    def _keep(self) -> None:
-        client = self._client._within(min(self._client._timeout, self._ttl / 2), self._ended)
-        pause = self._ttl / 3
-        while not self._ended.wait(pause):
-            try:
-                if not self._revision or not _renew(client, self.key, self._revision):
-                    with self._mutex:
-                        if not self._ended.is_set():
-                            self._store(client, overwrites=False)
-                pause = self._ttl / 3
-            except RevgateError as error:
+    def _refresh(self) -> None:
+        client = self._client._within(self._ttl / 2, self._ended)
+        if not self._revision or not _renew(client, self.key, self._revision):
+            with self._mutex:
                 if not self._ended.is_set():
-                    _log.warning("failed to keep the key %r: %s", self.key, error)
-                if isinstance(error, _WrongPassword):
-                    self._is_removed = True
-                    self._ended.set()
-                pause = self._ttl / 10
+                    self._store(client, overwrites=False)
 
     def _store(self, client: Client, overwrites: bool) -> None:
-        """Makes the key have the value. Each write is conditional, so a delayed one cannot undo a later one."""
         retries, unknown = _Retries(client._timeout, client._stop), None
         while True:
             try:
-                return self._try_store(client, overwrites)
+                entry = client.get(self.key)
+                if overwrites or not entry or self._is_own(entry):
+                    self._replace(client, entry)
+                return
             except RevgateError as error:
                 unknown = error if isinstance(error, OutcomeUnknown) else unknown
-                if (error is unknown or error.code in ("changed", "not_found")) and retries.pause():
-                    continue
-                raise (unknown or error) from None
+                may_succeed = error is unknown or error.code in ("changed", "not_found")
+                if not (may_succeed and retries.pause()):
+                    raise (unknown or error) from None
 
-    def _try_store(self, client: Client, overwrites: bool) -> None:
-        entry = client.get(self.key)
-        if entry and self._is_own(entry):
-            if entry.value == self._value and self._revision is None:
-                self._revision = entry.revision
-                _renew(client, self.key, entry.revision)
-                return
-        elif entry and not overwrites:
-            return
-        else:
+    def _replace(self, client: Client, entry: Entry | None) -> None:
+        """Writes on a condition, so that a delayed write cannot undo a later one."""
+        if _revision_of(entry) != self._revision or not entry:
             self._grant(client)
         known, self._revision = self._revision, None
         try:
-            written = client._write("PUT", self.key, self._value, entry.revision if entry else 0, lease=self._lease)
-            self._revision = written["revision"]
+            written = client._write("put", self.key, _revision_of(entry), value=self._value, lease=self._lease)
+            self._revision = written.revision
         except Refused:
             self._revision = known
             raise
@@ -411,23 +404,19 @@ class Held(_KeptKey):
         return entry.lease == self._lease and self._revision in (None, entry.revision)
 
     def _grant(self, client: Client) -> None:
-        self._has_lease = True
+        """Creates the lease, or renews it."""
+        self._needs_removal = True
         with _unless("exists"):
             client._read(_Request("POST", "/v3/lease/grant", _json(ID=self._lease, TTL=self._ttl)))
             return
         client._read(_Request("POST", "/v3/lease/keepalive", _json(ID=self._lease)))
 
-    def _has_leftovers(self) -> bool:
-        return self._has_lease
-
     def _remove(self, client: Client) -> None:
         with self._mutex:
-            if not self._has_lease:
-                return
             entry = client.get(self.key)
             # `update` and `add` of other clients keep the lease. A revocation would delete their value.
-            if entry and entry.lease == self._lease:
-                if not self._is_own(entry) or (self._revision and not _delete(client, self.key, entry.revision)):
+            if entry and entry.lease == self._lease and self._revision is not None:
+                if not _delete(client, self.key, self._revision):
                     return
             with _unless("not_found"):
                 client._call(_Request("POST", "/v3/lease/revoke", _json(ID=self._lease)), tries=math.inf)
@@ -436,22 +425,18 @@ class Held(_KeptKey):
 class Lock(_KeptKey):
     """A lock that this process holds. `lost` is set as soon as it may have ended, and by `release`."""
 
-    def __init__(self, client: Client, name: str, holder: bytes, ttl: float, wait: float) -> None:
-        self.lost = threading.Event()
-        super().__init__(client, self.lost)
-        if not (ttl > 0 and wait >= 0):
-            raise ValueError("ttl must be a positive number of seconds, and wait must not be negative")
-        self.key, self.revision = "", 0
-        self._name, self._holder, self._ttl, self._claim = name, holder, ttl, secrets.token_hex(16)
-        with self._starting():
-            self._acquire(time.monotonic() + wait)
-            for task in (self._keep, self._guard):
-                threading.Thread(target=task, name="revgate-lock", daemon=True).start()
+    def __init__(self, client: Client, name: str, holder: Value, ttl: float, wait: float) -> None:
+        super().__init__(client, name, ttl)
+        if not wait >= 0:
+            raise ValueError("wait must not be negative")
+        self.revision, self.lost, self._renewed = 0, self._ended, 0.0
+        self._name, self._holder, self._claim = name, _bytes(holder), secrets.token_hex(16)
+        # Most locks are released within the first pause, and never need a request of these threads.
+        self._start(lambda: self._acquire(time.monotonic() + wait), lambda: self._keep(0.1), self._guard)
 
     def put(self, key: str, value: Value, *, if_revision: int | None = None, ttl: float | None = None) -> int:
         """Like `Client.put`, but writes only while the lock is held."""
-        step = {"put": key, "value": _bytes(value), **({} if ttl is None else {"ttl": str(ttl)})}
-        return self.transaction([step], [] if if_revision is None else [{"key": key, "revision": if_revision}]).revision
+        return self.transaction(*_single_step("put", key, if_revision, {"value": _bytes(value), "ttl": ttl})).revision
 
     def transaction(self, steps: Steps, conditions: Steps = ()) -> Committed:
         """Like `Client.transaction`, but writes only while the lock is held."""
@@ -462,90 +447,76 @@ class Lock(_KeptKey):
                 self.lost.set()
             raise
 
-    def _ask(self, client: Client, wait: float, seconds: float | None = None) -> None:
-        """Sends the claim. The server continues an earlier request, or leaves the queue when `wait` is over."""
-        url = _url("/lock", name=self._name, claim=self._claim, ttl=self._ttl, wait=f"{wait:.3f}")
-        granted = client._call(_Request("PUT", url, self._holder, wait_seconds=seconds), tries=math.inf)
-        self.key, self.revision, self._ttl = granted["key"], granted["revision"], granted["ttl"]
-
     def _acquire(self, end: float) -> None:
         # A member that hangs looks like a long queue. So the client asks again before its place can expire.
         interval = max(min(self._ttl, _QUEUE_SECONDS_MAX) / 3, 1)
-        unknown: OutcomeUnknown | None = None
+        is_queued, self._needs_removal = False, True
         while True:
-            sent = time.monotonic()
             try:
-                if unknown:
+                if is_queued:
                     # A read moves on to a member that responds.
-                    self._client._within(self._client._timeout).get(f"{self._name}/")
+                    self._client.get(f"{self._name}/")
                 self._ask(self._client, min(max(end - time.monotonic(), 0), _WAIT_SECONDS_MAX), interval)
-                self._confirm(sent)
-                # A late response leaves too little of the TTL. The next one renews the lock.
-                if time.monotonic() < sent + self._ttl / 3 or self._renew(self._client):
+                is_queued = True
+                # A late response leaves too little of the TTL. Another request with the claim renews the lock.
+                if self._seconds_until(0.5) > 0:
                     return
-                self.key = ""
             except OutcomeUnknown as error:
                 if error.code != "silent" or time.monotonic() > end + self._client._timeout:
                     raise
-                unknown = error
+                is_queued = True
             except Refused as error:
-                is_decided = error.code == "locked" or isinstance(error, _WrongPassword)
-                if (unknown or self.key) and not is_decided:
-                    raise OutcomeUnknown(*error.args) from None
-                raise
+                if error.code == "locked" or not is_queued or isinstance(error, _WrongPassword):
+                    self._needs_removal = False
+                    raise
+                raise OutcomeUnknown(*error.args) from None
 
-    def _confirm(self, sent: float) -> None:
-        # The server counts the TTL from a later moment. The margin allows for its clock, and for a late thread.
-        self._deadline = sent + 0.9 * self._ttl
+    def _ask(self, client: Client, wait: float, seconds: float | None = None) -> None:
+        """Sends the claim. The server continues an earlier request, or leaves the queue when `wait` is over."""
+        url = _url("/lock", name=self._name, claim=self._claim, ttl=self._ttl, wait=f"{wait:.3f}")
+        self.revision, self._renewed = 0, time.monotonic()
+        granted = client._call(_Request("PUT", url, self._holder, wait_seconds=seconds), tries=math.inf)
+        self.key, self.revision, self._ttl = granted["key"], granted["revision"], granted["ttl"]
 
-    def _renew(self, client: Client) -> bool:
+    def _seconds_until(self, fraction: float) -> float:
+        """Returns the time until this fraction of the TTL has passed, from the sending of the last renewal."""
+        return self._renewed + fraction * self._ttl - time.monotonic()
+
+    def _refresh(self) -> None:
+        if self._has_changed(self._seconds_until(0.25)) or self.lost.wait(self._seconds_until(0.25)):
+            self.lost.set()
+            return
         sent = time.monotonic()
-        if is_held := _renew(client, self.key, self.revision):
-            self._confirm(sent)
-        return is_held
-
-    def _keep(self) -> None:
-        try:
-            while not self._awaits_end():
-                seconds = min(self._client._timeout, self._deadline - time.monotonic())
-                with _logged("renew a lock", fatal=_WrongPassword):
-                    if seconds <= 0 or not self._renew(self._client._within(seconds, self.lost)):
-                        return
-        except _WrongPassword as error:
-            _log.warning("failed to renew a lock: %s", error)
-            self._is_removed = True
-        finally:
+        if _renew(self._client._within(self._ttl / 2, self.lost), self.key, self.revision):
+            self._renewed = sent
+        else:
             self.lost.set()
 
-    def _awaits_end(self) -> bool:
-        """Waits until the next renewal is due. Returns True at once if the key changes, or if the lock ends."""
-        # Most locks are released before this request would be worth its cost.
-        if self.lost.wait(0.1):
-            return True
-        due = self._deadline - 0.65 * self._ttl
-        if (seconds := min(due - time.monotonic(), _WAIT_SECONDS_MAX)) > 0:
-            url = _url("/kv", key=self.key, meta="", wait=f"{seconds:.3f}")
-            request = _Request("GET", url, None, {"If-None-Match": str(self.revision)}, seconds + self._ttl / 10)
-            try:
-                self._client._within(seconds, self.lost)._call(request, tries=1)
+    def _has_changed(self, seconds: float) -> bool:
+        """Waits for a change of the key. Status 304 and failed requests leave the decision to the next renewal."""
+        if seconds <= 0:
+            return False
+        url = _url("/kv", key=self.key, meta="", wait=f"{min(seconds, _WAIT_SECONDS_MAX):.3f}")
+        request = _Request("GET", url, None, {"If-None-Match": str(self.revision)})
+        try:
+            with self._client._open(self._client._transport.current, request, seconds, seconds + self._ttl / 20):
                 return True
-            except _WrongPassword:
-                raise
-            except RevgateError as error:
-                if error.code == "not_found":
-                    return True
-        return self.lost.wait(due - time.monotonic())
+        except _WrongPassword:
+            raise
+        except RevgateError as error:
+            return error.code == "not_found"
 
     def _guard(self) -> None:
         """Reports the deadline from a second thread, because a request can hang for longer than its timeout."""
-        while (seconds := self._deadline - time.monotonic()) > 0:
+        # The margin allows for the clock of the server, and for a delay of this thread.
+        while (seconds := self._seconds_until(0.9)) > 0:
             if self.lost.wait(seconds):
                 return
         self.lost.set()
 
     def _remove(self, client: Client) -> None:
         with _unless("locked"):
-            if not self.key:
+            if not self.revision:
                 self._ask(client, wait=0)
             _delete(client, self.key, self.revision)
 
@@ -846,6 +817,8 @@ def _error(status: int, content: bytes, request: _Request) -> RevgateError:
         problem = json.loads(content)
     match problem:
         case {"code": str(code), "detail": str(detail), "title": str()} if problem.get("status") == status:
+            # The place of a client in the queue of a lock has expired. The same request gets a new one.
+            code = "unavailable" if detail == "mutex: session is expired" else code
             is_refused = status < 500 or code in ("unavailable", "no_space", "quota_exceeded")
             return (Refused if is_refused else OutcomeUnknown)(code, detail, status, problem)
         case {"code": int(number), "message": str(detail)} if status < 500 and request.url.startswith("/v3/"):
@@ -871,20 +844,10 @@ def _unless(*codes: str) -> Iterator[None]:
             raise
 
 
-@contextlib.contextmanager
-def _logged(action: str, fatal: Any = ()) -> Iterator[None]:
-    try:
-        yield
-    except RevgateError as error:
-        if isinstance(error, fatal):
-            raise
-        _log.warning("failed to %s: %s", action, error)
-
-
 def _renew(client: Client, key: str, revision: int) -> bool:
     """Returns False if the key is not at this revision."""
     with _unless("changed", "not_found"):
-        client._read(_Request("POST", _url("/kv", key=key, renew=""), None, _if_match(revision)))
+        client._read(_Request("POST", _url("/kv", key=key, renew=""), None, {"If-Match": str(revision)}))
         return True
     return False
 
@@ -892,7 +855,7 @@ def _renew(client: Client, key: str, revision: int) -> bool:
 def _delete(client: Client, key: str, revision: int) -> bool:
     """Deletes one version of a key. Returns False if another version exists."""
     try:
-        client._call(_Request("DELETE", _url("/kv", key=key), None, _if_match(revision)), tries=math.inf)
+        client._call(_Request("DELETE", _url("/kv", key=key), None, {"If-Match": str(revision)}), tries=math.inf)
     except Refused as error:
         if error.code != "changed":
             raise
@@ -906,8 +869,16 @@ def _url(path: str, **query: object) -> str:
     return f"{path}?{urlencode(given, quote_via=quote, errors='surrogateescape')}"
 
 
-def _if_match(revision: int | None) -> dict[str, str]:
-    return {} if revision is None else {"If-Match": f"{revision:d}"}
+def _single_step(verb: str, key: str, revision: int | None, fields: Mapping[str, object]) -> tuple[Steps, Steps]:
+    """Returns the steps and the conditions of a transaction that writes one key."""
+    if key.endswith("/"):
+        raise Refused("bad_request", f"{key!r} is a folder, because it ends with a slash")
+    step = {verb: key, **{name: value for name, value in fields.items() if value is not None}}
+    return [step], [] if revision is None else [{"key": key, "revision": revision}]
+
+
+def _revision_of(entry: Entry | None) -> int:
+    return entry.revision if entry else 0
 
 
 def _json(**fields: object) -> bytes:
@@ -921,8 +892,10 @@ def _bytes(value: Value) -> bytes:
 
 
 def _encoded(item: Mapping[str, object]) -> dict[str, object]:
-    """Converts a step or a condition to JSON."""
+    """Converts a step or a condition to the types that the server accepts."""
     fields = dict(item)
+    if isinstance(ttl := fields.get("ttl"), float):
+        fields["ttl"] = str(ttl)
     if isinstance(value := fields.get("value"), bytes):
         del fields["value"]
         fields["value64"] = base64.b64encode(value).decode()

@@ -1,0 +1,109 @@
+"""The requests that the client repeats, and the outcomes that it reports."""
+
+import signal
+from types import SimpleNamespace
+
+import pytest
+from faults import WRITE, Proxy, hang, is_leader, lose_request, lose_response, problem, refused, respond
+from kit.launcher import HOST, reserve_port
+from revgate import Client, OutcomeUnknown
+
+UNKNOWN = [lose_request, lose_response, respond(503), respond(502), respond(200, b"<html>"), problem(504, "timeout")]
+
+
+def increase(client):
+    return client.update("n", lambda old: str(int(old or 0) + 1))
+
+
+def test_reads_are_repeated_after_every_fault(client, proxy):
+    client.put("a", "1")
+    faulty = Client(proxy.url, timeout=60)
+    proxy.faults.update({"GET": list(UNKNOWN), WRITE: list(UNKNOWN)})
+    assert faulty.get("a").text == faulty.transaction([{"get": "a"}]).results[0].text == "1"
+    assert not any(proxy.faults.values())
+
+
+def test_a_failed_read_is_refused_and_is_not_a_missing_key(proxy):
+    proxy.faults["GET"] = [respond(404), hang, hang, hang, hang]
+    with refused("unexpected"):
+        Client(proxy.url).get("a")
+    with refused("silent"):
+        Client(proxy.url, timeout=0.3).get("a")
+
+
+def test_a_write_with_an_unknown_outcome_is_sent_once(client, proxy):
+    faulty, other = Client(proxy.url), client.put("other", "1")
+    writes = [lambda: faulty.add("n"), lambda: faulty.put("a", "1"), lambda: faulty.delete("a")]
+    writes.append(lambda: faulty.put("b", "1", if_revision=0))
+    writes.append(lambda: faulty.transaction([{"add": "m", "value": 1}], [{"key": "other", "revision": other}]))
+    for write in writes:
+        for fault in UNKNOWN:
+            proxy.faults[WRITE] = [fault]
+            with pytest.raises(OutcomeUnknown):
+                write()
+    assert proxy.count(WRITE) == len(writes) * len(UNKNOWN)
+    assert client.get("n").text == client.get("m").text == "1"
+
+
+def test_a_write_that_was_not_applied_is_repeated(stack, proxy):
+    closed = f"{HOST}:{stack.enter_context(reserve_port()).getsockname()[1]}"
+    proxy.faults[WRITE] = [problem(503, "unavailable")] * 2
+    assert Client(f"{closed}, {proxy.url}").add("n") == 1
+    with refused("unreachable"):
+        Client(closed, timeout=0.2).add("n")
+    proxy.faults[WRITE] = [problem(507, "no_space")]
+    with refused("no_space"):
+        Client(proxy.url).add("n")
+
+
+def test_an_update_never_applies_twice(client, proxy):
+    faulty = Client(proxy.url)
+    increase(client)
+    proxy.faults[WRITE] = [lose_request]
+    assert increase(faulty).text == "2"
+    for faults in ([lose_response], [lose_response, problem(403, "forbidden")], [lose_request] * 2):
+        proxy.faults[WRITE] = faults
+        with pytest.raises(OutcomeUnknown):
+            increase(faulty)
+    assert client.get("n").text == "4"
+
+
+def test_a_proxy_does_not_repeat_an_update(client, store, proxy):
+    increase(client)
+    store.members = [SimpleNamespace(port=proxy.server_port)]
+    behind_nginx = Client(store.proxy("nginx").url)
+    proxy.faults.update({"PUT": [lose_response], WRITE: [lose_response]})
+    with pytest.raises(OutcomeUnknown):
+        increase(behind_nginx)
+    assert client.get("n").text == "2"
+
+
+def test_a_write_avoids_a_connection_that_was_closed(relay):
+    client = Client(relay.url)
+    for count in range(1, 4):
+        assert client.add("n") == count
+        relay.cut()
+        relay.mend()
+
+
+def test_calls_leave_a_member_that_hangs_or_has_died(start):
+    store = start(size=3)
+    leader, first, second = sorted(store.members, key=lambda member: not is_leader(member))
+    client = Client([first.url, second.url, leader.url], timeout=9)
+    assert client.add("n") == 1
+    first.child.send_signal(signal.SIGSTOP)
+    assert client.get("n").text == "1"
+    assert client.add("n") == 2
+    first.child.send_signal(signal.SIGCONT)
+    second.kill()
+    assert client.add("n") == 3
+
+
+def test_no_redirect_is_followed(stack, store, proxy):
+    other = stack.enter_context(Proxy(store.url))
+    proxy.faults["/"] = [respond(307, headers=f"Location: {other.url}/kv?key=a\r\n")] * 3
+    with_token, with_password = Client(proxy.url, token="t"), Client(proxy.url, user="a", password="b")
+    for call in (with_token.get, with_password.get, lambda key: next(with_token.mirror(key))):
+        with refused("unexpected"):
+            call("a")
+    assert other.requests == []
