@@ -183,14 +183,35 @@ test("a difference contains both texts", () => {
 test("a difference shows only the surroundings of a change", () => {
   const lines = collapse(diff(`${"a\n".repeat(5000)}b`, `${"a\n".repeat(5000)}c`));
   assert.deepEqual(lines, ["  …", ...Array(5).fill("  a"), "- b", "+ c"]);
-  assert.equal(summary("a\nb", "a\nc"), "b → c");
+  assert.deepEqual(summary("a\nb", "a\nc"), ["b", "c"]);
 });
 
-test("a summary has the sizes of binary values, and the part of a long line that differs", () => {
-  assert.equal(summary("a\n\xff\n", "a\n\xfe\n\0"), "binary, 4 B → 5 B");
-  const [before, after] = ["old", "new"].map(end => format.toBytes("€".repeat(200) + end));
-  assert.equal(summary(before, after), "...€€€€€€old → ...€€€€€€new");
-  assert.equal(summary("a", "a\nb"), " → b");
+test("a summary shows the first difference, and never passes the old value off as the new one", () => {
+  const long = (middle, letter = "€") => format.toBytes(letter.repeat(200) + middle + letter.repeat(200));
+  const near = (middle, letter = "€", count = 16) => `…${letter.repeat(count)}${middle}${letter.repeat(count)}…`;
+  for (const [before, after, expected] of [
+    [long("old"), long("new"), [near("old"), near("new")]],
+    [long("😀", "😎"), long("😁", "😎"), ["😀", "😁"].map(face => `…${"😎".repeat(7)}${face}${"😎".repeat(8)}…`)],
+    ["a".repeat(99), "b".repeat(99), [`${"a".repeat(72)}…`, `${"b".repeat(72)}…`]],
+    ["a\nc", "a\nb\nc", ["(no line)", "b"]],
+    ["a\nb\nc", "a\nc", ["b", "(no line)"]],
+    ["a\nb", " a\r\nc", ["b", "c"]],
+    ["a b", "a  b\n", ["only whitespace changed: a b"]],
+    ["a", "", ["a", "(empty)"]],
+    ["", "a", ["(empty)", "a"]],
+    ["a", "\n", ["a", "(only whitespace)"]],
+    [undefined, "a", ["a"]],
+    ["a", undefined, ["was: a"]],
+    [undefined, undefined, [""]],
+    ["a\n\xff\n", "a\n\xfe\n\0", ["binary, 4 B: …ff 0a", "binary, 5 B: …fe 0a 00"]],
+    ["\xff", "text", ["binary, 1 B", "text"]],
+  ]) assert.deepEqual(summary(before, after), expected);
+});
+
+test("a difference omits the long ends that two versions of a line share", () => {
+  const [before, after] = ["old", "new"].map(word => "x".repeat(5000) + word + "y".repeat(5000));
+  const near = word => `…${"x".repeat(120)}${word}${"y".repeat(120)}…`;
+  assert.deepEqual(collapse(diff(before, after)), [`- ${near("old")}`, `+ ${near("new")}`]);
 });
 
 test("formatting keeps 64-bit numbers and strings", () => {
@@ -262,7 +283,8 @@ texts:
 test("excerpts and summaries show only the kind of an object of Kubernetes", () => {
   const secret = data => JSON.stringify({ data, apiVersion: "v1", kind: "Secret" });
   assert.equal(format.excerpt(secret("a")), "Secret, 46 B");
-  assert.equal(summary(secret("a"), secret("bb")), "Secret, 46 B → 47 B");
+  assert.deepEqual(summary(secret("a"), secret("bb")), ["Secret, 46 B", "47 B"]);
+  assert.deepEqual(summary(secret("a"), "text"), ["Secret, 46 B", "text"]);
   const values = ["k8s\0\n\x0c\n\x02v1\x12\x06Secret\x12\0", "k8s:enc:kms:v2:", "k8s\0", '{"apiVersion":1}', "k8s", ""];
   assert.deepEqual(values.map(format.kindOf), ["Secret", "encrypted (kms)", "object", "", "", ""]);
 });
@@ -284,7 +306,7 @@ test("the manager of a change is that of the changed subresource", () => {
   const version = (replicas, ready) => ({ object: { metadata: { managedFields }, spec: { replicas }, status: { ready } } });
   const managers = [version(3, 5), version(5, 3), version(5, 5), null].map(old => objects.managerOf(version(5, 5), old));
   assert.deepEqual(managers, ["kubectl", "controller", "helm", ""]);
-  assert.equal(objects.changeText(version(3, 3), version(5, 3)), "replicas: 3 → 5");
+  assert.deepEqual(objects.changeText(version(3, 3), version(5, 3)), ["replicas: 3", "5"]);
 });
 
 test("a difference cuts only long lines that are unchanged", () => {

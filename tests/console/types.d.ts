@@ -32,6 +32,8 @@ interface App {
   /** Current revision of the store. */
   revision: number;
   isOnline: boolean;
+  /** True if the first load of the view has ended. */
+  isLoaded: boolean;
   /** True if the latest load of Cluster or Health has found no quorum. */
   lacksQuorum: boolean;
   isReadOnly: boolean;
@@ -74,6 +76,10 @@ interface Watch {
   compacted?: number;
   /** True if the connection was closed because events arrived too fast. */
   isFlooded?: boolean;
+  /** True from the failure of a connection until the member confirms the next one. */
+  isLost?: boolean;
+  /** True if the member has sent all changes up to the start of the watch. */
+  hasCaughtUp?: boolean;
   onEvents(events: WatchEvent[]): void;
 }
 
@@ -100,9 +106,20 @@ type Moment = { at?: string; revision: number; time?: string };
 /** The result of `?decode`. An ordinary value has none of these fields. */
 type Decoded = { object?: any; encrypted?: string; decode_error?: string };
 type Entry = Stamp & Decoded & { key: Bytes; value: Bytes; revision: number; version?: number; lease?: string; deleted?: boolean };
-type OpenKey = { key: Bytes; entry: Entry | null; text: string | null; versions: Entry[]; more?: boolean; secrets: boolean };
+type OpenKey = {
+  key: Bytes;
+  entry: Entry | null;
+  text: string | null;
+  versions: Entry[];
+  more?: boolean;
+  /** Revision of the latest compaction. */
+  oldest?: number;
+  secrets: boolean;
+};
+/** Without `formatted`, only JSON is formatted. */
+type Shows = { stored: boolean; secrets: boolean; formatted?: boolean };
 type Editable = { text: string; isHex?: boolean; bom?: string; newline?: string };
-type Draft = Editable & { url: string; key: Bytes; name: string; base: Entry | null; isChanged?: boolean };
+type Draft = Editable & { url: string; key: Bytes; name: string; ttl: string; base: Entry | null; isChanged?: boolean };
 /** A planned write. Without `from`, it creates the key. Without `to`, it deletes the key. */
 type Step = {
   key: Bytes;
@@ -117,7 +134,7 @@ type Written = Map<Bytes, number>;
 type Undo = (revision: number, written: Written) => unknown;
 type LeasesData = { leases: Lease[]; locks: KeyValue[][]; more: boolean; isPartial: boolean } | undefined;
 type UsersData = { enabled: boolean; version: string; users: User[]; roles: User[] } | undefined;
-type Connection = { watch: Watch; socket: WebSocket } | null;
+type Connection = { watch: Watch; socket: WebSocket; isConfirmed?: boolean } | null;
 type Groups = Record<string, Step[]>;
 type Level = { rows: Row[]; more: boolean };
 type Lease = { ID: string; ttl: number; granted: number; keys: Bytes[] };
@@ -130,7 +147,8 @@ interface Change {
   /** The key, or the folder that contains all keys of a mass delete. */
   key: Bytes;
   type: string;
-  text: string;
+  /** The result of `summary`. */
+  sides: string[];
   arrivedAt: number;
   stamp?: Stamp;
   /** Number of keys of a mass delete. */
@@ -177,6 +195,8 @@ interface Feed {
   /** Numbers of changes by interval of 10 s. */
   counts: Map<number, number>;
   since: number;
+  /** Last revision that the list lacks because of a compaction, or 0. */
+  compacted: number;
   /** Revision of the store when the view was opened. */
   openedAt: number;
   /** The rows on the screen, newest first. */
@@ -200,7 +220,7 @@ type KeyValue = { key: string; value?: string; create_revision?: string; mod_rev
 type RangeResponse = { kvs?: KeyValue[]; count?: string; more?: boolean };
 type WatchEvent = { type?: string; kv: KeyValue; prev_kv?: KeyValue };
 type LeaseList = { leases?: { ID: string }[] };
-type KeyHistory = { history: PlainEntry[]; more?: boolean } | null;
+type KeyHistory = { history: PlainEntry[]; more?: boolean; compact_revision?: number } | null;
 type TxnResponse = { responses?: { response_range: RangeResponse }[] };
 type Role = { perm?: Record<string, string>[] };
 type Finding = { severity: string; code: string; sentence: string; evidence: string[]; advice: string };
@@ -243,6 +263,8 @@ interface WatchResponse {
   header: { revision?: string };
   events?: WatchEvent[];
   fragment?: boolean;
+  created?: boolean;
+  canceled?: boolean;
   compact_revision?: string;
 }
 
@@ -322,7 +344,15 @@ type ReadUsage = (folder: Bytes, limit: number) => Promise<Usage>;
 type Reviver = (name: string, value: unknown, context?: { source?: string }) => unknown;
 type Merge = (event: WatchEvent) => WatchEvent | Change | [];
 type ManagerOf = (entry: Decoded | null, before?: Decoded | null) => string;
-type ChangeText = (before: Entry | undefined, after: Entry) => string;
+type ChangeText = (before: Entry | undefined, after: Entry) => string[];
+type Summary = (before?: Bytes, after?: Bytes) => string[];
+type CommonEnds = (a: ArrayLike<string>, b: ArrayLike<string>) => number[];
+type Clip = (text: string, from: number, to: number) => string;
+type Focus = (lines: string[], context: number, lengthMax?: number) => string[];
+type VersionDiff = (previous: Entry | undefined, version: Entry) => unknown;
+type Isolate = (text: unknown, separator: RegExp) => unknown;
+type Liveness = (watch?: Watch | null) => "live" | "connecting" | "stale";
+type FrameView = (screen: unknown, watch?: Watch | null) => unknown;
 type YamlLines = (value: any) => string[];
 type Layout = (weights: number[], width: number, height: number) => Box[];
 type TableView = (name: string, headings: string[], rows: unknown[][]) => unknown;
@@ -348,6 +378,8 @@ type Limited = <T>(items: T[], view: (item: T) => unknown) => unknown;
 type Download = (name: string, data: BlobPart) => void;
 type Send = (url: string, init: RequestInit) => Promise<any>;
 type Curl = (url: string, body?: object) => string;
+type CurlPut = (url: string, headers: Record<string, string>, value: Bytes) => string;
+type PutOf = (draft: Draft, key: Bytes, base: Entry | null) => { url: string; headers: Record<string, string>; value: Bytes };
 type Read = (url: string, body?: object) => Promise<any>;
 type Tolerate = (status: number) => (error: any) => null;
 type LogIn = (user: string, password: string) => Promise<void>;

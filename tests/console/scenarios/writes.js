@@ -33,7 +33,77 @@ scenario("a new key does not replace an existing one", { failures: /412/ }, asyn
   await tab.click("Review and save");
   await tab.sees("not valid JSON");
   await tab.click("Save", "Use current");
+  await tab.click("Original");
   await tab.seesValue("{}");
+});
+
+const timeToLive = async (member, key) =>
+  (await member.call("lease/timetolive", { ID: await leaseOf(member, key) })).grantedTTL;
+
+centralScenario("a new key has a TTL, and a bad TTL loses no text", { failures: /40[01]/ }, async ({ member, open }) => {
+  await member.addUser("anna", "developer", ["READWRITE", "app/"]);
+  await member.enableAuthentication();
+  const tab = await open("keys/app/?new");
+  await tab.logIn("anna");
+  await tab.fill("Name", "session");
+  await tab.fill("Value", "typed");
+  for (const [ttl, reason] of [["0", "the shortest"], ["-1", "expected a duration"], ["9€&lease=1", "expected a duration"]]) {
+    await tab.fill("TTL", ttl);
+    await tab.click("Review and save", "Save");
+    await tab.sees(`The TTL is "${ttl}": ${reason}`);
+    await tab.click("Cancel");
+    await tab.seesValue("typed");
+  }
+  assert.deepEqual(await member.content(), {});
+  await tab.fill("TTL", " 1h30m ");
+  await tab.click("Review and save", "Save");
+  await tab.sees("The key expires in 1.5 h");
+  await tab.click("Edit");
+  await tab.seesValue("typed");
+  assert.equal(await tab.page.getByLabel("TTL").count(), 0);
+  await tab.save("edited");
+  await tab.seesValue("edited");
+  await tab.control("Edit").waitFor();
+  assert.deepEqual(await member.content(), { "app/session": "edited" });
+  assert.equal(await timeToLive(member, "app/session"), "5400");
+});
+
+scenario("a new key with a TTL replaces an existing one only on request", { failures: /412/ }, async ({ member, open }) => {
+  await member.call("lease/grant", { ID: LEASE, TTL: 3600 });
+  await member.put("key", "theirs", LEASE);
+  const tab = await open("keys/?new");
+  await tab.fill("Name", "key");
+  await tab.fill("TTL", "600");
+  await tab.save("mine");
+  await tab.sees("+ theirs", "TTL: 600");
+  assert.equal(await leaseOf(member, "key"), LEASE);
+  await tab.click("Overwrite with mine");
+  await tab.sees("Saved as revision");
+  assert.equal(await timeToLive(member, "key"), "600");
+});
+
+scenario("As curl has the write of the editor", {}, async ({ member, open }) => {
+  async function copyCommand() {
+    await tab.click("As curl");
+    const command = await tab.top.locator("pre").first().innerText();
+    await tab.click("Close");
+    return () => JSON.parse(execFileSync("sh", ["-c", `${command} -sS`]));
+  }
+  const value = "@it's $HOME\n";
+  const tab = await open("keys/?new");
+  await tab.fill("Name", "it's");
+  await tab.fill("Value", value);
+  await tab.fill("TTL", "10m");
+  const create = await copyCommand();
+  assert.deepEqual([create().ttl, create().status], [600, 412]);
+  await member.put("binary", "\0", await leaseOf(member, "it's"));
+  await tab.row("binary").click();
+  await tab.click("Edit");
+  await tab.fill("Value in hexadecimal", "00 ff 0d");
+  const change = await copyCommand();
+  assert.deepEqual([change().revision, change().status], [4, 412]);
+  assert.deepEqual(await member.content(), { "it's": value, binary: "\0\xff\r" });
+  assert.equal(await timeToLive(member, "binary"), "600");
 });
 
 centralScenario("edits keep line endings, byte order marks, binary data and leases", {}, async ({ member, open }) => {

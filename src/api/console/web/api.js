@@ -1,9 +1,12 @@
 // The only module that sends requests. Holds the token and the watch connection.
+import { toText } from "./format.js";
 import { app, base, redraw, reload } from "./state.js";
 
 /** Above this rate, the watch pauses and then skips ahead, so that the page stays responsive. */
 const WATCH_BYTES_PER_SECOND = 1e7;
 const FLOOD_BACKLOG_REVISIONS = 20;
+/** A connection that takes longer counts as failed. */
+const CONNECT_MS_MAX = 8000;
 
 /** @type {Session} */
 export const session = { user: sessionStorage.user ?? "", token: sessionStorage.token ?? "" };
@@ -13,6 +16,10 @@ export const commands = new Map();
 /** True for the URLs that the user may write, according to their latest `Allow` header. @type {Map<string, boolean>} */
 export const writable = new Map();
 let view = new AbortController();
+/** The time at which a view that is still connecting becomes stale. */
+let connectDeadline = 0;
+
+export const startConnecting = () => connectDeadline = Date.now() + CONNECT_MS_MAX;
 
 /** Keeps the 64-bit numbers of Kubernetes' objects exact, if the browser provides their text. @type {Reviver} */
 const exact = (_, value, { source = "" } = {}) => /^-?\d{16,}$/.test(source) ? BigInt(source) : value;
@@ -54,7 +61,10 @@ export async function request(url, init) {
 			return await send(url, { ...init, headers: { ...init.headers, ...token && { Authorization: token } } });
 		} catch (error) {
 			if (error.status !== 401) throw error;
-			if (token === session.token) await session.prompt?.();
+			if (token !== session.token) continue;
+			connectDeadline = Infinity;
+			await session.prompt?.();
+			startConnecting();
 		}
 	}
 }
@@ -62,11 +72,23 @@ export async function request(url, init) {
 /** @param {object} body */
 const post = body => ({ method: "POST", body: JSON.stringify(body) });
 
+/** Quotes a text for the shell. @param {string} text */
+const quote = text => `'${text.replaceAll("'", "'\\''")}'`;
+
 /** @type {Curl} */
 export function curl(url, body) {
 	const authorization = session.token && '-H "Authorization: $TOKEN" ';
-	const data = body ? ` -d '${JSON.stringify(body).replaceAll("'", "'\\''")}'` : "";
+	const data = body ? ` -d ${quote(JSON.stringify(body))}` : "";
 	return `curl ${authorization}'${location.origin}${base}${url}'${data}`;
+}
+
+/** Returns the command for a PUT. Bytes that a terminal would change are in base64. @type {CurlPut} */
+export function curlPut(url, headers, value) {
+	const options = Object.entries(headers).map(([name, text]) => `-H ${quote(`${name}: ${text}`)}`);
+	const command = `${curl(url)} -X PUT ${options.join(" ")}`;
+	const text = toText(value);
+	if (text !== null && !/[^\n\P{C}]/u.test(text)) return `${command} --data-raw ${quote(text)}`;
+	return `echo ${btoa(value)} | base64 -d | ${command} --data-binary @-`;
 }
 
 /** @type {Read} */
@@ -110,7 +132,8 @@ export async function logIn(user, password) {
 
 /** Reads the current revision. Sends no token, so that an idle login still expires. */
 export async function ping() {
-	const status = await send("/v3/auth/status", { ...post({}), signal: AbortSignal.timeout(8000) }).catch(() => null);
+	const status = await send("/v3/auth/status", { ...post({}), signal: AbortSignal.timeout(CONNECT_MS_MAX) })
+		.catch(() => null);
 	app.isOnline = status !== null;
 	if (status) app.revision = Number(status.header.revision);
 	redraw();
@@ -119,17 +142,18 @@ export async function ping() {
 /** @type {Connection} */
 let connection = null;
 
-/** False while the watch of the tab is not confirmed. */
-let isWatching = true;
-
-/** Returns true if the view gets the changes of the store. */
-export const isLive = () => isWatching && !app.error;
+/** Tells if a view with this watch, or without one, gets the changes of the store. @type {Liveness} */
+export function liveness(watch) {
+	if (app.error || watch?.isLost) return "stale";
+	if (watch ? connection?.watch === watch && connection.isConfirmed : app.isLoaded) return "live";
+	return Date.now() < connectDeadline ? "connecting" : "stale";
+}
 
 /** Makes `watch` the only watch of the tab. Resumes it if its connection was lost. @param {Watch | null} watch */
 export function follow(watch) {
 	if (connection?.watch === watch) return;
 	connection?.socket.close();
-	isWatching = !watch;
+	if (watch) startConnecting();
 	connection = watch && { watch, socket: connect(watch) };
 }
 
@@ -139,6 +163,7 @@ function connect(watch) {
 	const socket = new WebSocket(url, session.token ? ["Bearer", session.token] : []);
 	if (watch.isFlooded) watch.after = Math.max(watch.after, (watch.until || app.revision) - FLOOD_BACKLOG_REVISIONS);
 	const create_request = { ...watch.request, start_revision: watch.after && watch.after + 1, fragment: true };
+	watch.hasCaughtUp = false;
 	let traffic = { since: 0, bytes: 0 };
 	socket.onopen = () => socket.send(JSON.stringify({ create_request }));
 	socket.onmessage = ({ data, timeStamp }) => {
@@ -146,12 +171,24 @@ function connect(watch) {
 		traffic.bytes += data.length;
 		watch.isFlooded = traffic.bytes > WATCH_BYTES_PER_SECOND;
 		const { result } = JSON.parse(data);
-		isWatching = Boolean(result) && !result.canceled && !watch.isFlooded;
+		if (connection?.socket !== socket) return;
 		if (result) receive(watch, result);
-		if (!result || result.canceled || watch.isFlooded) socket.close();
+		if (result?.compact_revision) {
+			// The connection has not failed. The next load resumes the watch after the compaction.
+			startConnecting();
+			follow(null);
+		} else if (!result || result.canceled || watch.isFlooded) {
+			watch.isLost = true;
+			socket.close();
+		} else {
+			watch.isLost = false;
+			connection.isConfirmed = true;
+			// The member answers when it has sent all earlier changes.
+			if (result.created && watch.after) socket.send(JSON.stringify({ progress_request: {} }));
+		}
 	};
 	socket.onclose = () => {
-		if (connection?.socket === socket) isWatching = false;
+		if (connection?.socket === socket) watch.isLost = true;
 		redraw();
 		setTimeout(() => {
 			if (connection?.socket !== socket) return;
@@ -163,10 +200,11 @@ function connect(watch) {
 }
 
 /** @type {Receive} */
-function receive(watch, { header, events = [], fragment, compact_revision }) {
+function receive(watch, { header, events = [], fragment, created, canceled, compact_revision }) {
 	app.revision = Math.max(app.revision, Number(header.revision ?? 0));
 	if (compact_revision) watch.after = watch.compacted = Number(compact_revision) - 1;
 	const last = events.at(-1);
+	watch.hasCaughtUp ||= !last && !created && !canceled;
 	if (last) {
 		// An incomplete revision is requested again, unless it has caused the flood.
 		watch.after = Number(last.kv.mod_revision) - (fragment && !watch.isFlooded ? 1 : 0);

@@ -1,7 +1,8 @@
 // The Changes screen. It keeps summaries of the latest changes, and reads values on demand.
 import { commands, curl, session, tolerate } from "./api.js";
+import { nameView } from "./bidi.js";
 import { summary } from "./diff.js";
-import { label, number, plural } from "./format.js";
+import { number, plural } from "./format.js";
 import { managerOf, shownValue } from "./objects.js";
 import { here, link, route } from "./state.js";
 import { mayWrite, readDecoded, readPage, readRanges, readStamps, readUser } from "./store.js";
@@ -25,10 +26,11 @@ let feed;
 
 export function enter() {
 	watch = null;
-	feed = { changes: new Map(), counts: new Map(), since: 0, openedAt: 0, shown: [], heldUntil: 0 };
+	feed = { changes: new Map(), counts: new Map(), since: 0, compacted: 0, openedAt: 0, shown: [], heldUntil: 0 };
 }
 
 export async function load() {
+	feed.compacted = watch?.compacted ?? feed.compacted;
 	if (watch?.until && watch.after >= watch.until) watch = null;
 	// This read also detects an expired token, which a WebSocket cannot renew.
 	const page = await readPage(route.folder, { limit: 1, values: "false" }).catch(tolerate(403));
@@ -46,7 +48,7 @@ export async function load() {
 async function loadStamps() {
 	let pending = [...feed.shown, ...feed.changes.values()].filter(change => !change.stamp)
 		.sort((a, b) => a.revision - b.revision);
-	for (let oldest = (watch?.compacted ?? 0) + 1; ;) {
+	for (let oldest = feed.compacted + 1; ;) {
 		pending = pending.filter(change => !change.stamp && change.revision >= oldest);
 		if (!pending.length) return;
 		const first = pending[0].revision;
@@ -79,7 +81,7 @@ function mergeDeletes(event) {
 	const [key, revision] = [atob(event.kv.key), Number(event.kv.mod_revision)];
 	// After a lost connection, an incomplete revision starts again.
 	if (feed.deletes?.revision !== revision || feed.deletes.first === key) {
-		feed.deletes = { revision, key, first: key, count: 0, type: "delete", text: "", arrivedAt: 0 };
+		feed.deletes = { revision, key, first: key, count: 0, type: "delete", sides: [], arrivedAt: 0 };
 	}
 	const { deletes } = feed;
 	while (!key.startsWith(deletes.key)) deletes.key = folderOf(deletes.key.slice(0, -1));
@@ -91,9 +93,10 @@ function mergeDeletes(event) {
 /** @param {WatchEvent | Change} item */
 function addRow(item) {
 	if ("kv" in item) {
-		const { type = "put", kv, prev_kv } = item;
-		const text = summary(atob(prev_kv?.value ?? ""), atob(kv.value ?? ""));
-		item = { revision: Number(kv.mod_revision), key: atob(kv.key), type: type.toLowerCase(), text, arrivedAt: 0 };
+		const { kv, prev_kv } = item;
+		const type = item.type ? "delete" : "put";
+		const sides = summary(prev_kv && atob(prev_kv.value ?? ""), type === "put" ? atob(kv.value ?? "") : undefined);
+		item = { revision: Number(kv.mod_revision), key: atob(kv.key), type, sides, arrivedAt: 0 };
 	}
 	const { revision, key, count } = item;
 	for (const [id, old] of count ? feed.changes : []) {
@@ -133,7 +136,7 @@ const totalText = ({ count = 0, isPartial }) => when(isPartial, "at least ") + p
 /** @param {Change} change */
 const showMassDelete = change => ui.dialog({
 	title: `Revision ${number(change.revision)}`,
-	body: html`<p>Deleted ${totalText(change)} in ${label(change.key) || "the store"}.</p>${ui.stampView(change.stamp)}
+	body: html`<p>Deleted ${totalText(change)} in ${nameView(change.key) || "the store"}.</p>${ui.stampView(change.stamp)}
 		<a href=${link({ folder: change.key, at: "", revision: change.revision - 1 })}>Show the folder before</a>`,
 });
 
@@ -144,7 +147,8 @@ async function showChange({ key, revision, stamp }) {
 	ui.dialog({
 		title: `Revision ${number(revision)}`,
 		body: [ui.keyLink(key), ui.stampView(stamp, managerOf(after, before?.entry)),
-			ui.diffView(shownValue(before?.entry), shownValue(after)), when(!before, "The previous version is compacted.")],
+			when(before || after, ui.diffView(shownValue(before?.entry), shownValue(after))),
+			when(!before, html`<p>The previous version is compacted.</p>`)],
 		cancel: "Close",
 		confirm: before && mayWrite(key) ? "Undo this change…" : "",
 		submit: () => restoreKey(key, revision - 1, true),
@@ -153,7 +157,7 @@ async function showChange({ key, revision, stamp }) {
 
 /** @type {ChangeView} */
 function changeView(change, i, all) {
-	const { revision, key, type, text, arrivedAt, stamp, count } = change;
+	const { revision, key, type, sides, arrivedAt, stamp, count } = change;
 	const url = link({ folder: route.folder, at: "", revision });
 	return html`<li class=${Date.now() - arrivedAt < 1000 ? "changed" : ""} @pointermove=${hold} @pointerdown=${hold}>
 		${all[i - 1]?.revision === revision
@@ -161,8 +165,8 @@ function changeView(change, i, all) {
 			: html`<a href=${url} title="Open this revision">${number(revision)}</a>`}
 		${ui.stampView(stamp)}
 		<button data-row="${revision} ${key}" @click=${ui.handler(() => (count ? showMassDelete : showChange)(change))}>
-			<i class="tag ${type}">${type}</i> <b>${label(key) || "store"}</b>
-			<span>${count ? totalText(change) : text}</span>
+			<i class="tag ${type}">${type}</i> <b>${nameView(key) || "store"}</b>
+			<span class="summary">${count ? totalText(change) : ui.summaryView(sides)}</span>
 		</button>
 	</li>`;
 }
@@ -170,15 +174,23 @@ function changeView(change, i, all) {
 /** @param {Change[]} changes */
 function earlierView(changes) {
 	const isFull = feed.isFull && changes.length;
-	if (!isFull && watch?.compacted) return html`<p>Earlier changes are compacted.</p>`;
+	if (!isFull && feed.compacted) return when(changes.length, html`<p>Earlier changes are compacted.</p>`);
 	const until = isFull ? Math.min(changes[changes.length - 1].revision, changes[0].revision - 1) : feed.since;
 	return when(until > 1, html`<a href=${here({ since: 0, until })}>Earlier changes</a>`);
 }
 
+/** Explains why the list has no rows. */
+function emptyText({ openedAt, since, compacted, changes } = feed) {
+	if (changes.size) return "The list is paused.";
+	if (compacted) return `Changes up to revision ${number(compacted)} are compacted.`;
+	if (!openedAt || watch && !watch.hasCaughtUp) return "The changes have not arrived yet.";
+	const until = route.until || route.revision;
+	return `No changes since revision ${number(since)}${when(until, `, up to revision ${number(until)}`)}.`;
+}
+
 export function view() {
 	if (!feed.paused && Date.now() > feed.heldUntil) feed.shown = [...feed.changes.values()].reverse();
-	const changes = feed.shown;
-	const compacted = watch?.compacted ?? 0;
+	const { shown: changes, compacted } = feed;
 	const counts = recentCounts();
 	return html`<div class="page">
 		<div class="bar">
@@ -191,7 +203,7 @@ export function view() {
 		${feed.limitedUser ? ui.accessView(feed.limitedUser) : html`
 			<small>Times are in ${ZONE}.
 				${when(changes.some(({ stamp }) => stamp && !stamp.time), "The store has no time for some changes.")}</small>
-			<ol class="card feed" data-empty="No changes since revision ${feed.since}.">${changes.map(changeView)}</ol>
+			<ol class="card feed" data-empty=${emptyText()}>${changes.map(changeView)}</ol>
 			${earlierView(changes)}`}
 	</div>`;
 }

@@ -2,6 +2,10 @@
 import { excerpt, kindOf, size, toHex, toText } from "./format.js";
 
 const LOOKAHEAD_LINES = 50;
+/** Numbers of equal characters that stay on each side of a difference. */
+const [SUMMARY_CONTEXT, DIFF_CONTEXT] = [16, 120];
+const SUMMARY_CHARACTERS_MAX = 72;
+const SUMMARY_BYTES = 6;
 
 /** Returns the lines to skip on each side until both match again. @type {NextMatch} */
 function nextMatch(a, b, i, j) {
@@ -29,25 +33,74 @@ export function diff(before = "", after = "") {
 	return lines;
 }
 
-/** Replaces lines that are far from any change, and long ends, with an ellipsis. @param {string[]} lines */
-export function collapse(lines) {
+/** Returns the numbers of equal items at the start and at the end. They do not overlap. @type {CommonEnds} */
+function commonEnds(a, b) {
+	const length = Math.min(a.length, b.length);
+	let [start, end] = [0, 0];
+	while (start < length && a[start] === b[start]) start++;
+	while (start + end < length && a[a.length - 1 - end] === b[b.length - 1 - end]) end++;
+	return [start, end];
+}
+
+/** Replaces the text outside of a range with ellipses, without splitting a character. @type {Clip} */
+function clip(text, from, to) {
+	const part = text.slice(from, to).replace(/^\p{Cs}|\p{Cs}$/gu, "");
+	return `${from ? "…" : ""}${part}${to < text.length ? "…" : ""}`;
+}
+
+/** Omits the long start and the long end that two lines share. @type {Focus} */
+function focus(lines, context, lengthMax = Infinity) {
+	const [start, end] = commonEnds(lines[0], lines[1]).map(count => count > 1.5 * context ? count - context : 0);
+	return lines.map(line => clip(line, start, Math.min(line.length - end, start + lengthMax)));
+}
+
+/** Replaces unchanged lines and parts of lines that are far from any change with an ellipsis. @param {string[]} all */
+export function collapse(all) {
+	const lines = [...all];
+	for (let i = 1; i < all.length; i++) {
+		const isOnePair = all[i - 1][0] === "-" && all[i][0] === "+" && all[i - 2]?.[0] !== "-" && all[i + 1]?.[0] !== "+";
+		if (!isOnePair) continue;
+		const [removed, added] = focus([all[i - 1].slice(2), all[i].slice(2)], DIFF_CONTEXT);
+		lines.splice(i - 1, 2, `- ${removed}`, `+ ${added}`);
+	}
 	const isNear = lines.map((_, i) => lines.slice(Math.max(0, i - 5), i + 6).some(line => line[0] !== " "));
 	return lines.flatMap((line, i) => isNear[i] ? line : isNear[i - 1] === false ? [] : "  …")
 		.map(line => line.replace(/^( .{120}).+/u, "$1…"));
 }
 
-/** Describes a change by the first line that differs. */
-export function summary(before = "", after = "") {
-	if (!before || !after || before === after) return excerpt(after || before);
+/** @param {Bytes} value */
+const overview = value => excerpt(value) || (value ? "(only whitespace)" : "(empty)");
+
+/** Returns the lines that are not blank, with the whitespace that a row would show. @param {string} text */
+const visibleLines = text => text.trim().replace(/[^\S\n]+/g, " ").split(/ ?\n\s*/);
+
+/** Compares the first bytes that differ. @param {Bytes[]} values */
+function binarySummary(values) {
+	const [start] = commonEnds(values[0], values[1]);
+	return values.map(value => {
+		const hex = toHex(value.slice(start, start + SUMMARY_BYTES)).trim();
+		return `binary, ${size(value.length)}: ${start ? "…" : ""}${hex}${start + SUMMARY_BYTES < value.length ? "…" : ""}`;
+	});
+}
+
+/**
+ * Describes a change by its first difference. A value is undefined if the key is missing, or if it is compacted.
+ * Returns the old and the new side, or one text if there is nothing to compare.
+ * @type {Summary}
+ */
+export function summary(before, after) {
+	if (after === undefined) return [before === undefined ? "" : `was: ${overview(before)}`];
+	if (before === undefined || before === after) return [overview(after)];
 	const values = [before, after];
-	const kind = kindOf(after) || kindOf(before) || values.map(toText).includes(null) && "binary";
-	if (kind) return `${kind}, ${size(before.length)} → ${size(after.length)}`;
-	const [a, b] = values.map(value => value.split("\n"));
-	const i = [...a, null].findIndex((line, i) => line !== b[i]);
-	const lines = [a[i] ?? "", b[i] ?? ""];
-	let same = 0;
-	while (lines[0][same] && lines[0][same] === lines[1][same]) same++;
-	// Omits a long common start, without splitting a character.
-	return lines.map(line => excerpt(same > 40 ? line.slice(same - 20).replace(/^[\x80-\xbf]*/, "...") : line))
-		.join(" → ");
+	const [oldKind, kind] = values.map(kindOf);
+	if (kind && kind === oldKind) return [excerpt(before), size(after.length)];
+	if (kind || oldKind) return values.map(overview);
+	const [oldText, text] = values.map(toText);
+	if (oldText === null && text === null) return binarySummary(values);
+	if (!oldText?.trim() || !text?.trim()) return values.map(overview);
+	const sides = [oldText, text].map(visibleLines);
+	const [start, end] = commonEnds(sides[0], sides[1]);
+	const lines = sides.map(side => start + end < side.length ? side[start] : "");
+	if (!lines.some(Boolean)) return [`only whitespace changed: ${overview(after)}`];
+	return focus(lines, SUMMARY_CONTEXT, SUMMARY_CHARACTERS_MAX).map(line => line || "(no line)");
 }

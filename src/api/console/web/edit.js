@@ -1,6 +1,7 @@
 // The editor. A draft keeps the entry that it started from, so that saving detects changes by other clients.
-import { request, tolerate } from "./api.js";
-import { fromEditable, isJson, label, number, toArray, toBytes, toEditable } from "./format.js";
+import { curlPut, request, tolerate } from "./api.js";
+import { nameView } from "./bidi.js";
+import { duration, fromEditable, isJson, label, number, toArray, toBytes, toEditable } from "./format.js";
 import { here, link, navigate, redraw, route } from "./state.js";
 import { keyUrl, readKey } from "./store.js";
 import { button, dialog, diffView, handler, html, notify, problem, when } from "./ui.js";
@@ -18,17 +19,45 @@ function close(draft, key = draft.key) {
 	navigate(here({ key, mode: "" }));
 }
 
-/** Writes a draft if the key is still at `base`. @type {Save} */
+const draftUrl = ({ key, folder } = route) => link(key ? { key } : { folder });
+
+/** @param {Draft} draft */
+const keyOf = draft => draft.key || route.folder + toBytes(draft.name);
+
+/** Returns the request that writes a draft if the key is still at `base`. The member checks the TTL. @type {PutOf} */
+function putOf(draft, key, base) {
+	const ttl = toBytes(draft.ttl.trim());
+	return {
+		url: keyUrl(key, ttl ? { ttl } : { lease: base?.lease }),
+		headers: { [base ? "If-Match" : "If-None-Match"]: String(base?.revision ?? "*") },
+		value: fromEditable(draft),
+	};
+}
+
+/** Returns the curl command that saves the open draft, if there is one with a name. */
+export function draftCommands() {
+	const draft = ["new", "edit"].includes(route.mode) && drafts.get(draftUrl());
+	if (!draft || !draft.key && !draft.name) return [];
+	const { url, headers, value } = putOf(draft, keyOf(draft), draft.base);
+	return [curlPut(url, headers, value)];
+}
+
+/** @type {Save} */
 async function save(draft, key, base = draft.base) {
-	const saved = await request(keyUrl(key, { lease: base?.lease }), {
-		method: "PUT",
-		headers: base ? { "If-Match": String(base.revision) } : { "If-None-Match": "*" },
-		body: toArray(fromEditable(draft)),
-	}).catch(tolerate(412));
+	const { url, headers, value } = putOf(draft, key, base);
+	const saved = await request(url, { method: "PUT", headers, body: toArray(value) }).catch(error => {
+		error.message = error.message.replace("The parameter 'ttl'", "The TTL");
+		return tolerate(412)(error);
+	});
 	if (!saved) return showConflict(draft, key);
 	close(draft, key);
-	notify(`Saved as revision ${number(saved.revision)}.`, () => restoreKey(key, saved.revision - 1, true));
+	const expiry = when(saved.ttl, ` The key expires in ${duration(saved.ttl)}.`);
+	notify(`Saved as revision ${number(saved.revision)}.${expiry}`, () => restoreKey(key, saved.revision - 1, true));
 }
+
+/** @param {Draft} draft */
+const ttlView = ({ ttl }) =>
+	when(ttl.trim(), html`<p>TTL: ${ttl}. The key is deleted after this time, unless a client renews it.</p>`);
 
 /** @type {Save} */
 async function showConflict(draft, key) {
@@ -41,7 +70,7 @@ async function showConflict(draft, key) {
 				<h3>Current (${current ? number(current.revision) : "deleted"})</h3>
 				${diffView(draft.base?.value, current?.value)}
 			</div>
-		</div>`,
+		</div>${ttlView(draft)}`,
 		cancel: "Keep editing",
 		other: { text: "Use current", action: () => close(draft, key) },
 		confirm: "Overwrite with mine",
@@ -52,17 +81,17 @@ async function showConflict(draft, key) {
 
 /** @param {Draft} draft */
 function review(draft) {
-	const key = draft.key || route.folder + toBytes(draft.name);
+	const key = keyOf(draft);
 	const warning = when(key.endsWith(".json") && !isJson(draft.text), problem("Warning: this is not valid JSON."));
-	const body = [diffView(draft.base?.value, fromEditable(draft)), warning];
+	const body = [diffView(draft.base?.value, fromEditable(draft)), ttlView(draft), warning];
 	dialog({ title: `Save ${label(key)}`, body, confirm: "Save", submit: () => save(draft, key) });
 }
 
 /** @param {Entry | null} entry */
 export function editorView(entry) {
 	const { key, folder } = route;
-	const url = link(key ? { key } : { folder });
-	const draft = drafts.get(url) ?? { url, key, name: "", base: entry, ...toEditable(entry?.value ?? "") };
+	const url = draftUrl();
+	const draft = drafts.get(url) ?? { url, key, name: "", ttl: "", base: entry, ...toEditable(entry?.value ?? "") };
 	drafts.set(url, draft);
 	/** @param {FieldEvent} event */
 	function onInput({ target }) {
@@ -71,10 +100,12 @@ export function editorView(entry) {
 	}
 	return html`<form @input=${onInput} @submit=${handler(() => review(draft))}>
 		${when(draft.base?.revision !== entry?.revision, problem("This key has changed since you started to edit."))}
-		${when(!key, html`<label>Name${folder && ` in ${label(folder)}`}
+		${when(!key, html`<label><span>Name${when(folder, [" in ", nameView(folder)])}</span>
 			<input name="name" required placeholder="folder/name" autocapitalize="off" .value=${draft.name}></label>`)}
 		<label>Value${when(draft.isHex, " in hexadecimal")}
 			<textarea name="text" spellcheck="false" .value=${draft.text}></textarea></label>
+		${when(!draft.base, html`<label>TTL, such as 30s or 1h30m
+			<input name="ttl" placeholder="never expires" autocapitalize="off" .value=${draft.ttl}></label>`)}
 		<footer>${button("Discard", () => close(draft))}<button class="primary">Review and save</button></footer>
 	</form>`;
 }

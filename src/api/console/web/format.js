@@ -94,11 +94,12 @@ export function isJson(text) {
 export function indent(json) {
 	let depth = 0;
 	const newline = (step = 0) => "\n" + "  ".repeat(Math.min(depth += step, 40));
-	return json.replace(/"(?:\\.|[^"\\])*"|\{\}|\[\]|[{}[\],:\s]/g, token => {
+	return json.replace(/"(?:\\.|[^"\\])*"|\{\s*\}|\[\s*\]|[{}[\],:\s]/g, token => {
+		if (token[0] === '"') return token;
 		if ("{[".includes(token)) return token + newline(1);
 		if ("}]".includes(token)) return newline(-1) + token;
 		if (token === ",") return token + newline();
-		return token === ":" ? ": " : token.trim();
+		return token === ":" ? ": " : token.replace(/\s/g, "");
 	});
 }
 

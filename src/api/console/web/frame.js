@@ -1,5 +1,6 @@
 // The header and the notices around each screen.
-import { isLive, session } from "./api.js";
+import { liveness, session } from "./api.js";
+import { withNames } from "./bidi.js";
 import { label, number, toBytes } from "./format.js";
 import { promptLogout } from "./login.js";
 import { bannerView, isUnresolved, promptMoment } from "./past.js";
@@ -43,17 +44,24 @@ function tab(name) {
 /** Returns true if the member responds, but cannot tell the current revision. */
 const isWithoutQuorum = () => app.lacksQuorum && !app.error;
 
-const connectionView = () => app.isOnline && !isWithoutQuorum()
-	? when(!isPast(), isLive() ? html`<p class="dot">live</p>` : html`<p class="dot bad">stale</p>`)
-	: html`<p class="dot bad">${isWithoutQuorum() ? "no quorum" : "offline"}</p>`;
+const DOT_CLASSES = { live: "", connecting: "pending", stale: "bad" };
 
-const headerView = () => html`<header .style=${`--hue: ${hue}`}>
+/** @param {Watch | null} [watch] */
+function connectionView(watch) {
+	if (isWithoutQuorum()) return html`<p class="dot bad">no quorum</p>`;
+	if (!app.isOnline) return html`<p class="dot bad">offline</p>`;
+	const state = liveness(watch);
+	return when(!isPast(), html`<p class="dot ${DOT_CLASSES[state]}">${state}</p>`);
+}
+
+/** @param {Watch | null} [watch] */
+const headerView = watch => html`<header .style=${`--hue: ${hue}`}>
 	<img src="${base}/console/assets/icon.svg" alt="" width="22">
 	<b class=${title && "environment"}>${title || "revgate"}</b>
 	${when(app.isReadOnly, html`<i class="tag">read-only</i>`)}
 	<nav aria-label="Screens">${["Keys", "Changes", "Usage", "Leases", "Cluster", "Health", "Users"].map(tab)}</nav>
 	${button(`rev ${isUnresolved() ? "?" : number(route.revision || app.revision)}`, promptMoment, "quiet end")}
-	${connectionView()}
+	${connectionView(watch)}
 	<input type="search" aria-label="Search" placeholder="Search keys  /"
 		.value=${label(route.search)} @input=${onSearch}>
 	${session.user && button(session.user, promptLogout, "quiet")}
@@ -62,11 +70,12 @@ const headerView = () => html`<header .style=${`--hue: ${hue}`}>
 
 /** @param {Notice} notice */
 const noticeView = ({ text, undo }) => html`<div class="notice card bar">
-	${text}${undo && when(canWrite(), button("Undo", undo))}${button("Dismiss", () => app.notice = null, "quiet")}
+	<div>${withNames(text)}</div>
+	${undo && when(canWrite(), button("Undo", undo))}${button("Dismiss", () => app.notice = null, "quiet")}
 </div>`;
 
-/** @param {unknown} screen */
-export const frameView = screen => html`${headerView()}
+/** @type {FrameView} */
+export const frameView = (screen, watch) => html`${headerView(watch)}
 	<main class=${when(isPast(), "past")}>
 		${when(isPast(), bannerView())}
 		${problem(app.isOnline || isWithoutQuorum() ? app.error : "The member is unavailable. Reconnecting…")}

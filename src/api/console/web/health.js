@@ -1,5 +1,6 @@
 // The Health screen: the diagnosis of `revgate doctor`, with its evidence.
 import { read, write } from "./api.js";
+import { withNames } from "./bidi.js";
 import { duration, number, plural, size } from "./format.js";
 import { app, canWrite } from "./state.js";
 import { button, curlButton, dialog, field, findingView, html, isUnhealthy, notify, spark, when } from "./ui.js";
@@ -97,7 +98,9 @@ export function view() {
 	if (!report || app.error) return "";
 	const { verdict, findings, member, is_leader, cluster: { following } } = report;
 	return html`<div class="page">
-		<div class="bar"><h1 class="dot ${when(isUnhealthy(findings), "bad")}">${verdict}</h1>${curlButton()}</div>
+		<div class="bar">
+			<h1 class="dot ${when(isUnhealthy(findings), "bad")}">${withNames(verdict)}</h1>${curlButton()}
+		</div>
 		<p>member ${member.name} · up ${duration(member.uptime_seconds)} · ${member.version} ·
 			${is_leader ? "leader" : "not the leader"}</p>
 		${following && html`<p>${following}</p>`}

@@ -1,5 +1,6 @@
 // The Keys screen. Each change causes a new read, so the screen cannot drift from the store.
 import { session } from "./api.js";
+import { draftCommands } from "./edit.js";
 import { number, plural } from "./format.js";
 import * as detail from "./key.js";
 import * as names from "./list.js";
@@ -74,7 +75,8 @@ function contentView({ count, rows, from, more } = names.list) {
 export const view = () => html`<div class="split">
 	<section>
 		<div class="bar">
-			${breadcrumbs()}<p>${countText()}</p>${curlButton()}${when(!limitedUser, [menuView(), newLink("New key")])}
+			${breadcrumbs()}<p>${countText()}</p>${curlButton(draftCommands)}
+			${when(!limitedUser, [menuView(), newLink("New key")])}
 		</div>
 		${contentView()}
 	</section>

@@ -1,10 +1,11 @@
 // The Leases screen. Lease IDs have 64 bits, so they are never converted to numbers.
 import { read, session, tolerate, write } from "./api.js";
-import { duration, excerpt, label, leaseHex, number, plural } from "./format.js";
+import { nameView, valueText } from "./bidi.js";
+import { duration, excerpt, leaseHex, number, plural } from "./format.js";
 import { canWrite, reload } from "./state.js";
 import { readPage, readUser } from "./store.js";
 import { folderOf, range } from "./tree.js";
-import { button, code, curlButton, dialog, html, keyLink, limited, notify, when } from "./ui.js";
+import { button, code, curlButton, dialog, html, keyLink, limited, listView, notify, when } from "./ui.js";
 import { STALE_PREVIEW } from "./writes.js";
 
 export const isPolled = true;
@@ -68,7 +69,7 @@ async function revoke(lease) {
 	dialog({
 		title: `Revoke lease ${leaseHex(ID)}`,
 		body: html`<p>This deletes ${plural(keys.length)}, and cannot be undone.</p>
-			${when(keys.length, code(limited(keys, key => `${label(key)}\n`)))}`,
+			${when(keys.length, code(limited(keys, key => [nameView(key), "\n"])))}`,
 		confirm: "Revoke",
 		kind: "danger",
 		async submit() {
@@ -80,13 +81,13 @@ async function revoke(lease) {
 }
 
 /** @param {KeyValue} kv */
-const clientName = ({ value = "", lease }) => excerpt(atob(value)) || `lease ${leaseHex(lease)}`;
+const clientName = ({ value = "", lease }) => valueText(excerpt(atob(value))) || `lease ${leaseHex(lease)}`;
 
 /** @param {KeyValue[]} queue */
 const lockView = ([holder, ...waiting]) => html`<li>
-	<div><b>${label(folderOf(atob(holder.key)).slice(0, -1))}</b><p>${keyLink(atob(holder.key))}</p></div>
+	<div><b>${nameView(folderOf(atob(holder.key)).slice(0, -1))}</b><p>${keyLink(atob(holder.key))}</p></div>
 	<div>held by <b>${clientName(holder)}</b><p>since revision ${number(Number(holder.create_revision))}</p></div>
-	<div>${waiting.length} waiting<p>${waiting.map(clientName).join(", ")}</p></div>
+	<div>${waiting.length} waiting<p>${listView(waiting.map(clientName))}</p></div>
 </li>`;
 
 /** @param {Lease} lease */

@@ -1,5 +1,6 @@
 // The list of a folder or a search. It holds a window of 1,000 names, which moves as the user scrolls.
 // Only the visible rows are rendered, and only their values are read.
+import { valueText, withNames } from "./bidi.js";
 import { excerpt, label, plural, size } from "./format.js";
 import { here, link, redraw, reload, route } from "./state.js";
 import { PAGE_NAMES, readLevel, readPage, readRanges, readUsage, scanLevel } from "./store.js";
@@ -155,7 +156,7 @@ function rowView(row) {
 			html`<button aria-label="Expand ${name}" aria-expanded=${list.expanded.has(key)} @click=${toggle}></button>`)}
 		<a href=${isFolder ? link({ folder: key }) : here({ key, mode: "", version: 0 })} data-row=${idOf(row)}
 			aria-current=${!isFolder && key === route.key}>
-			<b>${name}</b> <span>${list.details.get(idOf(row))?.text}</span>
+			<b>${withNames(name)}</b> <span>${valueText(list.details.get(idOf(row))?.text)}</span>
 		</a>
 	</li>`;
 }

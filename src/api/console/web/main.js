@@ -1,6 +1,7 @@
 // Starts the console: navigation, loading, rendering and the keyboard.
 // The shared types are declared in tests/console/types.d.ts.
-import { abortReads, follow, ping, session } from "./api.js";
+import { abortReads, follow, ping, session, startConnecting } from "./api.js";
+import { titleText } from "./bidi.js";
 import * as changes from "./changes.js";
 import * as cluster from "./cluster.js";
 import { hasChangedDrafts } from "./edit.js";
@@ -39,7 +40,7 @@ async function importScreen(name) {
 function draw() {
 	const hadEditor = find(".detail form");
 	const row = focusedRow;
-	render(frameView(screen.view()), document.body);
+	render(frameView(screen.view(), screen.watch), document.body);
 	// Rendering reuses elements for other rows, so the focus must follow its row.
 	if (row) find(`[data-row="${CSS.escape(row)}"]`)?.focus({ preventScroll: true });
 	if (!hadEditor) find(".detail form [name]")?.focus();
@@ -56,7 +57,7 @@ async function load() {
 		const start = performance.now();
 		const error = await screen.load().then(() => "", error => `Cannot load this view: ${error.message}`);
 		if (own !== loader) return;
-		app.error = error;
+		Object.assign(app, { error, isLoaded: true });
 		follow(error || document.hidden ? null : screen.watch ?? null);
 		draw();
 		await new Promise(resolve => setTimeout(resolve, PAUSE_MS_MIN + Math.min(performance.now() - start, POLL_MS)));
@@ -68,10 +69,11 @@ function enter() {
 	const previous = { ...route };
 	Object.assign(route, parseUrl(location));
 	past.enter();
-	Object.assign(app, { error: "", notice: null, lacksQuorum: false });
-	document.title = `${title || "revgate"} · ${label(route.key || route.folder) || route.screen}`;
+	Object.assign(app, { error: "", notice: null, isLoaded: false, lacksQuorum: false });
+	document.title = [title || "revgate", label(route.key || route.folder) || route.screen].map(titleText).join(" · ");
 	document.querySelectorAll("dialog").forEach(dialog => dialog.close());
 	abortReads();
+	startConnecting();
 	loader = { isBusy: false, isStale: false };
 	screen = screens.get(route.screen) ?? keys;
 	screen.enter?.(previous);
@@ -152,7 +154,12 @@ addEventListener("focusin", () => focusedRow = document.activeElement?.getAttrib
 addEventListener("focusout", () => focusedRow = "");
 addEventListener("submit", event => event.preventDefault());
 addEventListener("beforeunload", event => hasChangedDrafts() && event.preventDefault());
-addEventListener("visibilitychange", () => document.hidden ? follow(null) : load());
+addEventListener("visibilitychange", () => {
+	if (document.hidden) return follow(null);
+	startConnecting();
+	load();
+	draw();
+});
 addEventListener("popstate", enter);
 addEventListener("redraw", draw);
 addEventListener("reload", load);

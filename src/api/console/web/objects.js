@@ -44,12 +44,15 @@ const summaries = new WeakMap();
 
 /** Describes a change. Prefers the fields outside of `metadata`, which changes with every write. @type {ChangeText} */
 export function changeText(before, after) {
-	if (!after.object) return summary(shownValue(before), shownValue(after));
-	if (!before?.object) return label(toBytes(String(after.object.kind)));
+	if (!after.object) return summary(before && !before.deleted ? shownValue(before) : undefined, shownValue(after));
+	if (!before?.object) return [label(toBytes(String(after.object.kind)))];
 	if (!summaries.has(after)) {
 		const [a, b] = [before, after].map(({ object }) => toYaml({ ...object, metadata: undefined }));
-		summaries.set(after, a === b ? summary(shownValue(before), shownValue(after)) : summary(a, b)
-			.replace(/^(\S+: )(.* → )\1/, "$1$2"));
+		const sides = a === b ? summary(shownValue(before), shownValue(after)) : summary(a, b);
+		// The name of a field appears only once.
+		const [name] = sides[0].match(/^\S+: /) ?? [];
+		if (name && sides[1]?.startsWith(name)) sides[1] = sides[1].slice(name.length);
+		summaries.set(after, sides);
 	}
 	return summaries.get(after);
 }

@@ -1,5 +1,6 @@
 // The quotas on the Usage screen.
 import { read, request, writable } from "./api.js";
+import { withNames } from "./bidi.js";
 import { label, number, plural, size, toBytes, toText, toUrl } from "./format.js";
 import { canWrite, route } from "./state.js";
 import { button, dialog, html, notify, when } from "./ui.js";
@@ -92,9 +93,9 @@ function quotaView(quota) {
 	const fullest = used && label(atob(used.name64 ?? "") || toBytes(used.name));
 	return html`<li>
 		<div>
-			<b>${nameOf(prefix)}</b> ${when(each_child, html`<i class="tag">each child</i>`)}
+			<b>${withNames(nameOf(prefix))}</b> ${when(each_child, html`<i class="tag">each child</i>`)}
 			${when(report_only, html`<i class="tag caution">report only</i>`)}
-			${when(each_child && fullest, html`<p>fullest: ${fullest}</p>`)}
+			${when(each_child && fullest, html`<p>fullest: ${withNames(fullest)}</p>`)}
 		</div>
 		<div>${meterView(used?.keys ?? 0, quota.keys, plural)}${meterView(used?.bytes ?? 0, quota.bytes, size)}</div>
 		<div>

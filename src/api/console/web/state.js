@@ -36,7 +36,8 @@ export const route = parseUrl({ pathname: "", search: "" });
 
 /** @type {App} */
 export const app = {
-	revision: 0, isOnline: true, lacksQuorum: false, isReadOnly: false, error: "", announcement: "", notice: null,
+	revision: 0, isOnline: true, isLoaded: false, lacksQuorum: false, isReadOnly: false,
+	error: "", announcement: "", notice: null,
 };
 
 export const isPast = () => Boolean(route.revision || route.at);

@@ -1,6 +1,7 @@
 // Dialogs, notices and other elements that several screens use.
 import { html, render } from "./vendor/lit-html.js";
 import { commands } from "./api.js";
+import { nameView, titleText, valueText, withNames } from "./bidi.js";
 import { collapse, diff } from "./diff.js";
 import { label, number, toBytes } from "./format.js";
 import { points } from "./spark.js";
@@ -27,7 +28,8 @@ export const handler = action => async () => {
 	try {
 		await action();
 	} catch (error) {
-		if (error.name !== "AbortError") dialog({ title: "The action failed", body: html`<p>${error.message}</p>` });
+		const body = html`<p>${withNames(error.message)}</p>`;
+		if (error.name !== "AbortError") dialog({ title: "The action failed", body });
 	}
 	redraw();
 };
@@ -38,7 +40,8 @@ export const button = (text, action, kind = "") =>
 
 /** @type {Field} */
 export const field = (text, name, type = "text", value = "") =>
-	html`<label>${text}<input name=${name} type=${type} value=${value} required autocapitalize="off"></label>`;
+	html`<label><span>${withNames(text)}</span>
+		<input name=${name} type=${type} value=${value} required autocapitalize="off"></label>`;
 
 /** Shows a modal form until it is canceled or `submit` succeeds. @param {Dialog} options */
 export function dialog({ title, body, confirm, submit, kind = "primary", cancel = "Cancel", other }) {
@@ -58,7 +61,7 @@ export function dialog({ title, body, confirm, submit, kind = "primary", cancel 
 		}
 	}
 	const draw = (error = "") => render(html`<form aria-busy=${isBusy}>
-		<h2>${title}</h2>${body}${problem(error)}
+		<h2>${withNames(title)}</h2>${body}${problem(error)}
 		<footer>
 			${cancel && button(confirm ? cancel : "Close", () => isBusy || element.close())}
 			${other && button(other.text, () => run(other.action))}
@@ -74,10 +77,11 @@ export function dialog({ title, body, confirm, submit, kind = "primary", cancel 
 }
 
 /** @param {unknown} text */
-export const problem = text => text && html`<p class="problem" role="alert">${text}</p>`;
+export const problem = text => text && html`<p class="problem" role="alert">${withNames(text)}</p>`;
 
 /** @type {Empty} */
-export const empty = (title, text, action) => html`<div class="empty"><h2>${title}</h2><p>${text}</p>${action}</div>`;
+export const empty = (title, text, action) =>
+	html`<div class="empty"><h2>${title}</h2><p>${withNames(text)}</p>${action}</div>`;
 
 /** @param {unknown} content */
 export const code = content => html`<pre tabindex="0">${content}</pre>`;
@@ -87,8 +91,8 @@ export const isUnhealthy = findings => findings.some(({ code }) => code !== "quo
 
 /** @param {Finding} finding */
 export const findingView = ({ severity, sentence, evidence, advice }) => html`<section class="card tile">
-	<h2><i class="tag ${severity === "critical" ? "delete" : "caution"}">${severity}</i> ${sentence}</h2>
-	${code(evidence.join("\n"))}<div><b>What to do:</b> ${advice}</div>
+	<h2><i class="tag ${severity === "critical" ? "delete" : "caution"}">${severity}</i> ${withNames(sentence)}</h2>
+	${code(evidence.map(line => [withNames(line), "\n"]))}<div><b>What to do:</b> ${withNames(advice)}</div>
 </section>`;
 
 /** Renders up to 1,000 items. @type {Limited} */
@@ -97,7 +101,15 @@ export const limited = (items, view) =>
 
 export const diffView = (before = "", after = "") => before === after
 	? html`<p>The value is ${after ? "the same" : "empty"}.</p>`
-	: code(limited(collapse(diff(before, after)), line => html`<div data-sign=${line[0]}>${line}</div>`));
+	: code(limited(collapse(diff(before, after)), line => html`<div data-sign=${line[0]}>${valueText(line)}</div>`));
+
+/** Shows the result of `summary`. Only the old side is cut off if space is short. @param {string[]} sides */
+export const summaryView = ([first, second]) => second === undefined
+	? valueText(first)
+	: html`<span class="old">${valueText(first)}</span> <span class="new">→ ${valueText(second)}</span>`;
+
+/** Shows texts with commas between them. @param {unknown[]} items */
+export const listView = items => items.map((item, i) => [when(i, ", "), item]);
 
 /** @param {number[]} values */
 export const spark = values => html`<svg viewBox="0 0 100 20" preserveAspectRatio="none" aria-hidden="true">
@@ -110,18 +122,18 @@ export const timeView = (time = "") =>
 
 /** Shows when, by whom and with which program a change was made, as far as it is known. @param {Stamp} stamp */
 export const stampView = ({ time, user = "" } = {}, manager = "") => html`<small class="stamp">${timeView(time)}
-	${user && html`<bdi title=${label(toBytes(user))}>by ${label(toBytes(user))}</bdi>`}
+	${user && html`<bdi title=${titleText(label(toBytes(user)))}>by ${nameView(toBytes(user))}</bdi>`}
 	${manager && html`<bdi title="Latest field manager">via ${manager}</bdi>`}</small>`;
 
 /** @param {Bytes} key */
-export const keyLink = key => html`<a href=${link({ folder: folderOf(key), key })}>${label(key)}</a>`;
+export const keyLink = key => html`<a href=${link({ folder: folderOf(key), key })}>${nameView(key)}</a>`;
 
 /** @param {Grant} grant */
 export function grantView({ type, start, end }, screen = "keys") {
 	const verb = { READ: "reads", WRITE: "writes" }[type] ?? "reads and writes";
 	const keys = end === prefixEnd(start)
-		? html`<a href=${link({ screen, folder: start })}>${label(start) || "all keys"}</a>`
-		: [keyLink(start), end && (end === "\0" ? " and all later keys" : ` up to ${label(end)}`)];
+		? html`<a href=${link({ screen, folder: start })}>${nameView(start) || "all keys"}</a>`
+		: [keyLink(start), end && (end === "\0" ? " and all later keys" : [" up to ", nameView(end)])];
 	return html`<div>${verb} ${keys}</div>`;
 }
 
@@ -132,11 +144,13 @@ export const accessView = ({ name, grants }) => empty("Your parts of the store",
 export function breadcrumbs() {
 	const names = ["", ...route.folder.match(/[^/]*\/|.+/gs) ?? []];
 	const url = (i = 0) => link({ screen: route.screen, folder: names.slice(0, i + 1).join("") });
-	return html`<h1 class="path">${names.map((name, i) => html`<a href=${url(i)}>${label(name) || "store"}</a>`)}</h1>`;
+	const links = names.map((name, i) => html`<a href=${url(i)}>${nameView(name) || "store"}</a>`);
+	return html`<h1 class="path">${links}</h1>`;
 }
 
-export const curlButton = () =>
-	button("As curl", () => dialog({ title: "Requests of this view", body: [...commands.values()].map(code) }), "quiet");
+/** `writes` returns the commands for the writes that the view has prepared. @param {() => string[]} writes */
+export const curlButton = (writes = () => []) => button("As curl",
+	() => dialog({ title: "Requests of this view", body: [...writes(), ...commands.values()].map(code) }), "quiet");
 
 /** @type {Download} */
 export function download(name, data) {

@@ -1,5 +1,6 @@
 // The Usage screen: the sizes in a folder, their growth, the writers and the quotas.
 import { read, session, tolerate } from "./api.js";
+import { nameView, titleText, withNames } from "./bidi.js";
 import { duration, label, number, plural, size, toBytes } from "./format.js";
 import { managerOf } from "./objects.js";
 import { quotasView, readQuotas } from "./quotas.js";
@@ -86,7 +87,7 @@ const shortName = name => label(name.slice(data?.folder.length) || name);
 /** @param {number} bytes */
 const rate = bytes => `${size(Math.round(Math.abs(bytes)))}/s`;
 /** @param {string | null} prefix */
-const groupName = prefix => prefix === null ? "(other)" : label(toBytes(prefix)) || "(no folder)";
+const groupName = prefix => prefix === null ? "(other)" : nameView(toBytes(prefix)) || "(no folder)";
 
 /** Draws the rows of the table, which serves the keyboard and screen readers. @param {Usage} usage */
 function treemapView({ children, other }) {
@@ -98,10 +99,11 @@ function treemapView({ children, other }) {
 		const style = `left: ${100 * box.x / width}%; width: ${100 * box.width / width}%; top: ${box.y}px;
 			height: ${box.height}px; --hue: ${hue}; --history: ${100 * history_bytes / total(items[i])}%`;
 		const [title, facts] = [shortName(name) || "(other)", `${size(total(items[i]))} · ${plural(keys)}`];
-		const content = html`<div><b>${title.replace(/^\/?registry\/(?=.)/, "")}</b>${facts}</div>`;
+		const content = html`<div><b>${withNames(title.replace(/^\/?registry\/(?=.)/, ""))}</b>${facts}</div>`;
+		const tooltip = `${titleText(title)}: ${facts}`;
 		return name
-			? html`<a href=${urlOf(name)} tabindex="-1" title="${title}: ${facts}" .style=${style}>${content}</a>`
-			: html`<span title="${title}: ${facts}" .style=${style}>${content}</span>`;
+			? html`<a href=${urlOf(name)} tabindex="-1" title=${tooltip} .style=${style}>${content}</a>`
+			: html`<span title=${tooltip} .style=${style}>${content}</span>`;
 	})}</div>`;
 }
 
@@ -125,7 +127,7 @@ function sizesView(usage) {
 	const hasGrowth = children.some(({ name }) => growthText(name));
 	const rows = [...children, ...total(other) ? [{ ...other, name: "" }] : []].map(child => [
 		child.name
-			? html`<a href=${urlOf(child.name)} data-row=${child.name}><b>${shortName(child.name)}</b></a>`
+			? html`<a href=${urlOf(child.name)} data-row=${child.name}><b>${withNames(shortName(child.name))}</b></a>`
 			: "(other)",
 		`${(100 * total(child) / total(usage)).toFixed(1)} %`,
 		size(child.bytes), size(child.history_bytes), number(child.keys), ...hasGrowth ? [growthText(child.name)] : [],
@@ -161,7 +163,7 @@ function writersView(writers) {
 		writer.prefix
 			? html`<a href=${link({ screen: "changes", folder: toBytes(writer.prefix) })}>${groupName(writer.prefix)}</a>`
 			: groupName(writer.prefix),
-		rate(writer.bytes_per_second), writer.writes_per_second.toFixed(1), label(toBytes(writer.user || "–")),
+		rate(writer.bytes_per_second), writer.writes_per_second.toFixed(1), nameView(toBytes(writer.user || "–")),
 		...hasManagers ? [writer.manager] : [],
 	]));
 }

@@ -1,10 +1,11 @@
 // The Users screen: users, roles and their permissions.
 import { logIn, read, session, tolerate, write } from "./api.js";
+import { withNames } from "./bidi.js";
 import { toBytes } from "./format.js";
 import { canWrite, navigate, redraw } from "./state.js";
 import { readGrants, readUser } from "./store.js";
 import { covers } from "./tree.js";
-import { button, curlButton, dialog, field, grantView, html, notify, when } from "./ui.js";
+import { button, curlButton, dialog, field, grantView, html, listView, notify, when } from "./ui.js";
 
 export const isPolled = true;
 /** @type {UsersData} */
@@ -57,7 +58,8 @@ function accessTag(grants) {
 
 /** @param {User} userOrRole */
 const rowView = ({ name, roles, grants }) => html`<li>
-	<div><b>${name}</b><p>${roles && `roles: ${roles.join(", ") || "none"}`}</p></div>
+	<div><b>${withNames(name)}</b>
+		<p>${roles && ["roles: ", roles.length ? listView(roles.map(withNames)) : "none"]}</p></div>
 	<div>${grants.length ? grants.map(grant => grantView(grant)) : "no permissions"}</div>
 	<div>${testedKey && accessTag(grants)}</div>
 </li>`;

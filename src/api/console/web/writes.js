@@ -1,5 +1,6 @@
 // Restore, upload, download and delete. Each write has a preview, and fails if a key has changed since then.
 import { read, write } from "./api.js";
+import { nameView } from "./bidi.js";
 import { summary } from "./diff.js";
 import { label, leaseText, number, plural, toText } from "./format.js";
 import { shownValue } from "./objects.js";
@@ -8,7 +9,9 @@ import { route } from "./state.js";
 import { readDecoded, readFolder, readLatest, readPage, readRanges } from "./store.js";
 import { localTime } from "./time.js";
 import { range } from "./tree.js";
-import { code, dialog, diffView, download, field, html, limited, notify, problem, stampView, when } from "./ui.js";
+import {
+	code, dialog, diffView, download, field, html, limited, notify, problem, stampView, summaryView, when,
+} from "./ui.js";
 import { parseUpload } from "./upload.js";
 
 const TXN_KEYS = 128;
@@ -60,7 +63,7 @@ async function classify({ from, to }) {
 }
 
 /** @param {Step} step */
-const stepView = ({ key, from, to }) => html`<b>${label(key)}</b>  ${summary(from?.value, to?.value)}${
+const stepView = ({ key, from, to }) => html`<b>${nameView(key)}</b>  ${summaryView(summary(from?.value, to?.value))}${
 	when(to && to.lease !== from?.lease, ` (${leaseText(to?.lease)})`)}\n`;
 
 /** @param {Groups} groups */
@@ -163,7 +166,7 @@ export async function deleteFolder({ folder } = route) {
 	dialog({
 		title: `Delete ${plural(count)} in ${label(folder)}`,
 		body: [
-			code([keys.map(({ key }) => `${label(key)}\n`), when(needsName, "…")]),
+			code([keys.map(({ key }) => [nameView(key), "\n"]), when(needsName, "…")]),
 			when(needsName, field(`Type ${label(folder)} to confirm`, "name")),
 		],
 		confirm: "Delete",

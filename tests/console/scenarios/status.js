@@ -1,0 +1,89 @@
+// The statements of the console about its connection, and about a history that it cannot show.
+import assert from "node:assert/strict";
+import { centralScenario, scenario } from "../harness.js";
+import { until } from "../member.js";
+import { inspect } from "../picture.js";
+
+/** Opens a tab that records each state of the header and each text of an empty list. Its clock stands still. */
+async function openRecorded(open) {
+  const tab = await open();
+  await tab.page.clock.setFixedTime(Date.now());
+  await tab.page.addInitScript(() => {
+    window.claims = new Set();
+    new MutationObserver(() => {
+      claims.add(document.querySelector("header .dot")?.textContent);
+      claims.add(document.querySelector(".feed:not(:has(li))")?.dataset.empty);
+    }).observe(document, { subtree: true, childList: true, characterData: true, attributes: true });
+  });
+  return tab;
+}
+
+const claims = ({ page }) => page.evaluate(() => [...window.claims].join("\n"));
+const hasState = ({ page }, text) => page.locator("header .dot", { hasText: text }).waitFor();
+const hasClaimed = (tab, text) => until(async () => (await claims(tab)).includes(text));
+
+centralScenario("a page is connecting, then live, and stale only after a failure", {}, async ({ member, open }) => {
+  await member.put("key", "value");
+  const tab = await openRecorded(open);
+  const sockets = [];
+  // The test plays the member's side of each watch.
+  await tab.page.routeWebSocket(/watch/, socket => socket.onMessage(() => sockets.push(socket)));
+  const confirm = socket => socket.send(JSON.stringify({ result: { header: {}, created: true } }));
+  await tab.goto("keys/");
+  await until(() => sockets.length === 1);
+  assert.equal((await claims(tab)).trim(), "connecting");
+  assert.equal(await tab.page.locator("header .bad").count(), 0);
+  await inspect(tab, "connecting");
+  confirm(sockets[0]);
+  await hasState(tab, "live");
+  assert.doesNotMatch(await claims(tab), /stale/);
+  await sockets[0].close();
+  await until(() => sockets.length === 2);
+  assert.equal(await tab.page.locator("header .bad").textContent(), "stale");
+  confirm(sockets[1]);
+  await hasState(tab, "live");
+});
+
+scenario("a page that gets no answer becomes stale", {}, async ({ open }) => {
+  const tabs = [await openRecorded(open), await openRecorded(open)];
+  let waiting = 0;
+  await tabs[0].page.routeWebSocket(/watch/, () => waiting++);
+  await tabs[1].page.route(/\/kv\//, () => waiting++);
+  for (const tab of tabs) await tab.goto("changes/");
+  await until(() => waiting === 2);
+  for (const tab of tabs) {
+    await hasState(tab, "connecting");
+    await tab.page.clock.setFixedTime(Date.now() + 60_000);
+    await hasState(tab, "stale");
+    assert.doesNotMatch(await claims(tab), /live|No changes/);
+  }
+});
+
+centralScenario("Changes tells compacted changes from no changes", {}, async ({ member, open }) => {
+  for (const value of ["one", "two", "three"]) await member.put("app/key", value);
+  const revision = await member.put("other", "");
+  const tab = await openRecorded(open);
+  await tab.goto("changes/quiet/");
+  await hasClaimed(tab, "No changes since revision 1.");
+  await member.call("kv/compaction", { revision, physical: true });
+  for (const path of ["changes/?until=3", "changes/app/?since=2", "changes/app/"]) {
+    await tab.goto(path);
+    await hasClaimed(tab, "Changes up to revision 4 are compacted.");
+    await hasState(tab, "live");
+    assert.doesNotMatch(await claims(tab), /No changes|stale/, path);
+  }
+  await inspect(tab, "changes-compacted");
+  await member.put("app/key", "four");
+  await tab.sees("three → four", "Earlier changes are compacted");
+});
+
+scenario("History says what a compaction has removed", { failures: /404/ }, async ({ member, open }) => {
+  for (const key of ["kept", "kept", "gone", "late", "late"]) await member.put(key, "value");
+  await member.delete("gone");
+  await member.call("kv/compaction", { revision: await member.put("other", ""), physical: true });
+  const tab = await open("keys/kept?history");
+  await tab.sees("The previous version is compacted", "The history before revision 8 is compacted");
+  await inspect(tab, "history-compacted");
+  await tab.goto("keys/gone?history");
+  await tab.sees("a compaction has removed them");
+});
