@@ -21,6 +21,7 @@ mod snapshot;
 mod sync;
 mod upgrade;
 mod usage;
+mod yaml;
 
 use std::{ffi::OsString, process::ExitCode};
 

@@ -60,8 +60,8 @@ pub(super) enum KeyCommand {
     Revert(revert::RevertFlags),
     /// Print a folder as JSON lines. All lines show the same revision of the store.
     Export(export::ExportFlags),
-    /// Write the keys of an exported file. Shows the changes and asks first. Exits with 1 if a key was changed
-    /// meanwhile, and leaves that key as it is.
+    /// Write the keys of an export, or of a JSON, YAML or .env file. Shows the changes and asks first. Exits with 1 if
+    /// a key was changed meanwhile, and leaves that key as it is.
     Import(import::ImportFlags),
     /// Run a transaction, in the JSON format of `POST /kv`: {"if":[…],"do":[…]}.
     Txn(txn::TxnFlags),

@@ -91,7 +91,7 @@ pub(super) const LIBRARIES: [(&str, &[&str]); 22] = [
     ("tokio_rustls", &["api/net/tls.rs", "api/net/tls/", "client/tls/"]),
     ("x509_parser", &["api/net/tls.rs", "api/net/tls/", "auth/jwt_keys.rs", "client/tls/"]),
     ("x509_validator", &["client/tls/"]),
-    ("saphyr_parser", &["cli/serve/config_sources/yaml.rs"]),
+    ("saphyr_parser", &["cli/yaml.rs"]),
     ("serde_saphyr", &["kubernetes/yaml.rs"]),
     ("minicbor", &["kubernetes/cbor.rs"]),
     ("opentelemetry", &["api/telemetry/trace.rs", "api/telemetry/trace/"]),

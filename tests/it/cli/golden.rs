@@ -76,6 +76,11 @@ fn import() {
 }
 
 #[test]
+fn formats_of_import() {
+    check_file("import_formats.txt");
+}
+
+#[test]
 fn times() {
     if !crate::support::is_omitted() {
         check_file("times.txt");

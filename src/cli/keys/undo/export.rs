@@ -5,7 +5,7 @@ use std::{ffi::OsString, io};
 use clap::Args;
 
 use super::{
-    file::{CONTINUED, FIRST_CONTINUED},
+    formats::{CONTINUED, FIRST_CONTINUED},
     past::{Past, PastFlags},
 };
 use crate::{

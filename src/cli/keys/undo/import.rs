@@ -4,7 +4,11 @@ use std::{ffi::OsString, io, path::PathBuf};
 
 use clap::Args;
 
-use super::{comparison::Source, file, restore::RestoreFlags};
+use super::{
+    comparison::Source,
+    formats::{self, Format},
+    restore::RestoreFlags,
+};
 use crate::{
     cli::{
         client::{Client, ClientFlags, CommandError},
@@ -23,8 +27,12 @@ pub(in crate::cli) struct ImportFlags {
     #[arg(value_name = "FOLDER/")]
     name: OsString,
 
-    /// File from `revgate export` or from the console, or `-` for standard input.
+    /// File with the keys, or `-` for standard input.
     file: PathBuf,
+
+    /// Format of the file. By default, `.yaml`, `.yml` and `.env` go by their names, and JSON by its fields.
+    #[arg(long, value_enum)]
+    format: Option<Format>,
 
     /// Delete the keys of the folder that are not in the file.
     #[arg(long)]
@@ -50,7 +58,10 @@ pub(in crate::cli::keys) async fn run(client: Client, flags: &ImportFlags) -> Re
         true => ("standard input".to_owned(), text::read(io::stdin().lock(), FILE_BYTES_MAX)),
         false => (flags.file.display().to_string(), text::read_file(&flags.file, FILE_BYTES_MAX)),
     };
-    let parse = |text: String| file::parse(&text, &target, flags.delete, flags.relative);
+    let parse = |text: String| {
+        let format = flags.format.map_or_else(|| Format::of(&flags.file, &text), Ok)?;
+        formats::parse(&text, format, &target, flags.delete, flags.relative)
+    };
     let entries = text.map_err(|error| error.to_string()).and_then(parse);
     let entries = entries.map_err(|error| CommandError::Failed(format!("failed to read {name}: {error}")))?;
     flags.restore.restore(&client, &[(&target, Source::File(&entries))], None, flags.delete).await

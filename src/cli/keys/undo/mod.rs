@@ -8,7 +8,7 @@ mod apply;
 mod comparison;
 pub(super) mod diff;
 pub(super) mod export;
-mod file;
+mod formats;
 pub(super) mod import;
 mod past;
 mod plan;

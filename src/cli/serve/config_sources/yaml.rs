@@ -3,13 +3,13 @@
 //! Returns a flat list of keys with their values and line numbers, without interpreting them. Keys in a section such as
 //! etcd's `client-transport-security:` get its name as a prefix. Aliases and merge keys are
 //! resolved. Features that flags cannot express, such as nested lists, fail with the line number.
-//!
-//! The parser is saphyr-parser, because it is maintained, reports positions in the file, and has only one small
-//! dependency. serde_yaml and its forks do not report positions.
 
 use std::{collections::HashMap, rc::Rc};
 
-use saphyr_parser::{Event, Parser, ScalarStyle, Span, Tag};
+use crate::cli::yaml::{
+    Event, Events, MERGE_KEY, ScalarStyle, UNSUPPORTED_TAG, is_null, is_plain_type, with_likely_cause,
+};
+pub(super) use crate::cli::yaml::{FileError, invalid};
 
 /// Maximum depth of nested sections and lists.
 const YAML_DEPTH_MAX: usize = 8;
@@ -17,8 +17,6 @@ const YAML_DEPTH_MAX: usize = 8;
 const ENTRIES_MAX: usize = 2_000;
 /// Maximum size of a value after aliases are resolved, in bytes.
 const YAML_VALUE_BYTES_MAX: usize = 1024 * 1024;
-/// Key whose value contributes the keys that the section does not have itself.
-const MERGE_KEY: &str = "<<";
 
 /// A key of the file and its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,38 +30,14 @@ pub(super) struct Entry {
     pub(super) line: usize,
 }
 
-/// An error in the file, with the line number if it concerns a line.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct FileError {
-    pub(super) line: Option<usize>,
-    pub(super) problem: String,
-}
-
-pub(super) fn invalid<T>(line: usize, problem: impl Into<String>) -> Result<T, FileError> {
-    Err(FileError { line: Some(line), problem: problem.into() })
-}
-
 /// Parses the text of a file.
 pub(super) fn parse(text: &str) -> Result<Vec<Entry>, FileError> {
-    let lines = text.lines().count().max(1);
-    let mut reader = Reader { parser: Parser::new_from_str(text), lines, anchors: HashMap::new() };
+    let mut reader = Reader { events: Events::new(text), anchors: HashMap::new() };
     reader.document().map_err(|error| with_likely_cause(error, text))
 }
 
-/// Adds a likely cause to a syntax error: a no-break space from a web page, or a comment as in JavaScript.
-fn with_likely_cause(mut error: FileError, text: &str) -> FileError {
-    if let Some(index) = text.lines().position(|line| line.contains('\u{a0}')) {
-        error.problem += &format!("; line {} contains a no-break space (U+00A0): replace it with a space", index + 1);
-    } else if let Some(index) = text.lines().position(|line| line.trim_start().starts_with("//")) {
-        error.problem += &format!("; line {} begins with //, but a comment begins with #", index + 1);
-    }
-    error
-}
-
-struct Reader<'text, Input: saphyr_parser::Input> {
-    parser: Parser<'text, Input>,
-    /// Number of lines in the text. Errors at the end of the text are reported for the last line.
-    lines: usize,
+struct Reader<'text> {
+    events: Events<'text>,
     anchors: HashMap<usize, Rc<Node>>,
 }
 
@@ -75,33 +49,11 @@ enum Node {
     Section(Vec<Entry>),
 }
 
-impl<'text, Input: saphyr_parser::Input> Reader<'text, Input> {
-    /// Returns the next event of the parser and its line.
-    fn next(&mut self) -> Result<(Event<'text>, usize), FileError> {
-        match self.parser.next_event() {
-            Some(Ok((event, Span { start, .. }))) => Ok((event, start.line())),
-            Some(Err(error)) => {
-                invalid(error.marker().line().min(self.lines), format!("is not YAML: {}", error.info()))
-            }
-            None => Ok((Event::StreamEnd, 0)),
-        }
-    }
-
+impl<'text> Reader<'text> {
     fn document(&mut self) -> Result<Vec<Entry>, FileError> {
-        let mut entries = None;
-        loop {
-            match self.next()? {
-                (Event::StreamEnd, _) => return Ok(entries.unwrap_or_default()),
-                (Event::StreamStart | Event::DocumentStart(_) | Event::DocumentEnd | Event::Nothing, _) => {}
-                // The document is empty or contains only comments.
-                (Event::Scalar(text, ScalarStyle::Plain, ..), _) if is_null(&text) => {}
-                (_, line) if entries.is_some() => {
-                    return invalid(line, "a file with several YAML documents is not supported");
-                }
-                (Event::MappingStart(..), _) => entries = Some(self.section(0)?),
-                (_, line) => return invalid(line, "expected lines of the form NAME: VALUE"),
-            }
-        }
+        let entries = if self.events.begin()? { self.section(0)? } else { Vec::new() };
+        self.events.end()?;
+        Ok(entries)
     }
 
     /// Reads the value that begins with `event`.
@@ -117,9 +69,7 @@ impl<'text, Input: saphyr_parser::Input> Reader<'text, Input> {
                     .cloned()
                     .map_or_else(|| invalid(line, "an anchor contains itself"), Ok);
             }
-            Event::Scalar(.., Some(tag)) if !is_plain_type(&tag) => {
-                return invalid(line, "of the tags, only !!str, !!int, !!float and !!bool are supported");
-            }
+            Event::Scalar(.., Some(tag)) if !is_plain_type(&tag) => return invalid(line, UNSUPPORTED_TAG),
             Event::Scalar(text, ScalarStyle::Plain, anchor, None) if is_null(&text) => (anchor, Node::Text(None)),
             // The line break at the end of a block is not part of the value.
             Event::Scalar(text, ScalarStyle::Folded | ScalarStyle::Literal, anchor, _) => {
@@ -139,12 +89,12 @@ impl<'text, Input: saphyr_parser::Input> Reader<'text, Input> {
     fn section(&mut self, depth: usize) -> Result<Vec<Entry>, FileError> {
         let (mut entries, mut merged) = (Vec::new(), Vec::new());
         loop {
-            let (key, line) = match self.next()? {
+            let (key, line) = match self.events.next()? {
                 (Event::MappingEnd, _) => break,
                 (Event::Scalar(key, _, 0, None), line) => (key.into_owned(), line),
                 (_, line) => return invalid(line, "expected a key that is a plain name"),
             };
-            let first = self.next()?;
+            let first = self.events.next()?;
             let node = self.node(first, depth + 1)?;
             match &*node {
                 Node::Section(inner) if key == MERGE_KEY => merged.extend_from_slice(inner),
@@ -178,7 +128,7 @@ impl<'text, Input: saphyr_parser::Input> Reader<'text, Input> {
     fn list(&mut self, depth: usize) -> Result<Vec<Rc<Node>>, FileError> {
         let mut items = Vec::new();
         loop {
-            match self.next()? {
+            match self.events.next()? {
                 (Event::SequenceEnd, _) => return Ok(items),
                 first => items.push(self.node(first, depth + 1)?),
             }
@@ -201,15 +151,6 @@ fn joined(key: &str, items: &[Rc<Node>], line: usize) -> Result<String, FileErro
     } else {
         Ok(texts.join(","))
     }
-}
-
-/// Returns true for a tag that does not change the text of a value.
-fn is_plain_type(tag: &Tag) -> bool {
-    tag.is_yaml_core_schema() && matches!(tag.suffix.as_str(), "str" | "int" | "float" | "bool")
-}
-
-fn is_null(text: &str) -> bool {
-    matches!(text, "" | "~" | "null" | "Null" | "NULL")
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Parses the file of `revgate import`: entries in the JSON format of `/kv`.
+//! Reads entries in the JSON format of `/kv`.
 //!
 //! The entries may be on lines, indented, or in an array. The last line of `?as=ndjson`, with the number of keys, is
 //! checked. Any other text is an error that names its line. The files of the console have relative names.
@@ -6,25 +6,24 @@
 //! An export has [`CONTINUED`] before the closing brace of each line but the last, so a truncated file shows that more
 //! was to follow. Readers of JSON ignore the mark, unlike a new field or line.
 
-use std::collections::BTreeMap;
-
 use base64_simd::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, value::RawValue};
 
+use super::json::cause;
 use crate::{
     cli::{
         keys::{target::Target, text::shown},
-        output::{self, terminal},
+        output,
     },
     input::Id,
     proto::mvccpb::KeyValue,
 };
 
-pub(super) const CONTINUED: &str = " ";
+pub(in crate::cli::keys::undo) const CONTINUED: &str = " ";
 /// The mark of the first line, which shows where a second export begins in the same file.
-pub(super) const FIRST_CONTINUED: &str = "  ";
+pub(in crate::cli::keys::undo) const FIRST_CONTINUED: &str = "  ";
 const EXPECTED: &str = r#"expected JSON lines such as {"key":"app/name","value":"shop"}"#;
 
 /// An entry, or the last line of `?as=ndjson`.
@@ -54,18 +53,6 @@ pub(super) fn parse(
     must_be_whole: bool,
     is_relative: bool,
 ) -> Result<Vec<KeyValue>, String> {
-    if is_relative && !target.is_folder() {
-        return Err("--relative needs a folder, whose name ends in a slash".into());
-    }
-    if let Some(entries) = parse_map(text, target) {
-        // The error response of a proxy can have this form too.
-        return match must_be_whole && !is_relative {
-            true => {
-                Err("it is not an export: add --relative to use --delete with an object of names and values".into())
-            }
-            false => Ok(entries),
-        };
-    }
     let prefix = if is_relative || is_download(text, target)? { target.name() } else { b"" };
     // The file of another folder has this form too.
     if must_be_whole && !is_relative && !prefix.is_empty() {
@@ -125,18 +112,6 @@ pub(super) fn parse(
     }
 }
 
-/// Returns the entries of an object of relative names and values, unless it may be a single entry.
-fn parse_map(text: &str, target: &Target) -> Option<Vec<KeyValue>> {
-    let map: BTreeMap<String, String> = serde_json::from_str(text).ok()?;
-    let is_field = |name: &String| ["", "key", "key64", "value", "value64", "error"].contains(&&*name.to_lowercase());
-    let is_map = target.is_folder() && !map.is_empty() && !map.keys().any(is_field);
-    let entry = |(name, value): (String, String)| {
-        let key = [target.name(), name.as_bytes()].concat().into();
-        KeyValue { key, value: value.into(), ..Default::default() }
-    };
-    is_map.then(|| map.into_iter().map(entry).collect())
-}
-
 /// Returns true for a download of the console: one array without revisions, whose names lack the folder.
 fn is_download(text: &str, target: &Target) -> Result<bool, String> {
     let items: Vec<&RawValue> = serde_json::from_str(text).unwrap_or_default();
@@ -182,7 +157,8 @@ impl Record {
         if !json.starts_with('{') {
             return Err(EXPECTED.into());
         }
-        serde_json::from_str(json).map_err(|error| format!("{}: {EXPECTED}", cause(&error)))
+        serde_json::from_str(json)
+            .map_err(|error| format!("{}: {EXPECTED}. For an object of settings, add --format json", cause(&error)))
     }
 
     fn entry(self, target: &Target, prefix: &[u8]) -> Result<KeyValue, String> {
@@ -202,12 +178,7 @@ impl Record {
         }
         let value = data("value", self.value, self.value64)?;
         let value = value.ok_or_else(|| format!("{name} has no value: for an empty one, write \"\""))?;
-        let lease = match self.lease {
-            None => Some(0),
-            Some(Value::String(text)) => text.parse().and_then(Id::lease).ok(),
-            Some(number) => number.as_i64(),
-        };
-        let lease = lease.ok_or_else(|| format!("the lease of {name} is not an ID: correct or remove it"))?;
+        let lease = lease_id(self.lease, &key)?;
         Ok(KeyValue { key, value, lease, ..Default::default() })
     }
 }
@@ -224,9 +195,12 @@ fn data(field: &str, text: Option<String>, base64: Option<String>) -> Result<Opt
     }
 }
 
-/// Returns the message of an error without its position and without a list of fields.
-fn cause(error: &serde_json::Error) -> String {
-    let message = error.to_string();
-    let cause = message.rsplit_once(" at line ").map_or(&*message, |(cause, _)| cause);
-    terminal::line(cause.split_once(", expected one of").map_or(cause, |(cause, _)| cause))
+/// Returns the ID in the field `lease` of a key, or 0 without that field.
+pub(super) fn lease_id(lease: Option<Value>, key: &[u8]) -> Result<i64, String> {
+    let id = match lease {
+        None => Some(0),
+        Some(Value::String(text)) => text.parse().and_then(Id::lease).ok(),
+        Some(number) => number.as_i64(),
+    };
+    id.ok_or_else(|| format!("the lease of {} is not an ID: correct or remove it", shown(key)))
 }

@@ -1,0 +1,112 @@
+//! Reads JSON with the line of each name and the text of each number. A repeated name is an error.
+
+use std::fmt;
+
+use serde::{
+    Deserialize, Deserializer,
+    de::{MapAccess, Visitor},
+};
+use serde_json::value::RawValue;
+
+use super::tree::{Field, Node, check_depth, check_fields};
+use crate::cli::{
+    output::terminal,
+    yaml::{FileError, invalid},
+};
+
+/// Parses an object of names and values.
+pub(super) fn parse(text: &str) -> Result<Vec<Field>, FileError> {
+    let mut lines = Lines::new(text);
+    let root: &RawValue = document(text)?;
+    let line = lines.of(root);
+    match node(root, &mut lines, 0)? {
+        Node::Object(fields) => Ok(fields),
+        _ => invalid(line, r#"expected an object such as {"port":5432}: check --format"#),
+    }
+}
+
+/// Parses a whole text.
+pub(super) fn document<'t, T: Deserialize<'t>>(text: &'t str) -> Result<T, FileError> {
+    serde_json::from_str(text).or_else(|error| {
+        let line = error.line().clamp(1, text.lines().count().max(1));
+        let advice = if error.is_data() { "check --format" } else { "correct the JSON, which cannot have comments" };
+        invalid(line, format!("{}: {advice}", cause(&error)))
+    })
+}
+
+/// Parses a value that begins at `line`.
+pub(super) fn part<'t, T: Deserialize<'t>>(json: &'t RawValue, line: usize) -> Result<T, FileError> {
+    serde_json::from_str(json.get()).or_else(|error| invalid(line + error.line().saturating_sub(1), cause(&error)))
+}
+
+fn node(json: &RawValue, lines: &mut Lines<'_>, depth: usize) -> Result<Node, FileError> {
+    let line = lines.of(json);
+    check_depth(depth, line)?;
+    Ok(match json.get().as_bytes().first() {
+        Some(b'{') => {
+            let mut fields = Vec::new();
+            for (name, value) in part::<Pairs<'_>>(json, line)?.0 {
+                let line = lines.of(name);
+                fields.push(Field { name: part(name, line)?, line, value: node(value, lines, depth + 1)? });
+            }
+            check_fields(&fields)?;
+            Node::Object(fields)
+        }
+        Some(b'[') => {
+            let items: Vec<&RawValue> = part(json, line)?;
+            Node::List(items.into_iter().map(|item| node(item, lines, depth + 1)).collect::<Result<_, _>>()?)
+        }
+        Some(b'"') => Node::Text(part(json, line)?),
+        Some(b'n') => Node::Null,
+        _ => Node::Literal(json.get().to_owned()),
+    })
+}
+
+/// Finds the lines of the values of a text, in the order of the text.
+pub(super) struct Lines<'t> {
+    rest: &'t str,
+    line: usize,
+}
+
+impl<'t> Lines<'t> {
+    pub(super) fn new(text: &'t str) -> Lines<'t> {
+        Lines { rest: text, line: 1 }
+    }
+
+    pub(super) fn of(&mut self, value: &RawValue) -> usize {
+        let (before, rest) = self.rest.split_at(value.get().as_ptr().addr() - self.rest.as_ptr().addr());
+        (self.rest, self.line) = (rest, self.line + before.matches('\n').count());
+        self.line
+    }
+}
+
+/// The names and values of an object. A map would drop repeated names.
+struct Pairs<'t>(Vec<(&'t RawValue, &'t RawValue)>);
+
+impl<'t> Deserialize<'t> for Pairs<'t> {
+    fn deserialize<D: Deserializer<'t>>(deserializer: D) -> Result<Pairs<'t>, D::Error> {
+        deserializer.deserialize_map(Pairs(Vec::new()))
+    }
+}
+
+impl<'t> Visitor<'t> for Pairs<'t> {
+    type Value = Pairs<'t>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'t>>(mut self, mut map: A) -> Result<Pairs<'t>, A::Error> {
+        while let Some(pair) = map.next_entry()? {
+            self.0.push(pair);
+        }
+        Ok(self)
+    }
+}
+
+/// Returns the message of an error without its position and without a list of fields.
+pub(super) fn cause(error: &serde_json::Error) -> String {
+    let message = error.to_string();
+    let cause = message.rsplit_once(" at line ").map_or(&*message, |(cause, _)| cause);
+    terminal::line(cause.split_once(", expected one of").map_or(cause, |(cause, _)| cause))
+}

@@ -1,0 +1,106 @@
+//! YAML as events with line numbers, for the configuration file and for `revgate import`.
+//!
+//! The parser is saphyr-parser, because it is maintained, reports positions in the file, and has only one small
+//! dependency. serde_yaml and its forks do not report positions.
+
+use std::fmt;
+
+pub(super) use saphyr_parser::{Event, ScalarStyle};
+use saphyr_parser::{Parser, Span, StrInput, Tag};
+
+/// Key whose value contributes the keys that the section does not have itself.
+pub(super) const MERGE_KEY: &str = "<<";
+pub(super) const UNSUPPORTED_TAG: &str = "of the tags, only !!str, !!int, !!float and !!bool are supported";
+
+/// An error in a file, with the line number if it concerns a line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct FileError {
+    pub(super) line: Option<usize>,
+    pub(super) problem: String,
+}
+
+impl fmt::Display for FileError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.line {
+            Some(line) => write!(f, "line {line}: {}", self.problem),
+            None => f.write_str(&self.problem),
+        }
+    }
+}
+
+pub(super) fn invalid<T>(line: usize, problem: impl Into<String>) -> Result<T, FileError> {
+    Err(FileError { line: Some(line), problem: problem.into() })
+}
+
+/// The events of a text.
+pub(super) struct Events<'text> {
+    parser: Parser<'text, StrInput<'text>>,
+    /// Number of lines in the text. Errors at the end of the text are reported for the last line.
+    lines: usize,
+}
+
+impl<'text> Events<'text> {
+    pub(super) fn new(text: &'text str) -> Events<'text> {
+        Events { parser: Parser::new_from_str(text), lines: text.lines().count().max(1) }
+    }
+
+    /// Returns the next event and its line.
+    pub(super) fn next(&mut self) -> Result<(Event<'text>, usize), FileError> {
+        match self.parser.next_event() {
+            Some(Ok((event, Span { start, .. }))) => Ok((event, start.line())),
+            Some(Err(error)) => {
+                invalid(error.marker().line().min(self.lines), format!("is not YAML: {}", error.info()))
+            }
+            None => Ok((Event::StreamEnd, 0)),
+        }
+    }
+
+    /// Returns the first event of the next document that is not empty, or `None` at the end.
+    fn next_document(&mut self) -> Result<Option<(Event<'text>, usize)>, FileError> {
+        loop {
+            match self.next()? {
+                (Event::StreamEnd, _) => return Ok(None),
+                (Event::StreamStart | Event::DocumentStart(_) | Event::DocumentEnd | Event::Nothing, _) => {}
+                // The document is empty or contains only comments.
+                (Event::Scalar(text, ScalarStyle::Plain, ..), _) if is_null(&text) => {}
+                first => return Ok(Some(first)),
+            }
+        }
+    }
+
+    /// Advances into the mapping at the top of the text. Returns false if the text is empty.
+    pub(super) fn begin(&mut self) -> Result<bool, FileError> {
+        match self.next_document()? {
+            None => Ok(false),
+            Some((Event::MappingStart(..), _)) => Ok(true),
+            Some((_, line)) => invalid(line, "expected lines of the form NAME: VALUE"),
+        }
+    }
+
+    /// Fails if another document follows.
+    pub(super) fn end(&mut self) -> Result<(), FileError> {
+        match self.next_document()? {
+            None => Ok(()),
+            Some((_, line)) => invalid(line, "a file with several YAML documents is not supported"),
+        }
+    }
+}
+
+/// Adds a likely cause to a syntax error: a no-break space from a web page, or a comment as in JavaScript.
+pub(super) fn with_likely_cause(mut error: FileError, text: &str) -> FileError {
+    if let Some(index) = text.lines().position(|line| line.contains('\u{a0}')) {
+        error.problem += &format!("; line {} contains a no-break space (U+00A0): replace it with a space", index + 1);
+    } else if let Some(index) = text.lines().position(|line| line.trim_start().starts_with("//")) {
+        error.problem += &format!("; line {} begins with //, but a comment begins with #", index + 1);
+    }
+    error
+}
+
+/// Returns true for a tag that does not change the text of a value.
+pub(super) fn is_plain_type(tag: &Tag) -> bool {
+    tag.is_yaml_core_schema() && matches!(tag.suffix.as_str(), "str" | "int" | "float" | "bool")
+}
+
+pub(super) fn is_null(text: &str) -> bool {
+    matches!(text, "" | "~" | "null" | "Null" | "NULL")
+}
