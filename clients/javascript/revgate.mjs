@@ -10,8 +10,8 @@
  * @typedef {{key: string, value: Value, revision: number, created: number, version: number, lease?: string}} Entry
  * @typedef {{ifRevision?: number, ttl?: number}} PutOptions With `ifRevision: 0`, the key must not exist.
  * @typedef {{key: string} & ({revision: number} | {value: Value} | {exists: boolean})} Condition
- * @typedef {{put: string, value: Value, ttl?: number, lease?: string} | {add: string, value: number, ttl?: number}
- *   | {delete: string} | {get: string}} Step
+ * @typedef {{put: string, value: Value, ttl?: number, lease?: string} | {delete: string} | {get: string}
+ *   | {add: string, value: number | bigint, ttl?: number}} Step
  * @typedef {{revision: number, results: (Partial<Entry & {keys: Entry[], deleted: number}> | null)[]}} Committed
  *
  * @typedef {object} State
@@ -21,7 +21,7 @@
  * @property {string | null} stale Why the store may have moved on, or null if the state is current.
  *
  * @typedef {{name: string, password: string}} Login
- * @typedef {{status?: number, code: string, detail: string, revision?: number, failed?: Partial<Entry>[]}} Problem
+ * @typedef {{status?: number, code: string, detail: string, failed?: Partial<Entry>[]}} Problem
  */
 
 const IS_BROWSER = !globalThis.process?.versions?.node;
@@ -37,18 +37,25 @@ const PROBE_AFTER_MS = IS_BROWSER ? 0 : 20;
 const LOCK_REQUEST_MS = 5000;
 /** A lock that is released within this time needs no watch. */
 const LOCK_WATCH_AFTER_MS = 200;
+const FOREIGN_RESPONSE = "the response is not one of revgate's API";
+/** The gRPC codes after which nothing was written. @type {Record<number, [number, string]>} */
+const REFUSALS_OF_V3 = {
+  3: [400, "bad_request"],
+  5: [404, "not_found"],
+  7: [403, "forbidden"],
+  8: [429, "limit_exceeded"],
+  16: [401, "unauthenticated"],
+};
 
 export class RevgateError extends Error {
   /** @param {Problem} problem */
-  constructor({ status = 0, code, detail, revision, failed }) {
+  constructor({ status = 0, code, detail, failed }) {
     super(status ? `status ${status}: ${detail} (${code})` : detail);
     /** The HTTP status, or 0 without a response. */
     this.status = status;
     this.code = code;
     this.detail = detail;
-    /** The current revision of the key, if `ifRevision` did not hold. */
-    this.revision = revision;
-    /** The keys whose conditions did not hold in a transaction. */
+    /** The keys whose conditions did not hold, with their current revisions. */
     this.failed = failed;
   }
 }
@@ -65,14 +72,14 @@ export class OutcomeUnknown extends RevgateError {
 
 export class Client {
   #cluster;
+  #additions = new Queue();
 
   /**
    * @param {string | string[]} endpoints URL of a proxy, or those of the members, also separated by commas.
    * @param {{user?: string, password?: string, token?: string, tokenFile?: string, timeout?: number}} options
    */
   constructor(endpoints, { timeout = 10, ...credentials } = {}) {
-    const timeoutMs = milliseconds("timeout", timeout);
-    this.#cluster = new Cluster(parseEndpoints(endpoints), tokensFor(credentials, timeoutMs), timeoutMs);
+    this.#cluster = new Cluster(parseEndpoints(endpoints), tokensFor(credentials), milliseconds("timeout", timeout));
   }
 
   /** @param {string} key @returns {Promise<Entry | undefined>} */
@@ -83,13 +90,13 @@ export class Client {
   /** Returns the revision. @param {string} key @param {Value} value @param {PutOptions} options */
   async put(key, value, { ifRevision, ttl, ...unknown } = {}) {
     rejectOptions(unknown);
-    return (await this.#cluster.put(key, value, { ifRevision, ttl })).revision;
+    return (await this.#cluster.write(key, checkValue(value), { ifRevision, ttl })).revision;
   }
 
   /** Returns true if the key existed. @param {string} key @param {{ifRevision?: number}} options */
   async delete(key, { ifRevision, ...unknown } = {}) {
     rejectOptions(unknown);
-    return (await this.#cluster.send("DELETE", pathOf("/kv", { key }), { ifRevision })).deleted > 0;
+    return (await this.#cluster.write(key, undefined, { ifRevision })).existed;
   }
 
   /**
@@ -101,10 +108,9 @@ export class Client {
     rejectOptions(unknown);
     return this.#repeatAfter("changed", async () => {
       const old = await this.get(key);
-      const value = await change(old?.value);
-      const kept = ttl === undefined ? old?.lease : undefined;
-      const options = { ifRevision: old?.revision ?? 0, ttl, lease: kept };
-      const { revision, lease = kept } = await this.#cluster.put(key, value, options);
+      const value = checkValue(await change(old?.value));
+      const options = { ifRevision: old?.revision ?? 0, ttl, lease: ttl === undefined ? old?.lease : undefined };
+      const { revision, lease } = await this.#cluster.write(key, value, options);
       const [created, version] = old ? [old.created, old.version + 1] : [revision, 1];
       return { key, value, revision, created, version, ...(lease && { lease }) };
     });
@@ -113,18 +119,15 @@ export class Client {
   /** @param {string} prefix @returns {Promise<{entries: Entry[], revision: number}>} */
   async list(prefix) {
     return this.#repeatAfter("compacted", async () => {
-      const pages = [await this.#cluster.send("GET", pathOf("/kv", { prefix }))];
-      while (pages.at(-1).next) pages.push(await this.#cluster.send("GET", `/kv${pages.at(-1).next}`));
+      const pages = [await this.#cluster.send(pathOf("/kv", { prefix }))];
+      while (pages.at(-1).next) pages.push(await this.#cluster.send(`/kv${pages.at(-1).next}`));
       return { entries: pages.flatMap((page) => page.keys), revision: pages[0].revision };
     });
   }
 
   /** @param {Step[]} steps @param {Condition[]} conditions @returns {Promise<Committed>} */
   async transaction(steps, conditions = []) {
-    const written = steps.filter((step) => !("get" in step)).map(keyOf);
-    const isGuarded = conditions.some((guard) => "revision" in guard && guard.revision && written.includes(guard.key));
-    const body = JSON.stringify({ if: conditions.map(encodeValue), do: steps.map(encodeValue) });
-    return this.#cluster.send("POST", "/kv", { body, isRead: written.length === 0, isRepeatable: isGuarded });
+    return this.#cluster.commit(steps, conditions);
   }
 
   /**
@@ -133,9 +136,10 @@ export class Client {
    */
   async add(key, amount = 1, { ttl, ...unknown } = {}) {
     rejectOptions(unknown);
-    if (typeof amount !== "bigint" && !Number.isSafeInteger(amount)) throw new TypeError("amount must be an integer");
-    /** @type {bigint} */
-    const sum = await this.#cluster.send("POST", pathOf("/kv", { key, add: amount, ttl }), { parse: BigInt });
+    const step = { add: checkKey(key), value: checkAmount(amount), ttl };
+    const sum = IS_BROWSER
+      ? await this.#addBySwap(key, BigInt(amount), ttl)
+      : BigInt(String((await this.#cluster.commit([step], [])).results[0]?.value));
     return Number.isSafeInteger(Number(sum)) ? Number(sum) : sum;
   }
 
@@ -145,13 +149,14 @@ export class Client {
    */
   mirror(prefix, { signal, ...unknown } = {}) {
     rejectOptions(unknown);
-    return follow(this.#cluster.endpoints(), prefix, this.#cluster.tokens, { signal, socket: IS_BROWSER, isFinal });
+    const options = { signal, socket: IS_BROWSER, isStrict: true };
+    return follow(this.#cluster.endpoints(), prefix, this.#cluster.tokens, options);
   }
 
   /** Writes a key, and keeps it alive. @param {string} key @param {Value} value @param {{ttl?: number}} options */
   async hold(key, value, { ttl = 10, ...unknown } = {}) {
     rejectOptions(unknown);
-    return hold(this.#cluster, key, value, milliseconds("ttl", ttl));
+    return hold(this.#cluster, checkKey(key), value, milliseconds("ttl", ttl));
   }
 
   /**
@@ -160,8 +165,28 @@ export class Client {
    */
   async lock(name, { holder = "", ttl = 10, wait = Infinity, signal, ...unknown } = {}) {
     rejectOptions(unknown);
+    milliseconds("ttl", ttl);
     const waitMs = wait === 0 || wait === Infinity ? wait : milliseconds("wait", wait);
     return keepLock(this, this.#cluster, await acquire(this.#cluster, name, { holder, ttl, waitMs, signal }));
+  }
+
+  /**
+   * Adds with a read and a conditional write, because a browser could send an addition twice.
+   * @param {string} key @param {bigint} amount @param {number} [ttl]
+   */
+  #addBySwap(key, amount, ttl) {
+    const attempt = async () => {
+      const old = await this.get(key);
+      const text = String(old?.value ?? 0).trim();
+      const sum = /^[-+]?\d+$/.test(text) && !(old?.value instanceof Uint8Array) ? BigInt(text) + amount : undefined;
+      if (sum === undefined || sum !== BigInt.asIntN(64, sum)) {
+        throw new Refused({ status: 409, code: "not_a_number", detail: `${key} or its sum is no integer of 64 bits` });
+      }
+      const options = old ? { ifRevision: old.revision, lease: old.lease } : { ifRevision: 0, ttl };
+      await this.#cluster.write(key, String(sum), options);
+      return sum;
+    };
+    return this.#additions.run(() => this.#repeatAfter("changed", attempt), this.#cluster.timeoutMs);
   }
 
   /** @template T @param {string} code @param {() => Promise<T>} action */
@@ -190,12 +215,15 @@ export async function* mirror(endpoints, folder, { login, signal, socket } = {})
   if ((socket || urls.some((url) => /^wss?:/.test(url))) && !globalThis.WebSocket) {
     throw new Error("WebSocket is missing: use Node.js 22, or start Node.js 20 with --experimental-websocket");
   }
-  const tokens = new Tokens(login && (async (url) => logIn(url, await login(), SILENCE_MS, signal)), "");
+  const tokens = new Tokens(login && (async (url) => logIn(url, await login(), signal)), "");
   yield* follow(urls, folder, tokens, { signal, socket });
 }
 
 /** The current token. Concurrent calls share one login. */
 class Tokens {
+  /** True for a token file, which may be replaced a moment after its token has expired. */
+  mayRecover = false;
+
   /** @param {(url: string) => Promise<string>} [obtain] @param {string} [first] */
   constructor(obtain, first) {
     this.obtain = obtain;
@@ -205,10 +233,9 @@ class Tokens {
   /** @param {string} url */
   get(url) {
     if (!this.current && this.obtain) {
-      this.current = this.obtain(url);
-      this.current.catch(() => {
-        this.current = undefined;
-      });
+      const token = this.obtain(url);
+      this.current = token;
+      token.catch(() => this.discard(token));
     }
     return this.current ?? Promise.resolve("");
   }
@@ -218,31 +245,36 @@ class Tokens {
     if (this.obtain && this.current === token) this.current = undefined;
     return Boolean(this.obtain);
   }
+
+  /** Returns true if an error ends work that has been running, such as renewals. @param {unknown} error */
+  isFinal(error) {
+    return isDenied(error) && !(this.mayRecover && isRefused(error, "unauthenticated"));
+  }
 }
 
-/** @param {{user?: string, password?: string, token?: string, tokenFile?: string}} options @param {number} timeoutMs */
-function tokensFor({ user, password, token, tokenFile, ...unknown }, timeoutMs) {
+/** @param {{user?: string, password?: string, token?: string, tokenFile?: string}} options */
+function tokensFor({ user, password, token, tokenFile, ...unknown }) {
   rejectOptions(unknown);
   const given = [password, token, tokenFile].filter((option) => option !== undefined);
   if (given.length > 1 || (user === undefined) !== (password === undefined)) {
     throw new TypeError("give either user and password, or token, or tokenFile");
   }
   if (tokenFile !== undefined && IS_BROWSER) throw new TypeError("tokenFile needs Node.js");
-  if (tokenFile !== undefined) return new Tokens(() => readToken(tokenFile));
+  if (tokenFile !== undefined) return Object.assign(new Tokens(() => readToken(tokenFile)), { mayRecover: true });
   if (user === undefined || password === undefined) return new Tokens(undefined, checkToken(token ?? ""));
-  return new Tokens((url) => logIn(url, { name: user, password }, timeoutMs));
+  return new Tokens((url) => logIn(url, { name: user, password: String(password) }));
 }
 
-/** @param {string} url @param {Login} login @param {number} timeoutMs @param {AbortSignal} [signal] */
-async function logIn(url, login, timeoutMs, signal) {
+/** @param {string} url @param {Login} login @param {AbortSignal} [signal] */
+async function logIn(url, login, signal) {
   const address = `${url.replace(/^ws(s?):/, "http$1:")}/v3/auth/authenticate`;
-  const request = { method: "POST", body: JSON.stringify(login) };
+  const request = { method: "POST", body: JSON.stringify(login), field: "token" };
   try {
-    return checkToken((await within(timeoutMs, signal, (limit) => exchange(address, "", limit, request))).token);
+    return checkToken((await within(SILENCE_MS, signal, (limit) => exchange(address, "", limit, request))).token);
   } catch (error) {
     if (!(error instanceof Refused)) throw error;
     if (error.detail.includes("authentication is not enabled")) return "";
-    if (error.status === 429) throw new Refused({ ...error, code: "unavailable" });
+    if (error.status === 429) throw new Refused({ ...error, status: 503, code: "unavailable" });
     throw error.status === 400 ? new Refused({ ...error, status: 401, code: "unauthenticated" }) : error;
   }
 }
@@ -264,10 +296,45 @@ function checkToken(token) {
   throw new Refused({ code: "unauthenticated", detail: "the token contains a character that no token has" });
 }
 
+/** Runs one action at a time. */
+class Queue {
+  /** @type {Promise<unknown>} */
+  #last = Promise.resolve();
+  #succeededAt = 0;
+
+  /** Refuses an action that has waited while none has succeeded for `waitMs`. @template T @param {() => Promise<T>} action */
+  run(action, waitMs = Infinity) {
+    const began = now();
+    const result = this.#last.then(async () => {
+      if (now() - Math.max(began, this.#succeededAt) > waitMs) {
+        throw new Refused({ code: "unreachable", detail: "earlier writes have failed until the timeout" });
+      }
+      const outcome = await action();
+      this.#succeededAt = now();
+      return outcome;
+    });
+    this.#last = result.catch(() => {});
+    return result;
+  }
+}
+
+/**
+ * @typedef {(url: string, token: string, signal: AbortSignal) => Promise<any>} Attempt
+ * @typedef {{method?: string, body?: string, ifRevision?: number, field?: string}} Exchange
+ * @typedef {object} Rules
+ * @property {boolean} [isRead]
+ * @property {boolean} [isRepeatable] True for a write that takes effect at most once, however often it is sent.
+ * @property {number} [timeoutMs]
+ * @property {number} [shareMs] Time for one attempt.
+ * @property {AbortSignal} [signal]
+ */
+
 /** Sends each request to the member that has responded last, and repeats it on the next one if that is safe. */
 class Cluster {
   #current = 0;
   #heardAt = -Infinity;
+  /** Chromium delays concurrent handshakes by seconds. */
+  #swaps = new Queue();
 
   /** @param {string[]} urls @param {Tokens} tokens @param {number} timeoutMs */
   constructor(urls, tokens, timeoutMs) {
@@ -281,40 +348,76 @@ class Cluster {
     return [...this.urls.slice(this.#current), ...this.urls.slice(0, this.#current)];
   }
 
-  /** @param {string} key @param {Parameters<Cluster["run"]>[1]} [limits] @returns {Promise<Entry | undefined>} */
-  get(key, limits) {
-    return this.send("GET", pathOf("/kv", { key, meta: true }), limits).catch(ignore("not_found"));
+  /** @param {string} key @param {Rules} [rules] @returns {Promise<Entry | undefined>} */
+  get(key, rules) {
+    return this.send(pathOf("/kv", { key, meta: true }), {}, rules).catch((error) => {
+      if (!isRefused(error, "not_found")) throw error;
+    });
+  }
+
+  /** @param {Step[]} steps @param {Condition[]} conditions @returns {Promise<Committed>} */
+  commit(steps, conditions) {
+    const written = steps.filter((step) => !("get" in step)).map(keyOf);
+    const isGuarded = conditions.some((guard) => "revision" in guard && guard.revision && written.includes(guard.key));
+    const body = JSON.stringify({ if: conditions.map(encodeItem), do: steps.map(encodeItem) });
+    return this.send("/kv", { method: "POST", body }, { isRead: written.length === 0, isRepeatable: isGuarded });
   }
 
   /**
-   * @param {string} key @param {Value} value @param {PutOptions & {lease?: string}} options
-   * @returns {Promise<{revision: number, lease?: string}>}
+   * Writes a key, or deletes it without a value. It uses a transaction, because proxies repeat PUT and DELETE.
+   * @param {string} key @param {Value | undefined} value @param {PutOptions & {lease?: string}} options
+   * @returns {Promise<{revision: number, lease?: string, existed: boolean}>}
    */
-  put(key, value, { ifRevision, ttl, lease }) {
-    return this.send("PUT", pathOf("/kv", { key, ttl, lease }), { body: checkValue(value), ifRevision });
+  async write(key, value, { ifRevision, ttl, lease }) {
+    const [step, conditions] = singleWrite(key, value, { ifRevision, ttl, lease });
+    if (IS_BROWSER && ifRevision !== undefined) {
+      return this.#swaps.run(() => this.#swap(key, value, { ifRevision, ttl, lease }), this.timeoutMs);
+    }
+    const { revision, results } = await this.commit([step], conditions);
+    return { revision, lease: results[0]?.lease ?? lease, existed: Boolean(results[0]?.deleted) };
   }
 
   /**
-   * @param {string} method @param {string} path
-   * @param {Parameters<Cluster["run"]>[1] & {body?: Value, ifRevision?: number, parse?: (text: string) => unknown}} options
+   * Writes conditionally over a WebSocket. If a connection breaks, a browser silently sends an HTTP request again, and
+   * the conflict with the first one would look like a refusal.
+   * @param {string} name @param {Value | undefined} value @param {PutOptions & {lease?: string}} options
    */
-  send(method, path, { body, ifRevision, parse, ...limits } = {}) {
-    const rules = { isRead: method === "GET", isRepeatable: Number(ifRevision) > 0, ...limits };
-    const request = { method, body, ifRevision, parse };
-    return this.run((url, token, signal) => exchange(url + path, token, signal, request), rules);
+  async #swap(name, value, { ifRevision = 0, ttl, lease }) {
+    if (ttl !== undefined) {
+      const grant = { method: "POST", body: JSON.stringify({ TTL: Math.ceil(ttl) }), field: "ID" };
+      lease = (await this.send("/v3/lease/grant", grant, { isRead: true })).ID;
+    }
+    const key = toBase64(name);
+    const put = value !== undefined && { request_put: { key, value: toBase64(value), lease } };
+    const body = JSON.stringify({
+      compare: [{ key, target: "MOD", mod_revision: ifRevision }],
+      success: [put || { request_delete_range: { key } }],
+      failure: [{ request_range: { key, keys_only: true } }],
+    });
+    /** @type {Attempt} */
+    const attempt = async (url, token, signal) => {
+      const { succeeded, header, responses } = await callOverSocket(`${url}/v3/kv/txn`, token, body, signal);
+      if (succeeded) return { revision: Number(header.revision), lease, existed: ifRevision > 0 };
+      const failed = [{ key: name, revision: Number(responses[0].response_range.kvs?.[0].mod_revision ?? 0) }];
+      throw new Refused({ status: 412, code: "changed", detail: "A condition does not hold.", failed });
+    };
+    return this.run(attempt, { isRepeatable: ifRevision > 0 });
   }
 
-  /**
-   * Runs attempts until one succeeds or is refused. A write `isRepeatable` if it can take effect at most once.
-   * @template T @param {(url: string, token: string, signal: AbortSignal) => Promise<T>} attempt
-   * @param {{isRead?: boolean, isRepeatable?: boolean, signal?: AbortSignal, timeoutMs?: number, shareMs?: number}} [rules]
-   */
+  /** @param {string} path @param {Exchange} request @param {Rules} [rules] */
+  send(path, request = {}, rules = {}) {
+    /** @type {Attempt} */
+    const attempt = (url, token, signal) => exchange(url + path, token, signal, request);
+    return this.run(attempt, { isRead: !request.method, ...rules });
+  }
+
+  /** Runs attempts until one succeeds or is refused. @param {Attempt} attempt @param {Rules} rules */
   async run(attempt, { isRead, isRepeatable, signal, timeoutMs = this.timeoutMs, shareMs } = {}) {
     const deadline = now() + timeoutMs;
     // A frozen member gets only a share of the time, so that the others can still respond.
     const share = shareMs ?? timeoutMs / Math.min(this.urls.length, 3);
     const allowance = () => Math.min(share, deadline - now());
-    let [mayHaveWritten, logins] = [false, 0];
+    let [mayHaveWritten, logins, previous] = [false, 0, /** @type {RevgateError | undefined} */ (undefined)];
     for (let failures = 0; ; failures++) {
       const index = this.#current;
       const url = this.urls[index];
@@ -325,7 +428,7 @@ class Cluster {
         token = bearer;
         if (!isRead && now() - this.#heardAt >= PROBE_AFTER_MS) {
           await within(allowance(), signal, (limit) => probe(url, bearer, limit));
-        }
+        } else if (!isRead) await noticeClosedConnections();
         isSent = !isRead;
         // A write that begins just before the deadline gets a moment to end, or its outcome would be unknown.
         const writeMs = Math.max(isRepeatable ? allowance() : deadline - now(), Math.min(share, 1000));
@@ -337,12 +440,14 @@ class Cluster {
         const error = classify(cause, url);
         mayHaveWritten ||= isSent && error instanceof OutcomeUnknown;
         if (error.status === 401 && token !== undefined && this.tokens.discard(login) && logins++ < 2) continue;
-        const failure = mayHaveWritten ? new OutcomeUnknown(error) : new Refused(error);
-        if (!isTemporary(error)) throw failure;
+        const Failure = mayHaveWritten ? OutcomeUnknown : Refused;
+        if (!isTemporary(error)) throw new Failure(error);
         this.#leave(index, login, token);
-        if (mayHaveWritten && !isRepeatable) throw failure;
+        if (mayHaveWritten && !isRepeatable) throw new Failure(error);
+        // An attempt that the deadline has cut short says less than the one before.
+        if (now() < deadline || !previous) previous = error;
         if (failures + 1 >= this.urls.length) await backOff(25, failures, Math.min(500, deadline - now()), signal);
-        if (now() >= deadline) throw failure;
+        if (now() >= deadline) throw new Failure(previous);
       }
     }
   }
@@ -355,27 +460,50 @@ class Cluster {
   }
 }
 
+/** Node.js polls its sockets between two turns of the event loop. */
+function noticeClosedConnections() {
+  return new Promise((resolve) => setImmediate(() => setImmediate(resolve)));
+}
+
 /** Fails unless a member is alive and has a quorum. @param {string} url @param {string} token @param {AbortSignal} signal */
 async function probe(url, token, signal) {
-  await exchange(`${url}/revision`, token, signal, { parse: String }).catch((error) => {
+  await exchange(`${url}/revision`, token, signal, {}).catch((error) => {
     if (!(error instanceof Refused) || isTemporary(error) || error.status === 401) throw error;
   });
 }
 
 /**
- * Sends one request, and returns the parsed body of a successful response.
- * @param {string} address @param {string} token @param {AbortSignal} signal
- * @param {{method?: string, body?: Value, ifRevision?: number, parse?: (text: string) => any}} request
+ * Sends one request, and returns its JSON. A response without `field` does not come from revgate.
+ * @param {string} address @param {string} token @param {AbortSignal} signal @param {Exchange} request
  */
-async function exchange(address, token, signal, { method, body, ifRevision, parse = parseJson }) {
+async function exchange(address, token, signal, { method, body, ifRevision, field = "revision" }) {
   const headers = new Headers(token ? { Authorization: token } : {});
   if (ifRevision !== undefined) headers.set("If-Match", String(ifRevision));
   // Without "omit", status 401 would open the browser's password dialog.
   const policy = /** @type {const} */ ({ credentials: "omit", redirect: "manual", cache: "no-store" });
-  const response = await fetch(address, { method, headers, body: /** @type {BodyInit} */ (body), signal, ...policy });
+  const response = await fetch(address, { method, headers, body, signal, ...policy });
   const text = await response.text();
   if (!response.ok) throw errorOf(response.status, text);
-  return parse(text);
+  const result = tryJson(text);
+  if (result?.[field] === undefined) throw new Error(FOREIGN_RESPONSE);
+  return result;
+}
+
+/** Makes one call of /v3. @param {string} address @param {string} token @param {string} body @param {AbortSignal} signal */
+async function callOverSocket(address, token, body, signal) {
+  const socket = connect(address, token, body);
+  let isSent = false;
+  socket.addEventListener("open", () => {
+    isSent = true;
+  });
+  const responses = messages(socket, signal, Infinity);
+  const { value } = await responses.next().catch((error) => {
+    throw isSent ? error : new Refused({ code: "unreachable", detail: error.message });
+  });
+  await responses.return(undefined);
+  if (!value.error) return value;
+  const [status, code] = REFUSALS_OF_V3[value.code] ?? [504, "timeout"];
+  throw errorOf(status, JSON.stringify({ status, code, detail: value.message }));
 }
 
 /** Returns the error for a response, which may come from a proxy. @param {number} status @param {string} text */
@@ -383,13 +511,10 @@ function errorOf(status, text) {
   if (status === 423) return new Refused({ status, code: "locked", detail: `the lock is held: ${text}` });
   if (status < 400) return new Refused({ status, code: "redirect", detail: "the client follows no redirect" });
   const code = { 401: "unauthenticated", 403: "forbidden" }[status] ?? "unexpected";
-  let problem = { status, code, detail: text.trim().slice(0, 300) };
-  try {
-    const body = parseJson(text);
-    if (body.status === status && body.code && body.detail) problem = body;
-  } catch {
-    // The text is the detail.
-  }
+  const body = tryJson(text);
+  // The page of a proxy may quote the token or the password. Status 421 explains --host-whitelist.
+  const detail = (Number.isInteger(body?.code) && body.message) || (status === 421 ? text : FOREIGN_RESPONSE);
+  const problem = body?.status === status && body.code && body.detail ? body : { status, code, detail };
   const isCertain = status < 500 || ["unavailable", "no_space", "quota_exceeded"].includes(problem.code);
   return isCertain ? new Refused(problem) : new OutcomeUnknown(problem);
 }
@@ -406,10 +531,10 @@ function classify(error, url) {
 /**
  * Follows a folder by the contract of docs/watches.md.
  * @param {string[]} urls @param {string} prefix @param {Tokens} tokens
- * @param {{signal?: AbortSignal, socket?: boolean, isFinal?: (error: unknown) => boolean}} options
+ * @param {{signal?: AbortSignal, socket?: boolean, isStrict?: boolean}} options `isStrict` throws if access is denied.
  * @returns {AsyncGenerator<State>}
  */
-async function* follow(urls, prefix, tokens, { signal, socket, isFinal }) {
+async function* follow(urls, prefix, tokens, { signal, socket, isStrict }) {
   const [keys, revisions] = [new Map(), new Map()];
   const state = (/** @type {string | null} */ stale) => ({ keys, revisions, revision, stale });
   let [revision, time, member, failures, isNewToken] = [0, "", 0, 0, false];
@@ -424,7 +549,7 @@ async function* follow(urls, prefix, tokens, { signal, socket, isFinal }) {
     try {
       token = await within(Infinity, signal, () => login);
       const usesSocket = socket || /^wss?:/.test(url);
-      const omitsCookies = Boolean(isFinal || tokens.obtain);
+      const omitsCookies = Boolean(isStrict || tokens.obtain);
       const watch = usesSocket ? messages(connect(address, token), signal) : lines(address, token, omitsCookies, signal);
       for await (const line of watch) {
         isNewToken = false;
@@ -446,7 +571,7 @@ async function* follow(urls, prefix, tokens, { signal, socket, isFinal }) {
       if (status === 410) time = "";
       isNewToken = status === 401 && token !== undefined && tokens.discard(login) && !isNewToken;
       if (isNewToken && !isCurrent) continue;
-      if (!isNewToken && isFinal?.(error)) throw error;
+      if (isStrict && !isNewToken && (revision ? tokens.isFinal(error) : isDenied(error))) throw error;
       stale = String(error instanceof Error ? (error.cause ?? error.message) : error);
     }
     if (signal?.aborted) return;
@@ -473,15 +598,15 @@ async function* lines(address, token, omitsCookies, signal) {
   const headers = new Headers(token ? { Authorization: token } : {});
   const credentials = omitsCookies ? "omit" : "same-origin";
   const close = () => connection.abort();
-  /** @type {<T>(step: Promise<T>) => Promise<T>} */
-  const inTime = (step) => within(SILENCE_MS, connection.signal, () => step);
+  /** @type {<T>(step: () => Promise<T>) => Promise<T>} */
+  const inTime = (step) => within(SILENCE_MS, signal, step);
   signal?.addEventListener("abort", close);
   try {
-    const response = await inTime(fetch(address, { headers, credentials, signal: connection.signal }));
-    if (!response.ok || !response.body) throw errorOf(response.status, await inTime(response.text()));
+    const response = await inTime(() => fetch(address, { headers, credentials, signal: connection.signal }));
+    if (!response.ok || !response.body) throw errorOf(response.status, await inTime(() => response.text()));
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     for (let rest = ""; ; ) {
-      const { value, done } = await inTime(reader.read());
+      const { value, done } = await inTime(() => reader.read());
       if (done) return;
       const texts = (rest + value).split("\n");
       rest = texts.pop() ?? "";
@@ -559,19 +684,15 @@ async function hold(cluster, key, value, ttlMs) {
   let own = { revision: 0 };
   /** The values of later writes whose outcome is unknown. @type {Set<string>} */
   const doubtful = new Set();
-  let queue = Promise.resolve();
-  /** Runs one action at a time, so that none overtakes the release. @param {() => Promise<void>} action */
-  const enqueue = (action) => {
-    const result = queue.then(action);
-    queue = result.catch(() => {});
-    return result;
-  };
+  // No write or renewal may overtake the release.
+  const queue = new Queue();
 
   /** @param {Value} next @param {number} [ifRevision] */
   async function write(next, ifRevision) {
     end.signal.throwIfAborted();
+    checkValue(next);
     try {
-      own = await (socket ? socket.write(checkValue(next)) : cluster.put(key, next, { ttl, ifRevision }));
+      own = await (socket ? socket.write(next) : cluster.write(key, next, { ttl, ifRevision }));
       value = next;
       doubtful.clear();
     } catch (error) {
@@ -580,7 +701,7 @@ async function hold(cluster, key, value, ttlMs) {
     }
   }
 
-  /** Reads the key, and recognizes an own write whose response was lost. @param {typeof limits} [rules] */
+  /** Reads the key, and recognizes an own write whose response was lost. @param {Rules} [rules] */
   async function read(rules) {
     const entry = await cluster.get(key, rules);
     if (entry?.lease && doubtful.delete(toBase64(entry.value))) [own, value] = [entry, entry.value];
@@ -600,8 +721,8 @@ async function hold(cluster, key, value, ttlMs) {
     for (let pauseMs = ttlMs / 3; !end.signal.aborted; ) {
       await (socket?.isOpen ? socket.ended() : sleep(pauseMs, end.signal));
       pauseMs = ttlMs / 3;
-      await enqueue(refresh).catch((error) => {
-        if (isFinal(error)) end.abort(error);
+      await queue.run(refresh).catch((error) => {
+        if (cluster.tokens.isFinal(error)) end.abort(error);
         pauseMs = ttlMs / 20;
       });
     }
@@ -618,15 +739,12 @@ async function hold(cluster, key, value, ttlMs) {
 
   await write(value);
   keep();
-  /** @type {Promise<void> | undefined} */
-  let released;
   return {
     signal: end.signal,
-    set: (next) => enqueue(() => write(next)),
+    set: (next) => queue.run(() => write(next)),
     release() {
       end.abort(new Refused({ code: "released", detail: `the key ${key} was released` }));
-      released ??= enqueue(remove);
-      return released;
+      return queue.run(remove);
     },
   };
 }
@@ -650,7 +768,8 @@ class HoldingSocket {
 
   /** The claim makes a repetition safe: it disables the earlier socket. @param {Value} value */
   async write(value) {
-    const attempt = async (/** @type {string} */ url, /** @type {string} */ token, /** @type {AbortSignal} */ signal) => {
+    /** @type {Attempt} */
+    const attempt = async (url, token, signal) => {
       signal.addEventListener("abort", () => this.close());
       if (this.#link) this.#link.socket.send(value);
       else {
@@ -707,36 +826,37 @@ class HoldingSocket {
  * @returns {Promise<{key: string, revision: number, ttl: number, sentAt: number}>}
  */
 async function acquire(cluster, name, { holder, ttl, waitMs, signal }) {
-  signal?.throwIfAborted();
-  const [claim, deadline, body] = [newClaim(), now() + waitMs, checkValue(holder)];
-  const path = (/** @type {number} */ ms) => pathOf("/lock", { name, ttl, claim, wait: `${Math.ceil(ms)}ms` });
-  const rules = { body, signal, isRepeatable: true, timeoutMs: LOCK_REQUEST_MS, shareMs: LOCK_REQUEST_MS };
-  let [mayHaveKey, hasWaited] = [false, false];
-  path(milliseconds("ttl", ttl));
+  const [path, deadline] = [pathOf("/lock", { name, ttl, claim: newClaim() }), now() + waitMs];
+  const request = { method: "PUT", body: String(holder) };
+  const rules = { signal, isRepeatable: true, timeoutMs: LOCK_REQUEST_MS, shareMs: LOCK_REQUEST_MS };
+  let [sentAt, mayHaveKey, hasWaited] = [0, false, false];
+  /** @type {Attempt} */
+  const attempt = (url, token, limit) => {
+    sentAt = now();
+    const remainingMs = Math.min(Math.max(Math.ceil(deadline - sentAt), 0), 2 * LOCK_REQUEST_MS);
+    return exchange(`${url}${path}&wait=${remainingMs}ms`, token, limit, request);
+  };
   try {
     for (;;) {
+      // An outage of the whole cluster ends even an unlimited wait.
       await cluster.run(probe, { isRead: true, signal });
-      const sentAt = now();
-      try {
-        const lock = await cluster.send("PUT", path(Math.min(Math.max(deadline - sentAt, 0), 60_000)), rules);
-        if (hasWaited || now() - sentAt < (lock.ttl * 1000) / 3) return { ...lock, sentAt };
-        // The start of the TTL is unknown after a long wait. The same request restarts it.
-        [mayHaveKey, hasWaited] = [true, true];
-      } catch (error) {
-        if (!(error instanceof RevgateError)) throw error;
-        if (error.code === "locked") throw new Refused(error);
+      const lock = await cluster.run(attempt, rules).catch((error) => {
         mayHaveKey ||= error instanceof OutcomeUnknown;
-        const isFinalStatus = error.status > 0 && error.status < 500 && ![404, 409].includes(error.status);
-        const isOver = isFinalStatus || !(isTemporary(error) || ["replaced", "not_found"].includes(error.code));
-        if (isOver || now() >= deadline + cluster.timeoutMs) throw error;
-      }
+        if (!isTemporary(error) || now() >= deadline + cluster.timeoutMs) throw error;
+      });
+      if (!lock) continue;
+      if (hasWaited || now() - sentAt < (lock.ttl * 1000) / 3) return { ...lock, sentAt };
+      // After a long wait, the start of the TTL is unknown. The same request restarts it.
+      [mayHaveKey, hasWaited] = [true, true];
     }
   } catch (error) {
-    if (!signal?.aborted) throw mayHaveKey && error instanceof Refused && error.status !== 423 ? new OutcomeUnknown(error) : error;
-    // A request without a wait leaves the queue, or returns the lock if it was granted meanwhile.
-    const leave = cluster.send("PUT", path(0), { body, isRepeatable: true });
-    await leave.then((lock) => deleteOwn(cluster, lock)).catch(() => {});
-    throw signal.reason;
+    if (signal?.aborted && sentAt) {
+      // A request without a wait leaves the queue, or returns the lock if it was granted meanwhile.
+      const leave = cluster.send(path, request, { isRepeatable: true });
+      await leave.then((lock) => deleteOwn(cluster, lock)).catch(() => {});
+    }
+    if (!(error instanceof RevgateError) || signal?.aborted) throw error;
+    throw mayHaveKey && error.code !== "locked" ? new OutcomeUnknown(error) : new Refused(error);
   }
 }
 
@@ -756,11 +876,17 @@ function keepLock(client, cluster, { key, revision, ttl, sentAt }) {
   }
 
   async function keepRenewing() {
-    for (let began = sentAt; !signal.aborted; ) {
-      await sleep(began + safeMs / 3 - now(), signal);
-      began = now();
-      await renew(cluster, { key, revision }, { signal, timeoutMs: deadline - began, shareMs: safeMs / 4 });
-      deadline = began + safeMs;
+    for (let due = sentAt + safeMs / 3; !signal.aborted; ) {
+      await sleep(due - now(), signal);
+      const began = now();
+      try {
+        await renew(cluster, { key, revision }, { signal, timeoutMs: deadline - began, shareMs: safeMs / 4 });
+        [deadline, due] = [began + safeMs, began + safeMs / 3];
+      } catch (/** @type {any} */ error) {
+        const isTokenLate = isDenied(error) && !cluster.tokens.isFinal(error);
+        if (!isTokenLate) lose(`may be lost: ${error.message}`);
+        due = now() + safeMs / 20;
+      }
     }
   }
 
@@ -779,7 +905,9 @@ function keepLock(client, cluster, { key, revision, ttl, sentAt }) {
     });
 
   watchDeadline();
-  for (const task of [keepRenewing, watchKey]) task().catch((error) => lose(`may be lost: ${error.message}`));
+  keepRenewing();
+  // The next renewal gets the same refusal as the watch.
+  watchKey().catch(() => {});
   return {
     key,
     revision,
@@ -791,8 +919,8 @@ function keepLock(client, cluster, { key, revision, ttl, sentAt }) {
     transaction,
     async put(name, value, { ifRevision, ttl, ...unknown } = {}) {
       rejectOptions(unknown);
-      const conditions = ifRevision === undefined ? [] : [{ key: name, revision: ifRevision }];
-      return (await transaction([{ put: name, value: checkValue(value), ttl }], conditions)).revision;
+      const [step, conditions] = singleWrite(name, checkValue(value), { ifRevision, ttl });
+      return (await transaction([step], conditions)).revision;
     },
     async release() {
       end.abort(new Refused({ code: "released", detail: `the lock ${key} was released` }));
@@ -801,17 +929,31 @@ function keepLock(client, cluster, { key, revision, ttl, sentAt }) {
   };
 }
 
-/** @param {Cluster} cluster @param {{key: string, revision: number}} own @param {Parameters<Cluster["run"]>[1]} limits */
-function renew(cluster, { key, revision }, limits) {
+/** @param {Cluster} cluster @param {{key: string, revision: number}} own @param {Rules} rules */
+function renew(cluster, { key, revision }, rules) {
+  const request = { method: "POST", ifRevision: revision, field: "ttl" };
   // A renewal changes no data, so the rules of reads apply.
-  return cluster.send("POST", pathOf("/kv", { key, renew: true }), { ...limits, ifRevision: revision, isRead: true });
+  return cluster.send(pathOf("/kv", { key, renew: true }), request, { ...rules, isRead: true });
 }
 
 /** Deletes a key, unless it has ended or changed. @param {Cluster} cluster @param {{key: string, revision: number}} own */
 async function deleteOwn(cluster, { key, revision }) {
-  await cluster.send("DELETE", pathOf("/kv", { key }), { ifRevision: revision }).catch((error) => {
+  await cluster.commit([{ delete: key }], [{ key, revision }]).catch((error) => {
     if (error.code !== "changed") throw error;
   });
+}
+
+/**
+ * @param {string} key @param {Value | undefined} value @param {PutOptions & {lease?: string}} options
+ * @returns {[Step, Condition[]]}
+ */
+function singleWrite(key, value, { ifRevision, ttl, lease }) {
+  checkKey(key);
+  if (ttl !== undefined) milliseconds("ttl", ttl);
+  const step = value === undefined ? { delete: key } : { put: key, value, ttl, lease };
+  if (ifRevision === undefined) return [step, []];
+  if (!Number.isSafeInteger(ifRevision) || ifRevision < 0) throw new TypeError("ifRevision must be a revision, or 0");
+  return [step, [{ key, revision: ifRevision }]];
 }
 
 /** @param {string | string[]} endpoints */
@@ -827,8 +969,7 @@ function parseEndpoints(endpoints) {
 
 /** Names go into the query, where no proxy rewrites them. @param {string} path @param {Record<string, unknown>} query */
 function pathOf(path, query) {
-  const [[subject, name]] = Object.entries(query);
-  if (typeof name !== "string") throw new TypeError(`${subject} must be a string`);
+  checkName(...Object.entries(query)[0]);
   const given = Object.entries(query).filter(([, value]) => value !== undefined);
   return `${path}?${given.map(([field, value]) => `${field}=${encodeURIComponent(String(value))}`).join("&")}`;
 }
@@ -840,9 +981,18 @@ function parseJson(text) {
     if (!item?.key64 && !item?.value64) return item;
     const { key64, value64, ...entry } = item;
     if (key64) entry.key = `base64:${key64}`;
-    if (value64) entry.value = Uint8Array.from(atob(value64), (byte) => byte.charCodeAt(0));
+    if (value64) entry.value = fromBase64(value64);
     return entry;
   });
+}
+
+/** @param {string} text */
+function tryJson(text) {
+  try {
+    return parseJson(text);
+  } catch {
+    return undefined;
+  }
 }
 
 /** @param {string} text */
@@ -852,16 +1002,45 @@ function parseLine(text) {
   return line;
 }
 
-/** @param {Step | Condition} item */
-function encodeValue(item) {
-  if (!("value" in item && item.value instanceof Uint8Array)) return item;
-  return { ...item, value: undefined, value64: toBase64(item.value) };
+/** Returns a step or a condition as the server takes it. @param {Record<string, any>} item */
+function encodeItem(item) {
+  const encoded = { ...item, ttl: typeof item.ttl === "number" ? Math.ceil(item.ttl) : item.ttl };
+  if ("add" in item) return { ...encoded, value: String(checkAmount(item.value)) };
+  return item.value instanceof Uint8Array ? { ...encoded, value: undefined, value64: toBase64(item.value) } : encoded;
 }
 
 /** @param {Value} value */
 function toBase64(value) {
   const bytes = typeof value === "string" ? new TextEncoder().encode(value) : value;
-  return btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
+  let text = "";
+  for (let at = 0; at < bytes.length; at += 8192) text += String.fromCharCode(...bytes.subarray(at, at + 8192));
+  return btoa(text);
+}
+
+/** @param {string} base64 */
+function fromBase64(base64) {
+  const text = atob(base64);
+  const bytes = new Uint8Array(text.length);
+  for (let at = 0; at < text.length; at++) bytes[at] = text.charCodeAt(at);
+  return bytes;
+}
+
+/** In a transaction, a name with a trailing slash stands for all keys below it. @param {string} key */
+function checkKey(key) {
+  if (checkName("key", key) && !key.endsWith("/")) return key;
+  throw new TypeError("a key must not be empty or end with a slash; to delete a folder, use a transaction");
+}
+
+/** @param {number | bigint} amount */
+function checkAmount(amount) {
+  if (typeof amount === "bigint" || Number.isSafeInteger(amount)) return amount;
+  throw new TypeError("an amount must be a safe integer or a bigint");
+}
+
+/** Encoding would turn a lone surrogate into another name. @param {string} subject @param {unknown} name */
+function checkName(subject, name) {
+  if (typeof name === "string" && !/\p{Surrogate}/u.test(name)) return name;
+  throw new TypeError(`${subject} must be a well-formed string`);
 }
 
 /** @param {Value} value */
@@ -885,12 +1064,10 @@ function milliseconds(name, seconds) {
 const keyOf = (step) => step.put ?? step.add ?? step.delete;
 /** @type {(error: unknown, ...codes: string[]) => boolean} */
 const isRefused = (error, ...codes) => error instanceof Refused && codes.includes(error.code);
+/** @type {(error: {code: string, status: number}) => boolean} */
+const isTemporary = ({ code, status }) => ["unreachable", "replaced"].includes(code) || (status >= 500 && status !== 507);
 /** @type {(error: unknown) => boolean} */
-const isTemporary = (error) => error instanceof OutcomeUnknown || isRefused(error, "unreachable", "unavailable");
-/** @type {(error: unknown) => boolean} */
-const isFinal = (error) => isRefused(error, "unauthenticated", "forbidden", "bad_request");
-/** @type {(code: string) => (error: unknown) => Promise<never> | undefined} */
-const ignore = (code) => (error) => (isRefused(error, code) ? undefined : Promise.reject(error));
+const isDenied = (error) => isRefused(error, "unauthenticated", "forbidden", "bad_request");
 const now = () => performance.now();
 /** `crypto.randomUUID` is missing on pages without TLS. */
 const newClaim = () => crypto.getRandomValues(new Uint32Array(4)).join("-");

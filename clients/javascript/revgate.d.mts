@@ -1,0 +1,221 @@
+/**
+ * Like `Client.mirror`, but retries after every error, and calls `login` whenever the server asks for a login.
+ * @param {string | string[]} endpoints A ws:// or wss:// endpoint selects a WebSocket, as the option `socket` does.
+ * @param {string} folder
+ * @param {{login?: () => Login | Promise<Login>, signal?: AbortSignal, socket?: boolean}} options
+ * @returns {AsyncGenerator<State>}
+ */
+export function mirror(endpoints: string | string[], folder: string, { login, signal, socket }?: {
+    login?: () => Login | Promise<Login>;
+    signal?: AbortSignal;
+    socket?: boolean;
+}): AsyncGenerator<State>;
+export class RevgateError extends Error {
+    /** @param {Problem} problem */
+    constructor({ status, code, detail, failed }: Problem);
+    /** The HTTP status, or 0 without a response. */
+    status: number;
+    code: string;
+    detail: string;
+    /** The keys whose conditions did not hold, with their current revisions. */
+    failed: Partial<Entry>[] | undefined;
+}
+/** The call has failed, and has written nothing. */
+export class Refused extends RevgateError {
+}
+/** The write may or may not have happened. */
+export class OutcomeUnknown extends RevgateError {
+}
+export class Client {
+    /**
+     * @param {string | string[]} endpoints URL of a proxy, or those of the members, also separated by commas.
+     * @param {{user?: string, password?: string, token?: string, tokenFile?: string, timeout?: number}} options
+     */
+    constructor(endpoints: string | string[], { timeout, ...credentials }?: {
+        user?: string;
+        password?: string;
+        token?: string;
+        tokenFile?: string;
+        timeout?: number;
+    });
+    /** @param {string} key @returns {Promise<Entry | undefined>} */
+    get(key: string): Promise<Entry | undefined>;
+    /** Returns the revision. @param {string} key @param {Value} value @param {PutOptions} options */
+    put(key: string, value: Value, { ifRevision, ttl, ...unknown }?: PutOptions): Promise<number>;
+    /** Returns true if the key existed. @param {string} key @param {{ifRevision?: number}} options */
+    delete(key: string, { ifRevision, ...unknown }?: {
+        ifRevision?: number;
+    }): Promise<boolean>;
+    /**
+     * Replaces a value with the result of `change`, which runs again after each conflict. Keeps the lease without `ttl`.
+     * @param {string} key @param {(old: Value | undefined) => Value | Promise<Value>} change
+     * @param {{ttl?: number}} options @returns {Promise<Entry>}
+     */
+    update(key: string, change: (old: Value | undefined) => Value | Promise<Value>, { ttl, ...unknown }?: {
+        ttl?: number;
+    }): Promise<Entry>;
+    /** @param {string} prefix @returns {Promise<{entries: Entry[], revision: number}>} */
+    list(prefix: string): Promise<{
+        entries: Entry[];
+        revision: number;
+    }>;
+    /** @param {Step[]} steps @param {Condition[]} conditions @returns {Promise<Committed>} */
+    transaction(steps: Step[], conditions?: Condition[]): Promise<Committed>;
+    /**
+     * Returns the sum, as a bigint if a number would round it. `ttl` applies only if the call creates the key.
+     * @param {string} key @param {number | bigint} amount @param {{ttl?: number}} options
+     */
+    add(key: string, amount?: number | bigint, { ttl, ...unknown }?: {
+        ttl?: number;
+    }): Promise<number | bigint>;
+    /**
+     * Yields a state after each change, and whenever the state becomes stale or current. Throws if access is refused.
+     * @param {string} prefix @param {{signal?: AbortSignal}} options @returns {AsyncGenerator<State>}
+     */
+    mirror(prefix: string, { signal, ...unknown }?: {
+        signal?: AbortSignal;
+    }): AsyncGenerator<State>;
+    /** Writes a key, and keeps it alive. @param {string} key @param {Value} value @param {{ttl?: number}} options */
+    hold(key: string, value: Value, { ttl, ...unknown }?: {
+        ttl?: number;
+    }): Promise<Held>;
+    /**
+     * Acquires a lock. Waits for `wait` seconds, by default without a limit, or until `signal` aborts.
+     * @param {string} name @param {{holder?: string, ttl?: number, wait?: number, signal?: AbortSignal}} options
+     */
+    lock(name: string, { holder, ttl, wait, signal, ...unknown }?: {
+        holder?: string;
+        ttl?: number;
+        wait?: number;
+        signal?: AbortSignal;
+    }): Promise<Lock>;
+    #private;
+}
+export type Held = {
+    /**
+     * Writes another value.
+     */
+    set: (value: Value) => Promise<void>;
+    /**
+     * Deletes the key, unless another client has written it since.
+     */
+    release: () => Promise<void>;
+    /**
+     * Aborts when the renewals end: after `release`, or when access is refused.
+     */
+    signal: AbortSignal;
+};
+export type Lock = {
+    key: string;
+    revision: number;
+    /**
+     * Aborts as soon as the lock may be lost, and after `release`.
+     */
+    signal: AbortSignal;
+    /**
+     * Writes only while the lock is held.
+     */
+    put: (key: string, value: Value, options?: PutOptions) => Promise<number>;
+    /**
+     * Commits only while the lock is held.
+     */
+    transaction: Client["transaction"];
+    release: () => Promise<void>;
+};
+/**
+ * Text, or bytes if the value is not UTF-8.
+ */
+export type Value = string | Uint8Array;
+export type Entry = {
+    key: string;
+    value: Value;
+    revision: number;
+    created: number;
+    version: number;
+    lease?: string;
+};
+/**
+ * With `ifRevision: 0`, the key must not exist.
+ */
+export type PutOptions = {
+    ifRevision?: number;
+    ttl?: number;
+};
+export type Condition = {
+    key: string;
+} & ({
+    revision: number;
+} | {
+    value: Value;
+} | {
+    exists: boolean;
+});
+export type Step = {
+    put: string;
+    value: Value;
+    ttl?: number;
+    lease?: string;
+} | {
+    delete: string;
+} | {
+    get: string;
+} | {
+    add: string;
+    value: number | bigint;
+    ttl?: number;
+};
+export type Committed = {
+    revision: number;
+    results: (Partial<Entry & {
+        keys: Entry[];
+        deleted: number;
+    }> | null)[];
+};
+export type State = {
+    /**
+     * The folder at `revision`. Both maps change when you take the next state.
+     */
+    keys: ReadonlyMap<string, Value>;
+    /**
+     * The revision of each key, for `ifRevision`.
+     */
+    revisions: ReadonlyMap<string, number>;
+    /**
+     * 0 until the folder was read.
+     */
+    revision: number;
+    /**
+     * Why the store may have moved on, or null if the state is current.
+     */
+    stale: string | null;
+};
+export type Login = {
+    name: string;
+    password: string;
+};
+export type Problem = {
+    status?: number;
+    code: string;
+    detail: string;
+    failed?: Partial<Entry>[];
+};
+export type Attempt = (url: string, token: string, signal: AbortSignal) => Promise<any>;
+export type Exchange = {
+    method?: string;
+    body?: string;
+    ifRevision?: number;
+    field?: string;
+};
+export type Rules = {
+    isRead?: boolean | undefined;
+    /**
+     * True for a write that takes effect at most once, however often it is sent.
+     */
+    isRepeatable?: boolean | undefined;
+    timeoutMs?: number | undefined;
+    /**
+     * Time for one attempt.
+     */
+    shareMs?: number | undefined;
+    signal?: AbortSignal | undefined;
+};

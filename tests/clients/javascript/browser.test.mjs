@@ -1,0 +1,138 @@
+// The client in Chromium, where it uses other transports than in Node.js.
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { createRequire } from "node:module";
+import { test } from "node:test";
+import { Client } from "../../../clients/javascript/revgate.mjs";
+import * as support from "./support.mjs";
+
+const { ALICE, faults, PATIENT, startMembers, startProxy, until } = support;
+const { chromium } = createRequire(import.meta.url)("playwright-core");
+const SOURCE = readFileSync(`${support.ROOT}/clients/javascript/revgate.mjs`, "utf8");
+
+/** Runs in the page. `outcome` turns an error into its name and its code. */
+async function setUp([source, endpoints, options]) {
+  const { Client } = await import(URL.createObjectURL(new Blob([source], { type: "text/javascript" })));
+  const outcome = (call) => call.catch((error) => `${error.name} ${error.code}`);
+  const increment = (old = "0") => String(Number(old) + 1);
+  Object.assign(globalThis, { Client, client: new Client(endpoints, options), outcome, increment });
+}
+
+test("in Chromium", async (suite) => {
+  const browser = await chromium.launch({ executablePath: "/usr/bin/chromium" });
+  suite.after(() => browser.close());
+  /** Opens a page, and returns a function that evaluates an expression there. */
+  async function open(context, origin, endpoints, options) {
+    const page = await browser.newPage();
+    context.after(() => page.close());
+    await page.goto(`${origin}/livez`, { timeout: 0 });
+    await page.evaluate(setUp, [SOURCE, endpoints, { ...PATIENT, ...options }]);
+    return Object.assign((expression) => page.evaluate(`(async () => (${expression}))()`), { page });
+  }
+
+  const [{ url }] = await startMembers(suite);
+  await support.enableAuth(url);
+  const direct = new Client(url, { user: "root", password: "secret", ...PATIENT });
+  const valueIn = async (key) => (await direct.get(key))?.value;
+  const scenario = (name, body) =>
+    suite.test(name, async (context) => {
+      await direct.transaction([{ delete: "app/" }]);
+      const proxy = await startProxy(context, url);
+      await body(await open(context, proxy.url, "/", ALICE), proxy);
+    });
+
+  await scenario("writes with conditions, TTLs and counters", async (run) => {
+    const revision = await run(`client.put("app/ü", new Uint8Array([255]), { ifRevision: 0, ttl: 600 })`);
+    const { lease, value } = await direct.get("app/ü");
+    assert.deepEqual([Boolean(lease), value], [true, new Uint8Array([255])]);
+    assert.equal(await run(`client.put("app/ü", "", { ifRevision: 0 }).catch((error) => error.failed[0].revision)`), revision);
+    assert.equal(await run(`outcome(client.add("app/ü", 1))`), "Refused not_a_number");
+    const entry = await run(`client.update("app/ü", () => "")`);
+    assert.deepEqual([entry, entry.lease], [await direct.get("app/ü"), lease]);
+    assert.equal(await run(`outcome(client.delete("app/ü", { ifRevision: ${revision} }))`), "Refused changed");
+    assert.equal(await run(`client.delete("app/ü", { ifRevision: ${entry.revision} })`), true);
+    await run(`Promise.all([..."abcde"].flatMap(() => [client.add("app/n", 1), client.update("app/n", increment)]))`);
+    assert.equal(await run(`client.add("app/n", 2n ** 53n + 1n)`), 2n ** 53n + 11n);
+    assert.equal(await run(`outcome(client.add("app/n", 2n ** 63n))`), "Refused not_a_number");
+  });
+
+  await scenario("reports refusals, and logs in again", async (run) => {
+    assert.equal(await run(`outcome(client.put("other", "", { ifRevision: 0 }))`), "Refused forbidden");
+    assert.equal(await run(`outcome(client.hold("other", ""))`), "Refused forbidden");
+    assert.equal(await run(`outcome(client.mirror("other").next())`), "Refused forbidden");
+    assert.equal(await run(`outcome(new Client("/").get("app/k"))`), "Refused unauthenticated");
+    await assert.rejects(run(`new Client("/", { tokenFile: "token" })`), /tokenFile needs Node.js/);
+    await support.setPassword(url, "secret");
+    assert.equal(await run(`client.add("app/n", 1)`), 1);
+  });
+
+  await scenario("applies no update, addition or conditional write twice", async (run, proxy) => {
+    const writes = [
+      `client.put("app/n", "1", { ifRevision: 0 })`,
+      `client.update("app/n", increment)`,
+      `client.add("app/n", 1)`,
+    ];
+    for (const [index, write] of writes.entries()) {
+      proxy.inject(/POST \/kv|txn/, faults.loseResponse);
+      assert.match(await run(`outcome(${write})`), /^OutcomeUnknown/);
+      assert.equal(await valueIn("app/n"), String(index + 1));
+    }
+    proxy.inject(/txn/, faults.loseRequest);
+    assert.equal(await run(`client.add("app/new", 1)`), 1);
+  });
+
+  await scenario("a transaction that Chromium sends twice finds its own marker", async (run, proxy) => {
+    proxy.inject(/POST \/kv/, faults.loseResponse);
+    const steps = `[{ add: "app/n", value: 1 }, { put: "app/id", value: "", ttl: 60 }]`;
+    const failed = await run(`client.transaction(${steps}, [{ key: "app/id", exists: false }]).catch((e) => e.failed)`);
+    assert.deepEqual([failed[0].key, await valueIn("app/n")], ["app/id", "1"]);
+  });
+
+  await scenario("follows and holds more keys than a host has connections", async (run) => {
+    await run(`Promise.all([..."01234567"].flatMap((n) => [client.mirror(\`app/\${n}\`).next(), client.hold(\`app/\${n}\`, n)]))`);
+    assert.equal(await run(`(await client.list("app/")).entries.length`), 8);
+  });
+
+  await scenario("holds a key across a cut, a deletion and a new token, until its release", async (run, proxy) => {
+    await run(`void (held = await client.hold("app/k", "one", { ttl: 4 }))`);
+    await run(`Promise.all([held.set("two"), held.set("three")])`);
+    assert.equal(await valueIn("app/k"), "three");
+    for (const fault of [proxy.cut, () => direct.delete("app/k"), () => support.setPassword(url, "secret")]) {
+      const { revision } = await direct.get("app/k");
+      await fault();
+      await until(async () => (await direct.get("app/k"))?.revision > revision);
+      assert.equal(await valueIn("app/k"), "three");
+    }
+    await run("held.release()");
+    assert.equal(await valueIn("app/k"), undefined);
+  });
+
+  await scenario("leaves the value of another client alone", async (run, proxy) => {
+    await run(`void (held = await client.hold("app/k", "own", { ttl: 2 }))`);
+    await direct.put("app/k", "other");
+    await until(() => proxy.count(/meta/) >= 2);
+    await run("held.release()");
+    assert.equal(await valueIn("app/k"), "other");
+  });
+
+  await scenario("a held key needs no timer, and ends with its tab", async (run) => {
+    await run(`void (setTimeout = () => 0)`);
+    await run(`void (await client.hold("app/short", "", { ttl: 4 }), await client.hold("app/long", "", { ttl: 600 }))`);
+    const before = await direct.get("app/short");
+    await direct.put("app/clock", "", { ttl: 5 });
+    await until(async () => !(await direct.get("app/clock")));
+    assert.deepEqual(await direct.get("app/short"), before);
+    await run.page.close();
+    await until(async () => (await direct.list("app/")).entries.length === 0);
+  });
+
+  await suite.test("a page of another origin writes right after the kill of its member", async (context) => {
+    const members = await startMembers(context, 3, `--cors=${url}`);
+    const run = await open(context, url, members.map((member) => member.url));
+    await run(`void (held = await client.hold("held", "one"), lock = await client.lock("lock", { ttl: 30 }))`);
+    await members[0].kill();
+    await run(`Promise.all([client.put("put", ""), client.add("sum", 1), lock.put("fenced", ""), held.set("two")])`);
+    await run("Promise.all([held.release(), lock.release()])");
+    assert.deepEqual(await run(`(await client.list("")).entries.map(({ key }) => key)`), ["fenced", "put", "sum"]);
+  });
+});

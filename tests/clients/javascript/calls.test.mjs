@@ -1,0 +1,240 @@
+// The short calls: results, names, and what is repeated after a fault.
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Client, mirror, OutcomeUnknown, Refused, RevgateError } from "../../../clients/javascript/revgate.mjs";
+import { call, faults, freeUrl, PATIENT, startMembers, startProxy } from "./support.mjs";
+
+const refused = (code) => ({ name: "Refused", code });
+const UNKNOWN = { name: "OutcomeUnknown" };
+const increment = (old = "0") => String(Number(old) + 1);
+
+test("one member", async (suite) => {
+  const [{ url }] = await startMembers(suite);
+  const direct = new Client(url, PATIENT);
+  const scenario = (name, body) =>
+    suite.test(name, async (context) => {
+      await direct.transaction([{ delete: "a/" }]);
+      const proxy = await startProxy(context, url);
+      await body(new Client(proxy.url, PATIENT), proxy, context);
+    });
+
+  await scenario("puts, gets and deletes with conditions", async (client) => {
+    assert.equal(await client.get("a/k"), undefined);
+    const revision = await client.put("a/k", "one", { ifRevision: 0 });
+    assert.deepEqual(await client.get("a/k"), { key: "a/k", value: "one", revision, created: revision, version: 1 });
+    const conflict = { ...refused("changed"), status: 412, failed: [await client.get("a/k")] };
+    await assert.rejects(client.put("a/k", "two", { ifRevision: 0 }), conflict);
+    await assert.rejects(client.delete("a/k", { ifRevision: revision + 1 }), refused("changed"));
+    assert.equal(await client.delete("a/k", { ifRevision: revision }), true);
+    assert.equal(await client.delete("a/k"), false);
+    assert.ok(Refused.prototype instanceof RevgateError && OutcomeUnknown.prototype instanceof RevgateError);
+  });
+
+  await scenario("keeps unusual names and values", async (client) => {
+    const names = ["a/../b", "a//b", "a/%2F", "a/?x&y=1", "a/#", "a/+ b", "a/ü€😀", "a/\0"];
+    for (const name of names) await client.put(name, name);
+    for (const name of names) assert.equal((await client.get(name)).value, name);
+    assert.deepEqual((await client.list("a/")).entries.map(({ key }) => key).sort(), names.sort());
+    for (const value of ["", "\uFEFF{}", '"value64":"AA=="', new Uint8Array([0, 255])]) {
+      await client.put("a/k", value);
+      assert.deepEqual((await client.get("a/k")).value, value);
+      await client.transaction([{ put: "a/t", value }], [{ key: "a/k", value }]);
+      assert.deepEqual((await client.transaction([{ get: "a/t" }])).results[0].value, value);
+    }
+  });
+
+  await scenario("refuses mistakes before it sends anything", async (client, proxy) => {
+    const mistakes = [
+      () => client.put(undefined, "v"),
+      () => client.put("a/\uD800", "v"),
+      () => client.put("a/k", { json: true }),
+      () => client.put("a/k", "v", { ifrevision: 3 }),
+      () => client.put("a/k", "v", { ifRevision: Number.NaN }),
+      () => client.put("a/k", undefined),
+      () => client.delete("a/"),
+      () => client.delete(""),
+      () => client.transaction([{ add: "a/k", value: 2 ** 60 }]),
+      () => client.add("a/k", 0.5),
+      () => client.add("a/k", 2 ** 53),
+      () => client.hold("a/k", "v", { ttl: 0 }),
+      () => client.lock("a/k", { wait: -1 }),
+      async () => new Client([]),
+      async () => new Client(url, { timeout: 0 }),
+      async () => new Client(url, { user: "alice" }),
+      async () => new Client(url, { username: "alice" }),
+      async () => new Client(url, { token: "a", tokenFile: "b" }),
+    ];
+    for (const mistake of mistakes) await assert.rejects(mistake, TypeError, String(mistake));
+    assert.equal(proxy.count(/./), 0);
+  });
+
+  await scenario("updates without losing a concurrent change, and keeps the lease", async (client) => {
+    await client.put("a/n", "0", { ttl: 600 });
+    const { lease } = await client.get("a/n");
+    await Promise.all(Array.from({ length: 10 }, () => client.update("a/n", increment)));
+    const entry = await client.update("a/n", async (old) => increment(old));
+    assert.deepEqual([entry.value, entry.lease], ["11", lease]);
+    assert.deepEqual(await client.get("a/n"), entry);
+    const renewed = await client.update("a/n", increment, { ttl: 300.5 });
+    assert.notEqual(renewed.lease, lease);
+    assert.deepEqual(await client.get("a/n"), renewed);
+    await assert.rejects(client.update("a/n", () => undefined), TypeError);
+    assert.deepEqual(await client.update("a/new", increment), await client.get("a/new"));
+  });
+
+  await scenario("ends an update that conflicts until the timeout", async () => {
+    const conflict = async () => String(await direct.put("a/n", "other"));
+    await assert.rejects(new Client(url, { timeout: 1 }).update("a/n", conflict), Refused);
+    assert.equal((await direct.get("a/n")).value, "other");
+  });
+
+  await scenario("adds without rounding", async (client) => {
+    assert.equal(await client.add("a/n", -2, { ttl: 600 }), -2);
+    assert.ok((await client.get("a/n")).lease);
+    assert.equal(await client.add("a/n", 2n ** 53n + 3n), 2n ** 53n + 1n);
+    await client.put("a/n", "text");
+    await assert.rejects(client.add("a/n", 1), refused("not_a_number"));
+  });
+
+  await scenario("lists all pages at one revision, and begins again after a compaction", async (client, proxy) => {
+    for (const name of ["a/1", "a/2", "a/3"]) await direct.put(name, "x".repeat(1 << 20));
+    const summary = ({ entries, revision }) => [entries.map(({ key }) => key), revision];
+    let revision;
+    proxy.inject(/continue/, async ({ pass }) => {
+      revision = await direct.put("a/4", "");
+      await pass();
+    });
+    assert.deepEqual(summary(await client.list("a/")), [["a/1", "a/2", "a/3"], revision - 1]);
+    proxy.inject(/continue/, async ({ pass }) => {
+      ({ revision } = await direct.transaction([{ delete: "a/1" }]));
+      await call(url, "kv/compaction", { revision });
+      await pass();
+    });
+    assert.deepEqual(summary(await client.list("a/")), [["a/2", "a/3", "a/4"], revision]);
+  });
+
+  await scenario("names the failed conditions of a transaction", async (client) => {
+    const failing = client.transaction([{ put: "a/k", value: "v" }], [{ key: "a/other", exists: true }]);
+    await assert.rejects(failing, { ...refused("changed"), failed: [{ key: "a/other", revision: 0 }] });
+    assert.equal(await client.get("a/k"), undefined);
+  });
+
+  await scenario("mirrors with revisions until its signal aborts", async (client) => {
+    const stop = new AbortController();
+    const first = await direct.put("a/k", "one");
+    const states = client.mirror("a/", { signal: stop.signal });
+    assert.deepEqual((await states.next()).value.revisions, new Map([["a/k", first]]));
+    const { revision } = await direct.transaction([{ delete: "a/k" }, { put: "a/b", value: new Uint8Array([255]) }]);
+    const [keys, revisions] = [new Map([["a/b", new Uint8Array([255])]]), new Map([["a/b", revision]])];
+    assert.deepEqual((await states.next()).value, { keys, revisions, revision, stale: null });
+    const pending = states.next();
+    stop.abort();
+    assert.equal((await pending).done, true);
+  });
+
+  await scenario("repeats a read after any fault", async (client, proxy) => {
+    await direct.put("a/k", "v");
+    const all = [faults.loseResponse, faults.respond(502), faults.respond(200, "<html>"), faults.unavailable];
+    for (const fault of all) proxy.inject(/a%2Fk/, fault);
+    assert.equal((await client.get("a/k")).value, "v");
+    proxy.inject(/POST/, faults.loseResponse);
+    assert.equal((await client.transaction([{ get: "a/k" }])).results[0].value, "v");
+  });
+
+  await scenario("does not take the 404 of a proxy for a missing key", async (client, proxy) => {
+    proxy.inject(/GET/, faults.respond(404, "no such route"));
+    await assert.rejects(client.get("a/k"), { ...refused("unexpected"), status: 404 });
+  });
+
+  await scenario("repeats a write after revgate's 503, but not after that of a proxy", async (client, proxy) => {
+    proxy.inject(/POST/, faults.unavailable, 2);
+    assert.equal(await client.add("a/n", 1), 1);
+    const timeout = faults.respond(504, JSON.stringify({ status: 504, code: "timeout", detail: "late" }));
+    for (const fault of [faults.respond(503), faults.respond(200, "{}"), timeout, faults.loseRequest]) {
+      proxy.inject(/POST/, fault);
+      await assert.rejects(client.add("a/n", 1), UNKNOWN);
+    }
+    assert.equal(proxy.count(/POST/), 7);
+  });
+
+  await scenario("applies no write twice after a lost response", async (client, proxy) => {
+    const writes = [
+      () => client.update("a/n", increment),
+      () => client.update("a/n", increment),
+      () => client.add("a/n", 1),
+      () => client.put("a/n", "9"),
+      () => client.transaction([{ add: "a/n", value: 1 }], [{ key: "a/guard", revision: guard }]),
+    ];
+    const guard = await direct.put("a/guard", "");
+    for (const [index, write] of writes.entries()) {
+      proxy.inject(/POST/, faults.loseResponse);
+      await assert.rejects(write, UNKNOWN);
+      assert.equal((await direct.get("a/n")).version, index + 1);
+    }
+    await client.delete("a/n");
+    assert.equal(proxy.count(/PUT|DELETE/), 0, "nginx would repeat these methods");
+  });
+
+  await scenario("repeats a lost write only if its own key guards it", async (client, proxy) => {
+    proxy.inject(/POST/, faults.loseRequest);
+    await assert.rejects(client.put("a/k", "v", { ifRevision: 0 }), UNKNOWN);
+    let revision = await direct.put("a/k", "v");
+    proxy.inject(/POST/, faults.loseRequest);
+    revision = await client.put("a/k", "w", { ifRevision: revision });
+    proxy.inject(/POST/, faults.loseRequest);
+    ({ revision } = await client.transaction([{ put: "a/k", value: "x" }], [{ key: "a/k", revision }]));
+    proxy.inject(/POST/, faults.loseRequest);
+    assert.equal(await client.delete("a/k", { ifRevision: revision }), true);
+  });
+
+  await scenario("writes after a kept-alive connection was closed", async (client, proxy) => {
+    for (let sum = 1; sum <= 10; sum++) {
+      assert.equal(await client.add("a/n", 1), sum);
+      proxy.cut();
+    }
+  });
+
+  await scenario("leaves a dead and a frozen member", async (_, proxy) => {
+    proxy.inject(/./, faults.hang, Infinity);
+    const client = new Client(`${freeUrl()}, ${proxy.url}/,${url}`, { timeout: 6 });
+    assert.equal(await client.add("a/n", 1), 1);
+    assert.equal(proxy.count(/POST/), 0);
+  });
+
+  await scenario("tells an unreachable store from a write that hangs", async (_, proxy) => {
+    const dead = new Client(freeUrl(), { timeout: 0.2 });
+    for (const method of ["get", "delete", "list", "add", "lock"]) {
+      await assert.rejects(dead[method]("k"), { ...refused("unreachable"), status: 0 });
+    }
+    assert.match((await dead.mirror("a/").next()).value.stale, /ECONNREFUSED/);
+    proxy.inject(/GET/, faults.respond(200, '{"revision":1}'), Infinity);
+    proxy.inject(/POST/, faults.hang);
+    await assert.rejects(new Client(proxy.url, { timeout: 2 }).put("a/k", "v"), UNKNOWN);
+  });
+
+  await scenario("the function mirror reports a refusal, and continues", async (_, proxy) => {
+    proxy.inject(/watch/, faults.respond(403, "no"));
+    const states = mirror(proxy.url, "a/");
+    assert.match((await states.next()).value.stale, /status 403/);
+    assert.equal((await states.next()).value.stale, null);
+    await states.return();
+  });
+});
+
+test("calls, a held key and a lock survive the kill of the member in use", async (context) => {
+  const members = await startMembers(context, 3);
+  const client = new Client(members.map(({ url }) => url), PATIENT);
+  const [held, lock] = [await client.hold("held", "v", { ttl: 30 }), await client.lock("lock", { ttl: 30 })];
+  const waiting = client.lock("lock");
+  const states = client.mirror("n");
+  await states.next();
+  assert.equal(await client.add("n", 1), 1);
+  await members[0].kill();
+  assert.equal(await client.add("n", 1), 2);
+  await lock.put("fenced", "v");
+  await held.set("w");
+  for await (const { keys } of states) if (keys.get("n") === "2") break;
+  await Promise.all([held.release(), lock.release()]);
+  await (await waiting).release();
+  assert.deepEqual((await client.list("")).entries.map(({ key }) => key), ["fenced", "n"]);
+});
