@@ -58,6 +58,7 @@ class RevgateError(Exception):
         super().__init__(code, detail, status, problem)
         self.code, self.detail, self.status = code, detail, status
         self.problem: Mapping[str, Any] = problem or {}
+        self._is_wrong_password = False
 
     def __str__(self) -> str:
         return f"{self.code}: {self.detail}"
@@ -69,10 +70,6 @@ class Refused(RevgateError):
 
 class OutcomeUnknown(RevgateError):
     """The write may or may not have happened."""
-
-
-class _WrongPassword(Refused):
-    """The server has refused a login."""
 
 
 @dataclass(frozen=True)
@@ -244,10 +241,10 @@ class Client:
             seconds = request.wait_seconds or (left if tries == 1 else min(left, share))
             try:
                 with self._open(endpoint, request, min(left, share), seconds) as response:
-                    return json.load(response)
+                    return _reply(response)
             except RevgateError as error:
                 if isinstance(error, OutcomeUnknown):
-                    unknown, tries = error, tries - 1
+                    unknown, tries = unknown or error, tries - 1
                 if error.code == "silent" and request.wait_seconds:
                     raise
                 if _is_temporary(error):
@@ -320,7 +317,7 @@ class _KeptKey:
             for task in tasks:
                 threading.Thread(target=task, name=f"revgate {self.key!r}", daemon=True).start()
         except BaseException as error:
-            if not isinstance(error, _WrongPassword):
+            if not (isinstance(error, Refused) and error._is_wrong_password):
                 self._release_quietly(_CLEANUP_SECONDS)
             raise
 
@@ -334,7 +331,7 @@ class _KeptKey:
                 next_pause = self._ttl / 10
                 if not self._ended.is_set():
                     _log.warning("failed to renew %r: %s", self.key, error)
-                if isinstance(error, _WrongPassword):
+                if error._is_wrong_password:
                     self._needs_removal = False
                     self._ended.set()
 
@@ -466,7 +463,7 @@ class Lock(_KeptKey):
                     raise
                 is_queued = True
             except Refused as error:
-                if error.code == "locked" or not is_queued or isinstance(error, _WrongPassword):
+                if error.code == "locked" or not is_queued or error._is_wrong_password:
                     self._needs_removal = False
                     raise
                 raise OutcomeUnknown(*error.args) from None
@@ -501,9 +498,9 @@ class Lock(_KeptKey):
         try:
             with self._client._open(self._client._transport.current, request, seconds, seconds + self._ttl / 20):
                 return True
-        except _WrongPassword:
-            raise
         except RevgateError as error:
+            if error._is_wrong_password:
+                raise
             return error.code == "not_found"
 
     def _guard(self) -> None:
@@ -666,7 +663,7 @@ class _Credentials:
         self.can_change = bool(self._login or self.file)
         self._token = None if token is None else _checked_token(token)
         self._mutex = threading.Lock()
-        self._refusal: _WrongPassword | None = None
+        self._refusal: Refused | None = None
 
     def token(self, transport: _Transport, endpoint: SplitResult, seconds: float, refused: str | None) -> str:
         """Returns a token, or an empty text if none is needed. Logs in if the current token is the `refused` one."""
@@ -682,7 +679,7 @@ class _Credentials:
             try:
                 # Threads that have waited for a login share its result.
                 if self._refusal and self._refusal is not earlier:
-                    raise _WrongPassword(*self._refusal.args)
+                    raise copy.copy(self._refusal)
                 if self._token in (None, refused):
                     self._token = self._log_in(transport, endpoint, seconds)
             finally:
@@ -693,13 +690,14 @@ class _Credentials:
         request = _Request("POST", "/v3/auth/authenticate", self._login)
         try:
             with transport.open(endpoint, request, seconds, seconds) as response:
-                return _checked_token(json.load(response).get("token", ""))
+                return _checked_token(_reply(response).get("token", ""))
         except RevgateError as error:
             if "authentication is not enabled" in error.detail:
                 return ""
             if error.code in ("bad_request", "unauthenticated"):
-                self._refusal = _WrongPassword("unauthenticated", error.detail, HTTPStatus.UNAUTHORIZED.value)
-                raise self._refusal from None
+                refusal = Refused("unauthenticated", error.detail, HTTPStatus.UNAUTHORIZED.value)
+                refusal._is_wrong_password, self._refusal = True, refusal
+                raise refusal from None
             # The request that needs the token was not sent.
             code = "unreachable" if _is_temporary(error) else error.code
             raise Refused(code, f"failed to log in: {error.detail}", error.status) from None
@@ -806,6 +804,13 @@ def _checked_token(text: str) -> str:
     if not (token and token.isascii() and token.isprintable()):
         raise ValueError("a token is one line of ASCII text")
     return token
+
+
+def _reply(response: HTTPResponse) -> Any:
+    reply = json.load(response)
+    if not (isinstance(reply, dict) and reply.keys() & {"revision", "ttl", "header", "result"}):
+        raise ValueError("the response is not from revgate")
+    return reply
 
 
 def _error(status: int, content: bytes, request: _Request) -> RevgateError:

@@ -8,7 +8,8 @@ from faults import WRITE, Proxy, hang, is_leader, lose_request, lose_response, p
 from kit.launcher import HOST, reserve_port
 from revgate import Client, OutcomeUnknown
 
-UNKNOWN = [lose_request, lose_response, respond(503), respond(502), respond(200, b"<html>"), problem(504, "timeout")]
+UNKNOWN = [lose_request, lose_response, respond(503), respond(502), problem(504, "timeout")]
+UNKNOWN += [respond(200, body) for body in (b"<html>", b"{}", b"[]")]
 
 
 def increase(client):
@@ -29,6 +30,9 @@ def test_a_failed_read_is_refused_and_is_not_a_missing_key(proxy):
         Client(proxy.url).get("a")
     with refused("silent"):
         Client(proxy.url, timeout=0.3).get("a")
+    proxy.faults["GET"] = [respond(502), hang, hang, hang, hang]
+    with refused("unexpected"):
+        Client(proxy.url, timeout=3).get("a")
 
 
 def test_a_write_with_an_unknown_outcome_is_sent_once(client, proxy):

@@ -1,5 +1,6 @@
 """Passwords, tokens and token files."""
 
+import sys
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -32,6 +33,19 @@ def test_a_wrong_password_is_sent_once_by_each_call(proxy):
             call("app/a")
         assert password not in "".join(traceback.format_exception(caught.value)) + repr([caught.value, client])
     assert len(proxy.requests) == proxy.count(LOGIN) == len(calls)
+
+
+def test_threads_that_wait_for_a_login_share_its_refusal(proxy):
+    client = Client(proxy.url, user="alice", password="wrong", timeout=600)
+
+    def all_wait():
+        return sum(frame.f_code.co_name == "token" for frame in sys._current_frames().values()) == 4
+
+    proxy.faults[LOGIN] = [after(lambda: until(all_wait, "the other threads wait for the login"))]
+    with ThreadPoolExecutor(5) as threads:
+        calls = [threads.submit(client.get, "app/a") for _ in range(5)]
+    assert [call.exception().code for call in calls] == ["unauthenticated"] * 5
+    assert proxy.count(LOGIN) == 1
 
 
 def test_concurrent_calls_share_one_login(store, proxy):
