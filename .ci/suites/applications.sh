@@ -2,7 +2,8 @@
 # Three members serve a registry, a counter, a work queue, an election, a rate limiter and presence, with kills, pauses and cut
 # connections. A model checks each outcome. The long form also compares the CPU time and the leases of its last tenth with the first
 # tenth of a fresh cluster beside it. Other scenarios upgrade and roll back under this load, and restore such keys. Their files stay in
-# TMPDIR if they fail.
+# TMPDIR if they fail. The scenario test_clients installs the clients, and runs the applications through them in Python, Node.js and
+# Chromium. APPLICATIONS_CLIENTS names another directory than clients/, such as a copy with a planted defect.
 # APPLICATIONS_SCENARIOS runs only the scenarios whose name contains one of its words.
 # APPLICATIONS_SEED selects the faults, and APPLICATIONS_OPERATIONS sets the operations of each application.
 # APPLICATIONS_AGED=N begins with N deleted keys in the queue and in one lock.
@@ -12,6 +13,7 @@ source "$(dirname "$0")/../lib.sh"
 readonly LEVEL_8_RELEASE=b2cb5cd
 
 python_environment applications --requirement tests/applications/requirements.txt || skip "pytest is not available here"
+have chromium chromium && have node nodejs && have npm npm || skip "Chromium or Node.js is not available here"
 ETCD=$(.ci/fetch-etcd) && etcd_tool etcdutl || skip "etcd is not available here"
 build_release "$LEVEL_8_RELEASE"
 end_of_setup

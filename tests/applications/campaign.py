@@ -72,7 +72,10 @@ class Campaign:
         return Client(random.choice(self.cluster.healthy()).port)
 
     def progress(self) -> int:
-        return min(self.operations.values())
+        return min(map(self.progress_of, self.operations))
+
+    def progress_of(self, application: str) -> int:
+        return self.operations[application]
 
     def count(self, application: str, status: object) -> None:
         self.statuses[application][status] += 1
@@ -108,7 +111,7 @@ class Campaign:
     async def serve(self, user: User) -> None:
         while not self.is_ending:
             user.has_new_calls = self.has_new_calls
-            if self.operations[user.application] < self.allowed:
+            if self.progress_of(user.application) < self.allowed:
                 await self.applications[user.application].session(user)
             else:
                 await self.may_continue.wait()

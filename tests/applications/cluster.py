@@ -57,7 +57,8 @@ class Cluster:
 
     async def leader(self) -> Member:
         def find() -> Member | None:
-            return next((member for member in self.members if Client(member.port).is_leader()), None)
+            # The metrics need no login.
+            return next((each for each in self.members if Client(each.port).metric("etcd_server_is_leader")), None)
 
         return await asyncio.to_thread(until, find, "a member leads")
 
