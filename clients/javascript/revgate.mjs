@@ -302,7 +302,10 @@ class Queue {
   #last = Promise.resolve();
   #succeededAt = 0;
 
-  /** Refuses an action that has waited while none has succeeded for `waitMs`. @template T @param {() => Promise<T>} action */
+  /**
+   * Refuses an action that has waited while none has succeeded for `waitMs`.
+   * @template T @param {() => Promise<T>} action
+   */
   run(action, waitMs = Infinity) {
     const began = now();
     const result = this.#last.then(async () => {
@@ -383,21 +386,24 @@ class Cluster {
    * @param {string} name @param {Value | undefined} value @param {PutOptions & {lease?: string}} options
    */
   async #swap(name, value, { ifRevision = 0, ttl, lease }) {
-    if (ttl !== undefined) {
-      const grant = { method: "POST", body: JSON.stringify({ TTL: Math.ceil(ttl) }), field: "ID" };
-      lease = (await this.send("/v3/lease/grant", grant, { isRead: true })).ID;
-    }
     const key = toBase64(name);
-    const put = value !== undefined && { request_put: { key, value: toBase64(value), lease } };
-    const body = JSON.stringify({
-      compare: [{ key, target: "MOD", mod_revision: ifRevision }],
-      success: [put || { request_delete_range: { key } }],
-      failure: [{ request_range: { key, keys_only: true } }],
-    });
+    const compare = [{ key, target: "MOD", mod_revision: ifRevision }];
+    const failure = [{ request_range: { key, keys_only: true } }];
     /** @type {Attempt} */
     const attempt = async (url, token, signal) => {
+      /** A call for a lease writes no key. @param {string} name @param {object} fields */
+      const callLease = (name, fields) => {
+        const request = { method: "POST", body: JSON.stringify(fields), field: "header" };
+        return exchange(`${url}/v3/lease/${name}`, token, signal, request).catch((error) => {
+          throw new Refused(classify(error, url));
+        });
+      };
+      if (ttl) lease = (await callLease("grant", { TTL: Math.ceil(ttl) })).ID;
+      const put = value !== undefined && { request_put: { key, value: toBase64(value), lease } };
+      const body = JSON.stringify({ compare, success: [put || { request_delete_range: { key } }], failure });
       const { succeeded, header, responses } = await callOverSocket(`${url}/v3/kv/txn`, token, body, signal);
       if (succeeded) return { revision: Number(header.revision), lease, existed: ifRevision > 0 };
+      if (ttl) await callLease("revoke", { ID: lease }).catch(() => {});
       const failed = [{ key: name, revision: Number(responses[0].response_range.kvs?.[0].mod_revision ?? 0) }];
       throw new Refused({ status: 412, code: "changed", detail: "A condition does not hold.", failed });
     };
@@ -452,7 +458,10 @@ class Cluster {
     }
   }
 
-  /** Moves on from a member that has failed. @param {number} index @param {Promise<string>} login @param {string} [token] */
+  /**
+   * Moves on from a member that has failed.
+   * @param {number} index @param {Promise<string>} login @param {string} [token]
+   */
   #leave(index, login, token) {
     if (index !== this.#current) return;
     [this.#current, this.#heardAt] = [(index + 1) % this.urls.length, -Infinity];
@@ -465,11 +474,15 @@ function noticeClosedConnections() {
   return new Promise((resolve) => setImmediate(() => setImmediate(resolve)));
 }
 
-/** Fails unless a member is alive and has a quorum. @param {string} url @param {string} token @param {AbortSignal} signal */
+/**
+ * Fails unless a member is alive and has a quorum.
+ * @param {string} url @param {string} token @param {AbortSignal} signal
+ */
 async function probe(url, token, signal) {
   await exchange(`${url}/revision`, token, signal, {}).catch((error) => {
     if (!(error instanceof Refused) || isTemporary(error) || error.status === 401) throw error;
   });
+  return { url, token };
 }
 
 /**
@@ -480,7 +493,7 @@ async function exchange(address, token, signal, { method, body, ifRevision, fiel
   const headers = new Headers(token ? { Authorization: token } : {});
   if (ifRevision !== undefined) headers.set("If-Match", String(ifRevision));
   // Without "omit", status 401 would open the browser's password dialog.
-  const policy = /** @type {const} */ ({ credentials: "omit", redirect: "manual", cache: "no-store" });
+  const policy = /** @type {const} */ ({ credentials: "omit", redirect: "manual", cache: method ? "default" : "no-store" });
   const response = await fetch(address, { method, headers, body, signal, ...policy });
   const text = await response.text();
   if (!response.ok) throw errorOf(response.status, text);
@@ -489,7 +502,10 @@ async function exchange(address, token, signal, { method, body, ifRevision, fiel
   return result;
 }
 
-/** Makes one call of /v3. @param {string} address @param {string} token @param {string} body @param {AbortSignal} signal */
+/**
+ * Makes one call of /v3.
+ * @param {string} address @param {string} token @param {string} body @param {AbortSignal} signal
+ */
 async function callOverSocket(address, token, body, signal) {
   const socket = connect(address, token, body);
   let isSent = false;
@@ -626,7 +642,10 @@ function connect(address, token, first) {
   return socket;
 }
 
-/** Yields the messages of a WebSocket, and throws the reason of its end. @param {WebSocket} socket @param {AbortSignal} [signal] */
+/**
+ * Yields the messages of a WebSocket, and throws the reason of its end.
+ * @param {WebSocket} socket @param {AbortSignal} [signal]
+ */
 async function* messages(socket, signal, silenceMs = SILENCE_MS) {
   /** @type {string[]} */
   const unread = [];
@@ -829,21 +848,25 @@ async function acquire(cluster, name, { holder, ttl, waitMs, signal }) {
   const [path, deadline] = [pathOf("/lock", { name, ttl, claim: newClaim() }), now() + waitMs];
   const request = { method: "PUT", body: String(holder) };
   const rules = { signal, isRepeatable: true, timeoutMs: LOCK_REQUEST_MS, shareMs: LOCK_REQUEST_MS };
-  let [sentAt, mayHaveKey, hasWaited] = [0, false, false];
+  let [sentAt, mayHaveKey, hasWaited, isTaken] = [0, false, false, false];
   /** @type {Attempt} */
   const attempt = (url, token, limit) => {
     sentAt = now();
     const remainingMs = Math.min(Math.max(Math.ceil(deadline - sentAt), 0), 2 * LOCK_REQUEST_MS);
-    return exchange(`${url}${path}&wait=${remainingMs}ms`, token, limit, request);
+    return exchange(`${url}${path}&wait=${IS_BROWSER ? 0 : remainingMs}ms`, token, limit, request);
   };
   try {
     for (;;) {
       // An outage of the whole cluster ends even an unlimited wait.
-      await cluster.run(probe, { isRead: true, signal });
+      const { url, token } = await cluster.run(probe, { isRead: true, signal });
+      // Waiting requests would use up the six connections of a browser, so a socket waits, and a request takes over.
+      const socket = isTaken && now() < deadline ? connect(`${url}${path}&hold`, token, request.body) : undefined;
+      if (socket && !(await awaitTurn(socket, deadline, signal))) continue;
       const lock = await cluster.run(attempt, rules).catch((error) => {
         mayHaveKey ||= error instanceof OutcomeUnknown;
-        if (!isTemporary(error) || now() >= deadline + cluster.timeoutMs) throw error;
-      });
+        isTaken = IS_BROWSER && error.code === "locked" && now() < deadline;
+        if (!isTaken && (!isTemporary(error) || now() >= deadline + cluster.timeoutMs)) throw error;
+      }).finally(() => socket?.close());
       if (!lock) continue;
       if (hasWaited || now() - sentAt < (lock.ttl * 1000) / 3) return { ...lock, sentAt };
       // After a long wait, the start of the TTL is unknown. The same request restarts it.
@@ -857,6 +880,25 @@ async function acquire(cluster, name, { holder, ttl, waitMs, signal }) {
     }
     if (!(error instanceof RevgateError) || signal?.aborted) throw error;
     throw mayHaveKey && error.code !== "locked" ? new OutcomeUnknown(error) : new Refused(error);
+  }
+}
+
+/**
+ * Returns true if a socket has got its lock, and leaves it open.
+ * @param {WebSocket} socket @param {number} deadline @param {AbortSignal} [signal]
+ */
+async function awaitTurn(socket, deadline, signal) {
+  try {
+    return await within(deadline - now(), signal, async (limit) => {
+      const reports = messages(socket, limit, LOCK_REQUEST_MS);
+      while ((await reports.next()).value.type !== "held");
+      return true;
+    });
+  } catch (error) {
+    socket.close();
+    if (isRefused(error, "forbidden", "bad_request")) throw error;
+    await sleep(Math.min(250, deadline - now()), signal);
+    return false;
   }
 }
 
@@ -936,7 +978,10 @@ function renew(cluster, { key, revision }, rules) {
   return cluster.send(pathOf("/kv", { key, renew: true }), request, { ...rules, isRead: true });
 }
 
-/** Deletes a key, unless it has ended or changed. @param {Cluster} cluster @param {{key: string, revision: number}} own */
+/**
+ * Deletes a key, unless it has ended or changed.
+ * @param {Cluster} cluster @param {{key: string, revision: number}} own
+ */
 async function deleteOwn(cluster, { key, revision }) {
   await cluster.commit([{ delete: key }], [{ key, revision }]).catch((error) => {
     if (error.code !== "changed") throw error;
@@ -967,14 +1012,20 @@ function parseEndpoints(endpoints) {
   return urls.map((url) => new URL(url, base).href.replace(/^ws/, "http").replace(/\/+$/, ""));
 }
 
-/** Names go into the query, where no proxy rewrites them. @param {string} path @param {Record<string, unknown>} query */
+/**
+ * Names go into the query, where no proxy rewrites them.
+ * @param {string} path @param {Record<string, unknown>} query
+ */
 function pathOf(path, query) {
   checkName(...Object.entries(query)[0]);
   const given = Object.entries(query).filter(([, value]) => value !== undefined);
   return `${path}?${given.map(([field, value]) => `${field}=${encodeURIComponent(String(value))}`).join("&")}`;
 }
 
-/** Parses JSON. A value that is not UTF-8 becomes bytes, and such a name `base64:` and its base64. @param {string} text */
+/**
+ * Parses JSON. A value that is not UTF-8 becomes bytes, and such a name `base64:` and its base64.
+ * @param {string} text
+ */
 function parseJson(text) {
   if (!text.includes('64":')) return JSON.parse(text);
   return JSON.parse(text, (_, item) => {

@@ -46,6 +46,8 @@ test("in Chromium", async (suite) => {
     const { lease, value } = await direct.get("app/ü");
     assert.deepEqual([Boolean(lease), value], [true, new Uint8Array([255])]);
     assert.equal(await run(`client.put("app/ü", "", { ifRevision: 0 }).catch((error) => error.failed[0].revision)`), revision);
+    assert.equal(await run(`outcome(client.put("app/ü", "", { ifRevision: 0, ttl: 600 }))`), "Refused changed");
+    assert.deepEqual((await support.call(url, "lease/leases", {}, await support.tokenOf(url, "root"))).leases, [{ ID: lease }]);
     assert.equal(await run(`outcome(client.add("app/ü", 1))`), "Refused not_a_number");
     const entry = await run(`client.update("app/ü", () => "")`);
     assert.deepEqual([entry, entry.lease], [await direct.get("app/ü"), lease]);
@@ -91,6 +93,26 @@ test("in Chromium", async (suite) => {
   await scenario("follows and holds more keys than a host has connections", async (run) => {
     await run(`Promise.all([..."01234567"].flatMap((n) => [client.mirror(\`app/\${n}\`).next(), client.hold(\`app/\${n}\`, n)]))`);
     assert.equal(await run(`(await client.list("app/")).entries.length`), 8);
+  });
+
+  await scenario("waits for a lock in order, without using up the connections", async (run, proxy) => {
+    const queue = async () => (await direct.list("app/lock/")).entries;
+    const lock = await direct.lock("app/lock", { ttl: 600 });
+    await run(`void (order = [], quit = new AbortController(), waiters = [])`);
+    const wait = (number) => `client.lock("app/lock", { ttl: 600 }).then((own) => (order.push(${number}), own.release()))`;
+    for (const number of [0, 1, 2, 3, 4, 5, 6]) {
+      await run(`void waiters.push(${wait(number)})`);
+      await until(async () => (await queue()).length === number + 2);
+    }
+    assert.equal(proxy.count(/SOCKET \/lock/), 7);
+    assert.equal(await run(`outcome(client.lock("app/lock", { wait: 0.5 }))`), "Refused locked");
+    await run(`void (aborted = client.lock("app/lock", { signal: quit.signal }).catch((error) => error.name))`);
+    await until(async () => (await queue()).length === 9);
+    assert.equal(await run("quit.abort(), aborted"), "AbortError");
+    proxy.cut();
+    await lock.release();
+    assert.deepEqual(await run("await Promise.all(waiters), order"), [0, 1, 2, 3, 4, 5, 6]);
+    assert.deepEqual(await queue(), []);
   });
 
   await scenario("holds a key across a cut, a deletion and a new token, until its release", async (run, proxy) => {
