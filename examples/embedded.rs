@@ -1,40 +1,29 @@
-//! Runs a member inside this program, writes a key and reads it: `cargo run --example embedded`.
+//! A test with a member inside the program: `cargo run --example embedded`. More flags can put it into a cluster.
 
-use std::{error::Error, net::SocketAddr};
+use std::{env, error::Error, time::Duration};
 
+use revgate::server::client::{ErrorKind, Keys};
 use revgate::{config::Settings, server::Server};
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let dir = tempfile::tempdir()?;
-    let data_dir = dir.path().to_str().ok_or("the path of the temporary directory is not UTF-8")?;
-    let settings = Settings::from_flags(["--data-dir", data_dir, "--listen-client-urls", "http://127.0.0.1:0"])?;
-    let server = Server::start_with(settings).await?;
+    let flags = [format!("--data-dir={}", dir.path().display()), "--listen-client-urls=http://127.0.0.1:0".into()];
+    let server = Server::start_with(Settings::from_flags(flags.into_iter().chain(env::args().skip(1)))?).await?;
     server.ready().await?;
-    let address = server.addresses()[0];
-    println!("the member listens on {address}");
+    let client = server.client();
 
-    request(address, "PUT", "/kv/app/color", "blue").await?;
-    let color = request(address, "GET", "/kv/app/color", "").await?;
-
-    server.stop().await?;
-    println!("app/color = {color}");
-    Ok(())
-}
-
-/// Sends one HTTP request and returns the body of the response. Any HTTP or etcd client can take its place.
-async fn request(address: SocketAddr, method: &str, path: &str, body: &str) -> Result<String, Box<dyn Error>> {
-    let mut stream = TcpStream::connect(address).await?;
-    let head = format!("{method} {path} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {}", body.len());
-    stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response).await?;
-    match response.split_once("\r\n\r\n") {
-        Some((head, body)) if matches!(head.split(' ').nth(1), Some("200" | "201")) => Ok(body.to_owned()),
-        _ => Err(format!("{method} {path} failed: {response}").into()),
+    client.put("app/color", "blue").await?;
+    for number in 0..500 {
+        // A write can fail during an election. This one is safe to repeat.
+        while let Err(error) = client.put(format!("jobs/{number}"), "new").await {
+            assert!(matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::OutcomeUnknown), "{error}");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
     }
+    assert_eq!(client.range(Keys::prefix("jobs/")).await?.entries.len(), 500);
+
+    let color = client.get("app/color").await?.ok_or("the key is missing")?;
+    println!("app/color = {}", String::from_utf8(color.value)?);
+    Ok(server.stop().await?)
 }

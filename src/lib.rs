@@ -1,8 +1,8 @@
 //! revgate: a durable key-value store with watches. It serves etcd v3's API as JSON over HTTP and WebSocket, and over
 //! gRPC.
 //!
-//! A program embeds a member with [`config::Settings::from_flags`] and [`server::Server`]. The hidden modules keep their
-//! released paths and signatures, but are not meant for new programs.
+//! A program embeds a member with [`config::Settings::from_flags`] and [`server::Server`], and calls it with
+//! [`server::client`]. The hidden modules keep their released paths and signatures, but are not meant for new programs.
 //!
 //! `docs/internals/architecture.md` describes the modules. Each one imports only from later lines of this list:
 //!

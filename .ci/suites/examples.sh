@@ -103,4 +103,6 @@ check "revgate stops without an error" stop_revgate
 # This command reuses the build of `cargo test`.
 embedded() { [ "$(.ci/cargo run --quiet --locked --profile test --example embedded | tail -n 1)" = "app/color = blue" ]; }
 check "embedded.rs runs a member in its own process" embedded
+check "embedded.rs survives the kill of a member" python3 tests/examples/embedded.py "$REVGATE" .ci/cargo run --quiet --locked \
+    --profile test --example embedded --
 finish

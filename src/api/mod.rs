@@ -31,12 +31,17 @@ mod telemetry;
 mod tests;
 mod websocket;
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::{
-    connection::{connections::Connections, state::Api},
+    connection::connections::Connections,
     net::{
         descriptors::ConnectionLimits,
         listener::{Acceptor, Accepts},
@@ -45,6 +50,7 @@ use self::{
     telemetry::record::CallLog,
 };
 pub(crate) use self::{
+    connection::state::Api,
     net::{
         dial::{connect_tcp, dialer},
         tls::self_signed::ensure as ensure_self_signed,
@@ -205,6 +211,11 @@ impl HttpServer {
     /// Returns the TCP addresses of the listeners for clients. Port 0 is replaced by the actual port.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
+    }
+
+    /// Returns the state that all connections share, without keeping it alive.
+    pub(crate) fn api(&self) -> Weak<Api> {
+        Arc::downgrade(&self.api)
     }
 
     /// Returns the TCP addresses of the listeners for metrics. Port 0 is replaced by the actual port.

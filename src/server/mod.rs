@@ -4,6 +4,7 @@
 //! those below it. The listeners are bound first, so that an address in use is reported before any file is changed.
 
 mod bootstrap;
+pub mod client;
 mod clients;
 mod data_dir;
 mod empty_store;
@@ -51,6 +52,7 @@ use crate::{
 
 pub use self::error::{DamagedLog, ServerError, WalDirError};
 use self::{
+    client::Client,
     clients::ClientListeners,
     engine::{Engine, store_log_position},
     host::RealHost,
@@ -83,7 +85,7 @@ const READY_RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// let settings = Settings::from_flags(["--data-dir", data_dir, "--listen-client-urls", "http://127.0.0.1:0"])?;
 /// let server = Server::start_with(settings).await?;
 /// server.ready().await?;
-/// assert_ne!(server.addresses()[0].port(), 0);
+/// server.client().put("app/color", "blue").await?;
 /// server.stop().await?;
 /// # Ok(())
 /// # }
@@ -196,6 +198,18 @@ impl Server {
             () = self.removed() => Err(ServerError::Removed { id: self.engine.state.members.local_id() }),
             () = caught_up => Ok(()),
         }
+    }
+
+    /// Returns a client that calls this member without a socket. It has no user until [`Client::with_login`].
+    ///
+    /// ```
+    /// # async fn example(server: revgate::server::Server) -> Result<(), revgate::server::client::Error> {
+    /// server.client().put("app/color", "blue").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn client(&self) -> Client {
+        Client::new(self.http.api())
     }
 
     /// Returns the TCP addresses that clients connect to. A configured port 0 is replaced by the port that the system

@@ -13,6 +13,7 @@ mod data_dirs;
 mod decode;
 mod deployments;
 mod doctor;
+mod embedded_client;
 mod embedding;
 mod extremes;
 mod files;
