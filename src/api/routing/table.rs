@@ -12,7 +12,7 @@ use axum::{
 };
 use hyper::{Method, StatusCode};
 
-use super::start;
+use super::{javascript, start};
 use crate::{
     api::{
         codec::{mapping::JsonMessage, reply},
@@ -42,7 +42,10 @@ pub(crate) fn for_clients(api: &Arc<Api>) -> Router {
     let mut table = Table { api: Arc::clone(api), routes: Router::new(), paths: Vec::new() };
     add_all(&mut table);
     let paths: Arc<[&str]> = table.paths.into();
-    let plain = if api.access.plain_http { kv::routes(api).merge(start::route(&api.metrics)) } else { Router::new() };
+    let plain = match api.access.plain_http {
+        true => kv::routes(api).merge(start::route(&api.metrics)).merge(javascript::route(&api.metrics)),
+        false => Router::new(),
+    };
     table
         .routes
         .merge(plain)

@@ -504,6 +504,16 @@ async fn explains_the_api_at_the_root() {
     member.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn serves_the_javascript_client_to_other_origins() {
+    let member = Member::start().await;
+    let module = member.connect().await.request("GET", "/revgate.mjs", "Origin: http://shop.example\r\n", "").await;
+    assert_eq!((module.status, header(&module.head, "content-type")), (200, Some("text/javascript; charset=utf-8")));
+    assert_eq!(header(&module.head, "access-control-allow-origin"), Some("*"));
+    assert!(module.body.contains("export class Client"));
+    member.stop().await;
+}
+
 /// Long keys count like values: a response with many of them must not exhaust the memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pages_of_long_keys_end_early() {

@@ -51,7 +51,7 @@ fn documents_exactly_the_paths_that_exist() {
     expected.extend(["/debug/watchers", "/debug/pipeline", "/debug/cluster", "/debug/usage", "/openapi.json"]);
     expected.extend(["/migration", "/migration/finish", "/migration/abort", "/upgrade/finish"]);
     expected.extend(["/kv", "/kv/{key}", "/kv/{folder}/", "/lock", "/lock/{name}", "/revision"]);
-    expected.extend(["/quota", "/quota/{prefix}"]);
+    expected.extend(["/quota", "/quota/{prefix}", "/revgate.mjs"]);
     assert_eq!(paths, expected);
     for route in &routes {
         for path in &route.paths {
