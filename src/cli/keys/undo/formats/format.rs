@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, path::Path};
 use clap::ValueEnum;
 use serde_json::value::RawValue;
 
+use super::json::explain;
 use crate::cli::output;
 
 /// A format of `revgate import`.
@@ -41,14 +42,13 @@ impl Format {
         match (values.next(), Format::of_name(path)) {
             // Earlier releases read JSON under any name.
             (Some(Ok(first)), _) if is_bracketed => Format::of_json(first.get(), values.next().is_none()),
-            (_, Some(format)) => Ok(format),
-            (None, None) => Ok(Format::Export),
-            (_, None) if !is_bracketed => {
+            (_, Some(format)) if format != Format::Json => Ok(format),
+            (None, _) => Ok(Format::Export),
+            (Some(Err(error)), by_name) if is_bracketed || by_name.is_some() => Err(explain(&error, text).to_string()),
+            _ => {
                 let line = text[..text.len() - text.trim_start().len()].matches('\n').count() + 1;
                 Err(format!("line {line}: expected JSON: for YAML or .env, add --format yaml or --format env"))
             }
-            // The parser names the line of the error.
-            (_, None) => Ok(if text.contains("\"key") { Format::Export } else { Format::Json }),
         }
     }
 
@@ -56,7 +56,7 @@ impl Format {
         let name = path.file_name()?.to_string_lossy().to_lowercase();
         match name.rsplit_once('.')?.1 {
             "yaml" | "yml" => Some(Format::Yaml),
-            "json" | "jsonl" | "ndjson" => None,
+            "json" | "jsonl" | "ndjson" => Some(Format::Json),
             // Also `.env.production`.
             _ => name.split('.').skip(1).any(|part| part == "env").then_some(Format::Env),
         }

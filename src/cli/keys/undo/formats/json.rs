@@ -27,11 +27,27 @@ pub(super) fn parse(text: &str) -> Result<Vec<Field>, FileError> {
 
 /// Parses a whole text.
 pub(super) fn document<'t, T: Deserialize<'t>>(text: &'t str) -> Result<T, FileError> {
-    serde_json::from_str(text).or_else(|error| {
-        let line = error.line().clamp(1, text.lines().count().max(1));
-        let advice = if error.is_data() { "check --format" } else { "correct the JSON, which cannot have comments" };
-        invalid(line, format!("{}: {advice}", cause(&error)))
-    })
+    serde_json::from_str(text).map_err(|error| explain(&error, text))
+}
+
+/// Returns the line of an error in a text, and the mistake that people usually make there.
+pub(super) fn explain(error: &serde_json::Error, text: &str) -> FileError {
+    let line_start: usize = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
+    let offset = line_start + error.column().saturating_sub(1);
+    let (mut before, rest) = text.split_at_checked(offset).unwrap_or((text.trim_end(), ""));
+    let problem = match rest.chars().next() {
+        _ if error.is_data() => format!("{}: check --format", cause(error)),
+        _ if error.is_eof() => format!("{}: the file is cut short, or lacks a bracket or a quote", cause(error)),
+        Some('}' | ']') if before.trim_end().ends_with(',') => {
+            before = before.trim_end();
+            "JSON has no comma before a closing bracket: remove it".into()
+        }
+        Some('/' | '#') => "JSON has no comments: remove this one".into(),
+        Some('`') => "the line belongs to Markdown: remove it".into(),
+        Some(other) if !other.is_ascii() => format!("{}, but found {other:?}", cause(error)),
+        _ => format!("{}: correct the JSON", cause(error)),
+    };
+    FileError { line: Some(before.matches('\n').count() + 1), problem }
 }
 
 /// Parses a value that begins at `line`.

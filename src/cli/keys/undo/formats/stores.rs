@@ -24,7 +24,7 @@ struct ConsulPair {
     #[serde(alias = "Key")]
     key: String,
     #[serde(alias = "Flags", default)]
-    flags: u64,
+    flags: Value,
     /// Null for an empty value. A missing field is an error.
     #[serde(alias = "Value", deserialize_with = "Option::deserialize")]
     value: Option<String>,
@@ -59,7 +59,7 @@ pub(super) fn consul(text: &str) -> Result<Vec<(KeyValue, usize)>, FileError> {
             folders += 1;
             continue;
         }
-        flagged += usize::from(flags != 0);
+        flagged += usize::from(flags.as_u64().is_some_and(|flags| flags != 0));
         entries.push((KeyValue { key: key.into(), value, ..Default::default() }, line));
     }
     if folders > 0 {
