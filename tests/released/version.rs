@@ -27,6 +27,13 @@ fn the_chart_and_the_openapi_document_have_this_version() {
 }
 
 #[test]
+fn the_clients_have_this_version() {
+    let package: Value = serde_json::from_str(include_str!("../../clients/javascript/package.json")).unwrap();
+    assert_eq!(package["version"], VERSION);
+    assert!(include_str!("../../clients/python/pyproject.toml").contains(&format!("\nversion = \"{VERSION}\"\n")));
+}
+
+#[test]
 fn the_program_prints_its_version_and_its_build() {
     let output = Command::new(env!("CARGO_BIN_EXE_revgate")).arg("--version").output().unwrap();
     assert_eq!(String::from_utf8(output.stdout).unwrap(), format!("revgate {VERSION} ({})\n", env!("BUILD_ID")));
