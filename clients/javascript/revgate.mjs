@@ -35,8 +35,6 @@ const UNREAD_MAX = 10_000;
 const PROBE_AFTER_MS = IS_BROWSER ? 0 : 20;
 /** A waiter repeats its request at this interval, and so leaves a frozen member. Its claim keeps its place. */
 const LOCK_REQUEST_MS = 5000;
-/** A lock that is released within this time needs no watch. */
-const LOCK_WATCH_AFTER_MS = 200;
 const FOREIGN_RESPONSE = "the response is not one of revgate's API";
 /** The gRPC codes after which nothing was written. @type {Record<number, [number, string]>} */
 const REFUSALS_OF_V3 = {
@@ -167,7 +165,7 @@ export class Client {
     rejectOptions(unknown);
     milliseconds("ttl", ttl);
     const waitMs = wait === 0 || wait === Infinity ? wait : milliseconds("wait", wait);
-    return keepLock(this, this.#cluster, await acquire(this.#cluster, name, { holder, ttl, waitMs, signal }));
+    return keepLock(this.#cluster, await acquire(this.#cluster, name, { holder, ttl, waitMs, signal }));
   }
 
   /**
@@ -428,27 +426,31 @@ class Cluster {
       const index = this.#current;
       const url = this.urls[index];
       const login = this.tokens.get(url);
-      let [token, isSent] = [/** @type {string | undefined} */ (undefined), false];
+      let [hasToken, isSent] = [false, false];
       try {
-        const bearer = await within(allowance(), signal, () => login);
-        token = bearer;
+        const token = await within(allowance(), signal, () => login);
+        hasToken = true;
         if (!isRead && now() - this.#heardAt >= PROBE_AFTER_MS) {
-          await within(allowance(), signal, (limit) => probe(url, bearer, limit));
+          await within(allowance(), signal, (limit) => probe(url, token, limit));
         } else if (!isRead) await noticeClosedConnections();
         isSent = !isRead;
         // A write that begins just before the deadline gets a moment to end, or its outcome would be unknown.
         const writeMs = Math.max(isRepeatable ? allowance() : deadline - now(), Math.min(share, 1000));
-        const result = await within(isRead ? allowance() : writeMs, signal, (limit) => attempt(url, bearer, limit));
+        const result = await within(isRead ? allowance() : writeMs, signal, (limit) => attempt(url, token, limit));
         if (index === this.#current) this.#heardAt = now();
         return result;
       } catch (cause) {
         signal?.throwIfAborted();
         const error = classify(cause, url);
         mayHaveWritten ||= isSent && error instanceof OutcomeUnknown;
-        if (error.status === 401 && token !== undefined && this.tokens.discard(login) && logins++ < 2) continue;
+        if (error.status === 401 && hasToken && this.tokens.discard(login) && logins++ < 2) continue;
         const Failure = mayHaveWritten ? OutcomeUnknown : Refused;
         if (!isTemporary(error)) throw new Failure(error);
-        this.#leave(index, login, token);
+        if (index === this.#current) {
+          [this.#current, this.#heardAt] = [(index + 1) % this.urls.length, -Infinity];
+          // A pending login may hang on the same member.
+          if (!hasToken) this.tokens.discard(login);
+        }
         if (mayHaveWritten && !isRepeatable) throw new Failure(error);
         // An attempt that the deadline has cut short says less than the one before.
         if (now() < deadline || !previous) previous = error;
@@ -456,16 +458,6 @@ class Cluster {
         if (now() >= deadline) throw new Failure(previous);
       }
     }
-  }
-
-  /**
-   * Moves on from a member that has failed.
-   * @param {number} index @param {Promise<string>} login @param {string} [token]
-   */
-  #leave(index, login, token) {
-    if (index !== this.#current) return;
-    [this.#current, this.#heardAt] = [(index + 1) % this.urls.length, -Infinity];
-    if (token === undefined) this.tokens.discard(login);
   }
 }
 
@@ -696,63 +688,44 @@ async function* messages(socket, signal, silenceMs = SILENCE_MS) {
 
 /** @param {Cluster} cluster @param {string} key @param {Value} value @param {number} ttlMs @returns {Promise<Held>} */
 async function hold(cluster, key, value, ttlMs) {
-  const [end, ttl] = [new AbortController(), ttlMs / 1000];
-  const limits = { signal: end.signal, timeoutMs: Math.min(ttlMs / 2, cluster.timeoutMs) };
-  const socket = IS_BROWSER ? new HoldingSocket(cluster, key, ttl) : undefined;
-  /** The last write that has succeeded. @type {{revision: number, lease?: string}} */
-  let own = { revision: 0 };
-  /** The values of later writes whose outcome is unknown. @type {Set<string>} */
-  const doubtful = new Set();
+  const [end, ttl, claim] = [new AbortController(), ttlMs / 1000, newClaim()];
+  const rules = { shareMs: Math.min(Math.max(ttlMs / 5, 500), cluster.timeoutMs / 3) };
   // No write or renewal may overtake the release.
   const queue = new Queue();
+  /** The last write. @type {{revision: number, socket?: WebSocket, ended?: Promise<unknown>}} */
+  let own;
 
   /** @param {Value} next @param {number} [ifRevision] */
   async function write(next, ifRevision) {
     end.signal.throwIfAborted();
     checkValue(next);
-    try {
-      own = await (socket ? socket.write(next) : cluster.write(key, next, { ttl, ifRevision }));
-      value = next;
-      doubtful.clear();
-    } catch (error) {
-      if (error instanceof OutcomeUnknown) doubtful.add(toBase64(next));
-      throw error;
+    const path = pathOf("/kv", { key, hold: true, ttl, claim });
+    /** The claim disables the earlier socket, so a repetition is safe. @type {Attempt} */
+    const open = (url, token, signal) => holdOverSocket(connect(url + path, token, next), ttlMs, signal);
+    if (IS_BROWSER) own = await cluster.run(open, { ...rules, isRepeatable: true });
+    else own = await cluster.write(key, next, { ttl, ifRevision });
+    value = next;
+  }
+
+  /** The value of another client stays. When that has ended, the key is written again. @param {object} seen */
+  async function refresh(seen) {
+    if (seen !== own || end.signal.aborted) return;
+    if (IS_BROWSER) {
+      if (!isRefused(await own.ended, "lost") || !(await cluster.get(key, rules))) await write(value);
+      return;
     }
-  }
-
-  /** Reads the key, and recognizes an own write whose response was lost. @param {Rules} [rules] */
-  async function read(rules) {
-    const entry = await cluster.get(key, rules);
-    if (entry?.lease && doubtful.delete(toBase64(entry.value))) [own, value] = [entry, entry.value];
-    return entry;
-  }
-
-  /** A key of another client stays untouched. When it has ended, this one is written again. */
-  async function refresh() {
-    if (socket?.isOpen) return;
-    const entry = await read(limits);
-    if (!entry) await write(value, 0);
-    else if (socket && entry.revision === own.revision) await write(value);
-    else if (!socket && entry.lease === own.lease) await renew(cluster, entry, limits);
+    await renew(cluster, { key, revision: own.revision }, { ...rules, signal: end.signal }).catch((error) => {
+      if (!isRefused(error, "changed", "not_found")) throw error;
+      return write(value, 0);
+    });
   }
 
   async function keep() {
-    for (let pauseMs = ttlMs / 3; !end.signal.aborted; ) {
-      await (socket?.isOpen ? socket.ended() : sleep(pauseMs, end.signal));
-      pauseMs = ttlMs / 3;
-      await queue.run(refresh).catch((error) => {
-        if (cluster.tokens.isFinal(error)) end.abort(error);
-        pauseMs = ttlMs / 20;
-      });
-    }
-  }
-
-  async function remove() {
-    try {
-      if (doubtful.size > 0) await read();
-      await deleteOwn(cluster, { key, revision: own.revision });
-    } finally {
-      socket?.close();
+    while (!end.signal.aborted) {
+      const seen = own;
+      await (seen.ended ?? sleep(ttlMs / 3, end.signal));
+      await queue.run(() => refresh(seen)).catch((error) => cluster.tokens.isFinal(error) && end.abort(error));
+      if (seen === own && seen.ended) await sleep(ttlMs / 10, end.signal);
     }
   }
 
@@ -763,69 +736,22 @@ async function hold(cluster, key, value, ttlMs) {
     set: (next) => queue.run(() => write(next)),
     release() {
       end.abort(new Refused({ code: "released", detail: `the key ${key} was released` }));
-      return queue.run(remove);
+      return queue.run(() => deleteOwn(cluster, { key, revision: own.revision }).finally(() => own.socket?.close()));
     },
   };
 }
 
-/** A key that the member renews. It needs no timer, which a background tab would delay, and ends with its tab. */
-class HoldingSocket {
-  /** @type {{socket: WebSocket, reports: AsyncGenerator<Entry>, next?: Promise<void>} | undefined} */
-  #link;
-  #revision = 0;
-
-  /** @param {Cluster} cluster @param {string} key @param {number} ttl */
-  constructor(cluster, key, ttl) {
-    this.cluster = cluster;
-    this.path = pathOf("/kv", { key, hold: true, ttl, claim: newClaim() });
-    this.silenceMs = (Math.max(ttl, 2) * 1000 * 2) / 3;
-  }
-
-  get isOpen() {
-    return Boolean(this.#link);
-  }
-
-  /** The claim makes a repetition safe: it disables the earlier socket. @param {Value} value */
-  async write(value) {
-    /** @type {Attempt} */
-    const attempt = async (url, token, signal) => {
-      signal.addEventListener("abort", () => this.close());
-      if (this.#link) this.#link.socket.send(value);
-      else {
-        const socket = connect(url + this.path, token, value);
-        this.#link = { socket, reports: messages(socket, undefined, this.silenceMs) };
-      }
-      for (const before = this.#revision; this.#revision === before; ) await this.#report();
-      return { revision: this.#revision };
-    };
-    return this.cluster.run(attempt, { isRepeatable: true, shareMs: HANDSHAKE_MS });
-  }
-
-  async ended() {
-    while (this.#link) await this.#report().catch(() => {});
-  }
-
-  close() {
-    this.#link?.socket.close();
-    this.#link = undefined;
-  }
-
-  /** Waits for the next message. `write` and `ended` wait for the same one. */
-  async #report() {
-    const link = this.#link;
-    if (!link) throw new Error("the WebSocket was closed");
-    link.next ??= link.reports.next().then(
-      ({ value }) => {
-        link.next = undefined;
-        if (this.#link === link) this.#revision = value.revision;
-      },
-      (error) => {
-        if (this.#link === link) this.#link = undefined;
-        throw isRefused(error, "lost") ? new Error(error.detail) : error;
-      },
-    );
-    await link.next;
-  }
+/**
+ * The member renews such a key. It needs no timer, which a background tab would delay, and ends with its tab.
+ * @param {WebSocket} socket @param {number} ttlMs @param {AbortSignal} signal
+ */
+async function holdOverSocket(socket, ttlMs, signal) {
+  const reports = messages(socket, signal, Math.max(ttlMs, 2000) / 2);
+  const { revision } = (await reports.next()).value;
+  const drain = async () => {
+    for await (const _ of reports);
+  };
+  return { revision, socket, ended: drain().catch((error) => error) };
 }
 
 /**
@@ -902,8 +828,8 @@ async function awaitTurn(socket, deadline, signal) {
   }
 }
 
-/** @param {Client} client @param {Cluster} cluster @param {Awaited<ReturnType<typeof acquire>>} lock @returns {Lock} */
-function keepLock(client, cluster, { key, revision, ttl, sentAt }) {
+/** @param {Cluster} cluster @param {Awaited<ReturnType<typeof acquire>>} lock @returns {Lock} */
+function keepLock(cluster, { key, revision, ttl, sentAt }) {
   const end = new AbortController();
   const { signal } = end;
   const lose = (/** @type {string} */ why) => end.abort(new Refused({ code: "lost", detail: `the lock ${key} ${why}` }));
@@ -932,24 +858,15 @@ function keepLock(client, cluster, { key, revision, ttl, sentAt }) {
     }
   }
 
-  async function watchKey() {
-    await sleep(LOCK_WATCH_AFTER_MS, signal);
-    for await (const state of client.mirror(key, { signal })) {
-      if (state.revision >= revision && state.revisions.get(key) !== revision) lose("was deleted or overwritten");
-    }
-  }
-
   /** @type {Client["transaction"]} */
-  const transaction = (steps, conditions = []) =>
-    client.transaction(steps, [...conditions, { key, revision }]).catch((error) => {
+  const transaction = async (steps, conditions = []) =>
+    cluster.commit(steps, [...conditions, { key, revision }]).catch((error) => {
       if (error.failed?.some((/** @type {Entry} */ entry) => entry.key === key)) lose("was deleted or overwritten");
       throw error;
     });
 
   watchDeadline();
   keepRenewing();
-  // The next renewal gets the same refusal as the watch.
-  watchKey().catch(() => {});
   return {
     key,
     revision,
@@ -1116,7 +1033,8 @@ const keyOf = (step) => step.put ?? step.add ?? step.delete;
 /** @type {(error: unknown, ...codes: string[]) => boolean} */
 const isRefused = (error, ...codes) => error instanceof Refused && codes.includes(error.code);
 /** @type {(error: {code: string, status: number}) => boolean} */
-const isTemporary = ({ code, status }) => ["unreachable", "replaced"].includes(code) || (status >= 500 && status !== 507);
+const isTemporary = ({ code, status }) =>
+  ["unreachable", "replaced"].includes(code) || (status >= 500 && status !== 507);
 /** @type {(error: unknown) => boolean} */
 const isDenied = (error) => isRefused(error, "unauthenticated", "forbidden", "bad_request");
 const now = () => performance.now();
@@ -1127,7 +1045,8 @@ const startTimer = (action, ms) => setTimeout(action, Math.min(Math.max(Math.cei
 /** Resolves early if the signal aborts. @type {(ms: number, signal?: AbortSignal) => Promise<void>} */
 const sleep = (ms, signal) => within(ms, signal, () => new Promise(() => {})).catch(() => {});
 /** @type {(firstMs: number, failures: number, maxMs: number, signal?: AbortSignal) => Promise<void>} */
-const backOff = (firstMs, failures, maxMs, signal) => sleep(Math.random() * Math.min(firstMs * 2 ** failures, maxMs), signal);
+const backOff = (firstMs, failures, maxMs, signal) =>
+  sleep(Math.random() * Math.min(firstMs * 2 ** failures, maxMs), signal);
 
 /**
  * Runs an action. After `ms`, or when `signal` aborts, aborts the action and fails without waiting for it.

@@ -130,7 +130,7 @@ test("in Chromium", async (suite) => {
   });
 
   await scenario("leaves the value of another client alone", async (run, proxy) => {
-    await run(`void (held = await client.hold("app/k", "own", { ttl: 2 }))`);
+    await run(`void (held = await client.hold("app/k", "own", { ttl: 6 }))`);
     await direct.put("app/k", "other");
     await until(() => proxy.count(/meta/) >= 2);
     await run("held.release()");

@@ -51,8 +51,8 @@ test("held keys and locks", { concurrency: true }, async (suite) => {
   scenario("a held key leaves the value of another client alone", async ({ client, proxy, key }) => {
     const held = await client.hold(key, "own", { ttl: 2 });
     await direct.put(key, "other");
-    const reads = proxy.count(/meta/);
-    await until(() => proxy.count(/meta/) >= reads + 2);
+    const renewals = proxy.count(RENEWAL);
+    await until(() => proxy.count(RENEWAL) >= renewals + 2);
     assert.equal(await valueIn(key), "other");
     await direct.delete(key);
     assert.equal(await until(() => valueIn(key)), "own");
@@ -61,10 +61,11 @@ test("held keys and locks", { concurrency: true }, async (suite) => {
     assert.equal(await valueIn(key), "own");
   });
 
-  scenario("a release deletes a value whose response was lost", async ({ client, proxy, key }) => {
-    const held = await client.hold(key, "one", { ttl: 600 });
+  scenario("a held key recovers from a write whose response was lost", async ({ client, proxy, key }) => {
+    const held = await client.hold(key, "one", { ttl: 2 });
     proxy.inject(WRITE, faults.loseResponse);
     await assert.rejects(held.set("two"), { name: "OutcomeUnknown" });
+    await until(async () => (await valueIn(key)) === "one");
     await held.release();
     assert.equal(await direct.get(key), undefined);
   });
@@ -143,14 +144,15 @@ test("held keys and locks", { concurrency: true }, async (suite) => {
     assert.equal((await direct.get(lock.key)).revision, lock.revision);
   });
 
-  scenario("a lock is lost without a renewal if its key is deleted or changed", async ({ client, proxy, key }) => {
-    for (const end of [(name) => direct.delete(name), (name) => direct.update(name, () => "other")]) {
-      const lock = await client.lock(key, { ttl: 600 });
-      await end(lock.key);
-      await until(() => lock.signal.aborted);
-      assert.equal(lock.signal.reason.code, "lost");
-    }
-    assert.equal(proxy.count(RENEWAL), 0);
+  scenario("a renewal or a fenced write notices that the key of a lock has changed", async ({ client, key }) => {
+    const first = await client.lock(key, { ttl: 600 });
+    await direct.delete(first.key);
+    await assert.rejects(first.put(`${key}data`, ""), { code: "changed" });
+    assert.equal(first.signal.reason.code, "lost");
+    const second = await client.lock(key, { ttl: 10 });
+    await direct.update(second.key, () => "other");
+    await until(() => second.signal.aborted);
+    assert.match(second.signal.reason.message, /status 412/);
   });
 
   scenario("a finished program exits", async ({ key }) => {
