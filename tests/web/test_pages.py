@@ -1,4 +1,4 @@
-"""The README and the tutorial as written, on free ports, and pages that use mirror.mjs over WebSockets."""
+"""The README and the tutorial as written, on free ports, examples/list.html, and pages that use mirror.mjs."""
 
 import contextlib
 import json
@@ -6,6 +6,9 @@ import os
 import re
 import signal
 import subprocess
+import threading
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
@@ -15,9 +18,9 @@ from execute import with_free_ports
 from kit.client import send
 from kit.launcher import HOST, Member
 from pages import FENCE, blocks, simple_commands
-from servers import REVGATE, ROOT, run, until
+from servers import REVGATE, ROOT, basic, call, run, until
 
-TUTORIAL_STEP = re.compile(rf"{FENCE.pattern}|Open <(.*?)>|The page shows (.*?)\.", FENCE.flags)
+TUTORIAL_STEP = re.compile(rf'{FENCE.pattern}|Open <(.*?)>|Click "(.*?)"|The page shows (.*?)\.', FENCE.flags)
 
 
 @pytest.fixture(scope="module")
@@ -41,7 +44,6 @@ def page(chromium):
 def terminal(tmp_path):
     """Runs scripts in one shell, in which a failed command or an error status fails the test."""
     (tmp_path / "revgate").symlink_to(Path(REVGATE).resolve())
-    (tmp_path / "examples").symlink_to(ROOT / "examples")
     (tmp_path / ".curlrc").write_text("fail\nno-progress-meter\n")
     env, done = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "HOME": str(tmp_path)}, tmp_path / "done"
     options = {"cwd": tmp_path, "env": env, "text": True, "start_new_session": True}
@@ -83,17 +85,73 @@ def test_the_page_of_the_tutorial_shows_what_the_tutorial_says(page, terminal):
     # The port of the web server also occurs without a host.
     text = text.replace(" 8000 ", f" {re.search(rf'Open <http://{HOST}:([0-9]+)', text)[1]} ")
     file, views = re.search("Save this as `(.*?)`", text)[1], 0
-    for language, code, url, view in TUTORIAL_STEP.findall(text):
+    for language, code, url, button, view in TUTORIAL_STEP.findall(text):
         if code:
             terminal(f"cat >{file} <<'END'\n{code}END" if language == "html" else code)
         elif url:
             until(lambda url=url: send(url).status == 200, "the web server has started")
             page("goto", url)
+        elif button:
+            page("click", f"text={button}")
         else:
             parts = re.findall('"(.*?)"', view)
             until(lambda parts=parts: all(map(page("innerText", "body").__contains__, parts)), view)
             views += 1
-    assert views == 6
+    assert views == 7
+
+
+@pytest.fixture
+def site(tmp_path):
+    """Serves the temporary directory, and returns its origin."""
+    with ThreadingHTTPServer((HOST, 0), partial(SimpleHTTPRequestHandler, directory=tmp_path)) as server:
+        threading.Thread(target=server.serve_forever, args=[0.05], daemon=True).start()
+        yield f"http://{HOST}:{server.server_port}"
+        server.shutdown()
+
+
+def test_the_shared_list_survives_the_kill_of_a_member(start, page, site, tmp_path):
+    store = start(f"--cors={site}", size=3)
+    store.enable_auth("list/")
+    html = (ROOT / "examples/list.html").read_text()
+    assert len(html.splitlines()) <= 30
+    urls = [member.url for member in store.members]
+    (tmp_path / "list.html").write_text(re.sub(r"http://127.0.0.1:(\d)2379", lambda url: urls[int(url[1]) - 1], html))
+    # Each frame is the page of one user.
+    (tmp_path / "two.html").write_text('<iframe src="list.html"></iframe>' * 2)
+
+    def submit(frame, form, **fields):
+        script = f"""{{
+            const form = frames[{frame}].document.forms.{form};
+            for (const [name, value] of Object.entries({json.dumps(fields)})) form[name].value = value;
+            form.requestSubmit();
+        }}"""
+        page("evaluate", script)
+
+    def shows(frame, text):
+        until(lambda: text in page("evaluate", f"frames[{frame}].document.body.innerText"), text)
+
+    page("goto", f"{site}/two.html")
+    for frame in (0, 1):
+        shows(frame, "Log in")
+    submit(0, "login", user="alice", password="wrong")
+    shows(0, "authentication failed")
+    submit(0, "login", user="alice", password="secret")
+    submit(1, "login", user="root", password="secret")
+    shows(0, "Online: alice, root")
+    submit(0, "adding", item="milk")
+    shows(1, "- milk")
+
+    def presence():
+        return call(f"{urls[1]}/kv/list/online/alice?meta", headers=basic("root"))
+
+    before = presence()
+    store.members[0].kill()
+    submit(0, "adding", item="tea")
+    shows(1, "- milk\n- tea")
+    until(lambda: presence()["revision"] > before["revision"], "another member holds the key")
+    shows(1, "Online: alice, root")
+    page("evaluate", "document.querySelector('iframe').remove()")
+    shows(0, "Online: root")
 
 
 def open_mirror(page, directory):
