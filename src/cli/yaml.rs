@@ -6,7 +6,7 @@
 use std::fmt;
 
 pub(super) use saphyr_parser::{Event, ScalarStyle};
-use saphyr_parser::{Parser, Span, StrInput, Tag};
+use saphyr_parser::{Parser, ScanError, Span, StrInput, Tag};
 
 /// Key whose value contributes the keys that the section does not have itself.
 pub(super) const MERGE_KEY: &str = "<<";
@@ -35,22 +35,19 @@ pub(super) fn invalid<T>(line: usize, problem: impl Into<String>) -> Result<T, F
 /// The events of a text.
 pub(super) struct Events<'text> {
     parser: Parser<'text, StrInput<'text>>,
-    /// Number of lines in the text. Errors at the end of the text are reported for the last line.
-    lines: usize,
+    text: &'text str,
 }
 
 impl<'text> Events<'text> {
     pub(super) fn new(text: &'text str) -> Events<'text> {
-        Events { parser: Parser::new_from_str(text), lines: text.lines().count().max(1) }
+        Events { parser: Parser::new_from_str(text), text }
     }
 
     /// Returns the next event and its line.
     pub(super) fn next(&mut self) -> Result<(Event<'text>, usize), FileError> {
         match self.parser.next_event() {
             Some(Ok((event, Span { start, .. }))) => Ok((event, start.line())),
-            Some(Err(error)) => {
-                invalid(error.marker().line().min(self.lines), format!("is not YAML: {}", error.info()))
-            }
+            Some(Err(error)) => invalid(faulty_line(&error, self.text), format!("is not YAML: {}", error.info())),
             None => Ok((Event::StreamEnd, 0)),
         }
     }
@@ -84,6 +81,23 @@ impl<'text> Events<'text> {
             Some((_, line)) => invalid(line, "a file with several YAML documents is not supported"),
         }
     }
+}
+
+/// Returns the line of a syntax error. The parser notices a tab one line early, and a missing colon at the next name.
+fn faulty_line(error: &ScanError, text: &str) -> usize {
+    let lines = Vec::from_iter((1..).zip(text.lines()));
+    let reported = error.marker().line().clamp(1, lines.len().max(1));
+    let faulty = if error.info().contains("found a tab") {
+        lines.iter().skip(reported - 1).find(|(_, line)| line.trim_start_matches(' ').starts_with('\t'))
+    } else if error.info().starts_with("simple key expect") || error.info().starts_with("mapping values") {
+        let has_content = |line: &str| !line.trim().is_empty() && !line.trim().starts_with('#');
+        let is_stray = |line: &str| !line.contains(": ") && !line.ends_with(':') && !line.trim().starts_with('-');
+        let latest = lines.iter().take(reported).rev().filter(|(_, line)| has_content(line));
+        latest.take(2).find(|(_, line)| is_stray(line))
+    } else {
+        None
+    };
+    faulty.map_or(reported, |(number, _)| *number)
 }
 
 /// Adds a likely cause to a syntax error: a no-break space from a web page, or a comment as in JavaScript.

@@ -16,6 +16,7 @@ use tokio::{
     task::{JoinSet, spawn_blocking},
     time::sleep,
 };
+use tokio_util::sync::CancellationToken;
 
 use crate::support::{self, base64, reserve_port, watchdog};
 
@@ -239,7 +240,7 @@ async fn each_call_can_run_in_a_task() {
     server.stop().await.unwrap();
 }
 
-/// `REVGATE_TEST_WRITES` sets the number of writes.
+/// `REVGATE_TEST_WRITES` sets the minimum number of writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn outcomes_are_true_while_the_leader_is_killed() {
     const WRITERS: usize = 200;
@@ -260,12 +261,12 @@ async fn outcomes_are_true_while_the_leader_is_killed() {
     // This fails unless the embedded member leads.
     let transfer = json!({"targetID": status["header"]["member_id"]}).to_string();
     support::Client::new(server.addresses()[0]).post("/v3/maintenance/transfer-leadership", transfer).unwrap();
-    let (client, mut writers) = (server.client(), JoinSet::new());
+    let (client, mut writers, end) = (server.client(), JoinSet::new(), CancellationToken::new());
     for writer in 0..WRITERS {
-        let client = client.clone();
+        let (client, end) = (client.clone(), end.clone());
         writers.spawn(async move {
             let mut outcomes = Vec::new();
-            for number in 0..writes / WRITERS {
+            for number in (0..).take_while(|_| !end.is_cancelled()) {
                 let key = format!("{writer}/{number}");
                 let outcome = client.put(&key, "").await.map_err(|error| error.kind());
                 if outcome.is_err() {
@@ -289,11 +290,13 @@ async fn outcomes_are_true_while_the_leader_is_killed() {
             }
         }
     };
-    follow(writes / 4).await;
+    follow(writes / 2).await;
     let leader = processes.iter().position(|process| process.client().metric("etcd_server_is_leader") == 1.0);
     processes.remove(leader.unwrap_or(0)).kill();
-    let outcomes = writers.join_all().await.concat();
     with_retries(async || client.put("~", "the cluster accepts writes again").await).await;
+    follow(writes).await;
+    end.cancel();
+    let outcomes = writers.join_all().await.concat();
 
     let stored = with_retries(async || client.range(Keys::between("", "~")).await).await.entries;
     let mut unknown = 0;
@@ -311,7 +314,7 @@ async fn outcomes_are_true_while_the_leader_is_killed() {
     for entry in &stored {
         assert_eq!((entry.version, &watched[entry.revision as usize - 2]), (1, &Event::Put(entry.clone())));
     }
-    println!("{} writes: {} stored, {unknown} with an unknown outcome", outcomes.len(), stored.len());
+    println!("{} writes, {} stored, {unknown} unknown; killed leader: {leader:?}", outcomes.len(), stored.len());
     server.stop().await.unwrap();
 }
 

@@ -59,7 +59,7 @@ pub(in crate::cli::keys) async fn run(client: Client, flags: &ImportFlags) -> Re
         false => (flags.file.display().to_string(), text::read_file(&flags.file, FILE_BYTES_MAX)),
     };
     let parse = |text: String| {
-        let format = flags.format.map_or_else(|| Format::of(&flags.file, &text), Ok)?;
+        let format = flags.format.map_or_else(|| Format::of(&flags.file, &text, flags.delete), Ok)?;
         formats::parse(&text, format, &target, flags.delete, flags.relative)
     };
     let entries = text.map_err(|error| error.to_string()).and_then(parse);

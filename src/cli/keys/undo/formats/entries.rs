@@ -72,7 +72,8 @@ pub(super) fn parse(
         let records = if is_array { serde_json::from_str(item.get()).map_err(invalid)? } else { vec![item] };
         for json in records.into_iter().map(RawValue::get) {
             let at_line = |problem: String| format!("line {}: {problem}", line(json));
-            match Record::parse(json).map_err(at_line)? {
+            let advice = if json == text.trim() { ". If the file has settings, add --format json" } else { "" };
+            match Record::parse(json).map_err(|problem| at_line(problem + advice))? {
                 Record { error: Some(_), .. } => {
                     return Err(at_line("the export has failed here: export again".into()));
                 }
@@ -157,8 +158,7 @@ impl Record {
         if !json.starts_with('{') {
             return Err(EXPECTED.into());
         }
-        serde_json::from_str(json)
-            .map_err(|error| format!("{}: {EXPECTED}. For an object of settings, add --format json", cause(&error)))
+        serde_json::from_str(json).map_err(|error| format!("{}: {EXPECTED}", cause(&error)))
     }
 
     fn entry(self, target: &Target, prefix: &[u8]) -> Result<KeyValue, String> {

@@ -30,12 +30,16 @@ pub(super) fn parse(text: &str) -> Result<Vec<Field>, FileError> {
         let written = rest.trim_start_matches(BLANKS);
         let value = match written.split_at_checked(1) {
             Some((quote @ ("\"" | "'"), rest)) => quoted(rest, quote, line, &mut lines)?,
-            _ if written.starts_with(['“', '„', '‘']) => {
-                return invalid(line, "the value has typographic quotes: replace them with \" or ', or add those");
+            _ if written.starts_with(['`', '“', '„', '‘']) => {
+                return invalid(line, "the value has unusual quotes: replace them with \" or ', or add those");
+            }
+            // The name would be a part of a secret.
+            _ if rest == "=" => {
+                return invalid(line, "this is the end of a base64 value: put the whole value in quotes");
             }
             _ => without_comment(rest).to_owned(),
         };
-        if !written.starts_with('\'') && value.contains("${") {
+        if !written.starts_with('\'') && has_variable(&value) {
             first_variable.get_or_insert(line);
         }
         fields.push(Field { name: name.to_owned(), line, value: Node::Text(value) });
@@ -44,6 +48,11 @@ pub(super) fn parse(text: &str) -> Result<Vec<Field>, FileError> {
         output::warn(format!("line {line}: variables such as ${{NAME}} are not replaced, and stay text"));
     }
     Ok(fields)
+}
+
+fn has_variable(value: &str) -> bool {
+    let begins_variable = |next: char| next.is_ascii_alphabetic() || "_{(".contains(next);
+    value.split('$').skip(1).any(|rest| rest.starts_with(begins_variable))
 }
 
 fn checked_name(written: &str, line: usize) -> Result<&str, FileError> {

@@ -35,13 +35,14 @@ const ENTRY_FIELDS: [&str; 6] = ["", "key", "key64", "value", "value64", "error"
 type Object<'t> = BTreeMap<String, &'t RawValue>;
 
 impl Format {
-    /// Returns the format of a file. Says so if the content decides that values are decoded.
-    pub(in crate::cli::keys::undo) fn of(path: &Path, text: &str) -> Result<Format, String> {
+    /// Returns the format of a file. If the content decides that values are decoded, says so, or fails if the
+    /// import `deletes`.
+    pub(in crate::cli::keys::undo) fn of(path: &Path, text: &str, deletes: bool) -> Result<Format, String> {
         let mut values = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
         let is_bracketed = text.trim_start().starts_with(['{', '[']);
         match (values.next(), Format::of_name(path)) {
             // Earlier releases read JSON under any name.
-            (Some(Ok(first)), _) if is_bracketed => Format::of_json(first.get(), values.next().is_none()),
+            (Some(Ok(first)), _) if is_bracketed => Format::of_json(first.get(), values.next().is_none(), deletes),
             (_, Some(format)) if format != Format::Json => Ok(format),
             (None, _) => Ok(Format::Export),
             (Some(Err(error)), by_name) if is_bracketed || by_name.is_some() => Err(explain(&error, text).to_string()),
@@ -62,8 +63,11 @@ impl Format {
         }
     }
 
-    fn of_json(first: &str, is_alone: bool) -> Result<Format, String> {
+    fn of_json(first: &str, is_alone: bool, deletes: bool) -> Result<Format, String> {
         let announce = |format, source, name| {
+            if deletes {
+                return Err(format!("it seems to be the output of {source}: confirm this with --format {name}"));
+            }
             output::warn(format!("reading the file as the output of {source}: add --format {name} to confirm this"));
             Ok(format)
         };
@@ -76,19 +80,22 @@ impl Format {
         };
         let has = |names: &[&str]| names.iter().all(|name| object.contains_key(*name));
         let has_only = |names: &[&str]| object.keys().all(|name| names.contains(&name.as_str()));
+        let is_number = |name: &str| object.get(name).is_some_and(|value| value.get().parse::<u64>().is_ok());
         let ambiguous = |what: &str| Err(format!("{what}: if the file has settings, add --format json"));
         let entry_field = object.keys().find(|name| ENTRY_FIELDS.contains(&&*name.to_lowercase()));
+        let is_entry = has(&["key", "value"]) || has(&["key64"]) || has(&["value64"]);
+        let is_last_line = has_only(&["revision", "count"]) && is_number("count");
         if is_etcdctl(first) {
             announce(Format::Etcdctl, "etcdctl get -w json", "etcdctl")
-        } else if !is_alone || object.is_empty() || has(&["key", "value"]) || has(&["key64"]) || has(&["value64"]) {
+        } else if is_entry || (!is_alone && (entry_field.is_some() || is_last_line)) {
             Ok(Format::Export)
         } else if let Some(name) = entry_field {
             ambiguous(&format!("the name {name:?} belongs to an entry or an error of an export, but this is no entry"))
-        } else if has(&["count"]) && has_only(&["revision", "count"]) && object["count"].get().parse::<u64>().is_ok() {
+        } else if is_last_line {
             ambiguous("it contains no keys, but only the last line of an export")
         } else if has(&["revision", "count", "keys"]) && object["keys"].get().starts_with('[') {
             ambiguous("it is a page of /kv, and not the whole folder of ?as=ndjson")
-        } else if has(&["title", "status", "code", "detail"]) && object["status"].get().parse::<u16>().is_ok() {
+        } else if has(&["title", "status", "code", "detail"]) && is_number("status") {
             ambiguous("it is an error response of /kv")
         } else {
             Ok(Format::Json)
@@ -102,11 +109,12 @@ fn is_consul(json: &str) -> bool {
     first.is_some_and(|first| first.contains_key("flags") || first.contains_key("Flags"))
 }
 
-/// Returns true for the response to a range of etcd's API.
+/// Returns true for a response of etcd's API.
 pub(super) fn is_etcdctl(json: &str) -> bool {
     let object: Object<'_> = serde_json::from_str(json).unwrap_or_default();
     let header = object.get("header").and_then(|header| serde_json::from_str::<Object<'_>>(header.get()).ok());
     let has_kvs = object.get("kvs").is_some_and(|kvs| kvs.get().starts_with('['));
-    object.keys().all(|name| ["header", "kvs", "count", "more"].contains(&name.as_str()))
-        && (has_kvs || header.is_some_and(|header| header.contains_key("cluster_id")))
+    let has_only_range_fields = object.keys().all(|name| ["header", "kvs", "count", "more"].contains(&name.as_str()));
+    let has_ids = header.is_some_and(|header| header.contains_key("cluster_id") && header.contains_key("member_id"));
+    has_ids || (has_kvs && has_only_range_fields)
 }

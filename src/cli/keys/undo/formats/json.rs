@@ -36,7 +36,7 @@ pub(super) fn explain(error: &serde_json::Error, text: &str) -> FileError {
     let offset = line_start + error.column().saturating_sub(1);
     let (mut before, rest) = text.split_at_checked(offset).unwrap_or((text.trim_end(), ""));
     let problem = match rest.chars().next() {
-        _ if error.is_data() => format!("{}: check --format", cause(error)),
+        _ if error.is_data() => format!("{}: check --format", cause_without_value(error)),
         _ if error.is_eof() => format!("{}: the file is cut short, or lacks a bracket or a quote", cause(error)),
         Some('}' | ']') if before.trim_end().ends_with(',') => {
             before = before.trim_end();
@@ -52,7 +52,8 @@ pub(super) fn explain(error: &serde_json::Error, text: &str) -> FileError {
 
 /// Parses a value that begins at `line`.
 pub(super) fn part<'t, T: Deserialize<'t>>(json: &'t RawValue, line: usize) -> Result<T, FileError> {
-    serde_json::from_str(json.get()).or_else(|error| invalid(line + error.line().saturating_sub(1), cause(&error)))
+    serde_json::from_str(json.get())
+        .or_else(|error| invalid(line + error.line().saturating_sub(1), cause_without_value(&error)))
 }
 
 fn node(json: &RawValue, lines: &mut Lines<'_>, depth: usize) -> Result<Node, FileError> {
@@ -117,6 +118,15 @@ impl<'t> Visitor<'t> for Pairs<'t> {
             self.0.push(pair);
         }
         Ok(self)
+    }
+}
+
+/// Like [`cause`], but does not quote a value, which may be a secret.
+fn cause_without_value(error: &serde_json::Error) -> String {
+    let cause = cause(error);
+    match cause.rsplit_once(", expected ") {
+        Some((found, expected)) if found.starts_with("invalid ") => format!("expected {expected}"),
+        _ => cause,
     }
 }
 

@@ -110,8 +110,7 @@ fn warn_of_base64(entries: &[KeyValue]) {
     }
     if has_values && (is_padded || are_text) {
         output::warn(
-            "all values look like base64, and are written as they are. To decode them, use --format consul or \
-             etcdctl for such an export, or entries with value64",
+            "all values look like base64, and are written as they are: if they are encoded, decode them first",
         );
     }
 }

@@ -20,6 +20,7 @@ use crate::{
 
 /// An item of `consul kv export`. Consul's HTTP API has capital letters.
 #[derive(Deserialize)]
+#[serde(expecting = "an object with key and value")]
 struct ConsulPair {
     #[serde(alias = "Key")]
     key: String,
@@ -32,14 +33,18 @@ struct ConsulPair {
 
 /// The output of `etcdctl get -w json`.
 #[derive(Deserialize)]
+#[serde(expecting = "an object with kvs")]
 struct EtcdRange<'t> {
     #[serde(borrow, default)]
     kvs: Vec<&'t RawValue>,
     #[serde(default)]
     more: bool,
+    /// Includes the keys that a filter has left out.
+    count: Option<Value>,
 }
 
 #[derive(Deserialize)]
+#[serde(expecting = "an object with key and value")]
 struct EtcdPair {
     key: String,
     /// Missing for an empty value.
@@ -50,20 +55,13 @@ struct EtcdPair {
 /// Returns the keys of Consul's export, each with its line.
 pub(super) fn consul(text: &str) -> Result<Vec<(KeyValue, usize)>, FileError> {
     let (mut entries, mut lines) = (Vec::new(), Lines::new(text));
-    let (mut folders, mut flagged) = (0, 0);
+    let mut flagged = 0;
     for item in document::<Vec<&RawValue>>(text)? {
         let line = lines.of(item);
         let ConsulPair { key, flags, value } = part(item, line)?;
         let value = decode(&value.unwrap_or_default(), || format!("the value of {}", shown(key.as_bytes())), line)?;
-        if key.ends_with('/') && value.is_empty() {
-            folders += 1;
-            continue;
-        }
         flagged += usize::from(flags.as_u64().is_some_and(|flags| flags != 0));
         entries.push((KeyValue { key: key.into(), value, ..Default::default() }, line));
-    }
-    if folders > 0 {
-        output::warn(format!("folders need no keys of their own: skipping {folders}"));
     }
     if flagged > 0 {
         output::warn(format!("keys have no flags here: dropping those of {flagged}"));
@@ -71,12 +69,15 @@ pub(super) fn consul(text: &str) -> Result<Vec<(KeyValue, usize)>, FileError> {
     Ok(entries)
 }
 
-/// Returns the keys of etcdctl's output, each with its line. With `must_be_whole`, a first page is an error.
+/// Returns the keys of etcdctl's output, each with its line. With `must_be_whole`, a part of the range is an error.
 pub(super) fn etcdctl(text: &str, must_be_whole: bool) -> Result<Vec<(KeyValue, usize)>, FileError> {
-    let EtcdRange { kvs, more } = document(text)?;
+    let EtcdRange { kvs, more, count } = document(text)?;
+    // The JSON API of etcd writes numbers as strings.
+    let count = count.and_then(|count| count.to_string().trim_matches('"').parse().ok());
+    let is_partial = more || count.is_some_and(|count: usize| count > kvs.len());
     let refuse = |problem: &str| Err(FileError { line: None, problem: problem.into() });
-    if more && must_be_whole {
-        return refuse("it has only the first keys, so --delete would delete the others: export without --limit");
+    if is_partial && must_be_whole {
+        return refuse("it lacks keys of its range, which --delete would delete: export without a limit or a filter");
     }
     let (mut entries, mut lines, mut has_values) = (Vec::new(), Lines::new(text), false);
     for item in kvs {
@@ -91,8 +92,8 @@ pub(super) fn etcdctl(text: &str, must_be_whole: bool) -> Result<Vec<(KeyValue, 
     if !has_values && !entries.is_empty() {
         return refuse(r#"no key has a value: export without --keys-only. If all are empty, add "value":"" to one"#);
     }
-    if more {
-        output::warn("the file has only the first keys of its range: to get all, export without --limit");
+    if is_partial && has_values {
+        output::warn("the file lacks keys of its range: to get all, export without a limit or a filter");
     }
     Ok(entries)
 }

@@ -39,6 +39,7 @@ impl<'text> Reader<'text> {
             Event::Alias(anchor) => return self.alias(anchor, depth, line),
             Event::Scalar(.., Some(tag)) if !is_plain_type(&tag) => return invalid(line, UNSUPPORTED_TAG),
             Event::Scalar(text, ScalarStyle::Plain, anchor, None) => (anchor, plain(text.into_owned())),
+            Event::Scalar(text, _, anchor, Some(tag)) if tag.suffix != "str" => (anchor, plain(text.into_owned())),
             Event::Scalar(text, _, anchor, _) => (anchor, Node::Text(text.into_owned())),
             Event::SequenceStart(anchor, None) => (anchor, Node::List(self.list(depth)?)),
             Event::MappingStart(anchor, None) => (anchor, Node::Object(self.mapping(depth)?)),
@@ -62,7 +63,7 @@ impl<'text> Reader<'text> {
 
     /// Reads names and values up to the end of a mapping.
     fn mapping(&mut self, depth: usize) -> Result<Vec<Field>, FileError> {
-        let (mut fields, mut merged) = (Vec::new(), Vec::new());
+        let (mut fields, mut merges) = (Vec::new(), Vec::new());
         loop {
             let (name, is_plain, line) = match self.events.next()? {
                 (Event::MappingEnd, _) => break,
@@ -74,17 +75,15 @@ impl<'text> Reader<'text> {
                 return invalid(line, "the name begins or ends with an unusual space: remove it, or quote the name");
             }
             let first = self.events.next()?;
-            match self.node(first, depth + 1)? {
-                Node::List(sections) if is_plain && name == MERGE_KEY => {
-                    merged.extend(sections.into_iter().map(|section| (section, line)));
-                }
-                section if is_plain && name == MERGE_KEY => merged.push((section, line)),
-                value => fields.push(Field { name, line, value }),
-            }
+            let list = if is_plain && name == MERGE_KEY { &mut merges } else { &mut fields };
+            list.push(Field { name, line, value: self.node(first, depth + 1)? });
         }
         check_fields(&fields)?;
+        check_fields(&merges)?;
+        let Some(Field { line, value, .. }) = merges.pop() else { return Ok(fields) };
+        let sections = if let Node::List(sections) = value { sections } else { vec![value] };
         let mut names: HashSet<String> = fields.iter().map(|field| field.name.clone()).collect();
-        for (section, line) in merged {
+        for section in sections {
             let Node::Object(inherited) = section else { return invalid(line, "<<: expected sections") };
             fields.extend(inherited.into_iter().filter(|field| names.insert(field.name.clone())));
         }
