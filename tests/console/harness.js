@@ -126,7 +126,9 @@ export function centralScenario(name, options, run) {
   });
 }
 
+export const isLong = Boolean(process.env.REVGATE_CI_LONG || process.env.CONSOLE_TESTS);
+
 /** Like `centralScenario`, for a test that runs only in the long form or by name. */
 export function scenario(name, options, run) {
-  if (process.env.REVGATE_CI_LONG || process.env.CONSOLE_TESTS) centralScenario(name, options, run);
+  if (isLong) centralScenario(name, options, run);
 }

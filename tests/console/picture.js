@@ -1,6 +1,6 @@
 // Checks the accessibility and the layout of a view, and takes its pictures.
 import assert from "node:assert/strict";
-import { require } from "./harness.js";
+import { isLong, require } from "./harness.js";
 
 const VARIANTS = {
   "": { width: 1440, colorScheme: "light" },
@@ -35,4 +35,9 @@ export async function inspect({ page }, name, extras = [], height = 800) {
     if (saved.includes(variant)) await page.screenshot({ path, caret: "initial", animations: "disabled" });
     if (CHECKED.includes(variant)) assert.deepEqual(await page.evaluate(findProblems), [], name + variant);
   }
+}
+
+/** Like `inspect`, but only in the long form or by name, because it takes seconds. */
+export async function inspectIfLong(tab, name) {
+  if (isLong) await inspect(tab, name);
 }

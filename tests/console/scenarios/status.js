@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { centralScenario, scenario } from "../harness.js";
 import { until } from "../member.js";
-import { inspect } from "../picture.js";
+import { inspect, inspectIfLong } from "../picture.js";
 
 /** Opens a tab that records each state of the header and each text of an empty list. Its clock stands still. */
 async function openRecorded(open) {
@@ -31,9 +31,9 @@ centralScenario("a page is connecting, then live, and stale only after a failure
   const confirm = socket => socket.send(JSON.stringify({ result: { header: {}, created: true } }));
   await tab.goto("keys/");
   await until(() => sockets.length === 1);
-  assert.equal((await claims(tab)).trim(), "connecting");
-  assert.equal(await tab.page.locator("header .bad").count(), 0);
-  await inspect(tab, "connecting");
+  await tab.page.locator("header .dot:not(.bad)", { hasText: "connecting" }).waitFor();
+  assert.doesNotMatch(await claims(tab), /live|stale/);
+  await inspectIfLong(tab, "connecting");
   confirm(sockets[0]);
   await hasState(tab, "live");
   assert.doesNotMatch(await claims(tab), /stale/);
@@ -51,9 +51,10 @@ scenario("a page that gets no answer becomes stale", {}, async ({ open }) => {
   await tabs[1].page.route(/\/kv\//, () => waiting++);
   for (const tab of tabs) await tab.goto("changes/");
   await until(() => waiting === 2);
+  for (const tab of tabs) await hasState(tab, "connecting");
+  // The tabs share one clock.
+  await tabs[0].page.clock.setFixedTime(Date.now() + 60_000);
   for (const tab of tabs) {
-    await hasState(tab, "connecting");
-    await tab.page.clock.setFixedTime(Date.now() + 60_000);
     await hasState(tab, "stale");
     assert.doesNotMatch(await claims(tab), /live|No changes/);
   }
@@ -72,7 +73,7 @@ centralScenario("Changes tells compacted changes from no changes", {}, async ({ 
     await hasState(tab, "live");
     assert.doesNotMatch(await claims(tab), /No changes|stale/, path);
   }
-  await inspect(tab, "changes-compacted");
+  await inspectIfLong(tab, "changes-compacted");
   await member.put("app/key", "four");
   await tab.sees("three → four", "Earlier changes are compacted");
 });

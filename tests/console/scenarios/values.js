@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { centralScenario, scenario } from "../harness.js";
 import { shownText } from "../layout.js";
-import { inspect } from "../picture.js";
+import { inspectIfLong } from "../picture.js";
 
 const PADDING = "backoff=1s,".repeat(30);
 /** The old value, the new value, and a text that the row must show, by key. */
@@ -33,13 +33,13 @@ centralScenario("rows of changes show the new value at every width", {}, async (
   const valueIn = name => tab.row(name).first().locator("> span");
   for (const [key, [, , text]] of Object.entries(CHANGES)) await assertShown(valueIn(key), text);
   await assertShown(valueIn("deleted"), "was:before");
-  await inspect(tab, "changes-long");
+  await inspectIfLong(tab, "changes-long");
   await tab.goto("keys/start.json?history");
   await assertShown(valueIn("3"), "after");
-  await inspect(tab, "history-long");
+  await inspectIfLong(tab, "history-long");
   await tab.click("Undo this change…");
   await assertShown(tab.page.locator("dialog details pre"), '→{"mode":"before"');
-  await inspect(tab, "restore-long");
+  await inspectIfLong(tab, "restore-long");
 });
 
 const STORED = String.raw`{"z":12345678901234567890,"z":1.0E+2,"2":"\u00e9\/ \"{a, b}\":","1":[ ],"n":[-0,{ }]}`;
@@ -59,7 +59,7 @@ centralScenario("JSON opens formatted, and an edit keeps its stored form", {}, a
   for (const pair of Object.entries(content)) await member.put(...pair);
   const tab = await open("keys/first");
   assert.equal(await tab.page.locator(".detail pre").textContent(), FORMATTED);
-  await inspect(tab, "json");
+  await inspectIfLong(tab, "json");
   await tab.click("Original");
   await tab.seesValue(STORED);
   await tab.row("broken").click();
