@@ -26,6 +26,7 @@ SHARE = 0.04 if IS_LONG else 0.2
 CHROMIUM_DIVISOR = 4
 CALLERS_MIN = 2
 OPERATIONS_PER_ROUND = 2000
+OPERATIONS_FOR_EVENTS = 2000
 SIZE = SHORT._replace(clients=dict.fromkeys(APPLICATIONS, CALLERS_MIN), lead=40, requests_per_cut=8)
 if IS_LONG:
     SIZE = SHORT._replace(clients=dict.fromkeys(APPLICATIONS, 16), lead=400, requests_per_cut=50)
@@ -133,8 +134,11 @@ def test_installed_clients(tmp_path):
     async def script(campaign: ClientCampaign) -> None:
         for first in range(0, goal, OPERATIONS_PER_ROUND):
             await run_round(campaign, first, min(first + OPERATIONS_PER_ROUND, goal), step=12)
-        for event in campaign.missing_events():
-            await campaign.until(lambda event=event: campaign.events[event], f"the campaign has a {event}")
+        # The limit counts operations and not seconds, so that a busy machine has as many attempts as an idle one.
+        limit = campaign.progress() + OPERATIONS_FOR_EVENTS
+        while missing := campaign.missing_events():
+            assert campaign.progress() < limit, f"these events never happened: {missing}"
+            await campaign.reach(campaign.progress() + 1)
 
     with reserve_port() as page:
         origin, secret = origin_of(page), tmp_path / "secret"
