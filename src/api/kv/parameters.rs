@@ -26,7 +26,7 @@ const IGNORED: &str = "ID";
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// Query parameters that the handler has not taken yet.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Parameters {
     pairs: Vec<(String, Bytes)>,
     /// Names that a handler has asked for.
@@ -140,6 +140,9 @@ impl Parameters {
         let advice = match closest {
             _ if means_renewal(name) => "to renew a key, or the 'key' of a lock, send POST /kv/KEY?renew.".to_owned(),
             _ if name == "hold" => "to hold a key or a lock, open this URL as a WebSocket.".to_owned(),
+            _ if name == "transaction" => {
+                "send POST /kv without it, or open /kv?transaction as a WebSocket.".to_owned()
+            }
             Some(closest) => format!("did you mean '{closest}'?"),
             None if self.supported.is_empty() => "this request has no parameters.".to_owned(),
             None => format!("this request supports {}.", self.supported.join(", ")),

@@ -1,4 +1,4 @@
-//! WebSockets of the plain API, for a watch or for a held key. The server sends one object in each text message.
+//! WebSockets of the plain API, for a watch, a held key or a transaction. Each text message of the server is one object.
 //!
 //! A browser cannot read the status of a refused handshake. The handshake therefore succeeds, and every error is a last
 //! message and a close code.
@@ -24,6 +24,7 @@ use super::{
     parameters::Parameters,
     problem::{self, Failure, Problem, RequestKind, bad_request, unavailable},
     target::Target,
+    txn,
     watch::{self, Opened, WatchStream},
 };
 use crate::{
@@ -52,14 +53,18 @@ struct ErrorMessage<'a> {
     problem: &'a Problem,
 }
 
-/// The work of a socket.
+/// The work of a socket that stays open.
 enum Purpose {
     Watch(Box<WatchStream>),
     Hold(Box<Hold>),
 }
 
 /// An admitted socket, or the reason why it was refused.
-type Outcome = Result<Box<(StreamCall, Purpose)>, Box<Problem>>;
+enum Outcome {
+    Stream(Box<(StreamCall, Purpose)>),
+    Transaction(Box<(Call, Parts)>),
+    Refused(Box<Problem>),
+}
 
 pub(super) fn is_requested(request: &Request) -> bool {
     matches!(*request.method(), Method::GET | Method::CONNECT) && websocket::wants_upgrade(request)
@@ -71,7 +76,7 @@ pub(super) async fn upgrade(meter: &Arc<Meter>, exchange: Exchange, request: Req
     let connection = Arc::clone(&exchange.connection);
     let api = connection.api();
     let mut call = Call::begin(FrontEnd::WebSocket, meter, exchange, &request);
-    let is_known_page = api.access.accepts_socket_cookie(&request, access::holds(request.uri()));
+    let is_known_page = api.access.accepts_socket_cookie(&request, access::writes_over_socket(request.uri()));
     let (mut head, _) = request.into_parts();
     let (response, on_upgrade) = match Handshake::of(&mut head, credentials::TOKEN_PROTOCOL) {
         Ok(handshake) => handshake.accept(),
@@ -80,20 +85,24 @@ pub(super) async fn upgrade(meter: &Arc<Meter>, exchange: Exchange, request: Req
             return problem::of_service(&error, None, api, RequestKind::SOCKET).into_response();
         }
     };
-    let outcome = match open(&mut call, api, head, is_known_page).await {
-        Ok(purpose) => {
+    let outcome = match open(&mut call, api, &mut head, is_known_page).await {
+        Ok(None) => {
+            call.upgrade();
+            Outcome::Transaction(Box::new((call, head)))
+        }
+        Ok(Some(purpose)) => {
             call.upgrade();
             let is_watch = matches!(purpose, Purpose::Watch(_));
             let stream = call.open_stream(if is_watch { StreamKind::Watch } else { StreamKind::Responses });
             call.finish(StatusCode::SWITCHING_PROTOCOLS, None);
-            Ok(Box::new((stream, purpose)))
+            Outcome::Stream(Box::new((stream, purpose)))
         }
         Err(failure) => {
             let error = if let Failure::Service(error) = &failure { Some(error.clone()) } else { None };
             let problem = problem_of(failure, |error| call.advice(error), api, &call.caller, RequestKind::SOCKET);
             // The metrics count the status that the client reads in the socket.
             call.finish(problem.status, error.as_ref());
-            Err(problem)
+            Outcome::Refused(problem)
         }
     };
     api.tasks.clone().spawn(async move {
@@ -105,10 +114,10 @@ pub(super) async fn upgrade(meter: &Arc<Meter>, exchange: Exchange, request: Req
     response
 }
 
-async fn open(call: &mut Call, api: &Api, mut head: Parts, is_known_page: bool) -> Result<Purpose, Failure> {
-    let holds = access::holds(&head.uri);
+/// Admits a socket. Returns `None` for a transaction, whose call continues with the first message.
+async fn open(call: &mut Call, api: &Api, head: &mut Parts, is_known_page: bool) -> Result<Option<Purpose>, Failure> {
     // As for `PUT`, a cookie authorizes no write.
-    if holds {
+    if access::writes_over_socket(&head.uri) {
         head.headers.remove(COOKIE);
     }
     // A browser adds its cookie, stored password and certificate to the socket of any page.
@@ -125,19 +134,23 @@ async fn open(call: &mut Call, api: &Api, mut head: Parts, is_known_page: bool) 
     }
     call.request_received(0)?;
     let mut parameters = Parameters::parse(head.uri.query().unwrap_or_default())?;
+    if parameters.contains("transaction") && parameters.switch("transaction", false)? {
+        txn::admit_socket(&mut Context { call, api, head, parameters, resolved_revision: None })?;
+        return Ok(None);
+    }
     if parameters.switch("hold", false)? {
-        let context = Context { call, api, head: &head, parameters, resolved_revision: None };
-        return Ok(Purpose::Hold(Box::pin(hold::open(context)).await?));
+        let context = Context { call, api, head, parameters, resolved_revision: None };
+        return Ok(Some(Purpose::Hold(Box::pin(hold::open(context)).await?)));
     }
     if !head.uri.path().starts_with("/kv") || !parameters.switch("watch", true)? {
         return Err(bad_request(
-            "A WebSocket can only watch or hold: open /kv/KEY?watch, /kv/FOLDER/?watch, /kv/KEY?hold or /lock/NAME?hold.",
+            "Open a WebSocket on /kv/KEY?watch, /kv/FOLDER/?watch, /kv/KEY?hold, /lock/NAME?hold or /kv?transaction.",
         ));
     }
     let range = Target::parse(&Method::GET, head.uri.path(), &mut parameters)?.range();
-    let mut context = Context { call, api, head: &head, parameters, resolved_revision: None };
+    let mut context = Context { call, api, head, parameters, resolved_revision: None };
     match watch::open(&mut context, range, EventFormat::Frames).await? {
-        Opened::Stream(watch) => Ok(Purpose::Watch(watch)),
+        Opened::Stream(watch) => Ok(Some(Purpose::Watch(watch))),
         Opened::LongPoll { .. } => Err(bad_request("A WebSocket stays open for all changes: omit 'wait'.")),
     }
 }
@@ -150,7 +163,7 @@ async fn serve(on_upgrade: OnUpgrade, connection: &Connection, outcome: Outcome)
     let _open = connection.api().sockets.open();
     let advice = |error: &ApiError| connection.advice(error);
     let problem = match outcome {
-        Ok(mut running) => match &mut *running {
+        Outcome::Stream(mut running) => match &mut *running {
             (stream, Purpose::Watch(watch)) => {
                 let error = stream.run(pin!(send_events(&mut client, watch))).await.err().unwrap_or(ApiError::Stopped);
                 if client.has_ended() {
@@ -164,10 +177,35 @@ async fn serve(on_upgrade: OnUpgrade, connection: &Connection, outcome: Outcome)
                 problem_of(failure, advice, connection.api(), &hold.caller, RequestKind::WRITING_SOCKET)
             }
         },
-        Err(problem) => problem,
+        Outcome::Transaction(admitted) => match Box::pin(transact(&mut client, connection, admitted)).await {
+            Ok(()) => return,
+            Err(problem) => problem,
+        },
+        Outcome::Refused(problem) => problem,
     };
     let message = serde_json::to_vec(&ErrorMessage { problem: &problem }).ok();
     Box::pin(client.close_with(message, CLOSE_CODE_BASE + problem.status.as_u16(), problem.code.into())).await;
+}
+
+/// Runs the transaction of a socket. After a success, sends the result and closes the socket.
+async fn transact(
+    client: &mut Client<'_>,
+    connection: &Connection,
+    admitted: Box<(Call, Parts)>,
+) -> Result<(), Box<Problem>> {
+    let (api, (mut call, head)) = (connection.api(), *admitted);
+    let context =
+        Context { call: &mut call, api, head: &head, parameters: Parameters::default(), resolved_revision: None };
+    let result = txn::execute_message(context, client).await;
+    let error = if let Err(Failure::Service(error)) = &result { Some(error.clone()) } else { None };
+    let advice = |error: &ApiError| call.advice(error);
+    let result = result.map_err(|failure| problem_of(failure, advice, api, &call.caller, RequestKind::WRITING_SOCKET));
+    call.finish(StatusCode::SWITCHING_PROTOCOLS, error.as_ref());
+    // An error message would deny a write that has happened.
+    if client.send(result?).await.is_ok() {
+        client.close(Ok(())).await;
+    }
+    Ok(())
 }
 
 async fn send_events(client: &mut Client<'_>, watch: &mut WatchStream) -> Result<Option<()>, ApiError> {

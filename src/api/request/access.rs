@@ -211,13 +211,16 @@ pub(crate) fn is_read<B>(request: &Request<B>) -> bool {
             .headers()
             .get(ACCESS_CONTROL_REQUEST_METHOD)
             .is_some_and(|method| method == "GET" || method == "HEAD"),
-        ref method => matches!(*method, Method::GET | Method::HEAD | Method::CONNECT) && !holds(request.uri()),
+        ref method => {
+            matches!(*method, Method::GET | Method::HEAD | Method::CONNECT) && !writes_over_socket(request.uri())
+        }
     }
 }
 
-/// Returns true if a query has the parameter `hold`, which makes a WebSocket of the plain API write.
-pub(crate) fn holds(uri: &Uri) -> bool {
-    uri.query().is_some_and(|query| query.split('&').any(|pair| pair.split('=').next() == Some("hold")))
+/// Returns true if a query has a parameter that makes a WebSocket of the plain API write.
+pub(crate) fn writes_over_socket(uri: &Uri) -> bool {
+    let mut names = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split('=').next());
+    names.any(|name| matches!(name, "hold" | "transaction"))
 }
 
 /// Returns true if a request comes from a page of the same origin. No page of another origin can set these headers.

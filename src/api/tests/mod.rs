@@ -36,3 +36,4 @@ mod times;
 mod tls;
 mod traces;
 mod transport;
+mod txn_sockets;
