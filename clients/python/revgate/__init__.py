@@ -717,14 +717,14 @@ class _Transport:
         if "https" in schemes and not isinstance(tls, ssl.SSLContext):
             tls = ssl.create_default_context(cafile=None if tls is None else os.fspath(tls))
         self._tls = tls if isinstance(tls, ssl.SSLContext) else None
-        self.current, self._mutex = self.endpoints[0], threading.Lock()
+        self.current = self.endpoints[0]
         # Each connection has its endpoint and process, and the time of its last use. A forked child needs its own.
+        # Threads use only atomic operations of the dictionary, so it needs no mutex.
         self._idle: dict[HTTPConnection, tuple[object, float]] = {}
         weakref.finalize(self, _close_all, self._idle)
 
     def close(self) -> None:
-        with self._mutex:
-            _close_all(self._idle)
+        _close_all(self._idle)
 
     def leave(self, endpoint: SplitResult) -> None:
         """Moves on to the next endpoint, unless another thread has done so."""
@@ -750,18 +750,17 @@ class _Transport:
             code = "silent" if isinstance(error, TimeoutError) else "broken"
             raise OutcomeUnknown(code, f"no valid response from {endpoint.netloc}: {type(error).__name__}") from None
         finally:
-            with self._mutex:
-                if is_reusable and connection.sock and len(self._idle) < _IDLE_CONNECTIONS_MAX:
-                    self._idle[connection] = (endpoint, os.getpid()), time.monotonic()
-                else:
-                    connection.close()
+            if is_reusable and connection.sock and len(self._idle) < _IDLE_CONNECTIONS_MAX:
+                self._idle[connection] = (endpoint, os.getpid()), time.monotonic()
+            else:
+                connection.close()
 
     def _take(self, endpoint: SplitResult) -> HTTPConnection | None:
         while True:
-            with self._mutex:
-                if not self._idle:
-                    return None
+            try:
                 connection, (owner, used) = self._idle.popitem()
+            except KeyError:
+                return None
             if owner == (endpoint, os.getpid()) and time.monotonic() < used + _IDLE_SECONDS_MAX:
                 try:
                     # Only a connection that the server has not closed has nothing to read.
@@ -785,8 +784,9 @@ class _Transport:
 
 
 def _close_all(connections: dict[HTTPConnection, Any]) -> None:
-    while connections:
-        connections.popitem()[0].close()
+    with contextlib.suppress(KeyError):
+        while True:
+            connections.popitem()[0].close()
 
 
 def _endpoint(url: str) -> SplitResult:

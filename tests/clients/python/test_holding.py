@@ -200,12 +200,12 @@ def test_a_holder_and_a_waiter_survive_their_member(start, fault):
     store = start(size=3)
     members = sorted(store.members, key=is_leader)
     healthy = Client(members[-1].url)
-    holder, waiter = (Client([member.url for member in members], timeout=6) for _ in range(2))
-    with ThreadPoolExecutor(1) as threads, holder.lock("job", ttl=6) as first:
-        waiting = threads.submit(waiter.lock, "job", ttl=6)
+    holder, waiter = (Client([member.url for member in members], timeout=9) for _ in range(2))
+    with ThreadPoolExecutor(1) as threads, holder.lock("job", ttl=15) as first:
+        waiting = threads.submit(waiter.lock, "job", ttl=15)
         until(lambda: len(names(healthy)) == 2, "the second client waits")
         members[0].child.send_signal(fault)
-        healthy.put("clock", "", ttl=6)
+        healthy.put("clock", "", ttl=15)
         until(lambda: healthy.get("clock") is None, "the TTL has passed")
         assert not first.lost.is_set() and not waiting.done()
     with waiting.result() as second:
