@@ -212,6 +212,10 @@ export type Rules = {
      * True for a write that takes effect at most once, however often it is sent.
      */
     isRepeatable?: boolean | undefined;
+    /**
+     * Runs before each attempt, and writes nothing.
+     */
+    prepare?: Attempt | undefined;
     timeoutMs?: number | undefined;
     /**
      * Time for one attempt.

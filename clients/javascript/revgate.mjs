@@ -31,19 +31,12 @@ const SILENCE_MS = 4000;
 const HANDSHAKE_MS = 10_000;
 /** A WebSocket has no flow control. With this many unread messages, the mirror closes it and resumes later. */
 const UNREAD_MAX = 10_000;
-/** After this silence, a read precedes a write. A browser cannot tell a refused connection from a broken one. */
-const PROBE_AFTER_MS = IS_BROWSER ? 0 : 20;
+/** After this silence, a read precedes a write, so that a dead member does not make the outcome unknown. */
+const PROBE_AFTER_MS = 20;
 /** A waiter repeats its request at this interval, and so leaves a frozen member. Its claim keeps its place. */
 const LOCK_REQUEST_MS = 5000;
+const SOCKET_FAILED = "the WebSocket has failed: the server is unreachable, or refuses this origin";
 const FOREIGN_RESPONSE = "the response is not one of revgate's API";
-/** The gRPC codes after which nothing was written. @type {Record<number, [number, string]>} */
-const REFUSALS_OF_V3 = {
-  3: [400, "bad_request"],
-  5: [404, "not_found"],
-  7: [403, "forbidden"],
-  8: [429, "limit_exceeded"],
-  16: [401, "unauthenticated"],
-};
 
 export class RevgateError extends Error {
   /** @param {Problem} problem */
@@ -70,7 +63,6 @@ export class OutcomeUnknown extends RevgateError {
 
 export class Client {
   #cluster;
-  #additions = new Queue();
 
   /**
    * @param {string | string[]} endpoints URL of a proxy, or those of the members, also separated by commas.
@@ -135,9 +127,7 @@ export class Client {
   async add(key, amount = 1, { ttl, ...unknown } = {}) {
     rejectOptions(unknown);
     const step = { add: checkKey(key), value: checkAmount(amount), ttl };
-    const sum = IS_BROWSER
-      ? await this.#addBySwap(key, BigInt(amount), ttl)
-      : BigInt(String((await this.#cluster.commit([step], [])).results[0]?.value));
+    const sum = BigInt(String((await this.#cluster.commit([step], [])).results[0]?.value));
     return Number.isSafeInteger(Number(sum)) ? Number(sum) : sum;
   }
 
@@ -166,25 +156,6 @@ export class Client {
     milliseconds("ttl", ttl);
     const waitMs = wait === 0 || wait === Infinity ? wait : milliseconds("wait", wait);
     return keepLock(this.#cluster, await acquire(this.#cluster, name, { holder, ttl, waitMs, signal }));
-  }
-
-  /**
-   * Adds with a read and a conditional write, because a browser could send an addition twice.
-   * @param {string} key @param {bigint} amount @param {number} [ttl]
-   */
-  #addBySwap(key, amount, ttl) {
-    const attempt = async () => {
-      const old = await this.get(key);
-      const text = String(old?.value ?? 0).trim();
-      const sum = /^[-+]?\d+$/.test(text) && !(old?.value instanceof Uint8Array) ? BigInt(text) + amount : undefined;
-      if (sum === undefined || sum !== BigInt.asIntN(64, sum)) {
-        throw new Refused({ status: 409, code: "not_a_number", detail: `${key} or its sum is no integer of 64 bits` });
-      }
-      const options = old ? { ifRevision: old.revision, lease: old.lease } : { ifRevision: 0, ttl };
-      await this.#cluster.write(key, String(sum), options);
-      return sum;
-    };
-    return this.#additions.run(() => this.#repeatAfter("changed", attempt), this.#cluster.timeoutMs);
   }
 
   /** @template T @param {string} code @param {() => Promise<T>} action */
@@ -325,6 +296,7 @@ class Queue {
  * @typedef {object} Rules
  * @property {boolean} [isRead]
  * @property {boolean} [isRepeatable] True for a write that takes effect at most once, however often it is sent.
+ * @property {Attempt} [prepare] Runs before each attempt, and writes nothing.
  * @property {number} [timeoutMs]
  * @property {number} [shareMs] Time for one attempt.
  * @property {AbortSignal} [signal]
@@ -334,8 +306,9 @@ class Queue {
 class Cluster {
   #current = 0;
   #heardAt = -Infinity;
-  /** Chromium delays concurrent handshakes by seconds. */
-  #swaps = new Queue();
+  /** Chromium delays handshakes by seconds if many are pending, so the writes of a page share these queues. */
+  #lanes = Array.from({ length: 4 }, () => new Queue());
+  #writes = 0;
 
   /** @param {string[]} urls @param {Tokens} tokens @param {number} timeoutMs */
   constructor(urls, tokens, timeoutMs) {
@@ -356,12 +329,19 @@ class Cluster {
     });
   }
 
-  /** @param {Step[]} steps @param {Condition[]} conditions @returns {Promise<Committed>} */
-  commit(steps, conditions) {
+  /**
+   * @param {Step[]} steps @param {Condition[]} conditions @param {{isUrgent?: boolean}} options
+   * @returns {Promise<Committed>}
+   */
+  commit(steps, conditions, { isUrgent } = {}) {
     const written = steps.filter((step) => !("get" in step)).map(keyOf);
     const isGuarded = conditions.some((guard) => "revision" in guard && guard.revision && written.includes(guard.key));
     const body = JSON.stringify({ if: conditions.map(encodeItem), do: steps.map(encodeItem) });
-    return this.send("/kv", { method: "POST", body }, { isRead: written.length === 0, isRepeatable: isGuarded });
+    const rules = { isRead: written.length === 0, isRepeatable: isGuarded };
+    if (!IS_BROWSER || rules.isRead) return this.send("/kv", { method: "POST", body }, rules);
+    // If a connection breaks, a browser silently sends an HTTP request again, but never a message.
+    const write = () => this.run(...transactionOverSocket(body, rules));
+    return isUrgent ? write() : this.#lanes[this.#writes++ % this.#lanes.length].run(write, this.timeoutMs);
   }
 
   /**
@@ -371,41 +351,8 @@ class Cluster {
    */
   async write(key, value, { ifRevision, ttl, lease }) {
     const [step, conditions] = singleWrite(key, value, { ifRevision, ttl, lease });
-    if (IS_BROWSER && ifRevision !== undefined) {
-      return this.#swaps.run(() => this.#swap(key, value, { ifRevision, ttl, lease }), this.timeoutMs);
-    }
     const { revision, results } = await this.commit([step], conditions);
     return { revision, lease: results[0]?.lease ?? lease, existed: Boolean(results[0]?.deleted) };
-  }
-
-  /**
-   * Writes conditionally over a WebSocket. If a connection breaks, a browser silently sends an HTTP request again, and
-   * the conflict with the first one would look like a refusal.
-   * @param {string} name @param {Value | undefined} value @param {PutOptions & {lease?: string}} options
-   */
-  async #swap(name, value, { ifRevision = 0, ttl, lease }) {
-    const key = toBase64(name);
-    const compare = [{ key, target: "MOD", mod_revision: ifRevision }];
-    const failure = [{ request_range: { key, keys_only: true } }];
-    /** @type {Attempt} */
-    const attempt = async (url, token, signal) => {
-      /** A call for a lease writes no key. @param {string} name @param {object} fields */
-      const callLease = (name, fields) => {
-        const request = { method: "POST", body: JSON.stringify(fields), field: "header" };
-        return exchange(`${url}/v3/lease/${name}`, token, signal, request).catch((error) => {
-          throw new Refused(classify(error, url));
-        });
-      };
-      if (ttl) lease = (await callLease("grant", { TTL: Math.ceil(ttl) })).ID;
-      const put = value !== undefined && { request_put: { key, value: toBase64(value), lease } };
-      const body = JSON.stringify({ compare, success: [put || { request_delete_range: { key } }], failure });
-      const { succeeded, header, responses } = await callOverSocket(`${url}/v3/kv/txn`, token, body, signal);
-      if (succeeded) return { revision: Number(header.revision), lease, existed: ifRevision > 0 };
-      if (ttl) await callLease("revoke", { ID: lease }).catch(() => {});
-      const failed = [{ key: name, revision: Number(responses[0].response_range.kvs?.[0].mod_revision ?? 0) }];
-      throw new Refused({ status: 412, code: "changed", detail: "A condition does not hold.", failed });
-    };
-    return this.run(attempt, { isRepeatable: ifRevision > 0 });
   }
 
   /** @param {string} path @param {Exchange} request @param {Rules} [rules] */
@@ -416,7 +363,7 @@ class Cluster {
   }
 
   /** Runs attempts until one succeeds or is refused. @param {Attempt} attempt @param {Rules} rules */
-  async run(attempt, { isRead, isRepeatable, signal, timeoutMs = this.timeoutMs, shareMs } = {}) {
+  async run(attempt, { isRead, isRepeatable, prepare, signal, timeoutMs = this.timeoutMs, shareMs } = {}) {
     const deadline = now() + timeoutMs;
     // A frozen member gets only a share of the time, so that the others can still respond.
     const share = shareMs ?? timeoutMs / Math.min(this.urls.length, 3);
@@ -430,9 +377,11 @@ class Cluster {
       try {
         const token = await within(allowance(), signal, () => login);
         hasToken = true;
-        if (!isRead && now() - this.#heardAt >= PROBE_AFTER_MS) {
-          await within(allowance(), signal, (limit) => probe(url, token, limit));
-        } else if (!isRead) await noticeClosedConnections();
+        if (prepare) await within(allowance(), signal, (limit) => prepare(url, token, limit));
+        if (!isRead && !IS_BROWSER) {
+          if (now() - this.#heardAt < PROBE_AFTER_MS) await noticeClosedConnections();
+          else await within(allowance(), signal, (limit) => probe(url, token, limit));
+        }
         isSent = !isRead;
         // A write that begins just before the deadline gets a moment to end, or its outcome would be unknown.
         const writeMs = Math.max(isRepeatable ? allowance() : deadline - now(), Math.min(share, 1000));
@@ -494,24 +443,24 @@ async function exchange(address, token, signal, { method, body, ifRevision, fiel
   return result;
 }
 
-/**
- * Makes one call of /v3.
- * @param {string} address @param {string} token @param {string} body @param {AbortSignal} signal
- */
-async function callOverSocket(address, token, body, signal) {
-  const socket = connect(address, token, body);
-  let isSent = false;
-  socket.addEventListener("open", () => {
-    isSent = true;
-  });
-  const responses = messages(socket, signal, Infinity);
-  const { value } = await responses.next().catch((error) => {
-    throw isSent ? error : new Refused({ code: "unreachable", detail: error.message });
-  });
-  await responses.return(undefined);
-  if (!value.error) return value;
-  const [status, code] = REFUSALS_OF_V3[value.code] ?? [504, "timeout"];
-  throw errorOf(status, JSON.stringify({ status, code, detail: value.message }));
+/** Returns the arguments of `Cluster.run`. @param {string} body @param {Rules} rules @returns {[Attempt, Rules]} */
+function transactionOverSocket(body, rules) {
+  /** @type {WebSocket} */
+  let socket;
+  /** @type {Attempt} */
+  const prepare = (url, token, signal) =>
+    new Promise((resolve, reject) => {
+      socket = connect(`${url}/kv?transaction`, token);
+      socket.onopen = resolve;
+      socket.onerror = () => reject(new Error(SOCKET_FAILED));
+      signal.addEventListener("abort", () => socket.close());
+    });
+  /** @type {Attempt} */
+  const attempt = async (_url, _token, signal) => {
+    socket.send(body);
+    for await (const response of messages(socket, signal, Infinity)) return response;
+  };
+  return [attempt, { ...rules, prepare }];
 }
 
 /** Returns the error for a response, which may come from a proxy. @param {number} status @param {string} text */
@@ -650,7 +599,7 @@ async function* messages(socket, signal, silenceMs = SILENCE_MS) {
   };
   const close = () => end("the server is silent");
   socket.onopen = () => wake();
-  socket.onerror = () => end("the WebSocket has failed: the server is unreachable, or refuses this origin");
+  socket.onerror = () => end(SOCKET_FAILED);
   socket.onclose = ({ code }) => end(`the WebSocket was closed with code ${code}`);
   socket.onmessage = ({ data }) => {
     if (reason) return;
@@ -860,7 +809,7 @@ function keepLock(cluster, { key, revision, ttl, sentAt }) {
 
   /** @type {Client["transaction"]} */
   const transaction = async (steps, conditions = []) =>
-    cluster.commit(steps, [...conditions, { key, revision }]).catch((error) => {
+    cluster.commit(steps, [...conditions, { key, revision }], { isUrgent: true }).catch((error) => {
       if (error.failed?.some((/** @type {Entry} */ entry) => entry.key === key)) lose("was deleted or overwritten");
       throw error;
     });
@@ -900,7 +849,7 @@ function renew(cluster, { key, revision }, rules) {
  * @param {Cluster} cluster @param {{key: string, revision: number}} own
  */
 async function deleteOwn(cluster, { key, revision }) {
-  await cluster.commit([{ delete: key }], [{ key, revision }]).catch((error) => {
+  await cluster.commit([{ delete: key }], [{ key, revision }], { isUrgent: true }).catch((error) => {
     if (error.code !== "changed") throw error;
   });
 }

@@ -46,8 +46,6 @@ test("in Chromium", async (suite) => {
     const { lease, value } = await direct.get("app/ü");
     assert.deepEqual([Boolean(lease), value], [true, new Uint8Array([255])]);
     assert.equal(await run(`client.put("app/ü", "", { ifRevision: 0 }).catch((error) => error.failed[0].revision)`), revision);
-    assert.equal(await run(`outcome(client.put("app/ü", "", { ifRevision: 0, ttl: 600 }))`), "Refused changed");
-    assert.deepEqual((await support.call(url, "lease/leases", {}, await support.tokenOf(url, "root"))).leases, [{ ID: lease }]);
     assert.equal(await run(`outcome(client.add("app/ü", 1))`), "Refused not_a_number");
     const entry = await run(`client.update("app/ü", () => "")`);
     assert.deepEqual([entry, entry.lease], [await direct.get("app/ü"), lease]);
@@ -55,7 +53,7 @@ test("in Chromium", async (suite) => {
     assert.equal(await run(`client.delete("app/ü", { ifRevision: ${entry.revision} })`), true);
     await run(`Promise.all([..."abcde"].flatMap(() => [client.add("app/n", 1), client.update("app/n", increment)]))`);
     assert.equal(await run(`client.add("app/n", 2n ** 53n + 1n)`), 2n ** 53n + 11n);
-    assert.equal(await run(`outcome(client.add("app/n", 2n ** 63n))`), "Refused not_a_number");
+    assert.equal(await run(`outcome(client.add("app/n", 2n ** 63n - 1n))`), "Refused not_a_number");
   });
 
   await scenario("reports refusals, and logs in again", async (run) => {
@@ -68,26 +66,23 @@ test("in Chromium", async (suite) => {
     assert.equal(await run(`client.add("app/n", 1)`), 1);
   });
 
-  await scenario("applies no update, addition or conditional write twice", async (run, proxy) => {
+  await scenario("applies no write twice, and repeats one that was not sent", async (run, proxy) => {
+    await run(`void (lock = await client.lock("app/lock", { ttl: 600 }))`);
     const writes = [
       `client.put("app/n", "1", { ifRevision: 0 })`,
+      `client.put("app/n", "2")`,
       `client.update("app/n", increment)`,
       `client.add("app/n", 1)`,
+      `client.transaction([{ add: "app/n", value: 1 }])`,
+      `lock.transaction([{ add: "app/n", value: 1 }])`,
     ];
     for (const [index, write] of writes.entries()) {
-      proxy.inject(/POST \/kv|txn/, faults.loseResponse);
+      proxy.inject(/POST \/kv$|transaction/, faults.loseResponse);
       assert.match(await run(`outcome(${write})`), /^OutcomeUnknown/);
-      assert.equal(await valueIn("app/n"), String(index + 1));
+      assert.equal((await direct.get("app/n")).version, index + 1);
     }
-    proxy.inject(/txn/, faults.loseRequest);
-    assert.equal(await run(`client.add("app/new", 1)`), 1);
-  });
-
-  await scenario("a transaction that Chromium sends twice finds its own marker", async (run, proxy) => {
-    proxy.inject(/POST \/kv/, faults.loseResponse);
-    const steps = `[{ add: "app/n", value: 1 }, { put: "app/id", value: "", ttl: 60 }]`;
-    const failed = await run(`client.transaction(${steps}, [{ key: "app/id", exists: false }]).catch((e) => e.failed)`);
-    assert.deepEqual([failed[0].key, await valueIn("app/n")], ["app/id", "1"]);
+    proxy.inject(/transaction/, faults.loseRequest);
+    assert.equal(await run(`client.add("app/n", 1)`), 7);
   });
 
   await scenario("follows and holds more keys than a host has connections", async (run) => {
