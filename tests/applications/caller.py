@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from kit.launcher import HOST, POLL_SECONDS
 from kit.relay import Relay
-from model import DONE, REFUSED, UNKNOWN, Write
+from model import DONE, REFUSED, Write
 from user import RETRY_SECONDS, User
 
 # These calls do not count as operations.
@@ -43,10 +43,6 @@ class Caller(User):
     def achieve(self, event: str, has_happened: bool = True) -> None:
         self.campaign.events[f"{event} in {self.runtime}"] += has_happened
 
-    def may_repeat(self, call: str, options: dict) -> bool:
-        """Returns true if the manual of the client allows the browser to send this write again after a cut."""
-        return self.runtime == "chromium" and call in ("transaction", "put", "delete") and "ifRevision" not in options
-
     async def call(self, call: str, *args: object, on: str | None = None, **options: object) -> Result:
         """Calls a method of the client, or of the object `on`. Sometimes the response of the member is lost."""
         sent = monotonic()
@@ -62,8 +58,6 @@ class Caller(User):
             )
         if result.outcome != DONE and result.code != "changed":
             await asyncio.sleep(RETRY_SECONDS)
-        if result.outcome == REFUSED and self.may_repeat(call, options):
-            return result._replace(outcome=UNKNOWN)
         return result
 
     async def write(self, call: str, key: str, on: str | None = None, **options: object) -> Result:
@@ -72,7 +66,7 @@ class Caller(User):
         result = await self.call(call, key, value, on=on, **options)
         if call == "replace" and result.outcome == DONE:
             result = result._replace(result=result.result["revision"])
-        self.campaign.writes[value] = Write(result.outcome, result.result, self.may_repeat(call, options))
+        self.campaign.writes[value] = Write(result.outcome, result.result)
         return result
 
     async def lose_response(self, reply: asyncio.Future) -> None:

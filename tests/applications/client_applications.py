@@ -51,9 +51,7 @@ class Registry(applications.Application):
                 # The key keeps its lease, or the audits find that it outlives its TTL.
                 written = await caller.write("replace", name)
             else:
-                # A repetition could take effect after the next write.
-                needs_condition = caller.may_repeat("put", {}) or caller.chance(2)
-                condition = {"ifRevision": revision} if needs_condition else {}
+                condition = {"ifRevision": revision} if caller.chance(2) else {}
                 written = await caller.write("put", name, ttl=TTL, **condition)
                 if written.outcome == DONE:
                     caller.lifetimes.confirm(name, written.sent, written.received, written.result)

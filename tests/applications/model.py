@@ -184,7 +184,6 @@ class Write(NamedTuple):
     outcome: str
     # The revision that a successful call has returned.
     revision: int | None = None
-    may_repeat: bool = False
 
 
 def check_writes(findings: Findings, writes: dict[str, Write], applied: dict[str, list[int]]) -> None:
@@ -192,7 +191,7 @@ def check_writes(findings: Findings, writes: dict[str, Write], applied: dict[str
     for value, write in writes.items():
         revisions = applied.get(value, [])
         example = value, write, revisions
-        findings.require(len(revisions) <= 1 or write.may_repeat, "a write was applied twice", example)
+        findings.require(len(revisions) <= 1, "a write was applied twice", example)
         findings.require(write.outcome != REFUSED or not revisions, "a refused write was applied", example)
         findings.require(write.outcome != DONE or write.revision in revisions, "a write was lost", example)
 

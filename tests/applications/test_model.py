@@ -71,7 +71,7 @@ CASES = [
     ("a lock had two holders", holders, (5, "a", "a"), (4, "b", "b")),
     ("a lock had two holders", holders, (6, "b", "b"), (5, "b", "b")),
     ("a write was applied twice", writes, (Write(UNKNOWN), [5]), (Write(UNKNOWN), [5, 6])),
-    ("a write was applied twice", writes, (Write(DONE, 6, True), [5, 6]), (Write(DONE, 6), [5, 6])),
+    ("a write was applied twice", writes, (Write(DONE, 6), [6]), (Write(DONE, 6), [5, 6])),
     ("a refused write was applied", writes, (Write(REFUSED), []), (Write(REFUSED), [5])),
     ("a write was lost", writes, (Write(UNKNOWN), []), (Write(DONE, 5), [])),
     ("a write was lost", writes, (Write(DONE, 5), [5]), (Write(DONE, 5), [6])),
