@@ -2,7 +2,7 @@
 # Installs the Python client outside the checkout, and tests it on the oldest supported Python, with real members and faults.
 source "$(dirname "$0")/../lib.sh"
 
-readonly TESTS=60
+readonly TESTS=61
 
 conda_tool python3.10 python=3.10 && python_environment client --requirement tests/clients/python/requirements.txt ||
     skip "Python 3.10 is not available here"

@@ -31,7 +31,7 @@ export class Client {
      * @param {string | string[]} endpoints URL of a proxy, or those of the members, also separated by commas.
      * @param {{user?: string, password?: string, token?: string, tokenFile?: string, timeout?: number}} options
      */
-    constructor(endpoints: string | string[], { timeout, ...credentials }?: {
+    constructor(endpoints: string | string[], options?: {
         user?: string;
         password?: string;
         token?: string;
@@ -41,9 +41,9 @@ export class Client {
     /** @param {string} key @returns {Promise<Entry | undefined>} */
     get(key: string): Promise<Entry | undefined>;
     /** Returns the revision. @param {string} key @param {Value} value @param {PutOptions} options */
-    put(key: string, value: Value, { ifRevision, ttl, ...unknown }?: PutOptions): Promise<number>;
+    put(key: string, value: Value, options?: PutOptions): Promise<number>;
     /** Returns true if the key existed. @param {string} key @param {{ifRevision?: number}} options */
-    delete(key: string, { ifRevision, ...unknown }?: {
+    delete(key: string, options?: {
         ifRevision?: number;
     }): Promise<boolean>;
     /**
@@ -51,7 +51,7 @@ export class Client {
      * @param {string} key @param {(old: Value | undefined) => Value | Promise<Value>} change
      * @param {{ttl?: number}} options @returns {Promise<Entry>}
      */
-    update(key: string, change: (old: Value | undefined) => Value | Promise<Value>, { ttl, ...unknown }?: {
+    update(key: string, change: (old: Value | undefined) => Value | Promise<Value>, options?: {
         ttl?: number;
     }): Promise<Entry>;
     /** @param {string} prefix @returns {Promise<{entries: Entry[], revision: number}>} */
@@ -65,25 +65,25 @@ export class Client {
      * Returns the sum, as a bigint if a number would round it. `ttl` applies only if the call creates the key.
      * @param {string} key @param {number | bigint} amount @param {{ttl?: number}} options
      */
-    add(key: string, amount?: number | bigint, { ttl, ...unknown }?: {
+    add(key: string, amount?: number | bigint, options?: {
         ttl?: number;
     }): Promise<number | bigint>;
     /**
      * Yields a state after each change, and whenever the state becomes stale or current. Throws if access is refused.
      * @param {string} prefix @param {{signal?: AbortSignal}} options @returns {AsyncGenerator<State>}
      */
-    mirror(prefix: string, { signal, ...unknown }?: {
+    mirror(prefix: string, options?: {
         signal?: AbortSignal;
     }): AsyncGenerator<State>;
     /** Writes a key, and keeps it alive. @param {string} key @param {Value} value @param {{ttl?: number}} options */
-    hold(key: string, value: Value, { ttl, ...unknown }?: {
+    hold(key: string, value: Value, options?: {
         ttl?: number;
     }): Promise<Held>;
     /**
      * Acquires a lock. Waits for `wait` seconds, by default without a limit, or until `signal` aborts.
      * @param {string} name @param {{holder?: string, ttl?: number, wait?: number, signal?: AbortSignal}} options
      */
-    lock(name: string, { holder, ttl, wait, signal, ...unknown }?: {
+    lock(name: string, options?: {
         holder?: string;
         ttl?: number;
         wait?: number;

@@ -68,8 +68,10 @@ export class Client {
    * @param {string | string[]} endpoints URL of a proxy, or those of the members, also separated by commas.
    * @param {{user?: string, password?: string, token?: string, tokenFile?: string, timeout?: number}} options
    */
-  constructor(endpoints, { timeout = 10, ...credentials } = {}) {
-    this.#cluster = new Cluster(parseEndpoints(endpoints), tokensFor(credentials), milliseconds("timeout", timeout));
+  constructor(endpoints, options = {}) {
+    const { timeout = 10 } = checkOptions(options, "user", "password", "token", "tokenFile", "timeout");
+    const timeoutMs = milliseconds("timeout", timeout);
+    this.#cluster = new Cluster(parseEndpoints(endpoints), tokensFor(options, timeoutMs), timeoutMs);
   }
 
   /** @param {string} key @returns {Promise<Entry | undefined>} */
@@ -78,14 +80,14 @@ export class Client {
   }
 
   /** Returns the revision. @param {string} key @param {Value} value @param {PutOptions} options */
-  async put(key, value, { ifRevision, ttl, ...unknown } = {}) {
-    rejectOptions(unknown);
+  async put(key, value, options = {}) {
+    const { ifRevision, ttl } = checkOptions(options, "ifRevision", "ttl");
     return (await this.#cluster.write(key, checkValue(value), { ifRevision, ttl })).revision;
   }
 
   /** Returns true if the key existed. @param {string} key @param {{ifRevision?: number}} options */
-  async delete(key, { ifRevision, ...unknown } = {}) {
-    rejectOptions(unknown);
+  async delete(key, options = {}) {
+    const { ifRevision } = checkOptions(options, "ifRevision");
     return (await this.#cluster.write(key, undefined, { ifRevision })).existed;
   }
 
@@ -94,13 +96,13 @@ export class Client {
    * @param {string} key @param {(old: Value | undefined) => Value | Promise<Value>} change
    * @param {{ttl?: number}} options @returns {Promise<Entry>}
    */
-  async update(key, change, { ttl, ...unknown } = {}) {
-    rejectOptions(unknown);
+  async update(key, change, options = {}) {
+    const { ttl } = checkOptions(options, "ttl");
     return this.#repeatAfter("changed", async () => {
       const old = await this.get(key);
       const value = checkValue(await change(old?.value));
-      const options = { ifRevision: old?.revision ?? 0, ttl, lease: ttl === undefined ? old?.lease : undefined };
-      const { revision, lease } = await this.#cluster.write(key, value, options);
+      const guarded = { ifRevision: old?.revision ?? 0, ttl, lease: ttl === undefined ? old?.lease : undefined };
+      const { revision, lease } = await this.#cluster.write(key, value, guarded);
       const [created, version] = old ? [old.created, old.version + 1] : [revision, 1];
       return { key, value, revision, created, version, ...(lease && { lease }) };
     });
@@ -124,8 +126,8 @@ export class Client {
    * Returns the sum, as a bigint if a number would round it. `ttl` applies only if the call creates the key.
    * @param {string} key @param {number | bigint} amount @param {{ttl?: number}} options
    */
-  async add(key, amount = 1, { ttl, ...unknown } = {}) {
-    rejectOptions(unknown);
+  async add(key, amount = 1, options = {}) {
+    const { ttl } = checkOptions(options, "ttl");
     const step = { add: checkKey(key), value: checkAmount(amount), ttl };
     const sum = BigInt(String((await this.#cluster.commit([step], [])).results[0]?.value));
     return Number.isSafeInteger(Number(sum)) ? Number(sum) : sum;
@@ -135,15 +137,15 @@ export class Client {
    * Yields a state after each change, and whenever the state becomes stale or current. Throws if access is refused.
    * @param {string} prefix @param {{signal?: AbortSignal}} options @returns {AsyncGenerator<State>}
    */
-  mirror(prefix, { signal, ...unknown } = {}) {
-    rejectOptions(unknown);
-    const options = { signal, socket: IS_BROWSER, isStrict: true };
-    return follow(this.#cluster.endpoints(), prefix, this.#cluster.tokens, options);
+  mirror(prefix, options = {}) {
+    const { signal } = checkOptions(options, "signal");
+    const rules = { signal, socket: IS_BROWSER, isStrict: true };
+    return follow(this.#cluster.endpoints(), prefix, this.#cluster.tokens, rules);
   }
 
   /** Writes a key, and keeps it alive. @param {string} key @param {Value} value @param {{ttl?: number}} options */
-  async hold(key, value, { ttl = 10, ...unknown } = {}) {
-    rejectOptions(unknown);
+  async hold(key, value, options = {}) {
+    const { ttl = 10 } = checkOptions(options, "ttl");
     return hold(this.#cluster, checkKey(key), value, milliseconds("ttl", ttl));
   }
 
@@ -151,8 +153,8 @@ export class Client {
    * Acquires a lock. Waits for `wait` seconds, by default without a limit, or until `signal` aborts.
    * @param {string} name @param {{holder?: string, ttl?: number, wait?: number, signal?: AbortSignal}} options
    */
-  async lock(name, { holder = "", ttl = 10, wait = Infinity, signal, ...unknown } = {}) {
-    rejectOptions(unknown);
+  async lock(name, options = {}) {
+    const { holder = "", ttl = 10, wait = Infinity, signal } = checkOptions(options, "holder", "ttl", "wait", "signal");
     milliseconds("ttl", ttl);
     const waitMs = wait === 0 || wait === Infinity ? wait : milliseconds("wait", wait);
     return keepLock(this.#cluster, await acquire(this.#cluster, name, { holder, ttl, waitMs, signal }));
@@ -184,7 +186,7 @@ export async function* mirror(endpoints, folder, { login, signal, socket } = {})
   if ((socket || urls.some((url) => /^wss?:/.test(url))) && !globalThis.WebSocket) {
     throw new Error("WebSocket is missing: use Node.js 22, or start Node.js 20 with --experimental-websocket");
   }
-  const tokens = new Tokens(login && (async (url) => logIn(url, await login(), signal)), "");
+  const tokens = new Tokens(login && (async (url) => logIn(url, await login(), SILENCE_MS, signal)), "");
   yield* follow(urls, folder, tokens, { signal, socket });
 }
 
@@ -221,9 +223,8 @@ class Tokens {
   }
 }
 
-/** @param {{user?: string, password?: string, token?: string, tokenFile?: string}} options */
-function tokensFor({ user, password, token, tokenFile, ...unknown }) {
-  rejectOptions(unknown);
+/** @param {{user?: string, password?: string, token?: string, tokenFile?: string}} options @param {number} timeoutMs */
+function tokensFor({ user, password, token, tokenFile }, timeoutMs) {
   const given = [password, token, tokenFile].filter((option) => option !== undefined);
   if (given.length > 1 || (user === undefined) !== (password === undefined)) {
     throw new TypeError("give either user and password, or token, or tokenFile");
@@ -231,15 +232,15 @@ function tokensFor({ user, password, token, tokenFile, ...unknown }) {
   if (tokenFile !== undefined && IS_BROWSER) throw new TypeError("tokenFile needs Node.js");
   if (tokenFile !== undefined) return Object.assign(new Tokens(() => readToken(tokenFile)), { mayRecover: true });
   if (user === undefined || password === undefined) return new Tokens(undefined, checkToken(token ?? ""));
-  return new Tokens((url) => logIn(url, { name: user, password: String(password) }));
+  return new Tokens((url) => logIn(url, { name: user, password: String(password) }, timeoutMs));
 }
 
-/** @param {string} url @param {Login} login @param {AbortSignal} [signal] */
-async function logIn(url, login, signal) {
+/** @param {string} url @param {Login} login @param {number} timeoutMs @param {AbortSignal} [signal] */
+async function logIn(url, login, timeoutMs, signal) {
   const address = `${url.replace(/^ws(s?):/, "http$1:")}/v3/auth/authenticate`;
   const request = { method: "POST", body: JSON.stringify(login), field: "token" };
   try {
-    return checkToken((await within(SILENCE_MS, signal, (limit) => exchange(address, "", limit, request))).token);
+    return checkToken((await within(timeoutMs, signal, (limit) => exchange(address, "", limit, request))).token);
   } catch (error) {
     if (!(error instanceof Refused)) throw error;
     if (error.detail.includes("authentication is not enabled")) return "";
@@ -338,9 +339,9 @@ class Cluster {
     const isGuarded = conditions.some((guard) => "revision" in guard && guard.revision && written.includes(guard.key));
     const body = JSON.stringify({ if: conditions.map(encodeItem), do: steps.map(encodeItem) });
     const rules = { isRead: written.length === 0, isRepeatable: isGuarded };
-    if (!IS_BROWSER || rules.isRead) return this.send("/kv", { method: "POST", body }, rules);
+    if (!IS_BROWSER || rules.isRead) return this.send("/kv", { method: "POST", body }, rules).catch(rethrowWrite);
     // If a connection breaks, a browser silently sends an HTTP request again, but never a message.
-    const write = () => this.run(...transactionOverSocket(body, rules));
+    const write = () => this.run(...transactionOverSocket(body, rules)).catch(rethrowWrite);
     return isUrgent ? write() : this.#lanes[this.#writes++ % this.#lanes.length].run(write, this.timeoutMs);
   }
 
@@ -366,13 +367,14 @@ class Cluster {
   async run(attempt, { isRead, isRepeatable, prepare, signal, timeoutMs = this.timeoutMs, shareMs } = {}) {
     const deadline = now() + timeoutMs;
     // A frozen member gets only a share of the time, so that the others can still respond.
-    const share = shareMs ?? timeoutMs / Math.min(this.urls.length, 3);
+    let share = shareMs ?? timeoutMs / Math.min(this.urls.length, 3);
     const allowance = () => Math.min(share, deadline - now());
     let [mayHaveWritten, logins, previous] = [false, 0, /** @type {RevgateError | undefined} */ (undefined)];
     for (let failures = 0; ; failures++) {
       const index = this.#current;
       const url = this.urls[index];
       const login = this.tokens.get(url);
+      const began = now();
       let [hasToken, isSent] = [false, false];
       try {
         const token = await within(allowance(), signal, () => login);
@@ -400,6 +402,8 @@ class Cluster {
           // A pending login may hang on the same member.
           if (!hasToken) this.tokens.discard(login);
         }
+        // All members may be slow, as for a login. A timer can fire a little early.
+        if (!shareMs && now() - began > 0.9 * share) share *= 2;
         if (mayHaveWritten && !isRepeatable) throw new Failure(error);
         // An attempt that the deadline has cut short says less than the one before.
         if (now() < deadline || !previous) previous = error;
@@ -408,6 +412,16 @@ class Cluster {
       }
     }
   }
+}
+
+/**
+ * A repetition may conflict with its own first attempt, so its refusal proves nothing.
+ * @param {any} error @returns {never}
+ */
+function rethrowWrite(error) {
+  if (!(error instanceof OutcomeUnknown && error.code === "changed")) throw error;
+  const detail = "a response was lost, and the key has changed since: the write may have happened";
+  throw new OutcomeUnknown({ code: "interrupted", detail, failed: error.failed });
 }
 
 /** Node.js polls its sockets between two turns of the event loop. */
@@ -465,7 +479,7 @@ function transactionOverSocket(body, rules) {
 
 /** Returns the error for a response, which may come from a proxy. @param {number} status @param {string} text */
 function errorOf(status, text) {
-  if (status === 423) return new Refused({ status, code: "locked", detail: `the lock is held: ${text}` });
+  if (status === 423) return new Refused({ status, code: "locked", detail: `the lock is held by "${text}"` });
   if (status < 400) return new Refused({ status, code: "redirect", detail: "the client follows no redirect" });
   const code = { 401: "unauthenticated", 403: "forbidden" }[status] ?? "unexpected";
   const body = tryJson(text);
@@ -825,8 +839,8 @@ function keepLock(cluster, { key, revision, ttl, sentAt }) {
       return signal;
     },
     transaction,
-    async put(name, value, { ifRevision, ttl, ...unknown } = {}) {
-      rejectOptions(unknown);
+    async put(name, value, options = {}) {
+      const { ifRevision, ttl } = checkOptions(options, "ifRevision", "ttl");
       const [step, conditions] = singleWrite(name, checkValue(value), { ifRevision, ttl });
       return (await transaction([step], conditions)).revision;
     },
@@ -850,7 +864,7 @@ function renew(cluster, { key, revision }, rules) {
  */
 async function deleteOwn(cluster, { key, revision }) {
   await cluster.commit([{ delete: key }], [{ key, revision }], { isUrgent: true }).catch((error) => {
-    if (error.code !== "changed") throw error;
+    if (!error.failed) throw error;
   });
 }
 
@@ -966,9 +980,13 @@ function checkValue(value) {
   throw new TypeError("a value must be a string or a Uint8Array");
 }
 
-/** A misspelled condition must not turn into an unconditional write. @param {object} unknown */
-function rejectOptions(unknown) {
-  for (const name of Object.keys(unknown)) throw new TypeError(`unknown option: ${name}`);
+/**
+ * A misspelled condition must not turn into an unconditional write.
+ * @template T @param {T} options @param {string[]} names
+ */
+function checkOptions(options, ...names) {
+  if (options && typeof options === "object" && Object.keys(options).every((name) => names.includes(name))) return options;
+  throw new TypeError(`the options must be an object with some of these fields: ${names.join(", ")}`);
 }
 
 /** @param {string} name @param {number} seconds */

@@ -236,7 +236,7 @@ class Client:
         retries, unknown = _Retries(self._timeout, self._stop), None
         is_idempotent, share = tries == math.inf, self._timeout / 3
         while True:
-            endpoint, left = self._transport.current, retries.seconds_left()
+            endpoint, left, began = self._transport.current, retries.seconds_left(), time.monotonic()
             # A member that hangs must leave time for the others, unless no other attempt may follow.
             seconds = request.wait_seconds or (left if tries == 1 else min(left, share))
             try:
@@ -249,6 +249,9 @@ class Client:
                     raise
                 if _is_temporary(error):
                     self._transport.leave(endpoint)
+                    # All members may be slow, as for a login.
+                    if time.monotonic() - began >= share:
+                        share *= 2
                     if tries and retries.pause():
                         continue
                 elif is_idempotent:
@@ -618,7 +621,7 @@ class _ClientMirror(Mirror):
         self._client, self._stop = client, stop
 
     def _connect(self, url: str, watch: str) -> contextlib.AbstractContextManager[HTTPResponse]:
-        return self._client._open(urlsplit(url), _Request("GET", watch), SILENCE_SECONDS, SILENCE_SECONDS)
+        return self._client._open(urlsplit(url), _Request("GET", watch), self._client._timeout, SILENCE_SECONDS)
 
     def _describe(self, error: Exception) -> str:
         if isinstance(error, RevgateError) and not _is_temporary(error):
@@ -816,7 +819,7 @@ def _reply(response: HTTPResponse) -> Any:
 def _error(status: int, content: bytes, request: _Request) -> RevgateError:
     """Converts an error of /kv, /lock, /v3 or a proxy."""
     if status == HTTPStatus.LOCKED and request.url.startswith("/lock"):
-        return Refused("locked", f"the lock is held: {content.decode(errors='replace')}", status)
+        return Refused("locked", f"the lock is held by {content.decode(errors='replace')!r}", status)
     problem: Any = None
     with contextlib.suppress(ValueError):
         problem = json.loads(content)

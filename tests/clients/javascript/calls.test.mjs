@@ -51,6 +51,8 @@ test("one member", async (suite) => {
       () => client.put("a/k", "v", { ifrevision: 3 }),
       () => client.put("a/k", "v", { ifRevision: Number.NaN }),
       () => client.put("a/k", undefined),
+      () => client.put("a/k", "v", 0),
+      () => client.delete("a/k", 1),
       () => client.delete("a/"),
       () => client.delete(""),
       () => client.transaction([{ add: "a/k", value: 2 ** 60 }]),
@@ -181,6 +183,9 @@ test("one member", async (suite) => {
     let revision = await direct.put("a/k", "v");
     proxy.inject(/POST/, faults.loseRequest);
     revision = await client.put("a/k", "w", { ifRevision: revision });
+    proxy.inject(/POST/, faults.loseResponse);
+    await assert.rejects(client.put("a/k", "w", { ifRevision: revision }), { ...UNKNOWN, code: "interrupted" });
+    ({ revision } = await direct.get("a/k"));
     proxy.inject(/POST/, faults.loseRequest);
     ({ revision } = await client.transaction([{ put: "a/k", value: "x" }], [{ key: "a/k", revision }]));
     proxy.inject(/POST/, faults.loseRequest);

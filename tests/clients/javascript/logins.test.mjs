@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 import { Client } from "../../../clients/javascript/revgate.mjs";
 import * as support from "./support.mjs";
@@ -52,6 +53,12 @@ test("with authentication", async (suite) => {
     for (const fault of [faults.loseResponse, faults.respond(503), faults.respond(429)]) proxy.inject(LOGIN, fault);
     await new Client(proxy.url, { ...ALICE, ...PATIENT }).put("app/k", "v");
     assert.equal(proxy.count(LOGIN), 4);
+  });
+
+  await scenario("a login may take more than the share of one attempt", async (proxy) => {
+    proxy.inject(LOGIN, ({ pass }) => sleep(5000).then(pass), Infinity);
+    const client = new Client([proxy.url, proxy.url, proxy.url], { ...ALICE, timeout: 14.5 });
+    assert.equal(await client.get("app/missing"), undefined);
   });
 
   await scenario("a mirror logs in again, and a new password ends it and a held key", async (proxy) => {

@@ -1,6 +1,7 @@
 """Passwords, tokens and token files."""
 
 import sys
+import time
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -64,6 +65,11 @@ def test_a_failed_login_is_repeated_and_leaves_no_doubt_about_a_write(proxy):
     proxy.faults[LOGIN] = [respond(502)] * 1000
     with refused("unreachable"):
         Client(proxy.url, user="alice", password="secret", timeout=0.3).add("app/n")
+
+
+def test_a_login_may_take_more_than_the_share_of_one_attempt(proxy):
+    proxy.faults[LOGIN] = [after(lambda: time.sleep(5))] * 10
+    assert Client(proxy.url, user="alice", password="secret", timeout=14.5).add("app/n") == 1
 
 
 def test_a_password_is_used_once_the_server_needs_it(start):
