@@ -61,7 +61,7 @@ def steps(text):
             is_local = not ELSEWHERE.search(ORIGINS.sub("", code))
             yield code if is_local and all(words[0] in RUNNABLE for words in simple_commands(code)) else None
         elif language == "python":
-            yield f"python3 -c {shlex.quote(code)}"
+            yield f"PYTHONPATH={shlex.quote(str(ROOT / 'clients/python'))} python3 -B -c {shlex.quote(code)}"
         elif language == "yaml" and (name := re.match(r"# ([\w-]+\.yaml)\n", code)):
             yield f"printf %s {shlex.quote(code)} >{name[1]}"
 
