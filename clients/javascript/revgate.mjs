@@ -341,7 +341,7 @@ class Cluster {
     const rules = { isRead: written.length === 0, isRepeatable: isGuarded };
     if (!IS_BROWSER || rules.isRead) return this.send("/kv", { method: "POST", body }, rules).catch(rethrowWrite);
     // If a connection breaks, a browser silently sends an HTTP request again, but never a message.
-    const write = () => this.run(...transactionOverSocket(body, rules)).catch(rethrowWrite);
+    const write = () => this.run(...overSocket("/kv?transaction", body, firstMessage, rules)).catch(rethrowWrite);
     return isUrgent ? write() : this.#lanes[this.#writes++ % this.#lanes.length].run(write, this.timeoutMs);
   }
 
@@ -457,24 +457,33 @@ async function exchange(address, token, signal, { method, body, ifRevision, fiel
   return result;
 }
 
-/** Returns the arguments of `Cluster.run`. @param {string} body @param {Rules} rules @returns {[Attempt, Rules]} */
-function transactionOverSocket(body, rules) {
+/**
+ * Returns the arguments of `Cluster.run` for one message. If the socket does not open, nothing is sent.
+ * @param {string} path @param {Value} message @param {(socket: WebSocket, signal: AbortSignal) => Promise<any>} receive
+ * @param {Rules} rules @returns {[Attempt, Rules]}
+ */
+function overSocket(path, message, receive, rules) {
   /** @type {WebSocket} */
   let socket;
   /** @type {Attempt} */
   const prepare = (url, token, signal) =>
     new Promise((resolve, reject) => {
-      socket = connect(`${url}/kv?transaction`, token);
+      socket = connect(url + path, token);
       socket.onopen = resolve;
       socket.onerror = () => reject(new Error(SOCKET_FAILED));
       signal.addEventListener("abort", () => socket.close());
     });
   /** @type {Attempt} */
   const attempt = async (_url, _token, signal) => {
-    socket.send(body);
-    for await (const response of messages(socket, signal, Infinity)) return response;
+    socket.send(message);
+    return receive(socket, signal);
   };
   return [attempt, { ...rules, prepare }];
+}
+
+/** @param {WebSocket} socket @param {AbortSignal} signal */
+async function firstMessage(socket, signal) {
+  for await (const message of messages(socket, signal, Infinity)) return message;
 }
 
 /** Returns the error for a response, which may come from a proxy. @param {number} status @param {string} text */
@@ -663,9 +672,8 @@ async function hold(cluster, key, value, ttlMs) {
     end.signal.throwIfAborted();
     checkValue(next);
     const path = pathOf("/kv", { key, hold: true, ttl, claim });
-    /** The claim disables the earlier socket, so a repetition is safe. @type {Attempt} */
-    const open = (url, token, signal) => holdOverSocket(connect(url + path, token, next), ttlMs, signal);
-    if (IS_BROWSER) own = await cluster.run(open, { ...rules, isRepeatable: true });
+    const attempts = overSocket(path, next, (socket, signal) => holdOverSocket(socket, ttlMs, signal), rules);
+    if (IS_BROWSER) own = await cluster.run(...attempts);
     else own = await cluster.write(key, next, { ttl, ifRevision });
     value = next;
   }
@@ -673,14 +681,13 @@ async function hold(cluster, key, value, ttlMs) {
   /** The value of another client stays. When that has ended, the key is written again. @param {object} seen */
   async function refresh(seen) {
     if (seen !== own || end.signal.aborted) return;
-    if (IS_BROWSER) {
-      if (!isRefused(await own.ended, "lost") || !(await cluster.get(key, rules))) await write(value);
-      return;
-    }
-    await renew(cluster, { key, revision: own.revision }, { ...rules, signal: end.signal }).catch((error) => {
+    try {
+      await renew(cluster, { key, revision: own.revision }, { ...rules, signal: end.signal });
+    } catch (error) {
       if (!isRefused(error, "changed", "not_found")) throw error;
-      return write(value, 0);
-    });
+      // A socket cannot write on a condition, so a page opens a new one only for a missing key.
+      if (!IS_BROWSER || !(await cluster.get(key, rules))) await write(value, 0);
+    }
   }
 
   async function keep() {

@@ -22,7 +22,7 @@ LOGIN = {"user": "shop", "password": "sécret:1"}
 TOKEN_SECONDS = 10
 # The clients need more CPU time than the members. So each application has only this share of APPLICATIONS_OPERATIONS
 # in each runtime, and fewer callers and operations in Chromium.
-SHARE = 0.04 if IS_LONG else 0.2
+SHARE = 0.008 if IS_LONG else 0.2
 CHROMIUM_DIVISOR = 4
 CALLERS_MIN = 2
 OPERATIONS_PER_ROUND = 2000

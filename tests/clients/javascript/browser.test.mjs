@@ -115,10 +115,11 @@ test("in Chromium", async (suite) => {
     await run(`Promise.all([held.set("two"), held.set("three")])`);
     assert.equal(await valueIn("app/k"), "three");
     for (const fault of [proxy.cut, () => direct.delete("app/k"), () => support.setPassword(url, "secret")]) {
-      const { revision } = await direct.get("app/k");
       await fault();
-      await until(async () => (await direct.get("app/k"))?.revision > revision);
-      assert.equal(await valueIn("app/k"), "three");
+      // Without renewals, the held key would expire before this one.
+      await direct.put("app/clock", "", { ttl: 5 });
+      await until(async () => !(await direct.get("app/clock")));
+      assert.equal(await until(() => valueIn("app/k")), "three");
     }
     await run("held.release()");
     assert.equal(await valueIn("app/k"), undefined);
@@ -128,6 +129,18 @@ test("in Chromium", async (suite) => {
     await run(`void (held = await client.hold("app/k", "own", { ttl: 6 }))`);
     await direct.put("app/k", "other");
     await until(() => proxy.count(/meta/) >= 2);
+    await run("held.release()");
+    assert.equal(await valueIn("app/k"), "other");
+  });
+
+  await scenario("a held key leaves the value that another client wrote during a cut", async (run, proxy) => {
+    await run(`void (held = await client.hold("app/k", "own", { ttl: 30 }))`);
+    proxy.inject(/./, support.faults.loseRequest, Infinity);
+    proxy.cut();
+    await direct.put("app/k", "other");
+    proxy.mend();
+    const reads = proxy.count(/^GET .*meta/);
+    await until(async () => proxy.count(/^GET .*meta/) > reads || (await valueIn("app/k")) !== "other");
     await run("held.release()");
     assert.equal(await valueIn("app/k"), "other");
   });
