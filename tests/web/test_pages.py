@@ -141,14 +141,12 @@ def test_the_shared_list_survives_the_kill_of_a_member(start, page, site, tmp_pa
     submit(0, "adding", item="milk")
     shows(1, "- milk")
 
-    def presence():
-        return call(f"{urls[1]}/kv/list/online/alice?meta", headers=basic("root"))
-
-    before = presence()
     store.members[0].kill()
     submit(0, "adding", item="tea")
     shows(1, "- milk\n- tea")
-    until(lambda: presence()["revision"] > before["revision"], "another member holds the key")
+    # Without renewals, the presence keys would expire before this one.
+    call(f"{urls[1]}/kv/clock/a?ttl=13", "PUT", {}, headers=basic("root"))
+    until(lambda: call(f"{urls[1]}/kv/clock/", headers=basic("root"))["count"] == 0, "a TTL has passed")
     shows(1, "Online: alice, root")
     page("evaluate", "document.querySelector('iframe').remove()")
     shows(0, "Online: root")
