@@ -1,10 +1,16 @@
 {{- $fullname := include "revgate.fullname" . -}}
+{{- /* Releases with the same name can share a namespace for monitoring, so names in another namespace end in the release's own. */ -}}
+{{- $suffixes := dict -}}
+{{- range $kind := list "serviceMonitor" "prometheusRule" "dashboards" -}}
+{{- $namespace := get (get $.Values.metrics $kind | default dict) "namespace" | default $.Release.Namespace -}}
+{{- $_ := set $suffixes $kind (ternary "" (printf ".%s" $.Release.Namespace) (eq $namespace $.Release.Namespace)) -}}
+{{- end -}}
 {{- with .Values.metrics.serviceMonitor }}
 {{- if .enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  {{- include "revgate.metadata" (dict "root" $ "name" $fullname "namespace" .namespace "labels" .labels) | nindent 2 }}
+  {{- include "revgate.metadata" (dict "root" $ "name" (print $fullname $suffixes.serviceMonitor) "namespace" .namespace "labels" .labels) | nindent 2 }}
 spec:
   namespaceSelector:
     matchNames: [{{ $.Release.Namespace }}]
@@ -51,7 +57,7 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  {{- include "revgate.metadata" (dict "root" $ "name" $fullname "namespace" .namespace "labels" .labels) | nindent 2 }}
+  {{- include "revgate.metadata" (dict "root" $ "name" (print $fullname $suffixes.prometheusRule) "namespace" .namespace "labels" .labels) | nindent 2 }}
 spec:
   groups:
     {{- $this := printf "job=\"%s\", namespace=\"%s\"" $fullname $.Release.Namespace }}
@@ -91,9 +97,21 @@ spec:
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  {{- include "revgate.metadata" (dict "root" $ "name" (printf "%s-dashboard" $fullname) "namespace" .namespace "labels" (dict .label .labelValue) "annotations" .annotations) | nindent 2 }}
+  {{- include "revgate.metadata" (dict "root" $ "name" (print $fullname "-dashboard" $suffixes.dashboards) "namespace" .namespace "labels" (dict .label .labelValue) "annotations" .annotations) | nindent 2 }}
 data:
-  {{ $fullname }}.json: |-
-    {{- $.Files.Get "files/dashboard.json" | trim | nindent 4 }}
+  {{- /* Grafana stops saving all dashboards of a provider if two have the same uid or title. A uid has at most 40 characters. */}}
+  {{- $release := printf "%s/%s" $.Release.Namespace $fullname }}
+  {{- $dashboard := $.Files.Get "files/dashboard.json" | mustFromJson }}
+  {{- $_ := set $dashboard "uid" (printf "revgate-%s" (sha256sum $release | trunc 32)) }}
+  {{- $_ := set $dashboard "title" (printf "revgate %s" $release) }}
+  {{- $selected := dict "job" $fullname "namespace" $.Release.Namespace }}
+  {{- range $variable := $dashboard.templating.list }}
+  {{- with get $selected $variable.name }}
+  {{- $_ := set $variable "current" (dict "selected" true "text" (list .) "value" (list .)) }}
+  {{- end }}
+  {{- end }}
+  {{- /* The sidecar writes the files of all namespaces into one directory. */}}
+  {{ $.Release.Namespace }}_{{ $fullname }}.json: |-
+    {{- mustToRawJson $dashboard | nindent 4 }}
 {{- end }}
 {{- end }}
