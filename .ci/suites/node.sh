@@ -45,6 +45,7 @@ IMAGE_FILES="$WORK/nginx" IMAGE_USER=101 node image nginxinc/nginx-unprivileged:
 if [ -n "${REVGATE_CI_LONG:-}" ]; then
     node image revgate:released "revgate=$TOOL_DIR/bin/revgate-$LEVEL_7_RELEASE"
     node image rclone/rclone:1.73.3 rclone busybox
+    node image etcd:upstream "etcd=$ETCD"
 fi
 
 # The tests run on the node, where the names of services work.
@@ -57,7 +58,7 @@ export PYTHON="$WORK/python" PORT=0
 if [ $# -gt 0 ]; then
     selection=("$@")
 elif [ -n "${REVGATE_CI_LONG:-}" ]; then
-    selection=(21 tests/node)
+    selection=(23 tests/node)
 else
     selection=(3 tests/node/test_basics.py tests/node/test_sync.py)
 fi
