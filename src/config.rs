@@ -10,7 +10,7 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 pub use self::settings::Settings;
 pub(crate) use self::{
-    settings::{BackupConfig, FollowConfig, IntegrityConfig, OidcConfig},
+    settings::{BackupConfig, FollowConfig, IntegrityConfig, OidcConfig, TraceOptions},
     tls_policy::*,
 };
 
@@ -202,7 +202,7 @@ pub struct SlowRequestLog {
 pub struct TracingConfig {
     /// URL at which the collector accepts traces, with its path.
     pub endpoint: String,
-    /// PEM file with the authorities of the collector's certificate, for https.
+    /// PEM file with the authorities of the collector's certificate, for https. `None` for those of the system.
     pub trusted_ca: Option<PathBuf>,
     /// Service name of this member in the traces.
     pub service_name: String,

@@ -5,6 +5,8 @@
 //! several run in one process.
 
 mod factory;
+#[cfg(target_os = "linux")]
+mod process;
 mod ranges;
 mod stages;
 mod time;
@@ -13,7 +15,7 @@ mod window;
 
 use prometheus::{
     Encoder, Gauge, GaugeVec, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry,
-    TextEncoder,
+    TextEncoder, proto::MetricType,
 };
 
 use self::factory::Factory;
@@ -60,6 +62,10 @@ metrics! {
         counter("revgate_snapshots_installed_total", "Snapshots of the leader that this member has installed.");
     replication_lag_entries: IntGauge =
         gauge("revgate_replication_lag_entries", "Committed log entries that this member has not received yet.");
+    follower_lag_entries: IntGaugeVec = gauge_vec(
+        "revgate_follower_lag_entries",
+        "Committed log entries that a follower has not stored durably. Only the leader exports it.", &["server_id"]
+    );
     proposals_committed: IntGauge =
         gauge("etcd_server_proposals_committed_total", "Index of the last committed log entry.");
     proposals_applied: IntGauge = gauge("etcd_server_proposals_applied_total", "Index of the last applied log entry.");
@@ -279,7 +285,8 @@ metrics! {
         gauge("revgate_scrub_interval_seconds", "Configured time between two scrubs; 0 if the member does not scrub.");
     requests: IntCounterVec = counter_vec(
         "revgate_requests_total",
-        "Completed calls of all front ends. A refusal by the quota of a prefix has the code QuotaExceeded.",
+        "Completed calls of all front ends. A refusal by the quota of a prefix has the code QuotaExceeded, and a wait \
+         for other clients that reaches its deadline has WaitExpired.",
         &["method", "grpc_code"]
     );
     http_requests: IntCounterVec = counter_vec(
@@ -383,10 +390,17 @@ impl Metrics {
         Metrics::with(Time::system(), Detail::default())
     }
 
-    /// Returns all metrics in Prometheus' text format 0.0.4.
+    /// Returns all metrics in Prometheus' text format 0.0.4. A histogram with labels appears after its first value,
+    /// because most kinds of calls are never made, and each has about 20 series.
     pub fn render(&self) -> Result<Vec<u8>, prometheus::Error> {
+        let mut families = self.registry.gather();
+        for family in families.iter_mut().filter(|family| family.get_field_type() == MetricType::HISTOGRAM) {
+            let histograms = family.mut_metric();
+            histograms.retain(|metric| metric.get_label().is_empty() || metric.get_histogram().get_sample_count() > 0);
+        }
+        families.retain(|family| !family.get_metric().is_empty());
         let mut text = Vec::new();
-        TextEncoder::new().encode(&self.registry.gather(), &mut text)?;
+        TextEncoder::new().encode(&families, &mut text)?;
         Ok(text)
     }
 }

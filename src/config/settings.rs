@@ -38,6 +38,7 @@ pub struct Settings {
     pub(crate) backup: Option<BackupConfig>,
     pub(crate) follow: Option<FollowConfig>,
     pub(crate) oidc: Option<OidcConfig>,
+    pub(crate) trace_options: TraceOptions,
     /// Time for which this member must run a new release before the feature level rises.
     pub(crate) upgrade_hold: Duration,
     /// File with the password with which the member enables authentication before it serves clients.
@@ -111,6 +112,50 @@ impl OidcConfig {
     }
 }
 
+/// The settings of traces that only the variables of OpenTelemetry set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TraceOptions {
+    /// True if the member runs without traces when it cannot set them up.
+    pub(crate) is_optional: bool,
+    /// URL that replaces the configured one, because no path may be added to it.
+    pub(crate) endpoint: Option<String>,
+    /// Files with the client certificate and its key.
+    pub(crate) identity: Option<(PathBuf, PathBuf)>,
+    pub(crate) compresses: bool,
+    /// Longest time for one request to the collector.
+    pub(crate) timeout: Duration,
+    /// Further attributes of the member.
+    pub(crate) resource: Vec<(String, String)>,
+    /// True if a call joins the trace in its header `traceparent`.
+    pub(crate) joins_traces: bool,
+    /// True if that header decides whether a call is sampled.
+    pub(crate) is_parent_based: bool,
+    /// Maximum number of spans that wait for the collector. Above it, new spans are dropped.
+    pub(crate) queue_spans_max: usize,
+    /// Maximum number of spans in one request to the collector.
+    pub(crate) batch_spans_max: usize,
+    /// Longest time that a span waits until its batch is sent.
+    pub(crate) batch_delay_max: Duration,
+}
+
+impl Default for TraceOptions {
+    fn default() -> TraceOptions {
+        TraceOptions {
+            is_optional: false,
+            endpoint: None,
+            identity: None,
+            compresses: false,
+            timeout: Duration::from_secs(10),
+            resource: Vec::new(),
+            joins_traces: true,
+            is_parent_based: true,
+            queue_spans_max: 2048,
+            batch_spans_max: 512,
+            batch_delay_max: Duration::from_secs(5),
+        }
+    }
+}
+
 /// Settings of the continuous backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BackupConfig {
@@ -163,6 +208,7 @@ impl From<Config> for Settings {
             backup: None,
             follow: None,
             oidc: None,
+            trace_options: TraceOptions::default(),
             root_password_file: None,
             quorum_wait: Duration::ZERO,
             serves_hooks: false,

@@ -107,8 +107,7 @@ impl Factory {
     fn process_metrics(&self) {
         use rustix::process::{Resource, getrlimit};
 
-        let process = prometheus::process_collector::ProcessCollector::for_self();
-        self.registry.register(Box::new(process)).expect("the registry is new");
+        self.register(Ok(super::process::Process::new()));
         let used = || std::fs::read_dir("/proc/self/fd").map_or(f64::NAN, |descriptors| descriptors.count() as f64);
         let limit = || getrlimit(Resource::Nofile).current.map_or(f64::INFINITY, |limit| limit as f64);
         self.register(PullingGauge::new("os_fd_used", "Number of open file descriptors.", Box::new(used)));

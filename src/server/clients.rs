@@ -26,9 +26,9 @@ pub(super) struct ClientListeners {
 
 impl ClientListeners {
     pub(super) fn bind(settings: &Settings) -> Result<ClientListeners, ServerError> {
-        let clients = listen::bind(&settings.listen_client_urls, "--listen-client-urls")?;
-        let metrics = listen::bind(&settings.listen_metrics_urls, "--listen-metrics-urls")?;
-        let http_only = listen::bind(&settings.listen_client_http_urls, "--listen-client-http-urls")?;
+        let clients = listen::bind(&settings.listen_client_urls, "--listen-client-urls", settings)?;
+        let metrics = listen::bind(&settings.listen_metrics_urls, "--listen-metrics-urls", settings)?;
+        let http_only = listen::bind(&settings.listen_client_http_urls, "--listen-client-http-urls", settings)?;
         let (grpc_urls, metrics_urls) = (listen::urls(&clients)?, listen::urls(&metrics)?);
         let urls = [listen::urls(&http_only)?, grpc_urls.clone()].concat();
         Ok(ClientListeners { clients, http_only, metrics, urls, grpc_urls, metrics_urls })

@@ -16,7 +16,7 @@ use crate::{
     apply::{Applier, ReplicatedState},
     background,
     clock::{Clock, SystemClock},
-    config::{Config, Settings},
+    config::Settings,
     consensus::{Consensus, ConsensusError, ConsensusOptions, Transport},
     disk::Disk,
     members::Members,
@@ -51,7 +51,7 @@ pub(super) trait Host: Debug + Send + Sync {
         metrics: &Metrics,
     ) -> Result<PeerServer, ServerError>;
 
-    fn open_peer_port(&self, server: &PeerServer, config: &Config) -> Result<(), ServerError>;
+    fn open_peer_port(&self, server: &PeerServer, config: &Settings) -> Result<(), ServerError>;
 
     fn start_raft(&self, parts: RaftParts) -> BoxFuture<'_, Result<Consensus, ConsensusError>>;
 
@@ -81,8 +81,8 @@ impl Host for RealHost {
         PeerServer::with_policy(settings, &settings.tls.peers, members, metrics).map_err(ServerError::Peers)
     }
 
-    fn open_peer_port(&self, server: &PeerServer, config: &Config) -> Result<(), ServerError> {
-        let listeners = listen::bind(&config.peers.listen_urls, "--listen-peer-urls")?;
+    fn open_peer_port(&self, server: &PeerServer, config: &Settings) -> Result<(), ServerError> {
+        let listeners = listen::bind(&config.peers.listen_urls, "--listen-peer-urls", config)?;
         let listeners = listeners.into_iter().map(|listener| listener.into_http(Serves::Everything).0);
         server
             .listen(listeners.map(|listener| (listener.socket, listener.protocols)).collect(), config)

@@ -2,10 +2,13 @@
 //!
 //! URLs with the same address share a socket, so that `http` and `https` can be served on one port. Each URL with port
 //! 0 gets its own port.
+//!
+//! In etcd, `0.0.0.0` also accepts IPv6, and most of its manifests rely on that. revgate does the same only under the
+//! name `etcd`, because the address would otherwise expose a member more widely than its operator has asked for.
 
 use std::{
     fs, io,
-    net::TcpListener,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener},
     os::unix::{
         fs::FileTypeExt as _,
         net::{UnixListener, UnixStream},
@@ -13,12 +16,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rustix::net::{self, AddressFamily, SocketType, sockopt};
+
 use crate::{
     api::{HttpListener, ListenSocket, Protocols, Serves},
-    config::{Config, ListenAddress, ListenUrl},
+    config::{Config, ListenAddress, ListenUrl, Settings},
 };
 
 use super::error::ServerError;
+
+/// Number of connections that can wait to be accepted, as for the sockets of the standard library.
+const BACKLOG: i32 = 128;
 
 /// A bound socket with the URLs that it serves.
 #[derive(Debug)]
@@ -41,14 +49,14 @@ impl Drop for SocketFile {
 }
 
 /// Binds a listener for each address in `urls`. Errors name `flag`, the flag that configures the URLs.
-pub(super) fn bind(urls: &[ListenUrl], flag: &'static str) -> Result<Vec<Listener>, ServerError> {
+pub(super) fn bind(urls: &[ListenUrl], flag: &'static str, settings: &Settings) -> Result<Vec<Listener>, ServerError> {
     let mut listeners: Vec<Listener> = Vec::new();
     for url in urls {
         let gets_own_port = matches!(url.address, ListenAddress::Tcp(address) if address.port() == 0);
         let same = listeners.iter_mut().find(|listener| listener.urls[0].address == url.address);
         match same.filter(|_| !gets_own_port) {
             Some(listener) => listener.urls.push(url.clone()),
-            None => listeners.push(Listener::bind(url).map_err(|source| ServerError::Listen {
+            None => listeners.push(Listener::bind(url, settings).map_err(|source| ServerError::Listen {
                 url: url.url.clone(),
                 flag,
                 source,
@@ -59,8 +67,11 @@ pub(super) fn bind(urls: &[ListenUrl], flag: &'static str) -> Result<Vec<Listene
 }
 
 impl Listener {
-    fn bind(url: &ListenUrl) -> io::Result<Listener> {
+    fn bind(url: &ListenUrl, settings: &Settings) -> io::Result<Listener> {
         let (socket, file) = match &url.address {
+            ListenAddress::Tcp(address) if address.ip() == Ipv4Addr::UNSPECIFIED => {
+                (ListenSocket::Tcp(bind_wildcard(&url.url, address.port(), settings)?), None)
+            }
             ListenAddress::Tcp(address) => (ListenSocket::Tcp(TcpListener::bind(address)?), None),
             ListenAddress::Unix(path) => (ListenSocket::Unix(bind_unix(path)?), Some(SocketFile(path.clone()))),
         };
@@ -72,7 +83,10 @@ impl Listener {
         let ListenSocket::Tcp(socket) = &self.socket else {
             return Ok(self.urls.iter().map(|url| url.url.clone()).collect());
         };
-        let address = socket.local_addr()?;
+        let mut address = socket.local_addr()?;
+        if let ListenAddress::Tcp(configured) = self.urls[0].address {
+            address.set_ip(configured.ip());
+        }
         let scheme = |url: &ListenUrl| if url.is_tls() { "https" } else { "http" };
         Ok(self.urls.iter().map(|url| format!("{}://{address}", scheme(url))).collect())
     }
@@ -92,6 +106,41 @@ impl Listener {
         let protocols = self.protocols();
         (HttpListener { socket: self.socket, protocols, serves }, self.file)
     }
+}
+
+/// Binds `0.0.0.0`, and logs which versions of IP it accepts.
+fn bind_wildcard(url: &str, port: u16, settings: &Settings) -> io::Result<TcpListener> {
+    let ipv4_only = || TcpListener::bind((Ipv4Addr::UNSPECIFIED, port));
+    if !settings.is_named_etcd || has_ipv6_listener(settings, port) {
+        return ipv4_only().inspect(|_| tracing::info!(url, "0.0.0.0 accepts only IPv4, use [::] to accept IPv6 too"));
+    }
+    match bind_both_versions(port) {
+        Ok(socket) => {
+            tracing::info!(url, "0.0.0.0 accepts IPv4 and IPv6, as in etcd");
+            Ok(socket)
+        }
+        Err(error) => ipv4_only().inspect(|_| tracing::info!(url, %error, "0.0.0.0 accepts only IPv4, IPv6 failed")),
+    }
+}
+
+/// Returns true if the settings give a port to an IPv6 address, which a socket for both versions would take away.
+fn has_ipv6_listener(settings: &Settings, port: u16) -> bool {
+    let Settings { config, listen_client_http_urls, .. } = settings;
+    let lists =
+        [&config.listen_client_urls, &config.listen_metrics_urls, &config.peers.listen_urls, listen_client_http_urls];
+    let has_port = |url: &ListenUrl| matches!(url.address, ListenAddress::Tcp(SocketAddr::V6(v6)) if v6.port() == port);
+    port != 0 && lists.into_iter().flatten().any(has_port)
+}
+
+/// Binds all addresses of IPv4 and IPv6, whatever the default of the system is.
+fn bind_both_versions(port: u16) -> io::Result<TcpListener> {
+    let socket = net::socket(AddressFamily::INET6, SocketType::STREAM, None)?;
+    rustix::io::fcntl_setfd(&socket, rustix::io::FdFlags::CLOEXEC)?;
+    sockopt::set_ipv6_v6only(&socket, false)?;
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    net::bind(&socket, &SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)))?;
+    net::listen(&socket, BACKLOG)?;
+    Ok(socket.into())
 }
 
 /// Binds a Unix socket. Replaces the socket file of a killed member, but no other file.
@@ -130,6 +179,10 @@ pub(super) fn advertised_urls(config: &Config, listener_urls: &[String]) -> Vec<
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn bind(urls: &[ListenUrl], flag: &'static str) -> Result<Vec<Listener>, ServerError> {
+        super::bind(urls, flag, &Settings::from_flags(["--name=a"]).expect("settings"))
+    }
 
     fn unix(path: &Path, scheme: &str) -> ListenUrl {
         ListenUrl { address: ListenAddress::Unix(path.to_owned()), url: format!("{scheme}://{}", path.display()) }

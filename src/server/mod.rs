@@ -151,8 +151,7 @@ impl Server {
             if engine.data_dir.has_separate_log() {
                 store_log_position(&state.store, config.request_timeout()).await?;
             }
-            let tracing =
-                config.tracing.as_ref().map(|tracing| Tracing::start(tracing, state.members.local_id())).transpose()?;
+            let tracing = Tracing::of_member(config, state.members.local_id())?;
             listeners.serve(config, (tls, tracing), services.clone(), &metrics)
         };
         let (http, socket_files) = match serve.await {

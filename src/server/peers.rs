@@ -83,19 +83,15 @@ impl PeerPort {
             host.open_peer_port(&server, config)?;
             return Ok(PeerPort { server, _opening: None });
         }
-        let opening = tokio::spawn(open_when_needed(
-            Arc::clone(host),
-            Arc::clone(&server),
-            Arc::clone(members),
-            Config::clone(config),
-        ));
+        let opening =
+            tokio::spawn(open_when_needed(Arc::clone(host), Arc::clone(&server), Arc::clone(members), config.clone()));
         Ok(PeerPort { server, _opening: Some(AbortOnDropHandle::new(opening)) })
     }
 }
 
 /// Opens the peer port of a member that is the only voter. Unless it requires certificates, the port gives full access
 /// to the data, so it stays closed until an operator lists or adds another member.
-async fn open_when_needed(host: Arc<dyn Host>, server: Arc<PeerServer>, members: Arc<Members>, config: Config) {
+async fn open_when_needed(host: Arc<dyn Host>, server: Arc<PeerServer>, members: Arc<Members>, config: Settings) {
     // A removed member that returns must learn of its removal.
     let expects_peers = config.initial_cluster.len() > 1 || (members.has_removed() && config.peers.has_advertised_urls);
     let has_authority = config.peers.tls.as_ref().is_some_and(|tls| tls.trusted_ca.is_some());

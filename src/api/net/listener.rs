@@ -107,7 +107,12 @@ impl Acceptor {
     /// count as local.
     pub(crate) async fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
         match self {
-            Acceptor::Tcp(socket) => socket.accept().await.map(|(stream, peer)| (Either::Left(stream), peer)),
+            Acceptor::Tcp(socket) => {
+                let (stream, mut peer) = socket.accept().await?;
+                // A socket for both versions reports a client of IPv4 as `::ffff:ADDRESS`.
+                peer.set_ip(peer.ip().to_canonical());
+                Ok((Either::Left(stream), peer))
+            }
             Acceptor::Unix(socket) => {
                 let (stream, _) = socket.accept().await?;
                 Ok((Either::Right(stream), SocketAddr::from((Ipv4Addr::LOCALHOST, 0))))

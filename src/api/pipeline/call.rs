@@ -149,8 +149,9 @@ impl Call {
     /// Counts the start of a call, and begins its log record.
     pub(crate) fn begin(front_end: FrontEnd, meter: &Arc<Meter>, exchange: Exchange, request: &Request) -> Call {
         let Exchange { connection, arrival, slot } = exchange;
+        let endpoint = (arrival.method(), meter.route());
         Call {
-            record: connection.api().call_log.begin(meter.route(), arrival.at(), request.headers()),
+            record: connection.api().call_log.begin(endpoint, arrival.at(), request.headers()),
             memory: Memory::new(connection.account()),
             meter: Some(meter.start(arrival)),
             version: request.version(),
@@ -328,7 +329,9 @@ impl Call {
             self.record.set_write_stages(stages);
         }
         if let Some(meter) = &mut self.meter {
-            meter.set_result(error);
+            // Without a leader, a call also waits for the cluster.
+            let has_leader = || self.connection.api().services.has_leader();
+            meter.set_result(error, self.admission.is_waiting && has_leader());
             meter.count_response(status);
             meter.observe_duration();
             if self.front_end == FrontEnd::Kv && !self.admission.is_waiting {

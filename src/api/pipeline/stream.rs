@@ -127,7 +127,7 @@ impl StreamCall {
             error = &mut self.end => Err(error),
         };
         if let Some(meter) = self.meter.as_mut().filter(|_| !matches!(result, Ok(Some(_)))) {
-            meter.set_result(result.as_ref().err());
+            meter.set_result(result.as_ref().err(), self.kind != StreamKind::Pieces);
             self.disconnect = result.as_ref().err().map(Disconnect::of);
             if self.kind == StreamKind::Pieces && result.is_ok() {
                 meter.observe_duration();

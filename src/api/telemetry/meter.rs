@@ -36,6 +36,11 @@ impl Arrival {
         Arrival { method, at: Instant::now() }
     }
 
+    /// Returns the name of the method, from a fixed list.
+    pub(crate) fn method(&self) -> &'static str {
+        self.method
+    }
+
     /// Returns the arrival time of the request.
     pub(crate) fn at(&self) -> Instant {
         self.at
@@ -148,19 +153,19 @@ impl Meter {
             rpc.started.inc();
             rpc.client_requests.inc();
         }
-        CallMeter {
-            meter: Arc::clone(self),
-            arrival,
-            status: None,
-            code: Code::Canceled,
-            exceeds_quota: false,
-            duration: None,
-        }
+        CallMeter { meter: Arc::clone(self), arrival, status: None, code: Code::Canceled, excuse: None, duration: None }
     }
 }
 
 fn is_successful_post(arrival: &Arrival, status: StatusCode) -> bool {
     arrival.method == "POST" && status == StatusCode::OK
+}
+
+/// A result that is no fault of the member, although alerts would count its code as one.
+#[derive(Clone, Copy, Debug)]
+enum Excuse {
+    QuotaExceeded,
+    WaitExpired,
 }
 
 /// Metrics of a call in progress.
@@ -171,8 +176,7 @@ pub(crate) struct CallMeter {
     /// HTTP status, once the response is counted.
     status: Option<StatusCode>,
     code: Code,
-    /// True if the quota of a prefix has refused the call. That is no fault of the member.
-    exceeds_quota: bool,
+    excuse: Option<Excuse>,
     /// Duration of the call, once it is recorded.
     duration: Option<Duration>,
 }
@@ -183,14 +187,19 @@ impl CallMeter {
         self.arrival.at = Instant::now();
     }
 
-    /// Records the result of the call. Without a result, the call counts as cancelled.
-    pub(crate) fn set_result(&mut self, failure: Option<&ApiError>) {
+    /// Records the result of the call. Without a result, the call counts as cancelled. `waits_for_clients` is true if
+    /// only other clients can have delayed the call.
+    pub(crate) fn set_result(&mut self, failure: Option<&ApiError>, waits_for_clients: bool) {
         self.code = failure.map_or(Code::Ok, ApiError::code);
         // The end of a token is no failure of the server.
         if self.code == Code::Unavailable && failure == Some(&ApiError::token_ended()) {
             self.code = Code::Unauthenticated;
         }
-        self.exceeds_quota = matches!(failure, Some(ApiError::QuotaExceeded(_)));
+        self.excuse = match failure {
+            Some(ApiError::QuotaExceeded(_)) => Some(Excuse::QuotaExceeded),
+            Some(ApiError::DeadlineExceeded) if waits_for_clients => Some(Excuse::WaitExpired),
+            _ => None,
+        };
     }
 
     /// Counts the HTTP response, unless it is counted already.
@@ -226,10 +235,11 @@ impl Drop for CallMeter {
     fn drop(&mut self) {
         let method = self.meter.rpc.as_ref().map_or(self.meter.route, |rpc| rpc.labels[2]);
         let calls = |code| self.meter.calls.with_label_values(&[method, code]);
-        match self.code {
-            Code::Ok => self.meter.successful_calls.get_or_init(|| calls(Code::Ok.name())).inc(),
-            _ if self.exceeds_quota => calls("QuotaExceeded").inc(),
-            code => calls(code.name()).inc(),
+        match (self.code, self.excuse) {
+            (Code::Ok, _) => self.meter.successful_calls.get_or_init(|| calls(Code::Ok.name())).inc(),
+            (_, Some(Excuse::QuotaExceeded)) => calls("QuotaExceeded").inc(),
+            (_, Some(Excuse::WaitExpired)) => calls("WaitExpired").inc(),
+            (code, None) => calls(code.name()).inc(),
         }
         let Some(rpc) = &self.meter.rpc else { return };
         let [kind, service, method] = rpc.labels;

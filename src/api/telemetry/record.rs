@@ -54,7 +54,12 @@ impl CallLog {
     }
 
     /// Begins the record of a call.
-    pub(crate) fn begin(&self, route: &'static str, began: Instant, headers: &HeaderMap) -> CallRecord {
+    pub(crate) fn begin(
+        &self,
+        (method, route): (&'static str, &'static str),
+        began: Instant,
+        headers: &HeaderMap,
+    ) -> CallRecord {
         CallRecord {
             slow: self.slow,
             logs_key_prefixes: self.logs_key_prefixes,
@@ -63,7 +68,7 @@ impl CallLog {
             read: None,
             parsed: None,
             executed: None,
-            trace: self.tracing.as_ref().and_then(|tracing| tracing.begin(headers)),
+            trace: self.tracing.as_ref().and_then(|tracing| tracing.begin(method, headers)),
             code: Code::Canceled,
             status: CLIENT_GONE,
             waits_for_clients: false,
@@ -337,7 +342,7 @@ mod tests {
     fn measures_each_stage_until_the_next_begins() {
         let call_log = quiet_log();
         let began = Instant::now();
-        let mut record = call_log.begin("/r", began, &HeaderMap::new());
+        let mut record = call_log.begin(("GET", "/r"), began, &HeaderMap::new());
         let now = began + 10 * MILLI;
         assert_eq!(record.stages(now), [Some(10 * MILLI), None, None, None]);
         record.read = Some(began + MILLI);
@@ -351,10 +356,10 @@ mod tests {
     fn keeps_write_stages_only_of_slow_calls() {
         let call_log = CallLog { slow: MILLI, ..quiet_log() };
         let stages = StageTimes { fsync: 7 * MILLI, ..StageTimes::default() };
-        let mut quick = call_log.begin("/r", Instant::now() + Duration::from_secs(60), &HeaderMap::new());
+        let mut quick = call_log.begin(("GET", "/r"), Instant::now() + Duration::from_secs(60), &HeaderMap::new());
         quick.set_write_stages(Box::new(stages));
         assert!(quick.write.is_none());
-        let mut slow = call_log.begin("/r", Instant::now() - 2 * MILLI, &HeaderMap::new());
+        let mut slow = call_log.begin(("GET", "/r"), Instant::now() - 2 * MILLI, &HeaderMap::new());
         slow.set_write_stages(Box::new(stages));
         assert_eq!(slow.write.as_ref().map(|stages| stages.fsync), Some(7 * MILLI));
     }
@@ -363,11 +368,11 @@ mod tests {
     fn logs_key_prefixes_only_if_enabled() {
         let request = pb::PutRequest { key: b"\xffsecret-key-of-somebody"[..].into(), ..Default::default() };
         let quiet = quiet_log();
-        let mut record = quiet.begin("/r", Instant::now(), &HeaderMap::new());
+        let mut record = quiet.begin(("GET", "/r"), Instant::now(), &HeaderMap::new());
         record.put(&request);
         assert_eq!((record.details.key_bytes, record.details.key_prefix.as_deref()), (Some(23), None));
         let telling = CallLog { logs_key_prefixes: true, ..quiet_log() };
-        let mut record = telling.begin("/r", Instant::now(), &HeaderMap::new());
+        let mut record = telling.begin(("GET", "/r"), Instant::now(), &HeaderMap::new());
         record.put(&request);
         assert_eq!(record.details.key_prefix.as_deref(), Some("\\xffsecret-key-of-s"));
     }

@@ -25,16 +25,11 @@ use opentelemetry_sdk::{
 use thiserror::Error;
 
 use self::export::Collector;
-use crate::{config::TracingConfig, service::spawn_blocking};
+use crate::{
+    config::{Settings, TraceOptions, TracingConfig},
+    service::spawn_blocking,
+};
 
-/// Maximum number of spans that wait for the collector. Above it, new spans are dropped.
-const QUEUE_SPANS_MAX: usize = 2048;
-/// Maximum number of spans in one request to the collector.
-const BATCH_SPANS_MAX: usize = 512;
-/// Longest time that a span waits until its batch is sent.
-const BATCH_DELAY_MAX: Duration = Duration::from_secs(5);
-/// Longest time for one request to the collector.
-const EXPORT_MAX: Duration = Duration::from_secs(10);
 /// Longest time for sending the last spans during shutdown.
 const STOP_MAX: Duration = Duration::from_secs(3);
 /// Denominator of the configured sampling rate.
@@ -56,6 +51,8 @@ pub struct Tracing {
     propagator: TraceContextPropagator,
     /// True if some calls without a parent span are sampled.
     samples_new_traces: bool,
+    joins_traces: bool,
+    is_parent_based: bool,
 }
 
 impl Tracing {
@@ -64,47 +61,72 @@ impl Tracing {
     /// # Errors
     /// Returns an error if the endpoint is not a URL, or if the certificates cannot be read.
     pub fn start(config: &TracingConfig, member_id: u64) -> Result<Tracing, TracingError> {
-        let failed = |what: String| TracingError { endpoint: config.endpoint.clone(), what };
-        let collector =
-            Collector::new(config.trusted_ca.as_deref(), EXPORT_MAX).map_err(|error| failed(error.to_string()))?;
+        Tracing::with_options(config, &TraceOptions::default(), member_id)
+    }
+
+    /// Creates the exporter of a member, if its settings have one that works.
+    pub(crate) fn of_member(settings: &Settings, member_id: u64) -> Result<Option<Tracing>, TracingError> {
+        let Some(config) = &settings.tracing else { return Ok(None) };
+        match Tracing::with_options(config, &settings.trace_options, member_id) {
+            Err(error) if settings.trace_options.is_optional => {
+                tracing::warn!(%error, "failed to apply the OTEL_ variables, running without traces");
+                Ok(None)
+            }
+            started => started.map(Some),
+        }
+    }
+
+    fn with_options(config: &TracingConfig, options: &TraceOptions, member_id: u64) -> Result<Tracing, TracingError> {
+        let endpoint = options.endpoint.as_ref().unwrap_or(&config.endpoint);
+        let failed = |what: String| TracingError { endpoint: endpoint.clone(), what };
+        let collector = Collector::new(config, options).map_err(|error| failed(error.to_string()))?;
         let exporter = SpanExporter::builder()
             .with_http()
             .with_http_client(collector)
-            .with_endpoint(&config.endpoint)
+            .with_endpoint(endpoint)
             .with_protocol(Protocol::HttpBinary)
-            .with_timeout(EXPORT_MAX)
+            .with_timeout(options.timeout)
             .build()
             .map_err(|error| failed(error.to_string()))?;
         let batches = BatchConfigBuilder::default()
-            .with_max_queue_size(QUEUE_SPANS_MAX)
-            .with_max_export_batch_size(BATCH_SPANS_MAX)
-            .with_scheduled_delay(BATCH_DELAY_MAX)
+            .with_max_queue_size(options.queue_spans_max)
+            .with_max_export_batch_size(options.batch_spans_max)
+            .with_scheduled_delay(options.batch_delay_max)
             .build();
-        let share = f64::from(config.samples_per_million) / SAMPLES_OF;
+        let by_share = Sampler::TraceIdRatioBased(f64::from(config.samples_per_million) / SAMPLES_OF);
         let resource = Resource::builder_empty()
+            .with_attributes(options.resource.iter().map(|(key, value)| KeyValue::new(key.clone(), value.clone())))
             .with_service_name(config.service_name.clone())
             .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
             .with_attribute(KeyValue::new("service.instance.id", format!("{member_id:x}")))
             .build();
         let provider = SdkTracerProvider::builder()
             .with_span_processor(BatchSpanProcessor::builder(exporter).with_batch_config(batches).build())
-            .with_sampler(Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(share))))
+            .with_sampler(if options.is_parent_based { Sampler::ParentBased(Box::new(by_share)) } else { by_share })
             .with_resource(resource)
             .build();
-        let tracer = provider.tracer("revgate");
-        let propagator = TraceContextPropagator::new();
-        Ok(Tracing { provider, tracer, propagator, samples_new_traces: config.samples_per_million > 0 })
+        Ok(Tracing {
+            tracer: provider.tracer("revgate"),
+            provider,
+            propagator: TraceContextPropagator::new(),
+            samples_new_traces: config.samples_per_million > 0,
+            joins_traces: options.joins_traces,
+            is_parent_based: options.is_parent_based,
+        })
     }
 
     /// Returns the trace of a request: the client's trace, or a new one if the client sends none. Returns `None` if the
-    /// client does not sample its trace, or if new traces are never sampled.
-    pub(crate) fn begin(&self, headers: &HeaderMap) -> Option<Trace> {
-        let parent = self.propagator.extract_with_context(&Context::new(), &HeaderExtractor(headers));
-        let is_sampled = match parent.has_active_span() {
+    /// request is certainly not sampled.
+    pub(crate) fn begin(&self, method: &'static str, headers: &HeaderMap) -> Option<Trace> {
+        let parent = match self.joins_traces {
+            true => self.propagator.extract_with_context(&Context::new(), &HeaderExtractor(headers)),
+            false => Context::new(),
+        };
+        let is_sampled = match self.is_parent_based && parent.has_active_span() {
             true => parent.span().span_context().is_sampled(),
             false => self.samples_new_traces,
         };
-        is_sampled.then(|| Trace { parent, tracer: self.tracer.clone() })
+        is_sampled.then(|| Trace { method, parent, tracer: self.tracer.clone() })
     }
 
     /// Sends the waiting spans, for a limited time.
@@ -120,6 +142,8 @@ impl Tracing {
 /// The trace that a call belongs to.
 #[derive(Debug)]
 pub(crate) struct Trace {
+    /// HTTP method of the call.
+    method: &'static str,
     parent: Context,
     tracer: SdkTracer,
 }
@@ -146,14 +170,14 @@ impl Trace {
         let now = SystemTime::now();
         let time = |at: Instant| now.checked_sub(call.ended.saturating_duration_since(at)).unwrap_or(now);
         let mut attributes = vec![
-            KeyValue::new("http.request.method", "POST"),
+            KeyValue::new("http.request.method", self.method),
             KeyValue::new("http.route", call.route),
             KeyValue::new("http.response.status_code", i64::from(call.status)),
             KeyValue::new("revgate.code", call.code),
         ];
         let known = call.numbers.iter().filter_map(|(name, number)| Some(KeyValue::new(*name, (*number)?)));
         attributes.extend(known);
-        let builder = SpanBuilder::from_name(format!("POST {}", call.route))
+        let builder = SpanBuilder::from_name(format!("{} {}", self.method, call.route))
             .with_kind(SpanKind::Server)
             .with_start_time(time(call.began))
             .with_attributes(attributes);

@@ -268,7 +268,7 @@ async fn does_not_wait_for_a_turn_while_the_client_does_not_read() {
     let account = account(100 << 20);
     let mut memory = Memory::new(&account);
     memory.reserve(1 << 20).await.unwrap();
-    let mut record = api.call_log.begin("/r", Instant::now(), &HeaderMap::new());
+    let mut record = api.call_log.begin(("GET", "/r"), Instant::now(), &HeaderMap::new());
     let begun = RangeBody::new(answer, RangeWriter::json, 0).begin(&mut record, &mut memory).await.unwrap();
     let FirstPart::Encoded(EncodedResponse::Partial(first, rest)) = begun else { panic!("a small answer") };
     drop(record);

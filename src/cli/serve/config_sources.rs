@@ -1,5 +1,5 @@
 //! Merges the flags of `serve` from all sources. In order of precedence: command line, `REVGATE_*` variables,
-//! configuration file, `ETCD_*` variables, default.
+//! configuration file, `ETCD_*` variables, `OTEL_*` variables, default.
 //!
 //! The value that wins becomes an argument for clap, so all sources use the same parser. Errors name the source of the
 //! value. For a flag that only etcd has, `etcd_flags` decides between a warning and a refusal.
@@ -11,6 +11,7 @@ mod environment;
 mod file;
 mod merger;
 mod names;
+mod opentelemetry;
 mod printed;
 #[cfg(test)]
 mod tests;
@@ -41,7 +42,10 @@ use super::{
     flags::ServeFlags,
     settings::{self, FlagError},
 };
-use crate::{config::Settings, server::has_data};
+use crate::{
+    config::{Settings, TraceOptions},
+    server::has_data,
+};
 
 const CONFIG_FILE: &str = "config-file";
 
@@ -104,6 +108,7 @@ pub(in crate::cli) struct MergedFlags {
     pub(super) first_start_errors: Vec<String>,
     /// True if the program was started under the name `etcd`.
     pub(in crate::cli) is_named_etcd: bool,
+    trace_options: TraceOptions,
 }
 
 impl MergedFlags {
@@ -115,6 +120,7 @@ impl MergedFlags {
         let mut settings = settings::config(flags).map_err(|error| self.error_text(&error))?;
         settings.first_start_errors.extend_from_slice(&self.first_start_errors);
         settings.is_named_etcd = self.is_named_etcd;
+        settings.trace_options = self.trace_options.clone();
         Ok(settings)
     }
 
@@ -159,10 +165,11 @@ pub(in crate::cli) fn read(
     let mut paths = of_etcd.iter().chain(&of_revgate).chain(&given);
     let path = paths.rfind(|assignment| assignment.name == CONFIG_FILE && !assignment.is_unset());
     let in_file = path.map(|path| file::read(command, Path::new(&path.value), &mut merger.warnings)).transpose()?;
-    let of_opentelemetry = environment::of_opentelemetry(command, &variables);
-    for source in [of_opentelemetry.as_slice(), &of_etcd, in_file.as_deref().unwrap_or_default(), &of_revgate, &given] {
+    for source in [&of_etcd, in_file.as_deref().unwrap_or_default(), &of_revgate, &given] {
         merger.add(source);
     }
+    merger.report_overridden(&of_etcd);
+    let trace_options = opentelemetry::read(&mut merger, command, &variables);
     let is_named_etcd = is_named_etcd(&args);
     in_file.map_or(Ok(()), |file| merger.compare_with_file(&file, is_named_etcd)).map_err(SourcesError::Value)?;
     merger.choose_data_dir(command, is_named_etcd).map_err(SourcesError::Value)?;
@@ -182,7 +189,7 @@ pub(in crate::cli) fn read(
         }
     };
     let settings = settings_flags(command).map(setting).collect();
-    Ok(MergedFlags { matches, settings, warnings: merger.warnings, first_start_errors, is_named_etcd })
+    Ok(MergedFlags { matches, settings, warnings: merger.warnings, first_start_errors, is_named_etcd, trace_options })
 }
 
 /// Returns the subcommand that the first words of the command line select, and the number of these words.

@@ -487,7 +487,7 @@ pub(in crate::cli) struct ServeFlags {
     #[arg(long, alias = "experimental-distributed-tracing-address", value_name = "URL")]
     pub(super) distributed_tracing_address: Option<String>,
 
-    /// PEM file with the authorities of the collector's certificate, for https.
+    /// PEM file with the authorities of the collector's certificate, for https. Default: those of the system.
     #[arg(long, value_name = "FILE")]
     pub(super) distributed_tracing_trusted_ca_file: Option<PathBuf>,
 

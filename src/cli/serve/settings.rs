@@ -7,7 +7,7 @@ mod oidc;
 #[cfg(test)]
 mod tests;
 mod tls;
-mod tracing;
+pub(super) mod tracing;
 mod transport;
 
 use std::{ops::RangeInclusive, time::Duration};
@@ -16,7 +16,7 @@ use thiserror::Error;
 
 use crate::config::{
     AUTH_TOKEN_TTL_DEFAULT, AutoCompaction, Config, IntegrityConfig, ListenAddress, ListenUrl, QUOTA_DEFAULT_BYTES,
-    Settings, SlowRequestLog,
+    Settings, SlowRequestLog, TraceOptions,
 };
 
 use super::{
@@ -128,6 +128,7 @@ pub(in crate::cli) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> 
         backup: backup::backup(&flags.backup)?,
         follow: follow::follow(&flags.follow)?,
         oidc: oidc::oidc(&flags.oidc)?,
+        trace_options: TraceOptions::default(),
         repairing_from: None,
         upgrade_hold: flags.upgrade_hold,
         root_password_file: flags.root_password_file.clone(),

@@ -88,6 +88,13 @@ impl ClientTls {
         ClientTls::trusting(Some(ca.map_or_else(|| system_authorities("--oidc-ca-file"), authorities)?))
     }
 
+    /// Returns the settings for a connection to a trace collector, with the authorities of the operating system.
+    pub(crate) fn for_collector(identity: Option<(&Path, &Path)>) -> Result<ClientTls, TlsError> {
+        let authorities = system_authorities("--distributed-tracing-trusted-ca-file")?;
+        let trust = Some(Trust { authorities, revocations: None });
+        ClientTls::new((trust, None), identity, TlsVersion::default(), &TlsPolicy::default())
+    }
+
     /// Returns the settings of a client without a certificate. `None` accepts every server.
     pub(crate) fn trusting(authorities: Option<Authorities>) -> Result<ClientTls, TlsError> {
         let trust = authorities.map(|authorities| Trust { authorities, revocations: None });

@@ -217,6 +217,7 @@ pub(in crate::service) async fn update_ages(core: Core) {
     steps.push((metrics.backend_commit.clone(), running("backend_commit")));
     let mut ticks = interval(Duration::from_millis(UPDATE_INTERVAL_MILLIS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut follower_ids = Vec::new();
     loop {
         ticks.tick().await;
         for (timed, gauge) in &steps {
@@ -224,9 +225,25 @@ pub(in crate::service) async fn update_ages(core: Core) {
         }
         let status = core.consensus.status();
         metrics.replication_lag_entries.set(status.cluster_committed.saturating_sub(status.committed) as i64);
+        update_follower_lags(&core, status.committed, &mut follower_ids);
         set_age(&metrics.oldest_write_age, core.consensus.oldest_write_age());
         let oldest_read = core.figures().open_reads(1).oldest.first().map(|read| read.age);
         set_age(&metrics.oldest_read_age, oldest_read);
+    }
+}
+
+/// Exports the lag of each follower. A follower that is paused, or whose disk hangs, cannot report it itself.
+/// `exported_ids` keeps the ids of the last call.
+fn update_follower_lags(core: &Core, committed: u64, exported_ids: &mut Vec<u64>) {
+    let (lags, followers) = (&core.metrics.follower_lag_entries, core.consensus.followers());
+    let ids = Vec::from_iter(followers.iter().map(|follower| follower.id));
+    if ids != *exported_ids {
+        lags.reset();
+        *exported_ids = ids;
+    }
+    for follower in followers {
+        let lag = committed.saturating_sub(follower.matched);
+        lags.with_label_values(&[format!("{:x}", follower.id)]).set(lag as i64);
     }
 }
 

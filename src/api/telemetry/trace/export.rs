@@ -2,20 +2,26 @@
 //! waits for them.
 
 use std::{
-    path::Path,
+    io::Write as _,
     sync::atomic::{AtomicBool, Ordering},
-    time::Duration,
 };
 
 use bytes::Bytes;
-use hyper::{Request, Response};
+use flate2::{Compression, write::GzEncoder};
+use hyper::{
+    Request, Response,
+    header::{CONTENT_ENCODING, HeaderValue},
+};
 use opentelemetry_http::{HttpClient, HttpError};
 use reqwest::redirect::Policy;
 use tokio::runtime::Handle;
 
-use crate::client::{
-    tls::{Authorities, ClientTls},
-    with_causes,
+use crate::{
+    client::{
+        tls::{Authorities, ClientTls},
+        with_causes,
+    },
+    config::{TraceOptions, TracingConfig},
 };
 
 /// An HTTP client for a collector. The library limits a response to 4 MiB.
@@ -23,6 +29,7 @@ use crate::client::{
 pub(super) struct Collector {
     client: reqwest::Client,
     runtime: Handle,
+    compresses: bool,
     /// True if the last request succeeded. Only changes are logged, so a missing collector does not cause a log line
     /// for each batch.
     is_healthy: AtomicBool,
@@ -30,13 +37,18 @@ pub(super) struct Collector {
 
 impl Collector {
     /// Creates a client. Must be called within a tokio runtime.
-    pub(super) fn new(ca: Option<&Path>, within: Duration) -> Result<Collector, HttpError> {
-        let tls =
-            ca.map_or_else(|| ClientTls::trusting(Some(Authorities::default())), |ca| ClientTls::load(ca, None))?;
+    pub(super) fn new(config: &TracingConfig, options: &TraceOptions) -> Result<Collector, HttpError> {
+        let identity = options.identity.as_ref().map(|(cert, key)| (&**cert, &**key));
+        let tls = match &config.trusted_ca {
+            _ if config.endpoint.starts_with("http://") => ClientTls::trusting(Some(Authorities::default())),
+            Some(ca) => ClientTls::load(ca, identity),
+            None => ClientTls::for_collector(identity),
+        }?;
         // A batch is not repeated, so it must not meet an idle connection that the collector is closing.
         let builder = tls.http_client().pool_max_idle_per_host(0);
-        let client = builder.no_proxy().redirect(Policy::none()).timeout(within).build()?;
-        Ok(Collector { client, runtime: Handle::current(), is_healthy: AtomicBool::new(true) })
+        let client = builder.no_proxy().redirect(Policy::none()).timeout(options.timeout).build()?;
+        let compresses = options.compresses;
+        Ok(Collector { client, runtime: Handle::current(), compresses, is_healthy: AtomicBool::new(true) })
     }
 
     fn log_changes(&self, outcome: &Result<Response<Bytes>, HttpError>) {
@@ -56,7 +68,14 @@ impl Collector {
 
 #[async_trait::async_trait]
 impl HttpClient for Collector {
-    async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+    async fn send_bytes(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        // The library's own compression would add a second implementation of gzip to the program.
+        if self.compresses {
+            let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+            encoder.write_all(request.body())?;
+            *request.body_mut() = encoder.finish()?.into();
+            request.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+        }
         let client = self.client.clone();
         let sending = self.runtime.spawn(async move { client.send_bytes(request).await });
         let outcome = sending.await.unwrap_or_else(|shutdown| Err(shutdown.into()));

@@ -13,8 +13,6 @@ use super::{
 pub(super) const VARIABLE_PREFIX: &str = "REVGATE_";
 /// Prefix of etcd's variables.
 pub(super) const ETCD_PREFIX: &str = "ETCD_";
-/// OpenTelemetry's variable for the address of the trace collector, and the flag that it sets.
-const OTEL_ENDPOINT: (&str, &str) = ("OTEL_EXPORTER_OTLP_ENDPOINT", "distributed-tracing-address");
 
 /// Variables of older versions of etcd and of its images, each with advice.
 const FOREIGN_VARIABLES: [(&str, &str); 4] = [
@@ -57,13 +55,6 @@ pub(super) fn read<'a>(
     // Later assignments win, so the current name of a flag must follow its former names.
     assignments.sort_by_key(|assignment| assignment.key == assignment.name);
     assignments
-}
-
-/// Returns the setting in OpenTelemetry's variable.
-pub(super) fn of_opentelemetry<'a>(command: &'a Command, variables: &Variables) -> Option<Assignment<'a>> {
-    let (variable, name) = OTEL_ENDPOINT;
-    let value = variables.get(variable).filter(|value| !value.is_empty())?;
-    Some(Assignment::new(name, find_target(command, name)?, value.clone(), Origin::Environment(variable.to_owned())))
 }
 
 pub(super) fn variable_name(prefix: &str, flag: &str) -> String {

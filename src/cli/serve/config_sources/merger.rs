@@ -8,7 +8,8 @@ use std::{
 use clap::Command;
 
 use super::{
-    Assignment, CONFIG_FILE, ETCD_PREFIX, Origin, SourcesError, data_dir,
+    Assignment, CONFIG_FILE, ETCD_PREFIX, Origin, SourcesError, VARIABLE_PREFIX, data_dir,
+    environment::variable_name,
     names::{Target, find_flag},
     values,
 };
@@ -43,6 +44,24 @@ impl<'a> Merger<'a> {
 
     pub(super) fn get(&self, name: &str) -> Option<&Assignment<'a>> {
         self.effective.iter().find(|assignment| assignment.name == name)
+    }
+
+    /// Reports the `ETCD_*` variables that lose against another value. They rank low, so a file or a flag that the
+    /// operator has not written, such as a default of the Helm chart, can override them.
+    pub(super) fn report_overridden(&mut self, variables: &[Assignment<'a>]) {
+        for variable in variables.iter().filter(|variable| !variable.is_unset()) {
+            let Some(winner) = self.get(&variable.name).filter(|winner| winner.value != variable.value) else {
+                continue;
+            };
+            let cause = match &winner.origin {
+                Origin::File { path, line } => {
+                    let stronger = variable_name(VARIABLE_PREFIX, &winner.name);
+                    format!("{} line {line} overrides it; to override the file, use {stronger}", path.display())
+                }
+                Origin::Environment(_) | Origin::Flag | Origin::Default => winner.statement("overrides it"),
+            };
+            self.warnings.push(variable.statement(&format!("has no effect: {cause}")));
+        }
     }
 
     fn add_default(&mut self, command: &'a Command, name: &str, value: impl Into<OsString>) {

@@ -348,8 +348,11 @@ fn the_variable_of_opentelemetry_is_the_default_address() {
     let merged = read_with("", &["--enable-distributed-tracing"], &[]).expect("settings");
     assert_eq!(endpoint(&merged).as_deref(), Some("http://localhost:4318/v1/traces"));
     assert_eq!(endpoint(&read_with("", &[], &[]).expect("settings")), None);
-    let refused = config_of(&read_with("", &[], &["OTEL_EXPORTER_OTLP_ENDPOINT=x"]).expect("settings"));
-    assert!(refused.expect_err("no URL").starts_with("OTEL_EXPORTER_OTLP_ENDPOINT: expected a URL such as"));
+    let merged = read_with("", &[], &["OTEL_EXPORTER_OTLP_ENDPOINT=x"]).expect("settings");
+    assert_eq!(endpoint(&merged), None);
+    assert!(merged.warnings[0].starts_with("OTEL_EXPORTER_OTLP_ENDPOINT is ignored: expected a URL such as"));
+    let refused = config_of(&read_with("", &["--distributed-tracing-address=x"], &[]).expect("settings"));
+    assert!(refused.expect_err("no URL").starts_with("--distributed-tracing-address: expected a URL such as"));
 }
 
 #[test]

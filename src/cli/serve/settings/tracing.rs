@@ -11,7 +11,7 @@ const ADDRESS_DEFAULT: &str = "http://localhost:4318";
 const GRPC_PORT: &str = ":4317";
 /// Path at which collectors accept traces.
 const TRACES_PATH: &str = "/v1/traces";
-const SAMPLING_RATE_MAX: u32 = 1_000_000;
+pub(in crate::cli::serve) const SAMPLING_RATE_MAX: u32 = 1_000_000;
 
 /// Returns the settings for traces, or `None` if tracing is off.
 pub(super) fn tracing(flags: &ServeFlags) -> Result<Option<TracingConfig>, FlagError> {
@@ -24,23 +24,19 @@ pub(super) fn tracing(flags: &ServeFlags) -> Result<Option<TracingConfig>, FlagE
     }
     let address = given.unwrap_or(ADDRESS_DEFAULT);
     let endpoint = endpoint(address).or_else(|problem| invalid(ADDRESS, problem))?;
-    let trusted_ca = flags.distributed_tracing_trusted_ca_file.clone();
-    if endpoint.starts_with("https://") && trusted_ca.is_none() {
-        return invalid(ADDRESS, format!("{address}: https needs --distributed-tracing-trusted-ca-file"));
-    }
     if address.trim_end_matches('/').ends_with(GRPC_PORT) {
         tracing::warn!(address, "traces are sent over HTTP, but this is the usual port for gRPC, not for HTTP (4318)");
     }
     Ok(Some(TracingConfig {
         endpoint,
-        trusted_ca,
+        trusted_ca: flags.distributed_tracing_trusted_ca_file.clone(),
         service_name: flags.distributed_tracing_service_name.clone(),
         samples_per_million: samples,
     }))
 }
 
 /// Returns the URL at which the collector accepts traces. `address` is a URL, or a host and port.
-fn endpoint(address: &str) -> Result<String, String> {
+pub(in crate::cli::serve) fn endpoint(address: &str) -> Result<String, String> {
     let invalid = || format!("expected a URL such as {ADDRESS_DEFAULT}, or HOST:PORT");
     let address = &*lowercase_scheme(address);
     let (scheme, rest) = match address.split_once("://") {

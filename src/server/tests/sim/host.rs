@@ -22,7 +22,7 @@ use crate::{
     apply::ReplicatedState,
     client::{Dial, Socket},
     clock::Clock,
-    config::{Config, Settings},
+    config::Settings,
     consensus::{Consensus, ConsensusError, pause::Pause, sim::LogDisk},
     disk::Disk,
     members::Members,
@@ -156,7 +156,7 @@ impl Host for SimHost {
         Ok(PeerServer::simulated(settings, members, metrics, dial, stop))
     }
 
-    fn open_peer_port(&self, server: &PeerServer, config: &Config) -> Result<(), ServerError> {
+    fn open_peer_port(&self, server: &PeerServer, config: &Settings) -> Result<(), ServerError> {
         self.network.ports.lock().insert(self.machine, Box::new(server.simulated_port(config)));
         Ok(())
     }
