@@ -17,7 +17,10 @@ mod watch;
 use std::sync::Arc;
 
 use axum::{body::Body, http::request::Parts, response::Response};
-use hyper::{Request, StatusCode, Version, header::CONTENT_TYPE};
+use hyper::{
+    Request, StatusCode, Version,
+    header::{ALLOW, CONTENT_TYPE, HeaderValue},
+};
 use tonic::Status;
 
 use self::message::GRPC_CONTENT_TYPE;
@@ -75,6 +78,7 @@ pub(crate) fn wrong_port() -> Response {
 pub(crate) fn wrong_http_method() -> Response {
     let mut response: Response = Status::internal("the HTTP method of a gRPC call must be POST").into_http();
     *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+    response.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
     response
 }
 

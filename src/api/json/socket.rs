@@ -71,7 +71,7 @@ pub(crate) async fn upgrade(rpc: Option<Arc<TextRpc>>, exchange: Exchange, reque
         Err(error) => {
             let response = reply::failure(&error, call.advice(&error).as_deref());
             call.finish(response.status(), Some(&error));
-            return response;
+            return Handshake::refuse(response);
         }
     };
     call.upgrade();

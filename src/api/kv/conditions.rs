@@ -6,6 +6,9 @@ use hyper::header::{HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
 use super::problem::{Failure, bad_request, changed};
 use crate::proto::etcdserverpb::{Compare, compare};
 
+/// Stands for an entity tag that is no revision, and therefore matches no key.
+const FOREIGN_TAG: i64 = -1;
+
 /// A condition for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Condition {
@@ -17,35 +20,64 @@ pub(super) enum Condition {
     Revision(i64),
 }
 
-impl Condition {
-    /// Reads the condition of a write.
-    pub(super) fn for_write(headers: &HeaderMap) -> Result<Option<Condition>, Failure> {
-        match (value_of(headers, &IF_MATCH)?, value_of(headers, &IF_NONE_MATCH)?) {
-            (None, None) => Ok(None),
+/// The conditions of a write, one of which must hold. An unconditional write has none.
+#[derive(Debug)]
+pub(super) struct Conditions(Vec<Condition>);
+
+impl Conditions {
+    pub(super) fn for_write(headers: &HeaderMap) -> Result<Conditions, Failure> {
+        let (required, excluded) = (tags(headers, &IF_MATCH)?, tags(headers, &IF_NONE_MATCH)?);
+        Ok(Conditions(match (required.as_deref(), excluded.as_deref()) {
+            (None, None) => Vec::new(),
             // A script with an empty variable must not write without its condition.
-            (Some(""), _) => Err(bad_request("If-Match is empty: expected the revision of the key, or *.")),
-            (Some("*"), None) => Ok(Some(Condition::Exists)),
-            (Some(tag), None) => match revision(tag) {
-                // Errors report revision 0 for a missing key, so `If-Match: 0` requires that the key is missing.
-                Some(0) => Ok(Some(Condition::Missing)),
-                Some(revision) => Ok(Some(Condition::Revision(revision))),
-                None => Err(bad_request(format!("If-Match is {tag:?}: expected the revision of the key, or *."))),
-            },
-            (None, Some("*")) => Ok(Some(Condition::Missing)),
-            (None, Some(_)) => Err(bad_request("A write supports If-None-Match only with the value *.")),
-            (Some(_), Some(_)) => Err(bad_request("Use either If-Match or If-None-Match.")),
+            (Some([]), _) => return Err(bad_request("If-Match is empty: expected the revision of the key, or *.")),
+            (Some(["*"]), None) => vec![Condition::Exists],
+            (Some(tags), None) => tags.iter().map(|tag| Condition::of_tag(tag)).collect::<Result<_, _>>()?,
+            (None, Some(["*"])) => vec![Condition::Missing],
+            (None, Some(_)) => return Err(bad_request("A write supports If-None-Match only with the value *.")),
+            (Some(_), Some(_)) => return Err(bad_request("Use either If-Match or If-None-Match.")),
+        }))
+    }
+
+    pub(super) fn all(&self) -> &[Condition] {
+        &self.0
+    }
+
+    /// Returns the condition that holds, or `None` for an unconditional write. `revision` is the revision of the key's
+    /// last change, or 0 if the key does not exist.
+    pub(super) fn check(&self, key: &[u8], revision: i64) -> Result<Option<Condition>, Failure> {
+        let holding = self.0.iter().copied().find(|condition| condition.holds(revision));
+        if holding.is_some() || self.0.is_empty() {
+            return Ok(holding);
+        }
+        let key = key.escape_ascii();
+        let detail = match (&self.0[..], revision) {
+            (_, 0) => format!("'{key}' does not exist."),
+            ([Condition::Missing], _) => format!("'{key}' exists already, at revision {revision}."),
+            ([Condition::Revision(expected @ 0..)], _) => format!("'{key}' is at revision {revision}, not {expected}."),
+            _ => format!("'{key}' is at revision {revision}, which If-Match does not name."),
+        };
+        Err(changed(detail, revision))
+    }
+}
+
+impl Condition {
+    fn of_tag(tag: &str) -> Result<Condition, Failure> {
+        match revision(tag) {
+            // Errors report revision 0 for a missing key, so `If-Match: 0` requires that the key is missing.
+            Some(0) => Ok(Condition::Missing),
+            Some(revision) => Ok(Condition::Revision(revision)),
+            None if quoted(tag).is_some_and(|text| !text.is_empty()) => Ok(Condition::Revision(FOREIGN_TAG)),
+            None => Err(bad_request(format!("If-Match is {tag:?}: expected the revision of the key, or *."))),
         }
     }
 
-    /// Fails unless the condition holds. `revision` is the revision of the key's last change, or 0 if the key does not
-    /// exist.
-    pub(super) fn check(self, key: &[u8], revision: i64) -> Result<(), Failure> {
-        let holds = match self {
+    fn holds(self, revision: i64) -> bool {
+        match self {
             Condition::Exists => revision != 0,
             Condition::Missing => revision == 0,
             Condition::Revision(expected) => revision == expected,
-        };
-        if holds { Ok(()) } else { Err(self.failed(key, revision)) }
+        }
     }
 
     /// Returns the condition as a compare of a transaction.
@@ -61,18 +93,6 @@ impl Condition {
         let (result, target) = (result as i32, target as i32);
         Compare { result, target, key, range_end: Bytes::new(), target_union: Some(union) }
     }
-
-    /// Returns the error for a condition that does not hold. `revision` is the revision of the key's last change, or 0
-    /// if the key does not exist.
-    pub(super) fn failed(self, key: &[u8], revision: i64) -> Failure {
-        let key = key.escape_ascii();
-        let detail = match (self, revision) {
-            (_, 0) => format!("'{key}' does not exist."),
-            (Condition::Revision(expected), _) => format!("'{key}' is at revision {revision}, not {expected}."),
-            _ => format!("'{key}' exists already, at revision {revision}."),
-        };
-        changed(detail, revision)
-    }
 }
 
 /// Fails if a write that supports no conditions has one.
@@ -85,8 +105,8 @@ pub(super) fn refuse(headers: &HeaderMap, advice: &str) -> Result<(), Failure> {
 
 /// Fails if a read has the header `If-Match`, and the header does not contain the current revision of the key.
 pub(super) fn check_read(headers: &HeaderMap, key: &[u8], current: i64) -> Result<(), Failure> {
-    match value_of(headers, &IF_MATCH)? {
-        Some(tags) if !contains(tags, current) => {
+    match tags(headers, &IF_MATCH)? {
+        Some(tags) if !contains(&tags, current) => {
             Err(changed(format!("'{}' is at revision {current}.", key.escape_ascii()), current))
         }
         _ => Ok(()),
@@ -96,33 +116,41 @@ pub(super) fn check_read(headers: &HeaderMap, key: &[u8], current: i64) -> Resul
 /// Returns true if `If-None-Match` names versions that the client already has. If curl has no version, it sends an
 /// empty tag.
 pub(super) fn names_known(headers: &HeaderMap) -> Result<bool, Failure> {
-    Ok(value_of(headers, &IF_NONE_MATCH)?.is_some_and(|tags| !tags.is_empty() && tags != "\"\""))
+    Ok(tags(headers, &IF_NONE_MATCH)?.is_some_and(|tags| tags.iter().any(|tag| *tag != "\"\"")))
 }
 
 /// Returns true if `If-None-Match` contains the revision, so that the client already has the value.
 pub(super) fn is_known(headers: &HeaderMap, current: i64) -> Result<bool, Failure> {
-    Ok(value_of(headers, &IF_NONE_MATCH)?.is_some_and(|tags| contains(tags, current)))
+    Ok(tags(headers, &IF_NONE_MATCH)?.is_some_and(|tags| contains(&tags, current)))
 }
 
-fn contains(tags: &str, current: i64) -> bool {
-    tags.split(',').any(|tag| tag.trim() == "*" || revision(tag) == Some(current))
+fn contains(tags: &[&str], current: i64) -> bool {
+    tags.iter().any(|tag| *tag == "*" || revision(tag) == Some(current))
 }
 
-/// Returns the value of a header, or `None` if the header is missing.
-fn value_of<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Result<Option<&'h str>, Failure> {
-    let mut values = headers.get_all(name).iter();
-    let Some(value) = values.next() else { return Ok(None) };
-    if values.next().is_some() {
-        return Err(bad_request(format!("The header {name} occurs twice.")));
+/// Returns the entity tags in all lines of a header, or `None` if the header is missing.
+fn tags<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Result<Option<Vec<&'h str>>, Failure> {
+    let mut tags = None;
+    for line in headers.get_all(name) {
+        let list = line.to_str().map_err(|_| bad_request(format!("The header {name} is not text.")))?;
+        let mut is_quoted = false;
+        let is_separator = |character| {
+            is_quoted ^= character == '"';
+            character == ',' && !is_quoted
+        };
+        tags.get_or_insert_with(Vec::new).extend(list.split(is_separator).map(str::trim).filter(|tag| !tag.is_empty()));
     }
-    let text = value.to_str().map_err(|_| bad_request(format!("The header {name} is not text.")))?.trim();
-    Ok(Some(text))
+    Ok(tags)
 }
 
 /// Parses an entity tag: `"4"`, `4` or `W/"4"`. Proxies that compress responses add the prefix `W/`.
 fn revision(tag: &str) -> Option<i64> {
-    let tag = tag.trim();
-    let tag = tag.strip_prefix("W/").unwrap_or(tag);
-    let tag = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"')).unwrap_or(tag);
-    tag.parse().ok().filter(|revision| *revision >= 0)
+    let digits = quoted(tag).unwrap_or(tag.strip_prefix("W/").unwrap_or(tag));
+    digits.parse().ok().filter(|revision| *revision >= 0)
+}
+
+/// Returns the text between the quotes of an entity tag.
+fn quoted(tag: &str) -> Option<&str> {
+    let text = tag.strip_prefix("W/").unwrap_or(tag).strip_prefix('"')?.strip_suffix('"')?;
+    (!text.contains('"')).then_some(text)
 }

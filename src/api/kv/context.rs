@@ -160,6 +160,12 @@ pub(super) async fn using_token<F: Future>(api: &Api, caller: Caller, work: F) -
     }
 }
 
+/// Keeps caches from storing the response to a request that waits. A browser would add the tag of a stored response to
+/// its next request, which would then wait for a change.
+pub(super) fn forbid_storing(response: &mut Response) {
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+}
+
 /// Adds the entity tag of a key, which is the revision of its last change.
 pub(super) fn set_etag(response: &mut Response, revision: i64) {
     let tag = HeaderValue::from_str(&format!("\"{revision}\"")).expect("a number is a valid header value");

@@ -9,7 +9,7 @@ use hyper::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    conditions::{self, Condition},
+    conditions::{self, Condition, Conditions},
     context::{Context, SAFE_HEADERS, set_etag},
     entry::{data, write_key},
     problem::{Failure, bad_request, changed, not_held},
@@ -111,27 +111,36 @@ pub(super) async fn show(context: Context<'_>, name: Bytes) -> Result<Response, 
 /// Releases a lock. `If-Match` and a request body limit the release to one holder.
 pub(super) async fn release(mut context: Context<'_>, name: Bytes, body: Body) -> Result<Response, Failure> {
     context.parameters.finish()?;
-    let condition = Condition::for_write(context.headers())?;
-    let mut revision = match condition {
-        None | Some(Condition::Exists) => None,
-        Some(Condition::Revision(revision)) => Some(revision),
-        Some(Condition::Missing) => return Err(bad_request("A lock supports only If-Match with its revision.")),
-    };
+    let conditions = Conditions::for_write(context.headers())?;
+    if conditions.all().contains(&Condition::Missing) {
+        return Err(bad_request("A lock supports only If-Match with its revision."));
+    }
     let claimed = context.read_body(body).await?;
     let services = &context.api.services;
     let held_by_other = |other| changed(format!("Another client holds the lock, at revision {other}."), other);
     let released = 'release: {
+        let mut revision = match conditions.all().first() {
+            Some(Condition::Revision(revision)) => Some(*revision),
+            _ => None,
+        };
         if !claimed.is_empty() {
             let Some(holder) = services.lock.holder(&context.call.caller, &name).await?.1 else { break 'release false };
-            if !is_same_holder(&claimed, &holder.value) {
+            if !is_same_holder(&claimed, &holder.value) || conditions.check(&name, holder.mod_revision).is_err() {
                 return Err(held_by_other(holder.mod_revision));
             }
-            revision.get_or_insert(holder.mod_revision);
+            revision = Some(holder.mod_revision);
         }
         let caller = context.call.caller.clone();
-        context.call.run(services.lock.release_timed(&caller, &name, revision)).await?.map_err(held_by_other)?
+        loop {
+            match context.call.run(services.lock.release_timed(&caller, &name, revision)).await? {
+                Ok(released) => break released,
+                // `If-Match` can list several holders.
+                Err(other) if claimed.is_empty() && conditions.check(&name, other).is_ok() => revision = Some(other),
+                Err(other) => return Err(held_by_other(other)),
+            }
+        }
     };
-    if !released && condition.is_some() {
+    if !released && !conditions.all().is_empty() {
         return Err(changed("No client holds the lock.".into(), 0));
     }
     context.json(StatusCode::OK, &Released { released }, services.kv.revision())

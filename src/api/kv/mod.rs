@@ -42,10 +42,7 @@ use axum::{
 };
 use hyper::{
     Method, StatusCode,
-    header::{
-        ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_ORIGIN,
-        ACCESS_CONTROL_EXPOSE_HEADERS, ALLOW, COOKIE, HeaderMap, HeaderValue,
-    },
+    header::{ALLOW, COOKIE, HeaderValue},
     http::request::Parts,
 };
 
@@ -67,20 +64,6 @@ use crate::{api::request::login, error::ApiError, usage::Scope};
 pub(crate) fn owns(path: &str) -> bool {
     let names_keys = matches!(path, "/kv" | "/lock") || path.starts_with("/kv/") || path.starts_with("/lock/");
     names_keys || path == time::REVISION_PATH || quota::owns(path)
-}
-
-/// Lets web pages of other origins send conditions and read revisions, if `headers` already allow the origin.
-pub(crate) fn allow_headers(headers: &mut HeaderMap, allows_credentials: bool) {
-    const ALLOWED: &str =
-        "accept, content-type, authorization, if-match, if-none-match, prefer, last-event-id, cache-control";
-    if let Some(origin) = headers.get(ACCESS_CONTROL_ALLOW_ORIGIN) {
-        if allows_credentials && origin != "*" {
-            headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
-        }
-        headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static(ALLOWED));
-        let exposed = HeaderValue::from_static("etag, link, revgate-lease, revgate-revision, retry-after");
-        headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, exposed);
-    }
 }
 
 /// Returns the routes of the API. They accept every method, because the allowed methods depend on the target.
@@ -153,7 +136,7 @@ async fn dispatch(call: &mut Call, head: &Parts, body: Body) -> Result<Response,
     }
     let Some(target) = target else { return time::show(context).await };
     if matches!(target, Target::Key(_) | Target::Folder(_))
-        && *context.method() == Method::GET
+        && matches!(*context.method(), Method::GET | Method::HEAD)
         && let Some(format) = watch::requested(&mut context)?
     {
         return watch::watch(context, target.range(), format).await;

@@ -82,7 +82,7 @@ pub(super) async fn upgrade(meter: &Arc<Meter>, exchange: Exchange, request: Req
         Ok(handshake) => handshake.accept(),
         Err(error) => {
             call.finish(StatusCode::BAD_REQUEST, Some(&error));
-            return problem::of_service(&error, None, api, RequestKind::SOCKET).into_response();
+            return Handshake::refuse(problem::of_service(&error, None, api, RequestKind::SOCKET).into_response());
         }
     };
     let outcome = match open(&mut call, api, &mut head, is_known_page).await {

@@ -9,7 +9,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::{
-    conditions::Condition,
+    conditions::{Condition, Conditions},
     context::{Context, set_etag},
     problem::{Failure, bad_request, not_found, with_renewal_advice},
     value::{revision_of, write_if},
@@ -45,41 +45,39 @@ pub(super) async fn post(mut context: Context<'_>, key: Bytes, body: Body) -> Re
     if is_renewal == amount.is_some() {
         return Err(bad_request("POST needs either ?renew or ?add=N. To set a value, use PUT."));
     }
-    let condition = Condition::for_write(context.headers())?;
+    let conditions = &Conditions::for_write(context.headers())?;
     context.refuse_body(body).await?;
     match amount {
-        None => renew(context, key, condition).await,
-        Some(amount) => add(context, Addition { key, amount }, ttl, condition).await,
+        None => renew(context, key, conditions).await,
+        Some(amount) => add(context, Addition { key, amount }, ttl, conditions).await,
     }
 }
 
-/// Reads a key, and checks the client's condition. Returns the current revision of the store as well.
+/// Reads a key, and checks the client's conditions. Returns the current revision of the store as well.
 async fn read_if(
     context: &mut Context<'_>,
     key: &Bytes,
-    condition: Option<Condition>,
+    conditions: &Conditions,
 ) -> Result<(i64, Option<KeyValue>), Failure> {
     let (revision, found) = context.read_key(RangeRequest { key: key.clone(), ..Default::default() }).await?;
-    if let Some(condition) = condition {
-        condition.check(key, found.as_ref().map_or(0, |kv| kv.mod_revision))?;
-    }
+    conditions.check(key, found.as_ref().map_or(0, |kv| kv.mod_revision))?;
     Ok((revision, found))
 }
 
 /// Restarts the TTL of the key's lease.
-async fn renew(mut context: Context<'_>, key: Bytes, condition: Option<Condition>) -> Result<Response, Failure> {
+async fn renew(mut context: Context<'_>, key: Bytes, conditions: &Conditions) -> Result<Response, Failure> {
     let lease = &context.api.services.lease;
     // A linearizable read would wait until a follower has caught up, so the leader checks the key instead.
     if lease.has_remote_leader()
         && let Ok((revision, Some(kv))) =
             context.read_key(RangeRequest { key: key.clone(), serializable: true, ..Default::default() }).await
         && kv.lease != 0
-        && condition.is_none_or(|condition| condition.check(&key, kv.mod_revision).is_ok())
+        && conditions.check(&key, kv.mod_revision).is_ok()
         && let Some(ttl @ 1..) = Box::pin(lease.keep_key_alive(&context.call.caller, kv)).await
     {
         return context.json(StatusCode::OK, &Renewed { ttl }, revision);
     }
-    let (revision, found) = read_if(&mut context, &key, condition).await?;
+    let (revision, found) = read_if(&mut context, &key, conditions).await?;
     let kv = found.ok_or_else(|| with_renewal_advice(not_found(&key)))?;
     if kv.lease == 0 {
         return Err(bad_request(format!(
@@ -99,7 +97,7 @@ async fn add(
     mut context: Context<'_>,
     addition: Addition,
     ttl: Option<i64>,
-    condition: Option<Condition>,
+    conditions: &Conditions,
 ) -> Result<Response, Failure> {
     if ttl.is_some() {
         context.require_extensions("'add' with 'ttl'").await?;
@@ -110,11 +108,11 @@ async fn add(
         let put = PutRequest { key: key.clone(), lease: lease.map_or(0, |lease| lease.id), ..Default::default() };
         context.call.record.put(&put);
         let mut extension = Extension { leases: Vec::from_iter(lease), additions: vec![addition], required: None };
-        let response = write_if(&mut context, condition, key, Request::RequestPut(put), &mut extension).await?;
+        let (response, _) = write_if(&mut context, conditions, key, Request::RequestPut(put), &mut extension).await?;
         let entry = response.responses.first().and_then(first_entry).ok_or_else(|| wrong_outcome("addition"))?;
         (entry.value.clone(), entry.mod_revision)
     } else {
-        Box::pin(read_and_replace(&mut context, addition, condition)).await?
+        Box::pin(read_and_replace(&mut context, addition, conditions)).await?
     };
     let plain_text = HeaderValue::from_static("text/plain; charset=utf-8");
     let mut response = context.respond(plain_text, [&sum[..], b"\n"].concat(), revision);
@@ -126,13 +124,13 @@ async fn add(
 async fn read_and_replace(
     context: &mut Context<'_>,
     Addition { key, amount }: Addition,
-    condition: Option<Condition>,
+    conditions: &Conditions,
 ) -> Result<(Bytes, i64), Failure> {
     let mut last_duration = context.api.services.kv.queue_addition(&key).await?;
     let deadline = Instant::now() + ADD_TIME_MAX;
     while Instant::now() < deadline {
         let began = Instant::now();
-        let (_, found) = read_if(context, &key, condition).await?;
+        let (_, found) = read_if(context, &key, conditions).await?;
         let sum = Bytes::from(apply::sum(&key, found.as_ref().map(|kv| &kv.value[..]), amount)?);
         let unchanged = found.as_ref().map_or(Condition::Missing, |kv| Condition::Revision(kv.mod_revision));
         let lease = found.map_or(0, |kv| kv.lease);

@@ -14,9 +14,9 @@ use tokio::time::Instant;
 
 use super::{
     changes::WatchedKeys,
-    conditions::{self, Condition},
+    conditions::{self, Condition, Conditions},
     content_type,
-    context::{Context, set_etag},
+    context::{Context, forbid_storing, set_etag},
     decode,
     entry::{Values, write_entry},
     events::{EventFormat, EventWriter},
@@ -32,6 +32,7 @@ use crate::{
         request::options::preferences,
     },
     input::parse_duration,
+    member::wrong_outcome,
     proto::{
         command::Extension,
         etcdserverpb::{
@@ -117,6 +118,9 @@ pub(super) async fn get(mut context: Context<'_>, key: Bytes) -> Result<Response
     if is_known {
         set_not_modified(&mut response);
     }
+    if deadline.is_some() {
+        forbid_storing(&mut response);
+    }
     if kv.lease != 0 {
         response.headers_mut().insert(LEASE_HEADER, kv.lease.into());
     }
@@ -179,20 +183,23 @@ pub(super) async fn put(mut context: Context<'_>, key: Bytes, body: Body) -> Res
     if lease.is_some() && ttl.is_some() {
         return Err(bad_request("Use either 'lease' or 'ttl'."));
     }
-    let condition = Condition::for_write(context.headers())?;
+    let conditions = Conditions::for_write(context.headers())?;
     let value = context.read_body(body).await?;
 
     let mut extension = ttl.map(new_lease).map_or_else(Extension::default, Extension::with_lease);
     let lease = lease.or(extension.leases.first().map(|lease| lease.id)).unwrap_or_default();
     let put = PutRequest { key: key.clone(), value, lease, ..Default::default() };
     context.call.record.put(&put);
-    let header = if condition.is_none() && ttl.is_none() {
-        context.call.execute(put).await?.header
-    } else if condition.is_none() && context.api.services.core.has_extensions() {
+    let is_unconditional = conditions.all().is_empty();
+    let (header, condition) = if is_unconditional && ttl.is_none() {
+        (context.call.execute(put).await?.header, None)
+    } else if is_unconditional && context.api.services.core.has_extensions() {
         let caller = context.call.caller.clone();
-        context.call.run(context.api.services.kv.extended_put(&caller, put, &mut extension)).await?.header
+        (context.call.run(context.api.services.kv.extended_put(&caller, put, &mut extension)).await?.header, None)
     } else {
-        write_if(&mut context, condition, key.clone(), Request::RequestPut(put), &mut extension).await?.header
+        let put = Request::RequestPut(put);
+        let (response, condition) = write_if(&mut context, &conditions, key.clone(), put, &mut extension).await?;
+        (response.header, condition)
     };
     let revision = revision_of(header);
     let is_new = match condition {
@@ -218,49 +225,48 @@ pub(super) async fn delete(mut context: Context<'_>, key: Bytes, body: Body) -> 
         return Err(bad_request("?recursive deletes a folder, whose name ends with a slash: /kv/FOLDER/?recursive"));
     }
     context.parameters.finish()?;
-    let condition = Condition::for_write(context.headers())?;
+    let conditions = Conditions::for_write(context.headers())?;
     context.refuse_body(body).await?;
     let delete = DeleteRangeRequest { key: key.clone(), ..Default::default() };
     context.call.record.delete_range(&delete);
-    let (header, deleted) = match condition {
-        None => {
-            let response = context.call.execute(delete).await?;
-            (response.header, response.deleted)
-        }
-        Some(condition) => {
-            let response = write_if(
-                &mut context,
-                Some(condition),
-                key,
-                Request::RequestDeleteRange(delete),
-                &mut Extension::default(),
-            )
-            .await?;
-            (response.header, i64::from(condition != Condition::Missing))
-        }
+    let (header, deleted) = if conditions.all().is_empty() {
+        let response = context.call.execute(delete).await?;
+        (response.header, response.deleted)
+    } else {
+        let delete = Request::RequestDeleteRange(delete);
+        let (response, condition) = write_if(&mut context, &conditions, key, delete, &mut Extension::default()).await?;
+        (response.header, i64::from(condition != Some(Condition::Missing)))
     };
     let revision = revision_of(header);
     context.json(StatusCode::OK, &Written::deleted(revision, deleted), revision)
 }
 
-/// Executes a write in a txn, unless a condition fails for the key.
+/// Executes a write in a txn, unless all conditions fail for the key. Also returns the condition that has held.
 pub(super) async fn write_if(
     context: &mut Context<'_>,
-    condition: Option<Condition>,
+    conditions: &Conditions,
     key: Bytes,
     write: Request,
     extension: &mut Extension,
-) -> Result<TxnResponse, Failure> {
-    let mut txn = TxnRequest { success: vec![operation(write)], ..Default::default() };
-    if let Some(condition) = condition {
-        let current = RangeRequest { key: key.clone(), keys_only: true, ..Default::default() };
-        txn.compare = vec![condition.compare(key.clone())];
-        txn.failure = vec![operation(Request::RequestRange(current))];
+) -> Result<(TxnResponse, Option<Condition>), Failure> {
+    let mut condition = conditions.all().first().copied();
+    // A txn requires all of its compares, so it tries one condition. Its failure shows which other one holds.
+    for _ in 0..=2 * conditions.all().len() {
+        let mut txn = TxnRequest { success: vec![operation(write.clone())], ..Default::default() };
+        if let Some(condition) = condition {
+            let current = RangeRequest { key: key.clone(), keys_only: true, ..Default::default() };
+            txn.compare = vec![condition.compare(key.clone())];
+            txn.failure = vec![operation(Request::RequestRange(current))];
+        }
+        let response = context.execute_txn(txn, extension).await?;
+        if response.succeeded {
+            return Ok((response, condition));
+        }
+        let found = response.responses.first().and_then(first_entry);
+        condition = conditions.check(&key, found.map_or(0, |kv| kv.mod_revision))?;
     }
-    let response = context.execute_txn(txn, extension).await?;
-    let Some(condition) = condition.filter(|_| !response.succeeded) else { return Ok(response) };
-    let found = response.responses.first().and_then(first_entry);
-    Err(condition.failed(&key, found.map_or(0, |kv| kv.mod_revision)))
+    // Only "missing" can hold again after it has failed, and the key must be at a listed revision in between.
+    Err(wrong_outcome("conditional write").into())
 }
 
 pub(super) fn revision_of(header: Option<ResponseHeader>) -> i64 {

@@ -6,14 +6,14 @@ use axum::{body::Body, response::Response};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use hyper::{
-    Version,
+    Method, Version,
     header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue},
 };
 use tokio::{task::yield_now, time::Instant};
 
 use super::{
     changes::{Changes, Delivered, WatchedKeys},
-    context::Context,
+    context::{Context, forbid_storing},
     decode::{self, PART_BYTES},
     entry::Values,
     event_source,
@@ -130,14 +130,16 @@ pub(super) async fn watch(
         Opened::Stream(stream) => stream,
         Opened::LongPoll { keys, since, wait } => return next_change(context, *keys, since, wait).await,
     };
-    let parts = stream::unfold(stream, async |mut stream| Some((stream.next().await, stream))).boxed();
-    // The format has no message for an error: the stream just ends.
-    let parts = context
-        .call
-        .open_stream(StreamKind::Watch)
-        .send(parts)
-        .filter_map(|part| ready(part.ok().map(Ok::<_, Infallible>)));
-    let mut response = Response::new(Body::from_stream(parts));
+    let is_head = context.method() == Method::HEAD;
+    let mut response = Response::new(if is_head {
+        // axum would announce the length 0 for an empty body that is no stream.
+        Body::from_stream(stream::empty::<Result<Bytes, Infallible>>())
+    } else {
+        let parts = stream::unfold(stream, async |mut stream| Some((stream.next().await, stream))).boxed();
+        let parts = context.call.open_stream(StreamKind::Watch).send(parts);
+        // The format has no message for an error: the stream just ends.
+        Body::from_stream(parts.filter_map(|part| ready(part.ok().map(Ok::<_, Infallible>))))
+    });
     let content_type =
         if format == EventFormat::ServerSent { event_source::CONTENT_TYPE } else { "application/x-ndjson" };
     response.headers_mut().extend([
@@ -145,7 +147,7 @@ pub(super) async fn watch(
         (CACHE_CONTROL, HeaderValue::from_static("no-cache")),
         UNBUFFERED,
     ]);
-    Ok(if context.head.version == Version::HTTP_11 {
+    Ok(if context.head.version == Version::HTTP_11 && !is_head {
         context.call.connection.body_slot().detach(response, context.api.metrics.client_sent_bytes.clone())
     } else {
         response
@@ -337,5 +339,7 @@ async fn next_change(
         lines.strip_suffix(b"\n").unwrap_or_default().iter().map(|byte| if *byte == b'\n' { b',' } else { *byte }),
     );
     text.extend_from_slice(b"]}\n");
-    Ok(context.respond(HeaderValue::from_static("application/json"), text, revision))
+    let mut response = context.respond(HeaderValue::from_static("application/json"), text, revision);
+    forbid_storing(&mut response);
+    Ok(response)
 }

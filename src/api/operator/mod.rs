@@ -47,7 +47,7 @@ const LIVE_CHECKS: [&str; 1] = ["serializable_read"];
 const READY_CHECKS: [&str; 5] =
     ["data_corruption", "serializable_read", "linearizable_read", "non_learner", "disk_space"];
 
-/// Returns the routes that every listener serves. They accept only GET, as in etcd.
+/// Returns the routes that every listener serves. They accept only GET and HEAD.
 pub(crate) fn routes(api: &Arc<Api>) -> Router {
     let mut routes = Router::new();
     let endpoints: [(&[&str], MethodRouter<Arc<Api>>); 10] = [
@@ -78,11 +78,11 @@ pub(crate) fn document_route(api: &Arc<Api>) -> Router {
     Router::new().route(path, counted(api, path, get(document))).with_state(Arc::clone(api))
 }
 
-/// Refuses methods other than GET, and counts requests under `path`.
+/// Refuses methods other than GET and HEAD, and counts requests under `path`.
 fn counted(api: &Arc<Api>, path: &'static str, endpoint: MethodRouter<Arc<Api>>) -> MethodRouter<Arc<Api>> {
     let refuse = async || reply::text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     let meter = Arc::new(Meter::new(path, &api.metrics));
-    endpoint.head(refuse).fallback(refuse).layer(middleware::from_fn_with_state(meter, count))
+    endpoint.fallback(refuse).layer(middleware::from_fn_with_state(meter, count))
 }
 
 async fn count(

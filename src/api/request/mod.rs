@@ -1,6 +1,7 @@
 //! Reads requests: their path, credentials, options and body. Also applies the rules for browsers.
 
 pub(crate) mod access;
+pub(crate) mod cors;
 pub(crate) mod credentials;
 pub(crate) mod digests;
 pub(crate) mod limits;

@@ -32,8 +32,8 @@ use crate::{
         console, grpc, kv,
         net::listener::Serves,
         request::{
-            access,
             access::{Origins, refuse_host_headers},
+            cors,
             path::{self, Target},
         },
         telemetry::meter::Arrival,
@@ -71,7 +71,8 @@ pub(crate) fn respond(
     let is_own = is_plain || (!is_api && OWN_PREFIXES.iter().any(|prefix| path.starts_with(prefix)));
     // A browser can add its certificate to a request of any page.
     let has_plain_origins = is_plain && (connection.has_certificate() || !api.access.reads_like_gateway(&request));
-    let allows_credentials = has_plain_origins && access::is_read(&request);
+    let permissions = cors::Permissions::of(&request, is_plain, has_plain_origins);
+    let is_head = request.method() == Method::HEAD;
     let encoding = Encoding::accepted(request.headers());
     let origins = api.access.origins(has_plain_origins);
     let allowed_origin = origins.allowed(request.headers());
@@ -111,9 +112,10 @@ pub(crate) fn respond(
         if !is_grpc {
             if has_cors {
                 connection.api().access.origins(has_plain_origins).allow(allowed_origin, response.headers_mut());
+                permissions.grant(response.headers_mut());
             }
-            if is_plain {
-                kv::allow_headers(response.headers_mut(), allows_credentials);
+            if is_head {
+                compression::describe_head(response.headers_mut());
             }
             if is_own && TEMPORARY.contains(&response.status()) {
                 response.headers_mut().insert(RETRY_AFTER, reply::RETRY_AFTER_SECS);

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Largest message, as a multiple of the largest request. Up to this size, a request that is too large gets an error
-/// response. A larger message is a protocol error, which closes the connection.
+/// response. A larger message closes the connection.
 const MESSAGE_TEXTS_MAX: usize = 2;
 /// Longest time that a client may take to respond to a close frame.
 const CLOSE_FRAME_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -37,8 +37,8 @@ enum End {
     PingTimeout,
     /// The client sent a close frame, which needs a response.
     ClosedByClient,
-    /// The client violated the WebSocket protocol.
-    ProtocolError(String),
+    /// The client violated the WebSocket protocol, or exceeded the size of a message.
+    ProtocolError(CloseCode, String),
 }
 
 /// The server's side of a WebSocket connection. Once the socket has ended, its methods fail with
@@ -50,6 +50,8 @@ pub(crate) struct Client<'a> {
     is_ping_due: bool,
     received_at: Instant,
     end: Option<End>,
+    /// True after an error, which ends the parsing of frames.
+    is_unreadable: bool,
 }
 
 impl<'a> Client<'a> {
@@ -60,7 +62,8 @@ impl<'a> Client<'a> {
         let socket = Socket::new(upgraded, message_bytes_max, connection.account().clone()).await;
         let mut pings = interval_at(Instant::now() + api.ping_interval, api.ping_interval);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Client { connection, socket, pings, is_ping_due: false, received_at: Instant::now(), end: None }
+        let received_at = Instant::now();
+        Client { connection, socket, pings, is_ping_due: false, received_at, end: None, is_unreadable: false }
     }
 
     /// Returns the next message that is not empty. Sends pings while it waits. Cancel safe.
@@ -144,13 +147,19 @@ impl<'a> Client<'a> {
 
     /// Most clients disconnect without a close frame, so a missing close frame is not a protocol error.
     fn broke(&mut self, error: Error) -> ApiError {
+        self.is_unreadable = true;
         match error {
             Error::Io(error) if error.kind() == ErrorKind::OutOfMemory => ApiError::TooManyRequests,
+            Error::Io(error) if error.kind() == ErrorKind::InvalidData => {
+                self.ended(End::ProtocolError(CloseCode::Protocol, error.to_string()))
+            }
             Error::Io(_)
             | Error::ConnectionClosed
             | Error::AlreadyClosed
             | Error::Protocol(ProtocolError::ResetWithoutClosingHandshake) => self.ended(End::ConnectionLost),
-            error => self.ended(End::ProtocolError(error.to_string())),
+            Error::Utf8(_) => self.ended(End::ProtocolError(CloseCode::Invalid, "a text is not UTF-8".into())),
+            Error::Capacity(error) => self.ended(End::ProtocolError(CloseCode::Size, error.to_string())),
+            error => self.ended(End::ProtocolError(CloseCode::Protocol, error.to_string())),
         }
     }
 
@@ -187,7 +196,7 @@ impl<'a> Client<'a> {
             End::ConnectionLost => None,
             End::PingTimeout => Some(Disconnect::Silent),
             End::ClosedByClient => Some(Disconnect::Closed),
-            End::ProtocolError(_) => Some(Disconnect::Refused),
+            End::ProtocolError(..) => Some(Disconnect::Refused),
         }
     }
 
@@ -205,7 +214,7 @@ impl<'a> Client<'a> {
         let (code, mut reason) = match self.end.take() {
             Some(End::ConnectionLost | End::PingTimeout) => return,
             Some(End::ClosedByClient) => return self.finish_close().await,
-            Some(End::ProtocolError(problem)) => (CloseCode::Protocol, problem),
+            Some(End::ProtocolError(code, problem)) => (code, problem),
             None => {
                 if let Some(message) = message
                     && !matches!(timeout(CLOSE_FRAME_WAIT_MAX, self.send(message)).await, Ok(Ok(())))
@@ -227,7 +236,12 @@ impl<'a> Client<'a> {
     /// Reads until both sides have sent a close frame. tungstenite responds to the client's close frame during the
     /// read.
     async fn finish_close(&mut self) {
-        let exchange = async { while let Some(Ok(_)) = self.socket.recv().await {} };
+        let exchange = async {
+            if self.is_unreadable {
+                return self.socket.discard_rest().await;
+            }
+            while let Some(Ok(_)) = self.socket.recv().await {}
+        };
         // If the client does not respond in time, the connection closes without the client's close frame.
         let _ = timeout(CLOSE_FRAME_WAIT_MAX, exchange).await;
     }

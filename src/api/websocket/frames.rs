@@ -23,7 +23,7 @@ use bytes::{
 use futures_util::{Sink as _, SinkExt as _, Stream as _};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio_tungstenite::{
     WebSocketStream,
     tungstenite::{
@@ -92,6 +92,16 @@ impl Socket {
     pub(super) async fn new(upgraded: Upgraded, message_bytes_max: usize, account: Account) -> Socket {
         let connection = Inbound::new(TokioIo::new(upgraded), account, message_bytes_max);
         Socket::on(connection, message_bytes_max).await
+    }
+
+    /// Ends the output, and discards the input until the client disconnects. Closing a connection with unread bytes
+    /// would reset it, and the client could lose the close frame.
+    pub(super) async fn discard_rest(&mut self) {
+        let connection = self.stream.get_mut().unmetered();
+        if connection.shutdown().await.is_ok() {
+            // An error also ends the connection.
+            let _ = tokio::io::copy(connection, &mut tokio::io::sink()).await;
+        }
     }
 }
 

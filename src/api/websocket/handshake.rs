@@ -66,6 +66,12 @@ impl Handshake {
         }
     }
 
+    /// Adds the supported version to the refusal of a handshake (RFC 6455, section 4.4).
+    pub(crate) fn refuse(mut refusal: Response) -> Response {
+        refusal.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static(WEBSOCKET_VERSION));
+        refusal
+    }
+
     /// Returns the response, and a future that resolves to the connection once the response is sent.
     pub(crate) fn accept(self) -> (Response, OnUpgrade) {
         let mut reply = Response::new(Body::empty());

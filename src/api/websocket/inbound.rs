@@ -54,6 +54,11 @@ impl<C> Inbound<C> {
         }
     }
 
+    /// Returns the connection itself, for reads that buffer no message.
+    pub(super) fn unmetered(&mut self) -> &mut C {
+        &mut self.connection
+    }
+
     fn received(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             if self.frame_bytes > 0 {

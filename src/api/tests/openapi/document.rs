@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use hyper::StatusCode;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor};
 use serde_json::{Map, Value, json};
 
@@ -218,9 +219,9 @@ fn warning() -> Value {
 }
 
 fn response_name(status: u16, streams: bool) -> String {
-    let code = Code::ALL.into_iter().find(|code| code.http_status() == status);
-    // 410 is the only status without a gRPC code.
-    let text = code.map_or("Gone".to_owned(), |code| code.http_status_text().replace(' ', ""));
+    // 499 is the only status that no standard names.
+    let reason = StatusCode::from_u16(status).unwrap().canonical_reason().unwrap_or("Client Closed Request");
+    let text = reason.replace(' ', "");
     format!("{text}{}", if streams { "OnStream" } else { "" })
 }
 

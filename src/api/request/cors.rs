@@ -1,0 +1,58 @@
+//! The headers that a page of an allowed origin may send and read.
+//!
+//! The lists are explicit, because the member trusts headers that no such page can send, such as `X-Forwarded-Host`.
+
+use hyper::{
+    HeaderMap, Method, Request,
+    header::{
+        ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_ORIGIN,
+        ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, HeaderValue, ORIGIN,
+    },
+};
+
+use super::access;
+
+const REQUEST_HEADERS: HeaderValue = HeaderValue::from_static(
+    "accept, content-type, authorization, if-match, if-none-match, prefer, last-event-id, cache-control, \
+     content-md5, content-digest, repr-digest, digest, grpc-timeout, grpc-metadata-hasleader, grpc-metadata-token, \
+     grpc-metadata-authorization, revgate-hint, traceparent, tracestate, baggage",
+);
+const RESPONSE_HEADERS: HeaderValue = HeaderValue::from_static(
+    "etag, link, revgate-lease, revgate-revision, retry-after, allow, warning, www-authenticate, accept-encoding, \
+     revgate-advice, revgate-warning",
+);
+
+/// The permissions that a response grants beyond those of etcd.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Permissions {
+    sends_headers: bool,
+    reads_headers: bool,
+    sends_credentials: bool,
+}
+
+impl Permissions {
+    /// Returns the permissions for a request. `has_plain_origins` is true if the origins of the plain API apply.
+    pub(crate) fn of<B>(request: &Request<B>, is_plain: bool, has_plain_origins: bool) -> Permissions {
+        let (is_options, headers) = (request.method() == Method::OPTIONS, request.headers());
+        Permissions {
+            sends_headers: is_options && (is_plain || headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD)),
+            // A cache may give a response of the plain API to a page, even if another client has requested it.
+            reads_headers: is_plain || headers.contains_key(ORIGIN),
+            sends_credentials: has_plain_origins && access::is_read(request),
+        }
+    }
+
+    /// Adds the permissions to a response, if it allows the origin.
+    pub(crate) fn grant(self, headers: &mut HeaderMap) {
+        let Some(origin) = headers.get(ACCESS_CONTROL_ALLOW_ORIGIN) else { return };
+        if self.sends_credentials && origin != "*" {
+            headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
+        }
+        if self.sends_headers {
+            headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, REQUEST_HEADERS);
+        }
+        if self.reads_headers {
+            headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, RESPONSE_HEADERS);
+        }
+    }
+}
