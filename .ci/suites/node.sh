@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the chart, and kubeadm's static pod, on a real kubelet. The short form installs three members, and upgrades and rolls
-# back under writes, and runs the pod of docs/recipes.md. The long form adds mistakes of operators, and each command of the
+# back under writes, and runs the pod of docs/recipes.md and a parent chart. The long form adds mistakes of operators, and each command of the
 # chart's pages. Needs root and cgroup v1.
 # With NODE_RELEASE_FILES, the node gets the image from these files of .ci/release, and an image of the last release.
 source "$(dirname "$0")/../lib.sh"
@@ -58,9 +58,10 @@ export PYTHON="$WORK/python" PORT=0
 if [ $# -gt 0 ]; then
     selection=("$@")
 elif [ -n "${REVGATE_CI_LONG:-}" ]; then
-    selection=(23 tests/node)
+    selection=(26 tests/node)
 else
-    selection=(3 tests/node/test_basics.py tests/node/test_sync.py)
+    selection=(4 tests/node/test_basics.py tests/node/test_sync.py
+        tests/node/test_dependency.py::test_the_application_of_a_parent_reads_a_key_under_an_assigned_user)
 fi
 run_pytest "${selection[@]}" --basetemp "$WORK/tests" --tb short -o junit_family=xunit1
 finish

@@ -1,5 +1,16 @@
 # values.schema.json describes every value and rejects unknown names.
 
+# -- As a dependency -------------------------------------------------------------------------------------------------
+# The switch for `condition: revgate.enabled` in the parent's Chart.yaml. It has no default, which would override `tags`.
+# enabled: true
+
+# Pulls each image that names no registry from global.imageRegistry or global.image.registry. That includes sidecars and
+# initContainers. The default docker.io of toolsImage and backup.s3.image counts as no registry.
+# If null, the global registry is used, except in two cases in which a release keeps all its images:
+#   - image.registry or image.repository names a registry, and the release does not use the global one yet.
+#   - Chart 1.0 or older has installed the release. helm template and Argo CD cannot see that, so set false there.
+useGlobalRegistry: null
+
 # -- Names and labels ------------------------------------------------------------------------------------------------
 nameOverride: ""
 fullnameOverride: ""
@@ -14,6 +25,7 @@ image:
   tag: ""
   digest: ""
   pullPolicy: IfNotPresent
+  # Names, or maps with a name. All pods get these, global.imagePullSecrets and global.image.pullSecrets.
   pullSecrets: []
 
 # Image with curl and a shell. Used by the helm test, and by the jobs for authentication, quotas, scaling, rollbacks and backups.
@@ -65,6 +77,7 @@ console:
   # Name of this environment in the header and the browser tab, for example production.
   title: ""
 
+# Variables of the members. The values above override ETCD_* variables, even by default. The notes and the log name each case.
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
@@ -213,6 +226,9 @@ resources:
     memory: 2Gi
 podAnnotations: {}
 podLabels: {}
+# Omits the default runAsUser, runAsGroup and fsGroup below from all pods, as OpenShift requires. Other ids than 65532 stay.
+# The platform must then assign a user and an fsGroup, through which the pods read their secrets and write their volumes.
+platformAssignsUser: false
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532
@@ -393,7 +409,8 @@ backup:
       digest: ""
       pullPolicy: IfNotPresent
 
-# Creates the cluster from a backup. Applies only to helm install, which fails if a member already has a volume.
+# Creates the cluster from a backup. Applies only to helm install, or to the upgrade that enables the chart as a dependency.
+# Both fail if a member already has a volume.
 restore:
   # Set one of these: the name of a file in the bucket or the volume of `backup`, or the URL of a continuous backup.
   # The URL uses continuousBackup.s3 or continuousBackup.existingClaim.

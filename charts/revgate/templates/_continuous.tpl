@@ -116,7 +116,7 @@ volumes:
 {{- $restore := .Values.restore -}}
 {{- $source := $restore.url | default "" -}}
 {{- /* An upgrade keeps the values of the restore, but does not repeat it. */ -}}
-{{- $restored := ternary $source "" .Release.IsInstall -}}
+{{- $restored := and $source (include "revgate.isNew" .) $source -}}
 {{- range $name := list "backup-url" "backup-retention" "backup-recipient" "backup-metadata-service" -}}
 {{- if hasKey $.Values.config.settings $name -}}
 {{- fail (printf "config.settings has %s, which has a separate value in continuousBackup. Set that value instead." $name) -}}

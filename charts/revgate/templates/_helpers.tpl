@@ -1,21 +1,23 @@
+{{/* .Chart.Name is the alias of a dependency. A label allows its capitals and underscores, but only between letters or digits. */}}
 {{- define "revgate.name" -}}
-{{- default .Chart.Name .Values.nameOverride | trunc 52 | trimSuffix "-" -}}
+{{- default .Chart.Name .Values.nameOverride | trunc 52 | trimAll "-_" -}}
 {{- end -}}
 
 {{/* Limited to 44 characters, so that names with a suffix stay within 63. */}}
 {{- define "revgate.fullname" -}}
+{{- $name := include "revgate.name" . | lower | replace "_" "-" -}}
 {{- if .Values.fullnameOverride -}}
 {{- .Values.fullnameOverride | trunc 44 | trimSuffix "-" -}}
-{{- else if contains (include "revgate.name" .) .Release.Name -}}
+{{- else if contains $name .Release.Name -}}
 {{- .Release.Name | trunc 44 | trimSuffix "-" -}}
 {{- else -}}
-{{- printf "%s-%s" .Release.Name (include "revgate.name" .) | trunc 44 | trimSuffix "-" -}}
+{{- printf "%s-%s" .Release.Name $name | trunc 44 | trimAll "-" -}}
 {{- end -}}
 {{- end -}}
 
 {{- define "revgate.selectorLabels" -}}
-app.kubernetes.io/name: {{ include "revgate.name" . }}
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/name: {{ include "revgate.name" . | quote }}
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 
 {{- define "revgate.memberLabels" -}}
@@ -24,7 +26,7 @@ app.kubernetes.io/component: member
 {{- end -}}
 
 {{- define "revgate.labels" -}}
-helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | trunc 63 | trimAll "-_." | quote }}
 {{ include "revgate.selectorLabels" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/part-of: revgate
@@ -53,23 +55,15 @@ annotations:
 {{- end }}
 {{- end -}}
 
-{{/* Image reference. Parameters: image, tag (default tag). */}}
-{{- define "revgate.image" -}}
-{{- $name := .image.repository -}}
-{{- if .image.registry }}{{ $name = printf "%s/%s" .image.registry $name }}{{ end -}}
-{{- if .image.digest -}}
-{{- printf "%s@%s" $name .image.digest -}}
-{{- else -}}
-{{- printf "%s:%s" $name (.image.tag | default .tag) -}}
+{{/* Security context of all pods. A parent chart cannot rely on null to remove the default ids, so a value does that. */}}
+{{- define "revgate.podSecurityContext" -}}
+{{- $context := .Values.podSecurityContext -}}
+{{- if .Values.platformAssignsUser -}}
+{{- range list "runAsUser" "runAsGroup" "fsGroup" -}}
+{{- if eq (get ($context | default dict) . | int64) 65532 }}{{ $context = omit $context . }}{{ end -}}
 {{- end -}}
 {{- end -}}
-
-{{- define "revgate.serverImage" -}}
-{{- include "revgate.image" (dict "image" .Values.image "tag" .Chart.AppVersion) -}}
-{{- end -}}
-
-{{- define "revgate.toolsImage" -}}
-{{- include "revgate.image" (dict "image" .Values.toolsImage "tag" "latest") -}}
+{{- toYaml $context -}}
 {{- end -}}
 
 {{- define "revgate.serviceAccountName" -}}
@@ -352,7 +346,7 @@ resources:
 {{/* Container with rclone, without a name and arguments. REMOTE is the directory of the backups in the bucket. */}}
 {{- define "revgate.rcloneContainer" -}}
 {{- with .Values.backup.s3 -}}
-image: {{ include "revgate.image" (dict "image" .image "tag" "latest") }}
+image: {{ include "revgate.rcloneImage" $ }}
 imagePullPolicy: {{ .image.pullPolicy }}
 env:
   - name: REMOTE

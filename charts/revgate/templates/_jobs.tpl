@@ -30,10 +30,9 @@ annotations:
 automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
-  {{- toYaml .Values.podSecurityContext | nindent 2 }}
-{{- with .Values.image.pullSecrets }}
-imagePullSecrets:
-  {{- toYaml . | nindent 2 }}
+  {{- include "revgate.podSecurityContext" . | nindent 2 }}
+{{- with include "revgate.imagePullSecrets" . }}
+{{ . }}
 {{- end }}
 {{- range $name, $value := pick (include "revgate.jobs" . | fromYaml) "nodeSelector" "tolerations" "affinity" "priorityClassName" }}
 {{- if $value }}

@@ -25,10 +25,9 @@ spec:
   enableServiceLinks: false
   terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
   securityContext:
-    {{- toYaml .Values.podSecurityContext | nindent 4 }}
-  {{- with .Values.image.pullSecrets }}
-  imagePullSecrets:
-    {{- toYaml . | nindent 4 }}
+    {{- include "revgate.podSecurityContext" . | nindent 4 }}
+  {{- with include "revgate.imagePullSecrets" . }}
+  {{- . | nindent 2 }}
   {{- end }}
   {{- with .Values.priorityClassName }}
   priorityClassName: {{ . }}
@@ -67,7 +66,7 @@ spec:
   {{- end }}
   {{- with .Values.initContainers }}
   initContainers:
-    {{- toYaml . | nindent 4 }}
+    {{- include "revgate.extraContainers" (dict "root" $ "containers" .) | nindent 4 }}
   {{- end }}
   containers:
     - name: revgate
@@ -229,7 +228,7 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
     {{- with .Values.sidecars }}
-    {{- toYaml . | nindent 4 }}
+    {{- include "revgate.extraContainers" (dict "root" $ "containers" .) | nindent 4 }}
     {{- end }}
   volumes:
     - name: peer-tls

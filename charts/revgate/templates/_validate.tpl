@@ -1,5 +1,6 @@
 {{/* Checks combinations of values. values.schema.json checks single values. Each error says what to change. */}}
 {{- define "revgate.validate" -}}
+{{- include "revgate.validateDependency" . -}}
 {{- $client := .Values.tls.client -}}
 {{- $peer := .Values.tls.peer -}}
 {{- if gt (int .Values.replicaCount) 1 -}}

@@ -2,7 +2,8 @@
 Restores a backup into the volume of the first member, before any pod exists. The other members then join that member.
 The restore is not part of the pod template, so a pod that is replaced or added later never repeats it.
 */}}
-{{- if and (or .Values.restore.file .Values.restore.url) .Release.IsInstall }}
+{{- if and (or .Values.restore.file .Values.restore.url) (include "revgate.isNew" .) }}
+{{- $phase := ternary "pre-install" "pre-upgrade" .Release.IsInstall }}
 {{- $url := .Values.restore.url | default "" }}
 {{- $value := ternary "restore.file" "restore.url" (empty $url) }}
 {{- $access := include "revgate.continuousAccess" (dict "root" . "url" $url "readOnly" true) | fromYaml }}
@@ -22,7 +23,7 @@ The restore is not part of the pod template, so a pod that is replaced or added 
 Cloud providers grant access to the bucket by the name of the service account, but Helm creates the account only after this job.
 A temporary copy fills the gap. It names its release, so that a copy left by a failed restore does not block the next installation.
 */}}
-{{- $copy := dict "helm.sh/hook" "pre-install" "helm.sh/hook-weight" "-5" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- $copy := dict "helm.sh/hook" $phase "helm.sh/hook-weight" "-5" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 {{- $owner := dict "meta.helm.sh/release-name" .Release.Name "meta.helm.sh/release-namespace" .Release.Namespace }}
 {{ include "revgate.serviceAccount" (dict "root" . "annotations" (merge $copy $owner)) }}
 ---
@@ -30,7 +31,7 @@ A temporary copy fills the gap. It names its release, so that a copy left by a f
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
-  {{- $hook := merge (dict "helm.sh/hook" "pre-install" "helm.sh/hook-weight" "-5") .Values.persistence.annotations }}
+  {{- $hook := merge (dict "helm.sh/hook" $phase "helm.sh/hook-weight" "-5") .Values.persistence.annotations }}
   {{- include "revgate.metadata" (dict "root" . "name" (printf "data-%s" $member) "component" "member" "annotations" $hook) | nindent 2 }}
 spec:
   {{- include "revgate.claimSpec" .Values.persistence | nindent 2 }}
@@ -38,7 +39,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- $hook = dict "helm.sh/hook" "pre-install" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+  {{- $hook = dict "helm.sh/hook" $phase "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
   {{- include "revgate.metadata" (dict "root" . "name" (printf "%s-restore" $fullname) "component" "restore" "annotations" $hook) | nindent 2 }}
 spec:
   backoffLimit: 0
@@ -50,7 +51,7 @@ spec:
       serviceAccountName: {{ include "revgate.serviceAccountName" . }}
       {{- /* The job decides where the volume of the first member is created, so it has the placement of the members. */}}
       {{- $jobs := omit (.Values.jobs | default dict) "nodeSelector" "tolerations" "affinity" }}
-      {{- include "revgate.jobPod" (dict "Values" (set (omit .Values "jobs") "jobs" $jobs)) | nindent 6 }}
+      {{- include "revgate.jobPod" (dict "Chart" .Chart "Release" .Release "Values" (set (omit .Values "jobs") "jobs" $jobs)) | nindent 6 }}
       initContainers:
         {{- if and .Values.restore.file .Values.backup.s3.bucket }}
         - name: download

@@ -32,7 +32,8 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  {{- include "revgate.metadata" (dict "root" . "name" (include "revgate.headlessName" .) "component" "headless" "annotations" .Values.headlessService.annotations) | nindent 2 }}
+  {{- $annotations := merge (dict "revgate/global-registry" (include "revgate.globalRegistryState" .)) (.Values.headlessService.annotations | default dict) }}
+  {{- include "revgate.metadata" (dict "root" . "name" (include "revgate.headlessName" .) "component" "headless" "annotations" $annotations) | nindent 2 }}
 spec:
   clusterIP: None
   {{- include "revgate.ipFamilies" . | nindent 2 }}
