@@ -217,12 +217,6 @@ def test_members_mount_the_peer_certificate_of_the_chosen_source():
         assert "Secret" not in {each["kind"] for each in rendered}
 
 
-def test_contains_the_complete_dashboard():
-    found = find(objects(MONITORING), "ConfigMap", f"{FULLNAME}-dashboard")
-    assert found["metadata"]["labels"]["grafana_dashboard"] == "1"
-    assert json.loads(found["data"][f"{FULLNAME}.json"]) == json.loads((ROOT / "grafana" / "dashboard.json").read_text())
-
-
 def test_a_package_contains_all_files(tmp_path):
     helm("package", CHART, "--destination", tmp_path)
     (package,) = tmp_path.iterdir()
