@@ -112,17 +112,17 @@ pub(super) async fn show(context: Context<'_>, name: Bytes) -> Result<Response, 
 pub(super) async fn release(mut context: Context<'_>, name: Bytes, body: Body) -> Result<Response, Failure> {
     context.parameters.finish()?;
     let conditions = Conditions::for_write(context.headers())?;
-    if conditions.all().contains(&Condition::Missing) {
+    let mut revision = conditions.all().iter().find_map(|condition| match condition {
+        Condition::Revision(revision) => Some(*revision),
+        Condition::Exists | Condition::Missing => None,
+    });
+    if revision.is_none() && conditions.all().contains(&Condition::Missing) {
         return Err(bad_request("A lock supports only If-Match with its revision."));
     }
     let claimed = context.read_body(body).await?;
     let services = &context.api.services;
     let held_by_other = |other| changed(format!("Another client holds the lock, at revision {other}."), other);
     let released = 'release: {
-        let mut revision = match conditions.all().first() {
-            Some(Condition::Revision(revision)) => Some(*revision),
-            _ => None,
-        };
         if !claimed.is_empty() {
             let Some(holder) = services.lock.holder(&context.call.caller, &name).await?.1 else { break 'release false };
             if !is_same_holder(&claimed, &holder.value) || conditions.check(&name, holder.mod_revision).is_err() {
@@ -140,7 +140,7 @@ pub(super) async fn release(mut context: Context<'_>, name: Bytes, body: Body) -
             }
         }
     };
-    if !released && !conditions.all().is_empty() {
+    if !released && conditions.check(&name, 0).is_err() {
         return Err(changed("No client holds the lock.".into(), 0));
     }
     context.json(StatusCode::OK, &Released { released }, services.kv.revision())

@@ -569,6 +569,7 @@ async fn revision_0_stands_for_a_missing_key() {
     assert_eq!(client.request("PUT", "/kv/a", "If-Match: 0\r\n", "2").await.status, 412);
     let deleted = client.request("DELETE", "/kv/b", "If-Match: 0\r\n", "").await;
     assert!(deleted.body.contains("\"deleted\":0"), "{}", deleted.body);
-    assert_eq!(client.request("PUT", "/kv/a", "If-Match: 2\r\nIf-Match: 3\r\n", "2").await.status, 400);
+    assert_eq!(client.request("PUT", "/kv/a", "If-Match: 0\r\nIf-Match: 2\r\n", "2").await.status, 200);
+    assert_eq!(client.request("PUT", "/kv/b", "If-Match: 2, 0\r\n", "1").await.status, 201);
     member.stop().await;
 }

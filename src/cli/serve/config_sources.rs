@@ -11,7 +11,7 @@ mod environment;
 mod file;
 mod merger;
 mod names;
-mod opentelemetry;
+mod otel_variables;
 mod printed;
 #[cfg(test)]
 mod tests;
@@ -169,7 +169,7 @@ pub(in crate::cli) fn read(
         merger.add(source);
     }
     merger.report_overridden(&of_etcd);
-    let trace_options = opentelemetry::read(&mut merger, command, &variables);
+    let trace_options = otel_variables::read(&mut merger, command, &variables);
     let is_named_etcd = is_named_etcd(&args);
     in_file.map_or(Ok(()), |file| merger.compare_with_file(&file, is_named_etcd)).map_err(SourcesError::Value)?;
     merger.choose_data_dir(command, is_named_etcd).map_err(SourcesError::Value)?;

@@ -137,7 +137,14 @@ fn variables_of_etcd_rank_below_all_other_sources() {
     let warned: Vec<_> =
         merged.warnings.iter().filter_map(|warning| Some(warning.split_once(" takes effect")?.0)).collect();
     assert_eq!(warned, ["ETCD_EXPERIMENTAL_COMPACTION_BATCH_LIMIT", "ETCD_SNAPSHOT_COUNT"]);
-    assert_eq!(merged.warnings.len(), 2);
+    let overridden = [
+        "ETCD_MAX_TXN_OPS has no effect: FILE line 1 overrides it; to override the file, use REVGATE_MAX_TXN_OPS",
+        "ETCD_MAX_WALS has no effect: REVGATE_MAX_WALS overrides it",
+        "ETCD_NAME has no effect: --name overrides it",
+        "ETCD_PROXY has no effect: --proxy overrides it",
+    ];
+    assert_eq!(merged.warnings[..4], overridden);
+    assert_eq!(merged.warnings.len(), 6);
 }
 
 #[test]

@@ -234,7 +234,7 @@ fn reads_the_metrics_listeners() {
 /// The platform may set a collector address that revgate does not support.
 #[test]
 fn ignores_an_unsupported_collector_while_traces_are_off() {
-    for address in ["unix:///run/otel.sock", "https://collector:4318"] {
+    for address in ["unix:///run/otel.sock", "grpc://collector:4317"] {
         let address = format!("--distributed-tracing-address={address}");
         let off = config_of(&["--enable-distributed-tracing=false", &address]).expect("traces are off");
         assert!(off.tracing.is_none());
