@@ -40,10 +40,13 @@ def post(host: str, method: str, fields: Any, token: str = "") -> Any:
             return {}
 
 
+def log_in(host: str, user: Any) -> str:
+    """Returns a token. It is empty if there is no user, or if the login fails."""
+    return post(host, "auth/authenticate", user).get("token", "") if user else ""
+
+
 def call(host: str, method: str, fields: Any, user: Any = None) -> Any:
-    """Like `post`, with a new login, because etcd and revgate do not accept each other's tokens."""
-    login = post(host, "auth/authenticate", user) if user else {"token": ""}
-    return post(host, method, fields, login["token"]) if "token" in login else login
+    return post(host, method, fields, log_in(host, user))
 
 
 def succeed(host: str, method: str, fields: Any, user: Any = None) -> Any:
@@ -63,12 +66,16 @@ class Writer:
         self.last_success: dict[str, float] = {}
 
     def write(self, stop: threading.Event) -> None:
+        token = ""
         while not stop.wait(0.05):
             host, began = self.host, time.monotonic()
             key = f"app/{id(self)}/{began}"
-            if header := call(host, "kv/put", {"key": b64(key)}, self.user).get("header"):
+            if header := post(host, "kv/put", {"key": b64(key)}, token).get("header"):
                 self.acknowledged[key] = header["revision"]
                 self.last_success[host] = began
+            else:
+                # etcd and revgate do not accept each other's tokens.
+                token = log_in(host, self.user)
 
     def use(self, host: str) -> None:
         """Points the client at a host, and waits for a new write there."""
@@ -97,7 +104,7 @@ def assert_has_writes(host: str, *writers: Writer) -> None:
 
 def on_terminal(script: str) -> str:
     """Runs a script, and answers its questions as the reader would. Returns its output."""
-    answers = {"Password": ROOT_PASSWORD, "[y/N]": "y"}
+    answers = {"Password of root: ": ROOT_PASSWORD, "[y/N]": "y"}
     ours, theirs = pty.openpty()
     command = ["timeout", "--foreground", str(kv.WAIT_SECONDS_MAX), "bash", "-eo", "pipefail", "-c", script]
     output = ""
