@@ -26,7 +26,9 @@ class Reply(NamedTuple):
 
 def connect(url):
     parts = urlsplit(url)
-    return socket.create_connection((parts.hostname, parts.port), SECONDS_MAX)
+    connection = socket.create_connection((parts.hostname, parts.port), SECONDS_MAX)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return connection
 
 
 def target(url):
