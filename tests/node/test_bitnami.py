@@ -104,18 +104,21 @@ def assert_has_writes(host: str, *writers: Writer) -> None:
 
 def on_terminal(script: str) -> str:
     """Runs a script, and answers its questions as the reader would. Returns its output."""
-    answers = {"Password of root: ": ROOT_PASSWORD, "[y/N]": "y"}
+    # An echoed password has arrived too early: revgate discards its input when it turns the echo off.
+    answers = {"Password of root: ": ROOT_PASSWORD, ROOT_PASSWORD: ROOT_PASSWORD, "[y/N]": "y"}
+    questions = re.compile("|".join(map(re.escape, answers)))
     ours, theirs = pty.openpty()
     command = ["timeout", "--foreground", str(kv.WAIT_SECONDS_MAX), "bash", "-eo", "pipefail", "-c", script]
-    output = ""
+    output, answered = "", 0
     with subprocess.Popen(command, stdin=theirs, stdout=theirs, stderr=theirs) as process:
         os.close(theirs)
         # The read fails when the script has closed the terminal.
         with contextlib.suppress(OSError):
             while chunk := os.read(ours, 4096):
                 output += chunk.decode(errors="replace")
-                for question in [question for question in answers if question in output]:
-                    os.write(ours, f"{answers.pop(question)}\n".encode())
+                for question in questions.findall(output)[answered:]:
+                    os.write(ours, f"{answers[question]}\n".encode())
+                    answered += 1
     os.close(ours)
     assert process.returncode == 0, f"{script}\n{output}"
     return output
