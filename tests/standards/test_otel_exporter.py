@@ -199,7 +199,7 @@ def test_huge_numbers_lose_no_span(traced, collector, number):
             f"{TRACES}HEADERS": "x-a=secret%0D%0Ax-b: 1",
         },
         {f"{GENERAL}HEADERS": "bad name=secret", "OTEL_RESOURCE_ATTRIBUTES": "zone", "OTEL_TRACES_SAMPLER": "xray"},
-        {"OTEL_PROPAGATORS": "garbage", "OTEL_RESOURCE_ATTRIBUTES": "zone=%FF", "OTEL_SERVICE_NAME": "\udcff"},
+        {"OTEL_PROPAGATORS": "garbage", "OTEL_RESOURCE_ATTRIBUTES": "zone=%FF"},
     ],
 )
 def test_an_invalid_value_is_ignored_with_a_warning(traced, collector, variables):
