@@ -1,16 +1,17 @@
 #!/usr/bin/env bash
-# Tests the files in grafana/ with promtool, and with a Prometheus that scrapes a server under load. The long form keeps up
-# the load for two minutes, and draws the first screen of the dashboard: target/ci/pictures/dashboard.png.
+# Tests the files in grafana/ with promtool, and with a Prometheus that scrapes a server under load. Another Prometheus
+# compares panels with known values, on one and on three members. The long form keeps up the load for two minutes, and
+# draws the first screen of the dashboard: target/ci/pictures/dashboard.png.
 source "$(dirname "$0")/../lib.sh"
 
 # Warnings of promtool about names that etcd has chosen.
-readonly ETCD_NAMES='^(etcd_[a-z_]+_total non-counter metrics should not have "_total" suffix|etcd_server_health_(failures|success) counter metrics should have "_total" suffix|etcd_debugging_[a-z_]+_milliseconds use base unit "seconds" instead of "milliseconds")$'
+readonly ETCD_NAMES='^(etcd_[a-z_]+_total non-counter metrics should not have "_total" suffix|etcd_(server_health|network_snapshot_send)_(failures|success) counter metrics should have "_total" suffix|etcd_debugging_[a-z_]+_milliseconds use base unit "seconds" instead of "milliseconds")$'
 readonly LOAD_SECONDS=120
 # Rates need this long to become steady.
 readonly RATE_SECONDS=20
 
-have curl curl && python_environment dashboards --requirement tests/dashboards/requirements.txt ||
-    skip "curl, Python or PyYAML is not available here"
+have curl curl && have cc gcc && python_environment dashboards --requirement tests/dashboards/requirements.txt ||
+    skip "curl, a C compiler, Python or PyYAML is not available here"
 have promtool prometheus || skipped "dashboards: promtool is not available here, so the rules were not tested"
 if [ -n "${REVGATE_CI_LONG:-}" ]; then
     have chromium chromium && debian_packages fonts-inter || skipped "the picture of the dashboard: chromium or its font is not available here"
@@ -45,10 +46,36 @@ test_alerts() {
     fi
 }
 
+# The remarks on etcd's names make promtool fail in any case, so its exit code says nothing. A remark on a faulty metric at
+# the end of the input proves that it has read everything.
+# follows_conventions FILE REQUIRED_METRIC
 follows_conventions() {
-    promtool check metrics <"$WORK/metrics" >"$WORK/warnings" 2>&1 || true
+    grep -q "^$2" "$1" || { echo "$1 lacks $2" && return 1; }
+    printf '# HELP planted A faulty name.\n# TYPE planted counter\nplanted 1\n' | cat "$1" - | promtool check metrics >"$WORK/warnings" 2>&1 || true
     echo "ignored $(grep -cE "$ETCD_NAMES" "$WORK/warnings") warnings about names of etcd"
-    ! grep -vE "$ETCD_NAMES" "$WORK/warnings"
+    grep -vE "$ETCD_NAMES" "$WORK/warnings" | diff <(echo 'planted counter metrics should have "_total" suffix') -
+}
+
+COMPARISON_PID=
+# The comparison mostly waits for scrapes, so it runs beside the other checks.
+start_comparison() {
+    mkdir "$WORK/known"
+    python3 tests/dashboards/known_values.py "$REVGATE" "$WORK/known" >"$WORK/known.log" 2>&1 &
+    COMPARISON_PID=$!
+}
+
+finish_comparison() {
+    local status=0
+    wait "$COMPARISON_PID" || status=$?
+    COMPARISON_PID=
+    cat "$WORK/known.log"
+    return "$status"
+}
+
+stop_comparison() {
+    [ -n "$COMPARISON_PID" ] || return 0
+    kill -TERM "$COMPARISON_PID" 2>/dev/null || true
+    finish_comparison || true
 }
 
 PROMETHEUS_PID=
@@ -58,7 +85,7 @@ stop_prometheus() {
     wait "$PROMETHEUS_PID" || true
     PROMETHEUS_PID=
 }
-trap 'stop_prometheus; clean_up' EXIT
+trap 'stop_comparison; stop_prometheus; clean_up' EXIT
 
 # Starts Prometheus with the rules. Sets PROMETHEUS.
 start_prometheus() {
@@ -68,7 +95,7 @@ start_prometheus() {
     cat >"$WORK/prometheus.yml" <<YAML
 global: {scrape_interval: 1s, evaluation_interval: 1s}
 rule_files: ["$PWD/grafana/recording.rules.yaml", "$PWD/grafana/alerts.rules.yaml"]
-scrape_configs: [{job_name: revgate, static_configs: [{targets: ["127.0.0.1:$PORT"]}]}]
+scrape_configs: [{job_name: revgate, static_configs: [{targets: ["127.0.0.1:$PORT"], labels: {instance: revgate-0}}]}]
 YAML
     prometheus --config.file="$WORK/prometheus.yml" --storage.tsdb.path="$WORK/prometheus" --log.level=warn \
         --web.listen-address="127.0.0.1:$port" >"$WORK/prometheus.log" 2>&1 &
@@ -99,6 +126,7 @@ draw() {
     [ -s "$pictures/dashboard.png" ] || { cat "$WORK/chromium.log" && return 1; }
 }
 
+if command -v promtool >/dev/null; then start_comparison; fi
 check "dashboard, rules and runbook match" $CHECK style
 # Some metrics exist only with --compact-before-full.
 start_revgate "$WORK/data" --compact-before-full
@@ -108,7 +136,7 @@ echo "metrics of etcd's mixin that revgate does not have:"
 $CHECK mixin "$WORK/metrics"
 if command -v promtool >/dev/null; then
     check "promtool accepts the rules" promtool check rules grafana/recording.rules.yaml grafana/alerts.rules.yaml
-    check "the metrics follow the conventions of Prometheus" follows_conventions
+    check "the metrics follow the conventions of Prometheus" follows_conventions "$WORK/metrics" revgate_prefix_quota_used_ratio
     $CHECK rules >"$WORK/dashboard.rules.yaml"
     check "promtool accepts the queries of the dashboard" promtool check rules "$WORK/dashboard.rules.yaml"
     stop_revgate
@@ -129,6 +157,12 @@ if command -v promtool >/dev/null; then
     check "the metrics match the load and the status of the server" \
         python3 tests/dashboards/figures.py "$PROMETHEUS" "http://127.0.0.1:$PORT" "$WORK/load"
     stop_prometheus
+    check "the panels show known values on one and on three members" finish_comparison
+    check "the basic metrics follow the conventions" follows_conventions "$WORK/known/one-kv-0.metrics" revgate_build_info
+    for member in 0 1 2; do
+        check "the extensive metrics of cluster member $member follow the conventions" \
+            follows_conventions "$WORK/known/three-kv-$member.metrics" grpc_server_handling_seconds
+    done
 fi
 check "revgate stops without an error" stop_revgate
 finish

@@ -48,8 +48,17 @@ EXTERNAL_METRICS = {
 TLS_METRICS = {"revgate_certificate_expiry_timestamp_seconds"}
 # Metrics that only a member with peers or with a backup has.
 CLOCK_METRICS = {"revgate_clock_lead_seconds"}
+# Metrics that only the leader of several members has. known_values.py tests their panels.
+LEADER_METRICS = {"revgate_follower_lag_entries"}
 # Metrics that exist only while the store grows, as it does at the start of the load.
 GROWTH_METRICS = {"revgate_prefix_store_full_seconds"}
+# Adding these metrics up over members multiplies replicated data, or hides the trouble of one member.
+UNADDABLE_METRICS = re.compile(
+    r"etcd_mvcc_(db_|put|delete|txn)|etcd_debugging_mvcc_(keys|\w+_revision|db_)|etcd_server_(quota|apply|leader|proposals_(committed|applied))"
+    r"|etcd_(debugging_)?disk_|revgate_(prefix|quota|key_memory|history|nospace|write_stage|stage|watch_delivery|\w+_lag_(entries|seconds))"
+)
+# Panels that compare the selected members with the other members of their cluster.
+CLUSTER_PANELS = {"Members down", "Largest lag", "Apply lag by member", "Lag by cause"}
 KEYWORDS = {"and", "or", "unless", "on", "ignoring", "group_left", "group_right", "by", "without", "bool", "offset", "inf", "nan"}
 VARIABLES = {"datasource", "job", "namespace", "instance"}
 # Height of a screen with 1080 pixels, in units of Grafana's grid.
@@ -66,6 +75,12 @@ def metrics_named(expression):
     text = re.sub(r"\b(by|without|on|ignoring|group_left|group_right)\s*\([^)]*\)", " ", text)
     found = re.findall(r"(?<![\w:.$])([a-zA-Z_:][\w:]*)(\s*\()?", text)
     return {name for name, call in found if not call and name not in KEYWORDS}
+
+
+def added_over_members(expression):
+    """Returns the metrics that PromQL wrongly sums or averages over members."""
+    found = re.findall(r"\b(?:sum|avg)\s*(?:by\s*\(([^)]*)\)\s*)?\(\s*(?:\w+\(\s*)*(\w+)\{", expression)
+    return [metric for labels, metric in found if "instance" not in labels and UNADDABLE_METRICS.match(metric)]
 
 
 def rules():
@@ -134,11 +149,18 @@ def check_panel(panel):
     for target in panel["targets"]:
         expression = target["expr"]
         selectors = re.findall(r"\{([^}]*)\}", expression)
-        yield bool(selectors) and all(
-            f'{name}=~"${name}"' in selector for selector in selectors for name in VARIABLES - {"datasource"}
-        ), f"{title}: every selector of {target['refId']} has job, namespace and instance"
+        names = ["job", "namespace"] if title in CLUSTER_PANELS else ["job", "namespace", "instance"]
+        yield "$instance" in expression and all(
+            f'{name}=~"${name}"' in selector for selector in selectors for name in names
+        ), f"{title}: every selector of {target['refId']} has {names}"
         rates = re.findall(r"\b(?:rate|irate)\([^\[]*\[([^\]]*)\]", expression)
         yield all(span == "$__rate_interval" for span in rates), f"{title}: the rates of {target['refId']} use $__rate_interval"
+
+
+def check_sums():
+    for where, expression in [*targets(), *((name, expression) for _, name, expression, _ in rules())]:
+        added = added_over_members(expression)
+        yield not added, f"{where}: does not add up {added} over members"
 
 
 def check_rules():
@@ -169,7 +191,7 @@ def check_metrics(path):
             named.setdefault(metric, where)
     yield len(named) > 50, f"the dashboard and the rules use more than 50 metrics: {len(named)}"
     for metric, where in sorted(named.items()):
-        yield metric in live | recorded | TLS_METRICS | CLOCK_METRICS | GROWTH_METRICS, f"the server has {metric}, which {where} uses"
+        yield metric in live | recorded | TLS_METRICS | CLOCK_METRICS | LEADER_METRICS | GROWTH_METRICS, f"the server has {metric}, which {where} uses"
     for metric in MIXIN:
         yield metric in live or metric in MIXIN_ABSENT, f"the server has {metric}, which etcd's mixin uses"
 
@@ -198,7 +220,7 @@ def check_data(prometheus, span):
     deadline = time.monotonic() + WAIT_SECONDS_MAX
     queries = [*targets(), *((name, name) for kind, name, _, _ in rules() if kind == "record")]
     for where, query in queries:
-        if metrics_named(query) & TLS_METRICS:
+        if metrics_named(query) & (TLS_METRICS | LEADER_METRICS):
             continue
         query = re.sub(r"\$(job|namespace|instance)\b", ".*", query.replace("$__rate_interval", span))
         if metrics_named(query) & GROWTH_METRICS:
@@ -220,7 +242,7 @@ def report(checks):
 
 def main(task, *arguments):
     if task == "style":
-        return report([*check_dashboard(), *check_rules()])
+        return report([*check_dashboard(), *check_sums(), *check_rules()])
     if task == "metrics":
         return report(check_metrics(*arguments))
     if task == "growth":

@@ -98,7 +98,7 @@ def timeseries(panel, prometheus):
     lines = []
     for target in panel["targets"]:
         for labels, times, values in prometheus.series(target["expr"]):
-            name = re.sub(r"\{\{\s*(\w+)\s*\}\}", lambda match: labels.get(match[1], ""), target["legendFormat"])
+            name = re.sub(r"\{\{\s*(\w+)\s*\}\}", lambda match: labels.get(match[1], ""), target["legendFormat"]).strip()
             lines.append((name, times, values))
     if not lines:
         return ""
