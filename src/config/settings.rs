@@ -9,6 +9,8 @@ use std::{
     time::Duration,
 };
 
+use hyper::HeaderMap;
+
 use super::{Config, ListenUrl, TlsPolicies};
 
 /// All settings of a member. Dereferences to its [`Config`].
@@ -117,10 +119,13 @@ impl OidcConfig {
 pub(crate) struct TraceOptions {
     /// True if the member runs without traces when it cannot set them up.
     pub(crate) is_optional: bool,
-    /// URL that replaces the configured one, because no path may be added to it.
+    /// True if that also holds for the file with the authorities.
+    pub(crate) is_ca_optional: bool,
+    /// Complete URL that replaces the configured one. Its query can contain a secret.
     pub(crate) endpoint: Option<String>,
     /// Files with the client certificate and its key.
     pub(crate) identity: Option<(PathBuf, PathBuf)>,
+    pub(crate) headers: HeaderMap,
     pub(crate) compresses: bool,
     /// Longest time for one request to the collector.
     pub(crate) timeout: Duration,
@@ -142,7 +147,9 @@ impl Default for TraceOptions {
     fn default() -> TraceOptions {
         TraceOptions {
             is_optional: false,
+            is_ca_optional: false,
             endpoint: None,
+            headers: HeaderMap::new(),
             identity: None,
             compresses: false,
             timeout: Duration::from_secs(10),

@@ -131,14 +131,6 @@ pub(crate) async fn encode(
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OmitsLargeBody;
 
-/// Gives a response to `HEAD` the `Vary` that it would have with its body. The other headers describe the plain body.
-pub(crate) fn describe_head(headers: &mut HeaderMap) {
-    let bytes = headers.get(CONTENT_LENGTH).and_then(|bytes| bytes.to_str().ok()?.parse::<usize>().ok());
-    if bytes.is_some_and(|bytes| bytes >= ENCODED_BYTES_MIN) {
-        vary_by_encoding(headers);
-    }
-}
-
 /// Gives a response with status 304 the headers that it would have with its body (RFC 9110, section 15.4.5).
 fn describe_omitted_body(response: &mut Response, encoding: Encoding) {
     if response.status() == StatusCode::NOT_MODIFIED && response.extensions().get::<OmitsLargeBody>().is_some() {

@@ -14,8 +14,7 @@ pub(super) const CONTENT_TYPE: &str = "text/event-stream";
 /// Returns true if a request asks for server-sent events.
 pub(crate) fn is_client(method: &Method, headers: &HeaderMap) -> bool {
     let mut accepted = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
-    matches!(*method, Method::GET | Method::HEAD)
-        && accepted.any(|types| types.to_ascii_lowercase().contains(CONTENT_TYPE))
+    method == Method::GET && accepted.any(|types| types.to_ascii_lowercase().contains(CONTENT_TYPE))
 }
 
 /// Returns a stream that ends at once, in place of a temporary error. A browser reconnects after the end of a stream,

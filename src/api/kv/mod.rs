@@ -136,29 +136,29 @@ async fn dispatch(call: &mut Call, head: &Parts, body: Body) -> Result<Response,
     }
     let Some(target) = target else { return time::show(context).await };
     if matches!(target, Target::Key(_) | Target::Folder(_))
-        && matches!(*context.method(), Method::GET | Method::HEAD)
+        && *context.method() == Method::GET
         && let Some(format) = watch::requested(&mut context)?
     {
         return watch::watch(context, target.range(), format).await;
     }
     let allowed = allowed_methods(&context, &target);
     let mut response = match (target, context.method()) {
-        (Target::Key(_), &Method::GET | &Method::HEAD) if context.parameters.is_on("usage") => {
+        (Target::Key(_), &Method::GET) if context.parameters.is_on("usage") => {
             Err(problem::bad_request("Only a folder has a usage: end the path with /, or use /kv?prefix=PREFIX&usage."))
         }
-        (Target::Key(key), &Method::GET | &Method::HEAD) => value::get(context, key).await,
+        (Target::Key(key), &Method::GET) => value::get(context, key).await,
         (Target::Key(key), &Method::PUT) => value::put(context, key, body).await,
         (Target::Key(key), &Method::DELETE) => value::delete(context, key, body).await,
         (Target::Key(key), &Method::POST) => update::post(context, key, body).await,
         (Target::Key(_), _) => Err(problem::method_not_allowed("GET, HEAD, PUT, DELETE, POST")),
-        (Target::Folder(prefix), &Method::GET | &Method::HEAD) => match context.parameters.switch("usage", false)? {
+        (Target::Folder(prefix), &Method::GET) => match context.parameters.switch("usage", false)? {
             true => Box::pin(usage::show(context, prefix)).await,
             false => folder::list(context, prefix).await,
         },
         (Target::Folder(prefix), &Method::DELETE) => folder::delete(context, prefix, body).await,
         (Target::Folder(_), _) => Err(problem::method_not_allowed("GET, HEAD, DELETE")),
         (Target::Transaction, _) => txn::execute(context, body).await,
-        (Target::Lock(name), &Method::GET | &Method::HEAD) => lock::show(context, name).await,
+        (Target::Lock(name), &Method::GET) => lock::show(context, name).await,
         (Target::Lock(name), &Method::PUT) => lock::acquire(context, name, body).await,
         (Target::Lock(name), &Method::DELETE) => lock::release(context, name, body).await,
         (Target::Lock(_), _) => {
@@ -172,8 +172,8 @@ async fn dispatch(call: &mut Call, head: &Parts, body: Body) -> Result<Response,
 /// Returns the methods that the client of a read may use on its key or folder.
 fn allowed_methods(context: &Context<'_>, target: &Target) -> Option<HeaderValue> {
     let (scope, methods) = match (target, context.method()) {
-        (Target::Key(key), &Method::GET | &Method::HEAD) => (Scope::Key(key), "GET, HEAD, PUT, DELETE, POST"),
-        (Target::Folder(prefix), &Method::GET | &Method::HEAD) => (Scope::Prefix(prefix), "GET, HEAD, DELETE"),
+        (Target::Key(key), &Method::GET) => (Scope::Key(key), "GET, HEAD, PUT, DELETE, POST"),
+        (Target::Folder(prefix), &Method::GET) => (Scope::Prefix(prefix), "GET, HEAD, DELETE"),
         _ => return None,
     };
     let may_write = context.api.services.features.usage.may_write(&context.call.caller, scope);

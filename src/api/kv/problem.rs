@@ -95,7 +95,7 @@ impl RequestKind {
     pub(super) fn of(request: &Request) -> RequestKind {
         let is_script = request.headers().get("sec-fetch-dest").is_some_and(|target| target == "empty")
             || token_cookie(request.headers()).is_some();
-        RequestKind { is_read: matches!(*request.method(), Method::GET | Method::HEAD), is_script }
+        RequestKind { is_read: request.method() == Method::GET, is_script }
     }
 }
 

@@ -43,7 +43,7 @@ pub(super) async fn dispatch(mut context: Context<'_>, body: Body) -> Result<Res
     let prefix = context.head.uri.path().strip_prefix("/quota/").map(decode_name).transpose()?;
     let prefix = prefix.or_else(|| context.parameters.take("prefix"));
     match (context.method(), prefix) {
-        (&Method::GET | &Method::HEAD, prefix) => list(context, prefix.unwrap_or_default()).await,
+        (&Method::GET, prefix) => list(context, prefix.unwrap_or_default()).await,
         (&Method::PUT, Some(prefix)) => set(context, prefix, body).await,
         (&Method::DELETE, Some(prefix)) => remove(context, prefix, body).await,
         (_, Some(_)) => Err(problem::method_not_allowed(METHODS)),

@@ -29,7 +29,7 @@ struct Resolved {
 
 /// Returns the revision at a time, or the current one.
 pub(super) async fn show(mut context: Context<'_>) -> Result<Response, Failure> {
-    if !matches!(*context.method(), Method::GET | Method::HEAD) {
+    if context.method() != Method::GET {
         return Err(problem::method_not_allowed("GET, HEAD"));
     }
     let (at, is_stale) = (take_time(&mut context)?, context.parameters.switch("stale", false)?);

@@ -6,7 +6,7 @@ use axum::{body::Body, response::Response};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use hyper::{
-    Method, Version,
+    Version,
     header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue},
 };
 use tokio::{task::yield_now, time::Instant};
@@ -26,6 +26,7 @@ use crate::{
     api::{
         codec::reply::UNBUFFERED,
         pipeline::{stream::StreamKind, watch::Watcher},
+        request::head::IsHead,
     },
     error::ApiError,
     input::{format_time, parse_duration},
@@ -130,9 +131,9 @@ pub(super) async fn watch(
         Opened::Stream(stream) => stream,
         Opened::LongPoll { keys, since, wait } => return next_change(context, *keys, since, wait).await,
     };
-    let is_head = context.method() == Method::HEAD;
+    let is_head = context.head.extensions.get::<IsHead>().is_some();
     let mut response = Response::new(if is_head {
-        // axum would announce the length 0 for an empty body that is no stream.
+        // An empty body that is no stream would announce the length 0.
         Body::from_stream(stream::empty::<Result<Bytes, Infallible>>())
     } else {
         let parts = stream::unfold(stream, async |mut stream| Some((stream.next().await, stream))).boxed();

@@ -33,7 +33,7 @@ use crate::{
         net::listener::Serves,
         request::{
             access::{Origins, refuse_host_headers},
-            cors,
+            cors, head,
             path::{self, Target},
         },
         telemetry::meter::Arrival,
@@ -72,7 +72,6 @@ pub(crate) fn respond(
     // A browser can add its certificate to a request of any page.
     let has_plain_origins = is_plain && (connection.has_certificate() || !api.access.reads_like_gateway(&request));
     let permissions = cors::Permissions::of(&request, is_plain, has_plain_origins);
-    let is_head = request.method() == Method::HEAD;
     let encoding = Encoding::accepted(request.headers());
     let origins = api.access.origins(has_plain_origins);
     let allowed_origin = origins.allowed(request.headers());
@@ -100,6 +99,7 @@ pub(crate) fn respond(
         let kept = [ACCEPT, CONTENT_TYPE, SEC_WEBSOCKET_VERSION].into_iter();
         request.headers_mut().extend(kept.filter_map(|name| Some((name.clone(), headers.get(name)?.clone()))));
     }
+    let is_head = head::route_as_get(&mut request);
     let response = match refusal {
         None => Either::Left(routes.call(request)),
         Some(refusal) => {
@@ -114,9 +114,6 @@ pub(crate) fn respond(
                 connection.api().access.origins(has_plain_origins).allow(allowed_origin, response.headers_mut());
                 permissions.grant(response.headers_mut());
             }
-            if is_head {
-                compression::describe_head(response.headers_mut());
-            }
             if is_own && TEMPORARY.contains(&response.status()) {
                 response.headers_mut().insert(RETRY_AFTER, reply::RETRY_AFTER_SECS);
             }
@@ -124,6 +121,9 @@ pub(crate) fn respond(
             response = encoded.unwrap_or_else(ApiError::into_response);
             // Without this header, a cache may reuse an old health report or error.
             response.headers_mut().entry(CACHE_CONTROL).or_insert(const { HeaderValue::from_static("no-store") });
+        }
+        if is_head {
+            head::omit_body(&mut response);
         }
         let (mut head, body) = response.into_parts();
         let body = ResponseBody::new(body, &mut head.extensions, is_api, (connection, slot));

@@ -19,7 +19,7 @@ use crate::{
 
 /// Methods that have their own label.
 const METHODS: [&str; 7] = ["POST", "GET", "PUT", "DELETE", "HEAD", "OPTIONS", "CONNECT"];
-const OTHER_METHOD: &str = "other";
+pub(super) const OTHER_METHOD: &str = "other";
 /// Status classes, used as labels of response times.
 const STATUS_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 

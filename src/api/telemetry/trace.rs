@@ -25,7 +25,9 @@ use opentelemetry_sdk::{
 use thiserror::Error;
 
 use self::export::Collector;
+use super::meter::OTHER_METHOD;
 use crate::{
+    client::tls::ClientTls,
     config::{Settings, TraceOptions, TracingConfig},
     service::spawn_blocking,
 };
@@ -67,6 +69,11 @@ impl Tracing {
     /// Creates the exporter of a member, if its settings have one that works.
     pub(crate) fn of_member(settings: &Settings, member_id: u64) -> Result<Option<Tracing>, TracingError> {
         let Some(config) = &settings.tracing else { return Ok(None) };
+        if let Some(ca) = config.trusted_ca.as_ref().filter(|_| !settings.trace_options.is_ca_optional) {
+            // The operator's own mistake stops the start, even if the platform has named the collector.
+            let failed = |what| TracingError { endpoint: config.endpoint.clone(), what };
+            ClientTls::load(ca, None).map_err(|error| failed(error.to_string()))?;
+        }
         match Tracing::with_options(config, &settings.trace_options, member_id) {
             Err(error) if settings.trace_options.is_optional => {
                 tracing::warn!(%error, "failed to apply the OTEL_ variables, running without traces");
@@ -78,7 +85,7 @@ impl Tracing {
 
     fn with_options(config: &TracingConfig, options: &TraceOptions, member_id: u64) -> Result<Tracing, TracingError> {
         let endpoint = options.endpoint.as_ref().unwrap_or(&config.endpoint);
-        let failed = |what: String| TracingError { endpoint: endpoint.clone(), what };
+        let failed = |what: String| TracingError { endpoint: config.endpoint.clone(), what };
         let collector = Collector::new(config, options).map_err(|error| failed(error.to_string()))?;
         let exporter = SpanExporter::builder()
             .with_http()
@@ -169,15 +176,17 @@ impl Trace {
     pub(crate) fn export(&self, call: &FinishedCall<'_>) {
         let now = SystemTime::now();
         let time = |at: Instant| now.checked_sub(call.ended.saturating_duration_since(at)).unwrap_or(now);
+        // The semantic conventions define these names for an unknown method.
+        let (method, name) = if self.method == OTHER_METHOD { ("_OTHER", "HTTP") } else { (self.method, self.method) };
         let mut attributes = vec![
-            KeyValue::new("http.request.method", self.method),
+            KeyValue::new("http.request.method", method),
             KeyValue::new("http.route", call.route),
             KeyValue::new("http.response.status_code", i64::from(call.status)),
             KeyValue::new("revgate.code", call.code),
         ];
         let known = call.numbers.iter().filter_map(|(name, number)| Some(KeyValue::new(*name, (*number)?)));
         attributes.extend(known);
-        let builder = SpanBuilder::from_name(format!("{} {}", self.method, call.route))
+        let builder = SpanBuilder::from_name(format!("{name} {}", call.route))
             .with_kind(SpanKind::Server)
             .with_start_time(time(call.began))
             .with_attributes(attributes);

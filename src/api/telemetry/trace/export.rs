@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use hyper::{
-    Request, Response,
+    HeaderMap, Request, Response,
     header::{CONTENT_ENCODING, HeaderValue},
 };
 use opentelemetry_http::{HttpClient, HttpError};
@@ -29,6 +29,7 @@ use crate::{
 pub(super) struct Collector {
     client: reqwest::Client,
     runtime: Handle,
+    headers: HeaderMap,
     compresses: bool,
     /// True if the last request succeeded. Only changes are logged, so a missing collector does not cause a log line
     /// for each batch.
@@ -47,8 +48,8 @@ impl Collector {
         // A batch is not repeated, so it must not meet an idle connection that the collector is closing.
         let builder = tls.http_client().pool_max_idle_per_host(0);
         let client = builder.no_proxy().redirect(Policy::none()).timeout(options.timeout).build()?;
-        let compresses = options.compresses;
-        Ok(Collector { client, runtime: Handle::current(), compresses, is_healthy: AtomicBool::new(true) })
+        let (headers, compresses) = (options.headers.clone(), options.compresses);
+        Ok(Collector { client, runtime: Handle::current(), headers, compresses, is_healthy: AtomicBool::new(true) })
     }
 
     fn log_changes(&self, outcome: &Result<Response<Bytes>, HttpError>) {
@@ -66,9 +67,15 @@ impl Collector {
     }
 }
 
+/// Removes the URL from an error, because its query can contain a secret.
+fn without_url(error: HttpError) -> HttpError {
+    error.downcast::<reqwest::Error>().map_or_else(|other| other, |error| error.without_url().into())
+}
+
 #[async_trait::async_trait]
 impl HttpClient for Collector {
     async fn send_bytes(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        request.headers_mut().extend(self.headers.clone());
         // The library's own compression would add a second implementation of gzip to the program.
         if self.compresses {
             let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
@@ -78,7 +85,7 @@ impl HttpClient for Collector {
         }
         let client = self.client.clone();
         let sending = self.runtime.spawn(async move { client.send_bytes(request).await });
-        let outcome = sending.await.unwrap_or_else(|shutdown| Err(shutdown.into()));
+        let outcome = sending.await.unwrap_or_else(|shutdown| Err(shutdown.into())).map_err(without_url);
         self.log_changes(&outcome);
         outcome
     }

@@ -1,11 +1,15 @@
 //! Reads the variables of OpenTelemetry's specification.
 //!
 //! Platforms set them for all programs. They therefore rank below every other source, and an unusable value causes a
-//! warning instead of an error. The library reads the variables for headers and for the limits of a span itself.
+//! warning instead of an error. The library reads the variables for the limits of a span itself.
 
 use std::{ops::RangeInclusive, str::FromStr, time::Duration};
 
 use clap::Command;
+use hyper::{
+    Uri,
+    header::{HeaderName, HeaderValue},
+};
 use percent_encoding::percent_decode_str;
 
 use super::{Assignment, Merger, Origin, Variables, names::find_target};
@@ -17,6 +21,8 @@ use crate::{
 const ENABLE: &str = "enable-distributed-tracing";
 const ADDRESS: &str = "distributed-tracing-address";
 const CA_FILE: &str = "distributed-tracing-trusted-ca-file";
+/// The specified values of `OTEL_TRACES_EXPORTER` other than `otlp`.
+const OTHER_EXPORTERS: [&str; 4] = ["none", "console", "logging", "zipkin"];
 const SAMPLERS: [&str; 6] = [
     "always_on",
     "always_off",
@@ -27,6 +33,7 @@ const SAMPLERS: [&str; 6] = [
 ];
 /// The library allocates its whole queue at the start.
 const SPANS: RangeInclusive<usize> = 1..=65_536;
+const BATCH_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 const MILLIS: RangeInclusive<u64> = 0..=i32::MAX as u64;
 
 /// A variable that is not empty.
@@ -36,11 +43,24 @@ struct Variable {
     value: String,
 }
 
+impl Variable {
+    /// Returns the items of a list that are not empty.
+    fn items(&self) -> impl Iterator<Item = &str> {
+        self.value.split(',').map(str::trim).filter(|item| !item.is_empty())
+    }
+
+    /// Returns a URL without its query, which can contain a secret.
+    fn without_query(&self) -> &str {
+        self.value.split('?').next().unwrap_or_default()
+    }
+}
+
 /// Adds the settings that no other source has set, and returns those that have no flag.
 pub(super) fn read<'a>(merger: &mut Merger<'a>, command: &'a Command, variables: &Variables) -> TraceOptions {
     let mut reader = Reader { merger, command, variables, options: TraceOptions::default() };
     if reader.read_destination() {
         reader.read_connection();
+        reader.read_requests();
         reader.read_resource();
         reader.read_sampling();
         reader.read_batches();
@@ -60,7 +80,8 @@ impl Reader<'_, '_> {
     fn read_destination(&mut self) -> bool {
         let has_own_address = self.merger.get(ADDRESS).is_some_and(|own| !own.value.is_empty());
         let own_choice = self.merger.get(ENABLE).map(|own| !own.is_false()).or(has_own_address.then_some(true));
-        let address = self.of_exporter("ENDPOINT").filter(|address| self.set(ADDRESS, address, &address.value));
+        let address =
+            self.of_exporter("ENDPOINT").filter(|address| self.set(ADDRESS, address, address.without_query()));
         if !own_choice.unwrap_or(address.is_some()) {
             return false;
         }
@@ -73,14 +94,18 @@ impl Reader<'_, '_> {
         }
         let Some(address) = address else { return true };
         self.options.is_optional = true;
-        if let Err(problem) = endpoint(&address.value) {
-            self.ignore(&address, &problem);
+        // The URL for traces is complete. The one for all signals gets a path.
+        let is_complete = address.name.contains("TRACES") && address.value.contains("://");
+        let url = match is_complete {
+            true => endpoint(address.without_query()).map(|_| address.value.clone()),
+            false => endpoint(&address.value),
+        };
+        let Some(url) = url.ok().filter(|url| url.parse::<Uri>().is_ok()) else {
+            self.ignore(&address, "expected a URL such as http://localhost:4318, without a user or a password");
             self.set(ENABLE, &address, "false");
             return false;
-        }
-        if address.name.contains("TRACES") && address.value.contains("://") {
-            self.options.endpoint = Some(address.value);
-        }
+        };
+        self.options.endpoint = Some(url);
         true
     }
 
@@ -89,14 +114,16 @@ impl Reader<'_, '_> {
             self.get("OTEL_SDK_DISABLED").filter(|switch| self.words(switch, &["true", "false"]) == ["true"]);
         disabled.or_else(|| {
             let variable = self.get("OTEL_TRACES_EXPORTER")?;
-            let exporters = self.words(&variable, &["otlp", "none", "console", "logging", "zipkin"]);
-            (!exporters.is_empty() && !exporters.contains(&"otlp")).then_some(variable)
+            let has_otlp = self.words(&variable, &["otlp", "none"]).contains(&"otlp");
+            let is_other = |item: &str| OTHER_EXPORTERS.iter().any(|other| other.eq_ignore_ascii_case(item));
+            (!has_otlp && variable.items().any(is_other)).then_some(variable)
         })
     }
 
     fn read_connection(&mut self) {
         if let Some(ca) = self.of_exporter("CERTIFICATE") {
-            self.options.is_optional |= self.set(CA_FILE, &ca, &ca.value);
+            self.options.is_ca_optional = self.set(CA_FILE, &ca, &ca.value);
+            self.options.is_optional |= self.options.is_ca_optional;
         }
         match (self.of_exporter("CLIENT_CERTIFICATE"), self.of_exporter("CLIENT_KEY")) {
             (Some(cert), Some(key)) => {
@@ -106,18 +133,30 @@ impl Reader<'_, '_> {
             (Some(one), None) | (None, Some(one)) => self.ignore(&one, "set both a client certificate and its key"),
             (None, None) => {}
         }
+    }
+
+    fn read_requests(&mut self) {
         if let Some(protocol) = self.of_exporter("PROTOCOL") {
             self.words(&protocol, &["http/protobuf"]);
         }
         if let Some(compression) = self.of_exporter("COMPRESSION") {
             self.options.compresses = self.words(&compression, &["gzip", "none"]) == ["gzip"];
         }
-        match self.number(self.of_exporter("TIMEOUT"), MILLIS) {
-            // The specification defines 0 as no limit.
-            Some(0) => self.options.timeout = Duration::from_millis(*MILLIS.end()),
-            Some(millis) => self.options.timeout = Duration::from_millis(millis),
-            None => {}
+        if let Some(variable) = self.of_exporter("HEADERS") {
+            let headers = Vec::from_iter(variable.items().map(parse_header));
+            if headers.contains(&None) {
+                self.merger.warnings.push(format!("{} has an invalid header: expected NAME=VALUE", variable.name));
+            }
+            self.options.headers.extend(headers.into_iter().flatten());
         }
+        // A batch is one request, so both timeouts limit it. The specification defines 0 as no limit.
+        let (of_request, of_batch) = (self.of_exporter("TIMEOUT"), self.get("OTEL_BSP_EXPORT_TIMEOUT"));
+        let default = self.options.timeout;
+        let mut timeout = |variable, default| match self.number(variable, MILLIS) {
+            Some(0) => Duration::from_millis(*MILLIS.end()),
+            millis => millis.map_or(default, Duration::from_millis),
+        };
+        self.options.timeout = timeout(of_request, default).min(timeout(of_batch, BATCH_TIMEOUT_DEFAULT));
     }
 
     fn read_resource(&mut self) {
@@ -126,7 +165,8 @@ impl Reader<'_, '_> {
             self.set(SERVICE_NAME, &name, &name.value);
         }
         let Some(variable) = self.get("OTEL_RESOURCE_ATTRIBUTES") else { return };
-        let Some(attributes) = parse_attributes(&variable.value) else {
+        // As the specification requires, one error discards all attributes.
+        let Some(attributes) = variable.items().map(parse_pair).collect::<Option<Vec<_>>>() else {
             return self.ignore(&variable, "expected pairs such as team=shop,zone=eu%20west");
         };
         if let Some((_, name)) = attributes.iter().rfind(|(key, value)| key == "service.name" && !value.is_empty()) {
@@ -180,12 +220,12 @@ impl Reader<'_, '_> {
     /// Returns the items of a list that are `known`, in any letter case. Warns of the others.
     fn words(&mut self, variable: &Variable, known: &[&'static str]) -> Vec<&'static str> {
         let mut words = Vec::new();
-        for item in variable.value.split(',').map(str::trim).filter(|item| !item.is_empty()) {
+        for item in variable.items() {
             match known.iter().find(|word| word.eq_ignore_ascii_case(item)) {
                 Some(word) => words.push(*word),
                 None => {
-                    let (name, known) = (&variable.name, known.join(", "));
-                    self.merger.warnings.push(format!("{item:?} in {name} is ignored: revgate supports {known}"));
+                    let (name, known) = (&variable.name, known.join(" or "));
+                    self.merger.warnings.push(format!("{name} has the unsupported value {item:?}: expected {known}"));
                 }
             }
         }
@@ -219,12 +259,17 @@ impl Reader<'_, '_> {
     }
 }
 
-/// Parses percent-encoded `key=value` pairs. As the specification requires, one error discards all of them.
-fn parse_attributes(text: &str) -> Option<Vec<(String, String)>> {
+/// Parses a percent-encoded `key=value`.
+fn parse_pair(pair: &str) -> Option<(String, String)> {
     let decoded = |text: &str| percent_decode_str(text.trim()).decode_utf8().ok().map(String::from);
-    let attribute = |pair: &str| {
-        let (key, value) = pair.split_once('=').filter(|(key, _)| !key.trim().is_empty())?;
-        decoded(key).zip(decoded(value))
-    };
-    text.split(',').filter(|pair| !pair.trim().is_empty()).map(attribute).collect()
+    let (key, value) = pair.split_once('=').filter(|(key, _)| !key.trim().is_empty())?;
+    decoded(key).zip(decoded(value))
+}
+
+fn parse_header(pair: &str) -> Option<(HeaderName, HeaderValue)> {
+    let (name, value) = parse_pair(pair)?;
+    let mut value = HeaderValue::try_from(value).ok()?;
+    // Most headers are credentials.
+    value.set_sensitive(true);
+    Some((name.parse().ok()?, value))
 }
