@@ -104,8 +104,7 @@ def assert_has_writes(host: str, *writers: Writer) -> None:
 
 def on_terminal(script: str) -> str:
     """Runs a script, and answers its questions as the reader would. Returns its output."""
-    # An echoed password has arrived too early: revgate discards its input when it turns the echo off.
-    answers = {"Password of root: ": ROOT_PASSWORD, ROOT_PASSWORD: ROOT_PASSWORD, "[y/N]": "y"}
+    answers = {"Password of root: ": ROOT_PASSWORD, "[y/N]": "y"}
     questions = re.compile("|".join(map(re.escape, answers)))
     ours, theirs = pty.openpty()
     command = ["timeout", "--foreground", str(kv.WAIT_SECONDS_MAX), "bash", "-eo", "pipefail", "-c", script]

@@ -22,12 +22,13 @@ pub(in crate::cli) fn read_password(prompt: &str) -> Result<Option<String>, Stri
         return Ok(None);
     }
     let failed = |error: io::Error| format!("failed to read the password from the terminal: {error}");
-    write_error(prompt).map_err(failed)?;
     let visible = tcgetattr(&stdin).map_err(|error| failed(error.into()))?;
     let mut hidden = visible.clone();
     hidden.local_modes.remove(LocalModes::ECHO);
     tcsetattr(&stdin, OptionalActions::Flush, &hidden).map_err(|error| failed(error.into()))?;
-    let password = first_line(stdin.lock());
+    // A password that follows the prompt at once must be neither shown nor flushed.
+    let prompted = write_error(prompt).map_err(TextError::from);
+    let password = prompted.and_then(|()| first_line(stdin.lock()));
     // The terminal must show input again, even if the password could not be read.
     tcsetattr(&stdin, OptionalActions::Flush, &visible).map_err(|error| failed(error.into()))?;
     write_error("\n").map_err(failed)?;
