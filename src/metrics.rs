@@ -285,8 +285,7 @@ metrics! {
         gauge("revgate_scrub_interval_seconds", "Configured time between two scrubs; 0 if the member does not scrub.");
     requests: IntCounterVec = counter_vec(
         "revgate_requests_total",
-        "Completed calls of all front ends. A refusal by the quota of a prefix has the code QuotaExceeded, and a wait \
-         for other clients that reaches its deadline has WaitExpired.",
+        "Completed calls of all front ends. The codes QuotaExceeded and WaitExpired are no faults of the member.",
         &["method", "grpc_code"]
     );
     http_requests: IntCounterVec = counter_vec(
