@@ -45,7 +45,7 @@ def test_config_print_names_an_overridden_variable(tmp_path, source, setting, lo
     output, said = printed(flags, variables | {variable("ETCD", setting): lost})
     (warning,) = (line for line in said if variable("ETCD", setting) in line)
     assert lost not in (warning if lost == "false" else output)
-    assert not effective or effective not in warning
+    assert not effective or effective not in warning.replace(str(tmp_path), "")
 
 
 @pytest.mark.parametrize("source", SOURCES)
