@@ -147,7 +147,8 @@ class Hold:
         except websockets.InvalidStatus as error:
             self.user.findings.require(error.response.status_code == 503, "a handshake was refused", (url, error))
             return await asyncio.sleep(RETRY_SECONDS, False)
-        except (OSError, websockets.InvalidMessage):
+        # A killed member can end the connection at any step. Before the request is sent, that is `ConnectionClosed`.
+        except (OSError, websockets.InvalidMessage, websockets.ConnectionClosed):
             return await asyncio.sleep(RETRY_SECONDS, False)
         return await self.write(self.name)
 
