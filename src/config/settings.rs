@@ -119,7 +119,7 @@ impl OidcConfig {
 pub(crate) struct TraceOptions {
     /// True if the member runs without traces when it cannot set them up.
     pub(crate) is_optional: bool,
-    /// True if that also holds for the file with the authorities.
+    /// True if an unusable CA file only turns traces off, because a variable of OpenTelemetry names it.
     pub(crate) is_ca_optional: bool,
     /// Complete URL that replaces the configured one. Its query can contain a secret.
     pub(crate) endpoint: Option<String>,
@@ -133,7 +133,7 @@ pub(crate) struct TraceOptions {
     pub(crate) resource: Vec<(String, String)>,
     /// True if a call joins the trace in its header `traceparent`.
     pub(crate) joins_traces: bool,
-    /// True if that header decides whether a call is sampled.
+    /// True if `traceparent` decides whether a call is sampled.
     pub(crate) is_parent_based: bool,
     /// Maximum number of spans that wait for the collector. Above it, new spans are dropped.
     pub(crate) queue_spans_max: usize,

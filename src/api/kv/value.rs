@@ -250,7 +250,7 @@ pub(super) async fn write_if(
     extension: &mut Extension,
 ) -> Result<(TxnResponse, Option<Condition>), Failure> {
     let mut condition = conditions.all().first().copied();
-    // A txn requires all of its compares, so it tries one condition. Its failure shows which other one holds.
+    // All compares of a txn must hold, so each txn tries one condition. A failed txn returns the current revision.
     for _ in 0..=2 * conditions.all().len() {
         let mut txn = TxnRequest { success: vec![operation(write.clone())], ..Default::default() };
         if let Some(condition) = condition {
@@ -265,7 +265,7 @@ pub(super) async fn write_if(
         let found = response.responses.first().and_then(first_entry);
         condition = conditions.check(&key, found.map_or(0, |kv| kv.mod_revision))?;
     }
-    // Only "missing" can hold again after it has failed, and the key must be at a listed revision in between.
+    // A key never returns to a revision, and is missing at most once between two of them. So the loop has enough tries.
     Err(wrong_outcome("conditional write").into())
 }
 

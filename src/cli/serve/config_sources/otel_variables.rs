@@ -55,7 +55,7 @@ impl Variable {
     }
 }
 
-/// Adds the settings that no other source has set, and returns those that have no flag.
+/// Sets each unset tracing flag from its variable. Returns the options that have no flag.
 pub(super) fn read<'a>(merger: &mut Merger<'a>, command: &'a Command, variables: &Variables) -> TraceOptions {
     let mut reader = Reader { merger, command, variables, options: TraceOptions::default() };
     if reader.read_destination() {
@@ -201,7 +201,7 @@ impl Reader<'_, '_> {
             self.options.batch_spans_max = spans;
         }
         if let Some(millis) = self.number(self.get("OTEL_BSP_SCHEDULE_DELAY"), MILLIS) {
-            // Without a delay, the export thread would never rest.
+            // Without a delay, the export thread would busy-loop.
             self.options.batch_delay_max = Duration::from_millis(millis.max(10));
         }
     }
