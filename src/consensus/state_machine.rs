@@ -165,7 +165,7 @@ impl StateMachine {
             (Stage::CommitToApply, times.commit_to_apply),
             (Stage::Notify, times.notify),
         ] {
-            stages.of(stage).observe(took);
+            stages.of(stage).observe_at(times.applied_at, took);
         }
     }
 

@@ -41,15 +41,24 @@ impl Timed {
 
     /// Records the duration of one run.
     pub fn observe(&self, took: Duration) {
+        self.observe_at(self.inner.time.now(), took);
+    }
+
+    /// Like [`Timed::observe`], for a caller that has just read the clock.
+    pub(crate) fn observe_at(&self, now: Duration, took: Duration) {
         for histogram in &self.inner.histograms {
             histogram.observe(took.as_secs_f64());
         }
-        self.inner.window.lock().add(self.inner.time.now(), took);
+        self.inner.window.lock().add(now, took);
     }
 
     /// Starts a run. Only one run may be in progress at a time.
     pub fn begin(&self) -> Running<'_> {
-        let began = self.inner.time.now();
+        self.begin_at(self.inner.time.now())
+    }
+
+    /// Like [`Timed::begin`], for a caller that has just read the clock.
+    pub(crate) fn begin_at(&self, began: Duration) -> Running<'_> {
         let nanos = u64::try_from(began.as_nanos()).unwrap_or(u64::MAX - 1);
         self.inner.began.store(nanos + 1, Ordering::Release);
         Running { timed: self, began }
@@ -81,7 +90,7 @@ impl Running<'_> {
     /// Returns the end time.
     pub fn end_less(self, other: Duration) -> Duration {
         let now = self.timed.inner.time.now();
-        self.timed.observe(now.saturating_sub(self.began).saturating_sub(other));
+        self.timed.observe_at(now, now.saturating_sub(self.began).saturating_sub(other));
         now
     }
 

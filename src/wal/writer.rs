@@ -170,7 +170,7 @@ impl Writer {
             file.write_all_at(part, at).map_err(io_error(path, "writing"))?;
         }
         let written = write.end();
-        let sync = self.metrics.stages.of(Stage::Fsync).begin();
+        let sync = self.metrics.stages.of(Stage::Fsync).begin_at(written);
         file.sync_data().map_err(io_error(path, "syncing"))?;
         let synced = sync.end();
         self.extents.lock().mark_durable();
