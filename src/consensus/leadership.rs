@@ -10,7 +10,7 @@ pub(super) mod log_survey;
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
-use openraft::{ServerState, async_runtime::watch::WatchReceiver as _};
+use openraft::{ServerState, async_runtime::watch::WatchReceiver as _, metrics::RaftServerMetrics};
 use tokio::{
     sync::{Mutex, Notify, watch},
     time::{Instant, sleep, timeout, timeout_at},
@@ -21,7 +21,7 @@ use super::{
     member_status::MemberStatus,
     network::peers::{Peer, Peers, SLOW_CALL_ELECTION_TIMEOUTS},
     state_machine::RaftHandle,
-    types::{is_sole_voter, position_of},
+    types::{TypeConfig, is_sole_voter, position_of},
 };
 use crate::{
     clock::Timekeeper,
@@ -32,6 +32,9 @@ use crate::{
 
 /// Maximum time between two attempts while no leader accepts requests.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_millis(10);
+
+/// The vote, the state, the leader and the membership that the library reports.
+pub(super) type Role = RaftServerMetrics<TypeConfig>;
 
 /// State of a follower, as the leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,12 +69,33 @@ pub(super) struct Leadership {
 }
 
 impl Leadership {
+    /// Returns a receiver of the role, and the future that updates it until the library stops.
+    ///
+    /// The library also reports each contact with the leader. On a follower, every entry would thus wake all tasks that
+    /// wait for another role.
+    pub(super) fn watch_role(&self) -> (watch::Receiver<Role>, impl Future<Output = ()> + use<>) {
+        let without_contact = |reported: &Role| Role { last_leader_contact: None, ..reported.clone() };
+        let mut reports = self.raft.server_metrics();
+        let (sender, role) = watch::channel(without_contact(&reports.borrow_and_update()));
+        let update = async move {
+            while reports.changed().await.is_ok() {
+                replace(&sender, without_contact(&reports.borrow_and_update()));
+            }
+        };
+        (role, update)
+    }
+
     /// Publishes the leader, and the term in which this member is the leader, until the library stops.
-    pub(super) async fn publish(&self, led_term: watch::Sender<Option<u64>>, metrics: &Metrics) {
-        let (mut server, local_id) = (self.raft.server_metrics(), *self.raft.node_id());
+    pub(super) async fn publish(
+        &self,
+        mut role: watch::Receiver<Role>,
+        led_term: watch::Sender<Option<u64>>,
+        metrics: &Metrics,
+    ) {
+        let local_id = *self.raft.node_id();
         let (mut last_leader, mut warn_at) = (None, None);
         loop {
-            let now = server.borrow_and_update().clone();
+            let now = role.borrow_and_update().clone();
             let (term, is_elected) = (now.vote.leader_id.term, now.state == ServerState::Leader);
             let is_sole = is_sole_voter(now.membership_config.membership(), local_id);
             self.peers.retain(|id| now.membership_config.membership().get_node(&id).is_some());
@@ -107,7 +131,7 @@ impl Leadership {
                 () if is_elected && !leads => RETRY_INTERVAL_MAX,
                 () => self.heartbeat_interval,
             };
-            if let Ok(Err(_)) = timeout(check_after, server.changed()).await {
+            if let Ok(Err(_)) = timeout(check_after, role.changed()).await {
                 break;
             }
         }
@@ -266,6 +290,6 @@ impl Leadership {
 }
 
 /// Sets the value of a channel. Notifies the receivers and returns true if the value has changed.
-fn replace(sender: &watch::Sender<Option<u64>>, value: Option<u64>) -> bool {
-    sender.send_if_modified(|current| std::mem::replace(current, value) != value)
+fn replace<T: PartialEq>(sender: &watch::Sender<T>, value: T) -> bool {
+    sender.send_if_modified(|current| std::mem::replace(current, value) != *current)
 }

@@ -356,7 +356,7 @@ fn fail(batch: &ProposalBatch, error: &ApiError, failed: &IntCounter) {
 }
 
 /// Proposes a batch, and waits until this member has applied it or the deadline has passed. Retries only if the
-/// previous attempt can never be committed.
+/// previous attempt can never be committed. The steps that a leader rarely takes are boxed, to keep its future small.
 async fn propose_until(
     leadership: &Leadership,
     forwarded: &ForwardedBatches,
@@ -369,13 +369,13 @@ async fn propose_until(
             Some(leader) if leader == leadership.status.member_id => {
                 timeout_at(deadline, append(leadership, batch)).await
             }
-            Some(leader) => timeout_at(deadline, forward(leadership, leader, forwarded, batch)).await,
+            Some(leader) => timeout_at(deadline, Box::pin(forward(leadership, leader, forwarded, batch))).await,
             None if leadership.status.has_stopped() => return Err(ApiError::Stopped),
             None => Ok(Ok(Attempt::Lost)),
         };
         match attempt.map_err(|_| ApiError::Timeout)?? {
             Attempt::Applied => return Ok(()),
-            Attempt::Lost => leadership.wait_for_retry(deadline).await?,
+            Attempt::Lost => Box::pin(leadership.wait_for_retry(deadline)).await?,
         }
     }
 }

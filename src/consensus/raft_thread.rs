@@ -346,12 +346,13 @@ impl Tasks {
             let _ = stop_requested.changed().await;
             Ok(())
         };
+        let (role, update_role) = self.leadership.watch_role();
         let maintain = async {
             tokio::join!(
-                self.leadership.send_heartbeats(&self.metrics.late_heartbeats),
+                self.leadership.send_heartbeats(role.clone(), &self.metrics.late_heartbeats),
                 self.leadership.hold_elections(&self.log),
                 self.leadership.survey_logs(),
-                self.leadership.publish(led_term_sender, &self.metrics),
+                self.leadership.publish(role.clone(), led_term_sender, &self.metrics),
                 async {
                     self.members.first_peer().wait().await;
                     tokio::join!(
@@ -368,6 +369,7 @@ impl Tasks {
         let serve = FuturesUnordered::from_iter([
             proposer.run(&self.leadership, &self.forwarded).boxed(),
             read_index::serve(readers, &self.leadership, options.request_timeout, &self.metrics).boxed(),
+            update_role.boxed(),
             maintain.map(drop).boxed(),
         ])
         .count();

@@ -111,6 +111,13 @@ impl Consensus {
         *self.inner.member.reserve.simulated.lock() = free_bytes;
     }
 
+    /// Returns a function that tells if the tasks that wait for another role would have been woken since this call.
+    pub(crate) fn role_changes(&self) -> impl Fn() -> bool + use<> {
+        let (role, update) = self.inner.member.leadership.watch_role();
+        spawn(update);
+        move || role.has_changed().unwrap()
+    }
+
     /// Returns the size of the entries that wait for the disk, in bytes.
     pub(crate) fn unsynced_bytes(&self) -> u64 {
         self.inner.member.log.unsynced_bytes()

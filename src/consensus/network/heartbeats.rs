@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use openraft::{ServerState, async_runtime::watch::WatchReceiver as _, type_config::TypeConfigExt as _};
+use openraft::{ServerState, type_config::TypeConfigExt as _};
 use prometheus::IntCounter;
 use tokio::{
     sync::{Semaphore, watch},
@@ -17,7 +17,11 @@ use tokio::{
 
 use super::{peers::Peer, transport::PeerError};
 use crate::{
-    consensus::{leadership::Leadership, member_status::MemberStatus, types::TypeConfig},
+    consensus::{
+        leadership::{Leadership, Role},
+        member_status::MemberStatus,
+        types::TypeConfig,
+    },
     proto::peerpb::{self as pb, append_response::Outcome},
 };
 
@@ -28,13 +32,13 @@ const SILENCE_ELECTION_TIMEOUTS: u32 = 2;
 
 impl Leadership {
     /// Starts a round of heartbeats in each interval while this member is the leader. Ends when the library stops.
-    pub(in crate::consensus) async fn send_heartbeats(&self, late: &IntCounter) {
-        let (mut server, phase) = (self.raft.server_metrics(), SILENCE_ELECTION_TIMEOUTS * self.election_timeout);
+    pub(in crate::consensus) async fn send_heartbeats(&self, mut role: watch::Receiver<Role>, late: &IntCounter) {
+        let phase = SILENCE_ELECTION_TIMEOUTS * self.election_timeout;
         // The term of this leader, and the last time at which it had a quorum.
         let mut had_quorum = (0, Instant::now());
         let mut first_index = 0;
         loop {
-            let (began, now) = (Instant::now(), server.borrow_and_update().clone());
+            let (began, now) = (Instant::now(), role.borrow_and_update().clone());
             let (term, membership) = (now.vote.leader_id.term, now.membership_config.membership());
             let has_followers = now.state == ServerState::Leader && membership.nodes().count() > 1;
             if has_followers {
@@ -56,7 +60,7 @@ impl Leadership {
                 }
             }
             let pause = if has_followers { self.heartbeat_interval } else { Duration::MAX };
-            if let Ok(Err(_)) = timeout(pause, server.changed()).await {
+            if let Ok(Err(_)) = timeout(pause, role.changed()).await {
                 return;
             }
             if has_followers && began.elapsed() > 2 * self.heartbeat_interval {

@@ -224,3 +224,14 @@ async fn a_full_queue_rejects_requests() {
     assert_eq!(propose(1).err(), Some(ApiError::Stopped));
     assert_eq!(metrics.proposals_pending.get(), 0);
 }
+
+#[test]
+fn a_batch_is_encoded_into_a_buffer_of_its_size() {
+    let time = SourcedTime { millis: 1_800_000_000_000, source: TimeSource::default() };
+    let batch = ProposalBatch::new(&[vec![7; 1_000]], Vec::new(), Some(time));
+    let encoded = batch.encoded().clone();
+    drop(batch);
+    // The log keeps this buffer, and counts only its length.
+    let buffer = encoded.try_into_mut().unwrap();
+    assert_eq!(buffer.capacity(), buffer.len());
+}

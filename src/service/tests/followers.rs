@@ -75,6 +75,22 @@ fn a_write_that_the_leader_refuses_fails_alone() {
 }
 
 #[test]
+fn entries_and_heartbeats_wake_no_task_that_waits_for_another_role() {
+    scenario(3, async |cluster, leader, followers| {
+        leader.put("key", "first").await.unwrap();
+        cluster.run_for(ELECTION_TIMEOUT).await;
+        let has_changed = followers[0].consensus.role_changes();
+        for number in 0..10 {
+            leader.put("key", &number.to_string()).await.unwrap();
+        }
+        cluster.run_for(ELECTION_TIMEOUT).await;
+        assert!(!has_changed());
+        leader.consensus.transfer_leadership(followers[1].id).await.unwrap();
+        cluster.run_until("the follower has another leader", || has_changed().then_some(())).await;
+    });
+}
+
+#[test]
 fn a_follower_of_a_leader_without_a_quorum_has_no_leader() {
     scenario(5, async |cluster, leader, followers| {
         let (follower, majority) = followers.split_first().unwrap();
