@@ -114,7 +114,9 @@ impl LeaseTable {
     }
 
     pub(super) fn detach(&mut self, key: &[u8]) {
-        if let Some(id) = self.lease_of.remove(key)
+        // Unlike a lookup, a removal hashes the key even if the map is empty.
+        if !self.lease_of.is_empty()
+            && let Some(id) = self.lease_of.remove(key)
             && let Some(lease) = self.leases.get_mut(&id)
         {
             lease.keys.remove(key);

@@ -46,6 +46,8 @@ pub(super) type ResumeKey = Option<Box<[u8]>>;
 #[derive(Debug, Default)]
 pub(super) struct Index {
     root: Node,
+    /// Totals of the root. Every write reads them.
+    totals: Totals,
 }
 
 /// The index of one range of keys. Several threads can build parts at the same time. [`Index::from_parts`] joins them.
@@ -72,23 +74,24 @@ fn start_bytes(totals: &Totals) -> u64 {
 impl Index {
     /// Joins parts into an index. The parts must be in key order and have no common keys.
     pub(super) fn from_parts(parts: impl Iterator<Item = Part>) -> Index {
-        Index { root: tree::build(parts.map(|part| part.0)) }
+        let root = tree::build(parts.map(|part| part.0));
+        Index { totals: root.totals(), root }
     }
 
     /// Returns the number of keys in the index, including deleted keys that still have history.
     pub(super) fn len(&self) -> usize {
-        self.root.totals().keys as usize
+        self.totals.keys as usize
     }
 
     /// Returns the number of keys that exist at the newest revision.
     #[cfg(test)]
     pub(super) fn live_len(&self) -> usize {
-        self.root.totals().live as usize
+        self.totals.live as usize
     }
 
     /// Returns the number of keys that exist at the newest revision, and [`Index::start_bytes`].
     pub(super) fn live_len_and_start_bytes(&self) -> (u64, u64) {
-        let totals = self.root.totals();
+        let totals = self.totals;
         (totals.live, start_bytes(&totals))
     }
 
@@ -96,18 +99,18 @@ impl Index {
     /// more memory than the finished index. Counts a tombstone for each live key, because deletes are accepted even
     /// when all other writes are refused.
     pub(super) fn start_bytes(&self) -> u64 {
-        start_bytes(&self.root.totals())
+        start_bytes(&self.totals)
     }
 
     /// Returns the size of all records, as if they filled their pages.
     pub(super) fn record_bytes(&self) -> u64 {
-        let totals = self.root.totals();
+        let totals = self.totals;
         totals.usage().stored_bytes() + totals.revisions * RECORD_OVERHEAD_BYTES
     }
 
     /// Returns the share of the history in the stored records, and its part of [`Index::start_bytes`].
     pub(super) fn history_size(&self) -> (f64, u64) {
-        let totals = self.root.totals();
+        let totals = self.totals;
         let (usage, records) = (totals.usage(), totals.revisions - totals.live);
         let key_bytes = KEY_START_BYTES + totals.key_bytes / totals.keys.max(1);
         (
@@ -148,7 +151,7 @@ impl Index {
 
     /// Returns the newest main revision in the index.
     pub(super) fn newest(&self) -> i64 {
-        self.root.totals().newest
+        self.totals.newest
     }
 
     /// Returns the usage of a range, with the newest revision of each key. Takes time proportional to the height of the
@@ -167,12 +170,13 @@ impl Index {
 
     /// Adds the newest revision of a key.
     pub(super) fn record(&mut self, key: &[u8], state: KeyState) {
-        tree::record(&mut self.root, key, state);
+        tree::record(&mut self.root, &mut self.totals, key, state);
     }
 
     /// Removes the newest revision of a key.
     pub(super) fn undo(&mut self, key: &[u8]) {
         tree::undo(&mut self.root, key);
+        self.totals = self.root.totals();
     }
 
     /// Returns the state of a key at main revision `at`, or `None` if it did not exist then.
@@ -244,6 +248,8 @@ impl Index {
         keys_max: usize,
         removed: &mut Vec<KeyState>,
     ) -> ResumeKey {
-        tree::compact(&mut self.root, after, Compaction { revision, budget: keys_max.max(1), removed })
+        let resume = tree::compact(&mut self.root, after, Compaction { revision, budget: keys_max.max(1), removed });
+        self.totals = self.root.totals();
+        resume
     }
 }

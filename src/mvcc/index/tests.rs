@@ -287,9 +287,9 @@ mod against_a_model {
                 index.record(&key, state);
                 model.history.entry(key).or_default().push(state);
             }
-            check_totals(&index.root);
+            check_totals(&index);
             let built = model.build(&key(parted_at));
-            check_totals(&built.root);
+            check_totals(&built);
             let mut compacted = 0;
             compare(&index, &model, &ranges, compacted, main, keys_max);
             compare(&built, &model, &ranges, compacted, main, keys_max);
@@ -300,7 +300,7 @@ mod against_a_model {
                     after = index.compact_step(after.as_deref(), compacted, keys_max, &mut Vec::new());
                     if after.is_none() { break }
                 }
-                check_totals(&index.root);
+                check_totals(&index);
                 compare(&index, &model, &ranges, compacted, main, keys_max);
             }
         }
@@ -356,7 +356,7 @@ mod against_a_model {
     }
 
     /// Checks that totals are correct, keys are within the bounds of their nodes, and all leaves have the same depth.
-    fn check_totals(root: &Node) {
+    fn check_totals(Index { root, totals }: &Index) {
         fn check(node: &Node, low: Option<&[u8]>, high: Option<&[u8]>) -> usize {
             match node {
                 Node::Leaf(leaf) => {
@@ -384,6 +384,7 @@ mod against_a_model {
             }
         }
         check(root, None, None);
+        assert_eq!(*totals, root.totals());
     }
 
     #[test]

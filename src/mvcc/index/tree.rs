@@ -38,6 +38,12 @@ pub(super) struct Totals {
     history_bytes: u64,
 }
 
+impl Default for Totals {
+    fn default() -> Totals {
+        Totals::NOTHING
+    }
+}
+
 impl Totals {
     const NOTHING: Totals =
         Totals { keys: 0, live: 0, revisions: 0, newest: i64::MIN, key_bytes: 0, live_bytes: 0, history_bytes: 0 };
@@ -371,9 +377,10 @@ fn is_too_big(items: usize, keys: &PackedKeys) -> bool {
     items > NODE_ITEMS_MAX || (keys.bytes() > NODE_KEYS_BYTES_MAX && items > 2)
 }
 
-/// Adds the newest revision of a key to the tree below `root`.
-pub(super) fn record(root: &mut Node, key: &[u8], state: KeyState) {
-    let (_, _, split) = root.record(key, state);
+/// Adds the newest revision of a key to the tree below `root`, and to its totals.
+pub(super) fn record(root: &mut Node, totals: &mut Totals, key: &[u8], state: KeyState) {
+    let (before, after, split) = root.record(key, state);
+    totals.changed(before, after);
     if let Some((bound, right)) = split {
         let left = Child::new(std::mem::take(root));
         let mut bounds = PackedKeys::default();
