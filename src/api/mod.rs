@@ -179,25 +179,20 @@ impl HttpServer {
         let api = Arc::new(api);
         let accepting = CancellationToken::new();
         let workers = Workers::start()?;
-        let client_routers = workers.pool().for_each_thread(|| {
-            let router = routing::table::for_clients(&api);
-            #[cfg(test)]
-            let router = router.merge(grpc::test_service::routes(&api.metrics));
-            router
-        });
-        let metrics_routers = workers.pool().for_each_thread(|| routing::table::for_metrics(&api));
+        let client_routes = workers.pool().for_each_thread(|| routing::table::for_clients(&api));
+        let metrics_routes = workers.pool().for_each_thread(|| routing::table::for_metrics(&api));
         let wanted = ConnectionLimits { clients: options.connections_max, metrics: METRICS_CONNECTIONS_MAX };
         let limits = ConnectionLimits::within_process_limit(wanted, peer::FILE_DESCRIPTORS, api.services.has_peers());
         api.services.core.limits.allow_connections(limits.clients);
         let of_clients = Arc::new(Connections::new(limits.clients));
         let of_metrics = Arc::new(Connections::new(limits.metrics));
         for (socket, accepts, serves, requests) in bound {
-            let (connections, routers) = match serves {
-                Serves::Everything => (&of_clients, &client_routers),
-                Serves::Metrics => (&of_metrics, &metrics_routers),
+            let (connections, routes) = match serves {
+                Serves::Everything => (&of_clients, &client_routes),
+                Serves::Metrics => (&of_metrics, &metrics_routes),
             };
-            let routers = routers.iter().map(|router| requests.restrict(router.clone())).collect();
-            let listener = Listener { socket, accepts, serves, routers };
+            let routes = routes.iter().map(|routes| requests.restrict(routes.clone())).collect();
+            let listener = Listener { socket, accepts, serves, routes };
             let (connections, accepting) = (Arc::clone(connections), accepting.clone());
             api.tasks.spawn(accept(listener, Arc::clone(&api), connections, workers.pool(), accepting));
         }
@@ -231,8 +226,8 @@ impl HttpServer {
     /// these threads, and is aborted if they are dropped.
     pub async fn drain(self, within: Duration) -> Workers {
         self.accepting.cancel();
-        self.api.shutting_down.cancel();
         self.api.calls.close();
+        self.api.shutting_down.cancel();
         self.api.tasks.close();
         let ended = async {
             self.api.calls.wait().await;

@@ -16,6 +16,11 @@ impl RangeDurations {
         RangeDurations(Arc::new(["false", "true"].map(|success| durations.with_label_values(&[success]))))
     }
 
+    /// Records the duration of a whole range.
+    pub(crate) fn observe(&self, took: Duration, success: bool) {
+        self.0[usize::from(success)].observe(took.as_secs_f64());
+    }
+
     /// Starts measuring a range.
     pub fn start(&self) -> RangeTimer {
         RangeTimer { durations: self.clone(), spent: Duration::ZERO }
@@ -39,6 +44,6 @@ impl RangeTimer {
     /// end.
     pub fn end(&mut self, began: Instant, success: bool) {
         self.add(began);
-        self.durations.0[usize::from(success)].observe(self.spent.as_secs_f64());
+        self.durations.observe(self.spent, success);
     }
 }

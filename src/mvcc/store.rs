@@ -1,6 +1,7 @@
 //! The handle of the store: opening, closing, and all calls of the apply loop and of readers.
 
 use std::{
+    cell::Cell,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -169,6 +170,17 @@ impl Store {
     /// Returns the state of a key at a revision; 0 for the current one.
     pub fn get(&self, key: &[u8], revision: i64) -> Result<Option<mvccpb::KeyValue>, MvccError> {
         self.shared().get(key, |revisions| revisions.readable(revision))
+    }
+
+    /// Like [`Store::get`], for a client: counts as a range, and also returns the revision of the store at the lookup.
+    pub(crate) fn read_key(&self, key: &[u8], revision: i64) -> Result<(i64, Option<mvccpb::KeyValue>), MvccError> {
+        let current = Cell::new(0);
+        let found = self.shared().get(key, |revisions| {
+            current.set(revisions.current);
+            revisions.readable(revision)
+        })?;
+        self.shared().metrics.range_total.inc();
+        Ok((current.get(), found))
     }
 
     /// Returns the changes from main revision `from` on, in order. Stops when `revisions_max` or `bytes_max` is

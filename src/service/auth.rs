@@ -106,7 +106,7 @@ impl AuthService {
             && self.core.has_authentication()
             && self.core.is_oidc(token)
         {
-            keys.wait_for_key(token).await;
+            Box::pin(keys.wait_for_key(token)).await;
         }
     }
 

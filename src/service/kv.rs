@@ -8,6 +8,7 @@ pub(crate) mod held_key;
 pub(super) mod page_token;
 pub(super) mod response_memory;
 pub(crate) mod simple_txn;
+pub(super) mod single_key;
 mod time;
 
 use std::time::{Duration, Instant};

@@ -101,11 +101,21 @@ pub(crate) async fn encode(
     (encoding, version): (Encoding, Version),
     account: &Account,
 ) -> Result<Response, ApiError> {
-    let mut grant = response.extensions_mut().remove().and_then(|Reserved(grant)| Arc::into_inner(grant));
+    let grant = response.extensions_mut().remove().and_then(|Reserved(grant)| Arc::into_inner(grant));
     if is_small(&response) {
         describe_omitted_body(&mut response, encoding);
         return Ok(response);
     }
+    // Boxed to keep the future of every request small.
+    Box::pin(encode_large(response, (encoding, version), grant, account)).await
+}
+
+async fn encode_large(
+    response: Response,
+    (encoding, version): (Encoding, Version),
+    mut grant: Option<Grant>,
+    account: &Account,
+) -> Result<Response, ApiError> {
     let (mut head, body) = response.into_parts();
     let mut body = body.collect().await.map_err(|error| ApiError::Internal(error.to_string()))?.to_bytes();
     vary_by_encoding(&mut head.headers);

@@ -22,7 +22,7 @@ use crate::{
     limits::{Client, Hold},
 };
 
-/// The connection and the arrival of a request. Every request has them in its extensions.
+/// The connection and the arrival of a request. The router passes them in its extensions.
 #[derive(Clone, Debug)]
 pub(crate) struct Exchange {
     pub(crate) connection: Arc<Connection>,

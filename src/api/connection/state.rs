@@ -143,6 +143,7 @@ impl Api {
     /// Registers a call that may write. Watches stay open until the guard is dropped.
     pub(crate) fn begin_call(&self) -> Result<TaskTrackerToken, ApiError> {
         let call = self.calls.token();
-        if self.shutting_down.is_cancelled() { Err(ApiError::Stopped) } else { Ok(call) }
+        // A shutdown closes the tracker. Unlike `shutting_down`, it needs no lock that all threads share.
+        if self.calls.is_closed() { Err(ApiError::Stopped) } else { Ok(call) }
     }
 }

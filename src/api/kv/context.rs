@@ -1,6 +1,6 @@
 //! A request with everything that its handler needs, and the reads and responses that handlers share.
 
-use std::{pin::pin, time::Instant};
+use std::pin::pin;
 
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
@@ -8,7 +8,8 @@ use futures_util::FutureExt as _;
 use hyper::{
     Method, StatusCode,
     header::{
-        CACHE_CONTROL, CONTENT_SECURITY_POLICY, ETAG, HeaderMap, HeaderName, HeaderValue, X_CONTENT_TYPE_OPTIONS,
+        CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, HeaderMap, HeaderName, HeaderValue,
+        X_CONTENT_TYPE_OPTIONS,
     },
     http::request::Parts,
 };
@@ -20,14 +21,14 @@ use super::{
     problem::{Failure, bad_request, unavailable},
 };
 use crate::{
-    api::{codec::reply, connection::state::Api, pipeline::call::Call},
+    api::{connection::state::Api, pipeline::call::Call},
     error::ApiError,
     proto::{
         command::Extension,
         etcdserverpb::{RangeRequest, TxnRequest, TxnResponse},
         mvccpb::KeyValue,
     },
-    service::{Caller, RangeRead, read_error},
+    service::{Caller, KeyRead},
 };
 
 /// Header with the current revision of the store.
@@ -39,6 +40,9 @@ pub(super) const SAFE_HEADERS: [(HeaderName, HeaderValue); 3] = [
     (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
     (CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox")),
 ];
+
+/// Number of headers for which a response has room, including those of the middleware.
+const RESPONSE_HEADERS: usize = 12;
 
 /// A request whose URL and headers were read.
 pub(super) struct Context<'a> {
@@ -94,18 +98,13 @@ impl<'a> Context<'a> {
     }
 
     /// Reads one key. Returns the current revision of the store as well.
-    pub(super) async fn read_key(&mut self, request: RangeRequest) -> Result<(i64, Option<KeyValue>), Failure> {
-        self.call.record.request_parsed();
-        self.call.record.range(&request);
-        let read = self.api.services.kv.range(&self.call.caller, &request).await?;
-        let RangeRead { header, mut cursor, mut timer, .. } = read;
-        let (began, mut found) = (Instant::now(), None);
-        let outcome = cursor.next_chunk(1, &mut |kv| found = Some(kv.to_owned()));
-        timer.end(began, outcome.is_ok());
-        outcome.map_err(read_error)?;
-        self.call.record.request_executed(Some(&header));
+    pub(super) async fn read_key(&mut self, request: &RangeRequest) -> Result<(i64, Option<KeyValue>), Failure> {
+        self.call.record.request_needs_no_parsing();
+        self.call.record.range(request);
+        let KeyRead { revision, found, ended } = self.api.services.kv.get(&self.call.caller, request).await?;
+        self.call.record.executed_at(ended, Some(revision));
         self.call.memory.reserve(found.as_ref().map_or(0, |kv| kv.value.len())).await?;
-        Ok((header.revision, found))
+        Ok((revision, found))
     }
 
     /// Fails unless the feature level allows a part of the request, which `cause` names.
@@ -131,9 +130,14 @@ impl<'a> Context<'a> {
 
     /// Returns a response with the revision of the store.
     pub(super) fn respond(self, content_type: HeaderValue, body: impl Into<Bytes>, revision: i64) -> Response {
-        let mut response = reply::whole(StatusCode::OK, content_type, body.into());
-        response.headers_mut().insert(REVISION_HEADER, revision.into());
-        response.headers_mut().extend(SAFE_HEADERS);
+        let mut headers = HeaderMap::with_capacity(RESPONSE_HEADERS);
+        headers.insert(CONTENT_TYPE, content_type);
+        headers.insert(REVISION_HEADER, number_in("", revision));
+        for (name, value) in SAFE_HEADERS {
+            headers.insert(name, value);
+        }
+        let mut response = Response::new(Body::from(body.into()));
+        *response.headers_mut() = headers;
         response
     }
 
@@ -168,6 +172,11 @@ pub(super) fn forbid_storing(response: &mut Response) {
 
 /// Adds the entity tag of a key, which is the revision of its last change.
 pub(super) fn set_etag(response: &mut Response, revision: i64) {
-    let tag = HeaderValue::from_str(&format!("\"{revision}\"")).expect("a number is a valid header value");
-    response.headers_mut().insert(ETAG, tag);
+    response.headers_mut().insert(ETAG, number_in("\"", revision));
+}
+
+/// Returns a number between two copies of `quote`, with one allocation.
+fn number_in(quote: &str, number: i64) -> HeaderValue {
+    let text = [quote, itoa::Buffer::new().format(number), quote].concat();
+    HeaderValue::try_from(text).expect("a number is a valid header value")
 }

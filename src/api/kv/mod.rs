@@ -34,12 +34,11 @@ mod watch;
 use std::sync::Arc;
 
 use axum::{
-    Extension, Router,
     body::Body,
     extract::Request,
     response::{IntoResponse as _, Response},
-    routing::any,
 };
+use futures_util::{FutureExt as _, future::BoxFuture};
 use hyper::{
     Method, StatusCode,
     header::{ALLOW, COOKIE, HeaderValue},
@@ -53,43 +52,52 @@ use self::{
     target::Target,
 };
 use super::{
-    connection::{exchange::Exchange, state::Api},
-    pipeline::call::{self, Call},
+    connection::exchange::Exchange,
+    pipeline::call::{self, Call, Step},
     request::{FrontEnd, writes},
     telemetry::meter::Meter,
 };
-use crate::{api::request::login, error::ApiError, usage::Scope};
+use crate::{api::request::login, error::ApiError, metrics::Metrics, usage::Scope};
 
 /// Returns true if a path belongs to this API. Such a path contains a key, so it must reach the routes unchanged.
 pub(crate) fn owns(path: &str) -> bool {
-    let names_keys = matches!(path, "/kv" | "/lock") || path.starts_with("/kv/") || path.starts_with("/lock/");
-    names_keys || path == time::REVISION_PATH || quota::owns(path)
+    is_below(path, "/kv") || is_below(path, "/lock") || path == time::REVISION_PATH || quota::owns(path)
 }
 
-/// Returns the routes of the API. They accept every method, because the allowed methods depend on the target.
-pub(crate) fn routes(api: &Arc<Api>) -> Router {
-    let route = |name| {
-        let meter = Arc::new(Meter::new(name, &api.metrics));
-        any(move |Extension(exchange): Extension<Exchange>, request: Request| {
-            respond(Arc::clone(&meter), exchange, request)
-        })
-    };
-    let (keys, quotas) = (route("/kv/{key}"), route("/quota/{prefix}"));
-    Router::new()
-        .route("/kv", keys.clone())
-        .route("/kv/", keys.clone())
-        .route("/kv/{*key}", keys)
-        .route("/lock/{*name}", route("/lock/{name}"))
-        .route("/lock", route("/lock/{name}"))
-        .route(quota::PATH, quotas.clone())
-        .route("/quota/", quotas.clone())
-        .route("/quota/{*prefix}", quotas)
-        .route(time::REVISION_PATH, route(time::REVISION_PATH))
+/// The routes of the API. They accept every method, because the allowed methods depend on the target.
+#[derive(Clone, Debug)]
+pub(crate) struct Routes(Arc<[Arc<Meter>; 4]>);
+
+impl Routes {
+    pub(crate) fn new(metrics: &Metrics) -> Routes {
+        let names = ["/kv/{key}", "/lock/{name}", "/quota/{prefix}", time::REVISION_PATH];
+        Routes(Arc::new(names.map(|name| Arc::new(Meter::new(name, metrics)))))
+    }
+
+    /// Returns the metrics of the route for a path, or `None` if the API has no such route.
+    pub(crate) fn meter(&self, path: &str) -> Option<&Arc<Meter>> {
+        let [keys, locks, quotas, revision] = &*self.0;
+        match path {
+            _ if is_below(path, "/kv") => Some(keys),
+            "/lock/" => None,
+            _ if is_below(path, "/lock") => Some(locks),
+            _ if quota::owns(path) => Some(quotas),
+            time::REVISION_PATH => Some(revision),
+            _ => None,
+        }
+    }
 }
 
-async fn respond(meter: Arc<Meter>, exchange: Exchange, mut request: Request) -> Response {
+/// Returns true if `path` is `root`, or a path below it.
+fn is_below(path: &str, root: &str) -> bool {
+    path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Responds to a request for the route of `meter`.
+pub(crate) fn respond(meter: &Arc<Meter>, exchange: Exchange, mut request: Request) -> BoxFuture<'static, Response> {
     if socket::is_requested(&request) {
-        return Box::pin(socket::upgrade(&meter, exchange, request)).await;
+        let meter = Arc::clone(meter);
+        return Box::pin(async move { socket::upgrade(&meter, exchange, request).await });
     }
     let (kind, is_event_source) =
         (RequestKind::of(&request), event_source::is_client(request.method(), request.headers()));
@@ -99,23 +107,26 @@ async fn respond(meter: Arc<Meter>, exchange: Exchange, mut request: Request) ->
         request.headers_mut().remove(COOKIE);
     }
     let has_password = login::has_password(request.headers());
-    let call = Call::begin(FrontEnd::Kv, &meter, exchange, &request);
-    let fail = |call: &Call, error: &ApiError| {
+    let call = Call::begin(FrontEnd::Kv, meter, exchange, &request);
+    let fail = move |call: &Call, error: &ApiError| {
         // A request with a password gets a new token when it is repeated.
         let error = if has_password { error } else { call.own_error(error) };
         problem::of_service(error, call.advice(error), call.api(), kind).into_response()
     };
-    let response = call::serve(call, request, |call, head, body| Box::pin(handle(call, head, body)), fail).await;
-    let is_temporary = matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
-    if is_temporary && is_event_source { event_source::reconnect_later(&response) } else { response }
+    Box::pin(call::serve(call, request, handle, fail).map(move |response| {
+        let is_temporary = matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
+        if is_temporary && is_event_source { event_source::reconnect_later(&response) } else { response }
+    }))
 }
 
-async fn handle(call: &mut Call, head: Parts, body: Body) -> Result<Response, ApiError> {
-    match dispatch(call, &head, body).await {
-        Ok(response) => Ok(response),
-        Err(Failure::Problem(problem)) => Ok(problem.into_response()),
-        Err(Failure::Service(error)) => Err(error),
-    }
+fn handle(call: &mut Call, head: Parts, body: Body) -> Step<'_, Response> {
+    Box::pin(async move {
+        match dispatch(call, &head, body).await {
+            Ok(response) => Ok(response),
+            Err(Failure::Problem(problem)) => Ok(problem.into_response()),
+            Err(Failure::Service(error)) => Err(error),
+        }
+    })
 }
 
 async fn dispatch(call: &mut Call, head: &Parts, body: Body) -> Result<Response, Failure> {
@@ -125,21 +136,22 @@ async fn dispatch(call: &mut Call, head: &Parts, body: Body) -> Result<Response,
         .then(|| Target::parse(&head.method, head.uri.path(), &mut parameters))
         .transpose()?;
     if !matches!(head.method, Method::PUT | Method::DELETE | Method::POST) {
-        call.request_received(0)?;
+        call.request_has_no_body()?;
     } else if let Some((name, advice)) = writes::unsupported_header(&head.method, &head.headers) {
         return Err(problem::unsupported_header(name, advice));
     }
     let connection = Arc::clone(&call.connection);
     let mut context = Context { call, api: connection.api(), head, parameters, resolved_revision: None };
+    // All handlers but those that get and put a key are boxed, so that the future of these two stays small.
     if is_quota {
         return Box::pin(quota::dispatch(context, body)).await;
     }
-    let Some(target) = target else { return time::show(context).await };
+    let Some(target) = target else { return Box::pin(time::show(context)).await };
     if matches!(target, Target::Key(_) | Target::Folder(_))
         && *context.method() == Method::GET
         && let Some(format) = watch::requested(&mut context)?
     {
-        return watch::watch(context, target.range(), format).await;
+        return Box::pin(watch::watch(context, target.range(), format)).await;
     }
     let allowed = allowed_methods(&context, &target);
     let mut response = match (target, context.method()) {
@@ -148,24 +160,26 @@ async fn dispatch(call: &mut Call, head: &Parts, body: Body) -> Result<Response,
         }
         (Target::Key(key), &Method::GET) => value::get(context, key).await,
         (Target::Key(key), &Method::PUT) => value::put(context, key, body).await,
-        (Target::Key(key), &Method::DELETE) => value::delete(context, key, body).await,
-        (Target::Key(key), &Method::POST) => update::post(context, key, body).await,
+        (Target::Key(key), &Method::DELETE) => Box::pin(value::delete(context, key, body)).await,
+        (Target::Key(key), &Method::POST) => Box::pin(update::post(context, key, body)).await,
         (Target::Key(_), _) => Err(problem::method_not_allowed("GET, HEAD, PUT, DELETE, POST")),
         (Target::Folder(prefix), &Method::GET) => match context.parameters.switch("usage", false)? {
             true => Box::pin(usage::show(context, prefix)).await,
-            false => folder::list(context, prefix).await,
+            false => Box::pin(folder::list(context, prefix)).await,
         },
-        (Target::Folder(prefix), &Method::DELETE) => folder::delete(context, prefix, body).await,
+        (Target::Folder(prefix), &Method::DELETE) => Box::pin(folder::delete(context, prefix, body)).await,
         (Target::Folder(_), _) => Err(problem::method_not_allowed("GET, HEAD, DELETE")),
-        (Target::Transaction, _) => txn::execute(context, body).await,
-        (Target::Lock(name), &Method::GET) => lock::show(context, name).await,
-        (Target::Lock(name), &Method::PUT) => lock::acquire(context, name, body).await,
-        (Target::Lock(name), &Method::DELETE) => lock::release(context, name, body).await,
+        (Target::Transaction, _) => Box::pin(txn::execute(context, body)).await,
+        (Target::Lock(name), &Method::GET) => Box::pin(lock::show(context, name)).await,
+        (Target::Lock(name), &Method::PUT) => Box::pin(lock::acquire(context, name, body)).await,
+        (Target::Lock(name), &Method::DELETE) => Box::pin(lock::release(context, name, body)).await,
         (Target::Lock(_), _) => {
             Err(problem::with_renewal_advice(problem::method_not_allowed("GET, HEAD, PUT, DELETE")))
         }
     }?;
-    response.headers_mut().extend(allowed.map(|methods| (ALLOW, methods)));
+    if let Some(methods) = allowed {
+        response.headers_mut().insert(ALLOW, methods);
+    }
     Ok(response)
 }
 

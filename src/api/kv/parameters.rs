@@ -58,6 +58,10 @@ impl Parameters {
 
     /// Takes a parameter.
     pub(super) fn take(&mut self, name: &'static str) -> Option<Bytes> {
+        // Only the error for a remaining parameter needs the names.
+        if self.pairs.is_empty() {
+            return None;
+        }
         self.supported.push(name);
         let position = self.pairs.iter().position(|(other, _)| other == name)?;
         Some(self.pairs.swap_remove(position).1)

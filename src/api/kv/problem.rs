@@ -88,12 +88,14 @@ pub(super) struct RequestKind {
     is_script: bool,
 }
 
+static FETCH_DESTINATION: HeaderName = HeaderName::from_static("sec-fetch-dest");
+
 impl RequestKind {
     pub(super) const SOCKET: RequestKind = RequestKind { is_read: true, is_script: true };
     pub(super) const WRITING_SOCKET: RequestKind = RequestKind { is_read: false, is_script: true };
 
     pub(super) fn of(request: &Request) -> RequestKind {
-        let is_script = request.headers().get("sec-fetch-dest").is_some_and(|target| target == "empty")
+        let is_script = request.headers().get(&FETCH_DESTINATION).is_some_and(|target| target == "empty")
             || token_cookie(request.headers()).is_some();
         RequestKind { is_read: request.method() == Method::GET, is_script }
     }

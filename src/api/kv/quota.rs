@@ -36,7 +36,7 @@ const UNCONDITIONAL: &str = "A quota has no revision.";
 
 /// Returns true if a path names quotas.
 pub(super) fn owns(path: &str) -> bool {
-    path.strip_prefix(PATH).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    super::is_below(path, PATH)
 }
 
 pub(super) async fn dispatch(mut context: Context<'_>, body: Body) -> Result<Response, Failure> {

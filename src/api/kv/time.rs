@@ -53,15 +53,15 @@ pub(super) async fn revision(context: &mut Context<'_>, name: &'static str, min:
         return Err(bad_request(format!("Use either '{name}' or 'at'.")));
     }
     let is_stale = context.parameters.is_on("stale");
-    let revision = context.api.services.kv.revision_at(&context.call.caller, at, is_stale).await?;
+    let revision = Box::pin(context.api.services.kv.revision_at(&context.call.caller, at, is_stale)).await?;
     context.resolved_revision = Some(revision);
     Ok(Some(revision))
 }
 
 /// Takes the parameter `at`. Returns milliseconds since the Unix epoch.
 fn take_time(context: &mut Context<'_>) -> Result<Option<u64>, Failure> {
-    let now = context.api.services.kv.unix_time();
-    Ok(context.parameters.parsed("at", |text| parse_time(text, now))?.map(|time| time.as_millis() as u64))
+    let kv = &context.api.services.kv;
+    Ok(context.parameters.parsed("at", |text| parse_time(text, kv.unix_time()))?.map(|time| time.as_millis() as u64))
 }
 
 /// Returns true if a failure says that the history no longer reaches a time.

@@ -59,7 +59,7 @@ async fn read_if(
     key: &Bytes,
     conditions: &Conditions,
 ) -> Result<(i64, Option<KeyValue>), Failure> {
-    let (revision, found) = context.read_key(RangeRequest { key: key.clone(), ..Default::default() }).await?;
+    let (revision, found) = context.read_key(&RangeRequest { key: key.clone(), ..Default::default() }).await?;
     conditions.check(key, found.as_ref().map_or(0, |kv| kv.mod_revision))?;
     Ok((revision, found))
 }
@@ -70,7 +70,7 @@ async fn renew(mut context: Context<'_>, key: Bytes, conditions: &Conditions) ->
     // A linearizable read would wait until a follower has caught up, so the leader checks the key instead.
     if lease.has_remote_leader()
         && let Ok((revision, Some(kv))) =
-            context.read_key(RangeRequest { key: key.clone(), serializable: true, ..Default::default() }).await
+            context.read_key(&RangeRequest { key: key.clone(), serializable: true, ..Default::default() }).await
         && kv.lease != 0
         && conditions.check(&key, kv.mod_revision).is_ok()
         && let Some(ttl @ 1..) = Box::pin(lease.keep_key_alive(&context.call.caller, kv)).await

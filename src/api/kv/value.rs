@@ -69,7 +69,7 @@ impl Written {
 /// Returns the value of a key, or its entry.
 pub(super) async fn get(mut context: Context<'_>, key: Bytes) -> Result<Response, Failure> {
     if context.parameters.switch("history", false)? {
-        return history::get(context, key).await;
+        return Box::pin(history::get(context, key)).await;
     }
     let revision = time::revision(&mut context, "revision", 1).await?.unwrap_or_default();
     let serializable = context.parameters.switch("stale", false)?;
@@ -84,7 +84,7 @@ pub(super) async fn get(mut context: Context<'_>, key: Bytes) -> Result<Response
 
     let request = RangeRequest { key, revision, serializable, ..Default::default() };
     let (store_revision, kv, is_known) = loop {
-        let (store_revision, found) = context.read_key(request.clone()).await?;
+        let (store_revision, found) = context.read_key(&request).await?;
         let known_revision = found.as_ref().map(|kv| conditions::is_known(context.headers(), kv.mod_revision));
         let is_known = known_revision.transpose()?.unwrap_or(false);
         // A client that sends `If-None-Match` waits for a change. Without the header, it waits until the key exists.
@@ -93,14 +93,16 @@ pub(super) async fn get(mut context: Context<'_>, key: Bytes) -> Result<Response
             // A client that waits must not hold memory.
             drop(found);
             context.call.memory.release();
-            wait_for_change(&mut context, &request, store_revision, deadline).await?;
+            Box::pin(wait_for_change(&mut context, &request, store_revision, deadline)).await?;
             continue;
         }
         break (store_revision, found.ok_or_else(|| not_found(&request.key))?, is_known);
     };
     conditions::check_read(context.headers(), &kv.key, kv.mod_revision)?;
     let decoded = match values {
-        Values::Decoded { show_secrets } => decode::key(context.call, kv.clone(), show_secrets, as_entry).await?,
+        Values::Decoded { show_secrets } => {
+            Box::pin(decode::key(context.call, kv.clone(), show_secrets, as_entry)).await?
+        }
         _ => None,
     };
     let mut response = if let Some(text) = decoded {
@@ -195,10 +197,12 @@ pub(super) async fn put(mut context: Context<'_>, key: Bytes, body: Body) -> Res
         (context.call.execute(put).await?.header, None)
     } else if is_unconditional && context.api.services.core.has_extensions() {
         let caller = context.call.caller.clone();
-        (context.call.run(context.api.services.kv.extended_put(&caller, put, &mut extension)).await?.header, None)
+        let put = Box::pin(context.api.services.kv.extended_put(&caller, put, &mut extension));
+        (context.call.run(put).await?.header, None)
     } else {
         let put = Request::RequestPut(put);
-        let (response, condition) = write_if(&mut context, &conditions, key.clone(), put, &mut extension).await?;
+        let write = Box::pin(write_if(&mut context, &conditions, key.clone(), put, &mut extension));
+        let (response, condition) = write.await?;
         (response.header, condition)
     };
     let revision = revision_of(header);

@@ -361,7 +361,8 @@ impl Account {
 
     /// Waits until enough memory is free, and takes it.
     pub(crate) async fn take(&self, bytes: usize) -> Result<Grant, ApiError> {
-        self.take_more(bytes, 0).await
+        // Boxed for the same reason as in `Memory::reserve`.
+        Box::pin(self.take_more(bytes, 0)).await
     }
 
     /// Like [`Account::take`], for a request that already holds permits of the connection. It must not wait for those.
@@ -398,6 +399,11 @@ impl Memory {
         if bytes <= self.bytes() {
             return Ok(());
         }
+        // Boxed to keep the future of a request small, because few requests are large.
+        Box::pin(self.grow(bytes)).await
+    }
+
+    async fn grow(&mut self, bytes: usize) -> Result<(), ApiError> {
         match &mut self.grant {
             None => self.grant = Some(self.account.take(bytes).await?),
             Some(grant) => {

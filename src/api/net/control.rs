@@ -1,10 +1,11 @@
 //! Control of a connection from outside the task that serves it.
 
 use std::sync::{
-    Arc,
-    atomic::{AtomicBool, AtomicU64, Ordering},
+    Arc, OnceLock,
+    atomic::{AtomicU64, Ordering},
 };
 
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Handle that closes a connection and counts its traffic. Clones control the same connection.
@@ -18,7 +19,7 @@ pub(crate) struct ConnectionControl {
 #[derive(Debug, Default)]
 struct Activity {
     traffic_bytes: AtomicU64,
-    is_pinged: AtomicBool,
+    pinged_since: OnceLock<Instant>,
 }
 
 impl ConnectionControl {
@@ -44,12 +45,12 @@ impl ConnectionControl {
 
     /// Records that the server sends pings, so that a silent client counts as stalled.
     pub(crate) fn expect_pongs(&self) {
-        self.activity.is_pinged.store(true, Ordering::Relaxed);
+        self.activity.pinged_since.get_or_init(Instant::now);
     }
 
-    /// Returns true if the server sends pings on the connection.
-    pub(crate) fn expects_pongs(&self) -> bool {
-        self.activity.is_pinged.load(Ordering::Relaxed)
+    /// Returns the time since which the server sends pings on the connection, if it does.
+    pub(crate) fn pinged_since(&self) -> Option<Instant> {
+        self.activity.pinged_since.get().copied()
     }
 
     /// Returns true if the connection must close at once.

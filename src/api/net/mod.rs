@@ -1,6 +1,7 @@
 //! Connections: accepting them, TLS, limits, and the threads that serve them.
 
 pub(crate) mod budget;
+pub(crate) mod coarse_timer;
 pub(crate) mod control;
 pub(crate) mod descriptors;
 pub(crate) mod detach;

@@ -15,12 +15,16 @@ use std::{
         atomic::{AtomicUsize, Ordering},
     },
     thread,
+    time::Duration,
 };
 
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::descriptors;
 use crate::service::check_thread;
+
+/// Period of a timer that each thread keeps running. It is shorter than the usual timeout of a request.
+const TICK: Duration = Duration::from_secs(1);
 
 /// The worker threads. Dropping this aborts the tasks that still run on them.
 #[derive(Debug)]
@@ -78,9 +82,11 @@ impl Workers {
                 tracing::warn!(%error, started = workers.runtimes.len(), wanted = threads, "started fewer worker threads");
                 break;
             }
-            // A runtime with a single worker thread never has to wake another thread to run a task.
+            // A runtime with a single worker thread never has to wake another thread to run a task. The runtime for the
+            // current thread would make a system call for each task that another thread wakes, as in a fan-out.
             let runtime =
                 Builder::new_multi_thread().enable_all().worker_threads(1).thread_name("revgate-worker").build()?;
+            runtime.spawn(tick());
             workers.runtimes.push(runtime);
         }
         let worker = |(index, runtime): (usize, &Runtime)| Worker {
@@ -94,6 +100,14 @@ impl Workers {
 
     pub(crate) fn pool(&self) -> WorkerPool {
         self.pool.clone()
+    }
+}
+
+/// Keeps a timer running. The runtime interrupts itself with two system calls whenever it gets a timer that is earlier
+/// than all others. Without this one, that would be the timeout of nearly every write.
+async fn tick() {
+    loop {
+        tokio::time::sleep(TICK).await;
     }
 }
 

@@ -44,8 +44,8 @@ pub(crate) struct WriteTimeout<C: Reset> {
     control: ConnectionControl,
     /// Runs while a write is pending.
     timer: Option<Pin<Box<Sleep>>>,
-    /// Time at which the last bytes arrived.
-    read_at: Instant,
+    /// Time at which the last bytes arrived. `None` until the server sends pings, which saves a read of the clock.
+    read_at: Option<Instant>,
     /// Maximum size of one read, in bytes.
     pub(crate) read_bytes_max: Option<usize>,
     has_written: bool,
@@ -65,7 +65,7 @@ impl<C: Reset> WriteTimeout<C> {
             stalled,
             control,
             timer: None,
-            read_at: Instant::now(),
+            read_at: None,
             read_bytes_max: None,
             has_written: false,
         }
@@ -101,7 +101,8 @@ impl<C: Reset> WriteTimeout<C> {
 
 impl<C: Reset> Drop for WriteTimeout<C> {
     fn drop(&mut self) {
-        let ignores_pings = self.control.expects_pongs() && self.read_at.elapsed() >= self.stall_timeout;
+        let heard_at = self.read_at.or(self.control.pinged_since());
+        let ignores_pings = heard_at.is_some_and(|at| at.elapsed() >= self.stall_timeout);
         if self.has_written && (self.stalled.get() || ignores_pings || self.control.is_closed()) {
             self.connection.reset_on_close();
         }
@@ -124,7 +125,7 @@ impl<C: AsyncRead + Reset + Unpin> AsyncRead for WriteTimeout<C> {
         let bytes = into.filled().len() - before;
         if bytes > 0 {
             self.control.add_traffic(bytes);
-            self.read_at = Instant::now();
+            self.read_at = self.control.pinged_since().map(|_| Instant::now());
         }
         self.note(&outcome);
         outcome
@@ -189,6 +190,34 @@ mod tests {
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         assert!(stalled.get());
         assert_eq!(begun.elapsed().as_secs(), STALL_MAX.as_secs());
+    }
+
+    /// A connection that records its reset.
+    struct Resettable(Arc<AtomicBool>);
+
+    impl Reset for Resettable {
+        fn reset_on_close(&self) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn resets_a_client_that_is_silent_from_the_start_of_the_pings() {
+        crate::clock::watchdog::arm();
+        for (is_pinged, silence, expected) in
+            [(true, STALL_MAX, true), (true, STALL_MAX / 2, false), (false, STALL_MAX, false)]
+        {
+            let (is_reset, control) = (Arc::new(AtomicBool::new(false)), ConnectionControl::default());
+            let socket = Resettable(Arc::clone(&is_reset));
+            let mut connection = WriteTimeout::new(socket, STALL_MAX, Stalled::default(), control.clone());
+            connection.count(&Poll::Ready(Ok(1)));
+            if is_pinged {
+                control.expect_pongs();
+            }
+            tokio::time::sleep(silence).await;
+            drop(connection);
+            assert_eq!(is_reset.load(Ordering::Relaxed), expected, "pinged: {is_pinged}, silent for {silence:?}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

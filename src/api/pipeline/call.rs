@@ -80,40 +80,42 @@ struct AppliedWrite {
 }
 
 /// Runs a call over HTTP. `handle` decodes the request and encodes the response, and `fail` encodes an error.
-pub(crate) async fn serve(
+pub(crate) fn serve(
     mut call: Call,
     request: Request,
     handle: impl for<'a> FnOnce(&'a mut Call, Parts, Body) -> Step<'a, Response>,
     fail: impl FnOnce(&Call, &ApiError) -> Response,
-) -> Response {
+) -> impl Future<Output = Response> {
     let (head, body) = request.into_parts();
-    let members = &call.api().services.core.members;
-    let held_level = Some(members.feature_level()).filter(|level| *level < FEATURE_LEVEL && !members.is_new_store());
-    let result = async {
-        call.admit(&head.headers).await?;
-        let mut response = within(call.deadline, handle(&mut call, head, body)).await?;
-        if let Some(bytes) = response.body().size_hint().exact()
-            && let Some(grant) = call.reserve_response(usize::try_from(bytes).unwrap_or(usize::MAX)).await?
+    // The future of an `async fn` would hold the call and the request twice.
+    async move {
+        let members = &call.api().services.core.members;
+        let held_level =
+            Some(members.feature_level()).filter(|level| *level < FEATURE_LEVEL && !members.is_new_store());
+        let result = match call.admit(&head.headers).await {
+            Ok(()) => within(call.deadline, handle(&mut call, head, body)).await,
+            Err(error) => Err(error),
+        };
+        let result = match result {
+            Ok(response) => call.reserve_for(response).await,
+            Err(error) => Err(error),
+        };
+        let (mut response, error) = match result {
+            Ok(response) => (response, None),
+            Err(error) => (fail(&call, &error), Some(error)),
+        };
+        let level = call.api().services.core.members.feature_level();
+        if held_level.is_some_and(|held| held < level)
+            && let Ok(warning) = format!("the feature level has risen to {level}: {NO_WAY_BACK}").try_into()
         {
-            response.extensions_mut().insert(Reserved(Arc::new(grant)));
+            response.headers_mut().insert(WARNING_HEADER, warning);
         }
-        Ok(response)
-    };
-    let (mut response, error) = match result.await {
-        Ok(response) => (response, None),
-        Err(error) => (fail(&call, &error), Some(error)),
-    };
-    let level = call.api().services.core.members.feature_level();
-    if held_level.is_some_and(|held| held < level)
-        && let Ok(warning) = format!("the feature level has risen to {level}: {NO_WAY_BACK}").try_into()
-    {
-        response.headers_mut().insert(WARNING_HEADER, warning);
+        if let Some(error @ ApiError::TooManyRequests) = &error {
+            add_advice(response.headers_mut(), call.advice(error));
+        }
+        call.finish(response.status(), error.as_ref());
+        response
     }
-    if let Some(error @ ApiError::TooManyRequests) = &error {
-        add_advice(response.headers_mut(), call.advice(error));
-    }
-    call.finish(response.status(), error.as_ref());
-    response
 }
 
 /// Returns the credentials of a client. Other members are asked for a token that this member does not know yet.
@@ -129,7 +131,7 @@ pub(crate) async fn identify(connection: &Connection, front_end: FrontEnd, heade
         && credentials::without_scheme(token, "Basic ").is_none()
         && services.auth.needs_lookup(token)
     {
-        services.auth.look_up(token).await;
+        Box::pin(services.auth.look_up(token)).await;
     }
     caller
 }
@@ -231,6 +233,20 @@ impl Call {
     /// must not.
     pub(crate) fn request_received(&mut self, bytes: usize) -> Result<(), ApiError> {
         self.record.body_received(bytes);
+        self.accept()
+    }
+
+    /// Like [`Call::request_received`], for a request that is complete with its headers.
+    pub(crate) fn request_has_no_body(&mut self) -> Result<(), ApiError> {
+        // Only the check of a token can have taken time.
+        match self.caller.token {
+            Some(_) => self.record.body_received(0),
+            None => self.record.request_needs_no_reading(),
+        }
+        self.accept()
+    }
+
+    fn accept(&mut self) -> Result<(), ApiError> {
         self.check_deadline()?;
         self.guard = Some(self.api().begin_call()?);
         Ok(())
@@ -283,6 +299,16 @@ impl Call {
         })
     }
 
+    /// Adds its memory to a response, unless it is a stream.
+    async fn reserve_for(&mut self, mut response: Response) -> Result<Response, ApiError> {
+        if let Some(bytes) = response.body().size_hint().exact()
+            && let Some(grant) = self.reserve_response(usize::try_from(bytes).unwrap_or(usize::MAX)).await?
+        {
+            response.extensions_mut().insert(Reserved(Arc::new(grant)));
+        }
+        Ok(response)
+    }
+
     /// Returns the memory for a complete response, or `None` if the response is too small to be counted.
     async fn reserve_response(&mut self, bytes: usize) -> Result<Option<Grant>, ApiError> {
         self.record.set_response_bytes(bytes);
@@ -325,7 +351,8 @@ impl Call {
         }
         if let Some(AppliedWrite { stages, .. }) = self.write.take() {
             let metrics = &self.connection.api().metrics;
-            metrics.stages.of(Stage::Respond).observe(metrics.time.now().saturating_sub(stages.applied_at));
+            let now = metrics.time.now();
+            metrics.stages.of(Stage::Respond).observe_at(now, now.saturating_sub(stages.applied_at));
             self.record.set_write_stages(stages);
         }
         if let Some(meter) = &mut self.meter {
@@ -333,7 +360,7 @@ impl Call {
             let has_leader = || self.connection.api().services.has_leader();
             meter.set_result(error, self.admission.is_waiting && has_leader());
             meter.count_response(status);
-            meter.observe_duration();
+            self.record.set_end(meter.observe_duration());
             if self.front_end == FrontEnd::Kv && !self.admission.is_waiting {
                 meter.observe_like_rpc(&self.connection.api().metrics);
             }

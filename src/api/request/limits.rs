@@ -3,6 +3,7 @@
 use std::{fmt::Display, time::Duration};
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use http_body::Body;
 use http_body_util::BodyExt as _;
 use prost::Message;
@@ -105,7 +106,7 @@ impl Limits {
         let announced = body.size_hint().lower();
         if announced > text_bytes_max {
             if !asks_first {
-                drain(&mut body).await;
+                Box::pin(drain(&mut body)).await;
             }
             return Err(self.too_large(announced));
         }
@@ -117,7 +118,7 @@ impl Limits {
         while let Some(data) = next_piece(&mut body, &mut deadline).await? {
             let received = first.len() + joined.len() + data.len();
             if received as u64 > text_bytes_max {
-                drain(&mut body).await;
+                Box::pin(drain(&mut body)).await;
                 return Err(self.too_large(received as u64));
             }
             if received > SMALL_BYTES_MAX && received.saturating_mul(MEMORY_PER_BODY_BYTE) > memory.bytes() {
@@ -156,7 +157,7 @@ pub(crate) async fn reserve_message(memory: &mut Memory, message_bytes: usize) -
     memory.reserve(message_bytes.saturating_mul(MEMORY_PER_BODY_BYTE).max(SMALL_BYTES_MAX + 1)).await
 }
 
-/// Returns the next part of a body. If `deadline` is `None`, the first call sets it.
+/// Returns the next part of a body. If `deadline` is `None`, the first wait sets it.
 pub(crate) async fn next_piece<B>(body: &mut B, deadline: &mut Option<Instant>) -> Result<Option<Bytes>, ApiError>
 where
     B: Body<Data = Bytes, Error: Display> + Unpin,
@@ -165,8 +166,12 @@ where
         if body.is_end_stream() {
             return Ok(None);
         }
-        let deadline = *deadline.get_or_insert_with(|| Instant::now() + BODY_READ_MAX);
-        let frame = match timeout_at(deadline, body.frame()).await {
+        // A small body usually arrives with its headers, and then needs no timer.
+        let frame = match body.frame().now_or_never() {
+            Some(frame) => Ok(frame),
+            None => timeout_at(*deadline.get_or_insert_with(|| Instant::now() + BODY_READ_MAX), body.frame()).await,
+        };
+        let frame = match frame {
             Ok(Some(Ok(frame))) => frame,
             Ok(Some(Err(error))) => return Err(ApiError::Malformed(format!("malformed request: {error}"))),
             Ok(None) => return Ok(None),

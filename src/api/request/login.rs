@@ -64,7 +64,7 @@ impl Logins {
         }
         caller.token = None;
         let request = AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
-        let token = match auth.authenticate(caller, request).await {
+        let token = match Box::pin(auth.authenticate(caller, request)).await {
             Ok(response) => response.token,
             // All credentials are ignored while authentication is disabled.
             Err(ApiError::AuthNotEnabled) => return Ok(()),

@@ -6,7 +6,6 @@
 
 use std::{io, pin::pin, sync::Arc, time::Duration};
 
-use axum::Router;
 use hyper::{Request, Version, body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -18,13 +17,14 @@ use tokio::{
 };
 use tokio_util::{either::Either, sync::CancellationToken};
 
-use super::middleware;
+use super::{middleware, table::Routes};
 use crate::api::{
     connection::{
         connections::{self, Admission, Connection, Connections, Security},
         state::Api,
     },
     net::{
+        coarse_timer::CoarseTimer,
         detach::Detachable,
         listener::{Acceptor, Accepts, Detached, Serves, attach, detach, next, speaks_tls},
         reset::Reset,
@@ -80,12 +80,12 @@ pub(crate) struct Listener {
     pub(crate) socket: Acceptor,
     pub(crate) accepts: Accepts,
     pub(crate) serves: Serves,
-    pub(crate) routers: Arc<[Router]>,
+    pub(crate) routes: Arc<[Routes]>,
 }
 
 /// Accepts connections on one listener until `closed` is cancelled.
 pub(crate) async fn accept(
-    Listener { socket, accepts, serves, routers }: Listener,
+    Listener { socket, accepts, serves, routes }: Listener,
     api: Arc<Api>,
     connections: Arc<Connections>,
     workers: WorkerPool,
@@ -109,10 +109,10 @@ pub(crate) async fn accept(
             }
         };
         let (assignment, worker) = workers.assign();
-        let router = routers[worker.index].clone();
+        let routes = routes[worker.index].clone();
         let connections = Arc::clone(&connections);
         let admission = Admission { connections, _permit: permit, _assignment: assignment, peer, serves };
-        api.tasks.spawn_on(handshake(stream, accepts.clone(), (Arc::clone(&api), router), admission), &worker.handle);
+        api.tasks.spawn_on(handshake(stream, accepts.clone(), (Arc::clone(&api), routes), admission), &worker.handle);
     }
 }
 
@@ -133,7 +133,7 @@ fn prepare(stream: &TcpStream, ping_interval: Duration, stall_timeout: Duration)
 }
 
 /// Completes the TLS handshake, if there is one, and serves the connection.
-async fn handshake(stream: Detached, accepts: Accepts, (api, router): (Arc<Api>, Router), admission: Admission) {
+async fn handshake(stream: Detached, accepts: Accepts, (api, routes): (Arc<Api>, Routes), admission: Admission) {
     // The socket must be registered with the runtime of the thread that serves it.
     let stream = match attach(stream) {
         Ok(stream) => stream,
@@ -152,14 +152,14 @@ async fn handshake(stream: Detached, accepts: Accepts, (api, router): (Arc<Api>,
         }
     };
     let Some(tls) = tls else {
-        serve(stream, router, Connection::open(api, admission, Security::None)).await;
+        serve(stream, routes, Connection::open(api, admission, Security::None)).await;
         return;
     };
     match api.shutting_down.run_until_cancelled(tls.handshake(stream, admission.peer)).await {
         Some(Ok((stream, certificate_name))) => {
             let has_certificate = stream.get_ref().get_ref().1.peer_certificates().is_some();
             let security = Security::Tls { certificate_name, has_certificate };
-            serve(stream, router, Connection::open(api, admission, security)).await;
+            serve(stream, routes, Connection::open(api, admission, security)).await;
         }
         Some(Err(error)) => tracing::debug!(%error, "TLS handshake failed"),
         None => {}
@@ -175,7 +175,7 @@ fn head_read_max(serves: Serves) -> Duration {
 
 async fn serve(
     stream: impl AsyncRead + AsyncWrite + Reset + Unpin + Send + 'static,
-    router: Router,
+    routes: Routes,
     connection: Arc<Connection>,
 ) {
     let api = connection.api();
@@ -193,7 +193,7 @@ async fn serve(
     let mut builder = auto::Builder::new(streams.executor());
     builder
         .http1()
-        .timer(TokioTimer::new())
+        .timer(CoarseTimer::new(head_read_max))
         .header_read_timeout(head_read_max)
         .max_buf_size(HTTP1_BUFFER_BYTES_MAX)
         // As in etcd. Some clients search for `Content-Length: ` in exactly this spelling.
@@ -223,7 +223,7 @@ async fn serve(
         if request.version() == Version::HTTP_2 {
             connection.control().expect_pongs();
         }
-        middleware::respond(router.clone(), Arc::clone(&connection), request)
+        middleware::respond(&routes, Arc::clone(&connection), request)
     });
     let mut serving = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), requests));
     let ended = tokio::select! {

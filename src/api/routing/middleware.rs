@@ -3,22 +3,26 @@
 //! The middleware rewrites paths, so it must run before the routing. An axum layer runs after the routing, unless a
 //! second router wraps the first one, which cost 6 % more CPU time per get.
 
-use std::{convert::Infallible, future::ready, sync::Arc};
+use std::{convert::Infallible, sync::Arc};
 
 use axum::{
-    Router,
     body::Body,
     extract::Request,
     response::{IntoResponse as _, Response},
+    routing::future::RouteFuture,
 };
-use futures_util::future::Either;
+use futures_util::{FutureExt as _, future::BoxFuture};
+use http_body::Body as _;
 use hyper::{
     Method, StatusCode, Uri, Version,
     body::Incoming,
-    header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER, SEC_WEBSOCKET_VERSION},
+    header::{
+        ACCEPT, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER, SEC_WEBSOCKET_VERSION,
+    },
 };
 use tower::Service as _;
 
+use super::table::Routes;
 use crate::{
     api::{
         codec::{
@@ -36,7 +40,7 @@ use crate::{
             cors, head,
             path::{self, Target},
         },
-        telemetry::meter::Arrival,
+        telemetry::meter::{Arrival, Meter},
         websocket,
     },
     client::body::CompleteBody,
@@ -55,16 +59,16 @@ const TEMPORARY: [StatusCode; 4] =
 
 /// Responds to a request of a connection.
 pub(crate) fn respond(
-    mut routes: Router,
+    routes: &Routes,
     connection: Arc<Connection>,
     request: hyper::Request<Incoming>,
-) -> impl Future<Output = Result<hyper::Response<ResponseBody>, Infallible>> {
+) -> impl Future<Output = Result<hyper::Response<ResponseBody>, Infallible>> + use<> {
     let (arrival, version) = (Arrival::of(request.method()), request.version());
     connection.note_request(arrival.at());
-    let mut request = CompleteBody::of_request(request).map(Body::new);
+    let mut request = CompleteBody::of_request(request)
+        .map(|body| if body.is_end_stream() { Body::empty() } else { Body::new(body) });
     // Taken here and not in the future: thousands of requests can arrive before the first future is polled.
     let slot = if version == Version::HTTP_2 { RequestSlot::take(&connection) } else { RequestSlot::Unneeded };
-    request.extensions_mut().insert(Exchange { connection: Arc::clone(&connection), arrival, slot: slot.clone() });
     let (path, api, is_grpc) = (request.uri().path(), connection.api(), grpc::is_grpc(&request));
     let is_plain = kv::owns(path);
     let is_api = is_plain || API_PREFIXES.iter().any(|prefix| path.starts_with(prefix));
@@ -100,15 +104,28 @@ pub(crate) fn respond(
         request.headers_mut().extend(kept.filter_map(|name| Some((name.clone(), headers.get(name)?.clone()))));
     }
     let is_head = head::route_as_get(&mut request);
-    let response = match refusal {
-        None => Either::Left(routes.call(request)),
+    let routed = match refusal {
+        None => route(routes, Exchange { connection: Arc::clone(&connection), arrival, slot: slot.clone() }, request),
         Some(refusal) => {
             api.other_requests.record(&arrival, refusal.status());
-            Either::Right(ready(Ok(refusal)))
+            Routed::Done(refusal)
         }
     };
     async move {
-        let Ok(mut response) = response.await;
+        let mut response = match routed {
+            Routed::Done(response) => response,
+            Routed::Started(response) => response.await,
+            Routed::Waiting(meter, exchange, request) => {
+                let is_socket = request.method() == Method::CONNECT;
+                let mut response = kv::respond(&meter, exchange, request).await;
+                // Over HTTP/2, hyper announces every known length except 0.
+                if !is_socket && response.body().is_end_stream() {
+                    response.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
+                }
+                response
+            }
+            Routed::Router(response) => response.await.into_response(),
+        };
         if !is_grpc {
             if has_cors {
                 connection.api().access.origins(has_plain_origins).allow(allowed_origin, response.headers_mut());
@@ -129,6 +146,33 @@ pub(crate) fn respond(
         let body = ResponseBody::new(body, &mut head.extensions, is_api, (connection, slot));
         Ok(hyper::Response::from_parts(head, body))
     }
+}
+
+/// A request that has found its handler.
+enum Routed {
+    Done(Response),
+    /// A call of the plain API.
+    Started(BoxFuture<'static, Response>),
+    /// A request to the plain API over HTTP/2. It takes the memory of a call only when its turn comes.
+    Waiting(Arc<Meter>, Exchange, Request),
+    Router(RouteFuture<Infallible>),
+}
+
+/// Passes a request to the plain API or to the router.
+fn route(routes: &Routes, exchange: Exchange, mut request: Request) -> Routed {
+    let Some(meter) = routes.plain.as_ref().and_then(|plain| plain.meter(request.uri().path())) else {
+        request.extensions_mut().insert(exchange);
+        return Routed::Router(routes.router.clone().call(request));
+    };
+    if request.version() == Version::HTTP_2 {
+        return Routed::Waiting(Arc::clone(meter), exchange, request);
+    }
+    let is_read = request.method() == Method::GET;
+    let mut response = kv::respond(meter, exchange, request);
+    // hyper reads again before it polls the response, and allocates a new buffer if the request still refers to the
+    // old one. Most reads need not wait, and so release it in time.
+    let done = is_read.then(|| (&mut response).now_or_never()).flatten();
+    done.map_or(Routed::Started(response), Routed::Done)
 }
 
 /// Refuses a request above the limit on open requests that is no call of the API.

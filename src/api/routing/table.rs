@@ -37,32 +37,44 @@ const GATEWAY_PREFIX: &str = "/v3/";
 const NO_V2: &str = "404 page not found\n\nThis server does not have the v2 API of etcd. Use /kv/KEY in place of \
                      /v2/keys/KEY, or the v3 API. /openapi.json describes both.\n";
 
+/// The routes of a listener. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Routes {
+    /// The plain API reads its paths itself. The router would decode each key once more, with ten allocations.
+    pub(super) plain: Option<kv::Routes>,
+    pub(super) router: Router,
+}
+
 /// Returns the routes for clients: the API, and the endpoints for operators.
-pub(crate) fn for_clients(api: &Arc<Api>) -> Router {
+pub(crate) fn for_clients(api: &Arc<Api>) -> Routes {
     let mut table = Table { api: Arc::clone(api), routes: Router::new(), paths: Vec::new() };
     add_all(&mut table);
     let paths: Arc<[&str]> = table.paths.into();
-    let plain = match api.access.plain_http {
-        true => kv::routes(api).merge(start::route(&api.metrics)).merge(javascript::route(&api.metrics)),
+    let pages = match api.access.plain_http {
+        true => start::route(&api.metrics).merge(javascript::route(&api.metrics)),
         false => Router::new(),
     };
-    table
+    let router = table
         .routes
-        .merge(plain)
+        .merge(pages)
         .merge(console::routes(api))
         .merge(operator::routes(api))
         .merge(operator::commands::routes(api))
         .merge(operator::document_route(api))
         .fallback(move |exchange: Extension<Exchange>, request| not_found(Arc::clone(&paths), exchange.0, request))
         // Converts the handlers to services now. Otherwise axum converts a handler again for each request.
-        .with_state(())
+        .with_state(());
+    #[cfg(test)]
+    let router = router.merge(grpc::test_service::routes(&api.metrics));
+    Routes { plain: api.access.plain_http.then(|| kv::Routes::new(&api.metrics)), router }
 }
 
 /// Returns the endpoints for operators only.
-pub(crate) fn for_metrics(api: &Arc<Api>) -> Router {
-    operator::routes(api).fallback(async |Extension(exchange): Extension<Exchange>| {
+pub(crate) fn for_metrics(api: &Arc<Api>) -> Routes {
+    let router = operator::routes(api).fallback(async |Extension(exchange): Extension<Exchange>| {
         refuse(&exchange, ApiError::NoSuchPath(String::new()))
-    })
+    });
+    Routes { plain: None, router }
 }
 
 /// Collects the routes of RPCs. Every RPC is served over gRPC. An RPC with an HTTP path is also served over HTTP and
@@ -119,7 +131,7 @@ impl Table {
         let route = any(async move |Extension(exchange): Extension<Exchange>, request: Request| {
             // As in etcd, a request that is not gRPC gets the response for an unknown path.
             if !grpc::is_grpc(&request) {
-                return not_found(Arc::default(), exchange, request).await;
+                return Box::pin(not_found(Arc::default(), exchange, request)).await;
             }
             if request.method() != Method::POST {
                 meter.record(&exchange.arrival, StatusCode::METHOD_NOT_ALLOWED);
@@ -152,7 +164,8 @@ async fn gateway_request(rpc: Arc<TextRpc>, exchange: Exchange, mut request: Req
     }
     options::adopt_parameters(&mut request);
     if websocket::wants_upgrade(&request) {
-        return json::socket::upgrade(Some(rpc), exchange, request).await;
+        // Boxed to keep the future of other requests small.
+        return Box::pin(json::socket::upgrade(Some(rpc), exchange, request)).await;
     }
     if request.method() != Method::POST {
         rpc.meter.record(&exchange.arrival, reply::status_of(&ApiError::MethodNotAllowed));

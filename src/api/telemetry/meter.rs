@@ -26,19 +26,20 @@ const STATUS_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 /// The method and arrival time of a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Arrival {
-    method: &'static str,
+    /// Position in [`METHODS`], or their number for another method.
+    method: usize,
     at: Instant,
 }
 
 impl Arrival {
     pub(crate) fn of(method: &HttpMethod) -> Arrival {
-        let method = METHODS.into_iter().find(|known| *known == method.as_str()).unwrap_or(OTHER_METHOD);
+        let method = METHODS.into_iter().position(|known| known == method.as_str()).unwrap_or(METHODS.len());
         Arrival { method, at: Instant::now() }
     }
 
     /// Returns the name of the method, from a fixed list.
     pub(crate) fn method(&self) -> &'static str {
-        self.method
+        METHODS.get(self.method).unwrap_or(&OTHER_METHOD)
     }
 
     /// Returns the arrival time of the request.
@@ -53,15 +54,22 @@ pub(crate) struct Meter {
     route: &'static str,
     requests: IntCounterVec,
     durations: HistogramVec,
-    /// Counter of successful `POST` requests. It is created separately from the histogram, because streams are counted
-    /// but have no duration.
-    successful_posts: OnceLock<IntCounter>,
-    successful_post_durations: OnceLock<Histogram>,
+    /// Metrics of successful responses, by method. `other` has no entry.
+    successes: [Successes; METHODS.len()],
     calls: IntCounterVec,
     successful_calls: OnceLock<IntCounter>,
     /// Durations of failed and of successful calls, for a route that is not an RPC.
     call_durations: [OnceLock<Histogram>; 2],
     rpc: Option<RpcMeter>,
+}
+
+/// Metrics of the successful responses to one method. Each appears with its first use: streams, for example, are counted
+/// but have no duration.
+#[derive(Debug, Default)]
+struct Successes {
+    ok: OnceLock<IntCounter>,
+    created: OnceLock<IntCounter>,
+    durations: OnceLock<Histogram>,
 }
 
 /// Metrics of the gRPC method that a route stands for.
@@ -86,8 +94,7 @@ impl Meter {
             route,
             requests: metrics.http_requests.clone(),
             durations: metrics.http_request_duration.clone(),
-            successful_posts: OnceLock::new(),
-            successful_post_durations: OnceLock::new(),
+            successes: Default::default(),
             calls: metrics.requests.clone(),
             successful_calls: OnceLock::new(),
             call_durations: Default::default(),
@@ -125,20 +132,19 @@ impl Meter {
     }
 
     fn count(&self, arrival: &Arrival, status: StatusCode) {
-        let requests = || self.requests.with_label_values(&[self.route, arrival.method, status.as_str()]);
-        if is_successful_post(arrival, status) {
-            self.successful_posts.get_or_init(requests).inc();
-        } else {
-            requests().inc();
+        let requests = || self.requests.with_label_values(&[self.route, arrival.method(), status.as_str()]);
+        match (self.successes.get(arrival.method), status) {
+            (Some(successes), StatusCode::OK) => successes.ok.get_or_init(requests).inc(),
+            (Some(successes), StatusCode::CREATED) => successes.created.get_or_init(requests).inc(),
+            _ => requests().inc(),
         }
     }
 
     fn observe(&self, arrival: &Arrival, status: StatusCode, duration: Duration) {
-        let durations = || self.durations_of(arrival.method, status);
-        if is_successful_post(arrival, status) {
-            self.successful_post_durations.get_or_init(durations).observe(duration.as_secs_f64());
-        } else {
-            durations().observe(duration.as_secs_f64());
+        let durations = || self.durations_of(arrival.method(), status);
+        match self.successes.get(arrival.method).filter(|_| status.is_success()) {
+            Some(successes) => successes.durations.get_or_init(durations).observe(duration.as_secs_f64()),
+            None => durations().observe(duration.as_secs_f64()),
         }
     }
 
@@ -155,10 +161,6 @@ impl Meter {
         }
         CallMeter { meter: Arc::clone(self), arrival, status: None, code: Code::Canceled, excuse: None, duration: None }
     }
-}
-
-fn is_successful_post(arrival: &Arrival, status: StatusCode) -> bool {
-    arrival.method == "POST" && status == StatusCode::OK
 }
 
 /// A result that is no fault of the member, although alerts would count its code as one.
@@ -211,15 +213,17 @@ impl CallMeter {
     }
 
     /// Records the time until the whole response was handed to the connection. Not used for streams, because their
-    /// duration is up to the client.
-    pub(crate) fn observe_duration(&mut self) {
-        let duration = self.arrival.at.elapsed();
+    /// duration is up to the client. Returns the current time.
+    pub(crate) fn observe_duration(&mut self) -> Instant {
+        let now = Instant::now();
+        let duration = now - self.arrival.at;
         self.duration = Some(duration);
         self.meter.observe(&self.arrival, self.status.unwrap_or_default(), duration);
         if let Some(rpc) = &self.meter.rpc {
             let histogram = if self.code == Code::Ok { &rpc.succeeded } else { &rpc.failed };
             histogram.observe(duration.as_secs_f64());
         }
+        now
     }
 
     /// Adds the recorded duration to the histogram of RPCs, which the alerts read. The route is the type.
@@ -300,7 +304,7 @@ mod tests {
         let metrics = Metrics::with(Time::system(), Detail::Extensive);
         for (method, is_slow) in [("Put", true), ("Lock", false), ("Campaign", false)] {
             let labels = ["unary", "service", method];
-            let arrival = Arrival { method: "POST", at: Instant::now().checked_sub(Duration::from_secs(1)).unwrap() };
+            let arrival = Arrival { method: 0, at: Instant::now().checked_sub(Duration::from_secs(1)).unwrap() };
             drop(Arc::new(Meter::of_rpc("/", labels, &metrics)).start(arrival));
             let handled = metrics.rpc_handling.as_ref().unwrap().with_label_values(&labels);
             assert_eq!((handled.get_sample_count(), handled.get_sample_sum() >= 1.0), (1, is_slow), "{method}");

@@ -68,7 +68,8 @@ impl CallLog {
             read: None,
             parsed: None,
             executed: None,
-            trace: self.tracing.as_ref().and_then(|tracing| tracing.begin(method, headers)),
+            ended: None,
+            trace: self.tracing.as_ref().and_then(|tracing| tracing.begin(method, headers)).map(Box::new),
             code: Code::Canceled,
             status: CLIENT_GONE,
             waits_for_clients: false,
@@ -93,7 +94,10 @@ pub(crate) struct CallRecord {
     parsed: Option<Instant>,
     /// Time when the service had executed the request, including the wait for consensus.
     executed: Option<Instant>,
-    trace: Option<Trace>,
+    /// Time when the response was complete, if the clock was read for the metrics.
+    ended: Option<Instant>,
+    /// Boxed, because few calls are sampled.
+    trace: Option<Box<Trace>>,
     code: Code,
     /// HTTP status.
     status: u16,
@@ -150,14 +154,32 @@ impl CallRecord {
         self.read = Some(Instant::now());
     }
 
+    /// Ends the stage `read` without a duration.
+    pub(crate) fn request_needs_no_reading(&mut self) {
+        self.read = Some(self.began);
+    }
+
+    /// Ends the stage `parse` without a duration.
+    pub(crate) fn request_needs_no_parsing(&mut self) {
+        self.parsed = self.read;
+    }
+
     pub(crate) fn request_parsed(&mut self) {
         self.parsed = Some(Instant::now());
     }
 
     /// Records that the service has executed the request.
     pub(crate) fn request_executed(&mut self, header: Option<&pb::ResponseHeader>) {
-        self.details.revision = header.map(|header| header.revision);
-        self.executed = Some(Instant::now());
+        self.executed_at(Instant::now(), header.map(|header| header.revision));
+    }
+
+    /// Like [`CallRecord::request_executed`], for a service that has read the clock.
+    pub(crate) fn executed_at(&mut self, at: Instant, revision: Option<i64>) {
+        (self.executed, self.details.revision) = (Some(at), revision);
+    }
+
+    pub(crate) fn set_end(&mut self, at: Instant) {
+        self.ended = Some(at);
     }
 
     /// Records the stages of a write, if the call is slow enough to be logged.
@@ -317,7 +339,7 @@ impl CallRecord {
         if slow.is_zero() && self.trace.is_none() {
             return;
         }
-        let now = Instant::now();
+        let now = self.ended.unwrap_or_else(Instant::now);
         let took = now.saturating_duration_since(self.began);
         if !slow.is_zero() && took > slow {
             self.log_slow(log, &client(), took, now);

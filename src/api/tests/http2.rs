@@ -48,6 +48,17 @@ async fn all_responses_contain_the_date() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_response_announces_the_length_of_its_value() {
+    let member = Member::start().await;
+    let (sender, _connection) = connect(&member).await;
+    for value in ["", "x"] {
+        member.connect().await.request("PUT", "/kv/a", "", value).await;
+        assert_eq!(get(sender.clone(), "/kv/a").await.headers()["content-length"], value.len().to_string());
+    }
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_body_is_complete_only_with_the_end_of_its_stream() {
     for (length, ends, is_complete) in [
         (None, true, true),

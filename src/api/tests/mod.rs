@@ -23,6 +23,7 @@ mod pages;
 mod pipeline;
 mod plain;
 mod plain_keys;
+mod plain_reads;
 mod plain_responses;
 mod plain_sockets;
 mod ranges;
