@@ -35,6 +35,13 @@ failure_is_reported() {
     [ ! -e "$WORK/failed" ] && page_has "$WORK/data/incomplete" 'Incomplete run.*failed to measure grpc' '^\| get '
 }
 
+# True if the comparison with other stores has a figure for each store in each of its rows, and the counts of work.
+peers_are_compared() {
+    benches/peers.sh "$REVGATE" --other "$REVGATE" --work --rounds 1 --seconds 1 | tee "$WORK/peers.md" &&
+        [ "$(grep -cE '^\|[^|]*\| [a-z][a-z ]* \| [0-9]' "$WORK/peers.md")" -eq 33 ]
+}
+
+check "other stores are compared" peers_are_compared
 check "the benchmark writes a report" "${benchmark[@]}" --etcd "$etcd" --older "$REVGATE" --out "$WORK/all"
 check "the report is complete" report_is_complete
 check "the report has limits and the older build" page_has "$WORK/all" '\| limit +\| to older ' \
