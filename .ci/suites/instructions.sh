@@ -7,6 +7,7 @@ have valgrind valgrind || skip "valgrind is not available here"
 # Only a build with one unit of code gives counts that do not depend on unrelated changes.
 cargo build --locked --profile dist --features instructions --bin instructions
 counter=target/dist/instructions
+export REVGATE
 for operation in $("$counter" --list); do
     check "$operation is within its limit" "$counter" "$operation"
 done

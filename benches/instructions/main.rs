@@ -6,12 +6,13 @@
 //! - `instructions --update` counts all operations, and writes `limits.txt`.
 //! - `instructions --run NAME` repeats an operation. valgrind runs this command.
 //!
-//! Only instructions that the calling thread executes within [`counted`] are counted.
+//! Only instructions that the calling thread executes within [`counted`] are counted, except in [`REQUESTS`].
 
 #![allow(clippy::unwrap_used, reason = "a benchmark stops at the first error")]
 
 mod engine;
 mod json;
+mod requests;
 
 use std::{
     collections::BTreeMap,
@@ -38,6 +39,9 @@ const OPERATIONS: [(&str, Operation); 12] = [
     ("wal-encode-batch-of-64", engine::wal_encode),
 ];
 
+/// Names of whole requests, with their methods.
+const REQUESTS: [(&str, &str); 2] = [("kv-get", "GET"), ("kv-put", "PUT")];
+
 /// Accepted excess over the limit, as a share. Counts vary with hash seeds and library versions.
 const TOLERANCE: f64 = 0.03;
 /// An operation fails if this many counts in a row exceed its limit.
@@ -49,13 +53,13 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match arguments[..] {
-        ["--list"] => OPERATIONS.iter().for_each(|(name, _)| println!("{name}")),
+        ["--list"] => names().for_each(|name| println!("{name}")),
         ["--update"] => update(),
         ["--run", name] => {
             let dir = TempDir::new();
             println!("{}", operation(name)(&dir.0));
         }
-        [name] if OPERATIONS.iter().any(|(known, _)| *known == name) => return check(name),
+        [name] if names().any(|known| known == name) => return check(name),
         _ => {
             eprintln!("usage: instructions --list | --update | NAME");
             return ExitCode::from(2);
@@ -68,6 +72,10 @@ fn main() -> ExitCode {
 #[inline(never)]
 pub(crate) fn counted<T>(mut work: impl FnMut() -> T) -> T {
     std::hint::black_box(work())
+}
+
+fn names() -> impl Iterator<Item = &'static str> {
+    OPERATIONS.iter().map(|(name, _)| *name).chain(REQUESTS.map(|(name, _)| name))
 }
 
 fn operation(name: &str) -> Operation {
@@ -106,7 +114,7 @@ fn update() {
     let mut text = String::from(
         "# Instructions per operation, counted by valgrind on an x86-64 processor with AVX2; see main.rs.\n",
     );
-    for (name, _) in OPERATIONS {
+    for name in names() {
         let found = count(name);
         println!("{name}: {found}");
         text.push_str(&format!("{name} {found}\n"));
@@ -117,6 +125,9 @@ fn update() {
 /// Returns the number of instructions of an operation.
 fn count(name: &str) -> u64 {
     let dir = TempDir::new();
+    if let Some((_, method)) = REQUESTS.iter().find(|(known, _)| *known == name) {
+        return requests::count(&dir.0, method);
+    }
     let counts = dir.0.join("counts");
     let output = Command::new("valgrind")
         .args(["--quiet", "--tool=callgrind", "--toggle-collect=*instructions*counted*"])
@@ -128,12 +139,17 @@ fn count(name: &str) -> u64 {
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{name}: {stdout}{}", String::from_utf8_lossy(&output.stderr));
     let times: u64 = stdout.trim().parse().unwrap_or_else(|_| panic!("not a number: {stdout}"));
-    let counts = fs::read_to_string(&counts).unwrap();
+    total_of(&counts) / times
+}
+
+/// Returns the number of instructions in a file of valgrind.
+fn total_of(path: &Path) -> u64 {
+    let counts = fs::read_to_string(path).unwrap();
     let total =
         counts.lines().find_map(|line| line.strip_prefix("summary: ").or_else(|| line.strip_prefix("totals: ")));
     let total: u64 = total.and_then(|total| total.trim().parse().ok()).unwrap_or_default();
-    assert!(total > 0, "{name}: nothing was counted");
-    total / times
+    assert!(total > 0, "{}: nothing was counted", path.display());
+    total
 }
 
 fn limits_path() -> PathBuf {
