@@ -142,7 +142,7 @@ async fn dispatch(call: &mut Call, head: &Parts, body: Body) -> Result<Response,
     }
     let connection = Arc::clone(&call.connection);
     let mut context = Context { call, api: connection.api(), head, parameters, resolved_revision: None };
-    // All handlers but those that get and put a key are boxed, so that the future of these two stays small.
+    // Rare handlers are boxed to keep the future of a get or a put small.
     if is_quota {
         return Box::pin(quota::dispatch(context, body)).await;
     }

@@ -361,7 +361,7 @@ impl Account {
 
     /// Waits until enough memory is free, and takes it.
     pub(crate) async fn take(&self, bytes: usize) -> Result<Grant, ApiError> {
-        // Boxed for the same reason as in `Memory::reserve`.
+        // Boxed to keep the future of a request small.
         Box::pin(self.take_more(bytes, 0)).await
     }
 

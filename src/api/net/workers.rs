@@ -103,8 +103,8 @@ impl Workers {
     }
 }
 
-/// Keeps a timer running. The runtime interrupts itself with two system calls whenever it gets a timer that is earlier
-/// than all others. Without this one, that would be the timeout of nearly every write.
+/// Keeps a short timer running. Tokio makes two system calls when a new timer expires before all others. Without this
+/// timer, the timeout of nearly every write would cause those calls.
 async fn tick() {
     loop {
         tokio::time::sleep(TICK).await;

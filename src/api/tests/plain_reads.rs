@@ -1,4 +1,4 @@
-//! Tests of the way on which a get of one key bypasses the router and the cursor of ranges.
+//! Tests of a get of one key, which bypasses the router and needs no cursor.
 
 use futures_util::future::join;
 
