@@ -6,9 +6,13 @@ from pathlib import Path
 
 
 def block(page, heading, language, index=0):
-    """Returns the code block with this index, counted per language, below a heading."""
-    sections = re.split(r"^## ", Path(page).read_text(encoding="utf-8"), flags=re.MULTILINE)
-    [section] = [section for section in sections if section.startswith(heading)]
+    """Returns the code block with this index, counted per language, in a section, or else in a subsection."""
+    text = Path(page).read_text(encoding="utf-8")
+    sections, subsections = (
+        [part for part in re.split(mark, text, flags=re.MULTILINE) if part.startswith(heading)]
+        for mark in ("^## ", "^###? ")
+    )
+    [section] = sections or subsections
     return re.findall(rf"^```{language}\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)[index]
 
 

@@ -33,7 +33,7 @@ def anchors(page):
 
 def links(page):
     """Returns the text, the file and the anchor of each link within the repository."""
-    for target in re.findall(r"\]\(([^)\s]+)\)", prose(page.read_text())):
+    for target in map("".join, re.findall(r'\]\(([^)\s]+)\)|<img src="([^"]+)"', prose(page.read_text()))):
         if not re.match(r"\w+:", target):
             path, _, anchor = target.partition("#")
             yield target, (page.parent / path).resolve() if path else page, anchor
@@ -79,6 +79,18 @@ def is_pointer(page):
     return POINTER.fullmatch(page.read_text()) is not None
 
 
+def pointer_errors(root, pointer):
+    """Returns an error for a pointer, or a section of it, that no released message is known to name."""
+    released = root / RELEASED_LINKS
+    reasons = rf"^{re.escape(str(pointer.relative_to(root)))}(?:#([\w-]+))? \([0-9a-f]{{7}}: .+\)$"
+    named = re.findall(reasons, released.read_text() if released.exists() else "", re.MULTILINE)
+    if not named:
+        yield f"{RELEASED_LINKS} names no message that needs this page"
+    else:
+        unnamed = sorted(anchors(pointer) - {"moved", *named})
+        yield from (f"{RELEASED_LINKS} names no message that needs the section {anchor}" for anchor in unnamed)
+
+
 def size_errors(root):
     manual = [root / "README.md", *root.glob("docs/*.md")]
     if (pages := sum(not is_pointer(page) for page in manual)) > PAGES_MAX:
@@ -95,7 +107,9 @@ def errors(root):
         if name.startswith(UNCHECKED) and file.name != "README.md" and name != RELEASED_LINKS:
             continue
         found = list(page_errors(root, file) if file.suffix == ".md" else reference_errors(root, file))
-        if file.suffix == ".md" and file not in linked and not is_pointer(file):
+        if file.suffix == ".md" and is_pointer(file):
+            found += pointer_errors(root, file)
+        elif file.suffix == ".md" and file not in linked:
             found.append("no chain of links leads here from README.md")
         yield from (f"{name}: {error}" for error in found)
 
