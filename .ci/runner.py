@@ -13,6 +13,7 @@ variables:
 import argparse
 import contextlib
 import fcntl
+import functools
 import os
 import re
 import shlex
@@ -69,9 +70,20 @@ def read_groups() -> Groups:
     return {name: expand(name) for name in members}
 
 
+@functools.cache
+def scripts() -> dict[str, Path]:
+    """Returns the file of each suite. The folder is no part of a suite's name, so two files must not share a name."""
+    found: dict[str, Path] = {}
+    for file in sorted(SUITES.rglob("*.sh")):
+        if (first := found.setdefault(file.stem, file)) != file:
+            paths = f"{first.relative_to(ROOT)} and {file.relative_to(ROOT)}"
+            sys.exit(f"two suites are called {file.stem}: {paths}; rename one of them")
+    return found
+
+
 def script(suite: str) -> Path:
     """Returns the file of a suite, whose name may end with forms such as `:long`."""
-    return SUITES / f"{suite.partition(':')[0]}.sh"
+    return scripts()[suite.partition(":")[0]]
 
 
 def select(names: list[str], groups: Groups) -> list[str]:
@@ -79,7 +91,7 @@ def select(names: list[str], groups: Groups) -> list[str]:
     suites = []
     for suite in (suite for name in names for suite in groups.get(name, [name])):
         name, colon, form = suite.partition(":")
-        if not script(name).is_file() or (colon and form != "long"):
+        if name not in scripts() or (colon and form != "long"):
             sys.exit(f"no suite or group is called {suite}; `.ci/run --list` shows the names")
         if form and not re.search("REVGATE_CI_LONG|short_or_long", script(name).read_text()):
             sys.exit(f"the suite {name} has only one form; run `.ci/run {name}`")

@@ -1,5 +1,5 @@
 //! Counts the instructions of single operations. The counts do not depend on other load, so CI can compare them with
-//! limits. `.ci/suites/instructions.sh` runs this program:
+//! limits. `.ci/suites/speed/instructions.sh` runs this program:
 //!
 //! - `instructions --list` lists the operations.
 //! - `instructions NAME` counts one operation with valgrind, and fails if it exceeds its limit in `limits.txt`.

@@ -1,4 +1,4 @@
-"""The campaign under faults. `.ci/suites/applications.sh` describes the variables."""
+"""The campaign under faults. `.ci/suites/replication/applications.sh` describes the variables."""
 
 import asyncio
 import contextlib

@@ -33,7 +33,7 @@ type injector struct {
 	recorder *client.RecordingClient
 }
 
-// The kinds of faults, which .ci/suites/robustness.sh adds up.
+// The kinds of faults, which .ci/suites/replication/robustness.sh adds up.
 const (
 	crash       = "crash"
 	pause       = "pause"

@@ -1,4 +1,4 @@
-// Command robustness runs one round of etcd's robustness tests. .ci/suites/robustness.sh repeats it.
+// Command robustness runs one round of etcd's robustness tests. .ci/suites/replication/robustness.sh repeats it.
 //
 // A round starts an empty cluster, runs etcd's traffic generators, and injects faults. It then validates the recorded
 // history with etcd's model. The order of the writes comes from the members' WALs, not from their responses.

@@ -1,4 +1,4 @@
-//! Tests of the client commands with real servers. They also pass against etcd, see `.ci/suites/cli_on_etcd.sh`.
+//! Tests of the client commands with real servers. They also pass against etcd, see `.ci/suites/etcd/cli_on_etcd.sh`.
 
 mod backup;
 mod connection;

@@ -1,0 +1,101 @@
+#!/usr/bin/env bash
+# Tests `.ci/run` and lib.sh with sample suites: a run must not pass without checking what it claims to check.
+source "$(dirname "$0")/../../lib.sh"
+
+unset REVGATE REVGATE_CI_TEST REVGATE_CI_JOBS REVGATE_ALLOW_SKIPS REVGATE_CI_SECONDS
+export REVGATE_CI_CACHE="$WORK/cache"
+readonly COPY="$WORK/repository"
+mkdir -p "$COPY/tests/etcd" "$WORK/bin"
+cp -r .ci Cargo.toml "$COPY"
+cp tests/etcd/go.mod "$COPY/tests/etcd"
+
+# Writes a suite to the folder `code`, where it replaces a real suite of that name.
+# suite NAME COMMANDS
+suite() { printf 'source .ci/lib.sh\n%s\n' "$2" >"$COPY/.ci/suites/code/$1.sh"; }
+
+# Returns true if a run has the given exit code and last line.
+# ends_with STATUS LINE NAMES...
+ends_with() {
+    local status=0
+    "$COPY/.ci/run" "${@:3}" >"$WORK/output" 2>&1 || status=$?
+    [ "$status" -eq "$1" ] && [ "$(tail -n 1 "$WORK/output")" = "$2" ] || { sed 's/^/    /' "$WORK/output" && false; }
+}
+
+# Like ends_with, for a suite with the given commands. The release build adds one passed check.
+# counts STATUS LINE COMMANDS
+counts() { suite sample "$3" && ends_with "$1" "$2" sample; }
+with_skips() { REVGATE_ALLOW_SKIPS=1 "$@"; }
+without_go() { PATH="$WORK/bin:$PATH" "$@"; }
+with_short_limit() { REVGATE_CI_SECONDS=2 "$@"; }
+
+# repeats EXPECTED_COMMAND COMMANDS
+repeats() { counts 1 "1 passed, 1 failed, 0 skipped" "$2" && tail -n 2 "$WORK/output" | contains -x "repeat: .*${1// /.*}"; }
+
+# Both clones are older than the first build, so their file times do not tell them apart.
+clones_run_their_own_programs() {
+    local name
+    for name in first second; do
+        cargo new --quiet --vcs none --name revgate "$WORK/$name" && cp -r .ci "$WORK/$name" &&
+            echo "fn main() { println!(\"$name\") }" >"$WORK/$name/src/main.rs" || return 1
+    done
+    [ "$(for name in first second first; do "$WORK/$name/.ci/cargo" run --quiet; done | xargs)" = "first second first" ]
+}
+
+every_suite_has_a_group() {
+    diff <(find .ci/suites -type f -name '*.sh' ! -name release.sh ! -name debug.sh -printf '%f\n' | sed 's/\.sh$//' | sort) \
+        <(.ci/run --list | sed -nE 's/:long//g; s/^(default|long_\w+): //p' | tr ' ' '\n' | sort -u)
+}
+
+# Reads the paths in each suite, because the default run does not start the long ones.
+suites_find_their_scripts() {
+    local file path status=0
+    while read -r file; do
+        while read -r path; do
+            [ -f "$path" ] || { echo "$file needs $path, which is missing" && status=1; }
+        done < <(grep -oP '\$\(dirname "\$0"\)\K/[\w./-]+' "$file" | sed "s|^|${file%/*}|"
+            grep -oP '^\s*source \K[\w./-]+|(?<![\w/])\.ci/suites/[\w/-]+\.sh' "$file")
+    done < <(find .ci/suites -type f -name '*.sh')
+    return "$status"
+}
+
+suite release 'check build true; finish'
+suite debug 'check build true; finish'
+ln -s "$(type -P false)" "$WORK/bin/go"
+readonly RESULTS='echo test result: ok. 3 passed\; 0 failed'
+
+check "every suite is in the default run or in a long group" every_suite_has_a_group
+check "every suite finds the scripts that it sources or starts" suites_find_their_scripts
+check "results are added up" counts 1 "3 passed, 1 failed, 0 skipped" 'check a true; check b true; check c false; finish'
+check "a skip fails" counts 1 "1 passed, 1 failed, 0 skipped" 'skip missing'
+check "an allowed skip is counted" with_skips counts 0 "2 passed, 0 failed, 1 skipped" 'check a true; skipped b; finish'
+check "a suite without checks fails" counts 1 "1 passed, 1 failed, 0 skipped" finish
+check "a suite that ends early fails" counts 1 "1 passed, 1 failed, 0 skipped" 'check a true; exit 0'
+suite format 'sleep 600; check a true; finish'
+check "a suite that hangs fails" with_short_limit ends_with 1 "0 passed, 1 failed, 0 skipped" format
+check "a run without etcd fails" without_go ends_with 1 "2 passed, 2 failed, 0 skipped" differential api_on_etcd
+check "a suite that is named twice runs once" without_go with_skips ends_with 0 "1 passed, 0 failed, 1 skipped" api_on_etcd api_on_etcd
+check "tests that do not compile fail" with_skips counts 1 "1 passed, 1 failed, 0 skipped" 'run_cargo_tests 0 false; finish'
+check "too few tests fail" counts 1 "4 passed, 1 failed, 0 skipped" "run_cargo_tests 4 $RESULTS; finish"
+check "omitted tests are not counted" counts 0 "3 passed, 0 failed, 0 skipped" \
+    "tests() { echo one >>\"\$REVGATE_TEST_OMITTED\"; $RESULTS; }; run_cargo_tests 2 tests; finish"
+check "a failure prints its command" repeats '.ci/run sample' 'check a false; finish'
+check "a failed test prints its own command" repeats 'REVGATE_CI_TEST=a::b .ci/run sample' \
+    'run_cargo_tests 1 echo test a::b ... FAILED; finish'
+SAMPLE_SEED=7 check "the command has the seed" repeats 'SAMPLE_SEED=7 .ci/run sample' 'check a false; finish'
+suite sample 'short_or_long true false | contains true; check a true; finish'
+check "a suite has two forms" ends_with 1 "2 passed, 1 failed, 0 skipped" sample sample:long
+check "a missing form fails" ends_with 1 "the suite format has only one form; run \`.ci/run format\`" format:long
+suite sample 'check a test -e installed; finish'
+suite later 'touch installed; end_of_setup; check a true; finish'
+check "all installations precede all tests" ends_with 0 "3 passed, 0 failed, 0 skipped" sample later
+check "clones that share the cache run their own programs" clones_run_their_own_programs
+check "an unknown name fails" ends_with 1 "no suite or group is called typo; \`.ci/run --list\` shows the names" sample typo
+twins=(.ci/suites/{api,code}/later.sh)
+cp "$COPY/${twins[1]}" "$COPY/${twins[0]}"
+check "two suites of one name fail, even if the run selects neither" ends_with 1 \
+    "two suites are called later: ${twins[0]} and ${twins[1]}; rename one of them" sample
+rm "$COPY/${twins[1]}"
+check "a suite keeps its name in another folder" ends_with 0 "2 passed, 0 failed, 0 skipped" later
+suite release 'check build false; finish'
+check "no suite tests an old binary after a failed build" ends_with 1 "0 passed, 1 failed, 0 skipped" sample
+finish

@@ -1,0 +1,30 @@
+#!/usr/bin/env bash
+# Three members serve a registry, a counter, a work queue, an election, a rate limiter and presence, with kills, pauses and cut
+# connections. A model checks each outcome. The long form also compares the CPU time and the leases of its last tenth with the first
+# tenth of a fresh cluster beside it. Other scenarios upgrade and roll back under this load, and restore such keys. Their files stay in
+# TMPDIR if they fail. The scenario test_clients installs the clients, and runs the applications through them in Python, Node.js and
+# Chromium. APPLICATIONS_CLIENTS names another directory than clients/, such as a copy with a planted defect.
+# APPLICATIONS_SCENARIOS runs only the scenarios whose name contains one of its words.
+# APPLICATIONS_SEED selects the faults, and APPLICATIONS_OPERATIONS sets the operations of each application.
+# APPLICATIONS_AGED=N begins with N deleted keys in the queue and in one lock.
+# APPLICATIONS_LEVEL_8=1 uses only the calls of feature level 8, so that REVGATE can be an older release.
+source "$(dirname "$0")/../../lib.sh"
+
+readonly LEVEL_8_RELEASE=b2cb5cd
+
+python_environment applications --requirement tests/applications/requirements.txt || skip "pytest is not available here"
+have chromium chromium && have node nodejs && have npm npm || skip "Chromium or Node.js is not available here"
+ETCD=$(.ci/fetch-etcd) && etcd_tool etcdutl || skip "etcd is not available here"
+build_release "$LEVEL_8_RELEASE"
+end_of_setup
+
+APPLICATIONS_OPERATIONS=${APPLICATIONS_OPERATIONS:-$(short_or_long 500 250000)}
+export REVGATE ETCD ETCDUTL="$TOOL_DIR/bin/etcdutl" RELEASE="$TOOL_DIR/bin/revgate-$LEVEL_8_RELEASE"
+export APPLICATIONS_OPERATIONS APPLICATIONS_SEED=${APPLICATIONS_SEED:-0}
+
+# The short scenarios mostly wait, so each file has its own process. The long form measures CPU time, and runs them in turn.
+options=(--numprocesses 4 --dist loadfile)
+if [ -n "${REVGATE_CI_LONG:-}" ]; then options=(--capture no); fi
+check "the scenarios pass" run_scenarios APPLICATIONS_SCENARIOS "APPLICATIONS_SEED=$APPLICATIONS_SEED" tests/applications \
+    -o tmp_path_retention_policy=failed "${options[@]}"
+finish
