@@ -1,4 +1,4 @@
-//! Requests over gRPC. Runs `benches/grpc.py`, which drives etcd's `benchmark` tool, and reads its results.
+//! Requests over gRPC. Runs `benches/grpc/compare.py`, which drives etcd's `benchmark` tool, and reads its results.
 
 use std::{
     collections::HashMap,
@@ -64,7 +64,7 @@ pub(crate) fn run_kubernetes(row: Row, options: &Options, targets: &[Target], fi
 
 fn run_script(row: Row, arguments: &[String], options: &Options, targets: &[Target], figures: &mut Figures) {
     let mut script = Command::new("python3")
-        .arg(Path::new(ROOT).join("benches/grpc.py"))
+        .arg(Path::new(ROOT).join("benches/grpc/compare.py"))
         .args(["--json", "--tool"])
         .arg(options.grpc_tool.clone().unwrap_or_else(default_tool))
         .arg(format!("--rounds={}", options.rounds(row)))
@@ -93,7 +93,7 @@ fn run_script(row: Row, arguments: &[String], options: &Options, targets: &[Targ
         }
     }
     let status = script.wait().unwrap();
-    assert!(status.success(), "benches/grpc.py ended with {status}");
+    assert!(status.success(), "benches/grpc/compare.py ended with {status}");
 }
 
 /// Returns the command that starts a server, quoted as for a shell.

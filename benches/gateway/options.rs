@@ -170,7 +170,7 @@ pub(crate) struct Options {
     /// memory]
     #[arg(long)]
     pub(crate) memory_mib_max: Option<u64>,
-    /// Profile revgate with perf, and write ROW.data for each row to this directory (see benches/flame.sh)
+    /// Profile revgate with perf, and write ROW.data for each row to this directory (see benches/run flame)
     #[arg(long, value_name = "PATH")]
     pub(crate) profile: Option<PathBuf>,
     /// Serve the route of the baseline. For internal use

@@ -52,7 +52,7 @@ suites_find_their_scripts() {
     while read -r file; do
         while read -r path; do
             [ -f "$path" ] || { echo "$file needs $path, which is missing" && status=1; }
-        done < <(grep -oP '\$\(dirname "\$0"\)\K/[\w./-]+' "$file" | sed "s|^|${file%/*}|"
+        done < <(grep -oP '\(dirname "[$]0"\)\K/[\w./-]+' "$file" | sed "s|^|${file%/*}|"
             grep -oP '^\s*source \K[\w./-]+|(?<![\w/])\.ci/suites/[\w/-]+\.sh' "$file")
     done < <(find .ci/suites -type f -name '*.sh')
     return "$status"

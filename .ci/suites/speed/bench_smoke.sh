@@ -37,7 +37,7 @@ failure_is_reported() {
 
 # True if the comparison with other stores has a figure for each store in each of its rows, and the counts of work.
 peers_are_compared() {
-    benches/peers.sh "$REVGATE" --other "$REVGATE" --work --rounds 1 --seconds 1 | tee "$WORK/peers.md" &&
+    benches/run peers "$REVGATE" --other "$REVGATE" --work --rounds 1 --seconds 1 | tee "$WORK/peers.md" &&
         [ "$(grep -cE '^\|[^|]*\| [a-z][a-z ]* \| [0-9]' "$WORK/peers.md")" -eq 33 ]
 }
 

@@ -25,7 +25,7 @@ impl Section {
     }
 }
 
-/// Figures of the rows in `benches/grpc_rows.py`.
+/// Figures of the rows in `benches/grpc/rows.py`.
 const KUBERNETES: &[&str] = &[
     "cluster-get-1 requests/s",
     "cluster-get-1 CPU µs/request",

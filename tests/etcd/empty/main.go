@@ -1,4 +1,4 @@
-// Command empty serves Put, Range and Watch without a store, as the limit for the rows of benches/grpc_rows.py.
+// Command empty serves Put, Range and Watch without a store, as the limit for the rows of benches/grpc/rows.py.
 // It ignores the contents of puts, and encodes its responses in advance.
 package main
 

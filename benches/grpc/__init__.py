@@ -1,0 +1,1 @@
+"""Loads of etcd's `benchmark` tool over gRPC."""

@@ -1,0 +1,1 @@
+"""Members on slow volumes, slow networks and busy hosts."""

@@ -1,0 +1,1 @@
+"""Stores beyond the page cache, and the memory of an idle member."""

@@ -1,0 +1,1 @@
+"""The comparison of /kv with Consul, NATS KV and Valkey."""

@@ -1,0 +1,1 @@
+"""Flame graphs, and the load for the profile-guided build."""
