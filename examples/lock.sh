@@ -7,18 +7,43 @@ set -m # Starts each background process in its own process group.
 
 readonly SERVER=${REVGATE_ENDPOINT:-http://localhost:2379}
 
-call() { curl -fsS -d "$2" "${@:3}" "$SERVER/v3/$1"; }
+encoded() { jq -rn --arg text "$1" '$text | @uri'; }
 
-# Makes up to five attempts at a call, and prints only the response that succeeds.
-retry() {
-    local pause response
+lock="$SERVER/lock?name=$(encoded "$1")"
+# With a claim, a repeated request continues the first one.
+claim=$(od -An -N16 -tx1 /dev/urandom | tr -d ' ')
+holder="$HOSTNAME $claim"
+response=$(mktemp)
+
+# Waits for the lock, and gives up after five failed requests. If this machine fails, the lock expires after 15 s.
+acquire() {
+    local pause status
     for pause in 0 0.2 1 2 4; do
         sleep "$pause"
-        if response=$(call "$@"); then
-            echo "$response"
-            return
-        fi
+        # Status 423 means that another client still holds the lock.
+        while status=$(curl -sS -X PUT -d "$holder" -o "$response" -w '%{http_code}' "$lock&ttl=15&wait=10m&claim=$claim"); do
+            case $status in
+            200) return ;;
+            423) ;;
+            *) echo "status $status: $(<"$response")" >&2 && break ;;
+            esac
+        done
     done
+    return 1
+}
+
+# Renews the lock, and retries until the deadline. A success moves the deadline, which stays 4 s ahead of the expiry.
+renew() {
+    local sent left
+    while ((sent = SECONDS, left = deadline - sent, left > 0)); do
+        case $(curl -sS -X POST -H "If-Match: $revision" -o /dev/null -w '%{http_code}' --max-time $((left < 4 ? left : 4)) \
+            "$SERVER/kv?key=$key&renew") in
+        200) deadline=$((sent + 11)) && return ;;
+        404 | 412) break ;;
+        esac
+        sleep 1
+    done
+    echo "the lock has expired or cannot be renewed" >&2
     return 1
 }
 
@@ -28,34 +53,25 @@ clean_up() {
         kill -- "-$group" 2>/dev/null || true
     done
     wait 2>/dev/null
-    # If this fails, the lease expires.
-    call lease/revoke "$lease" --max-time 5 --retry 1 >/dev/null || true
+    rm "$response"
+    # The body keeps the request from releasing the lock of another holder. If it fails, the lock expires.
+    curl -s -X DELETE -d "$holder" -o /dev/null --max-time 5 --retry 1 "$lock" || true
 }
 
-# Renews the lease, also after a failed request. Ends this script before another machine can get the lock.
-renew() {
-    # The lease of 15 s may be 4 s old already.
-    local deadline=$((SECONDS + 8)) sent left response
-    while sleep 2 && ((sent = SECONDS, left = deadline - sent, left > 0)); do
-        if response=$(call lease/keepalive "$lease" --max-time $((left < 4 ? left : 4)) | jq -e .result); then
-            # The response to an expired lease has no TTL.
-            jq -e .TTL <<<"$response" >/dev/null || break
-            deadline=$((sent + 11))
-        fi
-    done
-    echo "the lease has expired or cannot be renewed" >&2
-    kill $$
-}
-
-# The lock belongs to the lease: if this machine fails, the lease expires, and the next machine gets the lock.
-lease=$(retry lease/grant '{"TTL":"15"}' --max-time 4 | jq -c '{ID}')
 trap clean_up EXIT
 trap 'exit 1' INT TERM
-renew &
-
-name=$(printf %s "$1" | base64 | tr -d '\n')
-# A repeated request is safe, because it has the same lease. In the background, it does not delay signals.
-retry lock/lock "$(jq -c --arg name "$name" '{$name, lease: .ID}' <<<"$lease")" >/dev/null &
+# In the background, the wait does not delay signals.
+acquire &
 wait $!
+key=$(encoded "$(jq -r .key "$response")")
+revision=$(jq .revision "$response")
+
+# The response may be late, so only a renewal shows how long the lock lasts.
+deadline=$((SECONDS + 8))
+renew
+{
+    while sleep 2 && renew; do :; done
+    kill $$
+} &
 "${@:2}" <&0 &
 wait $!

@@ -15,12 +15,14 @@ from servers import ROOT, call, run, until
 REFUSED = b"HTTP/1.0 503 Service Unavailable\r\n\r\n"
 FORBIDDEN = b"HTTP/1.0 403 Forbidden\r\n\r\n"
 TRUNCATED = b'HTTP/1.0 200 OK\r\nContent-Length: 99\r\n\r\n{"header'
-STREAM_ERROR = b'HTTP/1.0 200 OK\r\n\r\n{"error":{"code":14,"message":"etcdserver: no leader"}}'
+LOCKED = b"HTTP/1.0 423 Locked\r\n\r\nother"
 
 
 class Handler(BaseHTTPRequestHandler):
     def do_POST(self):
         body, name = self.rfile.read(int(self.headers["Content-Length"] or 0)), self.path.rpartition("/")[2]
+        # The queries of lock.sh contain random values.
+        name = "renew" if name.endswith("&renew") else "lock" if name.startswith("lock?") else name
         if faults := self.server.faults.get(name):
             self.wfile.write(faults.pop(0))
             return
@@ -28,7 +30,7 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(b"HTTP/1.0 %d Passed\r\n\r\n%s" % (response.status, response.read()))
         self.server.passed.add(name)
 
-    do_GET = do_DELETE = do_POST
+    do_GET = do_PUT = do_DELETE = do_POST
 
 
 @pytest.fixture
@@ -99,10 +101,11 @@ def test_the_elected_registry_survives_a_member_and_its_own_leader(start):
 
 
 def test_the_lock_survives_failed_requests_but_not_the_end_of_its_lease(proxy):
-    proxy.faults.update(grant=[TRUNCATED], lock=[REFUSED], keepalive=[STREAM_ERROR])
+    proxy.faults.update(lock=[TRUNCATED, *[LOCKED] * 5, REFUSED], renew=[REFUSED, b""])
     with running(proxy, ROOT / "examples/lock.sh", "job", "sh", "-c", "echo working; sleep 600") as example:
-        example.wait_ready(lambda: "working" in example.log_text() and "keepalive" in proxy.passed)
+        example.wait_ready(lambda: "working" in example.log_text() and "renew" in proxy.passed)
+        assert not any(proxy.faults.values())
         for lease in call(f"{proxy.store.url}/v3/lease/leases", "POST", {})["leases"]:
             call(f"{proxy.store.url}/v3/lease/revoke", "POST", lease)
         assert until(example.exit_code, "the script ends") == 1
-        assert "the lease has expired" in example.log_text()
+        assert "the lock has expired" in example.log_text()

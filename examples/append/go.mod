@@ -1,0 +1,3 @@
+module revgate/examples/append
+
+go 1.21
