@@ -20,7 +20,10 @@ from kit.launcher import HOST, Member
 from pages import FENCE, blocks, simple_commands
 from servers import REVGATE, ROOT, basic, call, run, until
 
-TUTORIAL_STEP = re.compile(rf'{FENCE.pattern}|Open <(.*?)>|Click "(.*?)"|The page shows (.*?)\.', FENCE.flags)
+TUTORIAL_STEP = re.compile(
+    rf'{FENCE.pattern}|Open <(.*?)>|Click "(.*?)"|The page shows (.*?)\.|prints `(.*?)`',
+    FENCE.flags,
+)
 
 
 @pytest.fixture(scope="module")
@@ -42,7 +45,7 @@ def page(chromium):
 
 @pytest.fixture
 def terminal(tmp_path):
-    """Runs scripts in one shell, in which a failed command or an error status fails the test."""
+    """Runs scripts in one shell, in which a failed command or an error status fails the test. Returns their output."""
     (tmp_path / "revgate").symlink_to(Path(REVGATE).resolve())
     (tmp_path / ".curlrc").write_text("fail\nno-progress-meter\n")
     env, done = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "HOME": str(tmp_path)}, tmp_path / "done"
@@ -50,10 +53,11 @@ def terminal(tmp_path):
     with subprocess.Popen(["bash", "-eu"], stdin=subprocess.PIPE, **options) as shell:
 
         def enter(script):
-            print(f"{script}\n: >'{done}'", file=shell.stdin, flush=True)
+            print(f"exec >'{tmp_path}/output'\n{script}\n: >'{done}'", file=shell.stdin, flush=True)
             until(lambda: done.exists() or shell.poll() is not None, script)
             assert done.exists(), script
             done.unlink()
+            return (tmp_path / "output").read_text()
 
         yield enter
         with contextlib.suppress(ProcessLookupError):
@@ -84,10 +88,13 @@ def test_the_page_of_the_tutorial_shows_what_the_tutorial_says(page, terminal):
     text = with_free_ports((ROOT / "docs/tutorial.md").read_text())
     # The port of the web server also occurs without a host.
     text = text.replace(" 8000 ", f" {re.search(rf'Open <http://{HOST}:([0-9]+)', text)[1]} ")
-    file, views = re.search("Save this as `(.*?)`", text)[1], 0
-    for language, code, url, button, view in TUTORIAL_STEP.findall(text):
+    file, output, views, outputs = re.search("Save this as `(.*?)`", text)[1], "", 0, 0
+    for language, code, url, button, view, printed in TUTORIAL_STEP.findall(text):
         if code:
-            terminal(f"cat >{file} <<'END'\n{code}END" if language == "html" else code)
+            output = terminal(f"cat >{file} <<'END'\n{code}END" if language == "html" else code)
+        elif printed:
+            assert output.splitlines()[-1] == printed
+            outputs += 1
         elif url:
             until(lambda url=url: send(url).status == 200, "the web server has started")
             page("goto", url)
@@ -97,7 +104,7 @@ def test_the_page_of_the_tutorial_shows_what_the_tutorial_says(page, terminal):
             parts = re.findall('"(.*?)"', view)
             until(lambda parts=parts: all(map(page("innerText", "body").__contains__, parts)), view)
             views += 1
-    assert views == 7
+    assert (views, outputs) == (7, 3)
 
 
 @pytest.fixture
