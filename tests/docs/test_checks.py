@@ -111,20 +111,39 @@ class Checks(unittest.TestCase):
                 self.assert_finds(error, [*set(check(text.replace(good, bad), program)) - set(check(text, program))])
 
     def test_finds_a_readme_with_only_the_better_figures(self):
-        put, get = ("grpc-k8s", "cluster-put-1 requests/s"), ("cluster", "get requests/s")
-        watch, time = ("grpc-k8s", "watch requests/s"), ("cluster-snapshot", "catch-up s")
-        ratios = {put: "1.06", get: "3.60", watch: "0.78", time: "1.08", ("cluster", "pause ms"): "0.13"}
-        complete = {"the weakest cluster load": put, "the weakest result": watch}
+        put, get = figures.etcd("grpc-k8s: cluster-put-1 requests/s"), figures.etcd("cluster: get requests/s")
+        watch, time = figures.etcd("grpc-k8s: watch requests/s"), figures.etcd("cluster-snapshot: catch-up s")
+        rate, cpu, size = figures.peer("valkey", "put: rate"), figures.peer("valkey", "put: CPU"), figures.etcd("MiB")
+        ratios = {put: "1.06", get: "3.60", watch: "0.78", time: "1.08", rate: "0.49", cpu: "3.57", size: "12"}
+        cluster, against_etcd, *_ = figures.LABELS
+        complete = dict(zip(figures.LABELS, [put, watch, rate, cpu, size], strict=True))
+        unlabeled = {name.replace(against_etcd, "events"): figure for name, figure in complete.items()}
         self.assertEqual(list(figures.selection_errors(complete, ratios)), [])
         for sources, changed, error in [
-            (complete | {"the weakest cluster load": get}, {}, "cluster-put-1"),
+            (complete | {cluster: get}, {}, "cluster-put-1"),
             (complete, {get: "1.01"}, "get requests/s"),
-            ({"the weakest cluster load": put}, {}, "watch requests/s"),
-            ({"the weakest cluster load": put, "events": watch}, {}, "the weakest result"),
-            (complete, {time: "1.89"}, "catch-up s'"),
+            (unlabeled, {}, "watch requests/s"),
+            (complete | {f"other {cluster}": get}, {}, cluster),
+            (complete, {time: "3.89"}, "catch-up s'"),
+            (complete, {figures.peer("nats", "get: rate"): "0.40"}, "get: rate"),
+            (complete, {figures.etcd("file MB"): "13"}, "file MB"),
         ]:
             with self.subTest(sources=sources, changed=changed):
                 self.assert_finds(error, list(figures.selection_errors(sources, ratios | changed)))
+
+    def test_finds_a_figure_that_differs_from_its_page(self):
+        readme, pages = (ROOT / "README.md").read_text(), figures.read_pages()
+        correct = figures.with_table(readme, pages, figures.SOURCES)
+        for row in figures.TABLE.search(correct)[0].splitlines()[2:]:
+            for wrong in row.replace("×", "1×"), row.removesuffix(" |") + "2 |":
+                with self.subTest(wrong):
+                    self.assertEqual(figures.with_table(correct.replace(row, wrong), pages, figures.SOURCES), correct)
+        for page, words in ("PEERS.md", "two cores of a "), ("BENCHMARKS.md", "servers: revgate "):
+            changed = pages | {page: pages[page].replace(words, words + "9")}
+            self.assertNotEqual(figures.with_table(correct, changed, figures.SOURCES), correct)
+        weaker = "| load | relative to etcd |\n| --- | --- |\n| time of a start | 99 (98 to 100) |\n"
+        with self.assertRaisesRegex(ValueError, "time of a start"):
+            figures.with_table(correct, pages | {"OTHER.md": weaker}, figures.SOURCES)
 
     def command_errors(self, page):
         root = self.repository(page)
