@@ -60,7 +60,7 @@ impl Authority for Raft {
         request: Request,
     ) -> Pending<'a, UnaryResponse<Applied>> {
         match caller {
-            Some(caller) => core.commit_for(caller, request, None).boxed(),
+            Some(caller) => core.commit_for(caller, request, None),
             None => core.consensus.propose(core.own_command(request)).ok_into().boxed(),
         }
     }

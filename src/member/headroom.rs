@@ -15,11 +15,14 @@ use super::{
     space_rule::{Limit, Space},
 };
 use crate::{
-    apply::Reservation, consensus::DISK_BYTES_PER_BYTE, mvcc::disk_reserve_bytes, proto::etcdserverpb::AlarmType, wal,
+    apply::Reservation, consensus::DISK_BYTES_PER_BYTE, error::ApiError, mvcc::disk_reserve_bytes,
+    proto::etcdserverpb::AlarmType, wal,
 };
 
 /// Interval at which the first waiting write checks its limits.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
+/// Interval at which a write is sent again to a leader whose disk is full.
+const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Longest time that a write waits behind other writes, in request timeouts.
 const QUEUE_TIMEOUTS_MAX: u32 = 4;
 
@@ -137,5 +140,21 @@ impl Core {
             tracing::warn!("no compaction freed the disk within the request timeout, writes use the remaining space");
         }
         self.try_reserve(bytes)
+    }
+
+    /// Repeats a write that the leader has no disk space for, until the request timeout. The leader compacts for its own
+    /// disk, which this member does not see. A refused write is in no log, so it cannot be applied twice.
+    pub(super) async fn wait_for_leader_disk<T, F>(&self, write: impl Fn() -> F) -> Result<T, ApiError>
+    where
+        F: Future<Output = Result<T, ApiError>>,
+    {
+        let deadline = Instant::now() + self.request_timeout;
+        let may_wait = || Instant::now() < deadline && !self.space_queue.disk_stays_full.load(Ordering::Relaxed);
+        loop {
+            match write().await {
+                Err(ApiError::DiskFull(_)) if may_wait() => sleep(LEADER_RETRY_INTERVAL).await,
+                outcome => return outcome,
+            }
+        }
     }
 }

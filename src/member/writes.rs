@@ -8,7 +8,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{Caller, Core, UnaryResponse, WorkKind};
+use super::{Caller, Core, Pending, UnaryResponse, WorkKind};
 use crate::{
     apply::{self, Applied, ReplicatedState},
     auth::Identity,
@@ -76,7 +76,7 @@ impl Core {
         let authority = self.authority(work).await?;
         let write = match extension {
             None => authority.write(self, Some(caller), request),
-            Some(_) => Box::pin(self.commit_for(caller, request, extension)),
+            Some(_) => self.commit_for(caller, request, extension),
         };
         let outcome = write.await;
         if work == WorkKind::Write {
@@ -86,7 +86,19 @@ impl Core {
     }
 
     /// Commits a command of a client in the log of this cluster.
-    pub(super) async fn commit_for(
+    pub(super) fn commit_for<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: Request,
+        extension: Option<&'a Extension>,
+    ) -> Pending<'a, UnaryResponse<Applied>> {
+        if self.compacts_before_full() && self.members.has_peers() {
+            return Box::pin(self.wait_for_leader_disk(move || self.commit_once(caller, request.clone(), extension)));
+        }
+        Box::pin(self.commit_once(caller, request, extension))
+    }
+
+    async fn commit_once(
         &self,
         caller: &Caller,
         request: Request,

@@ -95,6 +95,28 @@ fn a_follower_with_little_memory_compacts_a_part_of_the_history() {
 }
 
 #[test]
+fn a_write_on_a_follower_waits_for_the_disk_of_the_leader() {
+    for compacts_before_full in [false, true] {
+        simulate(1, async move {
+            let (cluster, _stack) =
+                Stack::start(move |_, settings| settings.compacts_before_full = compacts_before_full).await;
+            let leader = cluster.run_until("a leader", || cluster.leader()).await;
+            let follower = cluster.members().into_iter().find(|member| !Arc::ptr_eq(member, &leader)).unwrap();
+            let before = follower.put("key", "old").await.unwrap();
+            leader.consensus.set_disk_full(Some(1 << 20));
+            let free_the_disk = async {
+                cluster.run_for(Duration::from_millis(20)).await;
+                leader.consensus.set_disk_full(None);
+            };
+            match tokio::join!(follower.put("key", "new"), free_the_disk).0 {
+                Ok(revision) => assert_eq!((compacts_before_full, revision), (true, before + 1)),
+                Err(error) => assert!(!compacts_before_full && error.to_string().contains("on the leader"), "{error}"),
+            }
+        });
+    }
+}
+
+#[test]
 fn compacts_only_if_the_cluster_follows_no_etcd() {
     for mode in [Mode::Serving, Mode::Following] {
         simulate(1, async move {
