@@ -8,7 +8,7 @@ use std::{
     env,
     error::Error,
     fmt::Write as _,
-    fs,
+    fs, io,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -20,7 +20,8 @@ use prost_reflect::{
 };
 use protox::Compiler;
 
-const INCLUDE_DIRS: [&str; 2] = ["src/proto/etcd", "src/proto"];
+const PROTO_DIR: &str = "src/proto";
+const INCLUDE_DIRS: [&str; 2] = ["src/proto/etcd", PROTO_DIR];
 const PROTO_FILES: [&str; 9] = [
     "kv.proto",
     "auth.proto",
@@ -50,13 +51,16 @@ const IMPLEMENTED_BY_HAND: [&str; 6] =
     ["PutRequest", "DeleteRangeRequest", "TxnRequest", "LockRequest", "CampaignRequest", "LeaderRequest"];
 /// Packages whose messages have a JSON mapping.
 const JSON_PACKAGES: [&str; 5] = ["mvccpb", "authpb", "etcdserverpb", "v3lockpb", "v3electionpb"];
+/// Messages whose JSON is on a hot path.
+const FREQUENT_MESSAGES: [&str; 6] =
+    ["PutRequest", "RangeRequest", "DeleteRangeRequest", "TxnRequest", "RequestOp", "Compare"];
 const CONSOLE_DIR: &str = "src/api/console/web";
 /// The inputs of the program.
 const SOURCES: [&str; 4] = ["src", "build.rs", "Cargo.toml", "Cargo.lock"];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // A commit that changes no source causes no new build, so the program keeps the name of the earlier commit.
-    SOURCES.iter().for_each(|path| println!("cargo:rerun-if-changed={path}"));
+    println!("cargo:rerun-if-changed={CONSOLE_DIR}");
+    watch_files(Path::new(PROTO_DIR), |file| file.extension().is_some_and(|extension| extension == "proto"))?;
     println!("cargo:rerun-if-env-changed=REVGATE_BUILD");
     println!("cargo:rustc-env=BUILD_ID={}", build_id()?);
     let mut compiler = Compiler::new(INCLUDE_DIRS)?;
@@ -83,14 +87,35 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Returns the name that tells builds of one version apart.
-fn build_id() -> Result<String, String> {
-    let named = env::var("REVGATE_BUILD").ok().filter(|name| !name.is_empty());
-    let id = named.or_else(checked_out_commit).or_else(packaged_commit).unwrap_or_else(|| "unknown".into());
-    match id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte)) {
-        true => Ok(id),
-        false => Err(format!("REVGATE_BUILD is {id:?}: use only letters, digits, dots and hyphens")),
+/// Lets cargo run this script again after a change of a selected file at or below `path`. Skips the files of tests.
+fn watch_files(path: &Path, is_selected: fn(&Path) -> bool) -> io::Result<()> {
+    if path.file_stem().is_some_and(|name| name == "tests") {
+        return Ok(());
     }
+    if path.is_dir() {
+        return fs::read_dir(path)?.try_for_each(|entry| watch_files(&entry?.path(), is_selected));
+    }
+    if is_selected(path) {
+        println!("cargo:rerun-if-changed={}", path.display());
+    }
+    Ok(())
+}
+
+/// Returns the name that tells builds of one version apart.
+fn build_id() -> Result<String, Box<dyn Error>> {
+    if let Some(id) = env::var("REVGATE_BUILD").ok().filter(|id| !id.is_empty()) {
+        return match id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte)) {
+            true => Ok(id),
+            false => Err(format!("REVGATE_BUILD is {id:?}: use only letters, digits, dots and hyphens").into()),
+        };
+    }
+    // To name the commit, this script would have to run after each edit.
+    if env::var("OPT_LEVEL")? == "0" {
+        return Ok("debug".into());
+    }
+    // A commit that changes no source causes no new build, so the program keeps the name of the earlier commit.
+    SOURCES.iter().try_for_each(|path| watch_files(Path::new(path), |_| true))?;
+    Ok(checked_out_commit().or_else(packaged_commit).unwrap_or_else(|| "unknown".into()))
 }
 
 fn checked_out_commit() -> Option<String> {
@@ -201,9 +226,11 @@ fn json(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
             writeln!(writes, "        {write}")?;
         }
         let rust_type = rust_type(&message);
+        let is_frequent = FREQUENT_MESSAGES.contains(&message.name());
         writeln!(
             code,
             "impl JsonMessage for {rust_type} {{\n    \
+                 const IS_FREQUENT: bool = {is_frequent};\n\n    \
                  fn read_field(&mut self, name: &str, seen: &mut Seen, scanner: &mut Scanner<'_>) -> Result<(), JsonError> {{\n        \
                      match name {{\n{reads}            _ => scanner.skip_field(name),\n        }}\n    \
                  }}\n\n    \

@@ -11,14 +11,14 @@
 //! 3. `service`
 //! 4. `features`
 //! 5. `member`
-//! 6. `consensus`, `client`
+//! 6. `consensus`, `client`, `task`
 //! 7. `apply`
 //! 8. `lease`, `auth`, `watch`, `members`
 //! 9. `mvcc`
 //! 10. `wal`, `bolt`
 //! 11. `disk`, `usage`, `limits`
 //! 12. `proto`, [`config`], `error`, `clock`, `background`, `metrics`, `memory`, `sha256`, `input`, `kubernetes`,
-//!     `version`
+//!     `sort`, `version`
 
 #[doc(hidden)]
 pub mod api;
@@ -61,6 +61,8 @@ pub mod server;
 #[doc(hidden)]
 pub mod service;
 mod sha256;
+mod sort;
+mod task;
 mod usage;
 mod version;
 #[doc(hidden)]

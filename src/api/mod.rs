@@ -38,6 +38,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::{
@@ -82,6 +83,7 @@ use crate::{
     config::{SlowRequestLog, Transport},
     metrics::Metrics,
     service::Services,
+    task,
 };
 
 /// Settings of the API server.
@@ -194,10 +196,10 @@ impl HttpServer {
             let routes = routes.iter().map(|routes| requests.restrict(routes.clone())).collect();
             let listener = Listener { socket, accepts, serves, routes };
             let (connections, accepting) = (Arc::clone(connections), accepting.clone());
-            api.tasks.spawn(accept(listener, Arc::clone(&api), connections, workers.pool(), accepting));
+            api.tasks.spawn(accept(listener, Arc::clone(&api), connections, workers.pool(), accepting).boxed());
         }
         if let Some(tls) = tls {
-            tokio::spawn(accepting.clone().run_until_cancelled_owned(tls.follow_files()));
+            task::spawn(accepting.clone().run_until_cancelled_owned(tls.follow_files()).map(drop));
         }
         let closes = accepting.clone().drop_guard();
         Ok(HttpServer { addresses, metrics_addresses, api, accepting, _closes: closes, workers })

@@ -11,6 +11,7 @@ use crate::{
     error::ApiError,
     mvcc::KeyRange,
     proto::authpb::{Permission, permission::Type},
+    sort,
 };
 
 /// Maximum number of intervals that are joined across roles to cover one request.
@@ -42,7 +43,7 @@ impl Interval {
 
 impl Intervals {
     fn new(mut intervals: Vec<Interval>) -> Intervals {
-        intervals.sort_unstable();
+        sort::ascending(&mut intervals);
         let mut merged: Vec<Interval> = Vec::new();
         for interval in intervals {
             match merged.last_mut() {

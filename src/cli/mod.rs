@@ -5,6 +5,9 @@
 //! `REVGATE_<FLAG>` or `ETCD_<FLAG>`, or a key in the configuration file; `config_sources` merges them.
 //!
 //! Each tool has its own submodule. `server::offline` does the work on files, and `server::process` runs a member.
+//!
+//! Types that derive clap's traits have the parameter `LAZY`, only to be generic. The compiler then generates no code
+//! for the methods that update flags, which are half of the derived code and are never called.
 
 mod admin;
 mod backup;
@@ -60,7 +63,7 @@ struct Cli {
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum Command<const LAZY: bool = true> {
     /// Run a member.
     Serve(Box<ServeFlags>),
     /// Show the configuration.

@@ -13,7 +13,7 @@ use super::{
 use crate::features::upgrade::UpgradeStatus;
 
 #[derive(Debug, Subcommand)]
-pub(super) enum UpgradeCommand {
+pub(super) enum UpgradeCommand<const LAZY: bool = true> {
     /// Turn on the features of this release now. Releases with a lower feature level can then no longer open the store.
     Finish {
         /// Print the state as one JSON object.

@@ -28,6 +28,7 @@ use crate::{
     error::ApiError,
     metrics::Metrics,
     proto::peerpb::{Empty, control_request::Request, control_response::Response},
+    sort,
 };
 
 /// Maximum time between two attempts while no leader accepts requests.
@@ -278,7 +279,7 @@ impl Leadership {
     pub(super) async fn resign(&self, index_min: u64, reason: &str) {
         let mut followers = self.followers();
         followers.retain(|follower| follower.is_voter && follower.is_reachable && follower.matched >= index_min);
-        followers.sort_by_key(|follower| Reverse(follower.matched));
+        sort::by_key(&mut followers, |follower| Reverse(follower.matched));
         for Follower { id, .. } in followers {
             match self.transfer(id).await {
                 Ok(()) => return tracing::info!(to = format!("{id:x}"), reason, "transferred the leadership"),

@@ -43,6 +43,7 @@ use super::{
 use crate::{
     apply::Applier,
     clock::Timekeeper,
+    config,
     disk::Disk,
     members::{Members, NewMember},
     memory::{Budgets, WAL_QUEUE_BYTES_MAX},
@@ -85,6 +86,26 @@ pub struct ConsensusOptions {
     pub wals_max: usize,
     /// Maximum size of an encoded command, in bytes.
     pub request_bytes_max: usize,
+}
+
+impl ConsensusOptions {
+    pub(crate) fn new(config: &config::Config, members: &Members, wal_dir: PathBuf) -> ConsensusOptions {
+        ConsensusOptions {
+            member_id: members.local_id(),
+            cluster_id: members.cluster_id(),
+            initial_voters: members.voters(),
+            force_new_cluster: config.peers.force_new_cluster,
+            wal_dir,
+            heartbeat_interval: config.heartbeat_interval,
+            election_timeout: config.election_timeout,
+            request_timeout: config.request_timeout(),
+            snapshot_count: config.snapshot_count,
+            snapshot_catchup_entries: config.snapshot_catchup_entries,
+            wal_segment_bytes: config.wal_segment_bytes,
+            wals_max: config.wals_max,
+            request_bytes_max: config.request_bytes_max,
+        }
+    }
 }
 
 /// Interfaces of the running thread. The thread stops when `stop` is sent or dropped.

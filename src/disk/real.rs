@@ -12,6 +12,7 @@ use std::{
 use rustix::fs::{FallocateFlags, FlockOperation};
 
 use super::file_system::{Disk, File, OpenMode, try_flock};
+use crate::sort;
 
 /// A [`Disk`] that passes every call to the operating system.
 #[derive(Debug, Default, Clone, Copy)]
@@ -37,7 +38,7 @@ impl Disk for RealDisk {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
         let mut paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-        paths.sort();
+        sort::ascending(&mut paths);
         Ok(paths)
     }
 

@@ -11,6 +11,7 @@ pub(crate) mod usage;
 
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use tokio::task::JoinSet;
 
 use self::{
@@ -75,9 +76,9 @@ impl Features {
     /// Starts the tasks that need no thread of their own.
     pub(crate) fn spawn(&self, tasks: &mut JoinSet<()>) {
         let upgrade = Arc::clone(&self.upgrade);
-        tasks.spawn(async move { upgrade.run().await });
-        tasks.spawn(follow::run(self.migration.clone()));
-        tasks.spawn(self.repair.clone().run());
-        tasks.spawn(usage::run(self.usage.core.clone(), Arc::clone(&self.usage.monitor)));
+        tasks.spawn(async move { upgrade.run().await }.boxed());
+        tasks.spawn(follow::run(self.migration.clone()).boxed());
+        tasks.spawn(self.repair.clone().run().boxed());
+        tasks.spawn(usage::run(self.usage.core.clone(), Arc::clone(&self.usage.monitor)).boxed());
     }
 }

@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use prometheus::IntGauge;
 
-use crate::metrics::Metrics;
+use crate::{metrics::Metrics, sort};
 
 /// The last `1 / RESERVE_SHARE` of a limit is for clients that hold less than is free.
 const RESERVE_SHARE: usize = 10;
@@ -172,7 +172,7 @@ impl Limit {
     pub(crate) fn largest_holders(&self, count: usize) -> Vec<String> {
         let mut all = Vec::from_iter(self.holders.lock().iter().map(|(holder, held)| (holder.clone(), *held)));
         all.retain(|(holder, _)| !matches!(holder, Holder::Connection(_)));
-        all.sort_unstable_by_key(|(_, (amount, _))| Reverse(*amount));
+        sort::by_key(&mut all, |(_, (amount, _))| Reverse(*amount));
         let describe = |(holder, (amount, address)): (Holder, (usize, IpAddr))| match holder {
             Holder::User(_) if !address.is_unspecified() => format!("{holder} holds {amount}, last from {address}"),
             _ => format!("{holder} holds {amount}"),

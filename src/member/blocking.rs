@@ -10,7 +10,7 @@ use tokio::{
     task::JoinHandle,
 };
 
-use crate::error::ApiError;
+use crate::{error::ApiError, task::Blocking};
 
 /// Maximum number of threads. Most of them wait for the disk. CPU-intensive work has separate, lower limits.
 const THREADS_MAX: usize = 64;
@@ -36,8 +36,13 @@ pub fn start_blocking_threads() -> io::Result<()> {
     POOL.as_ref().map(drop).map_err(|error| io::Error::new(error.kind(), error.to_string()))
 }
 
+/// Runs work on the pool. Dropping the result does not cancel the work.
+pub(crate) fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Blocking<T> {
+    Blocking::start(spawn_on_pool, work)
+}
+
 /// Runs work on the pool. Dropping the handle does not cancel the work.
-pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+pub fn spawn_on_pool<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     #[cfg(test)]
     if crate::consensus::sim::IS_SIMULATED.get() {
         return tokio::spawn(async { work() });

@@ -32,6 +32,7 @@ use tokio::{
 
 pub(crate) use self::{
     authority::{Authority, LiveLease, Pending, Raft},
+    blocking::spawn_blocking,
     gate::WorkKind,
     leases::{BATCH_RENEWALS_MAX, Ttls},
     levels::NO_WAY_BACK,
@@ -39,7 +40,7 @@ pub(crate) use self::{
     writes::{command, wrong_outcome},
 };
 pub use self::{
-    blocking::{check_thread, run_blocking, spawn_blocking, start_blocking_threads},
+    blocking::{check_thread, run_blocking, spawn_on_pool, start_blocking_threads},
     caller::Caller,
     fair_semaphore::{ClientKey, FairPermit, FairSemaphore},
     response::{ResponseStream, UnaryResponse, read_error},

@@ -25,6 +25,7 @@ use tokio::sync::SetOnce;
 
 use crate::{
     mvcc::{BucketWrite, buckets},
+    sort,
     usage::Quotas,
 };
 
@@ -78,7 +79,7 @@ struct StoredMember {
 /// token). Members that are added later get random ids.
 pub fn member_id(peer_urls: &[String], cluster_token: &str) -> u64 {
     let mut sorted = peer_urls.to_vec();
-    sorted.sort_unstable();
+    sort::ascending(&mut sorted);
     hashed_id((sorted.concat() + cluster_token).as_bytes())
 }
 
@@ -86,7 +87,7 @@ pub fn member_id(peer_urls: &[String], cluster_token: &str) -> u64 {
 /// big-endian each).
 pub fn cluster_id(member_ids: &[u64]) -> u64 {
     let mut sorted = member_ids.to_vec();
-    sorted.sort_unstable();
+    sort::ascending(&mut sorted);
     hashed_id(&sorted.into_iter().flat_map(u64::to_be_bytes).collect::<Vec<u8>>())
 }
 

@@ -38,10 +38,12 @@ use crate::{
     input::text,
     lease::Lessor,
     member::Core,
+    member::spawn_blocking,
     memory::{Budgets, CATCH_UP_BYTES_MAX, LIMIT_BYTES_MIN, WATCH_STREAM_BYTES_MAX, system, warn_of_small_limit},
     metrics::Metrics,
     mvcc::{LogPosition, ReclaimOptions, Store, StoreOptions},
-    service::{BackgroundTasks, Services, spawn_blocking},
+    service::{BackgroundTasks, Services},
+    task,
     wal::{Wal, WalError},
     watch::{Hub, HubOptions},
 };
@@ -127,7 +129,7 @@ impl Engine {
         }?;
         let parts = RaftParts {
             transport: peers.server.transport(),
-            options: consensus_options(config, &state, &data_dir),
+            options: ConsensusOptions::new(config, &state.members, data_dir.wal_dir()),
             state: state.clone(),
             applier: Applier::new(state.clone(), config, metrics),
             metrics: metrics.clone(),
@@ -147,7 +149,7 @@ impl Engine {
             upgrade.start().await;
             future::join(announce, comparison).await;
         };
-        let (announcing, members) = (AbortOnDropHandle::new(tokio::spawn(announce)), Arc::clone(&state.members));
+        let (announcing, members) = (AbortOnDropHandle::new(task::spawn(announce)), Arc::clone(&state.members));
         let monitor = Monitor::start(site, &services, data_dir.has_separate_log())
             .map_err(|error| ServerError::Worker(format!("cannot start a thread: {error}")))?;
         let backup = config.backup.as_ref().map(|backup| BackupThreads::start(backup, &services.features.backup));
@@ -157,16 +159,16 @@ impl Engine {
         let key_fetches = services.features.issuer_keys.clone().zip(config.oidc.clone()).map(|(keys, oidc)| {
             let names = oidc.issuers().into_iter().map(|each| each.issuer).collect();
             let fetch = move |place| issuer::load_keys(oidc.issuers().swap_remove(place));
-            AbortOnDropHandle::new(tokio::spawn(keys.run(names, fetch)))
+            AbortOnDropHandle::new(task::spawn(keys.run(names, fetch)))
         });
         let mut engine = Engine {
             _key_fetches: key_fetches,
             removal_search: config.peers.rejoin.then(|| {
-                AbortOnDropHandle::new(tokio::spawn(peers::find_removal(services.clone(), Config::clone(config))))
+                AbortOnDropHandle::new(task::spawn(peers::find_removal(services.clone(), Config::clone(config))))
             }),
             site: Arc::clone(site),
             peers,
-            late_answer: AbortOnDropHandle::new(tokio::spawn(await_late_answer(
+            late_answer: AbortOnDropHandle::new(task::spawn(await_late_answer(
                 Arc::clone(site),
                 services.core.clone(),
             ))),
@@ -439,23 +441,5 @@ fn hub_options(config: &Config) -> HubOptions {
         progress_interval: config.watch_progress_notify_interval,
         catch_up_revisions_max: CATCH_UP_REVISIONS_MAX,
         catch_up_bytes_max: CATCH_UP_BYTES_MAX,
-    }
-}
-
-fn consensus_options(config: &Config, state: &ReplicatedState, data_dir: &DataDir) -> ConsensusOptions {
-    ConsensusOptions {
-        member_id: state.members.local_id(),
-        cluster_id: state.members.cluster_id(),
-        initial_voters: state.members.voters(),
-        force_new_cluster: config.peers.force_new_cluster,
-        wal_dir: data_dir.wal_dir(),
-        heartbeat_interval: config.heartbeat_interval,
-        election_timeout: config.election_timeout,
-        request_timeout: config.request_timeout(),
-        snapshot_count: config.snapshot_count,
-        snapshot_catchup_entries: config.snapshot_catchup_entries,
-        wal_segment_bytes: config.wal_segment_bytes,
-        wals_max: config.wals_max,
-        request_bytes_max: config.request_bytes_max,
     }
 }

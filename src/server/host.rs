@@ -21,6 +21,7 @@ use crate::{
     disk::Disk,
     members::Members,
     metrics::Metrics,
+    task::block_on,
 };
 
 /// The parts from which a host starts Raft.
@@ -104,7 +105,7 @@ impl Host for RealHost {
     ) -> io::Result<Option<JoinHandle<()>>> {
         // The thread builds its runtime, because an async caller could not drop it after a failed spawn.
         let run = || match Builder::new_current_thread().enable_time().build() {
-            Ok(runtime) => runtime.block_on(task),
+            Ok(runtime) => block_on(&runtime, task),
             Err(error) => tracing::error!(%error, "failed to start a check of the files"),
         };
         match priority {

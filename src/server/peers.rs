@@ -18,6 +18,7 @@ use crate::{
     mvcc::LogPosition,
     proto::privatepb::PastResponse,
     service::{ClusterService, Services},
+    task,
     wal::Wal,
 };
 
@@ -84,7 +85,7 @@ impl PeerPort {
             return Ok(PeerPort { server, _opening: None });
         }
         let opening =
-            tokio::spawn(open_when_needed(Arc::clone(host), Arc::clone(&server), Arc::clone(members), config.clone()));
+            task::spawn(open_when_needed(Arc::clone(host), Arc::clone(&server), Arc::clone(members), config.clone()));
         Ok(PeerPort { server, _opening: Some(AbortOnDropHandle::new(opening)) })
     }
 }

@@ -16,6 +16,7 @@ use crate::{
         peerpb::membership_request::{Add, Change},
         revgatepb::{Attributes, ClusterMemberAttrSetRequest, internal_raft_request::Request},
     },
+    sort,
 };
 
 /// The service for cluster membership. Cheap to clone.
@@ -52,7 +53,7 @@ impl ClusterService {
         self.core.require_admin(caller)?;
         let mut peer_urls = members::checked_peer_urls(&request.peer_ur_ls)?;
         // As in etcd, peer URLs are sorted when a member is added, but not when they are changed.
-        peer_urls.sort_unstable();
+        sort::ascending(&mut peer_urls);
         let add = Add { peer_urls: peer_urls.clone(), is_auto_promoted: !request.is_learner };
         let (id, members) = self.change(caller, Change::Add(add)).await?;
         let member = pb::Member { id, peer_ur_ls: peer_urls, is_learner: true, ..Default::default() };

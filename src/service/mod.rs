@@ -48,7 +48,7 @@ pub use crate::{
     input::{format_bytes, format_duration},
     member::{
         Caller, ClientKey, FairPermit, FairSemaphore, ResponseStream, UnaryResponse, check_thread, read_error,
-        run_blocking, spawn_blocking, start_blocking_threads,
+        run_blocking, spawn_on_pool as spawn_blocking, start_blocking_threads,
     },
 };
 
@@ -56,6 +56,7 @@ pub(crate) use self::health::status::{ClusterCheck, ClusterFinding, ClusterView,
 
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use tokio::task::JoinSet;
 use tokio_util::task::TaskTracker;
 
@@ -206,16 +207,16 @@ impl BackgroundTasks {
     /// Starts all background tasks. Must be called inside a Tokio runtime.
     pub fn start(config: &Config, services: &Services) -> BackgroundTasks {
         let (core, mut tasks) = (&services.core, JoinSet::new());
-        tasks.spawn(core.clone().publish_modes());
-        tasks.spawn(core.clone().compare_clocks());
-        tasks.spawn(expiry::revoke_expired(core.clone()));
-        tasks.spawn(expiry::follow_leadership(core.clone()));
-        tasks.spawn(membership_tasks::run(services.cluster.membership.clone(), config.election_timeout));
-        tasks.spawn(nospace_alarm::maintain(core.clone()));
-        tasks.spawn(pipeline::update_ages(core.clone()));
+        tasks.spawn(core.clone().publish_modes().boxed());
+        tasks.spawn(core.clone().compare_clocks().boxed());
+        tasks.spawn(expiry::revoke_expired(core.clone()).boxed());
+        tasks.spawn(expiry::follow_leadership(core.clone()).boxed());
+        tasks.spawn(membership_tasks::run(services.cluster.membership.clone(), config.election_timeout).boxed());
+        tasks.spawn(nospace_alarm::maintain(core.clone()).boxed());
+        tasks.spawn(pipeline::update_ages(core.clone()).boxed());
         services.features.spawn(&mut tasks);
-        tasks.spawn(auto_compaction::run(core.clone(), config.auto_compaction));
-        tasks.spawn(before_full::run(core.clone(), services.features.clone()));
+        tasks.spawn(auto_compaction::run(core.clone(), config.auto_compaction).boxed());
+        tasks.spawn(before_full::run(core.clone(), services.features.clone()).boxed());
         BackgroundTasks { tasks, waiting_requests: services.lock.waiters.requests.clone() }
     }
 

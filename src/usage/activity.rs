@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 
 use super::scope::Scope;
+use crate::sort;
 
 /// Maximum number of rows.
 const WRITERS_MAX: usize = 1_000;
@@ -73,7 +74,7 @@ impl Activity {
             Some(Writer { group, user, last_key: &row.last_key, counts: row.counts })
         });
         let mut writers = Vec::from_iter(rows);
-        writers.sort_unstable_by(|a, b| (b.counts.bytes, a.group, a.user).cmp(&(a.counts.bytes, b.group, b.user)));
+        sort::by(&mut writers, |a, b| (b.counts.bytes, a.group, a.user).cmp(&(a.counts.bytes, b.group, b.user)));
         writers
     }
 

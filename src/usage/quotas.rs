@@ -24,7 +24,10 @@ use super::{
     rate_clock::RateClock,
     scope::{Scope, name_text},
 };
-use crate::error::{ApiError, QUOTA_ADVICE, Reason};
+use crate::{
+    error::{ApiError, QUOTA_ADVICE, Reason},
+    sort,
+};
 
 /// Maximum number of quotas.
 const QUOTAS_MAX: usize = 10_000;
@@ -170,7 +173,7 @@ impl Quotas {
     pub(crate) fn list(&self, prefix: &[u8]) -> Vec<Arc<Rule>> {
         let mut rules =
             Vec::from_iter(self.rules.read().values().filter(|rule| rule.prefix.starts_with(prefix)).cloned());
-        rules.sort_unstable_by(|left, right| left.prefix.cmp(&right.prefix));
+        sort::by(&mut rules, |left, right| left.prefix.cmp(&right.prefix));
         rules
     }
 

@@ -19,7 +19,10 @@ use super::{
     error::{WalError, io_error},
     record::LogRecord,
 };
-use crate::disk::{Disk, File, OpenMode, durable_rename, with_needed_bytes, write_zeros};
+use crate::{
+    disk::{Disk, File, OpenMode, durable_rename, with_needed_bytes, write_zeros},
+    sort,
+};
 
 /// Size of the first segment of a new log, in bytes. It is small because the first start of a member waits until the
 /// segment is filled with zeros.
@@ -74,7 +77,7 @@ pub(super) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentName>, WalE
     let paths = disk.list(dir).map_err(io_error(dir, "listing the directory"))?;
     let mut names: Vec<SegmentName> =
         paths.iter().filter_map(|path| SegmentName::parse(path.file_name()?.to_str()?)).collect();
-    names.sort_by_key(|name| (name.sequence, name.first_index));
+    sort::by_key(&mut names, |name| (name.sequence, name.first_index));
     Ok(names)
 }
 

@@ -6,6 +6,7 @@ use super::{
     engine::{Engine, Phase, StreamState},
     report::{HubReport, StreamReport},
 };
+use crate::sort;
 
 /// Interval of lag measurements, while any watcher is behind.
 const LAG_INTERVAL: Duration = Duration::from_secs(1);
@@ -13,7 +14,7 @@ const LAG_INTERVAL: Duration = Duration::from_secs(1);
 impl Engine {
     pub(super) fn report(&self, streams_max: usize) -> HubReport {
         let mut streams: Vec<StreamReport> = self.streams.values().map(|state| self.stream_report(state)).collect();
-        streams.sort_by_key(|stream| (Reverse((stream.lag_revisions, stream.queued_bytes)), stream.number));
+        sort::by_key(&mut streams, |stream| (Reverse((stream.lag_revisions, stream.queued_bytes)), stream.number));
         let streams_total = streams.len();
         streams.truncate(streams_max);
         HubReport { revision: self.distributed, streams_total, streams }

@@ -20,7 +20,7 @@ use hyper::{
 use crate::{
     api::net::budget::{Account, Grant, uncounted_bytes_max},
     error::ApiError,
-    service::spawn_blocking,
+    member::spawn_blocking,
 };
 
 /// Smallest response that is compressed, in bytes.

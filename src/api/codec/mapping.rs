@@ -25,6 +25,9 @@ pub(crate) use self::generated::REWRITERS;
 
 /// A message with a JSON mapping.
 pub(crate) trait JsonMessage: Default {
+    /// True if the message is read so often that it gets its own copy of the loop over the fields.
+    const IS_FREQUENT: bool;
+
     /// Reads the value of a field.
     fn read_field(&mut self, name: &str, seen: &mut Seen, scanner: &mut Scanner<'_>) -> Result<(), JsonError>;
 
@@ -90,6 +93,14 @@ fn read_first<M: JsonMessage>(scanner: &mut Scanner<'_>) -> Result<M, JsonError>
     if scanner.at_end() { Ok(M::default()) } else { M::read(scanner) }
 }
 
+/// A function that reads the value of a named field.
+type FieldReader<'a> = dyn FnMut(&mut Scanner<'_>, &str) -> Result<(), JsonError> + 'a;
+
+#[inline(never)]
+fn read_rare_object(scanner: &mut Scanner<'_>, field: &mut FieldReader<'_>) -> Result<(), JsonError> {
+    scanner.object(field)
+}
+
 /// Reads a message, and writes it again.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn rewrite<M: JsonMessage>(text: &[u8]) -> Result<Vec<u8>, ApiError> {
@@ -101,7 +112,8 @@ pub(crate) fn rewrite<M: JsonMessage>(text: &[u8]) -> Result<Vec<u8>, ApiError> 
 impl<M: JsonMessage> Value for M {
     fn read(scanner: &mut Scanner<'_>) -> Result<M, JsonError> {
         let (mut message, mut seen) = (M::default(), Seen::default());
-        scanner.object(|scanner, name| message.read_field(name, &mut seen, scanner))?;
+        let mut field = |scanner: &mut Scanner<'_>, name: &str| message.read_field(name, &mut seen, scanner);
+        if M::IS_FREQUENT { scanner.object(field) } else { read_rare_object(scanner, &mut field) }?;
         Ok(message)
     }
 

@@ -4,7 +4,10 @@
 //! therefore counted before it is decoded.
 
 use bytes::Bytes;
-use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use prost::{
+    DecodeError,
+    encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field},
+};
 
 use crate::{api::pipeline::messages::Request, error::ApiError};
 
@@ -35,13 +38,19 @@ pub(super) fn decode<M: Request>(encoded: Bytes, items_max: usize) -> Result<M, 
             return Err(M::too_many_items());
         }
     }
-    let malformed = |error| ApiError::Malformed(format!("malformed request: {error}"));
-    let request = M::decode(encoded.clone()).map_err(malformed)?;
-    if encoded.len() <= request.encoded_len() + IGNORED_BYTES_MAX {
+    let bytes = encoded.len();
+    let request = M::decode(encoded).map_err(malformed)?;
+    if bytes <= request.encoded_len() + IGNORED_BYTES_MAX {
         return Ok(request);
     }
-    // Decoding from a slice copies keys and values, so that they do not keep the ignored bytes in memory.
-    M::decode(&encoded[..]).map_err(malformed)
+    // Keys and values get a new buffer, so that they do not keep the ignored bytes in memory.
+    let without_ignored = Bytes::from(request.encode_to_vec());
+    drop(request);
+    M::decode(without_ignored).map_err(malformed)
+}
+
+fn malformed(error: DecodeError) -> ApiError {
+    ApiError::Malformed(format!("malformed request: {error}"))
 }
 
 /// Counts the fields of a request and of its nested txns. Returns `None` if the message is malformed.

@@ -6,6 +6,7 @@ use futures_util::{StreamExt as _, stream};
 use prost::Message;
 
 use super::{
+    decode::decode,
     message,
     requests::{BodyRequests, STREAM_REQUEST_BYTES_MAX},
 };
@@ -22,17 +23,23 @@ use crate::{
 /// Answers one request with one response.
 pub(crate) fn unary<R: Unary>(call: &mut Call, head: Parts, body: Body) -> Step<'_, Response> {
     Box::pin(async move {
-        let (request, _) = message::read::<R>(call, head, body).await?;
+        let request: R = decode(message::read(call, head, body).await?, call.api().limits.items_max)?;
         let response = message::encode(&call.execute(request).await?)?;
-        Ok(message::respond(stream::iter([Ok(call.hold(response).await?)])))
+        respond_once(call, response).await
     })
+}
+
+async fn respond_once(call: &mut Call, response: Vec<u8>) -> Result<Response, ApiError> {
+    Ok(message::respond(stream::iter([Ok(call.hold(response).await?)])))
 }
 
 /// Answers one request with a stream of responses.
 pub(crate) fn server_stream<R: ServerStream>(call: &mut Call, head: Parts, body: Body) -> Step<'_, Response> {
     Box::pin(async move {
         call.begin_responses(R::WAITS_FOR_CLIENTS)?;
-        let (request, bytes) = message::read::<R>(call, head, body).await?;
+        let encoded = message::read(call, head, body).await?;
+        let bytes = encoded.len();
+        let request: R = decode(encoded, call.api().limits.items_max)?;
         if bytes > STREAM_REQUEST_BYTES_MAX {
             return Err(ApiError::MessageTooLarge { received: bytes as u64, max: STREAM_REQUEST_BYTES_MAX as u64 });
         }

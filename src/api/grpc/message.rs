@@ -13,12 +13,12 @@ use hyper::{
 };
 use prost::Message;
 
-use super::{compression::Compression, decode::decode, status::stream_status};
+use super::{compression::Compression, status::stream_status};
 use crate::{
     api::{
         codec::reply::add_advice,
         connection::connections::Connection,
-        pipeline::{call::Call, messages::Request},
+        pipeline::call::Call,
         request::limits::{next_piece, reserve_message},
     },
     error::ApiError,
@@ -29,8 +29,8 @@ pub(super) const GRPC_CONTENT_TYPE: &str = "application/grpc";
 /// Size of the compression flag (one byte) and the length (four bytes) before a message.
 pub(super) const PREFIX_BYTES: usize = 5;
 
-/// Reads the message of a unary request. Returns the message and its size in bytes.
-pub(super) async fn read<M: Request>(call: &mut Call, head: Parts, mut body: Body) -> Result<(M, usize), ApiError> {
+/// Reads the message of a unary request. Returns it without its prefix and its compression.
+pub(super) async fn read(call: &mut Call, head: Parts, mut body: Body) -> Result<Bytes, ApiError> {
     let compression = Compression::of(&head.headers)?;
     drop(head);
     let (api, memory) = (call.connection.api(), &mut call.memory);
@@ -76,9 +76,8 @@ pub(super) async fn read<M: Request>(call: &mut Call, head: Parts, mut body: Bod
         compression.inflate(flag, &message, bytes, &mut plain)?;
         message = plain.into();
     }
-    let bytes = message.len();
-    call.request_received(bytes)?;
-    Ok((decode(message, call.api().limits.items_max)?, bytes))
+    call.request_received(message.len())?;
+    Ok(message)
 }
 
 /// Returns the prefix of a message.

@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http_body::Frame;
 use prost::encode_length_delimiter;
 
-use super::message;
+use super::{decode::decode, message};
 use crate::{
     api::{
         codec::{compression::Encoding, range_writer::RangeWriter},
@@ -32,7 +32,7 @@ const RANGE_RESPONSE_TAG: u8 = 1 << 3 | 2;
 /// Answers the RPC `Range`.
 pub(crate) fn range(call: &mut Call, head: Parts, body: Body) -> Step<'_, Response> {
     Box::pin(async move {
-        let (request, _) = message::read(call, head, body).await?;
+        let request = decode(message::read(call, head, body).await?, call.api().limits.items_max)?;
         match range::read(call, &request, Bytes::new(), RangeWriter::protobuf).await? {
             EncodedResponse::Complete(response) => {
                 let message = [&message::prefix(response.len())?[..], &response].concat();
@@ -52,7 +52,7 @@ pub(crate) fn range(call: &mut Call, head: Parts, body: Body) -> Step<'_, Respon
 /// Answers the RPC `RangeStream`, with a message for each piece.
 pub(crate) fn range_stream(call: &mut Call, head: Parts, body: Body) -> Step<'_, Response> {
     Box::pin(async move {
-        let (request, _) = message::read(call, head, body).await?;
+        let request = decode(message::read(call, head, body).await?, call.api().limits.items_max)?;
         check_stream(&request)?;
         let pieces = match range::read(call, &request, Bytes::new(), RangeWriter::protobuf).await? {
             EncodedResponse::Complete(response) => stream::iter([Ok(call.hold(response).await?)]).boxed(),

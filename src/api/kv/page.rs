@@ -19,9 +19,10 @@ use crate::{
         codec::write::{self, Array, Object},
     },
     error::ApiError,
+    member::spawn_blocking,
     mvcc::{KeyValueRef, LevelEntry, MvccError},
     proto::etcdserverpb::RangeRequest,
-    service::{RangeRead, read_error, spawn_blocking},
+    service::{RangeRead, read_error},
 };
 
 /// A page ends when its keys and values reach this size, in bytes. The last pair may exceed the limit.

@@ -33,8 +33,8 @@ use crate::{
         pem::authorities, protocols, setup, stamp,
     },
     config::{TlsFiles, TlsPolicy},
+    member::spawn_blocking,
     metrics::Metrics,
-    service::spawn_blocking,
 };
 
 /// Longest time for a handshake. etcd had no limit, so clients could block it (GHSA-6vch-q96h-7gc3).

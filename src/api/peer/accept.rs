@@ -22,6 +22,7 @@ use crate::{
     api::net::listener::{Acceptor, Accepts, Stream, next, speaks_tls},
     client::body::CompleteBody,
     config::Config,
+    task,
 };
 
 /// Maximum number of incoming connections. Each other member opens up to five.
@@ -54,7 +55,7 @@ impl PeerListener {
         while let Ok(permit) = Arc::clone(&self.connections).acquire_owned().await {
             let (stream, address) = next(&socket).await;
             let (listener, accepts) = (Arc::clone(&self), accepts.clone());
-            tokio::spawn(async move {
+            task::spawn(async move {
                 if let Err(error) = listener.handshake(stream, address, accepts).await {
                     tracing::debug!(%address, %error, "connection of a peer ended with an error");
                 }

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, error::Error, fmt, iter, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream::BoxStream};
 use hyper::{Response, http::uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
@@ -26,7 +27,7 @@ use super::{
     protocol::{self, CONTROL_PATH, LOG_PATH, SNAPSHOT_PATH},
 };
 use crate::{
-    client::{Dial, without_status_details},
+    client::{Dial, codec::BytesCodec, without_status_details},
     consensus::{CONTROL_BYTES_MAX, HintedResponse, PeerCall, PeerError, Transport},
     features::repair::PastTransport,
     members::{Member, Members},
@@ -145,12 +146,17 @@ impl PeerTransport {
         path: &'static str,
         message: impl Message + 'static,
     ) -> PeerCall<Result<R, Status>> {
-        let is_bulk = path == SNAPSHOT_PATH || message.encoded_len() > CONTROL_BYTES_MAX;
+        let call = self.send_encoded(to, path, message.encode_to_vec().into());
+        Box::pin(call.map_ok(|response| response.and_then(BytesCodec::read)))
+    }
+
+    fn send_encoded(&self, to: u64, path: &'static str, message: Bytes) -> PeerCall<Result<Bytes, Status>> {
+        let is_bulk = path == SNAPSHOT_PATH || message.len() > CONTROL_BYTES_MAX;
         let traffic = if is_bulk { Traffic::Bulk } else { Traffic::Control };
         let (mut client, request, path) = self.prepare((to, traffic), path, message);
         Box::pin(async move {
             client.ready().await.map_err(|error| PeerError::NotSent(error.to_string()))?;
-            Ok(client.unary(request, path, ProstCodec::default()).await.map(tonic::Response::into_inner))
+            Ok(client.unary(request, path, BytesCodec).await.map(tonic::Response::into_inner))
         })
     }
 

@@ -34,6 +34,7 @@ use crate::{
     consensus::{HintedResponse, PeerError},
     members::Members,
     proto::peerpb as pb,
+    task,
 };
 
 /// Time limit for the response to a ping, in intervals between pings.
@@ -74,7 +75,7 @@ impl FrameLink {
             last_call: AtomicU64::new(0),
             closed: closed.clone().drop_guard(),
         };
-        tokio::spawn(async move {
+        task::spawn(async move {
             let ((sink, mut responses), unanswered_pings) = (frames.split(), AtomicU32::new(0));
             // Pings and their responses keep their order. The response to the ping `last_ping_behind_calls` therefore
             // shows that all requests have arrived.

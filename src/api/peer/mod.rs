@@ -18,6 +18,7 @@ mod tls;
 
 use std::{io, sync::Arc, thread, time::Duration};
 
+use futures_util::FutureExt as _;
 use tokio::{
     runtime::{Builder, Handle},
     time::Instant,
@@ -41,6 +42,7 @@ use crate::{
         profile::Profile,
     },
     service::PeerService,
+    task::block_on,
 };
 
 /// File descriptors for the incoming and the outgoing connections.
@@ -86,7 +88,7 @@ impl PeerServer {
         let (handle, stop, stopped) = (runtime.handle().clone(), CancellationToken::new(), CancellationToken::new());
         let (stop_requested, ends) = (stop.clone().cancelled_owned(), stopped.clone().drop_guard());
         let thread = thread::Builder::new().name("revgate-peer".into()).spawn(move || {
-            runtime.block_on(stop_requested);
+            block_on(&runtime, stop_requested);
             // Does not wait for name lookups.
             runtime.shutdown_background();
             drop(ends);
@@ -110,7 +112,7 @@ impl PeerServer {
         let accepts = self.tls.for_listeners(&sockets, &config.peers)?;
         let listener = Arc::new(PeerListener::new(&self.handlers, config));
         for ((socket, _), accepts) in sockets.into_iter().zip(accepts) {
-            self.runtime.spawn(Arc::clone(&listener).accept(Acceptor::new(socket)?, accepts));
+            self.runtime.spawn(Arc::clone(&listener).accept(Acceptor::new(socket)?, accepts).boxed());
         }
         Ok(())
     }

@@ -12,6 +12,7 @@ use crate::{
     client::tls::{ClientTls, Port, RevocationList, TlsError},
     config::{Config, PeerConfig, TlsFiles, TlsPolicy, TlsVersion},
     metrics::Metrics,
+    task,
 };
 
 /// Certificates and rules for both directions.
@@ -80,7 +81,7 @@ impl PeerTls {
             tracing::warn!("the peer port is encrypted, but accepts every peer: set --peer-trusted-ca-file");
         }
         if let Some(tls) = tls {
-            tokio::spawn(tls.follow_files());
+            task::spawn(tls.follow_files());
         }
         Ok(accepts)
     }

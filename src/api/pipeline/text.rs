@@ -25,7 +25,8 @@ use crate::{
         telemetry::meter::Meter,
     },
     error::ApiError,
-    service::{ResponseStream, spawn_blocking},
+    member::spawn_blocking,
+    service::ResponseStream,
 };
 
 /// Responses above this size, in bytes, are encoded on a thread for blocking work.

@@ -29,7 +29,7 @@ use super::meter::OTHER_METHOD;
 use crate::{
     client::tls::ClientTls,
     config::{Settings, TraceOptions, TracingConfig},
-    service::spawn_blocking,
+    member::spawn_blocking,
 };
 
 /// Longest time for sending the last spans during shutdown.

@@ -9,11 +9,11 @@ use tokio::{
 
 use crate::{
     api::{HttpListener, HttpOptions, HttpServer, Protocols, Serves, Tls, Tracing},
-    apply::{Alarms, Applier, ReplicatedState},
+    apply::{Alarms, Applier, ReplicatedState, fixture},
     auth::{AuthStore, SimpleTokens, Tokens},
     bolt,
     clock::SystemClock,
-    config::{AUTH_TOKEN_TTL_DEFAULT, AuthTokens, AutoCompaction, Config, Transport},
+    config::{AUTH_TOKEN_TTL_DEFAULT, Config, Transport},
     consensus::{Consensus, ConsensusOptions},
     disk::{RealDisk, sim::SimDisk},
     lease::Lessor,
@@ -72,42 +72,16 @@ impl Rest {
 
 fn config(dir: &std::path::Path) -> Config {
     Config {
-        name: "default".into(),
         data_dir: dir.to_owned(),
-        listen_client_urls: Vec::new(),
-        listen_metrics_urls: Vec::new(),
-        transport: Default::default(),
         advertise_client_urls: vec!["http://127.0.0.1:2379".into()],
-        peers: Default::default(),
         initial_cluster: [("default".into(), vec!["http://127.0.0.1:2380".into()])].into(),
-        initial_cluster_token: "etcd-cluster".into(),
-        snapshot_count: 10_000,
-        snapshot_catchup_entries: 5_000,
-        wals_max: 5,
         wal_segment_bytes: 1 << 20,
-        heartbeat_interval: Duration::from_millis(100),
-        election_timeout: Duration::from_secs(1),
-        quota_backend_bytes: 0,
-        nospace_low_water_percent: Some(90),
-        backend_batch_interval: Duration::from_millis(100),
-        backend_batch_limit: 10_000,
-        txn_ops_max: 128,
         request_bytes_max: REQUEST_BYTES_MAX,
         connections_max: 64,
-        extensive_metrics: true,
-        auto_compaction: AutoCompaction::Off,
-        compaction_batch_limit: 1_000,
         compaction_sleep_interval: Duration::from_millis(10),
-        compaction_reads_wait: Duration::ZERO,
-        reclaim_free_percent: 25,
-        reclaim_free_bytes: 64 << 20,
-        watch_progress_notify_interval: Duration::from_secs(600),
         warning_apply_duration: Duration::from_millis(100),
-        request_log: Default::default(),
-        tracing: None,
-        auth_tokens: AuthTokens::Simple { ttl: AUTH_TOKEN_TTL_DEFAULT },
-        bcrypt_cost: 4,
         drain_timeout: Duration::from_secs(5),
+        ..fixture::config(0)
     }
 }
 
@@ -155,8 +129,8 @@ impl Member {
         let applier = Applier::new(state.clone(), &config, &metrics);
         let log_disk = SimDisk::default();
         let log = Arc::new(log_disk.clone());
-        let consensus =
-            Consensus::start(consensus_options(&config), log, state.store.clone(), applier, &metrics).await.unwrap();
+        let consensus_options = ConsensusOptions::new(&config, &state.members, dir.path().join("wal"));
+        let consensus = Consensus::start(consensus_options, log, state.store.clone(), applier, &metrics).await.unwrap();
         let services = Services::new(&config, state.clone(), consensus.clone(), &metrics);
         let tasks = BackgroundTasks::start(&config, &services);
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -228,7 +202,7 @@ impl Member {
     }
 
     pub(super) async fn set_feature_level(&self, level: u64) {
-        self.consensus.propose(crate::apply::fixture::command(Request::FeatureLevelSet(level))).await.unwrap();
+        self.consensus.propose(fixture::command(Request::FeatureLevelSet(level))).await.unwrap();
     }
 
     /// Waits until the metrics satisfy a condition.
@@ -253,24 +227,6 @@ fn peer(config: &Config) -> Peer {
         peer_urls: config.initial_cluster["default"].clone(),
         client_urls: config.advertise_client_urls.clone(),
         is_learner: false,
-    }
-}
-
-fn consensus_options(config: &Config) -> ConsensusOptions {
-    ConsensusOptions {
-        member_id: 11,
-        cluster_id: 22,
-        force_new_cluster: false,
-        initial_voters: [11].into(),
-        wal_dir: config.data_dir.join("wal"),
-        heartbeat_interval: config.heartbeat_interval,
-        election_timeout: config.election_timeout,
-        request_timeout: config.request_timeout(),
-        snapshot_count: config.snapshot_count,
-        snapshot_catchup_entries: config.snapshot_catchup_entries,
-        wal_segment_bytes: config.wal_segment_bytes,
-        wals_max: config.wals_max,
-        request_bytes_max: config.request_bytes_max,
     }
 }
 

@@ -1,4 +1,4 @@
-//! A server for gRPC's interop client (`.ci/suites/grpc_interop.sh`).
+//! A server for gRPC's interop client (`.ci/suites/api/grpc_interop.sh`).
 
 use std::io::Read as _;
 

@@ -20,7 +20,7 @@ use crate::{
 };
 
 #[derive(Clone, Debug, Subcommand)]
-pub(in crate::cli) enum UserAction {
+pub(in crate::cli) enum UserAction<const LAZY: bool = true> {
     /// List users, or the roles of a user.
     Ls { name: Option<String> },
     /// Create a user. The password is read from the terminal, or from the first line of standard input.
@@ -41,7 +41,7 @@ pub(in crate::cli) enum UserAction {
 }
 
 #[derive(Clone, Debug, Subcommand)]
-pub(in crate::cli) enum RoleAction {
+pub(in crate::cli) enum RoleAction<const LAZY: bool = true> {
     /// List roles, or the permissions of a role.
     Ls { name: Option<String> },
     /// Create a role.
@@ -76,7 +76,7 @@ pub(in crate::cli) enum RoleAction {
 }
 
 #[derive(Clone, Debug, Subcommand)]
-pub(in crate::cli) enum AuthAction {
+pub(in crate::cli) enum AuthAction<const LAZY: bool = true> {
     /// Show if clients have to log in.
     Ls,
     /// Require clients to log in. This needs a user root with the role root.

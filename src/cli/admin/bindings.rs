@@ -17,7 +17,7 @@ use crate::{
 /// The subject of OIDC tokens.
 #[derive(Args, Clone, Debug)]
 #[group(required = true, multiple = false)]
-pub(in crate::cli) struct Subject {
+pub(in crate::cli) struct Subject<const LAZY: bool = true> {
     /// Service account of Kubernetes.
     #[arg(long, value_name = "NAMESPACE/NAME", value_parser = service_account_subject)]
     service_account: Option<String>,

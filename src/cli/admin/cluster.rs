@@ -11,10 +11,11 @@ use crate::{
     },
     input::{Id, lowercase_scheme},
     proto::etcdserverpb::{self as pb, AlarmType, Member, alarm_request::AlarmAction as Action},
+    sort,
 };
 
 #[derive(Clone, Debug, Subcommand)]
-pub(in crate::cli) enum MemberAction {
+pub(in crate::cli) enum MemberAction<const LAZY: bool = true> {
     /// List members.
     Ls,
     /// Add a member with these peer URLs, and print its ID. Start the member afterwards.
@@ -51,7 +52,7 @@ pub(in crate::cli) enum MemberAction {
 }
 
 #[derive(Clone, Debug, Subcommand)]
-pub(in crate::cli) enum AlarmAction {
+pub(in crate::cli) enum AlarmAction<const LAZY: bool = true> {
     /// List alarms.
     Ls,
     /// End an alarm on all members, after its cause is gone.
@@ -103,7 +104,7 @@ async fn retain_members(client: &Client, kept: &[String]) -> Result<(), CommandE
             "member not found: {text}, so no member was removed; `revgate member ls` lists the members"
         )));
     }
-    others.sort_by_key(|member| member.id == header.unwrap_or_default().member_id);
+    sort::by_key(&mut others, |member| member.id == header.unwrap_or_default().member_id);
     // The cluster may refuse to remove a running member until a stopped one is removed.
     let mut next = 0;
     while let Some(Member { id, .. }) = others.get(next) {

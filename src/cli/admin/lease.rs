@@ -13,7 +13,7 @@ use crate::{
 };
 
 #[derive(Clone, Debug, Subcommand)]
-pub(in crate::cli) enum LeaseAction {
+pub(in crate::cli) enum LeaseAction<const LAZY: bool = true> {
     /// List leases with their remaining and full TTL in seconds and number of keys. With an ID, list its keys.
     Ls { id: Option<Id> },
     /// Create a lease, and print its ID.

@@ -16,7 +16,7 @@ use crate::cli::client::{self, ClientFlags, CommandError};
 
 /// Commands for administrators.
 #[derive(Debug, Subcommand)]
-pub(super) enum AdminCommand {
+pub(super) enum AdminCommand<const LAZY: bool = true> {
     /// Manage leases. Keys are deleted when their lease ends.
     Lease(AdminFlags<lease::LeaseAction>),
     /// Manage users.

@@ -18,7 +18,7 @@ use crate::{
 
 /// Flags of `revgate backup list`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct ListFlags {
+pub(in crate::cli) struct ListFlags<const LAZY: bool = true> {
     /// URL of the backup, as in --backup-url.
     url: String,
 

@@ -11,7 +11,7 @@ use clap::Subcommand;
 
 /// Subcommands of `revgate backup`.
 #[derive(Debug, Subcommand)]
-pub(super) enum BackupCommand {
+pub(super) enum BackupCommand<const LAZY: bool = true> {
     /// Show the timelines of a backup, and the revisions and times that can be restored.
     #[command(visible_alias = "ls")]
     List(list::ListFlags),

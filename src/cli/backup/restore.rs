@@ -17,7 +17,7 @@ use crate::{
 
 /// Flags of `revgate backup restore`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct RestoreFlags {
+pub(in crate::cli) struct RestoreFlags<const LAZY: bool = true> {
     /// URL of the backup, as in --backup-url.
     url: String,
 

@@ -13,7 +13,7 @@ use crate::{
 
 /// Options for reading the objects of a backup.
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::cli) struct SourceFlags {
+pub(in crate::cli) struct SourceFlags<const LAZY: bool = true> {
     /// Timeline of the backup, from `revgate backup list`.
     #[arg(long, value_name = "ID")]
     pub(in crate::cli) timeline: Option<Timeline>,

@@ -21,7 +21,7 @@ use crate::{
 
 /// Flags of `revgate backup verify`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct VerifyFlags {
+pub(in crate::cli) struct VerifyFlags<const LAZY: bool = true> {
     /// URL of the backup, as in --backup-url.
     url: String,
 

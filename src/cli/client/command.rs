@@ -5,16 +5,23 @@ use std::{
     process::{ExitCode, Termination},
 };
 
+use futures_util::future::LocalBoxFuture;
 use thiserror::Error;
 
 use super::{connection::Client, error::ClientError, flags::ClientFlags, watch::WatchError};
-use crate::cli::{
-    output::{EXIT_FAILED, failed},
-    process::signals,
+use crate::{
+    cli::{
+        output::{EXIT_FAILED, failed},
+        process::signals,
+    },
+    task,
 };
 
 /// Exit code of a command that failed, for example because no member is reachable.
 const EXIT_ERROR: u8 = 2;
+
+/// The work of a command. As a trait object, it lets all commands share the code around it.
+type Action<'a> = Box<dyn FnOnce(Client) -> LocalBoxFuture<'a, Result<ExitCode, CommandError>> + 'a>;
 
 /// Reason for an exit code other than 0.
 #[derive(Debug, Error)]
@@ -52,11 +59,7 @@ pub(in crate::cli) fn run<F, T: Termination>(flags: &ClientFlags, action: F) -> 
 where
     F: AsyncFnOnce(Client) -> Result<T, CommandError>,
 {
-    run_handling_signals(flags, async |client| {
-        signals::end_as_first_process().map_err(CommandError::Signals)?;
-        client.authenticate().await?;
-        action(client).await
-    })
+    run_logged_in(flags, boxed(action))
 }
 
 /// Like [`run`], for an action that handles signals, and logs in itself.
@@ -64,9 +67,17 @@ pub(in crate::cli) fn run_handling_signals<F, T: Termination>(flags: &ClientFlag
 where
     F: AsyncFnOnce(Client) -> Result<T, CommandError>,
 {
+    run_boxed(flags, boxed(action))
+}
+
+fn boxed<'a, T: Termination>(action: impl AsyncFnOnce(Client) -> Result<T, CommandError> + 'a) -> Action<'a> {
+    Box::new(|client| Box::pin(async { action(client).await.map(Termination::report) }))
+}
+
+fn run_boxed(flags: &ClientFlags, action: Action<'_>) -> ExitCode {
     block_on(EXIT_ERROR, async {
         match async { action(Client::logged_out(flags)?).await }.await {
-            Ok(outcome) => outcome.report(),
+            Ok(code) => code,
             // The reader has closed the pipe, as in `revgate watch app/ | head`.
             Err(CommandError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
             Err(error) => failed(format!("{error}{}", advice(&error)), error.exit_code()),
@@ -74,10 +85,18 @@ where
     })
 }
 
+fn run_logged_in(flags: &ClientFlags, action: Action<'_>) -> ExitCode {
+    run_handling_signals(flags, async |client| {
+        signals::end_as_first_process().map_err(CommandError::Signals)?;
+        client.authenticate().await?;
+        action(client).await
+    })
+}
+
 /// Runs a command on this thread. Exits with `failure` if the runtime cannot be started.
 pub(in crate::cli) fn block_on(failure: u8, command: impl Future<Output = ExitCode>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_or_else(|error| failed(error, failure), |runtime| runtime.block_on(command))
+    runtime.map_or_else(|error| failed(error, failure), |runtime| task::block_on(&runtime, command))
 }
 
 /// Returns the value of an option that limits a write. If the last value won, a limit would be ignored.

@@ -27,7 +27,7 @@ const ENDPOINT_DEFAULT: &str = "http://127.0.0.1:2379";
 /// Options that select the member and the user. An option that is not set on the command line or with its variable
 /// comes from the variable of etcdctl.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct ClientFlags {
+pub(in crate::cli) struct ClientFlags<const LAZY: bool = true> {
     /// http(s) URL, or several URLs separated by commas. If a member does not answer, the next one is
     /// used. The default is http://127.0.0.1:2379.
     #[arg(long, visible_alias = "endpoints", env = "REVGATE_ENDPOINT", value_name = "URL", help_heading = HEADING)]

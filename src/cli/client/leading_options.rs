@@ -11,7 +11,7 @@ use super::ClientFlags;
 
 /// Moves the connection options that precede the name of a command or subcommand behind that name.
 pub(in crate::cli) fn moved_behind_command(root: &Command, args: Vec<OsString>) -> Vec<OsString> {
-    let connection = ClientFlags::augment_args(Command::new("connection"));
+    let connection = <ClientFlags>::augment_args(Command::new("connection"));
     let mut rest = args.into_iter().peekable();
     let mut names = Vec::from_iter(rest.next());
     let (mut command, mut options) = (root, Vec::new());

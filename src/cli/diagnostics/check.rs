@@ -22,7 +22,7 @@ const EXIT_UNREADABLE: u8 = 2;
 
 /// Flags of `revgate check`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct CheckFlags {
+pub(in crate::cli) struct CheckFlags<const LAZY: bool = true> {
     /// Data dir, data file or snapshot, also compressed with gzip or zstd; - means standard input. It is not
     /// changed.
     file: PathBuf,

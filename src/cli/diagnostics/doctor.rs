@@ -37,7 +37,7 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(400);
 #[derive(Args, Clone, Debug)]
 // In this command, --endpoints is a separate option that can be repeated.
 #[command(mut_arg("endpoint", |endpoint| endpoint.visible_alias(None)))]
-pub(in crate::cli) struct DoctorFlags {
+pub(in crate::cli) struct DoctorFlags<const LAZY: bool = true> {
     #[command(flatten)]
     client: ClientFlags,
 

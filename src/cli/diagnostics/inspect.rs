@@ -16,7 +16,7 @@ use crate::cli::output::{self, EXIT_FAILED};
 
 /// Flags of `revgate inspect`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct InspectFlags {
+pub(in crate::cli) struct InspectFlags<const LAZY: bool = true> {
     /// Data dir, data file or snapshot, also compressed with gzip or zstd; - means standard input. It is not
     /// changed.
     file: PathBuf,

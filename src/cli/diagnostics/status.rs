@@ -26,7 +26,7 @@ const COLUMN_HEADINGS: [&str; 11] =
 
 /// Flags of `revgate status`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct StatusFlags {
+pub(in crate::cli) struct StatusFlags<const LAZY: bool = true> {
     /// Print one JSON object with the findings and all members.
     #[arg(long)]
     json: bool,

@@ -18,7 +18,7 @@ use crate::{
 
 /// Options of `revgate exec` that set variables.
 #[derive(Args, Clone, Debug)]
-pub(super) struct EnvOptions {
+pub(super) struct EnvOptions<const LAZY: bool = true> {
     /// Set environment variables from the keys in this folder: app/db/host becomes DB_HOST with `--env app/`.
     #[arg(long, value_name = "FOLDER/")]
     env: Vec<OsString>,

@@ -28,7 +28,7 @@ pub(super) const NAME: &str = "exec-guard";
 
 /// Flags of the hidden command.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct GuardFlags {
+pub(in crate::cli) struct GuardFlags<const LAZY: bool = true> {
     /// Process ID of `revgate exec`.
     parent: i32,
     #[arg(last = true, required = true)]

@@ -14,6 +14,7 @@ use tokio::{
 use crate::{
     cli::client::{Client, ClientError, leases},
     proto::etcdserverpb::LeaseGrantResponse,
+    task,
 };
 
 /// Number of renewals during the lifetime of a lease. A failed renewal is not repeated before the next regular one.
@@ -36,7 +37,7 @@ impl Lease {
         let LeaseGrantResponse { id, ttl, .. } = leases::grant(client, seconds).await?;
         let ttl = Duration::from_secs(u64::try_from(ttl).unwrap_or(0).max(1));
         let (sender, renewal) = watch::channel(sent_at);
-        let renewing = tokio::spawn(renew(client.clone(), id, ttl, sender)).abort_handle();
+        let renewing = task::spawn(renew(client.clone(), id, ttl, sender)).abort_handle();
         Ok(Lease { id, ttl, renewal, renewing })
     }
 

@@ -19,11 +19,12 @@ use crate::{
         mvccpb::KeyValue,
     },
     service::lock_key::{LockKey, LockProof},
+    sort,
 };
 
 /// Flags of `revgate locks`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct LocksFlags {
+pub(in crate::cli) struct LocksFlags<const LAZY: bool = true> {
     /// Print each lock as JSON.
     #[arg(long)]
     json: bool,
@@ -99,7 +100,7 @@ async fn queue(client: &Client, keys: BTreeSet<Vec<u8>>) -> Result<Vec<KeyValue>
             queue.push(entry);
         }
     }
-    queue.sort_by_key(|entry| entry.create_revision);
+    sort::by_key(&mut queue, |entry| entry.create_revision);
     Ok(queue)
 }
 

@@ -16,7 +16,7 @@ use super::{client, process::child};
 
 /// Commands for programs that use the store.
 #[derive(Debug, Subcommand)]
-pub(super) enum ExecCommand {
+pub(super) enum ExecCommand<const LAZY: bool = true> {
     /// Run a program while holding a lock, or with variables from the store. Exits with the program's exit code.
     Exec(run::ExecFlags),
     /// Hold a lock until interrupted. Prints the key of the lock when it is acquired.

@@ -40,7 +40,7 @@ const TTL_DEFAULT: i64 = 30;
 
 /// Flags of `revgate exec`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct ExecFlags {
+pub(in crate::cli) struct ExecFlags<const LAZY: bool = true> {
     /// Run the program only while holding this lock.
     #[arg(long, value_name = "NAME")]
     lock: Vec<OsString>,
@@ -65,7 +65,7 @@ pub(in crate::cli) struct ExecFlags {
 
 /// Flags of `revgate lock`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct LockFlags {
+pub(in crate::cli) struct LockFlags<const LAZY: bool = true> {
     /// Name of the lock.
     name: OsString,
 
@@ -81,7 +81,7 @@ pub(in crate::cli) struct LockFlags {
 }
 
 #[derive(Args, Clone, Debug)]
-struct LockOptions {
+struct LockOptions<const LAZY: bool = true> {
     /// Maximum time to wait for the lock. Without this option, there is no limit; 0 does not wait.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     wait: Option<Duration>,

@@ -9,14 +9,14 @@ use crate::cli::output::{EXIT_FAILED, failed, print};
 
 /// Flags of `revgate completions`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct CompletionsFlags {
+pub(in crate::cli) struct CompletionsFlags<const LAZY: bool = true> {
     /// Shell for which the script is printed.
     shell: Shell,
 }
 
 /// Flags of `revgate man`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct ManFlags {
+pub(in crate::cli) struct ManFlags<const LAZY: bool = true> {
     /// Directory for the pages. It is created if it does not exist.
     dir: PathBuf,
 }

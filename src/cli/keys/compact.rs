@@ -14,7 +14,7 @@ use crate::{
 
 /// Flags of `revgate compact`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct CompactFlags {
+pub(in crate::cli) struct CompactFlags<const LAZY: bool = true> {
     /// Oldest revision that stays readable.
     #[arg(value_parser = clap::value_parser!(i64).range(1..), required_unless_present = "at")]
     revision: Option<i64>,

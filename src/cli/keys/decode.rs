@@ -15,7 +15,7 @@ use crate::{
 
 /// Flags for decoding values.
 #[derive(Args, Clone, Copy, Debug)]
-pub(super) struct DecodeFlags {
+pub(super) struct DecodeFlags<const LAZY: bool = true> {
     /// Show objects of Kubernetes as YAML, or with --json as JSON. Other values stay as they are.
     #[arg(long)]
     pub(super) decode: bool,

@@ -26,7 +26,7 @@ const LARGE_DELETION: i64 = 10;
 
 /// Flags of `revgate del`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct DelFlags {
+pub(in crate::cli) struct DelFlags<const LAZY: bool = true> {
     /// Keys to delete, or folders with -r.
     #[arg(value_name = "KEY", required = true)]
     names: Vec<OsString>,

@@ -1,10 +1,11 @@
 //! Differences between two objects of Kubernetes, field by field: `spec.replicas: 3 → 5`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde_json::Value;
 
 use super::text::changed_lines;
+use crate::sort;
 
 /// Fields that change as a side effect of other changes.
 const BOOKKEEPING: [&str; 4] = [
@@ -23,7 +24,7 @@ pub(super) fn changed_fields(old: Forms<'_>, new: Forms<'_>) -> String {
     collect(String::new(), old, &mut old_fields);
     collect(String::new(), new, &mut new_fields);
     let mut text = String::new();
-    for path in BTreeSet::from_iter(old_fields.keys().chain(new_fields.keys())) {
+    for path in sort::set(old_fields.keys().chain(new_fields.keys())) {
         let (old, new) = (old_fields.get(path).copied(), new_fields.get(path).copied());
         if old.map(|(_, compared)| compared) != new.map(|(_, compared)| compared) {
             text += &changed_field(path, old.map(|(printed, _)| printed), new.map(|(printed, _)| printed));
@@ -82,7 +83,7 @@ fn labels(items: &[Value], field: &str) -> Option<Vec<String>> {
         Some(if is_plain(name) { format!("{field}={name}") } else { format!("{field}={}", item[field]) })
     };
     let labels: Vec<String> = items.iter().map(label).collect::<Option<_>>()?;
-    let is_unique = BTreeSet::from_iter(&labels).len() == labels.len();
+    let is_unique = sort::set(&labels).len() == labels.len();
     is_unique.then_some(labels)
 }
 

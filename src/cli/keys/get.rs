@@ -33,7 +33,7 @@ const LAST_READ_MAX: Duration = Duration::from_secs(15);
 
 /// Flags of `revgate get`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct GetFlags {
+pub(in crate::cli) struct GetFlags<const LAZY: bool = true> {
     /// Keys. A name that ends in a slash is a folder: every key below it.
     #[arg(value_name = "KEY", required = true)]
     names: Vec<OsString>,

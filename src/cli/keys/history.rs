@@ -33,7 +33,7 @@ pub(super) const QUIET: Duration = Duration::from_secs(2);
 
 /// Flags of `revgate history`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct HistoryFlags {
+pub(in crate::cli) struct HistoryFlags<const LAZY: bool = true> {
     /// Key.
     #[arg(value_name = "KEY")]
     name: OsString,

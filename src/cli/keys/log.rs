@@ -30,11 +30,12 @@ use crate::{
         etcdserverpb::{RangeRequest, WatchProgressRequest, watch_request::RequestUnion},
         mvccpb::KeyValue,
     },
+    task,
 };
 
 /// Flags of `revgate log`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct LogFlags {
+pub(in crate::cli) struct LogFlags<const LAZY: bool = true> {
     /// Folder, which ends in a slash, or a key. Without it, the changes of all keys are listed.
     #[arg(value_name = "FOLDER/")]
     name: Option<OsString>,
@@ -65,7 +66,7 @@ pub(super) async fn run(client: Client, flags: &LogFlags) -> Result<(), CommandE
     let target = Target::new(flags.name.as_deref().unwrap_or_default());
     if let Some(url) = flags.from.clone() {
         let flags = flags.clone();
-        let listed = tokio::task::spawn_blocking(move || list_backup(&url, &target, &flags)).await;
+        let listed = task::spawn_blocking(move || list_backup(&url, &target, &flags)).await;
         return listed.unwrap_or_else(|error| Err(CommandError::Failed(error.to_string())));
     }
     flags.source.check_unused().map_err(CommandError::Failed)?;

@@ -28,7 +28,7 @@ const INDENTATION: &str = "  ";
 
 /// Flags of `revgate ls`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct LsFlags {
+pub(in crate::cli) struct LsFlags<const LAZY: bool = true> {
     /// Folder, which ends in a slash. Without it, the first level of all keys is listed.
     #[arg(value_name = "FOLDER/")]
     folder: Option<OsString>,

@@ -38,7 +38,7 @@ use super::client::{run, run_handling_signals};
 
 /// Commands for keys.
 #[derive(Debug, Subcommand)]
-pub(super) enum KeyCommand {
+pub(super) enum KeyCommand<const LAZY: bool = true> {
     /// Print values. Exits with 1 if a key does not exist.
     Get(get::GetFlags),
     /// Write a value. Exits with 1 if the condition does not hold.

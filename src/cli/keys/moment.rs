@@ -24,7 +24,7 @@ const OLDEST_REVISION_WAIT: Duration = Duration::from_secs(5);
 
 /// Options that select a past state.
 #[derive(Args, Clone, Debug)]
-pub(super) struct Moment {
+pub(super) struct Moment<const LAZY: bool = true> {
     /// Use the state of the store at this revision.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
     pub(super) revision: Option<i64>,

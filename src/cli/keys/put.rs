@@ -24,7 +24,7 @@ use crate::{
 
 /// Flags of `revgate put`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct PutFlags {
+pub(in crate::cli) struct PutFlags<const LAZY: bool = true> {
     /// Key to write.
     #[arg(value_name = "KEY")]
     name: OsString,

@@ -7,6 +7,7 @@ use std::{
 };
 
 use serde_json::Value;
+use similar::algorithms::{Capture, Compact, Replace, myers};
 
 use crate::{
     api::{
@@ -46,8 +47,10 @@ pub(super) fn changed_lines(old: &str, new: &str) -> String {
     // Unlike `str::lines`, this keeps carriage returns.
     let [old, new] = [old, new].map(|text| Vec::from_iter(text.split_terminator('\n')));
     let (deadline, mut text) = (Some(Instant::now() + DIFF_TIME_MAX), String::new());
-    let steps = similar::capture_diff_slices_deadline(similar::Algorithm::Myers, &old, &new, deadline);
-    for step in steps.iter().filter(|step| step.tag() != similar::DiffTag::Equal) {
+    // `similar::capture_diff` would compile every other algorithm too.
+    let mut steps = Compact::new(Replace::new(Capture::new()), &old, &new);
+    let Ok(()) = myers::diff_deadline(&mut steps, &old, 0..old.len(), &new, 0..new.len(), deadline);
+    for step in steps.into_inner().into_inner().ops().iter().filter(|step| step.tag() != similar::DiffTag::Equal) {
         text.extend(step.old_range().map(|line| format!("-{}\n", old[line])));
         text.extend(step.new_range().map(|line| format!("+{}\n", new[line])));
     }

@@ -26,7 +26,7 @@ const TXN_TEXT_BYTES_MAX: u64 = 1 << 30;
 
 /// Flags of `revgate txn`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct TxnFlags {
+pub(in crate::cli) struct TxnFlags<const LAZY: bool = true> {
     /// File with the transaction. Without it, or with `-`, standard input is read.
     file: Option<PathBuf>,
 

@@ -38,7 +38,7 @@ const STAMP_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Flags of `revgate watch`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct WatchFlags {
+pub(in crate::cli) struct WatchFlags<const LAZY: bool = true> {
     /// Key to watch. A name that ends in a slash is a folder: every key below it. An empty name stands for all keys.
     #[arg(value_name = "KEY")]
     name: OsString,

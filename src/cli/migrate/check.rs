@@ -4,7 +4,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeSet, ops::RangeInclusive, process::ExitCode};
+use std::{ops::RangeInclusive, process::ExitCode};
 
 use clap::Args;
 use prost::Message;
@@ -33,6 +33,7 @@ use crate::{
     member::quota::key_memory_bytes_max,
     proto::etcdserverpb::AlarmType,
     service::ClusterFinding,
+    sort,
 };
 
 /// Supported minor versions of etcd 3.
@@ -49,7 +50,7 @@ const KEY_MEMORY_BYTES: u64 = 288;
     let urls = endpoint.long(None).visible_alias(None).env(None).help_heading(None).value_name("URLS");
     urls.required(true).help("Client URLs of etcd, separated by commas, as for --follow").long_help(None)
 }))]
-pub(in crate::cli) struct CheckFlags {
+pub(in crate::cli) struct CheckFlags<const LAZY: bool = true> {
     /// Quota that revgate will have, such as 8GiB. 0 means 2GiB, a negative number no limit.
     #[arg(
         long, value_name = "BYTES", default_value_t = 0, allow_negative_numbers = true,
@@ -132,7 +133,7 @@ impl Store {
     }
 
     fn alarm_names(&self) -> Vec<&'static str> {
-        Vec::from_iter(BTreeSet::from_iter(self.alarms.iter().map(|alarm| alarm.alarm().as_str_name())))
+        Vec::from_iter(sort::set(self.alarms.iter().map(|alarm| alarm.alarm().as_str_name())))
     }
 }
 
@@ -144,7 +145,7 @@ fn findings(survey: &Survey, capacity: Capacity) -> Vec<Finding> {
     findings.extend(survey.contents().into_iter().flat_map(|store| contents(store, capacity)));
     // A finding without evidence does not apply.
     findings.retain(|finding| !finding.evidence.is_empty());
-    findings.sort_by_key(|finding| finding.severity != "critical");
+    sort::by_key(&mut findings, |finding| finding.severity != "critical");
     findings
 }
 
@@ -184,7 +185,7 @@ fn members(survey: &Survey) -> [Finding; 2] {
         minor.is_some_and(|minor| MINOR_VERSIONS.contains(&minor))
     };
     let unsupported = survey.members().filter(|(_, member)| !is_supported(&member.version));
-    let clusters = BTreeSet::from_iter(survey.members().map(|(_, member)| &member.cluster_id));
+    let clusters = sort::set(survey.members().map(|(_, member)| &member.cluster_id));
     let of_several = survey.members().filter(|_| clusters.len() > 1);
     [
         finding(

@@ -36,7 +36,7 @@ const STOP_ETCD: &str = "revgate has taken over. Stop all members of etcd now: e
 
 /// Commands for a move from etcd.
 #[derive(Debug, Subcommand)]
-pub(super) enum MigrateCommand {
+pub(super) enum MigrateCommand<const LAZY: bool = true> {
     /// Report what would prevent a move from an etcd, and what would differ. Only reads. Exits with 1 if something
     /// prevents the move.
     Check(check::CheckFlags),
@@ -50,7 +50,7 @@ pub(super) enum MigrateCommand {
 
 /// Flags of the commands that call revgate.
 #[derive(Args, Clone, Debug)]
-pub(super) struct MemberFlags {
+pub(super) struct MemberFlags<const LAZY: bool = true> {
     /// Print the state as one JSON object.
     #[arg(long)]
     json: bool,
@@ -61,7 +61,7 @@ pub(super) struct MemberFlags {
 
 /// Flags of `revgate migrate finish`.
 #[derive(Args, Clone, Debug)]
-pub(super) struct FinishFlags {
+pub(super) struct FinishFlags<const LAZY: bool = true> {
     /// Do not ask for confirmation.
     #[arg(long, short)]
     yes: bool,

@@ -15,6 +15,7 @@ use super::{
     child::{self, Child},
     signals::{ENDING, Signals},
 };
+use crate::task;
 
 #[derive(Debug, Default)]
 pub(in crate::cli) struct Runner {
@@ -31,7 +32,7 @@ impl Runner {
         // The command holds the other end of the pipe.
         drop(command);
         // A write fails only if the program has closed its input, which it may do.
-        let _write = AbortOnDropHandle::new(tokio::spawn(async move { drop(writer.write_all(&input).await) }));
+        let _write = AbortOnDropHandle::new(task::spawn(async move { drop(writer.write_all(&input).await) }));
         loop {
             ends.recv().await;
             if let Some(code) = child.exit_code() {

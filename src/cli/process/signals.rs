@@ -13,6 +13,7 @@ use tokio::{
 };
 
 use super::child::EXIT_SIGNALED;
+use crate::task;
 
 /// Signals that ask this process to end.
 pub(super) const ENDING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
@@ -54,7 +55,7 @@ impl Signals {
     pub(in crate::cli) fn add(&self, number: Signal) -> io::Result<()> {
         let mut signals = signal(SignalKind::from_raw(number.as_raw()))?;
         let sender = self.sender.clone();
-        tokio::spawn(async move { while signals.recv().await.is_some() && sender.send(number).is_ok() {} });
+        task::spawn(async move { while signals.recv().await.is_some() && sender.send(number).is_ok() {} });
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use crate::input::parse_bool;
 
 /// Flags of the continuous backup.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct BackupFlags {
+pub(in crate::cli) struct BackupFlags<const LAZY: bool = true> {
     /// Back up every change to s3://BUCKET/FOLDER or file:///DIRECTORY. Credentials, region and endpoint come from the
     /// AWS_ variables, or from ~/.aws.
     #[arg(long, value_name = "URL")]

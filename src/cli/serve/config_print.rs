@@ -16,7 +16,7 @@ use crate::cli::output::{self, EXIT_USAGE, warn};
 
 /// Show the configuration.
 #[derive(Debug, Subcommand)]
-pub(in crate::cli) enum ConfigCommand {
+pub(in crate::cli) enum ConfigCommand<const LAZY: bool = true> {
     /// Show all effective settings and their sources: flag, environment, file and line, or default. Accepts the options
     /// of serve. Exits with 2 if they are invalid.
     Print(Box<PrintFlags>),
@@ -24,7 +24,7 @@ pub(in crate::cli) enum ConfigCommand {
 
 /// Flags of `revgate config print`: those of `serve`, and the output format.
 #[derive(Args, Debug)]
-pub(in crate::cli) struct PrintFlags {
+pub(in crate::cli) struct PrintFlags<const LAZY: bool = true> {
     /// Print JSON.
     #[arg(long)]
     json: bool,

@@ -101,7 +101,7 @@ pub(in crate::cli) enum LogFormat {
 /// All flags of `serve`, in the order of the help text. `config_sources` also reads them from the environment and the
 /// configuration file.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct ServeFlags {
+pub(in crate::cli) struct ServeFlags<const LAZY: bool = true> {
     // Data.
     /// YAML file with options by name, as in etcd. The command line and the environment take precedence.
     #[arg(long, value_name = "FILE")]

@@ -11,7 +11,7 @@ pub(super) const HIDDEN_PASSWORD: &str = "(hidden)";
 
 /// Flags for following a live etcd.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct FollowFlags {
+pub(in crate::cli) struct FollowFlags<const LAZY: bool = true> {
     /// Serve a live copy of the etcd with these client URLs, separated by commas, until `revgate migrate finish`. Needs
     /// an empty store, and the same flag on all members.
     #[arg(long, value_name = "URLS")]

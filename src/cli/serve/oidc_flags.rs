@@ -6,7 +6,7 @@ use clap::Args;
 
 /// Flags for the tokens of an OIDC issuer.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct OidcFlags {
+pub(in crate::cli) struct OidcFlags<const LAZY: bool = true> {
     /// Accept the tokens of this OIDC issuer. In a pod, "kubernetes" selects the issuer of its cluster. An issuer
     /// with several names needs all of them, separated by commas.
     #[arg(long, value_name = "URL")]

@@ -17,7 +17,7 @@ pub(in crate::cli) enum TlsVersionName {
 
 // Flags for the connections of clients. A doc comment would replace the description of the command.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct TlsFlags {
+pub(in crate::cli) struct TlsFlags<const LAZY: bool = true> {
     /// PEM file with the certificate for https URLs, followed by its chain. Reloaded when it changes.
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) cert_file: Option<PathBuf>,
@@ -77,7 +77,7 @@ pub(in crate::cli) struct TlsFlags {
 
 // Flags for the connections between members.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct PeerTlsFlags {
+pub(in crate::cli) struct PeerTlsFlags<const LAZY: bool = true> {
     /// Certificate for connections from and to peers (PEM). Reloaded when the file changes.
     #[arg(long, value_name = "FILE")]
     pub(super) peer_cert_file: Option<PathBuf>,

@@ -6,6 +6,7 @@ use super::flag_values::items;
 use crate::{
     config::{InitialCluster, ListenAddress, ListenUrl, VOTERS_MAX},
     input::lowercase_scheme,
+    sort,
 };
 
 /// Maximum number of URLs in one flag.
@@ -107,7 +108,7 @@ pub(in crate::cli) fn initial_cluster(
     name: &str,
     mut peer_urls: Vec<String>,
 ) -> Result<InitialCluster, String> {
-    peer_urls.sort_unstable();
+    sort::ascending(&mut peer_urls);
     let Some(members) = members else { return Ok([(name.to_owned(), peer_urls)].into()) };
     let cluster = member_list(members)?;
     match cluster.get(name) {
@@ -134,7 +135,7 @@ pub(super) fn member_list(members: &str) -> Result<InitialCluster, String> {
         }
         cluster.entry(member.to_owned()).or_default().push(url.to_owned());
     }
-    cluster.values_mut().for_each(|urls| urls.sort_unstable());
+    cluster.values_mut().for_each(|urls| sort::ascending(urls));
     Ok(cluster)
 }
 

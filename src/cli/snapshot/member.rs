@@ -14,7 +14,7 @@ use crate::{
 
 /// Flags for the new member. Those that etcdutl has too have the same names.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct MemberFlags {
+pub(in crate::cli) struct MemberFlags<const LAZY: bool = true> {
     /// Data dir to create. It must not exist, or be empty except for lost+found.
     #[arg(long, value_name = "DIR", default_value = "./revgate.data")]
     data_dir: PathBuf,

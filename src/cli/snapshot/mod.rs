@@ -12,7 +12,7 @@ use clap::Subcommand;
 
 /// Subcommands of `revgate snapshot`.
 #[derive(Debug, Subcommand)]
-pub(super) enum SnapshotCommand {
+pub(super) enum SnapshotCommand<const LAZY: bool = true> {
     /// Save a snapshot of a running revgate, or of an etcd with its HTTP gateway, to a file.
     Save(save::SaveFlags),
     /// Show the status of a snapshot or data file, with the same values as `etcdutl snapshot status`.

@@ -13,7 +13,7 @@ use crate::{
 
 /// Flags of `revgate snapshot restore`. Those that etcdutl has too have the same names.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct RestoreFlags {
+pub(in crate::cli) struct RestoreFlags<const LAZY: bool = true> {
     /// Snapshot or data file to restore, also compressed with gzip or zstd; - means standard input.
     file: PathBuf,
 

@@ -21,6 +21,7 @@ use crate::{
     proto::etcdserverpb::{SnapshotRequest, SnapshotResponse},
     server::snapshot_hash::{HASH_BYTES, PAGE_MULTIPLE_BYTES},
     sha256::Sha256,
+    task::block_on,
 };
 
 /// Maximum length of a line in the stream, in bytes. etcd and revgate send 32 KiB of the file per line, as base64.
@@ -32,7 +33,7 @@ const STANDARD_OUTPUT: &str = "standard output";
 
 /// Flags of `revgate snapshot save`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct SaveFlags {
+pub(in crate::cli) struct SaveFlags<const LAZY: bool = true> {
     /// File to create. It must not exist. A name that ends in .gz or .zst selects compression; - means standard
     /// output.
     file: PathBuf,
@@ -101,7 +102,7 @@ fn download(flags: &SaveFlags, out: &mut dyn Write, path: &Path) -> Result<u64, 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(failed("download to", path))?;
     let mut writer = SnapshotWriter::new(out, path);
-    runtime.block_on(receive(flags, &mut writer))?;
+    block_on(&runtime, receive(flags, &mut writer))?;
     writer.finish()
 }
 

@@ -13,7 +13,7 @@ use crate::{
 
 /// Flags of `revgate snapshot status`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct StatusFlags {
+pub(in crate::cli) struct StatusFlags<const LAZY: bool = true> {
     /// Snapshot or data file to read, also compressed with gzip or zstd; - means standard input.
     file: PathBuf,
 

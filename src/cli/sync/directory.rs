@@ -4,7 +4,7 @@
 //! `..data` replaces all files at once.
 
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::VecDeque,
     ffi::OsStr,
     fs::{self, File, TryLockError},
     io,
@@ -19,7 +19,7 @@ use super::{
     files::Files,
     version::{Version, create_directory},
 };
-use crate::cli::client::CommandError;
+use crate::{cli::client::CommandError, sort};
 
 /// Link to the current version.
 const DATA: &str = "..data";
@@ -85,9 +85,9 @@ impl Directory {
         if !self.path.exists() {
             self.handle = lock(&self.path, self.mode)?;
         }
-        let names = BTreeSet::from_iter(files.keys().filter_map(|path| path.iter().next()));
+        let names = sort::set(files.keys().filter_map(|path| path.iter().next()));
         let entries = fs::read_dir(&self.path)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
-        let links = BTreeSet::from_iter(entries.iter().map(AsRef::as_ref).filter(|name| self.is_linked(name)));
+        let links = sort::set(entries.iter().map(AsRef::as_ref).filter(|name| self.is_linked(name)));
         let current = self.current();
         let is_equal = current.as_ref().is_some_and(|current| current.equals(files, self.mode));
         if is_equal && names == links {

@@ -40,7 +40,7 @@ const REPLACED_FILES_TIME: Duration = Duration::from_secs(2);
 
 /// Flags of `revgate sync`.
 #[derive(Args, Clone, Debug)]
-pub(super) struct SyncFlags {
+pub(super) struct SyncFlags<const LAZY: bool = true> {
     /// Folder, which ends in a slash. The key app/conf/web.yaml in app/ becomes DIR/conf/web.yaml.
     #[arg(value_name = "FOLDER/")]
     folder: OsString,

@@ -23,7 +23,7 @@ const PROCESS_NAME_BYTES_MAX: usize = 15;
 /// Options that select the reload.
 #[derive(Args, Clone, Debug)]
 #[command(group = ArgGroup::new("reload").args(["reload_process", "reload_url", "program"]))]
-pub(super) struct ReloadFlags {
+pub(super) struct ReloadFlags<const LAZY: bool = true> {
     /// After a change, send a signal to the processes with this name, but not to their children. In a pod, this needs
     /// shareProcessNamespace and the same user.
     #[arg(long, value_name = "NAME")]

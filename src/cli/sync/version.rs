@@ -15,6 +15,7 @@ use std::{
 };
 
 use super::files::Files;
+use crate::sort;
 
 /// Name of the file with the paths of the other files, each followed by a zero byte.
 const LIST: &str = "..files";
@@ -72,7 +73,7 @@ impl Version {
     /// Deletes the files in the list. Fails if another program has added a file, which stays.
     pub(super) fn remove(&self) -> io::Result<()> {
         let list = fs::read(self.path.join(LIST)).unwrap_or_default();
-        let listed = BTreeSet::from_iter(list.split(|byte| *byte == 0).map(|path| Path::new(OsStr::from_bytes(path))));
+        let listed = sort::set(list.split(|byte| *byte == 0).map(|path| Path::new(OsStr::from_bytes(path))));
         let folders = folders(listed.iter().copied());
         // The walk follows no link, and visits only real entries, whatever the list contains.
         let (mut found, mut visited) = (vec![PathBuf::new()], 0);

@@ -26,7 +26,7 @@ const READ_CHILDREN_MIN: u16 = 1_000;
 
 /// Flags of `revgate du`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct DuFlags {
+pub(in crate::cli) struct DuFlags<const LAZY: bool = true> {
     /// Folder, with or without its last slash. The default is the whole store.
     prefix: Option<OsString>,
 

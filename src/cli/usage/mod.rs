@@ -15,7 +15,7 @@ use super::client::run;
 
 /// Commands for the usage of the store.
 #[derive(Debug, Subcommand)]
-pub(super) enum UsageCommand {
+pub(super) enum UsageCommand<const LAZY: bool = true> {
     /// Show the keys, bytes and history in a folder, largest first. Exits with 1 if the folder is empty.
     Du(du::DuFlags),
     /// Show who writes where, and how fast the store grows. Refreshes on a terminal, until interrupted.

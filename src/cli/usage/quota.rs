@@ -27,7 +27,7 @@ const RATE_EXPECTED: &str = "expected writes per second such as 100, or bytes pe
 
 /// Flags of `revgate quota`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct QuotaFlags {
+pub(in crate::cli) struct QuotaFlags<const LAZY: bool = true> {
     #[command(subcommand)]
     action: QuotaAction,
 
@@ -40,7 +40,7 @@ pub(in crate::cli) struct QuotaFlags {
 }
 
 #[derive(Clone, Debug, Subcommand)]
-enum QuotaAction {
+enum QuotaAction<const LAZY: bool = true> {
     /// Set the quota of a prefix. It replaces all limits of the previous one.
     Set(SetFlags),
     /// List quotas with their use.
@@ -62,7 +62,7 @@ enum QuotaAction {
 
 #[derive(Args, Clone, Debug)]
 #[command(group(ArgGroup::new("limits").required(true).multiple(true)))]
-struct SetFlags {
+struct SetFlags<const LAZY: bool = true> {
     /// Beginning of the keys that the quota covers, such as app/. The empty prefix covers all keys.
     prefix: OsString,
 

@@ -24,6 +24,7 @@ use crate::{
         output::{bytes, percent, redraw, warn, write},
     },
     kubernetes::{DecodeOptions, Decoded, decode, last_manager},
+    sort,
     usage::{Scope, name_text},
 };
 
@@ -34,7 +35,7 @@ const DECODED_KEYS_MAX: usize = 5;
 
 /// Flags of `revgate top`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct TopFlags {
+pub(in crate::cli) struct TopFlags<const LAZY: bool = true> {
     /// Folder whose writes are shown. The default is the whole store.
     prefix: Option<OsString>,
 
@@ -228,7 +229,7 @@ fn sums(writers: &[WriterRates], name: fn(&WriterRates) -> Option<&str>) -> BTre
 
 fn busiest_first<Name>(sums: BTreeMap<Name, WriteSum<'_>>) -> Vec<(Name, WriteSum<'_>)> {
     let mut sums = Vec::from_iter(sums);
-    sums.sort_by(|(_, a), (_, b)| b.bytes_per_second.total_cmp(&a.bytes_per_second));
+    sort::by(&mut sums, |(_, a), (_, b)| b.bytes_per_second.total_cmp(&a.bytes_per_second));
     sums
 }
 

@@ -8,6 +8,7 @@ use tokio::time::timeout;
 use super::member::name_bytes;
 use crate::{
     cli::client::{Client, ClientError, Lines, query_value},
+    sort,
     usage::{Scope, name_text},
 };
 
@@ -69,6 +70,6 @@ pub(super) async fn read(client: &Client, folder: &[u8]) -> Result<Vec<WriterRat
     }
     let mut writers =
         Vec::from_iter(writers.into_iter().map(|((prefix, user), rates)| WriterRates { prefix, user, ..rates }));
-    writers.sort_by(|a, b| b.bytes_per_second.total_cmp(&a.bytes_per_second));
+    sort::by(&mut writers, |a, b| b.bytes_per_second.total_cmp(&a.bytes_per_second));
     Ok(writers)
 }

@@ -23,7 +23,7 @@ use super::{
     names::{Kind, Object, Timeline, index_prefix},
     staged,
 };
-use crate::client::with_causes;
+use crate::{client::with_causes, sort, task};
 
 /// Slowest upload that stays within its time limit.
 const UPLOAD_BYTES_PER_SECOND_MIN: usize = 32 << 10;
@@ -90,7 +90,7 @@ impl Bucket {
         let listed = self.request("list", 0, self.store.list_with_delimiter(Some(&self.folder))).await?;
         let folders = listed.common_prefixes.iter().filter_map(|folder| folder.filename()?.parse().ok());
         let mut timelines: Vec<Timeline> = folders.collect();
-        timelines.sort_unstable();
+        sort::ascending(&mut timelines);
         Ok(timelines)
     }
 
@@ -101,7 +101,7 @@ impl Bucket {
         if objects.len() > LISTED_OBJECTS_MAX {
             return Err(self.failure("list", format!("it has more than {LISTED_OBJECTS_MAX} objects")));
         }
-        objects.sort_unstable();
+        sort::ascending(&mut objects);
         Ok(objects)
     }
 
@@ -203,7 +203,7 @@ impl Bucket {
         work: impl FnOnce(&std::path::Path) -> io::Result<T> + Send + 'static,
     ) -> Result<Option<T>, BackupError> {
         let Some(directory) = self.directory.clone() else { return Ok(None) };
-        let task = tokio::task::spawn_blocking(move || work(&directory));
+        let task = task::spawn_blocking(move || work(&directory));
         let result = self.request(action, bytes, async { Ok(task.await?) }).await?;
         result.map(Some).map_err(|error| self.failure(action, error.to_string()))
     }

@@ -10,6 +10,7 @@ use super::{
 use crate::{
     clock::DOUBT_MILLIS_MAX,
     mvcc::{Position, Window},
+    sort,
 };
 
 /// The objects that restore a target.
@@ -87,7 +88,7 @@ impl Catalog {
     pub(super) fn fork(&self) -> Option<i64> {
         let ends = self.changes.iter().map(|object| object.from).chain(self.objects().map(|object| object.to));
         let mut times = Vec::from_iter(ends.filter(|end| end.millis > 0).map(|end| (end.revision, end.millis)));
-        times.sort_unstable();
+        sort::ascending(&mut times);
         times.windows(2).find(|pair| pair[0].0 == pair[1].0 && pair[0].1 != pair[1].1).map(|pair| pair[0].0)
     }
 

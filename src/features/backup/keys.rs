@@ -1,11 +1,11 @@
 //! The keys of age: public ones, for which members encrypt, and private ones, with which a restore decrypts.
 
-use std::{collections::BTreeSet, fmt, path::Path, sync::Arc};
+use std::{fmt, path::Path, sync::Arc};
 
 use age::{Encryptor, IdentityFile, pq, x25519};
 use zeroize::Zeroizing;
 
-use crate::input::text;
+use crate::{input::text, sort};
 
 const IDENTITY_FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -30,7 +30,7 @@ impl Recipients {
                 _ => Err("expected public keys from age-keygen, which begin with age1"),
             }
         };
-        let texts = BTreeSet::from_iter(texts);
+        let texts = sort::set(texts);
         let hash = texts.iter().fold(0, |hash, text| crc32c::crc32c_append(hash, text.as_bytes()).max(1));
         let recipients = Recipients { keys: texts.into_iter().map(parse).collect::<Result<_, _>>()?, hash };
         recipients.encryptor()?;

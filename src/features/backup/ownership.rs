@@ -1,7 +1,5 @@
 //! Finds the timeline that a new leader owns, and its end. In any doubt, the leader begins another one.
 
-use std::collections::BTreeSet;
-
 use super::{
     Backup, Catalog, Kind, Object, Origin, Timeline, Writer,
     session::Session,
@@ -12,6 +10,7 @@ use crate::{
     member::{Core, WorkKind},
     members::Feature,
     mvcc::{Past, Position, Store, buckets},
+    sort,
 };
 
 /// Number of recent log entries in the first search for the end of a timeline, and the factor for each further one.
@@ -39,7 +38,7 @@ impl Search<'_> {
         core.require(Feature::Backup, "--backup-url").await?;
         let (lineage, mut survey, mut branches) = (core.members.lineage().id, Survey::default(), Vec::new());
         survey.refresh(bucket, &Vec::from_iter(folders.iter().copied().filter(|own| own.lineage == lineage))).await?;
-        let timelines = BTreeSet::from_iter(folders.iter().chain(survey.newest.keys()).copied());
+        let timelines = sort::set(folders.iter().chain(survey.newest.keys()).copied());
         for timeline in timelines.iter().copied().filter(|timeline| timeline.lineage == lineage) {
             branches.push(Branch { timeline, ends: self.ends_of(timeline).await? });
         }
@@ -96,7 +95,7 @@ impl Search<'_> {
         lacks: impl Fn(Position) -> bool,
     ) -> Result<Option<Timeline>, Failure> {
         timelines.retain(|timeline| !survey.is_replaced(*timeline));
-        timelines.sort_by_key(|timeline| survey.last_sequence(*timeline));
+        sort::by_key(&mut timelines, |timeline| survey.last_sequence(*timeline));
         while let Some(timeline) = timelines.pop() {
             // After a crash, the last marker may lack the last changes.
             let end = Catalog::recent(&self.writer.bucket, timeline).await?.end;

@@ -28,6 +28,8 @@ use crate::{
     input::format_time,
     proto::backup::StateDigest,
     sha256::Sha256,
+    sort,
+    task::block_on,
 };
 
 /// Limits for the objects that are downloaded before their turn. They hide the round trips to the bucket.
@@ -71,7 +73,7 @@ impl Reader {
 
     /// Fails if the clocks of this machine and of the bucket differ by more than seconds.
     pub(crate) fn check_clock(&self) -> Result<(), BackupError> {
-        self.runtime.block_on(self.bucket.timelines())?;
+        block_on(&self.runtime, self.bucket.timelines())?;
         let own = millis(self.clock.unix_time());
         let Some(other) = Some(self.now()).filter(|now| now.abs_diff(own) > DOUBT_MILLIS_MAX) else { return Ok(()) };
         let [own, other] = [own, other].map(format_time);
@@ -88,9 +90,9 @@ impl Reader {
 
     /// Returns the markers and all timelines. Unless `is_complete`, the timelines lack the older changes.
     pub(super) fn survey(&self, is_complete: bool) -> Result<(Survey, Vec<Catalog>), BackupError> {
-        let (folders, mut survey) = (self.runtime.block_on(self.bucket.timelines())?, Survey::default());
+        let (folders, mut survey) = (block_on(&self.runtime, self.bucket.timelines())?, Survey::default());
         // The markers come first, so that the lists have all objects that they announce.
-        self.runtime.block_on(survey.refresh(&self.bucket, &folders))?;
+        block_on(&self.runtime, survey.refresh(&self.bucket, &folders))?;
         if let Some(url) = survey.denied {
             return Err(BackupError::Denied { url });
         }
@@ -99,7 +101,7 @@ impl Reader {
             catalogs.push(self.catalog(timeline, is_complete)?.with_marker(survey.marker(timeline).cloned()));
         }
         catalogs.retain(|catalog| catalog.lifetime().is_some() || survey.is_expected(catalog.timeline));
-        catalogs.sort_by_key(|catalog| (catalog.first_sequence(), catalog.lifetime()));
+        sort::by_key(&mut catalogs, |catalog| (catalog.first_sequence(), catalog.lifetime()));
         if catalogs.iter().all(|catalog| catalog.lifetime().is_none()) {
             let url = self.bucket.url();
             return Err(BackupError::Refused(format!("{url} contains no backup: use the URL of --backup-url")));
@@ -109,14 +111,14 @@ impl Reader {
 
     /// Returns the sequence number of the newest marker.
     pub(super) fn last_sequence(&self) -> Result<u64, BackupError> {
-        let (names, _) = self.runtime.block_on(self.bucket.markers(&[]))?;
+        let (names, _) = block_on(&self.runtime, self.bucket.markers(&[]))?;
         Ok(names.iter().map(|name| name.sequence).max().unwrap_or(0))
     }
 
     pub(super) fn catalog(&self, timeline: Timeline, is_complete: bool) -> Result<Catalog, BackupError> {
         match is_complete {
-            true => self.runtime.block_on(Catalog::complete(&self.bucket, timeline)),
-            false => self.runtime.block_on(Catalog::recent(&self.bucket, timeline)),
+            true => block_on(&self.runtime, Catalog::complete(&self.bucket, timeline)),
+            false => block_on(&self.runtime, Catalog::recent(&self.bucket, timeline)),
         }
     }
 
@@ -170,7 +172,7 @@ impl Reader {
             }
             let (object, task) = started.pop_front()?;
             bytes -= object.stored_bytes;
-            let stored = self.runtime.block_on(task);
+            let stored = block_on(&self.runtime, task);
             let stored = stored.unwrap_or_else(|error| Err(self.bucket.failure("read from", error.to_string())));
             let url = self.bucket.url_of(timeline, object);
             Some((
@@ -181,7 +183,7 @@ impl Reader {
     }
 
     fn download(&self, timeline: Timeline, object: &Object) -> Result<Download<'_>, BackupError> {
-        let source = match self.runtime.block_on(self.bucket.get(timeline, object))?.payload {
+        let source = match block_on(&self.runtime, self.bucket.get(timeline, object))?.payload {
             GetResultPayload::File(file, _) => Source::File(file),
             GetResultPayload::Stream(mut body) => {
                 let (bucket, (sender, chunks)) = (self.bucket.clone(), mpsc::channel(PREFETCHED_CHUNKS_MAX));

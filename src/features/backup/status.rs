@@ -1,7 +1,6 @@
 //! The progress of the backup: shared by its tasks, and shown in metrics, in the log and by `doctor`.
 
 use std::{
-    collections::BTreeSet,
     fmt::Display,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
@@ -20,6 +19,7 @@ use crate::{
     member::Core,
     mvcc::Position,
     proto::{peerpb::member_report::Finding, profile::MemberCheck},
+    sort,
 };
 
 /// Lag from which on a backup without errors is reported.
@@ -228,7 +228,7 @@ impl Backup {
     pub(crate) async fn check(&self, health: &mut Health) {
         let Some(config) = &self.core.settings.backup else { return };
         let url = Location::parse(&config.url).map(|location| location.to_string()).unwrap_or_default();
-        let recipients = Vec::from_iter(BTreeSet::from_iter(config.recipients.iter().map(String::as_str))).join(",");
+        let recipients = Vec::from_iter(sort::set(config.recipients.iter().map(String::as_str))).join(",");
         let retention = format!("{:?}", config.retention);
         health.settings.extend([
             ("backup-url", url),

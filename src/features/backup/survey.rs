@@ -9,6 +9,7 @@ use super::{
     names::Timeline,
     origin::Origin,
 };
+use crate::sort;
 
 /// Number of markers of a timeline that are tried, if the newest ones are damaged.
 const TRIED_MARKERS_MAX: usize = 4;
@@ -93,7 +94,7 @@ impl Survey {
     pub(super) fn timelines(&self, folders: &[Timeline]) -> Vec<Timeline> {
         let new = self.newest.iter().filter(|(timeline, _)| self.is_expected(**timeline));
         let mut timelines = Vec::from_iter(new.map(|(timeline, _)| timeline).chain(folders).copied());
-        timelines.sort_unstable();
+        sort::ascending(&mut timelines);
         timelines.dedup();
         timelines
     }

@@ -9,7 +9,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 
 use super::{Backup, Location, Recipients, Retries, Writer};
-use crate::{background, config::BackupConfig, features::Failure};
+use crate::{background, config::BackupConfig, features::Failure, task::block_on};
 
 /// The running threads. Dropping this ends them without waiting.
 #[derive(Debug, Default)]
@@ -53,7 +53,7 @@ impl Drop for BackupThreads {
 }
 
 fn run(runtime: Runtime, task: impl Future<Output = ()>) {
-    runtime.block_on(task);
+    block_on(&runtime, task);
     // A call to a network file system may never return.
     runtime.shutdown_background();
 }

@@ -4,7 +4,6 @@ use std::{error::Error, path::Path};
 
 use reqwest::{Client, header::ACCEPT, redirect::Policy};
 use serde_json::Value;
-use tokio::task::spawn_blocking;
 use url::Url;
 
 use crate::{
@@ -15,6 +14,7 @@ use crate::{
     },
     config::OidcConfig,
     input::text,
+    task::spawn_blocking,
 };
 
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;

@@ -6,7 +6,7 @@ mod monitor;
 mod retention;
 mod scan;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -22,6 +22,7 @@ use crate::{
     members::Feature,
     mvcc::{KeyRange, prefix_end},
     proto::revgatepb::{QuotaSetRequest, internal_raft_request::Request},
+    sort,
     usage::{Quota, Scope, Usage},
 };
 
@@ -92,7 +93,7 @@ impl UsageService {
     /// Returns the quotas for each child of which a tenant may read only some children, once for each of these.
     fn own_children(&self, permissions: &KeyPermissions, prefix: &[u8]) -> Vec<(Bytes, Quota, Bytes)> {
         let may_read = |prefix: &[u8]| permissions.check_read(&range_of(prefix)).is_ok();
-        let keys = BTreeSet::from_iter(permissions.first_readable_keys().take(OWN_CHILDREN_MAX).chain([prefix]));
+        let keys = sort::set(permissions.first_readable_keys().take(OWN_CHILDREN_MAX).chain([prefix]));
         let children = keys.into_iter().filter(|key| key.starts_with(prefix) && may_read(key)).filter_map(|key| {
             let rule = self.core.members.quotas.of_child(key).filter(|rule| !may_read(&rule.prefix))?;
             Some((rule.prefix.clone(), *rule.quota(), Bytes::copy_from_slice(key)))

@@ -21,6 +21,7 @@ use crate::{
     member::{Core, WorkKind, space_rule::Limit},
     mvcc::Store,
     proto::{etcdserverpb::AlarmType, peerpb::member_report::Finding, profile::MemberCheck},
+    sort,
     usage::{Activity, PREFIX_BYTES_MAX, Scope, Usage},
 };
 
@@ -273,7 +274,7 @@ async fn follow_quotas(core: &Core, monitor: &Monitor) {
                 used_ratios.extend(fullest.and_then(|(name, usage)| Some((name, rule.quota().used_ratio(usage)?))));
             }
         }
-        used_ratios.sort_by(|(_, a), (_, b)| b.total_cmp(a));
+        sort::by(&mut used_ratios, |(_, a), (_, b)| b.total_cmp(a));
         used_ratios.truncate(LISTED_MAX);
         monitor.sizes.lock().used_ratios = used_ratios;
         sleep(INTERVAL.max(PAUSE_PER_SCOPE * (scan::COMPARED_CHILDREN_MAX - budget) as u32)).await;

@@ -8,6 +8,7 @@ use tokio::{task::yield_now, time::sleep};
 use crate::{
     apply::ReplicatedState,
     mvcc::{ScopeOf, Store, UsageView},
+    sort,
     usage::{PREFIX_BYTES_MAX, Quota, Scope, Usage},
 };
 
@@ -78,7 +79,7 @@ impl Largest {
     }
 
     fn drop_smaller(&mut self) {
-        self.kept.sort_by(|(a, of_a), (b, of_b)| (of_b.stored_bytes(), a).cmp(&(of_a.stored_bytes(), b)));
+        sort::by(&mut self.kept, |(a, of_a), (b, of_b)| (of_b.stored_bytes(), a).cmp(&(of_a.stored_bytes(), b)));
         self.kept.drain(self.limit.min(self.kept.len())..).for_each(|(_, usage)| self.other += usage);
     }
 }

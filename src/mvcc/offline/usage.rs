@@ -6,6 +6,7 @@
 use std::{cmp::Reverse, collections::HashMap};
 
 use super::super::{KeyValueRef, MvccError, Revision};
+use crate::sort;
 
 /// Number of keys or prefixes kept in memory for each one that is reported.
 const KEPT_PER_REPORTED: usize = 64;
@@ -110,7 +111,7 @@ impl Largest {
     /// Returns up to `max` elements with the largest `size`. Leaves out elements of size 0.
     fn sorted(&self, max: usize, size: impl Fn(&KeyUsage) -> u64) -> Vec<KeyUsage> {
         let mut sorted: Vec<_> = self.by_name.iter().filter(|(_, usage)| size(usage) > 0).collect();
-        sorted.sort_by_key(|(name, usage)| Reverse((size(usage), *name)));
+        sort::by_key(&mut sorted, |(name, usage)| Reverse((size(usage), *name)));
         sorted.into_iter().take(max).map(|(name, usage)| KeyUsage { name: name.clone(), ..usage.clone() }).collect()
     }
 }

@@ -16,6 +16,7 @@ use crate::{
         layout::{self, DAMAGE_FILE, DISPENSABLE_FILE, MEMBER_DIR, REMOVED_MEMBER_PREFIX, SNAP_DIR, WAL_DIR},
         wal_link::{self, Link},
     },
+    sort,
 };
 
 /// Number of damaged copies that a member keeps. More could fill its disk.
@@ -87,7 +88,7 @@ pub(in crate::server) fn copies(data_dir: &Path) -> Vec<(SystemTime, PathBuf)> {
     let removed = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(REMOVED_MEMBER_PREFIX));
     let with_time = |dir: PathBuf| Some((fs::metadata(dir.join(DAMAGE_FILE)).ok()?.modified().ok()?, dir));
     let mut copies: Vec<_> = removed.filter_map(|entry| with_time(entry.path())).collect();
-    copies.sort_unstable_by(|a, b| b.cmp(a));
+    sort::by(&mut copies, |a, b| b.cmp(a));
     copies
 }
 

@@ -21,6 +21,7 @@ use crate::{
         etcdserverpb as pb,
         revgatepb::internal_raft_request::Request,
     },
+    sort,
 };
 
 const MARKER_PREFIX: &str = "helm:";
@@ -62,7 +63,7 @@ impl AuthService {
 
 /// Returns the changes in an order in which no account gets a permission that it has neither before nor after.
 fn plan(store: &AuthStore, declared: &BTreeMap<String, DeclaredRole>) -> Result<Vec<Request>, String> {
-    let (roles, mut users) = (BTreeSet::from_iter(store.role_names()), BTreeSet::from_iter(store.user_names()));
+    let (roles, mut users) = (sort::set(store.role_names()), sort::set(store.user_names()));
     let mut changes = Vec::new();
     for (name, role) in declared {
         let marker = format!("{MARKER_PREFIX}{name}");

@@ -13,6 +13,7 @@ use crate::{
     input::{format_bytes, format_duration},
     metrics::{Recent, Stage},
     mvcc::{CompactionPhase, ReadKind},
+    sort,
 };
 
 /// A step that takes at least this long is stuck. The request timeout is the sum of this time and two election
@@ -136,7 +137,7 @@ pub fn diagnose(report: &PipelineReport) -> Vec<Finding> {
         read_held(report),
     ];
     findings.extend(others.into_iter().flatten());
-    findings.sort_by_key(|finding| finding.severity);
+    sort::by_key(&mut findings, |finding| finding.severity);
     findings
 }
 

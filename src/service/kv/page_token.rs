@@ -4,7 +4,7 @@
 //! for the same request with any limit, on any member of the cluster. Members keep no state for tokens. A token expires
 //! when its revision is compacted.
 
-use aws_lc_rs::hmac;
+use aws_lc_rs::{constant_time, hmac};
 use base64_simd::URL_SAFE_NO_PAD;
 use bytes::{Buf, Bytes};
 use prost::Message as _;
@@ -67,9 +67,9 @@ impl PageToken {
         let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
         let expected = hmac::sign(&key, &[signed_fields(request).as_slice(), payload].concat());
         // Compares in constant time, so that an attacker cannot guess the tag byte by byte.
-        let difference = expected.as_ref().iter().zip(tag).fold(0, |difference, (a, b)| difference | (a ^ b));
+        let is_signed = constant_time::verify_slices_are_equal(&expected.as_ref()[..TAG_BYTES], tag).is_ok();
         let mut fields = payload;
-        if difference != 0 || fields.get_u8() != TOKEN_VERSION {
+        if !is_signed || fields.get_u8() != TOKEN_VERSION {
             return Err(ApiError::PageTokenInvalid);
         }
         let (revision, count) = (fields.get_i64(), fields.get_i64());

@@ -13,7 +13,7 @@ const fn module(name: &'static str, layer: u32) -> Module {
 }
 
 /// All top-level modules, from the highest layer to the lowest.
-pub(super) const MODULES: [Module; 31] = [
+pub(super) const MODULES: [Module; 33] = [
     module("main", 11),
     module("cli", 11),
     module("server", 11),
@@ -23,6 +23,7 @@ pub(super) const MODULES: [Module; 31] = [
     module("member", 7),
     module("consensus", 6),
     module("client", 6),
+    module("task", 6),
     module("apply", 5),
     module("lease", 4),
     module("auth", 4),
@@ -44,6 +45,7 @@ pub(super) const MODULES: [Module; 31] = [
     module("sha256", 0),
     module("input", 0),
     module("kubernetes", 0),
+    module("sort", 0),
     module("version", 0),
 ];
 
@@ -78,7 +80,7 @@ pub(super) const ASYNC_LAYER_MIN: u32 = 6;
 pub(super) const LIBRARIES: [(&str, &[&str]); 22] = [
     ("openraft", &["consensus/"]),
     ("axum", &["api/"]),
-    ("tonic", &["client/mod.rs", "api/grpc/", "api/peer/", "features/follow/source/"]),
+    ("tonic", &["client/mod.rs", "client/codec.rs", "api/grpc/", "api/peer/", "features/follow/source/"]),
     ("tonic_prost", &["api/grpc/", "api/peer/", "features/follow/source/"]),
     ("tokio_tungstenite", &["api/websocket/", "cli/client/socket.rs"]),
     ("object_store", &["features/backup/"]),

@@ -16,11 +16,12 @@ use crate::{
         telemetry::record::CallRecord,
     },
     error::ApiError,
+    member::spawn_blocking,
     memory::{SMALL_BYTES_MAX, SOCKET_RESPONSE_BYTES_MAX, WHOLE_BYTES_MAX},
     metrics::RangeTimer,
     mvcc::RangeCursor,
     proto::etcdserverpb::{RangeRequest, ResponseHeader},
-    service::{PageTokenEncoder, RangeRead, read_error, spawn_blocking},
+    service::{PageTokenEncoder, RangeRead, read_error},
 };
 
 /// Target size of a piece, in bytes. The last pair of a piece can exceed it.

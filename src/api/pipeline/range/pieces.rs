@@ -6,7 +6,6 @@ use axum::{body::Body, response::Response};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::header::{CONTENT_ENCODING, HeaderValue, VARY};
-use tokio::task::JoinHandle;
 
 use super::body::{EncodedResponse, PIECE_BYTES, RangeBody};
 use crate::{
@@ -16,7 +15,9 @@ use crate::{
         pipeline::{call::Call, stream::StreamKind},
     },
     error::ApiError,
-    service::{ClientKey, FairPermit, FairSemaphore, ResponseStream, spawn_blocking},
+    member::spawn_blocking,
+    service::{ClientKey, FairPermit, FairSemaphore, ResponseStream},
+    task::Blocking,
 };
 
 /// Number of pieces in a batch. Waking a thread is slow, so it writes several pieces each time.
@@ -150,7 +151,7 @@ struct RangePieces {
     /// `None` while a batch is being written, and after the last one.
     writer: Option<Box<PieceWriter>>,
     /// The batch that is being written.
-    batch: Option<JoinHandle<Result<Batch, ApiError>>>,
+    batch: Option<Blocking<Result<Batch, ApiError>>>,
     /// Pieces that wait for the connection.
     waiting: VecDeque<Bytes>,
     turns: FairSemaphore,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use hyper::StatusCode;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor};
-use serde_json::{Map, Value, json};
+use serde_json_lenient::{Map, Value, json};
 
 use super::{
     schemas::{Direction, Schemas, reference},
@@ -260,7 +260,7 @@ fn body(error: &ApiError, streams: bool) -> Value {
     } else {
         text = reply::error_body(error);
     }
-    serde_json::from_slice(&text).unwrap()
+    serde_json_lenient::from_slice(&text).unwrap()
 }
 
 fn error_schemas() -> [(String, Value); 3] {

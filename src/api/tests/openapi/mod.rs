@@ -1,5 +1,8 @@
 //! Generates the OpenAPI document from the .proto files and the texts in `openapi/`, and compares it with the file that
 //! is served. `REVGATE_UPDATE_OPENAPI=1 cargo test --lib openapi` writes the file.
+//!
+//! `serde_json_lenient` keeps the order of fields, which readers and generated clients depend on. That feature of
+//! `serde_json` would also change the JSON of the program under test.
 
 pub(crate) mod document;
 mod schemas;
@@ -8,7 +11,7 @@ mod texts;
 use std::{collections::BTreeSet, fs, path::Path};
 
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, SerializeOptions};
-use serde_json::Value;
+use serde_json_lenient::Value;
 
 use self::{
     document::{Route, make, routes},
@@ -21,13 +24,13 @@ use crate::{
 };
 
 fn document() -> Value {
-    serde_json::from_str(DOCUMENT).unwrap()
+    serde_json_lenient::from_str(DOCUMENT).unwrap()
 }
 
 #[test]
 fn the_openapi_document_is_up_to_date() {
     let texts = Texts::read();
-    let mut made = serde_json::to_string_pretty(&make(&texts).document).unwrap();
+    let mut made = serde_json_lenient::to_string_pretty(&make(&texts).document).unwrap();
     made.push('\n');
     if std::env::var_os("REVGATE_UPDATE_OPENAPI").is_some() {
         fs::write(Path::new(env!("CARGO_MANIFEST_DIR")).join("openapi/revgate.json"), made).unwrap();
@@ -135,7 +138,7 @@ fn examples_are_valid_messages() {
 fn read_strictly(message: &MessageDescriptor, example: &Value, name: &str) -> String {
     let read = DynamicMessage::deserialize(message.clone(), example.clone());
     let read = read.unwrap_or_else(|error| panic!("{name}: {error} in {example}"));
-    let mut written = serde_json::Serializer::new(Vec::new());
+    let mut written = serde_json_lenient::Serializer::new(Vec::new());
     read.serialize_with_options(&mut written, &SerializeOptions::new().use_proto_field_name(true)).unwrap();
     String::from_utf8(written.into_inner()).unwrap()
 }

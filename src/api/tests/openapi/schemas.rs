@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use prost_reflect::{Cardinality, EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor};
-use serde_json::{Map, Value, json};
+use serde_json_lenient::{Map, Value, json};
 
 use super::texts::Texts;
 

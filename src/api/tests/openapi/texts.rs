@@ -1,6 +1,6 @@
 //! Descriptions and examples for the OpenAPI document, from the files in `openapi/`.
 
-use serde_json::{Map, Value, json};
+use serde_json_lenient::{Map, Value, json};
 
 const OPERATIONS: &str = include_str!("../../../../openapi/operations.json");
 const FIELDS: &str = include_str!("../../../../openapi/fields.json");
@@ -22,10 +22,10 @@ pub(super) struct Texts {
 impl Texts {
     pub(super) fn read() -> Texts {
         Texts {
-            operations: serde_json::from_str(OPERATIONS).unwrap(),
-            fields: serde_json::from_str(FIELDS).unwrap(),
-            frame: serde_json::from_str(FRAME).unwrap(),
-            plain: serde_json::from_str(PLAIN).unwrap(),
+            operations: serde_json_lenient::from_str(OPERATIONS).unwrap(),
+            fields: serde_json_lenient::from_str(FIELDS).unwrap(),
+            frame: serde_json_lenient::from_str(FRAME).unwrap(),
+            plain: serde_json_lenient::from_str(PLAIN).unwrap(),
         }
     }
 

@@ -28,7 +28,7 @@ use crate::{
 /// Flags of `revgate diff`.
 #[derive(Args, Clone, Debug)]
 #[command(group(ArgGroup::new("when").required(true).args(["revision", "at"])))]
-pub(in crate::cli) struct DiffFlags {
+pub(in crate::cli) struct DiffFlags<const LAZY: bool = true> {
     /// Folder, which ends in a slash, or a key. An empty name stands for all keys.
     #[arg(value_name = "FOLDER/")]
     name: OsString,

@@ -29,7 +29,7 @@ use crate::{
 
 /// Flags of `revgate export`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct ExportFlags {
+pub(in crate::cli) struct ExportFlags<const LAZY: bool = true> {
     /// Folder, which ends in a slash, or a key. An empty name stands for all keys.
     #[arg(value_name = "FOLDER/")]
     name: OsString,

@@ -22,7 +22,7 @@ const FILE_BYTES_MAX: u64 = 1 << 30;
 
 /// Flags of `revgate import`.
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct ImportFlags {
+pub(in crate::cli) struct ImportFlags<const LAZY: bool = true> {
     /// Folder, which ends in a slash, or a key. All keys of the file must be in it.
     #[arg(value_name = "FOLDER/")]
     name: OsString,

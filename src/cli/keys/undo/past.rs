@@ -14,11 +14,12 @@ use crate::{
     mvcc::KeyRange,
     proto::mvccpb::KeyValue,
     server::offline::read_backup,
+    task,
 };
 
 /// Options that select a past state.
 #[derive(Args, Clone, Debug)]
-pub(super) struct PastFlags {
+pub(super) struct PastFlags<const LAZY: bool = true> {
     #[command(flatten)]
     moment: Moment,
 
@@ -66,7 +67,7 @@ impl PastFlags {
             let read = selection.and_then(|it| read_backup((&reader, &it), &ranges, &|done, all| bar.show(done, all)));
             read.map_err(|error| error.to_string())
         };
-        let read = tokio::task::spawn_blocking(read).await.unwrap_or_else(|error| Err(error.to_string()));
+        let read = task::spawn_blocking(read).await.unwrap_or_else(|error| Err(error.to_string()));
         let (rebuilt, entries) = read.map_err(CommandError::Failed)?;
         source::print_warnings(&rebuilt);
         // As `Output`, a closed pipe would end a revert with success.

@@ -18,6 +18,7 @@ use crate::{
         keys::target::Target,
     },
     proto::mvccpb::KeyValue,
+    sort,
 };
 
 /// Maximum size of the steps that stay in memory, in bytes. A larger plan goes to a temporary file. If that fails, it
@@ -90,7 +91,7 @@ impl<'a> Plan<'a> {
         planner.comparison.check_name().await?;
         let revision = planner.comparison.revision();
         match &mut kept {
-            Some(kept) => kept.sort_by_key(|step| !step.frees_space),
+            Some(kept) => sort::by_key(kept, |step| !step.frees_space),
             None => planner.restart(revision),
         }
         let spool = spool.and_then(|spool| spool.finish().ok());

@@ -29,7 +29,7 @@ const ANNOUNCED_WRITES_MIN: u64 = 100;
 
 /// Options of the commands that write a plan.
 #[derive(Args, Clone, Debug)]
-pub(super) struct RestoreFlags {
+pub(super) struct RestoreFlags<const LAZY: bool = true> {
     /// Do not ask for confirmation.
     #[arg(long)]
     yes: bool,

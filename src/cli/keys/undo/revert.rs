@@ -13,7 +13,7 @@ use crate::cli::{
 /// Flags of `revgate revert`.
 #[derive(Args, Clone, Debug)]
 #[command(group(ArgGroup::new("when").required(true).args(["revision", "at"])))]
-pub(in crate::cli) struct RevertFlags {
+pub(in crate::cli) struct RevertFlags<const LAZY: bool = true> {
     /// Folders, which end in a slash, or keys. They are written in this order.
     #[arg(value_name = "FOLDER/", required = true)]
     names: Vec<OsString>,

@@ -8,6 +8,7 @@ use super::{
     Assignment, Origin,
     names::{find_target, most_similar},
 };
+use crate::sort;
 
 /// Prefix of revgate's variables.
 pub(super) const VARIABLE_PREFIX: &str = "REVGATE_";
@@ -53,7 +54,7 @@ pub(super) fn read<'a>(
         }
     }
     // Later assignments win, so the current name of a flag must follow its former names.
-    assignments.sort_by_key(|assignment| assignment.key == assignment.name);
+    sort::by_key(&mut assignments, |assignment| assignment.key == assignment.name);
     assignments
 }
 

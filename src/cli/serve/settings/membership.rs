@@ -8,6 +8,7 @@ use crate::{
     },
     config::InitialCluster,
     server::has_data,
+    sort,
 };
 
 /// Returns the initial members. If the list does not fit this member and the member has data, corrects the list, and
@@ -34,7 +35,7 @@ pub(super) fn initial_cluster(flags: &ServeFlags) -> Result<(InitialCluster, Opt
     }
     let mut cluster = members.and_then(|members| urls::member_list(members).ok()).unwrap_or_default();
     cluster.retain(|_, urls| !urls.iter().any(|url| peer_urls.contains(url)));
-    peer_urls.sort_unstable();
+    sort::ascending(&mut peer_urls);
     cluster.insert(flags.name.clone(), peer_urls);
     Ok((cluster, Some(error)))
 }

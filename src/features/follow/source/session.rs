@@ -2,7 +2,13 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, future::ready, stream, stream::BoxStream};
+use bytes::Bytes;
+use futures_util::{
+    FutureExt as _, StreamExt as _, TryStreamExt as _,
+    future::{BoxFuture, ready},
+    stream,
+    stream::BoxStream,
+};
 use hyper::{Response, http::uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -24,7 +30,7 @@ use tower::{service_fn, util::MapResponse};
 
 use super::{SourceError, fragments::in_fragments};
 use crate::{
-    client::{Dial, without_status_details},
+    client::{Dial, codec::BytesCodec, without_status_details},
     config::FollowConfig,
     error::ApiError,
     memory::IMPORT_BYTES_MAX,
@@ -128,9 +134,13 @@ impl Session {
     pub(crate) async fn call<R: Message + Default + 'static>(
         &self,
         path: &'static str,
-        request: impl Message + Clone + 'static,
+        request: impl Message,
     ) -> Result<R, SourceError> {
-        self.with_login(|token| self.unary(path, request.clone(), token)).await
+        Ok(BytesCodec::read(self.call_encoded(path, request.encode_to_vec().into()).await?)?)
+    }
+
+    fn call_encoded(&self, path: &'static str, request: Bytes) -> BoxFuture<'_, Result<Bytes, SourceError>> {
+        Box::pin(self.with_login(move |token| self.unary_encoded(path, request.clone(), token)))
     }
 
     /// Sends requests on a stream, and returns the responses. The first one has already arrived. With `stays_open`, the
@@ -164,11 +174,15 @@ impl Session {
     pub(super) async fn unary<R: Message + Default + 'static>(
         &self,
         path: &'static str,
-        request: impl Message + 'static,
+        request: impl Message,
         token: Token,
     ) -> Result<R, SourceError> {
-        let (path, codec) = (PathAndQuery::from_static(path), ProstCodec::default());
-        Ok(self.client(&path).await?.unary(with_metadata(request, token), path, codec).await?.into_inner())
+        Ok(BytesCodec::read(self.unary_encoded(path, request.encode_to_vec().into(), token).await?)?)
+    }
+
+    async fn unary_encoded(&self, path: &'static str, request: Bytes, token: Token) -> Result<Bytes, SourceError> {
+        let path = PathAndQuery::from_static(path);
+        Ok(self.client(&path).await?.unary(with_metadata(request, token), path, BytesCodec).await?.into_inner())
     }
 
     async fn client(&self, path: &PathAndQuery) -> Result<Client, SourceError> {

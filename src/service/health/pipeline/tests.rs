@@ -17,7 +17,7 @@ use super::*;
 use crate::{
     apply::{
         Applier, ReplicatedState,
-        fixture::{CLUSTER_ID, MEMBER_ID, command, config, open_state, put},
+        fixture::{MEMBER_ID, command, config, open_state, put},
     },
     clock::{Clock, ManualClock},
     consensus::{Consensus, ConsensusOptions},
@@ -54,21 +54,7 @@ impl Rig {
         let config = config(quota_bytes);
         let state = open_state(Arc::new(file_disk.clone()), dir.path(), &metrics);
         let applier = Applier::new(state.clone(), &config, &metrics);
-        let options = ConsensusOptions {
-            member_id: MEMBER_ID,
-            cluster_id: CLUSTER_ID,
-            force_new_cluster: false,
-            initial_voters: [MEMBER_ID].into(),
-            wal_dir: dir.path().join("wal"),
-            heartbeat_interval: config.heartbeat_interval,
-            election_timeout: config.election_timeout,
-            request_timeout: config.request_timeout(),
-            snapshot_count: config.snapshot_count,
-            snapshot_catchup_entries: config.snapshot_catchup_entries,
-            wal_segment_bytes: config.wal_segment_bytes,
-            wals_max: config.wals_max,
-            request_bytes_max: config.request_bytes_max,
-        };
+        let options = ConsensusOptions::new(&config, &state.members, dir.path().join("wal"));
         let store = state.store.clone();
         let consensus = Consensus::start(options, Arc::new(log_disk.clone()), store, applier, &metrics).await.unwrap();
         let services = Services::new(&config, state.clone(), consensus.clone(), &metrics);

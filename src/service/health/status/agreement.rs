@@ -6,7 +6,7 @@ use super::{
     findings::{ClusterFinding, names},
     view::{ClusterView, MemberView},
 };
-use crate::input::format_age;
+use crate::{input::format_age, sort};
 
 /// Largest difference between two clocks that is not reported, in milliseconds. etcd has the same limit.
 const CLOCK_OFFSET_MILLIS_MAX: u64 = 1_000;
@@ -35,7 +35,7 @@ impl ClusterView {
     /// Reports each clock that certainly differs from the median.
     pub(super) fn differing_clocks(&self) -> Vec<ClusterFinding> {
         let mut clocks = Vec::from_iter(self.members.iter().filter_map(|view| Some((view.clock_offset()?, view))));
-        clocks.sort_by_key(|((offset, _), _)| *offset);
+        sort::by_key(&mut clocks, |((offset, _), _)| *offset);
         let Some(&((median, median_error), reference)) = clocks.get(clocks.len().saturating_sub(1) / 2) else {
             return Vec::new();
         };

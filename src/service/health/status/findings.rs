@@ -14,6 +14,7 @@ use crate::{
         peerpb::{MemberReport, member_report as part},
     },
     service::{Severity, health::diagnosis::APPLY_LAG_ENTRIES_MIN},
+    sort,
 };
 
 const DAY_SECS: u64 = 86_400;
@@ -81,7 +82,7 @@ impl ClusterView {
         // Damage and the loss of the quorum explain other critical findings, so one of them becomes the verdict.
         let is_cause =
             |code: &str| ["other_past", "no_quorum", "no_intact_majority", "damaged", "corrupt"].contains(&code);
-        findings.sort_by_key(|finding| (finding.severity, !is_cause(&finding.code)));
+        sort::by_key(&mut findings, |finding| (finding.severity, !is_cause(&finding.code)));
         findings
     }
 

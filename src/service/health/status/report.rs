@@ -14,6 +14,7 @@ use crate::{
     member::{Core, space_rule::Limit},
     proto::{peerpb as pb, peerpb::member_report as part},
     service::{Severity, diagnose, health::pipeline::PipelineReport},
+    sort,
 };
 
 /// Maximum number of items in a list of a report.
@@ -77,7 +78,7 @@ pub(super) fn create(
         remaining_secs: (series.get_gauge().get_value() as i64).saturating_sub(now_secs),
     });
     let mut certificates: Vec<_> = certificates.collect();
-    certificates.sort_by(|a, b| a.name.cmp(&b.name));
+    sort::by(&mut certificates, |a, b| a.name.cmp(&b.name));
     let snapshot = snapshot.filter(|snapshot| {
         snapshot.index > details.indexes.applied && snapshot.last_chunk_at.elapsed() < CHUNK_AGE_MAX
     });

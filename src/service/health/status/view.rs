@@ -13,6 +13,7 @@ use crate::{
         profile::{Profile, WAITING_MODE},
     },
     service::{format_bytes, health::diagnosis::APPLY_LAG_ENTRIES_MIN},
+    sort,
 };
 
 /// Codes of the findings of a member that cannot store log entries.
@@ -251,7 +252,7 @@ pub(crate) struct ClusterView {
 
 impl ClusterView {
     pub(super) fn new(cluster_id: u64, mut members: Vec<MemberView>) -> ClusterView {
-        members.sort_by(|a, b| (&a.name, a.member.id).cmp(&(&b.name, b.member.id)));
+        sort::by(&mut members, |a, b| (&a.name, a.member.id).cmp(&(&b.name, b.member.id)));
         let leader_id = leader_id(&members);
         let leader = members.iter().find(|view| Some(view.member.id) == leader_id);
         let leader = leader.and_then(MemberView::report).cloned();

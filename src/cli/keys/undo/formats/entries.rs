@@ -19,6 +19,7 @@ use crate::{
     },
     input::Id,
     proto::mvccpb::KeyValue,
+    sort,
 };
 
 pub(in crate::cli::keys::undo) const CONTINUED: &str = " ";
@@ -100,7 +101,7 @@ pub(super) fn parse(
         // A failed export leaves an empty file, with which --delete would delete the whole folder.
         return Err(format!("it contains no keys: {EXPECTED}"));
     }
-    entries.sort_by(|(a, _), (b, _)| a.key.cmp(&b.key));
+    sort::by(&mut entries, |(a, _), (b, _)| a.key.cmp(&b.key));
     entries.dedup_by(|(a, _), (b, _)| a == b);
     match entries.iter().zip(&entries[1..]).find(|((a, _), (b, _))| a.key == b.key) {
         Some(((entry, first), (_, second))) => Err(format!(
@@ -134,7 +135,7 @@ fn is_download(text: &str, target: &Target) -> Result<bool, String> {
 
 /// Returns the line at which an export lacks its beginning or its end. The order of the lines does not matter.
 fn broken_end<'t>(entries: &mut [(KeyValue, &'t str)]) -> Option<&'t str> {
-    entries.sort_by(|(a, _), (b, _)| a.key.cmp(&b.key));
+    sort::by(entries, |(a, _), (b, _)| a.key.cmp(&b.key));
     // People and other programs write spaces too, but not in this form.
     let exported = entries.iter().filter(|(_, json)| json.starts_with("{\"key") && json.contains(",\"version\":"));
     let mut open = None;

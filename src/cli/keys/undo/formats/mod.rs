@@ -21,6 +21,7 @@ use crate::{
         yaml::{FileError, invalid},
     },
     proto::mvccpb::KeyValue,
+    sort,
 };
 
 /// Returns the entries of a text, sorted by key. All of them must belong to `target`. With `must_be_whole`, a file that
@@ -93,7 +94,7 @@ fn sorted(entries: Vec<(KeyValue, usize)>) -> Result<Vec<KeyValue>, FileError> {
     }
     tree::check_unique(entries.iter().map(|(entry, line)| (&entry.key[..], *line)))?;
     let mut entries = Vec::from_iter(entries.into_iter().map(|(entry, _)| entry));
-    entries.sort_by(|a, b| a.key.cmp(&b.key));
+    sort::by(&mut entries, |a, b| a.key.cmp(&b.key));
     Ok(entries)
 }
 
