@@ -30,7 +30,7 @@ def flags_of_etcd(help_text):
 
 def classes_in_page():
     classes = {}
-    for section in PAGE.read_text().partition("\n## Flags of etcd\n")[2].split("\n## ")[1:]:
+    for section in PAGE.read_text().partition("\n## Flags of etcd\n")[2].split("\n### ")[1:]:
         heading, body = section.split("\n", 1)
         classes.update(dict.fromkeys(re.findall(r"`--([a-z0-9-]+)`", body), heading))
     return classes

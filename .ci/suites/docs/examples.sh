@@ -8,6 +8,7 @@ if go_modules examples/election; then
     go_program examples/election . election
     has_election=1
 fi
+have javac default-jdk-headless || true
 end_of_setup
 set -m # Starts each example in its own process group.
 # Restores the default action of SIGINT. If this suite was started with SIGINT ignored, the examples would inherit that,
@@ -97,6 +98,12 @@ if [ -n "$has_election" ]; then
     check "election: the second process ends on Ctrl+C" interrupt "$second"
 else
     skipped "election: no Go with the modules of etcd's client is available here"
+fi
+if command -v go >/dev/null && command -v javac >/dev/null; then
+    check "append in Go loses no concurrent write" python3 tests/examples/append.py go -C examples/append run .
+    check "append in Java loses no concurrent write" python3 tests/examples/append.py java examples/append/Append.java
+else
+    skipped "append: no Go or no JDK is available here"
 fi
 check "revgate stops without an error" stop_revgate
 

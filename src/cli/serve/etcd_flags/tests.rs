@@ -34,14 +34,16 @@ fn generated() -> String {
             Class::AlwaysOn(reason) => works += &format!("\n{}", wrapped(&format!("{names}: {reason}."))),
             Class::Refused(advice) => refused += &wrapped(&format!("- {names}: {advice}.")),
             Class::RefusedAtFirstStart(advice) => {
-                refused += &wrapped(&format!("- {names}, only without data: {advice}."));
+                refused += &wrapped(&format!("- {names} (at the first start): {advice}."));
             }
             Class::Harmless(reason) => harmless += &wrapped(&format!("- {names}: {reason}.")),
             Class::FeatureGates => harmless += &format!("- {names}: see [below](#feature-gates).\n"),
         }
     }
     let gates = FEATURE_GATES.map(|(names, reason)| wrapped(&format!("- {}: {reason}.", listed("", names)))).concat();
-    format!("\n## Works\n\n{works}\n## Refused\n\n{refused}\n## Harmless\n\n{harmless}\n## Feature gates\n\n{gates}")
+    [("Works", works), ("Refused", refused), ("Harmless", harmless), ("Feature gates", gates)]
+        .map(|(heading, text)| format!("\n### {heading}\n\n{text}"))
+        .concat()
 }
 
 #[test]
