@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use prost::Message as _;
 use tokio::{
     sync::{Mutex, Notify},
     time::{Instant, sleep, timeout},
@@ -15,8 +16,16 @@ use super::{
     space_rule::{Limit, Space},
 };
 use crate::{
-    apply::Reservation, consensus::DISK_BYTES_PER_BYTE, error::ApiError, mvcc::disk_reserve_bytes,
-    proto::etcdserverpb::AlarmType, wal,
+    apply::{self, Reservation, ReservedBytes},
+    auth::Identity,
+    consensus::DISK_BYTES_PER_BYTE,
+    error::ApiError,
+    mvcc::disk_reserve_bytes,
+    proto::{
+        etcdserverpb::AlarmType,
+        revgatepb::{CommandBatch, InternalRaftRequest},
+    },
+    wal,
 };
 
 /// Interval at which the first waiting write checks its limits.
@@ -32,6 +41,10 @@ pub(crate) struct SpaceQueue {
     first: Mutex<()>,
     /// Size of the first waiting write, or 0.
     pub(crate) wanted_bytes: AtomicU64,
+    /// Size of the writes of followers that this leader has admitted, and not yet applied.
+    forwarded: ReservedBytes,
+    /// Size of the largest write of a follower that was refused since the last check of the limits, or 0.
+    pub(crate) refused_bytes: AtomicU64,
     /// True if waiting would not free the disk. Writes then use the remaining space.
     pub(crate) disk_stays_full: AtomicBool,
     /// Wakes the task that compacts.
@@ -104,7 +117,8 @@ impl Core {
 
     fn is_disk_tight(&self, bytes: u64) -> bool {
         let store = &self.state.store;
-        let pending = DISK_BYTES_PER_BYTE * (store.unwritten_bytes() + self.quota.in_flight.total() + bytes);
+        let in_flight = self.quota.in_flight.total() + self.space_queue.forwarded.total();
+        let pending = DISK_BYTES_PER_BYTE * (store.unwritten_bytes() + in_flight + bytes);
         let is_tight =
             store.free_bytes() <= pending + self.disk_spare_bytes() || self.consensus.disk_full_reason().is_some();
         is_tight && !self.space_queue.disk_stays_full.load(Ordering::Relaxed)
@@ -142,9 +156,43 @@ impl Core {
         self.try_reserve(bytes)
     }
 
+    /// Reserves disk space for the encoded batch of a follower. Keep the reservation until the batch is applied.
+    ///
+    /// # Errors
+    /// Fails if the writes must wait for a compaction. A leader whose disk filled up could not log that compaction.
+    pub(crate) fn admit_forwarded(&self, batch: &[u8]) -> Result<Reservation, ApiError> {
+        let queue = &self.space_queue;
+        let (reservation, _) = queue.forwarded.reserve(batch.len() as u64);
+        if !self.is_disk_tight(0) || !self.consensus.status().is_leader {
+            return Ok(reservation);
+        }
+        drop(reservation);
+        // Consensus reports a malformed batch.
+        let commands = CommandBatch::decode(batch).unwrap_or_default().commands;
+        let commands = commands.into_iter().filter_map(|command| InternalRaftRequest::decode(command).ok());
+        let sizes: Vec<u64> = commands.map(|command| self.permitted_growth_bytes(command)).collect();
+        let (reservation, _) = queue.forwarded.reserve(sizes.iter().sum());
+        let largest = sizes.into_iter().max().unwrap_or(0);
+        if largest == 0 || !self.is_disk_tight(0) {
+            return Ok(reservation);
+        }
+        queue.refused_bytes.fetch_max(largest, Ordering::Relaxed);
+        self.state.store.flush(Box::new(drop));
+        queue.wake.notify_one();
+        let reason = self.consensus.disk_full_reason();
+        Err(ApiError::DiskFull(reason.unwrap_or_else(|| "no compaction has made space for the write".into())))
+    }
+
+    /// Returns how much the command of a client may grow the store. Without permission, it must not cause a compaction.
+    fn permitted_growth_bytes(&self, command: InternalRaftRequest) -> u64 {
+        let (Some(header), Some(request)) = (command.header, command.request) else { return 0 };
+        let identity = Identity { user: header.username, revision: header.auth_revision };
+        apply::authorize_command(&self.state, &identity, &request).map_or(0, |()| apply::growth_bytes(&request))
+    }
+
     /// Repeats a write that the leader has no disk space for, until the request timeout. The leader compacts for its own
     /// disk, which this member does not see. A refused write is in no log, so it cannot be applied twice.
-    pub(super) async fn wait_for_leader_disk<T, F>(&self, write: impl Fn() -> F) -> Result<T, ApiError>
+    pub(crate) async fn wait_for_leader_disk<T, F>(&self, write: impl Fn() -> F) -> Result<T, ApiError>
     where
         F: Future<Output = Result<T, ApiError>>,
     {

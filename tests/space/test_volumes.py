@@ -38,6 +38,13 @@ def accepts_write(member: Member) -> bool:
     return False
 
 
+def elect(leader: Member, members: list[Member]) -> None:
+    leader_id = leader.call("maintenance/status")["header"]["member_id"]
+    current = until(lambda: next(filter(Member.is_leader, members), None), "a member is the leader")
+    current.call("maintenance/transfer-leadership", targetID=leader_id)
+    until(leader.is_leader, "the leader has changed")
+
+
 def unmount(directory: Path) -> None:
     if subprocess.run(["mountpoint", "--quiet", directory]).returncode == 0:
         subprocess.run(["umount", "--lazy", directory], check=True)
@@ -81,13 +88,30 @@ class SmallVolumes(VolumeScenario):
         self.assertGreater(kept_bytes, size // 4, "the history must get the space that the log has freed")
         self.assertIn("enlarge the volume", members[0].wait_for_finding("retention_cut")["advice"])
 
+    def test_writes_through_followers_do_not_fill_a_small_leader(self) -> None:
+        size, clients, value_bytes = 128 * MIB, 12, 1_000_000
+        leader, *followers = members = [self.member_on_volume(size), self.member(), self.member()]
+        self.start_cluster(members)
+        elect(leader, members)
+
+        def update(client: int) -> tuple[str, bytes]:
+            for number in range(2 * size // value_bytes // clients):
+                value = value_of(number * clients + client, value_bytes)
+                followers[client % 2].request("PUT", f"/kv/app/{client}", value)
+            return f"app/{client}", value
+
+        with ThreadPoolExecutor(clients) as pool:
+            expected = dict(pool.map(update, range(clients)))
+        self.assertNotIn("disk full", leader.log_text())
+        for member in members:
+            self.assert_values(member.values(), expected)
+            self.assert_never_full(member)
+        self.assertEqual(set(leader.compactions()), {("disk", "recent")})
+
     def test_a_crowded_follower_deletes_nothing_at_a_restart(self) -> None:
         leader, _, crowded = members = [self.member(), self.member(), self.member_on_volume(400 * MIB)]
         self.start_cluster(members)
-        leader_id = leader.call("maintenance/status")["header"]["member_id"]
-        current = until(lambda: next(filter(Member.is_leader, members), None), "a member is the leader")
-        current.call("maintenance/transfer-leadership", targetID=leader_id)
-        until(leader.is_leader, "the leader has changed")
+        elect(leader, members)
         first, *_ = [leader.put(f"app/{number % 10}", value_of(number, VALUE_BYTES)) for number in range(400)]
         until(lambda: crowded.revision() and crowded.used_bytes() > 400 * VALUE_BYTES, "the follower has all values")
         with (crowded.data_dir / "other").open("wb") as other:

@@ -47,6 +47,9 @@ impl PeerService {
                 self.core.members.set_local_removed();
                 Ok(Response::Done(done))
             }
+            Some(Request::Forward(request)) if self.core.compacts_before_full() => {
+                Box::pin(self.forward_within_disk(request)).await
+            }
             Some(request) => self.core.consensus.receive_control(request).await,
             None => Err(ApiError::UnknownMethod),
         };
@@ -65,6 +68,11 @@ impl PeerService {
     /// Returns the encoded profile of this member.
     pub(crate) async fn profile(&self) -> Vec<u8> {
         Box::pin(self.status.for_peer()).await.encode_to_vec()
+    }
+
+    async fn forward_within_disk(&self, request: pb::ForwardRequest) -> Result<Response, ApiError> {
+        let _space = self.core.admit_forwarded(&request.batch)?;
+        self.core.consensus.receive_control(Request::Forward(request)).await
     }
 
     async fn renew(&self, request: pb::RenewalRequest) -> Result<pb::RenewalResponse, ApiError> {

@@ -53,7 +53,9 @@ pub(in crate::service) async fn run(core: Core, features: Features) {
 
 /// Returns the use of all limits. If the disk is short, begins to free the log and free pages, and counts them as free.
 async fn measure(core: &Core, store: &Store) -> [Space; 3] {
-    let wanted = || core.space_queue.wanted_bytes.load(Ordering::Relaxed);
+    // Followers repeat a refused write, and so renew its size.
+    let refused = core.space_queue.refused_bytes.swap(0, Ordering::Relaxed);
+    let wanted = || core.space_queue.wanted_bytes.load(Ordering::Relaxed).max(refused);
     let [.., disk] = core.spaces(wanted(), 0);
     // The log can take two further segments at any time.
     let is_short = disk.is_near(2 * core.settings.wal_segment_bytes);

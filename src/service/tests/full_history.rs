@@ -1,6 +1,11 @@
 //! `--compact-before-full` under random loads, with little memory, and while the cluster follows an etcd.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use prost::Message as _;
 
 use super::{
     cluster::{Cluster, seeds, simulate},
@@ -8,9 +13,14 @@ use super::{
     stack::{Stack, follow},
 };
 use crate::{
+    auth::Identity,
     config::Settings,
-    member::{Core, Mode},
-    proto::etcdserverpb::DeleteRangeRequest,
+    error::ApiError,
+    member::{Core, Mode, command},
+    proto::{
+        etcdserverpb::{self as pb, DeleteRangeRequest},
+        revgatepb::{CommandBatch, internal_raft_request::Request},
+    },
     service::{Caller, before_full},
 };
 
@@ -114,6 +124,65 @@ fn a_write_on_a_follower_waits_for_the_disk_of_the_leader() {
             }
         });
     }
+}
+
+#[test]
+fn a_write_on_a_follower_fails_if_the_disks_stay_full() {
+    simulate(1, async move {
+        let (cluster, _stack) = Stack::start(move |_, settings| settings.compacts_before_full = true).await;
+        let leader = cluster.run_until("a leader", || cluster.leader()).await;
+        let follower = cluster.members().into_iter().find(|member| !Arc::ptr_eq(member, &leader)).unwrap();
+        let before = follower.put("key", "old").await.unwrap();
+        // With the same fault everywhere, the leader cannot resign.
+        cluster.members().iter().for_each(|member| member.consensus.set_disk_full(Some(1 << 20)));
+        let refusal = || std::future::ready(Err::<(), _>(ApiError::DiskFull("on the leader".into())));
+        let (core, start) = (&follower.services.core, tokio::time::Instant::now());
+        assert_eq!(core.wait_for_leader_disk(refusal).await, refusal().await);
+        assert_eq!(start.elapsed().as_secs(), core.request_timeout.as_secs());
+        assert!(matches!(follower.put("key", "new").await, Err(ApiError::DiskFull(_))));
+        assert_eq!(leader.state.store.revision(), before);
+    });
+}
+
+#[test]
+fn only_permitted_writes_of_followers_ask_the_leader_for_space() {
+    scenario(3, async |_, leader, followers| {
+        let core = &leader.services.core;
+        let user = |name: &str| {
+            let options = Some(crate::proto::authpb::UserAddOptions { no_password: true });
+            Request::AuthUserAdd(pb::AuthUserAddRequest { name: name.into(), options, ..Default::default() })
+        };
+        let grant =
+            Request::AuthUserGrantRole(pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() });
+        for request in [user("root"), user("guest"), grant, Request::AuthEnable(Default::default())] {
+            core.propose_own(request).await.unwrap();
+        }
+        let batch = |user: &str, request: Request| {
+            let identity = Identity { user: user.into(), revision: leader.state.auth.revision() };
+            CommandBatch { commands: vec![command(Some(identity), request).encode_to_vec().into()], id: 1 }
+                .encode_to_vec()
+        };
+        let put = || Request::Put(pb::PutRequest { key: "key".into(), value: "value".into(), ..Default::default() });
+        let delete = Request::DeleteRange(DeleteRangeRequest { key: "key".into(), ..Default::default() });
+        let refused_bytes = || core.space_queue.refused_bytes.load(Ordering::Relaxed);
+        assert!(core.admit_forwarded(&batch("root", put())).is_ok());
+
+        for member in [&leader, &followers[0]] {
+            member.consensus.set_disk_full(Some(1 << 20));
+        }
+        for passing in [batch("guest", put()), batch("root", delete), b"malformed".to_vec()] {
+            assert!(core.admit_forwarded(&passing).is_ok());
+        }
+        assert!(followers[0].services.core.admit_forwarded(&batch("root", put())).is_ok(), "it is not the leader");
+        assert_eq!(refused_bytes(), 0);
+        assert!(matches!(core.admit_forwarded(&batch("root", put())), Err(ApiError::DiskFull(_))));
+        assert_eq!(refused_bytes(), crate::apply::growth_bytes(&put()));
+
+        for member in [&leader, &followers[0]] {
+            member.consensus.set_disk_full(None);
+        }
+        core.propose_own(Request::AuthDisable(Default::default())).await.unwrap();
+    });
 }
 
 #[test]
