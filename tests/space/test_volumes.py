@@ -102,7 +102,7 @@ class SmallVolumes(VolumeScenario):
 
         with ThreadPoolExecutor(clients) as pool:
             expected = dict(pool.map(update, range(clients)))
-        self.assertNotIn("disk full", leader.log_text())
+        self.assertTrue(leader.is_leader(), "writes would not wait for the disk of a follower")
         for member in members:
             self.assert_values(member.values(), expected)
             self.assert_never_full(member)

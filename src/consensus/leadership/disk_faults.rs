@@ -36,8 +36,8 @@ impl Leadership {
         store: &Store,
         is_disk_full: impl Fn() -> bool,
     ) {
-        let (status, [mut sync, mut apply]) =
-            (&self.status, [(); 2].map(|()| Stall { index: 0, since: Instant::now() }));
+        let (status, [mut sync, mut apply, mut full]) =
+            (&self.status, [(); 3].map(|()| Stall { index: 0, since: Instant::now() }));
         loop {
             sleep(self.heartbeat_interval).await;
             let (durable, applied) = (log.durable_index(), status.applied());
@@ -45,9 +45,13 @@ impl Leadership {
             // Followers refuse earlier than the leader asks, so an entry that is slow everywhere moves nothing.
             status.is_apply_stuck.store(apply_time >= self.election_timeout, Ordering::Relaxed);
             let patience = if store.is_behind() { FILE_ELECTION_TIMEOUTS } else { ENTRY_ELECTION_TIMEOUTS };
+            // With `--compact-before-full`, a short disk is often full for a moment. Writes wait only for a leader's disk.
+            let full_time_max = if log.reserve().is_disk_short() { self.election_timeout } else { Duration::ZERO };
+            let is_full = is_disk_full();
+            let stays_full = full.measure(0, is_full) >= full_time_max && is_full;
             if sync.measure(durable, durable < status.last_log()) >= self.election_timeout {
                 self.resign(durable + 1, "a WAL sync is taking too long").await;
-            } else if is_disk_full() {
+            } else if stays_full {
                 self.resign(0, "the disk is full").await;
             } else if apply_time >= patience * self.election_timeout {
                 self.resign(0, "this member cannot apply entries").await;

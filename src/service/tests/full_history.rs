@@ -8,7 +8,7 @@ use std::{
 use prost::Message as _;
 
 use super::{
-    cluster::{Cluster, seeds, simulate},
+    cluster::{Cluster, ELECTION_TIMEOUT, seeds, simulate},
     scenarios::scenario,
     stack::{Stack, follow},
 };
@@ -142,6 +142,25 @@ fn a_write_on_a_follower_fails_if_the_disks_stay_full() {
         assert!(matches!(follower.put("key", "new").await, Err(ApiError::DiskFull(_))));
         assert_eq!(leader.state.store.revision(), before);
     });
+}
+
+#[test]
+fn a_leader_that_frees_its_disk_resigns_only_if_it_stays_full() {
+    for (is_short, full_time, resigns) in
+        [(true, ELECTION_TIMEOUT / 2, false), (true, 2 * ELECTION_TIMEOUT, true), (false, ELECTION_TIMEOUT / 2, true)]
+    {
+        scenario(3, async move |cluster, leader, _| {
+            leader.consensus.set_disk_short(is_short);
+            // Short episodes do not add up.
+            for _ in 0..3 {
+                leader.consensus.set_disk_full(Some(1 << 20));
+                cluster.run_for(full_time).await;
+                leader.consensus.set_disk_full(None);
+                cluster.run_for(ELECTION_TIMEOUT / 2).await;
+            }
+            assert_eq!(!leader.consensus.status().is_leader, resigns, "short: {is_short}, full for {full_time:?}");
+        });
+    }
 }
 
 #[test]
