@@ -299,7 +299,7 @@ class Queue {
  * @property {boolean} [isRepeatable] True for a write that takes effect at most once, however often it is sent.
  * @property {Attempt} [prepare] Runs before each attempt, and writes nothing.
  * @property {number} [timeoutMs]
- * @property {number} [shareMs] Time for one attempt.
+ * @property {number} [shareMs] Time for one attempt. With `prepare`, it grows after each timeout.
  * @property {AbortSignal} [signal]
  */
 
@@ -402,8 +402,8 @@ class Cluster {
           // A pending login may hang on the same member.
           if (!hasToken) this.tokens.discard(login);
         }
-        // All members may be slow, as for a login. A timer can fire a little early.
-        if (!shareMs && now() - began > 0.9 * share) share *= 2;
+        // All members may be slow, as for a login or a delayed handshake. A timer can fire a little early.
+        if ((!shareMs || prepare) && now() - began > 0.9 * share) share *= 2;
         if (mayHaveWritten && !isRepeatable) throw new Failure(error);
         // An attempt that the deadline has cut short says less than the one before.
         if (now() < deadline || !previous) previous = error;

@@ -3,7 +3,7 @@
 # UPDATE_TYPES=1 writes revgate.d.mts anew.
 source "$(dirname "$0")/../../lib.sh"
 
-readonly TESTS=56 PACKAGE="$PWD/clients/javascript" MODULES="$TOOL_DIR/client_javascript/node_modules"
+readonly TESTS=57 PACKAGE="$PWD/clients/javascript" MODULES="$TOOL_DIR/client_javascript/node_modules"
 
 have chromium chromium && node_packages client_javascript tests/clients/javascript/package.json ||
     skip "Chromium, Node.js or TypeScript is not available here"

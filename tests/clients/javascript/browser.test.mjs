@@ -125,6 +125,17 @@ test("in Chromium", async (suite) => {
     assert.equal(await valueIn("app/k"), undefined);
   });
 
+  await scenario("holds a key with a short TTL while the browser delays handshakes", async (run) => {
+    await run(`void (held = await client.hold("app/k", "one", { ttl: 2 }))`);
+    // After these failures, Chromium delays each handshake of the page by 1 to 5 s, for minutes.
+    const fail = `new Promise((resolve) => (new WebSocket("ws://" + location.host + "/none").onclose = resolve))`;
+    await run(`void (await Promise.all(Array.from({ length: 150 }, () => ${fail})))`);
+    await direct.delete("app/k");
+    await until(async () => (await valueIn("app/k")) === "one");
+    await run(`held.set("two")`);
+    assert.equal(await valueIn("app/k"), "two");
+  });
+
   await scenario("leaves the value of another client alone", async (run, proxy) => {
     await run(`void (held = await client.hold("app/k", "own", { ttl: 6 }))`);
     await direct.put("app/k", "other");
