@@ -46,6 +46,10 @@ every_suite_has_a_group() {
         <(.ci/run --list | sed -nE 's/:long//g; s/^(default|long_\w+): //p' | tr ' ' '\n' | sort -u)
 }
 
+every_group_can_start() {
+    PYTHONPATH=.ci python3 -c 'import runner; groups = runner.read_groups(); runner.select(list(groups), groups)'
+}
+
 # Reads the paths in each suite, because the default run does not start the long ones.
 suites_find_their_scripts() {
     local file path status=0
@@ -64,6 +68,7 @@ ln -s "$(type -P false)" "$WORK/bin/go"
 readonly RESULTS='echo test result: ok. 3 passed\; 0 failed'
 
 check "every suite is in the default run or in a long group" every_suite_has_a_group
+check "every group names only suites and forms that exist" every_group_can_start
 check "every suite finds the scripts that it sources or starts" suites_find_their_scripts
 check "results are added up" counts 1 "3 passed, 1 failed, 0 skipped" 'check a true; check b true; check c false; finish'
 check "a skip fails" counts 1 "1 passed, 1 failed, 0 skipped" 'skip missing'

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests the web console: its types, its pure modules, and scenarios in a headless Chromium.
-# The short form runs the scenarios that are defined with `centralScenario`.
+# Without REVGATE_CI_LONG, the short form runs only the scenarios that are defined with `centralScenario`.
 #
 #   CONSOLE_TESTS=PATTERN   runs only the scenarios whose names match, central or not
 #   CONSOLE_PICTURES=DIR    writes the pictures to this directory, such as docs/console, instead of target/ci/console/pictures
