@@ -218,7 +218,7 @@ export type Rules = {
     prepare?: Attempt | undefined;
     timeoutMs?: number | undefined;
     /**
-     * Time for one attempt.
+     * Time for one attempt. With `prepare`, it grows after each timeout.
      */
     shareMs?: number | undefined;
     signal?: AbortSignal | undefined;
