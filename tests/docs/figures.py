@@ -35,8 +35,8 @@ SOURCES = {
     "puts per second over HTTP, 64 clients": etcd("put-64: requests/s"),
     "events per second to 1,000 WebSockets on `/v3/watch`": etcd("fan-out: deliveries/s"),
     "resident memory after a restart with 1,000,000 keys": etcd("restart: resident MiB after start"),
-    "4 KiB puts per second over gRPC, three members (the weakest cluster load)": etcd(
-        "grpc-k8s: cluster-put-4k requests/s"
+    "puts per second over gRPC, one client, three members (the weakest cluster load)": etcd(
+        "grpc-k8s: cluster-put-1 requests/s"
     ),
     "events per second to 1,000 gRPC watches (the weakest rate against etcd)": etcd("grpc-k8s: watch requests/s"),
     "puts per second on `/kv`, 64 clients": peer("nats", "put, 64 clients: rate"),
@@ -112,7 +112,7 @@ def origin(figure, text):
     run = text.partition("<!-- measured: begin -->")[2].partition("<!-- measured: end -->")[0]
     if figure not in dict(comparisons(figure.page, run)):
         return "not recorded"
-    return ", ".join(re.search(rf"\n- {name} (.+?),", run)[1] for name in ("servers: revgate", "processor:"))
+    return ", ".join(re.search(rf"\n- {name} (.+?)(,| \()", run)[1] for name in ("servers: revgate", "processor:"))
 
 
 def selection_errors(sources, ratios):
