@@ -8,7 +8,7 @@ from pathlib import Path
 
 from kit.client import Client, RequestFailed, put_op, until
 from kit.launcher import start_all
-from support import MIB, Member, Scenario, files_in, value_of
+from support import MIB, Member, Scenario, files_in, quota, value_of
 
 VALUE_BYTES = 100_000
 # Less than one segment of the default size.
@@ -45,6 +45,20 @@ def elect(leader: Member, members: list[Member]) -> None:
     until(leader.is_leader, "the leader has changed")
 
 
+def write_burst(members: list[Member], total_bytes: int) -> dict[str, bytes]:
+    """Updates a few large values through `members` from many clients, and returns the last values."""
+    clients, value_bytes = 12, 1_000_000
+
+    def update(client: int) -> tuple[str, bytes]:
+        for number in range(total_bytes // value_bytes // clients):
+            value = value_of(number * clients + client, value_bytes)
+            members[client % len(members)].request("PUT", f"/kv/app/{client}", value)
+        return f"app/{client}", value
+
+    with ThreadPoolExecutor(clients) as pool:
+        return dict(pool.map(update, range(clients)))
+
+
 def unmount(directory: Path) -> None:
     if subprocess.run(["mountpoint", "--quiet", directory]).returncode == 0:
         subprocess.run(["umount", "--lazy", directory], check=True)
@@ -56,9 +70,9 @@ class VolumeScenario(Scenario):
         subprocess.run(["mount", *map(str, source), directory], check=True)
         self.addCleanup(unmount, directory)
 
-    def member_on_volume(self, size: int) -> Member:
+    def member_on_volume(self, size: int, *flags: str) -> Member:
         self.mount(directory := self.new_path(), "-t", "tmpfs", "-o", f"size={size},mode=700", "tmpfs")
-        return self.member(data_dir=directory)
+        return self.member(*flags, data_dir=directory)
 
 
 class SmallVolumes(VolumeScenario):
@@ -89,24 +103,27 @@ class SmallVolumes(VolumeScenario):
         self.assertIn("enlarge the volume", members[0].wait_for_finding("retention_cut")["advice"])
 
     def test_writes_through_followers_do_not_fill_a_small_leader(self) -> None:
-        size, clients, value_bytes = 128 * MIB, 12, 1_000_000
+        size = 128 * MIB
         leader, *followers = members = [self.member_on_volume(size), self.member(), self.member()]
         self.start_cluster(members)
         elect(leader, members)
 
-        def update(client: int) -> tuple[str, bytes]:
-            for number in range(2 * size // value_bytes // clients):
-                value = value_of(number * clients + client, value_bytes)
-                followers[client % 2].request("PUT", f"/kv/app/{client}", value)
-            return f"app/{client}", value
-
-        with ThreadPoolExecutor(clients) as pool:
-            expected = dict(pool.map(update, range(clients)))
+        expected = write_burst(followers, 2 * size)
         self.assertTrue(leader.is_leader(), "writes would not wait for the disk of a follower")
         for member in members:
             self.assert_values(member.values(), expected)
             self.assert_never_full(member)
         self.assertEqual(set(leader.compactions()), {("disk", "recent")})
+
+    def test_a_quota_that_fits_protects_a_small_follower(self) -> None:
+        size, limit = 128 * MIB, quota(50_000_000)
+        *large, _ = members = [self.member(limit), self.member(limit), self.member_on_volume(size, limit)]
+        self.start_cluster(members)
+        elect(large[0], members)
+
+        expected = write_burst(large, 2 * size)
+        for member in members:
+            self.assert_values(member.values(), expected)
 
     def test_a_crowded_follower_deletes_nothing_at_a_restart(self) -> None:
         leader, _, crowded = members = [self.member(), self.member(), self.member_on_volume(400 * MIB)]
