@@ -13,7 +13,7 @@ use super::{
     mock::Mock,
     revgate, run, text,
 };
-use crate::support::Server;
+use crate::support::{Server, is_omitted};
 
 /// A command on a terminal that has shown its plan, and waits for the answer.
 struct Question(Child);
@@ -126,6 +126,10 @@ fn an_interrupted_revert_can_be_repeated() {
 
 #[test]
 fn a_revert_that_fails_after_the_compaction_of_its_revision_saves_the_values() {
+    // Only revgate has the quota that makes the revert fail.
+    if is_omitted() {
+        return;
+    }
     let (_dir, server) = server();
     let revision = fill(&server, 3, "");
     text(&server, "del -r app/");
