@@ -46,7 +46,11 @@ fn an_omitted_test_records_its_name() {
     assert!(env::var_os(IS_INNER).is_none(), "the test was not omitted");
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, "earlier\n").unwrap();
-    let output = this_test().env("REVGATE_TEST_BINARY", "etcd").env("REVGATE_TEST_OMITTED", file.path()).output();
-    assert!(output.unwrap().status.success());
+    let passes_with = |program: &str| {
+        let output = this_test().env("REVGATE_TEST_BINARY", program).env("REVGATE_TEST_OMITTED", file.path()).output();
+        output.unwrap().status.success()
+    };
+    assert!(!passes_with("renamed-build"), "the test was omitted for a build of revgate");
+    assert!(passes_with("etcd"));
     assert_eq!(fs::read_to_string(&file).unwrap(), format!("earlier\n{}\n", name()));
 }

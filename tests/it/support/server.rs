@@ -29,10 +29,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 const LISTEN_FLAG: &str = "--listen-client-urls";
 
-/// Returns true if the tests run against another program, such as etcd. Tests then skip the guarantees that only
-/// revgate makes.
+/// Returns true if the name of the tested program starts with `etcd`. Tests then skip the guarantees that only revgate
+/// makes. A renamed copy of revgate gets all checks.
 pub(crate) fn is_foreign() -> bool {
-    !Path::new(&binary()).file_name().unwrap().as_encoded_bytes().starts_with(b"revgate")
+    Path::new(&binary()).file_name().unwrap().as_encoded_bytes().starts_with(b"etcd")
 }
 
 /// Returns true if the calling test must return at once, because it applies only to revgate. The harness counts such a
