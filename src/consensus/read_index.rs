@@ -3,7 +3,7 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use openraft::{ReadPolicy, errors::RaftError, metrics::WaitError};
+use openraft::{ReadPolicy, async_runtime::watch::WatchReceiver as _, errors::RaftError, metrics::WaitError};
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, timeout_at},
@@ -103,10 +103,32 @@ pub(super) async fn confirm(leadership: &Leadership) -> Result<u64, ApiError> {
     }
     // From now on, the responses to earlier heartbeats do not count.
     leadership.status.confirmations.fetch_add(1, Ordering::SeqCst);
-    match leadership.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+    // The library would wait for its lease if the other voters are removed before they respond.
+    let change = membership_change(&leadership.raft);
+    let confirmation = tokio::select! {
+        biased;
+        confirmation = leadership.raft.get_read_linearizer(ReadPolicy::ReadIndex) => confirmation,
+        () = change => return Err(ApiError::NotLeader),
+    };
+    match confirmation {
         Ok(linearizer) => Ok(position_of(linearizer.read_log_id().log_id()).index),
         Err(RaftError::Fatal(_)) => Err(ApiError::Stopped),
         Err(RaftError::APIError(_)) => Err(ApiError::NotLeader),
+    }
+}
+
+/// Returns a future that ends when the membership differs from that at this call.
+fn membership_change(raft: &RaftHandle) -> impl Future<Output = ()> + use<> {
+    let mut reports = raft.server_metrics();
+    let known = *reports.borrow_and_update().membership_config.log_id();
+    async move {
+        while reports.changed().await.is_ok() {
+            if *reports.borrow_and_update().membership_config.log_id() != known {
+                return;
+            }
+        }
+        // The library has stopped, and the read reports that.
+        std::future::pending().await
     }
 }
 

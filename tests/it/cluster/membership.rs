@@ -3,7 +3,10 @@
 use std::{
     collections::BTreeSet,
     fs,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     thread,
     time::{Duration, Instant},
 };
@@ -208,4 +211,28 @@ fn a_member_that_joins_a_restored_cluster_gets_all_data() {
     cluster.start_all();
     assert_eq!(cluster.get(1, "key"), "saved");
     cluster.assert_equal();
+}
+
+#[test]
+#[ignore = "takes several seconds: .ci/run cluster"]
+fn reads_continue_while_the_leader_becomes_the_sole_voter() {
+    for _ in 0..3 {
+        // A read that waited for the lease of the leader would exceed the request timeout.
+        let cluster = Cluster::start(2, &["--election-timeout=10000"]);
+        let leader = cluster.leader();
+        let removal = json!({"ID": cluster.status(1 - leader)["header"]["member_id"]});
+        // A slow link keeps a heartbeat in flight.
+        cluster.network.rate.store(20_000, Relaxed);
+        let (mut client, is_removed) = (cluster.client(leader), AtomicBool::new(false));
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                while !is_removed.load(Relaxed) {
+                    assert_eq!(client.request("GET", "/kv/absent", b"").unwrap().status, 404);
+                }
+            });
+            let response = try_call(&mut cluster.client(leader), "/v3/cluster/member/remove", &removal);
+            is_removed.store(true, Relaxed);
+            assert!(response.is_some(), "the member was not removed");
+        });
+    }
 }
