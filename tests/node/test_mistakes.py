@@ -116,6 +116,8 @@ def test_a_full_backup_volume_recovers_and_keeps_its_last_intact_backup():
     os.truncate(volume / "kv-revgate-backup-4.db", 1_100_000)
     assert kv.run_job("backup", 5)
     assert request("PUT", "/kv/b", "v" * 1_200_000)[0] in (200, 201)
+    # The job judges by the size in the status, which lacks the writes since the last commit of the data file.
+    until(lambda: int(kv.call("maintenance/status")["dbSizeInUse"]) > 2_400_000, "the status counts both values")
     assert not kv.run_job("backup", 6)
     assert backups() == ["3.db", "5.db"]
 
