@@ -1,6 +1,7 @@
 """Shows that each check of the manual finds its fault, and accepts the correct form. Needs the variable REVGATE."""
 
 import os
+import re
 import subprocess
 import tempfile
 import unittest
@@ -138,8 +139,8 @@ class Checks(unittest.TestCase):
             for wrong in row.replace("×", "1×"), row.removesuffix(" |") + "2 |":
                 with self.subTest(wrong):
                     self.assertEqual(figures.with_table(correct.replace(row, wrong), pages, figures.SOURCES), correct)
-        for page, words in ("PEERS.md", "two cores of a "), ("BENCHMARKS.md", "servers: revgate "):
-            changed = pages | {page: pages[page].replace(words, words + "9")}
+        for page, words in ("PEERS.md", "two cores of an? "), ("BENCHMARKS.md", "servers: revgate "):
+            changed = pages | {page: re.sub(words, r"\g<0>9", pages[page])}
             self.assertNotEqual(figures.with_table(correct, changed, figures.SOURCES), correct)
         weaker = "| load | relative to etcd |\n| --- | --- |\n| time of a start | 99 (98 to 100) |\n"
         with self.assertRaisesRegex(ValueError, "time of a start"):
