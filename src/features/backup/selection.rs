@@ -211,7 +211,7 @@ impl Choice<'_> {
     fn begins_later(&self, catalog: &Catalog) -> bool {
         match (self.target, catalog.marker.as_ref().filter(|marker| marker.first_sequence > 0)) {
             (Target::Newest | Target::Exact(_), _) => false,
-            (Target::Time(millis), Some(marker)) => Some(millis) < marker.began_millis,
+            (Target::Time(millis), Some(marker)) => Some(millis) < self.survey.counts_from(marker),
             (Target::Time(millis), None) => catalog.lifetime().is_some_and(|(start, _)| millis < start),
             (Target::Revision(revision), _) => {
                 self.survey.origin(catalog.timeline).is_some_and(|origin| revision <= origin.revision)
@@ -226,5 +226,63 @@ impl Choice<'_> {
             Target::Revision(revision) => revision <= catalog.end.revision,
             Target::Time(millis) => Some(millis) <= catalog.whole_until(self.now),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        features::backup::{
+            marker::{Marker, MarkerName},
+            origin::Origin,
+        },
+        mvcc::Position,
+    };
+
+    const NOW: u64 = 1_000_000;
+
+    /// Returns the branches that a time could mean. Branch 1 is whole until 112 s. Branch 2 continues it from 111 s on,
+    /// and branch 3 from 200 s on.
+    fn candidates(is_shared: bool, secs: u64) -> Vec<u32> {
+        let timeline = |branch| Timeline { lineage: 1, branch };
+        let (mut survey, mut all) = (Survey::default(), Vec::new());
+        let branches = [(1, 1..4, 1_000..112_000), (2, 5..8, 111_000..NOW), (3, 6..9, 200_000..NOW)];
+        for (branch, sequences, times) in branches {
+            let marker = Marker {
+                origin: (branch > 1).then(|| Origin { is_shared, ..Origin::new(timeline(1), 0) }),
+                first_sequence: sequences.start,
+                began_millis: Some(times.start),
+                whole_millis: Some(times.end),
+                next_within_millis: Some(2_000),
+                ..Marker::default()
+            };
+            let (timeline, end) = (timeline(branch), Position { revision: 4, ..Position::default() });
+            let name = MarkerName::parse(&format!("000000000000-1-1-1-1-1-0.{timeline}.json")).unwrap();
+            survey.newest.insert(timeline, (MarkerName { sequence: sequences.end, ..name }, marker.clone()));
+            all.push(Catalog { timeline, snapshots: vec![], changes: vec![], end, marker: Some(marker) });
+        }
+        match (Choice { survey: &survey, target: Target::Time(secs * 1_000), now: NOW }).among(&all) {
+            Ok(catalog) => vec![catalog.timeline.branch],
+            Err(error) => {
+                let is_listed = |branch: &u32| error.to_string().contains(&format!("timeline {},", timeline(*branch)));
+                (1..=3).filter(is_listed).collect()
+            }
+        }
+    }
+
+    #[test]
+    fn copies_compete_while_they_may_share_a_timeline() {
+        assert_eq!(candidates(true, 78), [1]);
+        assert_eq!(candidates(true, 79), [1, 2, 3]);
+        assert_eq!(candidates(true, 150), [2, 3]);
+        assert_eq!(candidates(true, 250), [2, 3]);
+    }
+
+    #[test]
+    fn a_restore_competes_only_after_its_start() {
+        assert_eq!(candidates(false, 110), [1]);
+        assert_eq!(candidates(false, 150), [2]);
+        assert_eq!(candidates(false, 250), [2, 3]);
     }
 }

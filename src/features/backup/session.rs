@@ -212,7 +212,9 @@ impl Session {
         marker.missed.take_if(|(missed, _)| self.survey.last_sequence(*missed) >= started);
         let (retention, is_agreed) = backup.retention();
         // The original of a clone was stopped for the copy, and may start a little later.
-        let may_shorten = is_agreed && marker.unsettled_millis == 0 && elapsed >= MARKER_INTERVAL_MAX;
+        let is_settled = marker.unsettled_millis == 0 && elapsed >= MARKER_INTERVAL_MAX;
+        let may_shorten =
+            is_agreed && is_settled && !self.survey.has_states_of_copy(self.name.timeline, &marker, millis(retention));
         if millis(retention) > marker.retention_millis || may_shorten {
             marker.retention_millis = millis(retention);
         }

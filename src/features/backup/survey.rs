@@ -122,6 +122,17 @@ impl Survey {
         origins.any(|origin| origin.is_shared && origin.timeline == timeline)
     }
 
+    /// Returns the time from which on a timeline may be the one that an operator means.
+    ///
+    /// Copies write to a shared timeline until their next markers, so all of them count before the first one has left it.
+    pub(super) fn counts_from(&self, own: &Marker) -> Option<u64> {
+        let left = |marker: &Marker| marker.origin.filter(|origin| origin.is_shared).map(|origin| origin.timeline);
+        let Some(shared) = left(own) else { return own.began_millis };
+        let copies = self.newest.values().filter(|(_, marker)| left(marker) == Some(shared));
+        let first = copies.map(|(_, marker)| marker.began_millis).min().flatten()?;
+        Some(first.saturating_sub(millis(MARKER_INTERVAL_MAX + MARKER_DELAY_MAX)))
+    }
+
     /// Returns true if `later` continues `earlier` or one of its ancestors, and `earlier` has had no marker since.
     pub(super) fn succeeds(&self, later: Timeline, earlier: Timeline) -> bool {
         let Some(Marker { origin: Some(origin), first_sequence, .. }) = self.marker(later) else { return false };
@@ -208,6 +219,18 @@ impl Survey {
         expired
     }
 
+    /// Returns true if a copy keeps states for longer than `retention_millis`, and this timeline may have some of them.
+    ///
+    /// The copy may be the original, whose clone has started first and has taken its timeline.
+    pub(super) fn has_states_of_copy(&self, timeline: Timeline, own: &Marker, retention_millis: u64) -> bool {
+        let oldest_index = |marker: &Marker| marker.snapshots.first().map(|(_, index)| *index);
+        self.newest.iter().any(|(other, (_, copy))| {
+            let is_copy = other.lineage == timeline.lineage && copy.first_sequence > own.first_sequence;
+            let needs_earlier_states = copy.retention_millis > retention_millis.max(copy.age_millis);
+            is_copy && needs_earlier_states && oldest_index(copy).is_none_or(|first| oldest_index(own) < Some(first))
+        })
+    }
+
     /// Returns the command that restores the newest state of a timeline.
     pub(super) fn restore_command(&self, bucket: &Bucket, timeline: Timeline) -> String {
         let key = if self.marker(timeline).is_some_and(|marker| marker.is_encrypted) { " --identity FILE" } else { "" };
@@ -222,5 +245,31 @@ impl Survey {
         let origin = origin.map(|origin| format!(", continues {}", origin.timeline)).unwrap_or_default();
         let (name, revision) = (member_name.escape_debug(), position.revision);
         format!("timeline {timeline}, written by {name} of cluster {cluster:x}{origin}, revision {revision} or later")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shorter_retention_waits_for_the_states_of_a_copy() {
+        let timeline = Timeline { lineage: 1, branch: 1 };
+        let own = Marker { first_sequence: 5, snapshots: vec![(0, 10)], ..Marker::default() };
+        let copy = Marker { first_sequence: 9, retention_millis: 900, snapshots: vec![(0, 20)], ..Marker::default() };
+        let waits = |lineage, copy: Marker| {
+            let other = Timeline { lineage, branch: 2 };
+            let name = MarkerName::parse(&format!("000000000000-1-1-1-1-1-0.{other}.json")).unwrap();
+            let survey = Survey { newest: [(other, (name, copy))].into(), ..Survey::default() };
+            survey.has_states_of_copy(timeline, &own, 100)
+        };
+        assert!(waits(1, copy.clone()));
+        assert!(waits(1, Marker { snapshots: Vec::new(), ..copy.clone() }));
+
+        assert!(!waits(2, copy.clone()), "a restore or another cluster");
+        assert!(!waits(1, Marker { first_sequence: 1, ..copy.clone() }), "a predecessor");
+        assert!(!waits(1, Marker { retention_millis: 100, ..copy.clone() }), "the same retention");
+        assert!(!waits(1, Marker { age_millis: 900, ..copy.clone() }), "the copy has all states of its retention");
+        assert!(!waits(1, Marker { snapshots: vec![(0, 10)], ..copy }), "the earlier states are gone");
     }
 }

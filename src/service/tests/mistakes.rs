@@ -290,9 +290,16 @@ impl World {
             cluster.repair().await;
         }
         site.start().await;
+        // The states of production while the two stores find out about each other.
+        let mut beside = Vec::new();
         for _ in 0..fastrand::u8(..4) {
             site.put("0", "other").await;
             sleep(Duration::from_millis(fastrand::u64(1..2_000))).await;
+            // Until production uploads again after its stop, nothing tells a clone from a move.
+            if cluster.leader().is_some_and(|leader| leader.metrics.backup_revision.get() > 0) {
+                beside.push(Probe { millis: self.now().as_millis() as u64, ..self.last() });
+            }
+            sleep(Duration::from_millis(20)).await;
             if fastrand::u8(..3) == 0 {
                 self.write().await;
             }
@@ -303,6 +310,9 @@ impl World {
         self.others.push(site);
         sleep(SETTLING_TIME).await;
         self.check_kept(Target::Revision(self.last().revision), &self.last());
+        for probe in &beside {
+            self.check_restore(Target::Time(probe.millis), probe);
+        }
     }
 
     /// Returns a probe within the retention.
