@@ -111,7 +111,9 @@ def origin(figure, text):
         return f"{PEERS_VERSION}, " + re.search(r"two\s+cores\s+of\s+an?\s+(.+?)\s+in\s", text)[1]
     run = text.partition("<!-- measured: begin -->")[2].partition("<!-- measured: end -->")[0]
     if figure not in dict(comparisons(figure.page, run)):
-        return "not recorded"
+        section = next(part for part in text.split("\n## ") if figure in dict(comparisons(figure.page, part)))
+        named = re.search(r"build of (\d\S*) on two cores of an? (.+?)\. ", " ".join(section.split()))
+        return ", ".join(named.groups()) if named else "not recorded"
     return ", ".join(re.search(rf"\n- {name} (.+?)(,| \()", run)[1] for name in ("servers: revgate", "processor:"))
 
 
