@@ -231,6 +231,8 @@ impl Choice<'_> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
     use super::*;
     use crate::{
         features::backup::{
