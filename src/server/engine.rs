@@ -215,10 +215,18 @@ impl Engine {
         }
     }
 
-    /// Returns true if the files are condemned, and other members or other files have the data.
+    /// Returns true if the member has failed because of its files, and other members or other files have the data.
     pub(super) fn can_repair(&self) -> bool {
-        self.consensus.is_condemned()
-            && (self.services.core.has_other_voters() || self.site.memory.lock().is_restart_planned)
+        let has_source = self.services.core.has_other_voters() || self.site.memory.lock().is_restart_planned;
+        (self.consensus.is_condemned() && has_source) || (self.consensus.has_failed() && self.is_displaced())
+    }
+
+    /// Returns true if the files of another store have taken the place of the open ones. An operation on a path can
+    /// then fail before the monitor notices those files.
+    pub(super) fn is_displaced(&self) -> bool {
+        let has_other_store = self.state.store.file_absence().is_some()
+            && stored::other_than(&self.site, &Past::of(&self.services.core)).is_some();
+        has_other_store || (self.data_dir.has_separate_log() && self.site.has_other_log())
     }
 
     /// Waits until this member is removed from its cluster.
@@ -232,6 +240,9 @@ impl Engine {
 
     /// Closes all layers after a failure, without a further commit.
     pub(super) async fn abandon(self, threads: impl Sized) {
+        if self.is_displaced() {
+            self.site.plan_restart();
+        }
         drop((self.announcing, self.late_answer, self.removal_search, self.tasks, threads));
         drop(self.consensus.shutdown().await);
         let (past, is_present) = (Past::of(&self.services.core), self.state.store.file_absence().is_none());

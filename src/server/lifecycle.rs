@@ -210,8 +210,13 @@ impl Lifecycle {
         self.attempt_time = if is_repairing || started.is_ok() { Duration::ZERO } else { begun.elapsed() };
         match (started, self.site.requested_for()) {
             (Ok(engine), _) => {
-                if self.used.repairing_from.take().is_some() {
-                    plan::remove(&self.site)?;
+                // A volume can cover the plan at any moment, and a plan on that volume belongs to another repair.
+                if self.used.repairing_from.take().is_some()
+                    && !engine.is_displaced()
+                    && let Err(error) = plan::remove(&self.site)
+                    && !engine.is_displaced()
+                {
+                    return Err(error);
                 }
                 (self.was_member, self.failing_since, self.site.memory.lock().reported_at) = (true, None, None);
                 return Ok(Some(engine));

@@ -122,6 +122,16 @@ fn the_logs_of_a_cluster_that_has_formed_twice_are_not_joined() {
 }
 
 #[test]
+fn a_volume_that_covers_the_plan_of_a_repair_ends_no_process() {
+    run_seed(6207);
+}
+
+#[test]
+fn a_volume_that_covers_a_received_snapshot_ends_no_process() {
+    run_seed(7457);
+}
+
+#[test]
 fn a_store_whose_first_keys_are_only_in_its_log_is_not_taken_for_an_unused_one() {
     with_cluster(1, 3, async |cluster| {
         let returned = &cluster.machines[0];
