@@ -2,13 +2,22 @@
 
 use std::{fs, panic::catch_unwind, path::Path, sync::Arc};
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{
     cluster::{Cluster, SECOND, with_cluster},
     machine::{BALANCE, Machine},
 };
-use crate::{disk::RealDisk, member::Mode, service::tests::cluster::seeds, wal::Wal};
+use crate::{
+    disk::{
+        RealDisk,
+        sim::{Call, EIO, Failure, Fault},
+    },
+    member::Mode,
+    proto::etcdserverpb as pb,
+    service::tests::cluster::seeds,
+    wal::Wal,
+};
 
 /// Hides the files of a stopped member, so that it starts on the disk below its mount point.
 fn unmount(dir: &Path) {
@@ -129,6 +138,35 @@ fn a_volume_that_covers_the_plan_of_a_repair_ends_no_process() {
 #[test]
 fn a_volume_that_covers_a_received_snapshot_ends_no_process() {
     run_seed(7457);
+}
+
+#[test]
+fn a_failed_write_ends_a_serving_process_unless_its_volume_has_arrived() {
+    for has_arrived in [false, true] {
+        with_cluster(1, 1, async move |cluster| {
+            let machine = &cluster.machines[0];
+            cluster.form_empty_cluster().await;
+            // A lease gives the commit something to write. The store still has no keys, so it may yield to the volume.
+            let request = pb::LeaseGrantRequest { id: 0, ttl: 60 };
+            machine.call(|services, caller| async move { services.lease.grant(&caller, request).await }).await.unwrap();
+            let consensus = machine.running().unwrap().services.core.consensus.clone();
+            if has_arrived {
+                machine.mount(false).await;
+            }
+            machine.disk.fail(Fault::after(0, &[Call::Write], Failure::Errno(EIO)));
+            cluster.commit_files();
+            let reason = timeout(SECOND, consensus.failed()).await.unwrap();
+            drop(consensus);
+            assert!(reason.contains("os error 5"), "the write must fail before the monitor looks: {reason}");
+
+            if has_arrived {
+                cluster.expect_service("the mount", &cluster.machines).await;
+                assert_eq!(*machine.exits.lock(), [""; 0]);
+            } else {
+                cluster.wait("the process exits", || machine.exits.lock().contains(&reason)).await;
+            }
+        });
+    }
 }
 
 #[test]
