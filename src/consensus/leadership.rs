@@ -241,7 +241,7 @@ impl Leadership {
             matched.is_some_and(|matched| position_of(&matched).index >= committed)
         };
         let (wait, peer) = (self.raft.wait(Some(2 * self.election_timeout)), self.peers.get(target));
-        !peer.is_failing()
+        !peer.is_failing_in(self.status.term())
             && wait.metrics(has_caught_up, "the target has caught up").await.is_ok()
             && matches!(peer.call(Request::CanLead(Empty {})).await, Ok(Response::Done(_)))
     }

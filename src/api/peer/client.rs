@@ -86,7 +86,8 @@ impl PeerTransport {
             endpoint =
                 endpoint.http2_keep_alive_interval(limit).keep_alive_timeout(timeout).keep_alive_while_idle(true);
         }
-        endpoint.connect_with_connector_lazy(service_fn(move |_| Arc::clone(&connector).connect().map_ok(TokioIo::new)))
+        let connect = move |_| Arc::clone(&connector).connect_channel().map_ok(TokioIo::new);
+        endpoint.connect_with_connector_lazy(service_fn(connect))
     }
 
     fn prepare<T>(
@@ -292,4 +293,60 @@ fn peer_error(status: Status) -> PeerError {
     let causes = || iter::successors(status.source(), |&error| error.source());
     let text = causes().last().map_or_else(|| status.message().to_owned(), ToString::to_string);
     if causes().any(|error| error.is::<ConnectError>()) { PeerError::NotSent(text) } else { PeerError::Unknown(text) }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use std::{
+        io,
+        sync::atomic::{AtomicU32, Ordering},
+    };
+
+    use tokio::{
+        io::duplex,
+        time::{sleep, timeout},
+    };
+
+    use super::*;
+    use crate::client::Socket;
+
+    const DIAL_TIME: Duration = Duration::from_millis(200);
+
+    /// Returns a transport whose attempts to connect fail with their number. The first one can open a socket instead,
+    /// which the other side closes.
+    fn transport(first_connects: bool) -> PeerTransport {
+        let attempts = AtomicU32::new(1);
+        let dial: Dial = Arc::new(move |_| {
+            let attempt = attempts.fetch_add(1, Ordering::Relaxed);
+            Box::pin(async move {
+                sleep(DIAL_TIME).await;
+                if attempt == 1 && first_connects {
+                    return Ok(Box::new(duplex(1024).0) as Box<dyn Socket>);
+                }
+                Err(io::Error::other(format!("attempt {attempt}")))
+            })
+        });
+        let other = Member { id: 2, peer_urls: vec!["http://m2:1".into()], ..Member::default() };
+        let members = Members::new(7, 1, vec![Member { id: 1, ..Member::default() }, other]);
+        PeerTransport::new(Arc::new(members), Duration::from_secs(1), dial, Handle::current())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_gets_the_result_of_its_own_attempt_to_connect() {
+        let error = transport(false).clock(2).await.unwrap_err().to_string();
+        assert!(error.ends_with("attempt 1"), "{error}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_canceled_call_leaves_no_old_result_to_the_next_one() {
+        for first_connects in [false, true] {
+            let transport = transport(first_connects);
+            assert!(timeout(DIAL_TIME / 2, transport.clock(2)).await.is_err());
+            sleep(10 * DIAL_TIME).await;
+            let error = transport.clock(2).await.unwrap_err().to_string();
+            assert!(error.ends_with("attempt 2"), "{error}");
+        }
+    }
 }

@@ -5,6 +5,7 @@ use std::{io, sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     client::{Dial, Socket},
@@ -32,6 +33,19 @@ impl Connector {
         let attempts = join_all(self.members.peer_urls(self.id).into_iter().map(&*self.dial)).await;
         let is_refusal = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
         !attempts.is_empty() && attempts.iter().all(|attempt| attempt.as_ref().is_err_and(is_refusal))
+    }
+
+    /// Like [`connect`](Self::connect), for a gRPC channel. A channel polls this future only while a call waits. After a
+    /// canceled call, the next one must not get an old error, or a socket that the member has closed since.
+    pub(super) async fn connect_channel(self: Arc<Self>) -> io::Result<Box<dyn Socket>> {
+        loop {
+            let attempt = Arc::clone(&self).connect();
+            let task = tokio::spawn(async { (attempt.await, Instant::now()) });
+            let (result, ended_at) = AbortOnDropHandle::new(task).await?;
+            if ended_at.elapsed() < CONNECT_PAUSE {
+                return result;
+            }
+        }
     }
 
     pub(super) async fn connect(self: Arc<Self>) -> io::Result<Box<dyn Socket>> {

@@ -104,6 +104,7 @@ impl Peers {
                 transport: Arc::clone(&self.transport),
                 snapshot_transfers: self.snapshot_transfers.clone(),
                 is_failing: AtomicBool::new(false),
+                missed_term: AtomicU64::new(0),
                 warn_at: Mutex::default(),
                 accepted: Mutex::default(),
                 acknowledged: Mutex::default(),
@@ -132,6 +133,8 @@ pub(in crate::consensus) struct Peer {
     pub(in crate::consensus) transport: Arc<dyn Transport>,
     /// True if the last control call failed.
     is_failing: AtomicBool,
+    /// Newest term in which a heartbeat has failed.
+    missed_term: AtomicU64,
     /// Time from which on a failed call causes a warning.
     warn_at: Mutex<Option<Instant>>,
     /// Term and arrival time of the last response in which the member accepted this leader.
@@ -230,7 +233,11 @@ impl Peer {
     ) -> Result<pb::AppendResponse, PeerError> {
         let (sent, term) = (Instant::now(), request.vote.unwrap_or_default().term);
         let acknowledged = self.acknowledged();
-        let Response::Append(response) = self.call_slow(Request::Heartbeat(request)).await? else {
+        let result = self.call_slow(Request::Heartbeat(request)).await;
+        if result.is_err() {
+            self.missed_term.fetch_max(term, Ordering::Relaxed);
+        }
+        let Response::Append(response) = result? else {
             return Err(unexpected());
         };
         self.round_trip_time.observe(sent.elapsed().as_secs_f64());
@@ -281,6 +288,12 @@ impl Peer {
     /// Returns true if the last control call failed.
     pub(in crate::consensus) fn is_failing(&self) -> bool {
         self.is_failing.load(Ordering::Relaxed)
+    }
+
+    /// Like [`is_failing`](Self::is_failing), for the leader of `term`. Followers rarely call each other, so a failure
+    /// from before the election can be old.
+    pub(in crate::consensus) fn is_failing_in(&self, term: u64) -> bool {
+        self.is_failing() && self.missed_term.load(Ordering::Relaxed) == term
     }
 
     /// Records the result of a control call, and logs a change.

@@ -14,7 +14,7 @@ use crate::{
     members::FEATURE_LEVEL,
     proto::{
         etcdserverpb as pb,
-        peerpb::{JoinRequest, control_response::Response},
+        peerpb::{JoinRequest, control_request::Request, control_response::Response},
     },
     service::Caller,
 };
@@ -193,6 +193,32 @@ fn a_removal_that_would_cost_the_quorum_is_refused() {
         assert_eq!(leader.remove(leader.id).await, Err(ApiError::UnhealthyCluster));
         assert_eq!(followers[1].remove(99).await, Err(ApiError::MemberNotFound));
         followers[1].remove(followers[0].id).await.unwrap();
+    });
+}
+
+#[test]
+fn a_call_that_failed_before_an_election_refuses_no_removal() {
+    scenario(3, async |cluster, leader, followers| {
+        let (successor, distant) = (&followers[0], followers[1].id);
+        cluster.network.lock().delays.insert(distant, ELECTION_TIMEOUT / 4);
+        cluster.network.lock().refused.insert((successor.id, distant));
+        assert!(successor.consensus.ask(distant, Request::CanLead(Default::default())).await.is_none());
+        cluster.network.lock().refused.clear();
+        leader.consensus.transfer_leadership(successor.id).await.unwrap();
+        assert_eq!(successor.remove(leader.id).await, Ok(()));
+    });
+}
+
+#[test]
+fn a_leader_does_not_wait_for_a_member_that_misses_its_heartbeats() {
+    scenario(3, async |cluster, leader, followers| {
+        cluster.destroy(followers[0].id).await;
+        cluster.run_for(6 * ELECTION_TIMEOUT).await;
+        leader.put("key", "new").await.unwrap();
+        let began = Instant::now();
+        assert_eq!(leader.remove(followers[1].id).await, Err(ApiError::UnhealthyCluster));
+        assert!(began.elapsed() < ELECTION_TIMEOUT);
+        leader.remove(followers[0].id).await.unwrap();
     });
 }
 
