@@ -2,7 +2,7 @@
 
 use std::{fs, panic::catch_unwind, path::Path, sync::Arc};
 
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::{
     cluster::{Cluster, SECOND, with_cluster},
@@ -155,7 +155,13 @@ fn a_failed_write_ends_a_serving_process_unless_its_volume_has_arrived() {
             }
             machine.disk.fail(Fault::after(0, &[Call::Write], Failure::Errno(EIO)));
             cluster.commit_files();
-            let reason = timeout(SECOND, consensus.failed()).await.unwrap();
+            // The backend thread reports the failure in real time. An `await` would let simulated time run ahead.
+            let began = std::time::Instant::now();
+            while !consensus.has_failed() {
+                assert!(began.elapsed() < 60 * SECOND, "the commit has not failed");
+                std::thread::yield_now();
+            }
+            let reason = consensus.failed().await;
             drop(consensus);
             assert!(reason.contains("os error 5"), "the write must fail before the monitor looks: {reason}");
 
