@@ -23,6 +23,12 @@ impl Consensus {
         self.inner.member.status.condemn(reason);
     }
 
+    /// Stops the member because the others lack entries that it has applied. It keeps its files, and stays out.
+    pub(crate) fn diverge(&self, reason: String) {
+        self.inner.store.faults().set_difference(Some(reason.clone()));
+        self.inner.member.status.diverge(reason);
+    }
+
     /// Returns true if the member has failed because of the content of its files.
     pub(crate) fn is_condemned(&self) -> bool {
         let status = &self.inner.member.status;
@@ -73,8 +79,7 @@ impl Consensus {
              lost writes, or have started from older copies",
             applied.index, applied.term
         );
-        self.inner.store.faults().set_difference(Some(reason.clone()));
-        status.diverge(reason);
+        self.diverge(reason);
         false
     }
 
@@ -88,9 +93,7 @@ impl Consensus {
             && id.max(1) != lineage.id
             && positions.any(|position| position.term == own.term && position.index >= own.index);
         if is_other {
-            let reason = format!("entry {} of the leader differs: the cluster has formed twice", own.index);
-            self.inner.store.faults().set_difference(Some(reason.clone()));
-            self.inner.member.status.diverge(reason);
+            self.diverge(format!("entry {} of the leader differs: the cluster has formed twice", own.index));
         }
         !is_other
     }

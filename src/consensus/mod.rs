@@ -18,6 +18,7 @@ mod proposer;
 mod raft_thread;
 mod read_index;
 mod read_quorum;
+mod samples;
 #[cfg(test)]
 pub(crate) mod sim;
 mod state_machine;

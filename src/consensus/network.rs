@@ -34,6 +34,7 @@ use self::{
     peers::{Peer, Peers, unexpected},
 };
 use super::{
+    log::log_store::LogSampler,
     member_status::MemberStatus,
     state_machine::{
         disk_thread::DiskThread,
@@ -53,6 +54,7 @@ pub(super) struct Network {
     pub(super) peers: Peers,
     pub(super) members: Arc<Members>,
     pub(super) status: Arc<MemberStatus>,
+    pub(super) sampler: LogSampler,
     pub(super) disk_thread: DiskThread,
     pub(super) heartbeat_interval: Duration,
 }
@@ -66,6 +68,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
         RaftClient {
             peer,
             status: Arc::clone(&self.status),
+            sampler: self.sampler.clone(),
             disk_thread,
             retry_interval: self.heartbeat_interval,
             heartbeats: None,
@@ -88,6 +91,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub(super) struct RaftClient {
     peer: Arc<Peer>,
     status: Arc<MemberStatus>,
+    sampler: LogSampler,
     disk_thread: DiskThread,
     retry_interval: Duration,
     /// Set if the library uses this client for heartbeats.
@@ -141,7 +145,7 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
                 Some((sender.send(requests.next().await?).await.map(|response| (response, None)), (sender, requests)))
             })
             .boxed(),
-            None => Arc::clone(&self.peer).append(requests.boxed()).boxed(),
+            None => Arc::clone(&self.peer).append(self.sampler.clone(), requests.boxed()).boxed(),
         };
         let results = responses.map(move |response| {
             let result = response.and_then(|response| wire::read_append_result(response).ok_or_else(unexpected));

@@ -195,6 +195,7 @@ pub(super) async fn run(
         peers: peers.clone(),
         members: Arc::clone(&members),
         status: log.status(),
+        sampler: log.sampler(),
         disk_thread: log.snapshot_thread().clone(),
         heartbeat_interval,
     };

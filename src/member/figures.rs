@@ -6,6 +6,7 @@ use crate::{
         CompactionProgress, Faults, KeyRange, LogPosition, OpenReads, Position, RangeQuery, ReclaimStatus, Spans,
         StampReader, Store,
     },
+    proto::privatepb::LastChanges,
     usage::Activity,
 };
 
@@ -43,6 +44,7 @@ impl<'a> Figures<'a> {
         scanned_keys_max(query: &RangeQuery) -> u64;
         known_and_live_keys(range: &KeyRange) -> (u64, u64);
         was_created(key: &[u8], revision: i64) -> bool;
+        lacks_changes(changes: LastChanges) -> bool;
         stamps() -> StampReader<'a>;
         spans() -> Spans;
         file_absence() -> Option<String>;

@@ -61,6 +61,11 @@ impl BlockSums {
         BlockSums { keys, values: std::array::from_fn(|power| term.wrapping_mul(position.pow(power as u32))) }
     }
 
+    /// Returns the sum that `KeySums::changes` has for the same records.
+    pub(super) fn changes(self) -> u32 {
+        self.values[0] as u32
+    }
+
     pub(super) fn plus(self, other: BlockSums) -> BlockSums {
         self.combine(other, u64::wrapping_add)
     }

@@ -29,6 +29,7 @@ mod journal;
 mod key_scan;
 mod key_sort;
 mod key_value;
+mod last_changes;
 mod obsolete;
 mod offline;
 mod open_reads;
@@ -90,6 +91,7 @@ pub(crate) use self::{
     history_size::Footprint,
     index::skipped_keys_max,
     journal::{Batch, Position},
+    last_changes::last_changes,
     offline::{
         rebuild::{
             append, attached_leases, history_start, keys_digest, stored_range, stored_revision_at, stored_revisions,

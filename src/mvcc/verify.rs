@@ -75,7 +75,7 @@ impl ScannedBlocks {
     }
 }
 
-fn first_revision(block: i64) -> i64 {
+pub(super) fn first_revision(block: i64) -> i64 {
     block.saturating_mul(BLOCK_REVISIONS as i64)
 }
 

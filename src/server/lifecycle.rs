@@ -214,9 +214,11 @@ impl Lifecycle {
                 if self.used.repairing_from.take().is_some()
                     && !engine.is_displaced()
                     && let Err(error) = plan::remove(&self.site)
-                    && !engine.is_displaced()
                 {
-                    return Err(error);
+                    if !engine.is_displaced() {
+                        return Err(error);
+                    }
+                    tracing::warn!(%error, "failed to remove the plan of the repair, because a volume covers it");
                 }
                 (self.was_member, self.failing_since, self.site.memory.lock().reported_at) = (true, None, None);
                 return Ok(Some(engine));

@@ -33,7 +33,7 @@ use crate::{
     members::{Member, Members},
     proto::{
         peerpb as pb,
-        privatepb::{PastRequest, PastResponse},
+        privatepb::{EntrySample, PastRequest, PastResponse},
     },
 };
 
@@ -216,9 +216,18 @@ impl Transport for PeerTransport {
         to: u64,
         requests: BoxStream<'static, pb::AppendRequest>,
     ) -> BoxStream<'static, Result<HintedResponse, PeerError>> {
+        self.replicate_with_samples(to, Vec::new(), requests)
+    }
+
+    fn replicate_with_samples(
+        &self,
+        to: u64,
+        samples: Vec<EntrySample>,
+        requests: BoxStream<'static, pb::AppendRequest>,
+    ) -> BoxStream<'static, Result<HintedResponse, PeerError>> {
         let transport = self.clone();
         let responses = self.links.open(to, LOG_PREFACE).map(move |opened| match opened {
-            Opened::Link(link) => Ok(link.replicate(requests)),
+            Opened::Link(link) => Ok(link.replicate(samples, requests)),
             Opened::Unreachable(_, error) => Err(PeerError::NotSent(error)),
             Opened::Declined(_) => {
                 let responses = transport.append(to, requests).map_ok(|response| (response, None));

@@ -10,7 +10,7 @@ use prost::Message as _;
 use tokio_util::codec::{Decoder, Encoder, LengthDelimitedCodec};
 
 use crate::consensus::CONTROL_BYTES_MAX;
-pub(super) use crate::proto::privatepb::{Appended, Frame, Hint, frame::Content};
+pub(super) use crate::proto::privatepb::{Appended, EntrySample, Frame, Hint, frame::Content};
 
 /// First bytes of a connection. They are as long as those of HTTP/2.
 pub(super) type Preface = [u8; 24];
@@ -24,7 +24,7 @@ pub(super) const CALLS_MAX: usize = 1024;
 
 impl Frame {
     pub(super) fn new(call: u64, content: Content) -> Frame {
-        Frame { call, envelope: None, content: Some(content) }
+        Frame { call, envelope: None, content: Some(content), samples: Vec::new() }
     }
 }
 

@@ -19,7 +19,7 @@ use tokio::{
 use tokio_util::{codec::Framed, io::InspectReader};
 
 use super::{
-    frame::{Appended, CALLS_MAX, Content, Frame, FrameCodec, Hint},
+    frame::{Appended, CALLS_MAX, Content, EntrySample, Frame, FrameCodec, Hint},
     protocol::check_envelope,
     routes::{ENTRIES_BYTES_MAX, Handlers, Identified},
 };
@@ -43,11 +43,11 @@ impl Replication {
         Replication { call: 0, requests: mpsc::channel(1).0, responses: stream::empty().boxed().fuse() }
     }
 
-    fn begin(handlers: &Handlers, call: u64) -> Replication {
+    fn begin(handlers: &Handlers, call: u64, samples: Vec<EntrySample>) -> Replication {
         let (requests, mut queued) = mpsc::channel(1);
         let queued = stream::poll_fn(move |context| queued.poll_recv(context)).boxed();
         let (responses, end) = match handlers.service() {
-            Ok(service) => (service.replicate(queued), "the member is busy".to_owned()),
+            Ok(service) => (service.replicate(samples, queued), "the member is busy".to_owned()),
             Err(status) => (stream::empty().boxed(), status.message().to_owned()),
         };
         let responses = responses.map(|(response, hint)| {
@@ -105,14 +105,14 @@ pub(super) async fn serve(
                     if from != sender.id {
                         sender = handlers.sender(from);
                     }
-                    let Frame { call, content, .. } = sender.count(request);
+                    let Frame { call, content, samples, .. } = sender.count(request);
                     match (content, has_entries) {
                         (None, _) => Some(Frame::default()),
                         // A later call has replaced this one.
                         (Some(Content::Append(_)), true) if call < log.call => Some(busy(call)),
                         (Some(Content::Append(request)), true) => {
                             if call > log.call {
-                                log = Replication::begin(handlers, call);
+                                log = Replication::begin(handlers, call, samples);
                             }
                             // Fails only after the call has ended.
                             drop(log.requests.try_send(request));

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    io,
+    io, mem,
     sync::{
         Arc,
         atomic::{AtomicU32, AtomicU64, Ordering},
@@ -26,7 +26,7 @@ use tokio_util::{
 };
 
 use super::{
-    frame::{Appended, CALLS_MAX, CONTROL_PREFACE, Content, Frame, FrameCodec, Preface},
+    frame::{Appended, CALLS_MAX, CONTROL_PREFACE, Content, EntrySample, Frame, FrameCodec, Preface},
     protocol::Envelope,
 };
 use crate::{
@@ -138,18 +138,19 @@ impl FrameLink {
 
     pub(super) async fn call(self: Arc<Self>, request: Content) -> Result<Content, PeerError> {
         let mut call = FrameCall::begin(self);
-        call.send(request)?;
+        call.send(request, Vec::new())?;
         outcome(call.responses.recv().await)
     }
 
     pub(super) fn replicate(
         self: Arc<Self>,
+        mut samples: Vec<EntrySample>,
         requests: BoxStream<'static, pb::AppendRequest>,
     ) -> BoxStream<'static, Result<HintedResponse, PeerError>> {
         let (mut call, mut requests) = (FrameCall::begin(self), requests.fuse());
         let responses = stream::poll_fn(move |context| {
             while let Poll::Ready(Some(request)) = requests.poll_next_unpin(context) {
-                call.send(Content::Append(request))?;
+                call.send(Content::Append(request), mem::take(&mut samples))?;
             }
             call.responses.poll_recv(context).map(|content| Some(outcome(content)))
         });
@@ -180,10 +181,10 @@ impl FrameCall {
         FrameCall { link, number, responses }
     }
 
-    fn send(&self, request: Content) -> Result<(), PeerError> {
+    fn send(&self, request: Content, samples: Vec<EntrySample>) -> Result<(), PeerError> {
         self.link
             .queue
-            .send(Frame::new(self.number, request))
+            .send(Frame { samples, ..Frame::new(self.number, request) })
             .map_err(|_| PeerError::NotSent("the connection was closed".into()))
     }
 }
@@ -245,7 +246,7 @@ mod tests {
         let entries = || Content::Append(pb::AppendRequest::default());
         let (link, silence) = open().await;
         let call = FrameCall::begin(Arc::clone(&link));
-        call.send(entries()).unwrap();
+        call.send(entries(), Vec::new()).unwrap();
         assert!(!ends(&link).await);
         silence.cancel();
         assert!(ends(&link).await, "the call is idle");
@@ -253,7 +254,7 @@ mod tests {
         let (link, silence) = open().await;
         silence.cancel();
         let call = FrameCall::begin(Arc::clone(&link));
-        call.send(entries()).unwrap();
+        call.send(entries(), Vec::new()).unwrap();
         assert!(!ends(&link).await);
         drop(call);
         assert!(ends(&link).await, "the member is no longer the leader");

@@ -101,7 +101,7 @@ impl Leadership {
 
     /// Returns true if this member is in contact with a leader, or is a leader with a quorum. It then grants no vote.
     /// The lease of the library cannot decide that, because `campaign` ends it for the rest of the term.
-    fn protects_leader(&self) -> bool {
+    pub(in crate::consensus) fn protects_leader(&self) -> bool {
         // Shorter than the timer, because the last heartbeat may have reached only some members.
         let after_crash = self.status.election_timer().silence_after_crash().unwrap_or(Duration::MAX);
         self.status.has_heard_within((self.election_timeout * 3 / 5).min(after_crash / 5 * 4))

@@ -11,7 +11,7 @@ use std::{
     io,
     ops::{Bound, Range, RangeBounds},
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -40,6 +40,7 @@ use crate::{
     memory::{BACKLOG_BYTES_MAX, CACHE_BYTES_MAX},
     metrics::Metrics,
     mvcc::LogPosition,
+    proto::privatepb::EntrySample,
     wal::{self, EntryReader, LogRecord, OnDurable, Recovered, Reserve, Wal, WalError, WriteTimes},
 };
 
@@ -64,6 +65,17 @@ pub(in crate::consensus) struct ReplicationOptions {
     pub(in crate::consensus) segment_bytes: u64,
     /// Log length of a single member. A log with more than `end` entries is purged down to `start` entries.
     pub(in crate::consensus) kept_entries: Option<Range<u64>>,
+}
+
+/// Takes samples of the log, without keeping it open.
+#[derive(Clone)]
+pub(in crate::consensus) struct LogSampler(Weak<Shared>);
+
+impl LogSampler {
+    /// See [`EntryCache::samples`].
+    pub(in crate::consensus) fn samples(&self, index: u64) -> Vec<EntrySample> {
+        self.0.upgrade().map(|shared| shared.cache.lock().samples(index)).unwrap_or_default()
+    }
 }
 
 /// Log storage. Cheap to clone. All clones share one log.
@@ -237,6 +249,10 @@ impl LogStore {
     /// Locks the entries in memory.
     pub(in crate::consensus) fn cache(&self) -> parking_lot::MutexGuard<'_, EntryCache> {
         self.shared.cache.lock()
+    }
+
+    pub(in crate::consensus) fn sampler(&self) -> LogSampler {
+        LogSampler(Arc::downgrade(&self.shared))
     }
 
     /// Returns the index of the last durable entry.

@@ -13,7 +13,7 @@ use super::{
     peers::Peer,
     transport::{HintedResponse, PeerError},
 };
-use crate::{memory::UNANSWERED_BYTES_MAX, proto::peerpb as pb};
+use crate::{consensus::log::log_store::LogSampler, memory::UNANSWERED_BYTES_MAX, proto::peerpb as pb};
 
 /// Maximum number of append requests that wait for the response of one follower.
 const UNANSWERED_REQUESTS_MAX: usize = 256;
@@ -25,10 +25,12 @@ impl Peer {
     /// slow follower takes a limited amount of memory. An error ends the stream.
     pub(in crate::consensus) fn append(
         self: Arc<Self>,
+        sampler: LogSampler,
         requests: BoxStream<'static, pb::AppendRequest>,
     ) -> impl Stream<Item = Result<HintedResponse, PeerError>> {
         let stream = AppendStream {
             peer: self,
+            sampler,
             last_index: None,
             requests: requests.fuse(),
             call: None,
@@ -56,6 +58,7 @@ struct SentRequest {
 
 struct AppendStream {
     peer: Arc<Peer>,
+    sampler: LogSampler,
     requests: stream::Fuse<BoxStream<'static, pb::AppendRequest>>,
     /// The streaming call. It is opened only when the first request is ready, so that the Raft library's backoff after
     /// an error also delays the call.
@@ -117,7 +120,8 @@ impl AppendStream {
         let (sender, _) = self.call.get_or_insert_with(|| {
             let (sender, mut receiver) = mpsc::unbounded_channel();
             let requests = stream::poll_fn(move |context| receiver.poll_recv(context));
-            (sender, self.peer.transport.replicate(self.peer.id, requests.boxed()))
+            let samples = self.sampler.samples(request.previous.unwrap_or_default().index);
+            (sender, self.peer.transport.replicate_with_samples(self.peer.id, samples, requests.boxed()))
         });
         let bytes = request.encoded_len();
         let last_index = request.previous.unwrap_or_default().index + request.entries.len() as u64;

@@ -2,7 +2,7 @@
 
 use std::{
     future::ready,
-    io,
+    io, mem,
     pin::pin,
     sync::{Arc, atomic::Ordering},
 };
@@ -29,7 +29,10 @@ use crate::{
     disk,
     error::ApiError,
     members::FEATURE_LEVEL,
-    proto::peerpb::{self as pb, control_request::Request, control_response::Response, snapshot_response::Outcome},
+    proto::{
+        peerpb::{self as pb, control_request::Request, control_response::Response, snapshot_response::Outcome},
+        privatepb::EntrySample,
+    },
 };
 
 const DONE: Response = Response::Done(pb::Empty {});
@@ -108,16 +111,19 @@ impl Consensus {
         &self,
         requests: impl Stream<Item = pb::AppendRequest> + Send + 'static,
     ) -> BoxStream<'static, pb::AppendResponse> {
-        self.append(requests).map(|(response, _)| response).boxed()
+        self.append(Vec::new(), requests).map(|(response, _)| response).boxed()
     }
 
     /// Like [`receive_entries`](Self::receive_entries), with hints, and without the responses that say nothing new.
     pub(crate) fn replicate(
         &self,
+        samples: Vec<EntrySample>,
         requests: BoxStream<'static, pb::AppendRequest>,
     ) -> BoxStream<'static, HintedResponse> {
         let mut previous = None;
-        self.append(requests).filter(move |(response, _)| ready(previous.replace(*response) != Some(*response))).boxed()
+        self.append(samples, requests)
+            .filter(move |(response, _)| ready(previous.replace(*response) != Some(*response)))
+            .boxed()
     }
 
     /// Returns a read index to the member `from`, which had the term `term` after its reads began.
@@ -135,19 +141,24 @@ impl Consensus {
 
     fn append(
         &self,
+        mut samples: Vec<EntrySample>,
         requests: impl Stream<Item = pb::AppendRequest> + Send + 'static,
     ) -> BoxStream<'static, HintedResponse> {
-        let admitted = requests.scan(self.clone(), |consensus, request| ready(consensus.admit(request)));
+        let admitted = requests
+            .scan(self.clone(), move |consensus, request| ready(consensus.admit(request, &mem::take(&mut samples))));
         let results = self.inner.member.raft.stream_append(admitted);
         results.scan((), |(), result| ready(result.ok().map(wire::write_append_result))).boxed()
     }
 
     /// Decodes a request. Returns `None` if it is invalid, or if there is no memory or disk space for its entries.
-    fn admit(&self, request: pb::AppendRequest) -> Option<AppendEntriesRequest<TypeConfig>> {
+    fn admit(&self, request: pb::AppendRequest, samples: &[EntrySample]) -> Option<AppendEntriesRequest<TypeConfig>> {
         let member = &self.inner.member;
         let (own, sent) = (member.raft.server_metrics().borrow_watched().vote, request.vote?);
         if own.committed && own.leader_id.term == sent.term && own.leader_id.voted_for != sent.candidate {
-            member.status.disputed_term.store(sent.term, Ordering::Relaxed);
+            // Of two sides with different entries, the one without a working leader stays out.
+            if member.leadership.protects_leader() || self.check_entries(sent.term, samples, &[]) {
+                member.status.disputed_term.store(sent.term, Ordering::Relaxed);
+            }
             return None;
         }
         member.status.heard_from_leader(request.vote?.term, request.committed.unwrap_or_default().index);
@@ -174,8 +185,10 @@ impl Consensus {
             .ok()?;
         let entries = request.entries.iter().map(|entry| entry.log_id);
         let positions = entries.chain(request.prev_log_id).chain(request.leader_commit).map(wire::write_position);
-        (self.check_lineage(sent.candidate, positions.clone()) && self.check_past(sent.term, positions))
-            .then_some(request)
+        let is_same_past = self.check_lineage(sent.candidate, positions.clone())
+            && self.check_past(sent.term, positions)
+            && self.check_entries(sent.term, samples, &request.entries);
+        is_same_past.then_some(request)
     }
 
     /// Stores a part of a snapshot. Installs the snapshot after the last part.

@@ -9,9 +9,12 @@ use futures_util::{
 };
 use thiserror::Error;
 
-use crate::proto::peerpb::{
-    AppendRequest, AppendResponse, ControlRequest, ControlResponse, Empty, Position, SnapshotChunk, SnapshotResponse,
-    control_request::Request,
+use crate::proto::{
+    peerpb::{
+        AppendRequest, AppendResponse, ControlRequest, ControlResponse, Empty, Position, SnapshotChunk,
+        SnapshotResponse, control_request::Request,
+    },
+    privatepb::EntrySample,
 };
 
 /// Maximum size of a control request that may delay other control requests, in bytes.
@@ -53,6 +56,17 @@ pub trait Transport: Debug + Send + Sync + 'static {
         requests: BoxStream<'static, AppendRequest>,
     ) -> BoxStream<'static, Result<HintedResponse, PeerError>> {
         Box::pin(self.append(to, requests).map_ok(|response| (response, None)))
+    }
+
+    /// Like [`replicate`](Self::replicate). The member first compares its log with these samples of the leader's.
+    #[doc(hidden)]
+    fn replicate_with_samples(
+        &self,
+        to: u64,
+        _samples: Vec<EntrySample>,
+        requests: BoxStream<'static, AppendRequest>,
+    ) -> BoxStream<'static, Result<HintedResponse, PeerError>> {
+        self.replicate(to, requests)
     }
 
     /// Asks the leader for a read index. `term` is the term of this member, read after its reads began.

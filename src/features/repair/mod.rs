@@ -38,6 +38,8 @@ use crate::{
 pub(crate) const REPAIRS_MAX: u32 = 5;
 const OTHER_PAST: &str =
     "this member and the majority have different pasts, for example after a restore or a late volume";
+const OTHER_ENTRIES: &str =
+    "the majority has applied other log entries than this member: a member has started from an older copy";
 
 /// Number of consecutive comparisons with a dispute after which a member acts on it. The member that would decide it
 /// may only be slow, or restarting.
@@ -135,12 +137,21 @@ impl Repair {
         match verdict {
             Verdict::OtherPast if Past::of(&self.core).may_yield() => self.begin(OTHER_PAST.into(), true).await,
             _ if verdict == Verdict::OtherPast || self.core.members.has_diverged() => Box::pin(self.stay_out()).await,
+            Verdict::Outvoted(_) if faults.damage().is_none() && Box::pin(self.has_other_entries()).await => {
+                self.core.consensus.diverge(OTHER_ENTRIES.into());
+            }
             Verdict::Outvoted(reason) => self.begin(reason, false).await,
             // A wrong checksum needs no vote.
             Verdict::Disputed(reason) if faults.damage().is_some() => self.begin(reason, false).await,
             _ if faults.is_any() => self.resign().await,
             _ => {}
         }
+    }
+
+    /// Returns true if the log explains a difference from the majority, which is then no damage.
+    async fn has_other_entries(&self) -> bool {
+        let own = Past::of(&self.core);
+        self.ask_voters(&own).await.iter().any(|other| own.has_other_entries_than(other))
     }
 
     /// Reports both sides. Ends a divergence if the members that had lost the entries have them again, or are gone.

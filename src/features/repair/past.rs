@@ -1,4 +1,4 @@
-//! Compares the past of this member with that of others: their lineages, and the terms of their log entries.
+//! Compares the past of this member with that of others: their lineages, and their log entries.
 //!
 //! The result tells damage from intact data with another past, and proves that files hold no write that the cluster
 //! lacks.
@@ -17,7 +17,7 @@ use crate::{
     mvcc::{KeyRange, LogPosition},
     proto::{
         peerpb::Position,
-        privatepb::{PastRequest, PastResponse},
+        privatepb::{EntrySample, LastChanges, PastRequest, PastResponse},
     },
 };
 
@@ -37,6 +37,10 @@ pub(crate) struct Past {
     pub(crate) applied: LogPosition,
     /// The last entry of the log; `None` if it is unknown.
     pub(crate) last: Option<LogPosition>,
+    /// Entries of the log; empty if it has not been opened.
+    pub(crate) samples: Vec<EntrySample>,
+    /// The newest changes in a closed data file, for the case that there are no samples.
+    pub(crate) last_changes: Option<LastChanges>,
     /// True if no client has ever stored a key, a user, a role or a quota.
     pub(crate) is_unused: bool,
     /// True if the store has no key, but the log has writes that may have been acknowledged.
@@ -67,7 +71,10 @@ pub(crate) fn describe_choices(name: &str) -> String {
 pub(crate) fn describe_past(core: &Core, request: &PastRequest) -> PastResponse {
     let own = Past::of(core);
     let may_yield = own.may_yield();
-    let Past { lineage, contents, .. } = own;
+    let Past { lineage, contents, applied, .. } = own;
+    let matches_samples = core.consensus.matches_samples(&request.samples);
+    let lacks_changes = applied.index >= request.applied_index
+        && request.last_changes.is_some_and(|changes| core.figures().lacks_changes(changes));
     let near = |index| {
         let LogPosition { term, index } = core.consensus.applied_near(index);
         Some(Position { term, index })
@@ -82,6 +89,8 @@ pub(crate) fn describe_past(core: &Core, request: &PastRequest) -> PastResponse 
         peer_urls: core.members.list().into_iter().flat_map(|member| member.peer_urls).collect(),
         is_removed: core.members.is_removed(request.member_id),
         may_yield,
+        has_other_entries: matches_samples == Some(false) || lacks_changes,
+        lacks_samples: matches_samples.is_none() && !request.samples.is_empty(),
     }
 }
 
@@ -104,6 +113,8 @@ impl Past {
             lineage: core.members.lineage(),
             applied: core.consensus.applied_near(u64::MAX),
             last: Some(core.consensus.log_end()),
+            samples: core.consensus.samples(),
+            last_changes: None,
             is_in_log,
             is_unused: core.is_unused(),
             contents: describe_contents(keys, revision, stamp.map(|stamp| stamp.millis))
@@ -124,9 +135,15 @@ impl Past {
         election_timeout: Duration,
     ) -> Vec<PastResponse> {
         let limit = RESPONSE_ELECTION_TIMEOUTS * election_timeout;
-        let (member_id, applied_index) = (self.member_id, self.applied.index);
-        let request = PastRequest { member_id, applied_index, last_index: self.last.unwrap_or_default().index };
-        let calls = Vec::from_iter(addresses.into_iter().map(|urls| timeout(limit, transport.past(urls, request))));
+        let request = PastRequest {
+            member_id: self.member_id,
+            applied_index: self.applied.index,
+            last_index: self.last.unwrap_or_default().index,
+            samples: self.samples.clone(),
+            last_changes: self.last_changes,
+        };
+        let calls =
+            Vec::from_iter(addresses.into_iter().map(|urls| timeout(limit, transport.past(urls, request.clone()))));
         join_all(calls).await.into_iter().flatten().flatten().collect()
     }
 
@@ -138,11 +155,17 @@ impl Past {
     pub(crate) fn contradicts(&self, other: &PastResponse) -> bool {
         self.lineage.contradicts(Lineage { id: other.lineage, index: other.lineage_index })
             || other.near_applied.is_some_and(|found| contradicts(self.applied, found))
+            || self.has_other_entries_than(other)
+    }
+
+    /// Returns true if the two members of one cluster have different entries at the same position.
+    pub(super) fn has_other_entries_than(&self, other: &PastResponse) -> bool {
+        self.has_lineage_of(other) && other.has_other_entries
     }
 
     /// Returns true if the other member has applied every entry that this one has applied.
     pub(super) fn is_applied_by(&self, other: &PastResponse) -> bool {
-        !self.contradicts(other) && includes(other.near_applied, self.applied)
+        !self.contradicts(other) && includes(other.near_applied, self.applied) && !other.lacks_samples
     }
 
     /// Returns true if the other member has applied every entry of these files.
@@ -186,6 +209,8 @@ mod tests {
             let other = PastResponse { lineage, lineage_index: 5, near_applied, near_last, ..PastResponse::default() };
             assert_eq!((own.is_contained_in(&other), own.contradicts(&other)), (is_contained, is_other), "{other:?}");
             assert!(!Past { last: None, ..own.clone() }.is_contained_in(&other));
+            assert!(!own.is_applied_by(&PastResponse { lacks_samples: true, ..other.clone() }));
+            assert!(!own.is_contained_in(&PastResponse { has_other_entries: true, ..other }));
         }
     }
 }

@@ -339,3 +339,29 @@ fn a_digest_depends_on_the_whole_state_and_survives_a_restart() {
     assert_eq!(digest("OLD", "current", "record", 304), digest("old", "current", "record", 304));
     assert_ne!(digest("old", "CURRENT", "record", 304), digest("old", "current", "record", 304));
 }
+
+#[test]
+fn the_last_changes_of_a_file_are_missing_only_from_another_history() {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let last_changes = |store: &Store, path: &Path| {
+        commit(store);
+        store.close().unwrap();
+        crate::mvcc::last_changes(&crate::bolt::Db::open_read_only(&disk, path).unwrap())
+    };
+    let [(_dir, path, closed), (_same_dir, _, same), (_other_dir, other_path, other)] = [filled(), filled(), filled()];
+    for (store, value) in [(&closed, "own"), (&same, "own"), (&other, "other")] {
+        put(store, "key", value);
+    }
+    let changes = last_changes(&closed, &path).unwrap();
+    for _ in 0..300 {
+        assert_eq!([&same, &other].map(|store| store.lacks_changes(changes)), [false, true]);
+        put(&same, "later", "value");
+        put(&other, "later", "value");
+    }
+    for revision in [changes.first_revision - 1, changes.first_revision + 1] {
+        compact(&same, revision).unwrap();
+        assert!(!same.lacks_changes(changes), "compacted at {revision}");
+    }
+    compact(&other, other.revision()).unwrap();
+    assert_eq!(last_changes(&other, &other_path), None);
+}

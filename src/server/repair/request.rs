@@ -88,7 +88,10 @@ impl Closed {
         let is_unused = closed.as_ref().is_some_and(Past::may_yield);
         let past = closed.filter(|closed| closed.last.is_some()).or_else(|| {
             let found = stored::past(site)?;
-            Some(Past { last: stored::last_position(site, found.applied), is_unused, ..found })
+            // Data that a comparison has found to be wrong says nothing about the past.
+            let is_trusted = site.memory.lock().difference.is_none();
+            let last_changes = stored::last_changes(site).filter(|_| is_trusted);
+            Some(Past { last: stored::last_position(site, found.applied), last_changes, is_unused, ..found })
         })?;
         let member_id = if past.member_id == 0 { self.roster.local_id } else { past.member_id };
         Some(Past { member_id, contents: String::new(), ..past })

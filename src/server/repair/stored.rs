@@ -10,6 +10,7 @@ use crate::{
     features::repair::{Past, describe_contents},
     members::Lineage,
     mvcc::{self, LogPosition},
+    proto::privatepb::LastChanges,
     server::layout::{DB_FILE, MEMBER_DIR, WAL_DIR},
     wal::Wal,
 };
@@ -55,6 +56,11 @@ pub(super) fn last_position(site: &Site, applied: LogPosition) -> Option<LogPosi
         Ok(last) => Some(last.map_or(applied, |(term, index)| LogPosition { term, index })),
         Err(_) => (Wal::last_entry(disk, &dir)? <= applied.index).then_some(applied),
     }
+}
+
+/// Returns the sum over the newest changes in the data file, if it is known.
+pub(super) fn last_changes(site: &Site) -> Option<LastChanges> {
+    mvcc::last_changes(&open(site)?)
 }
 
 /// Describes the data for an operator. Reads the whole data file.

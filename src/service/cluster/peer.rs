@@ -12,7 +12,7 @@ use crate::{
     proto::{
         peerpb as pb,
         peerpb::{control_request::Request, control_response::Response, membership_request::Change},
-        privatepb::{PastRequest, PastResponse},
+        privatepb::{EntrySample, PastRequest, PastResponse},
     },
     service::auth::AuthService,
 };
@@ -106,9 +106,10 @@ impl PeerService {
     /// Like [`append`](Self::append), with hints, and without the responses that say nothing new.
     pub(crate) fn replicate(
         &self,
+        samples: Vec<EntrySample>,
         requests: BoxStream<'static, pb::AppendRequest>,
     ) -> BoxStream<'static, HintedResponse> {
-        self.core.consensus.replicate(requests)
+        self.core.consensus.replicate(samples, requests)
     }
 
     /// Returns a read index to the member `from`, which had the term `term` after its reads began.

@@ -2,11 +2,13 @@
 
 use std::{fs, path::Path};
 
+use futures_util::{StreamExt as _, stream};
+
 use super::{
     cluster::{Cluster, ELECTION_TIMEOUT},
     scenarios::scenario,
 };
-use crate::proto::peerpb;
+use crate::proto::{peerpb, privatepb::EntrySample};
 
 fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
@@ -109,4 +111,36 @@ fn a_member_that_knows_another_leader_of_the_same_term_returns() {
             .run_until("the member follows", || (others[0].consensus.status().applied >= committed).then_some(()))
             .await;
     });
+}
+
+#[test]
+fn another_entry_at_the_same_position_stops_a_follower() {
+    for is_applied in [true, false] {
+        scenario(3, move |cluster, leader, followers| async move {
+            let follower = &followers[0];
+            cluster.run_until("the lineage", || (follower.state.members.lineage().id != 0).then_some(())).await;
+            leader.put("key", "new").await.unwrap();
+            cluster.settle().await;
+            cluster.isolate(follower.id);
+            *cluster.damaged.lock() = Some(follower.id);
+            let end = follower.consensus.log_end();
+            let (term, index) = if is_applied { (end.term, end.index) } else { (end.term + 1, end.index + 1) };
+            // The kind 2 is an entry without commands.
+            let request = peerpb::AppendRequest {
+                vote: Some(peerpb::Vote { term, candidate: leader.id, committed: true }),
+                previous: Some(peerpb::Position { term: end.term, index: index - 1 }),
+                entries: vec![peerpb::Entry { term, kind: 2, ..Default::default() }],
+                committed: None,
+            };
+            let send = |samples| follower.consensus.replicate(samples, stream::iter([request.clone()]).boxed());
+            let mut samples = Vec::new();
+            if !is_applied {
+                assert!(send(leader.consensus.samples()).next().await.is_some());
+                samples.push(EntrySample { term, index, batch_id: 7 });
+            }
+            assert!(send(samples).next().await.is_none());
+            assert_eq!((follower.consensus.is_condemned(), follower.consensus.has_diverged()), (true, is_applied));
+            cluster.destroy(follower.id).await;
+        });
+    }
 }

@@ -18,7 +18,10 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     consensus::{HintedResponse, PeerCall, PeerError, Transport, refusal, sim::spawn},
     error::ApiError,
-    proto::peerpb::{self as pb, control_request::Request, control_response::Response},
+    proto::{
+        peerpb::{self as pb, control_request::Request, control_response::Response},
+        privatepb::EntrySample,
+    },
     service::PeerService,
 };
 
@@ -187,12 +190,13 @@ impl Transport for Endpoint {
         to: u64,
         requests: BoxStream<'static, pb::AppendRequest>,
     ) -> BoxStream<'static, Result<pb::AppendResponse, PeerError>> {
-        self.replicate(to, requests).map(|result| result.map(|(response, _)| response)).boxed()
+        self.replicate_with_samples(to, Vec::new(), requests).map(|result| result.map(|(response, _)| response)).boxed()
     }
 
-    fn replicate(
+    fn replicate_with_samples(
         &self,
         to: u64,
+        samples: Vec<EntrySample>,
         requests: BoxStream<'static, pb::AppendRequest>,
     ) -> BoxStream<'static, Result<HintedResponse, PeerError>> {
         let (service, power) = match self.connect(to) {
@@ -206,7 +210,7 @@ impl Transport for Endpoint {
         let requests = requests.map(move |request| sender.deliver(from, to, request)).buffered(256);
         let requests = requests.scan((), |(), request| std::future::ready(request.ok()));
         let responses = match self.has_frames(to) {
-            true => service.replicate(requests.boxed()),
+            true => service.replicate(samples, requests.boxed()),
             false => service.append(requests).map(|response| (response, None)).boxed(),
         };
         let responses = responses.take_until(power.cancelled_owned());

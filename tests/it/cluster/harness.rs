@@ -217,6 +217,14 @@ impl Cluster {
         wait_until("a leader", WAIT_MAX, || self.members.keys().copied().find(leads))
     }
 
+    /// Makes a member the leader.
+    pub(super) fn elect(&self, member: usize) {
+        let target = json!({"targetID": self.status(member)["header"]["member_id"]});
+        wait_until("a transfer", WAIT_MAX, || {
+            try_call(&mut self.client(self.leader()), "/v3/maintenance/transfer-leadership", &target)
+        });
+    }
+
     /// Checks that all running members have the same history of keys. Returns the revision that was compared.
     pub(super) fn assert_equal(&self) -> i64 {
         let hash = |member: &usize| {

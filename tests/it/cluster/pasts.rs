@@ -6,12 +6,14 @@ use serde_json::json;
 
 use super::{
     damage::{BALANCE, bank, copy_dir, data_file},
-    harness::{Cluster, WAIT_MAX},
+    harness::{Cluster, WAIT_MAX, number},
 };
 use crate::{
     files::revgate,
     support::{binary, wait_until},
 };
+
+const SHORT_LOG: &[&str] = &["--snapshot-count=100", "--snapshot-catchup-entries=10"];
 
 impl Cluster {
     fn endpoint(&self, member: usize) -> String {
@@ -36,6 +38,10 @@ impl Cluster {
         let output = self.members[&member].output();
         let command = output.split_once(&format!("`{program} ")).unwrap().1.split_once('`').unwrap().0;
         command.split(' ').map(Into::into).collect()
+    }
+
+    fn term(&self) -> i64 {
+        number(&self.status(self.leader())["raftTerm"])
     }
 
     /// Follows the advice to keep the data of the majority.
@@ -64,6 +70,27 @@ fn with_lost_writes(flags: &[&str]) -> Cluster {
     fs::rename(&old, cluster.data_dir(1)).unwrap();
     (1..3).for_each(|member| cluster.spawn(member));
     (0..20).for_each(|_| _ = cluster.put(1, "new", "value"));
+    cluster
+}
+
+/// Like [`with_lost_writes`], but both sides have written in the same term, unless an election has needed two terms.
+fn with_repeated_term(flags: &[&str], new_writes: usize) -> Cluster {
+    let mut cluster = bank(flags);
+    let old = cluster.dir.path().join("old");
+    (0..3).for_each(|member| cluster.kill(member));
+    copy_dir(&cluster.data_dir(1), &old);
+    (0..2).for_each(|member| cluster.spawn(member));
+    (0..10).for_each(|_| _ = cluster.put(0, "lost", "value"));
+    let term = cluster.term();
+    (0..2).for_each(|member| cluster.wait_for_file(member));
+    (0..2).for_each(|member| cluster.kill(member));
+    fs::rename(cluster.data_dir(1), cluster.dir.path().join("newer")).unwrap();
+    fs::rename(&old, cluster.data_dir(1)).unwrap();
+    (1..3).for_each(|member| cluster.spawn(member));
+    while cluster.term() < term {
+        cluster.elect(3 - cluster.leader());
+    }
+    (0..new_writes).for_each(|_| _ = cluster.put(1, "new", "value"));
     cluster
 }
 
@@ -106,7 +133,31 @@ fn a_data_dir_from_before_a_restore_does_not_take_over_the_restored_cluster() {
 #[test]
 #[ignore = "takes several seconds: .ci/run cluster"]
 fn a_member_with_writes_that_the_majority_has_lost_stays_out_and_can_become_the_cluster() {
-    let mut cluster = with_lost_writes(&["--snapshot-count=100", "--snapshot-catchup-entries=10"]);
+    stays_out_and_becomes_the_cluster(with_lost_writes(SHORT_LOG));
+}
+
+#[test]
+#[ignore = "takes several seconds: .ci/run cluster"]
+fn a_repeated_term_does_not_hide_lost_writes_from_a_member_with_a_shorter_log() {
+    stays_out_and_becomes_the_cluster(with_repeated_term(SHORT_LOG, 20));
+}
+
+#[test]
+#[ignore = "takes several seconds: .ci/run cluster"]
+fn a_repeated_term_does_not_hide_lost_writes_from_a_member_with_a_longer_log() {
+    stays_out_and_becomes_the_cluster(with_repeated_term(SHORT_LOG, 3));
+}
+
+#[test]
+#[ignore = "takes several seconds: .ci/run cluster"]
+fn a_repeated_term_does_not_hide_lost_writes_from_a_member_without_a_log() {
+    let mut cluster = with_repeated_term(&[], 20);
+    fs::remove_dir_all(cluster.data_dir(0).join("member/wal")).unwrap();
+    cluster.spawn(0);
+    cluster.wait_for_output(0, "this member has another past, and stays out: it has 2 keys");
+}
+
+fn stays_out_and_becomes_the_cluster(mut cluster: Cluster) {
     cluster.spawn(0);
     cluster.expect_conflict(0, &["m0 has 2 keys", "m1 has 2 keys", "start m0 with --force-new-cluster"]);
     // The snapshot that the leader would now send no longer shows the difference.
@@ -133,7 +184,11 @@ fn a_member_with_writes_that_the_majority_has_lost_stays_out_and_can_become_the_
 #[test]
 #[ignore = "takes several seconds: .ci/run cluster"]
 fn a_member_with_lost_writes_returns_by_itself_with_the_other_copy_of_them() {
-    let mut cluster = with_lost_writes(&[]);
+    returns_with_the_other_copy(with_lost_writes(&[]));
+    returns_with_the_other_copy(with_repeated_term(&[], 20));
+}
+
+fn returns_with_the_other_copy(mut cluster: Cluster) {
     cluster.spawn(0);
     cluster.expect_conflict(0, &["m0 has 2 keys"]);
     (1..3).for_each(|member| cluster.kill(member));

@@ -5,7 +5,7 @@ use std::{env, ffi::OsString, fs};
 use serde_json::{Value, json};
 
 use super::{
-    harness::{Cluster, WAIT_MAX, try_call},
+    harness::{Cluster, WAIT_MAX},
     membership::Writer,
 };
 use crate::{files::revgate, support::wait_until};
@@ -29,10 +29,7 @@ impl Cluster {
         self.start_all();
         let running = fs::read(format!("/proc/{}/exe", self.members[&member].process_id())).unwrap();
         assert_eq!(running == fs::read(released()).unwrap(), is_old, "the old and the new program must differ");
-        let target = json!({"targetID": self.status(member)["header"]["member_id"]});
-        wait_until("a transfer", WAIT_MAX, || {
-            try_call(&mut self.client(self.leader()), "/v3/maintenance/transfer-leadership", &target)
-        });
+        self.elect(member);
         let output = self.members[&member].output();
         assert!(!output.contains("waiting for the first snapshot"), "member {member} has given up its files");
     }

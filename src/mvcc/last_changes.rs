@@ -1,0 +1,39 @@
+//! Compares the newest changes of a closed file with the history of another member.
+//!
+//! Only the stored sums of the file take part, so damaged records do not matter.
+
+use super::{
+    Store, buckets,
+    checksum::BLOCK_REVISIONS,
+    restore::compaction_mark,
+    verify::{first_revision, stored_blocks},
+};
+use crate::{bolt::ReadTx, proto::privatepb::LastChanges};
+
+/// Returns the sum of the last block of a file whose small buckets are verified, unless a compaction has reached it.
+pub(crate) fn last_changes(tx: &ReadTx) -> Option<LastChanges> {
+    if !tx.is_sealed() {
+        return None;
+    }
+    let (block, sums) = stored_blocks(tx, 0..i64::MAX).ok()?.pop_last()?;
+    let first_revision = first_revision(block).max(1);
+    for mark in [buckets::SCHEDULED_COMPACTION, buckets::FINISHED_COMPACTION] {
+        if compaction_mark(tx, mark).ok()? >= Some(first_revision) {
+            return None;
+        }
+    }
+    Some(LastChanges { first_revision, sum: sums.changes() })
+}
+
+impl Store {
+    /// Returns true if the history proves that this store has not made these changes so far.
+    pub(crate) fn lacks_changes(&self, changes: LastChanges) -> bool {
+        let is_complete = !self.has_gaps() && !self.faults().is_any();
+        let (first, revisions) = (changes.first_revision.max(1), self.shared().revisions.read());
+        // The file can end at any revision of the block.
+        let mut ends = (first..=revisions.current).take(BLOCK_REVISIONS);
+        is_complete
+            && revisions.compacted < first
+            && !ends.any(|last| revisions.sums.changes(first, last) == changes.sum)
+    }
+}
