@@ -12,6 +12,8 @@ use crate::{members::Feature, mvcc::LogPosition, proto::privatepb::EntrySample};
 
 /// Number of consecutive entries that stand for one place in the log. Only entries with commands have an id.
 const SAMPLED_ENTRIES: u64 = 4;
+/// Number of samples of one log: before an index, after it, and at the end.
+const SAMPLES_MAX: usize = 3 * SAMPLED_ENTRIES as usize;
 
 fn sample_of(entry: &Entry) -> EntrySample {
     let LogPosition { term, index } = position_of(&entry.log_id);
@@ -23,11 +25,12 @@ fn sample_of(entry: &Entry) -> EntrySample {
 }
 
 impl EntryCache {
-    /// Returns samples of the last entries up to an index of the log, and of those at its end.
+    /// Returns samples of the entries around an index of the log, and of those at its end.
     pub(super) fn samples(&self, index: u64) -> Vec<EntrySample> {
         let last = self.last_log_id().map_or(0, |last| position_of(&last).index);
-        let at_index = self.slice(index.saturating_sub(SAMPLED_ENTRIES), index);
-        let at_end = self.slice(last.saturating_sub(SAMPLED_ENTRIES).max(index), last);
+        let after_index = index.saturating_add(SAMPLED_ENTRIES);
+        let at_index = self.slice(index.saturating_sub(SAMPLED_ENTRIES), after_index);
+        let at_end = self.slice(last.saturating_sub(SAMPLED_ENTRIES).max(after_index), last);
         at_index.chain(at_end).map(sample_of).collect()
     }
 
@@ -50,7 +53,7 @@ impl Consensus {
     /// Returns true if the applied entries match the samples of another member, or `None` if none can be compared.
     pub(crate) fn matches_samples(&self, samples: &[EntrySample]) -> Option<bool> {
         let (applied, cache) = (self.inner.member.status.applied(), self.inner.member.log.cache());
-        let comparable = samples.iter().filter(|sample| sample.index <= applied);
+        let comparable = samples.iter().take(SAMPLES_MAX).filter(|sample| sample.index <= applied);
         comparable.filter_map(|sample| cache.matches(sample)).reduce(|all, next| all && next)
     }
 
@@ -60,7 +63,7 @@ impl Consensus {
         let last = member.status.last_log();
         let repeated = entries.iter().map(sample_of).take_while(|sample| sample.index <= last);
         let differs = |sample: &EntrySample| member.log.cache().matches(sample) == Some(false);
-        let Some(other) = samples.iter().copied().chain(repeated).find(differs) else { return true };
+        let Some(other) = samples.iter().take(SAMPLES_MAX).copied().chain(repeated).find(differs) else { return true };
         // The library refuses a former leader, and `check_lineage` handles a cluster that has formed twice.
         if term < member.status.term() || !self.inner.members.allows(Feature::Lineage) {
             return true;
@@ -97,7 +100,7 @@ mod tests {
     #[test]
     fn samples_cover_the_index_and_the_end() {
         let indexes = |index| Vec::from_iter(log(3, 10..=20).samples(index).iter().map(|sample| sample.index));
-        assert_eq!(indexes(11), [10, 11, 17, 18, 19, 20]);
+        assert_eq!(indexes(11), [10, 11, 12, 13, 14, 15, 17, 18, 19, 20]);
         assert_eq!(indexes(19), [16, 17, 18, 19, 20]);
         assert_eq!(indexes(0), [17, 18, 19, 20]);
     }

@@ -28,11 +28,12 @@ pub(crate) fn last_changes(tx: &ReadTx) -> Option<LastChanges> {
 impl Store {
     /// Returns true if the history proves that this store has not made these changes so far.
     pub(crate) fn lacks_changes(&self, changes: LastChanges) -> bool {
-        let is_complete = !self.has_gaps() && !self.faults().is_any();
+        let is_intact = !self.faults().is_any();
         let (first, revisions) = (changes.first_revision.max(1), self.shared().revisions.read());
         // The file can end at any revision of the block.
         let mut ends = (first..=revisions.current).take(BLOCK_REVISIONS);
-        is_complete
+        is_intact
+            && !self.has_gaps()
             && revisions.compacted < first
             && !ends.any(|last| revisions.sums.changes(first, last) == changes.sum)
     }

@@ -151,15 +151,16 @@ impl Repair {
     /// Returns true if the log explains a difference from the majority, which is then no damage.
     async fn has_other_entries(&self) -> bool {
         let own = Past::of(&self.core);
-        self.ask_voters(&own).await.iter().any(|other| own.has_other_entries_than(other))
+        let others = self.ask_voters(&own).await;
+        let differing = others.iter().filter(|other| own.has_other_entries_than(other)).count();
+        2 * differing >= others.len().max(1)
     }
 
     /// Reports both sides. Ends a divergence if the members that had lost the entries have them again, or are gone.
     async fn stay_out(&self) {
         let (own, members) = (Past::of(&self.core), &self.core.members);
         let others = self.ask_voters(&own).await;
-        let is_shared =
-            others.len() >= members.voters().len() / 2 && others.iter().all(|other| own.is_applied_by(other));
+        let is_shared = others.len() >= members.voters().len() / 2 && own.is_applied_by(&others);
         match self.site.get().cloned().filter(|_| is_shared && members.has_diverged()) {
             Some(site) => match spawn_blocking(move || site.end_divergence()).await {
                 Ok(Ok(())) => members.set_diverged(false),

@@ -39,7 +39,7 @@ pub(crate) struct Past {
     pub(crate) last: Option<LogPosition>,
     /// Entries of the log; empty if it has not been opened.
     pub(crate) samples: Vec<EntrySample>,
-    /// The newest changes in a closed data file, for the case that there are no samples.
+    /// The newest changes in a closed data file.
     pub(crate) last_changes: Option<LastChanges>,
     /// True if no client has ever stored a key, a user, a role or a quota.
     pub(crate) is_unused: bool,
@@ -163,9 +163,17 @@ impl Past {
         self.has_lineage_of(other) && other.has_other_entries
     }
 
-    /// Returns true if the other member has applied every entry that this one has applied.
-    pub(super) fn is_applied_by(&self, other: &PastResponse) -> bool {
-        !self.contradicts(other) && includes(other.near_applied, self.applied) && !other.lacks_samples
+    /// Returns true if the other members have applied every entry that this one has applied.
+    pub(super) fn is_applied_by(&self, others: &[PastResponse]) -> bool {
+        // A position alone proves nothing in a repeated term. A member that has got a snapshot has only positions.
+        let is_compared = others.is_empty() || others.iter().any(|other| !other.lacks_samples);
+        is_compared && others.iter().all(|other| !self.contradicts(other) && includes(other.near_applied, self.applied))
+    }
+
+    /// Returns true if the other member has applied fewer entries of the same term. It is slow, or has lost them.
+    pub(crate) fn is_ahead_of(&self, other: &PastResponse) -> bool {
+        let is_earlier = |found: Position| found.term == self.applied.term && found.index < self.applied.index;
+        self.has_lineage_of(other) && other.near_applied.is_some_and(is_earlier)
     }
 
     /// Returns true if the other member has applied every entry of these files.
@@ -209,7 +217,9 @@ mod tests {
             let other = PastResponse { lineage, lineage_index: 5, near_applied, near_last, ..PastResponse::default() };
             assert_eq!((own.is_contained_in(&other), own.contradicts(&other)), (is_contained, is_other), "{other:?}");
             assert!(!Past { last: None, ..own.clone() }.is_contained_in(&other));
-            assert!(!own.is_applied_by(&PastResponse { lacks_samples: true, ..other.clone() }));
+            let both = [PastResponse { lacks_samples: true, ..other.clone() }, other.clone()];
+            assert!(!own.is_applied_by(&both[..1]) && !own.is_ahead_of(&other));
+            assert_eq!(own.is_applied_by(&both), !is_other && near_applied.is_some_and(|found| found.term == 3));
             assert!(!own.is_contained_in(&PastResponse { has_other_entries: true, ..other }));
         }
     }

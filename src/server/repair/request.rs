@@ -12,7 +12,7 @@ use super::{plan, site::Site, stored};
 use crate::{
     api::PeerServer,
     error::Reason,
-    features::repair::Past,
+    features::repair::{Past, describe_choices},
     members::{Member, Members},
     metrics::Metrics,
     proto::{
@@ -88,13 +88,13 @@ impl Closed {
         let is_unused = closed.as_ref().is_some_and(Past::may_yield);
         let past = closed.filter(|closed| closed.last.is_some()).or_else(|| {
             let found = stored::past(site)?;
-            // Data that a comparison has found to be wrong says nothing about the past.
-            let is_trusted = site.memory.lock().difference.is_none();
-            let last_changes = stored::last_changes(site).filter(|_| is_trusted);
-            Some(Past { last: stored::last_position(site, found.applied), last_changes, is_unused, ..found })
+            Some(Past { last: stored::last_position(site, found.applied), is_unused, ..found })
         })?;
         let member_id = if past.member_id == 0 { self.roster.local_id } else { past.member_id };
-        Some(Past { member_id, contents: String::new(), ..past })
+        // Data that a comparison has found to be wrong says nothing about the past.
+        let is_trusted = site.memory.lock().difference.is_none();
+        let last_changes = stored::last_changes(site).filter(|_| is_trusted);
+        Some(Past { member_id, last_changes, contents: String::new(), ..past })
     }
 
     async fn repeat(&self, site: &Site, server: &PeerServer, patience: Duration) -> Outcome {
@@ -185,6 +185,14 @@ impl Closed {
                 past.contents = stored::contents(site);
             }
             return Err(past.describe_conflict(&config.name, &others));
+        }
+        let is_majority = 2 * others.len() > roster.members.len();
+        if is_majority && !own.may_yield() && others.iter().all(|other| own.is_ahead_of(other)) {
+            return Err(format!(
+                "this member has applied log entry {}, and the others have not. If that lasts, they have lost writes. {}",
+                own.applied.index,
+                describe_choices(&config.name)
+            ));
         }
         let is_dispensable =
             site.memory.lock().difference.is_none() && others.iter().any(|other| own.is_contained_in(other));

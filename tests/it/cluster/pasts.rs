@@ -151,9 +151,11 @@ fn a_repeated_term_does_not_hide_lost_writes_from_a_member_with_a_longer_log() {
 #[test]
 #[ignore = "takes several seconds: .ci/run cluster"]
 fn a_repeated_term_does_not_hide_lost_writes_from_a_member_without_a_log() {
-    let mut cluster = with_repeated_term(&[], 20);
+    let mut cluster = with_repeated_term(&[], 3);
     fs::remove_dir_all(cluster.data_dir(0).join("member/wal")).unwrap();
     cluster.spawn(0);
+    cluster.wait_for_output(0, "To keep the data of m0");
+    (0..20).for_each(|_| _ = cluster.put(1, "new", "value"));
     cluster.wait_for_output(0, "this member has another past, and stays out: it has 2 keys");
 }
 
