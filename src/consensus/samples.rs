@@ -65,7 +65,8 @@ impl Consensus {
         let differs = |sample: &EntrySample| member.log.cache().matches(sample) == Some(false);
         let Some(other) = samples.iter().take(SAMPLES_MAX).copied().chain(repeated).find(differs) else { return true };
         // The library refuses a former leader, and `check_lineage` handles a cluster that has formed twice.
-        if term < member.status.term() || !self.inner.members.allows(Feature::Lineage) {
+        let is_new = !self.inner.members.allows(Feature::Lineage) && self.inner.store.revision() <= 1;
+        if term < member.status.term() || is_new {
             return true;
         }
         let reason = format!(

@@ -24,6 +24,9 @@ use crate::{
     error::ApiError,
 };
 
+/// Time for the entries of a second leader to arrive after its heartbeats, in election timeouts.
+const DISPUTE_ELECTION_TIMEOUTS: u32 = 3;
+
 impl Leadership {
     /// Starts an election whenever the timer expires. Ends when the library stops.
     pub(in crate::consensus) async fn hold_elections(&self, log: &LogStore) -> Result<(), Fatal<TypeConfig>> {
@@ -59,6 +62,11 @@ impl Leadership {
     /// refuse that leader forever. Two leaders arise only if a member has lost its vote.
     async fn leave_term(&self, log: &LogStore) {
         let own = self.raft.server_metrics().borrow_watched().vote;
+        // Those entries can show that this member has another past. It must then not depose the leader of the majority.
+        let has_failed = timeout(DISPUTE_ELECTION_TIMEOUTS * self.election_timeout, self.status.failed()).await.is_ok();
+        if has_failed || self.raft.server_metrics().borrow_watched().vote != own {
+            return;
+        }
         let leader = own.leader_id;
         tracing::warn!(term = leader.term, "term has two leaders: a member has started from an older copy");
         let vote = Vote::new(leader.term.saturating_add(1), leader.voted_for);

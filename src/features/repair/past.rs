@@ -158,9 +158,10 @@ impl Past {
             || self.has_other_entries_than(other)
     }
 
-    /// Returns true if the two members of one cluster have different entries at the same position.
+    /// Returns true if the two members have different entries at the same position.
     pub(super) fn has_other_entries_than(&self, other: &PastResponse) -> bool {
-        self.has_lineage_of(other) && other.has_other_entries
+        // The first entries of a cluster that has formed twice differ too, and hold nothing of value.
+        other.has_other_entries && (self.has_lineage_of(other) || !self.is_unused)
     }
 
     /// Returns true if the other members have applied every entry that this one has applied.
@@ -173,7 +174,7 @@ impl Past {
     /// Returns true if the other member has applied fewer entries of the same term. It is slow, or has lost them.
     pub(crate) fn is_ahead_of(&self, other: &PastResponse) -> bool {
         let is_earlier = |found: Position| found.term == self.applied.term && found.index < self.applied.index;
-        self.has_lineage_of(other) && other.near_applied.is_some_and(is_earlier)
+        self.lineage.id == other.lineage && other.near_applied.is_some_and(is_earlier)
     }
 
     /// Returns true if the other member has applied every entry of these files.
@@ -221,6 +222,14 @@ mod tests {
             assert!(!own.is_applied_by(&both[..1]) && !own.is_ahead_of(&other));
             assert_eq!(own.is_applied_by(&both), !is_other && near_applied.is_some_and(|found| found.term == 3));
             assert!(!own.is_contained_in(&PastResponse { has_other_entries: true, ..other }));
+        }
+    }
+
+    #[test]
+    fn without_a_lineage_other_entries_contradict_only_a_used_store() {
+        let other = PastResponse { has_other_entries: true, ..PastResponse::default() };
+        for is_unused in [false, true] {
+            assert_eq!(Past { is_unused, ..Past::default() }.contradicts(&other), !is_unused);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use futures_util::{StreamExt as _, stream};
 
 use super::{
-    cluster::{Cluster, ELECTION_TIMEOUT},
+    cluster::{Cluster, Conditions, ELECTION_TIMEOUT, simulate},
     scenarios::scenario,
 };
 use crate::proto::{peerpb, privatepb::EntrySample};
@@ -106,6 +106,10 @@ fn a_member_that_knows_another_leader_of_the_same_term_returns() {
             peerpb::control_request::Request::Heartbeat(peerpb::AppendRequest { vote, ..Default::default() });
         others[0].consensus.receive_control(heartbeat).await.unwrap();
         cluster.repair().await;
+        // The member first waits for the entries, which could show another past.
+        let term = others[1].consensus.term();
+        cluster.run_for(ELECTION_TIMEOUT * 5 / 2).await;
+        assert_eq!(others[0].consensus.term(), term);
         let committed = others[1].consensus.status().last_log_index;
         cluster
             .run_until("the member follows", || (others[0].consensus.status().applied >= committed).then_some(()))
@@ -115,10 +119,17 @@ fn a_member_that_knows_another_leader_of_the_same_term_returns() {
 
 #[test]
 fn another_entry_at_the_same_position_stops_a_follower() {
-    for is_applied in [true, false] {
-        scenario(3, move |cluster, leader, followers| async move {
-            let follower = &followers[0];
-            cluster.run_until("the lineage", || (follower.state.members.lineage().id != 0).then_some(())).await;
+    for (is_applied, has_lineage) in [(true, true), (false, true), (true, false)] {
+        simulate(1, async move {
+            let cluster = Cluster::new(Conditions::FAST, 3, None, None);
+            if !has_lineage {
+                cluster.network.lock().old_members.extend((1..=3).map(|id| (id, 3)));
+            }
+            cluster.repair().await;
+            let leader = cluster.settle().await;
+            let follower = cluster.member(leader.id % 3 + 1).unwrap();
+            let has_level = || (has_lineage == (follower.state.members.lineage().id != 0)).then_some(());
+            cluster.run_until("the feature level", has_level).await;
             leader.put("key", "new").await.unwrap();
             cluster.settle().await;
             cluster.isolate(follower.id);
@@ -140,7 +151,9 @@ fn another_entry_at_the_same_position_stops_a_follower() {
             }
             assert!(send(samples).next().await.is_none());
             assert_eq!((follower.consensus.is_condemned(), follower.consensus.has_diverged()), (true, is_applied));
+            assert!(has_level().is_some());
             cluster.destroy(follower.id).await;
+            cluster.finish().await;
         });
     }
 }
