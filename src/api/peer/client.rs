@@ -4,7 +4,10 @@
 use std::{collections::BTreeMap, error::Error, fmt, iter, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::{FutureExt as _, StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream::BoxStream};
+use futures_util::{
+    FutureExt as _, StreamExt as _, TryFutureExt as _, TryStreamExt as _,
+    stream::{self, BoxStream},
+};
 use hyper::{Response, http::uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -163,7 +166,7 @@ impl PeerTransport {
 
     fn stream(&self, channel: (u64, Traffic), mut requests: BoxStream<'static, pb::AppendRequest>) -> AppendResponses {
         // Without this wrapper, the compiler cannot prove that the future is `Send`.
-        let requests = futures_util::stream::poll_fn(move |context| requests.poll_next_unpin(context));
+        let requests = stream::poll_fn(move |context| requests.poll_next_unpin(context));
         let (mut client, request, path) = self.prepare(channel, LOG_PATH, requests);
         let responses = async move {
             client.ready().await.map_err(|error| PeerError::NotSent(error.to_string()))?;
@@ -231,7 +234,8 @@ impl Transport for PeerTransport {
             Opened::Unreachable(_, error) => Err(PeerError::NotSent(error)),
             Opened::Declined(_) => {
                 let responses = transport.append(to, requests).map_ok(|response| (response, None));
-                // The member may return with a newer release.
+                let responses = responses.chain(stream::iter([Err(PeerError::Unknown("the member is busy".into()))]));
+                // The member may return with a newer release. Behind a proxy, it also declines while it is down.
                 Ok(responses.inspect_err(move |_| transport.links.reset_log(to)).boxed())
             }
         });

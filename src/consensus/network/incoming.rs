@@ -155,8 +155,9 @@ impl Consensus {
         let member = &self.inner.member;
         let (own, sent) = (member.raft.server_metrics().borrow_watched().vote, request.vote?);
         if own.committed && own.leader_id.term == sent.term && own.leader_id.voted_for != sent.candidate {
+            let entries = wire::read_append(request).ok()?.entries;
             // Of two sides with different entries, the one without a working leader stays out.
-            if member.leadership.protects_leader() || self.check_entries(sent.term, samples, &[]) {
+            if member.leadership.protects_leader() || self.check_entries(sent.term, samples, &entries) {
                 member.status.disputed_term.store(sent.term, Ordering::Relaxed);
             }
             return None;

@@ -119,7 +119,8 @@ fn a_member_that_knows_another_leader_of_the_same_term_returns() {
 
 #[test]
 fn another_entry_at_the_same_position_stops_a_follower() {
-    for (is_applied, has_lineage) in [(true, true), (false, true), (true, false)] {
+    let cases = [(true, true, false), (false, true, false), (true, false, false), (true, true, true)];
+    for (is_applied, has_lineage, is_second_leader) in cases {
         simulate(1, async move {
             let cluster = Cluster::new(Conditions::FAST, 3, None, None);
             if !has_lineage {
@@ -136,15 +137,21 @@ fn another_entry_at_the_same_position_stops_a_follower() {
             *cluster.damaged.lock() = Some(follower.id);
             let end = follower.consensus.log_end();
             let (term, index) = if is_applied { (end.term, end.index) } else { (end.term + 1, end.index + 1) };
+            let candidate = if is_second_leader { follower.id % 3 + 1 } else { leader.id };
             // The kind 2 is an entry without commands.
             let request = peerpb::AppendRequest {
-                vote: Some(peerpb::Vote { term, candidate: leader.id, committed: true }),
+                vote: Some(peerpb::Vote { term, candidate, committed: true }),
                 previous: Some(peerpb::Position { term: end.term, index: index - 1 }),
                 entries: vec![peerpb::Entry { term, kind: 2, ..Default::default() }],
                 committed: None,
             };
             let send = |samples| follower.consensus.replicate(samples, stream::iter([request.clone()]).boxed());
             let mut samples = Vec::new();
+            if is_second_leader {
+                assert!(send(Vec::new()).next().await.is_none());
+                assert!(!follower.consensus.is_condemned(), "a member with a working leader stays");
+                cluster.run_for(ELECTION_TIMEOUT).await;
+            }
             if !is_applied {
                 assert!(send(leader.consensus.samples()).next().await.is_some());
                 samples.push(EntrySample { term, index, batch_id: 7 });
