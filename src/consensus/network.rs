@@ -34,7 +34,7 @@ use self::{
     peers::{Peer, Peers, unexpected},
 };
 use super::{
-    log::log_store::LogSampler,
+    log::sampler::LogSampler,
     member_status::MemberStatus,
     state_machine::{
         disk_thread::DiskThread,

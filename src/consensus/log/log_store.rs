@@ -11,7 +11,7 @@ use std::{
     io,
     ops::{Bound, Range, RangeBounds},
     sync::{
-        Arc, Weak,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -40,7 +40,6 @@ use crate::{
     memory::{BACKLOG_BYTES_MAX, CACHE_BYTES_MAX},
     metrics::Metrics,
     mvcc::LogPosition,
-    proto::privatepb::EntrySample,
     wal::{self, EntryReader, LogRecord, OnDurable, Recovered, Reserve, Wal, WalError, WriteTimes},
 };
 
@@ -67,26 +66,15 @@ pub(in crate::consensus) struct ReplicationOptions {
     pub(in crate::consensus) kept_entries: Option<Range<u64>>,
 }
 
-/// Takes samples of the log, without keeping it open.
-#[derive(Clone)]
-pub(in crate::consensus) struct LogSampler(Weak<Shared>);
-
-impl LogSampler {
-    /// See [`EntryCache::samples`].
-    pub(in crate::consensus) fn samples(&self, index: u64) -> Vec<EntrySample> {
-        self.0.upgrade().map(|shared| shared.cache.lock().samples(index)).unwrap_or_default()
-    }
-}
-
 /// Log storage. Cheap to clone. All clones share one log.
 #[derive(Clone, Debug)]
 pub(in crate::consensus) struct LogStore {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
 }
 
 #[derive(Debug)]
-struct Shared {
-    cache: Mutex<EntryCache>,
+pub(super) struct Shared {
+    pub(super) cache: Mutex<EntryCache>,
     /// The write-ahead log; `None` once it is closed.
     wal: Mutex<Option<Wal>>,
     durable: Arc<DurableLog>,
@@ -249,10 +237,6 @@ impl LogStore {
     /// Locks the entries in memory.
     pub(in crate::consensus) fn cache(&self) -> parking_lot::MutexGuard<'_, EntryCache> {
         self.shared.cache.lock()
-    }
-
-    pub(in crate::consensus) fn sampler(&self) -> LogSampler {
-        LogSampler(Arc::downgrade(&self.shared))
     }
 
     /// Returns the index of the last durable entry.

@@ -5,3 +5,4 @@ pub(super) mod entry_cache;
 pub(super) mod entry_times;
 pub(super) mod log_store;
 pub(super) mod recovery;
+pub(super) mod sampler;

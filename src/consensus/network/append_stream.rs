@@ -13,7 +13,7 @@ use super::{
     peers::Peer,
     transport::{HintedResponse, PeerError},
 };
-use crate::{consensus::log::log_store::LogSampler, memory::UNANSWERED_BYTES_MAX, proto::peerpb as pb};
+use crate::{consensus::log::sampler::LogSampler, memory::UNANSWERED_BYTES_MAX, proto::peerpb as pb};
 
 /// Maximum number of append requests that wait for the response of one follower.
 const UNANSWERED_REQUESTS_MAX: usize = 256;

@@ -1,0 +1,23 @@
+//! Gives the network access to samples of the log.
+
+use std::sync::{Arc, Weak};
+
+use super::log_store::{LogStore, Shared};
+use crate::proto::privatepb::EntrySample;
+
+/// Takes samples of the log, without keeping it open.
+#[derive(Clone)]
+pub(in crate::consensus) struct LogSampler(Weak<Shared>);
+
+impl LogStore {
+    pub(in crate::consensus) fn sampler(&self) -> LogSampler {
+        LogSampler(Arc::downgrade(&self.shared))
+    }
+}
+
+impl LogSampler {
+    /// Returns samples of the entries around an index of the log, and of those at its end.
+    pub(in crate::consensus) fn samples(&self, index: u64) -> Vec<EntrySample> {
+        self.0.upgrade().map(|shared| shared.cache.lock().samples(index)).unwrap_or_default()
+    }
+}
