@@ -29,7 +29,7 @@ use super::{
     validate,
 };
 use crate::{
-    auth::Identity,
+    auth::{AuthStore, Identity},
     clock::{Clock, SourcedTime},
     config::Config,
     error::ApiError,
@@ -92,6 +92,10 @@ impl Applier {
     /// Returns the member list.
     pub fn members(&self) -> &Arc<Members> {
         &self.state.members
+    }
+
+    pub(crate) fn auth(&self) -> &Arc<AuthStore> {
+        &self.state.auth
     }
 
     /// Sets the member list to the Raft membership of the entry that is applied next.

@@ -131,6 +131,13 @@ pub struct ReplicatedState {
     pub hub: Hub,
 }
 
+/// Returns true if no client has ever stored a key, a user, a role or a quota. A member may create root by itself.
+pub(crate) fn is_unused(store: &Store, auth: &AuthStore, members: &Members, creates_root: bool) -> bool {
+    let mut names = auth.user_names().into_iter().chain(auth.role_names());
+    let has_users = names.any(|name| name != crate::auth::ROOT || !creates_root);
+    store.revision() <= 1 && !has_users && !members.quotas.is_active()
+}
+
 /// A fatal error: the member cannot apply a committed entry, and must stop.
 #[derive(Clone, Debug, Error)]
 #[error("applying log entry {index} failed: {source}")]

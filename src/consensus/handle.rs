@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     apply::{Applied, Applier, growth_bytes, validate},
+    auth::AuthStore,
     clock::Timekeeper,
     disk::Disk,
     error::ApiError,
@@ -76,6 +77,7 @@ pub(super) struct Inner {
     pub(super) member: Member,
     pub(super) members: Arc<Members>,
     pub(super) store: Store,
+    pub(super) auth: Arc<AuthStore>,
     pub(super) request_bytes_max: usize,
     pub(super) unwritten_bytes_max: u64,
     /// Result of the Raft thread; `None` after a call to [`Consensus::shutdown`].
@@ -113,11 +115,12 @@ impl Consensus {
         metrics: &Metrics,
     ) -> Result<Consensus, ConsensusError> {
         let (request_bytes_max, members) = (options.request_bytes_max, Arc::clone(applier.members()));
+        let auth = Arc::clone(applier.auth());
         let parts = Parts { options, transport, disk, store: store.clone(), metrics: metrics.clone() };
         let (member, stopped) = raft_thread::start(parts, applier).await?;
         let stopped = Mutex::new(Some(stopped));
         let unwritten_bytes_max = Budgets::of_process().unwritten_bytes;
-        let inner = Inner { member, members, store, request_bytes_max, unwritten_bytes_max, stopped };
+        let inner = Inner { member, members, store, auth, request_bytes_max, unwritten_bytes_max, stopped };
         Ok(Consensus { inner: Arc::new(inner) })
     }
 

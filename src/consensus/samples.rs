@@ -4,11 +4,11 @@
 //! vote, so a term can occur twice. The random ids of the batches still differ.
 
 use super::{
-    handle::Consensus,
+    handle::{Consensus, Inner},
     log::entry_cache::EntryCache,
     types::{Entry, Payload, position_of},
 };
-use crate::{members::Feature, mvcc::LogPosition, proto::privatepb::EntrySample};
+use crate::{apply::is_unused, members::Feature, mvcc::LogPosition, proto::privatepb::EntrySample};
 
 /// Number of consecutive entries that stand for one place in the log. Only entries with commands have an id.
 const SAMPLED_ENTRIES: u64 = 4;
@@ -59,25 +59,27 @@ impl Consensus {
 
     /// Stops the member and returns false if its log differs from the samples or the entries of the leader of `term`.
     pub(super) fn check_entries(&self, term: u64, samples: &[EntrySample], entries: &[Entry]) -> bool {
-        let member = &self.inner.member;
+        let Inner { member, members, store, auth, .. } = &*self.inner;
         let last = member.status.last_log();
         let repeated = entries.iter().map(sample_of).take_while(|sample| sample.index <= last);
         let differs = |sample: &EntrySample| member.log.cache().matches(sample) == Some(false);
         let Some(other) = samples.iter().take(SAMPLES_MAX).copied().chain(repeated).find(differs) else { return true };
         // The library refuses a former leader, and `check_lineage` handles a cluster that has formed twice.
-        let is_new = !self.inner.members.allows(Feature::Lineage) && self.inner.store.revision() <= 1;
+        // If a client has created only root, the comparison of pasts finds the difference.
+        let is_new = !members.allows(Feature::Lineage) && is_unused(store, auth, members, true);
         if term < member.status.term() || is_new {
             return true;
         }
         let reason = format!(
-            "the leader has another entry {} of term {} than this member: a member has started from an older copy",
+            "the leader has another entry {} of term {} than this member: a member has started from an older copy, \
+             or its disk has lost writes",
             other.index, other.term
         );
         if member.status.applied_position().term >= other.term {
             self.diverge(reason);
         } else {
             // Raft would replace entries that are not known to be committed. A repair does so, and keeps the files.
-            self.inner.store.faults().set_difference(Some(reason.clone()));
+            store.faults().set_difference(Some(reason.clone()));
             self.condemn(reason);
         }
         false

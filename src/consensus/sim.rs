@@ -75,6 +75,7 @@ impl Consensus {
     ) -> Result<Consensus, ConsensusError> {
         store.run_in_lockstep();
         let (request_bytes_max, members) = (options.request_bytes_max, Arc::clone(applier.members()));
+        let auth = Arc::clone(applier.auth());
         let parts = Parts { options, transport, disk, store: store.clone(), metrics };
         let log = raft_thread::open_log(&parts, DiskThread::default(), DiskThread::default())?;
         let log_disk = LogDisk { power: log_disk.power.child_token(), ..log_disk };
@@ -99,6 +100,7 @@ impl Consensus {
                 member,
                 members,
                 store,
+                auth,
                 request_bytes_max,
                 unwritten_bytes_max,
                 stopped: Some(stopped).into(),

@@ -103,10 +103,7 @@ pub(crate) struct CoreFields {
 
 /// Returns true if no client has ever stored a key, a user, a role or a quota.
 pub(crate) fn is_unused(state: &ReplicatedState, settings: &Settings) -> bool {
-    let mut names = state.auth.user_names().into_iter().chain(state.auth.role_names());
-    // With --root-password-file, the member creates root by itself.
-    let has_users = names.any(|name| name != crate::auth::ROOT || settings.root_password_file.is_none());
-    state.store.revision() <= 1 && !has_users && !state.members.quotas.is_active()
+    crate::apply::is_unused(&state.store, &state.auth, &state.members, settings.root_password_file.is_some())
 }
 
 impl Core {

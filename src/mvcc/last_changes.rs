@@ -3,7 +3,7 @@
 //! Only the stored sums of the file take part, so damaged records do not matter.
 
 use super::{
-    Store, buckets,
+    MvccError, Store, buckets,
     checksum::BLOCK_REVISIONS,
     restore::compaction_mark,
     verify::{first_revision, stored_blocks},
@@ -11,18 +11,18 @@ use super::{
 use crate::{bolt::ReadTx, proto::privatepb::LastChanges};
 
 /// Returns the sum of the last block of a file whose small buckets are verified, unless a compaction has reached it.
-pub(crate) fn last_changes(tx: &ReadTx) -> Option<LastChanges> {
+pub(crate) fn last_changes(tx: &ReadTx) -> Result<Option<LastChanges>, MvccError> {
     if !tx.is_sealed() {
-        return None;
+        return Ok(None);
     }
-    let (block, sums) = stored_blocks(tx, 0..i64::MAX).ok()?.pop_last()?;
+    let Some((block, sums)) = stored_blocks(tx, 0..i64::MAX)?.pop_last() else { return Ok(None) };
     let first_revision = first_revision(block).max(1);
     for mark in [buckets::SCHEDULED_COMPACTION, buckets::FINISHED_COMPACTION] {
-        if compaction_mark(tx, mark).ok()? >= Some(first_revision) {
-            return None;
+        if compaction_mark(tx, mark)? >= Some(first_revision) {
+            return Ok(None);
         }
     }
-    Some(LastChanges { first_revision, sum: sums.changes() })
+    Ok(Some(LastChanges { first_revision, sum: sums.changes() }))
 }
 
 impl Store {

@@ -62,13 +62,17 @@ impl Leadership {
     /// refuse that leader forever. Two leaders arise only if a member has lost its vote.
     async fn leave_term(&self, log: &LogStore) {
         let own = self.raft.server_metrics().borrow_watched().vote;
-        // Those entries can show that this member has another past. It must then not depose the leader of the majority.
+        // The entries of that leader can show that this member has another past. It must then not depose the leader of
+        // the majority. If they arrive too late, both sides stay out until an operator chooses one.
         let has_failed = timeout(DISPUTE_ELECTION_TIMEOUTS * self.election_timeout, self.status.failed()).await.is_ok();
         if has_failed || self.raft.server_metrics().borrow_watched().vote != own {
             return;
         }
         let leader = own.leader_id;
-        tracing::warn!(term = leader.term, "term has two leaders: a member has started from an older copy");
+        tracing::warn!(
+            term = leader.term,
+            "term has two leaders: a member has started from an older copy, or its disk has lost writes"
+        );
         let vote = Vote::new(leader.term.saturating_add(1), leader.voted_for);
         // After a failure, the next call of that leader causes another attempt.
         drop(

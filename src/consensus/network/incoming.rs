@@ -154,8 +154,13 @@ impl Consensus {
     fn admit(&self, request: pb::AppendRequest, samples: &[EntrySample]) -> Option<AppendEntriesRequest<TypeConfig>> {
         let member = &self.inner.member;
         let (own, sent) = (member.raft.server_metrics().borrow_watched().vote, request.vote?);
+        let decode = |request| {
+            wire::read_append(request)
+                .inspect_err(|error| tracing::warn!(%error, "rejected an invalid append request"))
+                .ok()
+        };
         if own.committed && own.leader_id.term == sent.term && own.leader_id.voted_for != sent.candidate {
-            let entries = wire::read_append(request).ok()?.entries;
+            let entries = decode(request)?.entries;
             // Of two sides with different entries, the one without a working leader stays out.
             if member.leadership.protects_leader() || self.check_entries(sent.term, samples, &entries) {
                 member.status.disputed_term.store(sent.term, Ordering::Relaxed);
@@ -181,9 +186,7 @@ impl Consensus {
         {
             return None;
         }
-        let request = wire::read_append(request)
-            .inspect_err(|error| tracing::warn!(%error, "rejected an invalid append request"))
-            .ok()?;
+        let request = decode(request)?;
         let entries = request.entries.iter().map(|entry| entry.log_id);
         let positions = entries.chain(request.prev_log_id).chain(request.leader_commit).map(wire::write_position);
         let is_same_past = self.check_lineage(sent.candidate, positions.clone())

@@ -38,8 +38,8 @@ use crate::{
 pub(crate) const REPAIRS_MAX: u32 = 5;
 const OTHER_PAST: &str =
     "this member and the majority have different pasts, for example after a restore or a late volume";
-const OTHER_ENTRIES: &str =
-    "the majority has applied other log entries than this member: a member has started from an older copy";
+const OTHER_ENTRIES: &str = "the majority has applied other log entries than this member: a member has started from \
+                             an older copy, or its disk has lost writes";
 
 /// Number of consecutive comparisons with a dispute after which a member acts on it. The member that would decide it
 /// may only be slow, or restarting.

@@ -63,7 +63,8 @@ pub(crate) fn describe_choices(name: &str) -> String {
     format!(
         "If a volume is missing, mount it. To keep the data of the majority, run `revgate member del {name}` there, and \
          restart {name} with --rejoin. To keep the data of {name}, stop all members, move the data dirs of the others \
-         away, and start {name} with --force-new-cluster. See docs/damage.md#different-pasts."
+         away, and start {name} with --force-new-cluster; if its files are damaged, restore its member/snap/db on all \
+         members instead. See docs/damage.md#different-pasts."
     )
 }
 

@@ -61,6 +61,8 @@ pub(super) fn last_position(site: &Site, applied: LogPosition) -> Option<LogPosi
 /// Returns the sum over the newest changes in the data file, if it is known.
 pub(super) fn last_changes(site: &Site) -> Option<LastChanges> {
     mvcc::last_changes(&open(site)?)
+        .inspect_err(|error| tracing::warn!(%error, "failed to read the sum over the last changes"))
+        .ok()?
 }
 
 /// Describes the data for an operator. Reads the whole data file.

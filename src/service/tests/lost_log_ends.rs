@@ -8,7 +8,10 @@ use super::{
     cluster::{Cluster, Conditions, ELECTION_TIMEOUT, simulate},
     scenarios::scenario,
 };
-use crate::proto::{peerpb, privatepb::EntrySample};
+use crate::{
+    proto::{etcdserverpb as pb, peerpb, privatepb::EntrySample},
+    service::Caller,
+};
 
 fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
@@ -159,6 +162,34 @@ fn another_entry_at_the_same_position_stops_a_follower() {
             assert!(send(samples).next().await.is_none());
             assert_eq!((follower.consensus.is_condemned(), follower.consensus.has_diverged()), (true, is_applied));
             assert!(has_level().is_some());
+            cluster.destroy(follower.id).await;
+            cluster.finish().await;
+        });
+    }
+}
+
+#[test]
+fn without_a_lineage_another_entry_stops_a_follower_only_if_clients_have_stored_something() {
+    for (role, is_used) in [("root", false), ("reader", true)] {
+        simulate(1, async move {
+            let cluster = Cluster::new(Conditions::FAST, 3, None, None);
+            cluster.network.lock().old_members.extend((1..=3).map(|id| (id, 3)));
+            cluster.repair().await;
+            let leader = cluster.run_until("a leader", || cluster.leader()).await;
+            let follower = cluster.member(leader.id % 3 + 1).unwrap();
+            let request = pb::AuthRoleAddRequest { name: role.into() };
+            leader.call(leader.services.auth.role_add(&Caller::default(), request)).await.unwrap();
+            cluster.run_until("the role", || follower.state.auth.role_names().pop()).await;
+            assert_eq!((follower.state.store.revision(), follower.state.members.lineage().id), (1, 0));
+            cluster.isolate(follower.id);
+            *cluster.damaged.lock() = Some(follower.id);
+
+            let end = follower.consensus.log_end();
+            let vote = Some(peerpb::Vote { term: end.term, candidate: leader.id, committed: true });
+            let requests = stream::iter([peerpb::AppendRequest { vote, ..Default::default() }]).boxed();
+            let samples = vec![EntrySample { term: end.term, index: end.index, batch_id: 7 }];
+            let is_refused = follower.consensus.replicate(samples, requests).next().await.is_none();
+            assert_eq!((is_refused, follower.consensus.has_diverged()), (is_used, is_used), "{role}");
             cluster.destroy(follower.id).await;
             cluster.finish().await;
         });

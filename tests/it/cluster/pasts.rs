@@ -44,6 +44,19 @@ impl Cluster {
         number(&self.status(self.leader())["raftTerm"])
     }
 
+    /// Replaces the data of the stopped members with that of a file, and starts them.
+    fn restore_all_from(&mut self, file: &str) {
+        for member in 0..3 {
+            fs::remove_dir_all(self.data_dir(member)).unwrap();
+            let mut flags = self.identity_flags(member);
+            flags.push(format!("--data-dir={}", self.data_dir(member).display()));
+            let flags = flags.iter().map(String::as_str);
+            let (code, _, error) = revgate(&Vec::from_iter(["snapshot", "restore", file].into_iter().chain(flags)));
+            assert_eq!(code, 0, "{error}");
+        }
+        self.start_all();
+    }
+
     /// Follows the advice to keep the data of the majority.
     fn keep_majority(&mut self, member: usize) {
         let command = [self.advised_command(member, "revgate"), vec![self.endpoint((member + 1) % 3)]].concat();
@@ -108,14 +121,7 @@ fn a_data_dir_from_before_a_restore_does_not_take_over_the_restored_cluster() {
     }
     (0..3).for_each(|member| cluster.stop(member));
     copy_dir(&cluster.data_dir(2), &old);
-    for member in 0..3 {
-        fs::remove_dir_all(cluster.data_dir(member)).unwrap();
-        let mut flags = cluster.identity_flags(member);
-        flags.push(format!("--data-dir={}", cluster.data_dir(member).display()));
-        let flags = flags.iter().map(String::as_str);
-        assert!(revgate(&["snapshot", "restore", &file].into_iter().chain(flags).collect::<Vec<_>>()).0 == 0);
-    }
-    cluster.start_all();
+    cluster.restore_all_from(&file);
     wait_until("the lineage", WAIT_MAX, || {
         cluster.members.values().find_map(|all| all.output().find("raised the feature"))
     });
@@ -157,6 +163,15 @@ fn a_repeated_term_does_not_hide_lost_writes_from_a_member_without_a_log() {
     cluster.wait_for_output(0, "To keep the data of m0");
     (0..20).for_each(|_| _ = cluster.put(1, "new", "value"));
     cluster.wait_for_output(0, "this member has another past, and stays out: it has 2 keys");
+
+    // A forced start needs the log.
+    cluster.wait_for_output(0, "restore its member/snap/db on all members");
+    (0..3).for_each(|member| cluster.kill(member));
+    let file = cluster.dir.path().join("db");
+    fs::copy(data_file(&cluster, 0), &file).unwrap();
+    cluster.restore_all_from(file.to_str().unwrap());
+    assert_eq!([cluster.get(1, "lost"), cluster.get(1, "new")], ["value", ""]);
+    cluster.expect_three_equal_voters();
 }
 
 fn stays_out_and_becomes_the_cluster(mut cluster: Cluster) {
