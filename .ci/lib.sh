@@ -49,7 +49,8 @@ clean_up() {
     rm -rf "$WORK"
 }
 trap clean_up EXIT
-trap 'exit 130' INT TERM
+# The runner and `timeout` each send the signal, and the second one would end the clean-up.
+trap 'trap "" INT TERM; exit 130' INT TERM
 
 # Starts revgate on a free port, and waits until it is ready. Sets PORT.
 # start_revgate DATA_DIR FLAGS...

@@ -31,6 +31,10 @@ with_short_limit() { REVGATE_CI_SECONDS=2 "$@"; }
 # repeats EXPECTED_COMMAND COMMANDS
 repeats() { counts 1 "1 passed, 1 failed, 0 skipped" "$2" && tail -n 2 "$WORK/output" | contains -x "repeat: .*${1// /.*}"; }
 
+cleans_up_after_two_signals() {
+    counts 1 "1 passed, 1 failed, 0 skipped" "trap 'kill \$\$; clean_up; touch cleaned' EXIT; kill \$\$" && [ -e "$COPY/cleaned" ]
+}
+
 # Both clones are older than the first build, so their file times do not tell them apart.
 clones_run_their_own_programs() {
     local name
@@ -77,6 +81,7 @@ check "a suite without checks fails" counts 1 "1 passed, 1 failed, 0 skipped" fi
 check "a suite that ends early fails" counts 1 "1 passed, 1 failed, 0 skipped" 'check a true; exit 0'
 suite format 'sleep 600; check a true; finish'
 check "a suite that hangs fails" with_short_limit ends_with 1 "0 passed, 1 failed, 0 skipped" format
+check "a second signal does not end the clean-up" cleans_up_after_two_signals
 check "a run without etcd fails" without_go ends_with 1 "2 passed, 2 failed, 0 skipped" differential api_on_etcd
 check "a suite that is named twice runs once" without_go with_skips ends_with 0 "1 passed, 0 failed, 1 skipped" api_on_etcd api_on_etcd
 check "tests that do not compile fail" with_skips counts 1 "1 passed, 1 failed, 0 skipped" 'run_cargo_tests 0 false; finish'
