@@ -20,6 +20,7 @@ var corruptions = []struct {
 }{
 	{"a dropped watch event", dropWatchEvent, "watch: Failure: broke Reliable"},
 	{"a wrong linearizable read", func(h *history) { alterRead(h, isCurrent) }, "linearization: Failure: illegal"},
+	{"a stale read", addStaleRead, "linearization: Failure: illegal"},
 	{"a wrong read of an old revision", func(h *history) { alterRead(h, isOld) }, "serializable: Failure"},
 	{"an empty history", func(h *history) { *h = history{} }, "a validation was skipped"},
 }
@@ -62,6 +63,17 @@ func dropWatchEvent(h *history) {
 			}
 		}
 	}
+}
+
+// addStaleRead adds a read that returns the empty store after another read has found a key.
+func addStaleRead(h *history) {
+	found := firstRead(h, isCurrent)
+	if found == nil {
+		return
+	}
+	empty := model.MaybeEtcdResponse{EtcdResponse: model.EtcdResponse{Revision: 1, Range: &model.RangeResponse{KVs: []model.KeyValue{}}}}
+	stale := porcupine.Operation{ClientId: -1, Input: found.Input, Output: empty, Call: found.Return + 1, Return: found.Return + 2}
+	h.reports[0].KeyValue = append(h.reports[0].KeyValue, stale)
 }
 
 func isCurrent(requested, _ int64) bool { return requested == 0 }

@@ -33,7 +33,8 @@ func limitMemory() {
 
 func (h history) results(logger *zap.Logger) validate.RobustnessResult {
 	config := validate.Config{ExpectRevisionUnique: h.uniqueRevisions}
-	return validate.ValidateAndReturnVisualize(logger, config, h.reports, h.persisted, linearizationTimeout)
+	reports := h.orderedByRevision().reports
+	return validate.ValidateAndReturnVisualize(logger, config, reports, h.persisted, linearizationTimeout)
 }
 
 func (h history) validate() error {
