@@ -20,6 +20,7 @@ import shlex
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, as_completed
@@ -110,13 +111,13 @@ def judge(suite: str, status: int, lines: list[str]) -> Result:
 
 
 class Runner:
-    """Runs each suite in its own process group, with a time limit."""
+    """Runs each suite in its own session, with a time limit."""
 
     def __init__(self, suite_seconds_max: float, seconds_max: float) -> None:
         self.suite_seconds_max = suite_seconds_max
         self.started = time.monotonic()
         self.deadline = self.started + seconds_max
-        self.process_groups: set[int] = set()
+        self.sessions: set[int] = set()
 
     def run_all(self, suites: list[str], jobs: int) -> list[Result]:
         """Runs suites, and prints each result. Shows the output at once if there is only one suite."""
@@ -129,8 +130,8 @@ class Runner:
                     self.report(done.result(), is_live)
             except BaseException:
                 pool.shutdown(wait=False, cancel_futures=True)
-                for group in list(self.process_groups):
-                    signal_group(group, signal.SIGTERM)
+                for session in list(self.sessions):
+                    signal_session(session, signal.SIGTERM)
                 raise
         return results
 
@@ -152,12 +153,17 @@ class Runner:
                 stderr=output,
                 start_new_session=True,
             )
-        self.process_groups.add(process.pid)
+        self.sessions.add(process.pid)
+        # `timeout` reports the limit first, but signals only its own process group.
+        limit = threading.Timer(seconds + 1, signal_session, [process.pid, signal.SIGTERM])
+        limit.daemon = True
+        limit.start()
         tail = subprocess.Popen(["tail", "-n+1", "-f", "-s0.1", f"--pid={process.pid}", log]) if is_live else None
         _, wait_status, usage = os.wait4(process.pid, 0)
         status = process.returncode = os.waitstatus_to_exitcode(wait_status)
-        signal_group(process.pid, signal.SIGKILL)
-        self.process_groups.remove(process.pid)
+        limit.cancel()
+        signal_session(process.pid, signal.SIGKILL)
+        self.sessions.remove(process.pid)
         if tail:
             tail.wait()
         result = judge(suite, status, log.read_text(errors="replace").splitlines())
@@ -176,9 +182,17 @@ class Runner:
             print(*(f"    {line}" for line in earlier + result.lines[-SHOWN_LINES_MAX:]), sep="\n", flush=True)
 
 
-def signal_group(group: int, number: signal.Signals) -> None:
-    with contextlib.suppress(ProcessLookupError):
-        os.killpg(group, number)
+def signal_session(session: int, number: signal.Signals) -> None:
+    """Signals each process group of a session. Each `timeout` in a suite starts another group."""
+    groups: set[int] = set()
+    for pid in (int(path.name) for path in Path("/proc").glob("[0-9]*")):
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            if os.getsid(pid) == session:
+                groups.add(os.getpgid(pid))
+    # The suite comes first. Otherwise the end of its command starts the clean-up, which the signal then interrupts.
+    for group in [session, *groups - {session}]:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(group, number)
 
 
 def positive_variable(name: str, default: int) -> int:

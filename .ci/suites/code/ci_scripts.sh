@@ -35,6 +35,16 @@ cleans_up_after_two_signals() {
     counts 1 "1 passed, 1 failed, 0 skipped" "trap 'kill \$\$; clean_up; touch cleaned' EXIT; kill \$\$" && [ -e "$COPY/cleaned" ]
 }
 
+# `timeout` gives its command another process group, and the suite cannot clean up before that command has ended.
+# cleans_up_after COMMAND STATUS
+cleans_up_after() {
+    local status=0
+    rm -f "$COPY/cleaned"
+    suite format "trap 'clean_up; touch cleaned' EXIT; timeout 60 sh -c '$1; exec sleep 60'"
+    bash -c 'RUNNER=$$ exec "$0" format' "$COPY/.ci/run" >"$WORK/output" 2>&1 || status=$?
+    [ "$status" -eq "$2" ] && [ -e "$COPY/cleaned" ]
+}
+
 # Both clones are older than the first build, so their file times do not tell them apart.
 clones_run_their_own_programs() {
     local name
@@ -82,6 +92,8 @@ check "a suite that ends early fails" counts 1 "1 passed, 1 failed, 0 skipped" '
 suite format 'sleep 600; check a true; finish'
 check "a suite that hangs fails" with_short_limit ends_with 1 "0 passed, 1 failed, 0 skipped" format
 check "a second signal does not end the clean-up" cleans_up_after_two_signals
+check "the time limit reaches a nested timeout" with_short_limit cleans_up_after true 1
+check "an interruption reaches a nested timeout" cleans_up_after "kill \$RUNNER" 130
 check "a run without etcd fails" without_go ends_with 1 "2 passed, 2 failed, 0 skipped" differential api_on_etcd
 check "a suite that is named twice runs once" without_go with_skips ends_with 0 "1 passed, 0 failed, 1 skipped" api_on_etcd api_on_etcd
 check "tests that do not compile fail" with_skips counts 1 "1 passed, 1 failed, 0 skipped" 'run_cargo_tests 0 false; finish'
