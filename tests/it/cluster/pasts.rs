@@ -1,11 +1,11 @@
 //! Members whose data is intact, but has another past, and the advice for their operators.
 
-use std::{fs, os::unix::fs::symlink};
+use std::{fs, os::unix::fs::symlink, path::PathBuf};
 
 use serde_json::json;
 
 use super::{
-    damage::{BALANCE, bank, copy_dir, data_file},
+    damage::{BALANCE, bank, copy_dir, damage, data_file},
     harness::{Cluster, WAIT_MAX, number},
 };
 use crate::{
@@ -44,14 +44,18 @@ impl Cluster {
         number(&self.status(self.leader())["raftTerm"])
     }
 
-    /// Replaces the data of the stopped members with that of a file, and starts them.
-    fn restore_all_from(&mut self, file: &str) {
+    fn moved_data_dir(&self, member: usize) -> PathBuf {
+        self.data_dir(member).with_extension("moved")
+    }
+
+    /// Moves the data dirs of the stopped members away, runs `snapshot restore` for each, and starts them.
+    fn restore_all(&mut self, arguments: &[&str]) {
+        (0..3).for_each(|member| fs::rename(self.data_dir(member), self.moved_data_dir(member)).unwrap());
         for member in 0..3 {
-            fs::remove_dir_all(self.data_dir(member)).unwrap();
             let mut flags = self.identity_flags(member);
             flags.push(format!("--data-dir={}", self.data_dir(member).display()));
-            let flags = flags.iter().map(String::as_str);
-            let (code, _, error) = revgate(&Vec::from_iter(["snapshot", "restore", file].into_iter().chain(flags)));
+            let flags = Vec::from_iter(flags.iter().map(String::as_str));
+            let (code, _, error) = revgate(&[&["snapshot", "restore"], arguments, &flags].concat());
             assert_eq!(code, 0, "{error}");
         }
         self.start_all();
@@ -121,7 +125,7 @@ fn a_data_dir_from_before_a_restore_does_not_take_over_the_restored_cluster() {
     }
     (0..3).for_each(|member| cluster.stop(member));
     copy_dir(&cluster.data_dir(2), &old);
-    cluster.restore_all_from(&file);
+    cluster.restore_all(&[&file]);
     wait_until("the lineage", WAIT_MAX, || {
         cluster.members.values().find_map(|all| all.output().find("raised the feature"))
     });
@@ -167,10 +171,31 @@ fn a_repeated_term_does_not_hide_lost_writes_from_a_member_without_a_log() {
     // A forced start needs the log.
     cluster.wait_for_output(0, "restore its member/snap/db on all members");
     (0..3).for_each(|member| cluster.kill(member));
-    let file = cluster.dir.path().join("db");
-    fs::copy(data_file(&cluster, 0), &file).unwrap();
-    cluster.restore_all_from(file.to_str().unwrap());
+    let file = cluster.moved_data_dir(0).join("member/snap/db");
+    cluster.restore_all(&[file.to_str().unwrap()]);
     assert_eq!([cluster.get(1, "lost"), cluster.get(1, "new")], ["value", ""]);
+    cluster.expect_three_equal_voters();
+}
+
+#[test]
+#[ignore = "takes several seconds: .ci/run cluster"]
+fn lost_writes_in_a_data_file_with_a_damaged_value_can_be_restored() {
+    let mut cluster = with_lost_writes(&[]);
+    damage(&data_file(&cluster, 0), BALANCE);
+    cluster.spawn(0);
+    cluster.wait_for_output(0, "restore its member/snap/db on all members");
+    (0..3).for_each(|member| cluster.kill(member));
+
+    let (file, unused) = (data_file(&cluster, 0), cluster.dir.path().join("unused"));
+    let (code, _, error) =
+        revgate(&["snapshot", "restore", file.to_str().unwrap(), "--data-dir", unused.to_str().unwrap()]);
+    assert!(code != 0 && error.contains("--skip-hash-check"), "{error}");
+
+    let file = cluster.moved_data_dir(0).join("member/snap/db");
+    cluster.restore_all(&[file.to_str().unwrap(), "--skip-hash-check"]);
+    assert_eq!([cluster.get(1, "lost"), cluster.get(1, "new")], ["value", ""]);
+    // The manual warns that the damaged value now counts as correct.
+    assert_eq!(cluster.get(1, "account"), "jalance=1000");
     cluster.expect_three_equal_voters();
 }
 
