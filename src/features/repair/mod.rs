@@ -160,8 +160,9 @@ impl Repair {
     async fn stay_out(&self) {
         let (own, members) = (Past::of(&self.core), &self.core.members);
         let others = self.ask_voters(&own).await;
-        let is_shared = others.len() >= members.voters().len() / 2 && own.is_applied_by(&others);
-        match self.site.get().cloned().filter(|_| is_shared && members.has_diverged()) {
+        let ask = |past: Past| async move { self.ask_voters(&past).await };
+        let has_ended = members.has_diverged() && own.is_shared(&others, members.voters().len(), ask).await;
+        match self.site.get().cloned().filter(|_| has_ended) {
             Some(site) => match spawn_blocking(move || site.end_divergence()).await {
                 Ok(Ok(())) => members.set_diverged(false),
                 Ok(Err(error)) => {

@@ -3,7 +3,7 @@
 //! The result tells damage from intact data with another past, and proves that files hold no write that the cluster
 //! lacks.
 
-use std::{fmt::Debug, time::Duration};
+use std::{fmt::Debug, slice, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -165,8 +165,39 @@ impl Past {
         other.has_other_entries && (self.has_lineage_of(other) || !self.is_unused)
     }
 
+    /// Returns true if a majority of the voters has the applied entries, and every other response continues them.
+    ///
+    /// A log that begins in a later term, as after a snapshot, cannot show these entries. `ask` then looks for a witness
+    /// that has both them and the start of that log.
+    pub(super) async fn is_shared<F>(&self, others: &[PastResponse], voters: usize, ask: impl Fn(Past) -> F) -> bool
+    where
+        F: Future<Output = Vec<PastResponse>>,
+    {
+        let comparable = Vec::from_iter(others.iter().filter(|other| self.later_start(other).is_none()).cloned());
+        if comparable.len() < voters / 2 || !self.is_applied_by(&comparable) {
+            return false;
+        }
+        for other in others {
+            let Some(start) = self.later_start(other) else { continue };
+            let extended = Past { last: Some(start), ..self.clone() };
+            let witnesses = ask(extended.clone()).await;
+            let has_both = |witness| self.is_applied_by(slice::from_ref(witness)) && extended.is_contained_in(witness);
+            if !witnesses.iter().any(has_both) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Returns the first entry that the other member knows, if it could follow the applied entries in a later term.
+    fn later_start(&self, other: &PastResponse) -> Option<LogPosition> {
+        let Position { term, index } = other.near_applied?;
+        let is_later = term > self.applied.term && self.has_lineage_of(other) && !self.contradicts(other);
+        is_later.then_some(LogPosition { term, index })
+    }
+
     /// Returns true if the other members have applied every entry that this one has applied.
-    pub(super) fn is_applied_by(&self, others: &[PastResponse]) -> bool {
+    fn is_applied_by(&self, others: &[PastResponse]) -> bool {
         // A position alone proves nothing in a repeated term. A member that has got a snapshot has only positions.
         let is_compared = others.is_empty() || others.iter().any(|other| !other.lacks_samples);
         is_compared && others.iter().all(|other| !self.contradicts(other) && includes(other.near_applied, self.applied))
@@ -224,6 +255,54 @@ mod tests {
             assert_eq!(own.is_applied_by(&both), !is_other && near_applied.is_some_and(|found| found.term == 3));
             assert!(!own.is_contained_in(&PastResponse { has_other_entries: true, ..other }));
         }
+    }
+
+    /// Compares the applied entry 5 of term 2 with logs, which are lists of terms and indexes.
+    async fn is_shared_with(logs: &[&[(u64, u64)]], voters: usize, change: fn(&mut [PastResponse])) -> bool {
+        let applied = LogPosition { term: 2, index: 5 };
+        let own = Past { lineage: Lineage { id: 7, index: 3 }, applied, last: Some(applied), ..Past::default() };
+        let ask = |past: Past| {
+            let mut responses = Vec::from_iter(logs.iter().map(|log| {
+                let near = |wanted: LogPosition| {
+                    let found = log.iter().find(|(_, index)| *index >= wanted.index).or(log.last());
+                    found.map(|&(term, index)| Position { term, index })
+                };
+                PastResponse {
+                    lineage: 7,
+                    lineage_index: 3,
+                    near_applied: near(past.applied),
+                    near_last: past.last.and_then(near),
+                    lacks_samples: !log.contains(&(2, 5)),
+                    ..PastResponse::default()
+                }
+            }));
+            change(&mut responses);
+            std::future::ready(responses)
+        };
+        own.is_shared(&ask(own.clone()).await, voters, ask).await
+    }
+
+    #[tokio::test]
+    async fn a_log_that_begins_in_a_later_term_needs_a_witness() {
+        let whole: &[_] = &[(2, 5), (3, 6), (3, 7), (4, 8)];
+        let snapshot: &[_] = &[(3, 7), (4, 8)];
+        assert!(is_shared_with(&[], 1, |_| ()).await);
+        assert!(is_shared_with(&[whole], 3, |_| ()).await);
+        assert!(is_shared_with(&[whole, snapshot], 3, |_| ()).await);
+        assert!(is_shared_with(&[whole, whole, snapshot, &[(4, 8)]], 5, |_| ()).await);
+
+        // No majority has the applied entries.
+        assert!(!is_shared_with(&[snapshot, snapshot], 3, |_| ()).await);
+        assert!(!is_shared_with(&[whole, snapshot, snapshot, snapshot], 5, |_| ()).await);
+        // No member has both the applied entries and the start of the later log.
+        assert!(!is_shared_with(&[&[(2, 5)], snapshot], 3, |_| ()).await);
+        assert!(!is_shared_with(&[whole, &[(4, 7)]], 3, |_| ()).await);
+        assert!(!is_shared_with(&[whole, whole, snapshot, &[(5, 9)]], 5, |_| ()).await);
+        // One member lacks the applied entries, or contradicts them.
+        assert!(!is_shared_with(&[whole, &[(2, 4)]], 3, |_| ()).await);
+        assert!(!is_shared_with(&[whole, &[(3, 5)]], 3, |_| ()).await);
+        assert!(!is_shared_with(&[whole, snapshot], 3, |others| others[1].lineage = 8).await);
+        assert!(!is_shared_with(&[whole, snapshot], 3, |others| others[0].has_other_entries = true).await);
     }
 
     #[test]

@@ -131,6 +131,11 @@ fn the_logs_of_a_cluster_that_has_formed_twice_are_not_joined() {
 }
 
 #[test]
+fn a_divergence_ends_although_another_member_has_only_a_later_snapshot() {
+    run_seed(2459);
+}
+
+#[test]
 fn a_volume_that_covers_the_plan_of_a_repair_ends_no_process() {
     run_seed(6207);
 }
