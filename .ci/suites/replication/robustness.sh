@@ -89,4 +89,5 @@ print_totals single
 print_totals cluster
 PASSED=$(cat "$WORK"/*.results | grep -c '^ok: ' || true)
 FAILED=$(cat "$WORK"/*.results | grep -c '^FAILED: ' || true)
+check "the checker's calls are in the order of their revisions" go -C tests/etcd test ./robustness
 finish

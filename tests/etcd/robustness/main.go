@@ -31,7 +31,7 @@ var (
 	memberCount = flag.Int("members", 1, "number of members: 1 or 3")
 	round       = flag.Int("round", 0, "number of the round, which selects the traffic profile and the faults")
 	requestRate = flag.Int("rate", 120, "average number of key-value requests per second")
-	revalidate  = flag.Bool("revalidate", false, "only validate the history that an earlier run saved in -dir")
+	revalidate  = flag.Bool("revalidate", false, "only validate the history that an earlier run saved in -dir, with the self-tests")
 
 	logger = must(zap.NewDevelopment(zap.AddStacktrace(zap.FatalLevel)))
 )
@@ -44,7 +44,9 @@ func main() {
 	}
 	if *revalidate {
 		limitMemory()
-		check(loadHistory().validate())
+		saved := loadHistory()
+		check(saved.validate())
+		check(saved.detectsCorruptions())
 		return
 	}
 	profile := profiles[*round%len(profiles)]
