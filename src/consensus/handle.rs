@@ -12,6 +12,7 @@ use tokio::{
 use super::{
     error::ConsensusError,
     leadership::Follower,
+    log::admission::exhausted_reserve,
     network::transport::{NoPeers, PeerError, Transport},
     proposer::ProposalCost,
     raft_thread::{self, ConsensusOptions, Member, Parts},
@@ -42,9 +43,6 @@ const APPLY_LAG_PRIORITY_ENTRIES_MAX: u64 = 10_000;
 
 /// Free disk space required per byte of a write. Each write goes to the log and to the backend file.
 pub(crate) const DISK_BYTES_PER_BYTE: u64 = 2;
-
-/// Space that commands must leave free in the log while the disk is full, in bytes. Votes and purges need it.
-pub(super) const LOG_KEPT_BYTES: u64 = 64 * 1024;
 
 /// Raft state of this member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -201,9 +199,15 @@ impl Consensus {
         let grows = command.request.as_ref().is_some_and(|request| growth_bytes(request) > 0);
         let reserve = &self.inner.member.reserve;
         let exceeds_reserve =
-            reserve.disk_full_reason().is_some() && reserve.free_bytes() < bytes.saturating_add(LOG_KEPT_BYTES);
+            reserve.disk_full_reason().is_some() && reserve.free_bytes() < bytes.saturating_add(reserve.kept_bytes());
         let has_backlog = self.inner.store.unwritten_bytes() > self.inner.unwritten_bytes_max;
-        if grows || exceeds_reserve || has_backlog { Err(ApiError::DiskFull(reason)) } else { Ok(()) }
+        if grows {
+            return Err(ApiError::DiskFull(reason));
+        }
+        if exceeds_reserve || has_backlog {
+            return Err(exhausted_reserve(&reason));
+        }
+        Ok(())
     }
 
     /// Returns the reason if the disk has no space for a write in addition to the writes in progress. Without this

@@ -18,6 +18,7 @@ use tokio::{
 
 use self::log_survey::LogSurvey;
 use super::{
+    log::admission::Admission,
     member_status::MemberStatus,
     network::peers::{Peer, Peers, SLOW_CALL_ELECTION_TIMEOUTS},
     state_machine::RaftHandle,
@@ -54,6 +55,7 @@ pub(super) struct Leadership {
     pub(super) raft: RaftHandle,
     pub(super) status: Arc<MemberStatus>,
     pub(super) peers: Peers,
+    pub(super) admission: Admission,
     pub(super) timekeeper: Timekeeper,
     pub(super) heartbeat_interval: Duration,
     pub(super) election_timeout: Duration,

@@ -382,12 +382,14 @@ async fn propose_until(
 
 /// Appends a batch to the log if this member is the leader.
 async fn append(leadership: &Leadership, batch: &ProposalBatch) -> Result<Attempt, ApiError> {
+    let pending = leadership.admission.admit(batch).await?;
     let (responder, response) = OneshotResponder::<TypeConfig, _>::new_pair();
     // A batch that has waited for an election would look like the work of a clock that is behind.
     let now = leadership.timekeeper.now();
     let is_stale =
         |time: SourcedTime| time.source != now.source || time.millis.abs_diff(now.millis) > TIME_AGE_MILLIS_MAX;
     let batch = if batch.time().is_some_and(is_stale) { batch.dated(now) } else { batch.clone() };
+    batch.set_pending(pending);
     leadership.raft.client_write_ff(batch, Some(responder)).await.map_err(|_| ApiError::Stopped)?;
     match response.await.map_err(|_| ApiError::Stopped)? {
         Ok(_) => Ok(Attempt::Applied),

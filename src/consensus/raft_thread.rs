@@ -21,6 +21,7 @@ use super::{
     error::ConsensusError,
     leadership::{Leadership, log_survey::LogSurvey},
     log::{
+        admission::Admission,
         durable_log::DurableLog,
         log_store::{LogStore, ReplicationOptions},
         recovery,
@@ -207,6 +208,7 @@ pub(super) async fn run(
         raft: raft.clone(),
         status: log.status(),
         peers,
+        admission: Admission::new(log.clone()),
         timekeeper: Timekeeper::new(clock),
         heartbeat_interval,
         election_timeout,
@@ -449,6 +451,11 @@ impl Tasks {
         self.log.reserve().disk_full_reason().is_some() || self.store.shortage().is_some()
     }
 
+    /// Returns true if the disk is full, or too full for the entries that clients send.
+    fn lacks_space(&self) -> bool {
+        self.is_disk_full() || self.leadership.admission.is_refusing()
+    }
+
     /// Keeps the log as small as possible while the log or the backend file cannot grow. A smaller log also helps the
     /// backend file, because both are usually on the same disk. If there are other members, also starts the regular
     /// purges.
@@ -456,7 +463,7 @@ impl Tasks {
         let mut checks = tokio::time::interval(DISK_FULL_CHECK_INTERVAL);
         loop {
             checks.tick().await;
-            let is_full = self.is_disk_full();
+            let is_full = self.lacks_space();
             let is_short = self.log.reserve().is_disk_short();
             let is_due = is_short || !self.status.is_only_member();
             // A follower that is receiving a snapshot will need all entries after it.
@@ -479,7 +486,7 @@ impl Tasks {
 
     /// Returns the library's index of the last entry to purge. `previous` is the result for the previous purge.
     fn purge_point(&self, previous: u64) -> Option<u64> {
-        let wanted = self.log.purge_point(self.is_disk_full(), previous, self.store.used_bytes())?;
+        let wanted = self.log.purge_point(self.lacks_space(), previous, self.store.used_bytes())?;
         let unneeded = self.leadership.last_unneeded(self.log.last_before_newest_segment());
         // The library counts entries from 0, the log from 1.
         Some(wanted.min(unneeded.min(self.status.applied()).checked_sub(1)?))

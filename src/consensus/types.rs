@@ -102,6 +102,8 @@ struct BatchInner {
     encoded: Bytes,
     waiters: Arc<Mutex<Vec<Waiter>>>,
     times: EntryTimes,
+    /// Space in the leader's log, until the entry is written.
+    pending: Mutex<Option<wal::PendingEntry>>,
 }
 
 fn entry_time(time: SourcedTime) -> EntryTime {
@@ -139,6 +141,7 @@ impl ProposalBatch {
             encoded,
             waiters: Arc::new(Mutex::new(waiters)),
             times: EntryTimes::default(),
+            pending: Mutex::default(),
         }))
     }
 
@@ -146,7 +149,14 @@ impl ProposalBatch {
     pub(super) fn dated(&self, time: SourcedTime) -> ProposalBatch {
         let encoded = [&self.0.encoded[..], &entry_time(time).encode_to_vec()].concat().into();
         let (id, waiters) = (self.0.id, Arc::clone(&self.0.waiters));
-        ProposalBatch(Arc::new(BatchInner { id, time: Some(time), encoded, waiters, times: EntryTimes::default() }))
+        ProposalBatch(Arc::new(BatchInner {
+            id,
+            time: Some(time),
+            encoded,
+            waiters,
+            times: EntryTimes::default(),
+            pending: Mutex::default(),
+        }))
     }
 
     pub(super) fn time(&self) -> Option<SourcedTime> {
@@ -190,6 +200,17 @@ impl ProposalBatch {
         let of_second = waiters.split_off(first.len());
         let halves = [(first, std::mem::take(&mut *waiters)), (second, of_second)];
         Some(halves.map(|(commands, waiters)| ProposalBatch::new(commands, waiters, self.time())))
+    }
+
+    /// Keeps the space of the batch in the log, even if its proposal times out before the log has written it.
+    pub(super) fn set_pending(&self, pending: wal::PendingEntry) {
+        *self.0.pending.lock() = Some(pending);
+    }
+
+    /// Records that the batch is durable in the log of this member.
+    pub(super) fn set_written(&self, times: wal::WriteTimes) {
+        let _ = self.0.times.written.set(times);
+        *self.0.pending.lock() = None;
     }
 
     pub(super) fn times(&self) -> &EntryTimes {

@@ -190,14 +190,16 @@ impl Core {
         apply::authorize_command(&self.state, &identity, &request).map_or(0, |()| apply::growth_bytes(&request))
     }
 
-    /// Repeats a write that the leader has no disk space for, until the request timeout. The leader compacts for its own
-    /// disk, which this member does not see. A refused write is in no log, so it cannot be applied twice.
-    pub(crate) async fn wait_for_leader_disk<T, F>(&self, write: impl Fn() -> F) -> Result<T, ApiError>
+    /// Repeats a write that the leader has no disk space for, until the request timeout. A write that `adds_data` waits
+    /// for a compaction, and any other for a purge of the log. A refused write is in no log, so it cannot be applied
+    /// twice.
+    pub(crate) async fn wait_for_leader_disk<T, F>(&self, adds_data: bool, write: impl Fn() -> F) -> Result<T, ApiError>
     where
         F: Future<Output = Result<T, ApiError>>,
     {
         let deadline = Instant::now() + self.request_timeout;
-        let may_wait = || Instant::now() < deadline && !self.space_queue.disk_stays_full.load(Ordering::Relaxed);
+        let is_futile = || adds_data && self.space_queue.disk_stays_full.load(Ordering::Relaxed);
+        let may_wait = || Instant::now() < deadline && !is_futile();
         loop {
             match write().await {
                 Err(ApiError::DiskFull(_)) if may_wait() => sleep(LEADER_RETRY_INTERVAL).await,

@@ -92,8 +92,10 @@ impl Core {
         request: Request,
         extension: Option<&'a Extension>,
     ) -> Pending<'a, UnaryResponse<Applied>> {
-        if self.compacts_before_full() && self.members.has_peers() {
-            return Box::pin(self.wait_for_leader_disk(move || self.commit_once(caller, request.clone(), extension)));
+        let adds_data = apply::growth_bytes(&request) > 0;
+        if !adds_data || self.compacts_before_full() {
+            let write = move || self.commit_once(caller, request.clone(), extension);
+            return Box::pin(self.wait_for_leader_disk(adds_data, write));
         }
         Box::pin(self.commit_once(caller, request, extension))
     }

@@ -21,13 +21,15 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::{
     error::{WalError, io_error},
     queue::AppendQueue,
     reserve::Reserve,
-    segment::{SegmentName, create_temporary, discard_temporary, first_bytes, next_bytes, reuse, temporary_path},
+    segment::{
+        SegmentName, create_temporary, discard_temporary, first_bytes, next_bytes, reserve, reuse, temporary_path,
+    },
 };
 use crate::disk::{Disk, File, OpenMode, ZEROS_BYTES_MAX, write_zeros};
 
@@ -50,11 +52,25 @@ pub(super) struct PreparedSegment {
     pub(super) zeros_end: u64,
 }
 
+impl PreparedSegment {
+    /// Reserves space up to a size of `bytes`. The activation of the segment makes that size durable.
+    fn enlarge(&mut self, bytes: u64) -> Result<(), WalError> {
+        if let Err(error) = reserve(self.file.as_ref(), &self.path, self.bytes, bytes) {
+            // A failed reservation may keep a part of the space.
+            self.file.set_len(self.bytes).map_err(io_error(&self.path, "cutting a prepared segment"))?;
+            return Err(error);
+        }
+        self.bytes = self.bytes.max(bytes);
+        Ok(())
+    }
+}
+
 /// Handle to the allocator's thread. A failed removal stops the log. On a full disk, the thread tries to create the
 /// next segment until there is space, and meanwhile continues to remove segments.
 #[derive(Debug)]
 pub(super) struct SegmentAllocator {
     shared: Arc<Shared>,
+    reserve: Arc<Reserve>,
     thread: Option<JoinHandle<()>>,
     /// Full size of a segment. The first segments of a log are smaller.
     full_bytes: u64,
@@ -97,7 +113,7 @@ enum NextSegment {
     /// The allocator's thread is writing zeros to the segment, or shrinking it.
     Busy,
     /// The disk is full. The allocator's thread retries periodically.
-    DiskFull,
+    DiskFull(WalError),
     Failed(WalError),
 }
 
@@ -124,7 +140,7 @@ impl Work {
         if self.is_awaited {
             return None;
         }
-        if matches!(self.next, NextSegment::DiskFull) {
+        if matches!(self.next, NextSegment::DiskFull(_)) {
             return retry.then_some(Job::Create(self.next_bytes));
         }
         let zeros_due = self.zeros_due;
@@ -151,10 +167,21 @@ impl Shared {
             if job.is_some() || work.is_closed {
                 return job;
             }
-            let is_full = matches!(work.next, NextSegment::DiskFull);
+            let is_full = matches!(work.next, NextSegment::DiskFull(_));
             self.changed.wait_for(&mut work, if is_full { ALLOCATION_RETRY_INTERVAL } else { Duration::MAX });
             retry = true;
         }
+    }
+
+    /// Waits until the allocator's thread has released the next segment. With `wait`, also waits for its creation.
+    fn lock_next(&self, wait: bool) -> MutexGuard<'_, Work> {
+        let mut work = self.work.lock();
+        work.is_awaited = true;
+        while matches!(work.next, NextSegment::Busy) || wait && matches!(work.next, NextSegment::Missing) {
+            self.changed.wait(&mut work);
+        }
+        work.is_awaited = false;
+        work
     }
 
     fn update(&self, change: impl FnOnce(&mut Work)) {
@@ -180,14 +207,22 @@ impl SegmentAllocator {
             dir: dir.to_owned(),
             least_bytes: first_bytes(full_bytes),
             shared: Arc::clone(&shared),
-            reserve,
+            reserve: Arc::clone(&reserve),
             file_number: 0,
         };
         let thread = std::thread::Builder::new()
             .name("wal-allocator".into())
             .spawn(move || worker.run(&queue))
             .map_err(io_error(dir, "starting a thread of the log"))?;
-        Ok(SegmentAllocator { shared, thread: Some(thread), full_bytes, current, next_bytes, zeros_requested: 0 })
+        Ok(SegmentAllocator {
+            shared,
+            reserve,
+            thread: Some(thread),
+            full_bytes,
+            current,
+            next_bytes,
+            zeros_requested: 0,
+        })
     }
 
     /// Requests the zeros that are due in the next segment when the log is at `offset` of the current one.
@@ -214,14 +249,10 @@ impl SegmentAllocator {
     /// Takes the prepared segment and requests the next one. Returns `None` if the disk is full, or if the segment is
     /// still being created and `wait` is `false`.
     pub(super) fn take(&mut self, wait: bool) -> Result<Option<PreparedSegment>, WalError> {
-        let mut work = self.shared.work.lock();
-        work.is_awaited = true;
-        while matches!(work.next, NextSegment::Busy) || wait && matches!(work.next, NextSegment::Missing) {
-            self.shared.changed.wait(&mut work);
-        }
-        work.is_awaited = false;
+        let mut work = self.shared.lock_next(wait);
         match mem::replace(&mut work.next, NextSegment::Missing) {
             NextSegment::Ready(prepared) => {
+                self.reserve.take_prepared();
                 self.current = 0..prepared.bytes;
                 self.next_bytes = next_bytes(prepared.bytes, self.full_bytes);
                 self.zeros_requested = 0;
@@ -237,7 +268,23 @@ impl SegmentAllocator {
         }
     }
 
-    /// Shrinks the prepared segment to the minimum size, to free disk space.
+    /// Waits for the next segment, and enlarges it if it has less than `bytes`.
+    pub(super) fn enlarge(&self, bytes: u64) -> Result<(), WalError> {
+        let mut work = self.shared.lock_next(true);
+        match &mut work.next {
+            NextSegment::Ready(prepared) => {
+                // The thread has paused its zeros for this call.
+                self.shared.changed.notify_all();
+                prepared.enlarge(bytes)?;
+                self.reserve.set_prepared_bytes(prepared.bytes);
+                Ok(())
+            }
+            NextSegment::DiskFull(error) | NextSegment::Failed(error) => Err(error.clone()),
+            NextSegment::Missing | NextSegment::Busy => unreachable!("`lock_next` waits until these states end"),
+        }
+    }
+
+    /// Shrinks the prepared segment to the minimum size, to free disk space. Pending entries keep their space.
     pub(super) fn shrink(&self) {
         self.shared.update(|work| work.shrink = true);
     }
@@ -307,7 +354,7 @@ impl Worker {
     /// Removes purged segments. If the disk has no space for the next segment, reuses one of them.
     fn remove(&mut self, names: &[SegmentName]) -> Result<(), WalError> {
         let (disk, temporary) = (&*self.disk, temporary_path(&self.dir, self.file_number));
-        let is_full = matches!(self.shared.work.lock().next, NextSegment::DiskFull);
+        let is_full = matches!(self.shared.work.lock().next, NextSegment::DiskFull(_));
         // A segment that ended early is too short for the next one.
         let is_long = |name: &&SegmentName| {
             let length = disk.open(&name.path(&self.dir), OpenMode::Read).and_then(|file| file.len());
@@ -373,7 +420,7 @@ impl Worker {
     }
 
     fn shrink(&self, mut prepared: PreparedSegment) {
-        prepared.bytes = self.least_bytes;
+        prepared.bytes = self.reserve.shrink_prepared(self.least_bytes);
         prepared.zeros_end = prepared.zeros_end.min(prepared.bytes);
         let cut = prepared.file.set_len(prepared.bytes).and_then(|()| prepared.file.sync_all());
         let next = match cut {
@@ -384,6 +431,7 @@ impl Worker {
     }
 
     fn finish(&self, prepared: PreparedSegment) {
+        self.reserve.set_prepared_bytes(prepared.bytes);
         // A successful reservation does not guarantee that the space can be written. So a disk that was full still
         // counts as full until the zeros that are due are written.
         if prepared.zeros_end >= self.shared.work.lock().zeros_due.min(prepared.bytes) {
@@ -393,10 +441,11 @@ impl Worker {
     }
 
     fn fail(&self, path: &Path, error: WalError) {
+        self.reserve.set_prepared_bytes(0);
         let next = if error.is_disk_full() {
             discard_temporary(&*self.disk, path);
             self.reserve.set_disk_full(&error);
-            NextSegment::DiskFull
+            NextSegment::DiskFull(error)
         } else {
             NextSegment::Failed(error)
         };
@@ -418,7 +467,7 @@ mod tests {
     const SEGMENT_BYTES: u64 = 1 << 20;
 
     fn allocator(disk: &SimDisk, dir: &TempDir) -> (SegmentAllocator, Arc<Reserve>) {
-        let reserve = Arc::new(Reserve::new(IntGauge::new("full", "full").unwrap(), 0));
+        let reserve = Arc::new(Reserve::new(IntGauge::new("full", "full").unwrap(), 0, SEGMENT_BYTES));
         let queue = Arc::new(AppendQueue::new(1 << 20));
         let disk = Arc::new(disk.clone());
         (

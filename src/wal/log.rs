@@ -164,7 +164,8 @@ impl Wal {
         };
         let queue = Arc::new(AppendQueue::new(options.queue_bytes_max));
         let free_bytes = segment.reserved_end.saturating_sub(segment.offset);
-        let reserve = Arc::new(Reserve::new(metrics.disk_full.with_label_values(&["wal"]), free_bytes));
+        let least_bytes = segment::first_bytes(options.segment_bytes);
+        let reserve = Arc::new(Reserve::new(metrics.disk_full.with_label_values(&["wal"]), free_bytes, least_bytes));
         let sizes = (segment.offset..segment.bytes, options.segment_bytes);
         let allocator = SegmentAllocator::start(disk.clone(), dir, sizes, queue.clone(), reserve.clone())?;
         extents.mark_durable();

@@ -107,6 +107,9 @@ pub(super) fn run(writer: &Mutex<Writer>, queue: &Arc<AppendQueue>) -> Result<()
         // later request before these.
         let mut writer = writer.lock();
         queue.take(&mut requests);
+        if requests.iter().any(|request| request.records.is_empty()) {
+            writer.reserve_for_pending();
+        }
         if writer.complete(&mut requests) {
             writer.maintain();
         }
@@ -183,6 +186,16 @@ impl Writer {
         Ok(WriteTimes { started, written, synced })
     }
 
+    /// Reserves space for the pending entries, and publishes the outcome. Does not wait if the disk is full.
+    fn reserve_for_pending(&mut self) {
+        let reserved = self.reserve.needed_segment_bytes().map_or(Ok(()), |bytes| self.allocator.enlarge(bytes));
+        match reserved {
+            Ok(()) => self.reserve.set_shortage(None),
+            Err(error) if error.is_disk_full() => self.reserve.set_shortage(Some(error.to_string())),
+            Err(error) => self.queue.fail(error),
+        }
+    }
+
     /// Reserves space for `bytes` more bytes, because the log writes only to reserved space. If the disk is full, waits
     /// until there is space or the log is closed.
     fn reserve_space(&mut self, bytes: u64) -> Result<(), WalError> {
@@ -197,8 +210,8 @@ impl Writer {
                 return Err(error);
             }
             // Continue in the prepared segment, which has reserved space. If the current segment is still empty, this
-            // would not help.
-            if *offset > *header_end
+            // helps only if the records fit there.
+            if (*offset > *header_end || end <= self.reserve.prepared_bytes())
                 && let Some(prepared) = self.allocator.take(false)?
             {
                 self.cut(prepared)?;

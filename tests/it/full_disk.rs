@@ -9,7 +9,10 @@ use std::{
     io::{ErrorKind, Write},
     path::{Path, PathBuf},
     process::Command,
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::{
+        Barrier,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
@@ -361,18 +364,15 @@ fn accepts_deletes_while_the_log_disk_is_full() {
     member.put_until_refused("member/wal");
     member.expect_full("wal");
     member.delete_and_compact();
-    // The log reuses the space of its purged segments, even if other programs use all free space. It may refuse
-    // requests for a short time.
+    // The log reuses the space of its purged segments, even if other programs use all free space. A delete
+    // waits for that.
     let client = &mut member.client;
     let body = json!({"key": base64(vec![b'x'; KEY_BYTES])}).to_string();
     std::thread::scope(|scope| {
         let deletes = scope.spawn(|| {
             for _ in 0..DELETES {
-                wait_until("a delete that is let through", NOTICED_MAX, || {
-                    let answer = client.post("/v3/kv/deleterange", &body).unwrap();
-                    assert!(answer.status == 200 || answer.text().contains("the disk is full"), "{}", answer.text());
-                    (answer.status == 200).then_some(())
-                });
+                let answer = client.post("/v3/kv/deleterange", &body).unwrap();
+                assert_eq!(answer.status, 200, "{}", answer.text());
             }
         });
         while !deletes.is_finished() {
@@ -386,4 +386,45 @@ fn accepts_deletes_while_the_log_disk_is_full() {
         member.put().unwrap();
     }
     member.kill_and_restart(dir.path());
+}
+
+/// The puts arrive before the member knows that the disk is full, and exceed the space that its log has reserved.
+#[test]
+#[ignore = "mounts a file system: .ci/run full_disk"]
+fn puts_in_progress_leave_space_in_the_log_for_deletes() {
+    for (segment, clients, value_bytes) in
+        [("64KiB", 200, 10_000), ("1MiB", 3, 1_000_000), ("1MiB", 200, 50_000), ("8MiB", 30, 1_000_000)]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = SmallDisk::mount(&dir.path().join("member/wal"), 24 << 20);
+        let mut member = Member::start_with(dir.path(), &[&format!("--wal-segment-bytes={segment}")]);
+        member.put().unwrap();
+        disk.fill();
+        let value = base64(vec![b'v'; value_bytes]);
+        let body = |number| json!({"key": key(number), "value": value}).to_string();
+        let (start, acknowledged) = (&Barrier::new(clients), &AtomicUsize::new(1));
+        std::thread::scope(|scope| {
+            for number in 1..=clients {
+                let (mut client, body) = (member.server.client(), body(number));
+                scope.spawn(move || {
+                    start.wait();
+                    let answer = client.post("/v3/kv/put", body).unwrap();
+                    assert!(answer.status == 200 || answer.text().contains("the disk is full"), "{}", answer.text());
+                    acknowledged.fetch_add(usize::from(answer.status == 200), Ordering::Relaxed);
+                });
+            }
+        });
+        let count = json!({"key": base64("\0"), "range_end": base64("\0"), "count_only": true});
+        assert_eq!(
+            member.client.call("/v3/kv/range", &count)["count"],
+            acknowledged.load(Ordering::Relaxed).to_string()
+        );
+        member.delete_and_compact();
+        disk.make_room();
+        wait_until("space", NOTICED_MAX, || {
+            member.client.post("/v3/kv/put", body(0)).ok().filter(|put| put.status == 200)
+        });
+        member.delete_and_compact();
+        member.kill_and_restart(dir.path());
+    }
 }

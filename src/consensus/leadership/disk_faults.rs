@@ -49,8 +49,9 @@ impl Leadership {
             let full_time_max = if log.reserve().is_disk_short() { self.election_timeout } else { Duration::ZERO };
             let is_full = is_disk_full();
             let stays_full = full.measure(0, is_full) >= full_time_max && is_full;
-            if sync.measure(durable, durable < status.last_log()) >= self.election_timeout {
-                self.resign(durable + 1, "a WAL sync is taking too long").await;
+            let is_syncing = durable < status.last_log();
+            if sync.measure(durable, is_syncing || self.admission.is_waiting()) >= self.election_timeout {
+                self.resign(durable + u64::from(is_syncing), "a WAL sync is taking too long").await;
             } else if stays_full {
                 self.resign(0, "the disk is full").await;
             } else if apply_time >= patience * self.election_timeout {

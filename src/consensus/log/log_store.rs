@@ -86,7 +86,7 @@ pub(super) struct Shared {
     purge_requested: Notify,
     /// In simulations, all writes go to this queue instead of the write-ahead log.
     #[cfg(test)]
-    intercepted: std::sync::OnceLock<tokio::sync::mpsc::UnboundedSender<(Vec<LogRecord>, OnDurable)>>,
+    pub(super) intercepted: std::sync::OnceLock<tokio::sync::mpsc::UnboundedSender<(Vec<LogRecord>, OnDurable)>>,
     status: Arc<MemberStatus>,
     metrics: Metrics,
 }
@@ -345,7 +345,7 @@ impl LogStore {
 
     /// Writes records with `append`, which is [`Wal::append`] or [`Wal::append_inline`]. Reports a failure, and then
     /// calls `on_durable`.
-    fn write(
+    pub(super) fn write(
         &self,
         append: fn(&Wal, Vec<LogRecord>, OnDurable),
         records: Vec<LogRecord>,
@@ -547,7 +547,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             if let Ok(written) = &result {
                 durable.synced(last_index, truncations);
                 for batch in &batches {
-                    let _ = batch.times().written.set(*written);
+                    batch.set_written(*written);
                 }
             }
             callback.io_completed(result.map(drop).map_err(io::Error::other));

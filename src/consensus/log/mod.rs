@@ -1,5 +1,6 @@
 //! The Raft log: its storage in the write-ahead log, its part in memory, and the recovery of a lost quorum.
 
+pub(super) mod admission;
 pub(super) mod durable_log;
 pub(super) mod entry_cache;
 pub(super) mod entry_times;

@@ -22,7 +22,7 @@ use openraft::{
 use super::{transport::HintedResponse, wire};
 use crate::{
     consensus::{
-        handle::{Consensus, LOG_KEPT_BYTES},
+        handle::Consensus,
         read_index, read_quorum,
         types::{LeaderId, ProposalBatch, TypeConfig},
     },
@@ -97,6 +97,7 @@ impl Consensus {
             command.request.as_ref().ok_or(ApiError::UnknownMethod)?;
             self.check(command)?;
         }
+        batch.set_pending(self.inner.member.leadership.admission.admit(&batch).await?);
         let (responder, response) = OneshotResponder::<TypeConfig, _>::new_pair();
         let leader = LeaderId { term, voted_for: *raft.node_id() }.to_committed();
         raft.write(batch).with_leader(leader).responder(responder).await.map_err(|_| ApiError::NotLeader)?;
@@ -177,7 +178,7 @@ impl Consensus {
         // therefore continues when all disks are nearly full.
         let is_full = || {
             member.reserve.disk_full_reason().is_some()
-                && member.reserve.free_bytes() < bytes + member.log.unsynced_bytes() + LOG_KEPT_BYTES / 2
+                && member.reserve.free_bytes() < bytes + member.log.unsynced_bytes() + member.reserve.kept_bytes() / 2
         };
         if bytes > 0
             && (is_full()

@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod admission;
 mod crash;
 mod fixture;
 mod log_suite;

@@ -137,10 +137,37 @@ fn a_write_on_a_follower_fails_if_the_disks_stay_full() {
         cluster.members().iter().for_each(|member| member.consensus.set_disk_full(Some(1 << 20)));
         let refusal = || std::future::ready(Err::<(), _>(ApiError::DiskFull("on the leader".into())));
         let (core, start) = (&follower.services.core, tokio::time::Instant::now());
-        assert_eq!(core.wait_for_leader_disk(refusal).await, refusal().await);
+        assert_eq!(core.wait_for_leader_disk(true, refusal).await, refusal().await);
         assert_eq!(start.elapsed().as_secs(), core.request_timeout.as_secs());
         assert!(matches!(follower.put("key", "new").await, Err(ApiError::DiskFull(_))));
         assert_eq!(leader.state.store.revision(), before);
+    });
+}
+
+#[test]
+fn a_delete_waits_for_space_in_the_log_until_the_request_timeout() {
+    simulate(1, async move {
+        let (cluster, _stack) = Stack::start(|_, _| ()).await;
+        cluster.run_until("a leader", || cluster.leader()).await;
+        let set_disks =
+            |free_bytes| cluster.members().iter().for_each(|member| member.consensus.set_disk_full(free_bytes));
+        for member in cluster.members() {
+            let (core, caller) = (&member.services.core, Caller::default());
+            let request = DeleteRangeRequest { key: "key".into(), ..DeleteRangeRequest::default() };
+            let delete = || core.propose(&caller, Request::DeleteRange(request.clone()));
+            let before = member.put("key", "value").await.unwrap();
+            set_disks(Some(0));
+            let start = tokio::time::Instant::now();
+            let error = delete().await.err().unwrap().to_string();
+            assert!(error.contains("even deletes need free space"), "{error}");
+            assert_eq!(start.elapsed().as_secs(), core.request_timeout.as_secs());
+            let purge = async {
+                cluster.run_for(Duration::from_millis(500)).await;
+                set_disks(None);
+            };
+            assert_eq!(tokio::join!(delete(), purge).0.err(), None);
+            assert_eq!(member.state.store.revision(), before + 1);
+        }
     });
 }
 

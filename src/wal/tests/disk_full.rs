@@ -209,3 +209,51 @@ fn reuses_purged_segments_if_another_program_takes_all_free_space() {
     let is_torn = |file: std::fs::DirEntry| file.path().extension().is_some_and(|end| end == "broken");
     assert!(!std::fs::read_dir(temp.path()).unwrap().flatten().any(is_torn), "old records follow the new ones");
 }
+
+/// Reserves space for an entry as a leader does. Returns `None` if the disk has none.
+fn admit(wal: &Wal, reserve: &Arc<Reserve>, bytes: usize) -> Option<PendingEntry> {
+    let pending = reserve.add_pending(bytes as u64);
+    if reserve.needed_segment_bytes().is_none() {
+        return Some(pending);
+    }
+    append(wal, Vec::new()).unwrap();
+    reserve.shortage().is_none().then_some(pending)
+}
+
+fn append_in_time(wal: &Wal, index: u64, bytes: usize) {
+    let (sender, outcome) = mpsc::channel();
+    wal.append(vec![entry(index, vec![1; bytes])], Box::new(move |result| _ = sender.send(result.map(drop))));
+    outcome.recv_timeout(OUTCOME_WAIT_MAX).expect("the entry waits for disk space").unwrap();
+}
+
+#[test]
+fn admitted_entries_fit_and_leave_space_for_deletes_whenever_the_disk_fills_up() {
+    const SEGMENT_BYTES: usize = 64 << 10;
+    for seed in 0..200 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let (temp, disk) = (crate::disk::sim::scratch(), FullDisk::default());
+        let options = Options { segment_bytes: SEGMENT_BYTES as u64, ..SMALL };
+        let (wal, _) = open_on(Arc::new(disk.clone()), temp.path(), 1, options).unwrap();
+        let reserve = wal.reserve();
+        let (bytes_max, last_free_round) = ((2 * SEGMENT_BYTES) >> random.u32(..5), random.u32(..6));
+        let mut last = 0;
+        for round in 0.. {
+            let sizes = Vec::from_iter((0..random.usize(1..=4)).map(|_| random.usize(1..bytes_max)));
+            let admitted =
+                Vec::from_iter(sizes.iter().filter_map(|&bytes| Some((bytes, admit(&wal, &reserve, bytes)?))));
+            assert!(round > last_free_round || admitted.len() == sizes.len(), "seed {seed}: refused on a free disk");
+            if admitted.is_empty() {
+                break;
+            }
+            disk.set_full(round >= last_free_round);
+            wal.free_space();
+            for (bytes, _pending) in admitted {
+                last += 1;
+                append_in_time(&wal, last, bytes);
+            }
+        }
+        append_in_time(&wal, last + 1, 3 * reserve.kept_bytes() as usize);
+        wal.close().unwrap();
+        assert_eq!(indexes(&open(temp.path(), 1).1), Vec::from_iter(1..=last + 1), "seed {seed}");
+    }
+}

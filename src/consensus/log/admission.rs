@@ -1,0 +1,115 @@
+//! Admits the entries of a leader to the disk space that its log has reserved.
+//!
+//! The log cannot refuse an entry. One that does not fit on a full disk blocks all later records, including the deletes
+//! and purges that would free space. Each entry therefore gets its space before it is proposed.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use tokio::{
+    sync::{Mutex, oneshot},
+    time::Instant,
+};
+
+use super::log_store::LogStore;
+use crate::{
+    apply::growth_bytes,
+    consensus::types::ProposalBatch,
+    error::ApiError,
+    wal::{PendingEntry, Reserve, Wal},
+};
+
+/// Time after a refusal in which the log purges as on a full disk. It spans several checks of the free space.
+const PURGE_TIME: Duration = Duration::from_secs(2);
+
+/// The check of the log's space that precedes each proposal of a leader.
+pub(in crate::consensus) struct Admission {
+    log: LogStore,
+    reserve: Arc<Reserve>,
+    /// A fair lock, which keeps the batches in order while one waits for its space.
+    order: Mutex<()>,
+    /// Number of unanswered requests for space.
+    requests: Arc<AtomicUsize>,
+    refused_at: parking_lot::Mutex<Option<Instant>>,
+}
+
+impl Admission {
+    pub(in crate::consensus) fn new(log: LogStore) -> Admission {
+        Admission {
+            reserve: log.reserve(),
+            log,
+            order: Mutex::default(),
+            requests: Arc::default(),
+            refused_at: parking_lot::Mutex::default(),
+        }
+    }
+
+    /// Reserves space for a batch. Keep the result until the batch is in the log.
+    ///
+    /// # Errors
+    /// Fails with [`ApiError::DiskFull`] if the batch does not fit, or if it adds data and leaves no space for deletes.
+    pub(in crate::consensus) async fn admit(&self, batch: &ProposalBatch) -> Result<PendingEntry, ApiError> {
+        let _order = self.order.lock().await;
+        let pending = self.reserve.add_pending(batch.encoded().len() as u64);
+        let shortage = if self.needs_space() { self.enlarge_reserve().await? } else { None };
+        let refusal = match shortage {
+            Some(reason) if adds_data(batch) => ApiError::DiskFull(reason),
+            Some(reason) if !self.reserve.fits_into_margin() => exhausted_reserve(&reason),
+            Some(_) | None => return Ok(pending),
+        };
+        *self.refused_at.lock() = Some(Instant::now());
+        Err(refusal)
+    }
+
+    /// Returns true while the log's thread has not answered a request for space.
+    pub(in crate::consensus) fn is_waiting(&self) -> bool {
+        self.requests.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns true if a batch was refused recently. The disk may still have space for smaller ones.
+    pub(in crate::consensus) fn is_refusing(&self) -> bool {
+        self.refused_at.lock().is_some_and(|refused_at| refused_at.elapsed() < PURGE_TIME)
+    }
+
+    fn needs_space(&self) -> bool {
+        // A simulation must not depend on the timing of the thread that prepares segments.
+        #[cfg(test)]
+        if self.log.shared.intercepted.get().is_some() {
+            return false;
+        }
+        self.reserve.needed_segment_bytes().is_some()
+    }
+
+    /// Asks the log's thread for the space of the pending entries. Returns the reason if the disk has none.
+    async fn enlarge_reserve(&self) -> Result<Option<String>, ApiError> {
+        let (sender, outcome) = oneshot::channel();
+        let requests = Arc::clone(&self.requests);
+        requests.fetch_add(1, Ordering::Relaxed);
+        let on_durable = move |written| {
+            requests.fetch_sub(1, Ordering::Relaxed);
+            // Sending fails only if the proposal has timed out.
+            drop(sender.send(written));
+        };
+        self.log.write(Wal::append, Vec::new(), on_durable).map_err(|_| ApiError::Stopped)?;
+        match outcome.await {
+            Ok(Ok(_)) => Ok(self.reserve.shortage()),
+            Ok(Err(_)) | Err(_) => Err(ApiError::Stopped),
+        }
+    }
+}
+
+/// Returns the refusal of a command that adds no data.
+pub(in crate::consensus) fn exhausted_reserve(reason: &str) -> ApiError {
+    ApiError::DiskFull(format!("{reason}; even deletes need free space now, because their reserve is used up"))
+}
+
+fn adds_data(batch: &ProposalBatch) -> bool {
+    // This member has encoded the batch, or has decoded it before.
+    let commands = batch.commands().unwrap_or_default();
+    commands.iter().filter_map(|command| command.request.as_ref()).any(|request| growth_bytes(request) > 0)
+}
