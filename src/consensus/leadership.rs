@@ -4,6 +4,7 @@
 //! reports a leader only while that leader is in contact with the other members, and this member can call it.
 
 mod disk_faults;
+mod disk_survey;
 pub(super) mod election_timer;
 pub(super) mod elections;
 pub(super) mod log_survey;

@@ -381,6 +381,7 @@ impl Tasks {
                     self.members.first_peer().wait().await;
                     tokio::join!(
                         self.leadership.resign_on_disk_faults(&self.log, &self.store, || self.is_disk_full()),
+                        self.leadership.survey_disks(),
                         self.leadership.confirm_leader(),
                         self.leadership.notice_crashes()
                     );

@@ -6,13 +6,13 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use tokio::{
-    sync::{Mutex, oneshot},
+    sync::{Mutex, Notify, oneshot},
     time::Instant,
 };
 
@@ -26,6 +26,8 @@ use crate::{
 
 /// Time after a refusal in which the log purges as on a full disk. It spans several checks of the free space.
 const PURGE_TIME: Duration = Duration::from_secs(2);
+/// Growth of the log after which the leader asks the other voters about their disks, in bytes.
+const SURVEY_STEP_BYTES: u64 = 64 * 1024;
 
 /// The check of the log's space that precedes each proposal of a leader.
 pub(in crate::consensus) struct Admission {
@@ -36,6 +38,11 @@ pub(in crate::consensus) struct Admission {
     /// Number of unanswered requests for space.
     requests: Arc<AtomicUsize>,
     refused_at: parking_lot::Mutex<Option<Instant>>,
+    /// Size of all batches so far, in bytes.
+    proposed_bytes: AtomicU64,
+    grown: Notify,
+    /// The reason why no majority of the voters has disk space.
+    majority_shortage: parking_lot::Mutex<Option<String>>,
 }
 
 impl Admission {
@@ -46,16 +53,29 @@ impl Admission {
             order: Mutex::default(),
             requests: Arc::default(),
             refused_at: parking_lot::Mutex::default(),
+            proposed_bytes: AtomicU64::new(0),
+            grown: Notify::new(),
+            majority_shortage: parking_lot::Mutex::default(),
         }
     }
 
     /// Reserves space for a batch. Keep the result until the batch is in the log.
     ///
     /// # Errors
-    /// Fails with [`ApiError::DiskFull`] if the batch does not fit, or if it adds data and leaves no space for deletes.
+    /// Fails with [`ApiError::DiskFull`] if the batch does not fit, or if it adds data and leaves no space for deletes,
+    /// here or on a majority.
     pub(in crate::consensus) async fn admit(&self, batch: &ProposalBatch) -> Result<PendingEntry, ApiError> {
         let _order = self.order.lock().await;
-        let pending = self.reserve.add_pending(batch.encoded().len() as u64);
+        let majority_shortage = self.majority_shortage.lock().clone();
+        if let Some(reason) = majority_shortage.filter(|_| adds_data(batch)) {
+            return Err(ApiError::DiskFull(reason));
+        }
+        let bytes = batch.encoded().len() as u64;
+        let before = self.proposed_bytes.fetch_add(bytes, Ordering::Relaxed);
+        if before % SURVEY_STEP_BYTES + bytes >= SURVEY_STEP_BYTES {
+            self.grown.notify_one();
+        }
+        let pending = self.reserve.add_pending(bytes);
         let shortage = if self.needs_space() { self.enlarge_reserve().await? } else { None };
         let refusal = match shortage {
             Some(reason) if adds_data(batch) => ApiError::DiskFull(reason),
@@ -64,6 +84,16 @@ impl Admission {
         };
         *self.refused_at.lock() = Some(Instant::now());
         Err(refusal)
+    }
+
+    /// Waits until the log has grown by a step since the last call.
+    pub(in crate::consensus) async fn grown(&self) {
+        self.grown.notified().await;
+    }
+
+    /// Refuses batches that add data for this reason. `None` admits them again.
+    pub(in crate::consensus) fn set_majority_shortage(&self, reason: Option<String>) {
+        *self.majority_shortage.lock() = reason;
     }
 
     /// Returns true while the log's thread has not answered a request for space.

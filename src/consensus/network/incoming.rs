@@ -62,11 +62,13 @@ impl Consensus {
             Request::ReadIndex(_) => read_index::confirm(&member.leadership).await.map(Response::ReadIndex),
             Request::CanLead(_) if member.status.is_retiring() => Err(ApiError::Stopped),
             Request::CanLead(_) if faults.is_any() || faults.error().is_some() => Err(ApiError::Corrupt),
-            Request::CanLead(_) if member.status.is_apply_stuck.load(Ordering::Relaxed) => {
-                Err(ApiError::TooManyRequests)
-            }
+            // A full disk can also stop the apply, and the leader must learn the cause.
+            Request::CanLead(_) => match self.disk_full_reason() {
+                Some(reason) => Err(ApiError::DiskFull(reason)),
+                None if member.status.is_apply_stuck.load(Ordering::Relaxed) => Err(ApiError::TooManyRequests),
+                None => Ok(DONE),
+            },
             Request::State(index) => Ok(Response::State(self.state_after(index).await)),
-            Request::CanLead(_) => self.disk_full_reason().map_or(Ok(DONE), |reason| Err(ApiError::DiskFull(reason))),
             Request::FeatureLevel(_) => Ok(Response::FeatureLevel(FEATURE_LEVEL)),
             // The layers above handle these requests.
             Request::Lease(_)

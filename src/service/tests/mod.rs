@@ -14,6 +14,7 @@ mod differences;
 mod episodes;
 mod features;
 mod followers;
+mod full_disks;
 mod full_history;
 mod gate;
 mod health;

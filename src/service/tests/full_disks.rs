@@ -1,0 +1,62 @@
+//! Writes while the disks of followers are full.
+
+use std::time::Duration;
+
+use super::{
+    cluster::{Cluster, Member},
+    scenarios::scenario,
+};
+use crate::{
+    error::ApiError,
+    proto::{etcdserverpb::DeleteRangeRequest, revgatepb::internal_raft_request::Request},
+    service::Caller,
+};
+
+/// Space that is left in the log of a full member, in bytes. The simulation never uses it up.
+const LEFT_BYTES: u64 = 1 << 20;
+/// Time in which a leader learns the state of the other disks.
+const NOTICED_MAX: Duration = Duration::from_secs(1);
+
+/// Puts a large value twice, and returns the outcome of the second put.
+async fn put_twice(cluster: &Cluster, member: &Member) -> Result<i64, ApiError> {
+    // The checks of the simulation need a new value for each write.
+    let value = || fastrand::u64(..).to_string() + &"v".repeat(100_000);
+    member.put("large", &value()).await?;
+    cluster.run_for(NOTICED_MAX).await;
+    member.put("large", &value()).await
+}
+
+#[test]
+fn puts_are_refused_and_deletes_pass_while_the_majority_needs_a_full_disk() {
+    scenario(3, async |cluster, leader, followers| {
+        followers.iter().for_each(|follower| follower.consensus.set_disk_full(Some(LEFT_BYTES)));
+        let error = put_twice(&cluster, &leader).await.unwrap_err();
+        let names_follower = followers.iter().any(|full| error.to_string().contains(&format!("member {:x}", full.id)));
+        assert!(matches!(error, ApiError::DiskFull(_)) && names_follower, "{error}");
+
+        followers[0].consensus.set_disk_full(None);
+        cluster.run_for(NOTICED_MAX).await;
+        put_twice(&cluster, &leader).await.unwrap();
+
+        cluster.crash(followers[0].id).await;
+        let error = put_twice(&cluster, &leader).await.unwrap_err();
+        assert!(error.to_string().contains(&format!("member {:x}", followers[1].id)), "{error}");
+        for (member, key) in [(&leader, "key"), (&followers[1], "large")] {
+            let request = Request::DeleteRange(DeleteRangeRequest { key: key.into(), ..DeleteRangeRequest::default() });
+            let before = leader.state.store.revision();
+            assert_eq!(member.services.core.propose(&Caller::default(), request).await.err(), None);
+            assert_eq!(member.state.store.revision(), before + 1);
+        }
+    });
+}
+
+#[test]
+fn puts_pass_while_a_majority_has_space() {
+    scenario(5, async |cluster, leader, followers| {
+        followers[..2].iter().for_each(|follower| follower.consensus.set_disk_full(Some(LEFT_BYTES)));
+        put_twice(&cluster, &leader).await.unwrap();
+        followers[2].consensus.set_disk_full(Some(LEFT_BYTES));
+        let outcome = put_twice(&cluster, &followers[3]).await;
+        assert!(matches!(outcome, Err(ApiError::DiskFull(_))), "{outcome:?}");
+    });
+}
