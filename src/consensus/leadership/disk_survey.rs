@@ -15,7 +15,7 @@ use crate::proto::peerpb::{Empty, control_request::Request, control_response::Re
 /// Pause before each survey of a growing log. A follower that has just become full may have only 1 MiB left.
 const SURVEY_DELAY: Duration = Duration::from_millis(20);
 
-/// What a voter has reported about its disk.
+/// The state of a voter's disk.
 enum DiskState {
     HasSpace,
     Full(String),
