@@ -181,7 +181,7 @@ def test_the_jobs_and_a_restore_work_under_an_assigned_user(images):
 
 
 def test_a_release_of_chart_1_0_keeps_the_images_that_the_global_registry_lacks():
-    shell(f"mkdir old; git -C {ROOT} archive {os.environ['LAST_RELEASE']} charts grafana | tar -x -C old")
+    shell(f"mkdir old; git -C {ROOT} archive {os.environ['LEVEL_8_RELEASE']} charts grafana | tar -x -C old")
     values = {"global": {"imageRegistry": "empty.example"}, "image": {"tag": TAG}}
     Path("values.yaml").write_text(json.dumps(QUICK | values))
     shell("helm install kv old/charts/revgate --values values.yaml --wait")

@@ -89,3 +89,17 @@ release!(
     restores_and_continues_an_encrypted_backup,
     imports_an_export
 );
+release!(
+    version_1_1,
+    "71d319f",
+    opens_a_stopped_member,
+    recovers_a_killed_member,
+    recovers_a_log_in_its_own_directory,
+    restores_a_snapshot,
+    opens_a_cluster,
+    continues_to_follow,
+    stays_independent_after_a_takeover,
+    restores_and_continues_a_backup,
+    restores_and_continues_an_encrypted_backup,
+    imports_an_export
+);

@@ -23,7 +23,7 @@ fn described(text: &str) -> Vec<String> {
     text.lines().filter_map(|line| line.strip_prefix("# TYPE ")).map(describe).collect()
 }
 
-/// Returns the metrics that appear only with TLS, with peers, or after an event such as a failed transfer.
+/// Returns the metrics that appear only with a flag, with peers, or after an event such as a failed transfer.
 fn metrics_of_rare_events() -> Vec<String> {
     let metrics = Metrics::new();
     let Metrics { snapshots_sent, snapshots_failed, peer_received_bytes, peer_sent_bytes, peer_sent_failures, .. } =
@@ -37,8 +37,19 @@ fn metrics_of_rare_events() -> Vec<String> {
     metrics.certificate_expiry.with_label_values(&["client"]).set(1);
     metrics.clock_lead.with_label_values(&["bucket"]).set(1.0);
     metrics.limit_refusals.with_label_values(&["/kv/{key}", "streams"]).inc();
+    metrics.follower_lag_entries.with_label_values(&["1"]).set(1);
+    metrics.expendable_history.with_label_values(&["quota"]).set(1);
+    metrics.limit_compactions.with_label_values(&["quota", "old"]).inc();
     let mut found = described(&String::from_utf8(metrics.render().unwrap()).unwrap());
-    let prefixes = ["etcd_network_", "revgate_tls_", "revgate_certificate_", "revgate_clock_", "revgate_limit_"];
+    let prefixes = [
+        "etcd_network_",
+        "revgate_tls_",
+        "revgate_certificate_",
+        "revgate_clock_",
+        "revgate_limit_",
+        "revgate_follower_lag_",
+        "revgate_expendable_",
+    ];
     found.retain(|metric| prefixes.iter().any(|prefix| metric.starts_with(prefix)));
     found
 }

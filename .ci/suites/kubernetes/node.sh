@@ -50,7 +50,7 @@ fi
 
 # The tests run on the node, where the names of services work.
 variables=(ON_NODE=1 PYTHONDONTWRITEBYTECODE=1 "PYTHONPATH=$PYTHONPATH" "ETCD=${ETCD:-}" "LEVEL_7_RELEASE=$LEVEL_7_RELEASE"
-    "LAST_RELEASE=$LAST_RELEASE" "NODE_RELEASE_FILES=${NODE_RELEASE_FILES:-}"
+    "LEVEL_8_RELEASE=$LEVEL_8_RELEASE" "LAST_RELEASE=$LAST_RELEASE" "NODE_RELEASE_FILES=${NODE_RELEASE_FILES:-}"
     "IMAGE_TAG=$IMAGE_TAG" "CAMPAIGN_SEED=${CAMPAIGN_SEED:-1}" "CAMPAIGN_ROUNDS=${CAMPAIGN_ROUNDS:-100}")
 echo "exec $(printf '%q ' tests/node/node.sh exec "$NODE" env "${variables[@]}" "$PYTHON") \"\$@\"" >"$WORK/python"
 chmod +x "$WORK/python"

@@ -10,8 +10,6 @@
 # APPLICATIONS_LEVEL_8=1 uses only the calls of feature level 8, so that REVGATE can be an older release.
 source "$(dirname "$0")/../../lib.sh"
 
-readonly LEVEL_8_RELEASE=b2cb5cd
-
 python_environment applications --requirement tests/applications/requirements.txt || skip "pytest is not available here"
 have chromium chromium && have node nodejs && have npm npm || skip "Chromium or Node.js is not available here"
 ETCD=$(.ci/fetch-etcd) && etcd_tool etcdutl || skip "etcd is not available here"

@@ -1,17 +1,18 @@
 #!/usr/bin/env bash
-# Goes from the releases with feature levels 7 and 8 to this build and back. The long form also starts from each earlier feature level.
+# Goes from the releases with feature levels 7 to 9 to this build and back. The long form also starts from each earlier feature level.
 # Builds each release once from the history of the repository, unless REVGATE_OLD_BINARY names a program.
 source "$(dirname "$0")/../../lib.sh"
 
 # The releases with feature levels 1 to 3.
 readonly EARLIER_RELEASES="bb319e8 84c466f 102593b"
-readonly FIRST_LEVEL_8_RELEASE=32e11b4
+# The releases from feature level 8 on.
+readonly LATER_RELEASES=(32e11b4 "$LEVEL_8_RELEASE" "$LAST_RELEASE")
 
 programs=()
 if [ -n "${REVGATE_OLD_BINARY:-}" ]; then
     programs=("$REVGATE_OLD_BINARY")
 else
-    for release in $(short_or_long "" "$EARLIER_RELEASES") "$LEVEL_7_RELEASE" "$FIRST_LEVEL_8_RELEASE" "$LAST_RELEASE"; do
+    for release in $(short_or_long "" "$EARLIER_RELEASES") "$LEVEL_7_RELEASE" "${LATER_RELEASES[@]}"; do
         programs+=("$TOOL_DIR/bin/revgate-$release")
         build_release "$release"
     done
@@ -22,7 +23,7 @@ for program in "${programs[@]}"; do
     echo "upgrade from $program"
     # The test of the hold needs a single member that begins at feature level 1.
     count=2 filter=cluster::upgrade::
-    if [[ $program = *-"$LAST_RELEASE" || $program = *-"$FIRST_LEVEL_8_RELEASE" ]]; then count=1 filter+=an_upgrade; fi
+    if [[ " ${LATER_RELEASES[*]} " = *" ${program##*-} "* ]]; then count=1 filter+=an_upgrade; fi
     REVGATE_TEST_BINARY="$REVGATE" REVGATE_OLD_BINARY="$program" \
         run_cargo_tests "$count" .ci/cargo test --locked --test it "$filter" -- --ignored --show-output
 done
