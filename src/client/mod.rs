@@ -1,6 +1,5 @@
 //! Parts that all outgoing connections share. `api/net/dial.rs` opens the connections.
 
-pub(crate) mod body;
 pub(crate) mod codec;
 pub(crate) mod tls;
 pub(crate) mod webhook;

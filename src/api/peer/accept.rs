@@ -20,7 +20,6 @@ use super::{
 };
 use crate::{
     api::net::listener::{Acceptor, Accepts, Stream, next, speaks_tls},
-    client::body::CompleteBody,
     config::Config,
     task,
 };
@@ -102,8 +101,7 @@ impl PeerListener {
         }
         let (reader, writer) = split(stream);
         let stream = join(io::Cursor::new(preface).chain(reader), writer);
-        let calls = service_fn(|request| {
-            let mut request = CompleteBody::of_request(request);
+        let calls = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
             request.extensions_mut().insert(identified.clone());
             self.routes.clone().oneshot(request)
         });

@@ -43,7 +43,6 @@ use crate::{
         telemetry::meter::{Arrival, Meter},
         websocket,
     },
-    client::body::CompleteBody,
     error::ApiError,
     limits::{self, Client, LimitKind},
 };
@@ -65,8 +64,7 @@ pub(crate) fn respond(
 ) -> impl Future<Output = Result<hyper::Response<ResponseBody>, Infallible>> + use<> {
     let (arrival, version) = (Arrival::of(request.method()), request.version());
     connection.note_request(arrival.at());
-    let mut request = CompleteBody::of_request(request)
-        .map(|body| if body.is_end_stream() { Body::empty() } else { Body::new(body) });
+    let mut request = request.map(|body| if body.is_end_stream() { Body::empty() } else { Body::new(body) });
     // Taken here and not in the future: thousands of requests can arrive before the first future is polled.
     let slot = if version == Version::HTTP_2 { RequestSlot::take(&connection) } else { RequestSlot::Unneeded };
     let (path, api, is_grpc) = (request.uri().path(), connection.api(), grpc::is_grpc(&request));

@@ -13,7 +13,7 @@ use prost::Message as _;
 use tokio::{net::TcpStream, task::JoinHandle};
 
 use super::harness::Member;
-use crate::{client::body::CompleteBody, disk::sim::Call, proto::etcdserverpb::PutRequest};
+use crate::{disk::sim::Call, proto::etcdserverpb::PutRequest};
 
 pub(super) type Sender = SendRequest<Full<Bytes>>;
 
@@ -70,8 +70,8 @@ async fn a_body_is_complete_only_with_the_end_of_its_stream() {
         let (client_io, server_io) = tokio::io::duplex(4096);
         let (bodies, mut received) = tokio::sync::mpsc::unbounded_channel();
         // The body outlives its request, so the reset cannot cancel the read.
-        let service = hyper::service::service_fn(move |request| {
-            bodies.send(CompleteBody::of_request(request).into_body()).unwrap();
+        let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
+            bodies.send(request.into_body()).unwrap();
             std::future::pending::<hyper::Result<Response<Full<Bytes>>>>()
         });
         let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());

@@ -24,7 +24,7 @@ fn issue(name: &str, issuer: Option<&Signed>, change: impl FnOnce(&mut Certifica
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     }
     change(&mut params);
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     match issuer {
         Some(issuer) => CertifiedIssuer::signed_by(params, key, issuer).unwrap(),
         None => CertifiedIssuer::self_signed(params, key).unwrap(),
@@ -159,7 +159,8 @@ fn matches_hosts_against_alternative_names_only() {
 
 #[test]
 fn the_search_ends_among_cas_that_all_sign_each_other() {
-    let (root, key) = (issue("root", None, |_| {}), KeyPair::generate().unwrap().serialize_der());
+    let (root, key) =
+        (issue("root", None, |_| {}), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_der());
     let with_same_key = |number| {
         let mut params = CertificateParams::new([format!("ca{number}")]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

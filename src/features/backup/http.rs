@@ -6,21 +6,18 @@ use std::{
 };
 
 use http_body_util::{BodyExt as _, Limited};
-use hyper::{
-    Method, Version,
-    header::{CONTENT_LENGTH, DATE},
-};
+use hyper::header::DATE;
 use object_store::{
     BackoffConfig, ClientOptions, RetryConfig,
     client::{
-        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
+        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
     },
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{clock::BucketClock, http_options};
-use crate::client::{body::CompleteBody, tls::Authorities, with_causes};
+use crate::client::{tls::Authorities, with_causes};
 
 /// Attempts after the first one, to bridge a short failure.
 const FEW_RETRIES: usize = 4;
@@ -87,12 +84,8 @@ struct S3Connection {
 impl HttpService for S3Connection {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let is_list = request.uri().query().is_some_and(|query| query.contains("list-type="));
-        let is_download = request.method() == Method::GET;
         let sent = Instant::now();
-        let mut response = self.client.execute(request).await.map_err(|error| self.classify(error))?;
-        if is_download && response.version() == Version::HTTP_2 && response.status().is_success() {
-            response = require_length(response);
-        }
+        let response = self.client.execute(request).await.map_err(|error| self.classify(error))?;
         self.has_responded.store(true, Ordering::Relaxed);
         let date = response.headers().get(DATE).and_then(|date| date.to_str().ok());
         // A cache may repeat the date of an object, but not that of a list.
@@ -111,13 +104,6 @@ impl HttpService for S3Connection {
         let page = page.map_err(|error| self.classify(HttpError::new_boxed(HttpErrorKind::Interrupted, error)))?;
         Ok(HttpResponse::from_parts(head, page.to_bytes().into()))
     }
-}
-
-/// Makes a download fail if it ends before its announced length.
-fn require_length(response: HttpResponse) -> HttpResponse {
-    let bytes = response.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-    let interrupted = |error| HttpError::new_boxed(HttpErrorKind::Interrupted, error);
-    response.map(|body| HttpResponseBody::new(CompleteBody::with_length(body, bytes.unwrap_or(0)).map_err(interrupted)))
 }
 
 impl S3Connection {

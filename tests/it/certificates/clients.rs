@@ -101,7 +101,9 @@ fn accepts_the_forms_of_certificates_and_keys_that_etcd_accepts() {
         let sec1: EcPrivateKeyRfc5915Der<'_> = pair.private_key().as_der().unwrap();
         pki.write(&format!("{name}.key"), pem("EC PARAMETERS", b"curve") + &pem(label, sec1.as_ref()));
     }
-    let alone = CertifiedIssuer::self_signed(params("alone"), KeyPair::generate().unwrap()).unwrap();
+    let alone =
+        CertifiedIssuer::self_signed(params("alone"), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap();
     pki.store("alone", &alone);
     pki.write("ca.crt", fs::read_to_string(pki.path("ca.crt")).unwrap() + &alone.pem());
     for version in ["TLS1.2", "TLS1.3"] {
@@ -137,7 +139,15 @@ fn logs_and_counts_refused_handshakes() {
     let pki = pki();
     pki.issue("expired", |params| params.not_after = date_time_ymd(2001, 1, 1));
     let no_ca = pki.issue("no-ca", |params| params.is_ca = IsCa::ExplicitNoCa);
-    pki.store("forged", &CertifiedIssuer::signed_by(params("forged"), KeyPair::generate().unwrap(), &no_ca).unwrap());
+    pki.store(
+        "forged",
+        &CertifiedIssuer::signed_by(
+            params("forged"),
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+            &no_ca,
+        )
+        .unwrap(),
+    );
     pki.write("ca.crt", fs::read_to_string(pki.path("ca.crt")).unwrap() + &no_ca.pem());
     let server = start(&pki, SERVER);
     drop(TcpStream::connect(tls_address(&server)).unwrap());

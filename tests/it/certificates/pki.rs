@@ -35,7 +35,8 @@ impl Pki {
     pub(super) fn new() -> Pki {
         let mut params = params("ca");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        let ca = CertifiedIssuer::self_signed(params, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap();
         let pki = Pki { dir: tempfile::tempdir().unwrap(), ca };
         pki.write("ca.crt", pki.ca.pem());
         pki
@@ -64,7 +65,7 @@ impl Pki {
 
     /// Signs and stores a certificate.
     pub(super) fn issue(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) -> Signed {
-        self.issue_for(name, KeyPair::generate().unwrap(), change)
+        self.issue_for(name, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), change)
     }
 
     pub(super) fn issue_for(&self, name: &str, key: KeyPair, change: impl FnOnce(&mut CertificateParams)) -> Signed {
@@ -92,7 +93,8 @@ impl Pki {
         };
         let ecdsa_with_sha256 = sequence(&[&tagged(6, &[&[42, 134, 72, 206, 61, 4, 3, 2]])]);
         let validity = sequence(&[&tagged(0x17, &[b"200101000000Z"]), &tagged(0x18, &[b"29990101000000Z"])]);
-        let (key, serial) = (KeyPair::generate().unwrap(), tagged(2, &[name.as_bytes()]));
+        let (key, serial) =
+            (KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), tagged(2, &[name.as_bytes()]));
         let (issuer, subject) = (common_name("ca"), common_name(name));
         let body =
             sequence(&[&serial, &ecdsa_with_sha256, &issuer, &validity, &subject, &key.subject_public_key_info()]);

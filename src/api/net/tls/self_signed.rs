@@ -31,7 +31,8 @@ pub(crate) fn ensure(files: &TlsFiles, hosts: Vec<String>, years: u16) -> Result
     params.distinguished_name.push(DnType::OrganizationName, "revgate");
     params.is_ca = IsCa::ExplicitNoCa;
     (params.not_before, params.not_after) = (now - CLOCK_SKEW, now + YEAR * years.into());
-    let key = KeyPair::generate().map_err(setup)?;
+    // The default curve of rcgen changes between its releases.
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(setup)?;
     let certificate = params.self_signed(&key).map_err(setup)?;
     store(files, &certificate.pem(), &key.serialize_pem())
         .map_err(|error| pem::content(&files.cert, format!("cannot store a self-signed certificate: {error}")))?;
