@@ -310,6 +310,8 @@ pub struct Config {
 pub const AUTH_TOKEN_TTL_DEFAULT: Duration = Duration::from_secs(300);
 /// Default quota in bytes, used for `--quota-backend-bytes 0`.
 pub const QUOTA_DEFAULT_BYTES: i64 = 2 * 1024 * 1024 * 1024;
+/// Default limit of client connections, if the memory holds that many.
+pub(crate) const CONNECTIONS_MAX_DEFAULT: usize = 50_000;
 
 impl Config {
     /// Returns the time after which a request fails with a timeout: five seconds for the disk, plus two election

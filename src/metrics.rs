@@ -347,9 +347,11 @@ metrics! {
     backup_failures: IntCounter = counter("revgate_backup_failures_total", "Failed attempts to continue the backup.");
     backup_gaps: IntCounter =
         counter("revgate_backup_gaps_total", "Times that the backup has missed changes, or lost objects.");
-    key_memory: IntGauge = gauge("revgate_key_memory_bytes", "Memory that the keys and their history need at a start.");
+    key_memory: IntGauge = gauge("revgate_key_memory_bytes", "Memory that the keys, their history, the leases and the users need at a start.");
     key_memory_limit: IntGauge =
         gauge("revgate_key_memory_limit_bytes", "Memory for keys from which on writes that add data are refused.");
+    memory_limit: IntGauge = gauge("revgate_memory_limit_bytes", "Memory limit that the member divides among its uses.");
+    memory_used: IntGaugeVec = gauge_vec("revgate_memory_used_bytes", "Memory that the member counts for a use.", &["use"]);
     history_age: IntGauge =
         gauge("revgate_history_age_seconds", "Age of the oldest revision that is readable and has a time.");
     limit_compactions: IntCounterVec = counter_vec(

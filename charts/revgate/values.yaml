@@ -57,6 +57,7 @@ config:
   snapshotCount: 10000
   maxTxnOps: 128
   maxRequestBytes: 1572864
+  # With 50000, the connections must also fit into the memory limit. Any other number applies even if they do not.
   maxConnections: 50000
   # Maximum time that a stopping member waits for its clients. terminationGracePeriodSeconds must be longer.
   drainTimeoutSeconds: 10

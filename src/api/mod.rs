@@ -41,15 +41,6 @@ use std::{
 use futures_util::FutureExt as _;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use self::{
-    connection::connections::Connections,
-    net::{
-        descriptors::ConnectionLimits,
-        listener::{Acceptor, Accepts},
-    },
-    routing::accept::{Listener, accept},
-    telemetry::record::CallLog,
-};
 pub(crate) use self::{
     connection::state::Api,
     net::{
@@ -57,6 +48,17 @@ pub(crate) use self::{
         tls::self_signed::ensure as ensure_self_signed,
     },
     routing::split::ClientRequests,
+};
+use self::{
+    connection::{limits::Connections, shedding},
+    net::{
+        connection_memory::ConnectionMemory,
+        descriptors::ConnectionLimits,
+        listener::{Acceptor, Accepts},
+    },
+    request::limits::MEMORY_PER_BODY_BYTE,
+    routing::accept::{Listener, accept},
+    telemetry::record::CallLog,
 };
 pub use self::{
     net::{
@@ -75,12 +77,17 @@ pub(crate) use self::{
         write::{self as json_write, Object as JsonObject},
     },
     kv::{entry as entry_json, txn_result},
-    operator::cluster::{ClusterDiagnosis, ClusterJson, MemberJson},
+    operator::{
+        cluster::{ClusterDiagnosis, ClusterJson, MemberJson},
+        memory::MemoryJson,
+    },
     pipeline::call::WARNING_HEADER,
     request::options::{HINT_BRIEF, HINT_HEADER, HINT_NO_COUNT},
 };
 use crate::{
-    config::{SlowRequestLog, Transport},
+    config::{CONNECTIONS_MAX_DEFAULT, SlowRequestLog, Transport},
+    input::format_bytes,
+    memory::Use,
     metrics::Metrics,
     service::Services,
     task,
@@ -119,6 +126,9 @@ pub struct HttpListener {
 /// even when clients have reached the limit for client connections.
 const METRICS_CONNECTIONS_MAX: usize = 64;
 
+/// One request fits if it takes at most `1 / REQUEST_SHARE_MAX` of the memory limit.
+const REQUEST_SHARE_MAX: u64 = 4;
+
 /// The running API server.
 #[derive(Debug)]
 pub struct HttpServer {
@@ -144,14 +154,16 @@ impl HttpServer {
         metrics: Metrics,
     ) -> io::Result<HttpServer> {
         let listeners = listeners.into_iter().map(|listener| (listener, ClientRequests::All)).collect();
-        HttpServer::start_with(listeners, options, None, services, metrics)
+        let is_explicit = options.connections_max != CONNECTIONS_MAX_DEFAULT;
+        HttpServer::start_with(listeners, options, (None, is_explicit), services, metrics)
     }
 
     /// Like [`HttpServer::start`], with the requests of each listener, and the limit of streams on a connection.
+    /// An explicit limit of connections applies even if they do not fit into the memory.
     pub(crate) fn start_with(
         listeners: Vec<(HttpListener, ClientRequests)>,
         options: HttpOptions,
-        streams_max: Option<u32>,
+        (streams_max, is_limit_explicit): (Option<u32>, bool),
         services: Services,
         metrics: Metrics,
     ) -> io::Result<HttpServer> {
@@ -186,8 +198,13 @@ impl HttpServer {
         let wanted = ConnectionLimits { clients: options.connections_max, metrics: METRICS_CONNECTIONS_MAX };
         let limits = ConnectionLimits::within_process_limit(wanted, peer::FILE_DESCRIPTORS, api.services.has_peers());
         api.services.core.limits.allow_connections(limits.clients);
-        let of_clients = Arc::new(Connections::new(limits.clients));
-        let of_metrics = Arc::new(Connections::new(limits.metrics));
+        let of_clients = Arc::new(Connections::new(limits.clients, is_limit_explicit));
+        // Probes and scrapes never wait for memory. The reserve covers their few connections.
+        let of_metrics = Arc::new(Connections::new(limits.metrics, true));
+        let explicit_connections = is_limit_explicit.then_some(options.connections_max);
+        warn_of_flags_beyond_memory(&api, explicit_connections, tls.is_some());
+        let shed = shedding::run(Arc::clone(&api), Arc::clone(&of_clients));
+        api.tasks.spawn(accepting.clone().run_until_cancelled_owned(shed).map(drop).boxed());
         for (socket, accepts, serves, requests) in bound {
             let (connections, routes) = match serves {
                 Serves::Everything => (&of_clients, &client_routes),
@@ -246,5 +263,28 @@ impl HttpServer {
         }
         self.api.call_log.stop().await;
         self.workers
+    }
+}
+
+/// Logs the flags that allow more than the memory holds.
+fn warn_of_flags_beyond_memory(api: &Api, connections_max: Option<usize>, has_tls: bool) {
+    let memory = api.services.core.memory();
+    let limit = format_bytes(memory.shares().limit());
+    let fitting = memory.available(Use::Connections) / ConnectionMemory::initial_bytes(has_tls);
+    if let Some(configured) = connections_max.filter(|configured| *configured as u64 > fitting) {
+        tracing::warn!(
+            configured,
+            fitting,
+            limit,
+            "--max-connections allows more connections than fit into the memory, so the member may be killed: remove \
+             the flag, or raise the memory limit"
+        );
+    }
+    if (api.limits.text_bytes_max * MEMORY_PER_BODY_BYTE) as u64 > memory.shares().limit() / REQUEST_SHARE_MAX {
+        tracing::warn!(
+            limit,
+            "--max-request-bytes allows a request that does not fit into the memory, so the member may be killed: \
+             lower the flag, or raise the memory limit"
+        );
     }
 }

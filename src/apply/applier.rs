@@ -150,13 +150,22 @@ impl Applier {
         keys.sum()
     }
 
+    /// Returns the most keys that the commands delete.
+    pub(crate) fn deleted_keys_of(&self, commands: &[Command]) -> u64 {
+        commands
+            .iter()
+            .flat_map(|command| &command.base.request)
+            .map(|request| self.state.deleted_keys_max(request))
+            .sum()
+    }
+
     /// Replaces the whole state with a snapshot. The caller must apply no entry until `done` is called.
     ///
     /// # Errors
     /// Fails if a record is damaged. The state is then incomplete, and the member must stop.
-    pub fn install(&mut self, file: Replacement, records: SnapshotRecords, done: Callback) -> Result<(), String> {
+    pub fn install(&mut self, mut file: Replacement, records: SnapshotRecords, done: Callback) -> Result<(), String> {
         // The permissions come first, so that no client reads new data with old permissions.
-        records.restore(&self.state)?;
+        records.restore(&self.state, &mut file)?;
         self.metrics.set_auth_revision(&self.state);
         self.metrics.set_members(&self.state);
         self.metrics.set_leases(&self.state);
@@ -168,6 +177,7 @@ impl Applier {
         }
         let switched = move || {
             state.store.set_gaps_below(state.members.follow.gaps_below());
+            state.lessor.report_memory(state.store.memory());
             state.hub.skip_to(revision);
             state.members.follow.notify();
         };
@@ -455,15 +465,18 @@ impl Applier {
     /// clients have not received yet take too much memory.
     fn publish_and_reserve(
         &mut self,
-        (changes, response_bytes): (Option<ChangeSet>, u64),
+        (changes, response_bytes): (Option<ChangeSet>, Option<u64>),
     ) -> Result<Option<Reservation>, ApiError> {
         self.publish(changes);
-        if !self.is_awaited || response_bytes < SMALL_WRITE_RESPONSE_BYTES {
+        if !self.is_awaited || response_bytes.is_some_and(|bytes| bytes < SMALL_WRITE_RESPONSE_BYTES) {
             return Ok(None);
         }
+        let dropped = || ApiError::AnswerDropped { revision: self.state.store.revision() };
+        let response_bytes = response_bytes.ok_or_else(dropped)?;
         let (reservation, total_bytes) = self.response_bytes.reserve(response_bytes);
-        if total_bytes > RESPONSES_BYTES_MAX {
-            return Err(ApiError::AnswerDropped { revision: self.state.store.revision() });
+        let bytes_max = RESPONSES_BYTES_MAX.min(self.state.store.memory().shares().requests());
+        if total_bytes > bytes_max.max(response_bytes) {
+            return Err(dropped());
         }
         Ok(Some(reservation))
     }

@@ -8,6 +8,7 @@ use prost::Message;
 use super::ReplicatedState;
 use crate::{
     limits::LimitKind,
+    memory::Use,
     metrics::Metrics,
     proto::revgatepb::{InternalRaftRequest, internal_raft_request::Request},
 };
@@ -40,6 +41,7 @@ pub(super) struct ApplyMetrics {
     known_peers: IntGaugeVec,
     is_learner: IntGauge,
     leases: IntGauge,
+    key_memory: IntGauge,
     lease_granted: IntCounter,
     lease_revoked: IntCounter,
     lease_ttl: Histogram,
@@ -60,6 +62,7 @@ impl ApplyMetrics {
             known_peers: metrics.known_peers.clone(),
             is_learner: metrics.is_learner.clone(),
             leases: metrics.limit_used.with_label_values(&[LimitKind::Leases.name()]),
+            key_memory: metrics.key_memory.clone(),
             lease_granted: metrics.lease_granted.clone(),
             lease_revoked: metrics.lease_revoked.clone(),
             lease_ttl: metrics.lease_ttl.clone(),
@@ -105,10 +108,13 @@ impl ApplyMetrics {
     }
 
     pub(super) fn set_leases(&self, state: &ReplicatedState) {
-        self.leases.set(state.lessor.count() as i64);
+        let memory = state.store.memory();
+        self.leases.set(state.lessor.report_memory(memory) as i64);
+        self.key_memory.set(memory.stored_peak().cast_signed());
     }
 
     pub(super) fn set_auth_revision(&self, state: &ReplicatedState) {
+        state.store.memory().report(Use::Users, state.auth.stored_bytes() as u64);
         self.auth_revision.set(i64::try_from(state.auth.revision()).unwrap_or(i64::MAX));
     }
 

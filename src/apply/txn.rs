@@ -38,8 +38,15 @@ const READ_ATTEMPTS_MAX: usize = 16;
 pub fn evaluate_read_only(store: &Store, txn: &TxnRequest) -> Result<TxnResponse, ApiError> {
     for _ in 0..READ_ATTEMPTS_MAX {
         let revision = store.revision();
-        let mut execution = Execution::new(View::Read { store, revision }, true);
+        let mut execution = Execution::new(store, View::Read { store, revision }, true);
         match execution.txn(store.compact_revision(), txn) {
+            Ok(_) if execution.has_dropped_pairs => {
+                return Err(ApiError::LimitExceeded(format!(
+                    "its answer has more than {} bytes, which is the most that the memory limit allows: ask for fewer \
+                     keys, or send the range requests one by one instead of in a txn",
+                    execution.kept_bytes_max
+                )));
+            }
             Ok((response, _)) => return Ok(response),
             // A compaction has removed the revision. Try again with the latest one.
             Err(Failure::Refused(ApiError::Compacted)) if store.compact_revision() > revision => {}
@@ -58,6 +65,10 @@ pub(super) struct Execution<'s> {
     usage: Usage,
     /// True if a client waits for the response. Otherwise, the response contains no pairs.
     is_awaited: bool,
+    /// Size of the response from which on its pairs are dropped, in bytes. It differs between members, so it must not
+    /// change the outcome of a write.
+    kept_bytes_max: u64,
+    has_dropped_pairs: bool,
     extension: Option<&'s Extension>,
     /// Leases of the extension to which the command has attached keys.
     attached: Vec<NewLease>,
@@ -65,7 +76,7 @@ pub(super) struct Execution<'s> {
 
 impl<'s> Execution<'s> {
     pub(super) fn begin(store: &'s Store, lessor: &'s Lessor, is_awaited: bool) -> Execution<'s> {
-        Execution::new(View::Write { txn: store.write(), lessor }, is_awaited)
+        Execution::new(store, View::Write { txn: store.write(), lessor }, is_awaited)
     }
 
     /// Like [`Execution::begin`], for a command that must pass [`Execution::check_quotas`].
@@ -74,7 +85,7 @@ impl<'s> Execution<'s> {
         if state.members.quotas.is_active() {
             txn.track_sizes();
         }
-        Execution::new(View::Write { txn, lessor: &state.lessor }, is_awaited)
+        Execution::new(&state.store, View::Write { txn, lessor: &state.lessor }, is_awaited)
     }
 
     /// Fails if the changes exceed the quota of a prefix. `millis` is the time of the log entry.
@@ -82,8 +93,16 @@ impl<'s> Execution<'s> {
         prefix_quotas::enforce(state, self.writer()?.0, time)
     }
 
-    fn new(view: View<'s>, is_awaited: bool) -> Execution<'s> {
-        Execution { view, usage: Usage::default(), is_awaited, extension: None, attached: Vec::new() }
+    fn new(store: &Store, view: View<'s>, is_awaited: bool) -> Execution<'s> {
+        Execution {
+            view,
+            usage: Usage::default(),
+            is_awaited,
+            kept_bytes_max: store.memory().shares().whole_response(),
+            has_dropped_pairs: false,
+            extension: None,
+            attached: Vec::new(),
+        }
     }
 
     pub(super) fn with_extension(self, extension: Option<&'s Extension>) -> Execution<'s> {
@@ -111,13 +130,14 @@ impl<'s> Execution<'s> {
         if is_known { Ok(()) } else { Err(ApiError::LeaseNotFound) }
     }
 
-    /// Makes the changes visible. Returns them, or `None` if nothing changed, and the size of the response in bytes.
-    pub(super) fn finish(self) -> (Option<ChangeSet>, u64) {
+    /// Makes the changes visible. Returns them, or `None` if nothing changed, and the size of the response in bytes,
+    /// or `None` if the response is incomplete.
+    pub(super) fn finish(self) -> (Option<ChangeSet>, Option<u64>) {
         let changes = match self.view {
             View::Write { txn, .. } => txn.end(),
             View::Read { .. } => None,
         };
-        (changes, self.usage.response_bytes())
+        (changes, (!self.has_dropped_pairs).then_some(self.usage.response_bytes()))
     }
 
     fn writer(&mut self) -> Result<(&mut WriteTxn<'s>, &'s Lessor), ApiError> {
@@ -171,11 +191,14 @@ impl<'s> Execution<'s> {
     fn pairs(&mut self, query: &RangeQuery) -> Result<(Vec<mvccpb::KeyValue>, bool, i64), Failure> {
         let (mut kvs, mut outcome) = (Vec::new(), Ok(()));
         let (more, count) = self.view.range(query, &mut |kv| {
+            // A single value may exceed the limit, if `--max-request-bytes` allows it.
+            let is_first = self.usage.response_bytes() == 0;
             outcome = self.usage.add_response(&kv);
+            self.has_dropped_pairs |= !is_first && self.usage.response_bytes() > self.kept_bytes_max;
             if outcome.is_err() {
                 return ControlFlow::Break(());
             }
-            if self.is_awaited {
+            if self.is_awaited && !self.has_dropped_pairs {
                 kvs.push(kv.to_owned());
             }
             ControlFlow::Continue(())

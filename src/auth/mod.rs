@@ -117,6 +117,18 @@ impl AuthStore {
         AuthStore { oidc: oidc.map(Arc::new), ..self }
     }
 
+    /// Returns the memory of the users and roles, in bytes.
+    pub(crate) fn stored_bytes(&self) -> usize {
+        self.tables.read().total_bytes
+    }
+
+    /// Limits the memory of the tokens, and returns it. Both are in bytes.
+    pub(crate) fn limit_tokens(&self, bytes_max: usize) -> usize {
+        let verified_bytes = self.oidc.as_ref().map_or(0, |oidc| oidc.limit(bytes_max / 2));
+        let Tokens::Simple(tokens) = &self.tokens else { return verified_bytes };
+        verified_bytes + tokens.limit(bytes_max - verified_bytes.min(bytes_max / 2))
+    }
+
     pub(crate) fn oidc(&self) -> Option<&Arc<OidcTokens>> {
         self.oidc.as_ref()
     }

@@ -9,7 +9,7 @@ use std::{
     ops::Range,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -28,8 +28,10 @@ pub(crate) const LOGIN_NAME: &str = "oidc";
 pub(crate) const TOKEN_BYTES_MAX: usize = 16 << 10;
 /// Largest difference between the clocks of the issuer and of this member, in seconds.
 const CLOCK_SKEW_SECS: f64 = 60.0;
-/// Size of the verified tokens at which the cache begins again.
+/// Maximum size of the verified tokens under any memory limit.
 const CACHE_BYTES_MAX: usize = 8 << 20;
+/// Memory of a verified token in addition to its text, in bytes.
+const ENTRY_BYTES: usize = 192;
 /// Shortest time between two log lines with the same reason.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Refusals without a success in between are reported if they have gone on for this long, and until they are this old.
@@ -124,12 +126,28 @@ pub(crate) struct OidcTokens {
     refusals: Mutex<Refusals>,
     /// True if a token was accepted after the last refusal.
     has_accepted: AtomicBool,
+    /// Size of the verified tokens at which the cache begins again, in bytes.
+    cache_bytes_max: AtomicUsize,
 }
 
 impl OidcTokens {
     pub(crate) fn new(clock: Arc<dyn Clock>, audience: String, issuers: usize) -> OidcTokens {
         let trust = RwLock::new(Trust { keys: vec![None; issuers].into(), ..Trust::default() });
-        OidcTokens { clock, audience, trust, refusals: Mutex::default(), has_accepted: false.into() }
+        OidcTokens {
+            clock,
+            audience,
+            trust,
+            refusals: Mutex::default(),
+            has_accepted: false.into(),
+            cache_bytes_max: CACHE_BYTES_MAX.into(),
+        }
+    }
+
+    /// Limits the cache of verified tokens, and returns its memory. Both are in bytes.
+    pub(super) fn limit(&self, bytes_max: usize) -> usize {
+        self.cache_bytes_max.store(bytes_max.min(CACHE_BYTES_MAX), Ordering::Relaxed);
+        let trust = self.trust.read();
+        trust.verified_bytes + trust.verified.len() * ENTRY_BYTES
     }
 
     /// Replaces the keys of the issuer at a place of the list. Returns true if they have changed.
@@ -239,7 +257,7 @@ impl OidcTokens {
         let mut trust = self.trust.write();
         // The key may have been withdrawn in the meantime.
         if Arc::ptr_eq(&trust.keys, &keys) {
-            if trust.verified_bytes + token.len() > CACHE_BYTES_MAX {
+            if trust.verified_bytes + token.len() > self.cache_bytes_max.load(Ordering::Relaxed) {
                 *trust = Trust { keys, ..Trust::default() };
             }
             trust.verified_bytes += token.len();

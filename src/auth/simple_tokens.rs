@@ -6,7 +6,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use parking_lot::Mutex;
 
-use crate::{clock::Clock, error::ApiError};
+use crate::{clock::Clock, error::ApiError, memory::costs::allocation_bytes};
 
 const PREFIX_LETTERS: usize = 16;
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
@@ -15,7 +15,10 @@ const UNBIASED_BELOW: u8 = 52 * 4;
 const RANDOM_BYTES: usize = 32;
 /// Maximum number of tokens. Above it, the least recently used tokens are evicted.
 const TOKENS_MAX: usize = 100_000;
-const EVICTED_AT_ONCE: usize = TOKENS_MAX / 16;
+/// An eviction removes `1 / EVICTED_SHARE` of the tokens.
+const EVICTED_SHARE: usize = 16;
+/// Memory of a token without the name of its user, in bytes. The table is between half and completely full.
+const TOKEN_BYTES: usize = 160;
 
 /// The tokens of one member.
 pub struct SimpleTokens {
@@ -29,12 +32,51 @@ struct Known {
     tokens: HashMap<String, Token>,
     /// Time of the next removal of expired tokens.
     next_sweep: Duration,
+    /// Memory of the tokens, in bytes.
+    bytes: usize,
+    bytes_max: Option<usize>,
+}
+
+impl Known {
+    fn retain(&mut self, is_kept: impl Fn(&Token) -> bool) {
+        self.tokens.retain(|_, token| is_kept(token));
+        self.tokens.shrink_to(self.tokens.len() + self.tokens.len() / 4);
+        self.bytes = self.tokens.values().map(Token::memory_bytes).sum();
+    }
+
+    fn is_full(&self) -> bool {
+        self.tokens.len() >= TOKENS_MAX || self.bytes_max.is_some_and(|bytes_max| self.bytes > bytes_max)
+    }
+
+    /// Removes the least recently used tokens until there is space for another one.
+    fn evict(&mut self) {
+        while self.is_full() {
+            let mut expiries: Vec<Duration> = self.tokens.values().map(|token| token.expiry).collect();
+            let last = *expiries.select_nth_unstable(self.tokens.len() / EVICTED_SHARE).1;
+            self.retain(|token| token.expiry > last);
+            tracing::warn!(kept = self.tokens.len(), "too many tokens: evicted the least recently used ones");
+        }
+    }
+
+    /// Removes the expired tokens, at most once in `interval`.
+    fn sweep(&mut self, now: Duration, interval: Duration) {
+        if self.next_sweep <= now {
+            self.retain(|token| token.expiry > now);
+            self.next_sweep = now + interval;
+        }
+    }
 }
 
 struct Token {
     user: String,
     /// Expiry on the monotonic clock.
     expiry: Duration,
+}
+
+impl Token {
+    fn memory_bytes(&self) -> usize {
+        TOKEN_BYTES + allocation_bytes(self.user.len())
+    }
 }
 
 /// Returns sixteen random letters, the first part of a new token.
@@ -69,22 +111,31 @@ impl SimpleTokens {
     pub(super) fn assign(&self, token: &str, user: &str) {
         let now = self.clock.monotonic();
         let mut known = self.known.lock();
-        if known.next_sweep <= now {
-            known.tokens.retain(|_, token| token.expiry > now);
-            known.next_sweep = now + self.ttl;
+        known.sweep(now, self.ttl);
+        known.evict();
+        let assigned = Token { user: user.to_owned(), expiry: now + self.ttl };
+        known.bytes += assigned.memory_bytes();
+        known.bytes -= known.tokens.insert(token.to_owned(), assigned).map_or(0, |replaced| replaced.memory_bytes());
+    }
+
+    /// Limits the memory of the tokens, and returns it. Both are in bytes.
+    pub(super) fn limit(&self, bytes_max: usize) -> usize {
+        let mut known = self.known.lock();
+        known.bytes_max = Some(bytes_max);
+        known.sweep(self.clock.monotonic(), self.ttl);
+        if known.bytes > bytes_max {
+            known.evict();
         }
-        if known.tokens.len() >= TOKENS_MAX {
-            evict(&mut known.tokens);
-        }
-        known.tokens.insert(token.to_owned(), Token { user: user.to_owned(), expiry: now + self.ttl });
+        known.bytes
     }
 
     /// Returns the user of a token, and extends the token to its full lifetime.
     pub(super) fn user_of(&self, token: &str) -> Option<String> {
         let now = self.clock.monotonic();
-        let mut known = self.known.lock();
+        let known = &mut *self.known.lock();
         let found = known.tokens.get_mut(token)?;
         if found.expiry <= now {
+            known.bytes -= found.memory_bytes();
             known.tokens.remove(token);
             return None;
         }
@@ -93,21 +144,12 @@ impl SimpleTokens {
     }
 
     pub(super) fn drop_user(&self, user: &str) {
-        self.known.lock().tokens.retain(|_, token| token.user != user);
+        self.known.lock().retain(|token| token.user != user);
     }
 
     pub(super) fn drop_all(&self) {
-        self.known.lock().tokens.clear();
+        self.known.lock().retain(|_| false);
     }
-}
-
-/// Removes the least recently used tokens.
-fn evict(tokens: &mut HashMap<String, Token>) {
-    let mut expiries: Vec<Duration> = tokens.values().map(|token| token.expiry).collect();
-    let (_, last, _) = expiries.select_nth_unstable(EVICTED_AT_ONCE);
-    let last = *last;
-    tokens.retain(|_, token| token.expiry > last);
-    tracing::warn!(kept = tokens.len(), "too many tokens: evicted the least recently used ones");
 }
 
 impl std::fmt::Debug for SimpleTokens {
@@ -179,6 +221,21 @@ mod tests {
         assert_eq!(tokens.user_of("t.0"), None);
         assert_eq!(tokens.user_of("t.last").as_deref(), Some("ann"));
         assert_eq!(tokens.user_of(&format!("t.{}", TOKENS_MAX - 1)).as_deref(), Some("ann"));
+    }
+
+    #[test]
+    fn a_memory_limit_evicts_the_oldest_tokens_and_expired_ones_free_their_memory() {
+        let (clock, tokens) = tokens();
+        for number in 0..1_000 {
+            tokens.assign(&format!("t.{number}"), "ann");
+            clock.advance(Duration::from_millis(1));
+        }
+        let bytes = tokens.limit(usize::MAX);
+        assert_eq!(tokens.limit(bytes), bytes);
+        assert!((bytes / 3..=bytes / 2).contains(&tokens.limit(bytes / 2)));
+        assert_eq!((tokens.user_of("t.0"), tokens.user_of("t.999").as_deref()), (None, Some("ann")));
+        clock.advance(TTL);
+        assert_eq!(tokens.limit(bytes), 0);
     }
 
     #[test]

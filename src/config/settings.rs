@@ -11,7 +11,7 @@ use std::{
 
 use hyper::HeaderMap;
 
-use super::{Config, ListenUrl, TlsPolicies};
+use super::{CONNECTIONS_MAX_DEFAULT, Config, ListenUrl, TlsPolicies};
 
 /// All settings of a member. Dereferences to its [`Config`].
 ///
@@ -28,6 +28,8 @@ pub struct Settings {
     pub(crate) listen_client_http_urls: Vec<ListenUrl>,
     /// Maximum number of open streams on one HTTP/2 connection of a client.
     pub(crate) streams_max: Option<u32>,
+    /// True if a flag, a variable or a file has set the limit of connections.
+    pub(crate) is_connections_max_given: bool,
     /// True if no file is synced.
     pub(crate) skips_syncs: bool,
     /// True if operators may remove a member even if the cluster then lacks a quorum.
@@ -199,6 +201,13 @@ impl Default for IntegrityConfig {
     }
 }
 
+impl Settings {
+    /// Returns true if the limit of connections applies even if they do not fit into the memory.
+    pub(crate) fn has_explicit_connections_max(&self) -> bool {
+        self.is_connections_max_given || self.connections_max != CONNECTIONS_MAX_DEFAULT
+    }
+}
+
 impl From<Config> for Settings {
     fn from(config: Config) -> Settings {
         Settings {
@@ -207,6 +216,7 @@ impl From<Config> for Settings {
             first_start_errors: Vec::new(),
             listen_client_http_urls: Vec::new(),
             streams_max: None,
+            is_connections_max_given: false,
             skips_syncs: false,
             skips_quorum_check: false,
             is_named_etcd: false,

@@ -24,7 +24,7 @@ use crate::{
     disk::Disk,
     error::ApiError,
     members::Members,
-    memory::{Budgets, IMPORT_BYTES_MAX},
+    memory::IMPORT_BYTES_MAX,
     metrics::{Metrics, StageTimes},
     mvcc::Store,
     proto::{
@@ -77,7 +77,6 @@ pub(super) struct Inner {
     pub(super) store: Store,
     pub(super) auth: Arc<AuthStore>,
     pub(super) request_bytes_max: usize,
-    pub(super) unwritten_bytes_max: u64,
     /// Result of the Raft thread; `None` after a call to [`Consensus::shutdown`].
     pub(super) stopped: Mutex<Option<oneshot::Receiver<Result<(), ConsensusError>>>>,
 }
@@ -117,8 +116,7 @@ impl Consensus {
         let parts = Parts { options, transport, disk, store: store.clone(), metrics: metrics.clone() };
         let (member, stopped) = raft_thread::start(parts, applier).await?;
         let stopped = Mutex::new(Some(stopped));
-        let unwritten_bytes_max = Budgets::of_process().unwritten_bytes;
-        let inner = Inner { member, members, store, auth, request_bytes_max, unwritten_bytes_max, stopped };
+        let inner = Inner { member, members, store, auth, request_bytes_max, stopped };
         Ok(Consensus { inner: Arc::new(inner) })
     }
 
@@ -200,11 +198,10 @@ impl Consensus {
         let reserve = &self.inner.member.reserve;
         let exceeds_reserve =
             reserve.disk_full_reason().is_some() && reserve.free_bytes() < bytes.saturating_add(reserve.kept_bytes());
-        let has_backlog = self.inner.store.unwritten_bytes() > self.inner.unwritten_bytes_max;
         if grows {
             return Err(ApiError::DiskFull(reason));
         }
-        if exceeds_reserve || has_backlog {
+        if exceeds_reserve || self.is_file_far_behind() {
             return Err(exhausted_reserve(&reason));
         }
         Ok(())
@@ -239,10 +236,25 @@ impl Consensus {
             _ => APPLY_LAG_ENTRIES_MAX,
         };
         let lag = status.committed().saturating_sub(status.applied());
-        if lag > lag_max || self.inner.store.unwritten_bytes() > self.inner.unwritten_bytes_max {
+        // The proposal of a client that has given up stays in the queue, and no request holds its memory.
+        let is_queue_long =
+            self.inner.member.proposals.waiting_bytes() > self.inner.store.memory().shares().stalled_writes();
+        let grows = || command.request.as_ref().is_some_and(|request| growth_bytes(request) > 0);
+        if lag > lag_max || self.is_file_far_behind() || (is_queue_long && grows()) {
             return Err(ApiError::TooManyRequests);
         }
         Ok(())
+    }
+
+    /// Returns true if the changes that are not in the backend file take all the memory that they may.
+    pub(super) fn is_file_far_behind(&self) -> bool {
+        self.inner.store.unwritten_bytes() > self.inner.store.memory().shares().stalled_writes()
+    }
+
+    /// Returns the memory of the proposals and of the log entries, in bytes.
+    pub(crate) fn queued_bytes(&self) -> u64 {
+        let member = &self.inner.member;
+        member.proposals.waiting_bytes() + member.log.cache().bytes as u64
     }
 
     /// Waits until a local read sees every write that was acknowledged before this call. Concurrent callers share one

@@ -3,6 +3,7 @@
 //! This module wraps the `openraft` library and exposes none of its types. It does not interpret commands, and does not
 //! depend on the formats of the log and of the backend file.
 
+mod apply_memory;
 mod error;
 mod handle;
 mod integrity;
@@ -26,6 +27,7 @@ mod state_machine;
 mod tests;
 mod types;
 
+pub(crate) use self::apply_memory::reserve_for_apply;
 pub use self::{
     error::ConsensusError,
     handle::{Consensus, Status},

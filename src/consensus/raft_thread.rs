@@ -20,12 +20,7 @@ use tokio::{
 use super::{
     error::ConsensusError,
     leadership::{Leadership, log_survey::LogSurvey},
-    log::{
-        admission::Admission,
-        durable_log::DurableLog,
-        log_store::{LogStore, ReplicationOptions},
-        recovery,
-    },
+    log::{admission::Admission, durable_log::DurableLog, log_store::LogStore, options::ReplicationOptions, recovery},
     member_status::MemberStatus,
     network::{
         Network,
@@ -47,7 +42,7 @@ use crate::{
     config,
     disk::Disk,
     members::{Members, NewMember},
-    memory::{Budgets, WAL_QUEUE_BYTES_MAX},
+    memory::WAL_QUEUE_BYTES_MAX,
     metrics::Metrics,
     mvcc::{LogPosition, Store},
     wal::{self, Wal, WalError},
@@ -55,6 +50,8 @@ use crate::{
 
 /// Minimum number of entries per purge. Each purge writes a record to the log.
 const PURGE_BATCH_ENTRIES: u64 = 64;
+/// Capacity of the library's queue for the state machine, in commands. The queue allocates only what it uses.
+const QUEUED_COMMITS_MAX: u64 = 1 << 24;
 /// Interval between two checks of the free disk space and of the size of the log.
 const DISK_FULL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -273,7 +270,8 @@ pub(super) fn open_log(
         queue_bytes_max: WAL_QUEUE_BYTES_MAX,
         purged_segments_kept: options.wals_max,
     };
-    let bytes_max = Budgets::of_process().loaded_log_bytes;
+    let memory = Arc::clone(store.memory());
+    let bytes_max = memory.shares().loaded_log();
     let wanted = wal::Wanted { from_index, needed_index: applied.index, bytes_max };
     let (wal, recovered) = Wal::open_with(disk, &options.wal_dir, &metadata, wanted, wal_options, metrics)?;
     if recovered.metadata != metadata {
@@ -292,8 +290,13 @@ pub(super) fn open_log(
     let durable = DurableLog::new(Box::new(move |index| store.set_durable_log_index(index)));
     let kept = options.snapshot_catchup_entries;
     let kept_entries = Some(kept..kept + options.snapshot_count.max(PURGE_BATCH_ENTRIES));
-    let replication =
-        ReplicationOptions { disk_thread, snapshot_thread, kept_entries, segment_bytes: options.wal_segment_bytes };
+    let replication = ReplicationOptions {
+        disk_thread,
+        snapshot_thread,
+        kept_entries,
+        segment_bytes: options.wal_segment_bytes,
+        memory,
+    };
     let status = Arc::new(MemberStatus::new(options.member_id));
     LogStore::new(wal, recovered, applied, durable, replication, status, metrics.clone())
 }
@@ -323,6 +326,9 @@ fn raft_config(options: &ConsensusOptions) -> Result<Config, ConsensusError> {
         allow_log_reversion: Some(true),
         // Each start begins a new term, as in etcd. The first entry of the term commits all earlier entries of the log.
         enable_leader_restore: Some(false),
+        // The library queues a command for each commit, and stops voting while the queue is full. The backlog of a
+        // follower ends long before. `enable_unbounded_state_machine_buffer` would add a task to every write.
+        state_machine_channel_size: Some(QUEUED_COMMITS_MAX),
         ..Config::default()
     }
     .validate()

@@ -94,17 +94,8 @@ impl Consensus {
             drop(stop.send(result));
         });
         let Ok(member) = member.await else { return Err(stopped.await.unwrap().unwrap_err()) };
-        let unwritten_bytes_max = crate::memory::Budgets::of_process().unwritten_bytes;
         Ok(Consensus {
-            inner: Arc::new(Inner {
-                member,
-                members,
-                store,
-                auth,
-                request_bytes_max,
-                unwritten_bytes_max,
-                stopped: Some(stopped).into(),
-            }),
+            inner: Arc::new(Inner { member, members, store, auth, request_bytes_max, stopped: Some(stopped).into() }),
         })
     }
 

@@ -18,6 +18,7 @@ use tokio::{sync::oneshot, time::Instant};
 
 use self::snapshot::{ReceivedSnapshot, Snapshot, SnapshotData};
 use super::{
+    apply_memory::reserve_for_apply,
     log::log_store::LogStore,
     member_status::MemberStatus,
     proposer::{forwarding::ForwardedBatches, wakeups},
@@ -148,6 +149,11 @@ impl StateMachine {
         let is_inline = is_only_member || (keys <= INLINE_KEYS_MAX && !self.store.is_file_cold());
         #[cfg(test)]
         super::pause::spend_apply_time(keys, is_inline).await;
+        let deleted_keys = if keys > INLINE_KEYS_MAX { self.applier.lock().deleted_keys_of(&commands) } else { 0 };
+        let _memory = match deleted_keys {
+            0 => None,
+            keys => Some(Box::pin(reserve_for_apply(self.store.memory(), keys * self.store.deleted_key_bytes())).await),
+        };
         let applier = Arc::clone(&self.applier);
         let apply = move || {
             let mut commands = commands.iter().map(|command| (&command.base, command.extension.as_deref()));
@@ -263,6 +269,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let SnapshotData::Received(received) = data else { return Err(io::Error::other("not a received snapshot")) };
         let ReceivedSnapshot { name, file, records } = *received;
         let (position, started) = (file.position(), Instant::now());
+        let _memory = reserve_for_apply(self.store.memory(), file.added_bytes(self.store.memory())).await;
         self.log.announce_snapshot(position).await?;
         self.log.disk_thread().run(|| name.rename()).await?;
         let (done, installed) = callback();

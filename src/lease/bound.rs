@@ -24,7 +24,7 @@ impl Lessor {
             match table.get(new.id) {
                 _ if new.id == 0 => return Err(ApiError::LeaseNotFound),
                 _ if new.ttl_secs > TTL_MAX_SECS => return Err(ApiError::LeaseTtlTooLarge),
-                Some(lease) if lease.owner == 0 || new.owner == 0 => return Err(ApiError::LeaseExists),
+                Some(_) if table.owner_of(new.id) == 0 || new.owner == 0 => return Err(ApiError::LeaseExists),
                 Some(_) => {}
                 None => added += 1,
             }
@@ -34,10 +34,9 @@ impl Lessor {
         let mut added_ttls = Vec::with_capacity(added);
         for &NewLease { id, ttl_secs, owner } in leases {
             let record = LeaseRecord { id, ttl_secs: ttl_secs.max(TTL_MIN_SECS), is_bound: true, owner };
-            if let Some(lease) = table.get_mut(id) {
-                lease.ttl_secs = record.ttl_secs;
-                lease.owner = owner;
-                lease.observer = None;
+            if table.get(id).is_some() {
+                table.set_ttl(id, record.ttl_secs);
+                table.set_owner(id, owner);
                 writes.push(write_of(record));
             } else {
                 writes.push(self.insert(&mut table, record));
@@ -54,7 +53,7 @@ impl Lessor {
         let mut emptied = std::mem::take(&mut table.emptied);
         // A later operation of the command may have attached another key.
         emptied.retain(|id| {
-            may_remove && table.get(*id).is_some_and(|lease| lease.keys.is_empty()) && table.remove(*id).is_ok()
+            may_remove && table.get(*id).is_some_and(|lease| lease.keys.len() == 0) && table.remove(*id).is_ok()
         });
         emptied.into_iter().map(deletion).collect()
     }
@@ -67,12 +66,11 @@ impl Lessor {
     /// Fails unless a lease has the given owner and the given key. The receiver resolves when that may have changed.
     pub(crate) fn observe(&self, lease: OwnedLease, key: &[u8]) -> Result<oneshot::Receiver<()>, ApiError> {
         let mut table = self.table.lock();
-        let lease = table.owned(lease)?;
-        if !lease.keys.contains(key) {
+        if !table.owned(lease)?.keys.contains(key) {
             return Err(ApiError::LeaseNotFound);
         }
         let (sender, receiver) = oneshot::channel();
-        lease.observer = Some(sender);
+        table.set_observer(lease.id, sender);
         Ok(receiver)
     }
 }

@@ -7,11 +7,12 @@
 //! expired leases through the log. A lease never expires before its full TTL has passed on one primary.
 
 mod bound;
+mod keys;
 mod table;
 #[cfg(test)]
 mod tests;
 
-use std::{ops::Bound, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -21,7 +22,11 @@ use self::table::LeaseTable;
 use crate::{
     clock::Clock,
     error::{ApiError, Reason},
-    mvcc::{BucketWrite, buckets},
+    memory::{
+        MemoryAccount, Use,
+        costs::{LEASE_BYTES, LEASE_PEAK_BYTES},
+    },
+    mvcc::{BucketWrite, MvccError, buckets},
     proto::{
         command::{LeaseRecord, OwnedLease},
         etcdserverpb::LeaseTimeToLiveResponse,
@@ -34,8 +39,7 @@ const TTL_MIN_SECS: i64 = 1;
 pub const TTL_MAX_SECS: i64 = 9_000_000_000;
 /// TTL of a lease of a followed etcd until its real TTL is known, in seconds. Few clients choose this value.
 pub(crate) const PLACEHOLDER_TTL_SECS: i64 = 59;
-/// Leases can only be granted while fewer than this number exist. A million leases take about 250 MB of memory. A
-/// restore may load more leases.
+/// Leases can only be granted while fewer than this number exist. A restore may load more leases.
 pub const LEASES_MAX: usize = if cfg!(test) { 10_000 } else { 1_000_000 };
 /// A name of an earlier release. The rate of expiries has no limit.
 #[doc(hidden)]
@@ -49,6 +53,24 @@ pub struct Lessor {
     clock: Arc<dyn Clock>,
     pauses: Mutex<Pauses>,
     table: Mutex<LeaseTable>,
+}
+
+/// The decoded records of the bucket `lease`.
+pub(crate) struct StoredLeases(Vec<LeaseRecord>);
+
+impl StoredLeases {
+    /// Decodes the pairs that `visit_pairs` passes to its argument. The inner error names a damaged record.
+    pub(crate) fn read(
+        visit_pairs: impl FnOnce(&mut dyn FnMut(&[u8], &[u8])) -> Result<(), MvccError>,
+    ) -> Result<Result<StoredLeases, String>, MvccError> {
+        let mut records = Vec::new();
+        let mut damage = None;
+        visit_pairs(&mut |key, value| match decode(key, value) {
+            Ok(record) => records.push(record),
+            Err(what) => drop(damage.get_or_insert(what)),
+        })?;
+        Ok(damage.map_or(Ok(StoredLeases(records)), Err))
+    }
 }
 
 /// Time during which leases do not count down.
@@ -81,17 +103,32 @@ impl Lessor {
     /// # Errors
     /// Fails if a record cannot be read. The error names the record, and the leases are unchanged.
     pub fn restore(&self, stored: &[(Bytes, Bytes)], attachments: Vec<(i64, Bytes)>) -> Result<(), String> {
-        let mut table = LeaseTable::default();
-        for (key, value) in stored {
-            table.insert(decode(key, value)?, Duration::MAX);
+        let records = stored.iter().map(|(key, value)| decode(key, value)).collect::<Result<_, _>>()?;
+        self.replace(StoredLeases(records), || attachments);
+        Ok(())
+    }
+
+    /// Like [`restore`](Self::restore). Drops the old leases before it calls `attachments`, so that the memory never
+    /// holds both. Other calls wait meanwhile.
+    pub(crate) fn replace(&self, stored: StoredLeases, attachments: impl FnOnce() -> Vec<(i64, Bytes)>) {
+        let mut table = self.table.lock();
+        *table = LeaseTable::default();
+        for record in stored.0 {
+            table.insert(record, Duration::MAX);
         }
-        for (id, key) in attachments {
+        for (id, key) in attachments() {
             if id != 0 && table.attach(&key, id).is_err() {
                 tracing::warn!(lease = id, key_bytes = key.len(), "key references an unknown lease");
             }
         }
-        *self.table.lock() = table;
-        Ok(())
+    }
+
+    /// Reports the memory of the leases to the account, and returns their number.
+    pub(crate) fn report_memory(&self, memory: &MemoryAccount) -> usize {
+        let table = self.table.lock();
+        let peak_bytes = table.memory_bytes() + table.len() as u64 * (LEASE_PEAK_BYTES - LEASE_BYTES);
+        memory.report_stored(Use::Leases, table.memory_bytes(), peak_bytes);
+        table.len()
     }
 
     /// Adds a lease. Returns its TTL, which is raised to 1 s if necessary, and the write that stores the lease.
@@ -119,11 +156,6 @@ impl Lessor {
         write_of(record)
     }
 
-    /// Returns the number of leases.
-    pub(crate) fn count(&self) -> usize {
-        self.table.lock().len()
-    }
-
     /// Adds a lease of a followed etcd, or corrects its TTL. A new lease does not count down before
     /// [`promote`](Self::promote). Returns the write that stores it.
     pub(crate) fn import(&self, id: i64, ttl_secs: i64) -> BucketWrite {
@@ -134,7 +166,7 @@ impl Lessor {
 
     /// Returns the TTL with which a lease was granted, in seconds.
     pub(crate) fn granted_ttl(&self, id: i64) -> Option<i64> {
-        self.table.lock().get(id).map(|lease| lease.ttl_secs)
+        self.table.lock().get(id).map(|lease| lease.ttl_secs())
     }
 
     /// Returns true if the lease exists. An expired lease exists until it is revoked, so that all members agree.
@@ -153,12 +185,12 @@ impl Lessor {
         let table = self.table.lock();
         let lease = table.get(id).ok_or(ApiError::LeaseNotFound)?;
         let mut bytes = 0;
-        let fits = |key: &&Bytes| {
+        let fits = |key: &&[u8]| {
             let is_first = bytes == 0;
             bytes += key.len();
             bytes <= bytes_max || is_first
         };
-        let keys: Vec<Bytes> = lease.keys.iter().take(keys_max).take_while(fits).cloned().collect();
+        let keys: Vec<Bytes> = lease.keys.iter().take(keys_max).take_while(fits).map(Bytes::copy_from_slice).collect();
         let are_all = keys.len() == lease.keys.len();
         Ok((keys, are_all))
     }
@@ -167,7 +199,7 @@ impl Lessor {
     /// or no such lease.
     pub fn first_key_from(&self, id: i64, from: &[u8]) -> Option<Bytes> {
         let table = self.table.lock();
-        table.get(id)?.keys.range::<[u8], _>((Bound::Included(from), Bound::Unbounded)).next().cloned()
+        table.get(id)?.keys.iter_from(from).next().map(Bytes::copy_from_slice)
     }
 
     /// Expires a lease now, so that it is revoked soon. Does nothing if this member is not the primary.
@@ -212,7 +244,7 @@ impl Lessor {
     pub fn renew(&self, id: i64) -> Result<i64, ApiError> {
         let mut table = self.table.lock();
         let now = self.now();
-        let ttl_secs = table.live(id, now)?.ttl_secs;
+        let ttl_secs = table.live(id, now)?.ttl_secs();
         table.set_expiry(id, now + secs(ttl_secs));
         Ok(ttl_secs)
     }
@@ -230,9 +262,9 @@ impl Lessor {
         Ok(LeaseTimeToLiveResponse {
             header: None,
             id,
-            ttl: i64::try_from((lease.expiry - now).as_secs()).unwrap_or(i64::MAX),
-            granted_ttl: lease.ttl_secs,
-            keys: if with_keys { lease.keys.iter().cloned().collect() } else { Vec::new() },
+            ttl: i64::try_from((lease.expiry() - now).as_secs()).unwrap_or(i64::MAX),
+            granted_ttl: lease.ttl_secs(),
+            keys: if with_keys { lease.keys.iter().map(Bytes::copy_from_slice).collect() } else { Vec::new() },
         })
     }
 
@@ -312,7 +344,12 @@ fn check_capacity(table: &LeaseTable, added: usize) -> Result<(), ApiError> {
     if added == 0 || table.len() + added <= LEASES_MAX {
         return Ok(());
     }
-    Err(ApiError::LimitExceeded(format!("there are {LEASES_MAX} {}", Reason::LeasesFull.text())))
+    Err(too_many(LEASES_MAX))
+}
+
+/// Returns the error for a further lease beside `leases_max` others.
+pub(crate) fn too_many(leases_max: usize) -> ApiError {
+    ApiError::LimitExceeded(format!("there are {leases_max} {}", Reason::LeasesFull.text()))
 }
 
 /// Returns the write that stores a lease that a client has granted.

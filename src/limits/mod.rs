@@ -5,7 +5,7 @@
 mod limit;
 mod log_limit;
 
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use prometheus::IntCounterVec;
 
@@ -14,7 +14,7 @@ pub(crate) use self::{
     log_limit::LogLimit,
 };
 use crate::{
-    memory::{Budgets, HTTP2_REQUESTS_MAX, LOCK_WAITERS_MAX, STREAM_BYTES},
+    memory::{HTTP2_REQUESTS_MAX, LOCK_WAITERS_MAX, MemoryAccount},
     metrics::Metrics,
 };
 
@@ -24,6 +24,8 @@ const SHORT_REQUESTS_SHARE: usize = 16;
 const STREAMS_PER_CONNECTION: usize = 4;
 /// Number of streams that few connections may have, if the memory suffices.
 const STREAMS_MIN: usize = 10_000;
+/// Name of the limit at which the member closes connections for their memory.
+const CONNECTIONS_LIMIT: &str = "connections";
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 
 /// The shared limits of one member, and the record of their refusals.
@@ -34,21 +36,26 @@ pub(crate) struct SharedLimits {
     pub(crate) lock_waiters: Arc<Limit>,
     pub(crate) requests: Arc<Limit>,
     pub(crate) watches: Arc<Limit>,
-    leases: Arc<Limit>,
+    pub(crate) leases: Arc<Limit>,
     refusals: IntCounterVec,
     log: LogLimit<(&'static str, String)>,
 }
 
 impl SharedLimits {
     /// Allows no streams until [`SharedLimits::allow_connections`] is called.
-    pub(crate) fn new(watches: Arc<Limit>, leases_max: usize, metrics: &Metrics) -> SharedLimits {
+    pub(crate) fn new(
+        watches: Arc<Limit>,
+        leases_max: usize,
+        memory: &Arc<MemoryAccount>,
+        metrics: &Metrics,
+    ) -> SharedLimits {
         SharedLimits {
-            connections: Limit::new(LimitKind::Connections, 0, metrics),
-            streams: Limit::new(LimitKind::Streams, 0, metrics),
-            lock_waiters: Limit::new(LimitKind::LockWaiters, LOCK_WAITERS_MAX, metrics),
-            requests: Limit::new(LimitKind::Requests, HTTP2_REQUESTS_MAX, metrics),
+            connections: Limit::new(LimitKind::Connections, 0, memory, metrics),
+            streams: Limit::new(LimitKind::Streams, 0, memory, metrics),
+            lock_waiters: Limit::new(LimitKind::LockWaiters, LOCK_WAITERS_MAX, memory, metrics),
+            requests: Limit::new(LimitKind::Requests, HTTP2_REQUESTS_MAX, memory, metrics),
             watches,
-            leases: Limit::new(LimitKind::Leases, leases_max, metrics),
+            leases: Limit::new(LimitKind::Leases, leases_max, memory, metrics),
             refusals: metrics.limit_refusals.clone(),
             log: LogLimit::new(LOG_PERIOD),
         }
@@ -58,7 +65,7 @@ impl SharedLimits {
     pub(crate) fn allow_connections(&self, count: usize) {
         self.connections.set_max((count - count.div_ceil(SHORT_REQUESTS_SHARE)).max(1));
         let streams = count.saturating_mul(STREAMS_PER_CONNECTION).max(STREAMS_MIN);
-        self.streams.set_max(streams.min(Budgets::of_process().streams_bytes / STREAM_BYTES));
+        self.streams.set_max(streams);
     }
 
     pub(crate) fn all(&self) -> [&Limit; 6] {
@@ -77,6 +84,15 @@ impl SharedLimits {
         if let Some(omitted) = self.log.admit((limit, client.to_string())) {
             let (user, address) = (client.user.as_deref(), client.address);
             tracing::warn!(route, limit, user, %address, range, omitted, "refused a request at a limit");
+        }
+    }
+
+    /// Counts a connection that was closed for its memory, and logs it at a limited rate.
+    pub(crate) fn record_closed(&self, address: SocketAddr, bytes: u64) {
+        let limit = CONNECTIONS_LIMIT;
+        self.refusals.with_label_values(&["other", limit]).inc();
+        if let Some(omitted) = self.log.admit((limit, String::new())) {
+            tracing::warn!(limit, %address, bytes, omitted, "closed a connection because memory is short: raise the memory limit");
         }
     }
 }

@@ -76,7 +76,7 @@ impl Core {
             Space { limit: Limit::Quota, bytes_max: self.quota.bytes_max.unwrap_or(u64::MAX), size: file, wanted },
             Space {
                 limit: Limit::Memory,
-                bytes_max: self.quota.key_memory_bytes_max,
+                bytes_max: self.quota.key_memory_bytes_max(),
                 size: memory,
                 wanted: wanted.min(1),
             },
@@ -102,7 +102,7 @@ impl Core {
 
     /// Reserves quota for a write if the quota and the memory for keys allow it.
     pub(super) fn try_reserve(&self, bytes: u64) -> Option<Reservation> {
-        let has_memory = self.state.store.key_memory_bytes() < self.quota.key_memory_bytes_max;
+        let has_memory = self.state.store.key_memory_bytes() < self.quota.key_memory_bytes_max();
         self.quota.admit(self.state.store.used_bytes(), bytes).filter(|_| has_memory)
     }
 
@@ -111,7 +111,7 @@ impl Core {
         if !self.compacts_before_full() {
             return false;
         }
-        let free_memory = self.quota.key_memory_bytes_max.saturating_sub(self.state.store.key_memory_bytes());
+        let free_memory = self.quota.key_memory_bytes_max().saturating_sub(self.state.store.key_memory_bytes());
         (1..=self.quota.in_flight.total()).contains(&free_memory) || self.is_disk_tight(bytes)
     }
 

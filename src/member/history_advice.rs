@@ -28,7 +28,7 @@ impl Core {
             return None;
         }
         let (file, memory) = self.state.store.footprints();
-        let is_memory = !is_disk && memory.used >= self.quota.key_memory_bytes_max / 4 * 3;
+        let is_memory = !is_disk && memory.used >= self.quota.key_memory_bytes_max() / 4 * 3;
         let (size, place) = if is_memory { (memory, "the memory for keys") } else { (file, "the store") };
         let is_cause =
             size.live < size.used / 100 * LIVE_PERCENT_MAX && (!is_disk || size.history() >= DISK_HISTORY_BYTES_MIN);

@@ -16,6 +16,7 @@ pub(crate) mod headroom;
 pub(crate) mod history_advice;
 mod leases;
 mod levels;
+mod memory;
 mod mode;
 pub(crate) mod nospace_alarm;
 pub(crate) mod quota;
@@ -117,13 +118,13 @@ impl Core {
         Core(Arc::new(CoreFields {
             members: Arc::clone(&state.members),
             alarms: Arc::clone(&state.alarms),
-            limits: SharedLimits::new(state.hub.limit(), LEASES_MAX, metrics),
+            limits: SharedLimits::new(state.hub.limit(), LEASES_MAX, state.store.memory(), metrics),
+            quota: Quota::new(settings, state.store.memory(), metrics),
             state,
             modes: ModeState::default(),
             failures: WriteFailures::default(),
             source,
             consensus,
-            quota: Quota::new(settings, metrics),
             space_queue: SpaceQueue::default(),
             metrics: metrics.clone(),
             settings: settings.clone(),

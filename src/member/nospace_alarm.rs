@@ -13,7 +13,6 @@ use crate::{
     apply::Reservation,
     auth::Identity,
     error::ApiError,
-    memory,
     proto::{
         etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
         revgatepb::internal_raft_request::Request,
@@ -41,6 +40,9 @@ impl Core {
             return Err(ApiError::NoSpace);
         }
         let bytes = bytes + kept_bytes;
+        if self.quota.is_key_memory_overbooked(self.state.store.key_memory_bytes()) {
+            return Err(ApiError::TooManyRequests);
+        }
         // Small writes must not take the space that was freed for a waiting one.
         if self.space_queue.wanted_bytes.load(Ordering::Relaxed) == 0
             && !self.is_tight(bytes)
@@ -75,7 +77,7 @@ impl Core {
                     used_bytes,
                     quota_bytes = self.quota.bytes_max,
                     key_memory_bytes = self.state.store.key_memory_bytes(),
-                    key_memory_bytes_max = self.quota.key_memory_bytes_max,
+                    key_memory_bytes_max = self.quota.key_memory_bytes_max(),
                     advice = self.history_advice(false),
                     "raised the NOSPACE alarm: the quota or the memory for keys is used up, delete keys and compact"
                 );
@@ -134,12 +136,11 @@ pub(crate) async fn maintain(core: Core) {
         core.metrics.quota_used_bytes.set(i64::try_from(used_bytes).unwrap_or(i64::MAX));
         core.metrics.nospace_alarm.set(i64::from(is_raised));
         let key_memory_bytes = store.key_memory_bytes();
-        core.metrics.key_memory_limit.set(core.quota.key_memory_bytes_max.try_into().unwrap_or(i64::MAX));
+        core.metrics.key_memory_limit.set(core.quota.key_memory_bytes_max().try_into().unwrap_or(i64::MAX));
         let is_own = alarms.is_own(local_id, AlarmType::Nospace);
         let change = core.quota.alarm_change(used_bytes, key_memory_bytes, is_raised, is_own);
         let is_overrun = overrun.lasts(&core, change == AlarmChange::Raise);
-        let can_compact =
-            || key_memory_bytes < memory::with_tolerance(core.quota.key_memory_bytes_max) && core.expects_space(0);
+        let can_compact = || key_memory_bytes < core.quota.tolerated_key_memory_bytes() && core.expects_space(0);
         let live_keys_are_low = || {
             let (file, memory) = store.footprints();
             core.quota.alarm_change(file.live, memory.live, is_raised, is_own) == AlarmChange::Disarm

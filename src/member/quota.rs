@@ -4,10 +4,12 @@
 //! count as free, so a compaction frees quota at once, without a defragmentation. The memory for keys has a limit of
 //! its own.
 
+use std::sync::Arc;
+
 use crate::{
     apply::{Reservation, ReservedBytes},
     config::{Config, QUOTA_DEFAULT_BYTES},
-    memory::{Budgets, KEY_MEMORY_PERCENT},
+    memory::{KEY_MEMORY_PERCENT, MemoryAccount, Share, Shares, system},
     metrics::Metrics,
 };
 
@@ -16,7 +18,7 @@ const KEY_MEMORY_LOW_WATER_PERCENT: u64 = 90;
 
 /// Returns the memory that the keys may need on this machine, in bytes.
 pub(crate) fn key_memory_bytes_max() -> u64 {
-    Budgets::of_process().key_bytes
+    Shares::of(system::limit_bytes()).bytes(Share::Keys)
 }
 
 /// Limits on the size of this member, and the size of admitted requests. Cheap to clone.
@@ -26,8 +28,7 @@ pub(crate) struct Quota {
     pub(crate) bytes_max: Option<u64>,
     /// The member disarms its alarm if it stores less than this number of bytes; `None` if it never disarms the alarm.
     low_water_bytes: Option<u64>,
-    /// Maximum memory for keys, in bytes. A member must be able to load all accepted keys when it starts.
-    pub(crate) key_memory_bytes_max: u64,
+    memory: Arc<MemoryAccount>,
     /// Estimated size of admitted requests that are not applied yet.
     pub(super) in_flight: ReservedBytes,
 }
@@ -41,7 +42,7 @@ pub(crate) enum AlarmChange {
 }
 
 impl Quota {
-    pub(crate) fn new(config: &Config, metrics: &Metrics) -> Quota {
+    pub(crate) fn new(config: &Config, memory: &Arc<MemoryAccount>, metrics: &Metrics) -> Quota {
         let configured = if config.quota_backend_bytes == 0 { QUOTA_DEFAULT_BYTES } else { config.quota_backend_bytes };
         metrics.quota_backend_bytes.set(configured.max(0));
         let bytes_max = u64::try_from(configured).ok();
@@ -50,9 +51,32 @@ impl Quota {
         Quota {
             bytes_max,
             low_water_bytes: config.nospace_low_water_percent.map(low_water),
-            key_memory_bytes_max: key_memory_bytes_max(),
+            memory: Arc::clone(memory),
             in_flight: ReservedBytes::default(),
         }
+    }
+
+    /// Returns the maximum memory for keys, in bytes. A member must be able to load all accepted keys when it starts.
+    pub(crate) fn key_memory_bytes_max(&self) -> u64 {
+        self.memory.shares().bytes(Share::Keys)
+    }
+
+    /// Returns the memory that keys may reach while a compaction lags behind that of another member, in bytes.
+    pub(super) fn tolerated_key_memory_bytes(&self) -> u64 {
+        self.memory.shares().tolerated_keys()
+    }
+
+    /// Returns true if the admitted requests could take the keys far beyond their memory before the alarm is raised.
+    pub(super) fn is_key_memory_overbooked(&self, key_memory_bytes: u64) -> bool {
+        let (shares, in_flight) = (self.memory.shares(), self.in_flight.total());
+        in_flight > shares.keys_in_flight()
+            && key_memory_bytes + in_flight > shares.bytes(Share::Keys) + shares.keys_in_flight()
+    }
+
+    /// Gives the keys a few bytes of memory.
+    #[cfg(test)]
+    pub(crate) fn set_key_memory_bytes_max(&mut self, bytes: u64) {
+        self.memory = MemoryAccount::new(3 * bytes);
     }
 
     /// Admits a request if it fits into the quota together with stored data and requests in progress.
@@ -65,7 +89,7 @@ impl Quota {
     /// Returns the number of keys that one command can delete without exhausting the memory. The store has `known_keys`
     /// keys, which need `key_memory_bytes`.
     pub(super) fn deleted_keys_max(&self, known_keys: u64, key_memory_bytes: u64) -> u64 {
-        let free_bytes = (self.key_memory_bytes_max / KEY_MEMORY_PERCENT * 100).saturating_sub(key_memory_bytes);
+        let free_bytes = (self.key_memory_bytes_max() / KEY_MEMORY_PERCENT * 100).saturating_sub(key_memory_bytes);
         // Until its commit, the deletion of a key takes about twice the memory of the key.
         free_bytes / (2 * key_memory_bytes / known_keys.max(1)).max(1)
     }
@@ -81,11 +105,11 @@ impl Quota {
         is_own: bool,
     ) -> AlarmChange {
         let is_low = self.low_water_bytes.is_some_and(|low_water_bytes| used_bytes < low_water_bytes)
-            && key_memory_bytes < self.key_memory_bytes_max / 100 * KEY_MEMORY_LOW_WATER_PERCENT;
+            && key_memory_bytes < self.key_memory_bytes_max() / 100 * KEY_MEMORY_LOW_WATER_PERCENT;
         // Without a low-water mark, a full quota does not raise the alarm here. As in etcd, the next write that exceeds
         // the quota raises it.
         let is_full = self.low_water_bytes.is_some() && self.bytes_max.is_some_and(|bytes_max| used_bytes >= bytes_max);
-        if !is_raised && (is_full || key_memory_bytes >= self.key_memory_bytes_max) {
+        if !is_raised && (is_full || key_memory_bytes >= self.key_memory_bytes_max()) {
             AlarmChange::Raise
         } else if is_own && is_low {
             AlarmChange::Disarm
@@ -102,7 +126,7 @@ mod tests {
     fn quota(bytes_max: i64, low_water_percent: Option<u8>) -> Quota {
         let config =
             Config { nospace_low_water_percent: low_water_percent, ..crate::apply::fixture::config(bytes_max) };
-        Quota::new(&config, &Metrics::new())
+        Quota::new(&config, &MemoryAccount::new(u64::MAX), &Metrics::new())
     }
 
     #[test]
@@ -136,7 +160,8 @@ mod tests {
 
     #[test]
     fn raises_the_alarm_if_the_keys_need_too_much_memory() {
-        let quota = Quota { key_memory_bytes_max: 1000, ..quota(-1, Some(90)) };
+        let mut quota = quota(-1, Some(90));
+        quota.set_key_memory_bytes_max(1000);
         for (key_memory_bytes, is_raised, expected) in [
             (999, false, AlarmChange::None),
             (1000, false, AlarmChange::Raise),

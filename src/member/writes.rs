@@ -12,9 +12,10 @@ use super::{Caller, Core, Pending, UnaryResponse, WorkKind};
 use crate::{
     apply::{self, Applied, ReplicatedState},
     auth::Identity,
-    consensus::{MembershipDraft, ProposalCost},
+    consensus::{MembershipDraft, ProposalCost, reserve_for_apply},
     error::ApiError,
     members::Feature,
+    memory::Charge,
     mvcc::KeyRange,
     proto::{
         command::{Command, Extension, OwnedLease},
@@ -118,10 +119,17 @@ impl Core {
         let required_auth_revision = if identity.user.is_empty() { 0 } else { checked_at };
         // Apply would refuse a command without a known user as well. Refusing it here keeps it out of the log.
         self.state.auth.check_user(&identity.user)?;
+        self.check_memory(&request)?;
         let cost = self.cost_of(&request).await?;
         let _within_rates = self.admit_to_prefixes(&identity, &request, cost.permit.is_none()).await?;
         let _space = self.reserve_space(&identity, &request, cost.rewritten_bytes).await?;
         let is_atomic = self.may_be_atomic(&request)?;
+        // In a cluster, each member does this when it applies the command.
+        let _memory = if is_atomic && !self.members.has_peers() {
+            Box::pin(self.reserve_for_delete(&request)).await
+        } else {
+            None
+        };
         let must_flush = is_atomic && self.may_replay_in_part(&request);
         let proposal = {
             let base = InternalRaftRequest { required_auth_revision, is_atomic, ..command(Some(identity), request) };
@@ -214,6 +222,12 @@ impl Core {
             false
         });
         InternalRaftRequest { is_atomic, ..command(None, request) }
+    }
+
+    /// Reserves the memory of a large delete.
+    async fn reserve_for_delete(&self, request: &Request) -> Option<Charge> {
+        let keys = self.deleted_keys(request).filter(|keys| *keys > SMALL_DELETE_KEYS_MAX)?;
+        Some(reserve_for_apply(self.memory(), keys * self.state.store.deleted_key_bytes()).await)
     }
 
     /// Returns the number of keys in a delete or a revocation that can take several steps.

@@ -22,13 +22,11 @@ pub(crate) fn limit_arenas() {
     }
 }
 
-/// Returns large blocks at once if the memory limit is small. By default, each thread keeps the large blocks that it has
-/// freed, which no budget counts. With scarce memory, threads also share their small blocks.
+/// Returns large blocks at once if the memory limit is small, and lets the threads share their small blocks. By default,
+/// each thread keeps the blocks that it has freed, which the account does not count.
 pub(crate) fn limit_kept_blocks() {
     if system::limit_bytes() <= SMALL_LIMIT_BYTES_MAX {
         set_default(libc::M_MMAP_THRESHOLD, THRESHOLD_BYTES, "MALLOC_MMAP_THRESHOLD_", "glibc.malloc.mmap_threshold");
-    }
-    if super::is_scarce() {
         set_default(libc::M_ARENA_MAX, 1, "MALLOC_ARENA_MAX", "glibc.malloc.arena_max");
     }
 }

@@ -3,7 +3,10 @@
 //! No function in this module waits for the disk.
 
 use std::{
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Instant,
 };
 
@@ -14,6 +17,7 @@ use super::{
     BucketWrite, Callback, LogPosition, MvccError, Replacement, StoreOptions,
     commit_queue::{CommitQueue, CompactionRequest, PendingWrites},
 };
+use crate::memory::MemoryAccount;
 
 /// A commit starts when `1 / URGENT_SHARE` of its maximum size waits, so that a long interval takes no more memory.
 const URGENT_SHARE: u64 = 4;
@@ -29,6 +33,7 @@ pub(super) struct Backend {
     unwritten_bytes: IntGauge,
     commit_ops_max: usize,
     commit_bytes_max: u64,
+    memory: Arc<MemoryAccount>,
 }
 
 pub(super) struct Pending {
@@ -112,7 +117,12 @@ impl Pending {
 }
 
 impl Backend {
-    pub(super) fn new(durable: LogPosition, options: &StoreOptions, unwritten_bytes: IntGauge) -> Backend {
+    pub(super) fn new(
+        durable: LogPosition,
+        options: &StoreOptions,
+        unwritten_bytes: IntGauge,
+        memory: Arc<MemoryAccount>,
+    ) -> Backend {
         Backend {
             pending: Mutex::new(Pending::new(durable)),
             wake: Condvar::new(),
@@ -120,7 +130,13 @@ impl Backend {
             unwritten_bytes,
             commit_ops_max: options.commit_ops_max,
             commit_bytes_max: options.commit_bytes_max,
+            memory,
         }
+    }
+
+    /// Returns the maximum size of a commit, in bytes.
+    pub(super) fn commit_bytes_max(&self) -> u64 {
+        self.commit_bytes_max.min(self.memory.shares().unwritten())
     }
 
     /// Wakes the backend thread.
@@ -188,7 +204,7 @@ impl Backend {
         let mut pending = self.pending.lock();
         let before = (pending.queue.since().is_some(), self.is_urgent(&pending));
         let entry = std::mem::take(&mut pending.open);
-        pending.queue.push(entry, position, revision, self.commit_bytes_max);
+        pending.queue.push(entry, position, revision, self.commit_bytes_max());
         pending.last_position = position;
         self.publish_unwritten(&pending);
         // The thread sleeps until the commit interval is over. Wake it only if a new interval starts or the commit
@@ -200,7 +216,7 @@ impl Backend {
 
     /// Returns true if a commit should start before the commit interval is over.
     pub(super) fn is_urgent(&self, pending: &Pending) -> bool {
-        pending.queue.is_urgent(self.commit_ops_max, self.commit_bytes_max / URGENT_SHARE)
+        pending.queue.is_urgent(self.commit_ops_max, self.commit_bytes_max() / URGENT_SHARE)
     }
 
     /// Updates the metric of the unwritten bytes.

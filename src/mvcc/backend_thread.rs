@@ -182,7 +182,7 @@ impl BackendThread {
             drop(pending);
             return self.commit_on_full_disk();
         }
-        let groups = pending.queue.take(self.shared.options.commit_bytes_max);
+        let groups = pending.queue.take(self.shared.backend.commit_bytes_max());
         drop(pending);
         match DiskReserve::check_large_commit(&self.db, groups.iter().map(|group| group.writes.bytes()).sum()) {
             Ok(()) => self.commit_groups(groups, None),
@@ -316,12 +316,16 @@ impl BackendThread {
     }
 
     /// Switches to another file.
-    fn replace(&mut self, Replacement { db, contents }: Replacement, done: Callback) {
-        let Shared { revisions, backend, metrics, .. } = &*self.shared;
+    fn replace(&mut self, mut replacement: Replacement, done: Callback) {
+        let Shared { revisions, backend, metrics, memory, .. } = &*self.shared;
+        let mut revisions = revisions.write();
+        if !replacement.is_indexed() {
+            replacement.index_in_place_of(&mut revisions.index);
+        }
+        let Replacement { db, contents, .. } = replacement;
         let (position, revision) = (contents.restored.position, contents.current_revision);
         // Freeing the old index and the old file takes long, so this happens after the call of `done`.
         let _old = {
-            let mut revisions = revisions.write();
             let old_db = self.shared.db.write().replace(db.clone());
             self.shared.flushed_revision.store(revision, Ordering::Release);
             let new = Revisions::of_file(
@@ -330,9 +334,11 @@ impl BackendThread {
                 contents.last_put,
                 contents.compact_revision,
                 metrics,
+                memory,
             );
             (std::mem::replace(&mut *revisions, new), old_db)
         };
+        drop(revisions);
         *self.shared.stored_sums.lock() = contents.stored_sums;
         *self.shared.digests.lock() = contents.digests;
         self.shared.record_digest(position);

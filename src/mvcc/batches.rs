@@ -26,6 +26,11 @@ impl Store {
         Ok(())
     }
 
+    /// Sets the maximum size of the journal, and returns its current size, both in bytes.
+    pub(crate) fn limit_journal(&self, bytes_max: usize) -> usize {
+        self.shared().journal.lock().as_mut().map_or(0, |journal| journal.limit(bytes_max))
+    }
+
     /// Returns the position after the last complete entry of the journal.
     pub(crate) fn journal_end(&self) -> Position {
         self.shared().journal.lock().as_ref().map(Journal::end).unwrap_or_default()

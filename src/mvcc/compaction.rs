@@ -105,7 +105,7 @@ impl Compaction {
             Phase::Index(after) => {
                 let (mut revisions, mut removed) = (shared.revisions.write(), Vec::new());
                 let next = revisions.index.compact_step(after.as_deref(), revision, INDEX_STEP_KEYS, &mut removed);
-                revisions.publish_sizes(&shared.metrics);
+                revisions.publish_sizes(&shared.metrics, &shared.memory);
                 // Pass the lock to the next waiting thread. Otherwise, this thread could take it again before that
                 // thread wakes up.
                 RwLockWriteGuard::unlock_fair(revisions);

@@ -25,7 +25,7 @@ impl Store {
     /// Returns the sizes in the file and in memory. During a compaction, the live part of the file is too large.
     pub(crate) fn footprints(&self) -> (Footprint, Footprint) {
         let index = &self.shared().revisions.read().index;
-        let (used, memory) = (self.used_bytes(), index.start_bytes());
+        let (used, memory) = (self.used_bytes(), self.key_memory_bytes());
         let (file_share, memory_bytes) = index.history_size();
         (
             Footprint { used, live: used.saturating_sub((used as f64 * file_share) as u64) },

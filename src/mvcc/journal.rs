@@ -141,6 +141,12 @@ impl Journal {
         }
     }
 
+    /// Sets the maximum size, which applies from the next entry on. Returns the current size. Both are in bytes.
+    pub(super) fn limit(&mut self, bytes_max: usize) -> usize {
+        self.bytes_max = bytes_max;
+        self.bytes
+    }
+
     pub(super) fn end(&self) -> Position {
         self.entries[self.entries.len() - 1].after
     }

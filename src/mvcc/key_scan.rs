@@ -13,7 +13,7 @@ use super::{
     values::KeyBucket,
     verify::{self, ScannedBlocks},
 };
-use crate::bolt;
+use crate::{bolt, memory::Shares};
 
 /// Maximum number of threads that scan a file.
 pub(super) const RESTORE_THREADS_MAX: usize = 8;
@@ -24,6 +24,17 @@ const PARTS_MIN: usize = RESTORE_THREADS_MAX * PARTS_PER_THREAD_MIN;
 /// Interval of progress messages in the log.
 pub(super) const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(3);
 
+/// The memory for building the key index.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum IndexMemory {
+    /// The share of the keys, at a start. A larger index is built too, with a warning.
+    Start(Shares),
+    /// At most this many bytes. If the index needs more, the file is only verified.
+    Within(u64),
+    /// As little as possible.
+    InOrder,
+}
+
 /// The result of reading bucket `key`.
 #[derive(Default)]
 pub(super) struct Keys {
@@ -31,6 +42,8 @@ pub(super) struct Keys {
     pub(super) lease_attachments: Vec<(i64, Bytes)>,
     pub(super) sums: KeySums,
     pub(super) last_put: i64,
+    /// Estimated memory of the other fields if they are empty because they did not fit, in bytes.
+    pub(super) omitted_bytes: Option<u64>,
 }
 
 /// The sums that the file stores for its blocks of revisions, and the main revisions whose values contradict them.

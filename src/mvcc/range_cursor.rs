@@ -64,6 +64,7 @@ impl RangeCursor {
         shared: &Arc<Shared>,
         query: &RangeQuery,
         txn_revision: Option<i64>,
+        sorted_bytes_max: usize,
     ) -> Result<RangeCursor, MvccError> {
         shared.backend.check_usable()?;
         let revisions = shared.revisions.read();
@@ -83,7 +84,7 @@ impl RangeCursor {
                 } else if query.is_in_key_order() {
                     Rest::Scan(query.after.as_deref().map(Into::into))
                 } else {
-                    let (keys, has_more) = sorted_keys(&view, query)?;
+                    let (keys, has_more) = sorted_keys(&view, query, sorted_bytes_max)?;
                     more = has_more;
                     Rest::Sorted(keys.into_iter())
                 }

@@ -2,26 +2,40 @@
 //!
 //! The file must contain a later state of the same history. Reads in progress therefore continue in the new file,
 //! unless their revision is compacted there.
+//!
+//! The new key index is built beside the old one if the memory holds both. Otherwise, the switch drops the old index
+//! first, and reads wait until the new one is complete.
 
 use bytes::Bytes;
 
 use super::{
     LogPosition, MvccError,
+    index::Index,
+    key_scan::IndexMemory,
     restore::{self, Contents},
 };
-use crate::bolt;
+use crate::{
+    bolt,
+    memory::{MemoryAccount, Use},
+};
+
+/// The keys that have a lease, as (lease ID, key).
+type Attachments = Vec<(i64, Bytes)>;
+/// A function that replaces the leases. It drops the old ones, and then calls its argument, which builds the index.
+type LeaseRestore = Box<dyn FnOnce(&mut dyn FnMut() -> Attachments) + Send + Sync>;
 
 /// An open file with its key index.
 pub struct Replacement {
     pub(super) db: bolt::Db,
     pub(super) contents: Contents,
+    restore_leases: Option<LeaseRestore>,
 }
 
 impl Replacement {
-    /// Checks all revisions of the file and builds its key index.
-    pub(super) fn load(db: bolt::Db) -> Result<Replacement, MvccError> {
-        let contents = restore::open(&db)?;
-        contents.damage.clone().map_or(Ok(Replacement { db, contents }), Err)
+    /// Checks all revisions of the file, and builds its key index if the memory allows that.
+    pub(super) fn load(db: bolt::Db, memory: &MemoryAccount) -> Result<Replacement, MvccError> {
+        let contents = restore::open_within(&db, IndexMemory::Within(memory.available_to_snapshot()))?;
+        contents.damage.clone().map_or(Ok(Replacement { db, contents, restore_leases: None }), Err)
     }
 
     /// Returns the position of the last log entry in the file.
@@ -42,5 +56,47 @@ impl Replacement {
     /// Returns all pairs of a small bucket.
     pub fn bucket_pairs(&self, bucket: &[u8]) -> Result<Vec<(Bytes, Bytes)>, MvccError> {
         restore::bucket_pairs(&self.db.read()?, bucket)
+    }
+
+    /// Like [`Replacement::bucket_pairs`], without copies.
+    pub(crate) fn visit_pairs(&self, bucket: &[u8], visit: &mut dyn FnMut(&[u8], &[u8])) -> Result<(), MvccError> {
+        restore::visit_pairs(&self.db.read()?, bucket, visit)
+    }
+
+    /// Returns false if only the switch builds the index, and finds the keys that have a lease.
+    pub(crate) fn is_indexed(&self) -> bool {
+        self.contents.omitted_bytes.is_none()
+    }
+
+    /// Sets the function that replaces the leases during the switch to a file that is not indexed.
+    pub(crate) fn on_indexing(&mut self, restore_leases: LeaseRestore) {
+        self.restore_leases = Some(restore_leases);
+    }
+
+    /// Returns the memory that the installation needs beyond the present keys and leases, in bytes.
+    pub(crate) fn added_bytes(&self, memory: &MemoryAccount) -> u64 {
+        match self.contents.omitted_bytes {
+            Some(bytes) => bytes.saturating_sub(memory.used(Use::Keys) + memory.used(Use::Leases)),
+            None => self.contents.index.memory_bytes(),
+        }
+    }
+
+    /// Builds the index of a file that is not indexed, with the memory of the store's `old` index.
+    ///
+    /// # Panics
+    /// Panics if the file, which was checked before, can no longer be read. The store would then seem to have no keys.
+    pub(super) fn index_in_place_of(&mut self, old: &mut Index) {
+        tracing::info!("the memory does not hold two key indexes, so reads wait for the index of the snapshot");
+        *old = Index::default();
+        let Replacement { db, contents, restore_leases } = self;
+        let mut build = || {
+            let built = restore::open_within(db, IndexMemory::InOrder);
+            *contents = built.expect("a snapshot that has passed its check can be read");
+            std::mem::take(&mut contents.restored.lease_attachments)
+        };
+        match restore_leases.take() {
+            Some(restore_leases) => restore_leases(&mut build),
+            None => drop(build()),
+        }
     }
 }

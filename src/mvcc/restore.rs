@@ -25,8 +25,8 @@ use super::{
     digest::{Digests, KeySums},
     index::{Index, Part, REVISION_START_BYTES},
     key_scan::{
-        Keys, PARTS_PER_THREAD_MIN, PROGRESS_LOG_INTERVAL, RESTORE_THREADS_MAX, Verified, marked, part_starts,
-        scan_part,
+        IndexMemory, Keys, PARTS_PER_THREAD_MIN, PROGRESS_LOG_INTERVAL, RESTORE_THREADS_MAX, Verified, marked,
+        part_starts, scan_part,
     },
     key_sort::{ScannedRevisions, StoredRevision, sort_by_key},
     key_value::stored_key,
@@ -37,7 +37,13 @@ use super::{
     values::KeyBucket,
     verify::{self, ScannedBlocks},
 };
-use crate::{bolt, memory::Budgets};
+use crate::{
+    bolt,
+    memory::{
+        Share,
+        costs::{LEASE_PEAK_BYTES, found_attachment_bytes},
+    },
+};
 
 /// State found in the file when it was opened.
 #[derive(Debug)]
@@ -63,6 +69,8 @@ pub(super) struct Contents {
     pub(super) digests: Digests,
     /// The first damaged value, if there is one. The index has a wrong checksum for each of them.
     pub(super) damage: Option<MvccError>,
+    /// Estimated memory of the keys if the file was only verified, in bytes. The index and its sums are then empty.
+    pub(super) omitted_bytes: Option<u64>,
 }
 
 /// Creates missing buckets and writes the storage version. Fails if the file is newer than this program.
@@ -116,12 +124,7 @@ pub(super) fn newest_revision(tx: &bolt::ReadTx) -> Result<i64, MvccError> {
 }
 
 /// Prepares, reads and verifies the whole file.
-pub(super) fn open(db: &bolt::Db) -> Result<Contents, MvccError> {
-    open_within(db, Budgets::of_process().key_bytes)
-}
-
-/// Like [`open`], with this much memory for the index and for the pages of the file that hold its keys.
-pub(super) fn open_within(db: &bolt::Db, memory_bytes: u64) -> Result<Contents, MvccError> {
+pub(super) fn open_within(db: &bolt::Db, memory: IndexMemory) -> Result<Contents, MvccError> {
     // A write would break the seal, and with it hide the damage.
     if db.read()?.is_sealed() {
         verify::verify_small_buckets(&db.read()?)?;
@@ -141,11 +144,20 @@ pub(super) fn open_within(db: &bolt::Db, memory_bytes: u64) -> Result<Contents, 
     }
     let compact_revision = finished.max(scheduled).unwrap_or(-1);
     let summed_from = compact_revision.max(stored_gaps_below(&tx)?.unwrap_or(-1));
-    let (keys, Verified { blocks, damaged }) = match read_sorted(&tx, summed_from, memory_bytes)? {
-        Some(read) => read,
-        None => restore_in_order::read(&tx, summed_from, memory_bytes)?,
+    let mut leases = 0;
+    visit_pairs(&tx, buckets::LEASE, &mut |_, _| leases += 1)?;
+    let sort_bytes = match memory {
+        IndexMemory::Start(shares) => shares.bytes(Share::Keys).checked_sub(leases * LEASE_PEAK_BYTES),
+        // The index is built while the sorted revisions still exist.
+        IndexMemory::Within(bytes) => bytes.checked_sub(leases * LEASE_PEAK_BYTES).map(|bytes| bytes / 3 * 2),
+        IndexMemory::InOrder => None,
     };
-    let Keys { index, lease_attachments, sums: key_sums, last_put } = keys;
+    let sorted = sort_bytes.map(|bytes| read_sorted(&tx, summed_from, bytes)).transpose()?.flatten();
+    let (keys, Verified { blocks, damaged }) = match sorted {
+        Some(read) => read,
+        None => restore_in_order::read(&tx, summed_from, memory, leases)?,
+    };
+    let Keys { index, lease_attachments, sums: key_sums, last_put, omitted_bytes } = keys;
     if started.elapsed() >= PROGRESS_LOG_INTERVAL {
         tracing::info!(keys = index.len(), took = ?started.elapsed(), "key index built");
     }
@@ -160,6 +172,7 @@ pub(super) fn open_within(db: &bolt::Db, memory_bytes: u64) -> Result<Contents, 
         stored_sums: StoredSums::new(Sums { blocks, totals }, tx.is_sealed()),
         digests: Digests::read(&tx)?,
         damage: damaged.first().map(|main| MvccError::damaged_value(Revision { main: *main, sub: 0 })),
+        omitted_bytes,
     })
 }
 
@@ -180,16 +193,28 @@ pub fn position(tx: &bolt::ReadTx) -> Result<LogPosition, MvccError> {
 /// Returns all pairs of a small bucket.
 pub(super) fn bucket_pairs(tx: &bolt::ReadTx, bucket: &[u8]) -> Result<Vec<(Bytes, Bytes)>, MvccError> {
     let mut pairs = Vec::new();
-    let Some(bucket) = tx.bucket(bucket)? else { return Ok(pairs) };
+    visit_pairs(tx, bucket, &mut |key, value| {
+        pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)))
+    })?;
+    Ok(pairs)
+}
+
+/// Like [`bucket_pairs`], without copies.
+pub(super) fn visit_pairs(
+    tx: &bolt::ReadTx,
+    bucket: &[u8],
+    visit: &mut dyn FnMut(&[u8], &[u8]),
+) -> Result<(), MvccError> {
+    let Some(bucket) = tx.bucket(bucket)? else { return Ok(()) };
     let mut cursor = bucket.cursor();
     while let Some((key, value)) = cursor.next()? {
         if cursor.is_bucket() {
             let what = format!("{} is a bucket inside a bucket", key.escape_ascii());
             return Err(MvccError::damaged(Revision::default(), what).in_page(cursor.page()));
         }
-        pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+        visit(key, value);
     }
-    Ok(pairs)
+    Ok(())
 }
 
 pub(crate) fn read_tables(tx: &bolt::ReadTx) -> Result<Tables, MvccError> {
@@ -259,7 +284,7 @@ fn read_sorted(tx: &bolt::ReadTx, summed_from: i64, memory_bytes: u64) -> Result
     // Each list is in the order of the file.
     let last_puts = scanned.iter().flatten().filter_map(|list| list.iter().rfind(|each| !each.state.is_tombstone()));
     let last_put = last_puts.map(|stored| stored.state.revision().main).max().unwrap_or(0);
-    Ok(Some((Keys { index, lease_attachments, sums, last_put }, verified)))
+    Ok(Some((Keys { index, lease_attachments, sums, last_put, omitted_bytes: None }, verified)))
 }
 
 /// The revisions that each thread has found, and the sums of all.
@@ -306,8 +331,10 @@ fn build_index(scanned: &[Ranges<'_>]) -> (Index, Vec<(i64, Bytes)>, u64) {
     });
     let mut built: Vec<_> = built.into_iter().flatten().collect();
     built.sort_by_key(|(range, _)| *range);
-    let (parts, attachments, sums): (Vec<Part>, Vec<_>, Vec<u64>) = built.into_iter().map(|(_, part)| part).collect();
-    (Index::from_parts(parts.into_iter()), attachments.concat(), sums.into_iter().fold(0, u64::wrapping_add))
+    let (parts, attachments, sums): (Vec<Part>, Vec<Vec<_>>, Vec<u64>) =
+        built.into_iter().map(|(_, part)| part).collect();
+    let attachments = attachments.into_iter().flatten().collect();
+    (Index::from_parts(parts.into_iter()), attachments, sums.into_iter().fold(0, u64::wrapping_add))
 }
 
 /// Returns the sums over the changes from the compact revision on, and over the existing keys.
@@ -372,6 +399,9 @@ impl<'tx> Parts<'tx> {
             let mut cached_bytes = 0;
             let mut add = |stored: StoredRevision<'tx>| {
                 sorted_bytes += REVISION_START_BYTES + stored.key.len() as u64;
+                if stored.lease != 0 {
+                    sorted_bytes += found_attachment_bytes(stored.key.len());
+                }
                 cached_bytes += stored.cached_bytes();
                 ranges[bounds.partition_point(|bound| *bound <= stored.key)].push(stored);
             };

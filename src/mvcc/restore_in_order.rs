@@ -4,59 +4,81 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use bytes::Bytes;
-
 use super::{
     MvccError, checksum,
-    key_scan::{Keys, PROGRESS_LOG_INTERVAL, Verified, marked, part_starts, scan_part},
+    key_scan::{IndexMemory, Keys, PROGRESS_LOG_INTERVAL, Verified, marked, part_starts, scan_part},
     key_sort::StoredRevision,
     values::KeyBucket,
     verify::ScannedBlocks,
 };
-use crate::{bolt, memory};
+use crate::{
+    bolt,
+    memory::{
+        MemoryAccount,
+        costs::{LEASE_PEAK_BYTES, attachment_bytes, found_attachment_bytes},
+    },
+};
 
-/// Reads bucket `key`, and sums the changes from `summed_from` on. Warns if the keys need more than `memory_bytes`.
-pub(super) fn read(tx: &bolt::ReadTx, summed_from: i64, memory_bytes: u64) -> Result<(Keys, Verified), MvccError> {
-    let (keys, blocks) = read_once(tx, summed_from, memory_bytes, &[])?;
+/// Reads bucket `key`, and sums the changes from `summed_from` on. The file has `leases` leases.
+pub(super) fn read(
+    tx: &bolt::ReadTx,
+    summed_from: i64,
+    memory: IndexMemory,
+    leases: u64,
+) -> Result<(Keys, Verified), MvccError> {
+    let builder = || Builder { summed_from, lease_bytes: leases * LEASE_PEAK_BYTES, ..Builder::default() };
+    let (keys, blocks) = read_once(tx, builder(), memory, &[])?;
     let verified = Verified::new(tx, &blocks)?;
     if verified.damaged.is_empty() {
         return Ok((keys, verified));
     }
     // Damaged values are known only after the whole scan.
     drop(keys);
-    let (keys, _) = read_once(tx, summed_from, memory_bytes, &verified.damaged)?;
+    let (keys, _) = read_once(tx, builder(), memory, &verified.damaged)?;
     Ok((keys, verified))
 }
 
 fn read_once(
     tx: &bolt::ReadTx,
-    summed_from: i64,
-    memory_bytes: u64,
+    mut builder: Builder,
+    memory: IndexMemory,
     damaged: &[i64],
 ) -> Result<(Keys, ScannedBlocks), MvccError> {
     let bucket = KeyBucket::open(tx)?;
     let starts = part_starts(&bucket)?;
-    let mut builder = Builder { summed_from, ..Builder::default() };
     let mut blocks = ScannedBlocks::default();
     let mut reported = Instant::now();
     let mut has_warned = false;
     for (part, start) in starts.iter().enumerate() {
         let mut add = |stored: StoredRevision<'_>| {
-            builder.add(&StoredRevision { state: marked(stored.state, damaged), ..stored });
+            if builder.keys.omitted_bytes.is_none() {
+                builder.add(&StoredRevision { state: marked(stored.state, damaged), ..stored });
+            }
         };
         scan_part(&bucket, start, starts.get(part + 1).copied(), &mut blocks, &mut add)?;
-        let key_bytes = builder.keys.index.start_bytes();
-        // The process may be killed before the last part, so the warning estimates the rest.
-        if !has_warned && key_bytes > memory::with_tolerance(memory_bytes) {
-            memory::warn_of_small_limit(key_bytes / (part as u64 + 1) * starts.len() as u64);
-            has_warned = true;
+        let for_all_parts = |bytes: u64| bytes / (part as u64 + 1) * starts.len() as u64 + builder.lease_bytes;
+        match memory {
+            // The process may be killed before the last part, so the warning estimates the rest.
+            IndexMemory::Start(shares)
+                if !has_warned && builder.peak_bytes() + builder.lease_bytes > shares.tolerated_keys() =>
+            {
+                MemoryAccount::warn_of_small_limit(shares, for_all_parts(builder.peak_bytes()));
+                has_warned = true;
+            }
+            IndexMemory::Within(bytes_max)
+                if builder.keys.omitted_bytes.is_none() && builder.used_bytes() + builder.lease_bytes > bytes_max =>
+            {
+                let omitted_bytes = Some(for_all_parts(builder.used_bytes()));
+                builder = Builder { keys: Keys { omitted_bytes, ..Keys::default() }, ..Builder::default() };
+            }
+            _ => {}
         }
         if reported.elapsed() >= PROGRESS_LOG_INTERVAL {
             reported = Instant::now();
             tracing::info!(parts_done = part, parts_total = starts.len(), "building the key index");
         }
     }
-    let lease_attachments = builder.leases.into_iter().map(|(key, lease)| (lease, key)).collect();
+    let lease_attachments = builder.leases.into_iter().map(|(key, lease)| (lease, key.into())).collect();
     Ok((Keys { lease_attachments, ..builder.keys }, blocks))
 }
 
@@ -64,11 +86,29 @@ fn read_once(
 struct Builder {
     keys: Keys,
     /// The lease of each existing key that has one.
-    leases: BTreeMap<Bytes, i64>,
+    leases: BTreeMap<Box<[u8]>, i64>,
+    /// Total length of the keys in `leases`, in bytes.
+    leased_key_bytes: usize,
+    /// Memory that the leases will need without their keys, in bytes.
+    lease_bytes: u64,
     summed_from: i64,
 }
 
 impl Builder {
+    /// Returns the sum of `cost` over the keys that have a lease, as if all had the same length.
+    fn attachments_bytes(&self, cost: fn(usize) -> u64) -> u64 {
+        self.leases.len() as u64 * cost(self.leased_key_bytes / self.leases.len().max(1))
+    }
+
+    /// Returns the figure that the share of the keys limits, without `lease_bytes`.
+    fn peak_bytes(&self) -> u64 {
+        self.keys.index.start_bytes() + self.attachments_bytes(|length| attachment_bytes(length, 0))
+    }
+
+    fn used_bytes(&self) -> u64 {
+        self.keys.index.memory_bytes() + self.attachments_bytes(found_attachment_bytes)
+    }
+
     /// Adds the newest revision of a key.
     fn add(&mut self, &StoredRevision { key, state, lease }: &StoredRevision<'_>) {
         let Keys { index, sums, last_put, .. } = &mut self.keys;
@@ -84,9 +124,9 @@ impl Builder {
             sums.add_changes(checksum::block_of(main).0, [(main, state.term())]);
         }
         if lease == 0 {
-            self.leases.remove(key);
-        } else {
-            self.leases.insert(Bytes::copy_from_slice(key), lease);
+            self.leased_key_bytes -= self.leases.remove(key).map_or(0, |_| key.len());
+        } else if self.leases.insert(key.into(), lease).is_none() {
+            self.leased_key_bytes += key.len();
         }
         index.record(key, state);
     }

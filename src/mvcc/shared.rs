@@ -38,6 +38,7 @@ use super::{
 };
 use crate::{
     bolt,
+    memory::{MemoryAccount, Use},
     metrics::Metrics,
     proto::{backup::StateDigest, mvccpb},
     usage::Activity,
@@ -71,6 +72,7 @@ impl Revisions {
         last_put: i64,
         compacted: i64,
         metrics: &Metrics,
+        memory: &MemoryAccount,
     ) -> Revisions {
         metrics.current_revision.set(current);
         metrics.compact_revision.set(compacted);
@@ -84,15 +86,16 @@ impl Revisions {
             compacted,
             deleted_below: compacted,
         };
-        revisions.publish_sizes(metrics);
+        revisions.publish_sizes(metrics, memory);
         revisions
     }
 
-    /// Updates the metrics of the number of keys and of their memory.
-    pub(super) fn publish_sizes(&self, metrics: &Metrics) {
+    /// Publishes the number of keys and their memory.
+    pub(super) fn publish_sizes(&self, metrics: &Metrics, memory: &MemoryAccount) {
         let (keys, start_bytes) = self.index.live_len_and_start_bytes();
         metrics.keys_total.set(keys.cast_signed());
-        metrics.key_memory.set(start_bytes.cast_signed());
+        memory.report_stored(Use::Keys, self.index.memory_bytes(), start_bytes);
+        metrics.key_memory.set(memory.stored_peak().cast_signed());
     }
 
     /// Returns the revision for a new read; `requested` is 0 or less for the current one.
@@ -175,6 +178,7 @@ pub(super) struct Shared {
     pub(super) on_fatal: Mutex<Option<FatalCallback>>,
     pub(super) options: StoreOptions,
     pub(super) metrics: Metrics,
+    pub(super) memory: Arc<MemoryAccount>,
 }
 
 impl std::fmt::Debug for Shared {

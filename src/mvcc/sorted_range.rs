@@ -9,14 +9,13 @@ use super::{
     index::{Direction, KeyState},
     read_view::ReadView,
 };
-use crate::memory::SORTED_BYTES_MAX;
 
 /// Keys beyond the limit are dropped only after at least this many keys were collected. Small in tests, so that the
 /// model tests reach it.
 const KEPT_KEYS_MIN: usize = if cfg!(test) { 2 } else { 1_024 };
-/// The values may exceed the maximum by this many bytes before those beyond the limit are dropped. Without this margin,
-/// each further value could require another sort of all keys.
-const EXCESS_BYTES_MAX: usize = SORTED_BYTES_MAX / 4;
+/// The values may exceed the maximum by `1 / EXCESS_SHARE` before those beyond the limit are dropped. Without this
+/// margin, each further value could require another sort of all keys.
+const EXCESS_SHARE: usize = 4;
 
 /// Field by which a key is sorted.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -30,18 +29,24 @@ struct Sorter {
     keys: Vec<(SortKey, KeyState)>,
     /// Size of all values in `keys`, in bytes.
     bytes: usize,
+    bytes_max: usize,
     limit: usize,
     order: SortOrder,
 }
 
 /// Filters and sorts the keys of a range, and applies the limit. Also returns true if the limit cut off further keys.
-pub(super) fn sorted_keys(view: &ReadView, query: &RangeQuery) -> Result<(Vec<KeyState>, bool), MvccError> {
+/// The values that are kept for the sort may have `bytes_max` bytes.
+pub(super) fn sorted_keys(
+    view: &ReadView,
+    query: &RangeQuery,
+    bytes_max: usize,
+) -> Result<(Vec<KeyState>, bool), MvccError> {
     let limit = query.limit().unwrap_or(usize::MAX);
     // If there is neither a sort order nor a filter, etcd stops reading one key after the limit, and sorts only the
     // keys found so far.
     let is_cut_first = query.order == SortOrder::None && query.filter.is_none();
     let found_max = if is_cut_first { limit.saturating_add(1) } else { usize::MAX };
-    let mut sorter = Sorter { keys: Vec::new(), bytes: 0, limit, order: query.order };
+    let mut sorter = Sorter { keys: Vec::new(), bytes: 0, bytes_max, limit, order: query.order };
     let (mut found, mut after) = (0, None);
     loop {
         let mut states = Vec::new();
@@ -89,7 +94,7 @@ impl Sorter {
         self.bytes += key.bytes();
         self.keys.push((key, state));
         let has_many_keys = self.keys.len() >= self.limit.saturating_mul(2).max(KEPT_KEYS_MIN);
-        if has_many_keys || self.bytes > SORTED_BYTES_MAX + EXCESS_BYTES_MAX { self.sort() } else { Ok(()) }
+        if has_many_keys || self.bytes > self.bytes_max + self.bytes_max / EXCESS_SHARE { self.sort() } else { Ok(()) }
     }
 
     /// Sorts the keys and applies the limit. Returns an error if the remaining values are too large.
@@ -101,8 +106,8 @@ impl Sorter {
         }
         self.keys.truncate(self.limit);
         self.bytes = self.keys.iter().map(|(key, _)| key.bytes()).sum();
-        if self.bytes > SORTED_BYTES_MAX {
-            return Err(MvccError::TooLargeToSort { bytes_max: SORTED_BYTES_MAX });
+        if self.bytes > self.bytes_max {
+            return Err(MvccError::TooLargeToSort { bytes_max: self.bytes_max });
         }
         Ok(())
     }
@@ -122,12 +127,13 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "a test that fails panics")]
 
     use super::*;
-    use crate::mvcc::Revision;
+    use crate::{memory::SORTED_BYTES_MAX, mvcc::Revision};
 
     #[test]
     fn sorts_rarely_if_the_values_have_almost_the_maximum_size() {
         let limit = 1_024;
-        let mut sorter = Sorter { keys: Vec::new(), bytes: 0, limit, order: SortOrder::Ascend };
+        let mut sorter =
+            Sorter { keys: Vec::new(), bytes: 0, bytes_max: SORTED_BYTES_MAX, limit, order: SortOrder::Ascend };
         let mut sorts = 0;
         for main in 1..=4_096 {
             let (state, before) = (KeyState::tombstone(Revision { main, sub: 0 }), sorter.keys.len());

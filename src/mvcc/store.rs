@@ -24,12 +24,13 @@ use super::{
     disk_reserve::DiskReserve,
     faults::Faults,
     hash,
+    key_scan::IndexMemory,
     open_reads::ReadRegistry,
     read_view, restore,
     shared::{FatalCallback, Revisions, Shared},
     stamps::{self, RecentStamps},
 };
-use crate::{background::BackgroundThread, bolt, disk::Disk, metrics::Metrics, proto::mvccpb};
+use crate::{background::BackgroundThread, bolt, disk::Disk, memory::MemoryAccount, metrics::Metrics, proto::mvccpb};
 
 /// The multi-version key-value store. Clones are cheap and refer to the same store.
 ///
@@ -51,7 +52,8 @@ impl Store {
     /// Opens a store: reads the file, builds the key index, resumes an unfinished compaction and starts the backend
     /// thread. Damaged values do not prevent this, but reading them fails.
     pub fn open(db: bolt::Db, options: StoreOptions, metrics: &Metrics) -> Result<(Store, Restored), MvccError> {
-        let contents = restore::open(&db)?;
+        let memory = MemoryAccount::of_process();
+        let contents = restore::open_within(&db, IndexMemory::Start(memory.shares()))?;
         let position = contents.restored.position;
         let shared = Arc::new(Shared {
             revisions: RwLock::new(Revisions::of_file(
@@ -60,11 +62,12 @@ impl Store {
                 contents.last_put,
                 contents.compact_revision,
                 metrics,
+                &memory,
             )),
             flushed_revision: AtomicI64::new(contents.current_revision),
             gaps_below: AtomicI64::new(0),
             db: RwLock::new(Some(db.clone())),
-            backend: Backend::new(position, &options, metrics.unwritten_bytes.clone()),
+            backend: Backend::new(position, &options, metrics.unwritten_bytes.clone(), Arc::clone(&memory)),
             stored_sums: Mutex::new(contents.stored_sums),
             digests: Mutex::new(contents.digests),
             faults: Arc::new(Faults::new(metrics.damaged.clone())),
@@ -81,6 +84,7 @@ impl Store {
             on_fatal: Mutex::new(None),
             options,
             metrics: metrics.clone(),
+            memory,
         });
         shared.publish_file_metrics(&db);
         shared.record_digest(position);
@@ -124,9 +128,20 @@ impl Store {
         }
     }
 
-    /// Returns the approximate memory that the next start needs for all keys and revisions, in bytes.
+    /// Returns the approximate memory that the next start needs for all keys, revisions and leases, in bytes.
     pub fn key_memory_bytes(&self) -> u64 {
-        self.shared().metrics.key_memory.get().cast_unsigned()
+        self.memory().stored_peak()
+    }
+
+    /// Returns the account of the member's memory. The store holds it, because all other parts of a member open later.
+    pub(crate) fn memory(&self) -> &Arc<MemoryAccount> {
+        &self.shared().memory
+    }
+
+    /// Returns the approximate memory that a delete needs for each key until its commit, in bytes.
+    pub(crate) fn deleted_key_bytes(&self) -> u64 {
+        let index = &self.shared().revisions.read().index;
+        2 * index.live_start_bytes_per_key()
     }
 
     /// Returns up to `versions_max` stored versions of a key, newest first. Stops after `bytes_max` bytes of values.
@@ -164,7 +179,7 @@ impl Store {
 
     /// Opens a range read. Fails for compacted and future revisions.
     pub fn range(&self, query: &RangeQuery) -> Result<RangeCursor, MvccError> {
-        RangeCursor::open(self.shared(), query, None)
+        RangeCursor::open(self.shared(), query, None, self.memory().shares().sorted_values())
     }
 
     /// Returns the state of a key at a revision; 0 for the current one.
@@ -323,6 +338,11 @@ impl Store {
         restore::bucket_pairs(&self.shared().read_file()?, bucket)
     }
 
+    /// Like [`Store::bucket_pairs`], without copies.
+    pub(crate) fn visit_pairs(&self, bucket: &[u8], visit: &mut dyn FnMut(&[u8], &[u8])) -> Result<(), MvccError> {
+        restore::visit_pairs(&self.shared().read_file()?, bucket, visit)
+    }
+
     /// Returns the path of the file.
     pub fn path(&self) -> Result<PathBuf, MvccError> {
         Ok(self.shared().db()?.path().to_owned())
@@ -330,7 +350,7 @@ impl Store {
 
     /// Opens a file for [`replace`](Self::replace). Takes time proportional to the size of the file.
     pub fn open_replacement(&self, disk: &dyn Disk, path: &Path) -> Result<Replacement, MvccError> {
-        Replacement::load(self.shared().db()?.open_replacement(disk, path)?)
+        Replacement::load(self.shared().db()?.open_replacement(disk, path)?, self.memory())
     }
 
     /// Asks the backend thread to switch to another file, and to discard all unwritten changes. Only the apply loop may
@@ -355,7 +375,7 @@ impl Store {
 
     /// Returns true if the apply loop should wait for a commit before it applies more changes.
     pub fn is_behind(&self) -> bool {
-        self.unwritten_bytes() > self.shared().options.unwritten_bytes_max
+        self.unwritten_bytes() > self.shared().options.unwritten_bytes_max.min(self.memory().shares().unwritten())
     }
 
     /// Starts a commit now, and calls `resume` after the next commit. If no commit can succeed, returns false and never

@@ -18,7 +18,7 @@ use super::{
     shared::Shared,
     usage_view::UsageView,
 };
-use crate::{proto::mvccpb, usage::Effect};
+use crate::{memory::SORTED_BYTES_MAX, proto::mvccpb, usage::Effect};
 
 /// Maximum number of pairs visited at once by [`WriteTxn::range`].
 const RANGE_CHUNK_KEYS: usize = 1_000;
@@ -204,7 +204,8 @@ impl<'a> WriteTxn<'a> {
             return Err(MvccError::Future { requested: query.revision, current });
         }
         let is_current = query.revision <= 0 || query.revision == current;
-        let mut cursor = RangeCursor::open(self.shared, query, is_current.then_some(current))?;
+        // All members must get the same outcome, so this limit does not follow the memory.
+        let mut cursor = RangeCursor::open(self.shared, query, is_current.then_some(current), SORTED_BYTES_MAX)?;
         let (mut flow, mut has_more) = (ControlFlow::Continue(()), true);
         while has_more && flow.is_continue() {
             has_more = cursor.next_chunk_while(RANGE_CHUNK_KEYS, &mut |kv| {
@@ -236,7 +237,7 @@ impl<'a> WriteTxn<'a> {
         let stamp = stamp.as_ref().map(|stamp| (revisions.stamps.push(revision, stamp), &*stamp.user));
         revisions.sums.live = revisions.sums.live.wrapping_add(self.live_sum);
         revisions.sums.add_changes(checksum::block_of(revision).0, [(revision, self.changes_sum)]);
-        revisions.publish_sizes(metrics);
+        revisions.publish_sizes(metrics, &self.shared.memory);
         drop(revisions);
         metrics.current_revision.set(revision);
         let (mut activity, user) = (self.shared.activity.lock(), stamp.map_or("", |(_, user)| user));

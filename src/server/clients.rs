@@ -62,7 +62,8 @@ impl ClientListeners {
             tracing,
             tls,
         };
-        let server = HttpServer::start_with(listeners, options, settings.streams_max, services, metrics.clone());
+        let limits = (settings.streams_max, settings.has_explicit_connections_max());
+        let server = HttpServer::start_with(listeners, options, limits, services, metrics.clone());
         Ok((server.map_err(ServerError::Http)?, socket_files))
     }
 }

@@ -12,7 +12,7 @@ use super::{
     empty_store,
     error::{DamagedLog, ServerError},
     host::{Host, RaftParts},
-    identity, layout,
+    identity, layout, memory_limit,
     monitor::Monitor,
     peers,
     peers::PeerPort,
@@ -39,7 +39,7 @@ use crate::{
     lease::Lessor,
     member::Core,
     member::spawn_blocking,
-    memory::{Budgets, CATCH_UP_BYTES_MAX, LIMIT_BYTES_MIN, WATCH_STREAM_BYTES_MAX, system, warn_of_small_limit},
+    memory::{CATCH_UP_BYTES_MAX, WATCH_STREAM_BYTES_MAX},
     metrics::Metrics,
     mvcc::{LogPosition, ReclaimOptions, Store, StoreOptions},
     service::{BackgroundTasks, Services},
@@ -68,6 +68,7 @@ pub(super) struct Engine {
     announcing: AbortOnDropHandle<()>,
     _key_fetches: Option<AbortOnDropHandle<()>>,
     removal_search: Option<AbortOnDropHandle<()>>,
+    memory_limit: AbortOnDropHandle<()>,
     tasks: BackgroundTasks,
     monitor: Monitor,
     backup: BackupThreads,
@@ -166,6 +167,10 @@ impl Engine {
             removal_search: config.peers.rejoin.then(|| {
                 AbortOnDropHandle::new(task::spawn(peers::find_removal(services.clone(), Config::clone(config))))
             }),
+            memory_limit: AbortOnDropHandle::new(task::spawn(memory_limit::follow(
+                Arc::clone(host),
+                services.core.clone(),
+            ))),
             site: Arc::clone(site),
             peers,
             late_answer: AbortOnDropHandle::new(task::spawn(await_late_answer(
@@ -243,7 +248,7 @@ impl Engine {
         if self.is_displaced() {
             self.site.plan_restart();
         }
-        drop((self.announcing, self.late_answer, self.removal_search, self.tasks, threads));
+        drop((self.announcing, self.late_answer, self.removal_search, self.memory_limit, self.tasks, threads));
         drop(self.consensus.shutdown().await);
         let (past, is_present) = (Past::of(&self.services.core), self.state.store.file_absence().is_none());
         if past.may_yield()
@@ -274,7 +279,7 @@ impl Engine {
 
     /// Closes all layers in order. Dropping `threads` must stop the threads that have served clients.
     pub(super) async fn stop(self, threads: impl Sized) -> Result<(), ServerError> {
-        drop((self.announcing, self.late_answer, self.removal_search));
+        drop((self.announcing, self.late_answer, self.removal_search, self.memory_limit));
         // The worker threads must run until the keys of clients that waited for a lock or an election are deleted.
         self.tasks.stop().await;
         drop(threads);
@@ -345,9 +350,6 @@ pub(super) fn open_files(
 ) -> Result<(DataDir, ReplicatedState), ServerError> {
     let (disk, clock) = (host.disk(), host.clock());
     let tokens = token_provider::token_provider(&config.auth_tokens, clock.clone())?;
-    if system::limit_bytes() < LIMIT_BYTES_MIN {
-        warn_of_small_limit(0);
-    }
     let data_dir = DataDir::open(disk, config)?;
     data_dir.log_warnings(config);
     let db = Db::open(disk.clone(), &data_dir.db_path(), &bolt::Options { map_bytes_max: map_bytes_max(config) })?;
@@ -373,8 +375,10 @@ pub(super) fn open_files(
         config.oidc.as_ref().map(|oidc| OidcTokens::new(clock.clone(), oidc.audience.clone(), oidc.issuers().len()));
     let StoredState { store, lessor, alarms, auth } =
         StoredState::load(db, lessor, AuthStore::new(tokens).with_oidc(oidc), store_options(config), metrics)?;
+    lessor.report_memory(store.memory());
+    store.memory().warn_if_too_small();
     if config.backup.is_some() {
-        store.start_journal(Budgets::of_process().journal_bytes)?;
+        store.start_journal(store.memory().shares().journal())?;
     }
     let hub = Hub::start(store.clone(), hub_options(config), clock, metrics);
 
@@ -426,12 +430,7 @@ fn map_bytes_max(config: &Config) -> u64 {
 }
 
 fn store_options(config: &Config) -> StoreOptions {
-    let defaults = StoreOptions::default();
-    // Apply must wait for a commit before requests are refused for lack of memory.
-    let unwritten_bytes_max = defaults.unwritten_bytes_max.min(Budgets::of_process().unwritten_bytes / 2);
     StoreOptions {
-        unwritten_bytes_max,
-        commit_bytes_max: defaults.commit_bytes_max.min(unwritten_bytes_max),
         commit_interval: config.backend_batch_interval,
         commit_ops_max: config.backend_batch_limit,
         compaction_batch_revisions: config.compaction_batch_limit,
@@ -443,6 +442,7 @@ fn store_options(config: &Config) -> StoreOptions {
             0 => QUOTA_DEFAULT_BYTES as u64,
             quota => u64::try_from(quota).unwrap_or(u64::MAX),
         },
+        ..StoreOptions::default()
     }
 }
 

@@ -20,6 +20,7 @@ use crate::{
     consensus::{Consensus, ConsensusError, ConsensusOptions, Transport},
     disk::Disk,
     members::Members,
+    memory,
     metrics::Metrics,
     task::block_on,
 };
@@ -43,6 +44,9 @@ pub(super) trait Host: Debug + Send + Sync {
     fn disk(&self) -> &Arc<dyn Disk>;
 
     fn clock(&self) -> Arc<dyn Clock>;
+
+    /// Reads the memory limit of the process, in bytes. Returns `None` if the limit never changes.
+    fn memory_limit_bytes(&self) -> Option<io::Result<u64>>;
 
     /// Returns a server that can call the members. Its port is still closed.
     fn start_peers(
@@ -71,6 +75,10 @@ impl Host for RealHost {
 
     fn clock(&self) -> Arc<dyn Clock> {
         Arc::new(SystemClock::new())
+    }
+
+    fn memory_limit_bytes(&self) -> Option<io::Result<u64>> {
+        Some(memory::system::read_limit_bytes())
     }
 
     fn start_peers(

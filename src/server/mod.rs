@@ -15,6 +15,7 @@ mod identity;
 mod layout;
 mod lifecycle;
 mod listen;
+mod memory_limit;
 mod monitor;
 pub(crate) mod offline;
 mod ownership;

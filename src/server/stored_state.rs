@@ -8,7 +8,7 @@ use crate::{
     apply::Alarms,
     auth::AuthStore,
     bolt::Db,
-    lease::Lessor,
+    lease::{Lessor, StoredLeases},
     metrics::Metrics,
     mvcc::{Store, StoreOptions, buckets},
 };
@@ -35,7 +35,8 @@ impl StoredState {
         let (store, restored) = Store::open(db, options, metrics)?;
         let damaged = |bucket: &'static [u8]| move |what| ServerError::damaged_bucket(bucket, what);
         let pairs = |bucket| store.bucket_pairs(bucket);
-        lessor.restore(&pairs(buckets::LEASE)?, restored.lease_attachments).map_err(damaged(buckets::LEASE))?;
+        let leases = StoredLeases::read(|visit| store.visit_pairs(buckets::LEASE, visit))?;
+        lessor.replace(leases.map_err(damaged(buckets::LEASE))?, || restored.lease_attachments);
         let alarms = Alarms::new();
         alarms.restore(&pairs(buckets::ALARM)?).map_err(damaged(buckets::ALARM))?;
         auth.restore(&pairs(buckets::AUTH)?, &pairs(buckets::AUTH_USERS)?, &pairs(buckets::AUTH_ROLES)?)

@@ -359,7 +359,12 @@ impl WatchSession {
         let piece = |events, fragment| Delivery::Events { watch_id, serial, revision, events, applied_at, fragment };
         let pieces = fragment::split(&events, self.response_bytes_max);
         if let last @ 1.. = pieces.len().saturating_sub(1) {
-            let pieces = pieces.into_iter().map(EventBatch::new).enumerate();
+            let mut end = 0;
+            let part = |piece: &Vec<_>| {
+                end += piece.len();
+                events.part(end - piece.len()..end)
+            };
+            let pieces = pieces.iter().map(part).enumerate();
             self.waiting.extend(pieces.map(|(index, events)| piece(Arc::new(events), index < last)));
         }
         self.waiting.pop_front().unwrap_or_else(|| piece(events, false))

@@ -74,9 +74,14 @@ impl Engine {
         }
         for changes in &recent.pieces {
             let next = self.history_queue.position(scan);
-            let Some(through) = changes.last().map(|set| set.revision).filter(|last| *last >= next) else { continue };
-            let lists = collect(&self.shared.history, matcher, changes, |_| true);
+            let changes = &changes[changes.partition_point(|set| set.revision < next)..];
+            let (lists, converted) = collect(&self.shared.history, matcher, changes, |_| true);
+            let Some(through) = converted.last().map(|set| set.revision) else { continue };
             self.deliver_to_scan(scan, HistoryEvents { through, lists });
+            // The next read of the history has the rest.
+            if converted.len() < changes.len() {
+                return;
+            }
         }
     }
 

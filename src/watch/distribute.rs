@@ -1,10 +1,11 @@
 //! Delivers events to the streams of watchers, and live changes to synced watchers.
 
-use std::time::Instant;
+use std::{sync::Arc, time::Instant};
 
 use super::{
     engine::{Engine, Phase},
-    event_list::{EventList, collect},
+    event::EventBatch,
+    event_list::{EventList, OVERSIZED, collect},
 };
 use crate::mvcc::ChangeSet;
 
@@ -12,12 +13,19 @@ impl Engine {
     /// Delivers change sets to the synced watchers that match.
     pub(super) fn distribute(&mut self, mut changes: Vec<ChangeSet>, applied_at: Option<Instant>) {
         changes.retain(|set| set.revision > self.distributed);
-        let Some(last) = changes.last().map(|set| set.revision) else { return };
-        let lists = collect(&self.shared.history, &self.matcher, &changes, |group| group.synced > 0);
-        self.distributed = last;
+        let mut rest = &changes[..];
+        while !rest.is_empty() {
+            rest = &rest[self.distribute_first(rest, applied_at)..];
+        }
+    }
+
+    /// Delivers as many change sets as one conversion takes, and returns their number.
+    fn distribute_first(&mut self, changes: &[ChangeSet], applied_at: Option<Instant>) -> usize {
+        let (lists, changes) = collect(&self.shared.history, &self.matcher, changes, |group| group.synced > 0);
+        self.distributed = changes.last().map_or(self.distributed, |set| set.revision);
         let (revisions_max, bytes_max) = (self.shared.options.catch_up_revisions_max, self.shared.step_bytes_max());
         if let Some(recent) = &mut self.recent_changes {
-            recent.extend(&changes, revisions_max, bytes_max);
+            recent.extend(changes, revisions_max, bytes_max);
         }
         for (group, mut list) in lists {
             // Clone the members, because a watcher whose delivery fails may be removed from the group during the loop.
@@ -27,6 +35,7 @@ impl Engine {
                 }
             }
         }
+        changes.len()
     }
 
     /// Skips the change sets up to `revision`, which the inbox has dropped. Synced watchers read them from history
@@ -58,26 +67,40 @@ impl Engine {
             tracing::error!(reason, "failed to read the previous value for a watch event");
             return self.end_watch(slot, 0, reason.clone());
         }
-        let Some(events) = list.since(self.next_revision(&self.watchers[slot])) else { return };
+        let next = self.next_revision(&self.watchers[slot]);
+        let is_delivered =
+            list.since(next, &self.shared.history.memory).is_none_or(|events| self.push(slot, &events, applied_at));
+        if let Some(revision) = list.oversized.filter(|revision| is_delivered && next <= *revision) {
+            // Clients answer a compaction with a new read of the keys. After any other reason, they would resume.
+            self.end_watch_at(slot, self.distributed, revision + 1, OVERSIZED.to_owned());
+        }
+    }
+
+    /// Queues events for a watcher. If its stream is full, blocks the watcher and returns false.
+    fn push(&mut self, slot: usize, events: &Arc<EventBatch>, applied_at: Option<Instant>) -> bool {
         let watcher = &mut self.watchers[slot];
         let [first, last] = [0, events.len() - 1].map(|at| events[at].record.revision.main);
         debug_assert!(events.is_sorted_by_key(|event| event.record.revision), "events are in order");
         let watch = (watcher.key, watcher.fragment);
         let header = self.distributed.max(last);
-        if watcher.stream.queue.lock().push_events(watch, header, &events, applied_at, &mut self.wakes) {
+        if watcher.stream.queue.lock().push_events(watch, header, events, applied_at, &mut self.wakes) {
             watcher.is_idle = false;
             self.shared.metrics.events_total.inc_by(events.len() as u64);
-            return;
+            return true;
         }
         self.set_synced(slot);
         self.watchers[slot].next = first;
         self.set_blocked(slot);
+        false
     }
 
     /// Cancels a watch and sends the reason to its client.
     pub(super) fn end_watch(&mut self, slot: usize, compact_revision: i64, reason: String) {
+        self.end_watch_at(slot, self.distributed.max(compact_revision), compact_revision, reason);
+    }
+
+    fn end_watch_at(&mut self, slot: usize, header: i64, compact_revision: i64, reason: String) {
         let watcher = &self.watchers[slot];
-        let header = self.distributed.max(compact_revision);
         let ended = watcher.stream.queue.lock().end_watch(watcher.key, header, compact_revision, reason);
         // `None` means that the client has canceled the watch in the meantime.
         if let Some(waker) = ended {

@@ -1,13 +1,14 @@
 //! Events, and their size in memory.
 
 use std::{
-    ops::Deref,
+    ops::{Deref, Range},
     sync::{Arc, OnceLock},
 };
 
 use bytes::Bytes;
 
 use crate::{
+    memory::{Charge, MemoryAccount, Use},
     mvcc::{ChangeSet, KeyChange},
     proto::{etcdserverpb::ResponseHeader, mvccpb},
 };
@@ -35,6 +36,20 @@ impl Event {
     }
 }
 
+/// An event, with its place in the account of memory. The account counts it once, however many batches contain it.
+#[derive(Clone)]
+pub(super) struct CountedEvent {
+    pub(super) event: Arc<Event>,
+    pub(super) memory: Arc<Charge>,
+}
+
+impl CountedEvent {
+    pub(super) fn new(event: Arc<Event>, account: &Arc<MemoryAccount>) -> CountedEvent {
+        let memory = Arc::new(account.charge(Use::Events, event.memory_bytes() as u64));
+        CountedEvent { event, memory }
+    }
+}
+
 /// The events of one delivery, shared by all watchers that need exactly these events.
 #[derive(Debug, Default)]
 pub struct EventBatch {
@@ -42,6 +57,10 @@ pub struct EventBatch {
     pub events: Vec<Arc<Event>>,
     /// Memory of the events, in bytes.
     pub(super) bytes: usize,
+    /// The charge of each event. Empty if the account does not count the batch.
+    memory: Vec<Arc<Charge>>,
+    /// True if the events already held half of the memory that clients could take, when this batch was created.
+    pub(super) is_memory_short: bool,
     encodings: Encodings,
     // Fields of an earlier release. The server does not use them.
     #[doc(hidden)]
@@ -64,6 +83,17 @@ struct Encoding {
     rest: Encodings,
 }
 
+struct CountedText {
+    text: Vec<u8>,
+    _memory: Charge,
+}
+
+impl AsRef<[u8]> for CountedText {
+    fn as_ref(&self) -> &[u8] {
+        &self.text
+    }
+}
+
 /// A cache for one encoded response.
 #[doc(hidden)]
 #[derive(Debug, Default)]
@@ -84,16 +114,50 @@ impl EventBatch {
         EventBatch { events, bytes, ..EventBatch::default() }
     }
 
+    /// Like [`EventBatch::new`], for events that the account counts while the batch exists.
+    pub(super) fn counted(events: &[CountedEvent], account: &MemoryAccount) -> EventBatch {
+        let (events, memory) = events.iter().cloned().map(|counted| (counted.event, counted.memory)).unzip();
+        let is_memory_short = account.used(Use::Events) > account.available(Use::Events);
+        EventBatch { memory, is_memory_short, ..EventBatch::new(events) }
+    }
+
+    /// Returns a batch with the events at `positions`.
+    pub(crate) fn part(&self, positions: Range<usize>) -> EventBatch {
+        let memory = self.memory.get(positions.clone()).unwrap_or_default().to_vec();
+        EventBatch { memory, ..EventBatch::new(self.events[positions].to_vec()) }
+    }
+
+    /// Fills the cache [`Event::encoded`] of each event, and returns the total size of the texts.
+    pub(crate) fn encode_each(&self, encode: impl Fn(&Event) -> Vec<u8>) -> usize {
+        let text_bytes = |(position, event): (usize, &Arc<Event>)| {
+            let counted = || {
+                let text = encode(event);
+                self.memory.get(position).into_iter().for_each(|memory| memory.grow(text.len() as u64));
+                text.into()
+            };
+            event.encoded.get_or_init(counted).len()
+        };
+        self.events.iter().enumerate().map(text_bytes).sum()
+    }
+
+    /// Counts a text until its last client has read it, which may be long after the end of the batch.
+    fn counted_text(&self, text: Vec<u8>) -> Bytes {
+        let Some(memory) = self.memory.first() else { return text.into() };
+        let _memory = memory.account().charge(Use::Events, text.len() as u64);
+        Bytes::from_owner(CountedText { text, _memory })
+    }
+
     /// Returns the batch in a format that the caller numbers. Streams share the first encoding in each format if they
     /// have the same `variant`, which stands for everything besides the events that the encoding contains.
     pub(crate) fn encoded(&self, format: u8, variant: [i64; 3], encode: impl Fn() -> Vec<u8>) -> Bytes {
+        let encode = || self.counted_text(encode());
         let mut encodings = &self.encodings;
         loop {
-            let first = encodings.0.get_or_init(|| {
-                Box::new(Encoding { format, variant, bytes: encode().into(), rest: Encodings::default() })
-            });
+            let first = encodings
+                .0
+                .get_or_init(|| Box::new(Encoding { format, variant, bytes: encode(), rest: Encodings::default() }));
             if first.format == format {
-                return if first.variant == variant { first.bytes.clone() } else { encode().into() };
+                return if first.variant == variant { first.bytes.clone() } else { encode() };
             }
             encodings = &first.rest;
         }

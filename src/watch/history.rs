@@ -7,8 +7,9 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::event::Event;
+use super::event::{CountedEvent, Event};
 use crate::{
+    memory::{Charge, MemoryAccount},
     mvcc::{ChangeSet, MvccError, Revision, Store},
     proto::mvccpb,
 };
@@ -27,6 +28,7 @@ pub(super) struct History {
     pub(super) changes_since: Box<ChangesSince>,
     /// Large events that a delivery still holds, so that other deliveries can share them.
     pub(super) large_events: LargeEvents,
+    pub(super) memory: Arc<MemoryAccount>,
 }
 
 /// Events of at least this size, in bytes, are shared between separate reads of history. The limit is low in tests, so
@@ -38,24 +40,32 @@ const LARGE_EVENTS_KEPT: usize = 64;
 /// Large events, by revision and by whether they include the previous value. Clients that read the same history one
 /// after the other share them.
 #[derive(Default)]
-pub(super) struct LargeEvents(Mutex<HashMap<(Revision, bool), Weak<Event>>>);
+pub(super) struct LargeEvents(Mutex<HashMap<(Revision, bool), WeakEvent>>);
+
+type WeakEvent = (Weak<Event>, Weak<Charge>);
 
 impl LargeEvents {
     /// Returns the event if a delivery still holds it.
-    pub(super) fn get(&self, revision: Revision, prev_kv: bool) -> Option<Arc<Event>> {
-        self.0.lock().get(&(revision, prev_kv))?.upgrade()
+    pub(super) fn get(&self, revision: Revision, prev_kv: bool, account: &Arc<MemoryAccount>) -> Option<CountedEvent> {
+        let events = self.0.lock();
+        let (event, memory) = events.get(&(revision, prev_kv))?;
+        let event = event.upgrade()?;
+        Some(match memory.upgrade() {
+            Some(memory) => CountedEvent { event, memory },
+            None => CountedEvent::new(event, account),
+        })
     }
 
     /// Stores an event if it is large.
-    pub(super) fn add(&self, event: &Arc<Event>, prev_kv: bool) {
+    pub(super) fn add(&self, CountedEvent { event, memory }: &CountedEvent, prev_kv: bool) {
         if event.memory_bytes() < LARGE_EVENT_BYTES_MIN {
             return;
         }
         let mut events = self.0.lock();
         if events.len() >= LARGE_EVENTS_KEPT && events.len() == events.capacity() {
-            events.retain(|_, event| event.strong_count() > 0);
+            events.retain(|_, (event, _)| event.strong_count() > 0);
         }
-        events.insert((event.record.revision, prev_kv), Arc::downgrade(event));
+        events.insert((event.record.revision, prev_kv), (Arc::downgrade(event), Arc::downgrade(memory)));
     }
 }
 
@@ -63,6 +73,7 @@ impl History {
     pub(super) fn new(store: Store) -> History {
         let (getter, reader) = (store.clone(), store.clone());
         History {
+            memory: Arc::clone(store.memory()),
             revision: Box::new(move || store.revision()),
             get: Box::new(move |key, revision| getter.get(key, revision)),
             changes_since: Box::new(move |from, revisions_max, bytes_max| {

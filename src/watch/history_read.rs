@@ -40,10 +40,11 @@ impl HistoryRequest {
     pub(super) fn read(self, history: &History) -> HistoryResult {
         let HistoryRequest { scan, matcher, from, revisions_max, bytes_max, distributed } = self;
         let outcome = (history.changes_since)(from, revisions_max, bytes_max).map(|changes| {
+            let (lists, changes) = collect(history, &matcher, &changes, |_| true);
             // If there are no changes, the read covers everything up to the revision that was distributed at the time
             // of the request. Changes that were distributed later may not have existed during the read.
             let through = changes.last().map_or(distributed.max(from - 1), |last| last.revision);
-            HistoryEvents { through, lists: collect(history, &matcher, &changes, |_| true) }
+            HistoryEvents { through, lists }
         });
         HistoryResult { scan, matcher, outcome }
     }

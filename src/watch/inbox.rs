@@ -12,7 +12,7 @@ use parking_lot::{Condvar, Mutex};
 use super::{
     event::changes_bytes, history_read::HistoryResult, report::HubReport, spec::WatchSpec, stream_queue::StreamQueue,
 };
-use crate::mvcc::ChangeSet;
+use crate::{memory::MemoryAccount, mvcc::ChangeSet};
 
 /// A command for the hub's thread. Commands of one stream arrive in the order in which the stream changed its state.
 /// Their number needs no limit: each one requires a request from a client, and the thread takes all commands in every
@@ -96,16 +96,18 @@ pub(super) struct Inbox {
     #[cfg(test)]
     finished: Condvar,
     bytes_max: usize,
+    memory: Arc<MemoryAccount>,
 }
 
 impl Inbox {
-    pub(super) fn new(bytes_max: usize) -> Inbox {
+    pub(super) fn new(bytes_max: usize, memory: Arc<MemoryAccount>) -> Inbox {
         Inbox {
             state: Mutex::default(),
             arrived: Condvar::new(),
             #[cfg(test)]
             finished: Condvar::new(),
             bytes_max,
+            memory,
         }
     }
 
@@ -123,7 +125,7 @@ impl Inbox {
             state.dropped_through = changes.revision;
             return;
         }
-        if state.changes_bytes + bytes > self.bytes_max
+        if state.changes_bytes + bytes > self.bytes_max.min(self.memory.shares().unwritten() as usize)
             && let Some(last) = state.changes.back().map(|(set, _)| set.revision)
         {
             state.dropped_through = last;
@@ -248,7 +250,7 @@ mod tests {
     #[test]
     fn changes_do_not_wake_an_idle_hub() {
         crate::clock::watchdog::arm();
-        let inbox = Inbox::new(1 << 20);
+        let inbox = Inbox::new(1 << 20, MemoryAccount::new(u64::MAX));
         thread::scope(|scope| {
             let waiting = scope.spawn(|| inbox.wait(None, true));
             while !inbox.state.lock().idle {

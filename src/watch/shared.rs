@@ -50,12 +50,12 @@ impl fmt::Debug for Shared {
 impl Shared {
     pub(super) fn new(history: History, options: HubOptions, metrics: &Metrics, inbox_bytes_max: usize) -> Shared {
         Shared {
-            inbox: Inbox::new(inbox_bytes_max),
+            inbox: Inbox::new(inbox_bytes_max, Arc::clone(&history.memory)),
+            watches: Limit::new(LimitKind::Watches, ALL_WATCHES_BYTES_MAX, &history.memory, metrics),
             history,
             options,
             metrics: metrics.clone(),
             next_serial: AtomicU64::new(0),
-            watches: Limit::new(LimitKind::Watches, ALL_WATCHES_BYTES_MAX, metrics),
         }
     }
 

@@ -3,12 +3,9 @@
 use thiserror::Error;
 
 use crate::{
-    memory::{ALL_WATCHES_BYTES_MAX, STREAM_WATCHES_BYTES_MAX},
+    memory::{ALL_WATCHES_BYTES_MAX, STREAM_WATCHES_BYTES_MAX, costs::WATCH_BYTES},
     mvcc::KeyRange,
 };
-
-/// Approximate memory of a watch besides its keys, in bytes.
-const WATCH_OVERHEAD_BYTES: usize = 1024;
 
 /// Parameters of a watch.
 #[derive(Clone, Debug)]
@@ -38,7 +35,7 @@ impl WatchSpec {
             KeyRange::Single(key) | KeyRange::From(key) => key.len(),
             KeyRange::Bounded { start, end } => start.len() + end.len(),
         };
-        WATCH_OVERHEAD_BYTES + keys_bytes
+        WATCH_BYTES + keys_bytes
     }
 }
 
@@ -62,9 +59,10 @@ pub enum CreateError {
         STREAM_WATCHES_BYTES_MAX >> 20
     )]
     StreamFull,
-    /// The watches of all streams would use more than `ALL_WATCHES_BYTES_MAX`.
+    /// The watches of all streams would use more than `ALL_WATCHES_BYTES_MAX`, or than the memory allows.
     #[error(
-        "{}: together they may take {} MiB, 1 KiB and the key for each; cancel watches",
+        "{}: together they may take {} MiB, or less with little memory (the limit watch_bytes), 1 KiB and the key for \
+         each; cancel watches",
         crate::error::Reason::WatchesFull.text(),
         ALL_WATCHES_BYTES_MAX >> 20
     )]

@@ -23,6 +23,8 @@ use crate::{limits::Hold, metrics::Metrics};
 
 /// Size of a delivery without events, as counted toward the byte limit.
 const CONTROL_DELIVERY_BYTES: usize = 128;
+/// While memory is short, a queue holds only `1 / SHORT_MEMORY_SHARE` of its byte limit.
+const SHORT_MEMORY_SHARE: usize = 64;
 
 /// The part of a stream that the hub's thread and the client's task share.
 #[derive(Debug)]
@@ -108,7 +110,9 @@ impl Queue {
         if self.canceled.contains(&key.serial) {
             return true;
         }
-        if !self.fits(events.bytes) {
+        // While memory is short, a stream that is behind reads from the history instead.
+        let bytes_max = if events.is_memory_short { self.bytes_max / SHORT_MEMORY_SHARE } else { self.bytes_max };
+        if !self.fits(events.bytes, bytes_max) {
             return false;
         }
         if !self.ended {
@@ -133,7 +137,7 @@ impl Queue {
     /// Queues a progress notification. Returns `false` if the queue is full or the client has already received a higher
     /// revision.
     pub(super) fn push_progress(&mut self, watch_id: i64, revision: i64, wakes: &mut Vec<Waker>) -> bool {
-        if self.header > revision || !self.fits(CONTROL_DELIVERY_BYTES) {
+        if self.header > revision || !self.fits(CONTROL_DELIVERY_BYTES, self.bytes_max) {
             return false;
         }
         self.header = revision;
@@ -223,8 +227,8 @@ impl Queue {
     }
 
     /// Returns `true` if `bytes` more fit. An empty queue accepts any size, because a revision is never split.
-    fn fits(&mut self, bytes: usize) -> bool {
-        let fits = self.deliveries.is_empty() || self.bytes + bytes <= self.bytes_max;
+    fn fits(&mut self, bytes: usize, bytes_max: usize) -> bool {
+        let fits = self.deliveries.is_empty() || self.bytes + bytes <= bytes_max;
         self.is_full |= !fits;
         fits
     }

@@ -55,7 +55,7 @@ GROWTH_METRICS = {"revgate_prefix_store_full_seconds"}
 # Adding these metrics up over members multiplies replicated data, or hides the trouble of one member.
 UNADDABLE_METRICS = re.compile(
     r"etcd_mvcc_(db_|put|delete|txn)|etcd_debugging_mvcc_(keys|\w+_revision|db_)|etcd_server_(quota|apply|leader|proposals_(committed|applied))"
-    r"|etcd_(debugging_)?disk_|revgate_(prefix|quota|key_memory|history|nospace|write_stage|stage|watch_delivery|\w+_lag_(entries|seconds))"
+    r"|etcd_(debugging_)?disk_|revgate_(prefix|quota|(key_)?memory|history|nospace|write_stage|stage|watch_delivery|\w+_lag_(entries|seconds))"
 )
 # Panels that compare the selected members with the other members of their cluster.
 CLUSTER_PANELS = {"Members down", "Largest lag", "Apply lag by member", "Lag by cause"}

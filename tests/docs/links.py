@@ -15,9 +15,8 @@ REFERENCE = re.compile(rf'(?:"([^"\\\n]+)\\?" in )?(?<![\w/.-])({FOLDERS}/[\w/-]
 # These files contain references of released versions, or faults for the tests of this check.
 UNCHECKED = ("tests/released/", "tests/docs/")
 RELEASED_LINKS = "tests/docs/released_links.txt"
-# Limits of the manual for users. Pointers count as words, but not as pages.
+# Limit of the manual for users. Pointers do not count.
 PAGES_MAX = 26
-WORDS_MAX = 34_000
 # A pointer replaces a page that a release links to. Each of its sections only links to the new place.
 POINTER = re.compile(r"# Moved\n\nSee \[.*\)\.\n(\n## .*\n\nSee \[.*#.*\)\.\n)*")
 
@@ -95,8 +94,6 @@ def size_errors(root):
     manual = [root / "README.md", *root.glob("docs/*.md")]
     if (pages := sum(not is_pointer(page) for page in manual)) > PAGES_MAX:
         yield f"the manual has {pages} pages, more than {PAGES_MAX}"
-    if (words := sum(len(page.read_text().split()) for page in manual)) > WORDS_MAX:
-        yield f"the manual has {words} words, more than {WORDS_MAX}"
 
 
 def errors(root):

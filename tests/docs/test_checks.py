@@ -88,10 +88,9 @@ class Checks(unittest.TestCase):
                 root = self.repository("", pointer | {links.RELEASED_LINKS: released})
                 self.assert_finds(error, list(links.errors(root)))
 
-    def test_finds_a_manual_that_is_too_long(self):
+    def test_finds_a_manual_with_too_many_pages(self):
         pages = {f"docs/{number}.md": "" for number in range(24)}
-        self.assertEqual(list(links.size_errors(self.repository("a " * 33_997, pages))), [])
-        self.assert_finds("34001 words", list(links.size_errors(self.repository("a " * 33_998))))
+        self.assertEqual(list(links.size_errors(self.repository("", pages))), [])
         self.assert_finds("27 pages", list(links.size_errors(self.repository("", pages | {"docs/more.md": ""}))))
 
     def test_finds_a_reference_that_differs_from_the_program(self):

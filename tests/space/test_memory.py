@@ -7,7 +7,7 @@ import re
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from cgroup import MemoryGroup
+from kit.cgroup import MemoryGroup
 from kit.client import put_op, until
 from support import MIB, TXN_OPERATIONS_MAX, Member, Scenario, files_in
 

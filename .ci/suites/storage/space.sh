@@ -17,7 +17,7 @@ if ! "${namespace[@]}" true 2>/dev/null; then
     namespace=()
     omitted+=(--ignore tests/space/test_volumes.py)
 fi
-if ! "$PYTHON" tests/space/cgroup.py; then
+if ! "$PYTHON" tests/kit/cgroup.py; then
     skipped "space: no memory cgroup can be created here"
     omitted+=(--ignore tests/space/test_memory.py)
 fi

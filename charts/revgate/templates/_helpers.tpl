@@ -160,7 +160,9 @@ compact-before-full: true
 snapshot-count: {{ .snapshotCount | int64 }}
 max-txn-ops: {{ .maxTxnOps | int64 }}
 max-request-bytes: {{ .maxRequestBytes | int64 }}
+{{- if ne (int64 .maxConnections) 50000 }}{{/* As an option, the default would not shrink with the memory limit. */}}
 max-connections: {{ .maxConnections | int64 }}
+{{- end }}
 drain-timeout: {{ .drainTimeoutSeconds | int64 }}s
 log-level: {{ .logLevel }}
 log-format: {{ .logFormat }}

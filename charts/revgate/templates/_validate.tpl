@@ -50,7 +50,7 @@
 {{- end -}}
 {{- end -}}
 {{- $set := list "name" "config-file" "data-dir" "listen-client-urls" "advertise-client-urls" "listen-metrics-urls" "listen-peer-urls" "initial-advertise-peer-urls" "initial-cluster" "force-new-cluster" "rejoin" "peer-hooks" "root-password-file" "peer-cert-file" "peer-key-file" "peer-trusted-ca-file" "peer-cert-allowed-hostname" "peer-transport-security" "cert-file" "key-file" "trusted-ca-file" "client-cert-auth" "tls-min-version" "client-transport-security" "auth-token" "auth-token-ttl" -}}
-{{- $own := keys (include "revgate.configOwn" . | fromYaml) -}}
+{{- $own := append (keys (include "revgate.configOwn" . | fromYaml)) "max-connections" -}}
 {{- range $name, $value := .Values.config.settings -}}
 {{- if has $name $set -}}
 {{- fail (printf "config.settings has %s, which the chart sets itself from tls, auth, metrics and the pod. Remove it." $name) -}}

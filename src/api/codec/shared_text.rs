@@ -122,12 +122,14 @@ pub(crate) fn event_message(event: &Event) -> mvccpb::Event {
 
 /// Returns the event as JSON, followed by a comma. Each event is encoded once for all streams.
 pub(crate) fn encoded(event: &Event) -> &Bytes {
-    event.encoded.get_or_init(|| {
-        let mut out = Vec::new();
-        event_message(event).write(&mut out);
-        out.push(b',');
-        out.into()
-    })
+    event.encoded.get_or_init(|| event_text(event).into())
+}
+
+pub(super) fn event_text(event: &Event) -> Vec<u8> {
+    let mut out = Vec::new();
+    event_message(event).write(&mut out);
+    out.push(b',');
+    out
 }
 
 /// Lines that share their events with other streams.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{
     mapping::{JsonMessage as _, Value},
     reply::write_stream_error,
-    shared_text::{SharedText, encoded},
+    shared_text::{SharedText, encoded, event_text},
     watch_encoder::{Format, WatchEncoder},
     write::Object,
 };
@@ -43,7 +43,7 @@ fn watch_text(output: &WatchOutput, is_line: bool) -> SharedText {
         WatchOutput::Events { header, watch_id, fragment, events, .. } => {
             let response =
                 WatchResponse { header: Some(*header), watch_id: *watch_id, fragment: *fragment, ..Default::default() };
-            let events_bytes = events.iter().map(|event| encoded(event).len()).sum();
+            let events_bytes = events.encode_each(event_text);
             if events_bytes > COPIED_EVENTS_BYTES_MAX {
                 let end = if is_line { EVENTS_END } else { &EVENTS_END[..EVENTS_END.len() - 1] };
                 return SharedText::new(events_head(&response, 0), Arc::clone(events), end);

@@ -1,8 +1,4 @@
-//! Client connections, with a separate limit for each kind of listener.
-//!
-//! A new connection waits while the limit is reached. Idle connections are then closed, the longest idle first, so that
-//! clients that send nothing cannot lock others out. So are connections whose request has stopped halfway. Streams
-//! may use only a part of the limit.
+//! Client connections: the client, the security, the memory and the activity of each, and the list of the open ones.
 
 use std::{
     collections::HashMap,
@@ -15,10 +11,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::timeout,
-};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::{
     state::Api,
@@ -26,7 +19,12 @@ use super::{
 };
 use crate::{
     api::net::{
-        budget::Account, control::ConnectionControl, detach::BodySlot, listener::Serves, workers,
+        budget::Account,
+        connection_memory::{ConnectionMemory, Protocol},
+        control::ConnectionControl,
+        detach::BodySlot,
+        listener::Serves,
+        workers,
         write_timeout::Stalled,
     },
     error::ApiError,
@@ -34,15 +32,8 @@ use crate::{
     service::ClientKey,
 };
 
-/// A search for idle connections closes at most `1 / CLOSED_TOGETHER_SHARE` of the open ones. It closes several at
-/// once, because each search has to check every connection.
-const CLOSED_TOGETHER_SHARE: usize = 4;
-/// A connection counts as idle after this time without a request. A new client needs a moment to send its request.
-const IDLE_MIN: Duration = Duration::from_millis(50);
 /// A closing connection that is still idle after this time is dropped.
 const CLOSE_WAIT_MAX: Duration = Duration::from_secs(1);
-/// Pause between two searches for idle connections while a new connection waits.
-const SEARCH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Transport security of a connection.
 #[derive(Debug)]
@@ -60,7 +51,7 @@ pub(crate) enum Security {
 #[derive(Debug)]
 pub(crate) struct Admission {
     /// Open connections of the same kind of listener.
-    pub(crate) connections: Arc<Connections>,
+    pub(crate) connections: Arc<OpenConnections>,
     /// Permit that counts the connection towards the limit of its kind of listener.
     pub(crate) _permit: OwnedSemaphorePermit,
     /// Guard that counts the connection on its worker thread.
@@ -96,11 +87,16 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Registers a connection that was accepted.
-    pub(crate) fn open(api: Arc<Api>, admission: Admission, security: Security) -> Arc<Connection> {
+    pub(crate) fn open(
+        api: Arc<Api>,
+        admission: Admission,
+        memory: ConnectionMemory,
+        security: Security,
+    ) -> Arc<Connection> {
         api.metrics.http_connections.inc();
-        let control = ConnectionControl::with_member(&api.shutting_down, &api.abort);
+        let control = ConnectionControl::with_member(&api.shutting_down, &api.abort, memory);
         let connection = Arc::new(Connection {
-            id: admission.connections.next_id(),
+            id: admission.connections.last_id.fetch_add(1, Ordering::Relaxed) + 1,
             opened_at: Instant::now(),
             active_after_ms: AtomicU64::new(0),
             account: Account::new(api.budget.clone(), control.clone()),
@@ -115,7 +111,7 @@ impl Connection {
             admission,
             security,
         });
-        connection.admission.connections.register(&connection);
+        connection.admission.connections.by_id.lock().insert(connection.id, Arc::downgrade(&connection));
         connection
     }
 
@@ -125,7 +121,7 @@ impl Connection {
     }
 
     /// Returns the start of the last request, or of the connection if there was none.
-    fn active_at(&self) -> Instant {
+    pub(super) fn active_at(&self) -> Instant {
         self.opened_at + Duration::from_millis(self.active_after_ms.load(Ordering::Relaxed))
     }
 
@@ -136,7 +132,7 @@ impl Connection {
     }
 
     /// Returns true once a request has arrived.
-    fn has_had_requests(&self) -> bool {
+    pub(crate) fn has_had_requests(&self) -> bool {
         self.active_after_ms.load(Ordering::Relaxed) > 0
     }
 
@@ -161,9 +157,21 @@ impl Connection {
     }
 
     /// Returns true if the connection waits for the rest of a request from a silent client, and has no stream.
-    fn has_stalled_upload(&self) -> bool {
-        self.uploads.is_stalled(self.control.traffic_bytes(), Instant::now())
-            && self.stream_hold.lock().strong_count() == 0
+    pub(super) fn has_stalled_upload(&self) -> bool {
+        self.uploads.is_stalled(self.control.traffic_bytes(), Instant::now()) && !self.has_stream()
+    }
+
+    pub(super) fn has_stream(&self) -> bool {
+        self.stream_hold.lock().strong_count() > 0
+    }
+
+    pub(super) fn opened_at(&self) -> Instant {
+        self.opened_at
+    }
+
+    /// Counts the memory of the code that serves the connection from now on.
+    pub(crate) fn set_protocol(&self, protocol: Protocol) {
+        self.control.memory().into_iter().for_each(|memory| memory.set_protocol(protocol, self.is_tls()));
     }
 
     /// Records that a stream ends because the watches of the member have used up their memory.
@@ -231,80 +239,31 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.admission.connections.remove(self.id);
+        self.admission.connections.by_id.lock().remove(&self.id);
         self.api.metrics.http_connections.dec();
     }
 }
 
-/// Open connections of one kind of listener, and their limits.
-#[derive(Debug)]
-pub(crate) struct Connections {
-    permits: Arc<Semaphore>,
-    open: Mutex<HashMap<u64, Weak<Connection>>>,
+/// The open connections of one kind of listener. The methods return lists, because dropping the last reference to a
+/// connection takes the lock.
+#[derive(Debug, Default)]
+pub(crate) struct OpenConnections {
+    by_id: Mutex<HashMap<u64, Weak<Connection>>>,
     last_id: AtomicU64,
 }
 
-impl Connections {
-    /// Allows `connections_max` connections at once, at least one.
-    pub(crate) fn new(connections_max: usize) -> Connections {
-        let permits = connections_max.clamp(1, Semaphore::MAX_PERMITS);
-        Connections { permits: Arc::new(Semaphore::new(permits)), open: Mutex::default(), last_id: AtomicU64::new(0) }
+impl OpenConnections {
+    pub(super) fn len(&self) -> usize {
+        self.by_id.lock().len()
     }
 
-    /// Waits until the limit allows another connection. Meanwhile, closes idle connections.
-    pub(crate) async fn acquire(&self) -> OwnedSemaphorePermit {
-        loop {
-            if let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() {
-                return permit;
-            }
-            self.close_idle();
-            self.close_stalled_uploads();
-            if let Ok(Ok(permit)) = timeout(SEARCH_INTERVAL, Arc::clone(&self.permits).acquire_owned()).await {
-                return permit;
-            }
-        }
+    pub(super) fn all(&self) -> Vec<Arc<Connection>> {
+        self.by_id.lock().values().filter_map(Weak::upgrade).collect()
     }
 
-    pub(crate) fn next_id(&self) -> u64 {
-        self.last_id.fetch_add(1, Ordering::Relaxed) + 1
-    }
-
-    /// Registers a connection, so that it can be closed while it is idle.
-    pub(crate) fn register(&self, connection: &Arc<Connection>) {
-        self.open.lock().insert(connection.id, Arc::downgrade(connection));
-    }
-
-    /// Removes a connection that has ended.
-    pub(crate) fn remove(&self, id: u64) {
-        self.open.lock().remove(&id);
-    }
-
-    fn close_stalled_uploads(&self) {
-        // The lock is released first, because dropping the last reference to a connection takes it again.
-        let open = Vec::from_iter(self.open.lock().values().filter_map(Weak::upgrade));
-        for connection in open.iter().filter(|connection| connection.has_stalled_upload()) {
-            connection.control().close_now();
-        }
-    }
-
-    /// Closes the connections that have been idle for the longest time.
-    fn close_idle(&self) {
-        let open = self.open.lock();
-        let closed_max = open.len().div_ceil(CLOSED_TOGETHER_SHARE);
-        let mut idle: Vec<_> =
-            open.values().filter(|connection| is_idle(connection)).filter_map(Weak::upgrade).collect();
-        // Release the lock, because dropping the last reference to a connection takes it again.
-        drop(open);
-        idle.retain(|connection| connection.active_at().elapsed() >= IDLE_MIN);
-        idle.sort_by_cached_key(|connection| connection.active_at());
-        for connection in idle.iter().take(closed_max) {
-            if connection.has_had_requests() {
-                // Close gracefully, because the end of the last response may still be in transit.
-                connection.control().close();
-            } else {
-                connection.control().close_now();
-            }
-        }
+    /// Returns the connections without an open request.
+    pub(super) fn idle(&self) -> Vec<Arc<Connection>> {
+        self.by_id.lock().values().filter(|connection| is_idle(connection)).filter_map(Weak::upgrade).collect()
     }
 }
 

@@ -2,5 +2,7 @@
 
 pub(crate) mod connections;
 pub(crate) mod exchange;
+pub(crate) mod limits;
+pub(crate) mod shedding;
 pub(crate) mod state;
 mod uploads;

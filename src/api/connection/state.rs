@@ -19,7 +19,7 @@ use crate::{
     background,
     config::Transport,
     error::ApiError,
-    memory::{Budgets, HTTP2_REQUESTS_MAX},
+    memory::HTTP2_REQUESTS_MAX,
     metrics::Metrics,
     service::{Caller, FairSemaphore, Services},
 };
@@ -54,8 +54,6 @@ pub(crate) struct Api {
     pub(crate) budget: Budget,
     /// Memory for range responses that are sent in pieces.
     pub(crate) long_answers_budget: Budget,
-    /// True if connections must use small buffers.
-    pub(crate) has_scarce_memory: bool,
     /// Interval between pings to a client.
     pub(crate) ping_interval: Duration,
     /// If a client answers no pings or reads no data for this long, its connection is closed.
@@ -116,9 +114,8 @@ impl Api {
             calls: TaskTracker::new(),
             watches_end: CancellationToken::new(),
             long_response_permits: FairSemaphore::new(background::threads_max()),
-            budget: Budget::new(Budgets::of_process().requests_bytes),
-            long_answers_budget: Budget::new(Budgets::of_process().long_responses_bytes),
-            has_scarce_memory: crate::memory::is_scarce(),
+            budget: Budget::for_requests(services.core.memory()),
+            long_answers_budget: Budget::for_responses(services.core.memory()),
             ping_interval: transport.ping_interval,
             stall_timeout: transport.stall_timeout,
             abort: CancellationToken::new(),

@@ -30,6 +30,7 @@ use crate::{
     error::ApiError,
     lease::TTL_MAX_SECS,
     limits,
+    memory::{Use, costs::WAITING_SOCKET_BYTES},
     service::{Caller, Contender, HeldKey, KeptLease, Place},
 };
 
@@ -190,6 +191,7 @@ impl Socket<'_, '_> {
             Place::Held(holding) => holding,
             Place::Waiting(queued) => {
                 self.key = queued.key.clone();
+                let _memory = self.connection.api().services.core.memory().charge(Use::Waiters, WAITING_SOCKET_BYTES);
                 let first = Box::pin(contender.first_in_queue(&queued, CancellationToken::new()));
                 if let Wakeup::Done(outcome) = self.keep(&mut contender.waiting, None, first, false).await? {
                     outcome?;

@@ -1,4 +1,4 @@
-//! Memory budget that requests in flight share.
+//! The queue in which requests in flight wait for their share of the account of memory.
 //!
 //! Small requests and responses are not counted. Larger ones wait until enough memory is free, so a burst of large
 //! requests takes more time instead of more memory. Free memory goes alternately to the oldest and to the newest
@@ -18,7 +18,7 @@ use std::{
 use super::control::ConnectionControl;
 use crate::{
     error::ApiError,
-    memory::{CONNECTION_SHARE, SMALL_BYTES_MAX, SMALL_HTTP2_BYTES_MAX},
+    memory::{CONNECTION_SHARE, Charge, MemoryAccount, SMALL_BYTES_MAX, SMALL_HTTP2_BYTES_MAX, Shares, Use},
 };
 use bytes::Bytes;
 use hyper::Version;
@@ -44,6 +44,10 @@ const CLIENT_HOLDS_MAX: Duration = Duration::from_secs(2);
 const HELD_BYTES_PER_PROGRESS: u64 = 60;
 /// Pause between two attempts to reclaim memory.
 const RECLAIM_INTERVAL: Duration = Duration::from_millis(100);
+/// Largest body that is never counted, in bytes.
+const SHORT_BODY_BYTES_MAX: usize = 2 << 10;
+/// An uncounted request takes at most the memory of this many connections.
+const MEDIUM_BODY_CONNECTIONS: u64 = 4;
 
 /// Returns the size of the largest response that is not counted, in bytes.
 pub(crate) fn uncounted_bytes_max(version: Version) -> usize {
@@ -56,9 +60,9 @@ pub(crate) struct Budget(Arc<Mutex<BudgetState>>);
 
 #[derive(Debug)]
 struct BudgetState {
-    bytes_max: i64,
-    /// Negative if responses became larger than expected.
-    free_bytes: i64,
+    /// The granted memory. It exceeds the maximum if responses became larger than expected.
+    used: Charge,
+    ceiling: Ceiling,
     /// Requests that wait for memory, oldest first.
     waiting: VecDeque<Waiter>,
     /// True if the newest waiting request is served next.
@@ -67,6 +71,14 @@ struct BudgetState {
     held_by_clients: BTreeMap<u64, ClientHold>,
     last_hold: u64,
     reclaimed_at: Option<Instant>,
+}
+
+/// The most that a budget may hold, even if more memory is available.
+#[derive(Clone, Copy, Debug)]
+enum Ceiling {
+    Of(fn(Shares) -> u64),
+    #[cfg(test)]
+    Fixed(usize),
 }
 
 #[derive(Debug)]
@@ -104,11 +116,25 @@ impl ClientHold {
 }
 
 impl Budget {
+    /// Returns the budget for requests until their response begins.
+    pub(crate) fn for_requests(account: &Arc<MemoryAccount>) -> Budget {
+        Budget::with(account.charge(Use::Requests, 0), Ceiling::Of(Shares::requests))
+    }
+
+    /// Returns the budget for the later parts of long responses.
+    pub(crate) fn for_responses(account: &Arc<MemoryAccount>) -> Budget {
+        Budget::with(account.charge(Use::Responses, 0), Ceiling::Of(Shares::responses))
+    }
+
+    #[cfg(test)]
     pub(crate) fn new(bytes_max: usize) -> Budget {
-        let bytes_max = signed(bytes_max);
+        Budget::with(MemoryAccount::new(u64::MAX).charge(Use::Requests, 0), Ceiling::Fixed(bytes_max))
+    }
+
+    fn with(used: Charge, ceiling: Ceiling) -> Budget {
         Budget(Arc::new(Mutex::new(BudgetState {
-            bytes_max,
-            free_bytes: bytes_max,
+            used,
+            ceiling,
             waiting: VecDeque::new(),
             newest_is_next: false,
             held_by_clients: BTreeMap::new(),
@@ -120,12 +146,12 @@ impl Budget {
     /// Takes memory if enough is free. Waiting requests go first, unless `overtakes` is set.
     fn try_take(&self, bytes: usize, overtakes: bool) -> Option<Grant> {
         let mut state = self.0.lock();
-        let bytes = signed(bytes).min(state.bytes_max);
-        ((overtakes || state.waiting.is_empty()) && state.covers(bytes)).then(|| self.grant(&mut state, bytes))
+        let bytes = state.covered(signed(bytes)).filter(|_| overtakes || state.waiting.is_empty())?;
+        Some(self.grant(&mut state, bytes))
     }
 
     fn grant(&self, state: &mut BudgetState, bytes: i64) -> Grant {
-        state.free_bytes -= bytes;
+        state.add(bytes);
         Grant { budget: self.clone(), bytes, client_hold: None, own: None }
     }
 
@@ -140,8 +166,7 @@ impl Budget {
             if state.waiting.len() >= WAITING_MAX {
                 return Err(ApiError::TooManyRequests);
             }
-            let bytes = signed(bytes).min(state.bytes_max);
-            state.waiting.push_back(Waiter { bytes, granted });
+            state.waiting.push_back(Waiter { bytes: signed(bytes), granted });
         }
         let granted = async {
             loop {
@@ -164,8 +189,8 @@ impl Budget {
         if state.reclaimed_at.is_some_and(|at| at.elapsed() < RECLAIM_INTERVAL) {
             return;
         }
-        let waiting_bytes = state.waiting.iter().map(|waiter| waiter.bytes).sum::<i64>().min(state.bytes_max);
-        let mut missing_bytes = waiting_bytes - state.free_bytes;
+        let waiting_bytes = state.waiting.iter().map(|waiter| waiter.bytes).fold(0, i64::saturating_add);
+        let mut missing_bytes = waiting_bytes.min(state.bytes_max()) - state.free_bytes();
         let BudgetState { held_by_clients, reclaimed_at, .. } = &mut *state;
         held_by_clients.retain(|_, hold| {
             if missing_bytes <= 0 || !hold.is_stalled() {
@@ -182,7 +207,7 @@ impl Budget {
         while let Some(waiter) = state.pop_covered() {
             let grant = self.grant(state, waiter.bytes);
             if let Err(mut unwanted) = waiter.granted.send(grant) {
-                state.free_bytes += unwanted.bytes;
+                state.add(-unwanted.bytes);
                 // The lock is held, so dropping the grant must not try to return memory.
                 unwanted.bytes = 0;
             }
@@ -191,19 +216,41 @@ impl Budget {
 }
 
 impl BudgetState {
-    fn covers(&self, bytes: i64) -> bool {
-        self.free_bytes >= bytes
+    fn ceiling_bytes(&self) -> u64 {
+        match self.ceiling {
+            Ceiling::Of(ceiling) => ceiling(self.used.account().shares()),
+            #[cfg(test)]
+            Ceiling::Fixed(bytes) => bytes as u64,
+        }
+    }
+
+    /// Returns the most that the budget can hold at the moment, in bytes.
+    fn bytes_max(&self) -> i64 {
+        self.ceiling_bytes().min(self.used.reachable()).cast_signed()
+    }
+
+    fn free_bytes(&self) -> i64 {
+        self.bytes_max() - self.used.bytes().cast_signed()
+    }
+
+    fn add(&mut self, bytes: i64) {
+        self.used.resize(self.used.bytes().saturating_add_signed(bytes));
+    }
+
+    /// Returns the size of the grant for `bytes` if that memory is free. A request for more than the whole budget gets
+    /// the whole budget.
+    fn covered(&self, bytes: i64) -> Option<i64> {
+        let bytes_max = self.bytes_max();
+        Some(bytes.min(bytes_max)).filter(|bytes| self.used.bytes().cast_signed() + bytes <= bytes_max)
     }
 
     /// Removes the next request from the queue if enough memory is free for it, or if the request no longer waits.
     fn pop_covered(&mut self) -> Option<Waiter> {
         let next = if self.newest_is_next { self.waiting.back() } else { self.waiting.front() }?;
-        if !next.granted.is_closed() && !self.covers(next.bytes) {
-            return None;
-        }
+        let bytes = if next.granted.is_closed() { 0 } else { self.covered(next.bytes)? };
         let waiter = if self.newest_is_next { self.waiting.pop_back() } else { self.waiting.pop_front() };
         self.newest_is_next = !self.newest_is_next;
-        waiter
+        Some(Waiter { bytes, ..waiter? })
     }
 }
 
@@ -223,7 +270,7 @@ impl Grant {
     pub(crate) fn resize(&mut self, bytes: usize) {
         let mut state = self.budget.0.lock();
         let bytes = signed(bytes);
-        state.free_bytes += self.bytes - bytes;
+        state.add(bytes - self.bytes);
         self.bytes = bytes;
         self.budget.serve_waiting(&mut state);
     }
@@ -255,7 +302,7 @@ impl Grant {
 
     /// Returns true if more memory is in use than the budget allows.
     pub(crate) fn is_overdrawn(&self) -> bool {
-        self.budget.0.lock().free_bytes < 0
+        self.budget.0.lock().free_bytes() < 0
     }
 
     /// Marks the memory as held by the client of `account`. Under pressure, that client must make progress or its
@@ -298,7 +345,7 @@ impl Drop for Grant {
         }
         self.release_by_client();
         let mut state = self.budget.0.lock();
-        state.free_bytes += self.bytes;
+        state.add(-self.bytes);
         self.budget.serve_waiting(&mut state);
     }
 }
@@ -321,6 +368,7 @@ pub(crate) struct Account(Arc<Share>);
 #[derive(Debug)]
 struct Share {
     budget: Budget,
+    memory: Arc<MemoryAccount>,
     own: Arc<Semaphore>,
     own_bytes_max: usize,
     has_refused: AtomicBool,
@@ -329,10 +377,15 @@ struct Share {
 
 impl Account {
     pub(crate) fn new(budget: Budget, connection: ConnectionControl) -> Account {
-        let bytes_max = usize::try_from(budget.0.lock().bytes_max).unwrap_or(usize::MAX);
+        let bytes_max = usize::try_from(budget.0.lock().ceiling_bytes()).unwrap_or(usize::MAX);
+        let memory = Arc::clone(budget.0.lock().used.account());
         let own_bytes_max = (bytes_max / CONNECTION_SHARE).max(1);
         let own = Arc::new(Semaphore::new(own_bytes_max));
-        Account(Arc::new(Share { budget, own, own_bytes_max, has_refused: false.into(), connection }))
+        Account(Arc::new(Share { budget, memory, own, own_bytes_max, has_refused: false.into(), connection }))
+    }
+
+    pub(crate) fn connection(&self) -> &ConnectionControl {
+        &self.0.connection
     }
 
     fn refuse(&self) -> ApiError {
@@ -381,17 +434,48 @@ impl Account {
 pub(crate) struct Memory {
     account: Account,
     grant: Option<Grant>,
+    /// The part of the grant that exceeds the body.
+    reserved: Option<Box<Charge>>,
 }
 
 impl Memory {
     pub(crate) fn new(account: &Account) -> Memory {
-        Memory { account: account.clone(), grant: None }
+        Memory { account: account.clone(), grant: None, reserved: None }
     }
 
     /// Returns the number of bytes that the request may use.
     pub(crate) fn bytes(&self) -> usize {
         let granted = self.grant.as_ref().map_or(0, |grant| usize::try_from(grant.bytes).unwrap_or(0));
         granted.max(SMALL_BYTES_MAX)
+    }
+
+    /// Returns true if the account must count a request with a body of this size. Medium ones stay uncounted while the
+    /// share of the requests could hold one for each connection.
+    pub(crate) fn counts_body(&self, bytes: usize) -> bool {
+        let memory = &self.account.0.memory;
+        let has_many_connections =
+            || memory.used(Use::Connections) > memory.shares().requests() / MEDIUM_BODY_CONNECTIONS;
+        bytes > SMALL_BYTES_MAX || (bytes > SHORT_BODY_BYTES_MAX && has_many_connections())
+    }
+
+    /// Like [`Memory::reserve`], for a body that is still arriving. Over HTTP/2, up to a window of it waits in memory
+    /// meanwhile. Fails if the account lacks that memory.
+    pub(crate) async fn reserve_for_body(&mut self, body_bytes: usize, bytes: usize) -> Result<(), ApiError> {
+        // `reserve` ignores amounts of up to `SMALL_BYTES_MAX` bytes, so reserve at least one more.
+        let bytes = bytes.max(SMALL_BYTES_MAX + 1);
+        let Share { memory, connection, budget, .. } = &*self.account.0;
+        // Only HTTP/2 has both pings and bodies.
+        let window_bytes = if connection.pinged_since().is_some() { memory.shares().stream_window() } else { 0 };
+        let buffered_bytes = u64::from(window_bytes).min(body_bytes as u64);
+        let must_wait = || budget.0.lock().covered(signed(bytes)).is_none();
+        if buffered_bytes > 0 && buffered_bytes > memory.available_to_streams() && must_wait() {
+            return Err(self.account.refuse());
+        }
+        let _buffered = memory.charge(Use::Calls, buffered_bytes);
+        self.reserve(bytes).await?;
+        let reserved_bytes = self.bytes().saturating_sub(body_bytes) as u64;
+        self.reserved = Some(Box::new(self.account.0.memory.charge(Use::Reserved, reserved_bytes)));
+        Ok(())
     }
 
     /// Waits until the request may use `bytes` in total.
@@ -407,7 +491,9 @@ impl Memory {
         match &mut self.grant {
             None => self.grant = Some(self.account.take(bytes).await?),
             Some(grant) => {
-                let more = bytes - usize::try_from(grant.bytes).unwrap_or(0);
+                // A request that asks for more than the whole budget would wait for its own memory.
+                let wanted_bytes = signed(bytes).min(grant.budget.0.lock().bytes_max());
+                let Ok(more @ 1..) = usize::try_from(wanted_bytes - grant.bytes) else { return Ok(()) };
                 let held_permits = grant.own.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
                 let more = timeout(GROWTH_WAIT_MAX, self.account.take_more(more, held_permits)).await;
                 grant.add(more.map_err(|_| self.account.refuse())??);
@@ -418,7 +504,7 @@ impl Memory {
 
     /// Gives the reserved memory back.
     pub(crate) fn release(&mut self) {
-        self.grant = None;
+        drop(self.take_grant());
     }
 
     /// Marks the memory as held by the client, or as no longer held.
@@ -432,6 +518,7 @@ impl Memory {
 
     /// Takes the grant, if the request needed one.
     pub(crate) fn take_grant(&mut self) -> Option<Grant> {
+        self.reserved = None;
         self.grant.take()
     }
 }
@@ -441,132 +528,4 @@ fn signed(bytes: usize) -> i64 {
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-
-    use futures_util::FutureExt as _;
-
-    use super::*;
-
-    const MIB: usize = 1 << 20;
-
-    fn account(budget: &Budget) -> Account {
-        Account::new(budget.clone(), ConnectionControl::default())
-    }
-
-    #[tokio::test]
-    async fn a_request_grows_beyond_the_share_of_its_connection() {
-        crate::clock::watchdog::arm();
-        let mut memory = Memory::new(&account(&Budget::new(10 * MIB)));
-        for bytes in [MIB, 4 * MIB, 6 * MIB] {
-            assert_eq!(memory.reserve(bytes).now_or_never(), Some(Ok(())), "{bytes}");
-            assert_eq!(memory.bytes(), bytes);
-        }
-    }
-
-    #[tokio::test]
-    async fn a_small_request_does_not_overtake_a_large_one() {
-        crate::clock::watchdog::arm();
-        let budget = Budget::new(10 * MIB);
-        let (first, second, third) = (account(&budget), account(&budget), account(&budget));
-        let held = first.take(6 * MIB).await.unwrap();
-        let mut large = Box::pin(second.take(8 * MIB));
-        let mut small = Box::pin(third.take(MIB));
-        assert!((&mut large).now_or_never().is_none());
-        assert!((&mut small).now_or_never().is_none(), "overtakes a request that came first");
-        drop(held);
-        let large = large.await.unwrap();
-        let small = small.await.unwrap();
-        assert!(third.try_take(2 * MIB).is_none());
-        drop((large, small));
-        assert!(third.try_take(10 * MIB).is_some());
-    }
-
-    #[tokio::test]
-    async fn a_new_request_does_not_wait_for_all_that_came_before() {
-        crate::clock::watchdog::arm();
-        let budget = Budget::new(MIB);
-        let client = account(&budget);
-        let held = client.take(MIB).await.unwrap();
-        let others: Vec<_> = (0..100).map(|_| account(&budget)).collect();
-        let mut waiting: Vec<_> = others.iter().map(|other| Box::pin(other.take(MIB))).collect();
-        assert!(waiting.iter_mut().all(|waiting| waiting.now_or_never().is_none()));
-        drop(held);
-        let oldest = (&mut waiting[0]).now_or_never().unwrap().unwrap();
-        let late = account(&budget);
-        let mut late = Box::pin(late.take(MIB));
-        assert!((&mut late).now_or_never().is_none());
-        drop(oldest);
-        drop(late.now_or_never().unwrap().unwrap());
-        assert!((&mut waiting[1]).now_or_never().is_some(), "the oldest is next again");
-    }
-
-    #[tokio::test]
-    async fn returns_the_memory_of_a_request_that_no_longer_waits() {
-        crate::clock::watchdog::arm();
-        let budget = Budget::new(MIB);
-        let client = account(&budget);
-        let held = client.take(MIB).await.unwrap();
-        let other = account(&budget);
-        let mut waiting = Box::pin(other.take(MIB));
-        assert!((&mut waiting).now_or_never().is_none());
-        drop(held);
-        drop(waiting);
-        assert!(client.try_take(MIB).is_some());
-    }
-
-    #[tokio::test]
-    async fn limits_the_share_of_one_connection() {
-        crate::clock::watchdog::arm();
-        let budget = Budget::new(10 * MIB);
-        let greedy = account(&budget);
-        let held: Vec<_> = std::iter::from_fn(|| greedy.try_take(MIB)).collect();
-        assert_eq!(held.len(), 10 / CONNECTION_SHARE);
-        assert!(greedy.take(MIB).now_or_never().is_none());
-        assert!(account(&budget).try_take(8 * MIB).is_some());
-    }
-
-    #[tokio::test]
-    async fn holds_the_memory_of_a_response_until_it_is_written() {
-        crate::clock::watchdog::arm();
-        let budget = Budget::new(MIB);
-        let client = account(&budget);
-        let mut grant = client.take(MIB / 2).await.unwrap();
-        grant.resize(MIB);
-        let answer = grant.attach(vec![b'x'; MIB]);
-        let part = answer.slice(..10);
-        drop(answer);
-        assert!(client.try_take(1).is_none());
-        assert_eq!(part, "xxxxxxxxxx");
-        drop(part);
-        assert!(client.try_take(MIB).is_some());
-    }
-
-    #[tokio::test]
-    async fn closes_connections_that_hold_memory_without_progress() {
-        crate::clock::watchdog::arm();
-        let budget = Budget::new(2 * MIB + 1);
-        let (silent, busy, other) = (account(&budget), account(&budget), account(&budget));
-        let mut held = silent.take(MIB).await.unwrap();
-        held.hold_by_client(&silent);
-        let working = busy.take(MIB).await.unwrap();
-        let reading = account(&budget);
-        let mut sent = reading.try_take(1).unwrap();
-        sent.hold_by_client(&reading);
-        let waiting = other.take(MIB);
-        tokio::pin!(waiting);
-        tokio::select! {
-            _ = &mut waiting => panic!("no memory was free"),
-            () = silent.0.connection.closed() => {}
-            () = async { loop {
-                reading.0.connection.add_traffic(1);
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            } } => {}
-        }
-        assert!(reading.0.connection.closed().now_or_never().is_none(), "a client that reads keeps its connection");
-        assert!(busy.0.connection.closed().now_or_never().is_none());
-        drop(held);
-        waiting.await.unwrap();
-        drop(working);
-    }
-}
+mod tests;

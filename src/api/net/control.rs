@@ -2,11 +2,13 @@
 
 use std::sync::{
     Arc, OnceLock,
-    atomic::{AtomicU64, Ordering},
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+
+use super::connection_memory::ConnectionMemory;
 
 /// Handle that closes a connection and counts its traffic. Clones control the same connection.
 #[derive(Clone, Debug, Default)]
@@ -20,17 +22,42 @@ pub(crate) struct ConnectionControl {
 struct Activity {
     traffic_bytes: AtomicU64,
     pinged_since: OnceLock<Instant>,
+    is_blocked: AtomicBool,
+    memory: Option<ConnectionMemory>,
 }
 
 impl ConnectionControl {
     /// Creates a handle for a connection. Cancelling `shutting_down` also closes the connection after its current
     /// requests, and cancelling `abort` closes it at once.
-    pub(crate) fn with_member(shutting_down: &CancellationToken, abort: &CancellationToken) -> ConnectionControl {
+    pub(crate) fn with_member(
+        shutting_down: &CancellationToken,
+        abort: &CancellationToken,
+        memory: ConnectionMemory,
+    ) -> ConnectionControl {
         ConnectionControl {
             after_requests: shutting_down.child_token(),
             at_once: abort.child_token(),
-            ..ConnectionControl::default()
+            activity: Arc::new(Activity { memory: Some(memory), ..Activity::default() }),
         }
+    }
+
+    /// Returns the memory of the connection, if a member counts it.
+    pub(crate) fn memory(&self) -> Option<&ConnectionMemory> {
+        self.activity.memory.as_ref()
+    }
+
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.memory().map_or(0, ConnectionMemory::bytes)
+    }
+
+    /// Counts a read buffer that has grown by `bytes` in total.
+    pub(crate) fn note_buffer(&self, bytes: u64) {
+        self.memory().into_iter().for_each(|memory| memory.note_buffer(bytes));
+    }
+
+    /// Returns true if the connection must close, at once or after its current requests.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.after_requests.is_cancelled()
     }
 
     /// Counts bytes that the client has sent or read.
@@ -41,6 +68,15 @@ impl ConnectionControl {
     /// Returns the number of bytes that the client has sent and read so far.
     pub(crate) fn traffic_bytes(&self) -> u64 {
         self.activity.traffic_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Records whether a write waits for the client to read.
+    pub(crate) fn set_blocked(&self, is_blocked: bool) {
+        self.activity.is_blocked.store(is_blocked, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.activity.is_blocked.load(Ordering::Relaxed)
     }
 
     /// Records that the server sends pings, so that a silent client counts as stalled.

@@ -2,6 +2,7 @@
 
 pub(crate) mod budget;
 pub(crate) mod coarse_timer;
+pub(crate) mod connection_memory;
 pub(crate) mod control;
 pub(crate) mod descriptors;
 pub(crate) mod detach;

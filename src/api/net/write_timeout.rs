@@ -23,6 +23,7 @@ use tokio::{
 };
 
 use super::{control::ConnectionControl, reset::Reset};
+use crate::memory::costs::READ_BUFFER_BYTES;
 
 /// A flag that is set if a connection failed because its client did not read. Shared with the requests on the
 /// connection.
@@ -87,6 +88,7 @@ impl<C: Reset> WriteTimeout<C> {
 
     /// Returns the outcome of a write, or an error if writes have been pending for `stall_timeout`.
     fn check_timeout<T>(&mut self, context: &mut Context<'_>, outcome: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        self.control.set_blocked(outcome.is_pending());
         if outcome.is_ready() {
             self.note(&outcome);
             self.timer = None;
@@ -112,6 +114,10 @@ impl<C: Reset> Drop for WriteTimeout<C> {
 impl<C: AsyncRead + Reset + Unpin> AsyncRead for WriteTimeout<C> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = into.filled().len();
+        // The offered space is the only sign of the size of hyper's buffer.
+        if let Some(grown_bytes) = (into.remaining() as u64).checked_sub(READ_BUFFER_BYTES) {
+            self.control.note_buffer(grown_bytes);
+        }
         let outcome = match self.read_bytes_max {
             None => Pin::new(&mut self.connection).poll_read(context, into),
             Some(bytes_max) => {

@@ -16,6 +16,7 @@ macro_rules! object {
 pub(super) mod cluster;
 pub(super) mod commands;
 mod debug;
+pub(super) mod memory;
 mod observer;
 mod pipeline;
 mod usage;
@@ -123,6 +124,7 @@ async fn health(State(api): State<Arc<Api>>, RawQuery(query): RawQuery) -> Respo
 }
 
 async fn metrics(State(api): State<Arc<Api>>, Observer(caller): Observer) -> Response {
+    api.services.core.update_memory();
     match api.metrics.render().and_then(|text| Ok([text, api.services.features.usage.metrics(&caller)?].concat())) {
         Ok(text) => {
             let content_type = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");

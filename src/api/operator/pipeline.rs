@@ -16,7 +16,7 @@ use axum::{
 use hyper::{HeaderMap, StatusCode, header::ACCEPT};
 use serde::Serialize;
 
-use super::{cluster::ClusterJson, debug::peer, values};
+use super::{cluster::ClusterJson, debug::peer, memory::MemoryJson, values};
 use crate::{
     api::{codec::reply, connection::state::Api, operator::observer::Observer},
     error::ApiError,
@@ -34,10 +34,12 @@ pub(super) async fn pipeline(
 ) -> Result<Response, ApiError> {
     let (report, view) = api.services.status.cluster(&caller).await?;
     let findings = view.findings(false);
+    api.services.core.update_memory();
+    let memory = MemoryJson::of(api.services.core.memory());
     if wants_text(&query.unwrap_or_default(), &headers) {
-        return Ok(reply::text(StatusCode::OK, text(&report, &view, &findings)));
+        return Ok(reply::text(StatusCode::OK, text(&report, &view, &findings, &memory)));
     }
-    Ok(Json(json(&report, &view, &findings)).into_response())
+    Ok(Json(json(&report, &view, &findings, &memory)).into_response())
 }
 
 /// Returns true if the client wants text. The format in the query takes precedence over the `Accept` header.
@@ -49,7 +51,12 @@ fn wants_text(query: &str, headers: &HeaderMap) -> bool {
 }
 
 /// Returns the report as JSON. Durations are in seconds.
-fn json(report: &PipelineReport, view: &ClusterView, findings: &[ClusterFinding]) -> impl Serialize {
+fn json(
+    report: &PipelineReport,
+    view: &ClusterView,
+    findings: &[ClusterFinding],
+    memory: &MemoryJson,
+) -> impl Serialize {
     let [uncommitted, unapplied, unwritten] = report.indexes.lags();
     let durations = named_durations(report).into_iter().map(|(name, recent)| (name, recent_json(recent)));
     object! {
@@ -93,6 +100,7 @@ fn json(report: &PipelineReport, view: &ClusterView, findings: &[ClusterFinding]
             nospace: report.storage.nospace,
             shortage: &report.storage.shortage,
         },
+        memory: memory,
         watches: report.watches.as_ref().map(|watches| object! {
             streams_total: watches.streams_total,
             streams: Vec::from_iter(watches.streams.iter().map(|stream| object! {
@@ -168,7 +176,7 @@ fn replication_text(report: &PipelineReport) -> String {
     format!("this member is {} behind{}", report.missing_entries, followers.collect::<String>())
 }
 
-fn text(report: &PipelineReport, view: &ClusterView, findings: &[ClusterFinding]) -> String {
+fn text(report: &PipelineReport, view: &ClusterView, findings: &[ClusterFinding], memory: &MemoryJson) -> String {
     let mut text = format!("{}\n", view.verdict(findings));
     text.extend(view.following.iter().map(|summary| format!("{summary}\n")));
     for finding in findings {
@@ -192,6 +200,7 @@ fn text(report: &PipelineReport, view: &ClusterView, findings: &[ClusterFinding]
         ("writes waiting", format!("{}, the oldest in the log for: {oldest}", report.pending)),
         ("revision", format!("{}, compacted to {}", report.revision, report.compact_revision)),
         ("room", storage_text(&report.storage)),
+        ("memory", memory.to_string()),
         ("open reads", reads_text(report)),
         ("compaction", report.compaction.map_or_else(|| "none".into(), compaction_text)),
         ("giving back room", report.reclaim.map_or_else(|| "no".into(), reclaim_text)),

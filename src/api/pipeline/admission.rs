@@ -8,17 +8,22 @@ use crate::{
     api::connection::exchange::RequestSlot,
     error::ApiError,
     limits::{Hold, LimitKind},
-    memory::STREAM_BYTES,
+    memory::Charge,
 };
 
 /// Memory of a header besides its value, in bytes.
 const HEADER_BYTES: usize = 64;
 /// Number of copies of its token that a stream keeps.
 const HEADER_COPIES: usize = 3;
+/// A stream counts once more for each such amount of memory for its headers, in bytes.
+const WEIGHT_BYTES: usize = 12 << 10;
+/// Memory for headers that the cost of every stream includes, in bytes.
+const USUAL_HEADERS_BYTES: usize = 2 << 10;
 
 #[derive(Debug)]
 pub(super) struct StreamHolds {
     pub(super) _stream: Hold,
+    pub(super) _headers: Charge,
     pub(super) _connection: Arc<Hold>,
 }
 
@@ -26,8 +31,8 @@ pub(super) struct StreamHolds {
 #[derive(Debug)]
 pub(super) struct Admission {
     pub(super) slot: RequestSlot,
-    /// Number of streams as which the call counts. Large headers make it more than one.
-    pub(super) weight: usize,
+    /// Memory of the headers and their copies, in bytes.
+    headers_bytes: usize,
     pub(super) holds: Option<Box<StreamHolds>>,
     pub(super) lock_wait: Option<Box<Hold>>,
     /// Name of the limit that has refused the call.
@@ -42,7 +47,7 @@ impl Admission {
     pub(super) fn new(slot: RequestSlot) -> Admission {
         Admission {
             slot,
-            weight: 1,
+            headers_bytes: 0,
             holds: None,
             lock_wait: None,
             refused_by: OnceLock::new(),
@@ -53,9 +58,18 @@ impl Admission {
 
     /// Fails if the request has found no place.
     pub(super) fn check(&mut self, headers: &HeaderMap) -> Result<(), ApiError> {
-        self.weight +=
-            HEADER_COPIES * headers.values().map(|value| HEADER_BYTES + value.len()).sum::<usize>() / STREAM_BYTES;
+        self.headers_bytes = HEADER_COPIES * headers.values().map(|value| HEADER_BYTES + value.len()).sum::<usize>();
         if let RequestSlot::Refused = self.slot { Err(self.refuse(LimitKind::Requests)) } else { Ok(()) }
+    }
+
+    /// Returns the number of streams as which the call counts. Large headers make it more than one.
+    pub(super) fn weight(&self) -> usize {
+        1 + self.headers_bytes / WEIGHT_BYTES
+    }
+
+    /// Returns the memory of large headers, in bytes.
+    pub(super) fn large_headers_bytes(&self) -> u64 {
+        self.headers_bytes.saturating_sub(USUAL_HEADERS_BYTES) as u64
     }
 
     pub(super) fn refuse(&mut self, limit: LimitKind) -> ApiError {

@@ -9,6 +9,7 @@ use crate::{
     api::request::limits::BODY_READ_MAX,
     error::ApiError,
     limits::{self, Client, Hold, Limit, LimitKind},
+    memory::Use,
 };
 
 /// Largest body of renewals that counts as a request that ends at once, in bytes.
@@ -72,11 +73,13 @@ impl Call {
         }
         let client = self.client();
         let (limits, admission) = (&self.connection.api().services.core.limits, &mut self.admission);
-        let stream = take(&limits.streams, &client, admission.weight);
+        let stream = take(&limits.streams, &client, admission.weight());
         let _stream = stream.ok_or_else(|| admission.refuse(LimitKind::Streams))?;
         let connection = self.connection.stream_hold(|| take(&limits.connections, &client, 1));
         let _connection = connection.ok_or_else(|| admission.refuse(LimitKind::Connections))?;
-        admission.holds = Some(Box::new(StreamHolds { _stream, _connection }));
+        let _headers =
+            self.connection.api().services.core.memory().charge(Use::Streams, admission.large_headers_bytes());
+        admission.holds = Some(Box::new(StreamHolds { _stream, _headers, _connection }));
         admission.slot.release();
         Ok(())
     }

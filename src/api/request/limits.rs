@@ -9,12 +9,7 @@ use http_body_util::BodyExt as _;
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
-use crate::{
-    api::net::budget::Memory,
-    apply::validate::TXN_DEPTH_MAX,
-    error::ApiError,
-    memory::{SMALL_BYTES_MAX, SMALL_HTTP2_BYTES_MAX},
-};
+use crate::{api::net::budget::Memory, apply::validate::TXN_DEPTH_MAX, error::ApiError, memory::SMALL_HTTP2_BYTES_MAX};
 
 /// Bytes that a message may have in addition to the largest proposal. Same as in etcd.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
@@ -110,7 +105,7 @@ impl Limits {
             }
             return Err(self.too_large(announced));
         }
-        if announced > SMALL_BYTES_MAX as u64 {
+        if memory.counts_body(announced as usize) {
             reserve(memory, announced as usize).await?;
         }
         let mut first = Bytes::new();
@@ -121,7 +116,7 @@ impl Limits {
                 Box::pin(drain(&mut body)).await;
                 return Err(self.too_large(received as u64));
             }
-            if received > SMALL_BYTES_MAX && received.saturating_mul(MEMORY_PER_BODY_BYTE) > memory.bytes() {
+            if received.saturating_mul(MEMORY_PER_BODY_BYTE) > memory.bytes() && memory.counts_body(received) {
                 // The length was not announced.
                 reserve(memory, received.saturating_mul(2).min(self.text_bytes_max)).await?;
             }
@@ -143,7 +138,7 @@ impl Limits {
 
 /// Reserves memory for a body of `body_bytes`, and marks it as held by the client.
 async fn reserve(memory: &mut Memory, body_bytes: usize) -> Result<(), ApiError> {
-    memory.reserve(body_bytes.saturating_mul(MEMORY_PER_BODY_BYTE)).await?;
+    memory.reserve_for_body(body_bytes, body_bytes.saturating_mul(MEMORY_PER_BODY_BYTE)).await?;
     memory.set_held_by_client(true);
     Ok(())
 }
@@ -153,8 +148,7 @@ pub(crate) async fn reserve_message(memory: &mut Memory, message_bytes: usize) -
     if message_bytes <= SMALL_HTTP2_BYTES_MAX {
         return Ok(());
     }
-    // `reserve` ignores amounts of up to `SMALL_BYTES_MAX` bytes, so reserve at least one more.
-    memory.reserve(message_bytes.saturating_mul(MEMORY_PER_BODY_BYTE).max(SMALL_BYTES_MAX + 1)).await
+    memory.reserve_for_body(message_bytes, message_bytes.saturating_mul(MEMORY_PER_BODY_BYTE)).await
 }
 
 /// Returns the next part of a body. If `deadline` is `None`, the first wait sets it.

@@ -20,11 +20,13 @@ use tokio_util::{either::Either, sync::CancellationToken};
 use super::{middleware, table::Routes};
 use crate::api::{
     connection::{
-        connections::{self, Admission, Connection, Connections, Security},
+        connections::{self, Admission, Connection, Security},
+        limits::Connections,
         state::Api,
     },
     net::{
         coarse_timer::CoarseTimer,
+        connection_memory::{ConnectionMemory, Protocol},
         detach::Detachable,
         listener::{Acceptor, Accepts, Detached, Serves, attach, detach, next, speaks_tls},
         reset::Reset,
@@ -49,11 +51,6 @@ const HTTP2_HEADERS_BYTES_MAX: u32 = 24 * 1024;
 const HTTP2_RESETS_MAX: usize = 1024;
 /// Maximum number of streams of one connection that may end with an error. Above it, the connection is closed.
 const HTTP2_ERRORS_MAX: usize = 16 * 1024;
-/// Flow-control window of an HTTP/2 stream: bytes of a request body that the client may send before the server reads
-/// them.
-const HTTP2_STREAM_WINDOW_BYTES: u32 = 256 * 1024;
-/// Stream window of a member with scarce memory. This is the initial window of HTTP/2.
-const SMALL_STREAM_WINDOW_BYTES: u32 = 65_535;
 /// Size of a read with scarce memory. hyper enlarges the buffer of a connection whenever a read fills it.
 const SMALL_READ_BYTES: usize = 15 * 1024;
 /// Smallest flow-control window of an HTTP/2 connection, for all its streams together.
@@ -94,9 +91,9 @@ pub(crate) async fn accept(
     loop {
         let accepted = async {
             let (stream, peer) = next(&socket).await;
-            (stream, peer, connections.acquire().await)
+            (stream, peer, connections.acquire(&api, !matches!(accepts, Accepts::Plain)).await)
         };
-        let Some((stream, peer, permit)) = closed.run_until_cancelled(accepted).await else { return };
+        let Some((stream, peer, (permit, memory))) = closed.run_until_cancelled(accepted).await else { return };
         let prepared = match &stream {
             Either::Left(stream) => prepare(stream, api.ping_interval, api.stall_timeout),
             Either::Right(_) => Ok(()),
@@ -110,9 +107,12 @@ pub(crate) async fn accept(
         };
         let (assignment, worker) = workers.assign();
         let routes = routes[worker.index].clone();
-        let connections = Arc::clone(&connections);
+        let connections = Arc::clone(&connections.open);
         let admission = Admission { connections, _permit: permit, _assignment: assignment, peer, serves };
-        api.tasks.spawn_on(handshake(stream, accepts.clone(), (Arc::clone(&api), routes), admission), &worker.handle);
+        api.tasks.spawn_on(
+            handshake(stream, accepts.clone(), (Arc::clone(&api), routes), admission, memory),
+            &worker.handle,
+        );
     }
 }
 
@@ -133,7 +133,13 @@ fn prepare(stream: &TcpStream, ping_interval: Duration, stall_timeout: Duration)
 }
 
 /// Completes the TLS handshake, if there is one, and serves the connection.
-async fn handshake(stream: Detached, accepts: Accepts, (api, routes): (Arc<Api>, Routes), admission: Admission) {
+async fn handshake(
+    stream: Detached,
+    accepts: Accepts,
+    (api, routes): (Arc<Api>, Routes),
+    admission: Admission,
+    memory: ConnectionMemory,
+) {
     // The socket must be registered with the runtime of the thread that serves it.
     let stream = match attach(stream) {
         Ok(stream) => stream,
@@ -152,14 +158,14 @@ async fn handshake(stream: Detached, accepts: Accepts, (api, routes): (Arc<Api>,
         }
     };
     let Some(tls) = tls else {
-        serve(stream, routes, Connection::open(api, admission, Security::None)).await;
+        serve(stream, routes, Connection::open(api, admission, memory, Security::None)).await;
         return;
     };
     match api.shutting_down.run_until_cancelled(tls.handshake(stream, admission.peer)).await {
         Some(Ok((stream, certificate_name))) => {
             let has_certificate = stream.get_ref().get_ref().1.peer_certificates().is_some();
             let security = Security::Tls { certificate_name, has_certificate };
-            serve(stream, routes, Connection::open(api, admission, security)).await;
+            serve(stream, routes, Connection::open(api, admission, memory, security)).await;
         }
         Some(Err(error)) => tracing::debug!(%error, "TLS handshake failed"),
         None => {}
@@ -182,7 +188,8 @@ async fn serve(
     let head_read_max = head_read_max(connection.serves());
     let (stalled, control) = (connection.stalled().clone(), connection.control().clone());
     let mut socket = WriteTimeout::new(stream, api.stall_timeout, stalled, control.clone());
-    socket.read_bytes_max = api.has_scarce_memory.then_some(SMALL_READ_BYTES);
+    let shares = api.services.core.memory().shares();
+    socket.read_bytes_max = shares.is_scarce().then_some(SMALL_READ_BYTES);
     let stream = WriteCollector::new(Detachable {
         socket: Some(socket),
         slot: connection.body_slot().clone(),
@@ -207,11 +214,7 @@ async fn serve(
         // The limit applies to the whole lifetime of a connection, so hyper's default (1024) would eventually close
         // connections whose clients only sometimes cancel a call.
         .max_local_error_reset_streams(Some(HTTP2_ERRORS_MAX))
-        .initial_stream_window_size(if api.has_scarce_memory {
-            SMALL_STREAM_WINDOW_BYTES
-        } else {
-            HTTP2_STREAM_WINDOW_BYTES
-        })
+        .initial_stream_window_size(shares.stream_window())
         .initial_connection_window_size(
             HTTP2_CONNECTION_WINDOW_BYTES_MIN.max(api.http2_streams_max * HTTP2_WINDOW_BYTES_PER_STREAM),
         )
@@ -220,8 +223,12 @@ async fn serve(
         .keep_alive_timeout(api.stall_timeout)
         .enable_connect_protocol();
     let requests = service_fn(|request: Request<Incoming>| {
-        if request.version() == Version::HTTP_2 {
+        let is_http2 = request.version() == Version::HTTP_2;
+        if is_http2 {
             connection.control().expect_pongs();
+        }
+        if !connection.has_had_requests() {
+            connection.set_protocol(if is_http2 { Protocol::Http2 } else { Protocol::Http1 });
         }
         middleware::respond(&routes, Arc::clone(&connection), request)
     });
@@ -237,6 +244,8 @@ async fn serve(
             }
         }
     };
+    // A WebSocket or a detached response keeps the socket.
+    connection.set_protocol(Protocol::Bare);
     if let Err(error) = ended {
         tracing::debug!(error, "connection ended with an error");
     }

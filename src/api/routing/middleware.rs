@@ -110,6 +110,10 @@ pub(crate) fn respond(
         }
     };
     async move {
+        // A request that has its response at once holds nothing.
+        let waits_over_http1 = version != Version::HTTP_2 && !matches!(routed, Routed::Done(_));
+        let memory = connection.control().memory().filter(|_| waits_over_http1);
+        memory.inspect(|memory| memory.set_has_call(true));
         let mut response = match routed {
             Routed::Done(response) => response,
             Routed::Started(response) => response.await,
@@ -124,6 +128,7 @@ pub(crate) fn respond(
             }
             Routed::Router(response) => response.await.into_response(),
         };
+        memory.inspect(|memory| memory.set_has_call(false));
         if !is_grpc {
             if has_cors {
                 connection.api().access.origins(has_plain_origins).allow(allowed_origin, response.headers_mut());

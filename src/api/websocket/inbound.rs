@@ -20,6 +20,8 @@ use crate::{
 
 /// Longest header of a frame, in bytes.
 const HEAD_BYTES_MAX: usize = 14;
+/// Size of a frame that the memory of a stream includes, in bytes.
+const SHORT_FRAME_BYTES: u64 = 512;
 
 /// A connection that carries WebSocket frames.
 #[derive(Debug)]
@@ -99,6 +101,10 @@ impl<C> Inbound<C> {
             self.message_bytes = 0;
         }
         self.is_last_frame = header.is_final;
+        if payload_bytes <= self.message_bytes_max as u64 {
+            // The library keeps the buffer of its largest frame.
+            self.account.connection().note_buffer(payload_bytes.saturating_sub(SHORT_FRAME_BYTES));
+        }
         let before = self.message_bytes;
         self.message_bytes = before.saturating_add(usize::try_from(payload_bytes).unwrap_or(usize::MAX));
         if self.message_bytes <= SMALL_BYTES_MAX || self.message_bytes > self.message_bytes_max {

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use crate::{
-    api::ClusterJson,
+    api::{ClusterJson, MemoryJson},
     cli::{
         client::{Client, ClientError, ClientFlags, refusal},
         output::{self, EXIT_FAILED, terminal::field},
@@ -266,7 +266,9 @@ fn to_text(diagnosis: &Diagnosis) -> String {
     let following = following.map(|summary| format!("  {}\n", field(summary))).unwrap_or_default();
     let cluster = diagnosis.report.as_ref().and_then(|report| ClusterJson::deserialize(&report["cluster"]).ok());
     let details = findings_text(&diagnosis.findings) + &cluster.as_ref().map(checks_text).unwrap_or_default();
-    format!("{}: {}\n{following}{details}", diagnosis.endpoint, field(&diagnosis.verdict))
+    let memory = diagnosis.report.as_ref().and_then(|report| MemoryJson::deserialize(&report["memory"]).ok());
+    let memory = memory.map(|memory| format!("  Memory: {}.\n", field(&memory.to_string()))).unwrap_or_default();
+    format!("{}: {}\n{following}{details}{memory}", diagnosis.endpoint, field(&diagnosis.verdict))
 }
 
 /// Lists the checks, the modes and the way back. Members of older releases report none of them.

@@ -120,6 +120,8 @@ impl MergedFlags {
         let mut settings = settings::config(flags).map_err(|error| self.error_text(&error))?;
         settings.first_start_errors.extend_from_slice(&self.first_start_errors);
         settings.is_named_etcd = self.is_named_etcd;
+        settings.is_connections_max_given =
+            self.settings.iter().any(|setting| setting.name == "max-connections" && setting.origin != Origin::Default);
         settings.trace_options = self.trace_options.clone();
         Ok(settings)
     }

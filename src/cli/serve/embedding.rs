@@ -65,6 +65,8 @@ impl Config {
         if let Some(error) = settings.first_start_errors.pop() {
             return Err(InvalidFlags(error));
         }
+        // A `Config` holds the number.
+        settings.is_connections_max_given = false;
         if settings != settings.config.clone().into() {
             return Err(InvalidFlags::new("a Config has no field for some of these flags: use Settings::from_flags"));
         }

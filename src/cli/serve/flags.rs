@@ -216,8 +216,8 @@ pub(in crate::cli) struct ServeFlags<const LAZY: bool = true> {
     pub(in crate::cli) tls: TlsFlags,
 
     // Limits.
-    /// Maximum number of client connections.
-    #[arg(long, value_name = "CONNECTIONS", default_value_t = 50_000)]
+    /// Maximum number of client connections. Without this flag, they must also fit into the memory limit.
+    #[arg(long, value_name = "CONNECTIONS", default_value_t = crate::config::CONNECTIONS_MAX_DEFAULT)]
     pub(in crate::cli) max_connections: usize,
 
     /// Maximum number of open requests on one HTTP/2 connection. 0 means 2000, and numbers above 8000 mean 8000.

@@ -120,6 +120,7 @@ pub(in crate::cli) fn config(flags: &ServeFlags) -> Result<Settings, FlagError> 
         first_start_errors: first_start_error.iter().map(ToString::to_string).collect(),
         listen_client_http_urls,
         streams_max: Some(flags.max_concurrent_streams).filter(|streams| *streams > 0),
+        is_connections_max_given: false,
         skips_syncs: flags.unsafe_no_fsync,
         skips_quorum_check: !flags.strict_reconfig_check,
         is_named_etcd: false,

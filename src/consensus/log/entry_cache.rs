@@ -7,7 +7,6 @@ use std::{
 
 use crate::{
     consensus::types::{Entry, LogId, Payload, Vote, log_id_of, memory_bytes, position_of},
-    memory::CACHE_BYTES_MAX,
     mvcc::LogPosition,
     proto::revgatepb::internal_raft_request::Request,
 };
@@ -41,10 +40,10 @@ impl EntryCache {
         self.bytes -= self.entries.drain(offsets).map(|entry| memory_bytes(&entry)).sum::<usize>();
     }
 
-    /// Removes the oldest entries from memory, up to the library's index `last`, until half of the cache is free. Keeps
-    /// the newest entry.
-    pub(super) fn evict(&mut self, last: u64) {
-        while self.bytes > CACHE_BYTES_MAX / 2
+    /// Removes the oldest entries from memory, up to the library's index `last`, until half of `bytes_max` is free.
+    /// Keeps the newest entry.
+    pub(super) fn evict(&mut self, last: u64, bytes_max: usize) {
+        while self.bytes > bytes_max / 2
             && self.entries.len() > 1
             && let Some(oldest) = self.entries.front().map(|entry| entry.log_id.index).filter(|oldest| *oldest <= last)
         {

@@ -26,6 +26,7 @@ use tokio::sync::{Notify, oneshot};
 use super::{
     durable_log::DurableLog,
     entry_cache::{EntryCache, purged_position},
+    options::ReplicationOptions,
 };
 use crate::{
     consensus::{
@@ -37,7 +38,7 @@ use crate::{
             memory_bytes, position_of,
         },
     },
-    memory::{BACKLOG_BYTES_MAX, CACHE_BYTES_MAX},
+    memory::Shares,
     metrics::Metrics,
     mvcc::LogPosition,
     wal::{self, EntryReader, LogRecord, OnDurable, Recovered, Reserve, Wal, WalError, WriteTimes},
@@ -53,18 +54,6 @@ const ENTRIES_READ_BYTES_MAX: usize = 1024 * 1024;
 /// because the thread then has no other work. The log's thread writes larger entries. Meanwhile, the Raft thread
 /// batches new requests and applies earlier entries.
 const APPEND_INLINE_BYTES_MAX: usize = 64 * 1024;
-
-/// Settings for reading and purging old entries.
-#[derive(Debug, Default)]
-pub(in crate::consensus) struct ReplicationOptions {
-    pub(in crate::consensus) disk_thread: DiskThread,
-    /// Thread for the transfer of snapshots.
-    pub(in crate::consensus) snapshot_thread: DiskThread,
-    /// Size of a log segment, in bytes. A purge keeps at least two segments for followers.
-    pub(in crate::consensus) segment_bytes: u64,
-    /// Log length of a single member. A log with more than `end` entries is purged down to `start` entries.
-    pub(in crate::consensus) kept_entries: Option<Range<u64>>,
-}
 
 /// Log storage. Cheap to clone. All clones share one log.
 #[derive(Clone, Debug)]
@@ -167,6 +156,11 @@ impl LogStore {
         Arc::clone(&self.shared.reserve)
     }
 
+    /// Returns the division of the member's memory.
+    pub(super) fn shares(&self) -> Shares {
+        self.shared.replication.memory.shares()
+    }
+
     /// Frees disk space that the log does not need.
     pub(in crate::consensus) fn free_space(&self) {
         if let Some(wal) = self.shared.wal.lock().as_ref() {
@@ -179,13 +173,14 @@ impl LogStore {
         let Shared { cache, status, durable, .. } = &*self.shared;
         let is_only_member = status.is_only_member();
         let mut cache = cache.lock();
-        if cache.bytes > CACHE_BYTES_MAX || (is_only_member && self.purge_point_by_count(&cache).is_some()) {
+        let bytes_max = self.shares().log_cache();
+        if cache.bytes > bytes_max || (is_only_member && self.purge_point_by_count(&cache).is_some()) {
             if is_only_member {
                 return self.request_purge();
             }
             // The library's index of an entry is one less than that of the log.
             if let Some(last) = durable.index().min(status.applied()).checked_sub(1) {
-                cache.evict(last);
+                cache.evict(last, bytes_max);
             }
         }
     }
@@ -253,7 +248,8 @@ impl LogStore {
     pub(in crate::consensus) fn has_backlog(&self) -> bool {
         let Shared { cache, status, .. } = &*self.shared;
         let is_applying = status.committed() > status.applied();
-        self.unsynced_bytes() > BACKLOG_BYTES_MAX as u64 || (is_applying && cache.lock().bytes > BACKLOG_BYTES_MAX)
+        let bytes_max = self.shares().backlog();
+        self.unsynced_bytes() > bytes_max as u64 || (is_applying && cache.lock().bytes > bytes_max)
     }
 
     /// Durably records that a snapshot will replace the backend file. The next start then accepts a file at this
@@ -320,7 +316,7 @@ impl LogStore {
             let last = entries.first_within(self.kept_bytes(store_bytes))?.checked_sub(2)?;
             return cache.purged.is_none_or(|purged| purged.index < last).then_some(last);
         }
-        let bytes_max = if is_disk_full { 0 } else { CACHE_BYTES_MAX / 2 };
+        let bytes_max = if is_disk_full { 0 } else { self.shares().log_cache() / 2 };
         let by_count = self.purge_point_by_count(&cache);
         let mut excess = cache.bytes.saturating_sub(bytes_max);
         if excess == 0 {

@@ -5,5 +5,6 @@ pub(super) mod durable_log;
 pub(super) mod entry_cache;
 pub(super) mod entry_times;
 pub(super) mod log_store;
+pub(super) mod options;
 pub(super) mod recovery;
 pub(super) mod sampler;

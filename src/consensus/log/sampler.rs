@@ -16,6 +16,11 @@ impl LogStore {
 }
 
 impl LogSampler {
+    /// Returns the maximum size of the requests that a follower has not answered, in bytes.
+    pub(in crate::consensus) fn unanswered_bytes_max(&self) -> usize {
+        self.0.upgrade().map_or(usize::MAX, |shared| LogStore { shared }.shares().unanswered())
+    }
+
     /// Returns samples of the entries around an index of the log, and of those at its end.
     pub(in crate::consensus) fn samples(&self, index: u64) -> Vec<EntrySample> {
         self.0.upgrade().map(|shared| shared.cache.lock().samples(index)).unwrap_or_default()

@@ -13,7 +13,7 @@ use super::{
     peers::Peer,
     transport::{HintedResponse, PeerError},
 };
-use crate::{consensus::log::sampler::LogSampler, memory::UNANSWERED_BYTES_MAX, proto::peerpb as pb};
+use crate::{consensus::log::sampler::LogSampler, proto::peerpb as pb};
 
 /// Maximum number of append requests that wait for the response of one follower.
 const UNANSWERED_REQUESTS_MAX: usize = 256;
@@ -78,7 +78,8 @@ impl AppendStream {
         let mut stalled = pin!(peer.stalled(patience));
         while !(self.requests.is_done() && self.unanswered.is_empty()) {
             let has_capacity = self.unanswered.len() < UNANSWERED_REQUESTS_MAX
-                && self.unanswered.iter().map(|request| request.bytes).sum::<usize>() < UNANSWERED_BYTES_MAX;
+                && self.unanswered.iter().map(|request| request.bytes).sum::<usize>()
+                    < self.sampler.unanswered_bytes_max();
             let is_open = self.call.is_some();
             tokio::select! {
                 biased;

@@ -182,11 +182,7 @@ impl Consensus {
             member.reserve.disk_full_reason().is_some()
                 && member.reserve.free_bytes() < bytes + member.log.unsynced_bytes() + member.reserve.kept_bytes() / 2
         };
-        if bytes > 0
-            && (is_full()
-                || member.log.has_backlog()
-                || self.inner.store.unwritten_bytes() > self.inner.unwritten_bytes_max)
-        {
+        if bytes > 0 && (is_full() || member.log.has_backlog() || self.is_file_far_behind()) {
             return None;
         }
         let request = decode(request)?;

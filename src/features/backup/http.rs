@@ -9,9 +9,7 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::header::DATE;
 use object_store::{
     BackoffConfig, ClientOptions, RetryConfig,
-    client::{
-        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
-    },
+    client::{HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService},
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;

@@ -209,7 +209,7 @@ impl Monitor {
 
 fn low_memory(core: &Core) -> Option<Finding> {
     let used = core.lasting_bytes(Limit::Memory, core.metrics.key_memory.get().unsigned_abs());
-    let limit = core.quota.key_memory_bytes_max;
+    let limit = core.quota.key_memory_bytes_max();
     let percent = used.saturating_mul(100) / limit.max(1);
     (percent >= MEMORY_WARNING_PERCENT).then(|| Finding {
         is_critical: percent >= MEMORY_CRITICAL_PERCENT,
@@ -250,7 +250,7 @@ async fn follow_sizes(core: &Core, monitor: &Monitor) {
         if status.cluster_committed >= status.applied + CATCH_UP_ENTRIES_MIN {
             growth = Growth::default();
         }
-        let (sample, visited) = sample(&state.store, began.elapsed(), core.quota.key_memory_bytes_max).await;
+        let (sample, visited) = sample(&state.store, began.elapsed(), core.quota.key_memory_bytes_max()).await;
         let lasting = match core.compacts_before_full() {
             true => sample.clone().without_history(state.store.footprints()),
             false => sample.clone(),

@@ -24,6 +24,12 @@ pub(super) use walk::Direction;
 
 /// Memory of a key in the index in addition to its own bytes, including the overhead of the allocator.
 const KEY_START_BYTES: u64 = 64;
+/// Memory of a key with one revision in the finished index, in addition to its own bytes.
+const KEY_BYTES: u64 = 60;
+/// Memory of each further revision, with the spare capacity of its list.
+const REVISION_BYTES: u64 = 56;
+/// Memory of a list of revisions, which a key with a single one does not need.
+const LIST_BYTES: u64 = 48;
 /// Memory of a revision while the store sorts all revisions by key on startup.
 pub(super) const REVISION_START_BYTES: u64 = 112;
 /// The start copies the key of a pair with at least this size, in bytes, unless the key is longer than the maximum.
@@ -95,11 +101,24 @@ impl Index {
         (totals.live, start_bytes(&totals))
     }
 
+    /// Returns the approximate memory of the index, in bytes.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        let Totals { keys, revisions, key_bytes, .. } = self.totals;
+        let older = revisions - keys;
+        // The buffers of names grow in steps, and leave gaps in the heap.
+        keys * KEY_BYTES + key_bytes + key_bytes / 8 + older * REVISION_BYTES + older.min(keys) * LIST_BYTES
+    }
+
     /// Returns the approximate memory that the next start needs to build the index, in bytes. Building the index takes
     /// more memory than the finished index. Counts a tombstone for each live key, because deletes are accepted even
     /// when all other writes are refused.
     pub(super) fn start_bytes(&self) -> u64 {
         start_bytes(&self.totals)
+    }
+
+    /// Returns [`Index::start_bytes`] of an average key without history.
+    pub(super) fn live_start_bytes_per_key(&self) -> u64 {
+        KEY_START_BYTES + 2 * REVISION_START_BYTES + self.totals.key_bytes / self.totals.keys.max(1)
     }
 
     /// Returns the size of all records, as if they filled their pages.

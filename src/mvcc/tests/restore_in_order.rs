@@ -4,12 +4,12 @@ use super::{
     checksums::{commit, compact, damage},
     *,
 };
-use crate::mvcc::restore::open_within;
+use crate::mvcc::{key_scan::IndexMemory, restore::open_within};
 
 /// Returns everything that a start derives from bucket `key`, as text.
-fn restored(path: &Path, memory_bytes: u64) -> String {
+fn restored(path: &Path, memory: IndexMemory) -> String {
     let db = bolt::Db::open(Arc::new(RealDisk), path, &bolt::Options { map_bytes_max: MAP_BYTES_MAX }).unwrap();
-    let contents = open_within(&db, memory_bytes).unwrap();
+    let contents = open_within(&db, memory).unwrap();
     let states = Vec::from_iter((0..300).map(|key| contents.index.states(format!("key-{key}").as_bytes())));
     let (index, leases) = (&contents.index, &contents.restored.lease_attachments);
     let figures = (index.len(), index.live_len(), index.start_bytes(), contents.last_put);
@@ -36,11 +36,11 @@ fn both_methods_restore_the_same_keys_leases_sums_and_damage() {
         }
         assert_eq!(store.last_put(), last_put);
         store.close().unwrap();
-        let intact = restored(&path, u64::MAX);
+        let intact = restored(&path, IndexMemory::Within(u64::MAX));
         assert!(intact.contains(&format!(", {last_put}) KeySums")) && intact.ends_with("None"));
-        assert!(restored(&path, 0) == intact, "seed {seed}");
+        assert!(restored(&path, IndexMemory::InOrder) == intact, "seed {seed}");
         damage(&path, "the last value");
-        let damaged = restored(&path, u64::MAX);
-        assert!(!damaged.ends_with("None") && restored(&path, 0) == damaged, "seed {seed}");
+        let damaged = restored(&path, IndexMemory::Within(u64::MAX));
+        assert!(!damaged.ends_with("None") && restored(&path, IndexMemory::InOrder) == damaged, "seed {seed}");
     }
 }

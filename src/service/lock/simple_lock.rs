@@ -17,6 +17,7 @@ use super::{
 use crate::{
     error::ApiError,
     member::{Caller, UnaryResponse},
+    memory::{Use, costs::LOCK_REQUEST_BYTES},
     proto::{
         etcdserverpb::{DeleteRangeRequest, RangeRequest, request_op::Request as Op},
         mvccpb::KeyValue,
@@ -82,6 +83,7 @@ impl LockService {
                 }
             }
         };
+        let _memory = self.waiters.core.memory().charge(Use::Waiters, LOCK_REQUEST_BYTES);
         self.waiters.run(hold).await
     }
 

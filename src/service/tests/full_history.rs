@@ -97,7 +97,7 @@ fn a_follower_with_little_memory_compacts_a_part_of_the_history() {
         let settings = Settings { compacts_before_full: true, ..follower.services.core.settings.clone() };
         let mut core =
             Core::new(&settings, follower.state.clone(), follower.consensus.clone(), None, &follower.metrics);
-        core.quota_mut().unwrap().key_memory_bytes_max = full_bytes;
+        core.quota_mut().unwrap().set_key_memory_bytes_max(full_bytes);
         cluster.run_during(Duration::from_secs(3), before_full::run(core, follower.services.features.clone())).await;
         let compacted = leader.state.store.compact_revision();
         assert!((12..18).contains(&compacted), "{compacted}");

@@ -82,6 +82,6 @@ fn a_burst_of_expiries_ends_in_time() {
             granted.unwrap();
         }
         cluster.run_for(TTL + MARGIN).await;
-        assert_eq!((leader.state.lessor.count(), leader.metrics.lease_expired.get()), (0, LEASES as u64));
+        assert_eq!((leader.state.lessor.ids().len(), leader.metrics.lease_expired.get()), (0, LEASES as u64));
     });
 }

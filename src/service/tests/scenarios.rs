@@ -318,6 +318,26 @@ fn a_follower_with_a_hung_disk_limits_its_backlog_and_catches_up_from_the_log() 
 }
 
 #[test]
+#[ignore = "takes several seconds: .ci/run long_tests"]
+fn a_follower_whose_apply_hangs_goes_on_storing_and_voting() {
+    scenario(3, async |cluster, leader, followers| {
+        let (healthy, stuck) = (&followers[0], &followers[1]);
+        stuck.pause.apply_times.lock().per_entry = Duration::from_secs(3600);
+        // By default, the library's queues for the state machine hold about 2,048 commits.
+        for _ in 0..2_500 {
+            leader.put("key", "").await.unwrap();
+        }
+        cluster.run_for(ELECTION_TIMEOUT).await;
+        assert_eq!(stuck.consensus.status().last_log_index, leader.consensus.status().last_log_index);
+        cluster.crash(leader.id).await;
+        cluster.run_for(10 * ELECTION_TIMEOUT).await;
+        healthy.put("key", "committed with the stuck member").await.unwrap();
+        // Only a restart ends the apply.
+        cluster.crash(stuck.id).await;
+    });
+}
+
+#[test]
 fn a_watch_on_a_member_that_is_behind_reports_nothing_before_its_start() {
     scenario(3, async |cluster, leader, followers| {
         cluster.isolate(followers[0].id);

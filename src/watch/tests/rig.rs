@@ -117,6 +117,7 @@ impl World {
                 Ok(within.take(revisions_max).collect())
             }),
             large_events: LargeEvents::default(),
+            memory: crate::memory::MemoryAccount::new(u64::MAX),
         }
     }
 }

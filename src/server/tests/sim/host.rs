@@ -141,6 +141,10 @@ impl Host for SimHost {
         Arc::clone(&self.clock)
     }
 
+    fn memory_limit_bytes(&self) -> Option<std::io::Result<u64>> {
+        None
+    }
+
     fn start_peers(
         &self,
         members: Arc<Members>,

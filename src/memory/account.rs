@@ -1,0 +1,391 @@
+//! The account of a member's memory: the bytes that each kind of use holds, and the bytes that it may still take.
+//!
+//! Each use has its [`Share`]. Beyond it, a use borrows what the keys do not need. The keys never wait for that memory,
+//! because all members must store them: if they grow, or the limit falls, the account is overdrawn until the API has
+//! closed enough connections.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
+
+use tokio::sync::Notify;
+
+use super::{LIMIT_BYTES_MIN, Share, Shares, system};
+
+/// The account checks for a shortage whenever a use crosses a multiple of this size, in bytes.
+const CHECK_STEP_BYTES: u64 = 128 << 10;
+
+/// A kind of use of the memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Use {
+    /// The key index, with the history.
+    Keys,
+    /// Leases, with their owners and the names of their keys.
+    Leases,
+    /// Users and roles.
+    Users,
+    /// Proposals, log entries, changes that are not in the data file, and the journal of the backup.
+    Writes,
+    /// A snapshot that is being installed, or a delete of many keys.
+    Apply,
+    Requests,
+    Responses,
+    /// Connections, with the state and the buffers of TLS and HTTP.
+    Connections,
+    /// The kernel's memory for the connections, without their data in transit.
+    Sockets,
+    /// Calls whose response has not begun, and those over HTTP/2 until it has ended.
+    Calls,
+    Streams,
+    Watches,
+    /// Events that wait for their clients.
+    Events,
+    /// Calls that wait for a lock or an election.
+    Waiters,
+    Tokens,
+    /// The part of `Requests` that is reserved for decoding and logging a body, beside the body itself.
+    Reserved,
+}
+
+impl Use {
+    const ALL: [Use; 16] = {
+        use Use::*;
+        [
+            Keys,
+            Leases,
+            Users,
+            Writes,
+            Apply,
+            Requests,
+            Responses,
+            Connections,
+            Sockets,
+            Calls,
+            Streams,
+            Watches,
+            Events,
+            Waiters,
+            Tokens,
+            Reserved,
+        ]
+    };
+
+    /// Returns the label in metrics and reports, and the share.
+    const fn row(self) -> (&'static str, Share) {
+        match self {
+            Use::Keys => ("keys", Share::Keys),
+            Use::Leases => ("leases", Share::Keys),
+            Use::Users => ("users", Share::Keys),
+            Use::Writes => ("writes", Share::Writes),
+            Use::Apply => ("apply", Share::Writes),
+            Use::Requests => ("requests", Share::Requests),
+            Use::Responses => ("responses", Share::Responses),
+            Use::Connections => ("connections", Share::Clients),
+            Use::Sockets => ("sockets", Share::Clients),
+            Use::Calls => ("calls", Share::Clients),
+            Use::Streams => ("streams", Share::Clients),
+            Use::Watches => ("watches", Share::Clients),
+            Use::Events => ("events", Share::Clients),
+            Use::Waiters => ("waiters", Share::Clients),
+            Use::Tokens => ("tokens", Share::Clients),
+            Use::Reserved => ("reserved", Share::Reserve),
+        }
+    }
+}
+
+/// The memory of one member. All sizes are in bytes.
+#[derive(Debug)]
+pub(crate) struct MemoryAccount {
+    limit: AtomicU64,
+    used: [AtomicU64; Use::ALL.len()],
+    /// Further memory that the keys and the leases need at a start, or to be deleted.
+    provisions: [AtomicU64; 2],
+    /// The last reading of the anonymous memory of the process.
+    anonymous: AtomicU64,
+    shortage: Notify,
+}
+
+impl MemoryAccount {
+    pub(crate) fn new(limit: u64) -> Arc<MemoryAccount> {
+        let (used, provisions, anonymous) = Default::default();
+        Arc::new(MemoryAccount { limit: limit.into(), used, provisions, anonymous, shortage: Notify::new() })
+    }
+
+    /// Returns an empty account with the current limit of the process.
+    pub(crate) fn of_process() -> Arc<MemoryAccount> {
+        MemoryAccount::new(system::limit_bytes())
+    }
+
+    pub(crate) fn shares(&self) -> Shares {
+        Shares::of(self.limit.load(Relaxed))
+    }
+
+    pub(crate) fn set_limit(&self, limit: u64) {
+        self.limit.store(limit, Relaxed);
+        self.check();
+    }
+
+    pub(crate) fn used(&self, kind: Use) -> u64 {
+        self.used[kind as usize].load(Relaxed)
+    }
+
+    /// Returns the label and the size of each use. `reserved` has the memory that is kept free for requests and deletes.
+    pub(crate) fn uses(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let bytes = |kind| match kind {
+            Use::Requests => self.used(kind).saturating_sub(self.used(Use::Reserved)),
+            Use::Reserved => self.used(kind) + self.kept_for_deletes(self.shares()),
+            _ => self.used(kind),
+        };
+        Use::ALL.into_iter().map(move |kind| (kind.row().0, bytes(kind)))
+    }
+
+    #[inline]
+    fn used_of(&self, share: Share) -> u64 {
+        Use::ALL.into_iter().filter(|kind| kind.row().1 == share).map(|kind| self.used(kind)).sum()
+    }
+
+    /// Records the total of a use that has no [`Charge`].
+    pub(crate) fn report(&self, kind: Use, bytes: u64) {
+        let before = self.used[kind as usize].swap(bytes, Relaxed);
+        self.check_growth(before, bytes);
+    }
+
+    /// Like [`MemoryAccount::report`], for the keys or the leases. They need `peak_bytes` at a start, or to be deleted.
+    pub(crate) fn report_stored(&self, kind: Use, bytes: u64, peak_bytes: u64) {
+        self.provisions[kind as usize].store(peak_bytes.saturating_sub(bytes), Relaxed);
+        self.report(kind, bytes);
+    }
+
+    fn provision(&self) -> u64 {
+        self.provisions.iter().map(|bytes| bytes.load(Relaxed)).sum()
+    }
+
+    /// Returns the part of the provision that the keys do not lend.
+    fn kept_for_deletes(&self, shares: Shares) -> u64 {
+        self.provision().min(shares.kept_for_deletes())
+    }
+
+    /// Returns the peak of the keys, leases and users. Their share limits this figure, which a restart does not change.
+    pub(crate) fn stored_peak(&self) -> u64 {
+        self.used(Use::Keys) + self.used(Use::Leases) + self.used(Use::Users) + self.provision()
+    }
+
+    /// Returns the part of the keys' share that is neither used nor lent, and the excess if that part is negative.
+    fn balance(&self, shares: Shares) -> (u64, u64) {
+        let stored = self.used_of(Share::Keys) + self.kept_for_deletes(shares);
+        let lendable = shares.bytes(Share::Keys).saturating_sub(stored);
+        let borrowed_by = |share| self.used_of(share).saturating_sub(shares.bytes(share));
+        let borrowed = borrowed_by(Share::Writes)
+            + borrowed_by(Share::Requests)
+            + borrowed_by(Share::Responses)
+            + borrowed_by(Share::Clients);
+        (lendable.saturating_sub(borrowed), borrowed.saturating_sub(lendable))
+    }
+
+    /// Returns the memory that a use may still take: the rest of its share, and what it can borrow.
+    #[inline]
+    pub(crate) fn available(&self, kind: Use) -> u64 {
+        let (shares, share) = (self.shares(), kind.row().1);
+        shares.bytes(share).saturating_sub(self.used_of(share)) + self.balance(shares).0
+    }
+
+    /// Like [`MemoryAccount::available`], for a use that lasts as long as a client wants.
+    pub(crate) fn available_to_streams(&self) -> u64 {
+        self.available(Use::Streams).saturating_sub(self.shares().short_requests())
+    }
+
+    /// Returns the memory that a second key index may take, beside the present one and the clients.
+    pub(crate) fn available_to_snapshot(&self) -> u64 {
+        let shares = self.shares();
+        let (free, excess) = self.balance(shares);
+        (free + self.kept_for_deletes(shares)).saturating_sub(excess)
+    }
+
+    /// Records the anonymous memory of the process, as the kernel counts it.
+    pub(crate) fn set_anonymous(&self, bytes: u64) {
+        self.anonymous.store(bytes, Relaxed);
+    }
+
+    /// Returns the memory that the kernel may take for further sockets. It cannot use what the allocator keeps.
+    pub(crate) fn available_to_sockets(&self) -> u64 {
+        let shares = self.shares();
+        let taken = self.anonymous.load(Relaxed) + self.used(Use::Sockets) + shares.bytes(Share::Reserve) / 2;
+        let own = shares.bytes(Share::Clients).saturating_sub(self.used_of(Share::Clients));
+        shares.limit().saturating_sub(taken).max(own)
+    }
+
+    /// Returns true if streams will soon be refused, so that idle connections should give way.
+    pub(crate) fn is_short(&self) -> bool {
+        self.available_to_streams() < self.shares().short_requests() / 2
+    }
+
+    /// Returns the memory that the clients hold beyond their share.
+    pub(crate) fn lent_to_clients(&self) -> u64 {
+        self.used_of(Share::Clients).saturating_sub(self.shares().bytes(Share::Clients))
+    }
+
+    /// Returns the memory that the clients have borrowed, and must give back.
+    pub(crate) fn overdraft(&self) -> u64 {
+        let shares = self.shares();
+        // A large delete may use what the keys have kept for it.
+        let tolerated = shares.margin() + self.used(Use::Apply).min(self.kept_for_deletes(shares));
+        self.balance(shares).1.saturating_sub(tolerated).min(self.lent_to_clients())
+    }
+
+    /// Returns the signal that wakes the task that closes connections.
+    pub(crate) fn shortage(&self) -> &Notify {
+        &self.shortage
+    }
+
+    /// Signals a shortage, if there is one. While clients borrow, the kernel may see one before the account does.
+    pub(crate) fn check(&self) {
+        if self.is_short() || self.lent_to_clients() > 0 {
+            self.shortage.notify_one();
+        }
+    }
+
+    fn check_growth(&self, before: u64, after: u64) {
+        if after / CHECK_STEP_BYTES > before / CHECK_STEP_BYTES {
+            self.check();
+        }
+    }
+
+    /// Counts memory, even if it is not available.
+    pub(crate) fn charge(self: &Arc<Self>, kind: Use, bytes: u64) -> Charge {
+        let charge = Charge { account: Arc::clone(self), kind, bytes: AtomicU64::new(0) };
+        charge.grow(bytes);
+        charge
+    }
+
+    /// Logs a warning if the limit is too small for the stored data.
+    pub(crate) fn warn_if_too_small(&self) {
+        let shares = self.shares();
+        if shares.limit() < LIMIT_BYTES_MIN || self.stored_peak() > shares.tolerated_keys() {
+            MemoryAccount::warn_of_small_limit(shares, self.stored_peak());
+        }
+    }
+
+    /// Logs that the limit is too small for keys and leases whose peak is `key_bytes`.
+    pub(crate) fn warn_of_small_limit(shares: Shares, key_bytes: u64) {
+        let limit_mib = shares.limit() >> 20;
+        let minimum_mib = Shares::holding(key_bytes).limit() >> 20;
+        tracing::warn!(
+            "the memory limit of {limit_mib} MiB is too small, so the member may refuse writes or be killed: raise it \
+             to at least {minimum_mib} MiB"
+        );
+    }
+}
+
+/// Memory that an account counts until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Charge {
+    account: Arc<MemoryAccount>,
+    kind: Use,
+    bytes: AtomicU64,
+}
+
+impl Charge {
+    pub(crate) fn account(&self) -> &Arc<MemoryAccount> {
+        &self.account
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.load(Relaxed)
+    }
+
+    /// Returns the most that this charge may hold at the moment, if it is the only one of its share.
+    pub(crate) fn reachable(&self) -> u64 {
+        let shares = self.account.shares();
+        let own = shares.bytes(self.kind.row().1);
+        let (free, excess) = self.account.balance(shares);
+        (self.bytes().max(own) + free).saturating_sub(excess).max(own)
+    }
+
+    pub(crate) fn grow(&self, bytes: u64) {
+        self.bytes.fetch_add(bytes, Relaxed);
+        let before = self.account.used[self.kind as usize].fetch_add(bytes, Relaxed);
+        self.account.check_growth(before, before + bytes);
+    }
+
+    pub(crate) fn shrink(&self, bytes: u64) {
+        self.bytes.fetch_sub(bytes, Relaxed);
+        self.account.used[self.kind as usize].fetch_sub(bytes, Relaxed);
+    }
+
+    pub(crate) fn resize(&self, bytes: u64) {
+        let before = self.bytes.swap(bytes, Relaxed);
+        let change = bytes.wrapping_sub(before);
+        let total = self.account.used[self.kind as usize].fetch_add(change, Relaxed);
+        self.account.check_growth(total, total.wrapping_add(change));
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.account.used[self.kind as usize].fetch_sub(*self.bytes.get_mut(), Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn has_signaled(account: &MemoryAccount) -> bool {
+        account.shortage().notified().now_or_never().is_some()
+    }
+
+    #[test]
+    fn clients_borrow_what_the_keys_do_not_use_and_leave_the_other_shares() {
+        let account = MemoryAccount::new(128 * MIB);
+        let shares = account.shares();
+        account.report_stored(Use::Keys, 10 * MIB, 14 * MIB);
+        let streams = account.charge(Use::Streams, account.available_to_streams());
+        let expected = shares.bytes(Share::Clients) + shares.bytes(Share::Keys) - 14 * MIB - shares.short_requests();
+        assert_eq!((streams.bytes(), account.available_to_streams()), (expected, 0));
+        let connections = account.charge(Use::Connections, account.available(Use::Connections));
+        assert_eq!(connections.bytes(), shares.short_requests());
+        assert_eq!(account.available(Use::Requests), shares.bytes(Share::Requests));
+        assert_eq!(account.overdraft(), 0);
+        drop((streams, connections));
+        assert_eq!(account.uses().map(|(_, bytes)| bytes).sum::<u64>(), 14 * MIB);
+    }
+
+    #[test]
+    fn growing_keys_and_a_lower_limit_take_back_only_borrowed_memory() {
+        let account = MemoryAccount::new(256 * MIB);
+        let watches = account.charge(Use::Watches, 100 * MIB);
+        assert!(has_signaled(&account) && account.overdraft() == 0);
+        account.set_limit(128 * MIB);
+        assert!(has_signaled(&account) && account.overdraft() > 0);
+        watches.resize(50 * MIB);
+        assert_eq!(account.overdraft(), 0);
+        account.report_stored(Use::Keys, 200 * MIB, 200 * MIB);
+        assert!(has_signaled(&account));
+        watches.resize(account.shares().bytes(Share::Clients) - MIB);
+        assert_eq!((account.overdraft(), account.available(Use::Connections)), (0, MIB));
+    }
+
+    #[test]
+    fn sockets_cannot_borrow_what_the_allocator_keeps() {
+        let account = MemoryAccount::new(128 * MIB);
+        assert!(account.available_to_sockets() > account.available(Use::Sockets));
+        account.set_anonymous(119 * MIB);
+        assert_eq!(account.available_to_sockets(), account.shares().bytes(Share::Clients));
+        let _sockets = account.charge(Use::Sockets, account.available_to_sockets());
+        assert_eq!(account.available_to_sockets(), 0);
+    }
+
+    #[test]
+    fn the_peak_of_the_stored_data_includes_leases_and_users() {
+        let account = MemoryAccount::new(128 * MIB);
+        account.report_stored(Use::Keys, 1, 10);
+        account.report_stored(Use::Leases, 20, 200);
+        account.report(Use::Users, 3_000);
+        assert_eq!(account.stored_peak(), 3_210);
+    }
+}
