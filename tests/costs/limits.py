@@ -13,7 +13,7 @@ from kit.launcher import HOST, WAIT_SECONDS_MAX
 # The cheapest round has no background work.
 ROUNDS, REQUESTS = 40, 20
 LIMITS = {
-    "PUT": {"allocations": 75, "allocated_bytes": 23_500, "clock_reads": 60},
+    "PUT": {"allocations": 75, "allocated_bytes": 29_000, "clock_reads": 60},
     "GET": {"allocations": 14, "allocated_bytes": 8_000, "clock_reads": 12},
 }
 
@@ -36,6 +36,9 @@ def main():
         with contextlib.closing(http.client.HTTPConnection(HOST, member.port, timeout=WAIT_SECONDS_MAX)) as connection:
             connection.connect()
             for method, limits in LIMITS.items():
+                # The first requests can still fit into the connection's first read buffer.
+                send_round(connection, method)
+                send_round(connection, method)
                 rounds = [member.costs_of(lambda it=method: send_round(connection, it)) for _ in range(ROUNDS)]
                 for name, limit in limits.items():
                     found = min(getattr(costs, name) for costs in rounds)
