@@ -119,7 +119,8 @@ impl AuthStore {
 
     /// Returns the memory of the users and roles, in bytes.
     pub(crate) fn stored_bytes(&self) -> usize {
-        self.tables.read().total_bytes
+        // The tables have spare capacity.
+        self.tables.read().total_bytes / 8 * 9
     }
 
     /// Limits the memory of the tokens, and returns it. Both are in bytes.

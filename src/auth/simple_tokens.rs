@@ -18,7 +18,7 @@ const TOKENS_MAX: usize = 100_000;
 /// An eviction removes `1 / EVICTED_SHARE` of the tokens.
 const EVICTED_SHARE: usize = 16;
 /// Memory of a token without the name of its user, in bytes. The table is between half and completely full.
-const TOKEN_BYTES: usize = 160;
+const TOKEN_BYTES: usize = 216;
 
 /// The tokens of one member.
 pub struct SimpleTokens {

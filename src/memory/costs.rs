@@ -20,9 +20,9 @@ pub(crate) const STREAM_BYTES: u64 = 5 << 10;
 /// Further memory of a call that waits for a lock or an election.
 pub(crate) const WAITER_BYTES: u64 = 21 << 10;
 /// Further memory of a request for a lock on `/lock`, which also keeps its leases.
-pub(crate) const LOCK_REQUEST_BYTES: u64 = 21 << 10;
+pub(crate) const LOCK_REQUEST_BYTES: u64 = 9 << 10;
 /// Further memory of a WebSocket that waits for a lock.
-pub(crate) const WAITING_SOCKET_BYTES: u64 = 68 << 10;
+pub(crate) const WAITING_SOCKET_BYTES: u64 = 54 << 10;
 
 /// Returns the memory of an allocation, with the header and the padding of the allocator.
 pub(crate) const fn allocation_bytes(bytes: usize) -> usize {

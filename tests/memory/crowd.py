@@ -154,14 +154,14 @@ class Crowd:
         Http2(self._connect()).call("/etcdserverpb.Maintenance/Status", b"", ends=True)
 
     def event_stream(self):
-        self._ask(request("GET", f"/kv/{self._key()}?watch&initial"), b"synced")
+        self._ask(request("GET", f"/kv/{self._key()}?watch&initial&stale"), b"synced")
 
     def json_stream(self):
         body = json.dumps({"create_request": {"key": b64(self._key())}}).encode()
         self._ask(request("POST", "/v3/watch", body), b'"created"')
 
     def websocket(self):
-        self._ask(request("GET", f"/kv/{self._key()}?watch&initial", header=UPGRADE), b"synced")
+        self._ask(request("GET", f"/kv/{self._key()}?watch&initial&stale", header=UPGRADE), b"synced")
 
     def held_key(self):
         upgrade = request("GET", f"/kv/held/{self.port}/{self._key()}?hold&ttl=600", header=UPGRADE)
@@ -209,7 +209,7 @@ class Crowd:
 
     def stalled_watcher(self, key):
         """Adds a watch whose client stops reading."""
-        self._ask(request("GET", f"/kv/{key}?watch&initial"), b"synced", receive_bytes=4096)
+        self._ask(request("GET", f"/kv/{key}?watch&initial&stale"), b"synced", receive_bytes=4096)
 
     def unread(self, text):
         """Adds a client that sends a request, and never reads the response."""

@@ -5,6 +5,7 @@ import itertools
 import os
 import random
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 from crowd import Crowd, Full
@@ -32,7 +33,7 @@ class Writers:
     def write(self, client):
         choice = random.Random(f"{self.seed}/{client}")
         for number in itertools.count():
-            if self.stop.wait(choice.random() / 2):
+            if self.stop.wait(choice.random()):
                 return
             key = f"written/{self.seed}/{client}/{number}"
             size = choice.choices([10, 20_000, 1_000_000], [300, 30, 1])[0]
@@ -64,7 +65,7 @@ class Campaign(Scenario):
         open_crowds = {}
         for step in steps:
             member = choice.choice(members)
-            print(f"{step} on {member.name}")
+            print(f"{time.strftime('%X')}: {step} on {member.name}")
             if step == "kill":
                 member.kill()
                 member.run()

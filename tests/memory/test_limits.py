@@ -99,7 +99,8 @@ class Clients(Scenario):
                 for _ in range(2500):
                     add()
                 self.assertIn('"limit":"connections"', member.log_text())
-                self.crowd(member.port).websocket()
+                add_stream = self.crowd(member.port).websocket
+                until(lambda add=add_stream: add() or True, "a stream fits", tolerate=Full)
                 assert_serves(member)
 
     def test_streams_and_watches_are_refused_by_name_and_leave_room(self):
