@@ -207,6 +207,14 @@ impl MemoryAccount {
         self.anonymous.store(bytes, Relaxed);
     }
 
+    /// Returns true if large blocks would take the reserve, whatever the account has free: they do not fit into the gaps
+    /// of the heap. The events count again, because they can grow much between two readings.
+    pub(crate) fn is_near_limit(&self) -> bool {
+        let (shares, anonymous) = (self.shares(), self.anonymous.load(Relaxed));
+        let taken = anonymous + self.used(Use::Sockets) + self.used(Use::Events);
+        anonymous > 0 && taken + shares.bytes(Share::Reserve) > shares.limit()
+    }
+
     /// Returns the memory that the kernel may take for further sockets. It cannot use what the allocator keeps.
     pub(crate) fn available_to_sockets(&self) -> u64 {
         let shares = self.shares();
@@ -298,6 +306,9 @@ impl Charge {
     pub(crate) fn reachable(&self) -> u64 {
         let shares = self.account.shares();
         let own = shares.bytes(self.kind.row().1);
+        if self.account.is_near_limit() {
+            return own;
+        }
         let (free, excess) = self.account.balance(shares);
         (self.bytes().max(own) + free).saturating_sub(excess).max(own)
     }
@@ -378,6 +389,16 @@ mod tests {
         assert_eq!(account.available_to_sockets(), account.shares().bytes(Share::Clients));
         let _sockets = account.charge(Use::Sockets, account.available_to_sockets());
         assert_eq!(account.available_to_sockets(), 0);
+    }
+
+    #[test]
+    fn requests_borrow_nothing_while_the_process_is_near_its_limit() {
+        let account = MemoryAccount::new(128 * MIB);
+        let (requests, own) = (account.charge(Use::Requests, 0), account.shares().bytes(Share::Requests));
+        account.set_anonymous(105 * MIB);
+        assert!(requests.reachable() > own);
+        let _events = account.charge(Use::Events, 8 * MIB);
+        assert_eq!(requests.reachable(), own);
     }
 
     #[test]

@@ -31,7 +31,7 @@ pub(crate) const fn allocation_bytes(bytes: usize) -> usize {
 }
 
 /// A lease, with its places in the order of expiry and in the digest of the store.
-pub(crate) const LEASE_BYTES: u64 = 164;
+pub(crate) const LEASE_BYTES: u64 = 180;
 /// A lease, with the pages that a commit needs to write or to delete it.
 pub(crate) const LEASE_PEAK_BYTES: u64 = LEASE_BYTES + 32;
 /// The record of the request that keeps a lease.

@@ -59,7 +59,7 @@ pub struct EventBatch {
     pub(super) bytes: usize,
     /// The charge of each event. Empty if the account does not count the batch.
     memory: Vec<Arc<Charge>>,
-    /// True if the events already held half of the memory that clients could take, when this batch was created.
+    /// True if, at the creation of this batch, events held half of what clients could take, or the process was near its limit.
     pub(super) is_memory_short: bool,
     encodings: Encodings,
     // Fields of an earlier release. The server does not use them.
@@ -117,7 +117,7 @@ impl EventBatch {
     /// Like [`EventBatch::new`], for events that the account counts while the batch exists.
     pub(super) fn counted(events: &[CountedEvent], account: &MemoryAccount) -> EventBatch {
         let (events, memory) = events.iter().cloned().map(|counted| (counted.event, counted.memory)).unzip();
-        let is_memory_short = account.used(Use::Events) > account.available(Use::Events);
+        let is_memory_short = account.used(Use::Events) > account.available(Use::Events) || account.is_near_limit();
         EventBatch { memory, is_memory_short, ..EventBatch::new(events) }
     }
 

@@ -25,6 +25,8 @@ use crate::{
 const RELEASE_TIME: Duration = Duration::from_millis(20);
 /// Time in which a connection without a stream may finish its requests, once the account is overdrawn.
 const GRACE_TIME: Duration = Duration::from_millis(500);
+/// Longest time between two readings of the size of a process that is near its limit.
+const READ_INTERVAL: Duration = Duration::from_secs(1);
 /// Growth of the process after which further connections are closed, in bytes.
 const PEAK_STEP_BYTES: u64 = 512 << 10;
 /// Idle time from which on a connection gives way to future streams.
@@ -45,7 +47,12 @@ pub(crate) async fn run(api: Arc<Api>, connections: Arc<Connections>) {
     let mut overdrawn_at = None;
     loop {
         if overdrawn_at.is_none() {
-            memory.shortage().notified().await;
+            tokio::select! {
+                biased;
+                () = memory.shortage().notified() => {}
+                // Nothing signals that the process has shrunk.
+                () = sleep(READ_INTERVAL), if memory.is_near_limit() => {}
+            }
         }
         let overdraft = memory.overdraft().saturating_sub(allowed());
         // Most overdrafts by events end when the clients have read them, so the first round closes nothing that is busy.

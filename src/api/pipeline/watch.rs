@@ -122,15 +122,23 @@ impl<E: WatchEncoder> Watch<E> {
     fn unreserved_bytes(&self) -> Option<usize> {
         let (batch_bytes, is_live) = self.session.peek();
         let reserved_bytes = self.memory.as_ref().map_or(self.uncounted_bytes_max, |(_, bytes)| *bytes);
-        Some(E::copied_bytes(batch_bytes, is_live)).filter(|bytes| *bytes > reserved_bytes)
+        // Near the limit, even a shared text waits for memory.
+        let is_shared = is_live && (batch_bytes <= reserved_bytes || !self.is_near_limit());
+        Some(E::copied_bytes(batch_bytes, is_shared)).filter(|bytes| *bytes > reserved_bytes)
+    }
+
+    fn is_near_limit(&self) -> bool {
+        self.connection.api().services.core.memory().is_near_limit()
     }
 
     async fn reserve(&mut self, bytes: usize) -> Result<(), ApiError> {
         // Waiting for memory while holding some could block other streams.
         self.memory = None;
+        // Watchers that do not read must not take the little that requests then have.
+        let account = if self.is_near_limit() { self.connection.long_answers() } else { self.connection.account() };
         // Memory for the events, and for the message that contains them.
-        let mut memory = self.connection.account().take(bytes.saturating_mul(2)).await?;
-        memory.hold_by_client(self.connection.account());
+        let mut memory = account.take(bytes.saturating_mul(2)).await?;
+        memory.hold_by_client(account);
         self.memory = Some((memory, bytes));
         Ok(())
     }
