@@ -49,6 +49,8 @@ renew() {
 
 # Stops the command and the renewal with all their processes, and releases the lock.
 clean_up() {
+    # A background process that is stopped right at its start still has the traps of this script.
+    [ "$BASHPID" = $$ ] || return 0
     for group in $(jobs -p); do
         kill -- "-$group" 2>/dev/null || true
     done
