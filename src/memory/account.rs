@@ -187,7 +187,10 @@ impl MemoryAccount {
     #[inline]
     pub(crate) fn available(&self, kind: Use) -> u64 {
         let (shares, share) = (self.shares(), kind.row().1);
-        shares.bytes(share).saturating_sub(self.used_of(share)) + self.balance(shares).0
+        // Clients leave gaps in the heap that large blocks cannot use, so a large heap must not take all the rest.
+        let has_large_heap = self.anonymous.load(Relaxed) > shares.limit() / 3;
+        let kept = if share == Share::Clients && has_large_heap { shares.kept_for_large_blocks() } else { 0 };
+        shares.bytes(share).saturating_sub(self.used_of(share)) + self.balance(shares).0.saturating_sub(kept)
     }
 
     /// Like [`MemoryAccount::available`], for a use that lasts as long as a client wants.

@@ -179,6 +179,11 @@ impl Shares {
 
     // Clients
 
+    /// Returns the part of the keys' share that is lent only for large values, and not for new clients.
+    pub(super) fn kept_for_large_blocks(self) -> u64 {
+        self.fraction(4).min(48 * MIB)
+    }
+
     /// Returns the size that the events of one revision may always have with their previous values.
     pub(crate) fn previous_values(self) -> u64 {
         self.fraction(32)
