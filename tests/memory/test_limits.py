@@ -105,7 +105,7 @@ class Clients(Scenario):
 
     def test_streams_and_watches_are_refused_by_name_and_leave_room(self):
         member = self.member(64 * MIB).run()
-        for kind in ("watches", "websocket", "event_stream", "json_stream", "held_key"):
+        for kind in ("watches", "websocket", "plain_stream", "json_stream", "held_key"):
             with self.subTest(kind), contextlib.closing(Crowd(member.port)) as crowd:
                 count, text = until_refused(getattr(crowd, kind), 10_000)
                 self.assertGreater(count, 100)
