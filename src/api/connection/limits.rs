@@ -96,7 +96,7 @@ impl Connections {
     }
 
     /// Closes some connections without a stream after their current requests. Their clients connect again, behind
-    /// those that wait. Busy clients could otherwise keep probes and deletes out for ever.
+    /// the waiting clients. Busy clients could otherwise keep probes and deletes out for ever.
     fn close_after_requests(&self) {
         let mut open = self.open.all();
         open.retain(|connection| !connection.has_stream() && connection.has_had_requests());
