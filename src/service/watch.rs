@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     error::ApiError,
-    limits::{LimitKind, LoggedRange},
+    limits::{Client, Hold, LimitKind, LoggedRange},
     member::WorkKind,
     mvcc::{KeyRange, StampReader},
     proto::etcdserverpb::{
@@ -92,6 +92,22 @@ impl WatchService {
             route: "other",
             caller,
         }
+    }
+
+    /// Takes the memory for a watch that is created later. Returns `None` and records the refusal if the member is full.
+    pub(crate) fn reserve(
+        &self,
+        spec: &WatchSpec,
+        caller: &Caller,
+        peer: SocketAddr,
+        route: &'static str,
+    ) -> Option<Hold> {
+        let client = Client::new(&self.client(caller, Some(peer)).user, Some(peer));
+        let memory = self.core.limits.watches.take(&client, spec.memory_bytes());
+        if memory.is_none() {
+            record_refusal(&self.core, route, &client, &spec.range);
+        }
+        memory
     }
 
     /// Returns the client's address and user for reports. The user is empty if the token is invalid. In that case all
@@ -176,7 +192,7 @@ impl WatchSession {
     pub fn handle(&mut self, request: pb::WatchRequest) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
-                if let Err(refusal) = self.create(watch_spec(create)) {
+                if let Err(refusal) = self.create(watch_spec(create), None) {
                     self.stream.refuse(refusal.to_string());
                 }
             }
@@ -194,7 +210,7 @@ impl WatchSession {
         self.token.iter_mut().for_each(|token| token.needs_progress = true);
         match request {
             Ok(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }) => {
-                match self.create(watch_spec(create)) {
+                match self.create(watch_spec(create), None) {
                     Ok(()) => {}
                     Err(Refusal::Invalid(CreateError::MemberFull)) if self.permitted.is_empty() => {
                         self.failure = Some(ApiError::TooManyRequests);
@@ -209,16 +225,15 @@ impl WatchSession {
 
     /// Creates a watch, or returns the reason why it is refused. As in etcd, only a negative revision is refused before
     /// permissions are checked. The permissions must cover the whole requested range, even if it has no end.
-    pub(crate) fn create(&mut self, spec: WatchSpec) -> Result<(), Refusal> {
+    pub(crate) fn create(&mut self, spec: WatchSpec, reserved: Option<Hold>) -> Result<(), Refusal> {
         if spec.start_revision < 0 {
             return Err(Refusal::Invalid(CreateError::NegativeRevision));
         }
         let (core, stream, route, range) = (&self.core, &self.stream, self.route, spec.range.clone());
         let create = || {
-            stream.create(spec).map_err(|refusal| {
+            stream.create_with(spec, reserved).map_err(|refusal| {
                 if refusal == CreateError::MemberFull {
-                    let text = logged(&range).text();
-                    core.limits.record_refusal(route, LimitKind::Watches.name(), &stream.client(), Some(&text));
+                    record_refusal(core, route, &stream.client(), &range);
                 }
                 Refusal::Invalid(refusal)
             })
@@ -378,6 +393,10 @@ impl WatchSession {
         };
         WatchOutput::Events { header: self.core.header(revision), watch_id, fragment, events, applied_at }
     }
+}
+
+fn record_refusal(core: &Core, route: &'static str, client: &Client, range: &KeyRange) {
+    core.limits.record_refusal(route, LimitKind::Watches.name(), client, Some(&logged(range).text()));
 }
 
 fn logged(range: &KeyRange) -> LoggedRange {

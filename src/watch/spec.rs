@@ -30,7 +30,7 @@ pub struct WatchSpec {
 
 impl WatchSpec {
     /// Returns the approximate memory of the watch, in bytes.
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         let keys_bytes = match &self.range {
             KeyRange::Single(key) | KeyRange::From(key) => key.len(),
             KeyRange::Bounded { start, end } => start.len() + end.len(),

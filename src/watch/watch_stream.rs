@@ -14,7 +14,10 @@ use super::{
     spec::{CreateError, WatchKey, WatchSpec},
     stream_queue::{Queue, StreamQueue, WatchEntry},
 };
-use crate::{limits::Client, memory::STREAM_WATCHES_BYTES_MAX};
+use crate::{
+    limits::{Client, Hold},
+    memory::STREAM_WATCHES_BYTES_MAX,
+};
 
 /// Maximum capacity that an empty queue keeps after a burst.
 const IDLE_CAPACITY_DELIVERIES: usize = 8;
@@ -45,6 +48,11 @@ impl WatchStream {
     ///
     /// If `start_revision` is 0, the watch receives everything above the revision of its [`Delivery::Created`].
     pub fn create(&self, spec: WatchSpec) -> Result<WatchKey, CreateError> {
+        self.create_with(spec, None)
+    }
+
+    /// Like [`WatchStream::create`]. `reserved` is the memory for the watch, if the caller has already taken it.
+    pub(crate) fn create_with(&self, spec: WatchSpec, reserved: Option<Hold>) -> Result<WatchKey, CreateError> {
         if spec.range.is_empty() {
             return Err(CreateError::EmptyRange);
         }
@@ -59,7 +67,8 @@ impl WatchStream {
         if queue.watches_bytes + bytes > STREAM_WATCHES_BYTES_MAX {
             return Err(CreateError::StreamFull);
         }
-        let memory = self.shared.watches.take(&self.client(), bytes).ok_or(CreateError::MemberFull)?;
+        let memory = reserved.or_else(|| self.shared.watches.take(&self.client(), bytes));
+        let memory = memory.ok_or(CreateError::MemberFull)?;
         let watch_id = if spec.watch_id == 0 { queue.next_id() } else { spec.watch_id };
         let serial = self.shared.next_serial();
         queue.watches.insert(

@@ -15,6 +15,7 @@ use crate::{
         watch::{Watch, Watcher},
     },
     error::ApiError,
+    limits::Hold,
     mvcc::KeyRange,
     proto::etcdserverpb::RangeRequest,
     service::{Count, WatchRefusal},
@@ -35,6 +36,8 @@ pub(super) struct WatchedKeys {
     pub(super) with_previous: bool,
     /// True if the client accepts a member without a quorum.
     pub(super) is_stale: bool,
+    /// Memory for the next watch. Boxed, because every idle watch holds these keys.
+    pub(super) reserved: Option<Box<Hold>>,
 }
 
 /// A running watch.
@@ -63,10 +66,8 @@ impl WatchedKeys {
         }
     }
 
-    /// Starts a watch for the changes after a revision. Fails if the client may not read the keys.
-    pub(super) async fn changes_after(&self, since: i64) -> Result<Changes, ApiError> {
-        let mut watch = self.watcher.clone().or_requiring_leader(!self.is_stale).open(self.writer);
-        let spec = WatchSpec {
+    fn spec(&self, since: i64) -> WatchSpec {
+        WatchSpec {
             range: KeyRange::new(self.key.clone(), self.range_end.clone()),
             start_revision: since.saturating_add(1),
             prev_kv: self.with_previous,
@@ -75,8 +76,20 @@ impl WatchedKeys {
             no_delete: false,
             fragment: false,
             watch_id: 0,
-        };
-        watch.session.create(spec).map_err(|refusal| match refusal {
+        }
+    }
+
+    /// Takes the memory for a watch that starts after the response has begun, and so could not report a refusal.
+    pub(super) fn reserve(&mut self) -> Result<(), ApiError> {
+        self.reserved = Some(Box::new(self.watcher.reserve(&self.spec(0))?));
+        Ok(())
+    }
+
+    /// Starts a watch for the changes after a revision. Fails if the client may not read the keys.
+    pub(super) async fn changes_after(&mut self, since: i64) -> Result<Changes, ApiError> {
+        let mut watch = self.watcher.clone().or_requiring_leader(!self.is_stale).open(self.writer);
+        let reserved = self.reserved.take().map(|memory| *memory);
+        watch.session.create(self.spec(since), reserved).map_err(|refusal| match refusal {
             WatchRefusal::Denied(error) => error,
             WatchRefusal::Invalid(CreateError::MemberFull) => {
                 self.watcher.connection.note_refused_watch();

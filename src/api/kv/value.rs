@@ -160,13 +160,14 @@ async fn wait_for_change(
         Watcher::of(context.call)?,
         EventWriter { format: EventFormat::Lines, values: Values::Omitted, with_time: false },
     );
-    let keys = WatchedKeys {
+    let mut keys = WatchedKeys {
         watcher,
         writer,
         key: read.key.clone(),
         range_end: Bytes::new(),
         with_previous: false,
         is_stale: read.serializable,
+        reserved: None,
     };
     let mut changes = keys.changes_after(revision).await?;
     context.wait(changes.wait(deadline)).await?;

@@ -91,7 +91,8 @@ pub(super) async fn open(
     }
 
     context.call.record.key(&key, &range_end);
-    let keys = WatchedKeys { watcher: Watcher::of(context.call)?, writer, key, range_end, with_previous, is_stale };
+    let watcher = Watcher::of(context.call)?;
+    let mut keys = WatchedKeys { watcher, writer, key, range_end, with_previous, is_stale, reserved: None };
     context.call.wait(keys.check()).await?;
     let kv = &context.api.services.kv;
     let (since, gap) =
@@ -112,6 +113,9 @@ pub(super) async fn open(
         Phase::Changes(changes) if since.is_none() => Some(changes.began_at),
         _ => None,
     };
+    if !matches!(phase, Phase::Changes(_)) {
+        keys.reserve()?;
+    }
     Ok(Opened::Stream(Box::new(WatchStream {
         keys,
         with_initial,

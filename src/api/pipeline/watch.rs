@@ -17,9 +17,10 @@ use crate::{
         net::budget::{Grant, uncounted_bytes_max},
     },
     error::ApiError,
+    limits::Hold,
     proto::etcdserverpb::WatchRequest,
     service::{Caller, ResponseStream, WatchSession},
-    watch::Delivery,
+    watch::{Delivery, WatchSpec},
 };
 
 /// The client of a call, which can open watches after the call has ended.
@@ -48,6 +49,15 @@ impl Watcher {
     /// Makes the sessions end without a leader if `is_required` is true, even if the call has not asked for that.
     pub(crate) fn or_requiring_leader(self, is_required: bool) -> Watcher {
         Watcher { requires_leader: self.requires_leader || is_required, ..self }
+    }
+
+    /// Takes the memory for a watch that is created later. Fails at the limit on watches.
+    pub(crate) fn reserve(&self, spec: &WatchSpec) -> Result<Hold, ApiError> {
+        let service = &self.connection.api().services.watch;
+        service.reserve(spec, &self.caller, self.connection.peer(), self.route).ok_or_else(|| {
+            self.connection.note_refused_watch();
+            ApiError::TooManyRequests
+        })
     }
 
     /// Opens a session without watches.

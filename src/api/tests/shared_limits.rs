@@ -188,3 +188,24 @@ async fn a_tenant_that_uses_up_a_limit_stops_no_other() {
         member.stop().await;
     }
 }
+
+#[tokio::test]
+async fn a_watch_with_an_initial_state_is_refused_before_its_response_begins() {
+    crate::clock::watchdog::arm();
+    let member = with_authentication().await;
+    let (root, limit) = (Tenant::log_in(&member, "root").await, &member.server.api.services.core.limits.watches);
+    limit.set_max(0);
+    let refused = root.send("GET", "/kv/a?watch&initial", Body::empty()).await;
+    assert_eq!(refused.status(), 503);
+    assert!(refused.headers()["revgate-advice"].to_str().unwrap().contains("the limit watch_bytes"));
+
+    // The limit holds this watch once, but not twice.
+    limit.set_max(1_500);
+    let mut events = root.send("GET", "/kv/a?watch&initial", Body::empty()).await;
+    let synced = events.frame().await.unwrap().unwrap().into_data().unwrap();
+    assert!(String::from_utf8_lossy(&synced).contains("synced"));
+    assert_eq!(limit.usage()[0], 1_025);
+    drop((refused, events, root));
+    member.until(|_| limit.usage()[0] == 0).await;
+    member.stop().await;
+}
