@@ -3,6 +3,7 @@
 import fcntl
 import json
 import os
+import random
 import signal
 import sys
 import termios
@@ -100,6 +101,15 @@ class Account(Scenario):
 
     def test_long_keys(self):
         self.check_keys(38_400, name_bytes=1000)
+
+    def test_very_long_keys_in_random_order(self):
+        member, choice = self.start(), random.Random(1)
+
+        def write():
+            names = [f"{choice.getrandbits(64):016x}".rjust(10_000, "k") for _ in range(20)]
+            member.call("kv/txn", success=[put_op(name, "v") for name in names])
+
+        self.check_writes(member, write, 6000, 20)
 
     def test_keys_with_a_ttl(self):
         self.check_keys(192_000, ttl=3600)

@@ -1,16 +1,23 @@
 //! A short list of keys in one buffer, used by the nodes of the index tree.
 
+use std::iter::repeat_n;
+
+/// Maximum length of a key in the buffer, in bytes. A longer key has its own allocation. The number of keys in a node
+/// then does not depend on their length, and the branches repeat only a small part of the keys.
+const PACKED_BYTES_MAX: usize = 256;
 /// Capacity added at once, in bytes. Doubling the capacity would leave nodes half empty.
 const GROWTH_BYTES: usize = 256;
 /// Capacity added at once, in keys.
 const GROWTH_KEYS: usize = 8;
 
-/// A list of keys. Their total size must stay below 4 GiB, which the tree ensures by splitting nodes.
+/// A list of keys.
 #[derive(Debug, Default)]
 pub(super) struct PackedKeys {
     bytes: Vec<u8>,
     /// End of each key in `bytes`.
     ends: Vec<u32>,
+    /// The long keys at their positions. The list may end after the last of them.
+    long: Vec<Option<Box<[u8]>>>,
 }
 
 impl PackedKeys {
@@ -18,12 +25,16 @@ impl PackedKeys {
         self.ends.len()
     }
 
+    /// Returns the total length of the keys.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes.len()
+        self.bytes.len() + self.long.iter().flatten().map(|key| key.len()).sum::<usize>()
     }
 
     pub(super) fn get(&self, at: usize) -> &[u8] {
-        &self.bytes[self.start(at)..self.ends[at] as usize]
+        match self.long.get(at) {
+            Some(Some(key)) => key,
+            _ => &self.bytes[self.start(at)..self.ends[at] as usize],
+        }
     }
 
     /// Returns the number of keys at the start of the list that satisfy `is_before`.
@@ -51,6 +62,22 @@ impl PackedKeys {
     }
 
     pub(super) fn insert(&mut self, at: usize, key: &[u8]) {
+        let is_long = key.len() > PACKED_BYTES_MAX;
+        if is_long || at < self.long.len() {
+            self.extend_long(at, 1);
+            self.long.insert(at, is_long.then(|| key.into()));
+        }
+        self.insert_packed(at, if is_long { &[] } else { key });
+    }
+
+    /// Lets `long` cover at least `len` positions, with capacity for `more`.
+    fn extend_long(&mut self, len: usize, more: usize) {
+        let missing = len.saturating_sub(self.long.len());
+        reserve(&mut self.long, missing + more, GROWTH_KEYS);
+        self.long.extend(repeat_n(None, missing));
+    }
+
+    fn insert_packed(&mut self, at: usize, key: &[u8]) {
         let (start, old_len) = (self.start(at), self.bytes.len());
         reserve(&mut self.bytes, key.len(), GROWTH_BYTES);
         self.bytes.extend_from_slice(key);
@@ -65,6 +92,9 @@ impl PackedKeys {
     }
 
     pub(super) fn remove(&mut self, at: usize) {
+        if at < self.long.len() {
+            self.long.remove(at);
+        }
         let (start, end) = (self.start(at), self.ends.remove(at) as usize);
         self.bytes.drain(start..end);
         for later in &mut self.ends[at..] {
@@ -77,10 +107,15 @@ impl PackedKeys {
         let start = self.start(at);
         let bytes = self.bytes.split_off(start);
         let ends = self.ends.split_off(at).into_iter().map(|end| end - offset(start)).collect();
-        PackedKeys { bytes, ends }
+        let long = self.long.split_off(at.min(self.long.len()));
+        PackedKeys { bytes, ends, long }
     }
 
-    pub(super) fn append(&mut self, others: &PackedKeys) {
+    pub(super) fn append(&mut self, mut others: PackedKeys) {
+        if !others.long.is_empty() {
+            self.extend_long(self.len(), others.long.len());
+            self.long.append(&mut others.long);
+        }
         let start = offset(self.bytes.len());
         reserve(&mut self.bytes, others.bytes.len(), 0);
         self.bytes.extend_from_slice(&others.bytes);
@@ -91,6 +126,7 @@ impl PackedKeys {
     pub(super) fn shrink_to_fit(&mut self) {
         self.bytes.shrink_to_fit();
         self.ends.shrink_to_fit();
+        self.long.shrink_to_fit();
     }
 
     fn start(&self, at: usize) -> usize {
@@ -106,5 +142,5 @@ pub(super) fn reserve<T>(items: &mut Vec<T>, more: usize, spare: usize) {
 }
 
 fn offset(bytes: usize) -> u32 {
-    u32::try_from(bytes).expect("a node is split long before its keys take 4 GiB, and a request is smaller")
+    u32::try_from(bytes).expect("a node has few keys, and the long ones are not in its buffer")
 }

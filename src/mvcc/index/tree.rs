@@ -14,8 +14,6 @@ use crate::usage::Usage;
 const CHECKED_TOTALS_INTERVAL: u64 = 16;
 /// Maximum number of keys in a leaf and of children in a branch.
 pub(super) const NODE_ITEMS_MAX: usize = 64;
-/// Maximum size of the keys in a node, in bytes. A larger node is split if it has more than two items.
-const NODE_KEYS_BYTES_MAX: usize = 16 * 1024;
 /// Maximum number of items in a node that is merged from two neighbours.
 const MERGED_ITEMS_MAX: usize = NODE_ITEMS_MAX / 2;
 /// Capacity added at once, in values or children.
@@ -205,21 +203,17 @@ impl Node {
     /// neighbour as the error.
     fn merge(&mut self, bound: &[u8], right: Node) -> Result<(), Node> {
         match (self, right) {
-            (Node::Leaf(left), Node::Leaf(right))
-                if left.values.len() + right.values.len() <= MERGED_ITEMS_MAX
-                    && left.keys.bytes() + right.keys.bytes() <= NODE_KEYS_BYTES_MAX =>
-            {
-                left.keys.append(&right.keys);
+            (Node::Leaf(left), Node::Leaf(right)) if left.values.len() + right.values.len() <= MERGED_ITEMS_MAX => {
+                left.keys.append(right.keys);
                 reserve(&mut left.values, right.values.len(), 0);
                 left.values.extend(right.values);
                 Ok(())
             }
             (Node::Branch(left), Node::Branch(right))
-                if left.children.len() + right.children.len() <= MERGED_ITEMS_MAX
-                    && left.bounds.bytes() + right.bounds.bytes() + bound.len() <= NODE_KEYS_BYTES_MAX =>
+                if left.children.len() + right.children.len() <= MERGED_ITEMS_MAX =>
             {
                 left.bounds.push(bound);
-                left.bounds.append(&right.bounds);
+                left.bounds.append(right.bounds);
                 reserve(&mut left.children, right.children.len(), 0);
                 left.children.extend(right.children);
                 Ok(())
@@ -253,7 +247,7 @@ impl Leaf {
     /// moves to the new leaf, so that ascending inserts leave full leaves behind.
     fn split(&mut self, at: usize) -> Split {
         let items = self.values.len();
-        if !is_too_big(items, &self.keys) {
+        if items <= NODE_ITEMS_MAX {
             return None;
         }
         let at = if at + 1 == items { at } else { items / 2 };
@@ -278,6 +272,11 @@ impl Leaf {
             if resume.is_some() {
                 return resume;
             }
+        }
+        // The account no longer counts the removed keys.
+        if self.values.len() + GROWTH_ITEMS < self.values.capacity() {
+            self.keys.shrink_to_fit();
+            self.values.shrink_to_fit();
         }
         None
     }
@@ -310,7 +309,7 @@ impl Branch {
 
     fn split(&mut self, at: usize) -> Split {
         let items = self.children.len();
-        if !is_too_big(items, &self.bounds) {
+        if items <= NODE_ITEMS_MAX {
             return None;
         }
         let at = if at + 1 == items { at } else { items / 2 };
@@ -373,10 +372,6 @@ impl Child {
     }
 }
 
-fn is_too_big(items: usize, keys: &PackedKeys) -> bool {
-    items > NODE_ITEMS_MAX || (keys.bytes() > NODE_KEYS_BYTES_MAX && items > 2)
-}
-
 /// Adds the newest revision of a key to the tree below `root`, and to its totals.
 pub(super) fn record(root: &mut Node, totals: &mut Totals, key: &[u8], state: KeyState) {
     let (before, after, split) = root.record(key, state);
@@ -415,8 +410,7 @@ fn collapse(root: &mut Node) {
 pub(super) fn leaves<'k>(keys: impl Iterator<Item = (&'k [u8], KeyIndex)>) -> Level {
     let (mut level, mut leaf) = (Level::default(), Leaf::default());
     for (key, value) in keys {
-        let is_full = leaf.values.len() == NODE_ITEMS_MAX || leaf.keys.bytes() + key.len() > NODE_KEYS_BYTES_MAX;
-        if is_full && !leaf.values.is_empty() {
+        if leaf.values.len() == NODE_ITEMS_MAX {
             level.push(Node::Leaf(std::mem::take(&mut leaf)));
         }
         if leaf.values.is_empty() {
@@ -468,9 +462,7 @@ impl Level {
         let mut above = Level::default();
         let mut branch = Branch::default();
         for (bound, child) in self.bounds.into_iter().zip(self.nodes) {
-            let is_full = branch.children.len() == NODE_ITEMS_MAX
-                || (branch.children.len() > 1 && branch.bounds.bytes() + bound.len() > NODE_KEYS_BYTES_MAX);
-            if is_full {
+            if branch.children.len() == NODE_ITEMS_MAX {
                 above.push(Node::Branch(std::mem::take(&mut branch)));
             }
             if branch.children.is_empty() {
