@@ -1,9 +1,11 @@
-//! Turns changed nodes into pages: merges small nodes, splits large ones, allocates pages, and encodes them in memory.
+//! Turns changed nodes into pages: merges small nodes, splits large ones, and allocates pages.
 //!
 //! A changed node is never written to its old pages. They are collected in `freed`, and the freelist keeps them until
 //! no read transaction needs them. This module does not write to the file, and all its changes can be undone.
+//!
+//! Leaves are encoded only when they are written, because a small change can copy many large values from other pages.
 
-use std::mem;
+use std::{mem, ops::Range};
 
 use super::{
     error::BoltError,
@@ -25,20 +27,22 @@ const SPLIT_BYTES_MAX: usize = 1 << 30;
 /// delete on a full disk therefore needs no long run of free pages.
 const LARGE_ELEMENT_PAGES: usize = 16;
 
-/// The buffer of a commit grows step by step until it needs more than this number of bytes.
-const BUFFER_SMALL_BYTES: usize = 64 << 10;
-/// Size in bytes that the buffer reserves at once for larger commits. The allocator requests such a large block
-/// directly from the operating system: unused parts cost nothing, and all of it is returned after the commit. Smaller
-/// blocks come from the heap, which would keep the memory of the largest commit.
-const BUFFER_RESERVED_BYTES: usize = 40 << 20;
-
 /// A page to be written.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct DirtyPage {
     pub(super) id: u64,
-    /// Offset of its bytes in [`Spill::buffer`].
-    pub(super) start: usize,
     pub(super) bytes: usize,
+    pub(super) content: Content,
+}
+
+#[derive(Debug)]
+pub(super) enum Content {
+    /// A range of [`Spill::entries`].
+    Leaf {
+        node: usize,
+        range: Range<usize>,
+    },
+    Encoded(Vec<u8>),
 }
 
 #[derive(Debug)]
@@ -54,8 +58,8 @@ pub(super) struct Spill<'s, 'db> {
     allocated: Vec<Run>,
     /// Runs that were allocated from the freelist in advance and are not used yet.
     reserved: Reserved,
-    /// Encoded pages.
-    pub(super) buffer: Vec<u8>,
+    /// The entries of each changed leaf node.
+    entries: Vec<Vec<LeafEntry<'db>>>,
     pub(super) dirty: Vec<DirtyPage>,
 }
 
@@ -71,7 +75,7 @@ impl<'s, 'db> Spill<'s, 'db> {
             freed: Vec::new(),
             allocated: Vec::new(),
             reserved,
-            buffer: Vec::new(),
+            entries: Vec::new(),
             dirty: Vec::new(),
         }
     }
@@ -217,7 +221,7 @@ impl<'s, 'db> Spill<'s, 'db> {
             && !entries.iter().any(LeafEntry::is_bucket)
     }
 
-    /// Encodes the changed nodes of a tree as pages. Returns the root page.
+    /// Turns the changed nodes of a tree into pages. Returns the root page.
     pub(super) fn spill_root(&mut self, root: Child<'db>, fill: f64) -> u64 {
         let mut level = match root {
             Child::Page(id) => return id,
@@ -231,11 +235,15 @@ impl<'s, 'db> Spill<'s, 'db> {
         }
     }
 
-    /// Encodes a node and the nodes below it. Returns the entries for the parent, one for each page that the node was
+    /// Spills a node and the nodes below it. Returns the entries for the parent, one for each page that the node was
     /// split into.
     fn spill(&mut self, node: Node<'db>, fill: f64) -> Vec<BranchEntry<'db>> {
         match node.body {
-            Body::Leaf(entries) => self.spill_leaves(&entries, node.old, fill),
+            Body::Leaf(entries) => {
+                let parents = self.spill_leaves(&entries, node.old, fill);
+                self.entries.push(entries);
+                parents
+            }
             Body::Branch(entries) => {
                 self.freed.extend(node.old);
                 let mut children = Vec::with_capacity(entries.len());
@@ -250,35 +258,39 @@ impl<'s, 'db> Spill<'s, 'db> {
         }
     }
 
-    /// Encodes the entries of a leaf that was loaded from the pages `old`. Gives each large element a leaf of its own.
+    /// Allocates pages for the entries of a leaf that was loaded from the pages `old`. Gives each large element a leaf of
+    /// its own. The caller must then add the entries to [`Spill::entries`].
     fn spill_leaves(&mut self, entries: &[LeafEntry<'db>], mut old: Option<Run>, fill: f64) -> Vec<BranchEntry<'db>> {
         let is_large = |entry: &LeafEntry<'_>| self.is_large(entry.page_bytes());
         // A defragmentation reserves runs for the leaves that it moves, so these must keep their length.
         if !self.reserved.is_empty() || !entries.iter().any(is_large) {
             self.freed.extend(old);
-            return self.spill_leaf(entries, fill);
+            return self.spill_leaf(entries, 0, fill);
         }
-        let mut parents = Vec::new();
+        let (mut parents, mut start) = (Vec::new(), 0);
         for part in Vec::from_iter(entries.chunk_by(|left, right| !is_large(left) && !is_large(right))) {
             let is_unchanged = |run: &mut Run| {
                 part.len() == 1 && self.pages.page(run.first).is_ok_and(|page| part[0].is_only_element_of(&page))
             };
             match old.take_if(is_unchanged) {
                 Some(run) => parents.push(BranchEntry { key: part[0].key_cow(), child: Child::Page(run.first) }),
-                None => parents.extend(self.spill_leaf(part, fill)),
+                None => parents.extend(self.spill_leaf(part, start, fill)),
             }
+            start += part.len();
         }
         self.freed.extend(old);
         parents
     }
 
-    fn spill_leaf(&mut self, entries: &[LeafEntry<'db>], fill: f64) -> Vec<BranchEntry<'db>> {
+    /// `start` is the position of the entries in their node.
+    fn spill_leaf(&mut self, entries: &[LeafEntry<'db>], start: usize, fill: f64) -> Vec<BranchEntry<'db>> {
         let sizes: Vec<usize> = entries.iter().map(LeafEntry::page_bytes).collect();
         let mut parents = Vec::new();
         for range in split(&sizes, self.page_bytes, fill) {
-            let (entries, bytes) = (&entries[range.clone()], HEADER_BYTES + sizes[range].iter().sum::<usize>());
-            let id = self.encode_page(bytes, |out, id, overflow| encode_leaf(out, id, overflow, entries));
-            let key = entries.first().map(LeafEntry::key_cow).unwrap_or_default();
+            let key = entries.get(range.start).map(LeafEntry::key_cow).unwrap_or_default();
+            let (id, bytes) = self.allocate_page(&sizes[range.clone()]);
+            let content = Content::Leaf { node: self.entries.len(), range: start + range.start..start + range.end };
+            self.dirty.push(DirtyPage { id, bytes, content });
             parents.push(BranchEntry { key, child: Child::Page(id) });
         }
         parents
@@ -288,8 +300,10 @@ impl<'s, 'db> Spill<'s, 'db> {
         let sizes: Vec<usize> = entries.iter().map(BranchEntry::page_bytes).collect();
         let mut parents = Vec::new();
         for range in split(&sizes, self.page_bytes, fill) {
-            let (entries, bytes) = (&entries[range.clone()], HEADER_BYTES + sizes[range].iter().sum::<usize>());
-            let id = self.encode_page(bytes, |out, id, overflow| encode_branch(out, id, overflow, entries));
+            let (id, bytes) = self.allocate_page(&sizes[range.clone()]);
+            let (entries, mut out) = (&entries[range], vec![0; bytes]);
+            encode_branch(&mut out, id, self.overflow(bytes), entries);
+            self.dirty.push(DirtyPage { id, bytes, content: Content::Encoded(out) });
             parents.push(BranchEntry { key: entries[0].key.clone(), child: Child::Page(id) });
         }
         parents
@@ -309,8 +323,8 @@ impl<'s, 'db> Spill<'s, 'db> {
         runs.extend(&self.freed);
         runs.sort_unstable();
         let ids = count(&runs);
-        let start = self.extend_buffer(first, pages);
-        let out = &mut self.buffer[start..];
+        let mut encoded = vec![0; pages as usize * self.page_bytes];
+        let out = &mut encoded[..];
         let overflow = u32::try_from(pages - 1).expect("a list of four billion pages exceeds any file");
         let (short_count, mut at) = match u16::try_from(ids) {
             Ok(count) if count < u16::MAX => (count, HEADER_BYTES),
@@ -324,29 +338,31 @@ impl<'s, 'db> Spill<'s, 'db> {
             page::put_u64(out, at, id);
             at += 8;
         }
-        (Run { first, count: pages }, crc32c::crc32c(out))
+        let crc = crc32c::crc32c(out);
+        self.dirty.push(DirtyPage { id: first, bytes: encoded.len(), content: Content::Encoded(encoded) });
+        (Run { first, count: pages }, crc)
     }
 
-    /// Allocates pages for `bytes` bytes and fills them with `encode`. Returns the first page.
-    fn encode_page(&mut self, bytes: usize, encode: impl FnOnce(&mut [u8], u64, u32)) -> u64 {
-        let pages = bytes.div_ceil(self.page_bytes);
-        let overflow = u32::try_from(pages - 1).expect("splitting keeps pages below four gigabytes");
-        let id = self.allocate(pages as u64);
-        let start = self.extend_buffer(id, pages as u64);
-        encode(&mut self.buffer[start..], id, overflow);
-        id
-    }
-
-    /// Appends zeroed space for pages to the buffer. Returns its offset.
-    fn extend_buffer(&mut self, id: u64, pages: u64) -> usize {
-        let (start, bytes) = (self.buffer.len(), pages as usize * self.page_bytes);
-        if start + bytes > BUFFER_SMALL_BYTES && self.buffer.capacity() < BUFFER_RESERVED_BYTES {
-            // If this allocation fails, the buffer grows step by step.
-            let _ = self.buffer.try_reserve_exact(BUFFER_RESERVED_BYTES - start);
+    /// Appends the bytes of a page to `out`.
+    pub(super) fn encode(&self, page: &DirtyPage, out: &mut Vec<u8>) {
+        match &page.content {
+            Content::Leaf { node, range } => {
+                let start = out.len();
+                out.resize(start + page.bytes, 0);
+                encode_leaf(&mut out[start..], page.id, self.overflow(page.bytes), &self.entries[*node][range.clone()]);
+            }
+            Content::Encoded(bytes) => out.extend_from_slice(bytes),
         }
-        self.buffer.resize(start + bytes, 0);
-        self.dirty.push(DirtyPage { id, start, bytes });
-        start
+    }
+
+    /// Allocates a page for elements of these sizes. Returns its number, and its size with the overflow pages.
+    fn allocate_page(&mut self, sizes: &[usize]) -> (u64, usize) {
+        let pages = (HEADER_BYTES + sizes.iter().sum::<usize>()).div_ceil(self.page_bytes);
+        (self.allocate(pages as u64), pages * self.page_bytes)
+    }
+
+    fn overflow(&self, bytes: usize) -> u32 {
+        u32::try_from(bytes / self.page_bytes - 1).expect("splitting keeps pages below four gigabytes")
     }
 
     fn allocate(&mut self, count: u64) -> u64 {
@@ -364,7 +380,7 @@ impl<'s, 'db> Spill<'s, 'db> {
 /// Splits elements of the given sizes into pages. Returns the range of elements in each page. All pages except the last
 /// are filled up to `fill`. Each page has at least [`SPLIT_ELEMENTS_MIN`] elements, even if it then exceeds
 /// `page_bytes` and overflows.
-fn split(sizes: &[usize], page_bytes: usize, fill: f64) -> Vec<std::ops::Range<usize>> {
+fn split(sizes: &[usize], page_bytes: usize, fill: f64) -> Vec<Range<usize>> {
     let filled_bytes = (page_bytes as f64 * fill) as usize;
     let mut ranges = Vec::new();
     let mut start = 0;
