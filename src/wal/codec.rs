@@ -175,6 +175,12 @@ pub(super) fn decode_frame(bytes: &[u8], offset: usize, crc: u32) -> Result<Opti
     Ok(Some(Frame { record, crc, next: after + padding }))
 }
 
+/// Returns the number of bytes that [`decode_frame`] needs for the frame at the start of `bytes`, as far as they show it.
+pub(super) fn needed_bytes(bytes: &[u8]) -> usize {
+    let sizes = bytes.first_chunk().and_then(|header| frame_length(*header).ok());
+    sizes.map_or(FRAME_HEADER_BYTES, |(length, padding)| FRAME_HEADER_BYTES + length + padding)
+}
+
 /// Returns the envelope of the frame at `offset` and the length of the padding after it.
 fn split_frame(bytes: &[u8], offset: usize) -> Result<Option<(&[u8], usize)>, Fault> {
     let rest = bytes.get(offset..).unwrap_or_default();

@@ -3,12 +3,15 @@
 use std::path::PathBuf;
 
 use super::{
-    codec::decode_frame,
+    codec::{decode_frame, needed_bytes},
     entry_reader::EntryReader,
     error::{WalError, io_error},
     extents::RecordPosition,
 };
 use crate::disk::OpenMode;
+
+/// Size of one read, in bytes, unless a record is larger. Most of a segment can lie before its first needed entry.
+const PART_BYTES: usize = 1 << 20;
 
 /// A pass over the segments that contain needed entries. It ends with the entry that was the last at its start.
 #[derive(Debug)]
@@ -65,19 +68,30 @@ impl EntryReader {
         if length < position.end {
             return Err(damaged(length, "the segment is truncated"));
         }
-        let mut bytes = vec![0; (position.end - position.begin) as usize];
-        let read = if is_uncached {
-            file.read_uncached_at(&mut bytes, position.begin)
-        } else {
-            file.read_exact_at(&mut bytes, position.begin)
-        };
-        read.map_err(io_error(&path, "reading a segment"))?;
-        let (mut offset, mut crc) = (0, position.crc);
-        while offset < bytes.len() {
-            let at = position.begin + offset as u64;
-            let frame = decode_frame(&bytes, offset, crc).map_err(|fault| damaged(at, fault.0))?;
-            let frame = frame.ok_or_else(|| damaged(at, "a record is missing"))?;
-            (offset, crc) = (frame.next, frame.crc);
+        let (mut begin, mut crc, mut part_bytes) = (position.begin, position.crc, PART_BYTES);
+        while begin < position.end {
+            let left_bytes = (position.end - begin) as usize;
+            let mut part = vec![0; part_bytes.min(left_bytes)];
+            let read = if is_uncached {
+                file.read_uncached_at(&mut part, begin)
+            } else {
+                file.read_exact_at(&mut part, begin)
+            };
+            read.map_err(io_error(&path, "reading a segment"))?;
+            let mut offset = 0;
+            while offset < part.len() {
+                let frame_bytes = needed_bytes(&part[offset..]);
+                // The next part begins with a record that this one cuts.
+                if offset + frame_bytes > part.len() && offset + frame_bytes <= left_bytes {
+                    part_bytes = frame_bytes.max(PART_BYTES);
+                    break;
+                }
+                let at = begin + offset as u64;
+                let frame = decode_frame(&part, offset, crc).map_err(|fault| damaged(at, fault.0))?;
+                let frame = frame.ok_or_else(|| damaged(at, "a record is missing"))?;
+                (offset, crc) = (frame.next, frame.crc);
+            }
+            begin += offset as u64;
         }
         Ok(crc)
     }

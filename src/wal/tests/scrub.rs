@@ -32,6 +32,26 @@ fn a_scrub_finds_damage_in_headers_entries_and_votes() {
 }
 
 #[test]
+fn a_scrub_verifies_the_purged_start_of_a_segment_across_its_reads() {
+    let temp = TempDir::new().unwrap();
+    let options = Options { segment_bytes: 8 << 20, ..SMALL };
+    let (wal, _) = open_on(Arc::new(SimDisk::default()), temp.path(), 1, options).unwrap();
+    let sizes = [700_000, 700_001, 1_500_000, 3, 900_000, 100_000, 100_000];
+    for (index, size) in (1..).zip(sizes) {
+        append(&wal, vec![entry(index, "v".repeat(size))]).unwrap();
+    }
+    let total = scrub(&wal, 6).unwrap();
+    assert!(total > sizes.iter().sum::<usize>() as u64);
+    let path = segments(temp.path())[0].path(temp.path());
+    let (bytes, file) = (std::fs::read(&path).unwrap(), std::fs::File::options().write(true).open(&path).unwrap());
+    for at in (500_000..total).step_by(500_000) {
+        file.write_all_at(&[!bytes[at as usize]], at).unwrap();
+        assert!(scrub(&wal, 6).unwrap_err().is_damage(), "{at}");
+        file.write_all_at(&[bytes[at as usize]], at).unwrap();
+    }
+}
+
+#[test]
 fn a_record_on_its_way_to_the_disk_is_no_damage() {
     crate::clock::watchdog::arm();
     let (temp, disk) = (TempDir::new().unwrap(), SimDisk::default());
