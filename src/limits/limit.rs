@@ -79,8 +79,7 @@ impl LimitKind {
             // An open connection needs no further memory for this limit.
             LimitKind::Connections => {
                 let bytes = account.used(Use::Connections) + account.available(Use::Connections);
-                let sockets = account.available_to_sockets() / costs::SOCKET_BYTES;
-                (bytes / costs::BARE_CONNECTION_BYTES).clamp(used, used + sockets)
+                (bytes / costs::DETACHED_CONNECTION_BYTES).max(used)
             }
             LimitKind::Streams => used + account.available_to_streams() / costs::STREAM_BYTES,
             LimitKind::LockWaiters => used + beside_renewals() / (costs::WAITER_BYTES + costs::LOCK_REQUEST_BYTES),

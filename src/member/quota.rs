@@ -58,19 +58,21 @@ impl Quota {
 
     /// Returns the maximum memory for keys, in bytes. A member must be able to load all accepted keys when it starts.
     pub(crate) fn key_memory_bytes_max(&self) -> u64 {
-        self.memory.shares().bytes(Share::Keys)
+        self.memory.stored_max()
     }
 
     /// Returns the memory that keys may reach while a compaction lags behind that of another member, in bytes.
     pub(super) fn tolerated_key_memory_bytes(&self) -> u64 {
-        self.memory.shares().tolerated_keys()
+        let (shares, bytes_max) = (self.memory.shares(), self.key_memory_bytes_max());
+        // A process that has outgrown its account has no memory to spare.
+        if bytes_max < shares.bytes(Share::Keys) { bytes_max } else { shares.tolerated_keys() }
     }
 
     /// Returns true if the admitted requests could take the keys far beyond their memory before the alarm is raised.
     pub(super) fn is_key_memory_overbooked(&self, key_memory_bytes: u64) -> bool {
         let (shares, in_flight) = (self.memory.shares(), self.in_flight.total());
         in_flight > shares.keys_in_flight()
-            && key_memory_bytes + in_flight > shares.bytes(Share::Keys) + shares.keys_in_flight()
+            && key_memory_bytes + in_flight > self.key_memory_bytes_max() + shares.keys_in_flight()
     }
 
     /// Gives the keys a few bytes of memory.

@@ -2,7 +2,7 @@
 //!
 //! Each use has its [`Share`]. Beyond it, a use borrows what the keys do not need. The keys never wait for that memory,
 //! because all members must store them: if they grow, or the limit falls, the account is overdrawn until the API has
-//! closed enough connections.
+//! closed enough connections. The keys' share itself shrinks if the kernel counts much more than the account.
 
 use std::sync::{
     Arc,
@@ -103,13 +103,15 @@ pub(crate) struct MemoryAccount {
     provisions: [AtomicU64; 2],
     /// The last reading of the anonymous memory of the process.
     anonymous: AtomicU64,
+    /// That reading without the uses that end by themselves.
+    lasting: AtomicU64,
     shortage: Notify,
 }
 
 impl MemoryAccount {
     pub(crate) fn new(limit: u64) -> Arc<MemoryAccount> {
-        let (used, provisions, anonymous) = Default::default();
-        Arc::new(MemoryAccount { limit: limit.into(), used, provisions, anonymous, shortage: Notify::new() })
+        let (used, provisions, anonymous, lasting, shortage) = Default::default();
+        Arc::new(MemoryAccount { limit: limit.into(), used, provisions, anonymous, lasting, shortage })
     }
 
     /// Returns an empty account with the current limit of the process.
@@ -154,7 +156,16 @@ impl MemoryAccount {
     /// Like [`MemoryAccount::report`], for the keys or the leases. They need `peak_bytes` at a start, or to be deleted.
     pub(crate) fn report_stored(&self, kind: Use, bytes: u64, peak_bytes: u64) {
         self.provisions[kind as usize].store(peak_bytes.saturating_sub(bytes), Relaxed);
-        self.report(kind, bytes);
+        let before = self.used[kind as usize].swap(bytes, Relaxed);
+        // Only the kernel knows whether the new keys have found gaps in the heap.
+        if has_crossed_step(before, bytes) {
+            self.shortage.notify_one();
+        }
+    }
+
+    /// Returns the most that [`MemoryAccount::stored_peak`] may reach. Requests and events do not lower it.
+    pub(crate) fn stored_max(&self) -> u64 {
+        self.shares().keys_beside(self.lasting.load(Relaxed) + self.used(Use::Sockets))
     }
 
     fn provision(&self) -> u64 {
@@ -174,7 +185,7 @@ impl MemoryAccount {
     /// Returns the part of the keys' share that is neither used nor lent, and the excess if that part is negative.
     fn balance(&self, shares: Shares) -> (u64, u64) {
         let stored = self.used_of(Share::Keys) + self.kept_for_deletes(shares);
-        let lendable = shares.bytes(Share::Keys).saturating_sub(stored);
+        let lendable = shares.keys_beside(self.process_bytes()).saturating_sub(stored);
         let borrowed_by = |share| self.used_of(share).saturating_sub(shares.bytes(share));
         let borrowed = borrowed_by(Share::Writes)
             + borrowed_by(Share::Requests)
@@ -207,23 +218,29 @@ impl MemoryAccount {
 
     /// Records the anonymous memory of the process, as the kernel counts it.
     pub(crate) fn set_anonymous(&self, bytes: u64) {
+        let temporary = [Use::Writes, Use::Apply, Use::Requests, Use::Responses, Use::Events];
+        let temporary_bytes = temporary.into_iter().map(|kind| self.used(kind)).sum();
         self.anonymous.store(bytes, Relaxed);
+        self.lasting.store(bytes.saturating_sub(temporary_bytes), Relaxed);
+    }
+
+    /// Returns the memory that the kernel counts for the process, without the page cache.
+    fn process_bytes(&self) -> u64 {
+        self.anonymous.load(Relaxed) + self.used(Use::Sockets)
+    }
+
+    /// Returns true if the last reading of the anonymous memory restricts a use.
+    pub(crate) fn is_restricted(&self) -> bool {
+        let shares = self.shares();
+        self.is_near_limit() || shares.keys_beside(self.process_bytes()) < shares.bytes(Share::Keys)
     }
 
     /// Returns true if large blocks would take the reserve, whatever the account has free: they do not fit into the gaps
     /// of the heap. The events count again, because they can grow much between two readings.
     pub(crate) fn is_near_limit(&self) -> bool {
-        let (shares, anonymous) = (self.shares(), self.anonymous.load(Relaxed));
-        let taken = anonymous + self.used(Use::Sockets) + self.used(Use::Events);
-        anonymous > 0 && taken + shares.bytes(Share::Reserve) > shares.limit()
-    }
-
-    /// Returns the memory that the kernel may take for further sockets. It cannot use what the allocator keeps.
-    pub(crate) fn available_to_sockets(&self) -> u64 {
         let shares = self.shares();
-        let taken = self.anonymous.load(Relaxed) + self.used(Use::Sockets) + shares.bytes(Share::Reserve) / 2;
-        let own = shares.bytes(Share::Clients).saturating_sub(self.used_of(Share::Clients));
-        shares.limit().saturating_sub(taken).max(own)
+        let taken = self.process_bytes() + self.used(Use::Events);
+        self.anonymous.load(Relaxed) > 0 && taken + shares.bytes(Share::Reserve) > shares.limit()
     }
 
     /// Returns true if streams will soon be refused, so that idle connections should give way.
@@ -244,7 +261,7 @@ impl MemoryAccount {
         self.balance(shares).1.saturating_sub(tolerated).min(self.lent_to_clients())
     }
 
-    /// Returns the signal that wakes the task that closes connections.
+    /// Returns the signal that wakes the task that reads the size of the process, and closes connections.
     pub(crate) fn shortage(&self) -> &Notify {
         &self.shortage
     }
@@ -257,7 +274,7 @@ impl MemoryAccount {
     }
 
     fn check_growth(&self, before: u64, after: u64) {
-        if after / CHECK_STEP_BYTES > before / CHECK_STEP_BYTES {
+        if has_crossed_step(before, after) {
             self.check();
         }
     }
@@ -286,6 +303,10 @@ impl MemoryAccount {
              to at least {minimum_mib} MiB"
         );
     }
+}
+
+fn has_crossed_step(before: u64, after: u64) -> bool {
+    after / CHECK_STEP_BYTES > before / CHECK_STEP_BYTES
 }
 
 /// Memory that an account counts until this is dropped.
@@ -385,13 +406,31 @@ mod tests {
     }
 
     #[test]
-    fn sockets_cannot_borrow_what_the_allocator_keeps() {
+    fn gaps_in_the_heap_take_memory_from_the_borrowers_and_the_keys() {
         let account = MemoryAccount::new(128 * MIB);
-        assert!(account.available_to_sockets() > account.available(Use::Sockets));
-        account.set_anonymous(119 * MIB);
-        assert_eq!(account.available_to_sockets(), account.shares().bytes(Share::Clients));
-        let _sockets = account.charge(Use::Sockets, account.available_to_sockets());
-        assert_eq!(account.available_to_sockets(), 0);
+        let share = account.shares().bytes(Share::Keys);
+        account.report_stored(Use::Keys, 40 * MIB, 40 * MIB);
+        assert!(has_signaled(&account));
+        let _streams = account.charge(Use::Streams, 40 * MIB);
+        account.set_anonymous(100 * MIB);
+        assert_eq!((account.stored_max(), account.overdraft(), account.is_restricted()), (share, 0, false));
+        let sockets = account.charge(Use::Sockets, 8 * MIB);
+        assert!(account.overdraft() > 0 && account.is_restricted());
+        assert!(account.stored_max() > account.stored_peak(), "the borrowers give way first");
+        drop(sockets);
+        account.set_anonymous(114 * MIB);
+        assert!(account.stored_max() < account.stored_peak());
+        account.set_limit(256 * MIB);
+        assert_eq!(account.stored_max(), account.shares().bytes(Share::Keys));
+    }
+
+    #[test]
+    fn unread_events_take_no_memory_from_the_keys() {
+        let account = MemoryAccount::new(128 * MIB);
+        let _events = account.charge(Use::Events, 60 * MIB);
+        account.set_anonymous(114 * MIB);
+        assert_eq!(account.stored_max(), account.shares().bytes(Share::Keys));
+        assert!(account.overdraft() > 0);
     }
 
     #[test]

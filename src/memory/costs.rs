@@ -5,8 +5,9 @@
 
 /// The kernel's structures for a socket.
 pub(crate) const SOCKET_BYTES: u64 = 4 << 10;
-/// A connection that hyper no longer serves: a WebSocket, or a watch on `/kv` over HTTP/1.1.
-pub(crate) const BARE_CONNECTION_BYTES: u64 = 4 << 10;
+/// A connection that hyper no longer serves, because it has a watch on `/kv` over HTTP/1.1.
+pub(crate) const DETACHED_CONNECTION_BYTES: u64 = 2 << 10;
+pub(crate) const WEBSOCKET_CONNECTION_BYTES: u64 = 4 << 10;
 pub(crate) const HTTP1_CONNECTION_BYTES: u64 = 23 << 10;
 pub(crate) const HTTP2_CONNECTION_BYTES: u64 = 30 << 10;
 /// The part of a connection's read buffer that the figures above include.
@@ -14,7 +15,7 @@ pub(crate) const READ_BUFFER_BYTES: u64 = 16 << 10;
 /// Further memory of a connection with TLS.
 pub(crate) const TLS_BYTES: u64 = 9 << 10;
 /// A call that is no stream, without large headers and a large body.
-pub(crate) const CALL_BYTES: u64 = 8 << 10;
+pub(crate) const CALL_BYTES: u64 = 10 << 10;
 /// A call that stays open, without its connection and its watches.
 pub(crate) const STREAM_BYTES: u64 = 5 << 10;
 /// Further memory of a call that waits for a lock or an election.

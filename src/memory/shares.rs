@@ -88,6 +88,21 @@ impl Shares {
 
     // Keys
 
+    /// Returns the share of the keys while the process takes `process_bytes`, as the kernel counts it.
+    ///
+    /// Gaps in the heap can make the process larger than the account. Once it outgrows the keys, the clients and the
+    /// reserve together, the share falls steadily. An eighth is left when only half of the reserve is free.
+    pub(super) fn keys_beside(self, process_bytes: u64) -> u64 {
+        let (keys, reserve) = (self.bytes(Share::Keys), self.bytes(Share::Reserve));
+        let start = keys + self.bytes(Share::Clients) + reserve;
+        let end = self.limit.saturating_sub(reserve / 2);
+        if process_bytes <= start || end <= start {
+            return keys;
+        }
+        let left_permille = end.saturating_sub(process_bytes) / (end - start).div_ceil(1_000);
+        (keys / 1_000 * left_permille).max(keys / 8)
+    }
+
     /// Returns the size that the keys may reach while a compaction lags behind that of another member. History takes
     /// less memory in a running member than at a start.
     pub(crate) fn tolerated_keys(self) -> u64 {
@@ -240,6 +255,17 @@ mod tests {
             (it.log_cache(), it.journal(), unwritten, it.stalled_writes(), it.requests(), it.responses())
         };
         assert_eq!(sizes(Shares::of(2 << 30)), sizes(Shares::of(u64::MAX)));
+    }
+
+    #[test]
+    fn the_share_of_the_keys_falls_only_while_the_process_outgrows_the_account() {
+        let keys_mib = |process_mib| Shares::of(128 * MIB).keys_beside(process_mib * MIB) / MIB;
+        assert_eq!([0, 104, 108, 112, 120, 500].map(keys_mib), [82, 82, 63, 42, 10, 10]);
+        for shares in limits() {
+            let counted = shares.bytes(Share::Keys) + shares.bytes(Share::Clients) + shares.bytes(Share::Reserve);
+            assert_eq!(shares.keys_beside(counted), shares.bytes(Share::Keys), "{shares:?}");
+            assert_eq!(shares.keys_beside(shares.limit), shares.bytes(Share::Keys) / 8, "{shares:?}");
+        }
     }
 
     #[test]

@@ -156,10 +156,6 @@ class Crowd:
     def event_stream(self):
         self._ask(request("GET", f"/kv/{self._key()}?watch&initial&stale"), b"synced")
 
-    def plain_stream(self):
-        """Adds a watch without `initial`, which the member creates or refuses before its response begins."""
-        self._ask(request("GET", f"/kv/{self._key()}?watch&stale"), b" 200 ")
-
     def json_stream(self):
         body = json.dumps({"create_request": {"key": b64(self._key())}}).encode()
         self._ask(request("POST", "/v3/watch", body), b'"created"')

@@ -23,7 +23,7 @@ INSUFFICIENT_STORAGE = 507
 # The uses that end with their clients.
 CLIENT_USES = ("requests", "responses", "streams", "watches", "events", "waiters")
 # The request for the metrics counts too.
-OWN_CALL_BYTES = 8 << 10
+OWN_CALL_BYTES = 10 << 10
 
 
 class Member(launcher.Member, Client):

@@ -19,7 +19,7 @@ WRITERS = 200
 REFUSED_KINDS = ("watches", "websocket", "event_stream", "json_stream", "held_key", "grpc_stream", "grpc_client")
 # The kinds whose clients see no refusal, with numbers that exceed the memory.
 CLOSED_KINDS = {"http1": 3000, "http2": 2500, "http1_after_upload": 600, "waiter": 2100, "grpc_waiter": 2100}
-KEY_KINDS = ({}, {"ttl": 3600}, {"name_bytes": 2000}, {"name_bytes": 1000, "ttl": 3600})
+KEY_KINDS = ({}, {"ttl": 3600}, {"name_bytes": 2000}, {"name_bytes": 10_000}, {"name_bytes": 1000, "ttl": 3600})
 
 
 class Writers:
@@ -43,7 +43,7 @@ class Writers:
 
 class Campaign(Scenario):
     def test_no_use_kills_a_member_or_loses_a_write(self):
-        members = self.cluster(128 * MIB, "--bcrypt-cost=4")
+        members = self.cluster(128 * MIB, "--bcrypt-cost=4", "--scrub-interval=5s")
         members[0].request("PUT", "/lock/busy?ttl=3600")
         members[0].lock("busy-rpc", members[0].grant())
         for seed in range(SEED, SEED + ROUNDS):
@@ -60,7 +60,7 @@ class Campaign(Scenario):
             print(f"seed {seed}: {len(writers.acknowledged)} acknowledged writes, left: {members[0].uses()}")
 
     def strain(self, members, choice, crowds):
-        steps = [*REFUSED_KINDS, *CLOSED_KINDS, "stalled", "keys", "kill", "kill"]
+        steps = [*REFUSED_KINDS, *CLOSED_KINDS, "stalled", "keys", "maintenance", "kill", "kill"]
         choice.shuffle(steps)
         open_crowds = {}
         for step in steps:
@@ -71,6 +71,8 @@ class Campaign(Scenario):
                 member.run()
             elif step == "keys":
                 self.fill(member, choice.choice(KEY_KINDS))
+            elif step == "maintenance":
+                until(lambda member=member: self.maintain(member), "the maintenance passes", tolerate=RequestFailed)
             else:
                 # This process has a limit of open files too.
                 while sum(len(crowd.sockets) for crowd in open_crowds.values()) > 7000:
@@ -83,6 +85,10 @@ class Campaign(Scenario):
         for each in members:
             each.assert_running()
         return member.request("GET", "/livez") and member.delete("absent")
+
+    def maintain(self, member):
+        member.compact(member.revision())
+        return member.call("maintenance/defragment") and member.hash()
 
     def fill(self, member, options):
         def write():

@@ -1,7 +1,9 @@
 """Tests that a member at its memory limit refuses clients, stays alive, and follows changes of the limit."""
 
 import contextlib
+import itertools
 import json
+import random
 import re
 from concurrent.futures import ThreadPoolExecutor
 
@@ -10,6 +12,7 @@ from kit.client import Watch, b64, refusal, span, until
 from limited import MIB, Scenario, until_refused
 
 MINIMUM = re.compile(r"the memory limit of \d+ MiB is too small.* at least (\d+) MiB")
+SCRUB_END = "revgate_scrub_completed_timestamp_seconds"
 SMALL_LOG = ("--wal-segment-bytes=1048576", "--snapshot-catchup-entries=0")
 
 
@@ -31,6 +34,17 @@ class Stores(Scenario):
         for member in members:
             self.assertEqual(until(lambda member=member: member.count("session/"), "the member serves"), count)
             self.assertNotRegex(member.log_text(), MINIMUM)
+
+    def test_very_long_names_are_refused_in_time_and_the_member_starts_again(self):
+        member = self.member(128 * MIB).run()
+        choice = random.Random(1)
+        for count in itertools.count():
+            if refusal(member.put, "long/" + choice.randbytes(8).hex().rjust(9000, "k")):
+                break
+        member.kill()
+        member.run()
+        self.assertEqual(member.count("long/"), count)
+        self.assertGreater(count, 7000)
 
     def test_a_key_with_a_ttl_takes_at_most_twice_the_share_of_a_plain_key(self):
         plain = self.member(64 * MIB).run().fill("session")
@@ -90,6 +104,26 @@ class Stores(Scenario):
         self.assertEqual(member.count("large/"), 0)
 
 
+class Maintenance(Scenario):
+    def test_a_compaction_copies_many_large_neighbors(self):
+        member = self.member(64 * MIB).run()
+        for number in range(4000):
+            revision = member.put(f"kept/{number}" if number % 2 else "updated", bytes(60_000))
+        member.compact(revision)
+        self.assertEqual(member.count("kept/"), 2000)
+
+    def test_a_scrub_verifies_a_large_segment_whose_entries_are_purged(self):
+        flags = ("--scrub-interval=1s", "--scrub-rate=1000000000", "--snapshot-count=8", "--snapshot-catchup-entries=0")
+        member = self.member(64 * MIB, *flags).run()
+        for _ in range(5):
+            for _ in range(40):
+                revision = member.put("large", bytes(MIB))
+            member.compact(revision)
+            for _ in ("the current scrub", "a whole one"):
+                last = member.metric(SCRUB_END)
+                until(lambda last=last: member.metric(SCRUB_END) > last, "a scrub has ended")
+
+
 class Clients(Scenario):
     def test_idle_connections_give_way(self):
         for kind in ("http1", "http2", "http1_after_upload"):
@@ -105,7 +139,7 @@ class Clients(Scenario):
 
     def test_streams_and_watches_are_refused_by_name_and_leave_room(self):
         member = self.member(64 * MIB).run()
-        for kind in ("watches", "websocket", "plain_stream", "json_stream", "held_key"):
+        for kind in ("watches", "websocket", "event_stream", "json_stream", "held_key"):
             with self.subTest(kind), contextlib.closing(Crowd(member.port)) as crowd:
                 count, text = until_refused(getattr(crowd, kind), 10_000)
                 self.assertGreater(count, 100)
@@ -158,6 +192,29 @@ class Clients(Scenario):
             client.close()
         self.assertGreater(member.fill("long", name_bytes=300), 100_000)
         assert_serves(member)
+
+    def test_keys_that_do_not_fit_into_the_gaps_of_the_heap_are_refused_in_time(self):
+        member = self.member(128 * MIB).run()
+        share = member.metric("revgate_key_memory_limit_bytes")
+        with contextlib.closing(Crowd(member.port)) as crowd:
+            # A key stays between every two connections, so that their gaps cannot join.
+            for number in itertools.count():
+                try:
+                    crowd.json_stream()
+                except Full:
+                    break
+                member.put(f"pin/{number}".ljust(1500, "k"))
+        member.wait_until_clients_have_left()
+        for count in itertools.count():
+            if refusal(member.put, f"long/{count:05}".ljust(60_000, "k")):
+                break
+        self.assertTrue(member.alarms())
+        self.assertLess(member.metric("revgate_key_memory_limit_bytes"), share)
+        self.assertGreater(count * 60_000, share / 2)
+        for number in range(count // 2):
+            member.delete(f"long/{number:05}".ljust(60_000, "k"))
+        member.compact(member.revision())
+        until(lambda: member.put("new"), "the member accepts writes")
 
     def test_sockets_fit_beside_the_heap_that_earlier_clients_have_left(self):
         member = self.member(128 * MIB).run()

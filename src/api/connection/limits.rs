@@ -53,8 +53,7 @@ impl Connections {
         let memory = api.services.core.memory();
         let mut futile_searches = 0;
         while !self.is_limit_explicit
-            && memory.available(Use::Connections).min(memory.available_to_sockets())
-                < ConnectionMemory::initial_bytes(may_be_tls)
+            && memory.available(Use::Connections) < ConnectionMemory::initial_bytes(may_be_tls)
             && !self.has_few_without_streams(api)
         {
             self.close_stalled_uploads();

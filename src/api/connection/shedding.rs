@@ -1,7 +1,8 @@
 //! Closes client connections when the account of memory needs their memory back.
 //!
 //! Idle connections give way as soon as memory is short. Others are closed only if the account is overdrawn, because the
-//! keys have grown, the limit has fallen, or clients do not read their events. Those that hold the most go first.
+//! keys or the process have grown, the limit has fallen, or clients do not read their events. Those that hold the
+//! most go first.
 
 use std::{cmp::Reverse, collections::HashMap, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -14,7 +15,7 @@ use super::{
 };
 use crate::{
     memory::{
-        MemoryAccount, Share, Use,
+        Use,
         costs::{STREAM_BYTES, WATCH_BYTES},
         system,
     },
@@ -27,8 +28,6 @@ const RELEASE_TIME: Duration = Duration::from_millis(20);
 const GRACE_TIME: Duration = Duration::from_millis(500);
 /// Longest time between two readings of the size of a process that is near its limit.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
-/// Growth of the process after which further connections are closed, in bytes.
-const PEAK_STEP_BYTES: u64 = 512 << 10;
 /// Idle time from which on a connection gives way to future streams.
 const SPARE_IDLE_MIN: Duration = Duration::from_secs(1);
 /// Maximum number of watch streams whose sizes decide which connections are closed. The most lagging ones are used.
@@ -39,7 +38,6 @@ const REPORT_WAIT_MAX: Duration = Duration::from_millis(200);
 /// Runs until the task is stopped.
 pub(crate) async fn run(api: Arc<Api>, connections: Arc<Connections>) {
     let memory = api.services.core.memory();
-    let mut peak = Peak::default();
     // An explicit limit lets the connections keep their own memory.
     let allowed = || {
         if connections.is_limit_explicit() { memory.used(Use::Connections) + memory.used(Use::Sockets) } else { 0 }
@@ -51,9 +49,10 @@ pub(crate) async fn run(api: Arc<Api>, connections: Arc<Connections>) {
                 biased;
                 () = memory.shortage().notified() => {}
                 // Nothing signals that the process has shrunk.
-                () = sleep(READ_INTERVAL), if memory.is_near_limit() => {}
+                () = sleep(READ_INTERVAL), if memory.is_restricted() => {}
             }
         }
+        memory.set_anonymous(system::anonymous_bytes().unwrap_or(0));
         let overdraft = memory.overdraft().saturating_sub(allowed());
         // Most overdrafts by events end when the clients have read them, so the first round closes nothing that is busy.
         let overdrawn_for = overdrawn_at.filter(|_| overdraft > 0).map(|at: Instant| at.elapsed());
@@ -62,37 +61,10 @@ pub(crate) async fn run(api: Arc<Api>, connections: Arc<Connections>) {
         let has_closed_idle = memory.is_short()
             && !connections.is_limit_explicit()
             && connections.close_idle_for_memory(&api, idle_min) > 0;
-        let lent_bytes = memory.lent_to_clients().saturating_sub(allowed());
-        let anonymous_bytes = system::anonymous_bytes().unwrap_or(0);
-        memory.set_anonymous(anonymous_bytes);
-        if lent_bytes > 0 && peak.has_grown_into_reserve(anonymous_bytes, memory) {
-            close_largest(&api, &connections, overdraft.max(lent_bytes / CLOSED_TOGETHER_SHARE as u64), false).await;
-        } else if let Some(time) = overdrawn_for.filter(|_| !has_closed_idle) {
+        if let Some(time) = overdrawn_for.filter(|_| !has_closed_idle) {
             close_largest(&api, &connections, overdraft, time < GRACE_TIME).await;
         }
         sleep(RELEASE_TIME).await;
-    }
-}
-
-/// The size of the process that needs no further connections to be closed, in bytes.
-///
-/// Connections leave small gaps in the heap, which the keys can use only if neighbors leave too. The process then grows
-/// although the account is balanced. It does not shrink when the gaps join, so only further growth counts.
-#[derive(Default)]
-struct Peak(u64);
-
-impl Peak {
-    fn has_grown_into_reserve(&mut self, bytes: u64, memory: &MemoryAccount) -> bool {
-        let shares = memory.shares();
-        if bytes + memory.used(Use::Sockets) + shares.bytes(Share::Reserve) <= shares.limit() {
-            self.0 = bytes;
-            return false;
-        }
-        let has_grown = bytes > self.0 + PEAK_STEP_BYTES;
-        if has_grown {
-            self.0 = bytes;
-        }
-        has_grown
     }
 }
 
@@ -115,7 +87,7 @@ async fn close_largest(api: &Api, connections: &Connections, mut missing_bytes: 
             + if is_blocked(connection) { unread_bytes } else { 0 }
     };
     let mut open = Vec::from_iter(open.into_iter().map(|connection| (held_bytes(&connection), connection)));
-    // Connections of similar age are neighbors in the heap.
+    // Connections of similar age are neighbors in the heap, so their gaps join.
     sort::by_key(&mut open, |(bytes, connection)| Reverse((bytes.checked_ilog2(), connection.opened_at())));
     for (bytes, connection) in open.iter().take(open.len().div_ceil(CLOSED_TOGETHER_SHARE)) {
         if missing_bytes == 0 {

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use crate::memory::{
     Charge, MemoryAccount, Use,
     costs::{
-        BARE_CONNECTION_BYTES, CALL_BYTES, HTTP1_CONNECTION_BYTES, HTTP2_CONNECTION_BYTES, SOCKET_BYTES, TLS_BYTES,
+        CALL_BYTES, DETACHED_CONNECTION_BYTES, HTTP1_CONNECTION_BYTES, HTTP2_CONNECTION_BYTES, SOCKET_BYTES, TLS_BYTES,
+        WEBSOCKET_CONNECTION_BYTES,
     },
 };
 
@@ -14,8 +15,9 @@ use crate::memory::{
 pub(crate) enum Protocol {
     Http1,
     Http2,
-    /// A WebSocket, or a response that is sent without hyper.
-    Bare,
+    WebSocket,
+    /// A response that is sent without hyper.
+    Detached,
 }
 
 /// Returns the memory of a connection with small messages, in bytes, without that of the kernel.
@@ -23,7 +25,8 @@ fn state_bytes(protocol: Protocol, is_tls: bool) -> u64 {
     let protocol_bytes = match protocol {
         Protocol::Http1 => HTTP1_CONNECTION_BYTES,
         Protocol::Http2 => HTTP2_CONNECTION_BYTES,
-        Protocol::Bare => BARE_CONNECTION_BYTES,
+        Protocol::WebSocket => WEBSOCKET_CONNECTION_BYTES,
+        Protocol::Detached => DETACHED_CONNECTION_BYTES,
     };
     protocol_bytes + if is_tls { TLS_BYTES } else { 0 }
 }

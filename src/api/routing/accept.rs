@@ -244,8 +244,8 @@ async fn serve(
             }
         }
     };
-    // A WebSocket or a detached response keeps the socket.
-    connection.set_protocol(Protocol::Bare);
+    // A WebSocket or a detached response keeps the socket. hyper sees the second as an error.
+    connection.set_protocol(if ended.is_ok() { Protocol::WebSocket } else { Protocol::Detached });
     if let Err(error) = ended {
         tracing::debug!(error, "connection ended with an error");
     }
