@@ -47,8 +47,16 @@ const SECRETS: [&str; 7] = [
 /// each RPC with a stream of requests.
 const LARGE_RESPONSES: [&str; 2] = ["etcdserverpb.KV.Range", "etcdserverpb.KV.RangeStream"];
 /// Messages that implement `Request` by hand.
-const IMPLEMENTED_BY_HAND: [&str; 6] =
-    ["PutRequest", "DeleteRangeRequest", "TxnRequest", "LockRequest", "CampaignRequest", "LeaderRequest"];
+const IMPLEMENTED_BY_HAND: [&str; 8] = [
+    "PutRequest",
+    "DeleteRangeRequest",
+    "TxnRequest",
+    "LockRequest",
+    "CampaignRequest",
+    "LeaderRequest",
+    "LeaseTimeToLiveRequest",
+    "LeaseLeasesRequest",
+];
 /// Packages whose messages have a JSON mapping.
 const JSON_PACKAGES: [&str; 5] = ["mvccpb", "authpb", "etcdserverpb", "v3lockpb", "v3electionpb"];
 /// Messages whose JSON is on a hot path.

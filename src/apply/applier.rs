@@ -12,7 +12,7 @@ use std::{
 use tokio::sync::oneshot;
 
 use super::{
-    Applied, ApplyFatal, Failure, FatalCause, ReplicatedState,
+    Applied, ApplyFatal, Deletion, Failure, FatalCause, ReplicatedState,
     alarms::Origin,
     attach_keys, auth, cluster, follow, header,
     invariants::Observed,
@@ -150,13 +150,10 @@ impl Applier {
         keys.sum()
     }
 
-    /// Returns the most keys that the commands delete.
-    pub(crate) fn deleted_keys_of(&self, commands: &[Command]) -> u64 {
-        commands
-            .iter()
-            .flat_map(|command| &command.base.request)
-            .map(|request| self.state.deleted_keys_max(request))
-            .sum()
+    /// Returns what the commands delete.
+    pub(crate) fn deletion_of(&self, commands: &[Command]) -> Deletion {
+        let requests = commands.iter().flat_map(|command| &command.base.request);
+        requests.fold(Deletion::default(), |sum, request| sum + self.state.deletion(request))
     }
 
     /// Replaces the whole state with a snapshot. The caller must apply no entry until `done` is called.

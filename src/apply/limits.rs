@@ -52,7 +52,7 @@ pub struct Work {
     pub keys: u64,
     /// Size of the stored values that the command writes again, in bytes.
     pub kept_bytes: u64,
-    pub(super) deleted_keys: u64,
+    deleted_keys: u64,
 }
 
 /// Returns the work of a command, both branches of a txn together. Fails if it exceeds a limit.

@@ -13,6 +13,7 @@ mod applier;
 mod auth;
 mod cluster;
 mod compare;
+mod deletion;
 #[cfg(test)]
 pub(crate) mod fixture;
 mod follow;
@@ -37,6 +38,7 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::{
     addition::sum,
+    deletion::Deletion,
     follow::{is_local, refused_while_following},
     limits::{DELETED_BYTES_MAX, estimate_work},
     prefix_quotas::{possible_puts, predict_violation},
@@ -58,7 +60,7 @@ use crate::{
     lease::Lessor,
     members::{Member, Members},
     mvcc::{ChangeSet, MvccError, Store},
-    proto::{etcdserverpb as pb, revgatepb::internal_raft_request::Request},
+    proto::etcdserverpb as pb,
     watch::Hub,
 };
 
@@ -129,17 +131,6 @@ pub struct ReplicatedState {
     pub auth: Arc<AuthStore>,
     /// The hub that delivers changes to watches.
     pub hub: Hub,
-}
-
-impl ReplicatedState {
-    /// Returns the most keys that a request deletes.
-    pub(crate) fn deleted_keys_max(&self, request: &Request) -> u64 {
-        match request {
-            Request::LeaseRevoke(revoke) => self.lessor.key_count(revoke.id),
-            Request::DeleteRange(delete) => self.store.known_and_live_keys(&limits::range_of_delete(delete)).1,
-            _ => estimate_work(&self.store, request, &|_| 0).map_or(0, |work| work.deleted_keys),
-        }
-    }
 }
 
 /// Returns true if no client has ever stored a key, a user, a role or a quota. A member may create root by itself.

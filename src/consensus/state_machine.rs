@@ -149,10 +149,11 @@ impl StateMachine {
         let is_inline = is_only_member || (keys <= INLINE_KEYS_MAX && !self.store.is_file_cold());
         #[cfg(test)]
         super::pause::spend_apply_time(keys, is_inline).await;
-        let deleted_keys = if keys > INLINE_KEYS_MAX { self.applier.lock().deleted_keys_of(&commands) } else { 0 };
-        let _memory = match deleted_keys {
-            0 => None,
-            keys => Some(Box::pin(reserve_for_apply(self.store.memory(), keys * self.store.deleted_key_bytes())).await),
+        // A single member has reserved this memory before the proposal.
+        let deletion = (!is_only_member).then(|| self.applier.lock().deletion_of(&commands));
+        let _memory = match deletion.filter(|deletion| !deletion.is_small()) {
+            None => None,
+            Some(deletion) => Some(Box::pin(reserve_for_apply(self.store.memory(), deletion.memory_bytes())).await),
         };
         let applier = Arc::clone(&self.applier);
         let apply = move || {

@@ -179,6 +179,13 @@ impl Lessor {
         self.table.lock().get(id).map_or(0, |lease| lease.keys.len() as u64)
     }
 
+    /// Returns the number of keys of a lease, and their total length in bytes.
+    pub(crate) fn keys_and_name_bytes(&self, id: i64) -> (u64, u64) {
+        let table = self.table.lock();
+        let keys = table.get(id).into_iter().flat_map(|lease| lease.keys.iter());
+        keys.fold((0, 0), |(count, bytes), key| (count + 1, bytes + key.len() as u64))
+    }
+
     /// Returns the first keys of a lease in key order: at most `keys_max` keys with a total of `bytes_max` bytes, but
     /// at least one if there is any. The bool is true if these are all keys of the lease.
     pub fn first_keys(&self, id: i64, keys_max: usize, bytes_max: usize) -> Result<(Vec<Bytes>, bool), ApiError> {

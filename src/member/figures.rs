@@ -17,6 +17,11 @@ impl Core {
     pub(crate) fn figures(&self) -> Figures<'_> {
         Figures(&self.state.store)
     }
+
+    /// Returns the number of keys of a lease, and their total length in bytes.
+    pub(crate) fn lease_keys_and_name_bytes(&self, id: i64) -> (u64, u64) {
+        self.state.lessor.keys_and_name_bytes(id)
+    }
 }
 
 /// Defines methods that call those of the store with the same names.

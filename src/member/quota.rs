@@ -88,12 +88,9 @@ impl Quota {
         fits.then_some(reservation)
     }
 
-    /// Returns the number of keys that one command can delete without exhausting the memory. The store has `known_keys`
-    /// keys, which need `key_memory_bytes`.
-    pub(super) fn deleted_keys_max(&self, known_keys: u64, key_memory_bytes: u64) -> u64 {
-        let free_bytes = (self.key_memory_bytes_max() / KEY_MEMORY_PERCENT * 100).saturating_sub(key_memory_bytes);
-        // Until its commit, the deletion of a key takes about twice the memory of the key.
-        free_bytes / (2 * key_memory_bytes / known_keys.max(1)).max(1)
+    /// Returns the memory that one command may take to delete keys, while all keys need `key_memory_bytes`.
+    pub(super) fn deletion_bytes_max(&self, key_memory_bytes: u64) -> u64 {
+        (self.key_memory_bytes_max() / KEY_MEMORY_PERCENT * 100).saturating_sub(key_memory_bytes)
     }
 
     /// Decides if the NOSPACE alarm must be raised or disarmed. It is disarmed below a low-water mark, which is lower

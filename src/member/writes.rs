@@ -10,12 +10,11 @@ use tokio::{
 
 use super::{Caller, Core, Pending, UnaryResponse, WorkKind};
 use crate::{
-    apply::{self, Applied, ReplicatedState},
+    apply::{self, Applied, Deletion},
     auth::Identity,
     consensus::{MembershipDraft, ProposalCost, reserve_for_apply},
     error::ApiError,
     members::Feature,
-    memory::Charge,
     mvcc::KeyRange,
     proto::{
         command::{Command, Extension, OwnedLease},
@@ -27,8 +26,6 @@ use crate::{
 
 /// A command that reads or writes more than this number of keys is heavy: it waits for other heavy commands.
 const LIGHT_COMMAND_KEYS_MAX: u64 = 1_000;
-/// A command may always delete this number of keys, so that clients can free memory.
-const SMALL_DELETE_KEYS_MAX: u64 = apply::DELETED_KEYS_MAX / 100;
 
 impl Core {
     /// Proposes a command of a client and waits until this member has applied it.
@@ -123,10 +120,14 @@ impl Core {
         let cost = self.cost_of(&request).await?;
         let _within_rates = self.admit_to_prefixes(&identity, &request, cost.permit.is_none()).await?;
         let _space = self.reserve_space(&identity, &request, cost.rewritten_bytes).await?;
-        let is_atomic = self.may_be_atomic(&request)?;
+        let (is_atomic, deletion) = (self.may_be_atomic(&request), self.state.deletion(&request));
+        // A delete that is not atomic takes steps, but a txn does not.
+        if is_atomic || self.deleted_keys(&request).is_none() {
+            self.check_deletion(deletion)?;
+        }
         // In a cluster, each member does this when it applies the command.
-        let _memory = if is_atomic && !self.members.has_peers() {
-            Box::pin(self.reserve_for_delete(&request)).await
+        let _memory = if !deletion.is_small() && !self.members.has_peers() {
+            Some(Box::pin(reserve_for_apply(self.memory(), deletion.memory_bytes())).await)
         } else {
             None
         };
@@ -217,17 +218,12 @@ impl Core {
 
     /// Returns a command of the member itself. An expired lease must end, so one that is too large ends in steps.
     pub(super) fn own_command(&self, request: Request) -> InternalRaftRequest {
-        let is_atomic = self.may_be_atomic(&request).unwrap_or_else(|_| {
+        let mut is_atomic = self.may_be_atomic(&request);
+        if is_atomic && self.check_deletion(self.state.deletion(&request)).is_err() {
             tracing::warn!("lease has too many keys for the memory, revoking it in several revisions");
-            false
-        });
+            is_atomic = false;
+        }
         InternalRaftRequest { is_atomic, ..command(None, request) }
-    }
-
-    /// Reserves the memory of a large delete.
-    async fn reserve_for_delete(&self, request: &Request) -> Option<Charge> {
-        let keys = self.deleted_keys(request).filter(|keys| *keys > SMALL_DELETE_KEYS_MAX)?;
-        Some(reserve_for_apply(self.memory(), keys * self.state.store.deleted_key_bytes()).await)
     }
 
     /// Returns the number of keys in a delete or a revocation that can take several steps.
@@ -250,25 +246,24 @@ impl Core {
             && self.deleted_keys(request).is_some_and(is_large)
     }
 
-    /// Returns true for a delete or a revocation that all members can apply in one step. Fails if that step would
-    /// exhaust the memory, because it would do so again at every start.
-    fn may_be_atomic(&self, request: &Request) -> Result<bool, ApiError> {
-        let ReplicatedState { store, members, .. } = &self.state;
-        let Some(keys) = self.deleted_keys(request) else { return Ok(false) };
-        if !members.allows(Feature::AtomicDeletes) {
-            return Ok(false);
+    /// Returns true for a delete or a revocation that all members can apply in one step.
+    fn may_be_atomic(&self, request: &Request) -> bool {
+        self.deleted_keys(request).is_some() && self.members.allows(Feature::AtomicDeletes)
+    }
+
+    /// Fails if a deletion would exhaust the memory, because it would do so again at every start.
+    fn check_deletion(&self, deletion: Deletion) -> Result<(), ApiError> {
+        if deletion.is_small() {
+            return Ok(());
         }
-        if keys > SMALL_DELETE_KEYS_MAX {
-            let known_keys = store.known_and_live_keys(&KeyRange::From("\0".into())).0;
-            let keys_max = self.quota.deleted_keys_max(known_keys, store.key_memory_bytes()).max(SMALL_DELETE_KEYS_MAX);
-            if keys > keys_max {
-                return Err(ApiError::LimitExceeded(format!(
-                    "it deletes more than {keys_max} keys, which is the most that fits into the memory of this member: \
-                     delete the keys in smaller ranges, and compact in between"
-                )));
-            }
+        let keys_max = deletion.keys_within(self.quota.deletion_bytes_max(self.state.store.key_memory_bytes()));
+        if deletion.keys <= keys_max {
+            return Ok(());
         }
-        Ok(true)
+        Err(ApiError::LimitExceeded(format!(
+            "it deletes more than {keys_max} keys, which is the most that fits into the memory of this member: delete \
+             the keys in smaller ranges, and compact in between"
+        )))
     }
 }
 

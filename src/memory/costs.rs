@@ -61,3 +61,14 @@ pub(crate) const WATCH_BYTES: usize = 1024;
 pub(crate) const fn watches_bytes(counted_bytes: u64) -> u64 {
     counted_bytes + counted_bytes / 4
 }
+
+/// Returns the memory of a delete until it is in the data file. Each name is in the change, in its page and in the text for
+/// watchers, and the changes of the previous commit may have as many.
+pub(crate) const fn deletion_bytes(keys: u64, name_bytes: u64) -> u64 {
+    576 * keys + 4 * name_bytes
+}
+
+/// Returns the memory of a list of names or numbers in a response, with its text.
+pub(crate) const fn list_bytes(items: u64, name_bytes: u64) -> u64 {
+    72 * items + 3 * name_bytes
+}

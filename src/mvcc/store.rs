@@ -138,10 +138,9 @@ impl Store {
         &self.shared().memory
     }
 
-    /// Returns the approximate memory that a delete needs for each key until its commit, in bytes.
-    pub(crate) fn deleted_key_bytes(&self) -> u64 {
-        let index = &self.shared().revisions.read().index;
-        2 * index.live_start_bytes_per_key()
+    /// Returns an upper bound for the total length of the keys that exist in a range, in bytes.
+    pub(crate) fn live_name_bytes_max(&self, range: &KeyRange) -> u64 {
+        self.shared().revisions.read().index.live_name_bytes_max(range)
     }
 
     /// Returns up to `versions_max` stored versions of a key, newest first. Stops after `bytes_max` bytes of values.

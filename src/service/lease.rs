@@ -11,8 +11,9 @@ use std::ops::RangeInclusive;
 use crate::{
     apply::{self, Applied},
     error::ApiError,
-    input::Id,
+    input::{Id, format_bytes},
     member::{Caller, Core, WorkKind, wrong_outcome},
+    memory::{Use, costs},
     mvcc::KeyRange,
     proto::{etcdserverpb as pb, revgatepb::internal_raft_request::Request},
 };
@@ -113,6 +114,15 @@ impl LeaseService {
     ) -> Result<pb::LeaseTimeToLiveResponse, ApiError> {
         self.core.require_user(caller)?;
         self.core.ensure_linearizable().await?;
+        let memory = self.core.memory();
+        let bytes_max = memory.available(Use::Requests).max(2 * memory.shares().whole_response());
+        if self.time_to_live_memory(&request) > bytes_max {
+            return Err(ApiError::LimitExceeded(format!(
+                "the list of the keys of this lease needs more than {}, which is the most that fits into the memory of \
+                 this member: omit `keys`, or read the keys in ranges",
+                format_bytes(bytes_max)
+            )));
+        }
         let keys_max = if request.keys { usize::MAX } else { 0 };
         let lease = self.core.authority(WorkKind::Read).await?.lease(&self.core, request.id, keys_max).await?;
         let (permissions, header) = (self.core.permissions(caller)?, self.core.current_header());
@@ -128,6 +138,18 @@ impl LeaseService {
             granted_ttl: found.granted_secs,
             keys,
         })
+    }
+
+    /// Returns the memory that the response of [`LeaseService::time_to_live`] needs, in bytes.
+    pub(crate) fn time_to_live_memory(&self, request: &pb::LeaseTimeToLiveRequest) -> u64 {
+        let (keys, name_bytes) = if request.keys { self.core.lease_keys_and_name_bytes(request.id) } else { (0, 0) };
+        costs::list_bytes(keys, name_bytes)
+    }
+
+    /// Returns the memory that the response of [`LeaseService::leases`] needs, in bytes.
+    pub(crate) fn leases_memory(&self) -> u64 {
+        let [leases, _] = self.core.limits.leases.usage();
+        costs::list_bytes(leases as u64, 0)
     }
 
     /// Returns all leases. Fails if the caller may not read all keys of these leases, as in etcd.

@@ -87,8 +87,11 @@ class Campaign(Scenario):
         return member.request("GET", "/livez") and member.delete("absent")
 
     def maintain(self, member):
-        member.compact(member.revision())
-        return member.call("maintenance/defragment") and member.hash()
+        revision = member.revision()
+        if member.hash()[1] < revision:
+            member.compact(revision)
+        member.call("maintenance/defragment")
+        return member.hash()
 
     def fill(self, member, options):
         def write():
@@ -135,6 +138,6 @@ class Campaign(Scenario):
         self.assertEqual(len({member.hash() for member in members if member.revision()}), 1)
 
     def delete_in_pages(self, member, prefix):
-        while keys := member.call("kv/range", **span(prefix), keys_only=True, limit=2000).get("kvs"):
+        while keys := member.call("kv/range", **span(prefix), keys_only=True, limit=500).get("kvs"):
             member.call("kv/deleterange", key=keys[0]["key"], range_end=keys[-1]["key"])
             member.call("kv/deleterange", key=keys[-1]["key"])

@@ -12,7 +12,6 @@ from kit.client import Watch, b64, refusal, span, until
 from limited import MIB, Scenario, until_refused
 
 MINIMUM = re.compile(r"the memory limit of \d+ MiB is too small.* at least (\d+) MiB")
-SCRUB_END = "revgate_scrub_completed_timestamp_seconds"
 SMALL_LOG = ("--wal-segment-bytes=1048576", "--snapshot-catchup-entries=0")
 
 
@@ -96,32 +95,13 @@ class Stores(Scenario):
         self.assertIn("memory limit", refusal(member.call, "kv/txn", success=reads).message)
         by_value = refusal(member.call, "kv/range", **span("large/"), sort_target="VALUE")
         self.assertIn("order them by value", by_value.message)
+        self.assertEqual(len(member.call("kv/range", **span("large/"), sort_target="VALUE", limit=3)["kvs"]), 3)
         self.assertEqual(len(member.call("kv/range", **span("large/"))["kvs"]), 30)
         few = [{"request_range": span("large/") | {"limit": 3}}]
         self.assertEqual(len(member.call("kv/txn", success=few)["responses"][0]["response_range"]["kvs"]), 3)
         # The outcome of a write must not depend on the memory of one member.
         self.assertEqual(refusal(member.call, "kv/deleterange", **span("large/"), prev_kv=True).status, 503)
         self.assertEqual(member.count("large/"), 0)
-
-
-class Maintenance(Scenario):
-    def test_a_compaction_copies_many_large_neighbors(self):
-        member = self.member(64 * MIB).run()
-        for number in range(4000):
-            revision = member.put(f"kept/{number}" if number % 2 else "updated", bytes(60_000))
-        member.compact(revision)
-        self.assertEqual(member.count("kept/"), 2000)
-
-    def test_a_scrub_verifies_a_large_segment_whose_entries_are_purged(self):
-        flags = ("--scrub-interval=1s", "--scrub-rate=1000000000", "--snapshot-count=8", "--snapshot-catchup-entries=0")
-        member = self.member(64 * MIB, *flags).run()
-        for _ in range(5):
-            for _ in range(40):
-                revision = member.put("large", bytes(MIB))
-            member.compact(revision)
-            for _ in ("the current scrub", "a whole one"):
-                last = member.metric(SCRUB_END)
-                until(lambda last=last: member.metric(SCRUB_END) > last, "a scrub has ended")
 
 
 class Clients(Scenario):

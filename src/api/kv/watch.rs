@@ -320,16 +320,17 @@ async fn next_change(
     keys.writer.format = EventFormat::Lines;
     let mut changes = keys.changes_after(since.unwrap_or(NOW)).await?;
     let deadline = Instant::now() + wait;
-    let mut lines = Vec::new();
+    let (mut parts, mut bytes) = (Vec::new(), 0);
     let revision = loop {
         let Delivered { revision, has_changes, is_partial, text } = context.wait(changes.wait(deadline)).await?;
         if has_changes {
-            lines.extend_from_slice(&text);
+            bytes += text.len();
+            parts.push(text);
         }
         if !is_partial {
             break revision;
         }
-        if lines.len() > DECODED_POLL_BYTES_MAX {
+        if bytes > DECODED_POLL_BYTES_MAX {
             let detail = format!(
                 "the decoded changes of revision {revision} exceed {DECODED_POLL_BYTES_MAX} bytes: omit 'wait'"
             );
@@ -339,10 +340,13 @@ async fn next_change(
     let stamp = keys.writer.with_time.then(|| context.api.services.kv.stamps().of(revision)).flatten();
     let time = stamp.map(|stamp| format!("\"time\":\"{}\",", format_time(stamp.millis))).unwrap_or_default();
     let mut text = format!("{{\"revision\":{revision},{time}\"events\":[").into_bytes();
+    drop(changes);
+    text.reserve_exact(bytes + 3);
     // Makes an array of the lines. No event contains a newline.
-    text.extend(
-        lines.strip_suffix(b"\n").unwrap_or_default().iter().map(|byte| if *byte == b'\n' { b',' } else { *byte }),
-    );
+    for part in parts {
+        text.extend(part.iter().map(|byte| if *byte == b'\n' { b',' } else { *byte }));
+    }
+    text.pop_if(|last| *last == b',');
     text.extend_from_slice(b"]}\n");
     let mut response = context.respond(HeaderValue::from_static("application/json"), text, revision);
     forbid_storing(&mut response);

@@ -263,7 +263,7 @@ impl Call {
         self.record.request_parsed();
         request.describe(&mut self.record);
         let may_wait = !R::WAITS_FOR_CLIENTS || self.begin_lock_wait();
-        self.memory.reserve(request.response_memory(&self.connection.api().services.kv)).await?;
+        self.memory.reserve(request.response_memory(&self.connection.api().services)).await?;
         let services = if may_wait { &self.api().services } else { &self.api().services_without_waiting };
         let execution = request.execute(services, &self.caller);
         let answer = if R::WAITS_FOR_CLIENTS { self.wait(execution).await? } else { execution.await? };

@@ -10,11 +10,14 @@ use crate::{
     apply::validate::is_read_only,
     error::ApiError,
     proto::{
-        etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest},
+        etcdserverpb::{
+            DeleteRangeRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, ResponseHeader,
+            TxnRequest,
+        },
         v3electionpb::{CampaignRequest, LeaderRequest},
         v3lockpb::LockRequest,
     },
-    service::{Caller, KvService, ResponseStream, Services, UnaryResponse},
+    service::{Caller, ResponseStream, Services, UnaryResponse},
 };
 
 #[allow(clippy::useless_conversion, reason = "generated code converts every response")]
@@ -65,7 +68,7 @@ pub(crate) trait Request: Message + Default + 'static {
     fn describe(&self, _record: &mut CallRecord) {}
 
     /// Returns the maximum memory that the response needs, in bytes; zero if it is always small.
-    fn response_memory(&self, _kv: &KvService) -> usize {
+    fn response_memory(&self, _services: &Services) -> usize {
         0
     }
 }
@@ -135,8 +138,20 @@ impl Request for DeleteRangeRequest {
         record.delete_range(self);
     }
 
-    fn response_memory(&self, kv: &KvService) -> usize {
-        kv.delete_memory(self)
+    fn response_memory(&self, services: &Services) -> usize {
+        services.kv.delete_memory(self)
+    }
+}
+
+impl Request for LeaseTimeToLiveRequest {
+    fn response_memory(&self, services: &Services) -> usize {
+        services.lease.time_to_live_memory(self).try_into().unwrap_or(usize::MAX)
+    }
+}
+
+impl Request for LeaseLeasesRequest {
+    fn response_memory(&self, services: &Services) -> usize {
+        services.lease.leases_memory().try_into().unwrap_or(usize::MAX)
     }
 }
 
@@ -177,7 +192,7 @@ impl Request for TxnRequest {
         record.txn(self);
     }
 
-    fn response_memory(&self, kv: &KvService) -> usize {
-        kv.txn_memory(self)
+    fn response_memory(&self, services: &Services) -> usize {
+        services.kv.txn_memory(self)
     }
 }

@@ -61,7 +61,7 @@ struct FolderUsage {
 pub(super) async fn run(client: &Client, flags: &DuFlags) -> Result<(), CommandError> {
     let folder = folder_of(flags.prefix.as_deref());
     let usage = read_resources(client, flags, &folder).await?;
-    if usage.children.is_empty() && !folder.is_empty() {
+    if usage.children.is_empty() && usage.total.stored_bytes() == 0 && !folder.is_empty() {
         return Err(empty_folder(client, &folder).await);
     }
     Ok(if flags.json { write_json(&json!(usage)) } else { write(to_text(&usage).as_bytes()) }?)

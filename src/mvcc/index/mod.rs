@@ -116,9 +116,10 @@ impl Index {
         start_bytes(&self.totals)
     }
 
-    /// Returns [`Index::start_bytes`] of an average key without history.
-    pub(super) fn live_start_bytes_per_key(&self) -> u64 {
-        KEY_START_BYTES + 2 * REVISION_START_BYTES + self.totals.key_bytes / self.totals.keys.max(1)
+    /// Returns an upper bound for the total length of the keys that exist in a range. Takes time proportional to the
+    /// height of the tree.
+    pub(super) fn live_name_bytes_max(&self, range: &KeyRange) -> u64 {
+        if range.is_empty() { 0 } else { walk::live_name_bytes_max(&self.root, range.bounds()) }
     }
 
     /// Returns the size of all records, as if they filled their pages.

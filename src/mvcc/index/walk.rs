@@ -67,6 +67,24 @@ pub(super) fn add_usage(node: &Node, bounds: Bounds<'_>, sum: &mut Usage) {
     }
 }
 
+/// Returns an upper bound for the total length of the live keys of a range.
+pub(super) fn live_name_bytes_max(node: &Node, bounds: Bounds<'_>) -> u64 {
+    match node {
+        Node::Leaf(leaf) => {
+            let live = leaf.places(bounds).filter(|place| !leaf.values[*place].newest().is_tombstone());
+            live.map(|place| leaf.keys.get(place).len() as u64).sum()
+        }
+        Node::Branch(branch) => {
+            let of_part = |(child, bounds): (usize, Bounds<'_>)| match (&branch.children[child], bounds) {
+                // The first total includes the deleted keys, and the second the values.
+                (child, (Bound::Unbounded, Bound::Unbounded)) => child.totals.key_bytes.min(child.totals.usage().bytes),
+                (child, bounds) => live_name_bytes_max(&child.node, bounds),
+            };
+            branch.parts(bounds).map(of_part).sum()
+        }
+    }
+}
+
 /// A count of keys. It uses the totals of subtrees where possible.
 pub(super) struct Count {
     /// Main revision at which the keys must exist; `None` to count deleted keys as well.

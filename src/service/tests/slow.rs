@@ -322,7 +322,10 @@ fn a_revocation_that_would_exhaust_the_memory_is_refused_unless_the_lease_has_ex
         let revoke = || Request::LeaseRevoke(LeaseRevokeRequest { id });
         let (state, consensus) = (leader.state.clone(), leader.consensus.clone());
         let mut core = Core::new(&leader.services.core.settings, state, consensus, None, &leader.metrics);
-        core.quota_mut().unwrap().set_key_memory_bytes_max(2 * leader.state.store.key_memory_bytes());
+        // The memory suffices to delete two thirds of the keys, but not all.
+        let free_bytes = leader.state.deletion(&revoke()).memory_bytes() / 6 * 5;
+        let bytes_max = (leader.state.store.key_memory_bytes() + free_bytes) / 4 * 3;
+        core.quota_mut().unwrap().set_key_memory_bytes_max(bytes_max);
         let refusal = core.propose(&Caller::default(), revoke()).await.unwrap_err().to_string();
         assert!(refusal.contains("fits into the memory"), "{refusal}");
         assert_eq!(leader.state.lessor.key_count(id), keys);

@@ -46,6 +46,9 @@ pub(crate) struct RangeBody {
     is_long: bool,
     /// Memory for the sorted pairs in the cursor, in bytes, or 0 if the range is read in key order.
     pub(super) sorting_bytes: usize,
+    /// Memory that the call has requested for the text, in bytes. The text may take it even if the whole budget is
+    /// smaller, because a further request could not get more.
+    requested_bytes: usize,
 }
 
 /// Response to a range: complete, or its first part and the state for writing the rest.
@@ -78,7 +81,9 @@ pub(crate) async fn read(
         }
         let read = kv.open_range(caller, request, name_contains.clone(), *count).await?;
         record.request_executed(Some(&read.header));
-        match RangeBody::new(read, &writer, sorting_bytes).begin(record, memory).await? {
+        let mut body = RangeBody::new(read, &writer, sorting_bytes);
+        body.requested_bytes = response_bytes;
+        match body.begin(record, memory).await? {
             FirstPart::Encoded(answer) => return Ok(answer),
             FirstPart::NeedsMemory { bytes } => response_bytes = bytes.saturating_add(WHOLE_BYTES_MAX),
         }
@@ -159,7 +164,15 @@ impl RangeBody {
         sorting_bytes: usize,
     ) -> Box<RangeBody> {
         let RangeRead { header, cursor, page_tokens, is_long, timer } = answer;
-        Box::new(RangeBody { cursor, page_tokens, writer: writer(header), timer, is_long, sorting_bytes })
+        Box::new(RangeBody {
+            cursor,
+            page_tokens,
+            writer: writer(header),
+            timer,
+            is_long,
+            sorting_bytes,
+            requested_bytes: 0,
+        })
     }
 
     /// Writes the response, or its first part if it is not small.
@@ -171,7 +184,8 @@ impl RangeBody {
         let sorting_bytes = self.sorting_bytes;
         let mut body = self;
         loop {
-            let allowed_bytes = memory.bytes().saturating_sub(sorting_bytes).max(SMALL_BYTES_MAX);
+            let allowed_bytes =
+                memory.bytes().saturating_sub(sorting_bytes).max(body.requested_bytes).max(SMALL_BYTES_MAX);
             let wanted_bytes = allowed_bytes.min(WHOLE_BYTES_MAX);
             let filled = if body.is_long {
                 let (filled_body, filled) =
@@ -189,6 +203,7 @@ impl RangeBody {
                 Filled::NeedsMemory { bytes } => return Ok(FirstPart::NeedsMemory { bytes }),
                 Filled::Full if wanted_bytes < WHOLE_BYTES_MAX => {
                     memory.reserve(WHOLE_BYTES_MAX.saturating_add(sorting_bytes)).await?;
+                    body.requested_bytes = WHOLE_BYTES_MAX;
                 }
                 Filled::Full => return Ok(FirstPart::Encoded(EncodedResponse::Partial(body.writer.take(), body))),
             }
