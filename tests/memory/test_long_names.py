@@ -31,16 +31,26 @@ class LongNames(Scenario):
                     refusal(member.call, "kv/deleterange", **everything, prev_kv=True),
                     refusal(member.call, "kv/txn", failure=[{"request_delete_range": everything}]),
                 ]
-                [named] = {int(DELETED_MAX.findall(each.message)[0]) for each in refusals}
-                # The tombstones lower the number a little.
-                step = named - named // 10
+                for each in refusals:
+                    self.assertRegex(each.message, DELETED_MAX)
                 self.assertEqual(member.count("long/"), len(names))
-                for end in range(step, len(names) + step, step):
-                    member.call("kv/deleterange", key=b64("long/"), range_end=b64(f"long/{end:06}"))
-                    poll = member.request("GET", f"/kv/long/?watch&since={member.revision() - 1}&wait=1")
-                    self.assertEqual(len(json.loads(poll)["events"]), len(names[end - step : end]))
+                self.delete_in_steps(member, names)
                 member.kill()
                 self.assertEqual(member.run().count("long/"), 0)
+
+    def delete_in_steps(self, member, names):
+        """Deletes as many keys at a time as the last refusal has named, and polls for each change."""
+        step = len(names)
+        while names:
+            end = names[step].rstrip("k") if step < len(names) else "long0"
+            if refused := refusal(member.call, "kv/deleterange", key=b64("long/"), range_end=b64(end)):
+                [named] = DELETED_MAX.findall(refused.message)
+                self.assertLess(int(named), step)
+                step = int(named)
+                continue
+            poll = member.request("GET", f"/kv/long/?watch&since={member.revision() - 1}&wait=1")
+            self.assertEqual([event["key"] for event in json.loads(poll)["events"]], names[:step])
+            names = names[step:]
 
     def test_the_keys_of_a_lease_are_neither_listed_nor_deleted_at_once_if_they_do_not_fit(self):
         member = self.member(128 * MIB).run()
