@@ -47,7 +47,7 @@ const SECRETS: [&str; 7] = [
 /// each RPC with a stream of requests.
 const LARGE_RESPONSES: [&str; 2] = ["etcdserverpb.KV.Range", "etcdserverpb.KV.RangeStream"];
 /// Messages that implement `Request` by hand.
-const IMPLEMENTED_BY_HAND: [&str; 8] = [
+const IMPLEMENTED_BY_HAND: [&str; 10] = [
     "PutRequest",
     "DeleteRangeRequest",
     "TxnRequest",
@@ -56,6 +56,8 @@ const IMPLEMENTED_BY_HAND: [&str; 8] = [
     "LeaderRequest",
     "LeaseTimeToLiveRequest",
     "LeaseLeasesRequest",
+    "AuthUserListRequest",
+    "AuthRoleListRequest",
 ];
 /// Packages whose messages have a JSON mapping.
 const JSON_PACKAGES: [&str; 5] = ["mvccpb", "authpb", "etcdserverpb", "v3lockpb", "v3electionpb"];

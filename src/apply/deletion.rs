@@ -4,7 +4,7 @@ use std::ops::Add;
 
 use super::{DELETED_KEYS_MAX, ReplicatedState, limits::range_of_delete};
 use crate::{
-    memory::costs,
+    memory::{BATCH_BYTES_MAX, costs},
     proto::{
         etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest, request_op},
         revgatepb::internal_raft_request::Request,
@@ -32,6 +32,12 @@ impl Deletion {
     /// Returns the memory that the deletion takes until it is in the data file, in bytes.
     pub(crate) fn memory_bytes(self) -> u64 {
         costs::deletion_bytes(self.keys, self.name_bytes)
+    }
+
+    /// Returns the part of a log entry that the deletion fills, in bytes. Apply cannot wait for a commit within an entry,
+    /// so large deletions must not share one.
+    pub(crate) fn entry_bytes(self) -> u64 {
+        (self.memory_bytes() / 4).min(BATCH_BYTES_MAX as u64)
     }
 
     /// Returns how many of these keys a command may delete with `free_bytes` of memory.

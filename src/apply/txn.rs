@@ -227,8 +227,11 @@ impl<'s> Execution<'s> {
         }
         let prev_kv = previous.filter(|_| request.prev_kv);
         if let Some(kv) = &prev_kv {
+            let is_first = self.usage.response_bytes() == 0;
             self.usage.add_response(&kv.into())?;
+            self.has_dropped_pairs |= !is_first && self.usage.response_bytes() > self.kept_bytes_max;
         }
+        let prev_kv = prev_kv.filter(|_| !self.has_dropped_pairs);
         self.write(request.key.clone(), value, lease)?;
         Ok(PutResponse { header: header(self.view.revision()), prev_kv })
     }

@@ -74,7 +74,7 @@ const FAILOVER_ELECTION_TIMEOUTS: u32 = 3;
 /// Resources that a command takes in addition to its encoded size.
 #[derive(Debug, Default)]
 pub struct ProposalCost {
-    /// Size of the stored values that the command writes again, in bytes.
+    /// Size of the stored values and names that the command writes again, in bytes.
     pub rewritten_bytes: u64,
     /// Permit that limits concurrent heavy commands. It is released when the command is applied, or when the proposer
     /// gives up on it.

@@ -4,7 +4,7 @@ use std::{fmt::Debug, future::pending, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{
-    FutureExt as _, TryFutureExt as _,
+    FutureExt as _,
     future::{BoxFuture, Either},
 };
 use tokio::time::{Instant, sleep};
@@ -61,7 +61,10 @@ impl Authority for Raft {
     ) -> Pending<'a, UnaryResponse<Applied>> {
         match caller {
             Some(caller) => core.commit_for(caller, request, None),
-            None => core.consensus.propose(core.own_command(request)).ok_into().boxed(),
+            None => {
+                let (command, cost) = core.own_command(request);
+                Box::pin(async move { core.consensus.propose_timed(command, cost).await.0.map(Into::into) })
+            }
         }
     }
 

@@ -1,4 +1,4 @@
-//! Keeps the account of memory current, for the uses that do not report to it themselves.
+//! Keeps the account of memory current for the uses that do not report to it, and checks writes against it.
 
 use std::sync::Arc;
 
@@ -7,8 +7,12 @@ use crate::{
     error::ApiError,
     input::format_bytes,
     lease,
-    memory::{MemoryAccount, Use},
-    proto::revgatepb::internal_raft_request::Request,
+    memory::{MemoryAccount, SORTED_BYTES_MAX, Use},
+    mvcc::KeyRange,
+    proto::{
+        etcdserverpb::{RangeRequest, RequestOp, TxnRequest, range_request::SortTarget, request_op::Request as Op},
+        revgatepb::internal_raft_request::Request,
+    },
 };
 
 impl Core {
@@ -44,8 +48,8 @@ impl Core {
         self.memory().warn_if_too_small();
     }
 
-    /// Fails if a request adds a lease, a user or a role beyond what the memory allows. Apply has fixed limits, because
-    /// the memory differs between members.
+    /// Fails if a request adds a lease, a user or a role, or sorts values, beyond what the memory allows. Apply has fixed
+    /// limits, because the memory differs between members.
     pub(super) fn check_memory(&self, request: &Request) -> Result<(), ApiError> {
         match request {
             Request::LeaseGrant(_) => {
@@ -68,7 +72,48 @@ impl Core {
                     format_bytes(bytes_max)
                 )))
             }
+            Request::Txn(txn) => self.check_sorted_values(txn),
             _ => Ok(()),
         }
+    }
+
+    fn check_sorted_values(&self, txn: &TxnRequest) -> Result<(), ApiError> {
+        let check = |operation: &RequestOp| match &operation.request {
+            Some(Op::RequestTxn(nested)) => self.check_sorted_values(nested),
+            Some(Op::RequestRange(range)) if range.sort_target == SortTarget::Value as i32 => self.check_sort(range),
+            _ => Ok(()),
+        };
+        txn.success.iter().chain(&txn.failure).try_for_each(check)
+    }
+
+    /// Fails if apply could keep more values for a sort than the memory allows. It keeps them even beyond a `limit`.
+    fn check_sort(&self, request: &RangeRequest) -> Result<(), ApiError> {
+        let bytes_max = self.memory().shares().sorted_values();
+        if bytes_max == SORTED_BYTES_MAX || request.range_end.is_empty() || request.count_only {
+            return Ok(());
+        }
+        let usage = self.state.store.usage_of(&KeyRange::new(request.key.clone(), request.range_end.clone()));
+        let bytes = if request.revision > 0 { usage.stored_bytes() } else { usage.bytes };
+        if bytes <= bytes_max as u64 {
+            return Ok(());
+        }
+        Err(ApiError::LimitExceeded(format!(
+            "it sorts more than {} by value, which is the most that the memory limit allows: send the range outside \
+             of the txn",
+            format_bytes(bytes_max as u64)
+        )))
+    }
+
+    /// Fails if a command writes more stored values again than the memory allows. One value is always allowed.
+    pub(super) fn check_kept_values(&self, bytes: u64) -> Result<(), ApiError> {
+        let bytes_max = self.memory().shares().whole_response().max(self.settings.request_bytes_max as u64);
+        if bytes <= bytes_max {
+            return Ok(());
+        }
+        Err(ApiError::LimitExceeded(format!(
+            "it writes more than {} of stored values again with ignore_value, which is the most that the memory limit \
+             allows: send several requests",
+            format_bytes(bytes_max)
+        )))
     }
 }

@@ -117,7 +117,8 @@ impl Core {
         // Apply would refuse a command without a known user as well. Refusing it here keeps it out of the log.
         self.state.auth.check_user(&identity.user)?;
         self.check_memory(&request)?;
-        let cost = self.cost_of(&request).await?;
+        let mut cost = self.cost_of(&request).await?;
+        self.check_kept_values(cost.rewritten_bytes)?;
         let _within_rates = self.admit_to_prefixes(&identity, &request, cost.permit.is_none()).await?;
         let _space = self.reserve_space(&identity, &request, cost.rewritten_bytes).await?;
         let (is_atomic, deletion) = (self.may_be_atomic(&request), self.state.deletion(&request));
@@ -125,6 +126,7 @@ impl Core {
         if is_atomic || self.deleted_keys(&request).is_none() {
             self.check_deletion(deletion)?;
         }
+        cost.rewritten_bytes += deletion.entry_bytes();
         // In a cluster, each member does this when it applies the command.
         let _memory = if !deletion.is_small() && !self.members.has_peers() {
             Some(Box::pin(reserve_for_apply(self.memory(), deletion.memory_bytes())).await)
@@ -205,10 +207,10 @@ impl Core {
         required_term: u64,
     ) -> Result<Applied, ApiError> {
         self.enter(work).await?;
-        let command = self.own_command(Request::LeaseRevoke(LeaseRevokeRequest { id: lease.id }));
+        let (command, cost) = self.own_command(Request::LeaseRevoke(LeaseRevokeRequest { id: lease.id }));
         let base = InternalRaftRequest { required_term, ..command };
         let extension = (lease.owner != 0 && self.has_extensions()).then(|| Box::new(Extension::requiring(lease)));
-        self.consensus.propose_extended(Command { base, extension }, ProposalCost::default()).await.0
+        self.consensus.propose_extended(Command { base, extension }, cost).await.0
     }
 
     pub(crate) async fn commit_membership(&self, draft: MembershipDraft) -> Result<(), ApiError> {
@@ -216,14 +218,16 @@ impl Core {
         self.consensus.propose_membership(draft).await
     }
 
-    /// Returns a command of the member itself. An expired lease must end, so one that is too large ends in steps.
-    pub(super) fn own_command(&self, request: Request) -> InternalRaftRequest {
-        let mut is_atomic = self.may_be_atomic(&request);
-        if is_atomic && self.check_deletion(self.state.deletion(&request)).is_err() {
+    /// Returns a command of the member itself, and its cost. An expired lease must end, so one that is too large ends in
+    /// steps.
+    pub(super) fn own_command(&self, request: Request) -> (InternalRaftRequest, ProposalCost) {
+        let (mut is_atomic, deletion) = (self.may_be_atomic(&request), self.state.deletion(&request));
+        if is_atomic && self.check_deletion(deletion).is_err() {
             tracing::warn!("lease has too many keys for the memory, revoking it in several revisions");
             is_atomic = false;
         }
-        InternalRaftRequest { is_atomic, ..command(None, request) }
+        let cost = ProposalCost { rewritten_bytes: deletion.entry_bytes(), permit: None };
+        (InternalRaftRequest { is_atomic, ..command(None, request) }, cost)
     }
 
     /// Returns the number of keys in a delete or a revocation that can take several steps.

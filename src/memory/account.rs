@@ -261,6 +261,11 @@ impl MemoryAccount {
         self.balance(shares).1.saturating_sub(tolerated).min(self.lent_to_clients())
     }
 
+    /// Returns true if there is an overdraft that would end if the clients read their events.
+    pub(crate) fn is_overdrawn_by_events(&self) -> bool {
+        (1..=self.used(Use::Events)).contains(&self.overdraft())
+    }
+
     /// Returns the signal that wakes the task that reads the size of the process, and closes connections.
     pub(crate) fn shortage(&self) -> &Notify {
         &self.shortage

@@ -62,10 +62,10 @@ pub(crate) const fn watches_bytes(counted_bytes: u64) -> u64 {
     counted_bytes + counted_bytes / 4
 }
 
-/// Returns the memory of a delete until it is in the data file. Each name is in the change, in its page and in the text for
-/// watchers, and the changes of the previous commit may have as many.
+/// Returns the memory of a delete until it is in the data file. Each name is in the change, in its page, in the backup and
+/// in the texts for watchers, and the changes of the previous commit may have as many.
 pub(crate) const fn deletion_bytes(keys: u64, name_bytes: u64) -> u64 {
-    576 * keys + 4 * name_bytes
+    576 * keys + 8 * name_bytes
 }
 
 /// Returns the memory of a list of names or numbers in a response, with its text.

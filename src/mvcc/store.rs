@@ -138,6 +138,11 @@ impl Store {
         &self.shared().memory
     }
 
+    /// Returns the sizes of a range at the newest revision.
+    pub(crate) fn usage_of(&self, range: &KeyRange) -> crate::usage::Usage {
+        if range.is_empty() { Default::default() } else { self.shared().revisions.read().index.usage(range.bounds()) }
+    }
+
     /// Returns an upper bound for the total length of the keys that exist in a range, in bytes.
     pub(crate) fn live_name_bytes_max(&self, range: &KeyRange) -> u64 {
         self.shared().revisions.read().index.live_name_bytes_max(range)

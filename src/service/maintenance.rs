@@ -143,7 +143,7 @@ impl MaintenanceService {
         let file = self.core.snapshot(WorkKind::Snapshot).await?;
         // The permission may have been revoked in the entries that were applied in the meantime.
         self.core.require_admin(caller)?;
-        Ok(snapshot::responses(file, self.core.clone()))
+        snapshot::responses(file, self.core.clone())
     }
 
     /// Transfers the leadership to another voter. Only the leader accepts this request.

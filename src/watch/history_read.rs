@@ -3,13 +3,29 @@
 //! The hub requests one limited read at a time, for one scan. The read matches the changes, reads previous values and
 //! creates the events. It has no access to streams: the hub decides which events to deliver.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, thread, time::Duration};
 
 use super::{
     event_list::{EventList, collect},
     history::History,
     matcher::Matcher,
 };
+use crate::memory::MemoryAccount;
+
+/// Pause between two checks of the memory, and their maximum number before a read.
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+const MEMORY_CHECKS_MAX: usize = 200;
+
+/// Waits until clients have read the events that overdraw the account, or have lost their connections. A read takes at
+/// least one whole revision, however short the memory is.
+pub(super) fn wait_for_memory(memory: &MemoryAccount) {
+    for _ in 0..MEMORY_CHECKS_MAX {
+        if !memory.is_overdrawn_by_events() {
+            return;
+        }
+        thread::sleep(MEMORY_CHECK_INTERVAL);
+    }
+}
 use crate::mvcc::MvccError;
 
 /// A request to read history from revision `from` on.

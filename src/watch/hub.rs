@@ -69,6 +69,7 @@ impl Hub {
         let reader_shared = shared.clone();
         let read_history = move || {
             for request in history_requests {
+                super::history_read::wait_for_memory(&reader_shared.history.memory);
                 reader_shared.inbox.push_history(request.read(&reader_shared.history));
             }
         };

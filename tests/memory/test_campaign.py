@@ -9,7 +9,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from crowd import Crowd, Full
-from kit.client import RequestFailed, b64, span, until
+from kit.client import RequestFailed, b64, refusal, span, until
 from limited import MIB, Scenario
 
 SEED = int(os.environ["MEMORY_SEED"])
@@ -138,6 +138,9 @@ class Campaign(Scenario):
         self.assertEqual(len({member.hash() for member in members if member.revision()}), 1)
 
     def delete_in_pages(self, member, prefix):
-        while keys := member.call("kv/range", **span(prefix), keys_only=True, limit=500).get("kvs"):
-            member.call("kv/deleterange", key=keys[0]["key"], range_end=keys[-1]["key"])
+        limit = 2000
+        while keys := member.call("kv/range", **span(prefix), keys_only=True, limit=limit).get("kvs"):
+            if refused := refusal(member.call, "kv/deleterange", key=keys[0]["key"], range_end=keys[-1]["key"]):
+                self.assertIn("fits into the memory", refused.message)
+                limit //= 2
             member.call("kv/deleterange", key=keys[-1]["key"])

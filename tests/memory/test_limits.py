@@ -36,10 +36,9 @@ class Stores(Scenario):
 
     def test_very_long_names_are_refused_in_time_and_the_member_starts_again(self):
         member = self.member(128 * MIB).run()
-        choice = random.Random(1)
-        for count in itertools.count():
-            if refusal(member.put, "long/" + choice.randbytes(8).hex().rjust(9000, "k")):
-                break
+        choice, count = random.Random(1), 0
+        while not refusal(member.put, "long/" + choice.randbytes(8).hex().rjust(9000, "k")):
+            count += 1
         member.kill()
         member.run()
         self.assertEqual(member.count("long/"), count)

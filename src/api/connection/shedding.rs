@@ -76,6 +76,10 @@ async fn close_largest(api: &Api, connections: &Connections, mut missing_bytes: 
     open.retain(|connection| !connection.control().is_closed() && (connection.has_stream() || !spares_requests));
     // The hub does not know the events that are being written. They wait for the clients that do not read.
     let is_blocked = |connection: &Connection| connection.has_stream() && connection.control().is_blocked();
+    // A client that reads gets some time for a large revision.
+    if has_grace && api.services.core.memory().is_overdrawn_by_events() {
+        open.retain(|connection| is_blocked(connection));
+    }
     let blocked_count = open.iter().filter(|connection| is_blocked(connection)).count().max(1);
     let unread_bytes = api.services.core.memory().used(Use::Events) / blocked_count as u64;
     let held_bytes = |connection: &Arc<Connection>| {

@@ -1,6 +1,6 @@
 //! Watches: streams the changes of a key or a folder, or returns the next change.
 
-use std::{convert::Infallible, future::ready, ops::ControlFlow, time::Duration};
+use std::{convert::Infallible, future::ready, iter, ops::ControlFlow, time::Duration};
 
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
@@ -45,6 +45,8 @@ const INITIAL_KEYS: i64 = 100;
 const INITIAL_BYTES: usize = 256 << 10;
 /// Maximum size of the decoded changes in the response to a long poll, in bytes.
 const DECODED_POLL_BYTES_MAX: usize = 8 << 20;
+/// A longer response to a long poll is sent in pieces of this size, so that it needs no copy of its events.
+const POLL_PIECE_BYTES: usize = 32 << 10;
 
 /// Returns the event format if the request starts a watch, or `None` if it reads the current state.
 pub(super) fn requested(context: &mut Context<'_>) -> Result<Option<EventFormat>, Failure> {
@@ -323,7 +325,7 @@ async fn next_change(
     let (mut parts, mut bytes) = (Vec::new(), 0);
     let revision = loop {
         let Delivered { revision, has_changes, is_partial, text } = context.wait(changes.wait(deadline)).await?;
-        if has_changes {
+        if has_changes && !text.is_empty() {
             bytes += text.len();
             parts.push(text);
         }
@@ -339,16 +341,27 @@ async fn next_change(
     };
     let stamp = keys.writer.with_time.then(|| context.api.services.kv.stamps().of(revision)).flatten();
     let time = stamp.map(|stamp| format!("\"time\":\"{}\",", format_time(stamp.millis))).unwrap_or_default();
-    let mut text = format!("{{\"revision\":{revision},{time}\"events\":[").into_bytes();
-    drop(changes);
-    text.reserve_exact(bytes + 3);
-    // Makes an array of the lines. No event contains a newline.
-    for part in parts {
-        text.extend(part.iter().map(|byte| if *byte == b'\n' { b',' } else { *byte }));
+    let head = format!("{{\"revision\":{revision},{time}\"events\":[");
+    // The lines become an array. No event contains a newline.
+    if let Some(last) = parts.last_mut() {
+        last.truncate(last.len() - 1);
     }
-    text.pop_if(|last| *last == b',');
-    text.extend_from_slice(b"]}\n");
-    let mut response = context.respond(HeaderValue::from_static("application/json"), text, revision);
+    let pieces = iter::once(head.into()).chain(parts.into_iter().flat_map(joined_lines)).chain([Bytes::from("]}\n")]);
+    let content_type = HeaderValue::from_static("application/json");
+    let mut response = context.respond(content_type, Bytes::new(), revision);
+    *response.body_mut() = if bytes <= POLL_PIECE_BYTES {
+        Vec::from_iter(pieces).concat().into()
+    } else {
+        Body::from_stream(stream::iter(pieces).map(Ok::<_, Infallible>))
+    };
     forbid_storing(&mut response);
     Ok(response)
+}
+
+/// Returns the pieces of a text, with a comma in place of each newline.
+fn joined_lines(text: Bytes) -> impl Iterator<Item = Bytes> {
+    (0..text.len()).step_by(POLL_PIECE_BYTES).map(move |start| {
+        let piece = &text[start..text.len().min(start + POLL_PIECE_BYTES)];
+        piece.iter().map(|byte| if *byte == b'\n' { b',' } else { *byte }).collect()
+    })
 }

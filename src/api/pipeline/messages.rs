@@ -9,10 +9,11 @@ use crate::{
     api::{request::writes, telemetry::record::CallRecord},
     apply::validate::is_read_only,
     error::ApiError,
+    memory::{Use, costs},
     proto::{
         etcdserverpb::{
-            DeleteRangeRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, ResponseHeader,
-            TxnRequest,
+            AuthRoleListRequest, AuthUserListRequest, DeleteRangeRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest,
+            PutRequest, RangeRequest, ResponseHeader, TxnRequest,
         },
         v3electionpb::{CampaignRequest, LeaderRequest},
         v3lockpb::LockRequest,
@@ -153,6 +154,23 @@ impl Request for LeaseLeasesRequest {
     fn response_memory(&self, services: &Services) -> usize {
         services.lease.leases_memory().try_into().unwrap_or(usize::MAX)
     }
+}
+
+impl Request for AuthUserListRequest {
+    fn response_memory(&self, services: &Services) -> usize {
+        names_memory(services)
+    }
+}
+
+impl Request for AuthRoleListRequest {
+    fn response_memory(&self, services: &Services) -> usize {
+        names_memory(services)
+    }
+}
+
+/// Returns the maximum memory of a response with the names of all users or roles, in bytes.
+fn names_memory(services: &Services) -> usize {
+    costs::list_bytes(0, services.core.memory().used(Use::Users)).try_into().unwrap_or(usize::MAX)
 }
 
 impl Request for TxnRequest {

@@ -84,7 +84,7 @@ impl Uploader<'_> {
         self.session = None;
         // Compactions wait for uploads, so the changes of one interval must not fill a small quota.
         let quota = self.core.quota.bytes_max.filter(|_| self.core.settings.compacts_before_full);
-        let due_bytes = (quota.unwrap_or(u64::MAX) / 8).min(UPLOAD_BYTES as u64);
+        let due_bytes = (quota.unwrap_or(u64::MAX) / 8).min(self.upload_bytes() as u64);
         loop {
             let status = self.core.consensus.status();
             if self.session.take_if(|session| status.is_leader && session.name.term != status.term).is_some() {
@@ -218,14 +218,19 @@ impl Uploader<'_> {
         self.backup.review.notify_one();
     }
 
+    /// Returns [`UPLOAD_BYTES`], or less if the memory is small. An upload holds its changes twice.
+    fn upload_bytes(&self) -> usize {
+        UPLOAD_BYTES.min(self.core.memory().shares().journal() / 4)
+    }
+
     /// Returns the changes after a position, or the reason why they are lost.
     async fn next_batch(&self, from: Position) -> Result<Result<Batch, &'static str>, Failure> {
         let store = &self.core.admit(WorkKind::BackUp)?.store;
-        if let Some(batch) = store.journal_batch(from, UPLOAD_BYTES) {
+        if let Some(batch) = store.journal_batch(from, self.upload_bytes()) {
             return Ok(Ok(batch));
         }
         timeout(self.core.request_timeout, self.core.flush()).await.map_err(|_| "the data file is not written")??;
-        match store.history_batch(from, UPLOAD_BYTES) {
+        match store.history_batch(from, self.upload_bytes()) {
             Ok(batch) if batch.records.iter().map(|record| record.len() as u64).sum::<u64>() > BATCH_BYTES_MAX => {
                 Ok(Err("a revision is too large"))
             }

@@ -30,6 +30,7 @@ impl PackedKeys {
         self.bytes.len() + self.long.iter().flatten().map(|key| key.len()).sum::<usize>()
     }
 
+    #[inline]
     pub(super) fn get(&self, at: usize) -> &[u8] {
         match self.long.get(at) {
             Some(Some(key)) => key,
