@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use hyper::{
     Version,
-    header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue},
+    header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue},
 };
 use tokio::{task::yield_now, time::Instant};
 
@@ -346,14 +346,18 @@ async fn next_change(
     if let Some(last) = parts.last_mut() {
         last.truncate(last.len() - 1);
     }
-    let pieces = iter::once(head.into()).chain(parts.into_iter().flat_map(joined_lines)).chain([Bytes::from("]}\n")]);
+    let end = Bytes::from("]}\n");
+    let length = head.len() + parts.iter().map(Bytes::len).sum::<usize>() + end.len();
+    let pieces = iter::once(head.into()).chain(parts.into_iter().flat_map(joined_lines)).chain([end]);
     let content_type = HeaderValue::from_static("application/json");
     let mut response = context.respond(content_type, Bytes::new(), revision);
-    *response.body_mut() = if bytes <= POLL_PIECE_BYTES {
+    let body = if bytes <= POLL_PIECE_BYTES {
         Vec::from_iter(pieces).concat().into()
     } else {
+        response.headers_mut().insert(CONTENT_LENGTH, length.into());
         Body::from_stream(stream::iter(pieces).map(Ok::<_, Infallible>))
     };
+    *response.body_mut() = body;
     forbid_storing(&mut response);
     Ok(response)
 }
