@@ -327,7 +327,8 @@ async fn next_change(
         let Delivered { revision, has_changes, is_partial, text } = context.wait(changes.wait(deadline)).await?;
         if has_changes && !text.is_empty() {
             bytes += text.len();
-            parts.push(text);
+            // The text holds memory of the connection, for which the next part would wait.
+            parts.push(if is_partial { Bytes::copy_from_slice(&text) } else { text });
         }
         if !is_partial {
             break revision;
