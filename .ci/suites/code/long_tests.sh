@@ -7,5 +7,5 @@ source "$(dirname "$0")/../../lib.sh"
 read -ra expensive <<<"$(short_or_long "--skip api::codec:: --skip in_every_coding --skip detects_names_that" "")"
 export REVGATE_TEST_BINARY="$REVGATE"
 run_cargo_tests 45 .ci/cargo test --locked --no-fail-fast --lib --test it -- --ignored --skip interop --skip full_disk --skip crash:: --skip random:: \
-    --skip cluster:: --skip deliberate_defects --skip tests::fuzz:: --skip tests::flips:: "${expensive[@]}"
+    --skip cluster:: --skip deliberate_defects --skip small_disks:: --skip tests::fuzz:: --skip tests::flips:: "${expensive[@]}"
 finish

@@ -76,7 +76,7 @@ impl Admission {
             self.grown.notify_one();
         }
         let pending = self.reserve.add_pending(bytes);
-        let shortage = if self.needs_space() { self.enlarge_reserve().await? } else { None };
+        let shortage = if self.reserve.needed_segment_bytes().is_some() { self.enlarge_reserve().await? } else { None };
         let refusal = match shortage {
             Some(reason) if adds_data(batch) => ApiError::DiskFull(reason),
             Some(reason) if !self.reserve.fits_into_margin() => exhausted_reserve(&reason),
@@ -106,17 +106,14 @@ impl Admission {
         self.refused_at.lock().is_some_and(|refused_at| refused_at.elapsed() < PURGE_TIME)
     }
 
-    fn needs_space(&self) -> bool {
-        // A simulation must not depend on the timing of the thread that prepares segments.
-        #[cfg(test)]
-        if self.log.shared.intercepted.get().is_some() {
-            return false;
-        }
-        self.reserve.needed_segment_bytes().is_some()
-    }
-
     /// Asks the log's thread for the space of the pending entries. Returns the reason if the disk has none.
     async fn enlarge_reserve(&self) -> Result<Option<String>, ApiError> {
+        // Simulated time must not pass while the log's thread works.
+        #[cfg(test)]
+        if self.log.shared.intercepted.get().is_some() {
+            self.log.write_intercepted(Vec::new());
+            return Ok(self.reserve.shortage());
+        }
         let (sender, outcome) = oneshot::channel();
         let requests = Arc::clone(&self.requests);
         requests.fetch_add(1, Ordering::Relaxed);

@@ -396,7 +396,9 @@ impl LogStore {
     pub(in crate::consensus) fn write_intercepted(&self, records: Vec<LogRecord>) {
         let (sender, result) = std::sync::mpsc::channel();
         let on_durable = Box::new(move |result| drop(sender.send(result)));
-        self.shared.wal.lock().as_ref().expect("the log is open").append_inline(records, on_durable);
+        // Only the log's thread reserves space for an append without records.
+        let append = if records.is_empty() { Wal::append } else { Wal::append_inline };
+        append(self.shared.wal.lock().as_ref().expect("the log is open"), records, on_durable);
         result.recv().expect("the log calls every callback").expect("the disk works");
     }
 }

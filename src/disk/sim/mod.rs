@@ -6,8 +6,8 @@
 //!
 //! Modules: `fault` (calls that fail), `recording` (changes made), `model` (which changes are durable), `states`
 //! (possible states after a power cut), `expected_steps` (steps that the engine has confirmed), `inject` (a fault at
-//! every call), `workload` (the tests that all engines share). None of these modules knows file formats: the tests of
-//! each engine check the content of the states.
+//! every call), `volume` (limited space), `workload` (the tests that all engines share). None of these modules knows
+//! file formats: the tests of each engine check the content of the states.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod expected_steps;
@@ -18,6 +18,7 @@ mod recording;
 mod sim_disk;
 mod states;
 mod tests;
+mod volume;
 mod workload;
 
 pub(crate) use self::{
@@ -26,5 +27,6 @@ pub(crate) use self::{
     recording::{FileId, Op},
     sim_disk::SimDisk,
     states::{CrashState, crash_states, explore, scratch},
+    volume::Volume,
     workload::Workload,
 };

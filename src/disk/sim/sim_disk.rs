@@ -14,6 +14,7 @@ use super::{
     expected_steps::ExpectedSteps,
     fault::{Call, ENOSPC, Failure, Fault, Faults},
     recording::{FileId, Mark, Op, Recording},
+    volume::Volume,
 };
 use crate::disk::{Disk, File, OpenMode, RealDisk};
 
@@ -40,6 +41,7 @@ struct Shared {
 struct State {
     recording: Option<Recording>,
     faults: Faults,
+    volume: Option<Volume>,
     /// Kind of calls that are paused.
     held: Option<Call>,
     sync_delay: Duration,
@@ -133,6 +135,15 @@ impl SimDisk {
     /// Sets whether the disk is full. On a full disk, no file can grow.
     pub(crate) fn set_full(&self, is_full: bool) {
         self.shared.state.lock().faults.is_full = is_full;
+    }
+
+    /// Limits the space of the disk. `None` ends the limit.
+    pub(crate) fn set_volume(&self, volume: Option<Volume>) {
+        self.shared.state.lock().volume = volume;
+    }
+
+    pub(crate) fn volume(&self) -> Option<Volume> {
+        self.shared.state.lock().volume.clone()
     }
 
     /// Returns the number of calls of a kind, including failed and paused calls.
@@ -292,8 +303,14 @@ impl SimFile {
         outcome
     }
 
-    fn would_grow(&self, state: &State, end: u64) -> io::Result<bool> {
-        Ok(state.faults.is_full && end > self.file.len()?)
+    /// Returns true if the disk has no space to extend the file up to `end`.
+    fn lacks_space(&self, state: &State, end: u64) -> io::Result<bool> {
+        if !state.faults.is_full && state.volume.is_none() {
+            return Ok(false);
+        }
+        let growth = end.saturating_sub(self.file.len()?);
+        let exceeds_volume = || state.volume.as_ref().is_some_and(|volume| growth > volume.free_bytes());
+        Ok(growth > 0 && (state.faults.is_full || exceeds_volume()))
     }
 }
 
@@ -304,7 +321,7 @@ impl File for SimFile {
 
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
         let (mut state, mut failure) = self.disk.enter(Call::Write);
-        if failure.is_none() && self.would_grow(&state, offset + buf.len() as u64)? {
+        if failure.is_none() && self.lacks_space(&state, offset + buf.len() as u64)? {
             failure = Some(Failure::Short(ENOSPC));
         }
         let written = match failure {
@@ -330,7 +347,7 @@ impl File for SimFile {
 
     fn allocate(&self, offset: u64, len: u64) -> io::Result<()> {
         let (mut state, mut failure) = self.disk.enter(Call::Allocate);
-        if failure.is_none() && self.would_grow(&state, offset + len)? {
+        if failure.is_none() && self.lacks_space(&state, offset + len)? {
             failure = Some(Failure::Errno(ENOSPC));
         }
         if let Some(failure) = failure {
@@ -353,6 +370,13 @@ impl File for SimFile {
 
     fn try_lock_exclusive(&self) -> io::Result<bool> {
         self.disk.call(Call::Inspect, |_| self.file.try_lock_exclusive())
+    }
+
+    fn free_disk_bytes(&self) -> io::Result<u64> {
+        match self.disk.volume().filter(|volume| !volume.is_hidden) {
+            Some(volume) => Ok(volume.free_bytes()),
+            None => self.file.free_disk_bytes(),
+        }
     }
 
     fn descriptor(&self) -> BorrowedFd<'_> {

@@ -190,6 +190,9 @@ pub(super) struct Cluster {
     pub(super) forced: Mutex<Option<u64>>,
     /// Settings of the members that start from now on.
     pub(super) flags: Mutex<Flags>,
+    /// Size of the log segments of the members that start from now on.
+    pub(super) segment_bytes: Mutex<u64>,
+    disks: Mutex<BTreeMap<u64, SimDisk>>,
     pub(super) conditions: Mutex<Conditions>,
     pub(super) defect: Option<Defect>,
     pub(super) network: Arc<Mutex<Network>>,
@@ -229,6 +232,8 @@ impl Cluster {
             damaged: Mutex::default(),
             forced: Mutex::default(),
             flags: Mutex::new(Flags::DEFAULT),
+            segment_bytes: Mutex::new(128 << 10),
+            disks: Mutex::default(),
             conditions: Mutex::new(conditions),
             creations: Mutex::default(),
             defect,
@@ -269,6 +274,10 @@ impl Cluster {
         self.dir.path().join(id.to_string())
     }
 
+    pub(super) fn disk(&self, id: u64) -> SimDisk {
+        self.disks.lock().entry(id).or_default().clone()
+    }
+
     fn options(&self, member_id: u64) -> ConsensusOptions {
         let Flags { heartbeat_interval, election_timeout, request_bytes_max } = *self.flags.lock();
         ConsensusOptions {
@@ -282,7 +291,7 @@ impl Cluster {
             request_timeout: 7 * ELECTION_TIMEOUT,
             snapshot_count: 10_000,
             snapshot_catchup_entries: fastrand::u64(..20),
-            wal_segment_bytes: 128 << 10,
+            wal_segment_bytes: *self.segment_bytes.lock(),
             wals_max: 1,
             request_bytes_max,
         }
@@ -313,7 +322,7 @@ impl Cluster {
         let (dir, mut config) = (self.data_dir(id), Settings::from(fixture::config(-1)));
         config.data_dir.clone_from(&dir);
         config.peers.learners_max = 1;
-        let disk: Arc<dyn Disk> = Arc::new(SimDisk::default());
+        let disk: Arc<dyn Disk> = Arc::new(self.disk(id));
         disk.create_dir_all(&dir).unwrap();
         let mut state = fixture::open_state_with_clock(disk.clone(), &dir, self.clock.of(id), &metrics).unwrap();
         state.members = Arc::new(self.stored_members(id, &state));
@@ -422,6 +431,7 @@ impl Cluster {
             member.pause.end();
         }
         for id in self.ids() {
+            self.disk(id).set_volume(None);
             Box::pin(self.restart(id)).await;
         }
     }

@@ -30,6 +30,7 @@ mod reads;
 mod replaced_source;
 mod scenarios;
 mod slow;
+mod small_disks;
 mod source;
 mod stack;
 mod status;
