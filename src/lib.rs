@@ -16,7 +16,7 @@
 //! 8. `lease`, `auth`, `watch`, `members`
 //! 9. `mvcc`
 //! 10. `wal`, `bolt`
-//! 11. `disk`, `usage`, `limits`
+//! 11. `disk`, `usage`, `limits`, `space`
 //! 12. `proto`, [`config`], `error`, `clock`, `background`, `metrics`, `memory`, `sha256`, `input`, `kubernetes`,
 //!     `sort`, `version`
 
@@ -62,6 +62,7 @@ pub mod server;
 pub mod service;
 mod sha256;
 mod sort;
+mod space;
 mod task;
 mod usage;
 mod version;

@@ -33,6 +33,7 @@ use crate::{
         profile::Profile,
         revgatepb::{InternalRaftRequest, internal_raft_request},
     },
+    space::{Decision, Level, Role, Work, decide},
 };
 
 /// Maximum number of entries that are committed and not yet applied. Above it, requests are refused.
@@ -198,13 +199,12 @@ impl Consensus {
         let reserve = &self.inner.member.reserve;
         let exceeds_reserve =
             reserve.disk_full_reason().is_some() && reserve.free_bytes() < bytes.saturating_add(reserve.kept_bytes());
-        if grows {
-            return Err(ApiError::DiskFull(reason));
+        let level = if exceeds_reserve || self.is_file_far_behind() { Level::Exhausted } else { Level::Full };
+        match decide(level, if grows { Work::Adds } else { Work::Frees }, Role::Leader) {
+            Decision::Allow => Ok(()),
+            Decision::Wait | Decision::Refuse if grows => Err(ApiError::DiskFull(reason)),
+            Decision::Wait | Decision::Refuse => Err(exhausted_reserve(&reason)),
         }
-        if exceeds_reserve || self.is_file_far_behind() {
-            return Err(exhausted_reserve(&reason));
-        }
-        Ok(())
     }
 
     /// Returns the reason if the disk has no space for a write in addition to the writes in progress. Without this

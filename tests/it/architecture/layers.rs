@@ -13,7 +13,7 @@ const fn module(name: &'static str, layer: u32) -> Module {
 }
 
 /// All top-level modules, from the highest layer to the lowest.
-pub(super) const MODULES: [Module; 33] = [
+pub(super) const MODULES: [Module; 34] = [
     module("main", 11),
     module("cli", 11),
     module("server", 11),
@@ -35,6 +35,7 @@ pub(super) const MODULES: [Module; 33] = [
     module("disk", 1),
     module("usage", 1),
     module("limits", 1),
+    module("space", 1),
     module("proto", 0),
     module("config", 0),
     module("error", 0),
