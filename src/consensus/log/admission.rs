@@ -21,6 +21,7 @@ use crate::{
     apply::growth_bytes,
     consensus::types::ProposalBatch,
     error::ApiError,
+    space::{Decision, Level, Role, Work, decide},
     wal::{PendingEntry, Reserve, Wal},
 };
 
@@ -77,10 +78,13 @@ impl Admission {
         }
         let pending = self.reserve.add_pending(bytes);
         let shortage = if self.reserve.needed_segment_bytes().is_some() { self.enlarge_reserve().await? } else { None };
-        let refusal = match shortage {
-            Some(reason) if adds_data(batch) => ApiError::DiskFull(reason),
-            Some(reason) if !self.reserve.fits_into_margin() => exhausted_reserve(&reason),
-            Some(_) | None => return Ok(pending),
+        let Some(reason) = shortage else { return Ok(pending) };
+        let level = if self.reserve.fits_into_margin() { Level::Full } else { Level::Exhausted };
+        let work = if adds_data(batch) { Work::Adds } else { Work::Frees };
+        let refusal = match decide(level, work, Role::Leader) {
+            Decision::Allow => return Ok(pending),
+            Decision::Wait | Decision::Refuse if work == Work::Adds => ApiError::DiskFull(reason),
+            Decision::Wait | Decision::Refuse => exhausted_reserve(&reason),
         };
         *self.refused_at.lock() = Some(Instant::now());
         Err(refusal)
