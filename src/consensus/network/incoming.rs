@@ -33,6 +33,7 @@ use crate::{
         peerpb::{self as pb, control_request::Request, control_response::Response, snapshot_response::Outcome},
         privatepb::EntrySample,
     },
+    space::{Decision, Level, Role, Work, decide},
 };
 
 const DONE: Response = Response::Done(pb::Empty {});
@@ -179,8 +180,13 @@ impl Consensus {
         // A follower needs less free disk space to accept an entry than the leader needs to propose it. Replication
         // therefore continues when all disks are nearly full.
         let is_full = || {
-            member.reserve.disk_full_reason().is_some()
-                && member.reserve.free_bytes() < bytes + member.log.unsynced_bytes() + member.reserve.kept_bytes() / 2
+            let needed_bytes = bytes + member.log.unsynced_bytes() + member.reserve.kept_bytes() / 2;
+            let level = match member.reserve.disk_full_reason() {
+                None => Level::Ample,
+                Some(_) if member.reserve.free_bytes() >= needed_bytes => Level::Full,
+                Some(_) => Level::Exhausted,
+            };
+            decide(level, Work::Adds, Role::Follower) != Decision::Allow
         };
         if bytes > 0 && (is_full() || member.log.has_backlog() || self.is_file_far_behind()) {
             return None;
