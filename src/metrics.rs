@@ -242,6 +242,10 @@ metrics! {
     );
     disk_full: IntGaugeVec =
         gauge_vec("revgate_disk_full", "1 while writes are refused because this file cannot grow.", &["file"]);
+    disk_missing_bytes: IntGauge = gauge(
+        "revgate_disk_missing_bytes",
+        "Further disk space that this member needs before it can follow its leader or delete keys; otherwise 0."
+    );
     compaction_running: IntGauge =
         gauge("revgate_compaction_running", "1 while a compaction deletes revisions from the backend file.");
     compaction_target_revision: IntGauge =

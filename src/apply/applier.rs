@@ -29,7 +29,7 @@ use super::{
     validate,
 };
 use crate::{
-    auth::{AuthStore, Identity},
+    auth::Identity,
     clock::{Clock, SourcedTime},
     config::Config,
     error::ApiError,
@@ -94,8 +94,8 @@ impl Applier {
         &self.state.members
     }
 
-    pub(crate) fn auth(&self) -> &Arc<AuthStore> {
-        &self.state.auth
+    pub(crate) fn state(&self) -> &ReplicatedState {
+        &self.state
     }
 
     /// Sets the member list to the Raft membership of the entry that is applied next.

@@ -9,6 +9,7 @@ use crate::{
         etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest, request_op},
         revgatepb::internal_raft_request::Request,
     },
+    space::Effect,
 };
 
 /// Maximum number of keys in a small deletion.
@@ -32,6 +33,11 @@ impl Deletion {
     /// Returns the memory that the deletion takes until it is in the data file, in bytes.
     pub(crate) fn memory_bytes(self) -> u64 {
         costs::deletion_bytes(self.keys, self.name_bytes)
+    }
+
+    /// Returns the space that the tombstones take in the data file.
+    pub(super) fn effect(self) -> Effect {
+        Effect::of_tombstones(self.keys, self.name_bytes)
     }
 
     /// Returns the part of a log entry that the deletion fills, in bytes. Apply cannot wait for a commit within an entry,
@@ -70,7 +76,7 @@ impl ReplicatedState {
         }
     }
 
-    fn range_deletion(&self, delete: &DeleteRangeRequest) -> Deletion {
+    pub(super) fn range_deletion(&self, delete: &DeleteRangeRequest) -> Deletion {
         if delete.range_end.is_empty() {
             return Deletion::default();
         }

@@ -14,6 +14,7 @@ mod auth;
 mod cluster;
 mod compare;
 mod deletion;
+mod demand;
 #[cfg(test)]
 pub(crate) mod fixture;
 mod follow;

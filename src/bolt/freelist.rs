@@ -16,6 +16,21 @@ const CLASSES: usize = u64::BITS as usize;
 /// First pages of the free runs that are reserved for a commit, by the length of the run in pages.
 pub(super) type Reserved = BTreeMap<u64, Vec<u64>>;
 
+/// The number of free runs and of their pages, by length class.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RunCounts([(u64, u64); CLASSES]);
+
+impl RunCounts {
+    pub(super) const NONE: RunCounts = RunCounts([(0, 0); CLASSES]);
+
+    /// Returns a lower bound for the pages that allocations of up to `count` pages get before one of them fails. Each
+    /// run is then shorter than `count`.
+    pub(super) fn usable_pages(&self, count: u64) -> u64 {
+        let usable = |&(runs, pages): &(u64, u64)| pages.saturating_sub(runs.saturating_mul(count.saturating_sub(1)));
+        self.0.iter().map(usable).sum()
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Freelist {
     /// Length of each free run, by its first page. Adjacent runs are merged.
@@ -24,6 +39,7 @@ pub(super) struct Freelist {
     by_length: BTreeSet<(u64, u64)>,
     /// First pages of all free runs, by length class.
     by_class: [BTreeSet<u64>; CLASSES],
+    counts: RunCounts,
     free_pages: u64,
     /// Freed runs that open read transactions may still need, by the commit that freed them.
     pending: BTreeMap<u64, Vec<Run>>,
@@ -36,6 +52,7 @@ impl Default for Freelist {
             by_first: BTreeMap::new(),
             by_length: BTreeSet::new(),
             by_class: [(); CLASSES].map(|()| BTreeSet::new()),
+            counts: RunCounts::NONE,
             free_pages: 0,
             pending: BTreeMap::new(),
             pending_pages: 0,
@@ -56,6 +73,10 @@ impl Freelist {
     /// Returns the number of freed pages that cannot be reused yet, because open read transactions may still need them.
     pub(super) fn pending_pages(&self) -> u64 {
         self.pending_pages
+    }
+
+    pub(super) fn run_counts(&self) -> RunCounts {
+        self.counts
     }
 
     /// Allocates `count` adjacent pages. Returns the first one.
@@ -167,6 +188,12 @@ impl Freelist {
         runs
     }
 
+    /// Returns the first free run that ends after `page`.
+    pub(super) fn run_from(&self, page: u64) -> Option<Run> {
+        let later = || self.by_first.range(page..).next().map(|(&first, &count)| Run { first, count });
+        self.last_before(page).filter(|run| run.end() > page).or_else(later)
+    }
+
     /// Returns the last free run that begins before `page`.
     fn last_before(&self, page: u64) -> Option<Run> {
         self.by_first.range(..page).next_back().map(|(&first, &count)| Run { first, count })
@@ -177,6 +204,8 @@ impl Freelist {
         self.by_first.insert(run.first, run.count);
         self.by_length.insert((run.count, run.first));
         self.by_class[class_of(run)].insert(run.first);
+        let (runs, pages) = &mut self.counts.0[class_of(run)];
+        (*runs, *pages) = (*runs + 1, *pages + run.count);
         self.free_pages += run.count;
     }
 
@@ -185,6 +214,8 @@ impl Freelist {
         debug_assert_eq!(count, Some(run.count), "only a whole run is removed");
         self.by_length.remove(&(run.count, run.first));
         self.by_class[class_of(run)].remove(&run.first);
+        let (runs, pages) = &mut self.counts.0[class_of(run)];
+        (*runs, *pages) = (*runs - 1, *pages - run.count);
         self.free_pages -= run.count;
         debug_assert_eq!(self.by_first.len(), self.by_length.len(), "both orders contain every run");
     }
@@ -246,6 +277,22 @@ mod tests {
                 assert_eq!(with(&[run(2, 1), run(100, length)]).allocate(count), Some(expected), "{count} of {length}");
             }
         }
+    }
+
+    #[test]
+    fn allocations_get_at_least_the_usable_pages() {
+        for seed in 0..200 {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let mut list = with(&Vec::from_iter((1..20).map(|place| run(100 * place, random.u64(1..99)))));
+            let count_max = random.u64(1..40);
+            let (usable, before) = (list.run_counts().usable_pages(count_max), list.pages());
+            while list.allocate(random.u64(1..=count_max)).is_some() {}
+            assert!(usable > 0 && before - list.pages() >= usable, "seed {seed}");
+        }
+        assert_eq!(
+            [1, 4, 8, 9].map(|count| with(&[run(5, 8), run(20, 2)]).run_counts().usable_pages(count)),
+            [10, 5, 1, 0]
+        );
     }
 
     #[test]

@@ -30,12 +30,39 @@ impl Db {
             let needed_bytes = state.file_bytes.saturating_add(missing_bytes);
             needed_bytes.checked_next_multiple_of(u64::from(state.meta.page_bytes)).unwrap_or(u64::MAX)
         };
+        grow_to(&self.inner, needed_bytes)?;
+        sync_length(&self.inner)
+    }
+
+    /// Extends the unused end of the file by at least `bytes`. Does not wait for a commit. The new length is durable
+    /// after [`Db::sync_length`], or after a commit that needs it.
+    pub(crate) fn allocate(&self, bytes: u64) -> Result<(), BoltError> {
+        let state = self.inner.state.lock();
+        if state.poisoned {
+            return Err(BoltError::Poisoned { path: self.inner.path.clone() });
+        }
+        let needed_bytes = state.file_bytes.saturating_add(bytes);
+        let needed_bytes = needed_bytes.checked_next_multiple_of(u64::from(state.meta.page_bytes)).unwrap_or(u64::MAX);
+        drop(state);
         grow_to(&self.inner, needed_bytes)
+    }
+
+    /// Makes the length of the file durable.
+    pub(crate) fn sync_length(&self) -> Result<(), BoltError> {
+        let _writer = self.inner.lock_writer()?;
+        sync_length(&self.inner)
     }
 }
 
-/// Grows the file to the length that a commit needs, with some space for later commits.
+/// Gives the file durably the length that a commit needs.
 pub(super) fn grow(inner: &Inner, meta: &Meta) -> Result<(), BoltError> {
+    grow_with_step(inner, meta)?;
+    let is_durable = meta.used_bytes() <= inner.state.lock().synced_bytes;
+    if is_durable { Ok(()) } else { sync_length(inner) }
+}
+
+/// Grows the file to the length that a commit needs, with some space for later commits.
+fn grow_with_step(inner: &Inner, meta: &Meta) -> Result<(), BoltError> {
     let (needed_bytes, file_bytes) = (meta.used_bytes(), inner.state.lock().file_bytes);
     if needed_bytes <= file_bytes {
         return Ok(());
@@ -52,8 +79,21 @@ pub(super) fn grow(inner: &Inner, meta: &Meta) -> Result<(), BoltError> {
     grow_to(inner, needed_bytes)
 }
 
-/// Durably grows the file to at least `needed_bytes`.
+/// Makes the length of the file durable. The caller must be the writer.
+fn sync_length(inner: &Inner) -> Result<(), BoltError> {
+    let state = inner.state.lock();
+    let (file_bytes, synced_bytes) = (state.file_bytes, state.synced_bytes);
+    drop(state);
+    if file_bytes > synced_bytes {
+        inner.poison_on_error(inner.file.sync_all().map_err(BoltError::io(&inner.path, "syncing the new length")))?;
+        inner.state.lock().synced_bytes = file_bytes;
+    }
+    Ok(())
+}
+
+/// Grows the file to at least `needed_bytes`.
 fn grow_to(inner: &Inner, needed_bytes: u64) -> Result<(), BoltError> {
+    let _resizing = inner.resizing.lock();
     let (file_bytes, map_bytes_max) = (inner.state.lock().file_bytes, inner.map_bytes_max);
     if needed_bytes <= file_bytes {
         return Ok(());
@@ -71,7 +111,6 @@ fn grow_to(inner: &Inner, needed_bytes: u64) -> Result<(), BoltError> {
             _ => BoltError::io(&inner.path, "allocating disk space")(source),
         }
     })?;
-    inner.poison_on_error(inner.file.sync_all().map_err(BoltError::io(&inner.path, "syncing the new length")))?;
     inner.map.set_readable(needed_bytes);
     inner.state.lock().file_bytes = needed_bytes;
     Ok(())

@@ -15,6 +15,7 @@ mod check;
 mod commit;
 mod cursor;
 mod error;
+mod free_space;
 mod freelist;
 mod grow;
 mod inspect;
@@ -46,7 +47,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::disk::{Disk, File};
 
-use freelist::Freelist;
+use freelist::{Freelist, RunCounts};
 use map::Map;
 use meta::{Meta, NO_FREELIST};
 use page::{Pages, Run};
@@ -114,6 +115,8 @@ struct Inner {
     state: Mutex<FileState>,
     /// Locked by the write transaction until it ends. Must be locked before `state`.
     writer: Mutex<Writer>,
+    /// Locked while the length of the file changes. Must be locked after `writer`, and before `state`.
+    resizing: Mutex<()>,
 }
 
 /// State of the file as of the last commit, and its open read transactions.
@@ -122,8 +125,12 @@ struct FileState {
     meta: Meta,
     /// Length of the file.
     file_bytes: u64,
+    /// The part of that length that is durable.
+    synced_bytes: u64,
     /// Free pages, including freed pages that open read transactions may still need.
     free_pages: u64,
+    /// Free pages that the next commit can use.
+    free_runs: RunCounts,
     /// Open read transactions, by the transaction id of the commit that they read.
     readers: BTreeMap<u64, Readers>,
     /// True if writes are refused, because an earlier write or sync failed or the freelist is inconsistent.
@@ -287,12 +294,7 @@ impl Db {
     /// Returns the number of bytes that commits can still use: free pages, the unused end of the file, and the space by
     /// which the file can grow. Includes freed pages that open read transactions may still need.
     pub fn free_bytes(&self) -> Result<u64, BoltError> {
-        let inner = &*self.inner;
-        let failed = BoltError::io(&inner.path, "reading the free disk space");
-        let disk_bytes = inner.file.free_disk_bytes().map_err(failed)?;
-        let state = inner.state.lock();
-        let growth_bytes = disk_bytes.min(inner.map_bytes_max.saturating_sub(state.file_bytes));
-        Ok(growth_bytes.saturating_add(state.free_bytes()))
+        Ok(self.growth_bytes()?.saturating_add(self.inner.state.lock().free_bytes()))
     }
 
     /// Returns the length up to which the file can grow, in bytes.

@@ -16,7 +16,7 @@ use crate::disk::{Disk, File, OpenMode, durable_rename, grow, sync_parent};
 use super::{
     Db, FileState, Inner, Options, Writer, address_space,
     error::BoltError,
-    freelist::Freelist,
+    freelist::{Freelist, RunCounts},
     meta::{META_PAGE_BYTES, Meta, NO_FREELIST, PAGE_BYTES_MIN},
     page::{self, FIRST_DATA_PAGE, HEADER_BYTES, Pages, Run},
     read::ReadTx,
@@ -102,7 +102,15 @@ fn map_file(file: Box<dyn File>, path: &Path, wanted_map_bytes: u64) -> Result<I
     // rewritten.
     let all_pages = file_bytes.div_ceil(u64::from(meta.page_bytes));
     let slot_high_water = slots.map(|slot| slot.map_or(all_pages, |meta| meta.high_water));
-    let state = FileState { meta, file_bytes, free_pages: 0, readers: Default::default(), poisoned: false };
+    let state = FileState {
+        meta,
+        file_bytes,
+        synced_bytes: file_bytes,
+        free_runs: RunCounts::NONE,
+        free_pages: 0,
+        readers: Default::default(),
+        poisoned: false,
+    };
     let writer = Writer { freelist: Freelist::default(), freelist_run: None, slot_high_water };
     Ok(Inner {
         path: path.to_owned(),
@@ -110,6 +118,7 @@ fn map_file(file: Box<dyn File>, path: &Path, wanted_map_bytes: u64) -> Result<I
         map,
         map_bytes_max,
         wanted_map_bytes,
+        resizing: Default::default(),
         state: Mutex::new(state),
         writer: Mutex::new(writer),
     })

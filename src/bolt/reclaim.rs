@@ -1,5 +1,6 @@
 //! Shrinks the file while it is in use. Pages are moved from the end of the file to free pages closer to its start, a
-//! few at a time, each time in a separate write transaction. Sparse leaves are merged. Then the free end is truncated.
+//! few at a time, each time in a separate write transaction. Sparse leaves are merged, and short free runs are joined.
+//! Then the free end is truncated.
 //!
 //! The file is truncated only above the high-water marks of the last commit, of the commit before it (whose meta page
 //! is used if the last one is damaged) and of every open read transaction. So neither crash recovery nor a reader can
@@ -9,10 +10,16 @@
 //! nested buckets are not moved; etcd's files have none.
 
 mod plan;
+mod slide;
 
-use super::{Inner, bucket_root::BucketRoot, cursor::Cursor, error::BoltError, page::Pages, write::WriteTx};
+use std::ops::Range;
+
+use super::{
+    Inner, bucket_root::BucketRoot, cursor::Cursor, error::BoltError, freelist::Reserved, page::Pages, write::WriteTx,
+};
 
 use plan::Plan;
+use slide::Slide;
 
 /// Maximum number of additional passes through the file. Each pass may free space for pages that did not fit anywhere
 /// in the previous one.
@@ -20,6 +27,8 @@ const PASSES_MAX: u32 = 8;
 /// Minimum number of free pages that are kept, regardless of `kept_free_percent`. The branches above a moved page need
 /// free pages too.
 const KEPT_PAGES_MIN: u64 = 16;
+/// Free runs are joined if they keep the file this part of the pages in use above its target. That writes most pages.
+const SLIDE_DIVISOR: u64 = 32;
 
 /// Limits for shrinking a file: how far it goes, and how much one step does.
 #[derive(Clone, Debug)]
@@ -53,6 +62,13 @@ impl Default for ReclaimLimits {
             step_reads_max: 2_048,
             step_truncated_bytes_max: 16 << 20,
         }
+    }
+}
+
+impl ReclaimLimits {
+    /// Returns the number of pages from which on a step moves no further ones.
+    fn step_pages(&self, pages: &Pages<'_>) -> u64 {
+        (self.step_bytes_max / u64::from(pages.page_bytes)).min(self.step_pages_max).max(1)
     }
 }
 
@@ -94,10 +110,12 @@ pub struct Reclaim {
     /// Number of additional passes that were started; see [`PASSES_MAX`].
     passes: u32,
     has_moved_pages: bool,
+    /// The pages in which free runs are still to be joined; `None` until that begins.
+    unjoined: Option<Range<u64>>,
     /// Total size of the pages with overflow that did not fit anywhere in this pass, in pages of the file.
     unplaced_pages: u64,
-    /// Free space that a truncation leaves in the file, in bytes.
-    kept_free_bytes: u64,
+    /// Unused end that a truncation leaves, in bytes.
+    kept_end_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,6 +127,8 @@ enum Phase {
     /// Moves all other pages. If overflow pages did not fit anywhere, this also moves single pages out of the way, so
     /// that the next pass finds longer free runs.
     MoveAll,
+    /// Joins the free runs that were too short, at most once in a run.
+    Slide,
     /// Truncates the free end of the file.
     Truncate,
 }
@@ -145,8 +165,9 @@ impl Reclaim {
             position: START,
             passes: 0,
             has_moved_pages: false,
+            unjoined: None,
             unplaced_pages: 0,
-            kept_free_bytes: 0,
+            kept_end_bytes: 0,
         }
     }
 
@@ -155,9 +176,14 @@ impl Reclaim {
         Reclaim { phase: Phase::Truncate, ..Reclaim::new(limits) }
     }
 
-    /// Makes the run leave free space for later commits, which cannot grow the file on a full disk.
-    pub(crate) fn keeping_free(self, bytes: u64) -> Reclaim {
-        Reclaim { kept_free_bytes: bytes, ..self }
+    /// Makes the run leave an unused end for later commits, which cannot grow the file on a full disk.
+    pub(crate) fn keep_end(&mut self, bytes: u64) {
+        self.kept_end_bytes = bytes;
+    }
+
+    /// Returns true if no further step moves pages.
+    pub(crate) fn is_truncating(&self) -> bool {
+        self.phase == Phase::Truncate
     }
 
     pub(super) fn step(&mut self, inner: &Inner) -> Result<ReclaimStep, BoltError> {
@@ -172,6 +198,9 @@ impl Reclaim {
         if self.phase != Phase::Merge && freelist.occupied_end(pages.high_water) <= target {
             self.phase = Phase::Truncate;
             return Ok(ReclaimProgress::More.into());
+        }
+        if self.phase == Phase::Slide {
+            return self.slide_step(tx, target);
         }
         let Some(tree) = self.locate(&pages, tx.meta.root)? else {
             self.end_pass();
@@ -206,6 +235,39 @@ impl Reclaim {
         Ok(ReclaimStep { progress: ReclaimProgress::More, pages_moved, bytes_truncated: 0 })
     }
 
+    fn slide_step(&mut self, tx: WriteTx<'_>, target: u64) -> Result<ReclaimStep, BoltError> {
+        let (pages, freelist) = (tx.pages, &tx.writer.freelist);
+        let end = freelist.occupied_end(pages.high_water);
+        if self.unjoined.is_none() && end - target <= (target / SLIDE_DIVISOR).max(self.limits.step_pages_max) {
+            self.phase = Phase::Truncate;
+            return Ok(ReclaimProgress::More.into());
+        }
+        // The old pages of each step must be free for the next one.
+        if freelist.pending_pages() > 0 {
+            return Ok(ReclaimProgress::Blocked.into());
+        }
+        let unjoined = self.unjoined.get_or_insert(1..end);
+        let run = freelist.run_from(unjoined.start - 1).filter(|run| run.end() < unjoined.end.min(end));
+        let Some(run) = run else {
+            self.end_pass();
+            return Ok(ReclaimProgress::More.into());
+        };
+        let slide = Slide::plan(&pages, freelist, tx.meta.root, run.end(), self.limits.step_pages(&pages))?;
+        unjoined.start = slide.next;
+        if slide.changes.is_empty() {
+            return Ok(ReclaimProgress::More.into());
+        }
+        // Without any reservation, a commit would leave an unchanged large value where it is.
+        let reserved = Reserved::from([(1, Vec::new())]);
+        let apply = |root: &mut _, pages: &_| plan::apply(&slide.changes, root, pages);
+        let pages_moved = match tx.rewrite(slide.bucket.as_deref(), self.limits.fill, reserved, apply) {
+            // A later run may be long enough for the pages after it.
+            Err(BoltError::DiskFull { .. } | BoltError::SizeLimit { .. }) => 0,
+            outcome => outcome.map(|_| slide.pages)?,
+        };
+        Ok(ReclaimStep { progress: ReclaimProgress::More, pages_moved, bytes_truncated: 0 })
+    }
+
     /// Returns the tree at the current position. Returns `None` at the end.
     fn locate(&self, pages: &Pages<'_>, root: u64) -> Result<Option<Tree>, BoltError> {
         Ok(match &self.position {
@@ -233,6 +295,12 @@ impl Reclaim {
                 self.unplaced_pages = 0;
                 Phase::MoveOverflow
             }
+            Phase::MoveAll if self.unjoined.is_none() => Phase::Slide,
+            // Pages that did not fit into the first short runs are now at the end of the file.
+            Phase::Slide => {
+                (self.has_moved_pages, self.unplaced_pages) = (false, 0);
+                Phase::MoveOverflow
+            }
             Phase::MoveAll | Phase::Truncate => Phase::Truncate,
         };
     }
@@ -248,10 +316,11 @@ impl Reclaim {
             return Ok(ReclaimProgress::More.into());
         }
         let page_bytes = u64::from(tx.meta.page_bytes);
+        let _resizing = inner.resizing.lock();
         let mut state = inner.state.lock();
         let by_metas = slots.into_iter().fold(tx.meta.high_water, u64::max) * page_bytes;
         let by_readers = state.readers.values().map(|readers| readers.high_water * page_bytes).fold(by_metas, u64::max);
-        let spare_bytes = state.free_bytes().saturating_sub(self.kept_free_bytes.next_multiple_of(page_bytes));
+        let spare_bytes = state.unused_end_bytes().saturating_sub(self.kept_end_bytes.next_multiple_of(page_bytes));
         let bytes_max = self.limits.step_truncated_bytes_max.max(page_bytes).min(spare_bytes);
         let kept_bytes = by_readers.max(state.file_bytes.saturating_sub(bytes_max));
         let bytes_truncated = state.file_bytes.saturating_sub(kept_bytes);
@@ -262,7 +331,7 @@ impl Reclaim {
         // New read transactions cannot need the truncated part, because they use the high-water mark of the last
         // commit.
         inner.map.truncate(kept_bytes);
-        state.file_bytes = kept_bytes;
+        (state.file_bytes, state.synced_bytes) = (kept_bytes, kept_bytes);
         drop(state);
         let truncated = inner.file.set_len(kept_bytes).and_then(|()| inner.file.sync_all());
         inner.poison_on_error(truncated.map_err(BoltError::io(&inner.path, "truncating the free end")))?;

@@ -202,7 +202,7 @@ impl<'db> WriteTx<'db> {
         // From here on, new read transactions see the commit.
         let mut state = self.inner.state.lock();
         state.meta = meta;
-        state.free_pages = freelist.pages();
+        (state.free_pages, state.free_runs) = (freelist.pages(), freelist.run_counts());
         Ok(CommitStats { bytes_written, spill: spill_time, write: start.elapsed() - spill_time })
     }
 

@@ -12,14 +12,13 @@ use tokio::{
 use super::{
     error::ConsensusError,
     leadership::Follower,
-    log::admission::exhausted_reserve,
     network::transport::{NoPeers, PeerError, Transport},
     proposer::ProposalCost,
     raft_thread::{self, ConsensusOptions, Member, Parts},
+    space::demand_of,
 };
 use crate::{
-    apply::{Applied, Applier, growth_bytes, validate},
-    auth::AuthStore,
+    apply::{Applied, Applier, ReplicatedState, validate},
     clock::Timekeeper,
     disk::Disk,
     error::ApiError,
@@ -33,7 +32,7 @@ use crate::{
         profile::Profile,
         revgatepb::{InternalRaftRequest, internal_raft_request},
     },
-    space::{Decision, Level, Role, Work, decide},
+    space::{Demand, Role, Work},
 };
 
 /// Maximum number of entries that are committed and not yet applied. Above it, requests are refused.
@@ -41,9 +40,6 @@ const APPLY_LAG_ENTRIES_MAX: u64 = 5_000;
 /// Like [`APPLY_LAG_ENTRIES_MAX`], for requests that revoke leases. The limit is higher because these requests free
 /// space.
 const APPLY_LAG_PRIORITY_ENTRIES_MAX: u64 = 10_000;
-
-/// Free disk space required per byte of a write. Each write goes to the log and to the backend file.
-pub(crate) const DISK_BYTES_PER_BYTE: u64 = 2;
 
 /// Raft state of this member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,7 +72,7 @@ pub(super) struct Inner {
     pub(super) member: Member,
     pub(super) members: Arc<Members>,
     pub(super) store: Store,
-    pub(super) auth: Arc<AuthStore>,
+    pub(super) state: ReplicatedState,
     pub(super) request_bytes_max: usize,
     /// Result of the Raft thread; `None` after a call to [`Consensus::shutdown`].
     pub(super) stopped: Mutex<Option<oneshot::Receiver<Result<(), ConsensusError>>>>,
@@ -113,11 +109,11 @@ impl Consensus {
         metrics: &Metrics,
     ) -> Result<Consensus, ConsensusError> {
         let (request_bytes_max, members) = (options.request_bytes_max, Arc::clone(applier.members()));
-        let auth = Arc::clone(applier.auth());
+        let state = applier.state().clone();
         let parts = Parts { options, transport, disk, store: store.clone(), metrics: metrics.clone() };
         let (member, stopped) = raft_thread::start(parts, applier).await?;
         let stopped = Mutex::new(Some(stopped));
-        let inner = Inner { member, members, store, auth, request_bytes_max, stopped };
+        let inner = Inner { member, members, store, state, request_bytes_max, stopped };
         Ok(Consensus { inner: Arc::new(inner) })
     }
 
@@ -150,11 +146,11 @@ impl Consensus {
         cost: ProposalCost,
     ) -> impl Future<Output = (Result<Applied, ApiError>, Option<Box<StageTimes>>)> {
         // Submit the command before creating the future, so that the future does not contain the command.
-        let submitted = self.check(&command.base).and_then(|bytes| {
+        let submitted = self.check(&command.base).and_then(|(bytes, demand)| {
             let mut encoded =
                 Vec::with_capacity(if command.extension.is_some() { command.encoded_len() } else { bytes });
             command.encode_raw(&mut encoded);
-            self.inner.member.proposals.propose(encoded, cost)
+            self.inner.member.proposals.propose(encoded, cost, demand)
         });
         match submitted {
             Ok(outcome) => Either::Left(outcome),
@@ -162,8 +158,8 @@ impl Consensus {
         }
     }
 
-    /// Checks that a command may be proposed, and returns its encoded size in bytes.
-    pub(super) fn check(&self, command: &InternalRaftRequest) -> Result<usize, ApiError> {
+    /// Checks that a command may be proposed, and returns its encoded size in bytes and its demand.
+    pub(super) fn check(&self, command: &InternalRaftRequest) -> Result<(usize, (Demand, Role)), ApiError> {
         let bytes = command.encoded_len();
         let bytes_max = match command.request {
             Some(internal_raft_request::Request::Follow(_)) => IMPORT_BYTES_MAX,
@@ -174,9 +170,12 @@ impl Consensus {
         }
         // An invalid command must not get into the log, because it might be impossible to decode.
         command.request.as_ref().map_or(Ok(()), validate::check)?;
-        self.check_disk_space(command, bytes as u64)?;
-        self.check_pressure(command)?;
-        Ok(bytes)
+        let (demand, role) = demand_of(&self.inner.state, command);
+        if role == Role::Proposer {
+            self.space().check(demand.work)?;
+        }
+        self.check_pressure(command, demand.work)?;
+        Ok((bytes, (demand, role)))
     }
 
     /// Returns the age of the oldest write that is in a log entry and not yet applied.
@@ -186,50 +185,10 @@ impl Consensus {
 
     /// Returns the reason why the log or the backend file cannot grow, or `None` if both can.
     pub fn disk_full_reason(&self) -> Option<String> {
-        self.inner.member.reserve.disk_full_reason().or_else(|| self.inner.store.shortage())
+        self.space().full_reason()
     }
 
-    /// Checks that there is disk space for a command.
-    ///
-    /// While the disk is full, only commands that free space are accepted, and only while the log's reserve lasts. A
-    /// record that does not fit would block itself and all later records.
-    pub(super) fn check_disk_space(&self, command: &InternalRaftRequest, bytes: u64) -> Result<(), ApiError> {
-        let Some(reason) = self.disk_full_reason().or_else(|| self.predict_disk_full(bytes)) else { return Ok(()) };
-        let grows = command.request.as_ref().is_some_and(|request| growth_bytes(request) > 0);
-        let reserve = &self.inner.member.reserve;
-        let exceeds_reserve =
-            reserve.disk_full_reason().is_some() && reserve.free_bytes() < bytes.saturating_add(reserve.kept_bytes());
-        let level = if exceeds_reserve || self.is_file_far_behind() { Level::Exhausted } else { Level::Full };
-        match decide(level, if grows { Work::Adds } else { Work::Frees }, Role::Leader) {
-            Decision::Allow => Ok(()),
-            Decision::Wait | Decision::Refuse if grows => Err(ApiError::DiskFull(reason)),
-            Decision::Wait | Decision::Refuse => Err(exhausted_reserve(&reason)),
-        }
-    }
-
-    /// Returns the reason if the disk has no space for a write in addition to the writes in progress. Without this
-    /// check, the member would acknowledge writes that the backend file cannot store.
-    fn predict_disk_full(&self, bytes: u64) -> Option<String> {
-        let store = &self.inner.store;
-        let in_progress_bytes = store.unwritten_bytes() + self.inner.member.proposals.waiting_bytes();
-        let needed_bytes = (in_progress_bytes + bytes).saturating_mul(DISK_BYTES_PER_BYTE);
-        if needed_bytes <= store.free_bytes() {
-            return None;
-        }
-        // Other processes may have freed space since the last commit.
-        let free_bytes = store.measure_free_bytes();
-        (needed_bytes > free_bytes).then(|| match store.exceeded_map_bytes(needed_bytes) {
-            Some(map_bytes) => format!(
-                "member/snap/db: the file would exceed {map_bytes} bytes, the size of its memory map (a restart with \
-                 more address space or a higher quota enlarges it)"
-            ),
-            None => format!(
-                "member/snap/db: writes in progress need {needed_bytes} bytes of disk space, {free_bytes} are free"
-            ),
-        })
-    }
-
-    fn check_pressure(&self, command: &InternalRaftRequest) -> Result<(), ApiError> {
+    fn check_pressure(&self, command: &InternalRaftRequest, work: Work) -> Result<(), ApiError> {
         let status = &self.inner.member.status;
         let lag_max = match command.request {
             Some(internal_raft_request::Request::LeaseRevoke(_)) => APPLY_LAG_PRIORITY_ENTRIES_MAX,
@@ -239,8 +198,7 @@ impl Consensus {
         // The proposal of a client that has given up stays in the queue, and no request holds its memory.
         let is_queue_long =
             self.inner.member.proposals.waiting_bytes() > self.inner.store.memory().shares().stalled_writes();
-        let grows = || command.request.as_ref().is_some_and(|request| growth_bytes(request) > 0);
-        if lag > lag_max || self.is_file_far_behind() || (is_queue_long && grows()) {
+        if lag > lag_max || self.is_file_far_behind() || (is_queue_long && work == Work::Adds) {
             return Err(ApiError::TooManyRequests);
         }
         Ok(())

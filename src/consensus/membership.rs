@@ -15,10 +15,7 @@ use super::{
     handle::Consensus,
     types::{LogId, Membership, Payload, position_of},
 };
-use crate::{error::ApiError, members::NewMember, proto::revgatepb::InternalRaftRequest};
-
-/// Maximum number of bytes that one member adds to a membership entry, excluding the member's URLs.
-const MEMBER_BYTES_MAX: usize = 128;
+use crate::{error::ApiError, members::NewMember, space::Work};
 
 /// A copy of the membership that can be edited and proposed.
 #[derive(Clone, Debug)]
@@ -56,8 +53,7 @@ impl Consensus {
     /// was made. The caller may then start again. After [`ApiError::LeaderChanged`], the outcome is unknown.
     pub async fn propose_membership(&self, draft: MembershipDraft) -> Result<(), ApiError> {
         let MembershipDraft { members, voters, base } = draft;
-        let bytes: usize = members.values().map(|member| MEMBER_BYTES_MAX + member.peer_urls.concat().len()).sum();
-        self.check_disk_space(&InternalRaftRequest::default(), bytes as u64)?;
+        self.space().check(Work::Control)?;
         let membership =
             Membership::new(vec![voters], members).map_err(|error| ApiError::Internal(error.to_string()))?;
         let is_unchanged = Precondition::LastMembershipLogId { last_membership_log_id: base };

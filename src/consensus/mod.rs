@@ -9,7 +9,6 @@ mod handle;
 mod integrity;
 mod leadership;
 mod log;
-mod log_space;
 mod member_status;
 mod membership;
 mod network;
@@ -22,6 +21,7 @@ mod read_quorum;
 mod samples;
 #[cfg(test)]
 pub(crate) mod sim;
+mod space;
 mod state_machine;
 #[cfg(test)]
 mod tests;
@@ -42,7 +42,6 @@ pub use self::{
     types::restored_voters,
 };
 pub(crate) use self::{
-    handle::DISK_BYTES_PER_BYTE,
     integrity::contradicts,
     network::transport::{CONTROL_BYTES_MAX, HintedResponse},
 };

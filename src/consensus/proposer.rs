@@ -38,6 +38,7 @@ use super::{
     leadership::Leadership,
     member_status::MemberStatus,
     network::{transport::PeerError, wire::read_refusal},
+    space,
     types::{ProposalBatch, Response, TypeConfig, Waiter},
 };
 use crate::{
@@ -47,6 +48,7 @@ use crate::{
     memory::{BATCH_BYTES_MAX, PROPOSALS_BYTES_MAX},
     metrics::{Metrics, StageTimes},
     proto::peerpb::{ForwardRequest, control_request, control_response},
+    space::{Demand, Role},
 };
 
 /// Maximum number of requests in one entry.
@@ -154,10 +156,11 @@ impl ProposalQueue {
         &self,
         command: Vec<u8>,
         cost: ProposalCost,
+        demand: (Demand, Role),
     ) -> Result<impl Future<Output = TimedOutcome>, ApiError> {
         let deadline = Instant::now() + self.request_timeout;
         let bytes = command.len().saturating_add(usize::try_from(cost.rewritten_bytes).unwrap_or(usize::MAX));
-        Ok(self.wait(self.enqueue(command, bytes, cost.permit, deadline)?, deadline))
+        Ok(self.wait(self.enqueue(command, bytes, cost.permit, demand, deadline)?, deadline))
     }
 
     async fn wait(&self, response: oneshot::Receiver<Response>, deadline: Instant) -> TimedOutcome {
@@ -196,10 +199,11 @@ impl ProposalQueue {
         command: Vec<u8>,
         bytes: usize,
         permit: Option<OwnedSemaphorePermit>,
+        demand: (Demand, Role),
         deadline: Instant,
     ) -> Result<oneshot::Receiver<Response>, ApiError> {
         let (recipient, response) = wakeups::channel();
-        let waiter = Waiter { recipient, submitted_at: self.metrics.time.now(), _permit: permit };
+        let waiter = Waiter { recipient, submitted_at: self.metrics.time.now(), demand, _permit: permit };
         let waiting_bytes = self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let refusal = if waiting_bytes > PROPOSALS_BYTES_MAX && !self.sender.is_closed() {
             ApiError::TooManyRequests
@@ -382,14 +386,14 @@ async fn propose_until(
 
 /// Appends a batch to the log if this member is the leader.
 async fn append(leadership: &Leadership, batch: &ProposalBatch) -> Result<Attempt, ApiError> {
-    let pending = leadership.admission.admit(batch).await?;
+    let claim = leadership.admission.admit(batch, space::combine(batch.demands())).await?;
     let (responder, response) = OneshotResponder::<TypeConfig, _>::new_pair();
     // A batch that has waited for an election would look like the work of a clock that is behind.
     let now = leadership.timekeeper.now();
     let is_stale =
         |time: SourcedTime| time.source != now.source || time.millis.abs_diff(now.millis) > TIME_AGE_MILLIS_MAX;
     let batch = if batch.time().is_some_and(is_stale) { batch.dated(now) } else { batch.clone() };
-    batch.set_pending(pending);
+    batch.set_claim(claim);
     leadership.raft.client_write_ff(batch, Some(responder)).await.map_err(|_| ApiError::Stopped)?;
     match response.await.map_err(|_| ApiError::Stopped)? {
         Ok(_) => Ok(Attempt::Applied),

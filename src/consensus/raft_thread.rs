@@ -29,12 +29,13 @@ use super::{
     },
     proposer::{ProposalQueue, forwarding::ForwardedBatches, proposal_queue},
     read_index::{self, ReadIndexQueue},
+    space::claim_unapplied,
     state_machine::{
         RaftHandle, StateMachine,
         disk_thread::DiskThread,
         snapshot::{IncomingName, SnapshotReceiver},
     },
-    types::{TypeConfig, is_sole_voter},
+    types::{TypeConfig, is_sole_voter, position_of},
 };
 use crate::{
     apply::Applier,
@@ -112,7 +113,6 @@ pub(super) struct Member {
     pub(super) proposals: ProposalQueue,
     pub(super) read_indexes: ReadIndexQueue,
     pub(super) status: Arc<MemberStatus>,
-    pub(super) reserve: Arc<wal::Reserve>,
     pub(super) log: LogStore,
     pub(super) snapshots: Arc<Mutex<SnapshotReceiver>>,
     pub(super) leadership: Arc<Leadership>,
@@ -185,6 +185,7 @@ pub(super) async fn run(
         let removed = IncomingName::remove_all(&*disk, &store.path().map_err(raft_error)?);
         removed.map_err(|error| raft_error(format!("failed to remove an incomplete snapshot: {error}")))?;
     }
+    claim_unapplied(applier.state(), &log);
     let state_machine =
         StateMachine::open(applier, store.clone(), log.clone(), log.status(), forwarded.clone(), metrics.clone())
             .map_err(raft_error)?;
@@ -205,7 +206,7 @@ pub(super) async fn run(
         raft: raft.clone(),
         status: log.status(),
         peers,
-        admission: Admission::new(log.clone()),
+        admission: Admission::new(log.clone(), store.clone()).map_err(ConsensusError::Thread)?,
         timekeeper: Timekeeper::new(clock),
         heartbeat_interval,
         election_timeout,
@@ -273,7 +274,8 @@ pub(super) fn open_log(
     let memory = Arc::clone(store.memory());
     let bytes_max = memory.shares().loaded_log();
     let wanted = wal::Wanted { from_index, needed_index: applied.index, bytes_max };
-    let (wal, recovered) = Wal::open_with(disk, &options.wal_dir, &metadata, wanted, wal_options, metrics)?;
+    let (wal, recovered) =
+        Wal::open_with(disk, &options.wal_dir, &metadata, wanted, wal_options, Arc::clone(store.space()), metrics)?;
     if recovered.metadata != metadata {
         let dir = options.wal_dir.display();
         return Err(ConsensusError::Raft(format!("the log in {dir} belongs to another member or cluster")));
@@ -365,7 +367,6 @@ impl Tasks {
                 proposals,
                 read_indexes,
                 status: Arc::clone(&self.status),
-                reserve: self.log.reserve(),
                 log: self.log.clone(),
                 snapshots: Arc::clone(&self.snapshots),
                 leadership: Arc::clone(&self.leadership),
@@ -385,9 +386,10 @@ impl Tasks {
                 self.leadership.publish(role.clone(), led_term_sender, &self.metrics),
                 async {
                     self.members.first_peer().wait().await;
+                    self.store.space().data(|data| data.has_peers = true);
                     tokio::join!(
-                        self.leadership.resign_on_disk_faults(&self.log, &self.store, || self.is_disk_full()),
-                        self.leadership.survey_disks(),
+                        self.leadership.resign_on_disk_faults(&self.log, &self.store),
+                        self.leadership.survey_disks(self.store.space()),
                         self.leadership.confirm_leader(),
                         self.leadership.notice_crashes()
                     );
@@ -454,24 +456,19 @@ impl Tasks {
         }
     }
 
-    fn is_disk_full(&self) -> bool {
-        self.log.reserve().disk_full_reason().is_some() || self.store.shortage().is_some()
-    }
-
     /// Returns true if the disk is full, or too full for the entries that clients send.
     fn lacks_space(&self) -> bool {
-        self.is_disk_full() || self.leadership.admission.is_refusing()
+        self.store.space().full_reason().is_some() || self.leadership.admission.is_refusing()
     }
 
-    /// Keeps the log as small as possible while the log or the backend file cannot grow. A smaller log also helps the
-    /// backend file, because both are usually on the same disk. If there are other members, also starts the regular
-    /// purges.
+    /// Keeps the log and the backend file as small as possible while one of them cannot grow, because both are usually
+    /// on the same disk. If there are other members, also starts the regular purges.
     async fn free_space(&self) {
         let mut checks = tokio::time::interval(DISK_FULL_CHECK_INTERVAL);
         loop {
             checks.tick().await;
             let is_full = self.lacks_space();
-            let is_short = self.log.reserve().is_disk_short();
+            let is_short = self.store.space().is_short();
             let is_due = is_short || !self.status.is_only_member();
             // A follower that is receiving a snapshot will need all entries after it.
             if is_full || (is_due && self.leadership.peers.snapshot_transfers.is_empty()) {
@@ -479,6 +476,9 @@ impl Tasks {
             }
             if is_full || is_short {
                 self.log.free_space();
+            }
+            if is_full {
+                self.store.free_space();
             }
             if let Some(transfer) = self.snapshots.try_lock().ok().and_then(|mut receiver| receiver.take_abandoned()) {
                 let remove = move || {
@@ -492,9 +492,16 @@ impl Tasks {
     }
 
     /// Returns the library's index of the last entry to purge. `previous` is the result for the previous purge.
-    fn purge_point(&self, previous: u64) -> Option<u64> {
+    async fn purge_point(&self, previous: u64) -> Option<u64> {
         let wanted = self.log.purge_point(self.lacks_space(), previous, self.store.used_bytes())?;
-        let unneeded = self.leadership.last_unneeded(self.log.last_before_newest_segment());
+        let overdue = self.log.last_before_newest_segment();
+        let mut unneeded = self.leadership.last_unneeded(overdue);
+        if (self.lacks_space() || self.store.space().is_short()) && self.status.elected_term().is_none() {
+            // A full leader passes its role to this member, and the others may have no space for a snapshot.
+            let (ends, purged) = (self.leadership.log_ends().await, self.log.stored().1);
+            let shortest = ends.iter().map(|end| position_of(end).index).filter(|end| *end >= purged).min();
+            unneeded = shortest.map_or(u64::MAX, |end| end.max(overdue));
+        }
         // The library counts entries from 0, the log from 1.
         Some(wanted.min(unneeded.min(self.status.applied()).checked_sub(1)?))
     }
@@ -505,7 +512,7 @@ impl Tasks {
         let mut previous = 0;
         loop {
             self.log.purge_requested().await;
-            let Some(upto) = self.purge_point(previous) else { continue };
+            let Some(upto) = self.purge_point(previous).await else { continue };
             let before = self.raft.metrics().borrow_watched().snapshot;
             if self.raft.trigger().snapshot().await.is_err() {
                 return;

@@ -59,7 +59,8 @@ impl Consensus {
 
     /// Stops the member and returns false if its log differs from the samples or the entries of the leader of `term`.
     pub(super) fn check_entries(&self, term: u64, samples: &[EntrySample], entries: &[Entry]) -> bool {
-        let Inner { member, members, store, auth, .. } = &*self.inner;
+        let Inner { member, members, store, state, .. } = &*self.inner;
+        let auth = &state.auth;
         let last = member.status.last_log();
         let repeated = entries.iter().map(sample_of).take_while(|sample| sample.index <= last);
         let differs = |sample: &EntrySample| member.log.cache().matches(sample) == Some(false);

@@ -75,7 +75,7 @@ impl Consensus {
     ) -> Result<Consensus, ConsensusError> {
         store.run_in_lockstep();
         let (request_bytes_max, members) = (options.request_bytes_max, Arc::clone(applier.members()));
-        let auth = Arc::clone(applier.auth());
+        let state = applier.state().clone();
         let parts = Parts { options, transport, disk, store: store.clone(), metrics };
         let log = raft_thread::open_log(&parts, DiskThread::default(), DiskThread::default())?;
         let log_disk = LogDisk { power: log_disk.power.child_token(), ..log_disk };
@@ -95,13 +95,13 @@ impl Consensus {
         });
         let Ok(member) = member.await else { return Err(stopped.await.unwrap().unwrap_err()) };
         Ok(Consensus {
-            inner: Arc::new(Inner { member, members, store, auth, request_bytes_max, stopped: Some(stopped).into() }),
+            inner: Arc::new(Inner { member, members, store, state, request_bytes_max, stopped: Some(stopped).into() }),
         })
     }
 
     /// Reports a full disk with this many bytes left in the log. `None` ends the fault.
     pub(crate) fn set_disk_full(&self, free_bytes: Option<u64>) {
-        *self.inner.member.reserve.simulated.lock() = free_bytes;
+        self.space().simulate_full_log(free_bytes);
     }
 
     /// Returns a function that tells if the tasks that wait for another role would have been woken since this call.

@@ -105,6 +105,12 @@ impl StateMachine {
         let apply = self.metrics.stages.of(Stage::Apply).begin();
         let began = apply.began();
         let outcomes = self.apply_commands(position, commands, has_waiters).await?;
+        match &entry.payload {
+            Payload::Normal(batch) => batch.set_applied(),
+            // A new leader may not have the entry that did not fit.
+            Payload::Blank => self.store.space().set_lack(None),
+            Payload::Membership(_) => {}
+        }
         if outcomes.iter().any(|outcome| matches!(outcome, Err(ApiError::DataLoss(_)))) {
             // The refusal depends on the damage, so the entry must never be applied again.
             let (done, flushed) = callback();
@@ -281,6 +287,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .await?;
         installed.await?;
         self.forwarded.clear();
+        self.store.space().set_lack(None);
         self.membership = meta.last_membership.clone();
         self.publish_restored();
         self.update_metrics();

@@ -28,8 +28,9 @@ use crate::{
     proto::{
         command::Command,
         privatepb::EntryTime,
-        revgatepb::{CommandBatch, InternalRaftRequest},
+        revgatepb::{CommandBatch, InternalRaftRequest, internal_raft_request},
     },
+    space::{Claim, Demand, Role},
     wal,
 };
 
@@ -84,6 +85,8 @@ pub(super) type Response = (Result<Applied, ApiError>, Option<StageTimes>);
 pub(super) struct Waiter {
     pub(super) recipient: Recipient<Response>,
     pub(super) submitted_at: Duration,
+    /// Disk space of the command, and the role in which a leader takes it.
+    pub(super) demand: (Demand, Role),
     /// Permit of a heavy command. Dropping it admits the next one.
     pub(super) _permit: Option<OwnedSemaphorePermit>,
 }
@@ -102,8 +105,8 @@ struct BatchInner {
     encoded: Bytes,
     waiters: Arc<Mutex<Vec<Waiter>>>,
     times: EntryTimes,
-    /// Space in the leader's log, until the entry is written.
-    pending: Mutex<Option<wal::PendingEntry>>,
+    /// Disk space on this member, until the entry is written and applied.
+    claim: Mutex<Option<Claim>>,
 }
 
 fn entry_time(time: SourcedTime) -> EntryTime {
@@ -141,7 +144,7 @@ impl ProposalBatch {
             encoded,
             waiters: Arc::new(Mutex::new(waiters)),
             times: EntryTimes::default(),
-            pending: Mutex::default(),
+            claim: Mutex::default(),
         }))
     }
 
@@ -155,7 +158,7 @@ impl ProposalBatch {
             encoded,
             waiters,
             times: EntryTimes::default(),
-            pending: Mutex::default(),
+            claim: Mutex::default(),
         }))
     }
 
@@ -202,15 +205,31 @@ impl ProposalBatch {
         Some(halves.map(|(commands, waiters)| ProposalBatch::new(commands, waiters, self.time())))
     }
 
-    /// Keeps the space of the batch in the log, even if its proposal times out before the log has written it.
-    pub(super) fn set_pending(&self, pending: wal::PendingEntry) {
-        *self.0.pending.lock() = Some(pending);
+    /// Returns the requests for an estimate of their effect, without copies. Apply reports a malformed one.
+    pub(super) fn requests(&self) -> impl Iterator<Item = internal_raft_request::Request> {
+        let commands = CommandBatch::decode(self.0.encoded.clone()).unwrap_or_default().commands;
+        commands.into_iter().filter_map(|command| InternalRaftRequest::decode(command).ok()?.request)
+    }
+
+    /// Returns the demands of the commands whose clients wait on this member.
+    pub(super) fn demands(&self) -> Vec<(Demand, Role)> {
+        self.0.waiters.lock().iter().map(|waiter| waiter.demand).collect()
+    }
+
+    /// Keeps the disk space of the batch, even if its proposal times out.
+    pub(super) fn set_claim(&self, claim: Claim) {
+        *self.0.claim.lock() = Some(claim);
+    }
+
+    /// Records that this member has applied the batch.
+    pub(super) fn set_applied(&self) {
+        self.0.claim.lock().iter_mut().for_each(Claim::applied);
     }
 
     /// Records that the batch is durable in the log of this member.
     pub(super) fn set_written(&self, times: wal::WriteTimes) {
         let _ = self.0.times.written.set(times);
-        *self.0.pending.lock() = None;
+        self.0.claim.lock().iter_mut().for_each(Claim::written);
     }
 
     pub(super) fn times(&self) -> &EntryTimes {

@@ -132,6 +132,8 @@ pub fn write_zeros(file: &dyn File, from: u64, to: u64) -> io::Result<()> {
 pub fn grow(file: &dyn File, from: u64, to: u64) -> io::Result<()> {
     let outcome = match file.allocate(from, to - from) {
         Err(error) if error.kind() == io::ErrorKind::Unsupported => write_zeros(file, from, to),
+        // A refused reservation may keep a part of the space.
+        Err(error) if is_full(&error) => Err(error),
         outcome => return outcome,
     };
     if outcome.is_err() {

@@ -40,7 +40,6 @@ impl<'a> Figures<'a> {
         revision_freeing(share: f64, is_memory: bool) -> Option<i64>;
         db_size_bytes() -> u64;
         db_size_in_use_bytes() -> u64;
-        free_bytes() -> u64;
         unwritten_bytes() -> u64;
         journal_bytes_after(position: Position) -> Option<u64>;
         open_reads(reads_max: usize) -> OpenReads;

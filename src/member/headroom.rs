@@ -16,16 +16,14 @@ use super::{
     space_rule::{Limit, Space},
 };
 use crate::{
-    apply::{self, Reservation, ReservedBytes},
+    apply::{self, Reservation},
     auth::Identity,
-    consensus::DISK_BYTES_PER_BYTE,
     error::ApiError,
-    mvcc::disk_reserve_bytes,
     proto::{
         etcdserverpb::AlarmType,
         revgatepb::{CommandBatch, InternalRaftRequest},
     },
-    wal,
+    space::SpaceAccount,
 };
 
 /// Interval at which the first waiting write checks its limits.
@@ -41,8 +39,8 @@ pub(crate) struct SpaceQueue {
     first: Mutex<()>,
     /// Size of the first waiting write, or 0.
     pub(crate) wanted_bytes: AtomicU64,
-    /// Size of the writes of followers that this leader has admitted, and not yet applied.
-    forwarded: ReservedBytes,
+    /// Size of the history that counts towards each limit, at the last check.
+    pub(crate) history_bytes: [AtomicU64; 3],
     /// Size of the largest write of a follower that was refused since the last check of the limits, or 0.
     pub(crate) refused_bytes: AtomicU64,
     /// True if waiting would not free the disk. Writes then use the remaining space.
@@ -71,7 +69,7 @@ impl Core {
         let store = &self.state.store;
         let (file, memory) = store.footprints();
         let disk_bytes = store.free_bytes().saturating_add(store.db_size_in_use_bytes() + log_bytes);
-        let disk_bytes_max = disk_bytes.saturating_sub(self.disk_spare_bytes());
+        let disk_bytes_max = disk_bytes.saturating_sub(store.space().spare_bytes());
         [
             Space { limit: Limit::Quota, bytes_max: self.quota.bytes_max.unwrap_or(u64::MAX), size: file, wanted },
             Space {
@@ -80,13 +78,13 @@ impl Core {
                 size: memory,
                 wanted: wanted.min(1),
             },
-            Space { limit: Limit::Disk, bytes_max: disk_bytes_max, size: file, wanted: DISK_BYTES_PER_BYTE * wanted },
+            Space {
+                limit: Limit::Disk,
+                bytes_max: disk_bytes_max,
+                size: file,
+                wanted: SpaceAccount::bytes_for_write(wanted),
+            },
         ]
-    }
-
-    /// Returns the free space that lets the data file and the log renew their reserves, in bytes.
-    pub(crate) fn disk_spare_bytes(&self) -> u64 {
-        2 * (disk_reserve_bytes(self.state.store.used_bytes()) + wal::first_bytes(self.settings.wal_segment_bytes))
     }
 
     /// Returns true if the member expects to make space in the quota and the memory for a write of `bytes`.
@@ -116,11 +114,7 @@ impl Core {
     }
 
     fn is_disk_tight(&self, bytes: u64) -> bool {
-        let store = &self.state.store;
-        let in_flight = self.quota.in_flight.total() + self.space_queue.forwarded.total();
-        let pending = DISK_BYTES_PER_BYTE * (store.unwritten_bytes() + in_flight + bytes);
-        let is_tight =
-            store.free_bytes() <= pending + self.disk_spare_bytes() || self.consensus.disk_full_reason().is_some();
+        let is_tight = self.state.store.space().is_tight(self.quota.in_flight.total() + bytes);
         is_tight && !self.space_queue.disk_stays_full.load(Ordering::Relaxed)
     }
 
@@ -156,25 +150,21 @@ impl Core {
         self.try_reserve(bytes)
     }
 
-    /// Reserves disk space for the encoded batch of a follower. Keep the reservation until the batch is applied.
+    /// Checks the disk space for the encoded batch of a follower.
     ///
     /// # Errors
-    /// Fails if the writes must wait for a compaction. A leader whose disk filled up could not log that compaction.
-    pub(crate) fn admit_forwarded(&self, batch: &[u8]) -> Result<Reservation, ApiError> {
+    /// Fails if the writes must wait for a compaction.
+    pub(crate) fn admit_forwarded(&self, batch: &[u8]) -> Result<(), ApiError> {
         let queue = &self.space_queue;
-        let (reservation, _) = queue.forwarded.reserve(batch.len() as u64);
-        if !self.is_disk_tight(0) || !self.consensus.status().is_leader {
-            return Ok(reservation);
+        if !self.is_disk_tight(batch.len() as u64) || !self.consensus.status().is_leader {
+            return Ok(());
         }
-        drop(reservation);
         // Consensus reports a malformed batch.
         let commands = CommandBatch::decode(batch).unwrap_or_default().commands;
         let commands = commands.into_iter().filter_map(|command| InternalRaftRequest::decode(command).ok());
-        let sizes: Vec<u64> = commands.map(|command| self.permitted_growth_bytes(command)).collect();
-        let (reservation, _) = queue.forwarded.reserve(sizes.iter().sum());
-        let largest = sizes.into_iter().max().unwrap_or(0);
-        if largest == 0 || !self.is_disk_tight(0) {
-            return Ok(reservation);
+        let largest = commands.map(|command| self.permitted_growth_bytes(command)).max().unwrap_or(0);
+        if largest == 0 {
+            return Ok(());
         }
         queue.refused_bytes.fetch_max(largest, Ordering::Relaxed);
         self.state.store.flush(Box::new(drop));

@@ -1,5 +1,7 @@
 //! The part of the history in reports about a full store.
 
+use std::sync::atomic::Ordering;
+
 use super::{Core, WorkKind, space_rule::Limit};
 use crate::input::format_bytes;
 
@@ -18,8 +20,7 @@ impl Core {
             return used_bytes;
         }
         // The sizes in the store are behind a lock that apply may hold.
-        let history = self.metrics.expendable_history.with_label_values(&[limit.name()]);
-        used_bytes.saturating_sub(history.get().unsigned_abs())
+        used_bytes.saturating_sub(self.space_queue.history_bytes[limit as usize].load(Ordering::Relaxed))
     }
 
     /// Returns the size of the history and the flags that limit it, if it is a cause of a full store or disk.

@@ -21,6 +21,7 @@ use crate::{
         etcdserverpb::LeaseRevokeRequest,
         revgatepb::{InternalRaftRequest, RequestHeader, internal_raft_request::Request},
     },
+    space::Work,
     usage::RateReservation,
 };
 
@@ -90,7 +91,7 @@ impl Core {
         request: Request,
         extension: Option<&'a Extension>,
     ) -> Pending<'a, UnaryResponse<Applied>> {
-        let adds_data = apply::growth_bytes(&request) > 0;
+        let adds_data = self.state.demand(&request).work == Work::Adds;
         if !adds_data || self.compacts_before_full() {
             let write = move || self.commit_once(caller, request.clone(), extension);
             return Box::pin(self.wait_for_leader_disk(adds_data, write));

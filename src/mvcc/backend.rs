@@ -5,7 +5,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Instant,
 };
@@ -17,7 +17,10 @@ use super::{
     BucketWrite, Callback, LogPosition, MvccError, Replacement, StoreOptions,
     commit_queue::{CommitQueue, CompactionRequest, PendingWrites},
 };
-use crate::memory::MemoryAccount;
+use crate::{
+    memory::MemoryAccount,
+    space::{Effect, SpaceAccount},
+};
 
 /// A commit starts when `1 / URGENT_SHARE` of its maximum size waits, so that a long interval takes no more memory.
 const URGENT_SHARE: u64 = 4;
@@ -30,10 +33,12 @@ pub(super) struct Backend {
     /// Wakes the backend thread.
     wake: Condvar,
     has_failed: AtomicBool,
-    unwritten_bytes: IntGauge,
+    unwritten_bytes: AtomicU64,
+    unwritten_gauge: IntGauge,
     commit_ops_max: usize,
     commit_bytes_max: u64,
     memory: Arc<MemoryAccount>,
+    space: Arc<SpaceAccount>,
 }
 
 pub(super) struct Pending {
@@ -52,8 +57,8 @@ pub(super) struct Pending {
     pub(super) flushes: Vec<Flush>,
     /// Callback that resumes the apply loop after the next commit; `None` if the loop is not waiting.
     pub(super) resume: Option<Box<dyn FnOnce() + Send>>,
-    /// True while the disk is too full for a commit.
-    pub(super) is_postponed: bool,
+    /// True if the member lacks disk space, and the backend thread has not reacted yet.
+    pub(super) must_free_space: bool,
     /// Callers that wait for a defragmentation.
     pub(super) defragments: Vec<Callback>,
     pub(super) replacement: Option<(Box<Replacement>, Callback)>,
@@ -89,7 +94,7 @@ impl Pending {
             awaits_log: false,
             flushes: Vec::new(),
             resume: None,
-            is_postponed: false,
+            must_free_space: false,
             defragments: Vec::new(),
             replacement: None,
             stop: None,
@@ -106,7 +111,7 @@ impl Pending {
 
     /// Discards all entries, because a new file contains the entries up to `position`. Returns their compactions.
     pub(super) fn skip_to(&mut self, position: LogPosition) -> Vec<CompactionRequest> {
-        (self.last_position, self.durable, self.is_postponed) = (position, position, false);
+        (self.last_position, self.durable) = (position, position);
         std::mem::take(&mut self.queue).take_compactions().collect()
     }
 
@@ -120,17 +125,20 @@ impl Backend {
     pub(super) fn new(
         durable: LogPosition,
         options: &StoreOptions,
-        unwritten_bytes: IntGauge,
+        unwritten_gauge: IntGauge,
         memory: Arc<MemoryAccount>,
+        space: Arc<SpaceAccount>,
     ) -> Backend {
         Backend {
             pending: Mutex::new(Pending::new(durable)),
             wake: Condvar::new(),
             has_failed: AtomicBool::new(false),
-            unwritten_bytes,
+            unwritten_bytes: AtomicU64::new(0),
+            unwritten_gauge,
             commit_ops_max: options.commit_ops_max,
             commit_bytes_max: options.commit_bytes_max,
             memory,
+            space,
         }
     }
 
@@ -176,9 +184,9 @@ impl Backend {
     }
 
     /// Counts changes of keys in the log entry in progress.
-    pub(super) fn count_changes(&self, count: usize, bytes: u64) {
+    pub(super) fn count_changes(&self, count: usize, bytes: u64, effect: Effect) {
         let mut pending = self.pending.lock();
-        pending.open.count_changes(count, bytes);
+        pending.open.count_changes(count, bytes, effect);
         self.publish_unwritten(&pending);
     }
 
@@ -206,7 +214,7 @@ impl Backend {
         let entry = std::mem::take(&mut pending.open);
         pending.queue.push(entry, position, revision, self.commit_bytes_max());
         pending.last_position = position;
-        self.publish_unwritten(&pending);
+        self.report_unwritten(&pending);
         // The thread sleeps until the commit interval is over. Wake it only if a new interval starts or the commit
         // became urgent.
         if before != (true, self.is_urgent(&pending)) {
@@ -219,21 +227,30 @@ impl Backend {
         pending.queue.is_urgent(self.commit_ops_max, self.commit_bytes_max() / URGENT_SHARE)
     }
 
-    /// Updates the metric of the unwritten bytes.
-    pub(super) fn publish_unwritten(&self, pending: &Pending) {
-        self.unwritten_bytes.set((pending.open.bytes() + pending.queue.unwritten_bytes()) as i64);
+    /// Updates the number of unwritten bytes.
+    fn publish_unwritten(&self, pending: &Pending) {
+        let bytes = pending.open.bytes() + pending.queue.unwritten_bytes();
+        self.unwritten_bytes.store(bytes, Ordering::Relaxed);
+        self.unwritten_gauge.set(bytes as i64);
+    }
+
+    /// Updates the number of unwritten bytes, and reports the complete entries to the account. The entry in progress
+    /// still has its claim.
+    pub(super) fn report_unwritten(&self, pending: &Pending) {
+        self.publish_unwritten(pending);
+        self.space.data(|data| data.unwritten = pending.queue.unwritten_effect());
     }
 
     /// Returns the size of all applied changes that are not in the file yet, in bytes.
     pub(super) fn unwritten_bytes(&self) -> u64 {
-        self.unwritten_bytes.get().cast_unsigned()
+        self.unwritten_bytes.load(Ordering::Relaxed)
     }
 
     /// Calls `resume` after the next commit. If no commit can succeed now, returns false and never calls `resume`. The
     /// apply loop must then continue without waiting, because deletes and compactions free space on a full disk.
     pub(super) fn resume_after_commit(&self, resume: Box<dyn FnOnce() + Send>) -> bool {
         let mut pending = self.pending.lock();
-        if pending.is_postponed || pending.refusal().is_some() {
+        if self.space.data(|data| data.is_stalled) || pending.refusal().is_some() {
             return false;
         }
         pending.resume = Some(resume);
@@ -249,6 +266,12 @@ impl Backend {
         }
         let position = pending.last_position;
         pending.flushes.push(Flush { position, done });
+        self.wake(pending);
+    }
+
+    pub(super) fn free_space(&self) {
+        let mut pending = self.pending.lock();
+        pending.must_free_space = true;
         self.wake(pending);
     }
 

@@ -17,11 +17,11 @@ use std::{
 
 use super::{
     Callback, KeyChange, MvccError, Replacement,
+    allocation::is_disk_full,
     backend::{Flush, Pending, Stop},
     buckets,
     commit_queue::{CompactionRequest, EntryGroup},
     compaction::Compaction,
-    disk_reserve::{DiskReserve, is_disk_full},
     obsolete::ObsoleteRecords,
     reclaim::Reclaimer,
     shared::{Revisions, Shared},
@@ -34,6 +34,8 @@ use crate::{background::BackgroundThread, bolt};
 const STEP_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Longest pause before the next attempt on a full disk.
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// Size of a commit that fits into the last part of the reserve, in bytes. A larger commit leaves that much.
+const UNCHECKED_BYTES_MAX: u64 = 256 << 10;
 
 pub(super) struct BackendThread {
     shared: Arc<Shared>,
@@ -58,6 +60,7 @@ enum Work {
     Commit,
     Compact,
     AllocateReserve,
+    FreeSpace,
     Reclaim,
     StartDefragment,
     Replace(Box<Replacement>, Callback),
@@ -76,7 +79,7 @@ impl BackendThread {
         let unfinished = unfinished.map(|revision| CompactionRequest::new(revision, None));
         BackendThread {
             compaction: unfinished.map(|request| Compaction::new(request, &shared)),
-            reclaimer: Reclaimer::new(&db),
+            reclaimer: Reclaimer::new(),
             shared,
             db,
             postponed: None,
@@ -109,6 +112,7 @@ impl BackendThread {
                 Work::Commit => self.commit()?,
                 Work::Compact => self.compact()?,
                 Work::AllocateReserve => self.allocate_reserve()?,
+                Work::FreeSpace => self.free_space()?,
                 Work::Reclaim => self.reclaim()?,
                 Work::StartDefragment => self.reclaimer.start_requested(&self.shared, &self.db),
                 Work::Replace(replacement, done) => self.replace(*replacement, done),
@@ -132,6 +136,9 @@ impl BackendThread {
             }
             if !pending.defragments.is_empty() && !self.reclaimer.is_requested() {
                 return Work::StartDefragment;
+            }
+            if std::mem::take(&mut pending.must_free_space) {
+                return Work::FreeSpace;
             }
             let due = [
                 (self.commit_at(&pending), Work::Commit),
@@ -165,10 +172,7 @@ impl BackendThread {
     /// Writes the oldest log entries in one transaction, up to the limit in bytes.
     fn commit(&mut self) -> Result<(), MvccError> {
         let outcome = self.commit_oldest();
-        let mut pending = self.shared.backend.pending.lock();
-        pending.is_postponed = self.postponed.is_some();
-        let resume = pending.resume.take();
-        drop(pending);
+        let resume = self.shared.backend.pending.lock().resume.take();
         if let Some(resume) = resume {
             resume();
         }
@@ -176,15 +180,24 @@ impl BackendThread {
     }
 
     fn commit_oldest(&mut self) -> Result<(), MvccError> {
-        let is_disk_full = self.postponed.is_some() || self.shared.reserve.shortage().is_some();
         let mut pending = self.shared.backend.pending.lock();
-        if is_disk_full && pending.queue.since().is_some() {
+        if self.postponed.is_some() && pending.queue.since().is_some() {
             drop(pending);
             return self.commit_on_full_disk();
         }
         let groups = pending.queue.take(self.shared.backend.commit_bytes_max());
         drop(pending);
-        match DiskReserve::check_large_commit(&self.db, groups.iter().map(|group| group.writes.bytes()).sum()) {
+        self.commit_if_allocated(groups)
+    }
+
+    /// Writes groups unless they would take the pages that compactions need. Their claims have allocated the space,
+    /// except in a file that a power cut or an earlier release has left on a full disk.
+    fn commit_if_allocated(&mut self, groups: Vec<EntryGroup>) -> Result<(), MvccError> {
+        let bytes: u64 = groups.iter().map(|group| group.writes.bytes()).sum();
+        if bytes < UNCHECKED_BYTES_MAX {
+            return self.commit_groups(groups, None);
+        }
+        match self.db.ensure_free_bytes(bytes + UNCHECKED_BYTES_MAX) {
             Ok(()) => self.commit_groups(groups, None),
             Err(error) => self.put_back(groups, error),
         }
@@ -208,10 +221,7 @@ impl BackendThread {
             }
         }
         let oldest = self.shared.backend.pending.lock().queue.take(0);
-        match DiskReserve::check_commit(&self.db, oldest.iter().map(|group| group.writes.bytes()).sum()) {
-            Ok(()) => self.commit_groups(oldest, None),
-            Err(error) => self.put_back(oldest, error),
-        }
+        self.commit_if_allocated(oldest)
     }
 
     /// Puts groups back into the queue after a failed write. If the disk is full, the next commit tries again. Any
@@ -221,7 +231,10 @@ impl BackendThread {
         if !is_disk_full(&error) {
             return Err(error.into());
         }
-        self.shared.reserve.report_shortage(&error);
+        self.shared.space.data(|data| {
+            data.refused(error.to_string());
+            data.is_stalled = true;
+        });
         let retry_at = Instant::now() + self.retry_pause();
         self.reserve_at = Some(retry_at);
         self.postponed = Some((error.into(), retry_at));
@@ -232,6 +245,7 @@ impl BackendThread {
     fn commit_groups(&mut self, groups: Vec<EntryGroup>, compacted: Option<i64>) -> Result<(), MvccError> {
         self.postponed = None;
         let Some(last) = groups.last() else {
+            self.shared.space.data(|data| data.is_stalled = false);
             self.answer_flushes();
             return Ok(());
         };
@@ -247,6 +261,10 @@ impl BackendThread {
             Ok(stats) => stats,
             Err(error) => return self.put_back(groups, error),
         };
+        // The account must learn of the used pages before it drops the changes.
+        self.db.release_pages()?;
+        self.shared.measure_space()?;
+        self.shared.space.data(|data| data.is_stalled = false);
         {
             // The quota counts the unwritten bytes plus the bytes in use. Update the unwritten bytes first: otherwise
             // the bytes of this commit would count twice for a moment, and could raise an alarm. Between the two
@@ -254,7 +272,7 @@ impl BackendThread {
             // the meantime.
             let mut pending = self.shared.backend.pending.lock();
             pending.queue.committed();
-            self.shared.backend.publish_unwritten(&pending);
+            self.shared.backend.report_unwritten(&pending);
             self.shared.publish_file_metrics(&self.db);
         }
         running.end();
@@ -345,9 +363,12 @@ impl BackendThread {
         if let Some(journal) = &mut *self.shared.journal.lock() {
             journal.restart(&db, self.shared.state_digest());
         }
+        // An error can be ignored here, because the reserve is allocated next.
+        drop(db.release_pages().and_then(|_| self.shared.measure_space()));
+        self.shared.space.data(|data| data.is_stalled = false);
         let mut pending = backend.pending.lock();
         let mut requests = pending.skip_to(position);
-        backend.publish_unwritten(&pending);
+        backend.report_unwritten(&pending);
         drop(pending);
         requests.extend(self.compaction.take().map(|compaction| compaction.request));
         requests.extend(contents.unfinished_compaction.map(|revision| CompactionRequest::new(revision, None)));
@@ -357,7 +378,7 @@ impl BackendThread {
         }
         self.shared.publish_file_metrics(&db);
         *self.shared.reclaim.lock() = None;
-        (self.reclaimer, self.postponed, self.reserve_at) = (Reclaimer::new(&db), None, Some(Instant::now()));
+        (self.reclaimer, self.postponed, self.reserve_at) = (Reclaimer::new(), None, Some(Instant::now()));
         (self.db, self.obsolete) = (db, ObsoleteRecords::default());
         self.after_commit();
         self.answer_flushes();
@@ -368,6 +389,7 @@ impl BackendThread {
     fn compact(&mut self) -> Result<(), MvccError> {
         let Some(compaction) = &mut self.compaction else { return Ok(()) };
         let started = Instant::now();
+        let has_written = compaction.is_writing();
         let outcome = compaction.step(&self.shared, &self.db, &self.helper, &mut self.obsolete);
         // Pause at least as long as the step took, to use no more than half of a processor and half of the disk's
         // syncs. The duration includes waiting for a processor on the low-priority thread, so it is capped.
@@ -377,6 +399,7 @@ impl BackendThread {
         let pause = match outcome {
             Ok(Some(pause)) => pause.max(took),
             Ok(None) => {
+                self.reclaimer.after_compaction();
                 let position = self.shared.backend.durable();
                 let callbacks = self.compaction.take().map(|compaction| compaction.request.callbacks);
                 callbacks.into_iter().flatten().for_each(|done| done(Ok(position)));
@@ -397,9 +420,9 @@ impl BackendThread {
             Err(error) => return Err(error),
         };
         self.compact_at = Instant::now() + pause;
-        // An outdated value would make `--compact-before-full` delete more.
-        // An error can be ignored here, because the next commit measures again.
-        drop(self.shared.reserve.measure_free_bytes(&self.db));
+        if has_written {
+            self.allocate_reserve()?;
+        }
         self.after_commit();
         Ok(())
     }
@@ -439,9 +462,9 @@ impl BackendThread {
     /// Does one short step to reclaim unused space. Answers all waiting callers at the end of a requested run.
     fn reclaim(&mut self) -> Result<(), MvccError> {
         let is_requested = self.reclaimer.is_requested();
-        if let Some(result) = self.reclaimer.step(&self.shared, &self.db)?
-            && is_requested
-        {
+        let result = self.reclaimer.step(&self.shared, &self.db)?;
+        self.allocate_reserve()?;
+        if let Some(result) = result.filter(|_| is_requested) {
             let mut pending = self.shared.backend.pending.lock();
             let result = result.map(|()| pending.durable);
             let callbacks = std::mem::take(&mut pending.defragments);
@@ -451,13 +474,21 @@ impl BackendThread {
         Ok(())
     }
 
-    /// Allocates the reserve, so that a full disk is noticed before a commit fails.
+    /// Allocates the reserve, so that a full disk is noticed before a write is refused.
     fn allocate_reserve(&mut self) -> Result<(), MvccError> {
-        // While a commit waits for space, leave all available space to it.
-        let is_complete = self.postponed.is_none() && self.shared.reserve.allocate(&self.db)?;
+        self.db.release_pages()?;
+        self.shared.report_keys();
+        let is_complete = self.shared.allocate_space()?;
         self.reserve_at = (!is_complete).then(|| Instant::now() + self.retry_pause());
-        if is_complete {
-            self.shared.metrics.db_total_size.set(self.db.size_bytes() as i64);
+        Ok(self.db.sync_length()?)
+    }
+
+    /// Frees what the file can free by itself on a full disk. A commit replaces estimates by real sizes.
+    fn free_space(&mut self) -> Result<(), MvccError> {
+        self.commit()?;
+        self.allocate_reserve()?;
+        if self.compaction.is_none() {
+            self.reclaimer.start_on_full_disk(&self.shared, &self.db);
         }
         Ok(())
     }

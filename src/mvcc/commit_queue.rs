@@ -12,6 +12,7 @@ use std::{
 use bytes::Bytes;
 
 use super::MvccError;
+use crate::space::Effect;
 
 /// Overhead in bytes counted for a bucket write, in addition to its key and value.
 const BUCKET_WRITE_OVERHEAD_BYTES: u64 = 64;
@@ -81,6 +82,7 @@ pub(super) struct PendingWrites {
     pub(super) compaction: Option<CompactionRequest>,
     ops: usize,
     bytes: u64,
+    effect: Effect,
 }
 
 impl PendingWrites {
@@ -89,15 +91,18 @@ impl PendingWrites {
     }
 
     /// Counts changes of keys.
-    pub(super) fn count_changes(&mut self, ops: usize, bytes: u64) {
+    pub(super) fn count_changes(&mut self, ops: usize, bytes: u64, effect: Effect) {
         self.ops += ops;
         self.bytes += bytes;
+        self.effect = self.effect + effect;
     }
 
     /// Adds a write, which replaces an earlier one to the same key.
     pub(super) fn write(&mut self, BucketWrite { bucket, key, value }: BucketWrite) {
         self.ops += 1;
-        self.bytes += cost_bytes(&key, value.as_ref());
+        let bytes = cost_bytes(&key, value.as_ref());
+        self.bytes += bytes;
+        self.effect = self.effect + Effect::ROW.or(Effect::of_put(bytes));
         match self.buckets.entry((bucket, key)) {
             Entry::Vacant(entry) => _ = entry.insert(value),
             Entry::Occupied(mut entry) => {
@@ -136,6 +141,7 @@ pub(super) struct CommitQueue {
     groups: VecDeque<EntryGroup>,
     /// Size of the groups that a commit is writing, in bytes.
     committing_bytes: u64,
+    committing_effect: Effect,
 }
 
 impl CommitQueue {
@@ -151,6 +157,11 @@ impl CommitQueue {
     /// Returns the size of all entries that are not in the file yet, in bytes.
     pub(super) fn unwritten_bytes(&self) -> u64 {
         self.committing_bytes + self.waiting_bytes()
+    }
+
+    /// Returns the space that these entries will take in the file.
+    pub(super) fn unwritten_effect(&self) -> Effect {
+        self.groups.iter().fold(self.committing_effect, |sum, group| sum + group.writes.effect)
     }
 
     fn waiting_bytes(&self) -> u64 {
@@ -171,6 +182,7 @@ impl CommitQueue {
             if bytes <= last.writes.bytes.max(commit_bytes_max / Self::GROUPS_PER_COMMIT) {
                 last.writes.ops += entry.ops;
                 last.writes.bytes = bytes;
+                last.writes.effect = last.writes.effect + entry.effect;
                 last.writes.buckets.extend(entry.buckets);
                 if let Some(request) = entry.compaction {
                     CompactionRequest::merge(&mut last.writes.compaction, request);
@@ -202,18 +214,19 @@ impl CommitQueue {
     fn take_first(&mut self, count: usize) -> Vec<EntryGroup> {
         let taken: Vec<_> = self.groups.drain(..count).collect();
         self.committing_bytes = taken.iter().map(|group| group.writes.bytes).sum();
+        self.committing_effect = taken.iter().fold(Effect::default(), |sum, group| sum + group.writes.effect);
         taken
     }
 
     /// Puts groups back at the front of the queue after a failed commit.
     pub(super) fn put_back(&mut self, groups: Vec<EntryGroup>) {
-        self.committing_bytes = 0;
+        self.committed();
         groups.into_iter().rev().for_each(|group| self.groups.push_front(group));
     }
 
     /// Marks the groups taken last as written to the file.
     pub(super) fn committed(&mut self) {
-        self.committing_bytes = 0;
+        (self.committing_bytes, self.committing_effect) = Default::default();
     }
 
     /// Removes all groups with an entry after `index`. Returns their compactions.
@@ -236,7 +249,7 @@ mod tests {
 
     fn changes(bytes: u64) -> PendingWrites {
         let mut writes = PendingWrites::default();
-        writes.count_changes(1, bytes);
+        writes.count_changes(1, bytes, Effect::of_put(bytes));
         writes
     }
 

@@ -78,6 +78,11 @@ impl Compaction {
         CompactionProgress { phase, done_revision, target_revision, waiting, age: Duration::ZERO }
     }
 
+    /// Returns true if the next step changes the file.
+    pub(super) fn is_writing(&self) -> bool {
+        matches!(self.phase, Phase::File(_) | Phase::Finish)
+    }
+
     /// Does one short step of the work. Returns the minimum pause before the next step, or `None` if the compaction is
     /// complete and durable. If a step fails because the disk is full, it can be repeated.
     pub(super) fn step(

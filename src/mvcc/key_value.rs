@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{MvccError, Revision};
-use crate::proto::mvccpb;
+use crate::{proto::mvccpb, space::Effect};
 
 /// A key-value pair, borrowed from memory or from a mapped page of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -133,6 +133,12 @@ impl KeyChange {
     pub(super) fn cost_bytes(&self) -> usize {
         const OVERHEAD_BYTES: usize = 64;
         self.kv.key.len() + self.kv.value.len() + OVERHEAD_BYTES
+    }
+
+    /// Returns the space that the change takes in the file.
+    pub(super) fn effect(&self) -> Effect {
+        let bytes = (self.kv.key.len() + self.kv.value.len()) as u64;
+        if self.tombstone { Effect::of_tombstones(1, bytes) } else { Effect::of_put(bytes) }
     }
 }
 

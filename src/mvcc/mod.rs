@@ -8,6 +8,7 @@
 //! deletions of a compaction: a low-priority helper thread writes them while the backend thread waits. This module must
 //! not depend on lease expiry, watchers, requests, sessions or consensus.
 
+mod allocation;
 mod backend;
 mod backend_thread;
 mod batches;
@@ -18,7 +19,6 @@ mod cold_reads;
 mod commit_queue;
 mod compaction;
 mod digest;
-mod disk_reserve;
 mod error;
 mod faults;
 mod hash;
@@ -86,7 +86,6 @@ pub use write_txn::{DeleteOutcome, PutOutcome, WriteTxn};
 
 pub(crate) use self::{
     batches::Past,
-    disk_reserve::disk_reserve_bytes,
     faults::{DamageExtent, Faults, FileCheck},
     history_size::Footprint,
     index::skipped_keys_max,

@@ -6,7 +6,7 @@
 use std::{cmp::Reverse, collections::BinaryHeap, iter, thread, time::Duration};
 
 use super::{
-    MvccError, Revision, disk_reserve::is_disk_full, index::KeyState, shared::Shared, stored_sums::SummedTx,
+    MvccError, Revision, allocation::is_disk_full, index::KeyState, shared::Shared, stored_sums::SummedTx,
     values::KeyBucket,
 };
 use crate::bolt;

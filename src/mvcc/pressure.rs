@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Store, disk_reserve::reserve_bytes, shared::Shared};
+use super::{Store, shared::Shared};
 
 /// The file is sparse once its page overhead has grown by this factor since the last defragmentation.
 const SPARSE_FACTOR: f64 = 1.1;
@@ -15,7 +15,7 @@ const MERGE_WAIT: Duration = Duration::from_secs(1);
 impl Shared {
     /// Returns the used space as a multiple of the size of the records.
     fn page_overhead(&self) -> f64 {
-        let used_bytes = self.metrics.db_total_size_in_use.get() as f64 + self.backend.unwritten_bytes() as f64;
+        let used_bytes = self.in_use_bytes.load(Ordering::Relaxed) as f64 + self.backend.unwritten_bytes() as f64;
         used_bytes / self.revisions.read().index.record_bytes().max(1) as f64
     }
 }
@@ -52,18 +52,13 @@ impl Store {
         self.reclaim().is_none_or(|run| run.age < MERGE_WAIT)
     }
 
-    /// Measures the free space, and returns the part of it that is outside the file, in bytes. Waits for the disk.
-    pub(crate) fn measure_disk_free_bytes(&self) -> u64 {
-        self.measure_free_bytes().saturating_sub(self.db_size_bytes().saturating_sub(self.db_size_in_use_bytes()))
-    }
-
-    /// Starts to shrink the file if it has free pages beyond its reserve, and the disk has less than half of
-    /// `spare_bytes` free. Ends the oldest snapshot instead if snapshots keep most of these pages. Waits for a commit
-    /// in progress.
+    /// Starts to shrink the file if it has many free pages, and the disk has less than half of `spare_bytes` free.
+    /// Ends the oldest snapshot instead if snapshots keep most of these
+    /// pages. Waits for a commit in progress.
     pub(crate) fn release_free_pages(&self, spare_bytes: u64, disk_free_bytes: u64) {
         let Ok(db) = self.shared().db() else { return };
         let file_free_bytes = db.size_bytes().saturating_sub(db.size_in_use_bytes());
-        if file_free_bytes <= 2 * reserve_bytes(&db) || disk_free_bytes >= spare_bytes / 2 {
+        if file_free_bytes <= 2 * self.space().data(|data| data.needed_bytes()) || disk_free_bytes >= spare_bytes / 2 {
             return;
         }
         let kept_bytes = db.pending_bytes();

@@ -6,6 +6,8 @@
 //! The new key index is built beside the old one if the memory holds both. Otherwise, the switch drops the old index
 //! first, and reads wait until the new one is complete.
 
+use std::io;
+
 use bytes::Bytes;
 
 use super::{
@@ -41,6 +43,14 @@ impl Replacement {
     /// Returns the position of the last log entry in the file.
     pub fn position(&self) -> LogPosition {
         self.contents.restored.position
+    }
+
+    /// Gives the file a reserve of `bytes`, because the switch gives up that of the old file.
+    pub(crate) fn allocate_reserve(&self, bytes: u64) -> io::Result<()> {
+        self.db.ensure_free_bytes(bytes).map_err(|error| match error {
+            bolt::BoltError::DiskFull { source, .. } => source,
+            other => io::Error::other(other),
+        })
     }
 
     /// Returns the newest revision in the file.

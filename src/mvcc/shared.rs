@@ -13,18 +13,18 @@ use std::{
     ops::ControlFlow,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicI64, Ordering},
+        atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
+use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
 use super::{
-    BucketWrite, KeyChange, KeyValueRef, LogPosition, MvccError, StoreOptions,
+    BucketWrite, KeyChange, KeyRange, KeyValueRef, LogPosition, MvccError, StoreOptions,
     backend::Backend,
     digest::{Digests, KeySums},
-    disk_reserve::DiskReserve,
     faults::Faults,
     index::{Index, KeyState},
     journal::Journal,
@@ -41,6 +41,7 @@ use crate::{
     memory::{MemoryAccount, Use},
     metrics::Metrics,
     proto::{backup::StateDigest, mvccpb},
+    space::{Effect, SpaceAccount},
     usage::Activity,
 };
 
@@ -174,7 +175,11 @@ pub(super) struct Shared {
     pub(super) is_compaction_urgent: AtomicBool,
     /// Overhead of the pages after they were last merged, as a factor; `None` while they are being merged.
     pub(super) dense_overhead: Mutex<Option<f64>>,
-    pub(super) reserve: DiskReserve,
+    pub(super) space: Arc<SpaceAccount>,
+    /// Locked while the file is measured for the account, grown or truncated.
+    pub(super) resizing: Mutex<()>,
+    /// Size of the pages in use after the last step of the backend thread, in bytes.
+    pub(super) in_use_bytes: AtomicU64,
     pub(super) on_fatal: Mutex<Option<FatalCallback>>,
     pub(super) options: StoreOptions,
     pub(super) metrics: Metrics,
@@ -271,7 +276,7 @@ impl Shared {
 
     /// Commits a transaction of the thread that writes the file.
     pub(super) fn commit(&self, tx: SummedTx<'_>) -> Result<bolt::CommitStats, bolt::BoltError> {
-        tx.commit(&mut self.stored_sums.lock(), self.reserve.shortage().is_none())
+        tx.commit(&mut self.stored_sums.lock(), self.space.data(|data| data.full_reason().is_none()))
     }
 
     /// Adds writes of the log entry in progress to the journal, if there is one.
@@ -295,9 +300,18 @@ impl Shared {
         revisions.current
     }
 
+    /// Reports the number of keys to the account, whose reserve must hold a part of their tombstones.
+    pub(super) fn report_keys(&self) {
+        let (all, revisions) = (KeyRange::From(Bytes::new()), self.revisions.read());
+        let (keys, name_bytes) = (revisions.index.known_and_live(&all).1, revisions.index.live_name_bytes_max(&all));
+        drop(revisions);
+        self.space.data(|data| data.tombstones = Effect::of_tombstones(keys, name_bytes));
+    }
+
     /// Updates the metrics about the size and the open read transactions of the file.
     pub(super) fn publish_file_metrics(&self, db: &bolt::Db) {
         self.metrics.db_total_size.set(db.size_bytes() as i64);
+        self.in_use_bytes.store(db.size_in_use_bytes(), Ordering::Relaxed);
         self.metrics.db_total_size_in_use.set(db.size_in_use_bytes() as i64);
         self.metrics.db_open_read_transactions.set(db.open_reads() as i64);
     }

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicI64, Ordering},
+        atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
     },
     thread::{self, JoinHandle},
     time::Instant,
@@ -21,7 +21,6 @@ use super::{
     backend::{Backend, Stop},
     backend_thread::BackendThread,
     change_history, compaction,
-    disk_reserve::DiskReserve,
     faults::Faults,
     hash,
     key_scan::IndexMemory,
@@ -30,7 +29,10 @@ use super::{
     shared::{FatalCallback, Revisions, Shared},
     stamps::{self, RecentStamps},
 };
-use crate::{background::BackgroundThread, bolt, disk::Disk, memory::MemoryAccount, metrics::Metrics, proto::mvccpb};
+use crate::{
+    background::BackgroundThread, bolt, disk::Disk, memory::MemoryAccount, metrics::Metrics, proto::mvccpb,
+    space::SpaceAccount,
+};
 
 /// The multi-version key-value store. Clones are cheap and refer to the same store.
 ///
@@ -52,7 +54,7 @@ impl Store {
     /// Opens a store: reads the file, builds the key index, resumes an unfinished compaction and starts the backend
     /// thread. Damaged values do not prevent this, but reading them fails.
     pub fn open(db: bolt::Db, options: StoreOptions, metrics: &Metrics) -> Result<(Store, Restored), MvccError> {
-        let memory = MemoryAccount::of_process();
+        let (memory, space) = (MemoryAccount::of_process(), SpaceAccount::new(metrics));
         let contents = restore::open_within(&db, IndexMemory::Start(memory.shares()))?;
         let position = contents.restored.position;
         let shared = Arc::new(Shared {
@@ -67,7 +69,13 @@ impl Store {
             flushed_revision: AtomicI64::new(contents.current_revision),
             gaps_below: AtomicI64::new(0),
             db: RwLock::new(Some(db.clone())),
-            backend: Backend::new(position, &options, metrics.unwritten_bytes.clone(), Arc::clone(&memory)),
+            backend: Backend::new(
+                position,
+                &options,
+                metrics.unwritten_bytes.clone(),
+                Arc::clone(&memory),
+                Arc::clone(&space),
+            ),
             stored_sums: Mutex::new(contents.stored_sums),
             digests: Mutex::new(contents.digests),
             faults: Arc::new(Faults::new(metrics.damaged.clone())),
@@ -80,13 +88,17 @@ impl Store {
             reclaim: Mutex::new(None),
             is_compaction_urgent: AtomicBool::new(false),
             dense_overhead: Mutex::new(Some(1.0)),
-            reserve: DiskReserve::new(metrics),
+            space,
+            resizing: Mutex::default(),
+            in_use_bytes: AtomicU64::new(0),
             on_fatal: Mutex::new(None),
             options,
             metrics: metrics.clone(),
             memory,
         });
         shared.publish_file_metrics(&db);
+        db.release_pages()?;
+        shared.measure_space()?;
         shared.record_digest(position);
         if let Some(damage) = contents.damage.or(stamps::verify(&db.read()?).err()) {
             shared.faults.note(damage);
@@ -136,6 +148,11 @@ impl Store {
     /// Returns the account of the member's memory. The store holds it, because all other parts of a member open later.
     pub(crate) fn memory(&self) -> &Arc<MemoryAccount> {
         &self.shared().memory
+    }
+
+    /// Returns the account of the member's disk space.
+    pub(crate) fn space(&self) -> &Arc<SpaceAccount> {
+        &self.shared().space
     }
 
     /// Returns the sizes of a range at the newest revision.
@@ -367,8 +384,7 @@ impl Store {
     /// thread, and applied bytes that are not in the file yet. Takes only two atomic loads, so it is cheap enough for
     /// every request.
     pub fn used_bytes(&self) -> u64 {
-        let in_use = self.shared().metrics.db_total_size_in_use.get();
-        u64::try_from(in_use).unwrap_or(0).saturating_add(self.unwritten_bytes())
+        self.shared().in_use_bytes.load(Ordering::Relaxed).saturating_add(self.unwritten_bytes())
     }
 
     /// Returns the number of applied bytes that are not in the file yet. The store accepts any amount, so the apply
@@ -392,25 +408,20 @@ impl Store {
     /// Returns the reason if the file cannot grow, or `None` if it can. While the file cannot grow, applied changes
     /// stay in memory and in the log. Deletes and compactions are still written as long as the reserve lasts.
     pub fn shortage(&self) -> Option<String> {
-        self.shared().reserve.shortage()
+        self.space().data(|data| data.full_reason().cloned())
     }
 
     /// Returns the space available to commits when it was last measured, in bytes. Includes the space by which the file
     /// can grow.
     pub fn free_bytes(&self) -> u64 {
-        self.shared().reserve.free_bytes()
+        self.space().data(|data| data.free_bytes())
     }
 
     /// Measures and returns the space available to commits now, in bytes. Queries the file system.
     pub fn measure_free_bytes(&self) -> u64 {
-        let measured = self.shared().db().and_then(|db| Ok(self.shared().reserve.measure_free_bytes(&db)?));
-        measured.unwrap_or_else(|_| self.free_bytes())
-    }
-
-    /// Returns the size of the memory map in bytes, if the map does not let the file grow by `bytes`.
-    pub(crate) fn exceeded_map_bytes(&self, bytes: u64) -> Option<u64> {
-        let db = self.shared().db().ok()?;
-        (db.size_in_use_bytes().saturating_add(bytes) > db.map_bytes_max()).then(|| db.map_bytes_max())
+        // After an error, the last measurement stays.
+        drop(self.shared().measure_space());
+        self.free_bytes()
     }
 
     /// Returns the size of the file as of the last commit, in bytes; 0 if the store is closed.

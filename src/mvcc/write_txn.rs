@@ -4,7 +4,7 @@
 //! revision until the transaction ends. The create revision and the version of a key come from the index alone. The
 //! file is read only for previous values that the caller asks for.
 
-use std::{ops::ControlFlow, sync::Arc};
+use std::{ops::Add, ops::ControlFlow, sync::Arc};
 
 use bytes::Bytes;
 use parking_lot::{MutexGuard, RwLockWriteGuard};
@@ -227,7 +227,8 @@ impl<'a> WriteTxn<'a> {
         }
         let revision = self.base_revision + 1;
         let bytes = changes.iter().map(|change| change.cost_bytes() as u64).sum();
-        self.shared.backend.count_changes(changes.len(), bytes);
+        let effect = changes.iter().map(|change| change.effect()).reduce(Add::add).unwrap_or_default();
+        self.shared.backend.count_changes(changes.len(), bytes, effect);
         let mut revisions = self.shared.revisions.write();
         revisions.current = revision;
         if self.puts > 0 {

@@ -1,5 +1,22 @@
-//! The rules for the disk space of a member.
+//! The account of a member's disk space. `docs/internals/space.md` states its invariants.
+//!
+//! The log and the data file each have a ledger, because they may be on different volumes. `wal` and `mvcc` report
+//! what they have allocated, and what the file system has refused. A member claims the space of each entry before it
+//! takes it. The ledgers turn these facts into a level, and one table decides.
+//!
+//! This module does no I/O.
 
+mod account;
+mod data_ledger;
+mod demand;
+mod log_ledger;
 mod rule;
+#[cfg(test)]
+mod tests;
 
-pub(crate) use self::rule::{Decision, Level, Role, Work, decide};
+pub(crate) use self::{
+    account::{Claim, Lack, SpaceAccount},
+    data_ledger::FileSpace,
+    demand::{Demand, Effect},
+    rule::{Role, Work},
+};

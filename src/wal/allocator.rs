@@ -26,12 +26,14 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use super::{
     error::{WalError, io_error},
     queue::AppendQueue,
-    reserve::Reserve,
     segment::{
         SegmentName, create_temporary, discard_temporary, first_bytes, next_bytes, reserve, reuse, temporary_path,
     },
 };
-use crate::disk::{Disk, File, OpenMode, ZEROS_BYTES_MAX, write_zeros};
+use crate::{
+    disk::{Disk, File, OpenMode, ZEROS_BYTES_MAX, write_zeros},
+    space::SpaceAccount,
+};
 
 /// Delay before the next attempt to create a segment on a full disk. Each attempt briefly uses all free space.
 const ALLOCATION_RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -70,7 +72,7 @@ impl PreparedSegment {
 #[derive(Debug)]
 pub(super) struct SegmentAllocator {
     shared: Arc<Shared>,
-    reserve: Arc<Reserve>,
+    space: Arc<SpaceAccount>,
     thread: Option<JoinHandle<()>>,
     /// Full size of a segment. The first segments of a log are smaller.
     full_bytes: u64,
@@ -197,7 +199,7 @@ impl SegmentAllocator {
         dir: &Path,
         (current, full_bytes): (Range<u64>, u64),
         queue: Arc<AppendQueue>,
-        reserve: Arc<Reserve>,
+        space: Arc<SpaceAccount>,
     ) -> Result<Self, WalError> {
         let next_bytes = next_bytes(current.end, full_bytes);
         let work = Mutex::new(Work { next_bytes, ..Work::default() });
@@ -207,7 +209,7 @@ impl SegmentAllocator {
             dir: dir.to_owned(),
             least_bytes: first_bytes(full_bytes),
             shared: Arc::clone(&shared),
-            reserve: Arc::clone(&reserve),
+            space: Arc::clone(&space),
             file_number: 0,
         };
         let thread = std::thread::Builder::new()
@@ -216,7 +218,7 @@ impl SegmentAllocator {
             .map_err(io_error(dir, "starting a thread of the log"))?;
         Ok(SegmentAllocator {
             shared,
-            reserve,
+            space,
             thread: Some(thread),
             full_bytes,
             current,
@@ -252,7 +254,7 @@ impl SegmentAllocator {
         let mut work = self.shared.lock_next(wait);
         match mem::replace(&mut work.next, NextSegment::Missing) {
             NextSegment::Ready(prepared) => {
-                self.reserve.take_prepared();
+                self.space.log(|log| log.free_bytes = mem::take(&mut log.prepared_bytes));
                 self.current = 0..prepared.bytes;
                 self.next_bytes = next_bytes(prepared.bytes, self.full_bytes);
                 self.zeros_requested = 0;
@@ -276,7 +278,7 @@ impl SegmentAllocator {
                 // The thread has paused its zeros for this call.
                 self.shared.changed.notify_all();
                 prepared.enlarge(bytes)?;
-                self.reserve.set_prepared_bytes(prepared.bytes);
+                self.space.log(|log| log.prepared_bytes = prepared.bytes);
                 Ok(())
             }
             NextSegment::DiskFull(error) | NextSegment::Failed(error) => Err(error.clone()),
@@ -319,7 +321,7 @@ struct Worker {
     /// Minimum size of a segment, for a disk that has no space for a larger one.
     least_bytes: u64,
     shared: Arc<Shared>,
-    reserve: Arc<Reserve>,
+    space: Arc<SpaceAccount>,
     /// Number in the next temporary file name, alternating between 0 and 1: the segment taken last may still have its
     /// temporary name.
     file_number: u64,
@@ -338,7 +340,7 @@ impl Worker {
         while let Some(job) = self.shared.wait_job(self.least_bytes, has_removed) {
             has_removed = matches!(job, Job::Remove(_));
             match job {
-                Job::Create(_) if self.reserve.is_disk_short() => self.create(self.least_bytes),
+                Job::Create(_) if self.space.is_short() => self.create(self.least_bytes),
                 Job::Create(bytes) => self.create(bytes),
                 Job::Shrink(prepared) => self.shrink(prepared),
                 Job::WriteZeros(prepared, end) => self.write_zeros(prepared, end),
@@ -420,7 +422,7 @@ impl Worker {
     }
 
     fn shrink(&self, mut prepared: PreparedSegment) {
-        prepared.bytes = self.reserve.shrink_prepared(self.least_bytes);
+        prepared.bytes = self.space.log(|log| log.release_prepared());
         prepared.zeros_end = prepared.zeros_end.min(prepared.bytes);
         let cut = prepared.file.set_len(prepared.bytes).and_then(|()| prepared.file.sync_all());
         let next = match cut {
@@ -431,20 +433,20 @@ impl Worker {
     }
 
     fn finish(&self, prepared: PreparedSegment) {
-        self.reserve.set_prepared_bytes(prepared.bytes);
+        self.space.log(|log| log.prepared_bytes = prepared.bytes);
         // A successful reservation does not guarantee that the space can be written. So a disk that was full still
         // counts as full until the zeros that are due are written.
         if prepared.zeros_end >= self.shared.work.lock().zeros_due.min(prepared.bytes) {
-            self.reserve.clear_disk_full();
+            self.space.log(|log| log.full_reason = None);
         }
         self.shared.update(|work| work.next = NextSegment::Ready(prepared));
     }
 
     fn fail(&self, path: &Path, error: WalError) {
-        self.reserve.set_prepared_bytes(0);
+        self.space.log(|log| log.prepared_bytes = 0);
         let next = if error.is_disk_full() {
             discard_temporary(&*self.disk, path);
-            self.reserve.set_disk_full(&error);
+            self.space.log(|log| log.full_reason = Some(error.to_string()));
             NextSegment::DiskFull(error)
         } else {
             NextSegment::Failed(error)
@@ -457,23 +459,26 @@ impl Worker {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use prometheus::IntGauge;
     use tempfile::TempDir;
 
     use super::*;
-    use crate::disk::sim::{Call, ENOSPC, Failure, Fault, Op, SimDisk, scratch};
+    use crate::{
+        disk::sim::{Call, ENOSPC, Failure, Fault, Op, SimDisk, scratch},
+        metrics::Metrics,
+        wal::Reserve,
+    };
 
     /// Size of four pieces of zeros.
     const SEGMENT_BYTES: u64 = 1 << 20;
 
-    fn allocator(disk: &SimDisk, dir: &TempDir) -> (SegmentAllocator, Arc<Reserve>) {
-        let reserve = Arc::new(Reserve::new(IntGauge::new("full", "full").unwrap(), 0, SEGMENT_BYTES));
+    fn allocator(disk: &SimDisk, dir: &TempDir) -> (SegmentAllocator, Reserve) {
+        let space = SpaceAccount::new(&Metrics::new());
         let queue = Arc::new(AppendQueue::new(1 << 20));
         let disk = Arc::new(disk.clone());
         (
-            SegmentAllocator::start(disk, dir.path(), (0..SEGMENT_BYTES, SEGMENT_BYTES), queue, Arc::clone(&reserve))
+            SegmentAllocator::start(disk, dir.path(), (0..SEGMENT_BYTES, SEGMENT_BYTES), queue, Arc::clone(&space))
                 .unwrap(),
-            reserve,
+            Reserve(space),
         )
     }
 

@@ -26,6 +26,7 @@ use super::{
 use crate::{
     disk::{Disk, File, OpenMode, create_dir_durably},
     metrics::Metrics,
+    space::SpaceAccount,
 };
 
 /// Contents of the log when it was opened.
@@ -130,16 +131,17 @@ impl Wal {
         options: Options,
         metrics: &Metrics,
     ) -> Result<(Wal, Recovered), WalError> {
-        Wal::open_with(disk, dir, metadata, Wanted::all_from(from_index), options, metrics)
+        Wal::open_with(disk, dir, metadata, Wanted::all_from(from_index), options, SpaceAccount::new(metrics), metrics)
     }
 
-    /// Like [`open`](Self::open), with a limit for the size of old entries.
+    /// Like [`open`](Self::open), with a limit for the size of old entries, and with the account of a member.
     pub(crate) fn open_with(
         disk: Arc<dyn Disk>,
         dir: &Path,
         metadata: &[u8],
         wanted: Wanted,
         options: Options,
+        space: Arc<SpaceAccount>,
         metrics: &Metrics,
     ) -> Result<(Wal, Recovered), WalError> {
         create_dir_durably(disk.as_ref(), dir).map_err(io_error(dir, "creating the directory"))?;
@@ -165,9 +167,10 @@ impl Wal {
         let queue = Arc::new(AppendQueue::new(options.queue_bytes_max));
         let free_bytes = segment.reserved_end.saturating_sub(segment.offset);
         let least_bytes = segment::first_bytes(options.segment_bytes);
-        let reserve = Arc::new(Reserve::new(metrics.disk_full.with_label_values(&["wal"]), free_bytes, least_bytes));
+        space.log(|log| (log.free_bytes, log.least_bytes) = (free_bytes, least_bytes));
+        let reserve = Arc::new(Reserve(Arc::clone(&space)));
         let sizes = (segment.offset..segment.bytes, options.segment_bytes);
-        let allocator = SegmentAllocator::start(disk.clone(), dir, sizes, queue.clone(), reserve.clone())?;
+        let allocator = SegmentAllocator::start(disk.clone(), dir, sizes, queue.clone(), Arc::clone(&space))?;
         extents.mark_durable();
         let extents = Arc::new(Mutex::new(extents));
         let reader = EntryReader { disk: Arc::clone(&disk), dir: dir.to_owned(), extents: Arc::clone(&extents) };
@@ -178,7 +181,7 @@ impl Wal {
             metrics: metrics.clone(),
             queue: queue.clone(),
             allocator,
-            reserve: reserve.clone(),
+            space,
             segments: segments.into(),
             segment,
             encoder: Encoder::new(crc),
@@ -204,6 +207,10 @@ impl Wal {
         Arc::clone(&self.reserve)
     }
 
+    pub(crate) fn space(&self) -> Arc<SpaceAccount> {
+        Arc::clone(&self.reserve.0)
+    }
+
     /// Returns a reader of the entries on the disk.
     pub fn entry_reader(&self) -> EntryReader {
         self.reader.clone()
@@ -212,8 +219,12 @@ impl Wal {
     /// Frees disk space that the log does not need. Does nothing while the log is writing: the writer frees space
     /// itself when the disk is full.
     pub fn free_space(&self) {
-        if let Some(mut writer) = self.writer.try_lock() {
-            writer.free_space();
+        let Some(mut writer) = self.writer.try_lock() else { return };
+        writer.free_space();
+        let has_work = writer.shorten_segment();
+        drop(writer);
+        if has_work {
+            self.append(Vec::new(), Box::new(drop));
         }
     }
 

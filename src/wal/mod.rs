@@ -41,7 +41,7 @@ pub use self::{
     reserve::Reserve,
     writer::Options,
 };
-pub(crate) use self::{reader::Wanted, reserve::PendingEntry, segment::first_bytes};
+pub(crate) use self::{reader::Wanted, segment::first_bytes};
 
 // Names of an earlier release.
 #[doc(hidden)]

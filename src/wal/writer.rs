@@ -19,12 +19,12 @@ use super::{
     error::{WalError, io_error},
     extents::{Extents, RecordPosition},
     queue::{AppendQueue, AppendRequest, WriteTimes},
-    reserve::Reserve,
     segment::{SegmentHeader, SegmentName, activate, reserve},
 };
 use crate::{
     disk::{Disk, File},
     metrics::{Metrics, Stage},
+    space::SpaceAccount,
 };
 
 /// Maximum capacity that the write buffer keeps after a large batch, in bytes.
@@ -62,7 +62,7 @@ pub(super) struct Writer {
     pub(super) metrics: Metrics,
     pub(super) queue: Arc<AppendQueue>,
     pub(super) allocator: SegmentAllocator,
-    pub(super) reserve: Arc<Reserve>,
+    pub(super) space: Arc<SpaceAccount>,
     /// All segments on disk. The last one is being written.
     pub(super) segments: VecDeque<SegmentName>,
     pub(super) segment: ActiveSegment,
@@ -108,7 +108,7 @@ pub(super) fn run(writer: &Mutex<Writer>, queue: &Arc<AppendQueue>) -> Result<()
         let mut writer = writer.lock();
         queue.take(&mut requests);
         if requests.iter().any(|request| request.records.is_empty()) {
-            writer.reserve_for_pending();
+            writer.reserve_for_claims();
         }
         if writer.complete(&mut requests) {
             writer.maintain();
@@ -178,7 +178,7 @@ impl Writer {
         let synced = sync.end();
         self.extents.lock().mark_durable();
         *offset += buffer.len() as u64;
-        self.reserve.set_free_bytes(reserved_end.saturating_sub(*offset));
+        self.space.log(|log| log.free_bytes = reserved_end.saturating_sub(*offset));
         self.metrics
             .wal_batch_records
             .observe(requests.iter().map(|request| request.records.len()).sum::<usize>() as f64);
@@ -186,12 +186,12 @@ impl Writer {
         Ok(WriteTimes { started, written, synced })
     }
 
-    /// Reserves space for the pending entries, and publishes the outcome. Does not wait if the disk is full.
-    fn reserve_for_pending(&mut self) {
-        let reserved = self.reserve.needed_segment_bytes().map_or(Ok(()), |bytes| self.allocator.enlarge(bytes));
-        match reserved {
-            Ok(()) => self.reserve.set_shortage(None),
-            Err(error) if error.is_disk_full() => self.reserve.set_shortage(Some(error.to_string())),
+    /// Reserves space for all claims, and reports a refusal. Does not wait if the disk is full.
+    fn reserve_for_claims(&mut self) {
+        let needed_bytes = self.space.log(|log| (log.missing_bytes() > 0).then(|| log.needed_bytes()));
+        match needed_bytes.map_or(Ok(()), |bytes| self.allocator.enlarge(bytes)) {
+            Ok(()) => {}
+            Err(error) if error.is_disk_full() => self.space.log(|log| log.refusal = Some(error.to_string())),
             Err(error) => self.queue.fail(error),
         }
     }
@@ -211,13 +211,13 @@ impl Writer {
             }
             // Continue in the prepared segment, which has reserved space. If the current segment is still empty, this
             // helps only if the records fit there.
-            if (*offset > *header_end || end <= self.reserve.prepared_bytes())
+            if (*offset > *header_end || end <= self.space.log(|log| log.prepared_bytes))
                 && let Some(prepared) = self.allocator.take(false)?
             {
                 self.cut(prepared)?;
                 continue;
             }
-            self.reserve.set_disk_full(&error);
+            self.space.log(|log| log.full_reason = Some(error.to_string()));
             self.free_space();
             if self.queue.wait_closed(DISK_FULL_RETRY_INTERVAL) {
                 return Err(error);
@@ -238,12 +238,39 @@ impl Writer {
     /// Starts a new segment if the current one is full, and removes purged segments. If this fails, all later requests
     /// fail.
     fn maintain(&mut self) {
+        if let Err(error) = self.release_end() {
+            return self.queue.fail(error);
+        }
         if !self.is_full() {
             self.allocator.request_zeros(self.segment.offset);
         } else if let Err(error) = self.start_next_segment() {
             return self.queue.fail(error);
         }
         self.remove_purged();
+    }
+
+    /// Lets a large segment end early, so that a purge can remove it. Returns true if the log's thread has work then.
+    pub(super) fn shorten_segment(&mut self) -> bool {
+        let least_bytes = self.space.log(|log| (log.needed_bytes() <= log.least_bytes).then_some(log.least_bytes));
+        let Some(least_bytes) = least_bytes.filter(|least_bytes| self.segment.bytes > *least_bytes) else {
+            return self.is_full();
+        };
+        self.segment.bytes = least_bytes;
+        true
+    }
+
+    /// Gives up the reserved space beyond the end of a shortened segment.
+    fn release_end(&mut self) -> Result<(), WalError> {
+        let ActiveSegment { path, file, bytes, offset, reserved_end, .. } = &mut self.segment;
+        if *reserved_end <= *bytes {
+            return Ok(());
+        }
+        let end = *offset + self.space.log(|log| log.release_current(bytes.saturating_sub(*offset)));
+        if end < *reserved_end {
+            file.set_len(end).map_err(io_error(path, "cutting off the reserved space"))?;
+            *reserved_end = end;
+        }
+        Ok(())
     }
 
     /// Continues in the prepared segment. If the disk is full, continues in the current one.
@@ -264,7 +291,7 @@ impl Writer {
         let PreparedSegment { file, bytes, .. } = prepared;
         let path = name.path(&self.dir);
         self.segment = ActiveSegment { name, path, file, bytes, header_end: offset, offset, reserved_end: bytes };
-        self.reserve.set_free_bytes(bytes.saturating_sub(offset));
+        self.space.log(|log| log.free_bytes = bytes.saturating_sub(offset));
         self.segments.push_back(name);
         Ok(())
     }
@@ -279,7 +306,7 @@ impl Writer {
 
     /// Returns the number of purged segments that stay.
     fn kept_segments(&self) -> usize {
-        if self.reserve.is_disk_short() { 0 } else { self.options.purged_segments_kept }
+        if self.space.is_short() { 0 } else { self.options.purged_segments_kept }
     }
 
     /// Removes the segments whose entries are all purged, except the newest ones that stay.

@@ -60,7 +60,7 @@ impl<'db> Plan<'db> {
         from: &[u8],
     ) -> Result<Plan<'db>, BoltError> {
         let reads_left = limits.step_reads_max.max(READS_MIN);
-        let pages_max = (limits.step_bytes_max / u64::from(pages.page_bytes)).min(limits.step_pages_max).max(1);
+        let pages_max = limits.step_pages(pages);
         let mut planner =
             Planner { pages, freelist, phase, target, limits, pages_max, reads_left, plan: Plan::default() };
         if let Err(error) = planner.tree(root, from) {

@@ -13,14 +13,18 @@ const FILE_ELECTION_TIMEOUTS: u32 = 2;
 const ENTRY_ELECTION_TIMEOUTS: u32 = 5;
 
 /// An index that must advance while there is work.
-struct Stall {
+pub(super) struct Stall {
     index: u64,
     since: Instant,
 }
 
 impl Stall {
+    pub(super) fn new() -> Stall {
+        Stall { index: 0, since: Instant::now() }
+    }
+
     /// Returns the time for which work has waited without progress.
-    fn measure(&mut self, index: u64, has_work: bool) -> Duration {
+    pub(super) fn measure(&mut self, index: u64, has_work: bool) -> Duration {
         if index != self.index || !has_work {
             *self = Stall { index, since: Instant::now() };
         }
@@ -30,14 +34,8 @@ impl Stall {
 
 impl Leadership {
     /// Resigns whenever a disk of this member is full, hangs or fails, unless all other voters have such a problem.
-    pub(in crate::consensus) async fn resign_on_disk_faults(
-        &self,
-        log: &LogStore,
-        store: &Store,
-        is_disk_full: impl Fn() -> bool,
-    ) {
-        let (status, [mut sync, mut apply, mut full]) =
-            (&self.status, [(); 3].map(|()| Stall { index: 0, since: Instant::now() }));
+    pub(in crate::consensus) async fn resign_on_disk_faults(&self, log: &LogStore, store: &Store) {
+        let (status, [mut sync, mut apply, mut full]) = (&self.status, [(); 3].map(|()| Stall::new()));
         loop {
             sleep(self.heartbeat_interval).await;
             let (durable, applied) = (log.durable_index(), status.applied());
@@ -46,8 +44,8 @@ impl Leadership {
             status.is_apply_stuck.store(apply_time >= self.election_timeout, Ordering::Relaxed);
             let patience = if store.is_behind() { FILE_ELECTION_TIMEOUTS } else { ENTRY_ELECTION_TIMEOUTS };
             // With `--compact-before-full`, a short disk is often full for a moment. Writes wait only for a leader's disk.
-            let full_time_max = if log.reserve().is_disk_short() { self.election_timeout } else { Duration::ZERO };
-            let is_full = is_disk_full();
+            let full_time_max = if store.space().is_short() { self.election_timeout } else { Duration::ZERO };
+            let is_full = store.space().full_reason().is_some();
             let stays_full = full.measure(0, is_full) >= full_time_max && is_full;
             let is_syncing = durable < status.last_log();
             if sync.measure(durable, is_syncing || self.admission.is_waiting()) >= self.election_timeout {

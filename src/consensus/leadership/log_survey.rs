@@ -67,9 +67,14 @@ impl Leadership {
     }
 
     async fn longest_log(&self) -> Option<LogId> {
+        self.log_ends().await.into_iter().max()
+    }
+
+    /// Returns the ends of the logs of the other voters that respond.
+    pub(in crate::consensus) async fn log_ends(&self) -> Vec<LogId> {
         // The metrics of the library are still empty at the start.
         let voters = self.raft.with_raft_state(|state| Vec::from_iter(state.membership_state.effective().voter_ids()));
-        let others = voters.await.ok()?.into_iter().filter(|id| *id != self.status.member_id);
+        let others = voters.await.unwrap_or_default().into_iter().filter(|id| *id != self.status.member_id);
         // Every release refuses a pre-vote for term 0, and responds with the end of its log.
         let ends = others.map(|id| async move {
             match self.peers.get(id).call(Request::PreVote(pb::VoteRequest::default())).await {
@@ -77,7 +82,7 @@ impl Leadership {
                 _ => None,
             }
         });
-        join_all(ends).await.into_iter().flatten().max()
+        join_all(ends).await.into_iter().flatten().collect()
     }
 
     /// Returns true if this member may support a candidate whose log ends at `last`.

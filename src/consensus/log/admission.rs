@@ -1,9 +1,7 @@
-//! Admits the entries of a leader to the disk space that its log has reserved.
-//!
-//! The log cannot refuse an entry. One that does not fit on a full disk blocks all later records, including the deletes
-//! and purges that would free space. Each entry therefore gets its space before it is proposed.
+//! Allocates the disk space of an entry before this member takes it.
 
 use std::{
+    io,
     sync::{
         Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering},
@@ -18,22 +16,24 @@ use tokio::{
 
 use super::log_store::LogStore;
 use crate::{
-    apply::growth_bytes,
-    consensus::types::ProposalBatch,
+    consensus::{state_machine::disk_thread::DiskThread, types::ProposalBatch},
     error::ApiError,
-    space::{Decision, Level, Role, Work, decide},
-    wal::{PendingEntry, Reserve, Wal},
+    mvcc::Store,
+    space::{Claim, Demand, Role, Work},
+    wal::Wal,
 };
 
-/// Time after a refusal in which the log purges as on a full disk. It spans several checks of the free space.
-const PURGE_TIME: Duration = Duration::from_secs(2);
+/// Time after a refusal in which the member frees space as on a full disk. It spans several checks of the free space.
+const REFUSING_TIME: Duration = Duration::from_secs(2);
 /// Growth of the log after which the leader asks the other voters about their disks, in bytes.
 const SURVEY_STEP_BYTES: u64 = 64 * 1024;
 
-/// The check of the log's space that precedes each proposal of a leader.
+/// The check of the disk space that precedes each entry.
 pub(in crate::consensus) struct Admission {
     log: LogStore,
-    reserve: Arc<Reserve>,
+    store: Store,
+    /// The thread that grows the data file.
+    thread: DiskThread,
     /// A fair lock, which keeps the batches in order while one waits for its space.
     order: Mutex<()>,
     /// Number of unanswered requests for space.
@@ -42,52 +42,72 @@ pub(in crate::consensus) struct Admission {
     /// Size of all batches so far, in bytes.
     proposed_bytes: AtomicU64,
     grown: Notify,
-    /// The reason why no majority of the voters has disk space.
-    majority_shortage: parking_lot::Mutex<Option<String>>,
+    /// The reason why other voters have no space for new data.
+    peer_shortage: parking_lot::Mutex<Option<String>>,
+}
+
+/// A guard that counts a request for space until the disk has responded, even if its proposal has timed out.
+struct Unanswered(Arc<AtomicUsize>);
+
+impl Drop for Unanswered {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 impl Admission {
-    pub(in crate::consensus) fn new(log: LogStore) -> Admission {
-        Admission {
-            reserve: log.reserve(),
+    pub(in crate::consensus) fn new(log: LogStore, store: Store) -> io::Result<Admission> {
+        Ok(Admission {
+            thread: log.disk_thread().start_another("raft-space")?,
             log,
+            store,
             order: Mutex::default(),
             requests: Arc::default(),
             refused_at: parking_lot::Mutex::default(),
             proposed_bytes: AtomicU64::new(0),
             grown: Notify::new(),
-            majority_shortage: parking_lot::Mutex::default(),
-        }
+            peer_shortage: parking_lot::Mutex::default(),
+        })
     }
 
-    /// Reserves space for a batch. Keep the result until the batch is in the log.
+    /// Claims the space of a batch that this leader is about to append.
     ///
     /// # Errors
-    /// Fails with [`ApiError::DiskFull`] if the batch does not fit, or if it adds data and leaves no space for deletes,
-    /// here or on a majority.
-    pub(in crate::consensus) async fn admit(&self, batch: &ProposalBatch) -> Result<PendingEntry, ApiError> {
+    /// Fails with [`ApiError::DiskFull`] if the batch does not fit here, or if it adds data that other voters have no
+    /// space for.
+    pub(in crate::consensus) async fn admit(
+        &self,
+        batch: &ProposalBatch,
+        (demand, role): (Demand, Role),
+    ) -> Result<Claim, ApiError> {
         let _order = self.order.lock().await;
-        let majority_shortage = self.majority_shortage.lock().clone();
-        if let Some(reason) = majority_shortage.filter(|_| adds_data(batch)) {
-            return Err(ApiError::DiskFull(reason));
+        if role == Role::Proposer {
+            self.check_peers(demand.work)?;
         }
         let bytes = batch.encoded().len() as u64;
         let before = self.proposed_bytes.fetch_add(bytes, Ordering::Relaxed);
         if before % SURVEY_STEP_BYTES + bytes >= SURVEY_STEP_BYTES {
             self.grown.notify_one();
         }
-        let pending = self.reserve.add_pending(bytes);
-        let shortage = if self.reserve.needed_segment_bytes().is_some() { self.enlarge_reserve().await? } else { None };
-        let Some(reason) = shortage else { return Ok(pending) };
-        let level = if self.reserve.fits_into_margin() { Level::Full } else { Level::Exhausted };
-        let work = if adds_data(batch) { Work::Adds } else { Work::Frees };
-        let refusal = match decide(level, work, Role::Leader) {
-            Decision::Allow => return Ok(pending),
-            Decision::Wait | Decision::Refuse if work == Work::Adds => ApiError::DiskFull(reason),
-            Decision::Wait | Decision::Refuse => exhausted_reserve(&reason),
-        };
-        *self.refused_at.lock() = Some(Instant::now());
-        Err(refusal)
+        self.settle(self.store.space().claim(demand, bytes), role).await
+    }
+
+    /// Fails if other voters have no space for this kind of work.
+    pub(in crate::consensus) fn check_peers(&self, work: Work) -> Result<(), ApiError> {
+        let shortage = self.peer_shortage.lock().clone().filter(|_| work == Work::Adds);
+        shortage.map_or(Ok(()), |reason| Err(ApiError::DiskFull(reason)))
+    }
+
+    /// Allocates the space of a claim, and decides on it.
+    pub(in crate::consensus) async fn settle(&self, claim: Claim, role: Role) -> Result<Claim, ApiError> {
+        let (for_log, for_file) = claim.allocations(role);
+        if for_log {
+            Box::pin(self.enlarge_log()).await?;
+        }
+        if for_file {
+            Box::pin(self.enlarge_file()).await?;
+        }
+        claim.settle(role).inspect_err(|_| *self.refused_at.lock() = Some(Instant::now()))
     }
 
     /// Waits until the log has grown by a step since the last call.
@@ -96,51 +116,50 @@ impl Admission {
     }
 
     /// Refuses batches that add data for this reason. `None` admits them again.
-    pub(in crate::consensus) fn set_majority_shortage(&self, reason: Option<String>) {
-        *self.majority_shortage.lock() = reason;
+    pub(in crate::consensus) fn set_peer_shortage(&self, reason: Option<String>) {
+        *self.peer_shortage.lock() = reason;
     }
 
-    /// Returns true while the log's thread has not answered a request for space.
+    /// Returns true while a disk has not answered a request for space.
     pub(in crate::consensus) fn is_waiting(&self) -> bool {
         self.requests.load(Ordering::Relaxed) > 0
     }
 
-    /// Returns true if a batch was refused recently. The disk may still have space for smaller ones.
+    /// Returns true if an entry was refused recently. The disk may still have space for smaller ones.
     pub(in crate::consensus) fn is_refusing(&self) -> bool {
-        self.refused_at.lock().is_some_and(|refused_at| refused_at.elapsed() < PURGE_TIME)
+        self.refused_at.lock().is_some_and(|refused_at| refused_at.elapsed() < REFUSING_TIME)
     }
 
-    /// Asks the log's thread for the space of the pending entries. Returns the reason if the disk has none.
-    async fn enlarge_reserve(&self) -> Result<Option<String>, ApiError> {
+    fn begin_request(&self) -> Unanswered {
+        self.requests.fetch_add(1, Ordering::Relaxed);
+        Unanswered(Arc::clone(&self.requests))
+    }
+
+    /// Asks the log's thread for the space of all claims.
+    async fn enlarge_log(&self) -> Result<(), ApiError> {
         // Simulated time must not pass while the log's thread works.
         #[cfg(test)]
         if self.log.shared.intercepted.get().is_some() {
-            self.log.write_intercepted(Vec::new());
-            return Ok(self.reserve.shortage());
+            return self.log.reserve_intercepted().ok_or(ApiError::Stopped);
         }
-        let (sender, outcome) = oneshot::channel();
-        let requests = Arc::clone(&self.requests);
-        requests.fetch_add(1, Ordering::Relaxed);
+        let ((sender, outcome), request) = (oneshot::channel(), self.begin_request());
         let on_durable = move |written| {
-            requests.fetch_sub(1, Ordering::Relaxed);
+            drop(request);
             // Sending fails only if the proposal has timed out.
             drop(sender.send(written));
         };
         self.log.write(Wal::append, Vec::new(), on_durable).map_err(|_| ApiError::Stopped)?;
-        match outcome.await {
-            Ok(Ok(_)) => Ok(self.reserve.shortage()),
-            Ok(Err(_)) | Err(_) => Err(ApiError::Stopped),
-        }
+        outcome.await.ok().and_then(Result::ok).map(drop).ok_or(ApiError::Stopped)
     }
-}
 
-/// Returns the refusal of a command that adds no data.
-pub(in crate::consensus) fn exhausted_reserve(reason: &str) -> ApiError {
-    ApiError::DiskFull(format!("{reason}; even deletes need free space now, because their reserve is used up"))
-}
-
-fn adds_data(batch: &ProposalBatch) -> bool {
-    // This member has encoded the batch, or has decoded it before.
-    let commands = batch.commands().unwrap_or_default();
-    commands.iter().filter_map(|command| command.request.as_ref()).any(|request| growth_bytes(request) > 0)
+    /// Grows the data file for all claims.
+    async fn enlarge_file(&self) -> Result<(), ApiError> {
+        let (store, request) = (self.store.clone(), self.begin_request());
+        let allocate = move || {
+            store.allocate_space();
+            drop(request);
+            Ok(())
+        };
+        self.thread.run(allocate).await.map_err(|_| ApiError::Stopped)
+    }
 }

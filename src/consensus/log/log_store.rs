@@ -41,7 +41,8 @@ use crate::{
     memory::Shares,
     metrics::Metrics,
     mvcc::LogPosition,
-    wal::{self, EntryReader, LogRecord, OnDurable, Recovered, Reserve, Wal, WalError, WriteTimes},
+    space::SpaceAccount,
+    wal::{self, EntryReader, LogRecord, OnDurable, Recovered, Wal, WalError, WriteTimes},
 };
 
 /// Maximum size of the entries that are kept on the disk for followers, in bytes.
@@ -71,7 +72,7 @@ pub(super) struct Shared {
     replication: ReplicationOptions,
     /// Size of the appended entries that are not durable yet, in bytes.
     unsynced_bytes: Arc<AtomicU64>,
-    reserve: Arc<Reserve>,
+    space: Arc<SpaceAccount>,
     purge_requested: Notify,
     /// In simulations, all writes go to this queue instead of the write-ahead log.
     #[cfg(test)]
@@ -133,7 +134,7 @@ impl LogStore {
             entries: wal.entry_reader(),
             replication,
             unsynced_bytes: Arc::default(),
-            reserve: wal.reserve(),
+            space: wal.space(),
             wal: Mutex::new(Some(wal)),
             purge_requested: Notify::new(),
             #[cfg(test)]
@@ -151,9 +152,10 @@ impl LogStore {
         Ok(log)
     }
 
-    /// Returns the disk space that is reserved for the log.
-    pub(in crate::consensus) fn reserve(&self) -> Arc<Reserve> {
-        Arc::clone(&self.shared.reserve)
+    /// Returns true if the entry is applied, or in the log.
+    pub(in crate::consensus) fn has_taken(&self, log_id: &LogId) -> bool {
+        let is_logged = || self.cache().slice(log_id.index, log_id.index + 1).any(|entry| entry.log_id == *log_id);
+        position_of(log_id).index <= self.shared.status.applied() || is_logged()
     }
 
     /// Returns the division of the member's memory.
@@ -195,7 +197,7 @@ impl LogStore {
     /// Returns the size of the entries that a purge keeps for followers, in bytes. A follower that misses more than the
     /// size of the stored data catches up faster with a snapshot. A disk that is short keeps only a small segment.
     fn kept_bytes(&self, store_bytes: u64) -> u64 {
-        if self.shared.reserve.is_disk_short() {
+        if self.shared.space.is_short() {
             return wal::first_bytes(self.shared.replication.segment_bytes);
         }
         store_bytes.max(2 * self.shared.replication.segment_bytes).min(DISK_BYTES_MAX / 2)
@@ -392,13 +394,18 @@ impl LogStore {
         writes
     }
 
+    /// Blocks until the log's thread has reserved space for the claims. Returns `None` if the log is closed.
+    pub(in crate::consensus) fn reserve_intercepted(&self) -> Option<()> {
+        let (sender, result) = std::sync::mpsc::channel();
+        self.shared.wal.lock().as_ref()?.append(Vec::new(), Box::new(move |result| drop(sender.send(result))));
+        result.recv().ok()?.ok().map(drop)
+    }
+
     /// Writes intercepted records, and blocks until they are durable.
     pub(in crate::consensus) fn write_intercepted(&self, records: Vec<LogRecord>) {
         let (sender, result) = std::sync::mpsc::channel();
         let on_durable = Box::new(move |result| drop(sender.send(result)));
-        // Only the log's thread reserves space for an append without records.
-        let append = if records.is_empty() { Wal::append } else { Wal::append_inline };
-        append(self.shared.wal.lock().as_ref().expect("the log is open"), records, on_durable);
+        self.shared.wal.lock().as_ref().expect("the log is open").append_inline(records, on_durable);
         result.recv().expect("the log calls every callback").expect("the disk works");
     }
 }

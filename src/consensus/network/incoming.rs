@@ -23,7 +23,7 @@ use super::{transport::HintedResponse, wire};
 use crate::{
     consensus::{
         handle::Consensus,
-        read_index, read_quorum,
+        read_index, read_quorum, space,
         types::{LeaderId, ProposalBatch, TypeConfig},
     },
     disk,
@@ -33,7 +33,6 @@ use crate::{
         peerpb::{self as pb, control_request::Request, control_response::Response, snapshot_response::Outcome},
         privatepb::EntrySample,
     },
-    space::{Decision, Level, Role, Work, decide},
 };
 
 const DONE: Response = Response::Done(pb::Empty {});
@@ -95,12 +94,13 @@ impl Consensus {
         let malformed = |error: prost::DecodeError| ApiError::Malformed(error.to_string());
         let batch = ProposalBatch::decode_forwarded(&batch, self.inner.member.leadership.timekeeper.now())
             .map_err(malformed)?;
+        let mut demands = Vec::new();
         for command in &batch.commands().map_err(malformed)? {
             // A command of a newer version would stop this member when it is applied.
             command.request.as_ref().ok_or(ApiError::UnknownMethod)?;
-            self.check(command)?;
+            demands.push(self.check(command)?.1);
         }
-        batch.set_pending(self.inner.member.leadership.admission.admit(&batch).await?);
+        batch.set_claim(self.inner.member.leadership.admission.admit(&batch, space::combine(demands)).await?);
         let (responder, response) = OneshotResponder::<TypeConfig, _>::new_pair();
         let leader = LeaderId { term, voted_for: *raft.node_id() }.to_committed();
         raft.write(batch).with_leader(leader).responder(responder).await.map_err(|_| ApiError::NotLeader)?;
@@ -148,13 +148,32 @@ impl Consensus {
         mut samples: Vec<EntrySample>,
         requests: impl Stream<Item = pb::AppendRequest> + Send + 'static,
     ) -> BoxStream<'static, HintedResponse> {
-        let admitted = requests
+        let decoded = requests
             .scan(self.clone(), move |consensus, request| ready(consensus.admit(request, &mem::take(&mut samples))));
+        let admitted = self.clone().within_disk(decoded.boxed());
         let results = self.inner.member.raft.stream_append(admitted);
         results.scan((), |(), result| ready(result.ok().map(wire::write_append_result))).boxed()
     }
 
-    /// Decodes a request. Returns `None` if it is invalid, or if there is no memory or disk space for its entries.
+    /// Claims the disk space of all entries. The stream ends after the last entry that fits, even within a request,
+    /// because that entry may be the delete that frees space for the next.
+    fn within_disk(
+        self,
+        requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
+    ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static {
+        stream::unfold(Some((self, requests)), async |open| {
+            let (consensus, mut requests) = open?;
+            let mut request = requests.next().await?;
+            let count = consensus.claim_entries(&request.entries).await;
+            if count == request.entries.len() {
+                return Some((request, Some((consensus, requests))));
+            }
+            request.entries.truncate(count);
+            (count > 0).then_some((request, None))
+        })
+    }
+
+    /// Decodes a request. Returns `None` if it is invalid, or if there is no memory for its entries.
     fn admit(&self, request: pb::AppendRequest, samples: &[EntrySample]) -> Option<AppendEntriesRequest<TypeConfig>> {
         let member = &self.inner.member;
         let (own, sent) = (member.raft.server_metrics().borrow_watched().vote, request.vote?);
@@ -177,18 +196,7 @@ impl Consensus {
             return None;
         }
         let bytes: u64 = request.entries.iter().map(|entry| entry.data.len() as u64).sum();
-        // A follower needs less free disk space to accept an entry than the leader needs to propose it. Replication
-        // therefore continues when all disks are nearly full.
-        let is_full = || {
-            let needed_bytes = bytes + member.log.unsynced_bytes() + member.reserve.kept_bytes() / 2;
-            let level = match member.reserve.disk_full_reason() {
-                None => Level::Ample,
-                Some(_) if member.reserve.free_bytes() >= needed_bytes => Level::Full,
-                Some(_) => Level::Exhausted,
-            };
-            decide(level, Work::Adds, Role::Follower) != Decision::Allow
-        };
-        if bytes > 0 && (is_full() || member.log.has_backlog() || self.is_file_far_behind()) {
+        if bytes > 0 && (member.log.has_backlog() || self.is_file_far_behind()) {
             return None;
         }
         let request = decode(request)?;

@@ -17,8 +17,17 @@ pub(in crate::consensus) struct DiskThread {
 
 impl DiskThread {
     pub(in crate::consensus) fn start() -> io::Result<DiskThread> {
+        DiskThread::start_named("raft-disk")
+    }
+
+    /// Starts a further thread, unless this handle has none.
+    pub(in crate::consensus) fn start_another(&self, name: &str) -> io::Result<DiskThread> {
+        if self.jobs.is_some() { DiskThread::start_named(name) } else { Ok(DiskThread::default()) }
+    }
+
+    fn start_named(name: &str) -> io::Result<DiskThread> {
         let (jobs, received) = mpsc::channel::<Job>();
-        thread::Builder::new().name("raft-disk".into()).spawn(|| received.into_iter().for_each(|job| job()))?;
+        thread::Builder::new().name(name.into()).spawn(|| received.into_iter().for_each(|job| job()))?;
         Ok(DiskThread { jobs: Some(jobs) })
     }
 

@@ -29,6 +29,7 @@ use crate::{
     mvcc::{FileSnapshot, Replacement, Store, buckets},
     proto::peerpb::{SnapshotChunk, snapshot_response::Outcome},
     sha256::Sha256,
+    space::Lack,
 };
 
 /// Size of a chunk on a network that may be slow, in bytes.
@@ -213,6 +214,8 @@ pub(in crate::consensus) struct SnapshotReceiver {
     disk: Arc<dyn Disk>,
     store: Store,
     transfer: Option<Transfer>,
+    /// Length at which the disk has refused the last snapshot, in bytes.
+    refused_at_bytes: u64,
 }
 
 struct Transfer {
@@ -227,7 +230,7 @@ struct Transfer {
 
 impl SnapshotReceiver {
     pub(in crate::consensus) fn new(disk: Arc<dyn Disk>, store: Store) -> SnapshotReceiver {
-        SnapshotReceiver { disk, store, transfer: None }
+        SnapshotReceiver { disk, store, transfer: None, refused_at_bytes: 0 }
     }
 
     /// Stores a chunk, and returns the snapshot if it is complete. Waits for the disk. An error ends the transfer.
@@ -239,9 +242,13 @@ impl SnapshotReceiver {
         };
         // A repeated chunk has a lower offset. The hash detects a missing chunk.
         if chunk.offset == transfer.received_bytes {
-            transfer.pacer.append(&*transfer.file, &chunk.data)?;
+            let appended = transfer.pacer.append(&*transfer.file, &chunk.data);
+            appended.map_err(|error| self.refuse(error, chunk, transfer.received_bytes, transfer.received_bytes))?;
             transfer.sha256.update(&chunk.data);
             transfer.received_bytes += chunk.data.len() as u64;
+            if transfer.received_bytes > self.refused_at_bytes {
+                self.store.space().set_lack(None);
+            }
         }
         if chunk.sha256.is_empty() {
             self.transfer = Some(Transfer { last_chunk_at: Instant::now(), ..transfer });
@@ -251,7 +258,8 @@ impl SnapshotReceiver {
             return Err(io::Error::other("the received snapshot has a wrong SHA-256"));
         }
         transfer.file.sync_data()?;
-        let snapshot = self.load(transfer.name)?;
+        let loaded = self.load(transfer.name);
+        let snapshot = loaded.map_err(|error| self.refuse(error, chunk, chunk.total_bytes, chunk.total_bytes))?;
         // The installation would overwrite a file that is not this member's.
         self.store.file_absence().map_or(Ok(Some(snapshot)), |absence| Err(io::Error::other(absence)))
     }
@@ -261,16 +269,35 @@ impl SnapshotReceiver {
         self.transfer.take_if(|transfer| transfer.last_chunk_at.elapsed() > 2 * CHUNK_WAIT_MAX)
     }
 
-    fn begin(&self, chunk: &SnapshotChunk) -> io::Result<Transfer> {
+    /// Returns the disk space for a snapshot and for the reserve in it, in bytes.
+    fn needed_bytes(&self, chunk: &SnapshotChunk) -> u64 {
+        // The eighth leaves space for the log, and for a reserve that grows with the data.
+        let kept_bytes = (chunk.total_bytes / 8).max(self.store.space().data(|data| data.reserve_bytes()));
+        chunk.total_bytes.saturating_add(kept_bytes)
+    }
+
+    /// Reports a full disk that had `free_bytes` for a snapshot, and failed after `received_bytes`. Returns the error.
+    fn refuse(&mut self, error: io::Error, chunk: &SnapshotChunk, free_bytes: u64, received_bytes: u64) -> io::Error {
+        if !disk::is_full(&error) {
+            return error;
+        }
+        let needed_bytes = self.needed_bytes(chunk);
+        let reason =
+            format!("a snapshot of the leader needs {needed_bytes} bytes of disk space, {free_bytes} are free");
+        let lack = Lack { bytes: needed_bytes.saturating_sub(free_bytes), reason: reason.clone(), is_for_log: false };
+        self.store.space().set_lack(Some(lack));
+        self.refused_at_bytes = received_bytes;
+        io::Error::new(error.kind(), reason)
+    }
+
+    fn begin(&mut self, chunk: &SnapshotChunk) -> io::Result<Transfer> {
         let db_path = self.store.path().map_err(io::Error::other)?;
         let path = db_path.with_file_name(format!("{}{:016x}", IncomingName::PREFIX, chunk.transfer_id));
         let file = self.disk.open(&path, OpenMode::CreateNew)?;
         let name = IncomingName { disk: Arc::clone(&self.disk), path, db_path };
-        // The margin leaves space for the log.
-        let (needed, free) = (chunk.total_bytes.saturating_add(chunk.total_bytes / 8), file.free_disk_bytes()?);
-        if needed > free {
-            let text = format!("the follower needs {needed} bytes of disk space, {free} are free");
-            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+        let free_bytes = file.free_disk_bytes()?;
+        if self.needed_bytes(chunk) > free_bytes {
+            return Err(self.refuse(io::ErrorKind::StorageFull.into(), chunk, free_bytes, 0));
         }
         Ok(Transfer {
             id: chunk.transfer_id,
@@ -285,6 +312,7 @@ impl SnapshotReceiver {
 
     fn load(&self, name: IncomingName) -> io::Result<Snapshot> {
         let mut file = self.store.open_replacement(&*self.disk, &name.path).map_err(io::Error::other)?;
+        file.allocate_reserve(self.store.space().data(|data| data.reserve_bytes()))?;
         let meta = snapshot_meta(&file.bucket_pairs(buckets::META).map_err(io::Error::other)?, file.position())?;
         let records = SnapshotRecords::read(&mut file).map_err(io::Error::other)?;
         Ok(Snapshot { meta, snapshot: SnapshotData::Received(Box::new(ReceivedSnapshot { name, file, records })) })

@@ -3,6 +3,8 @@
 //! A write is sent again only if it provably had no effect. It responds once the local copy has its revision. During a
 //! takeover it waits, and then goes to the side that accepts writes.
 
+use std::time::Duration;
+
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{
@@ -22,6 +24,9 @@ use crate::{
         revgatepb::{follow_request::Step, internal_raft_request::Request},
     },
 };
+
+/// Time without an import after which a full disk counts as the cause.
+const STALLED_TIME_MIN: Duration = Duration::from_secs(2);
 
 impl Link {
     pub(super) fn with<'a>(&'a self, core: &'a Core) -> Follower<'a> {
@@ -114,6 +119,7 @@ impl<'a> Follower<'a> {
         }
         let _cost = self.core.cost_of(request).await?;
         self.check_forwardable(request)?;
+        let _space = self.core.consensus.expect_import(request).await?;
         let sent = self.on_source(|session| send(session, request)).await?;
         let Some((applied, header)) = sent else { return Ok(None) };
         self.core.metrics.follow_forwarded.inc();
@@ -218,6 +224,11 @@ impl<'a> Follower<'a> {
         }
         if alarms.is_raised(AlarmType::Nospace) && apply::growth_bytes(request) > 0 {
             return Err(ApiError::NoSpace);
+        }
+        // Only the leader knows that an import does not fit. No later write can be imported then, not even a delete.
+        let shortage = self.core.consensus.disk_full_reason().filter(|_| self.link.stalled_for() >= STALLED_TIME_MIN);
+        if let Some(reason) = shortage {
+            return Err(ApiError::DiskFull(format!("{reason}; the copy of etcd needs free space even for deletes")));
         }
         Ok(())
     }

@@ -82,7 +82,7 @@ impl Follower<'_> {
         self.propose_as(InternalRaftRequest { required_auth_revision, ..Default::default() }, step).await
     }
 
-    /// Commits a step with the other fields of `command`. Waits while the member is overloaded.
+    /// Commits a step with the other fields of `command`. Waits while the member is overloaded or its disk is full.
     async fn propose_as(&self, command: InternalRaftRequest, step: Step) -> Result<(), ApiError> {
         let request = Request::Follow(FollowRequest { step: Some(step) });
         let (work, request) = (WorkKind::of(&request), Some(request));
@@ -90,7 +90,9 @@ impl Follower<'_> {
         let deadline = Instant::now() + self.core.request_timeout;
         loop {
             match self.core.commit(work, command.clone()).await {
-                Err(ApiError::TooManyRequests) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+                Err(ApiError::TooManyRequests | ApiError::DiskFull(_)) if Instant::now() < deadline => {
+                    sleep(RETRY_PAUSE).await
+                }
                 outcome => return outcome.map(drop),
             }
         }

@@ -113,7 +113,7 @@ impl Batches {
 }
 
 impl Growth {
-    /// Adds the newest sample. `quota_bytes` is the quota of the store.
+    /// Adds the newest sample. `quota_bytes` is the size at which the quota or the disk is full.
     pub(super) fn add(&mut self, sample: Sample, quota_bytes: Option<u64>) -> Forecast {
         let is_compacted = |last: &Sample| {
             last.compact_revision != sample.compact_revision || last.total.history_bytes > sample.total.history_bytes

@@ -10,7 +10,7 @@ const OTHER: &str = "(other)";
 
 /// Without `has_names`, all prefixes share one series, so that their alerts still fire.
 pub(super) fn render(report: &UsageReport, has_names: bool) -> Result<Vec<u8>, prometheus::Error> {
-    let Sizes { sample, forecast, used_ratios } = &report.sizes;
+    let Sizes { sample, forecast, used_ratios, .. } = &report.sizes;
     let label = |group: &[u8]| match group {
         [] => "(no folder)".into(),
         _ if has_names => name_text(group),

@@ -77,6 +77,8 @@ struct RecentViolation {
 pub(crate) struct Sizes {
     pub(crate) sample: Sample,
     pub(crate) forecast: Forecast,
+    /// True if the disk is full before the quota.
+    is_disk_first: bool,
     /// The fullest scopes of quotas, with the used share.
     pub(super) used_ratios: Vec<(Bytes, f64)>,
 }
@@ -122,7 +124,8 @@ impl Monitor {
     pub(crate) fn check(&self, core: &Core, health: &mut Health) {
         self.collect_violations(core);
         // A store that is full already has a finding of its own.
-        let filling = self.filling().filter(|_| !core.alarms.is_raised(AlarmType::Nospace));
+        let is_full = core.alarms.is_raised(AlarmType::Nospace) || core.consensus.disk_full_reason().is_some();
+        let filling = self.filling().filter(|_| !is_full);
         let evidence = Vec::from_iter(self.writes.lock().recent.values().map(|recent| recent.description.clone()));
         let exceeded = evidence.first().map(|first| Finding {
             is_critical: false,
@@ -148,12 +151,16 @@ impl Monitor {
     }
 
     fn filling(&self) -> Option<Finding> {
-        let Sizes { sample, forecast, .. } = &*self.sizes.lock();
+        let Sizes { sample, forecast, is_disk_first, .. } = &*self.sizes.lock();
         let ((group, rate), secs) = forecast.growing.as_ref().zip(forecast.full_in_secs)?;
         let horizon_secs = FULL_WARNING_SECS.min(forecast.growing_for.as_secs() * EXTRAPOLATION_MAX);
         let name = crate::usage::name_text(group);
         let subject = if name.is_empty() { "The keys in no folder grow".into() } else { format!("'{name}' grows") };
-        let limit = if forecast.is_memory_first { "the memory for keys" } else { "the store" };
+        let limit = match (forecast.is_memory_first, is_disk_first) {
+            (true, _) => "the memory for keys",
+            (false, true) => "the disk",
+            (false, false) => "the store",
+        };
         let history = forecast.advice().map(|advice| advice + " ");
         (secs <= horizon_secs).then(|| Finding {
             is_critical: secs <= FULL_CRITICAL_SECS,
@@ -208,7 +215,7 @@ impl Monitor {
 }
 
 fn low_memory(core: &Core) -> Option<Finding> {
-    let used = core.lasting_bytes(Limit::Memory, core.metrics.key_memory.get().unsigned_abs());
+    let used = core.lasting_bytes(Limit::Memory, core.memory().stored_peak());
     let limit = core.quota.key_memory_bytes_max();
     let percent = used.saturating_mul(100) / limit.max(1);
     (percent >= MEMORY_WARNING_PERCENT).then(|| Finding {
@@ -255,10 +262,12 @@ async fn follow_sizes(core: &Core, monitor: &Monitor) {
             true => sample.clone().without_history(state.store.footprints()),
             false => sample.clone(),
         };
-        let forecast = growth.add(lasting, core.quota.bytes_max);
+        let disk_bytes = sample.used_bytes.saturating_add(state.store.space().data(|data| data.writable_bytes()));
+        let bytes_max = disk_bytes.min(core.quota.bytes_max.unwrap_or(u64::MAX));
+        let forecast = growth.add(lasting, Some(bytes_max));
         {
             let sizes = &mut *monitor.sizes.lock();
-            (sizes.sample, sizes.forecast) = (sample, forecast);
+            (sizes.sample, sizes.forecast, sizes.is_disk_first) = (sample, forecast, bytes_max == disk_bytes);
         }
         sleep(INTERVAL.max(PAUSE_PER_SCOPE * visited as u32)).await;
     }

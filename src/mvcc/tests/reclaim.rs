@@ -1,6 +1,10 @@
 //! Tests of when unused space is reclaimed, and of the callers that request it.
 
-use super::*;
+use super::{
+    checksums::{commit, compact},
+    *,
+};
+use crate::disk::sim::SimDisk;
 
 /// Creates a store in which most of the file is free, after a compaction removed all but one revision of each key.
 pub(super) fn mostly_free(options: StoreOptions) -> (tempfile::TempDir, PathBuf, Store) {
@@ -43,14 +47,42 @@ fn concurrent_defragmentations_share_one_run() {
         receiver.recv_timeout(RESULT_WAIT_MAX).unwrap().unwrap();
     }
     let after = store.db_size_bytes();
-    assert!(after < before / 5, "{before} before, {after} after");
-    assert!(after <= store.db_size_in_use_bytes() * 102 / 100 + (16 << 12));
-    assert!(after >= store.db_size_in_use_bytes() + (48 << 10), "a delete needs free pages");
+    let reserve_bytes = store.space().data(|data| data.reserve_bytes());
+    assert!(after - reserve_bytes < before / 5, "{before} before, {after} after");
+    assert!(after - reserve_bytes <= store.db_size_in_use_bytes() * 102 / 100 + (17 << 12));
+    assert!(after >= store.db_size_in_use_bytes() + (1 << 20), "the reserve stays");
     let metrics = &store.shared().metrics;
     assert!(metric(metrics, "etcd_disk_backend_defrag_duration_seconds_count") <= 2.0);
     assert_eq!(metric(metrics, "etcd_disk_defrag_inflight"), 0.0);
     assert_eq!(metric(metrics, "revgate_reclaim_given_back_bytes_total"), (before - after) as f64);
     assert!(metric(metrics, "revgate_reclaim_pages_moved_total") > 0.0);
+}
+
+#[test]
+fn a_defragmentation_moves_values_that_are_longer_than_the_free_runs() {
+    for (deleted_bytes, kept_bytes, deleted_per_kept) in
+        [(200_000, 1_000_000, 3), (70_000, 300_000, 1), (9_000, 30_000, 2)]
+    {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), SimDisk::default());
+        let (store, _) = open_on(Arc::new(disk.clone()), &dir.path().join("db"), large_steps()).unwrap();
+        let (deleted, kept) = ("d".repeat(deleted_bytes), "k".repeat(kept_bytes));
+        let names = || (0..12_000_000 / kept_bytes).flat_map(|round| (0..deleted_per_kept).map(move |n| (round, n)));
+        for (round, number) in names() {
+            put(&store, &format!("deleted/{round}/{number}"), &deleted);
+            (number == 0).then(|| put(&store, &format!("kept/{round}"), &kept));
+        }
+        commit(&store);
+        names().for_each(|(round, number)| _ = delete(&store, &format!("deleted/{round}/{number}")));
+        compact(&store, store.revision()).unwrap();
+        let hash = store.hash_keys(0).unwrap();
+        disk.set_full(true);
+        let (done, result) = callback();
+        store.defragment(done);
+        result.recv_timeout(RESULT_WAIT_MAX).unwrap().unwrap();
+        let (size, in_use) = (store.db_size_bytes(), store.db_size_in_use_bytes());
+        assert!(size < in_use * 105 / 100 + (2 << 20), "{in_use} of {size} bytes hold values of {kept_bytes}");
+        assert_eq!(store.hash_keys(0).unwrap(), hash);
+    }
 }
 
 #[test]

@@ -71,7 +71,7 @@ impl PeerService {
     }
 
     async fn forward_within_disk(&self, request: pb::ForwardRequest) -> Result<Response, ApiError> {
-        let _space = self.core.admit_forwarded(&request.batch)?;
+        self.core.admit_forwarded(&request.batch)?;
         self.core.consensus.receive_control(Request::Forward(request)).await
     }
 

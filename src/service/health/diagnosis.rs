@@ -164,12 +164,15 @@ fn corrupt(report: &PipelineReport) -> Option<Finding> {
 
 fn disk_full(report: &PipelineReport) -> Option<Finding> {
     let shortage = report.storage.shortage.clone()?;
+    // A member that is behind, or whose entries wait for a majority, may serve neither.
+    let is_current = report.leader != 0 && report.missing_entries == 0 && report.indexes.lags()[0] == 0;
+    let rest = if is_current { ", reads and deletes continue" } else { "" };
     Some(critical(
         "disk_full",
-        "The disk is full: writes that add data are refused, reads and deletes continue.",
+        format!("The disk is full: writes that add data are refused{rest}."),
         [shortage],
-        "Enlarge the volume, remove other files from it, or delete keys, compact and defragment. Writes continue as soon as \
-         there is space.",
+        "Enlarge the volume, remove other files from it, or delete keys and compact. Writes continue as soon as there is \
+         space.",
     ))
 }
 
@@ -177,8 +180,8 @@ fn disk_low(report: &PipelineReport) -> Option<Finding> {
     let free_bytes = report.member.disk_free_bytes.filter(|bytes| *bytes < DISK_FREE_BYTES_MIN)?;
     Some(warning(
         "disk_low",
-        "The disk is almost full: writes that need more than half of the free space are refused.",
-        [format!("{} free for the backend file", format_bytes(free_bytes))],
+        "The disk is almost full: writes that add data will soon be refused.",
+        [format!("{} left for new data", format_bytes(free_bytes))],
         "Enlarge the volume, remove other files from it, or delete keys and compact.",
     ))
 }

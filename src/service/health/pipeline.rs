@@ -79,7 +79,7 @@ pub struct MemberSummary {
     pub puts: u64,
     /// Number of range reads since the start.
     pub ranges: u64,
-    /// Disk space that was available at the last commit, in bytes; `None` if it is unknown or the disk is full.
+    /// Disk space that was left for new data at the last commit, in bytes; `None` if the disk is full.
     pub disk_free_bytes: Option<u64>,
 }
 
@@ -142,14 +142,13 @@ pub struct PipelineService {
 impl PipelineService {
     fn summary(&self) -> MemberSummary {
         let (members, consensus, metrics) = (&self.core.members, &self.core.consensus, &self.core.metrics);
-        // While writes are refused, no commit updates the measurement.
-        let free_bytes = consensus.disk_full_reason().is_none().then(|| self.core.figures().free_bytes());
+        let free_bytes = consensus.space().data(|data| data.writable_bytes());
         MemberSummary {
             name: members.get(members.local_id()).map(|member| member.name).unwrap_or_default(),
             uptime: metrics.time.now(),
             puts: metrics.put_total.get(),
             ranges: metrics.range_total.get(),
-            disk_free_bytes: free_bytes.filter(|bytes| *bytes != u64::MAX),
+            disk_free_bytes: consensus.disk_full_reason().is_none().then_some(free_bytes),
         }
     }
 

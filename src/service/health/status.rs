@@ -6,6 +6,7 @@
 mod agreement;
 mod checks;
 mod departure;
+mod disk;
 mod findings;
 mod profile;
 mod report;

@@ -59,15 +59,16 @@ async fn measure(core: &Core, store: &Store) -> [Space; 3] {
     let [.., disk] = core.spaces(wanted(), 0);
     // The log can take two further segments at any time.
     let is_short = disk.is_near(2 * core.settings.wal_segment_bytes);
-    core.consensus.set_disk_short(is_short);
+    store.space().set_short(is_short);
     let mut log_bytes = 0;
     if is_short {
         let (core, store) = (core.clone(), store.clone());
         let free_cheap_space = move || {
             // The log is measured first, so that a segment that is being removed cannot be missed.
             let log_bytes = core.consensus.spare_log_bytes();
-            let disk_free_bytes = store.measure_disk_free_bytes().saturating_add(log_bytes);
-            store.release_free_pages(core.disk_spare_bytes(), disk_free_bytes);
+            store.measure_free_bytes();
+            let disk_free_bytes = store.space().data(|data| data.growth_bytes()).saturating_add(log_bytes);
+            store.release_free_pages(store.space().spare_bytes(), disk_free_bytes);
             log_bytes
         };
         log_bytes = spawn_blocking(free_cheap_space).await.unwrap_or(0);
@@ -95,11 +96,11 @@ impl Compactor {
         let current = store.revision();
         self.full_since = self.full_since.or(Some(current)).filter(|_| is_full);
         for Space { limit, size, .. } in spaces {
+            core.space_queue.history_bytes[limit as usize].store(size.history(), Ordering::Relaxed);
             core.metrics.expendable_history.with_label_values(&[limit.name()]).set(size.history().cast_signed());
         }
         let is_nearly_full = |space: Space| space.size.used / 7 * 8 + space.wanted >= space.bytes_max;
-        // A defragmentation gives up the reserve for a moment, and a disk that stays full would not return it.
-        let may_merge = is_nearly_full(quota) || (is_nearly_full(disk) && disk.history_bytes_max().is_some());
+        let may_merge = is_nearly_full(quota) || is_nearly_full(disk);
         if was_compacting || (may_merge && store.merge_sparse_pages()) {
             return Ok(());
         }

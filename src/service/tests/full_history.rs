@@ -177,7 +177,7 @@ fn a_leader_that_frees_its_disk_resigns_only_if_it_stays_full() {
         [(true, ELECTION_TIMEOUT / 2, false), (true, 2 * ELECTION_TIMEOUT, true), (false, ELECTION_TIMEOUT / 2, true)]
     {
         scenario(3, async move |cluster, leader, _| {
-            leader.consensus.set_disk_short(is_short);
+            leader.consensus.space().set_short(is_short);
             // Short episodes do not add up.
             for _ in 0..3 {
                 leader.consensus.set_disk_full(Some(1 << 20));

@@ -8,6 +8,7 @@ use std::{
 };
 
 use super::*;
+use crate::space::{Claim, Demand, Effect, Role};
 
 const OUTCOME_WAIT_MAX: Duration = Duration::from_secs(60);
 /// Index of the entry that has to wait. The entries before it fit into the first segment.
@@ -210,14 +211,15 @@ fn reuses_purged_segments_if_another_program_takes_all_free_space() {
     assert!(!std::fs::read_dir(temp.path()).unwrap().flatten().any(is_torn), "old records follow the new ones");
 }
 
-/// Reserves space for an entry as a leader does. Returns `None` if the disk has none.
-fn admit(wal: &Wal, reserve: &Arc<Reserve>, bytes: usize) -> Option<PendingEntry> {
-    let pending = reserve.add_pending(bytes as u64);
-    if reserve.needed_segment_bytes().is_none() {
-        return Some(pending);
+/// Reserves space for an entry as a follower does. Returns `None` if the disk has none.
+fn admit(wal: &Wal, reserve: &Reserve, bytes: usize) -> Option<Claim> {
+    // The data file has space.
+    reserve.0.data(|data| data.file.end_bytes = 1 << 30);
+    let claim = reserve.0.claim(Demand::adds(Effect::default()), bytes as u64);
+    if claim.allocations(Role::Follower).0 {
+        append(wal, Vec::new()).unwrap();
     }
-    append(wal, Vec::new()).unwrap();
-    reserve.shortage().is_none().then_some(pending)
+    claim.settle(Role::Follower).ok()
 }
 
 fn append_in_time(wal: &Wal, index: u64, bytes: usize) {
@@ -252,7 +254,7 @@ fn admitted_entries_fit_and_leave_space_for_deletes_whenever_the_disk_fills_up()
                 append_in_time(&wal, last, bytes);
             }
         }
-        append_in_time(&wal, last + 1, 3 * reserve.kept_bytes() as usize);
+        append_in_time(&wal, last + 1, 3 * SEGMENT_BYTES / 8);
         wal.close().unwrap();
         assert_eq!(indexes(&open(temp.path(), 1).1), Vec::from_iter(1..=last + 1), "seed {seed}");
     }

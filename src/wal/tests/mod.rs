@@ -121,8 +121,16 @@ fn a_limit_leaves_out_only_old_entries_that_are_not_needed() {
     for (needed_index, bytes_max, first) in [(15, 3_000, 14), (5, 3_000, 5), (16, 0, 16), (99, 0, 16), (15, 20_000, 2)]
     {
         let wanted = Wanted { from_index: 2, needed_index, bytes_max };
-        let (_, recovered) =
-            Wal::open_with(Arc::new(RealDisk), temp.path(), b"", wanted, SMALL, &Metrics::new()).unwrap();
+        let (_, recovered) = Wal::open_with(
+            Arc::new(RealDisk),
+            temp.path(),
+            b"",
+            wanted,
+            SMALL,
+            crate::space::SpaceAccount::new(&Metrics::new()),
+            &Metrics::new(),
+        )
+        .unwrap();
         assert_eq!(indexes(&recovered), Vec::from_iter(first..=16), "{wanted:?}");
     }
 }

@@ -5,7 +5,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::view::{ClusterView, MemberState, MemberView, snapshot_progress};
+use super::{
+    disk::DISK_FULL_CODE,
+    view::{ClusterView, MemberState, MemberView, snapshot_progress},
+};
 use crate::{
     features::repair::describe_choices,
     input::format_age,
@@ -321,6 +324,8 @@ fn damaged(view: &MemberView, report: &MemberReport) -> Option<ClusterFinding> {
 fn refilling(view: &MemberView, report: &MemberReport) -> Option<ClusterFinding> {
     let name = &view.name;
     let (code, sentence, advice) = match view.state() {
+        // Waiting does not help.
+        _ if report.findings.iter().any(|finding| finding.code == DISK_FULL_CODE) => return None,
         MemberState::Repairing => (
             "repairing",
             format!("Member {name} was damaged, and is repairing itself from the others."),

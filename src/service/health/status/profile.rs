@@ -2,6 +2,7 @@
 
 use super::{
     checks::SPACE_CODES,
+    disk::{self, DISK_FULL_CODE},
     report::{ITEMS_MAX, bounded as bounded_report},
     text::one_line,
 };
@@ -29,6 +30,9 @@ pub(super) fn create(core: &Core, mut report: MemberReport, health: Health, hold
     for finding in report.findings.iter_mut().filter(|finding| SPACE_CODES.contains(&finding.code.as_str())) {
         if let Some(advice) = core.history_advice(finding.code.starts_with("disk_")) {
             finding.advice = format!("The {advice}. Other ways: {}", finding.advice);
+        }
+        if finding.code == DISK_FULL_CODE {
+            disk::explain(core, finding);
         }
     }
     if !report.findings.iter().any(|finding| finding.is_critical) {

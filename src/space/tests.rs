@@ -1,0 +1,108 @@
+//! Tests of the account, with facts that no file backs.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::sync::Arc;
+
+use super::*;
+use crate::metrics::Metrics;
+
+const MIB: u64 = 1 << 20;
+
+/// Returns the account of an empty store whose file cannot grow. Its reserve has 1 MiB, and its margin 2 MiB.
+fn full_account(end_bytes: u64, metrics: &Metrics) -> Arc<SpaceAccount> {
+    let account = SpaceAccount::new(metrics);
+    account.log(|log| (log.free_bytes, log.least_bytes) = (64 * MIB, 8 * MIB));
+    account.data(|data| {
+        (data.file.end_bytes, data.file.growth_bytes, data.has_peers) = (end_bytes, u64::MAX, true);
+        data.refused("db: quota exceeded".into());
+    });
+    account
+}
+
+fn put(bytes: u64) -> Demand {
+    Demand::adds(Effect::of_put(bytes))
+}
+
+fn delete(keys: u64) -> Demand {
+    Demand::deletes(Effect::of_tombstones(keys, 27 * keys))
+}
+
+#[test]
+fn claims_add_up_until_they_are_applied_or_dropped() {
+    let account = full_account(5 * MIB, &Metrics::new());
+    let take = |role| account.claim(put(900_000), 900_000).settle(role);
+    let (mut first, second) = (take(Role::Proposer).unwrap(), take(Role::Proposer).unwrap());
+    assert!(take(Role::Proposer).is_err());
+    let in_margin = [take(Role::Follower).unwrap(), take(Role::Follower).unwrap()];
+    assert!(take(Role::Follower).is_err());
+    first.written();
+    assert!(take(Role::Follower).is_err(), "the data file does not have the entry yet");
+    first.applied();
+    assert!(take(Role::Follower).is_ok());
+    drop((first, second, in_margin));
+    assert_eq!((account.data(|data| data.pending_bytes()), account.log(|log| log.claimed_bytes)), (0, 0));
+}
+
+#[test]
+fn a_refused_write_keeps_the_disk_full_until_it_would_fit() {
+    let metrics = Metrics::new();
+    let account = full_account(3 * MIB + 100_000, &metrics);
+    let gauge = || metrics.disk_full.with_label_values(&["db"]).get();
+    assert_eq!((account.check(Work::Adds), gauge()), (Ok(()), 0));
+    assert!(account.claim(put(500_000), 0).settle(Role::Proposer).is_err());
+    assert!(account.check(Work::Adds).unwrap_err().to_string().contains("quota exceeded"));
+    assert_eq!((account.check(Work::Deletes), gauge(), account.lack()), (Ok(()), 1, None));
+    assert_eq!(account.data(|data| data.free_bytes()), 0, "the refusal overrules statvfs");
+    account.data(|data| data.file.end_bytes += 500_000);
+    assert_eq!((account.check(Work::Adds), gauge()), (Ok(()), 0));
+}
+
+#[test]
+fn short_free_runs_count_only_for_short_values() {
+    let account = full_account(3 * MIB, &Metrics::new());
+    let run_bytes = FileSpace::runs(|leaf_bytes| if leaf_bytes <= 64 << 10 { 50 * MIB } else { 0 });
+    account.data(|data| data.file.run_bytes = run_bytes);
+    assert!(account.claim(put(200_000), 0).settle(Role::Proposer).is_err());
+    assert_eq!(account.full_reason(), None);
+    assert!(account.claim(put(10_000), 0).settle(Role::Proposer).is_ok());
+}
+
+#[test]
+fn the_reserve_holds_the_tombstones_of_a_tenth_of_the_keys() {
+    let account = full_account(0, &Metrics::new());
+    account.data(|data| {
+        data.tombstones = delete(10_000_000).effect;
+        data.file.end_bytes = data.reserve_bytes();
+    });
+    assert!(account.claim(delete(1_000_000), 0).settle(Role::Proposer).is_ok());
+    let error = account.claim(delete(2_000_000), 0).settle(Role::Proposer).unwrap_err().to_string();
+    assert!(error.contains("delete at most a tenth of the keys"), "{error}");
+    assert_eq!(account.lack(), None);
+}
+
+#[test]
+fn a_member_names_the_space_that_it_lacks() {
+    let metrics = Metrics::new();
+    let account = full_account(MIB, &metrics);
+    let take = || account.claim(put(100_000), 0).settle(Role::Follower);
+    assert!(take().is_err());
+    let missing_bytes = account.lack().unwrap().bytes;
+    assert_eq!(metrics.disk_missing_bytes.get(), missing_bytes as i64);
+    assert!(account.check(Work::Deletes).is_err() && account.check(Work::Control).is_ok());
+    account.data(|data| data.file.end_bytes += missing_bytes);
+    assert!(take().is_ok());
+    assert_eq!((account.full_reason(), metrics.disk_missing_bytes.get()), (None, 0));
+
+    account.data(|data| data.file.end_bytes = 100_000);
+    assert!(account.check(Work::Deletes).unwrap_err().to_string().contains("even deletes need free space"));
+    assert_eq!(account.lack().unwrap().bytes, 3 * MIB - 100_000);
+}
+
+#[test]
+fn an_import_does_not_wait_for_the_write_that_expects_it() {
+    let account = full_account(7 * MIB, &Metrics::new());
+    let _sent = account.expect(put(3_500_000), 40 * MIB).settle(Role::Proposer).unwrap();
+    assert!(account.claim(put(3_500_000), 40 * MIB).settle(Role::Follower).is_ok());
+    assert!(account.expect(put(3_500_000), 0).settle(Role::Proposer).is_err());
+}
