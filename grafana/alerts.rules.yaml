@@ -197,6 +197,16 @@ groups:
           summary: The disk of a revgate member is full.
           description: "{{ $labels.instance }} cannot extend its {{ $labels.file }} file. Writes that need space are refused."
           runbook_url: grafana/runbook.md#revgatediskfull
+      - alert: RevgateDiskSpaceMissing
+        expr: |
+          max by (job, namespace, instance) (revgate_disk_missing_bytes{job=~".*revgate.*"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: A revgate member cannot recover from its full disk alone.
+          description: "{{ $labels.instance }} needs at least {{ $value | humanize1024 }}B more disk space. Deletes cannot free it."
+          runbook_url: grafana/runbook.md#revgatediskspacemissing
       - alert: RevgateNospace
         expr: |
           revgate_nospace_alarm{job=~".*revgate.*"} == 1

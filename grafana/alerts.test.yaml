@@ -535,6 +535,33 @@ tests:
       - eval_time: 2m
         alertname: RevgateDiskFull
         exp_alerts: []
+  - name: 'RevgateDiskSpaceMissing fires if a snapshot does not fit'
+    interval: 1m
+    input_series:
+      - series: 'revgate_disk_missing_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0 52428800x10
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: RevgateDiskSpaceMissing
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: revgate
+              namespace: kv
+              instance: revgate-0
+            exp_annotations:
+              summary: A revgate member cannot recover from its full disk alone.
+              description: "revgate-0 needs at least 50MiB more disk space. Deletes cannot free it."
+              runbook_url: grafana/runbook.md#revgatediskspacemissing
+  - name: 'RevgateDiskSpaceMissing ignores a member that frees its log'
+    interval: 1m
+    input_series:
+      - series: 'revgate_disk_missing_bytes{job="revgate", namespace="kv", instance="revgate-0"}'
+        values: 0 2097152 0x10
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: RevgateDiskSpaceMissing
+        exp_alerts: []
   - name: 'RevgateNospace fires if the alarm has just been raised'
     interval: 1m
     input_series:

@@ -66,7 +66,7 @@ impl Default for ReclaimLimits {
 }
 
 impl ReclaimLimits {
-    /// Returns the number of pages from which on a step moves no further ones.
+    /// Returns the number of pages that a step may move.
     fn step_pages(&self, pages: &Pages<'_>) -> u64 {
         (self.step_bytes_max / u64::from(pages.page_bytes)).min(self.step_pages_max).max(1)
     }
@@ -127,7 +127,7 @@ enum Phase {
     /// Moves all other pages. If overflow pages did not fit anywhere, this also moves single pages out of the way, so
     /// that the next pass finds longer free runs.
     MoveAll,
-    /// Joins the free runs that were too short, at most once in a run.
+    /// Joins the free runs that were too short.
     Slide,
     /// Truncates the free end of the file.
     Truncate,
@@ -246,7 +246,9 @@ impl Reclaim {
         if freelist.pending_pages() > 0 {
             return Ok(ReclaimProgress::Blocked.into());
         }
-        let unjoined = self.unjoined.get_or_insert(1..end);
+        // Pages that do not fit into the first runs move beyond the end. The limit keeps other commits from prolonging
+        // the run.
+        let unjoined = self.unjoined.get_or_insert(1..2 * end - target);
         let run = freelist.run_from(unjoined.start - 1).filter(|run| run.end() < unjoined.end.min(end));
         let Some(run) = run else {
             self.end_pass();
@@ -295,13 +297,8 @@ impl Reclaim {
                 self.unplaced_pages = 0;
                 Phase::MoveOverflow
             }
-            Phase::MoveAll if self.unjoined.is_none() => Phase::Slide,
-            // Pages that did not fit into the first short runs are now at the end of the file.
-            Phase::Slide => {
-                (self.has_moved_pages, self.unplaced_pages) = (false, 0);
-                Phase::MoveOverflow
-            }
-            Phase::MoveAll | Phase::Truncate => Phase::Truncate,
+            Phase::MoveAll => Phase::Slide,
+            Phase::Slide | Phase::Truncate => Phase::Truncate,
         };
     }
 

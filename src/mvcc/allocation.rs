@@ -2,7 +2,7 @@
 //!
 //! Any thread may grow the file, without waiting for a commit.
 
-use super::{Store, shared::Shared};
+use super::{MvccError, Store, shared::Shared};
 use crate::{
     bolt::{BoltError, Db},
     space::FileSpace,
@@ -32,9 +32,9 @@ impl Shared {
     }
 
     /// Grows the file as far as the account wants, or as far as the disk allows. Returns false in the second case.
-    pub(super) fn allocate_space(&self) -> Result<bool, BoltError> {
+    pub(super) fn allocate_space(&self) -> Result<bool, MvccError> {
         let _resizing = self.resizing.lock();
-        let Ok(db) = self.db() else { return Ok(false) };
+        let db = self.db()?;
         self.report_space(&db)?;
         let (missing_bytes, step_bytes) = self.space.data(|data| (data.missing_bytes(), data.step_bytes()));
         if missing_bytes > 0 {
@@ -79,11 +79,13 @@ pub(super) fn is_disk_full(error: &BoltError) -> bool {
 
 impl Store {
     /// Allocates the space that the claims need, as far as the disk allows. Waits for the disk.
-    pub(crate) fn allocate_space(&self) {
-        if !self.shared().allocate_space().unwrap_or(false) {
+    pub(crate) fn allocate_space(&self) -> Result<(), MvccError> {
+        let outcome = self.shared().allocate_space();
+        if !matches!(outcome, Ok(true)) {
             // The backend thread tries again, and stops the store if the disk fails.
             self.free_space();
         }
+        outcome.map(drop)
     }
 
     /// Asks the backend thread to commit, to renew the reserve, and to return unused space to a full disk.

@@ -46,7 +46,7 @@ impl Default for StoreOptions {
     }
 }
 
-/// Limits for unused space in the file. Space is reclaimed automatically if both are exceeded.
+/// Limits for unused space in the file, beyond its reserve. Space is reclaimed automatically if both are exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReclaimOptions {
     /// Free pages, in percent of the file; 0 disables automatic reclaiming.

@@ -115,7 +115,7 @@ impl Reclaimer {
             return;
         }
         let size = db.size_bytes();
-        let free = size.saturating_sub(db.size_in_use_bytes());
+        let free = size.saturating_sub(db.size_in_use_bytes() + shared.space.data(|data| data.needed_bytes()));
         if free > free_bytes && u128::from(free) * 100 > u128::from(size) * u128::from(free_percent) {
             let merged_per_saved_max = BACKGROUND_MERGED_PER_SAVED_MAX;
             let limits = ReclaimLimits { merged_per_saved_max, ..limits(free_percent / 2, shared) };

@@ -61,23 +61,25 @@ impl Ledgers {
         (self.judged_log().level(role), true).max((self.data.level(role), false))
     }
 
-    /// Returns the space that the log or the data file needs for its claims.
-    fn lack_of(&self, is_for_log: bool) -> Lack {
+    /// Returns the space that the log or the data file needs for its claims, or `None` if its disk has refused nothing.
+    fn lack_of(&self, is_for_log: bool) -> Option<Lack> {
         let (log, data) = (self.judged_log(), &self.data);
-        let (bytes, reason) = match is_for_log {
-            true if log.prepared_bytes == 0 => (log.needed_bytes().max(log.least_bytes), log.full_reason.as_ref()),
-            true => (log.missing_bytes(), log.full_reason.as_ref().or(log.refusal.as_ref())),
-            false => (data.missing_bytes().max(data.unwritten.bytes * u64::from(data.is_stalled)), data.refusal()),
+        let (bytes, reason) = if is_for_log {
+            // A new segment cannot be smaller.
+            let least_bytes = if log.prepared_bytes == 0 { log.least_bytes } else { 0 };
+            (log.missing_bytes().max(least_bytes), log.full_reason.as_ref().or(log.refusal.as_ref()))
+        } else {
+            let stalled_bytes = if data.is_stalled { data.unwritten.bytes } else { 0 };
+            (data.missing_bytes().max(stalled_bytes), data.refusal())
         };
-        let reason = reason.map_or("the writes in progress need all allocated space", String::as_str).to_owned();
-        Lack { bytes, reason, is_for_log }
+        Some(Lack { bytes, reason: reason?.clone(), is_for_log })
     }
 
     /// Returns the space that the member needs before a delete can succeed.
     fn lasting_lack(&self) -> Option<Lack> {
         let of_reserve = |is_for_log: bool, is_full: bool, level: Level| {
             let is_refused = is_full && decide(level, Work::Deletes, Role::Proposer) != Decision::Allow;
-            is_refused.then(|| self.lack_of(is_for_log))
+            if is_refused { self.lack_of(is_for_log) } else { None }
         };
         let (log, data) = (self.judged_log(), &self.data);
         let of_log = || of_reserve(true, log.full_reason.is_some(), log.level(Role::Follower));
@@ -251,38 +253,36 @@ impl Claim {
         (log.missing_bytes() > 0, data.missing_bytes() > 0 && is_worthwhile())
     }
 
-    /// Decides on the claim.
+    /// Decides on the claim. Returns `None` if it needs another allocation, because others have taken the last one.
     ///
     /// # Errors
     /// Fails with [`ApiError::DiskFull`] if the member must not take the entry.
-    pub(crate) fn settle(self, role: Role) -> Result<Claim, ApiError> {
-        let outcome = self.account.update(|ledgers| {
+    pub(crate) fn settle(&self, role: Role) -> Option<Result<(), ApiError>> {
+        self.account.update(|ledgers| {
             let (level, is_log) = ledgers.level(role);
-            match decide(level, self.work, role) {
+            Some(match decide(level, self.work, role) {
                 Decision::Allow => {
                     ledgers.lack.take_if(|_| role == Role::Follower);
                     Ok(())
                 }
                 Decision::Wait => {
-                    let lack = ledgers.lack_of(is_log);
+                    let lack = ledgers.lack_of(is_log)?;
                     Err(ApiError::DiskFull(ledgers.lack.insert(lack).reason.clone()))
                 }
-                Decision::Refuse => Err(self.refuse(ledgers, is_log)),
-            }
-        });
-        outcome.map(|()| self)
+                Decision::Refuse => Err(self.refuse(ledgers.lack_of(is_log)?, &mut ledgers.data)),
+            })
+        })
     }
 
-    fn refuse(&self, ledgers: &mut Ledgers, is_log: bool) -> ApiError {
-        let Lack { reason, .. } = ledgers.lack_of(is_log);
+    fn refuse(&self, Lack { reason, is_for_log, .. }: Lack, data: &mut DataLedger) -> ApiError {
         match self.work {
             Work::Adds => {
-                if !is_log {
-                    ledgers.data.want(self.effect);
+                if !is_for_log {
+                    data.want(self.effect);
                 }
                 ApiError::DiskFull(reason)
             }
-            Work::Deletes if !is_log && self.effect.bytes > Effect::ROW.bytes => ApiError::DiskFull(format!(
+            Work::Deletes if !is_for_log && self.effect.bytes > Effect::ROW.bytes => ApiError::DiskFull(format!(
                 "{reason}; the delete needs {} bytes, more than is left of the reserve: delete at most a tenth of the \
                  keys at a time, and compact in between",
                 self.effect.bytes

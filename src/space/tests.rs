@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::metrics::Metrics;
+use crate::{error::ApiError, metrics::Metrics};
 
 const MIB: u64 = 1 << 20;
 
@@ -20,6 +20,12 @@ fn full_account(end_bytes: u64, metrics: &Metrics) -> Arc<SpaceAccount> {
     account
 }
 
+impl Claim {
+    fn take(self, role: Role) -> Result<Claim, ApiError> {
+        self.settle(role).expect("the disk has refused to grow the file").map(|()| self)
+    }
+}
+
 fn put(bytes: u64) -> Demand {
     Demand::adds(Effect::of_put(bytes))
 }
@@ -31,7 +37,7 @@ fn delete(keys: u64) -> Demand {
 #[test]
 fn claims_add_up_until_they_are_applied_or_dropped() {
     let account = full_account(5 * MIB, &Metrics::new());
-    let take = |role| account.claim(put(900_000), 900_000).settle(role);
+    let take = |role| account.claim(put(900_000), 900_000).take(role);
     let (mut first, second) = (take(Role::Proposer).unwrap(), take(Role::Proposer).unwrap());
     assert!(take(Role::Proposer).is_err());
     let in_margin = [take(Role::Follower).unwrap(), take(Role::Follower).unwrap()];
@@ -50,7 +56,7 @@ fn a_refused_write_keeps_the_disk_full_until_it_would_fit() {
     let account = full_account(3 * MIB + 100_000, &metrics);
     let gauge = || metrics.disk_full.with_label_values(&["db"]).get();
     assert_eq!((account.check(Work::Adds), gauge()), (Ok(()), 0));
-    assert!(account.claim(put(500_000), 0).settle(Role::Proposer).is_err());
+    assert!(account.claim(put(500_000), 0).take(Role::Proposer).is_err());
     assert!(account.check(Work::Adds).unwrap_err().to_string().contains("quota exceeded"));
     assert_eq!((account.check(Work::Deletes), gauge(), account.lack()), (Ok(()), 1, None));
     assert_eq!(account.data(|data| data.free_bytes()), 0, "the refusal overrules statvfs");
@@ -63,9 +69,9 @@ fn short_free_runs_count_only_for_short_values() {
     let account = full_account(3 * MIB, &Metrics::new());
     let run_bytes = FileSpace::runs(|leaf_bytes| if leaf_bytes <= 64 << 10 { 50 * MIB } else { 0 });
     account.data(|data| data.file.run_bytes = run_bytes);
-    assert!(account.claim(put(200_000), 0).settle(Role::Proposer).is_err());
+    assert!(account.claim(put(200_000), 0).take(Role::Proposer).is_err());
     assert_eq!(account.full_reason(), None);
-    assert!(account.claim(put(10_000), 0).settle(Role::Proposer).is_ok());
+    assert!(account.claim(put(10_000), 0).take(Role::Proposer).is_ok());
 }
 
 #[test]
@@ -75,8 +81,8 @@ fn the_reserve_holds_the_tombstones_of_a_tenth_of_the_keys() {
         data.tombstones = delete(10_000_000).effect;
         data.file.end_bytes = data.reserve_bytes();
     });
-    assert!(account.claim(delete(1_000_000), 0).settle(Role::Proposer).is_ok());
-    let error = account.claim(delete(2_000_000), 0).settle(Role::Proposer).unwrap_err().to_string();
+    assert!(account.claim(delete(1_000_000), 0).take(Role::Proposer).is_ok());
+    let error = account.claim(delete(2_000_000), 0).take(Role::Proposer).unwrap_err().to_string();
     assert!(error.contains("delete at most a tenth of the keys"), "{error}");
     assert_eq!(account.lack(), None);
 }
@@ -85,7 +91,7 @@ fn the_reserve_holds_the_tombstones_of_a_tenth_of_the_keys() {
 fn a_member_names_the_space_that_it_lacks() {
     let metrics = Metrics::new();
     let account = full_account(MIB, &metrics);
-    let take = || account.claim(put(100_000), 0).settle(Role::Follower);
+    let take = || account.claim(put(100_000), 0).take(Role::Follower);
     assert!(take().is_err());
     let missing_bytes = account.lack().unwrap().bytes;
     assert_eq!(metrics.disk_missing_bytes.get(), missing_bytes as i64);
@@ -102,7 +108,22 @@ fn a_member_names_the_space_that_it_lacks() {
 #[test]
 fn an_import_does_not_wait_for_the_write_that_expects_it() {
     let account = full_account(7 * MIB, &Metrics::new());
-    let _sent = account.expect(put(3_500_000), 40 * MIB).settle(Role::Proposer).unwrap();
-    assert!(account.claim(put(3_500_000), 40 * MIB).settle(Role::Follower).is_ok());
-    assert!(account.expect(put(3_500_000), 0).settle(Role::Proposer).is_err());
+    let _sent = account.expect(put(3_500_000), 40 * MIB).take(Role::Proposer).unwrap();
+    assert!(account.claim(put(3_500_000), 40 * MIB).take(Role::Follower).is_ok());
+    assert!(account.expect(put(3_500_000), 0).take(Role::Proposer).is_err());
+}
+
+#[test]
+fn no_claim_is_refused_unless_the_disk_has_refused_space() {
+    let account = full_account(3 * MIB, &Metrics::new());
+    account.data(|data| data.allocated());
+    for (demand, log_bytes, allocations) in
+        [(put(9 * MIB), 0, (false, true)), (Demand::default(), 90 * MIB, (true, false))]
+    {
+        let claim = account.claim(demand, log_bytes);
+        for role in [Role::Proposer, Role::Follower] {
+            assert_eq!((claim.settle(role), claim.allocations(role)), (None, allocations));
+        }
+    }
+    assert_eq!((account.full_reason(), account.lack()), (None, None));
 }

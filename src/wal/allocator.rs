@@ -437,7 +437,7 @@ impl Worker {
         // A successful reservation does not guarantee that the space can be written. So a disk that was full still
         // counts as full until the zeros that are due are written.
         if prepared.zeros_end >= self.shared.work.lock().zeros_due.min(prepared.bytes) {
-            self.space.log(|log| log.full_reason = None);
+            self.space.log(|log| (log.full_reason, log.refusal) = (None, None));
         }
         self.shared.update(|work| work.next = NextSegment::Ready(prepared));
     }

@@ -190,7 +190,7 @@ impl Writer {
     fn reserve_for_claims(&mut self) {
         let needed_bytes = self.space.log(|log| (log.missing_bytes() > 0).then(|| log.needed_bytes()));
         match needed_bytes.map_or(Ok(()), |bytes| self.allocator.enlarge(bytes)) {
-            Ok(()) => {}
+            Ok(()) => self.space.log(|log| log.refusal = None),
             Err(error) if error.is_disk_full() => self.space.log(|log| log.refusal = Some(error.to_string())),
             Err(error) => self.queue.fail(error),
         }

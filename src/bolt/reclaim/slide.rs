@@ -23,8 +23,8 @@ pub(super) struct Slide<'db> {
 }
 
 impl<'db> Slide<'db> {
-    /// Plans to move the pages from `first` on, up to `pages_max` or a page of another tree. `first` must follow a free
-    /// run, and no page may be pending.
+    /// Plans to move the pages from `first` on, up to `pages_max` or a page of another tree, but at least one leaf.
+    /// `first` must follow a free run, and no page may be pending.
     pub(super) fn plan(
         pages: &Pages<'db>,
         freelist: &Freelist,
@@ -38,8 +38,11 @@ impl<'db> Slide<'db> {
         let Some((bucket, tree)) = tree_of(pages, root, &page)? else { return Ok(slide) };
         slide.bucket = bucket;
         let mut id = first;
-        while id < pages.high_water && slide.pages < pages_max {
+        while id < pages.high_water {
             let Ok(page) = pages.page(id) else { break };
+            if slide.pages > 0 && slide.pages + page.run().count > pages_max {
+                break;
+            }
             let Some(change) = move_within(pages, tree, &page)? else { break };
             slide.changes.push(change);
             slide.pages += page.run().count;

@@ -100,14 +100,18 @@ impl Admission {
 
     /// Allocates the space of a claim, and decides on it.
     pub(in crate::consensus) async fn settle(&self, claim: Claim, role: Role) -> Result<Claim, ApiError> {
-        let (for_log, for_file) = claim.allocations(role);
-        if for_log {
-            Box::pin(self.enlarge_log()).await?;
+        loop {
+            let (for_log, for_file) = claim.allocations(role);
+            if for_log {
+                Box::pin(self.enlarge_log()).await?;
+            }
+            if for_file {
+                Box::pin(self.enlarge_file()).await?;
+            }
+            if let Some(outcome) = claim.settle(role) {
+                return outcome.map(|()| claim).inspect_err(|_| *self.refused_at.lock() = Some(Instant::now()));
+            }
         }
-        if for_file {
-            Box::pin(self.enlarge_file()).await?;
-        }
-        claim.settle(role).inspect_err(|_| *self.refused_at.lock() = Some(Instant::now()))
     }
 
     /// Waits until the log has grown by a step since the last call.
@@ -156,9 +160,8 @@ impl Admission {
     async fn enlarge_file(&self) -> Result<(), ApiError> {
         let (store, request) = (self.store.clone(), self.begin_request());
         let allocate = move || {
-            store.allocate_space();
-            drop(request);
-            Ok(())
+            let _until_the_response = request;
+            store.allocate_space().map_err(io::Error::other)
         };
         self.thread.run(allocate).await.map_err(|_| ApiError::Stopped)
     }

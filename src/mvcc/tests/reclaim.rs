@@ -91,7 +91,8 @@ fn reclaims_a_large_free_share_automatically() {
     let (_dir, path, store) = mostly_free(StoreOptions { reclaim, ..large_steps() });
     let hash = store.hash_keys(0).unwrap();
     let is_too_large = |store: &Store| {
-        let free = store.db_size_bytes() - store.db_size_in_use_bytes();
+        let reserve_bytes = store.space().data(|data| data.reserve_bytes());
+        let free = store.db_size_bytes().saturating_sub(store.db_size_in_use_bytes() + reserve_bytes);
         free > reclaim.free_bytes && free * 100 > store.db_size_bytes() * reclaim.free_percent
     };
     // No defragmentation is requested. The store only gets a flush now and then.
@@ -124,7 +125,8 @@ fn does_not_reclaim_space_automatically_during_a_compaction() {
     store.end_entry(at(1));
     flush(&store).unwrap();
     let is_mostly_free = |store: &Store| {
-        let free = store.db_size_bytes() - store.db_size_in_use_bytes();
+        let reserve_bytes = store.space().data(|data| data.reserve_bytes());
+        let free = store.db_size_bytes().saturating_sub(store.db_size_in_use_bytes() + reserve_bytes);
         free > reclaim.free_bytes && free * 100 > store.db_size_bytes() * reclaim.free_percent
     };
     let deadline = std::time::Instant::now() + RESULT_WAIT_MAX;

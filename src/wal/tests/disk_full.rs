@@ -216,10 +216,14 @@ fn admit(wal: &Wal, reserve: &Reserve, bytes: usize) -> Option<Claim> {
     // The data file has space.
     reserve.0.data(|data| data.file.end_bytes = 1 << 30);
     let claim = reserve.0.claim(Demand::adds(Effect::default()), bytes as u64);
-    if claim.allocations(Role::Follower).0 {
-        append(wal, Vec::new()).unwrap();
+    loop {
+        if claim.allocations(Role::Follower).0 {
+            append(wal, Vec::new()).unwrap();
+        }
+        if let Some(outcome) = claim.settle(Role::Follower) {
+            return outcome.ok().map(|()| claim);
+        }
     }
-    claim.settle(Role::Follower).ok()
 }
 
 fn append_in_time(wal: &Wal, index: u64, bytes: usize) {

@@ -333,14 +333,9 @@ async fn reports_reads_that_are_open_for_long_and_a_waiting_compaction() {
 async fn reports_a_full_disk() {
     let rig = Rig::start(-1).await;
     rig.file_disk.set_full(true);
-    let value = "v".repeat(1 << 20);
-    for n in 0..4 {
-        rig.propose(&format!("k{n}"), &value).await.unwrap();
-    }
-    let written = rig.flush();
-    rig.until(|rig| rig.consensus.disk_full_reason().is_some()).await;
+    let refused = rig.consensus.propose(command(put("key", &"v".repeat(1 << 20)))).await;
+    assert!(matches!(refused, Err(crate::error::ApiError::DiskFull(_))), "{refused:?}");
     let (_, findings) = rig.report().await;
     assert_eq!((findings[0].code, findings[0].severity), ("disk_full", Severity::Critical), "{findings:?}");
-    drop(written);
     rig.stop().await;
 }
