@@ -29,6 +29,7 @@ const PASSES_MAX: u32 = 8;
 const KEPT_PAGES_MIN: u64 = 16;
 /// Free runs are joined if they keep the file this part of the pages in use above its target. That writes most pages.
 const SLIDE_DIVISOR: u64 = 32;
+const SLIDE_PAGES_MIN: u64 = 48;
 
 /// Limits for shrinking a file: how far it goes, and how much one step does.
 #[derive(Clone, Debug)]
@@ -238,7 +239,7 @@ impl Reclaim {
     fn slide_step(&mut self, tx: WriteTx<'_>, target: u64) -> Result<ReclaimStep, BoltError> {
         let (pages, freelist) = (tx.pages, &tx.writer.freelist);
         let end = freelist.occupied_end(pages.high_water);
-        if self.unjoined.is_none() && end - target <= (target / SLIDE_DIVISOR).max(self.limits.step_pages_max) {
+        if self.unjoined.is_none() && end - target <= (target / SLIDE_DIVISOR).max(SLIDE_PAGES_MIN) {
             self.phase = Phase::Truncate;
             return Ok(ReclaimProgress::More.into());
         }

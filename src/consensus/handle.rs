@@ -10,12 +10,12 @@ use tokio::{
 };
 
 use super::{
+    demand::demand_of,
     error::ConsensusError,
     leadership::Follower,
     network::transport::{NoPeers, PeerError, Transport},
     proposer::ProposalCost,
     raft_thread::{self, ConsensusOptions, Member, Parts},
-    space::demand_of,
 };
 use crate::{
     apply::{Applied, Applier, ReplicatedState, validate},

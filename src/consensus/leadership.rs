@@ -8,6 +8,7 @@ mod disk_survey;
 pub(super) mod election_timer;
 pub(super) mod elections;
 pub(super) mod log_survey;
+pub(super) mod stall;
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 

@@ -4,6 +4,7 @@
 //! depend on the formats of the log and of the backend file.
 
 mod apply_memory;
+mod demand;
 mod error;
 mod handle;
 mod integrity;

@@ -35,10 +35,10 @@ use self::{
     forwarding::{Attempt, ForwardedBatches},
 };
 use super::{
+    demand,
     leadership::Leadership,
     member_status::MemberStatus,
     network::{transport::PeerError, wire::read_refusal},
-    space,
     types::{ProposalBatch, Response, TypeConfig, Waiter},
 };
 use crate::{
@@ -386,7 +386,7 @@ async fn propose_until(
 
 /// Appends a batch to the log if this member is the leader.
 async fn append(leadership: &Leadership, batch: &ProposalBatch) -> Result<Attempt, ApiError> {
-    let claim = leadership.admission.admit(batch, space::combine(batch.demands())).await?;
+    let claim = leadership.admission.admit(batch, demand::combine(batch.demands())).await?;
     let (responder, response) = OneshotResponder::<TypeConfig, _>::new_pair();
     // A batch that has waited for an election would look like the work of a clock that is behind.
     let now = leadership.timekeeper.now();

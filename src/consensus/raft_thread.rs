@@ -3,6 +3,8 @@
 //! Client requests cannot delay the thread, and a long apply cannot block client requests. If this member is the only
 //! voter, the thread itself also writes small entries to the log.
 
+mod purge;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
@@ -18,6 +20,7 @@ use tokio::{
 };
 
 use super::{
+    demand::claim_unapplied,
     error::ConsensusError,
     leadership::{Leadership, log_survey::LogSurvey},
     log::{admission::Admission, durable_log::DurableLog, log_store::LogStore, options::ReplicationOptions, recovery},
@@ -29,13 +32,12 @@ use super::{
     },
     proposer::{ProposalQueue, forwarding::ForwardedBatches, proposal_queue},
     read_index::{self, ReadIndexQueue},
-    space::claim_unapplied,
     state_machine::{
         RaftHandle, StateMachine,
         disk_thread::DiskThread,
         snapshot::{IncomingName, SnapshotReceiver},
     },
-    types::{TypeConfig, is_sole_voter, position_of},
+    types::{TypeConfig, is_sole_voter},
 };
 use crate::{
     apply::Applier,
@@ -53,8 +55,6 @@ use crate::{
 const PURGE_BATCH_ENTRIES: u64 = 64;
 /// Capacity of the library's queue for the state machine, in commands. The queue allocates only what it uses.
 const QUEUED_COMMITS_MAX: u64 = 1 << 24;
-/// Interval between two checks of the free disk space and of the size of the log.
-const DISK_FULL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Settings of the Raft member.
 #[derive(Clone, Debug)]
@@ -453,81 +453,6 @@ impl Tasks {
             biased;
             reason = self.status.failed() => Err(ConsensusError::Raft(reason)),
             () = is_ready => Ok(()),
-        }
-    }
-
-    /// Returns true if the disk is full, or too full for the entries that clients send.
-    fn lacks_space(&self) -> bool {
-        self.store.space().full_reason().is_some() || self.leadership.admission.is_refusing()
-    }
-
-    /// Keeps the log and the backend file as small as possible while one of them cannot grow, because both are usually
-    /// on the same disk. If there are other members, also starts the regular purges.
-    async fn free_space(&self) {
-        let mut checks = tokio::time::interval(DISK_FULL_CHECK_INTERVAL);
-        loop {
-            checks.tick().await;
-            let is_full = self.lacks_space();
-            let is_short = self.store.space().is_short();
-            let is_due = is_short || !self.status.is_only_member();
-            // A follower that is receiving a snapshot will need all entries after it.
-            if is_full || (is_due && self.leadership.peers.snapshot_transfers.is_empty()) {
-                self.log.request_purge();
-            }
-            if is_full || is_short {
-                self.log.free_space();
-            }
-            if is_full {
-                self.store.free_space();
-            }
-            if let Some(transfer) = self.snapshots.try_lock().ok().and_then(|mut receiver| receiver.take_abandoned()) {
-                let remove = move || {
-                    drop(transfer);
-                    Ok(())
-                };
-                // The job cannot fail: it logs an error of the disk itself.
-                drop(self.log.snapshot_thread().run(remove).await);
-            }
-        }
-    }
-
-    /// Returns the library's index of the last entry to purge. `previous` is the result for the previous purge.
-    async fn purge_point(&self, previous: u64) -> Option<u64> {
-        let wanted = self.log.purge_point(self.lacks_space(), previous, self.store.used_bytes())?;
-        let overdue = self.log.last_before_newest_segment();
-        let mut unneeded = self.leadership.last_unneeded(overdue);
-        if (self.lacks_space() || self.store.space().is_short()) && self.status.elected_term().is_none() {
-            // A full leader passes its role to this member, and the others may have no space for a snapshot.
-            let (ends, purged) = (self.leadership.log_ends().await, self.log.stored().1);
-            let shortest = ends.iter().map(|end| position_of(end).index).filter(|end| *end >= purged).min();
-            unneeded = shortest.map_or(u64::MAX, |end| end.max(overdue));
-        }
-        // The library counts entries from 0, the log from 1.
-        Some(wanted.min(unneeded.min(self.status.applied()).checked_sub(1)?))
-    }
-
-    /// Purges the oldest entries when the log is too large. While the disk is full, purges all entries that the backend
-    /// file holds.
-    async fn purge_log(&self) {
-        let mut previous = 0;
-        loop {
-            self.log.purge_requested().await;
-            let Some(upto) = self.purge_point(previous).await else { continue };
-            let before = self.raft.metrics().borrow_watched().snapshot;
-            if self.raft.trigger().snapshot().await.is_err() {
-                return;
-            }
-            let advanced = |metrics: &openraft::RaftMetrics<TypeConfig>| {
-                metrics.snapshot > before || metrics.snapshot.is_some_and(|snapshot| snapshot.index >= upto)
-            };
-            if self.raft.wait(None).metrics(advanced, "the backend file holds more entries").await.is_err()
-                || self.raft.trigger().purge_log(upto).await.is_err()
-            {
-                return;
-            }
-            // The library postpones a purge while a follower still reads the entries. A follower that is still blocking
-            // the previous purge must now switch to a snapshot.
-            self.status.set_overdue(std::mem::replace(&mut previous, upto));
         }
     }
 }

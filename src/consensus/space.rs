@@ -1,53 +1,18 @@
-//! The disk space of the commands and entries that reach a member, and the space that its log can give up.
+//! The claims of a running member on its disk space, and the space that its log can give up.
 
 use std::sync::Arc;
 
 use super::{
+    demand::claim_logged,
     handle::Consensus,
-    log::log_store::LogStore,
     raft_thread::Member,
-    types::{Entry, Payload, ProposalBatch},
+    types::{Entry, Payload},
 };
 use crate::{
-    apply::ReplicatedState,
     error::ApiError,
-    proto::revgatepb::{InternalRaftRequest, internal_raft_request::Request},
-    space::{Claim, Demand, Role, SpaceAccount, Work},
+    proto::revgatepb::internal_raft_request::Request,
+    space::{Claim, Role, SpaceAccount, Work},
 };
-
-/// Returns the demand of a command, and the role in which a leader takes it. etcd has already committed an import.
-pub(super) fn demand_of(state: &ReplicatedState, command: &InternalRaftRequest) -> (Demand, Role) {
-    let demand = command.request.as_ref().map(|request| state.demand(request)).unwrap_or_default();
-    let is_import = matches!(command.request, Some(Request::Follow(_))) && demand.work != Work::Control;
-    (demand, if is_import { Role::Follower } else { Role::Proposer })
-}
-
-/// Returns the demand of a batch, and the role for the commands that need space.
-pub(super) fn combine(demands: Vec<(Demand, Role)>) -> (Demand, Role) {
-    let add = |(sum, role): (Demand, Role), (demand, other): (Demand, Role)| {
-        (sum + demand, if demand.work > sum.work { other } else { role })
-    };
-    demands.into_iter().fold((Demand::default(), Role::Proposer), add)
-}
-
-/// Claims the space of a batch that is in a log already.
-fn claim_logged(state: &ReplicatedState, batch: &ProposalBatch) -> Claim {
-    let demand = batch.requests().map(|request| state.demand(&request)).sum();
-    state.store.space().claim(demand, batch.encoded().len() as u64)
-}
-
-/// Claims the space of the entries that a start finds in the log, and not in the data file.
-pub(super) fn claim_unapplied(state: &ReplicatedState, log: &LogStore) {
-    // The library's index of the first such entry.
-    let first = state.store.durable_position().index;
-    for entry in log.cache().slice(first, u64::MAX) {
-        if let Payload::Normal(batch) = &entry.payload {
-            let mut claim = claim_logged(state, batch);
-            claim.written();
-            batch.set_claim(claim);
-        }
-    }
-}
 
 impl Consensus {
     /// Returns the account of the member's disk space.

@@ -2,7 +2,7 @@
 //!
 //! Any thread may grow the file, without waiting for a commit.
 
-use super::{MvccError, Store, shared::Shared};
+use super::{MvccError, shared::Shared};
 use crate::{
     bolt::{BoltError, Db},
     space::FileSpace,
@@ -75,21 +75,4 @@ fn grow(db: &Db, missing_bytes: u64, step_bytes: u64) -> Result<Option<BoltError
 /// false for a write or sync that failed for lack of space: the content of the file is then unknown.
 pub(super) fn is_disk_full(error: &BoltError) -> bool {
     matches!(error, BoltError::DiskFull { .. } | BoltError::SizeLimit { .. })
-}
-
-impl Store {
-    /// Allocates the space that the claims need, as far as the disk allows. Waits for the disk.
-    pub(crate) fn allocate_space(&self) -> Result<(), MvccError> {
-        let outcome = self.shared().allocate_space();
-        if !matches!(outcome, Ok(true)) {
-            // The backend thread tries again, and stops the store if the disk fails.
-            self.free_space();
-        }
-        outcome.map(drop)
-    }
-
-    /// Asks the backend thread to commit, to renew the reserve, and to return unused space to a full disk.
-    pub(crate) fn free_space(&self) {
-        self.shared().backend.free_space();
-    }
 }

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Store, shared::Shared};
+use super::{MvccError, Store, shared::Shared};
 
 /// The file is sparse once its page overhead has grown by this factor since the last defragmentation.
 const SPARSE_FACTOR: f64 = 1.1;
@@ -21,6 +21,21 @@ impl Shared {
 }
 
 impl Store {
+    /// Allocates the space that the claims need, as far as the disk allows. Waits for the disk.
+    pub(crate) fn allocate_space(&self) -> Result<(), MvccError> {
+        let outcome = self.shared().allocate_space();
+        if !matches!(outcome, Ok(true)) {
+            // The backend thread tries again, and stops the store if the disk fails.
+            self.free_space();
+        }
+        outcome.map(drop)
+    }
+
+    /// Asks the backend thread to commit, to renew the reserve, and to return unused space to a full disk.
+    pub(crate) fn free_space(&self) {
+        self.shared().backend.free_space();
+    }
+
     /// Marks compactions as urgent or not. An urgent one makes only the configured pauses, and waits 1 s for slow reads.
     pub(crate) fn set_compaction_urgent(&self, is_urgent: bool) {
         self.shared().is_compaction_urgent.store(is_urgent, Ordering::Relaxed);

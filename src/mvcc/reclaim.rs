@@ -223,6 +223,11 @@ impl Run {
 
     fn step_within_account(&mut self, shared: &Shared, db: &Db) -> Result<bolt::ReclaimStep, BoltError> {
         if self.reclaim.is_truncating() {
+            if matches!(self.reason, Reason::DiskFull | Reason::Idle) && shared.space.keeps_free_pages() {
+                // The commits of this phase still turn the free pages at the end into the unused end.
+                self.reclaim.keep_end(db.size_bytes());
+                return db.reclaim_step(&mut self.reclaim);
+            }
             let _resizing = shared.resizing.lock();
             self.reclaim.keep_end(shared.space.data(|data| data.release_end()));
             return db.reclaim_step(&mut self.reclaim);
@@ -253,7 +258,8 @@ fn cut_at(shared: &Shared, db: &Db, at: Instant) -> Option<Instant> {
 }
 
 fn has_large_unused_end(shared: &Shared, db: &Db) -> bool {
-    db.unused_end_bytes() >= UNUSED_END_BYTES_MIN + shared.space.data(|data| data.needed_bytes() + data.step_bytes())
+    let kept_bytes = shared.space.data(|data| data.needed_bytes() + data.step_bytes());
+    db.unused_end_bytes() >= UNUSED_END_BYTES_MIN + kept_bytes && !shared.space.keeps_free_pages()
 }
 
 fn limits(kept_free_percent: u64, shared: &Shared) -> ReclaimLimits {

@@ -214,6 +214,7 @@ impl BackgroundTasks {
         tasks.spawn(membership_tasks::run(services.cluster.membership.clone(), config.election_timeout).boxed());
         tasks.spawn(nospace_alarm::maintain(core.clone()).boxed());
         tasks.spawn(pipeline::update_ages(core.clone()).boxed());
+        tasks.spawn(health::status::disk::compare_with_leader(core.clone()).boxed());
         services.features.spawn(&mut tasks);
         tasks.spawn(auto_compaction::run(core.clone(), config.auto_compaction).boxed());
         tasks.spawn(before_full::run(core.clone(), services.features.clone()).boxed());

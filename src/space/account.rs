@@ -32,8 +32,10 @@ struct Ledgers {
     log: LogLedger,
     /// Set while the next entry or snapshot of the leader does not fit.
     lack: Option<Lack>,
+    /// Space that the data file needs to reach the size of the leader's, when that was last measured.
+    behind_bytes: u64,
     /// True if `--compact-before-full` expects to compact for the disk soon.
-    is_short: bool,
+    is_compacting_soon: bool,
     /// The reported state of the log and of the data file. True stands for full.
     reported: [bool; 2],
     /// A full log that replaces the real one in decisions.
@@ -84,7 +86,8 @@ impl Ledgers {
         let (log, data) = (self.judged_log(), &self.data);
         let of_log = || of_reserve(true, log.full_reason.is_some(), log.level(Role::Follower));
         let of_data = || of_reserve(false, data.full_reason().is_some(), data.level(Role::Follower));
-        self.lack.clone().or_else(of_log).or_else(of_data)
+        let of_leader = self.lack.clone().map(|lack| Lack { bytes: lack.bytes.max(self.behind_bytes), ..lack });
+        of_leader.or_else(of_log).or_else(of_data)
     }
 }
 
@@ -99,8 +102,11 @@ pub(crate) struct SpaceAccount {
 
 impl SpaceAccount {
     pub(crate) fn new(metrics: &Metrics) -> Arc<SpaceAccount> {
+        let mut ledgers = Ledgers::default();
+        // A log without a store never learns the free space.
+        ledgers.data.file.growth_bytes = u64::MAX;
         Arc::new(SpaceAccount {
-            ledgers: Mutex::default(),
+            ledgers: Mutex::new(ledgers),
             disk_full: ["wal", "db"].map(|file| metrics.disk_full.with_label_values(&[file])),
             missing_bytes: metrics.disk_missing_bytes.clone(),
         })
@@ -146,6 +152,11 @@ impl SpaceAccount {
         self.ledgers.lock().full_reasons().into_iter().flatten().next().cloned()
     }
 
+    /// Like [`full_reason`](Self::full_reason), but also if the changes in progress may fill the disk.
+    pub(crate) fn shortage(&self) -> Option<String> {
+        self.full_reason().or_else(|| self.ledgers.lock().data.shortage().cloned())
+    }
+
     /// Returns the space that the member needs before a delete can succeed, or `None` if it needs none.
     pub(crate) fn lack(&self) -> Option<Lack> {
         self.ledgers.lock().lasting_lack()
@@ -156,13 +167,30 @@ impl SpaceAccount {
         self.update(|ledgers| ledgers.lack = lack);
     }
 
-    /// Returns true if the log must leave as much of the disk as possible to the data file.
-    pub(crate) fn is_short(&self) -> bool {
-        self.ledgers.lock().is_short
+    /// Records the size of the leader's data file, because the next entry is only the first that needs space.
+    pub(crate) fn set_leader_bytes(&self, bytes: Option<u64>) {
+        self.update(|Ledgers { data, behind_bytes, .. }| {
+            *behind_bytes = bytes.unwrap_or(0).saturating_sub(data.file.in_use_bytes.saturating_add(data.free_bytes()));
+        });
     }
 
-    pub(crate) fn set_short(&self, is_short: bool) {
-        self.ledgers.lock().is_short = is_short;
+    /// Returns true if the log must leave as much of the disk as possible to the data file.
+    pub(crate) fn is_short(&self) -> bool {
+        let Ledgers { data, log, is_compacting_soon, .. } = &*self.ledgers.lock();
+        // The log can take two further segments at any time.
+        *is_compacting_soon || data.growth_bytes() < 2 * log.segment_bytes
+    }
+
+    pub(crate) fn set_compacting_soon(&self, is_soon: bool) {
+        self.ledgers.lock().is_compacting_soon = is_soon;
+    }
+
+    /// Returns true if the data file should keep its free pages. Another program may take whatever it returns to a disk
+    /// that is short, so it returns only what the log or a snapshot needs.
+    pub(crate) fn keeps_free_pages(&self) -> bool {
+        let is_short = self.is_short();
+        let Ledgers { log, lack, .. } = &*self.ledgers.lock();
+        is_short && log.full_reason.is_none() && log.refusal.is_none() && lack.is_none()
     }
 
     /// Returns the free space that `--compact-before-full` leaves, so that both files can renew their reserves.

@@ -21,6 +21,10 @@ const MARGIN_BYTES_MIN: u64 = 2 << 20;
 /// A refused write keeps the disk full until it would fit, up to this size in bytes.
 const WANTED_BYTES_MAX: u64 = 2 << 20;
 
+/// A defragmentation may leave this part of the bytes in use in short free runs, and a few pages.
+const SCRAPS_DIVISOR: u64 = 32;
+const SCRAPS_BYTES_MIN: u64 = 256 << 10;
+
 /// The measured space of the data file, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct FileSpace {
@@ -74,8 +78,8 @@ pub(crate) struct DataLedger {
     pub(super) claimed: Effects,
     /// Effects of the writes that the member has sent to a followed etcd.
     pub(super) expected: Effects,
-    /// Size of the last refused write, until the file has space for it.
-    wanted_bytes: u64,
+    /// Effect of the last refused write, until the file has space for it.
+    wanted: Effect,
     /// Error of the last allocation.
     refusal: Option<String>,
 }
@@ -110,7 +114,7 @@ impl DataLedger {
 
     /// Returns the space that the file must have for commits.
     pub(crate) fn needed_bytes(&self) -> u64 {
-        self.pending_bytes() + self.reserve_bytes() + self.margin_bytes() + self.wanted_bytes
+        self.pending_bytes() + self.reserve_bytes() + self.margin_bytes() + self.wanted.bytes
     }
 
     fn usable_bytes(&self, class: usize) -> u64 {
@@ -119,7 +123,15 @@ impl DataLedger {
 
     /// Returns the space by which the file must grow.
     pub(crate) fn missing_bytes(&self) -> u64 {
-        self.needed_bytes().saturating_sub(self.usable_bytes(self.pending(Role::Proposer).class))
+        let usable_bytes = self.usable_bytes(self.pending(Role::Proposer).class).min(self.wanted_space_bytes());
+        self.needed_bytes().saturating_sub(usable_bytes)
+    }
+
+    /// Returns the space for the refused write. Many short runs count too: they hold small writes now, and a
+    /// defragmentation joins them.
+    fn wanted_space_bytes(&self) -> u64 {
+        let scraps_bytes = self.file.in_use_bytes / SCRAPS_DIVISOR + SCRAPS_BYTES_MIN;
+        self.usable_bytes(self.wanted.class).max(self.usable_bytes(0).saturating_sub(scraps_bytes))
     }
 
     /// Returns the further space that a growing file takes, because each growth costs a sync.
@@ -166,9 +178,15 @@ impl DataLedger {
         }
     }
 
-    /// Returns the reason if the file cannot grow, and has no space even for small writes.
+    /// Returns the reason if the file cannot grow, and would be full even if the pending changes took no space.
     pub(crate) fn full_reason(&self) -> Option<&String> {
-        self.refusal.as_ref().filter(|_| self.is_stalled || self.needed_bytes() > self.usable_bytes(0))
+        let is_full = || self.needed_bytes() - self.pending_bytes() > self.wanted_space_bytes();
+        self.refusal.as_ref().filter(|_| self.is_stalled || is_full())
+    }
+
+    /// Returns the reason if the file cannot grow, and the estimate for the pending changes fills it.
+    pub(super) fn shortage(&self) -> Option<&String> {
+        self.refusal.as_ref().filter(|_| self.missing_bytes() > 0)
     }
 
     pub(crate) fn refusal(&self) -> Option<&String> {
@@ -182,12 +200,12 @@ impl DataLedger {
 
     /// Records that the file has all the space that it needs.
     pub(crate) fn allocated(&mut self) {
-        (self.refusal, self.wanted_bytes) = (None, 0);
+        (self.refusal, self.wanted) = Default::default();
     }
 
     /// Records that a write was refused.
     pub(super) fn want(&mut self, effect: Effect) {
-        self.wanted_bytes = effect.bytes.min(WANTED_BYTES_MAX);
+        self.wanted = Effect { bytes: effect.bytes.min(WANTED_BYTES_MAX), ..effect };
     }
 
     /// Returns the length to which the unused end may be cut, in bytes. From now on, no claim counts on more.

@@ -13,6 +13,8 @@ const KEPT_DIVISOR: u64 = 4;
 /// The reserved space of the log, in bytes.
 #[derive(Debug, Default)]
 pub(crate) struct LogLedger {
+    /// Size of a full segment.
+    pub(crate) segment_bytes: u64,
     /// Size of the smallest regular segment.
     pub(crate) least_bytes: u64,
     /// Free space in the current segment.

@@ -127,3 +127,41 @@ fn no_claim_is_refused_unless_the_disk_has_refused_space() {
     }
     assert_eq!((account.full_reason(), account.lack()), (None, None));
 }
+
+#[test]
+fn estimates_warn_the_leader_before_the_disk_counts_as_full() {
+    let account = full_account(4 * MIB, &Metrics::new());
+    assert_eq!(account.shortage(), None);
+    let _taken = account.claim(put(1_500_000), 0).take(Role::Follower).unwrap();
+    assert!(account.shortage().is_some() && account.full_reason().is_none());
+}
+
+#[test]
+fn a_few_short_runs_do_not_hide_a_full_disk() {
+    let account = full_account(3 * MIB, &Metrics::new());
+    account.data(|data| data.file.run_bytes[0] = 200_000);
+    assert!(account.claim(put(10_000), 0).take(Role::Proposer).is_err());
+    assert!(account.full_reason().is_some());
+}
+
+#[test]
+fn a_follower_lacks_what_it_needs_to_reach_its_leader() {
+    let account = full_account(MIB, &Metrics::new());
+    account.data(|data| (data.file.in_use_bytes, data.file.unused_bytes) = (9 * MIB, MIB));
+    account.set_leader_bytes(Some(50 * MIB));
+    assert_eq!(account.lack(), None);
+    assert!(account.claim(put(100_000), 0).take(Role::Follower).is_err());
+    assert_eq!(account.lack().unwrap().bytes, 40 * MIB);
+}
+
+#[test]
+fn a_short_disk_gets_free_pages_only_for_the_log() {
+    let account = full_account(9 * MIB, &Metrics::new());
+    account.log(|log| log.segment_bytes = 64 * MIB);
+    assert!(account.keeps_free_pages());
+    account.log(|log| log.full_reason = Some("no next segment".into()));
+    assert!(!account.keeps_free_pages());
+    account.log(|log| log.full_reason = None);
+    account.data(|data| data.allocated());
+    assert!(!account.is_short() && !account.keeps_free_pages());
+}

@@ -167,7 +167,9 @@ impl Wal {
         let queue = Arc::new(AppendQueue::new(options.queue_bytes_max));
         let free_bytes = segment.reserved_end.saturating_sub(segment.offset);
         let least_bytes = segment::first_bytes(options.segment_bytes);
-        space.log(|log| (log.free_bytes, log.least_bytes) = (free_bytes, least_bytes));
+        space.log(|log| {
+            (log.free_bytes, log.least_bytes, log.segment_bytes) = (free_bytes, least_bytes, options.segment_bytes);
+        });
         let reserve = Arc::new(Reserve(Arc::clone(&space)));
         let sizes = (segment.offset..segment.bytes, options.segment_bytes);
         let allocator = SegmentAllocator::start(disk.clone(), dir, sizes, queue.clone(), Arc::clone(&space))?;

@@ -1,36 +1,16 @@
 //! Transfers the leadership when the disk of the leader cannot do its part.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::sync::atomic::Ordering;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use super::Leadership;
+use super::{Leadership, stall::Stall};
 use crate::{consensus::log::log_store::LogStore, mvcc::Store};
 
 /// Time for which apply may wait for a commit of the data file, in election timeouts.
 const FILE_ELECTION_TIMEOUTS: u32 = 2;
 /// Time for one entry, in election timeouts. It allows for a large deletion, or for a cold file.
 const ENTRY_ELECTION_TIMEOUTS: u32 = 5;
-
-/// An index that must advance while there is work.
-pub(super) struct Stall {
-    index: u64,
-    since: Instant,
-}
-
-impl Stall {
-    pub(super) fn new() -> Stall {
-        Stall { index: 0, since: Instant::now() }
-    }
-
-    /// Returns the time for which work has waited without progress.
-    pub(super) fn measure(&mut self, index: u64, has_work: bool) -> Duration {
-        if index != self.index || !has_work {
-            *self = Stall { index, since: Instant::now() };
-        }
-        self.since.elapsed()
-    }
-}
 
 impl Leadership {
     /// Resigns whenever a disk of this member is full, hangs or fails, unless all other voters have such a problem.
@@ -43,10 +23,8 @@ impl Leadership {
             // Followers refuse earlier than the leader asks, so an entry that is slow everywhere moves nothing.
             status.is_apply_stuck.store(apply_time >= self.election_timeout, Ordering::Relaxed);
             let patience = if store.is_behind() { FILE_ELECTION_TIMEOUTS } else { ENTRY_ELECTION_TIMEOUTS };
-            // With `--compact-before-full`, a short disk is often full for a moment. Writes wait only for a leader's disk.
-            let full_time_max = if store.space().is_short() { self.election_timeout } else { Duration::ZERO };
-            let is_full = store.space().full_reason().is_some();
-            let stays_full = full.measure(0, is_full) >= full_time_max && is_full;
+            // A disk is often full only until the log is purged, or until `--compact-before-full` has compacted.
+            let stays_full = full.measure(0, store.space().full_reason().is_some()) >= self.election_timeout;
             let is_syncing = durable < status.last_log();
             if sync.measure(durable, is_syncing || self.admission.is_waiting()) >= self.election_timeout {
                 self.resign(durable + u64::from(is_syncing), "a WAL sync is taking too long").await;

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver as _};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use super::{Leadership, disk_faults::Stall};
+use super::{Leadership, stall::Stall};
 use crate::{
     consensus::network::wire,
     proto::peerpb::{Empty, TransferRequest, control_request::Request, control_response::Response, refusal::Reason},
@@ -29,16 +29,17 @@ enum DiskState {
 }
 
 impl Leadership {
-    /// Asks the voters about their disks while the log grows, and while they lack space. A former leader keeps asking,
-    /// because the leadership returns to a member that has space.
+    /// Asks the voters about their disks while the log grows or waits for them, and while they lack space. A former
+    /// leader keeps asking, because the leadership returns to a member that has space.
     pub(in crate::consensus) async fn survey_disks(&self, space: &SpaceAccount) {
         let (mut is_short, mut commits) = (false, Stall::new());
         loop {
             if is_short {
                 sleep(self.heartbeat_interval).await;
-            } else {
-                self.admission.grown().await;
+            } else if timeout(self.election_timeout, self.admission.grown()).await.is_ok() {
                 sleep(SURVEY_DELAY).await;
+            } else if self.status.elected_term().is_none() || self.status.committed() >= self.status.last_log() {
+                continue;
             }
             let shortage = self.peer_shortage(space).await;
             match (&shortage, is_short) {

@@ -67,11 +67,11 @@ impl Leadership {
     }
 
     async fn longest_log(&self) -> Option<LogId> {
-        self.log_ends().await.into_iter().max()
+        self.log_ends().await.into_iter().flatten().max()
     }
 
-    /// Returns the ends of the logs of the other voters that respond.
-    pub(in crate::consensus) async fn log_ends(&self) -> Vec<LogId> {
+    /// Returns the ends of the logs of the other voters; `None` for one that does not respond.
+    pub(in crate::consensus) async fn log_ends(&self) -> Vec<Option<LogId>> {
         // The metrics of the library are still empty at the start.
         let voters = self.raft.with_raft_state(|state| Vec::from_iter(state.membership_state.effective().voter_ids()));
         let others = voters.await.unwrap_or_default().into_iter().filter(|id| *id != self.status.member_id);
@@ -82,7 +82,7 @@ impl Leadership {
                 _ => None,
             }
         });
-        join_all(ends).await.into_iter().flatten().collect()
+        join_all(ends).await
     }
 
     /// Returns true if this member may support a candidate whose log ends at `last`.

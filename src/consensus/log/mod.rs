@@ -4,6 +4,8 @@ pub(super) mod admission;
 pub(super) mod durable_log;
 pub(super) mod entry_cache;
 pub(super) mod entry_times;
+#[cfg(test)]
+mod intercept;
 pub(super) mod log_store;
 pub(super) mod options;
 pub(super) mod recovery;

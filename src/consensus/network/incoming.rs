@@ -22,8 +22,9 @@ use openraft::{
 use super::{transport::HintedResponse, wire};
 use crate::{
     consensus::{
+        demand,
         handle::Consensus,
-        read_index, read_quorum, space,
+        read_index, read_quorum,
         types::{LeaderId, ProposalBatch, TypeConfig},
     },
     disk,
@@ -63,7 +64,7 @@ impl Consensus {
             Request::CanLead(_) if member.status.is_retiring() => Err(ApiError::Stopped),
             Request::CanLead(_) if faults.is_any() || faults.error().is_some() => Err(ApiError::Corrupt),
             // A full disk can also stop the apply, and the leader must learn the cause.
-            Request::CanLead(_) => match self.disk_full_reason() {
+            Request::CanLead(_) => match self.space().shortage() {
                 Some(reason) => Err(ApiError::DiskFull(reason)),
                 None if member.status.is_apply_stuck.load(Ordering::Relaxed) => Err(ApiError::TooManyRequests),
                 None => Ok(DONE),
@@ -100,7 +101,7 @@ impl Consensus {
             command.request.as_ref().ok_or(ApiError::UnknownMethod)?;
             demands.push(self.check(command)?.1);
         }
-        batch.set_claim(self.inner.member.leadership.admission.admit(&batch, space::combine(demands)).await?);
+        batch.set_claim(self.inner.member.leadership.admission.admit(&batch, demand::combine(demands)).await?);
         let (responder, response) = OneshotResponder::<TypeConfig, _>::new_pair();
         let leader = LeaderId { term, voted_for: *raft.node_id() }.to_committed();
         raft.write(batch).with_leader(leader).responder(responder).await.map_err(|_| ApiError::NotLeader)?;

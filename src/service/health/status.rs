@@ -6,7 +6,7 @@
 mod agreement;
 mod checks;
 mod departure;
-mod disk;
+pub(in crate::service) mod disk;
 mod findings;
 mod profile;
 mod report;

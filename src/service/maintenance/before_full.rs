@@ -59,7 +59,7 @@ async fn measure(core: &Core, store: &Store) -> [Space; 3] {
     let [.., disk] = core.spaces(wanted(), 0);
     // The log can take two further segments at any time.
     let is_short = disk.is_near(2 * core.settings.wal_segment_bytes);
-    store.space().set_short(is_short);
+    store.space().set_compacting_soon(is_short);
     let mut log_bytes = 0;
     if is_short {
         let (core, store) = (core.clone(), store.clone());

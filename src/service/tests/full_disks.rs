@@ -60,3 +60,37 @@ fn puts_pass_while_a_majority_has_space() {
         assert!(matches!(outcome, Err(ApiError::DiskFull(_))), "{outcome:?}");
     });
 }
+
+#[test]
+fn a_put_that_no_majority_can_store_does_not_block_deletes() {
+    scenario(3, async |cluster, leader, followers| {
+        // Enough for deletes, but not for puts.
+        followers.iter().for_each(|follower| follower.consensus.set_disk_full(Some(200 << 10)));
+        assert!(leader.put("other", "lost").await.is_err());
+        let member = cluster.settle().await;
+        let request = Request::DeleteRange(DeleteRangeRequest { key: "key".into(), ..DeleteRangeRequest::default() });
+        assert_eq!(member.services.core.propose(&Caller::default(), request).await.err(), None);
+        let member = cluster.settle().await;
+        assert_eq!([&b"key"[..], b"other"].map(|key| member.state.store.mod_revision(key)), [None, None]);
+        assert!(matches!(leader.put("other", "refused").await, Err(ApiError::DiskFull(_))));
+    });
+}
+
+#[test]
+fn a_full_follower_keeps_the_entries_of_a_member_that_restarts() {
+    for (absence, snapshots) in [(Duration::from_secs(5), 0), (Duration::from_secs(20), 1)] {
+        scenario(3, async move |cluster, leader, followers| {
+            let (full, absent) = (&followers[0], followers[1].id);
+            cluster.crash(absent).await;
+            for number in 0..10 {
+                leader.put("key", &number.to_string()).await.unwrap();
+            }
+            full.consensus.set_disk_full(Some(LEFT_BYTES));
+            cluster.run_for(absence).await;
+            cluster.crash(leader.id).await;
+            cluster.restart(absent).await;
+            cluster.settle().await;
+            assert_eq!(cluster.member(absent).unwrap().metrics.snapshots_installed.get(), snapshots, "{absence:?}");
+        });
+    }
+}

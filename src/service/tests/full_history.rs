@@ -173,11 +173,8 @@ fn a_delete_waits_for_space_in_the_log_until_the_request_timeout() {
 
 #[test]
 fn a_leader_that_frees_its_disk_resigns_only_if_it_stays_full() {
-    for (is_short, full_time, resigns) in
-        [(true, ELECTION_TIMEOUT / 2, false), (true, 2 * ELECTION_TIMEOUT, true), (false, ELECTION_TIMEOUT / 2, true)]
-    {
+    for (full_time, resigns) in [(ELECTION_TIMEOUT / 2, false), (2 * ELECTION_TIMEOUT, true)] {
         scenario(3, async move |cluster, leader, _| {
-            leader.consensus.space().set_short(is_short);
             // Short episodes do not add up.
             for _ in 0..3 {
                 leader.consensus.set_disk_full(Some(1 << 20));
@@ -185,7 +182,7 @@ fn a_leader_that_frees_its_disk_resigns_only_if_it_stays_full() {
                 leader.consensus.set_disk_full(None);
                 cluster.run_for(ELECTION_TIMEOUT / 2).await;
             }
-            assert_eq!(!leader.consensus.status().is_leader, resigns, "short: {is_short}, full for {full_time:?}");
+            assert_eq!(!leader.consensus.status().is_leader, resigns, "full for {full_time:?}");
         });
     }
 }

@@ -1,8 +1,14 @@
-//! Completes the finding about a full disk with what the account and the mode of the member say.
+//! Reports how much disk space a member lacks.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
 
 use crate::{input::format_bytes, member::Core, proto::peerpb::member_report::Finding, space::Lack};
 
 pub(super) const DISK_FULL_CODE: &str = "disk_full";
+/// Interval at which a member that lacks space asks for the size of its leader.
+const LEADER_SIZE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Rewrites the finding of a member on which deletes may not work.
 pub(super) fn explain(core: &Core, finding: &mut Finding) {
@@ -17,5 +23,21 @@ pub(super) fn explain(core: &Core, finding: &mut Finding) {
         finding.sentence = "The disk is full: writes that add data are refused. Reads and deletes fail as well once \
                             other clients add data to etcd."
             .into();
+    }
+}
+
+/// Compares the data file with that of the leader while this member lacks space, until the task is stopped.
+pub(in crate::service) async fn compare_with_leader(core: Core) {
+    let space = core.consensus.space();
+    loop {
+        sleep(LEADER_SIZE_INTERVAL).await;
+        let status = core.consensus.status();
+        if space.lack().is_none() || status.is_leader {
+            space.set_leader_bytes(None);
+        } else if status.leader != 0
+            && let Ok(Some(profile)) = timeout(core.request_timeout, core.consensus.profile_of(status.leader)).await
+        {
+            space.set_leader_bytes(profile.report.map(|report| report.size_bytes));
+        }
     }
 }
