@@ -128,11 +128,6 @@ impl Consensus {
         self.inner.member.log.last_position()
     }
 
-    /// Returns true if a snapshot has not fit on the disk since the last call.
-    pub(crate) fn take_refused_snapshot(&self) -> bool {
-        self.inner.member.status.has_refused_snapshot.swap(false, Ordering::Relaxed)
-    }
-
     /// Returns true if a leader has called within this time.
     pub(crate) fn has_heard_within(&self, limit: Duration) -> bool {
         self.inner.member.status.has_heard_within(limit)

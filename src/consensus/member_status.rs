@@ -57,8 +57,6 @@ pub(super) struct MemberStatus {
     pub(super) is_apply_stuck: AtomicBool,
     /// Set when the disk fails to read entries for a follower.
     pub(super) has_failed_read: AtomicBool,
-    /// Set when a snapshot does not fit on the disk.
-    pub(super) has_refused_snapshot: AtomicBool,
     pub(super) failure: SetOnce<String>,
 }
 

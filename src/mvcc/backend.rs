@@ -57,8 +57,8 @@ pub(super) struct Pending {
     pub(super) flushes: Vec<Flush>,
     /// Callback that resumes the apply loop after the next commit; `None` if the loop is not waiting.
     pub(super) resume: Option<Box<dyn FnOnce() + Send>>,
-    /// True if the member lacks disk space, and the backend thread has not reacted yet.
-    pub(super) must_free_space: bool,
+    /// Time of a request to free disk space that the backend thread has not begun.
+    pub(super) free_space_at: Option<Instant>,
     /// Callers that wait for a defragmentation.
     pub(super) defragments: Vec<Callback>,
     pub(super) replacement: Option<(Box<Replacement>, Callback)>,
@@ -94,7 +94,7 @@ impl Pending {
             awaits_log: false,
             flushes: Vec::new(),
             resume: None,
-            must_free_space: false,
+            free_space_at: None,
             defragments: Vec::new(),
             replacement: None,
             stop: None,
@@ -271,7 +271,7 @@ impl Backend {
 
     pub(super) fn free_space(&self) {
         let mut pending = self.pending.lock();
-        pending.must_free_space = true;
+        pending.free_space_at.get_or_insert_with(Instant::now);
         self.wake(pending);
     }
 

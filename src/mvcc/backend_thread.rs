@@ -137,13 +137,11 @@ impl BackendThread {
             if !pending.defragments.is_empty() && !self.reclaimer.is_requested() {
                 return Work::StartDefragment;
             }
-            if std::mem::take(&mut pending.must_free_space) {
-                return Work::FreeSpace;
-            }
             let due = [
                 (self.commit_at(&pending), Work::Commit),
                 (self.compaction.as_ref().map(|_| self.compact_at), Work::Compact),
                 (self.reserve_at, Work::AllocateReserve),
+                (pending.free_space_at, Work::FreeSpace),
                 (self.reclaimer.due_at(), Work::Reclaim),
             ];
             match due.into_iter().filter_map(|(at, work)| Some((at?, work))).min_by_key(|(at, _)| *at) {
@@ -485,6 +483,7 @@ impl BackendThread {
 
     /// Frees what the file can free by itself on a full disk. A commit replaces estimates by real sizes.
     fn free_space(&mut self) -> Result<(), MvccError> {
+        self.shared.backend.pending.lock().free_space_at = None;
         self.commit()?;
         self.allocate_reserve()?;
         if self.compaction.is_none() {

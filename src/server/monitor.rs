@@ -112,8 +112,10 @@ impl FileChecks {
     fn free_space(&self) {
         let consensus = &self.core.consensus;
         let is_served = || consensus.status().leader != 0 && !self.core.figures().faults().is_any();
-        if consensus.take_refused_snapshot() || (consensus.disk_full_reason().is_some() && is_served()) {
-            kept::free_space(&self.site.config);
+        let is_needed = consensus.space().is_behind() || (consensus.disk_full_reason().is_some() && is_served());
+        if is_needed && kept::free_space(&self.site.config) {
+            // Only a new refusal proves that further files must go.
+            consensus.space().set_lack(None);
         }
     }
 

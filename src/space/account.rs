@@ -157,6 +157,16 @@ impl SpaceAccount {
         self.full_reason().or_else(|| self.ledgers.lock().data.shortage().cloned())
     }
 
+    /// Returns true if a disk has refused space for the last entries. It may still have space for smaller ones.
+    pub(crate) fn needs_space(&self) -> bool {
+        self.shortage().is_some() || self.ledgers.lock().log.refusal.is_some()
+    }
+
+    /// Returns true if an entry or a snapshot of the leader does not fit.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.ledgers.lock().lack.is_some()
+    }
+
     /// Returns the space that the member needs before a delete can succeed, or `None` if it needs none.
     pub(crate) fn lack(&self) -> Option<Lack> {
         self.ledgers.lock().lasting_lack()

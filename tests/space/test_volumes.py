@@ -1,14 +1,17 @@
 """Tests clusters on small, crowded and late volumes. Must run in a mount namespace of its own."""
 
 import contextlib
+import itertools
 import os
+import re
+import resource
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from kit.client import Client, RequestFailed, put_op, until
+from kit.client import Client, Json, RequestFailed, put_op, until
 from kit.launcher import start_all
-from support import MIB, Member, Scenario, files_in, quota, value_of
+from support import COMMAND_POLL_SECONDS, MIB, Member, Scenario, files_in, quota, value_of
 
 VALUE_BYTES = 100_000
 # Less than one segment of the default size.
@@ -145,6 +148,62 @@ class SmallVolumes(VolumeScenario):
             self.assertEqual(member.compacted_revision(), 0)
             self.assert_values(member.values(first), {"app/0": value_of(0, VALUE_BYTES)})
             self.assertEqual(member.compactions(), {})
+
+
+class FullVolumes(VolumeScenario):
+    def test_a_member_names_the_space_that_its_snapshot_lacks(self) -> None:
+        size, flags = 48 * MIB, ("--wal-segment-bytes=1MiB", "--compact-before-full=false")
+        leader, _, small = members = [self.member(*flags), self.member(*flags), self.member_on_volume(size, *flags)]
+        self.start_cluster(members)
+        elect(leader, members)
+        expected = {f"app/{number}": value_of(number, VALUE_BYTES) for number in range(250)}
+        leader.put_all(expected)
+        self.assert_values(small.values(), expected)
+        self.assertEqual(small.stop(), 0)
+        # The leader keeps at most twice the size of its data in the log.
+        for _ in range(4):
+            leader.put_all(expected)
+            leader.call("kv/compaction", revision=leader.revision(), physical=True)
+        for member in members[:2]:
+            until(lambda member=member: log_bytes(member) < 70 * MIB, "the log is purged")
+        small.start()
+
+        missing = until(lambda: small.metric("revgate_disk_missing_bytes"), "bytes are missing", tolerate=RequestFailed)
+        self.assertEqual(small.metric(re.escape('revgate_disk_full{file="db"}')), 1)
+        finding = leader.wait_for_finding("peer_disk_full")
+        self.assertIn("deletes cannot free it", finding["sentence"])
+        self.assertIn("a snapshot of the leader needs", finding["evidence"][0])
+        self.assertRegex(finding["evidence"][1], r"^\d+ bytes are missing$")
+        self.assertNotIn("receiving_snapshot", leader.findings())
+        self.assertEqual(small.metric("revgate_snapshots_installed_total"), 0)
+
+        subprocess.run(["mount", "-o", f"remount,size={size + int(missing) + MIB}", small.data_dir], check=True)
+        until(lambda: small.metric("revgate_snapshots_installed_total"), "the snapshot is installed")
+        self.assert_values(small.values(), expected)
+        self.assertEqual(small.metric("revgate_disk_missing_bytes"), 0)
+
+    def test_a_limit_that_statvfs_does_not_show_causes_compactions(self) -> None:
+        size, member = 24 * MIB, self.member("--wal-segment-bytes=1MiB")
+        member.run()
+        resource.prlimit(member.child.pid, resource.RLIMIT_FSIZE, (size, size))
+        expected = {}
+        for number in range(3 * size // VALUE_BYTES):
+            key = f"app/{number % 10}"
+            expected[key] = value_of(number, VALUE_BYTES)
+            member.put(key, expected[key])
+        self.assert_values(member.values(), expected)
+        self.assertEqual(set(member.compactions()), {("disk", "recent")})
+
+    def test_the_forecast_names_a_disk_that_is_smaller_than_the_quota(self) -> None:
+        member, numbers = self.member_on_volume(200 * MIB), itertools.count()
+        member.run()
+
+        def forecast() -> Json | None:
+            member.put(f"app/{next(numbers)}", bytes(VALUE_BYTES))
+            return member.findings().get("store_filling")
+
+        finding = until(forecast, "doctor has a forecast", COMMAND_POLL_SECONDS)
+        self.assertIn("the disk is full in", finding["sentence"])
 
 
 class LateVolumes(VolumeScenario):

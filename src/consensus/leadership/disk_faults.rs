@@ -27,7 +27,9 @@ impl Leadership {
             let stays_full = full.measure(0, store.space().full_reason().is_some()) >= self.election_timeout;
             let is_syncing = durable < status.last_log();
             if sync.measure(durable, is_syncing || self.admission.is_waiting()) >= self.election_timeout {
-                self.resign(durable + u64::from(is_syncing), "a WAL sync is taking too long").await;
+                let reason =
+                    if is_syncing { "a WAL sync is taking too long" } else { "an allocation is taking too long" };
+                self.resign(durable + u64::from(is_syncing), reason).await;
             } else if stays_full {
                 self.resign(0, "the disk is full").await;
             } else if apply_time >= patience * self.election_timeout {

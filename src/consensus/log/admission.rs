@@ -6,13 +6,9 @@ use std::{
         Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
-    time::Duration,
 };
 
-use tokio::{
-    sync::{Mutex, Notify, oneshot},
-    time::Instant,
-};
+use tokio::sync::{Mutex, Notify, oneshot};
 
 use super::log_store::LogStore;
 use crate::{
@@ -23,8 +19,6 @@ use crate::{
     wal::Wal,
 };
 
-/// Time after a refusal in which the member frees space as on a full disk. It spans several checks of the free space.
-const REFUSING_TIME: Duration = Duration::from_secs(2);
 /// Growth of the log after which the leader asks the other voters about their disks, in bytes.
 const SURVEY_STEP_BYTES: u64 = 64 * 1024;
 
@@ -38,7 +32,6 @@ pub(in crate::consensus) struct Admission {
     order: Mutex<()>,
     /// Number of unanswered requests for space.
     requests: Arc<AtomicUsize>,
-    refused_at: parking_lot::Mutex<Option<Instant>>,
     /// Size of all batches so far, in bytes.
     proposed_bytes: AtomicU64,
     grown: Notify,
@@ -63,7 +56,6 @@ impl Admission {
             store,
             order: Mutex::default(),
             requests: Arc::default(),
-            refused_at: parking_lot::Mutex::default(),
             proposed_bytes: AtomicU64::new(0),
             grown: Notify::new(),
             peer_shortage: parking_lot::Mutex::default(),
@@ -109,7 +101,7 @@ impl Admission {
                 Box::pin(self.enlarge_file()).await?;
             }
             if let Some(outcome) = claim.settle(role) {
-                return outcome.map(|()| claim).inspect_err(|_| *self.refused_at.lock() = Some(Instant::now()));
+                return outcome.map(|()| claim);
             }
         }
     }
@@ -127,11 +119,6 @@ impl Admission {
     /// Returns true while a disk has not answered a request for space.
     pub(in crate::consensus) fn is_waiting(&self) -> bool {
         self.requests.load(Ordering::Relaxed) > 0
-    }
-
-    /// Returns true if an entry was refused recently. The disk may still have space for smaller ones.
-    pub(in crate::consensus) fn is_refusing(&self) -> bool {
-        self.refused_at.lock().is_some_and(|refused_at| refused_at.elapsed() < REFUSING_TIME)
     }
 
     fn begin_request(&self) -> Unanswered {

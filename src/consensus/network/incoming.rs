@@ -27,7 +27,6 @@ use crate::{
         read_index, read_quorum,
         types::{LeaderId, ProposalBatch, TypeConfig},
     },
-    disk,
     error::ApiError,
     members::FEATURE_LEVEL,
     proto::{
@@ -213,7 +212,6 @@ impl Consensus {
     pub async fn receive_snapshot(&self, chunk: pb::SnapshotChunk) -> pb::SnapshotResponse {
         let outcome = self.receive_chunk(chunk).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to receive a snapshot");
-            self.inner.member.status.has_refused_snapshot.fetch_or(disk::is_full(&error), Ordering::Relaxed);
             Outcome::Failed(error.to_string())
         });
         pb::SnapshotResponse { outcome: Some(outcome) }

@@ -19,16 +19,11 @@ const SHORT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const LAGGARD_WAIT_MAX: Duration = Duration::from_secs(15);
 
 impl Tasks {
-    /// Returns true if the disk is full, or too full for the entries that clients send.
-    fn lacks_space(&self) -> bool {
-        self.store.space().shortage().is_some() || self.leadership.admission.is_refusing()
-    }
-
     /// Keeps the log and the backend file as small as possible while one of them cannot grow, because both are usually
     /// on the same disk. If there are other members, also starts the regular purges.
     pub(super) async fn free_space(&self) {
         loop {
-            let is_full = self.lacks_space();
+            let is_full = self.store.space().needs_space();
             let is_short = self.store.space().is_short();
             let is_due = is_short || !self.status.is_only_member();
             // A follower that is receiving a snapshot will need all entries after it.
@@ -55,10 +50,10 @@ impl Tasks {
 
     /// Returns the library's index of the last entry to purge. `previous` is the result for the previous purge.
     async fn purge_point(&self, previous: u64, laggard: &mut Stall) -> Option<u64> {
-        let wanted = self.log.purge_point(self.lacks_space(), previous, self.store.used_bytes())?;
+        let wanted = self.log.purge_point(self.store.space().needs_space(), previous, self.store.used_bytes())?;
         let overdue = self.log.last_before_newest_segment();
         let mut unneeded = self.leadership.last_unneeded(overdue);
-        if (self.lacks_space() || self.store.space().is_short()) && self.status.elected_term().is_none() {
+        if (self.store.space().needs_space() || self.store.space().is_short()) && self.status.elected_term().is_none() {
             // A full leader passes its role to this member, and the others may have no space for a snapshot.
             let shortest = self.shortest_log().await;
             if laggard.measure(shortest, shortest <= wanted) < LAGGARD_WAIT_MAX {

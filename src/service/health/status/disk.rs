@@ -32,7 +32,7 @@ pub(in crate::service) async fn compare_with_leader(core: Core) {
     loop {
         sleep(LEADER_SIZE_INTERVAL).await;
         let status = core.consensus.status();
-        if space.lack().is_none() || status.is_leader {
+        if !space.is_behind() || status.is_leader {
             space.set_leader_bytes(None);
         } else if status.leader != 0
             && let Ok(Some(profile)) = timeout(core.request_timeout, core.consensus.profile_of(status.leader)).await

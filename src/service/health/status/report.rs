@@ -80,7 +80,7 @@ pub(super) fn create(
     let mut certificates: Vec<_> = certificates.collect();
     sort::by(&mut certificates, |a, b| a.name.cmp(&b.name));
     let snapshot = snapshot.filter(|snapshot| {
-        let is_refused = core.consensus.space().lack().is_some();
+        let is_refused = core.consensus.space().is_behind();
         !is_refused && snapshot.index > details.indexes.applied && snapshot.last_chunk_at.elapsed() < CHUNK_AGE_MAX
     });
     bounded(pb::MemberReport {
