@@ -32,6 +32,8 @@ struct Ledgers {
     log: LogLedger,
     /// Set while the next entry or snapshot of the leader does not fit.
     lack: Option<Lack>,
+    /// Number of times that `lack` was set.
+    lack_reports: u64,
     /// Space that the data file needs to reach the size of the leader's, when that was last measured.
     behind_bytes: u64,
     /// True if `--compact-before-full` expects to compact for the disk soon.
@@ -174,7 +176,15 @@ impl SpaceAccount {
 
     /// Records that a snapshot of the leader does not fit. `None` records that the member can follow its leader.
     pub(crate) fn set_lack(&self, lack: Option<Lack>) {
-        self.update(|ledgers| ledgers.lack = lack);
+        self.update(|ledgers| {
+            ledgers.lack_reports += u64::from(lack.is_some());
+            ledgers.lack = lack;
+        });
+    }
+
+    /// Returns a number that rises whenever an entry or a snapshot of the leader does not fit.
+    pub(crate) fn lack_reports(&self) -> u64 {
+        self.ledgers.lock().lack_reports
     }
 
     /// Records the size of the leader's data file, because the next entry is only the first that needs space.
@@ -305,6 +315,7 @@ impl Claim {
                 }
                 Decision::Wait => {
                     let lack = ledgers.lack_of(is_log)?;
+                    ledgers.lack_reports += 1;
                     Err(ApiError::DiskFull(ledgers.lack.insert(lack).reason.clone()))
                 }
                 Decision::Refuse => Err(self.refuse(ledgers.lack_of(is_log)?, &mut ledgers.data)),

@@ -164,7 +164,10 @@ impl Consensus {
         stream::unfold(Some((self, requests)), async |open| {
             let (consensus, mut requests) = open?;
             let mut request = requests.next().await?;
-            let count = consensus.claim_entries(&request.entries).await;
+            // The library rejects the request of a former leader.
+            let is_outdated = request.vote.leader_id.term < consensus.term();
+            let count =
+                if is_outdated { request.entries.len() } else { consensus.claim_entries(&request.entries).await };
             if count == request.entries.len() {
                 return Some((request, Some((consensus, requests))));
             }

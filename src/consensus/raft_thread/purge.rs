@@ -17,14 +17,22 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const SHORT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for which a follower keeps entries for a member that makes no progress. It allows for a restart.
 const LAGGARD_WAIT_MAX: Duration = Duration::from_secs(15);
+/// Time after which an entry or a snapshot that did not fit is no longer expected again, in election timeouts.
+const LACK_ELECTION_TIMEOUTS: u32 = 5;
 
 impl Tasks {
     /// Keeps the log and the backend file as small as possible while one of them cannot grow, because both are usually
     /// on the same disk. If there are other members, also starts the regular purges.
     pub(super) async fn free_space(&self) {
+        let (space, mut lack) = (self.store.space(), Stall::new());
         loop {
-            let is_full = self.store.space().needs_space();
-            let is_short = self.store.space().is_short();
+            // The sender may be gone, such as an etcd before a takeover.
+            let lack_time = lack.measure(space.lack_reports(), space.is_behind());
+            if lack_time >= LACK_ELECTION_TIMEOUTS * self.leadership.election_timeout {
+                space.set_lack(None);
+            }
+            let is_full = space.needs_space();
+            let is_short = space.is_short();
             let is_due = is_short || !self.status.is_only_member();
             // A follower that is receiving a snapshot will need all entries after it.
             if is_full || (is_due && self.leadership.peers.snapshot_transfers.is_empty()) {

@@ -10,6 +10,7 @@ use crate::{
     error::ApiError,
     proto::{etcdserverpb::DeleteRangeRequest, revgatepb::internal_raft_request::Request},
     service::Caller,
+    space::Lack,
 };
 
 /// Space that is left in the log of a full member, in bytes. The simulation never uses it up.
@@ -93,4 +94,18 @@ fn a_full_follower_keeps_the_entries_of_a_member_that_restarts() {
             assert_eq!(cluster.member(absent).unwrap().metrics.snapshots_installed.get(), snapshots, "{absence:?}");
         });
     }
+}
+
+#[test]
+fn a_member_forgets_an_entry_that_did_not_fit_and_never_returns() {
+    scenario(1, async |cluster, member, _| {
+        let lack = Lack { bytes: 1, reason: "an import of a lost etcd".into(), is_for_log: false };
+        for _ in 0..10 {
+            member.consensus.space().set_lack(Some(lack.clone()));
+            cluster.run_for(NOTICED_MAX).await;
+            assert!(matches!(member.put("key", "refused").await, Err(ApiError::DiskFull(_))));
+        }
+        cluster.run_until("the disk has space", || member.consensus.disk_full_reason().is_none().then_some(())).await;
+        member.put("key", "new").await.unwrap();
+    });
 }

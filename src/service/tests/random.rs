@@ -51,6 +51,9 @@ async fn run(defect: Option<Defect>) -> u64 {
         client.await.unwrap_or_else(|error| resume_unwind(error.into_panic()));
     }
     let promises = leases.await.unwrap_or_else(|error| resume_unwind(error.into_panic()));
+    // A disk counts as full until the leader has sent the refused entry again. That must precede the expiry of this state.
+    let have_space = || cluster.current_members().iter().all(|member| member.consensus.disk_full_reason().is_none());
+    cluster.run_within(Duration::from_secs(3), "all disks have space", || have_space().then_some(())).await;
     for member in cluster.current_members() {
         // A delayed message can still cause one election.
         let mut attempt = 0;
