@@ -188,7 +188,8 @@ class Clients(Scenario):
             if refusal(member.put, f"long/{count:05}".ljust(60_000, "k")):
                 break
         self.assertTrue(member.alarms())
-        self.assertLess(member.metric("revgate_key_memory_limit_bytes"), share)
+        # The member updates this gauge four times a second.
+        until(lambda: member.metric("revgate_key_memory_limit_bytes") < share, "the share of the keys has shrunk")
         self.assertGreater(count * 60_000, share / 2)
         for number in range(count // 2):
             member.delete(f"long/{number:05}".ljust(60_000, "k"))
