@@ -18,7 +18,7 @@
 //! 10. `wal`, `bolt`
 //! 11. `disk`, `usage`, `limits`, `space`
 //! 12. `proto`, [`config`], `error`, `clock`, `background`, `metrics`, `memory`, `sha256`, `input`, `kubernetes`,
-//!     `sort`, `version`
+//!     `compression`, `sort`, `version`
 
 #[doc(hidden)]
 pub mod api;
@@ -34,6 +34,7 @@ pub mod cli;
 mod client;
 #[doc(hidden)]
 pub mod clock;
+mod compression;
 pub mod config;
 #[doc(hidden)]
 pub mod consensus;

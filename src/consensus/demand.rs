@@ -1,5 +1,7 @@
 //! The disk space that commands and log entries need.
 
+use std::io;
+
 use super::{
     log::log_store::LogStore,
     types::{Payload, ProposalBatch},
@@ -25,10 +27,10 @@ pub(super) fn combine(demands: Vec<(Demand, Role)>) -> (Demand, Role) {
     demands.into_iter().fold((Demand::default(), Role::Proposer), add)
 }
 
-/// Claims the space of a batch that is in a log already.
-pub(super) fn claim_logged(state: &ReplicatedState, batch: &ProposalBatch) -> Claim {
-    let demand = batch.requests().map(|request| state.demand(&request)).sum();
-    state.store.space().claim(demand, batch.encoded().len() as u64)
+/// Claims the space of a batch that is in a log already. Fails if a command is malformed.
+pub(super) fn claim_logged(state: &ReplicatedState, batch: &ProposalBatch) -> io::Result<Claim> {
+    let demand = batch.requests()?.iter().map(|request| state.demand(request)).sum();
+    Ok(state.store.space().claim(demand, batch.encoded().len() as u64))
 }
 
 /// Claims the space of the entries that a start finds in the log, and not in the data file.
@@ -36,8 +38,8 @@ pub(super) fn claim_unapplied(state: &ReplicatedState, log: &LogStore) {
     // The library's index of the first such entry.
     let first = state.store.durable_position().index;
     for entry in log.cache().slice(first, u64::MAX) {
-        if let Payload::Normal(batch) = &entry.payload {
-            let mut claim = claim_logged(state, batch);
+        // Apply reports a malformed entry.
+        if let Payload::Normal(batch) = &entry.payload && let Ok(mut claim) = claim_logged(state, batch) {
             claim.written();
             batch.set_claim(claim);
         }

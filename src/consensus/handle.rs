@@ -22,7 +22,7 @@ use crate::{
     clock::Timekeeper,
     disk::Disk,
     error::ApiError,
-    members::Members,
+    members::{Feature, Members},
     memory::IMPORT_BYTES_MAX,
     metrics::{Metrics, StageTimes},
     mvcc::Store,
@@ -150,7 +150,8 @@ impl Consensus {
             let mut encoded =
                 Vec::with_capacity(if command.extension.is_some() { command.encoded_len() } else { bytes });
             command.encode_raw(&mut encoded);
-            self.inner.member.proposals.propose(encoded, cost, demand)
+            let may_compress = self.inner.members.allows(Feature::Compression);
+            self.inner.member.proposals.propose(encoded, may_compress, cost, demand)
         });
         match submitted {
             Ok(outcome) => Either::Left(outcome),
@@ -212,7 +213,8 @@ impl Consensus {
     /// Returns the memory of the proposals and of the log entries, in bytes.
     pub(crate) fn queued_bytes(&self) -> u64 {
         let member = &self.inner.member;
-        member.proposals.waiting_bytes() + member.log.cache().bytes as u64
+        let cached_bytes = member.log.cache().memory_bytes as u64;
+        member.proposals.waiting_bytes() + member.proposals.compressors.memory_bytes() + cached_bytes
     }
 
     /// Waits until a local read sees every write that was acknowledged before this call. Concurrent callers share one

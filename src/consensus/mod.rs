@@ -4,6 +4,7 @@
 //! depend on the formats of the log and of the backend file.
 
 mod apply_memory;
+pub(crate) mod compressed_commands;
 mod demand;
 mod error;
 mod handle;

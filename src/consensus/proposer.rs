@@ -35,6 +35,7 @@ use self::{
     forwarding::{Attempt, ForwardedBatches},
 };
 use super::{
+    compressed_commands::CompressorPool,
     demand,
     leadership::Leadership,
     member_status::MemberStatus,
@@ -88,9 +89,9 @@ type TimedOutcome = (Result<Applied, ApiError>, Option<Box<StageTimes>>);
 
 /// A request in the queue.
 struct Request {
-    /// The encoded command.
+    /// The command as the log stores it.
     command: Vec<u8>,
-    /// Encoded size plus the size of the stored values that the command writes again.
+    /// Plain size plus the size of the stored values that the command writes again.
     bytes: usize,
     waiter: Waiter,
     deadline: Instant,
@@ -100,6 +101,7 @@ struct Request {
 #[derive(Clone, Debug)]
 pub(super) struct ProposalQueue {
     sender: mpsc::Sender<Request>,
+    pub(super) compressors: Arc<CompressorPool>,
     delay_trigger: Arc<Trigger>,
     waiting_bytes: Arc<AtomicUsize>,
     /// Submission time of the first request of each entry in flight, oldest entry first. Holds at most
@@ -123,6 +125,7 @@ pub(super) fn proposal_queue(request_timeout: Duration, metrics: &Metrics) -> (P
     let delay = CommitDelay::default();
     let queue = ProposalQueue {
         sender,
+        compressors: Arc::default(),
         delay_trigger: delay.trigger(),
         waiting_bytes: Arc::default(),
         in_flight_since: Arc::default(),
@@ -155,11 +158,13 @@ impl ProposalQueue {
     pub(super) fn propose(
         &self,
         command: Vec<u8>,
+        may_compress: bool,
         cost: ProposalCost,
         demand: (Demand, Role),
     ) -> Result<impl Future<Output = TimedOutcome>, ApiError> {
         let deadline = Instant::now() + self.request_timeout;
         let bytes = command.len().saturating_add(usize::try_from(cost.rewritten_bytes).unwrap_or(usize::MAX));
+        let command = if may_compress { self.compressors.compress(command) } else { command };
         Ok(self.wait(self.enqueue(command, bytes, cost.permit, demand, deadline)?, deadline))
     }
 

@@ -28,7 +28,14 @@ impl Consensus {
             if log.has_taken(&entry.log_id) {
                 continue;
             }
-            match leadership.admission.settle(claim_logged(&self.inner.state, batch), Role::Follower).await {
+            let claim = match claim_logged(&self.inner.state, batch) {
+                Ok(claim) => claim,
+                Err(error) => {
+                    tracing::warn!(%error, "rejected an invalid append request");
+                    return count;
+                }
+            };
+            match leadership.admission.settle(claim, Role::Follower).await {
                 Ok(claim) => batch.set_claim(claim),
                 Err(_) => return count,
             }

@@ -17,10 +17,11 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{log::entry_times::EntryTimes, proposer::wakeups::Recipient};
+use super::{compressed_commands, log::entry_times::EntryTimes, proposer::wakeups::Recipient};
 use crate::{
     apply::Applied,
     clock::{SourcedTime, TimeSource},
+    compression,
     error::ApiError,
     members::NewMember,
     metrics::StageTimes,
@@ -103,6 +104,8 @@ struct BatchInner {
     /// Time of the proposal. Entries of earlier releases have none.
     time: Option<SourcedTime>,
     encoded: Bytes,
+    /// Bytes by which compression has shortened `encoded`.
+    saved_bytes: usize,
     waiters: Arc<Mutex<Vec<Waiter>>>,
     times: EntryTimes,
     /// Disk space on this member, until the entry is written and applied.
@@ -119,29 +122,36 @@ impl ProposalBatch {
         let id = fastrand::u64(1..);
         let mut encoded = CommandBatch::encode_parts(commands, id);
         time.into_iter().for_each(|time| entry_time(time).encode_raw(&mut encoded));
-        ProposalBatch::from_parts((id, time), encoded.into(), waiters)
+        // The proposer keeps a batch within the bound.
+        let saved_bytes = compressed_commands::saved_bytes(commands).unwrap_or(0);
+        ProposalBatch::from_parts((id, time), (encoded.into(), saved_bytes), waiters)
     }
 
-    /// Creates a batch that was read from the log or received from another member. Fails if it is malformed.
-    pub(super) fn decode(encoded: Bytes) -> Result<ProposalBatch, prost::DecodeError> {
+    /// Creates a batch that was read from the log or received from another member. Fails if it is malformed. Of a
+    /// compressed command, it checks only the size.
+    pub(super) fn decode(encoded: Bytes) -> io::Result<ProposalBatch> {
         let CommandBatch { commands, id } = CommandBatch::decode(encoded.clone())?;
-        commands.into_iter().try_for_each(|command| Command::decode(command).map(drop))?;
+        let saved_bytes = compressed_commands::saved_bytes(&commands)?;
+        for command in commands.into_iter().filter(|command| !compression::is_frame(command)) {
+            Command::decode(command)?;
+        }
         let EntryTime { millis, source } = EntryTime::decode(&encoded[..])?;
         let time = Some(SourcedTime { millis, source: TimeSource::decode(&source) });
-        Ok(ProposalBatch::from_parts((id, time), encoded, Vec::new()))
+        Ok(ProposalBatch::from_parts((id, time), (encoded, saved_bytes), Vec::new()))
     }
 
     /// Like [`decode`](Self::decode), for a batch that gets the time of the leader. A follower with a wrong clock could
     /// otherwise raise the time of all later revisions.
-    pub(super) fn decode_forwarded(encoded: &[u8], time: SourcedTime) -> Result<ProposalBatch, prost::DecodeError> {
+    pub(super) fn decode_forwarded(encoded: &[u8], time: SourcedTime) -> io::Result<ProposalBatch> {
         ProposalBatch::decode([encoded, &entry_time(time).encode_to_vec()].concat().into())
     }
 
-    fn from_parts((id, time): (u64, Option<SourcedTime>), encoded: Bytes, waiters: Vec<Waiter>) -> ProposalBatch {
+    fn from_parts((id, time): (u64, Option<SourcedTime>), (encoded, saved_bytes): (Bytes, usize), waiters: Vec<Waiter>) -> ProposalBatch {
         ProposalBatch(Arc::new(BatchInner {
             id,
             time: time.filter(|time| time.millis > 0),
             encoded,
+            saved_bytes,
             waiters: Arc::new(Mutex::new(waiters)),
             times: EntryTimes::default(),
             claim: Mutex::default(),
@@ -156,6 +166,7 @@ impl ProposalBatch {
             id,
             time: Some(time),
             encoded,
+            saved_bytes: self.0.saved_bytes,
             waiters,
             times: EntryTimes::default(),
             claim: Mutex::default(),
@@ -175,15 +186,20 @@ impl ProposalBatch {
         &self.0.encoded
     }
 
+    /// Returns the size of the batch without compression, in bytes.
+    pub(super) fn plain_bytes(&self) -> usize {
+        self.0.encoded.len() + self.0.saved_bytes
+    }
+
     /// Decodes the commands without their extensions.
-    pub(super) fn commands(&self) -> Result<Vec<InternalRaftRequest>, prost::DecodeError> {
+    pub(super) fn commands(&self) -> io::Result<Vec<InternalRaftRequest>> {
         Ok(self.extended_commands()?.into_iter().map(|command| command.base).collect())
     }
 
     /// Decodes the commands. Each gets its own buffer, so that a small value cannot keep the whole entry in memory.
-    pub(super) fn extended_commands(&self) -> Result<Vec<Command>, prost::DecodeError> {
+    pub(super) fn extended_commands(&self) -> io::Result<Vec<Command>> {
         // Decoding from a slice copies the commands.
-        let encoded = CommandBatch::decode(&self.0.encoded[..])?.commands;
+        let encoded = compressed_commands::decompress(CommandBatch::decode(&self.0.encoded[..])?.commands)?;
         let mut commands = Vec::with_capacity(encoded.len());
         for command in encoded {
             commands.push(Command::decode(command)?);
@@ -205,10 +221,13 @@ impl ProposalBatch {
         Some(halves.map(|(commands, waiters)| ProposalBatch::new(commands, waiters, self.time())))
     }
 
-    /// Returns the requests for an estimate of their effect, without copies. Apply reports a malformed one.
-    pub(super) fn requests(&self) -> impl Iterator<Item = internal_raft_request::Request> {
-        let commands = CommandBatch::decode(self.0.encoded.clone()).unwrap_or_default().commands;
-        commands.into_iter().filter_map(|command| InternalRaftRequest::decode(command).ok()?.request)
+    /// Returns the requests for an estimate of their effect, without copies. Fails if a command is malformed.
+    pub(super) fn requests(&self) -> io::Result<Vec<internal_raft_request::Request>> {
+        let mut requests = Vec::new();
+        for command in compressed_commands::plain_commands(self.0.encoded.clone())? {
+            requests.extend(Command::decode(command)?.base.request);
+        }
+        Ok(requests)
     }
 
     /// Returns the demands of the commands whose clients wait on this member.
@@ -313,6 +332,15 @@ pub(super) fn decode_entry(entry: wal::LogEntry) -> io::Result<Entry> {
         other => return Err(damaged(format!("unknown kind {other}"))),
     };
     Ok(Entry { log_id, payload })
+}
+
+/// Returns the memory of an entry without compression, in bytes. The limits on entries count this size, so that they
+/// also bound the work of apply.
+pub(super) fn plain_bytes(entry: &Entry) -> usize {
+    match &entry.payload {
+        Payload::Normal(batch) => memory_bytes(entry) + batch.0.saved_bytes,
+        Payload::Membership(_) | Payload::Blank => memory_bytes(entry),
+    }
 }
 
 /// Estimates the memory that an entry takes, in bytes.

@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use prost::Message as _;
 use tokio::{
     sync::{Mutex, Notify},
@@ -18,10 +19,11 @@ use super::{
 use crate::{
     apply::{self, Reservation},
     auth::Identity,
+    consensus::compressed_commands::{plain_batch_bytes, plain_commands},
     error::ApiError,
     proto::{
         etcdserverpb::AlarmType,
-        revgatepb::{CommandBatch, InternalRaftRequest},
+        revgatepb::InternalRaftRequest,
     },
     space::SpaceAccount,
 };
@@ -154,13 +156,14 @@ impl Core {
     ///
     /// # Errors
     /// Fails if the writes must wait for a compaction.
-    pub(crate) fn admit_forwarded(&self, batch: &[u8]) -> Result<(), ApiError> {
+    pub(crate) fn admit_forwarded(&self, batch: &Bytes) -> Result<(), ApiError> {
         let queue = &self.space_queue;
-        if !self.is_disk_tight(batch.len() as u64) || !self.consensus.status().is_leader {
+        // Consensus reports a malformed batch.
+        let bytes = plain_batch_bytes(batch).unwrap_or(0);
+        if !self.is_disk_tight(bytes as u64) || !self.consensus.status().is_leader {
             return Ok(());
         }
-        // Consensus reports a malformed batch.
-        let commands = CommandBatch::decode(batch).unwrap_or_default().commands;
+        let commands = plain_commands(batch.clone()).unwrap_or_default();
         let commands = commands.into_iter().filter_map(|command| InternalRaftRequest::decode(command).ok());
         let largest = commands.map(|command| self.permitted_growth_bytes(command)).max().unwrap_or(0);
         if largest == 0 {

@@ -6,7 +6,7 @@ use super::Members;
 use crate::mvcc::{BucketWrite, LogPosition, buckets};
 
 /// Highest feature level of this version. A cluster uses a level only after all members support it.
-pub const FEATURE_LEVEL: u64 = 9;
+pub const FEATURE_LEVEL: u64 = 10;
 
 /// A log entry, stored record or peer message that an older release would misinterpret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +27,8 @@ pub(crate) enum Feature {
     Spans,
     /// Commands with an extension, and leases that end with their last key.
     Extensions,
+    /// Compressed commands in the log.
+    Compression,
 }
 
 impl Feature {
@@ -40,6 +42,7 @@ impl Feature {
             Feature::QuotaChanges | Feature::Quotas => 7,
             Feature::Spans => 8,
             Feature::Extensions => 9,
+            Feature::Compression => 10,
         }
     }
 }

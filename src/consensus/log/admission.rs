@@ -76,12 +76,12 @@ impl Admission {
         if role == Role::Proposer {
             self.check_peers(demand.work)?;
         }
-        let bytes = batch.encoded().len() as u64;
+        let bytes = batch.plain_bytes() as u64;
         let before = self.proposed_bytes.fetch_add(bytes, Ordering::Relaxed);
         if before % SURVEY_STEP_BYTES + bytes >= SURVEY_STEP_BYTES {
             self.grown.notify_one();
         }
-        self.settle(self.store.space().claim(demand, bytes), role).await
+        self.settle(self.store.space().claim(demand, batch.encoded().len() as u64), role).await
     }
 
     /// Fails if other voters have no space for this kind of work.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    consensus::types::{Entry, LogId, Payload, Vote, log_id_of, memory_bytes, position_of},
+    consensus::types::{Entry, LogId, Payload, Vote, log_id_of, memory_bytes, plain_bytes, position_of},
     mvcc::LogPosition,
     proto::revgatepb::internal_raft_request::Request,
 };
@@ -15,8 +15,9 @@ use crate::{
 #[derive(Debug, Default)]
 pub(in crate::consensus) struct EntryCache {
     pub(in crate::consensus) entries: VecDeque<Entry>,
-    /// Memory of the entries, in bytes.
+    /// Size of the entries without compression, in bytes.
     pub(in crate::consensus) bytes: usize,
+    pub(in crate::consensus) memory_bytes: usize,
     pub(in crate::consensus) purged: Option<LogId>,
     /// Library index of the oldest entry that was removed from memory and left on the disk.
     evicted_from: Option<u64>,
@@ -31,13 +32,17 @@ impl EntryCache {
     }
 
     pub(in crate::consensus) fn push(&mut self, entry: Entry) {
-        self.bytes += memory_bytes(&entry);
+        self.bytes += plain_bytes(&entry);
+        self.memory_bytes += memory_bytes(&entry);
         self.entries.push_back(entry);
     }
 
     /// Removes the entries at these offsets.
     pub(in crate::consensus) fn remove(&mut self, offsets: impl RangeBounds<usize>) {
-        self.bytes -= self.entries.drain(offsets).map(|entry| memory_bytes(&entry)).sum::<usize>();
+        for entry in self.entries.drain(offsets) {
+            self.bytes -= plain_bytes(&entry);
+            self.memory_bytes -= memory_bytes(&entry);
+        }
     }
 
     /// Removes the oldest entries from memory, up to the library's index `last`, until half of `bytes_max` is free.

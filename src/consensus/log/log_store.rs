@@ -35,7 +35,7 @@ use crate::{
         state_machine::disk_thread::DiskThread,
         types::{
             Entry, LogId, Payload, TypeConfig, Vote, decode_entry, decode_hard_state, encode_entry, encode_hard_state,
-            memory_bytes, position_of,
+            plain_bytes, position_of,
         },
     },
     memory::Shares,
@@ -325,7 +325,7 @@ impl LogStore {
             return by_count;
         }
         for entry in &cache.entries {
-            let bytes = memory_bytes(entry);
+            let bytes = plain_bytes(entry);
             if bytes >= excess {
                 return Some(entry.log_id.index).max(by_count);
             }
@@ -438,7 +438,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 let mut bytes = 0;
                 let fits = |entry: &&Entry| {
                     let first = bytes == 0;
-                    bytes += memory_bytes(entry);
+                    bytes += plain_bytes(entry);
                     first || bytes <= ENTRIES_READ_BYTES_MAX
                 };
                 return Ok(cache.slice(start, end).take_while(fits).cloned().collect());

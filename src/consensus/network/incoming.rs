@@ -91,7 +91,7 @@ impl Consensus {
         if *self.inner.member.led_term.borrow() != Some(term) {
             return Err(ApiError::NotLeader);
         }
-        let malformed = |error: prost::DecodeError| ApiError::Malformed(error.to_string());
+        let malformed = |error: io::Error| ApiError::Malformed(error.to_string());
         let batch = ProposalBatch::decode_forwarded(&batch, self.inner.member.leadership.timekeeper.now())
             .map_err(malformed)?;
         let mut demands = Vec::new();

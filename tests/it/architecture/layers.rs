@@ -13,7 +13,7 @@ const fn module(name: &'static str, layer: u32) -> Module {
 }
 
 /// All top-level modules, from the highest layer to the lowest.
-pub(super) const MODULES: [Module; 34] = [
+pub(super) const MODULES: [Module; 35] = [
     module("main", 11),
     module("cli", 11),
     module("server", 11),
@@ -44,6 +44,7 @@ pub(super) const MODULES: [Module; 34] = [
     module("metrics", 0),
     module("memory", 0),
     module("sha256", 0),
+    module("compression", 0),
     module("input", 0),
     module("kubernetes", 0),
     module("sort", 0),
