@@ -87,6 +87,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     // `packages.rs` makes its modules public, so the private package gets a run of its own.
     let mut config = prost_build::Config::new();
     config.boxed(".privatepb.Frame.content.response").boxed(".privatepb.Profile.report").btree_map(["."]);
+    config.bytes([".privatepb.PackedChunk"]);
     let modules = files.file.iter().map(|file| (Module::from_protobuf_package_name(file.package()), file.clone()));
     let code = config.generate(modules.collect())?;
     fs::write(out_dir.join("privatepb.rs"), &code[&Module::from_protobuf_package_name("privatepb")])?;

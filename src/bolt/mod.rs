@@ -19,6 +19,7 @@ mod free_space;
 mod freelist;
 mod grow;
 mod inspect;
+mod leaves;
 mod map;
 mod meta;
 mod node;
@@ -60,6 +61,9 @@ pub use inspect::{BucketUse, PageUse};
 pub use read::{Bucket, ReadTx};
 pub use reclaim::{Reclaim, ReclaimLimits, ReclaimProgress, ReclaimStep};
 pub use write::WriteTx;
+
+pub(crate) use leaves::{Leaf, LeafPages, LeafReader};
+pub(crate) use walk::KnownLeaves;
 
 // Names of an earlier release.
 #[doc(hidden)]
@@ -196,7 +200,7 @@ impl Db {
     /// Opening a file that was closed with [`Db::close`] takes time proportional to the number of free pages. Opening
     /// any other file takes time proportional to the number of all pages.
     pub fn open(disk: Arc<dyn Disk>, path: &Path, options: &Options) -> Result<Db, BoltError> {
-        open::open(&*disk, path, options)
+        open::open(&*disk, path, options, &|_| None)
     }
 
     /// Opens the last commit of a file for reading, without writing to the file. Only one meta page and the length of
@@ -214,7 +218,12 @@ impl Db {
     /// Opens a replacement file with the same options. Later errors report the current file's path, because the caller
     /// will rename the replacement to that path.
     pub fn open_replacement(&self, disk: &dyn Disk, path: &Path) -> Result<Db, BoltError> {
-        let mut db = open::open(disk, path, &Options { map_bytes_max: self.inner.wanted_map_bytes })?;
+        self.open_known_replacement(disk, path, &|_| None)
+    }
+
+    /// Like [`Db::open_replacement`], without reading the known leaves.
+    pub(crate) fn open_known_replacement(&self, disk: &dyn Disk, path: &Path, known: &KnownLeaves<'_>) -> Result<Db, BoltError> {
+        let mut db = open::open(disk, path, &Options { map_bytes_max: self.inner.wanted_map_bytes }, known)?;
         Arc::get_mut(&mut db.inner).expect("a new handle has no clones").path = self.inner.path.clone();
         Ok(db)
     }

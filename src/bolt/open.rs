@@ -20,7 +20,7 @@ use super::{
     meta::{META_PAGE_BYTES, Meta, NO_FREELIST, PAGE_BYTES_MIN},
     page::{self, FIRST_DATA_PAGE, HEADER_BYTES, Pages, Run},
     read::ReadTx,
-    walk,
+    walk::{self, KnownLeaves},
 };
 
 /// Page size of new files.
@@ -31,7 +31,7 @@ const NEW_PAGES: u64 = 4;
 /// Number of times that the search for the second meta page doubles the page size, starting at 1 KiB.
 const PROBE_DOUBLINGS_MAX: u32 = 14;
 
-pub(super) fn open(disk: &dyn Disk, path: &Path, options: &Options) -> Result<Db, BoltError> {
+pub(super) fn open(disk: &dyn Disk, path: &Path, options: &Options, known: &KnownLeaves<'_>) -> Result<Db, BoltError> {
     let exists = disk.exists(path).map_err(BoltError::io(path, "checking if it exists"))?;
     let created = if exists { None } else { create(disk, path)? };
     let file = match created {
@@ -45,7 +45,7 @@ pub(super) fn open(disk: &dyn Disk, path: &Path, options: &Options) -> Result<Db
     };
     let mut inner = map_file(file, path, options.map_bytes_max)?;
     let meta = inner.state.get_mut().meta;
-    let (freelist, freelist_run) = load_freelist(&inner.pages(&meta), &meta)?;
+    let (freelist, freelist_run) = load_freelist(&inner.pages(&meta), &meta, known)?;
     inner.state.get_mut().free_pages = freelist.pages();
     let writer = inner.writer.get_mut();
     (writer.freelist, writer.freelist_run) = (freelist, freelist_run);
@@ -231,7 +231,7 @@ pub(super) fn read_meta_at(file: &dyn File, path: &Path, offset: u64) -> Result<
 
 /// Returns the freelist, and the pages that store it, if any. If the file does not contain the freelist, because it was
 /// not closed cleanly, the freelist is rebuilt by walking the tree. So is a freelist with a wrong checksum.
-fn load_freelist(pages: &Pages<'_>, meta: &Meta) -> Result<(Freelist, Option<Run>), BoltError> {
+fn load_freelist(pages: &Pages<'_>, meta: &Meta, known: &KnownLeaves<'_>) -> Result<(Freelist, Option<Run>), BoltError> {
     let is_intact = || pages.raw(meta.freelist).is_ok_and(|bytes| crc32c::crc32c(bytes) == meta.freelist_crc);
     let is_damaged = meta.freelist != NO_FREELIST && meta.seal().is_some() && !is_intact();
     if is_damaged {
@@ -239,7 +239,7 @@ fn load_freelist(pages: &Pages<'_>, meta: &Meta) -> Result<(Freelist, Option<Run
     }
     if meta.freelist == NO_FREELIST || is_damaged {
         let mut freelist = Freelist::default();
-        for run in walk::reachable(pages, meta.root)?.gaps(FIRST_DATA_PAGE, meta.high_water) {
+        for run in walk::reachable(pages, meta.root, known)?.gaps(FIRST_DATA_PAGE, meta.high_water) {
             freelist.free(run).map_err(|twice| pages.damaged(twice.0, "is free twice"))?;
         }
         return Ok((freelist, None));

@@ -55,6 +55,12 @@ impl ReadTx {
         self.seal().is_some()
     }
 
+    /// Returns the fields of the meta page, which identify the commit.
+    pub(crate) fn commit_id(&self) -> [u64; 5] {
+        let Meta { txid, root, sequence, freelist, high_water, .. } = self.meta;
+        [txid, root, sequence, freelist, high_water]
+    }
+
     pub(super) fn pages(&self) -> Pages<'_> {
         self.inner.pages(&self.meta)
     }
@@ -87,8 +93,8 @@ impl Drop for ReadTx {
 /// A bucket in a read transaction. The slices it returns live as long as the borrow of the transaction.
 #[derive(Clone, Copy, Debug)]
 pub struct Bucket<'tx> {
-    pages: Pages<'tx>,
-    root: BucketRoot<'tx>,
+    pub(super) pages: Pages<'tx>,
+    pub(super) root: BucketRoot<'tx>,
 }
 
 impl<'tx> Bucket<'tx> {

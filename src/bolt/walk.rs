@@ -44,9 +44,12 @@ impl PageSet {
     }
 }
 
+/// A function that returns the number of pages of a leaf without nested buckets, if the caller has read that leaf.
+pub(crate) type KnownLeaves<'k> = dyn Fn(u64) -> Option<u64> + 'k;
+
 /// Returns the pages of a tree and of all buckets in it. Returns an error if any page is damaged.
-pub(super) fn reachable(pages: &Pages<'_>, root: u64) -> Result<PageSet, BoltError> {
-    walk(pages, root, &mut |_, _| Ok(()), &mut |error, _| Err(error))
+pub(super) fn reachable(pages: &Pages<'_>, root: u64, known: &KnownLeaves<'_>) -> Result<PageSet, BoltError> {
+    walk_unknown(pages, root, known, &mut |_, _| Ok(()), &mut |error, _| Err(error))
 }
 
 /// A page to visit, and its position in the tree.
@@ -77,9 +80,27 @@ pub(super) fn walk<'a>(
     on_page: &mut dyn FnMut(&Page<'a>, &Visit<'a>) -> Result<(), BoltError>,
     on_damage: &mut dyn FnMut(BoltError, &Visit<'a>) -> Result<(), BoltError>,
 ) -> Result<PageSet, BoltError> {
+    walk_unknown(pages, root, &|_| None, on_page, on_damage)
+}
+
+/// Like [`walk`], without reading the known leaves.
+fn walk_unknown<'a>(
+    pages: &Pages<'a>,
+    root: u64,
+    known: &KnownLeaves<'_>,
+    on_page: &mut dyn FnMut(&Page<'a>, &Visit<'a>) -> Result<(), BoltError>,
+    on_damage: &mut dyn FnMut(BoltError, &Visit<'a>) -> Result<(), BoltError>,
+) -> Result<PageSet, BoltError> {
     let mut seen = PageSet::new(pages.high_water);
     let mut pending = vec![Visit { page: BucketRoot::Page(root), depth: 0, bucket: &[], low: &[], high: None }];
     while let Some(visit) = pending.pop() {
+        if let BucketRoot::Page(first) = visit.page
+            && let Some(run) = known(first).map(|count| Run { first, count })
+            && run.end() <= pages.high_water
+        {
+            add_run(pages, run, &mut seen).or_else(|error| on_damage(error, &visit))?;
+            continue;
+        }
         match read_page(pages, &visit, &mut seen) {
             Err(error) => on_damage(error, &visit)?,
             Ok(page) => {
@@ -107,12 +128,17 @@ fn read_page<'a>(pages: &Pages<'a>, visit: &Visit<'a>, seen: &mut PageSet) -> Re
     if visit.depth >= DEPTH_LEVELS_MAX {
         return Err(pages.too_deep(page.id));
     }
-    if !visit.is_inline()
-        && let Some(id) = (page.run().first..page.run().end()).find(|&id| !seen.insert(id))
-    {
-        return Err(page.damaged(format!("page {id} is part of the tree twice")));
+    if !visit.is_inline() {
+        add_run(pages, page.run(), seen)?;
     }
     Ok(page)
+}
+
+fn add_run(pages: &Pages<'_>, run: Run, seen: &mut PageSet) -> Result<(), BoltError> {
+    match (run.first..run.end()).find(|&id| !seen.insert(id)) {
+        Some(id) => Err(pages.damaged(run.first, format!("page {id} is part of the tree twice"))),
+        None => Ok(()),
+    }
 }
 
 /// Adds the children of a branch, from first to last. Adds them even if their keys are damaged, and then returns the

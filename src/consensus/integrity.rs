@@ -142,6 +142,11 @@ impl Consensus {
     pub(crate) fn is_installing_snapshot(&self) -> bool {
         self.inner.member.snapshots.try_lock().is_err()
     }
+
+    /// Like [`is_installing_snapshot`](Self::is_installing_snapshot), but also true between two chunks.
+    pub(crate) fn is_receiving_snapshot(&self) -> bool {
+        self.inner.member.snapshots.try_lock().ok().is_none_or(|receiver| receiver.has_transfer())
+    }
 }
 
 #[cfg(test)]

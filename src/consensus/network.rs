@@ -38,7 +38,8 @@ use super::{
     member_status::MemberStatus,
     state_machine::{
         disk_thread::DiskThread,
-        snapshot::{self, Snapshot, SnapshotData},
+        snapshot::{Snapshot, SnapshotData},
+        snapshot_sender,
     },
     types::{TypeConfig, Vote, position_of},
 };
@@ -215,7 +216,7 @@ impl NetSnapshot<TypeConfig> for RaftClient {
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),
-            sent = snapshot::send(&self.peer, &self.disk_thread, vote, snapshot) => {
+            sent = snapshot_sender::send(&self.peer, &self.disk_thread, vote, snapshot) => {
                 let theirs = sent.map_err(unreachable)?;
                 let is_higher = theirs.leader_id.term > vote.leader_id.term;
                 let theirs = if is_higher { adoptable(theirs, self.status.member_id, self.peer.id) } else { theirs };

@@ -35,7 +35,8 @@ use super::{
     state_machine::{
         RaftHandle, StateMachine,
         disk_thread::DiskThread,
-        snapshot::{IncomingName, SnapshotReceiver},
+        snapshot::IncomingName,
+        snapshot_receiver::SnapshotReceiver,
     },
     types::{TypeConfig, is_sole_voter},
 };

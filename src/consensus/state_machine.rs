@@ -5,6 +5,8 @@
 
 pub(super) mod disk_thread;
 pub(super) mod snapshot;
+pub(super) mod snapshot_receiver;
+pub(super) mod snapshot_sender;
 
 use std::{io, sync::Arc, time::Duration};
 

@@ -69,12 +69,12 @@ enum Work {
 
 impl BackendThread {
     /// Creates the thread's state. `unfinished` is the revision of a compaction that, according to the file, was
-    /// scheduled but not finished.
+    /// scheduled but not finished. `obsolete` has the records that it has already removed from the index.
     pub(super) fn new(
         shared: Arc<Shared>,
         db: bolt::Db,
         helper: BackgroundThread,
-        unfinished: Option<i64>,
+        (unfinished, obsolete): (Option<i64>, ObsoleteRecords),
     ) -> BackendThread {
         let unfinished = unfinished.map(|revision| CompactionRequest::new(revision, None));
         BackendThread {
@@ -85,15 +85,15 @@ impl BackendThread {
             postponed: None,
             next_compaction: None,
             compact_at: Instant::now(),
-            obsolete: ObsoleteRecords::default(),
+            obsolete,
             helper,
             reserve_at: Some(Instant::now()),
             encoded: Vec::new(),
         }
     }
 
-    /// Runs until the store is closed or a fatal error occurs.
-    pub(super) fn run(mut self) -> Result<(), MvccError> {
+    /// Runs until the store is closed or a fatal error occurs. Returns the records that are still to be deleted.
+    pub(super) fn run(mut self) -> Result<ObsoleteRecords, MvccError> {
         let outcome = self.work_until_stopped();
         if let Err(error) = &outcome {
             tracing::error!(%error, "fatal: backend thread failed");
@@ -103,7 +103,7 @@ impl BackendThread {
         if let (Err(error), Some(callback)) = (&outcome, &*self.shared.on_fatal.lock()) {
             callback(error.clone());
         }
-        outcome
+        outcome.map(|()| self.obsolete)
     }
 
     fn work_until_stopped(&mut self) -> Result<(), MvccError> {

@@ -100,16 +100,25 @@ pub(super) fn scan_part<'tx>(
         if cursor.is_bucket() {
             return Err(MvccError::damaged(revision, "is a bucket").in_page(cursor.page()));
         }
-        let kv = KeyValueRef::decode_at(revision, encoded).map_err(|error| error.in_page(cursor.page()))?;
-        let state = state_of(revision, tombstone, &kv, encoded).map_err(|error| error.in_page(cursor.page()))?;
-        let (checksum, lease) = (checksum::of_record(encoded), if tombstone { 0 } else { kv.lease });
-        blocks.add(revision, tombstone, &kv, checksum);
-        let state = state.with_checksum(checksum).with_bytes(kv.key.len() + kv.value.len());
-        add(StoredRevision { key: kv.key, state, lease });
+        add(read_record((revision, tombstone), encoded, blocks).map_err(|error| error.in_page(cursor.page()))?);
         last_page = cursor.page();
         pair = cursor.next()?;
     }
     Ok(())
+}
+
+/// Decodes a record, and adds it to the sums of its block.
+pub(super) fn read_record<'r>(
+    (revision, tombstone): (Revision, bool),
+    encoded: &'r [u8],
+    blocks: &mut ScannedBlocks,
+) -> Result<StoredRevision<'r>, MvccError> {
+    let kv = KeyValueRef::decode_at(revision, encoded)?;
+    let state = state_of(revision, tombstone, &kv, encoded)?;
+    let (checksum, lease) = (checksum::of_record(encoded), if tombstone { 0 } else { kv.lease });
+    blocks.add(revision, tombstone, &kv, checksum);
+    let state = state.with_checksum(checksum).with_bytes(kv.key.len() + kv.value.len());
+    Ok(StoredRevision { key: kv.key, state, lease })
 }
 
 fn state_of(revision: Revision, tombstone: bool, kv: &KeyValueRef<'_>, encoded: &[u8]) -> Result<KeyState, MvccError> {

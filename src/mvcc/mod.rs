@@ -9,6 +9,7 @@
 //! not depend on lease expiry, watchers, requests, sessions or consensus.
 
 mod allocation;
+mod arriving_keys;
 mod backend;
 mod backend_thread;
 mod batches;
@@ -25,6 +26,7 @@ mod hash;
 mod history_size;
 mod import;
 mod index;
+mod index_file;
 mod journal;
 mod key_scan;
 mod key_sort;
@@ -45,6 +47,7 @@ mod replacement;
 mod restore;
 mod restore_in_order;
 mod revision;
+mod saved_index;
 mod scrub;
 mod shared;
 mod sorted_range;
@@ -85,10 +88,12 @@ pub use verify::misnamed_bucket;
 pub use write_txn::{DeleteOutcome, PutOutcome, WriteTxn};
 
 pub(crate) use self::{
+    arriving_keys::ArrivingKeys,
     batches::Past,
     faults::{DamageExtent, Faults, FileCheck},
     history_size::Footprint,
     index::skipped_keys_max,
+    index_file::IndexFile,
     journal::{Batch, Position},
     last_changes::last_changes,
     offline::{

@@ -1,6 +1,6 @@
 //! The records that a compaction has removed from the index, and must still delete from the file.
 //!
-//! The list is only in memory. After a restart, the index again contains every record of the file.
+//! Only a saved index keeps the list. After any other start, the index again contains every record of the file.
 //! Records are deleted oldest first: a put that outlived its tombstone would bring a deleted key back at the next start.
 
 use std::{cmp::Reverse, collections::BinaryHeap, iter, thread, time::Duration};
@@ -21,12 +21,17 @@ const DELETION_PAUSE: Duration = Duration::from_micros(100);
 struct RecordName {
     main: i64,
     sub: u32,
-    is_tombstone: bool,
+    /// The checksum of the record, above one bit that is set for a tombstone.
+    checksum_and_kind: u32,
 }
 
 impl RecordName {
     fn revision(self) -> Revision {
         Revision { main: self.main, sub: self.sub }
+    }
+
+    fn is_tombstone(self) -> bool {
+        self.checksum_and_kind & 1 == 1
     }
 }
 
@@ -42,8 +47,16 @@ impl ObsoleteRecords {
     pub(super) fn add(&mut self, states: &[KeyState]) {
         self.names.extend(states.iter().map(|state| {
             let Revision { main, sub } = state.revision();
-            Reverse(RecordName { main, sub, is_tombstone: state.is_tombstone() })
+            Reverse(RecordName { main, sub, checksum_and_kind: state.checksum() << 1 | u32::from(state.is_tombstone()) })
         }));
+    }
+
+    /// Returns the records in no particular order, each as a state with its revision, its kind and its checksum.
+    pub(super) fn states(&self) -> impl Iterator<Item = KeyState> {
+        self.names.iter().map(|Reverse(name)| {
+            let version = i64::from(!name.is_tombstone());
+            KeyState::new(name.revision(), 0, version, false).with_checksum(name.checksum_and_kind >> 1)
+        })
     }
 
     /// Accepts that the file lacks puts which a compaction at this revision removes.
@@ -82,12 +95,12 @@ impl ObsoleteRecords {
         let (mut tx, mut deleted) = (SummedTx::begin(db)?, 0);
         for part in names.chunks(DELETIONS_PER_PAUSE) {
             if db.is_cold() {
-                KeyBucket::open(&db.read()?)?.prefetch(part.iter().map(|name| (name.revision(), name.is_tombstone)))?;
+                KeyBucket::open(&db.read()?)?.prefetch(part.iter().map(|name| (name.revision(), name.is_tombstone())))?;
             }
             for name in part {
-                if tx.remove_record(name.revision(), name.is_tombstone)? {
+                if tx.remove_record(name.revision(), name.is_tombstone())? {
                     deleted += 1;
-                } else if name.is_tombstone || name.main >= self.omitted_below {
+                } else if name.is_tombstone() || name.main >= self.omitted_below {
                     return Err(MvccError::damaged(name.revision(), "missing in the file"));
                 }
             }

@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{Faults, LogPosition, MvccError, Position, history_start, restore, verify::Verifier};
+use super::{values::KeyBucket,Faults, LogPosition, MvccError, Position, history_start, restore, verify::Verifier};
 use crate::{bolt, metrics::Time};
 
 /// Kind of an open read, by the data that the read protects from deletion.
@@ -195,6 +195,11 @@ impl FileSnapshot {
             *ahead = ahead.saturating_sub(buf.len() as u64);
             Ok(tx.read_snapshot(offset, buf)?)
         })
+    }
+
+    /// Returns the leaves of bucket `key`.
+    pub(crate) fn key_leaves(&self) -> Result<bolt::LeafPages, MvccError> {
+        self.with_tx(|tx| Ok(KeyBucket::open(tx)?.tree().leaf_pages()?))
     }
 
     /// Returns the known faults of the store.

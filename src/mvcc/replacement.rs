@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use super::{
     LogPosition, MvccError,
+    arriving_keys::ArrivingKeys,
     index::Index,
     key_scan::IndexMemory,
     restore::{self, Contents},
@@ -30,14 +31,20 @@ type LeaseRestore = Box<dyn FnOnce(&mut dyn FnMut() -> Attachments) + Send + Syn
 pub struct Replacement {
     pub(super) db: bolt::Db,
     pub(super) contents: Contents,
+    /// False if the records were verified and collected while they arrived.
+    pub(crate) is_read_again: bool,
     restore_leases: Option<LeaseRestore>,
 }
 
 impl Replacement {
     /// Checks all revisions of the file, and builds its key index if the memory allows that.
-    pub(super) fn load(db: bolt::Db, memory: &MemoryAccount) -> Result<Replacement, MvccError> {
-        let contents = restore::open_within(&db, IndexMemory::Within(memory.available_to_snapshot()))?;
-        contents.damage.clone().map_or(Ok(Replacement { db, contents, restore_leases: None }), Err)
+    pub(super) fn load(db: bolt::Db, memory: &MemoryAccount, mut arrived: Option<ArrivingKeys>) -> Result<Replacement, MvccError> {
+        arrived.iter().for_each(ArrivingKeys::release_memory);
+        let (memory, mut is_read_again) = (IndexMemory::Within(memory.available_to_snapshot()), true);
+        let contents = restore::open_known(&db, memory, &mut |wanted| {
+            arrived.take()?.into_keys(&wanted).inspect(|_| is_read_again = false)
+        })?;
+        contents.damage.clone().map_or(Ok(Replacement { db, contents, is_read_again, restore_leases: None }), Err)
     }
 
     /// Returns the position of the last log entry in the file.
@@ -98,7 +105,7 @@ impl Replacement {
     pub(super) fn index_in_place_of(&mut self, old: &mut Index) {
         tracing::info!("the memory does not hold two key indexes, so reads wait for the index of the snapshot");
         *old = Index::default();
-        let Replacement { db, contents, restore_leases } = self;
+        let Replacement { db, contents, restore_leases, .. } = self;
         let mut build = || {
             let built = restore::open_within(db, IndexMemory::InOrder);
             *contents = built.expect("a snapshot that has passed its check can be read");

@@ -125,6 +125,24 @@ pub(super) fn newest_revision(tx: &bolt::ReadTx) -> Result<i64, MvccError> {
 
 /// Prepares, reads and verifies the whole file.
 pub(super) fn open_within(db: &bolt::Db, memory: IndexMemory) -> Result<Contents, MvccError> {
+    open_known(db, memory, &mut |_| None)
+}
+
+/// The facts about a file that a source of its keys needs.
+pub(super) struct KeysWanted<'tx> {
+    pub(super) tx: &'tx bolt::ReadTx,
+    /// First main revision whose changes belong into the sums.
+    pub(super) summed_from: i64,
+    /// Memory for a sort of all revisions, in bytes.
+    pub(super) sort_bytes: u64,
+}
+
+/// Like [`open_within`], but reads bucket `key` only if `known` cannot provide its keys.
+pub(super) fn open_known(
+    db: &bolt::Db,
+    memory: IndexMemory,
+    known: &mut dyn FnMut(KeysWanted<'_>) -> Option<(Keys, Verified)>,
+) -> Result<Contents, MvccError> {
     // A write would break the seal, and with it hide the damage.
     if db.read()?.is_sealed() {
         verify::verify_small_buckets(&db.read()?)?;
@@ -152,7 +170,10 @@ pub(super) fn open_within(db: &bolt::Db, memory: IndexMemory) -> Result<Contents
         IndexMemory::Within(bytes) => bytes.checked_sub(leases * LEASE_PEAK_BYTES).map(|bytes| bytes / 3 * 2),
         IndexMemory::InOrder => None,
     };
-    let sorted = sort_bytes.map(|bytes| read_sorted(&tx, summed_from, bytes)).transpose()?.flatten();
+    let sorted = match known(KeysWanted { tx: &tx, summed_from, sort_bytes: sort_bytes.unwrap_or(0) }) {
+        None => sort_bytes.map(|bytes| read_sorted(&tx, summed_from, bytes)).transpose()?.flatten(),
+        known => known,
+    };
     let (keys, Verified { blocks, damaged }) = match sorted {
         Some(read) => read,
         None => restore_in_order::read(&tx, summed_from, memory, leases)?,
@@ -267,7 +288,7 @@ struct Parts<'tx> {
 }
 
 /// Stored revisions, as one list for each range of keys.
-type Ranges<'tx> = Vec<Vec<StoredRevision<'tx>>>;
+pub(super) type Ranges<'tx> = Vec<Vec<StoredRevision<'tx>>>;
 
 /// Reads bucket `key` on several threads, and sums the changes from `summed_from` on. Returns `None` if that needs more
 /// than `memory_bytes`.
@@ -279,12 +300,17 @@ fn read_sorted(tx: &bolt::ReadTx, summed_from: i64, memory_bytes: u64) -> Result
     for stored in scanned.iter_mut().flatten().flatten().take_while(|_| !verified.damaged.is_empty()) {
         stored.state = marked(stored.state, &verified.damaged);
     }
-    let (index, lease_attachments, live) = build_index(&scanned);
-    let sums = sum_history(&scanned, summed_from, live);
+    Ok(Some((index_scanned(&scanned, summed_from), verified)))
+}
+
+/// Builds the index with one thread for each range of keys, and sums the changes from `summed_from` on.
+pub(super) fn index_scanned(scanned: &[Ranges<'_>], summed_from: i64) -> Keys {
+    let (index, lease_attachments, live) = build_index(scanned);
+    let sums = sum_history(scanned, summed_from, live);
     // Each list is in the order of the file.
     let last_puts = scanned.iter().flatten().filter_map(|list| list.iter().rfind(|each| !each.state.is_tombstone()));
     let last_put = last_puts.map(|stored| stored.state.revision().main).max().unwrap_or(0);
-    Ok(Some((Keys { index, lease_attachments, sums, last_put, omitted_bytes: None }, verified)))
+    Keys { index, lease_attachments, sums, last_put, omitted_bytes: None }
 }
 
 /// The revisions that each thread has found, and the sums of all.
@@ -326,7 +352,7 @@ fn scan(tx: &bolt::ReadTx, memory_bytes: u64) -> Result<Option<Scanned<'_>>, Mvc
 fn build_index(scanned: &[Ranges<'_>]) -> (Index, Vec<(i64, Bytes)>, u64) {
     let (ranges, next) = (scanned.first().map_or(0, Vec::len), AtomicUsize::new(0));
     let take = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|range| *range < ranges);
-    let built = run_on_threads(scanned.len(), || {
+    let built = run_on_threads(ranges, || {
         iter::from_fn(take).map(|range| (range, build_part(scanned, range))).collect::<Vec<_>>()
     });
     let mut built: Vec<_> = built.into_iter().flatten().collect();

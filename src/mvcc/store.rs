@@ -18,14 +18,18 @@ use super::{
     BucketWrite, Callback, ChangeSet, CompactionProgress, FileSnapshot, KeyHistory, KeyRange, KeysHash, LogPosition,
     MvccError, OpenReads, RangeCursor, RangeQuery, ReadKind, ReclaimStatus, Replacement, Restored, StoreOptions,
     WriteTxn,
+    arriving_keys::ArrivingKeys,
     backend::{Backend, Stop},
     backend_thread::BackendThread,
     change_history, compaction,
     faults::Faults,
     hash,
+    index_file::IndexFile,
     key_scan::IndexMemory,
+    obsolete::ObsoleteRecords,
     open_reads::ReadRegistry,
     read_view, restore,
+    saved_index::{self, ClosedStore},
     shared::{FatalCallback, Revisions, Shared},
     stamps::{self, RecentStamps},
 };
@@ -47,15 +51,25 @@ pub struct Store {
 #[derive(Debug)]
 struct Handle {
     shared: Arc<Shared>,
-    thread: Mutex<Option<JoinHandle<Result<(), MvccError>>>>,
+    thread: Mutex<Option<JoinHandle<Result<ObsoleteRecords, MvccError>>>>,
 }
 
 impl Store {
     /// Opens a store: reads the file, builds the key index, resumes an unfinished compaction and starts the backend
     /// thread. Damaged values do not prevent this, but reading them fails.
     pub fn open(db: bolt::Db, options: StoreOptions, metrics: &Metrics) -> Result<(Store, Restored), MvccError> {
+        Store::open_with_index(db, None, options, metrics)
+    }
+
+    /// Like [`Store::open`], but takes the key index from a file if a clean stop has saved it there.
+    pub(crate) fn open_with_index(db: bolt::Db, index: Option<&IndexFile<'_>>, options: StoreOptions, metrics: &Metrics) -> Result<(Store, Restored), MvccError> {
         let (memory, space) = (MemoryAccount::of_process(), SpaceAccount::new(metrics));
-        let contents = restore::open_within(&db, IndexMemory::Start(memory.shares()))?;
+        let mut obsolete = ObsoleteRecords::default();
+        let contents = restore::open_known(&db, IndexMemory::Start(memory.shares()), &mut |wanted| {
+            let (keys, verified, saved) = saved_index::load(index?, &wanted)?;
+            obsolete = saved;
+            Some((keys, verified))
+        })?;
         let position = contents.restored.position;
         let shared = Arc::new(Shared {
             revisions: RwLock::new(Revisions::of_file(
@@ -105,7 +119,7 @@ impl Store {
         }
         let no_thread = |error| MvccError::Thread(Arc::new(error));
         let helper = BackgroundThread::start("compaction").map_err(no_thread)?;
-        let worker = BackendThread::new(Arc::clone(&shared), db, helper, contents.unfinished_compaction);
+        let worker = BackendThread::new(Arc::clone(&shared), db, helper, (contents.unfinished_compaction, obsolete));
         let thread = thread::Builder::new().name("backend".to_owned()).spawn(|| worker.run());
         let thread = Mutex::new(Some(thread.map_err(no_thread)?));
         Ok((Store { handle: Arc::new(Handle { shared, thread }) }, contents.restored))
@@ -371,7 +385,13 @@ impl Store {
 
     /// Opens a file for [`replace`](Self::replace). Takes time proportional to the size of the file.
     pub fn open_replacement(&self, disk: &dyn Disk, path: &Path) -> Result<Replacement, MvccError> {
-        Replacement::load(self.shared().db()?.open_replacement(disk, path)?, self.memory())
+        self.open_arrived(disk, path, None)
+    }
+
+    /// Like [`Store::open_replacement`], without reading the records that were collected while the file arrived.
+    pub(crate) fn open_arrived(&self, disk: &dyn Disk, path: &Path, arrived: Option<ArrivingKeys>) -> Result<Replacement, MvccError> {
+        let db = self.shared().db()?.open_known_replacement(disk, path, &|id| arrived.as_ref()?.leaf_pages(id))?;
+        Replacement::load(db, self.memory(), arrived)
     }
 
     /// Asks the backend thread to switch to another file, and to discard all unwritten changes. Only the apply loop may
@@ -447,7 +467,14 @@ impl Store {
 
     /// Commits all pending changes, stops the backend thread and closes the file.
     pub fn close(&self) -> Result<(), MvccError> {
-        self.handle.shut(Stop::AfterCommit)
+        self.handle.shut(Stop::AfterCommit).map(drop)
+    }
+
+    /// Like [`Store::close`], but keeps the file open until the key index is saved. Returns `None` if the store was
+    /// already closed.
+    pub(crate) fn close_for_index(&self) -> Result<Option<ClosedStore>, MvccError> {
+        let closed = self.handle.shut(Stop::AfterCommit)?;
+        Ok(closed.map(|(db, obsolete)| ClosedStore { shared: Arc::clone(self.shared()), db, obsolete }))
     }
 
     /// Makes each call wait until the backend thread has done the requested work, so that simulations are repeatable.
@@ -458,7 +485,7 @@ impl Store {
 
     /// Closes the file without a commit.
     pub(crate) fn crash(&self) -> Result<(), MvccError> {
-        self.handle.shut(Stop::Immediately)
+        self.handle.shut(Stop::Immediately).map(drop)
     }
 
     pub(super) fn shared(&self) -> &Arc<Shared> {
@@ -467,20 +494,21 @@ impl Store {
 }
 
 impl Handle {
-    fn shut(&self, how: Stop) -> Result<(), MvccError> {
+    /// Stops the backend thread. The first call returns the file, and the records that a compaction must still delete.
+    fn shut(&self, how: Stop) -> Result<Option<(bolt::Db, ObsoleteRecords)>, MvccError> {
         self.shared.backend.stop(how);
         let thread = self.thread.lock().take();
         // If a callback drops the last handle, this is the backend thread itself, which cannot join itself.
         let outcome = match thread.filter(|thread| thread.thread().id() != thread::current().id()) {
             Some(thread) => match thread.join() {
-                Ok(outcome) => outcome,
+                Ok(outcome) => outcome.map(Some),
                 Err(_) if thread::panicking() => Err(MvccError::Closed),
                 Err(panic) => std::panic::resume_unwind(panic),
             },
-            None => Ok(()),
+            None => Ok(None),
         };
-        self.shared.db.write().take();
-        outcome
+        let db = self.shared.db.write().take();
+        Ok(db.zip(outcome?))
     }
 }
 

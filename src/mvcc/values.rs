@@ -32,6 +32,10 @@ impl<'tx> KeyBucket<'tx> {
         Ok(self.0.split_keys(keys_min)?)
     }
 
+    pub(super) fn tree(&self) -> &bolt::Bucket<'tx> {
+        &self.0
+    }
+
     /// Returns the pair of a revision, unless a compaction has deleted it.
     pub(super) fn get(&self, state: KeyState) -> Result<Option<KeyValueRef<'tx>>, MvccError> {
         self.0.get(&state.revision().encode())?.map(|encoded| decode(state, encoded)).transpose()

@@ -1,6 +1,6 @@
 //! Starts and stops the layers below the server for clients: the files, Raft and the services.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{path::{Path, PathBuf}, sync::Arc, time::{Duration, Instant}};
 
 use futures_util::future;
 use tokio::time::sleep;
@@ -41,7 +41,8 @@ use crate::{
     member::spawn_blocking,
     memory::{CATCH_UP_BYTES_MAX, WATCH_STREAM_BYTES_MAX},
     metrics::Metrics,
-    mvcc::{LogPosition, ReclaimOptions, Store, StoreOptions},
+    members::Members,
+    mvcc::{IndexFile, LogPosition, ReclaimOptions, Store, StoreOptions},
     service::{BackgroundTasks, Services},
     task,
     wal::{Wal, WalError},
@@ -58,6 +59,9 @@ const MAP_QUOTAS: u64 = 4;
 /// Maximum number of revisions that a watch reads per step while it catches up. Steps are small, because live events
 /// wait while the events of a step are delivered.
 const CATCH_UP_REVISIONS_MAX: usize = 256;
+/// Time that saving the key index may take, even if a client has used up the time for the stop, and at most.
+const INDEX_TIME_MIN: Duration = Duration::from_secs(2);
+const INDEX_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// The layers below the client-facing server.
 #[derive(Debug)]
@@ -195,7 +199,7 @@ impl Engine {
             reason
         };
         let catch_up = async {
-            peers::catch_up(&mut engine.announcing, &members, config).await;
+            peers::catch_up(&mut engine.announcing, &consensus, &members, config).await;
             if let Some(password) = &root_password {
                 Box::pin(engine.services.auth.require_authentication(password)).await;
             }
@@ -279,6 +283,11 @@ impl Engine {
 
     /// Closes all layers in order. Dropping `threads` must stop the threads that have served clients.
     pub(super) async fn stop(self, threads: impl Sized) -> Result<(), ServerError> {
+        self.stop_within(threads, Duration::ZERO).await
+    }
+
+    /// Like [`Engine::stop`], with the time that is left for the stop. Saving the key index may take that time.
+    pub(super) async fn stop_within(self, threads: impl Sized, time_left: Duration) -> Result<(), ServerError> {
         drop((self.announcing, self.late_answer, self.removal_search, self.memory_limit));
         // The worker threads must run until the keys of clients that waited for a lock or an election are deleted.
         self.tasks.stop().await;
@@ -294,13 +303,31 @@ impl Engine {
         self.peers.server.close().await;
         self.state.hub.close();
         let store = self.state.store.clone();
-        run_blocking(move || Ok(store.close()?)).await?;
+        let closed = run_blocking(move || Ok(store.close_for_index()?)).await?;
         let hold_file = self.data_dir.path().join(layout::MEMBER_DIR).join(layout::HOLD_FILE);
         if let Err(error) = self.services.features.upgrade.save(&hold_file, &self.data_dir.db_path()) {
             tracing::warn!(%error, "failed to store the time since the upgrade, the next start begins the hold again");
         }
+        if let Some(closed) = closed.filter(|_| !self.state.members.local_removal().initialized()) {
+            let (site, state, path) = (self.site, self.state, index_path(&self.data_dir));
+            let deadline = Instant::now() + time_left.clamp(INDEX_TIME_MIN, INDEX_TIME_MAX);
+            let save = move || {
+                let file = index_file(site.disk(), &path, &state.members);
+                closed.save_index(&file, &|key| state.lessor.lease_of(key), deadline);
+                Ok(())
+            };
+            run_blocking(save).await?;
+        }
         self.data_dir.release()
     }
+}
+
+fn index_path(data_dir: &DataDir) -> PathBuf {
+    data_dir.path().join(layout::MEMBER_DIR).join(layout::INDEX_FILE)
+}
+
+fn index_file<'a>(disk: &'a dyn Disk, path: &'a Path, members: &Members) -> IndexFile<'a> {
+    IndexFile { disk, path, cluster_id: members.cluster_id(), member_id: members.local_id() }
 }
 
 fn read_password(path: &Path) -> Result<Zeroizing<String>, ServerError> {
@@ -373,8 +400,10 @@ pub(super) fn open_files(
     let lessor = Lessor::new(clock.clone());
     let oidc =
         config.oidc.as_ref().map(|oidc| OidcTokens::new(clock.clone(), oidc.audience.clone(), oidc.issuers().len()));
+    let index_path = index_path(&data_dir);
+    let index = index_file(&**disk, &index_path, &members);
     let StoredState { store, lessor, alarms, auth } =
-        StoredState::load(db, lessor, AuthStore::new(tokens).with_oidc(oidc), store_options(config), metrics)?;
+        StoredState::load((db, Some(&index)), lessor, AuthStore::new(tokens).with_oidc(oidc), store_options(config), metrics)?;
     lessor.report_memory(store.memory());
     store.memory().warn_if_too_small();
     if config.backup.is_some() {

@@ -31,6 +31,8 @@ pub(super) const WAL_DIR: &str = "wal";
 pub(super) const SOURCE_SNAPSHOT_FILE: &str = "etcd-snapshot";
 /// Time that the member has run since an upgrade.
 pub(super) const HOLD_FILE: &str = "upgrade-hold.json";
+/// The key index of a member that has stopped cleanly, relative to [`MEMBER_DIR`].
+pub(super) const INDEX_FILE: &str = "key-index";
 /// The lock of the data dir, relative to [`MEMBER_DIR`]. etcd has no such file.
 pub(super) const LOCK_FILE: &str = "lock";
 

@@ -282,7 +282,8 @@ impl Server {
             // Fails the waiting requests, because this member gets no more entries.
             self.engine.consensus.shutdown().await?;
         }
-        let threads = self.http.drain(self.lifecycle.site.config.drain_timeout).await;
-        self.engine.stop(threads).await
+        let (drain_timeout, begun) = (self.lifecycle.site.config.drain_timeout, Instant::now());
+        let threads = self.http.drain(drain_timeout).await;
+        self.engine.stop_within(threads, drain_timeout.saturating_sub(begun.elapsed())).await
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     bolt::Db,
     lease::{Lessor, StoredLeases},
     metrics::Metrics,
-    mvcc::{Store, StoreOptions, buckets},
+    mvcc::{IndexFile, Store, StoreOptions, buckets},
 };
 
 use super::error::ServerError;
@@ -26,13 +26,13 @@ pub(super) struct StoredState {
 impl StoredState {
     /// Opens the store, and loads leases, alarms, users and roles into `lessor` and `auth`, which must be empty.
     pub(super) fn load(
-        db: Db,
+        (db, index): (Db, Option<&IndexFile<'_>>),
         lessor: Lessor,
         auth: AuthStore,
         options: StoreOptions,
         metrics: &Metrics,
     ) -> Result<StoredState, ServerError> {
-        let (store, restored) = Store::open(db, options, metrics)?;
+        let (store, restored) = Store::open_with_index(db, index, options, metrics)?;
         let damaged = |bucket: &'static [u8]| move |what| ServerError::damaged_bucket(bucket, what);
         let pairs = |bucket| store.bucket_pairs(bucket);
         let leases = StoredLeases::read(|visit| store.visit_pairs(buckets::LEASE, visit))?;

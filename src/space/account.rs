@@ -219,6 +219,13 @@ impl SpaceAccount {
         2 * (data.reserve_bytes() + log.least_bytes) + data.margin_bytes()
     }
 
+    /// Returns the space that a file may take which the member could do without. It leaves the spare space, and a
+    /// segment for the next start.
+    pub(crate) fn cache_bytes_max(&self) -> u64 {
+        let kept_bytes = self.spare_bytes() + self.log(|log| log.segment_bytes);
+        self.data(|data| data.growth_bytes()).saturating_sub(kept_bytes)
+    }
+
     /// Returns the disk space that a write of `bytes` takes until the log is purged.
     pub(crate) fn bytes_for_write(bytes: u64) -> u64 {
         COPIES_PER_WRITE * bytes

@@ -89,6 +89,19 @@ impl KeyState {
         self.version == 0
     }
 
+    /// Returns the form in which a saved index stores the state.
+    pub(in crate::mvcc) fn encode(&self) -> [u64; 5] {
+        let KeyState { main, sub, bits, created, version, bytes } = *self;
+        let sub_and_bits = u64::from(sub) << u32::BITS | u64::from(bits.get());
+        [main.cast_unsigned(), sub_and_bits, created.cast_unsigned(), version.cast_unsigned(), bytes.into()]
+    }
+
+    pub(in crate::mvcc) fn decode([main, sub_and_bits, created, version, bytes]: [u64; 5]) -> KeyState {
+        let [main, created, version] = [main, created, version].map(u64::cast_signed);
+        let (sub, bits) = ((sub_and_bits >> u32::BITS) as u32, PRESENT | sub_and_bits as u32);
+        KeyState { main, sub, bits, created, version, bytes: bytes as u32 }
+    }
+
     pub(in crate::mvcc) fn meta(&self) -> KeyMeta {
         KeyMeta { create_revision: self.created, mod_revision: self.main, version: self.version }
     }

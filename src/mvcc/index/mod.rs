@@ -188,6 +188,12 @@ impl Index {
             walk::scan(&self.root, bounds, Direction::Ascending, i64::MIN, &mut |key, index| visit(key, index.usage()));
     }
 
+    /// Visits all keys in order until `visit` breaks, each with its states, oldest first.
+    pub(super) fn visit_states(&self, visit: &mut dyn FnMut(&[u8], &[KeyState]) -> ControlFlow<()>) {
+        let all = (Bound::Unbounded, Bound::Unbounded);
+        let _ = walk::scan(&self.root, all, Direction::Ascending, i64::MIN, &mut |key, index| visit(key, index.states()));
+    }
+
     /// Adds the newest revision of a key.
     pub(super) fn record(&mut self, key: &[u8], state: KeyState) {
         tree::record(&mut self.root, &mut self.totals, key, state);
