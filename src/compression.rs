@@ -83,7 +83,8 @@ impl Decompressor {
             Some(context) => context,
             empty => empty.insert(bulk::Decompressor::new()?),
         };
-        let damaged = |error| io::Error::new(io::ErrorKind::InvalidData, format!("compressed data is damaged: {error}"));
+        let damaged =
+            |error| io::Error::new(io::ErrorKind::InvalidData, format!("compressed data is damaged: {error}"));
         context.decompress_to_buffer(frame, &mut plain).map_err(damaged)?;
         Ok(plain)
     }

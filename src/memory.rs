@@ -76,6 +76,10 @@ pub(crate) const INBOX_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub(crate) const RECENT_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum size of undelivered events that a watch stream may hold in memory, in bytes.
 pub(crate) const WATCH_STREAM_BYTES_MAX: usize = 512 << 10;
+/// Like [`WATCH_STREAM_BYTES_MAX`], for a stream whose client reads, while the account has memory to lend.
+pub(crate) const BORROWED_EVENTS_BYTES_MAX: usize = 64 << 20;
+/// Size of all undelivered events from which on no stream borrows, in bytes.
+pub(crate) const ALL_BORROWED_EVENTS_BYTES_MAX: u64 = 256 << 20;
 /// Maximum number of bytes that a watch reads per step while it catches up.
 pub(crate) const CATCH_UP_BYTES_MAX: usize = 64 << 10;
 

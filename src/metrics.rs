@@ -274,6 +274,10 @@ metrics! {
         "revgate_watch_delivery_duration_seconds",
         "Time from applying a change until its event is passed to the connection of a watcher.", (0.000_05, 20)
     );
+    watch_delayed_writes: IntCounter = counter(
+        "revgate_watch_delayed_writes_total",
+        "Writes that had to take turns, because the member delivered events too late."
+    );
     watch_disconnects: IntCounterVec =
         counter_vec("revgate_watch_disconnects_total", "Ended watch streams, by reason.", &["reason"]);
     http_connections: IntGauge = gauge("revgate_http_connections", "Open client connections.");

@@ -222,7 +222,12 @@ impl Db {
     }
 
     /// Like [`Db::open_replacement`], without reading the known leaves.
-    pub(crate) fn open_known_replacement(&self, disk: &dyn Disk, path: &Path, known: &KnownLeaves<'_>) -> Result<Db, BoltError> {
+    pub(crate) fn open_known_replacement(
+        &self,
+        disk: &dyn Disk,
+        path: &Path,
+        known: &KnownLeaves<'_>,
+    ) -> Result<Db, BoltError> {
         let mut db = open::open(disk, path, &Options { map_bytes_max: self.inner.wanted_map_bytes }, known)?;
         Arc::get_mut(&mut db.inner).expect("a new handle has no clones").path = self.inner.path.clone();
         Ok(db)

@@ -231,7 +231,11 @@ pub(super) fn read_meta_at(file: &dyn File, path: &Path, offset: u64) -> Result<
 
 /// Returns the freelist, and the pages that store it, if any. If the file does not contain the freelist, because it was
 /// not closed cleanly, the freelist is rebuilt by walking the tree. So is a freelist with a wrong checksum.
-fn load_freelist(pages: &Pages<'_>, meta: &Meta, known: &KnownLeaves<'_>) -> Result<(Freelist, Option<Run>), BoltError> {
+fn load_freelist(
+    pages: &Pages<'_>,
+    meta: &Meta,
+    known: &KnownLeaves<'_>,
+) -> Result<(Freelist, Option<Run>), BoltError> {
     let is_intact = || pages.raw(meta.freelist).is_ok_and(|bytes| crc32c::crc32c(bytes) == meta.freelist_crc);
     let is_damaged = meta.freelist != NO_FREELIST && meta.seal().is_some() && !is_intact();
     if is_damaged {

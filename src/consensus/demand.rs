@@ -39,7 +39,9 @@ pub(super) fn claim_unapplied(state: &ReplicatedState, log: &LogStore) {
     let first = state.store.durable_position().index;
     for entry in log.cache().slice(first, u64::MAX) {
         // Apply reports a malformed entry.
-        if let Payload::Normal(batch) = &entry.payload && let Ok(mut claim) = claim_logged(state, batch) {
+        if let Payload::Normal(batch) = &entry.payload
+            && let Ok(mut claim) = claim_logged(state, batch)
+        {
             claim.written();
             batch.set_claim(claim);
         }

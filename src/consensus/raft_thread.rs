@@ -33,10 +33,7 @@ use super::{
     proposer::{ProposalQueue, forwarding::ForwardedBatches, proposal_queue},
     read_index::{self, ReadIndexQueue},
     state_machine::{
-        RaftHandle, StateMachine,
-        disk_thread::DiskThread,
-        snapshot::IncomingName,
-        snapshot_receiver::SnapshotReceiver,
+        RaftHandle, StateMachine, disk_thread::DiskThread, snapshot::IncomingName, snapshot_receiver::SnapshotReceiver,
     },
     types::{TypeConfig, is_sole_voter},
 };

@@ -146,7 +146,11 @@ impl ProposalBatch {
         ProposalBatch::decode([encoded, &entry_time(time).encode_to_vec()].concat().into())
     }
 
-    fn from_parts((id, time): (u64, Option<SourcedTime>), (encoded, saved_bytes): (Bytes, usize), waiters: Vec<Waiter>) -> ProposalBatch {
+    fn from_parts(
+        (id, time): (u64, Option<SourcedTime>),
+        (encoded, saved_bytes): (Bytes, usize),
+        waiters: Vec<Waiter>,
+    ) -> ProposalBatch {
         ProposalBatch(Arc::new(BatchInner {
             id,
             time: time.filter(|time| time.millis > 0),

@@ -21,10 +21,7 @@ use crate::{
     auth::Identity,
     consensus::compressed_commands::{plain_batch_bytes, plain_commands},
     error::ApiError,
-    proto::{
-        etcdserverpb::AlarmType,
-        revgatepb::InternalRaftRequest,
-    },
+    proto::{etcdserverpb::AlarmType, revgatepb::InternalRaftRequest},
     space::SpaceAccount,
 };
 

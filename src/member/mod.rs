@@ -22,6 +22,7 @@ pub(crate) mod nospace_alarm;
 pub(crate) mod quota;
 mod response;
 pub(crate) mod space_rule;
+pub(crate) mod write_pacer;
 mod writes;
 
 use std::{net::SocketAddr, ops::Deref, sync::Arc, time::Duration};
@@ -46,7 +47,7 @@ pub use self::{
     fair_semaphore::{ClientKey, FairPermit, FairSemaphore},
     response::{ResponseStream, UnaryResponse, read_error},
 };
-use self::{failures::WriteFailures, headroom::SpaceQueue, mode::ModeState, quota::Quota};
+use self::{failures::WriteFailures, headroom::SpaceQueue, mode::ModeState, quota::Quota, write_pacer::WritePacer};
 use crate::{
     apply::{Alarms, ReplicatedState},
     auth::{Identity, KeyPermissions, oidc::OidcTokens},
@@ -88,6 +89,7 @@ pub(crate) struct CoreFields {
     pub(crate) limits: SharedLimits,
     pub(crate) quota: Quota,
     pub(crate) space_queue: SpaceQueue,
+    pub(crate) write_pacer: WritePacer,
     pub(crate) metrics: Metrics,
     pub(crate) settings: Settings,
     pub(crate) request_timeout: Duration,
@@ -126,6 +128,7 @@ impl Core {
             source,
             consensus,
             space_queue: SpaceQueue::default(),
+            write_pacer: WritePacer::new(metrics),
             metrics: metrics.clone(),
             settings: settings.clone(),
             request_timeout: settings.request_timeout(),

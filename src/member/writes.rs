@@ -105,6 +105,11 @@ impl Core {
         request: Request,
         extension: Option<&Extension>,
     ) -> Result<UnaryResponse<Applied>, ApiError> {
+        let _paced = if self.write_pacer.is_pacing() && self.stores_values(&request) {
+            Box::pin(self.write_pacer.wait(request.encoded_len())).await
+        } else {
+            None
+        };
         if self.members.has_peers()
             && !self.members.allows(Feature::AtomicDeletes)
             && self.deleted_keys(&request).is_some()
@@ -145,6 +150,11 @@ impl Core {
             drop(Box::pin(timeout(self.request_timeout, self.flush())).await);
         }
         Ok(UnaryResponse { stages, ..outcome?.into() })
+    }
+
+    /// Returns true for a put, and for a txn that may contain one.
+    fn stores_values(&self, request: &Request) -> bool {
+        matches!(request, Request::Put(_) | Request::Txn(_)) && self.state.demand(request).work == Work::Adds
     }
 
     /// Admits a command within the quotas of its prefixes. Keep the reservations until the command is applied. Only a

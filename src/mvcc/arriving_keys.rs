@@ -61,7 +61,12 @@ struct Record {
 impl ArrivingKeys {
     pub(crate) fn new(memory: &Arc<MemoryAccount>) -> ArrivingKeys {
         let (reader, collected) = Default::default();
-        ArrivingKeys { reader, collected, memory: memory.charge(Use::Apply, 0), bytes_max: memory.available_to_snapshot() }
+        ArrivingKeys {
+            reader,
+            collected,
+            memory: memory.charge(Use::Apply, 0),
+            bytes_max: memory.available_to_snapshot(),
+        }
     }
 
     /// Reads the next part of the file, in which the `leaves` of bucket `key` begin. Returns `None` if it gives up.
@@ -98,7 +103,8 @@ impl Collected {
     fn add(&mut self, leaf: bolt::Leaf<'_>) -> Option<()> {
         let first = self.records.len();
         for (name, encoded) in leaf.pairs {
-            let StoredRevision { key, state, lease } = read_record(Revision::decode(name)?, encoded, &mut self.blocks).ok()?;
+            let StoredRevision { key, state, lease } =
+                read_record(Revision::decode(name)?, encoded, &mut self.blocks).ok()?;
             self.keys.extend_from_slice(key);
             self.records.push(Record { state, lease, key_end: self.keys.len() });
             self.sort_bytes += REVISION_START_BYTES + if lease == 0 { 0 } else { found_attachment_bytes(key.len()) };
@@ -129,7 +135,8 @@ impl Collected {
         let mut add_leaf = |id, first_name: &[u8]| {
             let records = self.leaf(id).map_or(0..0, |leaf| leaf.records.clone());
             let first = records.clone().next().map(|at| self.records[at].state);
-            is_valid &= first.is_some() && first.map(|it| (it.revision(), it.is_tombstone())) == Revision::decode(first_name);
+            is_valid &=
+                first.is_some() && first.map(|it| (it.revision(), it.is_tombstone())) == Revision::decode(first_name);
             for stored in records.map(|at| self.record(at)) {
                 let revision = Some(stored.state.revision());
                 is_valid &= std::mem::replace(&mut previous, revision) < revision;

@@ -47,7 +47,11 @@ impl ObsoleteRecords {
     pub(super) fn add(&mut self, states: &[KeyState]) {
         self.names.extend(states.iter().map(|state| {
             let Revision { main, sub } = state.revision();
-            Reverse(RecordName { main, sub, checksum_and_kind: state.checksum() << 1 | u32::from(state.is_tombstone()) })
+            Reverse(RecordName {
+                main,
+                sub,
+                checksum_and_kind: state.checksum() << 1 | u32::from(state.is_tombstone()),
+            })
         }));
     }
 
@@ -95,7 +99,8 @@ impl ObsoleteRecords {
         let (mut tx, mut deleted) = (SummedTx::begin(db)?, 0);
         for part in names.chunks(DELETIONS_PER_PAUSE) {
             if db.is_cold() {
-                KeyBucket::open(&db.read()?)?.prefetch(part.iter().map(|name| (name.revision(), name.is_tombstone())))?;
+                KeyBucket::open(&db.read()?)?
+                    .prefetch(part.iter().map(|name| (name.revision(), name.is_tombstone())))?;
             }
             for name in part {
                 if tx.remove_record(name.revision(), name.is_tombstone())? {

@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{values::KeyBucket,Faults, LogPosition, MvccError, Position, history_start, restore, verify::Verifier};
+use super::{Faults, LogPosition, MvccError, Position, history_start, restore, values::KeyBucket, verify::Verifier};
 use crate::{bolt, metrics::Time};
 
 /// Kind of an open read, by the data that the read protects from deletion.

@@ -38,7 +38,11 @@ pub struct Replacement {
 
 impl Replacement {
     /// Checks all revisions of the file, and builds its key index if the memory allows that.
-    pub(super) fn load(db: bolt::Db, memory: &MemoryAccount, mut arrived: Option<ArrivingKeys>) -> Result<Replacement, MvccError> {
+    pub(super) fn load(
+        db: bolt::Db,
+        memory: &MemoryAccount,
+        mut arrived: Option<ArrivingKeys>,
+    ) -> Result<Replacement, MvccError> {
         arrived.iter().for_each(ArrivingKeys::release_memory);
         let (memory, mut is_read_again) = (IndexMemory::Within(memory.available_to_snapshot()), true);
         let contents = restore::open_known(&db, memory, &mut |wanted| {

@@ -122,7 +122,9 @@ pub(super) fn load(file: &IndexFile<'_>, wanted: &KeysWanted<'_>) -> Option<(Key
     let started = Instant::now();
     let loaded = read(file, wanted);
     match &loaded {
-        Ok((keys, ..)) => tracing::info!(keys = keys.index.len(), took = ?started.elapsed(), "loaded the saved key index"),
+        Ok((keys, ..)) => {
+            tracing::info!(keys = keys.index.len(), took = ?started.elapsed(), "loaded the saved key index")
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
         Err(reason) => tracing::info!(%reason, "ignored the saved key index, reading the data file"),
     }
@@ -214,7 +216,13 @@ impl Loader {
         }
         for state in states {
             let (lease, main) = (if state == newest { lease } else { 0 }, state.revision().main);
-            let kv = KeyValueRef { key, create_revision: state.created, version: state.version, lease, ..KeyValueRef::default() };
+            let kv = KeyValueRef {
+                key,
+                create_revision: state.created,
+                version: state.version,
+                lease,
+                ..KeyValueRef::default()
+            };
             // The empty key stands for a revision bump, whose record is empty.
             self.subtract(state, Some(kv).filter(|_| state.is_leased() == (lease != 0) && !key.is_empty()))?;
             if main >= self.summed_from {
@@ -248,7 +256,8 @@ impl Loader {
     /// Subtracts a record from the sums of its block. `kv` has its fields besides the value, if all are known.
     fn subtract(&mut self, state: &KeyState, kv: Option<KeyValueRef<'_>>) -> io::Result<()> {
         let block = self.unmatched.get_mut(&checksum::block_of(state.revision().main).0).ok_or_else(differs)?;
-        let sums = BlockSums::of_record(state.revision(), state.is_tombstone(), &kv.unwrap_or_default(), state.checksum());
+        let sums =
+            BlockSums::of_record(state.revision(), state.is_tombstone(), &kv.unwrap_or_default(), state.checksum());
         block.sums = block.sums.minus(sums);
         block.has_keys &= kv.is_some();
         Ok(())

@@ -62,7 +62,12 @@ impl Store {
     }
 
     /// Like [`Store::open`], but takes the key index from a file if a clean stop has saved it there.
-    pub(crate) fn open_with_index(db: bolt::Db, index: Option<&IndexFile<'_>>, options: StoreOptions, metrics: &Metrics) -> Result<(Store, Restored), MvccError> {
+    pub(crate) fn open_with_index(
+        db: bolt::Db,
+        index: Option<&IndexFile<'_>>,
+        options: StoreOptions,
+        metrics: &Metrics,
+    ) -> Result<(Store, Restored), MvccError> {
         let (memory, space) = (MemoryAccount::of_process(), SpaceAccount::new(metrics));
         let mut obsolete = ObsoleteRecords::default();
         let contents = restore::open_known(&db, IndexMemory::Start(memory.shares()), &mut |wanted| {
@@ -389,7 +394,12 @@ impl Store {
     }
 
     /// Like [`Store::open_replacement`], without reading the records that were collected while the file arrived.
-    pub(crate) fn open_arrived(&self, disk: &dyn Disk, path: &Path, arrived: Option<ArrivingKeys>) -> Result<Replacement, MvccError> {
+    pub(crate) fn open_arrived(
+        &self,
+        disk: &dyn Disk,
+        path: &Path,
+        arrived: Option<ArrivingKeys>,
+    ) -> Result<Replacement, MvccError> {
         let db = self.shared().db()?.open_known_replacement(disk, path, &|id| arrived.as_ref()?.leaf_pages(id))?;
         Replacement::load(db, self.memory(), arrived)
     }

@@ -1,6 +1,10 @@
 //! Starts and stops the layers below the server for clients: the files, Raft and the services.
 
-use std::{path::{Path, PathBuf}, sync::Arc, time::{Duration, Instant}};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use futures_util::future;
 use tokio::time::sleep;
@@ -39,9 +43,9 @@ use crate::{
     lease::Lessor,
     member::Core,
     member::spawn_blocking,
+    members::Members,
     memory::{CATCH_UP_BYTES_MAX, WATCH_STREAM_BYTES_MAX},
     metrics::Metrics,
-    members::Members,
     mvcc::{IndexFile, LogPosition, ReclaimOptions, Store, StoreOptions},
     service::{BackgroundTasks, Services},
     task,
@@ -402,14 +406,19 @@ pub(super) fn open_files(
         config.oidc.as_ref().map(|oidc| OidcTokens::new(clock.clone(), oidc.audience.clone(), oidc.issuers().len()));
     let index_path = index_path(&data_dir);
     let index = index_file(&**disk, &index_path, &members);
-    let StoredState { store, lessor, alarms, auth } =
-        StoredState::load((db, Some(&index)), lessor, AuthStore::new(tokens).with_oidc(oidc), store_options(config), metrics)?;
+    let StoredState { store, lessor, alarms, auth } = StoredState::load(
+        (db, Some(&index)),
+        lessor,
+        AuthStore::new(tokens).with_oidc(oidc),
+        store_options(config),
+        metrics,
+    )?;
     lessor.report_memory(store.memory());
     store.memory().warn_if_too_small();
     if config.backup.is_some() {
         store.start_journal(store.memory().shares().journal())?;
     }
-    let hub = Hub::start(store.clone(), hub_options(config), clock, metrics);
+    let hub = Hub::start_borrowing(store.clone(), hub_options(config), clock, metrics);
 
     Ok((data_dir, ReplicatedState { store, lessor, members, alarms, auth, hub }))
 }

@@ -129,7 +129,12 @@ pub(super) async fn announce(cluster: ClusterService, config: Config, client_url
 
 /// Waits for [`announce`]. The wait has a time limit, unless the member has joined and has no data yet. Such a member
 /// lacks the users and roles of the cluster, so it would accept every client.
-pub(super) async fn catch_up(announcing: &mut AbortOnDropHandle<()>, consensus: &Consensus, members: &Members, config: &Config) {
+pub(super) async fn catch_up(
+    announcing: &mut AbortOnDropHandle<()>,
+    consensus: &Consensus,
+    members: &Members,
+    config: &Config,
+) {
     let mut limit = CATCH_UP_ELECTION_TIMEOUTS * config.election_timeout;
     while timeout(limit, &mut *announcing).await.is_err() {
         if !members.voters().is_empty() {

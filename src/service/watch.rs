@@ -284,6 +284,11 @@ impl WatchSession {
         if self.waiting.is_empty() { self.stream.peek() } else { (0, true) }
     }
 
+    /// Returns true if the last live events did not fit into the queue of the stream.
+    pub(crate) fn has_fallen_behind(&self) -> bool {
+        self.stream.has_fallen_behind()
+    }
+
     /// Polls for the next response. Returns `None` when the member shuts down, or when it has ended the stream for the
     /// reason in [`WatchSession::failure`].
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchOutput>> {

@@ -8,13 +8,15 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    memory::{Charge, MemoryAccount, Use},
+    memory::{ALL_BORROWED_EVENTS_BYTES_MAX, Charge, MemoryAccount, Use},
     mvcc::{ChangeSet, KeyChange},
     proto::{etcdserverpb::ResponseHeader, mvccpb},
 };
 
 /// Approximate memory of a key-value pair besides its key and value, in bytes.
 const KV_OVERHEAD_BYTES: usize = 128;
+/// Queues borrow only while events hold less than this part of the available memory, because their texts come on top.
+const BORROWED_DIVISOR: u64 = 4;
 
 /// An event, shared by all streams that deliver it.
 #[derive(Debug)]
@@ -50,6 +52,30 @@ impl CountedEvent {
     }
 }
 
+/// The memory that is left for events.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Supply {
+    /// Events hold half of what clients can take, or the process is near its limit.
+    Short,
+    #[default]
+    Enough,
+    /// Queues may borrow.
+    Ample,
+}
+
+impl Supply {
+    fn of(account: &MemoryAccount) -> Supply {
+        let (used, available) = (account.used(Use::Events), account.available(Use::Events));
+        if used > available || account.is_near_limit() {
+            Supply::Short
+        } else if used > (available / BORROWED_DIVISOR).min(ALL_BORROWED_EVENTS_BYTES_MAX) {
+            Supply::Enough
+        } else {
+            Supply::Ample
+        }
+    }
+}
+
 /// The events of one delivery, shared by all watchers that need exactly these events.
 #[derive(Debug, Default)]
 pub struct EventBatch {
@@ -59,8 +85,8 @@ pub struct EventBatch {
     pub(super) bytes: usize,
     /// The charge of each event. Empty if the account does not count the batch.
     memory: Vec<Arc<Charge>>,
-    /// True if, at the creation of this batch, events held half of what clients could take, or the process was near its limit.
-    pub(super) is_memory_short: bool,
+    /// The memory for events at the creation of this batch.
+    pub(super) supply: Supply,
     encodings: Encodings,
     // Fields of an earlier release. The server does not use them.
     #[doc(hidden)]
@@ -117,8 +143,7 @@ impl EventBatch {
     /// Like [`EventBatch::new`], for events that the account counts while the batch exists.
     pub(super) fn counted(events: &[CountedEvent], account: &MemoryAccount) -> EventBatch {
         let (events, memory) = events.iter().cloned().map(|counted| (counted.event, counted.memory)).unzip();
-        let is_memory_short = account.used(Use::Events) > account.available(Use::Events) || account.is_near_limit();
-        EventBatch { memory, is_memory_short, ..EventBatch::new(events) }
+        EventBatch { memory, supply: Supply::of(account), ..EventBatch::new(events) }
     }
 
     /// Returns a batch with the events at `positions`.

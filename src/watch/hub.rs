@@ -19,7 +19,7 @@ use super::{
 use crate::{
     clock::Clock,
     limits::Limit,
-    memory::INBOX_BYTES_MAX,
+    memory::{BORROWED_EVENTS_BYTES_MAX, INBOX_BYTES_MAX},
     metrics::Metrics,
     mvcc::{ChangeSet, Store},
 };
@@ -61,6 +61,13 @@ impl Hub {
     /// Starts the hub at the store's current revision. Changes up to it are read from history.
     pub fn start(store: Store, options: HubOptions, clock: Arc<dyn Clock>, metrics: &Metrics) -> Hub {
         Hub::spawn(Shared::new(History::new(store), options, metrics, INBOX_BYTES_MAX), clock)
+    }
+
+    /// Like [`Hub::start`], with streams that borrow memory while their clients read.
+    pub(crate) fn start_borrowing(store: Store, options: HubOptions, clock: Arc<dyn Clock>, metrics: &Metrics) -> Hub {
+        let mut shared = Shared::new(History::new(store), options, metrics, INBOX_BYTES_MAX);
+        shared.borrowed_bytes_max = BORROWED_EVENTS_BYTES_MAX;
+        Hub::spawn(shared, clock)
     }
 
     pub(super) fn spawn(shared: Shared, clock: Arc<dyn Clock>) -> Hub {

@@ -35,6 +35,8 @@ pub(super) struct Shared {
     pub(super) inbox: Inbox,
     pub(super) history: History,
     pub(super) options: HubOptions,
+    /// Size up to which a stream whose client reads may exceed `stream_bytes_max`, in bytes.
+    pub(super) borrowed_bytes_max: usize,
     pub(super) metrics: Metrics,
     next_serial: AtomicU64,
     /// Memory of all watches, as counted by `WatchSpec::memory_bytes`.
@@ -54,6 +56,7 @@ impl Shared {
             watches: Limit::new(LimitKind::Watches, ALL_WATCHES_BYTES_MAX, &history.memory, metrics),
             history,
             options,
+            borrowed_bytes_max: 0,
             metrics: metrics.clone(),
             next_serial: AtomicU64::new(0),
         }

@@ -8,7 +8,7 @@ use std::{
     collections::{HashMap, HashSet, VecDeque},
     sync::Arc,
     task::Waker,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
@@ -16,7 +16,7 @@ use prometheus::IntGauge;
 
 use super::{
     delivery::{Delivery, StreamClient},
-    event::EventBatch,
+    event::{EventBatch, Supply},
     spec::WatchKey,
 };
 use crate::{limits::Hold, metrics::Metrics};
@@ -25,6 +25,8 @@ use crate::{limits::Hold, metrics::Metrics};
 const CONTROL_DELIVERY_BYTES: usize = 128;
 /// While memory is short, a queue holds only `1 / SHORT_MEMORY_SHARE` of its byte limit.
 const SHORT_MEMORY_SHARE: usize = 64;
+/// A client that has not taken an event for this time does not read, and its queue borrows no more memory.
+const UNREAD_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The part of a stream that the hub's thread and the client's task share.
 #[derive(Debug)]
@@ -40,6 +42,12 @@ pub(super) struct Queue {
     pub(super) deliveries: VecDeque<(Delivery, usize)>,
     pub(super) bytes: usize,
     bytes_max: usize,
+    /// Size up to which the queue may grow with borrowed memory, in bytes.
+    borrowed_bytes_max: usize,
+    /// Time of the first live events that were queued since the client took a delivery.
+    unread_since: Option<Instant>,
+    /// True if the last live events did not fit.
+    pub(super) has_fallen_behind: bool,
     pending_events: IntGauge,
     buffered_bytes: IntGauge,
     /// Highest header revision so far. Header revisions of a stream never decrease.
@@ -69,11 +77,19 @@ pub(super) struct WatchEntry {
 }
 
 impl StreamQueue {
-    pub(super) fn new(number: u64, client: StreamClient, bytes_max: usize, metrics: &Metrics) -> StreamQueue {
+    pub(super) fn new(
+        number: u64,
+        client: StreamClient,
+        (bytes_max, borrowed_bytes_max): (usize, usize),
+        metrics: &Metrics,
+    ) -> StreamQueue {
         let queue = Queue {
             deliveries: VecDeque::new(),
             bytes: 0,
             bytes_max,
+            borrowed_bytes_max,
+            unread_since: None,
+            has_fallen_behind: false,
             pending_events: metrics.pending_events_total.clone(),
             buffered_bytes: metrics.watch_buffered_bytes.clone(),
             header: 0,
@@ -110,9 +126,12 @@ impl Queue {
         if self.canceled.contains(&key.serial) {
             return true;
         }
-        // While memory is short, a stream that is behind reads from the history instead.
-        let bytes_max = if events.is_memory_short { self.bytes_max / SHORT_MEMORY_SHARE } else { self.bytes_max };
-        if !self.fits(events.bytes, bytes_max) {
+        let bytes_max = self.bytes_max_for(events.supply, applied_at);
+        let fits = self.fits(events.bytes, bytes_max);
+        if applied_at.is_some() {
+            self.has_fallen_behind = !fits;
+        }
+        if !fits {
             return false;
         }
         if !self.ended {
@@ -132,6 +151,17 @@ impl Queue {
             wakes.extend(self.push(delivery, bytes));
         }
         true
+    }
+
+    /// Returns the size up to which the queue takes events. History can wait in the store, so only live events borrow.
+    fn bytes_max_for(&mut self, supply: Supply, applied_at: Option<Instant>) -> usize {
+        let is_read = applied_at.is_some_and(|at| at - *self.unread_since.get_or_insert(at) < UNREAD_TIME_MAX);
+        match supply {
+            // A stream that is behind reads from the history instead.
+            Supply::Short => self.bytes_max / SHORT_MEMORY_SHARE,
+            Supply::Ample if is_read => self.bytes_max.max(self.borrowed_bytes_max),
+            Supply::Ample | Supply::Enough => self.bytes_max,
+        }
     }
 
     /// Queues a progress notification. Returns `false` if the queue is full or the client has already received a higher
@@ -163,6 +193,7 @@ impl Queue {
     pub(super) fn pop(&mut self) -> Option<(Delivery, bool)> {
         let (delivery, bytes) = self.deliveries.pop_front()?;
         self.bytes -= bytes;
+        self.unread_since = None;
         self.update_gauges(&delivery, bytes);
         let has_drained = self.is_full && self.bytes <= self.bytes_max / 2;
         self.is_full &= !has_drained;

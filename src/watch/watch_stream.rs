@@ -31,7 +31,7 @@ pub struct WatchStream {
 
 impl WatchStream {
     pub(super) fn open(shared: &Arc<Shared>, client: StreamClient) -> WatchStream {
-        let bytes_max = shared.options.stream_bytes_max;
+        let bytes_max = (shared.options.stream_bytes_max, shared.borrowed_bytes_max);
         let stream = Arc::new(StreamQueue::new(shared.next_serial(), client, bytes_max, &shared.metrics));
         if !shared.inbox.push_command(Command::Open(stream.clone())) {
             stream.end();
@@ -157,6 +157,11 @@ impl WatchStream {
         let queue = self.stream.queue.lock();
         let is_live = |delivery: &Delivery| !matches!(delivery, Delivery::Events { applied_at: None, .. });
         queue.deliveries.front().map_or((0, true), |(delivery, bytes)| (*bytes, is_live(delivery)))
+    }
+
+    /// Returns true if the last live events did not fit into the queue.
+    pub(crate) fn has_fallen_behind(&self) -> bool {
+        self.stream.queue.lock().has_fallen_behind
     }
 
     /// Returns the next delivery, or `None` if the stream has ended. Only one task may poll a stream.

@@ -24,6 +24,7 @@ use crate::{
         control::ConnectionControl,
         detach::BodySlot,
         listener::Serves,
+        responsiveness::Responsiveness,
         workers,
         write_timeout::Stalled,
     },
@@ -55,7 +56,7 @@ pub(crate) struct Admission {
     /// Permit that counts the connection towards the limit of its kind of listener.
     pub(crate) _permit: OwnedSemaphorePermit,
     /// Guard that counts the connection on its worker thread.
-    pub(crate) _assignment: workers::Assignment,
+    pub(crate) assignment: workers::Assignment,
     /// Address of the client.
     pub(crate) peer: SocketAddr,
     /// Routes that the listener serves.
@@ -199,6 +200,11 @@ impl Connection {
     pub(crate) fn stream_hold(&self, take: impl FnOnce() -> Option<Hold>) -> Option<Arc<Hold>> {
         let mut known = self.stream_hold.lock();
         known.upgrade().or_else(|| take().map(Arc::new).inspect(|hold| *known = Arc::downgrade(hold)))
+    }
+
+    /// Returns the responsiveness of the thread that serves the connection.
+    pub(crate) fn responsiveness(&self) -> &Arc<Responsiveness> {
+        &self.admission.assignment.responsiveness
     }
 
     /// Returns the routes of the listener.

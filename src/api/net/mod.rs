@@ -9,6 +9,7 @@ pub(crate) mod detach;
 pub(crate) mod dial;
 pub(crate) mod listener;
 pub(crate) mod reset;
+pub(crate) mod responsiveness;
 pub(crate) mod stream_tasks;
 pub(crate) mod tls;
 pub(crate) mod workers;

@@ -20,7 +20,7 @@ use std::{
 
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use super::descriptors;
+use super::{descriptors, responsiveness::Responsiveness};
 use crate::service::check_thread;
 
 /// Period of a timer that each thread keeps running. It is shorter than the usual timeout of a request.
@@ -47,12 +47,14 @@ pub(crate) struct Worker {
     /// The thread's runtime.
     pub(crate) handle: Handle,
     connections: Arc<AtomicUsize>,
+    responsiveness: Arc<Responsiveness>,
 }
 
 /// Counts a connection on its worker thread until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct Assignment {
     connections: Arc<AtomicUsize>,
+    pub(crate) responsiveness: Arc<Responsiveness>,
 }
 
 impl Drop for Assignment {
@@ -93,6 +95,7 @@ impl Workers {
             index,
             handle: runtime.handle().clone(),
             connections: Arc::new(AtomicUsize::new(0)),
+            responsiveness: Responsiveness::new(runtime.handle().clone()),
         };
         workers.pool = WorkerPool { workers: workers.runtimes.iter().enumerate().map(worker).collect() };
         Ok(workers)
@@ -136,7 +139,8 @@ impl WorkerPool {
             .min_by_key(|worker| worker.connections.load(Ordering::Relaxed))
             .expect("there is one thread at least");
         worker.connections.fetch_add(1, Ordering::Relaxed);
-        (Assignment { connections: Arc::clone(&worker.connections) }, worker)
+        let (connections, responsiveness) = (Arc::clone(&worker.connections), Arc::clone(&worker.responsiveness));
+        (Assignment { connections, responsiveness }, worker)
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod admission;
 pub(crate) mod call;
+mod lag;
 pub(crate) mod messages;
 pub(crate) mod range;
 pub(crate) mod rpc;

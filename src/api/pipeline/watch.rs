@@ -3,13 +3,22 @@
 //!
 //! A delivery is encoded only when the connection can take it, so a slow client delays only its own stream.
 
-use std::{future::poll_fn, sync::Arc, task::Poll};
+use std::{
+    future::poll_fn,
+    sync::Arc,
+    task::Poll,
+    time::{Duration, Instant},
+};
 
 use bytes::{Buf as _, BufMut as _};
 use futures_util::{StreamExt as _, stream};
 use tokio::task::yield_now;
 
-use super::{call::Call, stream::Requests};
+use super::{
+    call::Call,
+    lag::{EVENT_AGE_MAX, Lag},
+    stream::Requests,
+};
 use crate::{
     api::{
         codec::{shared_text::SharedText, watch_encoder::WatchEncoder},
@@ -66,7 +75,16 @@ impl Watcher {
         let service = &connection.api().services.watch;
         let mut session = service.open(self.caller.clone(), self.requires_leader, Some(connection.peer()));
         session.route = self.route;
-        Watch { session, connection, encoder, has_requests: true, must_yield: false, uncounted_bytes_max, memory: None }
+        Watch {
+            session,
+            connection,
+            encoder,
+            has_requests: true,
+            must_yield: false,
+            uncounted_bytes_max,
+            memory: None,
+            lag: None,
+        }
     }
 }
 
@@ -82,11 +100,17 @@ pub(crate) struct Watch<E> {
     uncounted_bytes_max: usize,
     /// Memory for the next delivery, and the size of that delivery in bytes.
     memory: Option<(Grant, usize)>,
+    /// `None` while the events are on time.
+    lag: Option<Box<Lag>>,
 }
 
 impl<E: WatchEncoder> Watch<E> {
     /// Waits for the next delivery, and handles requests meanwhile. A watch always ends with an error. Cancel safe.
     pub(crate) async fn next(&mut self, requests: &mut impl Requests<WatchRequest>) -> Result<Delivery, ApiError> {
+        if let Some(lag) = &mut self.lag {
+            let now = Instant::now();
+            lag.ask(now, self.connection.responsiveness().sample(now));
+        }
         if std::mem::take(&mut self.must_yield) {
             yield_now().await;
         }
@@ -156,10 +180,10 @@ impl<E: WatchEncoder> Watch<E> {
     /// Encodes a delivery. A large one holds its memory until the client has read it.
     pub(crate) fn encode(&mut self, delivery: Delivery) -> Result<SharedText, ApiError> {
         match &delivery {
-            Delivery::Events { applied_at: Some(applied_at), .. } => {
-                self.connection.api().metrics.watch_delivery_duration.observe(applied_at.elapsed().as_secs_f64());
+            Delivery::Events { applied_at: Some(applied_at), events, .. } => {
+                self.note_live(*applied_at, events.memory_bytes())
             }
-            Delivery::Events { applied_at: None, .. } => self.must_yield = true,
+            Delivery::Events { applied_at: None, events, .. } => self.note_history(events.memory_bytes()),
             _ => {}
         }
         let text = self.encoder.encode(&self.session, delivery)?;
@@ -167,6 +191,36 @@ impl<E: WatchEncoder> Watch<E> {
             Some((memory, _)) => text.holding(memory),
             None => text,
         })
+    }
+
+    /// Measures the age of live events, and reports them if they are late because of the member.
+    fn note_live(&mut self, applied_at: Instant, bytes: usize) {
+        let now = Instant::now();
+        let age = now.saturating_duration_since(applied_at);
+        self.connection.api().metrics.watch_delivery_duration.observe(age.as_secs_f64());
+        if age <= EVENT_AGE_MAX && self.lag.as_ref().is_none_or(|lag| lag.is_settled()) {
+            self.lag = None;
+        } else if self.update_lag(Some(applied_at), age, now) && age > EVENT_AGE_MAX {
+            self.connection.api().services.core.write_pacer.report_late(bytes);
+        }
+    }
+
+    /// Reports history as late only if the member has made a live watch fall behind.
+    fn note_history(&mut self, bytes: usize) {
+        self.must_yield = true;
+        let may_be_late =
+            self.session.has_fallen_behind() && !self.lag.as_ref().is_some_and(|lag| lag.is_client_slow());
+        let is_late = may_be_late && self.update_lag(None, Duration::ZERO, Instant::now());
+        let pacer = &self.connection.api().services.core.write_pacer;
+        if is_late { pacer.report_late(bytes) } else { pacer.report_resumed(bytes) }
+    }
+
+    /// Records a delivery. Returns true if the stream has mostly waited for the member.
+    fn update_lag(&mut self, applied_at: Option<Instant>, age: Duration, now: Instant) -> bool {
+        let sample = self.connection.responsiveness().sample(now);
+        let lag = self.lag.get_or_insert_with(|| Box::new(Lag::new(age, now, sample)));
+        lag.take(applied_at, now, sample);
+        lag.is_due_to_member()
     }
 
     /// Encodes a delivery, and appends further small ones that are ready. Each frame costs both sides more than a small

@@ -108,7 +108,7 @@ pub(crate) async fn accept(
         let (assignment, worker) = workers.assign();
         let routes = routes[worker.index].clone();
         let connections = Arc::clone(&connections.open);
-        let admission = Admission { connections, _permit: permit, _assignment: assignment, peer, serves };
+        let admission = Admission { connections, _permit: permit, assignment, peer, serves };
         api.tasks.spawn_on(
             handshake(stream, accepts.clone(), (Arc::clone(&api), routes), admission, memory),
             &worker.handle,

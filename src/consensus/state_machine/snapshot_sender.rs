@@ -27,7 +27,9 @@ use crate::{
     members::Feature,
     mvcc::FileSnapshot,
     proto::{
-        peerpb::{Empty, SnapshotChunk, control_request::Request, control_response::Response, snapshot_response::Outcome},
+        peerpb::{
+            Empty, SnapshotChunk, control_request::Request, control_response::Response, snapshot_response::Outcome,
+        },
         privatepb::PackedChunk,
     },
     sha256::Sha256,

@@ -208,7 +208,12 @@ async fn a_full_queue_rejects_requests() {
     let metrics = Metrics::new();
     let (queue, proposer) = proposal_queue(Duration::from_secs(7), &metrics);
     let propose = |bytes| {
-        queue.propose(vec![0; bytes], ProposalCost::default(), (Default::default(), crate::space::Role::Proposer))
+        queue.propose(
+            vec![0; bytes],
+            false,
+            ProposalCost::default(),
+            (Default::default(), crate::space::Role::Proposer),
+        )
     };
     let quarter = 64 * 1024 * 1024;
     let mut waiting = Vec::new();

@@ -228,7 +228,8 @@ pub(super) fn check_start(db: &Db) -> Result<(), ServerError> {
     identity::check_records(db)?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let auth = AuthStore::new(Tokens::Simple(SimpleTokens::new(clock.clone(), AUTH_TOKEN_TTL_DEFAULT)));
-    let state = StoredState::load((db.clone(), None), Lessor::new(clock), auth, StoreOptions::default(), &Metrics::new())?;
+    let state =
+        StoredState::load((db.clone(), None), Lessor::new(clock), auth, StoreOptions::default(), &Metrics::new())?;
     // Stores the checksums.
     Ok(state.store.close()?)
 }
