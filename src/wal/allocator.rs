@@ -2,7 +2,7 @@
 //!
 //! The space of the next segment is reserved at once, so the log can continue there at any time. The thread fills the
 //! next segment with zeros while the log writes to the current one, and finishes when half of the free space of that one
-//! is used. An idle log writes no zeros, not even after a start.
+//! is used. An idle log writes no zeros, not even after a start, and large writes cause none.
 //!
 //! Zeros are written and synced in small pieces, so that a sync of the log never waits for much other data. If the log
 //! needs the segment earlier, it waits only for the current piece. The rest of the segment is then reserved, but not
@@ -41,6 +41,8 @@ const ALLOCATION_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const ZEROS_PER_LOG_BYTE: u64 = 2;
 /// After a start late in a segment, the zeros come at most this many times as fast.
 const CATCH_UP_FACTOR_MAX: u64 = 4;
+/// For a write of this size, the zeros would take the volume longer than the metadata that they save.
+const LARGE_WRITE_BYTES_MIN: u64 = if cfg!(test) { 6 << 20 } else { 128 << 10 };
 /// Granularity in which zeros are requested, in bytes.
 const ZEROS_STEP_BYTES: u64 = 1 << 20;
 
@@ -82,6 +84,8 @@ pub(super) struct SegmentAllocator {
     next_bytes: u64,
     /// End of the zeros requested so far for the next segment.
     zeros_requested: u64,
+    /// Size of the large writes in the current segment.
+    large_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -224,6 +228,7 @@ impl SegmentAllocator {
             current,
             next_bytes,
             zeros_requested: 0,
+            large_bytes: 0,
         })
     }
 
@@ -235,6 +240,13 @@ impl SegmentAllocator {
         }
     }
 
+    /// Records a write to the current segment.
+    pub(super) fn count_write(&mut self, bytes: u64) {
+        if bytes >= LARGE_WRITE_BYTES_MIN {
+            self.large_bytes += bytes;
+        }
+    }
+
     /// Returns `true` if more zeros are due when the log is at `offset`.
     pub(super) fn needs_zeros(&self, offset: u64) -> bool {
         self.zeros_due(offset) > self.zeros_requested
@@ -243,8 +255,11 @@ impl SegmentAllocator {
     fn zeros_due(&self, offset: u64) -> u64 {
         let Range { start, end } = self.current;
         let free = end.saturating_sub(start).max(end / CATCH_UP_FACTOR_MAX).max(1);
-        let due =
-            offset.saturating_sub(start).saturating_mul(ZEROS_PER_LOG_BYTE).saturating_mul(self.next_bytes) / free;
+        let due = offset
+            .saturating_sub(start + self.large_bytes)
+            .saturating_mul(ZEROS_PER_LOG_BYTE)
+            .saturating_mul(self.next_bytes)
+            / free;
         if due < self.next_bytes { due - due % ZEROS_STEP_BYTES } else { self.next_bytes }
     }
 
@@ -257,7 +272,7 @@ impl SegmentAllocator {
                 self.space.log(|log| log.free_bytes = mem::take(&mut log.prepared_bytes));
                 self.current = 0..prepared.bytes;
                 self.next_bytes = next_bytes(prepared.bytes, self.full_bytes);
-                self.zeros_requested = 0;
+                (self.zeros_requested, self.large_bytes) = (0, 0);
                 (work.next_bytes, work.zeros_due) = (self.next_bytes, 0);
                 self.shared.changed.notify_all();
                 Ok(Some(prepared))

@@ -178,6 +178,7 @@ impl Writer {
         let synced = sync.end();
         self.extents.lock().mark_durable();
         *offset += buffer.len() as u64;
+        self.allocator.count_write(buffer.len() as u64);
         self.space.log(|log| log.free_bytes = reserved_end.saturating_sub(*offset));
         self.metrics
             .wal_batch_records

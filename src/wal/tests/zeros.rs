@@ -100,6 +100,20 @@ fn the_first_segment_is_small_and_keeps_its_size() {
 }
 
 #[test]
+fn large_writes_cause_no_zeros() {
+    let dir = scratch();
+    let disk = SimDisk::recording(dir.path());
+    let (wal, _) =
+        open_on(Arc::new(disk.clone()), dir.path(), 1, Options { segment_bytes: 64 << 20, ..LARGE }).unwrap();
+    append(&wal, vec![entry(1, vec![1; 7 << 20])]).unwrap();
+    append(&wal, vec![entry(2, vec![2; 512 << 10])]).unwrap();
+    wait_zeros(&disk, 2 << 20);
+    append(&wal, vec![entry(3, vec![3; 7 << 20])]).unwrap();
+    wal.close().unwrap();
+    assert_eq!(written_before_named(disk.recorded().ops()), [8 << 20, 2 << 20]);
+}
+
+#[test]
 #[ignore = "takes several seconds: .ci/run long_tests"]
 fn a_segment_without_all_its_zeros_is_safe() {
     let dir = scratch();
