@@ -1,7 +1,7 @@
-//! Tells callers which reads would wait for the disk, so that they can use another thread.
+//! Tells callers which reads would wait for the disk, so that they can use another thread, or start them together.
 
 use super::{
-    KeyRange, MvccError, RangeQuery, Store,
+    KeyChange, KeyRange, MvccError, RangeQuery, Store,
     values::{KeyBucket, Location},
 };
 use crate::bolt;
@@ -22,6 +22,17 @@ impl Store {
             KeyRange::Single(key) => !self.is_cached(key, query.revision).unwrap_or(true),
             _ => true,
         }
+    }
+
+    /// Lets the disk read in parallel the values that these changes have replaced.
+    pub(crate) fn prefetch_previous(&self, changes: &[&KeyChange]) -> Result<(), MvccError> {
+        let revisions = self.shared().revisions.read();
+        let previous =
+            changes.iter().filter_map(|change| revisions.index.get(&change.kv.key, change.revision.main - 1));
+        let in_file = previous.filter(|state| matches!(revisions.locate(*state), Location::File(_)));
+        let names = Vec::from_iter(in_file.map(|state| (state.revision(), false)));
+        drop(revisions);
+        KeyBucket::open(&self.shared().read_file()?)?.prefetch(names.into_iter())
     }
 
     /// Acts as if a read had waited for the disk.

@@ -9,13 +9,34 @@ use super::{
 };
 use crate::mvcc::ChangeSet;
 
+/// Maximum number of changes for which one prefetch reads the previous values.
+const PREFETCHED_CHANGES_MAX: usize = 256;
+
 impl Engine {
     /// Delivers change sets to the synced watchers that match.
     pub(super) fn distribute(&mut self, mut changes: Vec<ChangeSet>, applied_at: Option<Instant>) {
         changes.retain(|set| set.revision > self.distributed);
+        if changes.last().is_some_and(|last| last.revision > self.prefetched) && (self.shared.history.is_cold)() {
+            self.prefetch(&changes);
+        }
         let mut rest = &changes[..];
         while !rest.is_empty() {
             rest = &rest[self.distribute_first(rest, applied_at)..];
+        }
+    }
+
+    /// Requests the previous values for these and the waiting changes together. One at a time, each would wait for
+    /// the whole queue of the disk.
+    fn prefetch(&mut self, changes: &[ChangeSet]) {
+        let (waiting, mut needed) = (self.shared.inbox.peek(PREFETCHED_CHANGES_MAX), Vec::new());
+        for change in changes.iter().chain(&waiting).flat_map(|set| set.changes.iter()).take(PREFETCHED_CHANGES_MAX) {
+            let mut is_needed = false;
+            self.matcher.visit(change, &mut |_, group| is_needed |= group.interest.prev_kv && group.synced > 0);
+            needed.extend(is_needed.then_some(&**change));
+            self.prefetched = change.revision.main;
+        }
+        if needed.len() > 1 {
+            (self.shared.history.prefetch_previous)(&needed);
         }
     }
 

@@ -94,6 +94,8 @@ pub(super) struct Engine {
     pub(super) clock: Arc<dyn Clock>,
     /// The distributed revision: synced watchers have received everything up to it.
     pub(super) distributed: i64,
+    /// Revision up to which the previous values were requested from the disk.
+    pub(super) prefetched: i64,
     pub(super) matcher: Matcher,
     pub(super) watchers: Slab<Watcher>,
     pub(super) streams: HashMap<u64, StreamState>,
@@ -118,6 +120,7 @@ impl Engine {
         let (history_requests, requests) = sync_channel(WAITING_READS_MAX);
         let engine = Engine {
             distributed: (shared.history.revision)(),
+            prefetched: 0,
             shared,
             clock,
             matcher: Matcher::default(),

@@ -10,12 +10,13 @@ use parking_lot::Mutex;
 use super::event::{CountedEvent, Event};
 use crate::{
     memory::{Charge, MemoryAccount},
-    mvcc::{ChangeSet, MvccError, Revision, Store},
+    mvcc::{ChangeSet, KeyChange, MvccError, Revision, Store},
     proto::mvccpb,
 };
 
 type Get = dyn Fn(&[u8], i64) -> Result<Option<mvccpb::KeyValue>, MvccError> + Send + Sync;
 type ChangesSince = dyn Fn(i64, usize, usize) -> Result<Vec<ChangeSet>, MvccError> + Send + Sync;
+type Prefetch = dyn Fn(&[&KeyChange]) + Send + Sync;
 
 /// Functions that read the store. None of them may wait for the hub.
 pub(super) struct History {
@@ -26,6 +27,10 @@ pub(super) struct History {
     /// Returns change sets from a revision on, up to a number of revisions and bytes. Returns at least one if there is
     /// any.
     pub(super) changes_since: Box<ChangesSince>,
+    /// Returns true if a recent read had to wait for the disk.
+    pub(super) is_cold: Box<dyn Fn() -> bool + Send + Sync>,
+    /// Brings the values that these changes have replaced into the page cache.
+    pub(super) prefetch_previous: Box<Prefetch>,
     /// Large events that a delivery still holds, so that other deliveries can share them.
     pub(super) large_events: LargeEvents,
     pub(super) memory: Arc<MemoryAccount>,
@@ -71,7 +76,7 @@ impl LargeEvents {
 
 impl History {
     pub(super) fn new(store: Store) -> History {
-        let (getter, reader) = (store.clone(), store.clone());
+        let [getter, reader, checker, prefetcher] = std::array::from_fn(|_| store.clone());
         History {
             memory: Arc::clone(store.memory()),
             revision: Box::new(move || store.revision()),
@@ -79,6 +84,9 @@ impl History {
             changes_since: Box::new(move |from, revisions_max, bytes_max| {
                 reader.changes_since(from, revisions_max, bytes_max)
             }),
+            is_cold: Box::new(move || checker.is_file_cold()),
+            // The read of a value reports any error.
+            prefetch_previous: Box::new(move |changes| drop(prefetcher.prefetch_previous(changes))),
             large_events: LargeEvents::default(),
         }
     }

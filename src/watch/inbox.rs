@@ -201,6 +201,11 @@ impl Inbox {
         taken
     }
 
+    /// Returns the next change sets without taking them.
+    pub(super) fn peek(&self, revisions_max: usize) -> Vec<ChangeSet> {
+        self.state.lock().changes.iter().take(revisions_max).map(|(changes, _)| changes.clone()).collect()
+    }
+
     /// Waits until there is something to take, or until `timeout` has passed. If `idle` is set, no watcher needs
     /// changes. New changes then do not end the wait, and only their newest revision is stored.
     pub(super) fn wait(&self, timeout: Option<Duration>, idle: bool) {

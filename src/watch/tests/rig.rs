@@ -39,6 +39,9 @@ pub(super) struct World {
     states: Mutex<BTreeMap<Bytes, KeyValue>>,
     pub(super) compacted: AtomicI64,
     pub(super) broken: AtomicBool,
+    pub(super) is_cold: AtomicBool,
+    /// The revisions of each prefetch.
+    pub(super) prefetches: Mutex<Vec<Vec<i64>>>,
 }
 
 impl World {
@@ -101,7 +104,7 @@ impl World {
     }
 
     pub(super) fn history(self: &Arc<World>) -> History {
-        let (one, two, three) = (self.clone(), self.clone(), self.clone());
+        let [one, two, three, four, five] = std::array::from_fn(|_| self.clone());
         History {
             revision: Box::new(move || one.revision()),
             get: Box::new(move |key, revision| two.check(revision).map(|()| two.get(key, revision))),
@@ -115,6 +118,10 @@ impl World {
                     fits
                 });
                 Ok(within.take(revisions_max).collect())
+            }),
+            is_cold: Box::new(move || four.is_cold.load(Ordering::SeqCst)),
+            prefetch_previous: Box::new(move |changes| {
+                five.prefetches.lock().push(changes.iter().map(|change| change.revision.main).collect());
             }),
             large_events: LargeEvents::default(),
             memory: crate::memory::MemoryAccount::new(u64::MAX),
@@ -150,6 +157,16 @@ impl Rig {
         let shared = Arc::new(Shared::new(world.history(), options, &metrics, inbox_bytes_max));
         let (engine, history_requests) = Engine::new(shared.clone(), clock.clone());
         Rig { world, clock, metrics, shared, engine, history_requests }
+    }
+
+    /// Like [`Rig::with`], with streams that may borrow memory.
+    pub(super) fn borrowing(options: HubOptions, borrowed_bytes_max: usize) -> Rig {
+        let mut rig = Rig::new();
+        let mut shared = Shared::new(rig.world.history(), options, &rig.metrics, INBOX_BYTES_MAX);
+        shared.borrowed_bytes_max = borrowed_bytes_max;
+        rig.shared = Arc::new(shared);
+        rig.restart();
+        rig
     }
 
     /// Restarts the engine at the store's current revision.

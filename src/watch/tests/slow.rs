@@ -1,9 +1,15 @@
 //! Tests of clients that do not read their stream, and of a hub that falls behind.
 
-use std::sync::atomic::Ordering;
+use std::{
+    sync::atomic::Ordering,
+    time::{Duration, Instant},
+};
 
 use super::rig::*;
-use crate::watch::{Delivery, HubOptions, WatchStream};
+use crate::{
+    memory::Use,
+    watch::{Delivery, HubOptions, WatchSpec, WatchStream},
+};
 
 /// Reads a stream until there are no more deliveries. Returns the revisions of the events.
 fn read_on(rig: &mut Rig, stream: &WatchStream) -> Vec<i64> {
@@ -183,4 +189,69 @@ fn a_thousand_reads_do_not_delay_live_events() {
         told += read_on(&mut rig, &busy).len();
     }
     assert_eq!((told, rig.metrics.slow_watcher_total.get()), (200_000, 0));
+}
+
+/// Returns a rig whose only stream has a limit of 10 KB, and may borrow up to 100 KB.
+fn borrowing() -> (Rig, WatchStream) {
+    let mut rig = Rig::borrowing(HubOptions { stream_bytes_max: 10_000, ..options() }, 100_000);
+    let stream = rig.open();
+    stream.create(spec(everything(), 0)).unwrap();
+    assert!(read_on(&mut rig, &stream).is_empty());
+    (rig, stream)
+}
+
+/// Distributes events of about 1 KB that were applied at this time. Returns the number of queued events.
+fn burst(rig: &mut Rig, count: usize, applied_at: Instant) -> i64 {
+    for _ in 0..count {
+        let changes = rig.world.commit(&[("a", Some(&"v".repeat(871)))]).unwrap();
+        rig.engine.distribute(vec![changes], Some(applied_at));
+    }
+    rig.metrics.pending_events_total.get()
+}
+
+#[test]
+fn a_stream_borrows_for_a_burst_up_to_its_limit() {
+    let (mut rig, stream) = borrowing();
+    assert_eq!((burst(&mut rig, 100, Instant::now()), stream.has_fallen_behind()), (100, false));
+    assert_eq!((burst(&mut rig, 50, Instant::now()), stream.has_fallen_behind()), (100, true));
+    assert_eq!(read_on(&mut rig, &stream), Vec::from_iter(2..152));
+    assert_eq!((burst(&mut rig, 1, Instant::now()), stream.has_fallen_behind()), (1, false));
+}
+
+#[test]
+fn a_stream_borrows_only_while_its_client_reads() {
+    let ((mut rig, stream), start) = (borrowing(), Instant::now());
+    let after = |millis| start + Duration::from_millis(millis);
+    assert_eq!(burst(&mut rig, 20, start), 20);
+    assert!(next(&stream).is_some());
+    assert_eq!(burst(&mut rig, 20, after(5_000)), 39);
+    assert_eq!(burst(&mut rig, 20, after(5_999)), 59);
+    assert_eq!(burst(&mut rig, 20, after(6_000)), 59);
+    assert_eq!(read_on(&mut rig, &stream), Vec::from_iter(3..82));
+}
+
+#[test]
+fn a_stream_borrows_nothing_for_history_or_while_other_events_take_the_memory() {
+    let (mut rig, stream) = borrowing();
+    let others = rig.shared.history.memory.charge(Use::Events, 1 << 30);
+    assert_eq!(burst(&mut rig, 50, Instant::now()), 10);
+    drop((others, stream));
+    let resumed = rig.open();
+    resumed.create(spec(everything(), 2)).unwrap();
+    rig.settle();
+    assert!((1..=10).contains(&rig.metrics.pending_events_total.get()) && !resumed.has_fallen_behind());
+}
+
+#[test]
+fn a_cold_file_reads_the_previous_values_of_waiting_changes_together() {
+    let mut rig = Rig::with(HubOptions { catch_up_revisions_max: 2, ..options() }, 1 << 20);
+    let stream = rig.open();
+    stream.create(WatchSpec { prev_kv: true, ..spec(single("a"), 0) }).unwrap();
+    stream.create(spec(single("b"), 0)).unwrap();
+    for is_cold in [false, true] {
+        rig.world.is_cold.store(is_cold, Ordering::SeqCst);
+        ["a", "b", "a", "c", "a"].into_iter().for_each(|key| rig.put(key, "value"));
+        rig.settle();
+    }
+    assert_eq!(*rig.world.prefetches.lock(), [[7, 9, 11]]);
 }
