@@ -13,7 +13,7 @@ const LEVEL: i32 = 1;
 /// A match reaches back `2 ^ WINDOW_LOG` bytes at most. This bounds the memory of a compressor.
 const WINDOW_LOG: u32 = 17;
 /// Upper bound for the memory of a [`Compressor`], in bytes.
-pub(crate) const COMPRESSOR_BYTES: u64 = 512 << 10;
+pub(crate) const COMPRESSOR_BYTES: u64 = 640 << 10;
 /// A frame must save at least this part of the plain size.
 const SAVING_DIVISOR: usize = 8;
 const FRAME_MAGIC: [u8; 4] = [0x28, 0xB5, 0x2F, 0xFD];

@@ -94,3 +94,8 @@ pub fn headers(data: &[u8]) {
 pub fn frames(data: &[u8]) {
     super::peer::frame::fuzz(data);
 }
+
+/// Reads the bytes as the commands of a log entry, which may be compressed.
+pub fn entry(data: &[u8]) {
+    crate::consensus::compressed_commands::fuzz(data);
+}

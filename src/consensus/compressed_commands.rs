@@ -84,3 +84,17 @@ pub(crate) fn plain_commands(batch: Bytes) -> io::Result<Vec<Bytes>> {
 pub(crate) fn plain_batch_bytes(batch: &Bytes) -> io::Result<usize> {
     Ok(batch.len() + saved_bytes(&CommandBatch::decode(batch.clone())?.commands)?)
 }
+
+/// Reads any bytes as a batch. The commands must stay within the bound, and keep their content when they are compressed.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz(data: &[u8]) {
+    let batch = Bytes::copy_from_slice(data);
+    if let Ok(commands) = plain_commands(batch.clone()) {
+        let declared_bytes = plain_batch_bytes(&batch).expect("a readable batch has a size");
+        assert!(commands.iter().map(Bytes::len).sum::<usize>() <= declared_bytes.min(data.len() + PLAIN_BYTES_MAX));
+    }
+    // An encoded command never begins like a frame.
+    let command = [&[0x22], data].concat().repeat(COMMAND_BYTES_MIN / (1 + data.len()) + 1);
+    let stored = CompressorPool::default().compress(command.clone());
+    assert_eq!(decompress(vec![stored.into()]).ok(), Some(vec![command.into()]));
+}

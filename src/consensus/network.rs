@@ -41,7 +41,7 @@ use super::{
         snapshot::{Snapshot, SnapshotData},
         snapshot_sender,
     },
-    types::{TypeConfig, Vote, position_of},
+    types::{TypeConfig, Vote, plain_bytes, position_of},
 };
 use crate::{
     members::{Members, NewMember},
@@ -137,13 +137,15 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         let (status, own_status) = (&self.status, Arc::clone(&self.status));
-        let requests = requests.map(|request| wire::write_append(&request)).inspect(move |request| {
-            own_status.sent_committed.fetch_max(request.committed.unwrap_or_default().index, Ordering::SeqCst);
-        });
+        let requests = requests
+            .map(|request| (wire::write_append(&request), request.entries.iter().map(plain_bytes).sum()))
+            .inspect(move |(request, _)| {
+                own_status.sent_committed.fetch_max(request.committed.unwrap_or_default().index, Ordering::SeqCst);
+            });
         let (sends_entries, follower) = (self.heartbeats.is_none(), self.peer.id);
         let responses = match &mut self.heartbeats {
             Some(sender) => stream::unfold((sender, requests), async |(sender, mut requests)| {
-                Some((sender.send(requests.next().await?).await.map(|response| (response, None)), (sender, requests)))
+                Some((sender.send(requests.next().await?.0).await.map(|response| (response, None)), (sender, requests)))
             })
             .boxed(),
             None => Arc::clone(&self.peer).append(self.sampler.clone(), requests.boxed()).boxed(),

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use super::{
     KeyValueRef,
     checksum::{self, BlockSums},
-    index::{Index, KeyState, Part},
+    index::{IndexBuilder, KeyState},
     index_file::{BlockWriter, IndexFile, invalid, put_numbers, take_bytes, take_numbers},
     key_scan::{Keys, Verified},
     obsolete::ObsoleteRecords,
@@ -150,7 +150,7 @@ fn read(file: &IndexFile<'_>, wanted: &KeysWanted<'_>) -> io::Result<(Keys, Veri
     if !loader.unmatched.values().all(Unmatched::is_empty) {
         return Err(differs());
     }
-    let keys = Keys { index: Index::from_parts(loader.parts.into_iter()), ..loader.keys };
+    let keys = Keys { index: loader.index.finish(), ..loader.keys };
     Ok((keys, Verified { blocks: stored, damaged: Vec::new() }, loader.obsolete))
 }
 
@@ -179,9 +179,9 @@ impl Unmatched {
 struct Loader {
     unmatched: BTreeMap<i64, Unmatched>,
     summed_from: i64,
-    /// The results besides the index, which is in `parts`.
+    /// The results besides the index.
     keys: Keys,
-    parts: Vec<Part>,
+    index: IndexBuilder,
     obsolete: ObsoleteRecords,
     /// The last key of the previous block.
     last_key: Option<Box<[u8]>>,
@@ -189,22 +189,22 @@ struct Loader {
 
 impl Loader {
     fn add_keys(&mut self, mut input: &[u8]) -> io::Result<()> {
-        let (mut keys, mut states, last_key) = (Vec::new(), Vec::new(), self.last_key.take());
+        let (mut states, last_key) = (Vec::new(), self.last_key.take());
         let mut previous = last_key.as_deref();
         while !input.is_empty() {
             let [key_bytes, count, lease] = take_numbers(&mut input)?;
-            let (key, first) = (take_bytes(&mut input, key_bytes)?, states.len());
+            let key = take_bytes(&mut input, key_bytes)?;
+            states.clear();
             for _ in 0..count {
                 states.push(KeyState::decode(take_numbers(&mut input)?));
             }
             if previous.replace(key) >= Some(key) {
                 return Err(invalid("its keys are out of order"));
             }
-            self.add_key(key, &states[first..], lease.cast_signed())?;
-            keys.push((key, first..states.len()));
+            self.add_key(key, &states, lease.cast_signed())?;
+            self.index.push(key, &states);
         }
         self.last_key = previous.map(Box::from);
-        self.parts.push(Part::from_sorted(keys.into_iter().map(|(key, range)| (key, states[range].iter().copied()))));
         Ok(())
     }
 

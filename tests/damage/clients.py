@@ -286,7 +286,9 @@ class Client:
 
     def _new_value(self, is_large: bool = False) -> bytes:
         size = self._rng.randint(4200, 9000) if is_large or self._rng.random() < 0.04 else self._rng.randint(1, 300)
-        return b"%d:" % next(self._shared.serials) + self._rng.randbytes(size)
+        content = self._rng.randbytes(size)
+        # The log stores large text in compressed form.
+        return b"%d:" % next(self._shared.serials) + (content.hex().encode()[:size] if size % 2 else content)
 
     def _group(self) -> tuple[bytes, bytes]:
         prefix = self._rng.choice(KEYS)[:-1]

@@ -63,7 +63,7 @@ class Life:
         start(self.members)
         self.load(256, clients=1, total=3).finish()
         self.phase = "writes"
-        self.load(3_000, clients=16, total=3_000).finish()
+        self.load(3_001, clients=16, total=3_000).finish()
         steady = self.load(700, clients=8, rate=100)
         self.phase = "compaction"
         first.compact_all()
@@ -144,6 +144,26 @@ class Trial:
                     survivors = list(map(Server.use, members, disks))
                     self.judge(f"{kind}, {size} members, {phase}", self.verify, survivors, life.acknowledged(moment))
 
+    def cut_index(self, kind):
+        """Cuts the power while the saved key index of a large store reaches the disk, and during the next start."""
+        with servers([self.command], lambda: Volume(self.root, kind, records=True)) as [member]:
+            volume = member.volume
+            start([member])
+            load = Load(member, 15_001, clients=16, total=4_600).finish()
+            member.stop()
+            stopped = volume.position()
+            volume.counts()
+            written = volume.position()
+            assert "loaded the saved key index" in member.start().wait().log_text()
+            member.stop()
+            volume.counts()
+            phases = [(stopped, written), (written, written + 1), (written, volume.position())]
+            positions = sorted(self.chance.randrange(*phase) for phase in phases for _ in range(self.options.cuts))
+            expected = {load.key(put.number): put.number for put in load.done}
+            with contextlib.closing(volume.cuts(positions, self.chance)) as cuts:
+                for disk in cuts:
+                    self.judge(f"{kind}, saved index", self.verify, [member.use(disk)], expected)
+
     def cut_tools(self, kind):
         """Cuts the power at the end of each command. Nothing else writes to its volume."""
         revgate, ends = self.options.revgate, []
@@ -175,7 +195,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("revgate")
     parser.add_argument("--fs", default="ext4,xfs,btrfs")
-    parser.add_argument("--parts", default="single,cluster,tools")
+    parser.add_argument("--parts", default="single,cluster,index,tools")
     parser.add_argument("--cuts", type=int, default=1, help="for each phase")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--flag", action="append", default=[])
@@ -186,6 +206,8 @@ def main():
             for part in options.parts.split(","):
                 if part == "tools":
                     trial.cut_tools(kind)
+                elif part == "index":
+                    trial.cut_index(kind)
                 else:
                     trial.cut_store(kind, {"single": 1, "cluster": 3}[part])
                 print(f"{kind}, {part}: {trial.failed.total()} of {trial.tried.total()} power cuts failed", flush=True)

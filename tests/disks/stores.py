@@ -17,6 +17,7 @@ from kit.client import Client, revision_of
 from kit.launcher import HOST, WAIT_SECONDS_MAX, Member, form_cluster
 
 NOISE = random.Random(1).randbytes(1 << 20)
+TEXT = NOISE.hex().encode()
 DATA, HEADERS, RESET, SETTINGS, PING, WINDOW_UPDATE = 0, 1, 3, 4, 6, 8
 
 
@@ -57,8 +58,9 @@ def start(members: Sequence[Server]) -> None:
 
 
 def value_of(number: int, size: int) -> bytes:
+    """Returns a value that compresses to a half if its size is odd, and otherwise not at all."""
     at = number * 997 % 900_000
-    return b"%012d" % number + NOISE[at : at + size - 12]
+    return b"%012d" % number + (TEXT if size % 2 else NOISE)[at : at + size - 12]
 
 
 def field(number: int, data: bytes) -> bytes:

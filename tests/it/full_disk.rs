@@ -41,7 +41,7 @@ fn key(number: usize) -> String {
 }
 
 fn value() -> String {
-    base64(vec![b'v'; VALUE_BYTES])
+    base64(crate::support::noise(VALUE_BYTES))
 }
 
 impl Member {
@@ -294,7 +294,7 @@ fn survives_concurrent_large_puts_on_a_full_disk() {
     let data_dir = dir.path().join("disk");
     let disk = SmallDisk::mount(&data_dir, 80 << 20);
     let mut member = Member::start(&data_dir);
-    let value = base64(vec![b'v'; VALUE_BYTES]);
+    let value = base64(crate::support::noise(VALUE_BYTES));
     let acknowledged = &AtomicUsize::new(0);
     std::thread::scope(|scope| {
         for number in 0..CLIENTS {
@@ -400,7 +400,7 @@ fn puts_in_progress_leave_space_in_the_log_for_deletes() {
         let mut member = Member::start_with(dir.path(), &[&format!("--wal-segment-bytes={segment}")]);
         member.put().unwrap();
         disk.fill();
-        let value = base64(vec![b'v'; value_bytes]);
+        let value = base64(crate::support::noise(value_bytes));
         let body = |number| json!({"key": key(number), "value": value}).to_string();
         let (start, acknowledged) = (&Barrier::new(clients), &AtomicUsize::new(1));
         std::thread::scope(|scope| {

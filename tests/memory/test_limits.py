@@ -79,7 +79,7 @@ class Stores(Scenario):
         # The log keeps as much for a follower as the store has, and up to twice that.
         for _ in range(12):
             for _ in range(20):
-                revision = leader.put("large", bytes(MIB))
+                revision = leader.put("large", random.randbytes(MIB))
             leader.compact(revision)
         follower.run()
         until(lambda: follower.revision(serializable=True) == revision, "the follower has caught up")

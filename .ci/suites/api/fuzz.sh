@@ -9,7 +9,7 @@ readonly SECONDS_EACH=${FUZZ_SECONDS:-60}
 readonly INPUT_BYTES_MAX=4096
 # An input that takes longer counts as a hang.
 readonly INPUT_SECONDS_MAX=25
-readonly TARGETS=${FUZZ_TARGETS:-json stream headers frames socket kubernetes}
+readonly TARGETS=${FUZZ_TARGETS:-json stream headers frames entry socket kubernetes}
 
 dir=$(short_or_long "$WORK" "$OUTPUT_DIR/fuzz")
 # The corpora start with the example requests of the OpenAPI document.
@@ -18,7 +18,7 @@ import json
 import pathlib
 import sys
 root = pathlib.Path(sys.argv[1])
-for target in ("json", "stream", "headers", "frames", "socket", "kubernetes"):
+for target in ("json", "stream", "headers", "frames", "entry", "socket", "kubernetes"):
     (root / target).mkdir(parents=True, exist_ok=True)
 for index, text in enumerate(json.load(open("openapi/operations.json")).values()):
     body = json.dumps(text["request"]).encode()
@@ -36,6 +36,9 @@ def field(number, content):
 for number in (3, 5, 7, 8, 9):
     frame = b"\x08\x01" + field(2, b"\x18\x07") + field(number, field(1, b""))
     (root / "frames" / f"seed-{number}").write_bytes(2 * (len(frame).to_bytes(4, "big") + frame))
+# Frames of zstd with one block: a repeated byte, and three plain bytes.
+for name, frame in [("repeated", b"\xa0\x00\x00\x01\x00\x03\x00\x08a"), ("plain", b"\x20\x03\x19\x00\x00abc")]:
+    (root / "entry" / name).write_bytes(field(1, b"\x28\xb5\x2f\xfd" + frame) + field(1, b"\x22\x00"))
 for version, kind in [(b"v1", b"Pod"), (b"v1", b"Secret"), (b"apps/v1", b"ControllerRevision"), (b"x/v1", b"New"),
                       (b"apiextensions.k8s.io/v1", b"CustomResourceDefinition")]:
     body = field(1, field(1, b"name")) + field(2, field(1, b"{}"))

@@ -18,6 +18,6 @@ if [ -n "${REVGATE_CI_LONG:-}" ]; then
     for kind in ext4 xfs btrfs; do check "power cuts on $kind lose nothing" cut_power --fs "$kind" --cuts 6; done
     check "the check fails with --unsafe-no-fsync" notices_loss
 else
-    check "power cuts lose nothing" cut_power --fs ext4 --parts single,tools
+    check "power cuts lose nothing" cut_power --fs ext4 --parts single,index,tools
 fi
 finish

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::harness::Member;
-use crate::{apply::DELETED_KEYS_MAX, lease::LEASES_MAX, members::FEATURE_LEVEL, metrics::Metrics};
+use crate::{apply::DELETED_KEYS_MAX, lease::LEASES_MAX, members::Feature, metrics::Metrics};
 
 /// Starts a member at the highest feature level.
 pub(super) async fn start() -> Member {
@@ -208,7 +208,7 @@ async fn a_repeated_wait_keeps_its_place() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_calls_keep_the_hold_after_an_upgrade() {
     let member = Member::start().await;
-    member.set_feature_level(FEATURE_LEVEL - 1).await;
+    member.set_feature_level(Feature::Extensions.level() - 1).await;
     for (method, path, body) in [
         ("POST", "/kv/n?add=1&ttl=9", ""),
         ("POST", "/kv", r#"{"do":[{"add":"n","value":1}]}"#),

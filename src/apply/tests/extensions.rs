@@ -5,7 +5,7 @@ use prost::Message as _;
 use crate::{
     apply::fixture::{Fixture, put},
     error::ApiError,
-    members::FEATURE_LEVEL,
+    members::{FEATURE_LEVEL, Feature},
     mvcc::buckets,
     proto::{
         command::{Extension, NewLease, OwnedLease},
@@ -42,7 +42,7 @@ fn a_bound_lease_and_its_owner_outlast_a_restart_in_a_record_that_etcd_reads() {
 
 #[test]
 fn a_restored_lease_stays_without_keys_below_its_level() {
-    let mut fixture = with_held_key(FEATURE_LEVEL - 1);
+    let mut fixture = with_held_key(Feature::Extensions.level() - 1);
     fixture.apply(put("a", "permanent")).unwrap();
     assert_eq!(fixture.state.lessor.ids(), [7]);
 }

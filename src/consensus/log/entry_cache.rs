@@ -103,6 +103,17 @@ impl EntryCache {
     }
 }
 
+/// Returns the first entry, and further ones up to a plain size of `bytes_max`.
+pub(super) fn first_entries<'a>(entries: impl Iterator<Item = &'a Entry>, bytes_max: usize) -> Vec<Entry> {
+    let mut bytes = 0;
+    let fits = |entry: &&Entry| {
+        let is_first = bytes == 0;
+        bytes += plain_bytes(entry);
+        is_first || bytes <= bytes_max
+    };
+    entries.take_while(fits).cloned().collect()
+}
+
 /// Returns the position of the last purged entry.
 ///
 /// If its term is not known, the first entry of the cache counts as purged too, and is removed.

@@ -25,7 +25,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{
     durable_log::DurableLog,
-    entry_cache::{EntryCache, purged_position},
+    entry_cache::{EntryCache, first_entries, purged_position},
     options::ReplicationOptions,
 };
 use crate::{
@@ -49,6 +49,8 @@ use crate::{
 const DISK_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// Maximum size of the entries that one read for a follower returns, in bytes. The first entry is always returned.
 const ENTRIES_READ_BYTES_MAX: usize = 1024 * 1024;
+/// Maximum size that the entries of one read from the disk have without compression, in bytes.
+const PLAIN_READ_BYTES_MAX: usize = 4 * ENTRIES_READ_BYTES_MAX;
 /// Maximum size of the entries that the Raft thread itself writes to the log, in bytes.
 ///
 /// The Raft thread writes entries itself only if this member is the only voter and all earlier entries are applied,
@@ -435,20 +437,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 return Ok(Vec::new());
             }
             let Some(on_disk) = cache.on_disk(start, end) else {
-                let mut bytes = 0;
-                let fits = |entry: &&Entry| {
-                    let first = bytes == 0;
-                    bytes += plain_bytes(entry);
-                    first || bytes <= ENTRIES_READ_BYTES_MAX
-                };
-                return Ok(cache.slice(start, end).take_while(fits).cloned().collect());
+                return Ok(first_entries(cache.slice(start, end), ENTRIES_READ_BYTES_MAX));
             };
             on_disk
         };
         match self.read_disk(on_disk, ENTRIES_READ_BYTES_MAX).await {
             Err(_) if self.shared.cache.lock().is_purged(start) => Ok(Vec::new()),
             Err(error) => self.shared.status.outlast_failed_read(error).await.map(|()| Vec::new()),
-            read => read,
+            Ok(entries) => Ok(first_entries(entries.iter(), PLAIN_READ_BYTES_MAX)),
         }
     }
 }

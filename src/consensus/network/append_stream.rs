@@ -26,7 +26,7 @@ impl Peer {
     pub(in crate::consensus) fn append(
         self: Arc<Self>,
         sampler: LogSampler,
-        requests: BoxStream<'static, pb::AppendRequest>,
+        requests: BoxStream<'static, SizedRequest>,
     ) -> impl Stream<Item = Result<HintedResponse, PeerError>> {
         let stream = AppendStream {
             peer: self,
@@ -46,6 +46,9 @@ impl Peer {
     }
 }
 
+/// A request, and the size of its entries without compression, which the follower counts for its backlog.
+type SizedRequest = (pb::AppendRequest, usize);
+
 type AppendResponses = BoxStream<'static, Result<HintedResponse, PeerError>>;
 
 /// An append request that waits for its response.
@@ -59,7 +62,7 @@ struct SentRequest {
 struct AppendStream {
     peer: Arc<Peer>,
     sampler: LogSampler,
-    requests: stream::Fuse<BoxStream<'static, pb::AppendRequest>>,
+    requests: stream::Fuse<BoxStream<'static, SizedRequest>>,
     /// The streaming call. It is opened only when the first request is ready, so that the Raft library's backoff after
     /// an error also delays the call.
     call: Option<(mpsc::UnboundedSender<pb::AppendRequest>, AppendResponses)>,
@@ -113,7 +116,7 @@ impl AppendStream {
         self.peer.record_response(self.term, sent.map(|sent| sent.acknowledged).unwrap_or_default(), response);
     }
 
-    fn send(&mut self, request: pb::AppendRequest) -> Result<(), PeerError> {
+    fn send(&mut self, (request, bytes): SizedRequest) -> Result<(), PeerError> {
         if self.call.is_none() {
             self.peer.check_may_send(&request)?;
         }
@@ -124,13 +127,12 @@ impl AppendStream {
             let samples = self.sampler.samples(request.previous.unwrap_or_default().index);
             (sender, self.peer.transport.replicate_with_samples(self.peer.id, samples, requests.boxed()))
         });
-        let bytes = request.encoded_len();
         let last_index = request.previous.unwrap_or_default().index + request.entries.len() as u64;
         // A request that only commits needs no response.
         if self.last_index.replace(last_index) != Some(last_index) {
             self.unanswered.push_back(SentRequest { bytes, last_index, acknowledged: self.peer.acknowledged() });
         }
-        self.peer.sent_bytes.inc_by(bytes as u64);
+        self.peer.sent_bytes.inc_by(request.encoded_len() as u64);
         // If the call has ended, the stream of responses returns the reason.
         let _ = sender.send(request);
         Ok(())

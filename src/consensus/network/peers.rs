@@ -195,7 +195,8 @@ impl Peer {
         bytes: usize,
         call: PeerCall<pb::ControlResponse>,
     ) -> Result<Response, PeerError> {
-        let result = self.count(bytes, timeout(limit, call).await.unwrap_or_else(|_| Err(no_response(limit))));
+        let sent = SentBytes { peer: self, bytes };
+        let result = sent.finish(timeout(limit, call).await.unwrap_or_else(|_| Err(no_response(limit))));
         self.record(result.as_ref().err());
         result?.response.ok_or_else(unexpected)
     }
@@ -319,17 +320,36 @@ impl Peer {
         patience: Duration,
         chunk: pb::SnapshotChunk,
     ) -> Result<pb::SnapshotResponse, PeerError> {
-        let bytes = chunk.encoded_len();
+        let sent = SentBytes { peer: self, bytes: chunk.encoded_len() };
         let result = tokio::select! {
             biased;
             result = self.transport.snapshot(self.id, chunk) => result,
             error = self.stalled(patience) => Err(error),
         };
-        self.count(bytes, result)
+        sent.finish(result)
     }
+}
 
-    fn count<T>(&self, bytes: usize, result: Result<T, PeerError>) -> Result<T, PeerError> {
-        result.inspect(|_| self.sent_bytes.inc_by(bytes as u64)).inspect_err(|_| self.failures.inc())
+/// Counts the bytes of a request unless it fails. That includes a request whose response nobody waits for: a follower
+/// often applies a forwarded write before the leader responds.
+struct SentBytes<'a> {
+    peer: &'a Peer,
+    bytes: usize,
+}
+
+impl SentBytes<'_> {
+    fn finish<T>(mut self, result: Result<T, PeerError>) -> Result<T, PeerError> {
+        if result.is_err() {
+            self.bytes = 0;
+            self.peer.failures.inc();
+        }
+        result
+    }
+}
+
+impl Drop for SentBytes<'_> {
+    fn drop(&mut self) {
+        self.peer.sent_bytes.inc_by(self.bytes as u64);
     }
 }
 

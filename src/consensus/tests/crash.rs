@@ -19,6 +19,7 @@ use crate::{
             scratch,
         },
     },
+    members::FEATURE_LEVEL,
     metrics::Metrics,
     mvcc::Store,
     proto::{etcdserverpb as pb, revgatepb::internal_raft_request::Request},
@@ -39,7 +40,9 @@ fn request(step: u64) -> Request {
     if step % 4 == 3 {
         return Request::DeleteRange(pb::DeleteRangeRequest { key: key(step - 1).into(), ..Default::default() });
     }
-    put(&key(step), &format!("{step}{}", "v".repeat((step * 97 % 700) as usize)))
+    // The log has the larger values in compressed form.
+    let bytes = if step % 4 == 1 { 2_100 } else { step * 97 % 700 };
+    put(&key(step), &format!("{step}{}", "v".repeat(bytes as usize)))
 }
 
 /// Returns the expected values of all keys after `steps` steps.
@@ -157,6 +160,7 @@ async fn try_work(disk: &SimDisk, dir: &Path) -> Result<(), String> {
 }
 
 async fn propose_all(member: &Member, disk: &SimDisk) -> Result<(), String> {
+    member.propose(Request::FeatureLevelSet(FEATURE_LEVEL)).await?;
     for group in 0..GROUPS {
         let first = disk.expected_steps().next_step();
         let steps: Vec<u64> = (first..first + 1 + group % 3).collect();

@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod admission;
+mod compression;
 mod crash;
 mod fixture;
 mod log_suite;

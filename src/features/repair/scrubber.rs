@@ -14,7 +14,7 @@ use crate::{
     wal::WalError,
 };
 
-/// Time from the start of a member to its first scrub. The start itself has verified the data file.
+/// Time from the start of a member to its first scrub. A start with a saved index has not verified the records.
 const FIRST_SCRUB_DELAY: Duration = Duration::from_secs(60);
 /// Interval at which an idle scrubber looks for damage whose keys are not known yet.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);

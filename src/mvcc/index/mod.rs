@@ -67,6 +67,23 @@ impl Part {
     }
 }
 
+/// Builds an index from keys that arrive one at a time, in ascending order.
+#[derive(Debug, Default)]
+pub(super) struct IndexBuilder(tree::Leaves);
+
+impl IndexBuilder {
+    /// Adds a key with all its states, oldest first.
+    pub(super) fn push(&mut self, key: &[u8], states: &[KeyState]) {
+        if let Some(history) = KeyIndex::from_states(states.iter().copied()) {
+            self.0.push(key, history);
+        }
+    }
+
+    pub(super) fn finish(self) -> Index {
+        Index::from_parts(std::iter::once(Part(self.0.finish())))
+    }
+}
+
 fn start_bytes(totals: &Totals) -> u64 {
     let Usage { bytes, history_bytes, .. } = totals.usage();
     let large_pairs = totals.revisions.min((bytes + history_bytes) / LARGE_PAIR_BYTES_MIN);

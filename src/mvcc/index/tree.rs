@@ -408,22 +408,37 @@ fn collapse(root: &mut Node) {
 
 /// Builds full leaves. The keys must be sorted and unique.
 pub(super) fn leaves<'k>(keys: impl Iterator<Item = (&'k [u8], KeyIndex)>) -> Level {
-    let (mut level, mut leaf) = (Level::default(), Leaf::default());
-    for (key, value) in keys {
-        if leaf.values.len() == NODE_ITEMS_MAX {
-            level.push(Node::Leaf(std::mem::take(&mut leaf)));
+    let mut leaves = Leaves::default();
+    keys.for_each(|(key, value)| leaves.push(key, value));
+    leaves.finish()
+}
+
+/// Builds full leaves from keys that arrive one at a time, sorted and unique.
+#[derive(Debug, Default)]
+pub(super) struct Leaves {
+    level: Level,
+    last: Leaf,
+}
+
+impl Leaves {
+    pub(super) fn push(&mut self, key: &[u8], value: KeyIndex) {
+        if self.last.values.len() == NODE_ITEMS_MAX {
+            self.level.push(Node::Leaf(std::mem::take(&mut self.last)));
         }
-        if leaf.values.is_empty() {
-            level.bounds.push(key.into());
-            leaf.values.reserve_exact(NODE_ITEMS_MAX);
+        if self.last.values.is_empty() {
+            self.level.bounds.push(key.into());
+            self.last.values.reserve_exact(NODE_ITEMS_MAX);
         }
-        leaf.keys.push(key);
-        leaf.values.push(value);
+        self.last.keys.push(key);
+        self.last.values.push(value);
     }
-    if !leaf.values.is_empty() {
-        level.push(Node::Leaf(leaf));
+
+    pub(super) fn finish(mut self) -> Level {
+        if !self.last.values.is_empty() {
+            self.level.push(Node::Leaf(self.last));
+        }
+        self.level
     }
-    level
 }
 
 /// Builds a tree of full branches over leaves, which must be in key order.

@@ -45,7 +45,7 @@ fn reopen(store: &Store, path: &Path) -> Result<Store, MvccError> {
     Ok(open_on(Arc::new(RealDisk), path, options())?.0)
 }
 
-fn scrub(store: &Store) -> Result<(), MvccError> {
+pub(super) fn scrub(store: &Store) -> Result<(), MvccError> {
     let mut scrub = FileScrub::new();
     while scrub.step(store, 5_000)?.is_some() {}
     Ok(())
@@ -55,7 +55,7 @@ fn damaged_keys(store: &Store) -> Vec<Bytes> {
     store.find_damaged_keys(&|| false).unwrap().first
 }
 
-fn snapshot(store: &Store) -> Result<Vec<u8>, MvccError> {
+pub(super) fn snapshot(store: &Store) -> Result<Vec<u8>, MvccError> {
     let file = store.snapshot()?;
     let mut bytes = vec![0; file.size_bytes() as usize];
     for (number, part) in bytes.chunks_mut(10_000).enumerate() {

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that fails panics")]
 
+mod arriving_keys;
 mod checksums;
 mod compaction;
 mod concurrency;
@@ -16,6 +17,7 @@ mod model;
 mod pressure;
 mod reclaim;
 mod restore_in_order;
+mod saved_index;
 mod scale;
 mod semantics;
 mod spans;

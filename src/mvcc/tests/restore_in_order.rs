@@ -4,30 +4,44 @@ use super::{
     checksums::{commit, compact, damage},
     *,
 };
-use crate::mvcc::{key_scan::IndexMemory, restore::open_within};
+use crate::mvcc::{
+    key_scan::IndexMemory,
+    restore::{Contents, open_within},
+};
+
+pub(super) fn open_file(path: &Path) -> bolt::Db {
+    bolt::Db::open(Arc::new(RealDisk), path, &bolt::Options { map_bytes_max: MAP_BYTES_MAX }).unwrap()
+}
+
+pub(super) fn restored(path: &Path, memory: IndexMemory) -> String {
+    describe(&open_within(&open_file(path), memory).unwrap())
+}
 
 /// Returns everything that a start derives from bucket `key`, as text.
-fn restored(path: &Path, memory: IndexMemory) -> String {
-    let db = bolt::Db::open(Arc::new(RealDisk), path, &bolt::Options { map_bytes_max: MAP_BYTES_MAX }).unwrap();
-    let contents = open_within(&db, memory).unwrap();
+pub(super) fn describe(contents: &Contents) -> String {
     let states = Vec::from_iter((0..300).map(|key| contents.index.states(format!("key-{key}").as_bytes())));
     let (index, leases) = (&contents.index, &contents.restored.lease_attachments);
     let figures = (index.len(), index.live_len(), index.start_bytes(), contents.last_put);
     format!("{states:?} {leases:?} {figures:?} {:?} {:?}", contents.key_sums, contents.damage)
 }
 
+/// Puts and deletes 300 keys at random, some with leases.
+pub(super) fn write_at_random(store: &Store, seed: u64, count: usize) {
+    let mut random = fastrand::Rng::with_seed(seed);
+    for number in 0..count {
+        let key = format!("key-{}", random.u32(..300));
+        match random.u8(..4) {
+            0 => delete(store, &key),
+            _ => put_leased(store, &key, &format!("<{number}>").repeat(random.usize(1..300)), random.i64(0..3)),
+        };
+    }
+}
+
 #[test]
 fn both_methods_restore_the_same_keys_leases_sums_and_damage() {
     for seed in 0..8 {
-        let mut random = fastrand::Rng::with_seed(seed);
         let (_dir, path, store) = fresh();
-        for number in 0..2_000 {
-            let key = format!("key-{}", random.u32(..300));
-            match random.u8(..4) {
-                0 => delete(&store, &key),
-                _ => put_leased(&store, &key, &format!("<{number}>").repeat(random.usize(1..300)), random.i64(0..3)),
-            };
-        }
+        write_at_random(&store, seed, 2_000);
         let last_put = put(&store, "key-0", "the last value");
         delete(&store, "key-0");
         commit(&store);

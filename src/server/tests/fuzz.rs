@@ -49,6 +49,7 @@ fn parsers_keep_their_properties() {
     mutate("stream", 10_000, fuzz::request_stream);
     mutate("headers", 10_000, fuzz::headers);
     mutate("frames", 10_000, fuzz::frames);
+    mutate("entry", 5_000, fuzz::entry);
     mutate("kubernetes", 10_000, kubernetes_object);
 }
 

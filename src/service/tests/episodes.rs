@@ -90,7 +90,13 @@ pub(super) async fn run() -> Arc<Cluster> {
 
 /// Returns a value that no other write has.
 fn unique_value(bytes: usize) -> String {
-    format!("{:x}{}", fastrand::u64(..), "x".repeat(bytes))
+    format!("{:x}{}", fastrand::u64(..), noise(bytes))
+}
+
+/// Returns text that is not worth compressing, so that it takes its size in the log and on a link.
+pub(super) fn noise(bytes: usize) -> String {
+    let mut random = fastrand::Rng::with_seed(1);
+    (0..bytes).map(|_| char::from(random.u8(..128))).collect()
 }
 
 impl Cluster {

@@ -21,7 +21,7 @@ const NOTICED_MAX: Duration = Duration::from_secs(1);
 /// Puts a large value twice, and returns the outcome of the second put.
 async fn put_twice(cluster: &Cluster, member: &Member) -> Result<i64, ApiError> {
     // The checks of the simulation need a new value for each write.
-    let value = || fastrand::u64(..).to_string() + &"v".repeat(100_000);
+    let value = || fastrand::u64(..).to_string() + &super::episodes::noise(100_000);
     member.put("large", &value()).await?;
     cluster.run_for(NOTICED_MAX).await;
     member.put("large", &value()).await

@@ -202,8 +202,8 @@ fn only_permitted_writes_of_followers_ask_the_leader_for_space() {
         }
         let batch = |user: &str, request: Request| {
             let identity = Identity { user: user.into(), revision: leader.state.auth.revision() };
-            CommandBatch { commands: vec![command(Some(identity), request).encode_to_vec().into()], id: 1 }
-                .encode_to_vec()
+            let commands = vec![command(Some(identity), request).encode_to_vec().into()];
+            bytes::Bytes::from(CommandBatch { commands, id: 1 }.encode_to_vec())
         };
         let put = || Request::Put(pb::PutRequest { key: "key".into(), value: "value".into(), ..Default::default() });
         let delete = Request::DeleteRange(DeleteRangeRequest { key: "key".into(), ..Default::default() });
@@ -213,7 +213,7 @@ fn only_permitted_writes_of_followers_ask_the_leader_for_space() {
         for member in [&leader, &followers[0]] {
             member.consensus.set_disk_full(Some(1 << 20));
         }
-        for passing in [batch("guest", put()), batch("root", delete), b"malformed".to_vec()] {
+        for passing in [batch("guest", put()), batch("root", delete), "malformed".into()] {
             assert!(core.admit_forwarded(&passing).is_ok());
         }
         assert!(followers[0].services.core.admit_forwarded(&batch("root", put())).is_ok(), "it is not the leader");

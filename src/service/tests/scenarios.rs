@@ -376,12 +376,26 @@ fn the_leader_refuses_an_unknown_command() {
 fn a_follower_refuses_a_damaged_snapshot() {
     scenario(3, async |_, leader, followers| {
         use sha2::{Digest as _, Sha256};
-        let (term, data) = (leader.consensus.term(), vec![7; 20_000]);
-        for (sha256, symptom) in [(vec![0; 32], "SHA-256"), (Sha256::digest(&data).to_vec(), "incoming-")] {
+        let (term, plain) = (leader.consensus.term(), vec![0; 20_000]);
+        let packed = |bytes: usize, flipped: u8| {
+            let mut frame = crate::compression::Compressor::default().compress(&vec![7; bytes]).unwrap();
+            *frame.last_mut().unwrap() ^= flipped;
+            crate::proto::privatepb::PackedChunk { data: frame.into(), is_compressed: true, leaves: vec![u64::MAX] }
+                .encode_to_vec()
+        };
+        for (data, is_hashed, symptom) in [
+            (plain.clone(), false, "SHA-256"),
+            (plain, true, "incoming-"),
+            (packed(20_000, 0), false, "SHA-256"),
+            (packed(20_000, 0), true, "incoming-"),
+            (packed(20_000, 1), true, "compressed data is damaged"),
+            (packed(2 << 20, 0), true, "are allowed"),
+        ] {
+            let sha256 = if is_hashed { Sha256::digest(&data).to_vec() } else { vec![0; 32] };
             let chunk = peerpb::SnapshotChunk {
                 vote: Some(peerpb::Vote { term, candidate: leader.id, committed: true }),
                 position: Some(peerpb::Position { term, index: 99 }),
-                data: data.clone().into(),
+                data: data.into(),
                 sha256: sha256.into(),
                 ..Default::default()
             };

@@ -202,7 +202,7 @@ fn a_snapshot_passes_a_link_on_which_a_chunk_takes_a_minute() {
     scenario(3, async |cluster, leader, followers| {
         let away = &followers[0];
         cluster.isolate(away.id);
-        leader.put("large", &"x".repeat(LARGE_VALUE_BYTES)).await.unwrap();
+        leader.put("large", &super::episodes::noise(LARGE_VALUE_BYTES)).await.unwrap();
         leader.consensus.purge_log().await.unwrap();
         cluster.run_for(5 * ELECTION_TIMEOUT).await;
         cluster.repair().await;

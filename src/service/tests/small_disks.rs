@@ -85,7 +85,8 @@ async fn write(cluster: Arc<Cluster>, puts: Arc<Mutex<Puts>>, bytes_max: usize, 
         };
         // Random names spread a range of keys over the whole file.
         let (key, bytes) = (format!("data/{:016x}", fastrand::u64(..)), fastrand::usize(bytes_max / 4..=bytes_max));
-        match member.put(&key, &(key.clone() + &"v".repeat(bytes))).await {
+        let filler = if bytes % 2 == 0 { "v".repeat(bytes) } else { super::episodes::noise(bytes) };
+        match member.put(&key, &(key.clone() + &filler)).await {
             Ok(_) => {
                 let mut puts = puts.lock();
                 puts.accepted.insert(key, bytes);

@@ -1,5 +1,6 @@
 //! Tests of clusters of real processes.
 
+mod compression;
 mod damage;
 mod faults;
 mod harness;
@@ -115,7 +116,7 @@ fn a_member_catches_up_by_snapshot_and_keeps_its_identity() {
     cluster.isolate(away);
     let revision = cluster.put(writer, "key", "missed");
     // These transactions fill the log, but not the data file.
-    let filler = json!({"failure": [{"request_put": {"key": base64("unused"), "value": base64([0; 100_000])}}]});
+    let filler = json!({"failure": [{"request_put": {"key": base64("unused"), "value": base64(crate::support::noise(100_000))}}]});
     for member in (0..3).filter(|member| *member != away) {
         let dir = cluster.data_dir(member).join("member/wal");
         let first = fs::read_dir(dir)

@@ -23,7 +23,7 @@ impl Cluster {
 
     /// Sends a put once. It may time out before its transfer ends.
     fn offer(&self, member: usize, key: &str, value_bytes: usize) {
-        let put = json!({"key": base64(key), "value": base64(vec![7; value_bytes])});
+        let put = json!({"key": base64(key), "value": base64(crate::support::noise(value_bytes))});
         try_call(&mut self.client(member), "/v3/kv/put", &put);
     }
 }
@@ -61,7 +61,7 @@ fn a_follower_renews_a_key_while_it_is_behind() {
     cluster.network.cut.send_modify(|cut| _ = cut.insert((leader, 3 - leader - follower)));
     cluster.network.stalls.store(1, Relaxed);
     std::thread::scope(|scope| {
-        let (mut client, put) = (cluster.client(leader), vec![7; 1_000_000]);
+        let (mut client, put) = (cluster.client(leader), crate::support::noise(1_000_000));
         scope.spawn(move || assert_eq!(client.request("PUT", "/kv/large", &put).unwrap().status, 201));
         wait_until("a stall", WAIT_MAX, || (cluster.network.stalls.load(Relaxed) == 0).then_some(()));
         cluster.reconnect();

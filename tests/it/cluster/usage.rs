@@ -38,7 +38,7 @@ fn miss_and_install_snapshot(cluster: &Cluster, change: impl FnOnce(usize)) -> u
     cluster.isolate(away);
     change(writer);
     // These transactions fill the log, but change no key.
-    let filler = json!({"failure": [{"request_put": {"key": base64("unused"), "value": base64([0; 100_000])}}]});
+    let filler = json!({"failure": [{"request_put": {"key": base64("unused"), "value": base64(crate::support::noise(100_000))}}]});
     let newest_segments = Vec::from_iter((0..3).filter(|member| *member != away).map(|member| {
         let files = fs::read_dir(cluster.data_dir(member).join("member/wal")).unwrap().map(|file| file.unwrap().path());
         files.filter(|path| path.extension().is_some_and(|end| end == "wal")).max().unwrap()

@@ -8,7 +8,11 @@ use super::{
     damage::{BALANCE, damage, data_file},
     harness::Cluster,
 };
-use crate::{files::revgate, full_disk::SmallDisk};
+use crate::{
+    files::revgate,
+    full_disk::SmallDisk,
+    support::{base64, noise},
+};
 
 /// Starts three members with 4 MB of data. Member 2 has a file system of its own at a path in its data dir.
 fn with_volume(path: &str) -> (Cluster, SmallDisk) {
@@ -22,7 +26,7 @@ fn with_volume_after(path: &str, step: impl FnOnce(&mut Cluster)) -> (Cluster, S
     cluster.start_all();
     cluster.put(0, "account", BALANCE);
     step(&mut cluster);
-    (0..40).for_each(|number| _ = cluster.put(0, &number.to_string(), &"x".repeat(100_000)));
+    (0..40).for_each(|number| _ = cluster.put(0, &number.to_string(), &base64(noise(75_000))));
     cluster.wait_for_file(2);
     (cluster, disk)
 }

@@ -43,3 +43,10 @@ pub(crate) fn reserve_port(address: SocketAddr) -> TcpSocket {
     socket.bind(address).unwrap();
     socket
 }
+
+/// Returns bytes that do not compress, so that they take their size in the log.
+pub(crate) fn noise(bytes: usize) -> Vec<u8> {
+    let mut noise = vec![0; bytes];
+    fastrand::Rng::with_seed(1).fill(&mut noise);
+    noise
+}

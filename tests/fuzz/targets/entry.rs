@@ -1,0 +1,5 @@
+//! Decodes the commands of a log entry, which may be compressed.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| revgate::api::fuzz::entry(data));
