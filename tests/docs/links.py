@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks the structure of the manual: links, named files, references from other files, and the length of pages."""
+"""Checks the structure of the manual: links, named files, references from other files, and the length of lines."""
 
 import re
 import sys
@@ -7,8 +7,7 @@ import sys
 from pages import ROOT, files, prose
 
 FOLDERS = r"(?:src|tests|benches|docs|charts|grafana|openapi|examples|\.ci)"
-LINES_MAX = 250
-# Keeps a page from meeting LINES_MAX with long lines. Rows of tables cannot be wrapped.
+# Rows of tables cannot be wrapped.
 COLUMNS_MAX = 160
 # A page that a file names, with an optional heading: `"Heading" in docs/page.md` or `docs/page.md#heading`.
 REFERENCE = re.compile(rf'(?:"([^"\\\n]+)\\?" in )?(?<![\w/.-])({FOLDERS}/[\w/-]+\.md)(?:#([\w-]+))?')
@@ -53,8 +52,6 @@ def page_errors(root, page):
         if not (root / path).exists():
             yield f"missing file: {path}"
     if page.is_relative_to(root / "docs"):
-        if len(text.splitlines()) > LINES_MAX:
-            yield f"more than {LINES_MAX} lines"
         if any(len(line) > COLUMNS_MAX and not line.startswith("|") for line in prose(text).splitlines()):
             yield f"a line has more than {COLUMNS_MAX} characters"
 

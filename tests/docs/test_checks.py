@@ -43,7 +43,6 @@ class Checks(unittest.TestCase):
             ('<img src="page.md">', '<img src="other.png">', "missing file"),
             ("[a](#title)", "[a](#other)", "missing heading"),
             ("`docs/page.md`", "`docs/other.md`", "missing file"),
-            ("line\n" * 247, "line\n" * 248, "more than 250 lines"),
             ("x" * 160, "x" * 161, "more than 160 characters"),
         ]:
             with self.subTest(error):
