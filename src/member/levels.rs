@@ -87,6 +87,8 @@ impl Core {
         }
         if level > before {
             self.propose_own(Command::FeatureLevelSet(level)).await?;
+            // An older release then names the level, before it fails on an entry that it cannot decode.
+            self.flush().await?;
             if is_new {
                 tracing::info!(feature_level = level, "raised the feature level of the cluster");
             } else {

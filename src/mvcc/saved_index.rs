@@ -126,6 +126,9 @@ pub(super) fn load(file: &IndexFile<'_>, wanted: &KeysWanted<'_>) -> Option<(Key
             tracing::info!(keys = keys.index.len(), took = ?started.elapsed(), "loaded the saved key index")
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+            tracing::info!(reason = "it is incomplete", "ignored the saved key index, reading the data file");
+        }
         Err(reason) => tracing::info!(%reason, "ignored the saved key index, reading the data file"),
     }
     file.remove();

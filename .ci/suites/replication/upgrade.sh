@@ -22,8 +22,8 @@ end_of_setup
 for program in "${programs[@]}"; do
     echo "upgrade from $program"
     # The test of the hold needs a single member that begins at feature level 1.
-    count=2 filter=cluster::upgrade::
-    if [[ " ${LATER_RELEASES[*]} " = *" ${program##*-} "* ]]; then count=1 filter+=an_upgrade; fi
+    count=3 filter=cluster::upgrade::
+    if [[ " ${LATER_RELEASES[*]} " = *" ${program##*-} "* ]]; then count=2 filter+=an_upgrade; fi
     REVGATE_TEST_BINARY="$REVGATE" REVGATE_OLD_BINARY="$program" \
         run_cargo_tests "$count" .ci/cargo test --locked --test it "$filter" -- --ignored --show-output
 done

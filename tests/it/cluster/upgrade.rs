@@ -86,6 +86,19 @@ fn a_hold_outlasts_a_restart_and_ends_with_a_command_that_says_so() {
 }
 
 #[test]
+#[ignore = "needs a released program: .ci/run upgrade"]
+fn an_upgraded_store_is_refused_by_its_feature_level_even_after_a_kill() {
+    let mut cluster = Cluster::start(1, &["--backend-batch-interval=60s"]);
+    cluster.put(0, "key", &"compressible".repeat(1_000));
+    cluster.kill(0);
+    cluster.program = Some(released());
+    cluster.spawn(0);
+    cluster.wait_for_output(0, "failed to start");
+    let output = cluster.members[&0].output();
+    assert!(output.contains("install the newer version again"), "{output}");
+}
+
+#[test]
 fn a_new_store_starts_at_the_highest_level() {
     let cluster = Cluster::start(1, &[]);
     wait_until("the level", WAIT_MAX, || {
