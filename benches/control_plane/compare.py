@@ -10,8 +10,9 @@ import sys
 from collections import defaultdict
 from pathlib import Path
 
-from control_plane import limits, load, operations
 from disks.volume import workshop
+
+from control_plane import limits, load, operations
 
 LIMITS = [limits.cpu, limits.volume, limits.encrypted, limits.network, limits.large]
 PARTS = {part.__name__: part for part in (*LIMITS, operations.operations, operations.upgrade)}

@@ -11,13 +11,14 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from control_plane import load
 from disks.stores import servers, start
 from disks.volume import Volume
 from infrastructure.cloud_volume import cpu_limit
 from kit.client import Client, revision_of, until
 from kit.launcher import Member, form_cluster, start_all
 from large_store.members import data_file, repeating
+
+from control_plane import load
 
 Figures = Iterator[tuple[str, float]]
 TASK_SECONDS_MAX = 1_800
@@ -55,7 +56,8 @@ def service(report: load.Report) -> Figures:
 def cpu(root: Path, command: list[str], options: argparse.Namespace) -> Figures:
     """Sends the load of 30,000 nodes to a member with a fifth of a core."""
     with cpu_limit(0.2) as launcher, members_in(root, command, 1) as [member]:
-        assert member.run().child
+        member.run()
+        assert member.child
         with load.running([member], options.seconds, nodes=30_000, churn=150, pods=4_000, stored_nodes=500) as report:
             (Path(launcher[-1]) / "cgroup.procs").write_text(str(member.child.pid))
     yield from service(report)
@@ -137,10 +139,12 @@ def large(root: Path, command: list[str], options: argparse.Namespace) -> Figure
         first.stop()
         evict(path)
         began = time.monotonic()
-        assert first.start().wait_ready(first.is_ready, TASK_SECONDS_MAX).child
+        first.start().wait_ready(first.is_ready, TASK_SECONDS_MAX)
+        assert first.child
         yield "start after a clean stop, s", time.monotonic() - began
-        counters = dict(line.split(": ") for line in Path(f"/proc/{first.child.pid}/io").read_text().splitlines())
-        yield "share of the data file that it reads", int(counters["read_bytes"]) / path.stat().st_size
+        counters = Path(f"/proc/{first.child.pid}/io").read_text().split()
+        read_bytes = int(counters[counters.index("read_bytes:") + 1])
+        yield "share of the data file that it reads", read_bytes / path.stat().st_size
 
         # Every program sends its file from the page cache.
         with path.open("rb", 0) as file:

@@ -43,7 +43,7 @@ def fill(members: Sequence[Member], **options: object) -> Report:
 
 @contextlib.contextmanager
 def running(members: Sequence[Member], seconds: int | None, **options: object) -> Iterator[Report]:
-    """Enters after the fill. Leaves after `seconds` of load, or ends the load if that is None. The report is then full."""
+    """Enters after the fill. Leaves after `seconds` of load, or at once if that is None, and fills the report."""
     report: Report = {}
     arguments = command(members, options | {"seconds": seconds or 1_000_000})
     with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as process:

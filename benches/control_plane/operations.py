@@ -9,11 +9,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from control_plane import load
-from control_plane.limits import TASK_SECONDS_MAX, Figures, service
 from disks.volume import run
 from kit.client import fetch, fetch_json, until
 from kit.launcher import HOST, Member, form_cluster, openssl
+
+from control_plane import load
+from control_plane.limits import TASK_SECONDS_MAX, Figures, service
 
 # Each step is followed by a compaction, and by load on the returned member.
 SETTLE_SECONDS = 10
@@ -44,7 +45,8 @@ def create_certificate(root: Path) -> tuple[Path, list[str]]:
     signed: list[str | Path] = ["-CA", authority, "-CAkey", authority_key]
     openssl(*new, "-subj", "/CN=member", *extensions, *signed, "-keyout", key, "-out", certificate)
     files = [f"cert-file={certificate}", f"key-file={key}"]
-    return authority, [f"--{side}{file}" for side in ("", "peer-") for file in files] + [f"--peer-trusted-ca-file={authority}"]
+    flags = [f"--{side}{file}" for side in ("", "peer-") for file in files]
+    return authority, [*flags, f"--peer-trusted-ca-file={authority}"]
 
 
 @contextlib.contextmanager

@@ -73,7 +73,7 @@ impl ClosedStore {
         let bytes_max = self.shared.space.cache_bytes_max();
         let mut blocks = Blocks { writer: file.create(&tx)?, content: vec![KEYS], bytes_max, deadline };
         let mut outcome = Ok(());
-        revisions.index.visit_states(&mut |key, states| {
+        revisions.index.visit_states(|key, states| {
             let lease = if states.last().is_some_and(KeyState::is_leased) { lease_of(key) } else { 0 };
             put_numbers(&mut blocks.content, [key.len() as u64, states.len() as u64, lease.cast_unsigned()]);
             blocks.content.extend_from_slice(key);

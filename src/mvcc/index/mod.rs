@@ -206,7 +206,7 @@ impl Index {
     }
 
     /// Visits all keys in order until `visit` breaks, each with its states, oldest first.
-    pub(super) fn visit_states(&self, visit: &mut dyn FnMut(&[u8], &[KeyState]) -> ControlFlow<()>) {
+    pub(super) fn visit_states(&self, mut visit: impl FnMut(&[u8], &[KeyState]) -> ControlFlow<()>) {
         let all = (Bound::Unbounded, Bound::Unbounded);
         let _ =
             walk::scan(&self.root, all, Direction::Ascending, i64::MIN, &mut |key, index| visit(key, index.states()));
