@@ -136,16 +136,6 @@ def large(root: Path, command: list[str], options: argparse.Namespace) -> Figure
         form_cluster([first])
         values_bytes = load.fill([first.run()], pods=int(options.gigabytes * 1e9 / load.POD_BYTES))["bytes"]
         path = data_file(first)
-        first.stop()
-        evict(path)
-        began = time.monotonic()
-        first.start().wait_ready(first.is_ready, TASK_SECONDS_MAX)
-        assert first.child
-        yield "start after a clean stop, s", time.monotonic() - began
-        counters = Path(f"/proc/{first.child.pid}/io").read_text().split()
-        read_bytes = int(counters[counters.index("read_bytes:") + 1])
-        yield "share of the data file that it reads", read_bytes / path.stat().st_size
-
         # Every program sends its file from the page cache.
         with path.open("rb", 0) as file:
             while file.read(1 << 20):
@@ -159,3 +149,14 @@ def large(root: Path, command: list[str], options: argparse.Namespace) -> Figure
         yield "a new member, s", time.monotonic() - began
         yield "CPU time of both members for it, s", first.cpu_seconds() - before + second.cpu_seconds()
         yield "bytes to it for each byte of values", sent_bytes(first, second) / values_bytes
+
+        second.kill()
+        first.stop()
+        evict(path)
+        began = time.monotonic()
+        first.start().wait_ready(first.is_ready, TASK_SECONDS_MAX)
+        assert first.child
+        yield "start after a clean stop, s", time.monotonic() - began
+        counters = Path(f"/proc/{first.child.pid}/io").read_text().split()
+        read_bytes = int(counters[counters.index("read_bytes:") + 1])
+        yield "share of the data file that it reads", read_bytes / path.stat().st_size
