@@ -145,7 +145,9 @@ def large(root: Path, command: list[str], options: argparse.Namespace) -> Figure
         form_cluster([first, second])
         second.command.append("--initial-cluster-state=existing")
         wanted, began, before = revision(first), time.monotonic(), first.cpu_seconds()
-        wait_for_revision(second.start(), wanted)
+        # Without a further entry after its snapshot, a new member of etcd can refuse its own announcement for ever.
+        with repeating(lambda: Client(first.port).put("heartbeat"), 0.2):
+            wait_for_revision(second.start(), wanted)
         yield "a new member, s", time.monotonic() - began
         yield "CPU time of both members for it, s", first.cpu_seconds() - before + second.cpu_seconds()
         yield "bytes to it for each byte of values", sent_bytes(first, second) / values_bytes
