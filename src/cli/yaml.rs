@@ -10,6 +10,7 @@ use saphyr_parser::{Parser, ScanError, Span, StrInput, Tag};
 
 /// Key whose value contributes the keys that the section does not have itself.
 pub(super) const MERGE_KEY: &str = "<<";
+pub(super) const SEVERAL_DOCUMENTS: &str = "a file with several YAML documents is not supported";
 pub(super) const UNSUPPORTED_TAG: &str = "of the tags, only !!str, !!int, !!float and !!bool are supported";
 
 /// An error in a file, with the line number if it concerns a line.
@@ -36,19 +37,42 @@ pub(super) fn invalid<T>(line: usize, problem: impl Into<String>) -> Result<T, F
 pub(super) struct Events<'text> {
     parser: Parser<'text, StrInput<'text>>,
     text: &'text str,
+    /// Line and column of the end of the text.
+    end: (usize, usize),
 }
 
 impl<'text> Events<'text> {
     pub(super) fn new(text: &'text str) -> Events<'text> {
-        Events { parser: Parser::new_from_str(text), text }
+        let last_line = text.rsplit('\n').next().unwrap_or_default();
+        let end = (text.split('\n').count(), last_line.chars().count());
+        Events { parser: Parser::new_from_str(text), text, end }
     }
 
     /// Returns the next event and its line.
     pub(super) fn next(&mut self) -> Result<(Event<'text>, usize), FileError> {
         match self.parser.next_event() {
-            Some(Ok((event, Span { start, .. }))) => Ok((event, start.line())),
+            Some(Ok((mut event, span))) => {
+                if let Event::Scalar(value, ScalarStyle::Literal | ScalarStyle::Folded, ..) = &mut event
+                    && self.has_added_line_break(value, span)
+                {
+                    value.to_mut().pop();
+                }
+                Ok((event, span.start.line()))
+            }
             Some(Err(error)) => invalid(faulty_line(&error, self.text), format!("is not YAML: {}", error.info())),
             None => Ok((Event::StreamEnd, 0)),
+        }
+    }
+
+    /// Returns true if the parser has ended a block scalar with a line break that the text lacks. libyaml adds none.
+    fn has_added_line_break(&self, value: &str, span: Span) -> bool {
+        if (span.end.line(), span.end.col()) != self.end || span.end.col() == 0 || !value.ends_with('\n') {
+            return false;
+        }
+        match value.trim_end_matches('\n') {
+            // The span begins in the line of the indicator, whose break is no part of the value.
+            "" => value.len() >= span.end.line() - span.start.line(),
+            _ => span.end.col() >= span.start.col(),
         }
     }
 
@@ -78,7 +102,7 @@ impl<'text> Events<'text> {
     pub(super) fn end(&mut self) -> Result<(), FileError> {
         match self.next_document()? {
             None => Ok(()),
-            Some((_, line)) => invalid(line, "a file with several YAML documents is not supported"),
+            Some((_, line)) => invalid(line, SEVERAL_DOCUMENTS),
         }
     }
 }

@@ -3,6 +3,8 @@
 //! Variables in values stay text. The libraries for this format replace them, also with those of the process. Errors
 //! never show a value, because such files contain secrets.
 
+use std::collections::HashMap;
+
 use super::tree::{Field, Node};
 use crate::cli::{
     output,
@@ -47,7 +49,18 @@ pub(super) fn parse(text: &str) -> Result<Vec<Field>, FileError> {
     if let Some(line) = first_variable {
         output::warn(format!("line {line}: variables such as ${{NAME}} are not replaced, and stay text"));
     }
-    Ok(fields)
+    Ok(last_of_each_name(fields))
+}
+
+/// Lets the last value of a name win, as shells do.
+fn last_of_each_name(mut fields: Vec<Field>) -> Vec<Field> {
+    let last_lines: HashMap<String, usize> = fields.iter().map(|field| (field.name.clone(), field.line)).collect();
+    let replaced = Vec::from_iter(fields.extract_if(.., |field| last_lines[&field.name] != field.line));
+    if let Some(Field { name, line, .. }) = replaced.first() {
+        let others = if replaced.len() > 1 { format!(", like {} more", replaced.len() - 1) } else { String::new() };
+        output::warn(format!("line {}: {name} replaces its value of line {line}{others}", last_lines[name]));
+    }
+    fields
 }
 
 fn has_variable(value: &str) -> bool {

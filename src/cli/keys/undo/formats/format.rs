@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::Path};
 use clap::ValueEnum;
 use serde_json::value::RawValue;
 
-use super::json::explain;
+use super::{json::explain, json_comments};
 use crate::cli::output;
 
 /// A format of `revgate import`.
@@ -14,7 +14,8 @@ pub(in crate::cli::keys::undo) enum Format {
     /// Entries with `key` and `value`, from `revgate export` or the console.
     #[value(alias = "jsonl", alias = "ndjson")]
     Export,
-    /// An object of names and values. Nested objects become folders.
+    /// An object of names and values. Nested objects become folders. Comments and trailing commas are allowed.
+    #[value(alias = "jsonc")]
     Json,
     /// Names and values. Nested mappings become folders.
     #[value(alias = "yml")]
@@ -38,6 +39,18 @@ impl Format {
     /// Returns the format of a file. If the content decides that values are decoded, says so, or fails if the
     /// import `deletes`.
     pub(in crate::cli::keys::undo) fn of(path: &Path, text: &str, deletes: bool) -> Result<Format, String> {
+        Format::of_plain(path, text, deletes).or_else(|error| match json_comments::remove(text) {
+            // Only settings may have comments.
+            Ok(plain) if plain != text => match Format::of_plain(path, &plain, deletes)? {
+                Format::Json => Ok(Format::Json),
+                _ => Err(error),
+            },
+            Err(unclosed) if text.trim_start().starts_with(['{', '/']) => Err(unclosed.to_string()),
+            _ => Err(error),
+        })
+    }
+
+    fn of_plain(path: &Path, text: &str, deletes: bool) -> Result<Format, String> {
         let mut values = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
         let is_bracketed = text.trim_start().starts_with(['{', '[']);
         match (values.next(), Format::of_name(path)) {
@@ -57,7 +70,7 @@ impl Format {
         let name = path.file_name()?.to_string_lossy().to_lowercase();
         match name.rsplit_once('.')?.1 {
             "yaml" | "yml" => Some(Format::Yaml),
-            "json" | "jsonl" | "ndjson" => Some(Format::Json),
+            "json" | "jsonc" | "jsonl" | "ndjson" => Some(Format::Json),
             // Also `.env.production`.
             _ => name.split('.').skip(1).any(|part| part == "env").then_some(Format::Env),
         }

@@ -8,14 +8,18 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
-use super::tree::{Field, Node, check_depth, check_fields};
+use super::{
+    json_comments,
+    tree::{Field, Node, check_depth, check_fields},
+};
 use crate::cli::{
     output::terminal,
     yaml::{FileError, invalid},
 };
 
-/// Parses an object of names and values.
+/// Parses an object of names and values. It may have comments and trailing commas.
 pub(super) fn parse(text: &str) -> Result<Vec<Field>, FileError> {
+    let text = &json_comments::remove(text)?;
     let mut lines = Lines::new(text);
     let root: &RawValue = document(text)?;
     let line = lines.of(root);
@@ -40,9 +44,9 @@ pub(super) fn explain(error: &serde_json::Error, text: &str) -> FileError {
         _ if error.is_eof() => format!("{}: the file is cut short, or lacks a bracket or a quote", cause(error)),
         Some('}' | ']') if before.trim_end().ends_with(',') => {
             before = before.trim_end();
-            "JSON has no comma before a closing bracket: remove it".into()
+            "this comma must not stand before a closing bracket: remove it".into()
         }
-        Some('/' | '#') => "JSON has no comments: remove this one".into(),
+        Some('/' | '#') => "only settings may have comments, which begin with // or /*: remove this one".into(),
         Some('`') => "the line belongs to Markdown: remove it".into(),
         Some(other) if !other.is_ascii() => format!("{}, but found {other:?}", cause(error)),
         _ => format!("{}: correct the JSON", cause(error)),

@@ -4,9 +4,11 @@ mod entries;
 mod env;
 mod format;
 mod json;
+mod json_comments;
 mod stores;
 mod tree;
 mod yaml;
+mod yaml_brackets;
 
 use base64_simd::STANDARD;
 

@@ -4,10 +4,13 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::value::RawValue;
 
-use super::tree::{Field, Node, check_depth, check_fields};
+use super::{
+    tree::{Field, Node, check_depth, check_fields},
+    yaml_brackets,
+};
 use crate::cli::yaml::{
-    Event, Events, FileError, MERGE_KEY, ScalarStyle, UNSUPPORTED_TAG, invalid, is_null, is_plain_type,
-    with_likely_cause,
+    Event, Events, FileError, MERGE_KEY, SEVERAL_DOCUMENTS, ScalarStyle, UNSUPPORTED_TAG, invalid, is_null,
+    is_plain_type, with_likely_cause,
 };
 
 /// Maximum size of all values that aliases repeat, in bytes. Aliases of aliases grow exponentially.
@@ -15,8 +18,9 @@ const ALIASED_BYTES_MAX: usize = 64 << 20;
 
 /// Parses a mapping of names and values.
 pub(super) fn parse(text: &str) -> Result<Vec<Field>, FileError> {
-    let mut reader = Reader { events: Events::new(text), anchors: HashMap::new(), aliased_bytes: 0 };
-    reader.document().map_err(|error| with_likely_cause(error, text))
+    let read = |text: &str| Reader { events: Events::new(text), anchors: HashMap::new(), aliased_bytes: 0 }.document();
+    let fields = read(text).or_else(|error| yaml_brackets::indent(text).map_or(Err(error), |text| read(&text)));
+    fields.map_err(|error| with_likely_cause(error, text))
 }
 
 struct Reader<'text> {
@@ -28,7 +32,7 @@ struct Reader<'text> {
 impl<'text> Reader<'text> {
     fn document(&mut self) -> Result<Vec<Field>, FileError> {
         let fields = if self.events.begin()? { self.mapping(0)? } else { Vec::new() };
-        self.events.end()?;
+        self.events.end().map_err(with_advice_on_documents)?;
         Ok(fields)
     }
 
@@ -99,6 +103,14 @@ impl<'text> Reader<'text> {
             }
         }
     }
+}
+
+fn with_advice_on_documents(mut error: FileError) -> FileError {
+    if error.problem == SEVERAL_DOCUMENTS {
+        error.problem += ". To select the first one, run: yq 'select(document_index == 0)' FILE | revgate import FOLDER/ - \
+                          --format yaml --yes. To split the file, run: csplit -z FILE '/^---/' '{*}'";
+    }
+    error
 }
 
 /// Converts a value without quotes. It is a number or a boolean only if JSON writes it the same way.
