@@ -11,6 +11,7 @@ use std::{
     fmt::Display,
     io::{self, IsTerminal, Write},
     process::ExitCode,
+    time::Duration,
 };
 
 use serde_json::Value;
@@ -19,6 +20,8 @@ use serde_json::Value;
 pub(super) const EXIT_FAILED: u8 = 1;
 /// Exit code for invalid flags, as in clap.
 pub(super) const EXIT_USAGE: u8 = 2;
+/// Time after which a long-running command repeats the warning about a lasting cause.
+pub(super) const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Writes bytes to standard output.
 pub(super) fn write(bytes: &[u8]) -> io::Result<()> {

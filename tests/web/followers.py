@@ -16,6 +16,7 @@ class Follower(Process):
 
     def __init__(self, store, proxy, *arguments):
         connection = ["--endpoint", proxy.url, "--user=alice:secret", "--command-timeout=2s"]
+        connection += getattr(proxy, "options", [])
         super().__init__([REVGATE, *arguments, *connection], store.directory / f"{arguments[0]}-{proxy.name}.log")
         self.keys, self.lock = {}, threading.Lock()
         with self.log.open("ab") as log:

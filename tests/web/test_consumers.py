@@ -12,12 +12,14 @@ import subprocess
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import urlsplit
 
 from followers import Sync, Watch
+from gateway import Gateway
 from kit.client import send
 from kit.launcher import HOST
 from mirror import Mirror
-from servers import NODE, REVGATE, ROOT, basic, call, cli, lines, run, until
+from servers import NODE, REVGATE, ROOT, Cluster, basic, call, cli, lines, run, until
 
 CONSUMERS = 10
 WEBSOCKET_GUID = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
@@ -54,8 +56,11 @@ class Campaign:
         self.is_over = threading.Event()
         # The last key that was written, and its value.
         self.newest = None
-        self.syncs = [Sync(store, proxy, self.unchecked.append) for proxy in self.proxies]
-        self.commands = [*self.syncs, *(Watch(store, proxy) for proxy in self.proxies)]
+        self.gateway = Gateway(store.directory, urlsplit(self.proxies[0].url).port)
+        self.gateway.url += "/store"
+        store.stack.callback(self.gateway.close)
+        self.syncs = [Sync(store, proxy, self.unchecked.append) for proxy in (*self.proxies, self.gateway)]
+        self.commands = [*self.syncs, *(Watch(store, proxy) for proxy in (*self.proxies, self.gateway))]
 
     def report(self, name, keys, revision, stale):
         if stale:
@@ -141,6 +146,48 @@ class Campaign:
             until(lambda: self.store.admin("kv/compaction", revision=revision), "the compaction")
             self.write()
 
+    def compaction_that_overtakes(self, _):
+        for sync in self.syncs:
+            sync.child.send_signal(signal.SIGSTOP)
+        # The changes exceed the buffers of the connections, and the queue of a stream.
+        for _ in range(100):
+            until(lambda: self.store.put("/app/large", "x" * 300_000), "a write succeeds")
+        until(lambda: self.store.put("/app/large"), "a write succeeds")
+        self.record(revision := self.write())
+        until(lambda: self.store.admin("kv/compaction", revision=revision), "the compaction")
+        for sync in self.syncs:
+            sync.child.send_signal(signal.SIGCONT)
+
+    @contextlib.contextmanager
+    def files_stay(self, warning):
+        """Checks that the `sync` behind the gateway warns, and keeps its files."""
+        sync = self.syncs[-1]
+        version, warnings = sync.current(), sync.log_text().count(warning)
+        yield
+        self.gateway.reconnect()
+        sync.wait_ready(lambda: sync.log_text().count(warning) > warnings)
+        assert sync.current() == version
+
+    def foreign_responses(self, _):
+        for status, warning in (404, "status 404"), (403, "status 403"), (502, "status 502"), (200, "invalid response"):
+            with self.files_stay(warning):
+                self.gateway.response = status, "<html>Not now</html>"
+            self.gateway.response = None
+            self.settle()
+
+    def renewed_certificates(self, _):
+        self.gateway.issue()
+        self.gateway.reconnect()
+
+    def empty_store(self, _):
+        with contextlib.ExitStack() as stack:
+            (directory := self.store.directory / f"empty-{len(self.history)}-{self.checked}").mkdir()
+            empty = Cluster(stack, directory, 1, [])
+            stack.callback(setattr, self.gateway, "target_port", self.gateway.target_port)
+            with self.files_stay("--allow-empty"):
+                self.gateway.target_port = urlsplit(empty.proxy("nginx").url).port
+        self.gateway.reconnect()
+
     def new_password(self, _):
         until(lambda: self.store.admin("auth/user/changepw", name="alice", password="secret"), "the change")
 
@@ -178,6 +225,7 @@ def test_every_state_that_a_consumer_calls_current_is_that_of_the_store(start):
     store.enable_auth("/app/")
     campaign = Campaign(store, int(os.environ.get("WEB_SEED", "1")))
     faults = ["restart", "partition", "freeze", "compaction", "new_password", "outage"]
+    faults += ["compaction_that_overtakes", "foreign_responses", "renewed_certificates", "empty_store"]
     faults = [*faults, "restore", "restore_that_overtakes"] * (25 if os.environ.get("REVGATE_CI_LONG") else 1)
     campaign.random.shuffle(faults)
     urls = [proxy.url for proxy in campaign.proxies]
@@ -201,7 +249,7 @@ def test_every_state_that_a_consumer_calls_current_is_that_of_the_store(start):
         sync.await_none(sync.leftovers)
         print(f"{sync.name}: {sync.versions} versions checked; {count} replaced ones at the end, and then none")
     print(f"the commands had left a lost member after {campaign.longest_failover:.1f} s at most")
-    assert [command.stop() for command in campaign.commands] == [0, 0, -signal.SIGTERM, -signal.SIGTERM]
+    assert [command.stop() for command in campaign.commands] == [0] * 3 + [-signal.SIGTERM] * 3
 
 
 class Replay(BaseHTTPRequestHandler):

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests what HTTP clients and browsers get, directly and behind nginx and haproxy. The long form has 200 faults instead of one
+# Tests what HTTP clients and browsers get, directly and behind nginx and haproxy. The long form has 300 faults instead of one
 # of each kind, and waits for idle timeouts and for a real Prometheus. WEB_SEED selects the faults.
 # It also runs the README and the tutorial as written.
 source "$(dirname "$0")/../../lib.sh"

@@ -81,7 +81,7 @@ pub(crate) fn write_key(entry: &mut Object<'_>, key: &[u8]) {
 }
 
 /// Writes bytes as a string under `text_name` if they are valid UTF-8, or else as base64 under `base64_name`.
-pub(super) fn data(object: &mut Object<'_>, [text_name, base64_name]: [&str; 2], bytes: &[u8]) {
+pub(crate) fn data(object: &mut Object<'_>, [text_name, base64_name]: [&str; 2], bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => write::string(object.name(text_name), text),
         Err(_) => write::bytes(object.name(base64_name), bytes),

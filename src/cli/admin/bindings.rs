@@ -9,7 +9,7 @@ use crate::{
         ROOT,
         oidc::{BINDING_PREFIX, service_account_subject},
     },
-    cli::client::{Client, ClientError, CommandError},
+    cli::client::{Client, CommandError},
     error::ApiError,
     proto::{authpb::UserAddOptions, etcdserverpb as pb},
 };
@@ -41,7 +41,7 @@ pub(super) async fn bind(client: &Client, role: String, subject: Subject) -> Res
     let (user, options) = (subject.user(), Some(UserAddOptions { no_password: true }));
     let add = pb::AuthUserAddRequest { name: user.clone(), options, ..Default::default() };
     match client.change("/v3/auth/user/add", &add).await {
-        Err(error) if is(&error, ApiError::UserExists) => {}
+        Err(error) if error.is(&ApiError::UserExists) => {}
         added => added?,
     }
     Ok(client.change("/v3/auth/user/grant", &pb::AuthUserGrantRoleRequest { user, role }).await?)
@@ -51,13 +51,9 @@ pub(super) async fn unbind(client: &Client, role: String, subject: Subject) -> R
     let name = subject.user();
     let revoke = pb::AuthUserRevokeRoleRequest { name: name.clone(), role: role.clone() };
     match client.change("/v3/auth/user/revoke", &revoke).await {
-        Err(error) if is(&error, ApiError::UserNotFound) || is(&error, ApiError::RoleNotGranted) => {
+        Err(error) if error.is(&ApiError::UserNotFound) || error.is(&ApiError::RoleNotGranted) => {
             Err(CommandError::Failed(format!("{name:?} is not bound to the role {role:?}: see `revgate user ls`")))
         }
         revoked => Ok(revoked?),
     }
-}
-
-fn is(error: &ClientError, expected: ApiError) -> bool {
-    error.mentions(&expected.to_string())
 }

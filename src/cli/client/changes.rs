@@ -14,13 +14,11 @@ use super::{
     messages::{Change, encode},
     retry::{self, despite_outage, despite_overload},
     socket::Socket,
+    warnings::Warnings,
     watch::{WatchError, WatchStream, watch_request},
 };
-use crate::{
-    error::ApiError,
-    proto::etcdserverpb::{
-        RangeRequest, WatchProgressRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
-    },
+use crate::proto::etcdserverpb::{
+    RangeRequest, WatchProgressRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
 };
 
 /// Path of a watch that ends when its member is cut off.
@@ -37,6 +35,14 @@ pub(in crate::cli) enum Update {
     Connected,
     /// All changes of one or more revisions.
     Changed(Vec<Change>),
+    /// A compaction has removed changes that were not returned. The watch continues at the current revision, unless the
+    /// caller selects another one with [`Changes::skip_to`].
+    Gap {
+        /// Revision up to which all changes were returned.
+        seen: i64,
+        /// First revision that the store still has.
+        oldest: i64,
+    },
 }
 
 /// The changes of a range.
@@ -54,6 +60,8 @@ pub(in crate::cli) struct Changes<'a> {
     /// True if the next connection asks for a bookmark at its start, because it may not be able to ask later.
     needs_bookmark: bool,
     login_retries: u32,
+    /// The failures since the last confirmed watch.
+    warnings: Warnings,
 }
 
 #[derive(Debug)]
@@ -63,21 +71,21 @@ struct Connection {
     /// Time without a message after which the connection is replaced. A socket notices silence by itself.
     silence_max: Duration,
     heard_at: Instant,
+    is_confirmed: bool,
     idle_bookmarks: u32,
 }
 
 impl<'a> Changes<'a> {
-    /// Watches a range from a revision on. Revision 0 means now. Fails if no member can be reached, but waits while the
+    /// Watches a range from a revision on. Revision 0 means now.
+    pub(in crate::cli) fn new(client: &'a Client, range: (Bytes, Bytes), start_revision: i64) -> Changes<'a> {
+        Changes { next_revision: start_revision, resumes: true, ..Changes::without_history(client, range) }
+    }
+
+    /// Connects at once, for the first request of a command. Fails if no member can be reached, but waits while the
     /// members are overloaded.
-    pub(in crate::cli) async fn open(
-        client: &'a Client,
-        range: (Bytes, Bytes),
-        start_revision: i64,
-    ) -> Result<Changes<'a>, WatchError> {
-        let changes =
-            Changes { next_revision: start_revision, resumes: true, ..Changes::without_history(client, range) };
-        let connection = Some(despite_overload(client, async || changes.connect().await).await?);
-        Ok(Changes { connection, ..changes })
+    pub(in crate::cli) async fn connected(self) -> Result<Changes<'a>, ClientError> {
+        let connection = Some(despite_overload(self.client, async || self.connect().await).await?);
+        Ok(Changes { connection, ..self })
     }
 
     /// Watches a range for a caller that reads it after each [`Update::Connected`].
@@ -92,6 +100,7 @@ impl<'a> Changes<'a> {
             needs_pause,
             needs_bookmark,
             login_retries: 0,
+            warnings: Warnings::default(),
         }
     }
 
@@ -108,8 +117,8 @@ impl<'a> Changes<'a> {
     /// Waits for the next changes. Can be canceled without losing one.
     ///
     /// # Errors
-    /// The watch cannot continue. A lost connection is not an error.
-    pub(in crate::cli) async fn next(&mut self) -> Result<Update, WatchError> {
+    /// The store has refused the watch. A lost connection is not an error.
+    pub(in crate::cli) async fn next(&mut self) -> Result<Update, ClientError> {
         loop {
             let Some(connection) = &mut self.connection else {
                 self.reconnect().await?;
@@ -124,9 +133,22 @@ impl<'a> Changes<'a> {
                         None => self.check_lag().await,
                     }
                 }
-                Ok(Ok(None)) => self.leave_member(),
-                Ok(Err(error)) => self.recover(error)?,
-                Err(_) => (self.connection, self.needs_bookmark) = (None, true),
+                Ok(Ok(None)) if connection.is_confirmed => self.leave_member(),
+                Ok(Ok(None)) => {
+                    self.recover(ClientError::InvalidResponse("the watch has ended before it began".into()))?
+                }
+                Ok(Err(WatchError::Compacted(oldest))) => {
+                    let seen = self.revision();
+                    (self.connection, self.next_revision) = (None, 0);
+                    return Ok(Update::Gap { seen, oldest });
+                }
+                Ok(Err(WatchError::Client(error))) => self.recover(error)?,
+                Err(_) if connection.is_confirmed => (self.connection, self.needs_bookmark) = (None, true),
+                Err(_) => {
+                    let error = self.client.timed_out(connection.silence_max);
+                    self.needs_bookmark = true;
+                    self.recover(error)?;
+                }
             }
         }
     }
@@ -136,7 +158,7 @@ impl<'a> Changes<'a> {
         let (header, before) = (response.header.unwrap_or_default().revision, self.next_revision);
         let changes = Vec::from_iter(response.events.into_iter().map(Change::from));
         if response.created {
-            self.login_retries = 0;
+            (self.login_retries, self.warnings) = (0, Warnings::default());
         }
         self.next_revision = match changes.last() {
             Some(last) => last.entry.mod_revision.saturating_add(1),
@@ -149,6 +171,7 @@ impl<'a> Changes<'a> {
             tracing::warn!(revision = header, since, "member lags or was restored, waiting for the revision");
         }
         let connection = self.connection.as_mut()?;
+        connection.is_confirmed |= response.created;
         let is_idle = !response.created && self.next_revision == before;
         connection.idle_bookmarks = if is_idle { connection.idle_bookmarks + 1 } else { 0 };
         if changes.is_empty() { response.created.then_some(Update::Connected) } else { Some(Update::Changed(changes)) }
@@ -164,10 +187,11 @@ impl<'a> Changes<'a> {
         let read = RangeRequest { key: self.range.0.clone(), count_only: true, ..Default::default() };
         let is_current = match time::timeout(self.client.failover_time(), self.client.range(&read)).await {
             Ok(Ok(response)) => response.header.unwrap_or_default().revision <= self.revision(),
-            Ok(Err(error)) => !error.is_transient(),
+            Ok(Err(error)) => error.is_final(),
             Err(_) => false,
         };
         if !is_current {
+            tracing::warn!("member lags or has no quorum, connecting again");
             self.leave_member();
         }
     }
@@ -180,23 +204,23 @@ impl<'a> Changes<'a> {
     }
 
     /// Prepares a new connection, or returns an error that would occur there too.
-    fn recover(&mut self, error: WatchError) -> Result<(), WatchError> {
+    fn recover(&mut self, error: ClientError) -> Result<(), ClientError> {
         let may_log_in = self.client.has_credentials() && self.login_retries < LOGIN_RETRIES_MAX;
-        match error {
-            WatchError::Client(error) if error.is_transient() => {
-                tracing::warn!(%error, "watch interrupted, connecting again");
-                if error.mentions(&ApiError::token_ended().to_string()) {
-                    // The member is healthy, so a pause would only delay changes.
-                    self.connection = None;
-                } else {
-                    self.leave_member();
-                }
-            }
-            // Only the check of the permissions gives such a reason.
-            WatchError::Canceled(reason) if may_log_in && reason.starts_with("rpc error") => {
-                (self.connection, self.login_retries) = (None, self.login_retries + 1);
-            }
-            error => return Err(error),
+        if may_log_in && error.is_denied_watch() {
+            (self.connection, self.login_retries) = (None, self.login_retries + 1);
+            return Ok(());
+        }
+        if error.is_final() {
+            return Err(error);
+        }
+        if self.warnings.is_due(&error) {
+            tracing::warn!(%error, "watch interrupted, connecting again");
+        }
+        if error.has_ended_token() {
+            // The member is healthy, so a pause would only delay changes.
+            self.connection = None;
+        } else {
+            self.leave_member();
         }
         Ok(())
     }
@@ -227,6 +251,7 @@ impl<'a> Changes<'a> {
             member: client.member(),
             silence_max,
             heard_at: Instant::now(),
+            is_confirmed: false,
             idle_bookmarks: 0,
         };
         let mut silence_max = client.timeout();

@@ -14,6 +14,7 @@ use crate::{
         output::{EXIT_FAILED, failed},
         process::signals,
     },
+    error::ApiError,
     task,
 };
 
@@ -110,12 +111,12 @@ pub(in crate::cli) fn only_one<'a, T: PartialEq>(option: &str, values: &'a [T]) 
 /// Returns advice for an error if the member's message does not say how to solve the problem.
 fn advice(error: &CommandError) -> &'static str {
     match error {
-        CommandError::Client(error) if error.mentions("invalid auth token") => {
+        CommandError::Client(error) if error.is(&ApiError::InvalidAuthToken) => {
             ". For --token-file, the log of the member has the reason"
         }
         // etcd reports a missing login as an invalid request.
-        CommandError::Client(ClientError::Refused { status, message })
-            if *status == 401 || message.contains("user name is empty") =>
+        CommandError::Client(error @ ClientError::Refused { status, .. })
+            if *status == 401 || error.is(&ApiError::CredentialsMissing) =>
         {
             ". To log in, use --user"
         }

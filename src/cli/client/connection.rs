@@ -26,16 +26,14 @@ use tokio::{
 };
 
 use super::{
+    certificates::Certificates,
     endpoint::MemberUrl,
     error::{ClientError, StatusBody},
     flags::ClientFlags,
     messages::{decode, encode},
 };
 use crate::{
-    api::{
-        ClientTls, HINT_BRIEF, HINT_HEADER, HINT_NO_COUNT, JsonMessage, JsonObject, JsonValue, WARNING_HEADER,
-        connect_tcp,
-    },
+    api::{HINT_BRIEF, HINT_HEADER, HINT_NO_COUNT, JsonMessage, JsonObject, JsonValue, WARNING_HEADER, connect_tcp},
     cli::output::write_error,
     input::text::read_token,
     proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse},
@@ -43,6 +41,8 @@ use crate::{
 
 /// Maximum size of a response that is read into memory, in bytes.
 const BUFFERED_RESPONSE_BYTES_MAX: usize = 1 << 30;
+/// Part of a page that an error shows, in bytes.
+const SHOWN_PAGE_BYTES_MAX: usize = 1_000;
 /// Maximum time to wait for a member before the request is sent to the next one.
 const FAILOVER_MAX: Duration = Duration::from_secs(5);
 
@@ -55,7 +55,7 @@ pub(in crate::cli) struct Client {
     urls: Vec<MemberUrl>,
     /// Index of the member that gets the next request.
     current: AtomicUsize,
-    tls: Option<ClientTls>,
+    certificates: Option<Certificates>,
     login: Option<AuthenticateRequest>,
     token: Mutex<Option<String>>,
     token_file: Option<PathBuf>,
@@ -79,7 +79,7 @@ impl Client {
         Ok(Client {
             urls: flags.urls()?,
             current: AtomicUsize::new(0),
-            tls: flags.tls()?,
+            certificates: flags.tls()?,
             login: flags.login()?,
             token: Mutex::new(None),
             token_file: flags.token_file(),
@@ -296,19 +296,25 @@ impl Client {
             request = request.header(AUTHORIZATION, format!("{scheme}{token}"));
         }
         let request = request.body(Full::new(body)).map_err(|error| ClientError::Flags(error.to_string()))?;
+        let tls = self.certificates.as_ref().map(Certificates::current);
         let exchange = async {
-            let Some(tls) = &self.tls else { return exchange(stream, request).await };
+            let Some(tls) = &tls else { return exchange(stream, request).await };
             let host = authority.rsplit_once(':').map_or("", |(host, _)| host);
             exchange(tls.connect(host, stream).await.map_err(unreachable(authority))?, request).await
         };
         let response = time::timeout(self.timeout, exchange).await.map_err(|_| self.timed_out(self.timeout))?;
-        response.map_err(|error| error.explained(authority, self.tls.as_ref()))
+        response.map_err(|error| error.explained(authority, tls.as_ref()))
     }
 
     /// Returns the token of the last login, or the current one in the file.
     pub(super) fn token(&self) -> Result<Option<String>, ClientError> {
         let Some(path) = &self.token_file else { return Ok(self.token.lock().clone()) };
-        read_token(path).map(Some).map_err(|error| ClientError::Flags(format!("--token-file {error}")))
+        let mut last = self.token.lock();
+        match read_token(path) {
+            Ok(token) => Ok(Some(last.insert(token).clone())),
+            Err(error) if last.is_some() => Err(ClientError::Credentials(format!("--token-file {error}"))),
+            Err(error) => Err(ClientError::Flags(format!("--token-file {error}"))),
+        }
     }
 
     /// Returns true if the client can get a new token.
@@ -355,7 +361,7 @@ impl Client {
     }
 
     /// Returns the time after which a silent member is left for the next one.
-    pub(super) fn failover_time(&self) -> Duration {
+    pub(in crate::cli) fn failover_time(&self) -> Duration {
         self.timeout.min(FAILOVER_MAX)
     }
 
@@ -403,9 +409,10 @@ pub(in crate::cli) fn refusal(status: StatusCode, body: &[u8]) -> ClientError {
     });
     // Every field has a default, so any object passes for a status.
     let message = match status_body.filter(|status| !status.message.is_empty()) {
-        Some(StatusBody { message, advice: Some(advice), .. }) => format!("{message}: {advice}"),
-        Some(StatusBody { message, .. }) => message,
-        None => problem_detail(body).unwrap_or_else(|| String::from_utf8_lossy(body).trim().to_owned()),
+        Some(status) => status.into_text(),
+        None => problem_detail(body).unwrap_or_else(|| {
+            String::from_utf8_lossy(&body[..body.len().min(SHOWN_PAGE_BYTES_MAX)]).trim().to_owned()
+        }),
     };
     ClientError::Refused { status: status.as_u16(), message }
 }

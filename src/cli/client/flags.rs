@@ -9,9 +9,13 @@ use std::{
 
 use clap::{Args, ValueHint};
 
-use super::{endpoint::MemberUrl, error::ClientError, password::read_password};
+use super::{
+    certificates::{CertificateFiles, Certificates},
+    endpoint::MemberUrl,
+    error::ClientError,
+    password::read_password,
+};
 use crate::{
-    api::ClientTls,
     cli::serve::urls,
     config::FollowConfig,
     input::{lowercase_scheme, parse_duration, text::without_line_break},
@@ -58,7 +62,7 @@ pub(in crate::cli) struct ClientFlags<const LAZY: bool = true> {
     #[arg(long, env = "REVGATE_CACERT", value_name = "FILE", value_hint = ValueHint::FilePath, help_heading = HEADING)]
     cacert: Option<OsString>,
 
-    /// PEM file with a client certificate, for https.
+    /// PEM file with a client certificate, for https. New connections use a renewed one.
     #[arg(long, env = "REVGATE_CERT", value_name = "FILE", value_hint = ValueHint::FilePath, help_heading = HEADING)]
     cert: Option<OsString>,
 
@@ -99,7 +103,7 @@ impl ClientFlags {
     }
 
     /// Loads the certificates. Returns `None` if the members use http.
-    pub(super) fn tls(&self) -> Result<Option<ClientTls>, ClientError> {
+    pub(super) fn tls(&self) -> Result<Option<Certificates>, ClientError> {
         let endpoints = self.endpoints();
         let https = endpoints.iter().filter(|endpoint| endpoint.starts_with("https://")).count();
         if https == 0 {
@@ -108,13 +112,7 @@ impl ClientFlags {
         if https < endpoints.len() {
             return Err(ClientError::Flags("--endpoint mixes http and https: use one of them for all members".into()));
         }
-        let identity = self.identity()?;
-        let identity = identity.as_ref().map(|(cert, key)| (&**cert, &**key));
-        let tls = match self.cacert() {
-            Some(ca) => ClientTls::load(&ca, identity),
-            None => ClientTls::with_system_roots(identity),
-        };
-        tls.map(Some).map_err(|error| ClientError::Flags(error.to_string()))
+        Certificates::load(CertificateFiles { ca: self.cacert(), identity: self.identity()? }).map(Some)
     }
 
     /// Returns the settings for calls to an etcd over gRPC.

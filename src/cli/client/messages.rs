@@ -1,7 +1,7 @@
 //! The API's messages in the JSON mapping of etcd's gateway.
 
 use bytes::Bytes;
-use serde::Deserialize;
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
 use super::error::{ClientError, StatusBody};
@@ -26,11 +26,19 @@ pub(in crate::cli) fn encode(message: &impl JsonMessage) -> Bytes {
 
 /// Decodes a response. Unlike a request, it must be exactly one JSON value.
 pub(super) fn decode<M: JsonMessage>(text: &[u8]) -> Result<M, ClientError> {
-    decode_value(serde_json::from_slice(text)?)
+    #[derive(Deserialize)]
+    struct Response {
+        header: Option<IgnoredAny>,
+    }
+    // All fields have defaults, so the `{}` of another server would pass for an empty folder.
+    match serde_json::from_slice(text)? {
+        Response { header: Some(_) } => decode_value(text),
+        Response { header: None } => Err(ClientError::InvalidResponse("it has no header".into())),
+    }
 }
 
-fn decode_value<M: JsonMessage>(value: &RawValue) -> Result<M, ClientError> {
-    read_message(value.get().as_bytes())
+fn decode_value<M: JsonMessage>(value: &[u8]) -> Result<M, ClientError> {
+    read_message(value)
         .map_err(|error| ClientError::InvalidResponse(error.to_string().replace("malformed request: ", "")))
 }
 
@@ -43,7 +51,7 @@ pub(in crate::cli) fn decode_line<M: JsonMessage>(text: &[u8]) -> Result<(Option
         error: Option<StatusBody>,
     }
     let Line { result, error } = serde_json::from_slice(text)?;
-    Ok((result.map(decode_value).transpose()?, error))
+    Ok((result.map(|result| decode_value(result.get().as_bytes())).transpose()?, error))
 }
 
 /// Returns a transaction that writes a key if it is at `revision`, and otherwise reads it. A missing key is at
@@ -98,14 +106,14 @@ mod tests {
         let entry = &response.kvs[0];
         assert_eq!((response.header.unwrap().revision, response.count, response.more), (7, 1, false));
         assert_eq!((&entry.key[..], &entry.value[..], entry.mod_revision, entry.version), (&b"a"[..], &b""[..], 3, 2));
-        let watch = br#"{"events":[{"type":"DELETE","kv":{"key":"YQ==","mod_revision":"4"}},{"kv":{"key":"Yg=="}}]}"#;
+        let watch = br#"{"header":{},"events":[{"type":"DELETE","kv":{"key":"YQ==","mod_revision":"4"}},{"kv":{"key":"Yg=="}}]}"#;
         let watch: WatchResponse = decode(watch).unwrap();
         assert_eq!(Vec::from_iter(watch.events.into_iter().map(|event| Change::from(event).command())), ["del", "put"]);
     }
 
     #[test]
     fn rejects_a_response_that_is_not_one_message() {
-        for text in ["", "<html>", "{} {}", "7", "null", r#"{"count":"many"}"#] {
+        for text in ["", "<html>", "{} {}", "7", "null", "{}", r#"{"header":{},"count":"many"}"#] {
             let error = decode::<RangeResponse>(text.as_bytes()).unwrap_err().to_string();
             assert!(
                 error.starts_with("the member sent an invalid response: ") && !error.contains("request"),

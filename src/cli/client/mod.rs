@@ -1,10 +1,12 @@
 //! HTTP client for the JSON API of members, used by all commands that call a server.
 
+mod certificates;
 mod changes;
 mod command;
 mod connection;
 mod endpoint;
 mod error;
+mod failure;
 mod flags;
 pub(super) mod leading_options;
 pub(super) mod leases;
@@ -13,6 +15,7 @@ mod messages;
 mod password;
 mod retry;
 mod socket;
+mod warnings;
 mod watch;
 
 pub(super) use self::{
@@ -25,5 +28,6 @@ pub(super) use self::{
     messages::{Change, decode_line, encode, put_if},
     password::{read_password, read_piped_password},
     retry::{despite_outage, despite_overload},
+    warnings::Warnings,
     watch::{WatchError, WatchStream, watch_request},
 };

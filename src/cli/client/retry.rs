@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time;
 
-use super::{connection::Client, error::ClientError};
+use super::{connection::Client, error::ClientError, failure::Failure, warnings::Warnings};
 
 /// Mean time before each attempt to connect again.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
@@ -19,10 +19,10 @@ pub(in crate::cli) async fn despite_overload<T>(
     client: &Client,
     request: impl AsyncFnMut() -> Result<T, ClientError>,
 ) -> Result<T, ClientError> {
-    repeat(client, ClientError::is_overload, request).await
+    repeat(client, |error| error.failure() == Failure::Overload, request).await
 }
 
-/// Repeats a request until a member answers it, or refuses it for good.
+/// Repeats a request until the store answers it, or refuses it for good.
 pub(in crate::cli) async fn despite_outage<T>(
     client: &Client,
     mut request: impl AsyncFnMut() -> Result<T, ClientError>,
@@ -36,7 +36,7 @@ pub(in crate::cli) async fn despite_outage<T>(
             Err(error)
         })
     };
-    repeat(client, ClientError::is_transient, limited).await
+    repeat(client, |error| !error.is_final(), limited).await
 }
 
 async fn repeat<T>(
@@ -44,13 +44,13 @@ async fn repeat<T>(
     is_repeated: fn(&ClientError) -> bool,
     mut request: impl AsyncFnMut() -> Result<T, ClientError>,
 ) -> Result<T, ClientError> {
-    let mut is_reported = false;
+    let mut warnings = Warnings::default();
     loop {
         let member = client.member();
         match request().await {
             Err(error) if is_repeated(&error) => {
-                if !std::mem::replace(&mut is_reported, true) {
-                    let state = if error.is_overload() { "overloaded" } else { "unavailable" };
+                if warnings.is_due(&error) {
+                    let state = if error.failure() == Failure::Overload { "overloaded" } else { "unavailable" };
                     tracing::warn!(%error, "member is {state}, trying again");
                 }
                 client.leave_member(member);

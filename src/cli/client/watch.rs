@@ -6,26 +6,17 @@ use thiserror::Error;
 use super::{
     connection::Client,
     error::ClientError,
+    failure,
     lines::Lines,
     messages::{decode_line, encode},
     socket::Socket,
 };
-use crate::{
-    cli::output::terminal,
-    error::{Code, Reason},
-    proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion},
-};
+use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion};
 
 #[derive(Debug, Error)]
 pub(in crate::cli) enum WatchError {
     #[error("changes are only available from revision {0} on, because the history was compacted")]
     Compacted(i64),
-    #[error(
-        "the store has another history up to revision {0}, because it was restored or replaced: read the keys again"
-    )]
-    OtherHistory(i64),
-    #[error("the member canceled the watch: {}", terminal::line(.0))]
-    Canceled(String),
     #[error(transparent)]
     Client(#[from] ClientError),
 }
@@ -72,29 +63,15 @@ impl WatchStream {
         let Some(line) = line else { return Ok(None) };
         let response = match decode_line::<WatchResponse>(&line)? {
             (Some(response), _) => response,
-            (None, Some(error)) if error.is_interruption() => {
-                let status = Code::Unavailable.http_status();
-                let message = error.advice.iter().fold(error.message, |text, advice| format!("{text}: {advice}"));
-                return Err(ClientError::Refused { status, message }.into());
-            }
-            (None, Some(error)) => return Err(WatchError::Canceled(error.message)),
+            (None, Some(error)) => return Err(failure::of_stream(error.code, error.into_text()).into()),
             (None, None) => return Err(ClientError::InvalidResponse("a line has no result".into()).into()),
         };
         match (response.canceled, response.compact_revision) {
             (false, 0) => Ok(Some(response)),
-            (_, 0) if is_temporary(&response.cancel_reason) => {
-                let status = Code::Unavailable.http_status();
-                Err(ClientError::Refused { status, message: response.cancel_reason }.into())
-            }
-            (_, 0) => Err(WatchError::Canceled(response.cancel_reason)),
+            (_, 0) => Err(failure::of_cancellation(response.cancel_reason).into()),
             (_, compact_revision) => Err(WatchError::Compacted(compact_revision)),
         }
     }
-}
-
-/// Returns true if a watch that was refused for this reason may succeed later, or at another member.
-fn is_temporary(reason: &str) -> bool {
-    reason.contains("too many requests") || reason.contains("code = Unavailable") || Reason::WatchesFull.is_in(reason)
 }
 
 /// Returns the request for a watch on a range. A start at revision 0 means now.

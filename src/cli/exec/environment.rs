@@ -9,7 +9,7 @@ use clap::Args;
 use super::protected::is_protected;
 use crate::{
     cli::{
-        client::{Client, CommandError},
+        client::{Client, CommandError, despite_outage},
         keys::{Pages, Target, shown},
         output::warn,
     },
@@ -41,13 +41,17 @@ impl EnvOptions {
         })
     }
 
-    /// Reads the variables of all folders.
-    pub(super) async fn variables(&self, client: &Client) -> Result<Vec<(OsString, OsString)>, CommandError> {
+    /// Reads the variables of all folders. With `outlasts_outage`, only a refusal of the store ends that.
+    pub(super) async fn variables(
+        &self,
+        client: &Client,
+        outlasts_outage: bool,
+    ) -> Result<Vec<(OsString, OsString)>, CommandError> {
         self.check()?;
         let mut all: BTreeMap<String, KeyValue> = BTreeMap::new();
         let mut empty = Vec::new();
         for folder in self.env.iter().map(|name| Target::new(name)) {
-            let variables = self.read_folder(client, &folder).await?;
+            let variables = self.read_folder(client, &folder, outlasts_outage).await?;
             if variables.is_empty() {
                 let name = shown(folder.name());
                 empty.push(format!("--env {name}: the folder is empty. To list all keys, run: revgate ls -R"));
@@ -71,10 +75,20 @@ impl EnvOptions {
     }
 
     /// Returns the entries of a folder by the names of their variables.
-    async fn read_folder(&self, client: &Client, folder: &Target) -> Result<BTreeMap<String, KeyValue>, CommandError> {
+    async fn read_folder(
+        &self,
+        client: &Client,
+        folder: &Target,
+        outlasts_outage: bool,
+    ) -> Result<BTreeMap<String, KeyValue>, CommandError> {
         let mut pages = Pages::new(client, folder, 0, false);
         let mut variables = BTreeMap::new();
-        while let Some(entries) = pages.next().await? {
+        loop {
+            let page = match outlasts_outage {
+                true => despite_outage(client, async || pages.next().await).await,
+                false => pages.next().await,
+            };
+            let Some(entries) = page? else { return Ok(variables) };
             for entry in entries {
                 let name = variable_name(entry.key.get(folder.name().len()..).unwrap_or_default());
                 if name.is_empty() {
@@ -87,7 +101,6 @@ impl EnvOptions {
                 variables.insert(name, entry);
             }
         }
-        Ok(variables)
     }
 
     fn check_variable(&self, name: &str, entry: &KeyValue) -> Result<(), CommandError> {

@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use crate::{
-    cli::client::{Client, ClientError, leases},
+    cli::client::{Client, ClientError, Warnings, leases},
     proto::etcdserverpb::LeaseGrantResponse,
     task,
 };
@@ -102,7 +102,7 @@ async fn renew(client: Arc<Client>, id: i64, ttl: Duration, state: watch::Sender
     let mut ticks = time::interval(ttl / RENEWALS_PER_TTL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut requests: JoinSet<(Instant, usize, Result<i64, ClientError>)> = JoinSet::new();
-    let mut is_failing = false;
+    let mut warnings = Warnings::default();
     // The member of the last renewal, until it responds.
     let mut silent_member = None;
     loop {
@@ -119,7 +119,7 @@ async fn renew(client: Arc<Client>, id: i64, ttl: Duration, state: watch::Sender
             }
             Some(Ok((sent_at, member, renewed))) = requests.join_next() => match renewed {
                 Ok(1..) => {
-                    is_failing = false;
+                    warnings = Warnings::default();
                     silent_member.take_if(|silent| *silent == member);
                     state.send_modify(|last| *last = Some(sent_at).max(*last));
                 }
@@ -128,10 +128,9 @@ async fn renew(client: Arc<Client>, id: i64, ttl: Duration, state: watch::Sender
                     return;
                 }
                 Err(error) => {
-                    if !is_failing {
+                    if warnings.is_due(&error) {
                         tracing::warn!(%error, "failed to renew the lease, trying again");
                     }
-                    is_failing = true;
                     // A late failure must not end the use of another member.
                     client.leave_member(member);
                 }

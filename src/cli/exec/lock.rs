@@ -13,10 +13,11 @@ use tokio::time::{self, Instant};
 use super::lease::Lease;
 use crate::{
     cli::{
-        client::{Changes, Client, ClientError, CommandError, Update, leases, put_if},
+        client::{Changes, Client, ClientError, CommandError, Update, Warnings, leases, put_if},
         keys::{Target, shown},
         output::terminal,
     },
+    error::ApiError,
     proto::{
         etcdserverpb::{
             PutRequest, RangeRequest, TxnRequest, TxnResponse,
@@ -44,6 +45,7 @@ pub(super) struct Queue {
     ttl: i64,
     /// ID of the current lease; `None` before the first one is granted, and after the lock is released.
     lease: Mutex<Option<i64>>,
+    warnings: Mutex<Warnings>,
 }
 
 /// A lock that this process holds.
@@ -57,7 +59,7 @@ pub(super) struct Lock {
 
 impl Queue {
     pub(super) fn new(client: Arc<Client>, name: &[u8], ttl: i64) -> Queue {
-        Queue { client, name: name.to_owned(), ttl, lease: Mutex::new(None) }
+        Queue { client, name: name.to_owned(), ttl, lease: Mutex::new(None), warnings: Mutex::default() }
     }
 
     /// Waits for the lock, but not longer than `wait`.
@@ -80,7 +82,7 @@ impl Queue {
         loop {
             let lease = match Lease::grant(&self.client, self.ttl).await {
                 Ok(lease) => lease,
-                Err(error) if error.is_transient() && !is_first => {
+                Err(error) if !error.is_final() && !is_first => {
                     self.retry(&error, deadline).await?;
                     continue;
                 }
@@ -128,8 +130,7 @@ impl Queue {
             };
             let (entered, (position, store_revision)) = match step.await {
                 Ok(position) => position,
-                // The lease has expired.
-                Err(ClientError::Refused { status: 404, .. }) => return Ok(None),
+                Err(error) if error.is(&ApiError::LeaseNotFound) => return Ok(None),
                 Err(error) => {
                     self.retry(&error, deadline).await?;
                     continue;
@@ -188,11 +189,13 @@ impl Queue {
 
     /// Waits before the next attempt. Fails if the error is permanent or the deadline has passed.
     async fn retry(&self, error: &ClientError, deadline: Option<Instant>) -> Result<(), CommandError> {
-        if !error.is_transient() || deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+        if error.is_final() || deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return Err(CommandError::Failed(format!("failed to wait for {}: {error}", shown(&self.name))));
         }
-        let lock = terminal::line(&shown(&self.name));
-        tracing::warn!(%error, %lock, "interrupted while waiting for the lock, trying again");
+        if self.warnings.lock().is_due(error) {
+            let lock = terminal::line(&shown(&self.name));
+            tracing::warn!(%error, %lock, "interrupted while waiting for the lock, trying again");
+        }
         self.client.leave_member(self.client.member());
         time::sleep(LOCK_RETRY_INTERVAL).await;
         Ok(())
@@ -212,7 +215,7 @@ impl Queue {
         let Some(lease) = self.lease.lock().take() else { return };
         let revoked = async {
             while let Err(error) = leases::revoke(&self.client, lease).await {
-                if !error.is_transient() {
+                if error.is_final() {
                     return Err(error);
                 }
                 self.client.leave_member(self.client.member());
@@ -223,7 +226,7 @@ impl Queue {
         match time::timeout(RELEASE_MAX, revoked).await {
             Ok(Ok(())) => {}
             // The lease has already expired.
-            Ok(Err(ClientError::Refused { status: 404, .. })) => {}
+            Ok(Err(error)) if error.is(&ApiError::LeaseNotFound) => {}
             _ => tracing::warn!(
                 lock = %terminal::line(&shown(&self.name)),
                 "failed to release the lock, it ends with its lease after at most {}s",
@@ -270,14 +273,14 @@ fn holder_name() -> String {
     format!("{host}:{}", process::id())
 }
 
-/// Waits until a key is deleted after a revision, or until the watch fails.
+/// Waits until a key is deleted after a revision, or until the watch fails or has a gap.
 async fn deleted(client: &Client, key: &Bytes, revision: i64) {
-    if let Ok(mut changes) = Changes::open(client, (key.clone(), Bytes::new()), revision + 1).await {
+    if let Ok(mut changes) = Changes::new(client, (key.clone(), Bytes::new()), revision + 1).connected().await {
         loop {
             match changes.next().await {
                 Ok(Update::Changed(changes)) if changes.iter().any(|change| change.is_deletion) => return,
-                Ok(_) => {}
-                Err(_) => break,
+                Ok(Update::Changed(_) | Update::Connected) => {}
+                Ok(Update::Gap { .. }) | Err(_) => break,
             }
         }
     }

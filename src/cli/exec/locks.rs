@@ -43,6 +43,7 @@ pub(super) async fn run(client: Client, flags: &LocksFlags) -> Result<(), Comman
         if flags.json {
             write_object(|lock| {
                 entry_json::write_key(lock, &name);
+                entry_json::data(lock, ["lock_key", "lock_key64"], &holder.key);
                 lock.string("holder", &holder_name);
                 json_write::quoted_number(lock.name("lease"), holder.lease);
                 json_write::number(lock.name("revision"), holder.create_revision);
@@ -114,7 +115,7 @@ async fn is_lock(client: &Client, entry: &KeyValue) -> Result<bool, ClientError>
             other => Ok(other?.is_none()),
         },
         Some(LockProof::FirstLease(lease)) => match read(client, &entry.key, entry.create_revision).await {
-            Err(ClientError::Refused { message, .. }) if message.contains("compacted") => Ok(true),
+            Err(error) if error.is_compacted() => Ok(true),
             first => Ok(first?.is_some_and(|first| first.lease == lease)),
         },
     }

@@ -105,7 +105,7 @@ pub(super) async fn exec(client: Client, flags: &ExecFlags) -> Result<ExitCode, 
     with_lock(client, name, &flags.lock_options, async |client, queue, lock, signals| {
         // The program must not start after the lock was lost.
         let mut variables = tokio::select! {
-            variables = flags.env_options.variables(client) => variables?,
+            variables = flags.env_options.variables(client, true) => variables?,
             () = lock.lease.endangered() => return Err(lost("its lease was not renewed in time")),
         };
         variables.push(("REVGATE_LOCK_KEY".into(), OsString::from_vec(lock.key.to_vec())));
@@ -169,7 +169,7 @@ where
 
 /// Runs the program without a lock. The program replaces this process, which has nothing to do after the start.
 async fn replace_by_program(client: &Client, flags: &ExecFlags) -> Result<ExitCode, CommandError> {
-    Ok(replace_process(&flags.program, &flags.env_options.variables(client).await?))
+    Ok(replace_process(&flags.program, &flags.env_options.variables(client, false).await?))
 }
 
 /// Waits until the program has ended. Stops it if the lock is lost.

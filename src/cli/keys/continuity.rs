@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::target::Target;
 use crate::{
     cli::client::{Change, Client, ClientError, despite_outage},
+    error::ApiError,
     proto::etcdserverpb::{RangeRequest, RangeResponse},
 };
 
@@ -38,7 +39,7 @@ impl<'a> Continuity<'a> {
             // The watch reports the compaction if it matters.
             Err(error) if error.is_compacted() => Ok(true),
             // A user may ask for changes after a revision that does not exist yet.
-            Err(error) if error.mentions("is a future revision") => Ok(self.count.is_none() && self.last.is_none()),
+            Err(error) if error.is(&ApiError::FutureRevision) => Ok(self.count.is_none() && self.last.is_none()),
             matches => matches,
         }
     }

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     api::entry_json,
     cli::{
-        client::{Changes, Client, ClientFlags, CommandError, Update, WatchError, despite_outage},
+        client::{Changes, Client, ClientFlags, CommandError, Update, despite_outage},
         output::write,
     },
     input::parse_duration,
@@ -114,20 +114,21 @@ async fn wait_for_key(
 ) -> Result<KeyValue, CommandError> {
     let first = RangeRequest { limit: 1, ..target.request() };
     let written = async {
-        let mut changes = Changes::open(client, target.range(), revision.saturating_add(1)).await?;
+        let mut changes = Changes::new(client, target.range(), revision.saturating_add(1));
         loop {
-            let written = match changes.next().await {
-                Ok(Update::Changed(changes)) => changes.into_iter().find(|it| !it.is_deletion).map(|put| put.entry),
+            let written = match changes.next().await? {
+                Update::Changed(changes) => changes.into_iter().find(|it| !it.is_deletion).map(|put| put.entry),
+                // A new connection follows.
+                Update::Gap { .. } => None,
                 // A compaction or a restore can hide the write from the watch.
-                gap @ (Ok(Update::Connected) | Err(WatchError::Compacted(_))) => {
+                Update::Connected => {
                     let current = despite_outage(client, async || client.page(&first).await).await?;
                     let revision = current.header.unwrap_or_default().revision;
-                    if gap.is_err() || revision < changes.revision() {
+                    if revision < changes.revision() {
                         changes.skip_to(revision);
                     }
                     current.kvs.into_iter().next()
                 }
-                Err(error) => return Err(error.into()),
             };
             if let Some(entry) = written {
                 return Ok(entry);

@@ -21,7 +21,10 @@ use super::{
 };
 use crate::{
     cli::{
-        client::{Change, Client, ClientFlags, CommandError, WatchError, WatchStream, despite_overload, watch_request},
+        client::{
+            Change, Client, ClientError, ClientFlags, CommandError, WatchError, WatchStream, despite_overload,
+            watch_request,
+        },
         output::{self, write},
     },
     proto::etcdserverpb::{RangeRequest, WatchProgressRequest, watch_request::RequestUnion},
@@ -148,7 +151,9 @@ async fn changes_since(
             (Err(_), Some(_)) => return Err(client.timed_out(limit).into()),
         };
         let Some(response) = response else {
-            return Err(WatchError::Canceled("the stream ended before the history was complete: try again".into()));
+            return Err(
+                ClientError::Canceled("the stream ended before the history was complete: try again".into()).into()
+            );
         };
         let is_progress = !response.created && response.events.is_empty();
         changes.extend(response.events.into_iter().map(Change::from));

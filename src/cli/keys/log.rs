@@ -188,7 +188,7 @@ impl Log<'_> {
                 continue;
             };
             waited = Duration::ZERO;
-            let ended = || WatchError::Canceled("the stream ended before the log was complete: try again".into());
+            let ended = || ClientError::Canceled("the stream ended before the log was complete: try again".into());
             let response = response?.ok_or_else(ended)?;
             if !response.created {
                 let changes = Vec::from_iter(response.events.into_iter().map(Change::from));

@@ -15,6 +15,7 @@ use crate::{
         output::{terminal, write_error},
     },
     clock::{Clock as _, DOUBT_MILLIS_MAX, SystemClock},
+    error::ApiError,
     input::{format_time, parse_time},
     mvcc::Doubt,
 };
@@ -143,7 +144,7 @@ pub(super) async fn stored_revision_at(
 
 /// Explains why a read at a revision has failed. Revision 0 is the current one.
 pub(super) async fn read_error(client: &Client, target: &Target, revision: i64, error: ClientError) -> CommandError {
-    if error.mentions("is a future revision") {
+    if error.is(&ApiError::FutureRevision) {
         CommandError::Failed(format!("revision {revision} does not exist yet. To list the revisions, use revgate log"))
     } else if !error.is_compacted() {
         error.into()

@@ -20,6 +20,7 @@ pub(in crate::cli) struct Pages<'a> {
     /// Request for the next page. Revision 0 means the current one, whose number the first page reports.
     request: RangeRequest,
     has_more: bool,
+    cluster_id: u64,
 }
 
 impl<'a> Pages<'a> {
@@ -31,7 +32,7 @@ impl<'a> Pages<'a> {
     /// Like [`Pages::new`], for any range.
     pub(in crate::cli) fn of(client: &'a Client, range: RangeRequest, revision: i64, keys_only: bool) -> Pages<'a> {
         let limit = if keys_only { KEYS_PER_PAGE } else { ENTRIES_PER_PAGE };
-        Pages { client, request: RangeRequest { limit, revision, keys_only, ..range }, has_more: true }
+        Pages { client, request: RangeRequest { limit, revision, keys_only, ..range }, has_more: true, cluster_id: 0 }
     }
 
     /// Returns the next page, or `None` after the last one. A page may be empty. After an error, the next call
@@ -41,6 +42,7 @@ impl<'a> Pages<'a> {
             return Ok(None);
         }
         let page = self.client.page(&self.request).await?;
+        self.cluster_id = page.header.unwrap_or_default().cluster_id;
         if self.request.revision == 0 {
             self.request.revision = page.header.unwrap_or_default().revision;
         }
@@ -54,6 +56,11 @@ impl<'a> Pages<'a> {
     /// Skips the keys before `start`.
     pub(super) fn skip_to(&mut self, start: Bytes) {
         self.request.key = start.max(self.request.key.clone());
+    }
+
+    /// Returns the ID of the cluster, or 0 before the first page.
+    pub(in crate::cli) fn cluster_id(&self) -> u64 {
+        self.cluster_id
     }
 
     /// Returns the revision of the pages, or 0 before the first page.

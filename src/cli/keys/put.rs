@@ -10,6 +10,7 @@ use base64_simd::STANDARD;
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
+use tokio::time;
 
 use super::{
     target::single_key,
@@ -65,8 +66,8 @@ pub(super) async fn run(client: Client, flags: &PutFlags) -> Result<(), CommandE
     };
     let condition = if flags.new { Some(0) } else { if_revision };
     let expiring = match flags.ttl {
-        Some(ttl) => put_expiring(&client, &key, &value, ttl, condition).await?,
-        None => None,
+        Some(ttl) if reaches_kv(&client).await => put_expiring(&client, &key, &value, ttl, condition).await?,
+        _ => None,
     };
     let result = match expiring {
         Some(result) => result,
@@ -79,6 +80,14 @@ pub(super) async fn run(client: Client, flags: &PutFlags) -> Result<(), CommandE
         write_json(&result)?;
     }
     Ok(())
+}
+
+/// Returns true if a member runs an empty transaction on `/kv`. A proxy that passes only `/v3` can answer a write with
+/// anything, such as 502, which would leave its outcome unknown.
+async fn reaches_kv(client: &Client) -> bool {
+    let empty = client.send_json::<Value>(Method::POST, "/kv", r#"{"do":[]}"#.into());
+    let response = time::timeout(client.failover_time(), empty).await;
+    matches!(response, Ok(Ok(response)) if response["revision"].is_i64() && response["results"].is_array())
 }
 
 /// Writes a key in one command, with a lease that ends with the key. Returns `None` if the server cannot do that, or if

@@ -13,6 +13,7 @@ use crate::{
         client::{Client, ClientError, ClientFlags, CommandError},
         output,
     },
+    error::ApiError,
     input::{
         Id,
         text::{self, TextError},
@@ -60,9 +61,11 @@ async fn post_unchanged(client: &Client, text: Vec<u8>) -> Result<(), CommandErr
         Err(ClientError::Refused { status: 412, .. }) => {
             Err(CommandError::No("nothing was written, because a condition does not hold".into()))
         }
-        Err(error @ ClientError::Refused { status: 404, .. }) if !error.mentions("lease") => Err(CommandError::Failed(
-            "steps with ttl or add need /kv, which this server lacks: it is etcd, or has --plain-http=false".into(),
-        )),
+        Err(error @ ClientError::Refused { status: 404, .. }) if !error.is(&ApiError::LeaseNotFound) => {
+            Err(CommandError::Failed(
+                "steps with ttl or add need /kv, which this server lacks: it is etcd, or has --plain-http=false".into(),
+            ))
+        }
         Err(error) => Err(error.into()),
     }
 }

@@ -101,11 +101,12 @@ impl<'a> Watch<'a> {
             None => None,
         };
         let start_revision = since.map_or(0, |since| since.saturating_add(1));
-        let mut changes = Changes::open(client, self.target.range(), start_revision).await?;
+        let changes = Changes::new(client, self.target.range(), start_revision);
+        let mut changes = if self.flags.initial { changes } else { changes.connected().await? };
         let mut is_first = true;
         while let Some(gap) = self.report_changes(&mut changes, std::mem::take(&mut is_first)).await? {
             if !self.flags.initial {
-                return Err(gap.into());
+                return Err(gap);
             }
             tracing::warn!(%gap, "changes are missing, reporting the differences");
             changes.skip_to(self.report_current(false).await?);
@@ -118,7 +119,7 @@ impl<'a> Watch<'a> {
         &mut self,
         changes: &mut Changes<'a>,
         mut may_hint: bool,
-    ) -> Result<Option<WatchError>, CommandError> {
+    ) -> Result<Option<CommandError>, CommandError> {
         let (client, target) = (self.client, self.target);
         let mut continuity = Continuity::new(client, target, self.reported.as_ref().map(Reported::count));
         let new_stamps = || Stamps::new(client, target, client.timeout().min(STAMP_WAIT_MAX));
@@ -128,20 +129,23 @@ impl<'a> Watch<'a> {
                 update = changes.next() => update,
                 () = output_closed() => return Ok(None),
             };
-            let seen = changes.revision();
-            match update {
-                Ok(Update::Connected) => {
+            match update? {
+                Update::Connected => {
+                    let seen = changes.revision();
                     // The watch for the stamps may still be on the lost member.
                     stamps = new_stamps();
                     if !continuity.has_same_past(seen).await? {
-                        return Ok(Some(WatchError::OtherHistory(seen)));
+                        return Ok(Some(CommandError::Failed(format!(
+                            "the store has another history up to revision {seen}, because it was restored or replaced: \
+                             read the keys again"
+                        ))));
                     }
                     // The hint comes after the confirmation, so that it does not delay the start.
                     if std::mem::take(&mut may_hint) {
                         hint_at_folder(client, target).await;
                     }
                 }
-                Ok(Update::Changed(changes)) => {
+                Update::Changed(changes) => {
                     for change in &changes {
                         let is_printed = self.flags.command.is_empty();
                         let stamp =
@@ -150,7 +154,7 @@ impl<'a> Watch<'a> {
                         self.report(change, &stamp).await?;
                     }
                 }
-                Err(WatchError::Compacted(oldest)) => match continuity.is_unchanged(seen, oldest).await {
+                Update::Gap { seen, oldest } => match continuity.is_unchanged(seen, oldest).await {
                     Ok(true) => {
                         tracing::warn!(
                             since = seen,
@@ -159,12 +163,11 @@ impl<'a> Watch<'a> {
                         );
                         changes.skip_to(oldest);
                     }
-                    Ok(false) => return Ok(Some(WatchError::Compacted(oldest))),
+                    Ok(false) => return Ok(Some(WatchError::Compacted(oldest).into())),
                     // The next watch reports the revision of the later compaction.
                     Err(error) if error.is_compacted() => changes.skip_to(seen),
                     Err(error) => return Err(error.into()),
                 },
-                Err(error) => return Err(error.into()),
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Runs a program after changes, one run at a time, and passes signals on to it.
 
-use std::{cell::Cell, io, ops::ControlFlow, pin::pin, process::Command};
+use std::{cell::Cell, io, ops::ControlFlow, pin::pin, process::Command, time::Duration};
 
 use bytes::Bytes;
 use rustix::process::Signal;
@@ -8,6 +8,7 @@ use tokio::{
     io::AsyncWriteExt as _,
     net::unix::pipe,
     signal::unix::{SignalKind, signal},
+    time::{self, Instant},
 };
 use tokio_util::task::AbortOnDropHandle;
 
@@ -15,7 +16,10 @@ use super::{
     child::{self, Child},
     signals::{ENDING, Signals},
 };
-use crate::task;
+use crate::{cli::output::WARNING_INTERVAL, task};
+
+/// A program that runs longer causes a warning.
+const LONG_RUN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(in crate::cli) struct Runner {
@@ -29,12 +33,18 @@ impl Runner {
         let mut writer = pipe::Sender::from_owned_fd(writer.into())?;
         let child = Child::spawn(command.stdin(reader))?;
         self.running.set(Some(child));
+        let (program, began) = (command.get_program().display().to_string(), Instant::now());
+        let mut warn_at = began + LONG_RUN;
         // The command holds the other end of the pipe.
         drop(command);
         // A write fails only if the program has closed its input, which it may do.
         let _write = AbortOnDropHandle::new(task::spawn(async move { drop(writer.write_all(&input).await) }));
         loop {
-            ends.recv().await;
+            if time::timeout_at(warn_at, ends.recv()).await.is_err() {
+                let seconds = began.elapsed().as_secs();
+                tracing::warn!(program, seconds, "program is still running, changes wait until it has ended");
+                warn_at = Instant::now() + WARNING_INTERVAL;
+            }
             if let Some(code) = child.exit_code() {
                 self.running.set(None);
                 return Ok(code);

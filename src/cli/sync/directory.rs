@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::{
     files::Files,
+    origin::Origin,
     version::{Version, create_directory},
 };
 use crate::{cli::client::CommandError, sort};
@@ -29,6 +30,8 @@ const NEXT_DATA: &str = "..revgate_next";
 const RELOAD_MARK: &str = "..revgate_reload";
 /// Beginning of the name of a version. Its revision and a random number follow.
 const VERSION_PREFIX: &str = "..revgate-";
+/// Time for which replaced files stay, for programs that are reading them.
+const REPLACED_FILES_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Directory {
@@ -76,12 +79,26 @@ impl Directory {
 
     /// Makes these files the current ones. Returns false and writes nothing if they are already. After an error, readers
     /// still see one whole version.
-    pub(super) fn write(&mut self, files: &Files<'_>, revision: i64) -> Result<bool, CommandError> {
-        let written = self.replace(files, revision);
-        written.map_err(|error| CommandError::Failed(format!("failed to write to {}: {error}", self.path.display())))
+    pub(super) fn write(&mut self, files: &Files<'_>, origin: Origin) -> Result<bool, CommandError> {
+        self.replace(files, origin).map_err(|error| self.not_written(&error))
     }
 
-    fn replace(&mut self, files: &Files<'_>, revision: i64) -> io::Result<bool> {
+    /// Returns `None` if there are no files.
+    pub(super) fn origin(&self) -> Option<Origin> {
+        self.current()?.origin()
+    }
+
+    /// Changes the origin of the current files.
+    pub(super) fn set_origin(&self, origin: Origin) -> Result<(), CommandError> {
+        let written = self.current().map_or(Ok(()), |current| current.set_origin(origin, self.mode));
+        written.map_err(|error| self.not_written(&error))
+    }
+
+    fn not_written(&self, error: &io::Error) -> CommandError {
+        CommandError::Failed(format!("failed to write to {}: {error}", self.path.display()))
+    }
+
+    fn replace(&mut self, files: &Files<'_>, origin: Origin) -> io::Result<bool> {
         if !self.path.exists() {
             self.handle = lock(&self.path, self.mode)?;
         }
@@ -96,11 +113,11 @@ impl Directory {
         if self.has_reload && !self.needs_reload() {
             File::create_new(self.path.join(RELOAD_MARK))?;
         }
-        let name = format!("{VERSION_PREFIX}{revision}-{:08x}", fastrand::u32(..));
+        let name = format!("{VERSION_PREFIX}{}-{:08x}", origin.revision, fastrand::u32(..));
         let next = (!is_equal).then(|| Version { path: self.path.join(&name) });
         // The steps that need space come first. Until the swap, a new link looks like a missing file.
         let added = Vec::from_iter(names.difference(&links));
-        let prepared = next.iter().try_for_each(|next| next.create(files, self.mode, current.as_ref()));
+        let prepared = next.iter().try_for_each(|next| next.create(files, origin, self.mode, current.as_ref()));
         let swapped = prepared
             .and_then(|()| added.iter().try_for_each(|name| symlink(Path::new(DATA).join(name), self.path.join(name))))
             .and_then(|()| if is_equal { Ok(()) } else { self.swap(&name) });
@@ -125,15 +142,15 @@ impl Directory {
         fs::rename(next, self.path.join(DATA))
     }
 
-    /// Returns the time since which the oldest replaced version waits for its removal.
-    pub(super) fn replaced_at(&self) -> Option<Instant> {
-        self.replaced.front().map(|(time, _)| *time)
+    /// Returns the time at which the oldest replaced version must be removed.
+    pub(super) fn removal_due(&self) -> Option<Instant> {
+        self.replaced.front().map(|(time, _)| *time + REPLACED_FILES_TIME)
     }
 
-    /// Removes the versions that were replaced at least `age` ago.
-    pub(super) fn remove_replaced(&mut self, age: Duration) {
+    /// Removes the replaced versions that are due.
+    pub(super) fn remove_replaced(&mut self) {
         while let Some((time, version)) = self.replaced.front()
-            && time.elapsed() >= age
+            && time.elapsed() >= REPLACED_FILES_TIME
         {
             match version.remove() {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {

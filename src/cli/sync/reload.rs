@@ -1,13 +1,14 @@
 //! Tells a program that its files have changed: runs a command, sends a signal, or calls a URL.
 
-use std::{ffi::OsString, os::unix::ffi::OsStrExt as _, time::Duration};
+use std::{cell::RefCell, ffi::OsString, time::Duration};
 
 use bytes::Bytes;
 use clap::{ArgGroup, Args, ValueEnum, ValueHint};
-use rustix::process::{Pid, Signal, getpid, kill_process};
+use rustix::process::{Pid, Signal, kill_process};
 use thiserror::Error;
 use url::Url;
 
+use super::receivers;
 use crate::{
     cli::{
         client::CommandError,
@@ -17,15 +18,12 @@ use crate::{
     input::parse_duration,
 };
 
-/// Length at which Linux cuts the name of a process, in bytes.
-const PROCESS_NAME_BYTES_MAX: usize = 15;
-
 /// Options that select the reload.
 #[derive(Args, Clone, Debug)]
 #[command(group = ArgGroup::new("reload").args(["reload_process", "reload_url", "program"]))]
 pub(super) struct ReloadFlags<const LAZY: bool = true> {
-    /// After a change, send a signal to the processes with this name, but not to their children. In a pod, this needs
-    /// shareProcessNamespace and the same user.
+    /// After a change, send a signal to the processes with this name or script, but not to their children. In a pod,
+    /// this needs shareProcessNamespace and the same user.
     #[arg(long, value_name = "NAME")]
     reload_process: Option<OsString>,
 
@@ -89,6 +87,9 @@ pub(super) enum ReloadError {
     /// The program will read the files at its start.
     #[error("no process is named {0}. In a pod, set shareProcessNamespace")]
     NotRunning(String),
+    /// The signal would end the program, which may still be starting.
+    #[error("process {0} does not handle the signal yet. To end it instead, add --reload-signal TERM")]
+    NoHandler(Pid),
     #[error("{0}")]
     Failed(String),
 }
@@ -102,6 +103,8 @@ enum Action<'a> {
 pub(super) struct Reload<'a> {
     flags: &'a ReloadFlags,
     action: Action<'a>,
+    /// Processes that have had their signal for the current files.
+    signaled: RefCell<Vec<Pid>>,
 }
 
 impl<'a> Reload<'a> {
@@ -123,12 +126,16 @@ impl<'a> Reload<'a> {
             (None, None) if flags.program.is_empty() => return Ok(None),
             (None, None) => Action::Run(runner),
         };
-        Ok(Some(Reload { flags, action }))
+        Ok(Some(Reload { flags, action, signaled: RefCell::default() }))
     }
 
     /// Returns true if the files must not change during a reload.
     pub(super) fn holds_files(&self) -> bool {
         matches!(self.action, Action::Run(_))
+    }
+
+    pub(super) fn note_change(&self) {
+        self.signaled.borrow_mut().clear();
     }
 
     pub(super) async fn run(&self, revision: i64) -> Result<(), ReloadError> {
@@ -143,7 +150,7 @@ impl<'a> Reload<'a> {
                     Err(error) => Err(ReloadError::Failed(format!("failed to run {name}: {error}"))),
                 }
             }
-            Action::Signal(name) => signal_all(name, self.flags.reload_signal.into()),
+            Action::Signal(name) => self.signal(name),
             Action::Call(webhook) => match webhook.call().await.map_err(ReloadError::Unreachable)? {
                 200..300 => Ok(()),
                 status @ (429 | 502..=504) => Err(ReloadError::Unreachable(format!("status {status}"))),
@@ -151,22 +158,29 @@ impl<'a> Reload<'a> {
             },
         }
     }
-}
 
-/// Sends a signal to the processes with a name. A server with workers, such as nginx, expects it only in their parent.
-fn signal_all(name: &OsString, signal: Signal) -> Result<(), ReloadError> {
-    let cut_name = &name.as_bytes()[..name.len().min(PROCESS_NAME_BYTES_MAX)];
-    let mut named =
-        table::all().map_err(|error| ReloadError::Failed(format!("failed to list the processes: {error}")))?;
-    named.retain(|process| process.name == cut_name && process.pid != getpid());
-    if named.is_empty() {
-        return Err(ReloadError::NotRunning(name.display().to_string()));
+    /// Sends the signal once to each process with a name, as soon as it handles the signal.
+    fn signal(&self, name: &OsString) -> Result<(), ReloadError> {
+        let found = receivers::find(name)
+            .map_err(|error| ReloadError::Failed(format!("failed to list the processes: {error}")))?;
+        if found.is_empty() {
+            return Err(ReloadError::NotRunning(name.display().to_string()));
+        }
+        let (signal, mut signaled) = (Signal::from(self.flags.reload_signal), self.signaled.borrow_mut());
+        let is_meant_to_end = [Signal::INT, Signal::QUIT, Signal::TERM].contains(&signal);
+        let (mut result, mut waiting) = (Ok(()), None);
+        for pid in found {
+            if signaled.contains(&pid) {
+                continue;
+            }
+            if !is_meant_to_end && !table::handles(pid, signal) {
+                waiting = Some(pid);
+            } else if let Err(error) = kill_process(pid, signal) {
+                result = Err(format!("failed to signal process {pid}: {error}. Run both programs as the same user"));
+            } else {
+                signaled.push(pid);
+            }
+        }
+        waiting.map_or(result.map_err(ReloadError::Failed), |pid| Err(ReloadError::NoHandler(pid)))
     }
-    let is_named = |pid: Pid| named.iter().any(|process| process.pid == pid);
-    let parents = named.iter().filter(|process| !process.parent.is_some_and(is_named));
-    let send = |pid: Pid| {
-        let failed = |error| format!("failed to signal process {pid}: {error}. Run both programs as the same user");
-        kill_process(pid, signal).map_err(failed)
-    };
-    parents.map(|process| send(process.pid)).fold(Ok(()), Result::and).map_err(ReloadError::Failed)
 }

@@ -4,11 +4,8 @@ use std::time::Duration;
 
 use tokio::time::{self, Instant};
 
-use super::reload::ReloadError;
-use crate::{
-    cli::{client::CommandError, output::terminal},
-    client::Backoff,
-};
+use super::{reload::ReloadError, staleness::Staleness};
+use crate::{cli::client::CommandError, client::Backoff};
 
 /// Minimum time between two versions of the files. A busy folder gets fewer versions than revisions.
 const WRITE_INTERVAL_MIN: Duration = Duration::from_millis(20);
@@ -18,18 +15,21 @@ const WRITE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const DELAYS_MAX: u32 = 10;
 /// Pauses between attempts to reach the URL of a reload.
 const RELOAD_RETRIES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+/// Time between two checks if a program handles its signal.
+const HANDLER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) struct WriteTimer {
     is_needed: bool,
     allowed_at: Instant,
-    /// The error of the last write, which is logged only once.
-    last_error: Option<String>,
+    /// The error of the last write.
+    failure: Staleness,
 }
 
 impl WriteTimer {
     /// Returns a timer that is due.
     pub(super) fn new() -> WriteTimer {
-        WriteTimer { is_needed: true, allowed_at: Instant::now(), last_error: None }
+        let failure = Staleness::new("keeping the previous files, trying again");
+        WriteTimer { is_needed: true, allowed_at: Instant::now(), failure }
     }
 
     pub(super) fn note_change(&mut self) {
@@ -44,14 +44,13 @@ impl WriteTimer {
     pub(super) fn run(&mut self, write: impl FnOnce() -> Result<bool, CommandError>) -> bool {
         let (began, written) = (Instant::now(), write());
         let error = written.as_ref().err().map(ToString::to_string);
-        if let Some(error) = error.as_ref().filter(|error| self.last_error.as_ref() != Some(error)) {
-            tracing::warn!(error = %terminal::line(error), "keeping the previous files, trying again");
-        }
         // A failed write may have swapped the files before its error.
-        let has_changed = written.is_ok_and(|has_changed| has_changed || self.last_error.is_some());
+        let has_changed = written.is_ok_and(|has_changed| has_changed || self.failure.due().is_some());
         // A large folder leaves at least half of the time to read the changes.
         let pause = if error.is_some() { WRITE_RETRY_INTERVAL } else { began.elapsed().max(WRITE_INTERVAL_MIN) };
-        *self = WriteTimer { is_needed: error.is_some(), allowed_at: Instant::now() + pause, last_error: error };
+        (self.is_needed, self.allowed_at) = (error.is_some(), Instant::now() + pause);
+        self.failure.set(error);
+        self.failure.warn_if_due();
         has_changed
     }
 }
@@ -61,11 +60,13 @@ pub(super) struct ReloadTimer {
     /// Time of the planned reload, and the time to which further changes can postpone it.
     planned: Option<(Instant, Instant)>,
     retries: Backoff,
+    /// The error of the last reload.
+    pub(super) failure: Staleness,
 }
 
 impl ReloadTimer {
     pub(super) fn new(delay: Duration) -> ReloadTimer {
-        ReloadTimer { delay, planned: None, retries: RELOAD_RETRIES }
+        ReloadTimer { delay, planned: None, retries: RELOAD_RETRIES, failure: Staleness::new("reload failed") }
     }
 
     /// Plans a reload, or postpones the planned one.
@@ -83,18 +84,32 @@ impl ReloadTimer {
         self.planned = None;
     }
 
-    /// Logs a failure, and plans another attempt for a URL. Returns true if the current files need no further reload.
-    pub(super) fn note_result(&mut self, result: Result<(), ReloadError>) -> bool {
-        if let Err(error) = &result {
-            tracing::warn!(%error, "reload failed");
-        }
-        if let Err(ReloadError::Unreachable(_)) = result {
-            let retry_at = Instant::now() + self.retries.next_pause();
+    /// Returns the time of the next attempt, or `None` if only a change leads to one.
+    pub(super) fn retry_time(&mut self, error: &ReloadError) -> Option<Instant> {
+        let pause = match error {
+            ReloadError::Unreachable(_) => self.retries.next_pause(),
+            ReloadError::NoHandler(_) => HANDLER_CHECK_INTERVAL,
+            ReloadError::NotRunning(_) | ReloadError::Failed(_) => return None,
+        };
+        Some(Instant::now() + pause)
+    }
+
+    /// Logs a failure, and plans another attempt if that can help. Returns true if the current files need no further
+    /// reload.
+    pub(super) fn note_result(&mut self, result: &Result<(), ReloadError>) -> bool {
+        if let Some(retry_at) = result.as_ref().err().and_then(|error| self.retry_time(error)) {
             self.planned.get_or_insert((retry_at, retry_at));
         } else {
+            // Each change gets its own warning.
+            self.failure.set(None);
             self.retries = RELOAD_RETRIES;
         }
-        self.planned.is_none() && matches!(result, Ok(()) | Err(ReloadError::NotRunning(_)))
+        self.failure.set(result.as_ref().err().map(ToString::to_string));
+        let is_done = matches!(result, Ok(()) | Err(ReloadError::NotRunning(_)));
+        if is_done {
+            self.failure.set(None);
+        }
+        is_done && self.planned.is_none()
     }
 }
 

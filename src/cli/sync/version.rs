@@ -1,10 +1,9 @@
-//! A directory with the files of one revision. It never changes once it is complete.
+//! A directory with the files of one revision. They never change once it is complete.
 //!
-//! Its first file lists the others, so that a later process deletes only these.
+//! Two further files have their paths and their origin.
 
 use std::{
     collections::BTreeSet,
-    ffi::OsStr,
     fs::{self, DirBuilder, File, Permissions},
     io::{self, Write as _},
     os::unix::{
@@ -14,11 +13,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::files::Files;
-use crate::sort;
+use super::{files::Files, origin::Origin};
 
 /// Name of the file with the paths of the other files, each followed by a zero byte.
 const LIST: &str = "..files";
+/// Name of the file with the [`Origin`] as JSON.
+const ORIGIN: &str = "..origin";
+/// Name of the next origin, until it replaces [`ORIGIN`].
+const NEXT_ORIGIN: &str = "..origin_next";
 /// Number of files and directories up to which a sync of each is preferred to one of the whole file system.
 #[cfg(target_os = "linux")]
 const SINGLE_SYNCS_MAX: usize = 32;
@@ -44,7 +46,13 @@ impl Version {
     }
 
     /// Writes the version, and syncs it to the disk. It shares the unchanged files with `previous`.
-    pub(super) fn create(&self, files: &Files<'_>, mode: u32, previous: Option<&Version>) -> io::Result<()> {
+    pub(super) fn create(
+        &self,
+        files: &Files<'_>,
+        origin: Origin,
+        mode: u32,
+        previous: Option<&Version>,
+    ) -> io::Result<()> {
         create_directory(&self.path, mode)?;
         let mut written = Vec::new();
         let mut add = |path: &Path, content: &[u8]| {
@@ -58,6 +66,7 @@ impl Version {
             io::Result::Ok(())
         };
         add(LIST.as_ref(), &list(files))?;
+        add(ORIGIN.as_ref(), &serde_json::to_vec(&origin)?)?;
         let folders = folders(files.keys().copied());
         folders.iter().try_for_each(|folder| create_directory(&self.path.join(folder), mode))?;
         files.iter().try_for_each(|(path, content)| add(path, content))?;
@@ -70,30 +79,29 @@ impl Version {
         written.iter().try_for_each(|path| File::open(path)?.sync_all())
     }
 
-    /// Deletes the files in the list. Fails if another program has added a file, which stays.
+    /// Returns `None` if the version has no files. A version of an earlier release has only the revision in its name.
+    pub(super) fn origin(&self) -> Option<Origin> {
+        fs::metadata(self.path.join(LIST)).ok().filter(|list| list.len() > 0)?;
+        let stored = fs::read(self.path.join(ORIGIN)).ok().and_then(|json| serde_json::from_slice(&json).ok());
+        stored.or_else(|| {
+            let revision = self.path.file_name()?.to_str()?.split('-').nth(1)?.parse().ok()?;
+            Some(Origin { revision, ..Origin::default() })
+        })
+    }
+
+    pub(super) fn set_origin(&self, origin: Origin, mode: u32) -> io::Result<()> {
+        let next = self.path.join(NEXT_ORIGIN);
+        // The file exists only after a failure at this point.
+        drop(fs::remove_file(&next));
+        create_file(&next, &serde_json::to_vec(&origin)?, mode)?;
+        File::open(&next)?.sync_all()?;
+        fs::rename(next, self.path.join(ORIGIN))?;
+        File::open(&self.path)?.sync_all()
+    }
+
+    /// Deletes the version with everything that its readers have added, such as caches. Follows no link.
     pub(super) fn remove(&self) -> io::Result<()> {
-        let list = fs::read(self.path.join(LIST)).unwrap_or_default();
-        let listed = sort::set(list.split(|byte| *byte == 0).map(|path| Path::new(OsStr::from_bytes(path))));
-        let folders = folders(listed.iter().copied());
-        // The walk follows no link, and visits only real entries, whatever the list contains.
-        let (mut found, mut visited) = (vec![PathBuf::new()], 0);
-        while let Some(folder) = found.get(visited).cloned() {
-            for entry in fs::read_dir(self.path.join(&folder))? {
-                let entry = entry?;
-                let (path, kind) = (folder.join(entry.file_name()), entry.file_type()?);
-                if kind.is_dir() && folders.contains(path.as_path()) {
-                    found.push(path);
-                } else if kind.is_file() && listed.contains(path.as_path()) {
-                    fs::remove_file(entry.path())?;
-                }
-            }
-            visited += 1;
-        }
-        let removed =
-            found[1..].iter().rev().map(|folder| fs::remove_dir(self.path.join(folder))).fold(Ok(()), Result::and);
-        // The list is missing if the version was interrupted at its start.
-        drop(fs::remove_file(self.path.join(LIST)));
-        removed.and(fs::remove_dir(&self.path))
+        fs::remove_dir_all(&self.path)
     }
 }
 

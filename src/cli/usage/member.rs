@@ -55,7 +55,7 @@ pub(super) fn name_bytes(text: Option<&str>, base64: Option<&str>) -> Vec<u8> {
 pub(super) fn explained(command: &str, error: ClientError) -> CommandError {
     match &error {
         ClientError::Refused { status: 404, .. } => {}
-        ClientError::Refused { status: 400, message } if message.contains("parameter 'usage'") => {}
+        error if error.lacks_parameter("usage") => {}
         _ => return error.into(),
     }
     CommandError::Failed(format!(

@@ -153,7 +153,7 @@ fn parse_rate(text: &str) -> Result<WriteRate, String> {
 async fn for_prefix<T>(prefix: &[u8], send: impl AsyncFn(&str) -> Result<T, ClientError>) -> Result<T, ClientError> {
     match send(&format!("/quota?prefix={}", query_value(prefix))).await {
         // A member of feature level 7 knows only the path.
-        Err(ClientError::Refused { status, message }) if status == 405 || message.contains("parameter 'prefix'") => {
+        Err(error @ ClientError::Refused { status, .. }) if status == 405 || error.lacks_parameter("prefix") => {
             send(&format!("/quota/{}?", query_value(prefix))).await
         }
         result => result,

@@ -128,6 +128,7 @@ fn empty_variables_count_as_not_set() {
 }
 
 const CHANGE: &str = r#"{"result":{"events":[{"kv":{"key":"YQ==","value":"eA==","mod_revision":"2"}}]}}"#;
+const EMPTY: &str = r#"{"header":{}}"#;
 const OVERLOAD: &str = r#"{"code":8,"message":"etcdserver: too many requests"}"#;
 
 #[test]
@@ -146,19 +147,19 @@ fn a_watch_continues_after_overload() {
 #[test]
 fn waiting_for_a_key_continues_after_overload() {
     let (_dir, server) = server();
-    let member = Mock::start(vec![(200, "{}".into()), (429, OVERLOAD.into()), (200, CHANGE.into())]);
+    let member = Mock::start(vec![(200, EMPTY.into()), (429, OVERLOAD.into()), (200, CHANGE.into())]);
     assert_eq!(run(&server, &["get", "a", "--wait", "1m", "--endpoint", &member.url]), b"x");
 }
 
 #[test]
 fn all_requests_of_a_stale_read_are_serializable() {
     let (_dir, server) = server();
-    let first_page = r#"{"kvs":[{"key":"YS9i"}],"more":true}"#;
+    let first_page = r#"{"header":{},"kvs":[{"key":"YS9i"}],"more":true}"#;
     for (args, responses) in [
-        (&["get", "a/"][..], &[first_page, "{}"][..]),
-        (&["get", "missing"], &["{}"; 3]),
-        (&["ls", "missing/"], &["{}"; 2]),
-        (&["ls", "--count"], &["{}"]),
+        (&["get", "a/"][..], &[first_page, EMPTY][..]),
+        (&["get", "missing"], &[EMPTY; 3]),
+        (&["ls", "missing/"], &[EMPTY; 2]),
+        (&["ls", "--count"], &[EMPTY]),
     ] {
         for is_stale in [true, false] {
             let member = Mock::start(responses.iter().map(|body| (200, (*body).to_owned())).collect());
@@ -171,9 +172,23 @@ fn all_requests_of_a_stale_read_are_serializable() {
 }
 
 #[test]
+fn a_put_with_a_ttl_needs_only_the_api_of_etcd() {
+    let (_dir, server) = server();
+    let (lease, written) = (r#"{"header":{},"ID":"7","TTL":"60"}"#, r#"{"header":{"revision":"2"},"succeeded":true}"#);
+    for (status, body) in [(404, ""), (302, ""), (502, ""), (200, "<html>"), (200, "{}")] {
+        let proxy = Mock::start(vec![(status, body.into()), (200, lease.into()), (200, written.into())]);
+        run(&server, &["put", "a", "secret", "--ttl=60s", "--endpoint", &proxy.url]);
+        let requests = proxy.requests();
+        assert_eq!(requests[0].to_string(), r#"{"do":[]}"#);
+        assert_eq!(requests[2]["success"][0]["request_put"]["lease"], "7");
+    }
+}
+
+#[test]
 fn a_misspelled_name_removes_no_member() {
     let (_dir, server) = server();
-    let member = Mock::start(vec![(200, r#"{"members":[{"ID":"1","name":"m1"},{"ID":"2","name":"m2"}]}"#.into())]);
+    let member =
+        Mock::start(vec![(200, r#"{"header":{},"members":[{"ID":"1","name":"m1"},{"ID":"2","name":"m2"}]}"#.into())]);
     let output = revgate(&server, &["member", "retain", "m1", "n2", "--endpoint", &member.url]).output().unwrap();
     assert!(error(&output).contains("member not found: n2, so no member was removed"), "{}", error(&output));
 }

@@ -9,6 +9,7 @@ mod mock;
 mod names;
 mod options;
 mod proxy;
+mod surroundings;
 mod sync;
 mod terminal;
 mod undo;

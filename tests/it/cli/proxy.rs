@@ -1,7 +1,7 @@
-//! A TCP proxy between a client and a server, which can delay or stop the data.
+//! A TCP proxy between a client and a server, which can delay or stop the data, or respond by itself.
 
 use std::{
-    io::{Read, Write},
+    io::{self, Read, Write},
     net::{SocketAddr, TcpListener, TcpStream},
     sync::{Arc, Condvar, Mutex},
     thread,
@@ -22,6 +22,9 @@ struct State {
     delay: Duration,
     is_stopped: bool,
     connections: usize,
+    /// Status and body for every request.
+    response: Option<(u16, &'static str)>,
+    clients: Vec<TcpStream>,
 }
 
 impl Proxy {
@@ -33,8 +36,14 @@ impl Proxy {
         thread::spawn(move || {
             for client in listener.incoming() {
                 let (Ok(client), Ok(server)) = (client, TcpStream::connect(target)) else { continue };
-                shared.0.lock().unwrap().connections += 1;
+                let mut state = shared.0.lock().unwrap();
+                state.connections += 1;
+                state.clients.push(client.try_clone().unwrap());
                 shared.1.notify_all();
+                if let Some(response) = state.response {
+                    thread::spawn(move || respond(client, response));
+                    continue;
+                }
                 for (from, to) in [(&client, &server), (&server, &client)] {
                     let (from, to, state) = (from.try_clone().unwrap(), to.try_clone().unwrap(), shared.clone());
                     thread::spawn(move || copy(from, to, &state));
@@ -55,6 +64,13 @@ impl Proxy {
         self.state.1.notify_all();
     }
 
+    /// Closes all connections. Later ones get this response, or else reach the server.
+    pub(super) fn respond(&self, response: Option<(u16, &'static str)>) {
+        let mut state = self.state.0.lock().unwrap();
+        state.response = response;
+        state.clients.drain(..).for_each(|client| drop(client.shutdown(std::net::Shutdown::Both)));
+    }
+
     /// Waits until `number` more connections have been opened.
     pub(super) fn wait_for_connections(&self, number: usize) {
         let mut state = self.state.0.lock().unwrap();
@@ -63,6 +79,12 @@ impl Proxy {
             state = self.state.1.wait(state).unwrap();
         }
     }
+}
+
+fn respond(mut client: TcpStream, (status, body): (u16, &str)) -> io::Result<u64> {
+    client.read_exact(&mut [0])?;
+    client.write_all(format!("HTTP/1.1 {status} -\r\ncontent-length: {}\r\n\r\n{body}", body.len()).as_bytes())?;
+    io::copy(&mut client, &mut io::sink())
 }
 
 fn copy(mut from: TcpStream, mut to: TcpStream, state: &(Mutex<State>, Condvar)) {

@@ -23,27 +23,27 @@ use super::{
 };
 use crate::support::{ANSWER_MAX, Server, base64, wait_until};
 
-fn sync(server: &Server, dir: &Path, options: &[&str]) -> Command {
+pub(super) fn sync(server: &Server, dir: &Path, options: &[&str]) -> Command {
     let mut command = revgate(server, &[&["sync", "a/", "files"], options].concat());
     command.current_dir(dir);
     command
 }
 
 /// Runs the command once, and returns its warnings.
-fn once(server: &Server, dir: &Path, options: &[&str]) -> String {
+pub(super) fn once(server: &Server, dir: &Path, options: &[&str]) -> String {
     let Output { status, stdout, stderr } = sync(server, dir, &[&["--once"], options].concat()).output().unwrap();
     let text = String::from_utf8([stdout, stderr].concat()).unwrap();
     assert!(status.success(), "{text}");
     text
 }
 
-fn put_all(server: &Server, pairs: &[(&str, &str)]) {
+pub(super) fn put_all(server: &Server, pairs: &[(&str, &str)]) {
     let put = |(key, value): &(&str, &str)| json!({"request_put": {"key": base64(key), "value": base64(value)}});
     server.client().call("/v3/kv/txn", &json!({"success": Vec::from_iter(pairs.iter().map(put))}));
 }
 
 /// Returns the visible files as `path=content`.
-fn files(dir: &Path) -> Vec<String> {
+pub(super) fn files(dir: &Path) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let name = entry.file_name().into_string().unwrap();
@@ -65,11 +65,11 @@ fn inodes(dir: &Path) -> BTreeMap<PathBuf, (u64, i64, i64)> {
     below.chain([(dir.to_owned(), (own.ino(), own.ctime(), own.ctime_nsec()))]).collect()
 }
 
-fn hidden_entries(dir: &Path) -> usize {
+pub(super) fn hidden_entries(dir: &Path) -> usize {
     fs::read_dir(dir).unwrap().flatten().filter(|entry| entry.file_name().as_encoded_bytes().starts_with(b"..")).count()
 }
 
-fn wait_for_files(dir: &Path, expected: &[&str]) {
+pub(super) fn wait_for_files(dir: &Path, expected: &[&str]) {
     wait_until(&format!("the files {expected:?}"), ANSWER_MAX, || (files(dir) == expected).then_some(()));
 }
 
@@ -131,11 +131,14 @@ fn entries_of_other_programs_stay() {
     put_all(&server, &[("a/own", "1"), ("a/link/x", "1"), ("a/sub/x", "1")]);
     assert_eq!(once(&server, dir.path(), &[]).matches("another entry").count(), 2);
     assert_eq!(files(&target), ["own=mine", "sub/x=1"]);
-    let added = fs::canonicalize(target.join("sub")).unwrap().join("added");
-    fs::write(&added, "mine").unwrap();
+    // What a reader leaves in a version goes with it, but not the target of a link.
+    fs::create_dir_all(target.join("sub/cache/deep")).unwrap();
+    symlink(&outside, target.join("sub/cache/link")).unwrap();
+    fs::write(outside.join("kept"), "mine").unwrap();
     text(&server, "del -r a/");
     once(&server, dir.path(), &[]);
-    assert_eq!((files(&target), files(added.parent().unwrap())), (vec!["own=mine".into()], vec!["added=mine".into()]));
+    assert_eq!(files(&target), ["link/kept=mine", "own=mine"]);
+    assert_eq!(hidden_entries(&target), 2);
 
     fs::remove_file(target.join("..data")).unwrap();
     symlink(&outside, target.join("..data")).unwrap();

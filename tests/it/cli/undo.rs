@@ -188,6 +188,33 @@ fn a_plan_that_is_not_kept_in_memory_still_detects_conflicts() {
 }
 
 #[test]
+fn a_revert_in_several_transactions_ends_no_lease_that_it_needs() {
+    if is_omitted() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start_with(dir.path(), &["--max-txn-ops=8"]);
+    let write = |steps: Value| server.client().post("/kv", json!({ "do": steps }).to_string()).unwrap().json();
+    let keys = ["app/0", "app/1", "app/x", "app/y", "app/z"];
+    let leases =
+        keys.map(|key| write(json!([{"put": key, "value": "old", "ttl": 3_600}]))["results"][0]["lease"].take());
+    let state = || {
+        Vec::from_iter(
+            text(&server, "ls -l app/").lines().map(|line| line.split_whitespace().skip(3).collect::<String>()),
+        )
+    };
+    let (expected, put) =
+        (state(), |key: &str, lease: usize| json!({"put": key, "value": "new", "lease": leases[lease]}));
+    // The first lease and the last one are exchanged, two others move along a chain, and one key is renamed.
+    write(
+        json!([put("app/0", 4), put("app/z", 0), put("app/a", 1), put("app/1", 2), put("app/b", 3), {"delete": "app/x"}, {"delete": "app/y"}]),
+    );
+    fill(&server, 200, "");
+    text(&server, "revert app/ --revision 6 --yes");
+    assert_eq!(state(), expected);
+}
+
+#[test]
 fn a_closed_pipe_is_not_a_successful_revert() {
     let (_dir, server) = server();
     text(&server, "put app/a 1");

@@ -181,7 +181,8 @@ fn top_adds_up_writers_and_names_the_program() {
     let (_dir, server) = server();
     let fields = json!([{ "manager": "kubelet", "operation": "Update", "time": "2026-01-01T00:00:00Z" }]);
     let pod = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "managedFields": fields } });
-    let range = json!({ "kvs": [{ "key": base64("/registry/pods/a"), "value": base64(pod.to_string()) }] });
+    let range =
+        json!({ "header": {}, "kvs": [{ "key": base64("/registry/pods/a"), "value": base64(pod.to_string()) }] });
     let member = Mock::start(vec![activity(), (200, range.to_string()), activity(), (403, String::new()), activity()]);
     let expected = "The store uses 1.0 KiB of 4.0 KiB (25.0 %).\n\
                     It is full in 1 h 30 min at this rate. /registry/pods/ grows fastest.\n\

@@ -8,12 +8,13 @@ use std::{io, time::Duration};
 use tokio::time::{Instant, sleep};
 
 use super::{
+    lease_order::LeaseOrder,
     plan::Plan,
     step::{Action, Step},
 };
 use crate::{
     cli::client::{Client, ClientError, CommandError},
-    error::Reason,
+    error::{ApiError, Reason},
     proto::etcdserverpb::{
         Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, TxnResponse,
         compare::{CompareResult, CompareTarget, TargetUnion},
@@ -63,31 +64,55 @@ pub(super) struct Writer<'a, Report> {
     report: Report,
     steps_max: usize,
     bytes_max: usize,
+    /// The steps of the next transaction, and their size.
+    batch: Vec<Step>,
+    batch_bytes: usize,
     pub(super) outcome: Outcome,
 }
 
 impl<'a, Report: FnMut(&Step, &Obstacle) -> io::Result<()>> Writer<'a, Report> {
     pub(super) fn new(client: &'a Client, report: Report) -> Self {
-        Writer { client, report, steps_max: BATCH_STEPS_MAX, bytes_max: TXN_BYTES_MAX, outcome: Outcome::default() }
-    }
-
-    /// Writes all steps of a plan. After an error, the outcome of the last transaction may be unknown.
-    pub(super) async fn write_plan(&mut self, plan: &mut Plan<'_>) -> Result<(), CommandError> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        while let Some(step) = plan.next_write().await? {
-            if batch.len() >= self.steps_max || bytes + step.bytes() > self.bytes_max {
-                self.write_batch(std::mem::take(&mut batch)).await?;
-                bytes = 0;
-            }
-            bytes += step.bytes();
-            batch.push(step);
+        Writer {
+            client,
+            report,
+            steps_max: BATCH_STEPS_MAX,
+            bytes_max: TXN_BYTES_MAX,
+            batch: Vec::new(),
+            batch_bytes: 0,
+            outcome: Outcome::default(),
         }
-        self.write_batch(batch).await
     }
 
-    async fn write_batch(&mut self, batch: Vec<Step>) -> Result<(), CommandError> {
+    /// Writes all steps of the plans. After an error, the outcome of the last transaction may be unknown.
+    pub(super) async fn write_plans(&mut self, plans: &mut [Plan<'_>]) -> Result<(), CommandError> {
+        let mut order = LeaseOrder::new(plans.iter().flat_map(Plan::leases));
+        for plan in plans {
+            while let Some(step) = plan.next_write().await? {
+                self.add(order.push(step)).await?;
+            }
+            self.flush().await?;
+        }
+        while let Some(steps) = order.pop_remaining() {
+            self.add(steps).await?;
+        }
+        self.flush().await
+    }
+
+    /// Adds steps that belong into one transaction.
+    async fn add(&mut self, steps: Vec<Step>) -> Result<(), CommandError> {
+        let bytes: usize = steps.iter().map(Step::bytes).sum();
+        if self.batch.len() + steps.len() > self.steps_max || self.batch_bytes + bytes > self.bytes_max {
+            self.flush().await?;
+        }
+        self.batch_bytes += bytes;
+        self.batch.extend(steps);
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<(), CommandError> {
+        self.batch_bytes = 0;
         // The last part is the next one. Each attempt finishes or shortens a part.
-        let mut parts = vec![batch];
+        let mut parts = vec![std::mem::take(&mut self.batch)];
         while let Some(mut steps) = parts.pop() {
             if steps.is_empty() {
                 continue;
@@ -122,12 +147,12 @@ impl<'a, Report: FnMut(&Step, &Obstacle) -> io::Result<()>> Writer<'a, Report> {
 
     /// Returns the obstacle behind a refusal, and lowers the limit that it reveals. Other errors are returned.
     fn obstacle(&mut self, error: ClientError, steps: &[Step]) -> Result<Obstacle, ClientError> {
-        if error.mentions("requested lease not found") {
+        if error.is(&ApiError::LeaseNotFound) {
             return Ok(Obstacle::LeaseEnded);
         }
-        if error.mentions("too many operations") {
+        if error.is(&ApiError::TooManyOps) {
             self.steps_max = self.steps_max.min(steps.len().div_ceil(2));
-        } else if !is_too_large(&error) {
+        } else if !error.is_too_large() {
             return Err(error);
         } else if steps.len() > 1 {
             self.bytes_max = self.bytes_max.min(steps.iter().map(Step::bytes).sum::<usize>() / 2);
@@ -178,13 +203,6 @@ async fn send(client: &Client, request: &TxnRequest) -> Result<TxnResponse, Clie
             outcome => return outcome,
         }
     }
-}
-
-fn is_too_large(error: &ClientError) -> bool {
-    // Status 413 comes from a proxy.
-    matches!(error, ClientError::Refused { status: 413, .. })
-        || error.mentions("request is too large")
-        || error.mentions("larger than max")
 }
 
 /// Returns a transaction that writes all steps if none of their keys has changed.

@@ -10,6 +10,7 @@ pub(super) mod diff;
 pub(super) mod export;
 mod formats;
 pub(super) mod import;
+mod lease_order;
 mod past;
 mod plan;
 mod rescue;

@@ -107,6 +107,11 @@ impl<'a> Plan<'a> {
         self.counts.iter().sum::<u64>() - self.count(Action::Skip)
     }
 
+    /// Returns the leases that the steps attach their keys to.
+    pub(super) fn leases(&self) -> impl Iterator<Item = i64> {
+        self.planner.live_leases.iter().filter(|(_, is_live)| **is_live).map(|(lease, _)| *lease)
+    }
+
     /// Passes all steps that write to `visit`, without reading the store. Fails if the plan has no copy of them.
     pub(super) fn visit_copy(&mut self, visit: &mut dyn FnMut(&Step) -> io::Result<()>) -> io::Result<()> {
         if let Some(kept) = &self.kept {
@@ -178,6 +183,7 @@ impl Planner<'_> {
                     key: current.key,
                     value: Bytes::new(),
                     lease: 0,
+                    previous_lease: current.lease,
                     revision: current.mod_revision,
                     has_ended_lease: false,
                     frees_space: true,
@@ -201,8 +207,17 @@ impl Planner<'_> {
         };
         let lease = if has_ended_lease { 0 } else { source.lease };
         let frees_space = current.as_ref().is_some_and(|current| current.value.len() > source.value.len());
-        let revision = current.map_or(0, |current| current.mod_revision);
-        Ok(Some(Step { action, key: source.key, value: source.value, lease, revision, has_ended_lease, frees_space }))
+        let (revision, previous_lease) = current.map_or((0, 0), |current| (current.mod_revision, current.lease));
+        Ok(Some(Step {
+            action,
+            key: source.key,
+            value: source.value,
+            lease,
+            previous_lease,
+            revision,
+            has_ended_lease,
+            frees_space,
+        }))
     }
 
     async fn is_live(&mut self, lease: i64) -> Result<bool, CommandError> {

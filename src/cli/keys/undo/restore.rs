@@ -118,13 +118,7 @@ impl RestoreFlags {
             write_error(&format!("Writing. The previous state is revision {revision}.\n"))?;
         }
         let mut writer = Writer::new(client, |step: &Step, obstacle: &Obstacle| self.show_obstacle(step, obstacle));
-        let written = async {
-            for plan in &mut plans {
-                writer.write_plan(plan).await?;
-            }
-            Ok::<_, CommandError>(())
-        }
-        .await;
+        let written = writer.write_plans(&mut plans).await;
         let outcome = writer.outcome;
         if let Err(error) = written {
             let option = match goal.source {

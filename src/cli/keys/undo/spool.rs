@@ -35,6 +35,7 @@ impl SpoolWriter {
     pub(super) fn with(mut self, step: &Step) -> io::Result<SpoolWriter> {
         self.0.write_all(&[step.action as u8, step.has_ended_lease.into(), step.frees_space.into()])?;
         self.0.write_all(&step.lease.to_le_bytes())?;
+        self.0.write_all(&step.previous_lease.to_le_bytes())?;
         self.0.write_all(&step.revision.to_le_bytes())?;
         for part in [&step.key, &step.value] {
             self.0.write_all(&part.len().to_le_bytes())?;
@@ -66,6 +67,7 @@ impl Spool {
             has_ended_lease: has_ended_lease != 0,
             frees_space: frees_space != 0,
             lease: i64::from_le_bytes(self.read_array()?),
+            previous_lease: i64::from_le_bytes(self.read_array()?),
             revision: i64::from_le_bytes(self.read_array()?),
             key: self.read_bytes()?,
             value: self.read_bytes()?,

@@ -32,6 +32,8 @@ pub(super) struct Step {
     pub(super) key: Bytes,
     pub(super) value: Bytes,
     pub(super) lease: i64,
+    /// Lease of the key before the step.
+    pub(super) previous_lease: i64,
     /// Revision of the key in the plan, or 0 if it does not exist. The write requires that it is unchanged.
     pub(super) revision: i64,
     /// True if the key has a lease in the source, and that lease no longer exists.
