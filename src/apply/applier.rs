@@ -487,7 +487,7 @@ impl Applier {
         let ended = self.state.lessor.remove_emptied(self.state.members.allows(Feature::Extensions));
         if !ended.is_empty() {
             if self.is_awaited {
-                self.metrics.count_revocations(ended.len());
+                self.metrics.count_emptied(ended.len());
             }
             self.state.store.stage(ended);
         }

@@ -44,6 +44,7 @@ pub(super) struct ApplyMetrics {
     key_memory: IntGauge,
     lease_granted: IntCounter,
     lease_revoked: IntCounter,
+    lease_emptied: IntCounter,
     lease_ttl: Histogram,
 }
 
@@ -64,6 +65,7 @@ impl ApplyMetrics {
             leases: metrics.limit_used.with_label_values(&[LimitKind::Leases.name()]),
             key_memory: metrics.key_memory.clone(),
             lease_granted: metrics.lease_granted.clone(),
+            lease_emptied: metrics.lease_emptied.clone(),
             lease_revoked: metrics.lease_revoked.clone(),
             lease_ttl: metrics.lease_ttl.clone(),
         };
@@ -103,7 +105,9 @@ impl ApplyMetrics {
         ttls_secs.iter().for_each(|ttl| self.lease_ttl.observe(*ttl as f64));
     }
 
-    pub(super) fn count_revocations(&self, leases: usize) {
+    /// Counts leases that have ended with their last key. They count as revoked too.
+    pub(super) fn count_emptied(&self, leases: usize) {
+        self.lease_emptied.inc_by(leases as u64);
         self.lease_revoked.inc_by(leases as u64);
     }
 

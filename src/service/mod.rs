@@ -37,7 +37,10 @@ pub use self::{
 };
 pub(crate) use self::{
     kv::{Count, extended::new_lease, held_key::HeldKey, simple_txn, single_key::KeyRead},
-    lease::{kept::KeptLease, renewals::Renewals},
+    lease::{
+        kept::{Holder, KeptLease},
+        renewals::Renewals,
+    },
     lock::{
         contender::{Contender, Place},
         lock_key,

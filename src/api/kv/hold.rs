@@ -3,11 +3,11 @@
 //! The member pings the client three times in each TTL, and renews the lease when the client responds. Only a close
 //! frame ends the key at once. After any other end of the socket, the client may still rely on its TTL.
 
-use std::{convert::Infallible, future::pending, pin::pin};
+use std::{convert::Infallible, future::pending, ops::ControlFlow, time::Duration};
 
 use bytes::Bytes;
 use hyper::Method;
-use tokio::time::{sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -31,20 +31,23 @@ use crate::{
     lease::TTL_MAX_SECS,
     limits,
     memory::{Use, costs::WAITING_SOCKET_BYTES},
-    service::{Caller, Contender, HeldKey, KeptLease, Place},
+    service::{Caller, Contender, HeldKey, Holder, KeptLease, Place},
 };
 
 /// TTL of a socket without the parameter `ttl`, in seconds.
 const TTL_DEFAULT_SECS: i64 = 10;
+/// Code of a close frame that deletes nothing, for a client that continues on another socket.
+const CLOSE_CODE_KEEP: u16 = 4307;
 
 /// A socket that holds a key or a lock.
 pub(super) struct Hold {
     pub(super) caller: Caller,
+    has_claim: bool,
     subject: Subject,
 }
 
 enum Subject {
-    Key(Box<HeldKey>),
+    Key { held: Box<HeldKey>, if_missing: bool },
     Lock(Box<HeldLock>),
 }
 
@@ -52,6 +55,8 @@ struct HeldLock {
     contender: Contender,
     /// The part of the limit on waiters, until the client has the lock.
     lock_wait: Option<Box<limits::Hold>>,
+    /// The limit that keeps the client from waiting.
+    refusal: Option<String>,
     /// True once the client has a key in the queue, or the lock.
     has_entered: bool,
 }
@@ -66,11 +71,15 @@ pub(super) async fn open(mut context: Context<'_>) -> Result<Box<Hold>, Failure>
     let target = Target::parse(&Method::GET, path, &mut context.parameters)?;
     let ttl_secs = context.parameters.ttl()?.unwrap_or(TTL_DEFAULT_SECS);
     let claim = context.parameters.claim()?;
+    let if_missing = matches!(target, Target::Key(_)) && context.parameters.switch("if_missing", false)?;
     context.parameters.finish()?;
     if ttl_secs > TTL_MAX_SECS {
         return Err(ApiError::LeaseTtlTooLarge.into());
     }
-    conditions::refuse(context.headers(), "To keep other clients from taking a key, hold a lock.")?;
+    conditions::refuse(
+        context.headers(),
+        "To write only a missing key, add 'if_missing'. To keep a key, hold a lock.",
+    )?;
     if let Some((name, advice)) = writes::unsupported_header(&Method::PUT, context.headers()) {
         return Err(problem::unsupported_header(name, advice));
     }
@@ -79,7 +88,8 @@ pub(super) async fn open(mut context: Context<'_>) -> Result<Box<Hold>, Failure>
     let subject = match target {
         Target::Key(key) => {
             context.call.record.key(&key, &[]);
-            Subject::Key(Box::new(context.api.services.kv.hold(&caller, key, ttl_secs, claim.as_deref()).await?))
+            let held = Box::new(context.api.services.kv.hold(&caller, key, ttl_secs, claim.as_deref()).await?);
+            Subject::Key { held, if_missing }
         }
         Target::Lock(name) => {
             lock::check_name(&name)?;
@@ -91,11 +101,12 @@ pub(super) async fn open(mut context: Context<'_>) -> Result<Box<Hold>, Failure>
             services.lock.holder(&caller, &name).await?;
             let contender = services.lock.contender(&caller, name, Some(ttl_secs), claim.as_deref(), true)?;
             let lock_wait = context.call.take_lock_wait();
-            Subject::Lock(Box::new(HeldLock { contender, lock_wait, has_entered: false }))
+            let refusal = if may_wait { None } else { context.call.advice(&ApiError::TooManyRequests) };
+            Subject::Lock(Box::new(HeldLock { contender, lock_wait, refusal, has_entered: false }))
         }
         Target::Folder(_) | Target::Transaction => return Err(no_key()),
     };
-    Ok(Box::new(Hold { caller, subject }))
+    Ok(Box::new(Hold { caller, has_claim: claim.is_some(), subject }))
 }
 
 impl Hold {
@@ -106,12 +117,18 @@ impl Hold {
         connection: &Connection,
         stream: &mut StreamCall,
     ) -> Failure {
-        let mut socket = Socket { client, connection, key: Bytes::new() };
+        let mut socket = Socket { client, connection, key: Bytes::new(), has_claim: self.has_claim };
         let mut problem = None;
         let work = async {
-            let failure = match &mut self.subject {
-                Subject::Key(held) => Box::pin(socket.hold_key(held)).await,
-                Subject::Lock(held) => Box::pin(socket.hold_lock(held)).await,
+            let hold = async {
+                match &mut self.subject {
+                    Subject::Key { held, if_missing } => Box::pin(socket.hold_key(held, *if_missing)).await,
+                    Subject::Lock(held) => Box::pin(socket.hold_lock(held)).await,
+                }
+            };
+            let failure = tokio::select! {
+                failure = hold => failure,
+                () = connection.api().services.watch.leader_lost() => Err(ApiError::NoLeader.into()),
             };
             match failure {
                 Err(Failure::Service(error)) => return Err(error),
@@ -120,11 +137,20 @@ impl Hold {
             Ok(None::<()>)
         };
         let error = stream.run(using_token(connection.api(), self.caller.clone(), work)).await.err();
-        let is_closed = Box::pin(socket.client.has_sent_close()).await;
-        Box::pin(self.subject.clean_up(is_closed)).await;
+        let is_closed = Box::pin(socket.client.received_close_code()).await.is_some_and(|code| code != CLOSE_CODE_KEEP);
+        // Without a leader, an attempt to leave the queue would only delay the error.
+        if is_closed || error != Some(ApiError::NoLeader) {
+            let is_clean = Box::pin(self.subject.clean_up(is_closed)).await;
+            if is_closed && !is_clean {
+                socket.client.abandon();
+            }
+        }
         match error {
             Some(ApiError::LeaseNotFound | ApiError::LockSessionExpired) => problem::lost(&socket.key),
             Some(ApiError::Stopped) => unavailable("The member stops. Continue on another one, with the same 'claim'."),
+            Some(ApiError::NoLeader) => {
+                unavailable("The member cannot renew the key. Continue on another one, with the same 'claim'.")
+            }
             Some(error) => error.into(),
             None => problem.unwrap_or_else(|| ApiError::Canceled.into()),
         }
@@ -132,17 +158,15 @@ impl Hold {
 }
 
 impl Subject {
-    /// Ends the keys that no client relies on, or can continue.
-    async fn clean_up(&self, is_closed: bool) {
+    /// Ends the keys that no client relies on, or can continue. Returns false if that fails.
+    async fn clean_up(&self, is_closed: bool) -> bool {
         match self {
-            Subject::Key(held) if is_closed => held.lease.clean_up().await,
-            Subject::Lock(held) if held.has_entered && is_closed => held.contender.holding.clean_up().await,
-            Subject::Key(_) | Subject::Lock(_) => {}
-        }
-        if let Subject::Lock(held) = self
-            && (is_closed || !held.contender.has_claim)
-        {
-            held.contender.leave().await;
+            Subject::Key { held, .. } => !is_closed || held.lease.clean_up().await,
+            Subject::Lock(held) => {
+                let is_released = !(is_closed && held.has_entered) || held.contender.holding.clean_up().await;
+                let keeps_place = !is_closed && held.contender.has_claim;
+                (keeps_place || held.contender.leave().await) && is_released
+            }
         }
     }
 }
@@ -153,6 +177,7 @@ struct Socket<'a, 'c> {
     connection: &'a Connection,
     /// Key that the socket holds, or with which it waits.
     key: Bytes,
+    has_claim: bool,
 }
 
 /// The result of work that only a failure ends.
@@ -165,10 +190,14 @@ enum Wakeup<T> {
 }
 
 impl Socket<'_, '_> {
-    async fn hold_key(&mut self, held: &mut HeldKey) -> Endless {
+    async fn hold_key(&mut self, held: &mut HeldKey, if_missing: bool) -> Endless {
         self.key = held.key.clone();
         let value = self.first_message().await?;
-        let mut revision = self.writing(value.len(), Box::pin(held.begin(value))).await?;
+        let written = self.writing(value.len(), Box::pin(held.begin(value, if_missing))).await?;
+        let exists = |revision| {
+            problem::changed(format!("'{}' exists. Nothing was written.", self.key.escape_ascii()), revision)
+        };
+        let mut revision = written.map_err(exists)?;
         loop {
             self.report(&held.lease, Some(revision)).await?;
             let value = match self.keep(&mut held.lease, Some(revision), pending::<Infallible>(), true).await? {
@@ -177,7 +206,7 @@ impl Socket<'_, '_> {
             };
             revision = self.writing(value.len(), Box::pin(held.write(value))).await?;
             // A client counts the TTL from each report.
-            renew(&mut held.lease).await?;
+            held.lease.renew(self.patience(held.lease.ttl())).await?;
         }
     }
 
@@ -187,7 +216,13 @@ impl Socket<'_, '_> {
         lock::check_holder(&holder, "first message")?;
         contender.holder = holder;
         held.has_entered = true;
-        let holding = match self.writing(0, Box::pin(contender.enter(true))).await? {
+        let place = match (self.writing(0, Box::pin(contender.enter(true))).await, &held.refusal) {
+            (Err(error @ ApiError::TooManyRequests), Some(advice)) => {
+                return Err(unavailable(format!("{error}: {advice}")));
+            }
+            (place, _) => place?,
+        };
+        let holding = match place {
             Place::Held(holding) => holding,
             Place::Waiting(queued) => {
                 self.key = queued.key.clone();
@@ -231,37 +266,20 @@ impl Socket<'_, '_> {
 
     /// Renews a lease for as long as the client responds, and reports each renewal. Returns when `until` resolves, or
     /// at a message if the socket `takes_messages`.
-    async fn keep<T>(
+    async fn keep<T: Send>(
         &mut self,
         lease: &mut KeptLease,
         revision: Option<i64>,
-        until: impl Future<Output = T>,
+        until: impl Future<Output = T> + Send + Unpin,
         takes_messages: bool,
-    ) -> Result<Wakeup<T>, Failure> {
-        let mut until = pin!(until);
-        let mut lost = pin!(lease.lost(self.key.clone()));
-        let mut is_due = false;
-        loop {
-            tokio::select! {
-                // A socket that has lost its key must not write again.
-                biased;
-                error = &mut lost => return Err(error.into()),
-                outcome = &mut until => return Ok(Wakeup::Done(outcome)),
-                () = sleep_until(lease.due()), if !is_due => {
-                    is_due = true;
-                    self.client.request_ping();
-                }
-                frame = self.client.receive_any() => match frame? {
-                    Some(message) if takes_messages => return Ok(Wakeup::Message(message)),
-                    _ if is_due => {
-                        renew(lease).await?;
-                        self.report(lease, revision).await?;
-                        is_due = false;
-                    }
-                    _ => {}
-                },
-            }
-        }
+    ) -> Result<Wakeup<T>, ApiError> {
+        lease.keep_for(self.key.clone(), &mut Renewals { socket: self, revision, until, takes_messages }).await
+    }
+
+    /// Returns the time for which a renewal may fail. A client with a claim keeps a third of its TTL to continue on
+    /// another member.
+    fn patience(&self, ttl: Duration) -> Duration {
+        if self.has_claim { ttl / 3 } else { ttl }
     }
 
     /// Tells the client that it holds its key at a revision, or else that it still waits.
@@ -277,8 +295,41 @@ impl Socket<'_, '_> {
     }
 }
 
-/// Restarts the TTL of a lease. Gives up when the lease may have expired.
-async fn renew(lease: &mut KeptLease) -> Result<(), Failure> {
-    let cut_off = |_| unavailable("The member cannot renew the key. Continue on another one, with the same 'claim'.");
-    Ok(timeout(lease.ttl(), Box::pin(lease.renew())).await.map_err(cut_off)??)
+/// The socket during [`Socket::keep`].
+struct Renewals<'s, 'a, 'c, Until> {
+    socket: &'s mut Socket<'a, 'c>,
+    revision: Option<i64>,
+    until: Until,
+    takes_messages: bool,
+}
+
+impl<Until: Future<Output: Send> + Send + Unpin> Holder for Renewals<'_, '_, '_, Until> {
+    type Output = Wakeup<Until::Output>;
+
+    async fn confirm_presence(&mut self, due: Instant) -> Result<ControlFlow<Self::Output>, ApiError> {
+        let (client, mut is_due) = (&mut self.socket.client, false);
+        loop {
+            tokio::select! {
+                biased;
+                outcome = &mut self.until => return Ok(ControlFlow::Break(Wakeup::Done(outcome))),
+                () = sleep_until(due), if !is_due => {
+                    is_due = true;
+                    client.request_ping();
+                }
+                frame = client.receive_any() => match frame? {
+                    Some(message) if self.takes_messages => return Ok(ControlFlow::Break(Wakeup::Message(message))),
+                    _ if is_due => return Ok(ControlFlow::Continue(())),
+                    _ => {}
+                },
+            }
+        }
+    }
+
+    fn patience(&self, ttl: Duration) -> Duration {
+        self.socket.patience(ttl)
+    }
+
+    async fn renewed(&mut self, lease: &KeptLease) -> Result<(), ApiError> {
+        self.socket.report(lease, self.revision).await
+    }
 }

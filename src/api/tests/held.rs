@@ -130,6 +130,51 @@ async fn a_close_frame_counts_although_the_client_does_not_wait_for_responses() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_close_code_keeps_the_key() {
+    let member = start().await;
+    for name in ["/kv/a", "/lock/b"] {
+        for (code, status) in [(4307, 200), (4000, 404)] {
+            let mut socket = open(&member, &format!("{name}?hold&ttl=600&claim=x"), "").await;
+            next(&mut socket, "held").await;
+            socket.close_with(code).await;
+            assert_eq!(ask(&member, "GET", name, "").await.0, status, "{name} {code}");
+        }
+    }
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_conditional_socket_writes_only_a_missing_key() {
+    let (member, path) = (start().await, "/kv/a?hold&ttl=600&claim=x&if_missing");
+    ask(&member, "PUT", "/kv/a?ttl=600", "other").await;
+    let error = next(&mut open(&member, path, "own").await, "error").await;
+    assert_eq!((&error["code"], &error["revision"], leases(&member).await), (&json!("changed"), &json!(2), 1));
+    ask(&member, "DELETE", "/kv/a", "").await;
+    member.until(|metrics| metrics.lease_emptied.get() == 1).await;
+    let mut socket = open(&member, path, "first").await;
+    next(&mut socket, "held").await;
+    // A refused socket must not take the lease over.
+    assert_eq!(outcome(open(&member, path, "again").await).await, "changed");
+    socket.send("second").await;
+    next(&mut socket, "held").await;
+    assert_eq!(ask(&member, "GET", "/kv/a", "").await, (200, json!("second")));
+    assert_eq!(outcome(Socket::open(&member, "/lock/a?hold&if_missing").await).await, "bad_request");
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn names_the_limit_that_keeps_a_socket_from_waiting() {
+    let member = start().await;
+    member.server.api.services.core.limits.lock_waiters.set_max(0);
+    let mut holder = open(&member, "/lock/a?hold&ttl=600", "").await;
+    next(&mut holder, "held").await;
+    let error = next(&mut open(&member, "/lock/a?hold&ttl=600", "").await, "error").await;
+    assert!(error["detail"].as_str().unwrap().contains("the limit lock_waiters"), "{error}");
+    holder.close().await;
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn names_the_key_of_a_claim_that_another_client_has_overwritten() {
     let member = start().await;
     let key = ask(&member, "PUT", "/lock/a?ttl=600&claim=x", "").await.1["key"].as_str().unwrap().to_owned();

@@ -47,6 +47,11 @@ impl Socket {
         while let Some(Ok(_)) = self.0.next().await {}
     }
 
+    pub(super) async fn close_with(mut self, code: u16) {
+        self.0.close(Some(CloseFrame { code: code.into(), reason: "".into() })).await.unwrap();
+        while let Some(Ok(_)) = self.0.next().await {}
+    }
+
     /// Sends messages and a close frame in one write, and disconnects at once.
     pub(super) async fn leave_after(mut self, texts: &[&str]) {
         for text in texts {

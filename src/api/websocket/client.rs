@@ -35,8 +35,8 @@ enum End {
     ConnectionLost,
     /// The client did not respond to pings.
     PingTimeout,
-    /// The client sent a close frame, which needs a response.
-    ClosedByClient,
+    /// The client sent a close frame with this code, which needs a response.
+    ClosedByClient(u16),
     /// The client violated the WebSocket protocol, or exceeded the size of a message.
     ProtocolError(CloseCode, String),
 }
@@ -93,7 +93,7 @@ impl<'a> Client<'a> {
                     let text: Bytes = match message.unwrap_or(Err(Error::ConnectionClosed)).map_err(|error| self.broke(error))? {
                         Message::Text(text) => text.into(),
                         Message::Binary(bytes) => bytes,
-                        Message::Close(_) => return Err(self.ended(End::ClosedByClient)),
+                        Message::Close(frame) => return Err(self.ended(End::ClosedByClient(code_of(frame)))),
                         Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => return Ok(None),
                     };
                     self.connection.api().metrics.client_received_bytes.inc_by(text.len() as u64);
@@ -172,22 +172,28 @@ impl<'a> Client<'a> {
         self.end.is_some()
     }
 
-    /// Returns true if the client has ended the socket with a close frame. A client that disconnects right after that
-    /// frame can fail a write before the frame is read.
-    pub(crate) async fn has_sent_close(&mut self) -> bool {
-        if !matches!(self.end, Some(End::ConnectionLost)) {
-            return matches!(self.end, Some(End::ClosedByClient));
+    /// Returns the code of the close frame with which the client has ended the socket. A client that disconnects right
+    /// after that frame can fail a write before the frame is read.
+    pub(crate) async fn received_close_code(&mut self) -> Option<u16> {
+        match self.end {
+            Some(End::ClosedByClient(code)) => return Some(code),
+            Some(End::ConnectionLost) => self.socket.discard_texts(),
+            _ => return None,
         }
-        self.socket.discard_texts();
         let search = async {
             while let Some(Ok(message)) = self.socket.recv().await {
-                if message.is_close() {
-                    return true;
+                if let Message::Close(frame) = message {
+                    return Some(code_of(frame));
                 }
             }
-            false
+            None
         };
-        timeout(CLOSE_FRAME_WAIT_MAX, search).await.unwrap_or(false)
+        timeout(CLOSE_FRAME_WAIT_MAX, search).await.ok().flatten()
+    }
+
+    /// Ends the socket without a response to the client's close frame. That response cannot have another code.
+    pub(crate) fn abandon(&mut self) {
+        self.end = Some(End::ConnectionLost);
     }
 
     /// Returns the reason for the end of the socket, unless its connection was lost.
@@ -195,7 +201,7 @@ impl<'a> Client<'a> {
         match self.end.as_ref()? {
             End::ConnectionLost => None,
             End::PingTimeout => Some(Disconnect::Silent),
-            End::ClosedByClient => Some(Disconnect::Closed),
+            End::ClosedByClient(_) => Some(Disconnect::Closed),
             End::ProtocolError(..) => Some(Disconnect::Refused),
         }
     }
@@ -213,7 +219,7 @@ impl<'a> Client<'a> {
     pub(crate) async fn close_with(&mut self, message: Option<Vec<u8>>, code: u16, reason: String) {
         let (code, mut reason) = match self.end.take() {
             Some(End::ConnectionLost | End::PingTimeout) => return,
-            Some(End::ClosedByClient) => return self.finish_close().await,
+            Some(End::ClosedByClient(_)) => return self.finish_close().await,
             Some(End::ProtocolError(code, problem)) => (code, problem),
             None => {
                 if let Some(message) = message
@@ -245,6 +251,10 @@ impl<'a> Client<'a> {
         // If the client does not respond in time, the connection closes without the client's close frame.
         let _ = timeout(CLOSE_FRAME_WAIT_MAX, exchange).await;
     }
+}
+
+fn code_of(frame: Option<CloseFrame>) -> u16 {
+    frame.map_or(CloseCode::Status, |frame| frame.code).into()
 }
 
 fn close_code(error: &ApiError) -> CloseCode {

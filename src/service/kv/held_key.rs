@@ -5,12 +5,16 @@ use bytes::Bytes;
 use super::{
     KvService,
     extended::{LONG_ID_BIT, new_lease},
+    simple_txn::{first_entry, if_created_at, operation},
 };
 use crate::{
     error::ApiError,
     member::Caller,
     mvcc::KeyRange,
-    proto::{command::Extension, etcdserverpb::PutRequest},
+    proto::{
+        command::Extension,
+        etcdserverpb::{PutRequest, RangeRequest, request_op::Request as Op},
+    },
     service::lease::{LeaseService, kept::KeptLease},
 };
 
@@ -46,12 +50,17 @@ impl KvService {
 }
 
 impl HeldKey {
-    /// Writes the first value, and restarts the TTL. Returns the revision.
-    pub(crate) async fn begin(&mut self, value: Bytes) -> Result<i64, ApiError> {
+    /// Writes the first value, and restarts the TTL. Returns the revision. With `if_missing`, the error is the revision
+    /// of a key that exists.
+    pub(crate) async fn begin(&mut self, value: Bytes, if_missing: bool) -> Result<Result<i64, i64>, ApiError> {
         loop {
-            let revision = self.put(value.clone(), Extension::with_lease(self.lease.lease)).await?;
-            if self.lease.renew_or_end().await? {
-                return Ok(revision);
+            let extension = Extension::with_lease(self.lease.lease);
+            let written = match if_missing {
+                true => Box::pin(self.create(value.clone(), extension)).await?,
+                false => Ok(self.put(value.clone(), extension).await?),
+            };
+            if written.is_err() || self.lease.renew_or_end().await? {
+                return Ok(written);
             }
         }
     }
@@ -62,8 +71,20 @@ impl HeldKey {
     }
 
     async fn put(&self, value: Bytes, mut extension: Extension) -> Result<i64, ApiError> {
-        let put = PutRequest { key: self.key.clone(), value, lease: self.lease.lease.id, ..Default::default() };
-        let response = self.kv.extended_put(&self.caller, put, &mut extension).await?.response;
+        let response = self.kv.extended_put(&self.caller, self.request(value), &mut extension).await?.response;
         Ok(response.header.unwrap_or_default().revision)
+    }
+
+    async fn create(&self, value: Bytes, mut extension: Extension) -> Result<Result<i64, i64>, ApiError> {
+        let mut txn = if_created_at(self.key.clone(), 0, Op::RequestPut(self.request(value)));
+        let read = RangeRequest { key: self.key.clone(), keys_only: true, ..Default::default() };
+        txn.failure.push(operation(Op::RequestRange(read)));
+        let response = self.kv.extended_txn(&self.caller, txn, &mut extension).await?.response;
+        let existing = response.responses.first().and_then(first_entry).map_or(0, |entry| entry.mod_revision);
+        Ok(if response.succeeded { Ok(response.header.unwrap_or_default().revision) } else { Err(existing) })
+    }
+
+    fn request(&self, value: Bytes) -> PutRequest {
+        PutRequest { key: self.key.clone(), value, lease: self.lease.lease.id, ..Default::default() }
     }
 }

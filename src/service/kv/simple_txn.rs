@@ -175,6 +175,18 @@ pub(crate) fn operation(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
+/// Returns a txn that executes a request if a key has the given create revision, which is 0 for a missing key.
+pub(in crate::service) fn if_created_at(key: Bytes, create_revision: i64, request: Request) -> TxnRequest {
+    let compare = Compare {
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Create.into(),
+        key,
+        range_end: Bytes::new(),
+        target_union: Some(TargetUnion::CreateRevision(create_revision)),
+    };
+    TxnRequest { compare: vec![compare], success: vec![operation(request)], failure: Vec::new() }
+}
+
 /// Returns the first entry that a step has read.
 pub(crate) fn first_entry(step: &ResponseOp) -> Option<&KeyValue> {
     if let Some(Response::ResponseRange(range)) = &step.response { range.kvs.first() } else { None }

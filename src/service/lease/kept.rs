@@ -3,10 +3,10 @@
 //! The ID of such a lease follows from the client's claim, so a repeated request finds the lease on any member and
 //! becomes its owner. If the member crashes, the lease expires after one TTL.
 
-use std::{future::pending, time::Duration};
+use std::{convert::Infallible, future::pending, ops::ControlFlow, pin::pin, time::Duration};
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::LeaseService;
 use crate::{
@@ -33,6 +33,44 @@ pub(crate) struct KeptLease {
     pub(in crate::service) lease: NewLease,
     /// The lease expires no earlier than one TTL after this time.
     renewed_at: Instant,
+}
+
+/// The client of a lease that this member renews.
+pub(crate) trait Holder: Send {
+    /// The result with which the client ends the renewals.
+    type Output: Send;
+
+    /// Waits until the client has shown that it is there, at `due` or later.
+    fn confirm_presence(
+        &mut self,
+        due: Instant,
+    ) -> impl Future<Output = Result<ControlFlow<Self::Output>, ApiError>> + Send;
+
+    /// Returns the time for which a renewal may fail.
+    fn patience(&self, ttl: Duration) -> Duration;
+
+    /// Tells the client of a renewal.
+    fn renewed(&mut self, lease: &KeptLease) -> impl Future<Output = Result<(), ApiError>> + Send;
+}
+
+/// A client that is there for as long as its request is open.
+struct OpenRequest;
+
+impl Holder for OpenRequest {
+    type Output = Infallible;
+
+    async fn confirm_presence(&mut self, due: Instant) -> Result<ControlFlow<Infallible>, ApiError> {
+        sleep_until(due).await;
+        Ok(ControlFlow::Continue(()))
+    }
+
+    fn patience(&self, _: Duration) -> Duration {
+        Duration::MAX
+    }
+
+    async fn renewed(&mut self, _: &KeptLease) -> Result<(), ApiError> {
+        Ok(())
+    }
 }
 
 impl LeaseService {
@@ -75,11 +113,6 @@ impl KeptLease {
         Duration::from_secs(self.lease.ttl_secs.unsigned_abs())
     }
 
-    /// Returns the time of the next renewal.
-    pub(crate) fn due(&self) -> Instant {
-        self.renewed_at + self.ttl() / RENEWALS_PER_TTL
-    }
-
     /// Returns true if the lease may have expired, because no renewal has succeeded for one TTL.
     pub(in crate::service) fn has_lapsed(&self) -> bool {
         self.renewed_at.elapsed() >= self.ttl()
@@ -95,14 +128,19 @@ impl KeptLease {
         Ok(())
     }
 
-    /// Like [`KeptLease::renew_once`], but retries for as long as the cluster is unavailable.
-    pub(crate) async fn renew(&mut self) -> Result<(), ApiError> {
-        loop {
-            match self.renew_once().await {
-                Err(error) if is_temporary(&error) => sleep(RETRY_PAUSE).await,
-                result => return result,
+    /// Like [`KeptLease::renew_once`], but retries while the cluster is unavailable. Fails with [`ApiError::NoLeader`]
+    /// after `patience`.
+    pub(crate) async fn renew(&mut self, patience: Duration) -> Result<(), ApiError> {
+        let attempts = async {
+            loop {
+                match self.renew_once().await {
+                    Err(error) if is_temporary(&error) => sleep(RETRY_PAUSE).await,
+                    result => return result,
+                }
             }
-        }
+        };
+        // Boxed, because every idle client holds the future of its renewals.
+        timeout(patience, Box::pin(attempts)).await.unwrap_or(Err(ApiError::NoLeader))
     }
 
     /// Renews the lease after a write that may have taken it over. Returns false if the lease had expired before, in
@@ -119,16 +157,26 @@ impl KeptLease {
 
     /// Renews the lease in time, until that fails or the lease loses `key`.
     pub(in crate::service) async fn keep(&mut self, key: Bytes) -> ApiError {
-        let lost = self.lost(key);
-        let renewals = async {
-            loop {
-                sleep_until(self.due()).await;
-                if let Err(error) = self.renew().await {
-                    return error;
-                }
+        let Err(error) = self.keep_for(key, &mut OpenRequest).await;
+        error
+    }
+
+    /// Like [`KeptLease::keep`], but renews only while the holder is there, and until it has a result.
+    pub(crate) async fn keep_for<H: Holder>(&mut self, key: Bytes, holder: &mut H) -> Result<H::Output, ApiError> {
+        let mut lost = pin!(self.lost(key));
+        loop {
+            let due = self.renewed_at + self.ttl() / RENEWALS_PER_TTL;
+            tokio::select! {
+                // A client that has lost its key must not write again.
+                biased;
+                error = &mut lost => return Err(error),
+                presence = holder.confirm_presence(due) => if let ControlFlow::Break(output) = presence? {
+                    return Ok(output);
+                },
             }
-        };
-        tokio::select! { error = lost => error, error = renewals => error }
+            self.renew(holder.patience(self.ttl())).await?;
+            holder.renewed(self).await?;
+        }
     }
 
     /// Fails if this member knows that a lease has another owner, or that its key is no longer at `revision`. A write
@@ -142,7 +190,7 @@ impl KeptLease {
     }
 
     /// Resolves when a lease with an owner has lost `key`, or has got another owner.
-    pub(crate) fn lost(&self, key: Bytes) -> impl Future<Output = ApiError> + use<> {
+    fn lost(&self, key: Bytes) -> impl Future<Output = ApiError> + use<> {
         let core = self.service.core.clone();
         let lease = self.owned();
         async move {
@@ -172,11 +220,13 @@ impl KeptLease {
         }
     }
 
-    /// Like [`KeptLease::end`], for a client that cannot receive the error.
-    pub(crate) async fn clean_up(&self) {
-        if let Err(error) = self.end().await {
+    /// Like [`KeptLease::end`], for a client that cannot receive the error. Returns false after a failure.
+    pub(crate) async fn clean_up(&self) -> bool {
+        let ended = self.end().await;
+        if let Err(error) = &ended {
             tracing::warn!(lease = self.lease.id, %error, "failed to clean up, the key remains until its lease ends");
         }
+        ended.is_ok()
     }
 }
 

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     LockService,
     lock_key::hex,
-    waiters::{Waiter, Waiters, if_created_at, prefix_end, prefix_of},
+    waiters::{Waiter, Waiters, prefix_end, prefix_of},
 };
 use crate::{
     error::ApiError,
@@ -23,7 +23,7 @@ use crate::{
     service::{
         kv::{
             extended::{LONG_ID_BIT, new_lease},
-            simple_txn::first_entry,
+            simple_txn::{first_entry, if_created_at},
         },
         lease::kept::KeptLease,
     },
@@ -162,11 +162,9 @@ impl Contender {
         Ok(held)
     }
 
-    /// Removes the client from the queue, if it may have a key there.
-    pub(crate) async fn leave(&self) {
-        if self.is_queued {
-            self.waiting.clean_up().await;
-        }
+    /// Removes the client from the queue, if it may have a key there. Returns false if that fails.
+    pub(crate) async fn leave(&self) -> bool {
+        !self.is_queued || self.waiting.clean_up().await
     }
 
     /// Returns the key that holds or blocks the lock.

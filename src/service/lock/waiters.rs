@@ -24,8 +24,6 @@ use crate::{
     proto::{
         etcdserverpb as pb,
         etcdserverpb::{
-            Compare,
-            compare::{CompareResult, CompareTarget, TargetUnion},
             range_request::{SortOrder, SortTarget},
             request_op::Request as Op,
             response_op::Response as OpResponse,
@@ -36,7 +34,7 @@ use crate::{
         revgatepb::internal_raft_request::Request,
     },
     service::{
-        kv::KvService,
+        kv::{KvService, simple_txn::if_created_at},
         lease::LeaseService,
         watch::{WatchOutput, WatchService, WatchSession},
     },
@@ -344,19 +342,6 @@ fn by_age(prefix: &[u8]) -> pb::RangeRequest {
         sort_target: SortTarget::Create.into(),
         ..Default::default()
     }
-}
-
-/// Returns a txn that executes an operation if a key has the given create revision, which is 0 for a missing key.
-pub(super) fn if_created_at(key: Bytes, create_revision: i64, operation: Op) -> pb::TxnRequest {
-    let compare = Compare {
-        result: CompareResult::Equal.into(),
-        target: CompareTarget::Create.into(),
-        key,
-        range_end: Bytes::new(),
-        target_union: Some(TargetUnion::CreateRevision(create_revision)),
-    };
-    let success = vec![pb::RequestOp { request: Some(operation) }];
-    pb::TxnRequest { compare: vec![compare], success, failure: Vec::new() }
 }
 
 /// Watches on keys, with the permissions of a caller.

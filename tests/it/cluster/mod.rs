@@ -4,6 +4,7 @@ mod compression;
 mod damage;
 mod faults;
 mod harness;
+mod held;
 #[path = "../../../src/service/tests/history.rs"]
 #[allow(dead_code, reason = "shared with the simulation")]
 mod history;
