@@ -49,6 +49,7 @@ def install(directory: Path, page_socket: socket.socket) -> dict[str, "Bridge"]:
     shutil.rmtree(sources)
     return {
         "python": Program(python, "-I", project / "python.py"),
+        "asyncio": Program(python, "-I", project / "python_asyncio.py"),
         "node": Program("node", project / "node.mjs"),
         "chromium": Page(project, page_socket),
     }

@@ -1,4 +1,4 @@
-"""The campaign through the installed clients, in Python, Node.js and Chromium at once, with authentication."""
+"""The campaign through the installed clients, in Python, asyncio, Node.js and Chromium at once, with authentication."""
 
 import asyncio
 import contextlib
@@ -12,9 +12,10 @@ from campaign import IS_LONG, SHORT, Campaign, run_round
 from client_applications import APPLICATIONS, EVENTS
 from cluster import REVGATE, Cluster, wait_for_level
 from kit.client import ALL_KEYS, Client, b64, until
-from kit.launcher import reserve_port
+from kit.launcher import Process, reserve_port
 from model import DONE
 from runtimes import Bridge, install, origin_of
+from servers import start_proxy
 
 ROOT = "root", "secret"
 LOGIN = {"user": "shop", "password": "sécret:1"}
@@ -33,8 +34,8 @@ if IS_LONG:
 
 
 class ClientCampaign(Campaign):
-    def __init__(self, cluster: Cluster, bridges: dict[str, Bridge], token_file: Path) -> None:
-        self.bridges = bridges
+    def __init__(self, cluster: Cluster, bridges: dict[str, Bridge], token_file: Path, proxy: Process) -> None:
+        self.bridges, self.proxy = bridges, proxy
         self.token_file, self.writes, self.views = token_file, {}, defaultdict(list)
         super().__init__(cluster, SIZE, has_new_calls=False)
 
@@ -70,7 +71,7 @@ class ClientCampaign(Campaign):
             assert reply["outcome"] == DONE, reply
             return reply["result"]
 
-        shared = await new_client(self.cluster.members, LOGIN)
+        shared = await new_client([self.proxy] if runtime == "asyncio" else self.cluster.members, LOGIN)
         for caller in (caller for caller in self.users if caller.runtime == runtime):
             has_file = runtime != "chromium" and caller.application.startswith(("counter", "queue"))
             login = {"tokenFile": str(self.token_file)} if has_file else LOGIN
@@ -140,7 +141,7 @@ def test_installed_clients(tmp_path):
             assert campaign.progress() < limit, f"these events never happened: {missing}"
             await campaign.reach(campaign.progress() + 1)
 
-    with reserve_port() as page:
+    with reserve_port() as page, contextlib.ExitStack() as stack:
         origin, secret = origin_of(page), tmp_path / "secret"
         bridges = install(tmp_path, page)
         secret.write_text(b64(os.urandom(32)))
@@ -149,4 +150,5 @@ def test_installed_clients(tmp_path):
             cluster.start()
             wait_for_level(cluster.members, 9)
             enable_authentication(Client(cluster.members[0].port))
-            ClientCampaign(cluster, bridges, tmp_path / "token").run(script)
+            nginx = start_proxy(stack, tmp_path, cluster.members, "nginx")
+            ClientCampaign(cluster, bridges, tmp_path / "token", nginx).run(script)

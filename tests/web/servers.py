@@ -122,18 +122,22 @@ class Cluster:
         call(f"{self.url}/v3/auth/enable", "POST", {})
 
     def proxy(self, name):
-        """Starts nginx or haproxy with the settings of the manual, and Debian's timeouts."""
-        address = f"{HOST}:{self.stack.enter_context(reserve_port()).getsockname()[1]}"
-        text, file = block(ROOT / "docs/server.md", name, name).replace("*:8080", address), self.directory / name
-        for number, member in enumerate((self.members * 3)[:3], 1):
-            text = text.replace(f"10.0.0.{number}:2379", f"{HOST}:{member.port}")
-        if name == "nginx":
-            kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-            text += "access_log off;" + "".join(f"{kind}_temp_path {file}.{kind};" for kind in kinds)
-            file.write_text(f"daemon off; master_process off; pid {file}.pid; events {{}} http {{ {text} }}")
-        else:
-            file.write_text(f"defaults\n timeout connect 5s\n timeout client 50s\n timeout server 50s\n{text}")
-        proxy = Process([name, *(["-e", "stderr", "-c"] if name == "nginx" else ["-f"]), str(file)], f"{file}.log")
-        proxy.url = f"http://{address}/store"
-        self.stack.callback(proxy.close)
-        return proxy.start().wait_ready(lambda: call(f"{proxy.url}/version"))
+        return start_proxy(self.stack, self.directory, self.members, name)
+
+
+def start_proxy(stack, directory, members, name):
+    """Starts nginx or haproxy with the settings of the manual, and Debian's timeouts."""
+    address = f"{HOST}:{stack.enter_context(reserve_port()).getsockname()[1]}"
+    text, file = block(ROOT / "docs/server.md", name, name).replace("*:8080", address), directory / name
+    for number, member in enumerate((members * 3)[:3], 1):
+        text = text.replace(f"10.0.0.{number}:2379", f"{HOST}:{member.port}")
+    if name == "nginx":
+        kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+        text += "access_log off;" + "".join(f"{kind}_temp_path {file}.{kind};" for kind in kinds)
+        file.write_text(f"daemon off; master_process off; pid {file}.pid; events {{}} http {{ {text} }}")
+    else:
+        file.write_text(f"defaults\n timeout connect 5s\n timeout client 50s\n timeout server 50s\n{text}")
+    proxy = Process([name, *(["-e", "stderr", "-c"] if name == "nginx" else ["-f"]), str(file)], f"{file}.log")
+    proxy.url = f"http://{address}/store"
+    stack.callback(proxy.close)
+    return proxy.start().wait_ready(lambda: call(f"{proxy.url}/version"))

@@ -1,0 +1,115 @@
+"""Forks, stops, dropped locks, and the limits of a process."""
+
+import re
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from faults import RENEWAL, WRITE, after, hang, has_threads, leases, names, refused
+from kit.launcher import WAIT_SECONDS_MAX
+from revgate import Client, OutcomeUnknown
+from servers import until
+
+LONG = 600
+
+FORK = """
+import os, sys, revgate
+client = revgate.Client(sys.argv[1])
+with client.lock("job", ttl=600) as lock, client.hold("held", "parent", ttl=600) as held:
+    if child := os.fork():
+        assert os.waitpid(child, 0)[1] == 0
+        lock.put("fenced", "parent")
+        assert not lock.lost.is_set() and client.get("held").text == "parent"
+    else:
+        assert lock.lost.is_set() and lock.lost.wait()
+        for write in lambda: lock.put("fenced", "child"), lambda: held.set("child"):
+            try:
+                write()
+                sys.exit("the child has written")
+            except revgate.Refused:
+                pass
+        client.lock("own", ttl=600).release()
+"""
+
+PUTS = """
+import asyncio, resource, sys, revgate
+from concurrent.futures import ThreadPoolExecutor
+resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
+with revgate.Client(sys.argv[1], timeout=60) as client, ThreadPoolExecutor(300) as threads:
+    list(threads.map(client.add, ["n"] * 600))
+
+async def add(client):
+    await asyncio.gather(*(client.add("n") for _ in range(1000)))
+
+asyncio.run(add(revgate.AsyncClient(sys.argv[1], timeout=60)))
+"""
+
+
+def run(program, store):
+    subprocess.run([sys.executable, "-c", program, store.url], timeout=WAIT_SECONDS_MAX, check=True)
+
+
+def test_a_forked_child_has_lost_the_keys_of_its_parent_and_releases_none(store, client):
+    run(FORK, store)
+    assert names(client) == ["fenced"]
+
+
+def test_concurrent_calls_need_few_descriptors(store, client):
+    run(PUTS, store)
+    assert client.get("n").text == "1600"
+
+
+def test_renewals_pass_the_queue(client, proxy):
+    faulty, gate = Client(proxy.url, timeout=60), threading.Event()
+    proxy.faults[WRITE] = [after(gate.wait)] * 40
+    with faulty.lock("job", ttl=4), ThreadPoolExecutor(40) as threads:
+        sums = threads.map(faulty.add, ["n"] * 40)
+        try:
+            until(lambda: proxy.count(WRITE) >= 32, "the writes hang")
+            renewals = proxy.count(RENEWAL)
+            until(lambda: proxy.count(RENEWAL) > renewals, "the lock is renewed")
+            assert proxy.count(WRITE) == 32
+        finally:
+            gate.set()
+        assert max(sums) == 40
+
+
+def test_no_poll_is_longer_than_a_proxy_allows(proxy):
+    with Client(proxy.url).lock("job", ttl=LONG):
+        until(lambda: proxy.count("GET"), "the holder watches its key")
+    waits = re.findall(r"wait=([\d.]+)", " ".join(proxy.requests))
+    assert [*map(float, waits)] == [45, 45]
+
+
+@pytest.mark.parametrize("way", ["close", "stop"])
+def test_a_wait_for_a_lock_ends_and_leaves_the_queue(store, client, way):
+    standby, stop = Client(store.url), threading.Event()
+    with ThreadPoolExecutor(1) as threads, client.lock("job", ttl=LONG) as holder:
+        waiter = threads.submit(standby.lock, "job", ttl=LONG, stop=stop)
+        until(lambda: len(names(client)) == 2, "the standby waits")
+        standby.close() if way == "close" else stop.set()
+        with refused("stopped"):
+            waiter.result(WAIT_SECONDS_MAX)
+        assert names(standby) == [holder.key]
+
+
+def test_close_ends_running_calls_but_no_renewal(proxy):
+    faulty = Client(proxy.url, timeout=LONG)
+    proxy.faults.update({WRITE: [hang], "watch": [hang]})
+    with ThreadPoolExecutor(2) as threads, faulty.lock("job", ttl=4) as lock:
+        write, states = threads.submit(faulty.put, "a", "1"), threads.submit(list, faulty.mirror("a"))
+        until(lambda: proxy.count(WRITE) and proxy.count("watch"), "both calls hang")
+        faulty.close()
+        assert isinstance(write.exception(WAIT_SECONDS_MAX), OutcomeUnknown)
+        assert all(state.stale for state in states.result(WAIT_SECONDS_MAX))
+        renewals = proxy.count(RENEWAL)
+        until(lambda: proxy.count(RENEWAL) > renewals + 1, "the lock is renewed")
+        assert not lock.lost.is_set()
+
+
+def test_a_dropped_lock_expires(store, client, caplog):
+    lost = client.lock("job", ttl=2).lost
+    assert lost.wait(WAIT_SECONDS_MAX) and "dropped" in caplog.text
+    until(lambda: not leases(store) and not has_threads(), "the lock ends")
