@@ -35,6 +35,10 @@ const UNREAD_MAX = 10_000;
 const PROBE_AFTER_MS = 20;
 /** A waiter repeats its request at this interval, and so leaves a frozen member. Its claim keeps its place. */
 const LOCK_REQUEST_MS = 5000;
+/** Further requests wait in a queue. A browser has six connections for a host, and delays many pending handshakes. */
+const REQUESTS_MAX = IS_BROWSER ? 4 : 16;
+/** With this code, a close frame deletes no held key, and gives up no place in the queue of a lock. */
+const CLOSE_KEEPING = 4307;
 const SOCKET_FAILED = "the WebSocket has failed: the server is unreachable, or refuses this origin";
 const FOREIGN_RESPONSE = "the response is not one of revgate's API";
 
@@ -72,6 +76,14 @@ export class Client {
     const { timeout = 10 } = checkOptions(options, "user", "password", "token", "tokenFile", "timeout");
     const timeoutMs = milliseconds("timeout", timeout);
     this.#cluster = new Cluster(parseEndpoints(endpoints), tokensFor(options, timeoutMs), timeoutMs);
+  }
+
+  /**
+   * Returns a token that the store accepts, for the option `token` of a later client. It is empty without a login.
+   * @returns {Promise<string>}
+   */
+  async token() {
+    return (await this.#cluster.queued(probe, { isRead: true })).token;
   }
 
   /** @param {string} key @returns {Promise<Entry | undefined>} */
@@ -140,7 +152,7 @@ export class Client {
   mirror(prefix, options = {}) {
     const { signal } = checkOptions(options, "signal");
     const rules = { signal, socket: IS_BROWSER, isStrict: true };
-    return follow(this.#cluster.endpoints(), prefix, this.#cluster.tokens, rules);
+    return follow(this.#cluster.endpoints(), prefix, this.#cluster, rules);
   }
 
   /** Writes a key, and keeps it alive. @param {string} key @param {Value} value @param {{ttl?: number}} options */
@@ -187,7 +199,7 @@ export async function* mirror(endpoints, folder, { login, signal, socket } = {})
     throw new Error("WebSocket is missing: use Node.js 22, or start Node.js 20 with --experimental-websocket");
   }
   const tokens = new Tokens(login && (async (url) => logIn(url, await login(), SILENCE_MS, signal)), "");
-  yield* follow(urls, folder, tokens, { signal, socket });
+  yield* follow(urls, folder, { tokens, sockets: new Sockets() }, { signal, socket });
 }
 
 /** The current token. Concurrent calls share one login. */
@@ -266,28 +278,68 @@ function checkToken(token) {
   throw new Refused({ code: "unauthenticated", detail: "the token contains a character that no token has" });
 }
 
-/** Runs one action at a time. */
+/** Runs a limited number of actions at a time, in the order of their arrival. */
 class Queue {
-  /** @type {Promise<unknown>} */
-  #last = Promise.resolve();
-  #succeededAt = 0;
+  #free;
+  /** @type {((_?: unknown) => void)[]} */
+  #waiting = [];
+  #heardAt = 0;
+
+  /** @param {number} width */
+  constructor(width) {
+    this.#free = width;
+  }
 
   /**
-   * Refuses an action that has waited while none has succeeded for `waitMs`.
+   * Refuses an action that has waited while no member has responded for `waitMs`.
    * @template T @param {() => Promise<T>} action
    */
-  run(action, waitMs = Infinity) {
+  async run(action, waitMs = Infinity) {
     const began = now();
-    const result = this.#last.then(async () => {
-      if (now() - Math.max(began, this.#succeededAt) > waitMs) {
-        throw new Refused({ code: "unreachable", detail: "earlier writes have failed until the timeout" });
+    if (this.#free > 0) this.#free--;
+    else await new Promise((resolve) => this.#waiting.push(resolve));
+    try {
+      if (now() - Math.max(began, this.#heardAt) > waitMs) {
+        throw new Refused({ code: "unreachable", detail: "earlier calls have failed until the timeout" });
       }
       const outcome = await action();
-      this.#succeededAt = now();
+      this.#heardAt = now();
       return outcome;
-    });
-    this.#last = result.catch(() => {});
-    return result;
+    } catch (error) {
+      if (error instanceof Refused && !isTemporary(error)) this.#heardAt = now();
+      throw error;
+    } finally {
+      const next = this.#waiting.shift();
+      if (next) next();
+      else this.#free++;
+    }
+  }
+}
+
+/** Opens WebSockets. Firefox delays each one longer after each failed handshake, by up to a minute. */
+class Sockets {
+  /** The endpoints whose last socket has failed. @type {Set<string>} */
+  #failed = new Set();
+
+  /**
+   * After a failure, first asks over HTTP if a member is there.
+   * @param {string} url @param {string} path @param {string} token @param {AbortSignal} signal
+   */
+  async connect(url, path, token, signal) {
+    if (IS_BROWSER && this.#failed.has(url)) {
+      const address = url.replace(/^ws/, "http") + pathOf("/kv", { key: "-", meta: true });
+      await exchange(address, token, signal, {}).catch((error) => {
+        if (!(error instanceof Refused) || isTemporary(error)) throw error;
+        if (error.code === "unexpected") throw new Refused({ ...error, code: "unreachable" });
+      });
+    }
+    signal.throwIfAborted();
+    const address = new URL(url + path, globalThis.location?.href).href.replace(/^http/, "ws");
+    const socket = new WebSocket(address, token ? ["Bearer", token] : []);
+    socket.addEventListener("open", () => this.#failed.delete(url));
+    // A member that breaks a socket will probably fail the next handshake.
+    socket.addEventListener("error", () => this.#failed.add(url));
+    return socket;
   }
 }
 
@@ -297,6 +349,7 @@ class Queue {
  * @typedef {object} Rules
  * @property {boolean} [isRead]
  * @property {boolean} [isRepeatable] True for a write that takes effect at most once, however often it is sent.
+ * @property {boolean} [isUrgent] True for a renewal or a release, which passes the queue of other calls.
  * @property {Attempt} [prepare] Runs before each attempt, and writes nothing.
  * @property {number} [timeoutMs]
  * @property {number} [shareMs] Time for one attempt. With `prepare`, it grows after each timeout.
@@ -307,9 +360,10 @@ class Queue {
 class Cluster {
   #current = 0;
   #heardAt = -Infinity;
-  /** Chromium delays handshakes by seconds if many are pending, so the writes of a page share these queues. */
-  #lanes = Array.from({ length: 4 }, () => new Queue());
-  #writes = 0;
+  #requestQueues = { normal: new Queue(REQUESTS_MAX), urgent: new Queue(REQUESTS_MAX) };
+  /** A browser can delay handshakes by seconds, which must not hold up reads and renewals. */
+  #socketQueues = { normal: new Queue(REQUESTS_MAX), urgent: new Queue(REQUESTS_MAX) };
+  sockets = new Sockets();
 
   /** @param {string[]} urls @param {Tokens} tokens @param {number} timeoutMs */
   constructor(urls, tokens, timeoutMs) {
@@ -338,21 +392,20 @@ class Cluster {
     const written = steps.filter((step) => !("get" in step)).map(keyOf);
     const isGuarded = conditions.some((guard) => "revision" in guard && guard.revision && written.includes(guard.key));
     const body = JSON.stringify({ if: conditions.map(encodeItem), do: steps.map(encodeItem) });
-    const rules = { isRead: written.length === 0, isRepeatable: isGuarded };
+    const rules = { isRead: written.length === 0, isRepeatable: isGuarded, isUrgent };
     if (!IS_BROWSER || rules.isRead) return this.send("/kv", { method: "POST", body }, rules).catch(rethrowWrite);
     // If a connection breaks, a browser silently sends an HTTP request again, but never a message.
-    const write = () => this.run(...overSocket("/kv?transaction", body, firstMessage, rules)).catch(rethrowWrite);
-    return isUrgent ? write() : this.#lanes[this.#writes++ % this.#lanes.length].run(write, this.timeoutMs);
+    return this.overSocket("/kv?transaction", body, firstMessage, rules).catch(rethrowWrite);
   }
 
   /**
    * Writes a key, or deletes it without a value. It uses a transaction, because proxies repeat PUT and DELETE.
    * @param {string} key @param {Value | undefined} value @param {PutOptions & {lease?: string}} options
-   * @returns {Promise<{revision: number, lease?: string, existed: boolean}>}
+   * @param {{isUrgent?: boolean}} [rules] @returns {Promise<{revision: number, lease?: string, existed: boolean}>}
    */
-  async write(key, value, { ifRevision, ttl, lease }) {
+  async write(key, value, { ifRevision, ttl, lease }, rules) {
     const [step, conditions] = singleWrite(key, value, { ifRevision, ttl, lease });
-    const { revision, results } = await this.commit([step], conditions);
+    const { revision, results } = await this.commit([step], conditions, rules);
     return { revision, lease: results[0]?.lease ?? lease, existed: Boolean(results[0]?.deleted) };
   }
 
@@ -360,7 +413,40 @@ class Cluster {
   send(path, request = {}, rules = {}) {
     /** @type {Attempt} */
     const attempt = (url, token, signal) => exchange(url + path, token, signal, request);
-    return this.run(attempt, { isRead: !request.method, ...rules });
+    return this.queued(attempt, { isRead: !request.method, ...rules });
+  }
+
+  /**
+   * Sends one message on a new socket. If the socket does not open, nothing is sent.
+   * @param {string} path @param {Value} message @param {(socket: WebSocket, signal: AbortSignal) => Promise<any>} receive
+   * @param {Rules} rules
+   */
+  overSocket(path, message, receive, rules) {
+    /** @type {WebSocket} */
+    let socket;
+    /** @type {Attempt} */
+    const prepare = async (url, token, signal) => {
+      const own = await this.sockets.connect(url, path, token, signal);
+      socket = own;
+      signal.addEventListener("abort", () => own.close(CLOSE_KEEPING));
+      await new Promise((resolve, reject) => {
+        own.onopen = resolve;
+        own.onerror = () => reject(new Error(SOCKET_FAILED));
+      });
+    };
+    /** @type {Attempt} */
+    const attempt = async (_url, _token, signal) => {
+      socket.send(message);
+      return receive(socket, signal);
+    };
+    return this.queued(attempt, { ...rules, prepare });
+  }
+
+  /** Like `run`, as soon as few other requests are in flight. @param {Attempt} attempt @param {Rules} rules */
+  queued(attempt, rules) {
+    const queue = (rules.prepare ? this.#socketQueues : this.#requestQueues)[rules.isUrgent ? "urgent" : "normal"];
+    const turn = () => queue.run(() => this.run(attempt, rules), this.timeoutMs);
+    return rules.signal ? within(Infinity, rules.signal, turn) : turn();
   }
 
   /** Runs attempts until one succeeds or is refused. @param {Attempt} attempt @param {Rules} rules */
@@ -371,6 +457,7 @@ class Cluster {
     const allowance = () => Math.min(share, deadline - now());
     let [mayHaveWritten, logins, previous] = [false, 0, /** @type {RevgateError | undefined} */ (undefined)];
     for (let failures = 0; ; failures++) {
+      signal?.throwIfAborted();
       const index = this.#current;
       const url = this.urls[index];
       const login = this.tokens.get(url);
@@ -447,38 +534,14 @@ async function probe(url, token, signal) {
 async function exchange(address, token, signal, { method, body, ifRevision, field = "revision" }) {
   const headers = new Headers(token ? { Authorization: token } : {});
   if (ifRevision !== undefined) headers.set("If-Match", String(ifRevision));
-  // Without "omit", status 401 would open the browser's password dialog.
-  const policy = /** @type {const} */ ({ credentials: "omit", redirect: "manual", cache: method ? "default" : "no-store" });
+  // Without "omit", status 401 would open the browser's password dialog. Next.js would answer a POST from its cache.
+  const policy = /** @type {const} */ ({ credentials: "omit", redirect: "manual", cache: "no-store" });
   const response = await fetch(address, { method, headers, body, signal, ...policy });
   const text = await response.text();
   if (!response.ok) throw errorOf(response.status, text);
   const result = tryJson(text);
   if (result?.[field] === undefined) throw new Error(FOREIGN_RESPONSE);
   return result;
-}
-
-/**
- * Returns the arguments of `Cluster.run` for one message. If the socket does not open, nothing is sent.
- * @param {string} path @param {Value} message @param {(socket: WebSocket, signal: AbortSignal) => Promise<any>} receive
- * @param {Rules} rules @returns {[Attempt, Rules]}
- */
-function overSocket(path, message, receive, rules) {
-  /** @type {WebSocket} */
-  let socket;
-  /** @type {Attempt} */
-  const prepare = (url, token, signal) =>
-    new Promise((resolve, reject) => {
-      socket = connect(url + path, token);
-      socket.onopen = resolve;
-      socket.onerror = () => reject(new Error(SOCKET_FAILED));
-      signal.addEventListener("abort", () => socket.close());
-    });
-  /** @type {Attempt} */
-  const attempt = async (_url, _token, signal) => {
-    socket.send(message);
-    return receive(socket, signal);
-  };
-  return [attempt, { ...rules, prepare }];
 }
 
 /** @param {WebSocket} socket @param {AbortSignal} signal */
@@ -493,7 +556,8 @@ function errorOf(status, text) {
   const code = { 401: "unauthenticated", 403: "forbidden" }[status] ?? "unexpected";
   const body = tryJson(text);
   // The page of a proxy may quote the token or the password. Status 421 explains --host-whitelist.
-  const detail = (Number.isInteger(body?.code) && body.message) || (status === 421 ? text : FOREIGN_RESPONSE);
+  const message = Number.isInteger(body?.code) && [body.message, body.advice].filter(Boolean).join(": ");
+  const detail = message || (status === 421 ? text : FOREIGN_RESPONSE);
   const problem = body?.status === status && body.code && body.detail ? body : { status, code, detail };
   const isCertain = status < 500 || ["unavailable", "no_space", "quota_exceeded"].includes(problem.code);
   return isCertain ? new Refused(problem) : new OutcomeUnknown(problem);
@@ -504,17 +568,20 @@ function classify(error, url) {
   if (error instanceof RevgateError) return error;
   const cause = error.cause?.errors?.[0] ?? error.cause ?? error;
   const hint = IS_BROWSER && error instanceof TypeError ? " (a page of another origin needs --cors)" : "";
-  const problem = { code: "unreachable", detail: `${url}: ${cause.message}${hint}` };
-  return ["connect", "getaddrinfo"].includes(cause.syscall) ? new Refused(problem) : new OutcomeUnknown(problem);
+  const isRejected = /ALERT_.*(CERTIFICATE|UNKNOWN_CA|ACCESS_DENIED|DECRYPT_ERROR)/.test(cause.code);
+  const reason = isRejected ? `the server refuses the certificate of this client (${cause.code})` : cause.message;
+  const problem = { code: "unreachable", detail: `${url}: ${reason}${hint}` };
+  const isUnsent = isRejected || ["connect", "getaddrinfo"].includes(cause.syscall);
+  return isUnsent ? new Refused(problem) : new OutcomeUnknown(problem);
 }
 
 /**
  * Follows a folder by the contract of docs/watches.md.
- * @param {string[]} urls @param {string} prefix @param {Tokens} tokens
+ * @param {string[]} urls @param {string} prefix @param {{tokens: Tokens, sockets: Sockets}} access
  * @param {{signal?: AbortSignal, socket?: boolean, isStrict?: boolean}} options `isStrict` throws if access is denied.
  * @returns {AsyncGenerator<State>}
  */
-async function* follow(urls, prefix, tokens, { signal, socket, isStrict }) {
+async function* follow(urls, prefix, { tokens, sockets }, { signal, socket, isStrict }) {
   const [keys, revisions] = [new Map(), new Map()];
   const state = (/** @type {string | null} */ stale) => ({ keys, revisions, revision, stale });
   let [revision, time, member, failures, isNewToken] = [0, "", 0, 0, false];
@@ -522,15 +589,18 @@ async function* follow(urls, prefix, tokens, { signal, socket, isStrict }) {
     // Only the time tells a revision from the same number in a restored store. Without one, the folder is read again.
     const since = { since: time ? revision : undefined, since_time: time };
     const url = urls[member % urls.length];
-    const address = url + pathOf("/kv", { prefix, watch: true, initial: true, progress: "1s", ...since });
+    const path = pathOf("/kv", { prefix, watch: true, initial: true, progress: "1s", ...since });
     const login = tokens.get(url);
     let [pending, isCurrent, stale] = [/** @type {any[]} */ ([]), false, "the server has ended the watch"];
     let token;
     try {
-      token = await within(Infinity, signal, () => login);
+      const current = await within(Infinity, signal, () => login);
+      token = current;
       const usesSocket = socket || /^wss?:/.test(url);
       const omitsCookies = Boolean(isStrict || tokens.obtain);
-      const watch = usesSocket ? messages(connect(address, token), signal) : lines(address, token, omitsCookies, signal);
+      const watch = usesSocket
+        ? messages(await within(SILENCE_MS, signal, (limit) => sockets.connect(url, path, current, limit)), signal)
+        : lines(url + path, token, omitsCookies, signal);
       for await (const line of watch) {
         isNewToken = false;
         if (line.type === "reset") {
@@ -577,12 +647,13 @@ async function* lines(address, token, omitsCookies, signal) {
   const connection = new AbortController();
   const headers = new Headers(token ? { Authorization: token } : {});
   const credentials = omitsCookies ? "omit" : "same-origin";
+  const request = { headers, signal: connection.signal };
   const close = () => connection.abort();
   /** @type {<T>(step: () => Promise<T>) => Promise<T>} */
   const inTime = (step) => within(SILENCE_MS, signal, step);
   signal?.addEventListener("abort", close);
   try {
-    const response = await inTime(() => fetch(address, { headers, credentials, signal: connection.signal }));
+    const response = await inTime(() => fetch(address, { ...request, credentials, cache: "no-store" }));
     if (!response.ok || !response.body) throw errorOf(response.status, await inTime(() => response.text()));
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     for (let rest = ""; ; ) {
@@ -598,14 +669,6 @@ async function* lines(address, token, omitsCookies, signal) {
   }
 }
 
-/** @param {string} address @param {string} token @param {Value} [first] A message to send when the socket is open. */
-function connect(address, token, first) {
-  const url = new URL(address, globalThis.location?.href).href.replace(/^http/, "ws");
-  const socket = new WebSocket(url, token ? ["Bearer", token] : []);
-  if (first !== undefined) socket.addEventListener("open", () => socket.send(first));
-  return socket;
-}
-
 /**
  * Yields the messages of a WebSocket, and throws the reason of its end.
  * @param {WebSocket} socket @param {AbortSignal} [signal]
@@ -617,7 +680,7 @@ async function* messages(socket, signal, silenceMs = SILENCE_MS) {
   const end = (/** @type {string} */ cause) => {
     if (reason) return;
     reason = cause;
-    socket.close();
+    socket.close(CLOSE_KEEPING);
     wake();
   };
   const close = () => end("the server is silent");
@@ -663,18 +726,26 @@ async function hold(cluster, key, value, ttlMs) {
   const [end, ttl, claim] = [new AbortController(), ttlMs / 1000, newClaim()];
   const rules = { shareMs: Math.min(Math.max(ttlMs / 5, 500), cluster.timeoutMs / 3) };
   // No write or renewal may overtake the release.
-  const queue = new Queue();
+  const queue = new Queue(1);
   /** The last write. @type {{revision: number, socket?: WebSocket, ended?: Promise<unknown>}} */
   let own;
 
-  /** @param {Value} next @param {number} [ifRevision] */
-  async function write(next, ifRevision) {
+  /** @param {Value} next @param {boolean} isRestored True if the key must be missing. */
+  async function write(next, isRestored = false) {
     end.signal.throwIfAborted();
     checkValue(next);
-    const path = pathOf("/kv", { key, hold: true, ttl, claim });
-    const attempts = overSocket(path, next, (socket, signal) => holdOverSocket(socket, ttlMs, signal), rules);
-    if (IS_BROWSER) own = await cluster.run(...attempts);
-    else own = await cluster.write(key, next, { ttl, ifRevision });
+    const urgency = { isUrgent: isRestored };
+    const byRequest = () => cluster.write(key, next, { ttl, ifRevision: isRestored ? 0 : undefined }, urgency);
+    const bySocket = () => {
+      const path = pathOf("/kv", { key, hold: true, ttl, claim, if_missing: isRestored || undefined });
+      const receive = (/** @type {WebSocket} */ socket, /** @type {AbortSignal} */ signal) => holdOverSocket(socket, ttlMs, signal);
+      return cluster.overSocket(path, next, receive, { ...rules, ...urgency }).catch((error) => {
+        // A member of version 1.1 does not know the condition. Timers then renew the key.
+        if (isRestored && isRefused(error, "bad_request")) return byRequest();
+        throw error;
+      });
+    };
+    own = await (IS_BROWSER ? bySocket() : byRequest());
     value = next;
   }
 
@@ -685,8 +756,8 @@ async function hold(cluster, key, value, ttlMs) {
       await renew(cluster, { key, revision: own.revision }, { ...rules, signal: end.signal });
     } catch (error) {
       if (!isRefused(error, "changed", "not_found")) throw error;
-      // A socket cannot write on a condition, so a page opens a new one only for a missing key.
-      if (!IS_BROWSER || !(await cluster.get(key, rules))) await write(value, 0);
+      // A read costs a page less than a socket.
+      if (!IS_BROWSER || !(await cluster.get(key, { ...rules, isUrgent: true }))) await write(value, true);
     }
   }
 
@@ -754,10 +825,12 @@ async function acquire(cluster, name, { holder, ttl, waitMs, signal }) {
   try {
     for (;;) {
       // An outage of the whole cluster ends even an unlimited wait.
-      const { url, token } = await cluster.run(probe, { isRead: true, signal });
+      const { url, token } = await cluster.queued(probe, { isRead: true, signal });
       // Waiting requests would use up the six connections of a browser, so a socket waits, and a request takes over.
-      const socket = isTaken && now() < deadline ? connect(`${url}${path}&hold`, token, request.body) : undefined;
-      if (socket && !(await awaitTurn(socket, deadline, signal))) continue;
+      const waitsInSocket = isTaken && now() < deadline;
+      const open = (/** @type {AbortSignal} */ limit) => cluster.sockets.connect(url, `${path}&hold`, token, limit);
+      const socket = waitsInSocket ? await awaitTurn(open, request.body, deadline, signal) : undefined;
+      if (waitsInSocket && !socket) continue;
       const lock = await cluster.run(attempt, rules).catch((error) => {
         mayHaveKey ||= error instanceof OutcomeUnknown;
         isTaken = IS_BROWSER && error.code === "locked" && now() < deadline;
@@ -771,7 +844,7 @@ async function acquire(cluster, name, { holder, ttl, waitMs, signal }) {
   } catch (error) {
     if (signal?.aborted && sentAt) {
       // A request without a wait leaves the queue, or returns the lock if it was granted meanwhile.
-      const leave = cluster.send(path, request, { isRepeatable: true });
+      const leave = cluster.send(path, request, { isRepeatable: true, isUrgent: true });
       await leave.then((lock) => deleteOwn(cluster, lock)).catch(() => {});
     }
     if (!(error instanceof RevgateError) || signal?.aborted) throw error;
@@ -780,21 +853,22 @@ async function acquire(cluster, name, { holder, ttl, waitMs, signal }) {
 }
 
 /**
- * Returns true if a socket has got its lock, and leaves it open.
- * @param {WebSocket} socket @param {number} deadline @param {AbortSignal} [signal]
+ * Returns an open socket that has got its lock, or nothing. After a failure, the claim keeps its place.
+ * @param {(signal: AbortSignal) => Promise<WebSocket>} open @param {string} holder @param {number} deadline
+ * @param {AbortSignal} [signal]
  */
-async function awaitTurn(socket, deadline, signal) {
+async function awaitTurn(open, holder, deadline, signal) {
   try {
     return await within(deadline - now(), signal, async (limit) => {
+      const socket = await within(LOCK_REQUEST_MS, limit, open);
+      socket.addEventListener("open", () => socket.send(holder));
       const reports = messages(socket, limit, LOCK_REQUEST_MS);
       while ((await reports.next()).value.type !== "held");
-      return true;
+      return socket;
     });
   } catch (error) {
-    socket.close();
     if (isRefused(error, "forbidden", "bad_request")) throw error;
     await sleep(Math.min(250, deadline - now()), signal);
-    return false;
   }
 }
 
@@ -830,7 +904,7 @@ function keepLock(cluster, { key, revision, ttl, sentAt }) {
 
   /** @type {Client["transaction"]} */
   const transaction = async (steps, conditions = []) =>
-    cluster.commit(steps, [...conditions, { key, revision }], { isUrgent: true }).catch((error) => {
+    cluster.commit(steps, [...conditions, { key, revision }]).catch((error) => {
       if (error.failed?.some((/** @type {Entry} */ entry) => entry.key === key)) lose("was deleted or overwritten");
       throw error;
     });
@@ -862,7 +936,7 @@ function keepLock(cluster, { key, revision, ttl, sentAt }) {
 function renew(cluster, { key, revision }, rules) {
   const request = { method: "POST", ifRevision: revision, field: "ttl" };
   // A renewal changes no data, so the rules of reads apply.
-  return cluster.send(pathOf("/kv", { key, renew: true }), request, { ...rules, isRead: true });
+  return cluster.send(pathOf("/kv", { key, renew: true }), request, { ...rules, isRead: true, isUrgent: true });
 }
 
 /**

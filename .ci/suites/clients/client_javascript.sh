@@ -1,13 +1,22 @@
 #!/usr/bin/env bash
 # Tests the JavaScript client in Node.js and in Chromium, its types, and its installation with npm.
+# It uses the oldest supported Node.js. The long form uses the newest one, and Firefox.
 # UPDATE_TYPES=1 writes revgate.d.mts anew.
 source "$(dirname "$0")/../../lib.sh"
 
-readonly TESTS=57 PACKAGE="$PWD/clients/javascript" MODULES="$TOOL_DIR/client_javascript/node_modules"
+readonly TESTS=63 PACKAGE="$PWD/clients/javascript" MODULES="$TOOL_DIR/client_javascript/node_modules"
 
+version=$(short_or_long 20 26)
+conda_tool node "nodejs=$version" || skip "Node.js $version is not available here"
+if [ -n "${REVGATE_CI_LONG:-}" ]; then
+    conda_tool firefox firefox=157 || skip "Firefox is not available here"
+    FIREFOX=$(command -v firefox) && export FIREFOX
+fi
 have chromium chromium && node_packages client_javascript tests/clients/javascript/package.json ||
     skip "Chromium, Node.js or TypeScript is not available here"
 end_of_setup
+
+check "the tests run on Node.js $version" grep -q "^v$version\." <(node --version)
 
 tsc() { "$MODULES/.bin/tsc" --strict --target es2022 --module nodenext "$@"; }
 
@@ -23,13 +32,13 @@ check "the module has correct types, and revgate.d.mts is current (if not: UPDAT
 # installs DIRECTORY SOURCE
 installs() (
     mkdir "$1" && cp tests/clients/javascript/usage.mts "$1" && cd "$1" && echo '{}' >package.json &&
-        npm install --offline --no-audit --no-fund --silent "$2" &&
+        npm install --install-links --offline --no-audit --no-fund --silent "$2" && [ ! -L node_modules/revgate ] &&
         node --input-type=module -e 'import { Client } from "revgate"; new Client("localhost:2379")'
 )
-check "the package installs from its directory" installs "$WORK/linked" "$PACKAGE"
+check "the package installs from its directory" installs "$WORK/copied" "$PACKAGE"
 archive=$(cd "$WORK" && npm pack --silent "$PACKAGE")
 check "the package installs from its archive" installs "$WORK/packed" "$WORK/$archive"
-check "a strict TypeScript program accepts both" tsc --noEmit --skipDefaultLibCheck "$WORK"/{linked,packed}/usage.mts
+check "a strict TypeScript program accepts both" tsc --noEmit --skipDefaultLibCheck "$WORK"/{copied,packed}/usage.mts
 check "the package has the version of the server" test "$archive" = "revgate-$IMAGE_TAG.tgz"
 
 status=0

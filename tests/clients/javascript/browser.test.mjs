@@ -1,4 +1,4 @@
-// The client in Chromium, where it uses other transports than in Node.js.
+// The client in Chromium, or in the Firefox that FIREFOX names, where it uses other transports than in Node.js.
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
@@ -7,7 +7,7 @@ import { Client } from "../../../clients/javascript/revgate.mjs";
 import * as support from "./support.mjs";
 
 const { ALICE, faults, PATIENT, startMembers, startProxy, until } = support;
-const { chromium } = createRequire(import.meta.url)("playwright-core");
+const { chromium, firefox } = createRequire(import.meta.url)("playwright-core");
 const SOURCE = readFileSync(`${support.ROOT}/clients/javascript/revgate.mjs`, "utf8");
 
 /** Runs in the page. `outcome` turns an error into its name and its code. */
@@ -18,8 +18,13 @@ async function setUp([source, endpoints, options]) {
   Object.assign(globalThis, { Client, client: new Client(endpoints, options), outcome, increment });
 }
 
-test("in Chromium", async (suite) => {
-  const browser = await chromium.launch({ executablePath: "/usr/bin/chromium" });
+function launch() {
+  if (!process.env.FIREFOX) return chromium.launch({ executablePath: "/usr/bin/chromium" });
+  return firefox.launch({ channel: "moz-firefox", executablePath: process.env.FIREFOX });
+}
+
+test("in a browser", async (suite) => {
+  const browser = await launch();
   suite.after(() => browser.close());
   /** Opens a page, and returns a function that evaluates an expression there. */
   async function open(context, origin, endpoints, options) {
@@ -154,6 +159,45 @@ test("in Chromium", async (suite) => {
     await until(async () => proxy.count(/^GET .*meta/) > reads || (await valueIn("app/k")) !== "other");
     await run("held.release()");
     assert.equal(await valueIn("app/k"), "other");
+  });
+
+  await scenario("a held key is restored only while it is missing", async (run, proxy) => {
+    await run(`void (held = await client.hold("app/k", "own", { ttl: 6 }))`);
+    proxy.inject(/SOCKET/, { before: () => direct.put("app/k", "other", { ifRevision: 0 }) });
+    await direct.delete("app/k");
+    await until(async () => (await valueIn("app/k")) === "other");
+    const reads = proxy.count(/^GET .*app%2Fk.*meta/);
+    await until(async () => proxy.count(/^GET .*app%2Fk.*meta/) > reads || (await valueIn("app/k")) !== "other");
+    assert.equal(await valueIn("app/k"), "other");
+  });
+
+  await scenario("a held key outlasts a stall of the network", async (run, proxy) => {
+    await run(`void (held = await client.hold("app/k", "own", { ttl: 12 }))`);
+    const before = await direct.get("app/k");
+    proxy.inject(/renew/, faults.hang);
+    proxy.dropReports();
+    // The page gives up on the socket before it renews the key by request.
+    await until(() => proxy.count(/renew/) >= 2);
+    assert.deepEqual(await direct.get("app/k"), before);
+  });
+
+  await scenario("opens no further socket while a proxy has no member", async (run, proxy) => {
+    await run(`client.put("app/k", "1")`);
+    proxy.inject(/SOCKET/, faults.loseRequest, Infinity);
+    proxy.inject(/GET/, faults.respond(502, ""), Infinity);
+    await run(`void (written = client.put("app/k", "2"))`);
+    await until(() => proxy.count(/^GET .*meta/) >= 5);
+    const sockets = proxy.count(/SOCKET/);
+    await until(() => proxy.count(/^GET .*meta/) >= 10);
+    assert.equal(proxy.count(/SOCKET/), sockets);
+    proxy.mend();
+    assert.equal(await run("written"), (await direct.get("app/k")).revision);
+  });
+
+  await scenario("returns a token for the next load of the page", async (run) => {
+    await run(`client.put("app/k", "1")`);
+    await support.setPassword(url, "secret");
+    assert.equal(await run(`new Client("/", { token: await client.token() }).add("app/k")`), 2);
   });
 
   await scenario("a held key needs no timer, and ends with its tab", async (run) => {

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Client, mirror, OutcomeUnknown, Refused, RevgateError } from "../../../clients/javascript/revgate.mjs";
-import { call, faults, freeUrl, PATIENT, startMembers, startProxy } from "./support.mjs";
+import { call, faults, freeUrl, PATIENT, startMembers, startProxy, until } from "./support.mjs";
 
 const refused = (code) => ({ name: "Refused", code });
 const UNKNOWN = { name: "OutcomeUnknown" };
@@ -17,6 +17,26 @@ test("one member", async (suite) => {
       const proxy = await startProxy(context, url);
       await body(new Client(proxy.url, PATIENT), proxy, context);
     });
+
+  await scenario("queues concurrent calls, and lets renewals pass", async (client, proxy) => {
+    const [lock, held] = [await client.lock("a/lock", { ttl: 3 }), []];
+    proxy.inject(/POST \/kv$/, ({ pass }) => held.push(pass), 16);
+    const sums = Promise.all(Array.from({ length: 500 }, () => client.add("a/n")));
+    await until(() => held.length === 16);
+    const renewals = proxy.count(/renew/);
+    await until(() => proxy.count(/renew/) > renewals);
+    assert.equal(proxy.count(/POST \/kv$/), 16);
+    for (const pass of held) pass();
+    assert.equal(Math.max(...(await sums)), 500);
+    await lock.release();
+  });
+
+  await scenario("lets no cache answer", async (client, _, context) => {
+    const { mock } = context.mock.method(globalThis, "fetch");
+    await client.add("a/n");
+    for await (const _state of client.mirror("a/")) break;
+    assert.deepEqual(new Set(mock.calls.map((each) => each.arguments[1].cache)), new Set(["no-store"]));
+  });
 
   await scenario("puts, gets and deletes with conditions", async (client) => {
     assert.equal(await client.get("a/k"), undefined);

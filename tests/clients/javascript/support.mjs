@@ -93,7 +93,7 @@ faults.unavailable = faults.respond(503, JSON.stringify({ status: 503, code: "un
 
 /**
  * Starts a proxy. `inject` applies a fault to the next requests whose method and URL match a pattern. A WebSocket has
- * the method SOCKET, and can lose its request or its response.
+ * the method SOCKET, and can lose its request or its response, or wait for the action in `before`.
  */
 export async function startProxy(context, target) {
   const [seen, rules] = [[], []];
@@ -121,16 +121,21 @@ export async function startProxy(context, target) {
     await (fault ? fault({ forward, pass, response }) : pass());
   });
   const tunnels = new Set();
-  server.on("upgrade", ({ url, headers }, client) => {
+  let dropsReports = false;
+  server.on("upgrade", async ({ url, headers }, client) => {
     seen.push(`SOCKET ${url}`);
     const fault = takeFault(`SOCKET ${url}`);
     if (fault === faults.loseRequest) return client.destroy();
+    await fault?.before?.();
     const member = connect(new URL(target).port, "127.0.0.1");
     const close = () => [client, member].map((end) => end.destroy());
     for (const end of [client, member]) end.on("error", close).on("close", close);
     member.write(`GET ${url} HTTP/1.1\r\n${Object.entries(headers).map((pair) => `${pair.join(": ")}\r\n`).join("")}\r\n`);
     client.pipe(member);
-    member.on("data", (data) => (fault && data.includes("revision") ? close() : client.write(data)));
+    member.on("data", (data) => {
+      if (fault === faults.loseResponse && data.includes("revision")) close();
+      else if (!(dropsReports && data.includes('"held"'))) client.write(data);
+    });
     tunnels.add(close);
   });
   const cut = () => {
@@ -144,6 +149,9 @@ export async function startProxy(context, target) {
     server,
     cut,
     inject: (pattern, fault, times = 1) => rules.push({ pattern, fault, times }),
+    dropReports: () => {
+      dropsReports = true;
+    },
     mend: () => rules.splice(0),
     count: (pattern) => seen.filter((line) => pattern.test(line)).length,
   };

@@ -6,6 +6,8 @@ const entry: Entry | undefined = await client.get("a");
 const revision: number = await client.put("a", new Uint8Array(1), { ifRevision: entry?.revision ?? 0, ttl: 5 });
 const existed: boolean = await client.delete("a", { ifRevision: revision });
 const updated: Entry = await client.update("a", (old = "") => `${old}!`);
+const token: string = await client.token();
+new Client("http://localhost:2379", { token });
 const entries: Entry[] = (await client.list("")).entries;
 const sum: number | bigint = await client.add("n", 1);
 const { results } = await client.transaction([{ get: "a" }, { add: "n", value: 1 }], [{ key: "a", exists: true }]);
