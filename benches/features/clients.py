@@ -9,7 +9,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from kit.client import Client
+from kit.client import Client, span
 from kit.launcher import POLL_SECONDS, Member
 
 CLIENTS = Path(__file__).resolve().parents[2] / "clients"
@@ -65,7 +65,8 @@ def main() -> None:
                 for name, command in COMMANDS.items():
                     folder = f"{number}/{name}/"
                     seconds, descriptors = measure([*command, member.url, str(options.puts), folder])
-                    missing = options.puts - Client(member.port).count(folder)
+                    stored = Client(member.port).call("kv/range", **span(folder), count_only=True)
+                    missing = options.puts - int(stored.get("count", 0))
                     print(f"| {name} | {seconds:.1f} | {descriptors} | {missing} |", flush=True)
 
 

@@ -3,7 +3,7 @@
 //! The parser is saphyr-parser, because it is maintained, reports positions in the file, and has only one small
 //! dependency. serde_yaml and its forks do not report positions.
 
-use std::fmt;
+use std::{collections::HashSet, fmt};
 
 pub(super) use saphyr_parser::{Event, ScalarStyle};
 use saphyr_parser::{Parser, ScanError, Span, StrInput, Tag};
@@ -12,6 +12,14 @@ use saphyr_parser::{Parser, ScanError, Span, StrInput, Tag};
 pub(super) const MERGE_KEY: &str = "<<";
 pub(super) const SEVERAL_DOCUMENTS: &str = "a file with several YAML documents is not supported";
 pub(super) const UNSUPPORTED_TAG: &str = "of the tags, only !!str, !!int, !!float and !!bool are supported";
+
+/// Returns the numbers of the lines in which a bracket ends a list or a mapping, up to the first error.
+pub(super) fn closing_bracket_lines(text: &str) -> HashSet<usize> {
+    let events = Parser::new_from_str(text).map_while(Result::ok);
+    let ends =
+        events.filter(|(event, span)| matches!(event, Event::SequenceEnd | Event::MappingEnd) && !span.is_empty());
+    ends.map(|(_, span)| span.start.line()).collect()
+}
 
 /// An error in a file, with the line number if it concerns a line.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -80,7 +80,10 @@ fn text_of_the_member_is_escaped() {
     let canceled = json!({ "result": { "canceled": true, "cancel_reason": HOSTILE } });
     for (args, responses) in [
         ("get a", vec![(400, json!({ "message": HOSTILE }).to_string())]),
-        ("member ls", vec![(200, json!({ "members": [{ "name": HOSTILE, "peerURLs": [HOSTILE] }] }).to_string())]),
+        (
+            "member ls",
+            vec![(200, json!({ "header": {}, "members": [{ "name": HOSTILE, "peerURLs": [HOSTILE] }] }).to_string())],
+        ),
         ("watch a", vec![(200, format!("{}\n{canceled}", json!({ "result": { "events": [event] } })))]),
         ("status", vec![(200, status.to_string())]),
         ("doctor", vec![(200, String::new()), (200, report.to_string())]),

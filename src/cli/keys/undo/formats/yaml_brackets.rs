@@ -1,8 +1,6 @@
 //! Indents closing brackets that stand under their name. YAML forbids that place, but libyaml accepts it.
 
-use std::collections::HashSet;
-
-use saphyr_parser::{Event, Parser};
+use crate::cli::yaml::closing_bracket_lines;
 
 /// Maximum number of spaces that a line gains.
 const PADDING_MAX: usize = 256;
@@ -18,11 +16,6 @@ pub(super) fn indent(text: &str) -> Option<String> {
         lines.flat_map(|(number, line)| [if is_padded(number, line) { &padding } else { "" }, line]).collect()
     };
     // In a block scalar, spaces would become a part of the value. Only the parser knows which brackets close something.
-    let trial = padded(&|_| true);
-    let closing: HashSet<usize> = Parser::new_from_str(&trial)
-        .map_while(Result::ok)
-        .filter(|(event, span)| matches!(event, Event::SequenceEnd | Event::MappingEnd) && !span.is_empty())
-        .map(|(_, span)| span.start.line())
-        .collect();
+    let closing = closing_bracket_lines(&padded(&|_| true));
     Some(padded(&|number| closing.contains(&number))).filter(|padded| padded.len() > text.len())
 }
