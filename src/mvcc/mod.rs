@@ -49,6 +49,7 @@ mod restore_in_order;
 mod revision;
 mod saved_index;
 mod scrub;
+mod selection;
 mod shared;
 mod sorted_range;
 mod spans;
@@ -105,6 +106,7 @@ pub(crate) use self::{
     },
     restore::read_tables,
     scrub::FileScrub,
+    selection::{Selection, selected_ranges},
     spans::{Doubt, STEP_MILLIS_MAX, Spans, Window},
     stamp_reader::{RevisionAt, StampReader},
     stamps::Stamp,

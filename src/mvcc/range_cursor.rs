@@ -6,10 +6,11 @@ use bytes::Bytes;
 use memchr::memmem;
 
 use super::{
-    KeyRange, KeyValueRef, MvccError, RangeQuery, SortOrder,
+    KeyRange, KeyValueRef, MvccError, RangeQuery, Selection, SortOrder,
     index::{Direction, KeyState, ResumeKey},
     open_reads::{ReadGuard, ReadKind},
     read_view::{ReadView, VIEW_VALUES_MAX},
+    selected_ranges,
     shared::{Revisions, Shared},
     sorted_range::sorted_keys,
     values::Location,
@@ -18,6 +19,8 @@ use crate::bolt;
 
 /// Maximum size of the keys copied from the index at a time, in bytes. The last key may exceed the maximum.
 const COPIED_BYTES_MAX: usize = 1 << 20;
+/// Number of keys that a page compares with patterns before it ends. Small in tests, so that they reach it.
+const MATCHED_KEYS_MAX: usize = if cfg!(test) { 7 } else { 10_000 };
 
 /// A range read in progress. It returns pairs in chunks at one revision and holds no lock between chunks.
 ///
@@ -36,6 +39,10 @@ pub struct RangeCursor {
     count: i64,
     /// Last key returned, if the limit cut off keys after it.
     page_end: ResumeKey,
+    /// The keys to read, from the start of the query's range on. `None` reads that whole range.
+    selection: Option<Arc<Selection>>,
+    /// Work of matching so far, as a number of keys.
+    matched: usize,
 }
 
 /// An entry visited by [`RangeCursor::read_level`].
@@ -63,6 +70,7 @@ impl RangeCursor {
     pub(super) fn open(
         shared: &Arc<Shared>,
         query: &RangeQuery,
+        selection: Option<Arc<Selection>>,
         txn_revision: Option<i64>,
         sorted_bytes_max: usize,
     ) -> Result<RangeCursor, MvccError> {
@@ -78,7 +86,8 @@ impl RangeCursor {
         let rest = match query.range {
             KeyRange::Single(_) if !query.count_only => Rest::Single,
             _ => {
-                count = query.known_count.map_or_else(|| view.count(&query.range), Ok)?;
+                let ranges = selected_ranges(&query.range, selection.as_ref());
+                count = query.known_count.map_or_else(|| ranges.iter().map(|range| view.count(range)).sum(), Ok)?;
                 if query.count_only {
                     Rest::Done
                 } else if query.is_in_key_order() {
@@ -91,7 +100,19 @@ impl RangeCursor {
             }
         };
         let query = query.clone();
-        Ok(RangeCursor { view, query, _guard: guard, store_revision, rest, returned: 0, more, count, page_end: None })
+        Ok(RangeCursor {
+            view,
+            query,
+            _guard: guard,
+            store_revision,
+            rest,
+            returned: 0,
+            more,
+            count,
+            page_end: None,
+            selection,
+            matched: 0,
+        })
     }
 
     /// Returns the revision of the store when the cursor was opened, for the response header.
@@ -280,6 +301,10 @@ impl RangeCursor {
             if after.is_none() {
                 return Ok(Rest::Done);
             }
+            if self.has_matched_enough() {
+                (self.more, self.page_end) = (true, after);
+                return Ok(Rest::Done);
+            }
         }
         if self.returned < limit {
             return Ok(Rest::Scan(after));
@@ -287,16 +312,25 @@ impl RangeCursor {
         let mut next = after.clone();
         while next.is_some() && !self.more {
             let (_, found, resume) = self.find(next, 1)?;
-            self.more = !found.is_empty();
+            self.more = !found.is_empty() || (resume.is_some() && self.has_matched_enough());
             next = resume;
         }
         self.page_end = after.filter(|_| self.more);
         Ok(Rest::Done)
     }
 
+    /// Returns true if a page must end although it is not full.
+    fn has_matched_enough(&self) -> bool {
+        self.matched >= MATCHED_KEYS_MAX && self.query.limit().is_some()
+    }
+
     /// Finds up to `keys_max` pairs of the result after the key `after`. Checks a limited number of keys. Returns the
     /// key after which to continue, or `None` at the end.
-    fn find(&self, after: ResumeKey, keys_max: usize) -> Result<(bolt::ReadTx, Vec<Location>, ResumeKey), MvccError> {
+    fn find(
+        &mut self,
+        after: ResumeKey,
+        keys_max: usize,
+    ) -> Result<(bolt::ReadTx, Vec<Location>, ResumeKey), MvccError> {
         let (query, direction) = (
             &self.query,
             match self.query.order {
@@ -304,10 +338,12 @@ impl RangeCursor {
                 SortOrder::None | SortOrder::Ascend => Direction::Ascending,
             },
         );
-        let (tx, (found, next)) = self.view.shared.view(|revisions| {
-            let (mut found, mut copied_bytes) = (Vec::with_capacity(keys_max), 0);
-            let next = self.view.scan(revisions, &query.range, direction, after, &mut |key, state| {
-                if query.admits(key, &state) {
+        let selection = self.selection.as_deref();
+        let (tx, (found, next, matched)) = self.view.shared.view(|revisions| {
+            let (mut found, mut copied_bytes, mut matched) = (Vec::with_capacity(keys_max), 0, 0);
+            let mut visit = |key: &[u8], state: KeyState| {
+                matched += selection.map_or(0, |selection| selection.cost(key));
+                if query.admits(key, &state) && selection.is_none_or(|selection| selection.admits(key)) {
                     // The ID of a lease is only stored with the value.
                     let is_in_index = query.keys_only && !state.is_leased();
                     let in_index = is_in_index.then(|| {
@@ -316,11 +352,23 @@ impl RangeCursor {
                     });
                     found.push(in_index.unwrap_or_else(|| revisions.locate(state)));
                 }
-                let is_full = found.len() == keys_max || copied_bytes >= COPIED_BYTES_MAX;
+                let is_full =
+                    found.len() == keys_max || copied_bytes >= COPIED_BYTES_MAX || matched >= MATCHED_KEYS_MAX;
                 if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-            })?;
-            Ok((found, next))
+            };
+            let next = match selection {
+                None => self.view.scan(revisions, &query.range, direction, after, &mut visit)?,
+                Some(selection) => {
+                    let start =
+                        after.map_or_else(|| query.range.start().clone(), |key| [&key[..], b"\0"].concat().into());
+                    let scan =
+                        |range| self.view.scan(revisions, &range, Direction::Ascending, None, &mut visit).transpose();
+                    selection.ranges_from(&start).find_map(scan).transpose()?
+                }
+            };
+            Ok((found, next, matched))
         })?;
+        self.matched += matched;
         Ok((tx, found, next))
     }
 }

@@ -114,6 +114,12 @@ impl KeyRange {
         matches!(self, KeyRange::Bounded { start, end } if end <= start)
     }
 
+    /// Returns the lowest key that the range can contain.
+    pub(super) fn start(&self) -> &Bytes {
+        let (KeyRange::Single(start) | KeyRange::Bounded { start, .. } | KeyRange::From(start)) = self;
+        start
+    }
+
     /// Returns the part of the range after a key.
     pub(super) fn after(&self, key: &[u8]) -> KeyRange {
         self.starting_at([key, b"\0"].concat().into())
@@ -125,7 +131,7 @@ impl KeyRange {
     }
 
     /// Returns the part of the range from a key on.
-    fn starting_at(&self, start: Bytes) -> KeyRange {
+    pub(super) fn starting_at(&self, start: Bytes) -> KeyRange {
         match self {
             KeyRange::Bounded { end, .. } => KeyRange::Bounded { start, end: end.clone() },
             KeyRange::From(_) => KeyRange::From(start),

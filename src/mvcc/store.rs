@@ -16,8 +16,8 @@ use parking_lot::{Mutex, RwLock};
 
 use super::{
     BucketWrite, Callback, ChangeSet, CompactionProgress, FileSnapshot, KeyHistory, KeyRange, KeysHash, LogPosition,
-    MvccError, OpenReads, RangeCursor, RangeQuery, ReadKind, ReclaimStatus, Replacement, Restored, StoreOptions,
-    WriteTxn,
+    MvccError, OpenReads, RangeCursor, RangeQuery, ReadKind, ReclaimStatus, Replacement, Restored, Selection,
+    StoreOptions, WriteTxn,
     arriving_keys::ArrivingKeys,
     backend::{Backend, Stop},
     backend_thread::BackendThread,
@@ -219,7 +219,16 @@ impl Store {
 
     /// Opens a range read. Fails for compacted and future revisions.
     pub fn range(&self, query: &RangeQuery) -> Result<RangeCursor, MvccError> {
-        RangeCursor::open(self.shared(), query, None, self.memory().shares().sorted_values())
+        self.select(query, None)
+    }
+
+    /// Like [`Store::range`], for the keys of a selection in ascending order.
+    pub(crate) fn select(
+        &self,
+        query: &RangeQuery,
+        selection: Option<Arc<Selection>>,
+    ) -> Result<RangeCursor, MvccError> {
+        RangeCursor::open(self.shared(), query, selection, None, self.memory().shares().sorted_values())
     }
 
     /// Returns the state of a key at a revision; 0 for the current one.

@@ -205,7 +205,7 @@ impl<'a> WriteTxn<'a> {
         }
         let is_current = query.revision <= 0 || query.revision == current;
         // All members must get the same outcome, so this limit does not follow the memory.
-        let mut cursor = RangeCursor::open(self.shared, query, is_current.then_some(current), SORTED_BYTES_MAX)?;
+        let mut cursor = RangeCursor::open(self.shared, query, None, is_current.then_some(current), SORTED_BYTES_MAX)?;
         let (mut flow, mut has_more) = (ControlFlow::Continue(()), true);
         while has_more && flow.is_continue() {
             has_more = cursor.next_chunk_while(RANGE_CHUNK_KEYS, &mut |kv| {

@@ -14,8 +14,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
-
 use self::login::Login;
 pub use self::{
     error::{Error, ErrorKind},
@@ -26,7 +24,7 @@ use crate::{
     api::Api,
     error::ApiError,
     proto::etcdserverpb::{self as pb, response_op::Response},
-    service::{Caller, Count, RangeRead, read_error, run_blocking},
+    service::{Caller, Count, NameFilter, RangeRead, read_error, run_blocking},
 };
 
 /// Number of entries that a range reads from the store at a time.
@@ -135,7 +133,7 @@ impl Client {
         let limit = i64::try_from(limit).unwrap_or(0);
         let request = pb::RangeRequest { revision: revision.unwrap_or(0), limit, ..keys.into().range() };
         self.read(async |api, caller| {
-            let read = api.services.kv.open_range(&caller, &request, Bytes::new(), Count::Omitted).await?;
+            let read = api.services.kv.open_range(&caller, &request, NameFilter::default(), Count::Omitted).await?;
             if !read.is_long {
                 return collect(read);
             }

@@ -11,7 +11,10 @@ pub(crate) mod simple_txn;
 pub(super) mod single_key;
 mod time;
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
 use bytes::Bytes;
@@ -30,7 +33,7 @@ use crate::{
     },
     members::PAGE_KEY_BYTES,
     metrics::RangeTimer,
-    mvcc::{KeyHistory, KeyRange, MvccError, RangeCursor, RangeQuery, Store},
+    mvcc::{KeyHistory, KeyRange, MvccError, RangeCursor, RangeQuery, Selection, Store, selected_ranges},
     proto::{
         etcdserverpb::{self as pb, range_request::SortTarget, request_op},
         revgatepb::{PageKeySetRequest, internal_raft_request::Request},
@@ -57,6 +60,15 @@ pub(crate) enum Count {
     Exact,
     /// The count is 0. The response has no page token, because a token contains the count.
     Omitted,
+}
+
+/// Narrows the range of a read by the names of its keys.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NameFilter {
+    /// Text that the names contain; empty for all names.
+    pub(crate) contains: Bytes,
+    /// Its ranges replace that of the request, also in the check of permissions.
+    pub(crate) selection: Option<Arc<Selection>>,
 }
 
 /// A range read in progress. The transport sends the header first, then the pairs from the cursor, then `more` and
@@ -107,7 +119,7 @@ impl KvService {
 
     /// Starts a range read. The caller reads the pairs from the returned cursor.
     pub async fn range(&self, caller: &Caller, request: &pb::RangeRequest) -> Result<RangeRead, ApiError> {
-        self.open_range(caller, request, Bytes::new(), Count::Exact).await
+        self.open_range(caller, request, NameFilter::default(), Count::Exact).await
     }
 
     /// Returns up to `versions_max` stored versions of a key, newest first. Stops after `bytes_max` bytes of values.
@@ -144,21 +156,22 @@ impl KvService {
         request: &pb::RangeRequest,
         name_contains: Bytes,
     ) -> Result<RangeRead, ApiError> {
-        self.open_range(caller, request, name_contains, Count::Exact).await
+        self.open_range(caller, request, NameFilter { contains: name_contains, selection: None }, Count::Exact).await
     }
 
-    /// Like [`KvService::range_with_names`], but can omit the count.
+    /// Like [`KvService::range_with_names`], but takes a selection, and can omit the count.
     pub(crate) async fn open_range(
         &self,
         caller: &Caller,
         request: &pb::RangeRequest,
-        name_contains: Bytes,
+        NameFilter { contains: name_contains, selection }: NameFilter,
         count: Count,
     ) -> Result<RangeRead, ApiError> {
         validate::check_range(request)?;
         let state = self.core.read(request.serializable).await?;
         let permissions = self.core.permissions(caller)?;
-        apply::authorize_range(&permissions, request)?;
+        let range = KeyRange::new(request.key.clone(), request.range_end.clone());
+        selected_ranges(&range, selection.as_ref()).iter().try_for_each(|range| permissions.check_read(range))?;
         // Must follow the permission check, because the first paginated request of a cluster writes to the log.
         let is_next_page = !request.r#continue.is_empty();
         let omits_count = count == Count::Omitted && !is_next_page && !request.count_only;
@@ -167,14 +180,17 @@ impl KvService {
             let mut query =
                 RangeQuery { name_contains, known_count: omits_count.then_some(0), ..apply::range_query(request) };
             if is_next_page {
-                let token = PageToken::decode(&page_key.ok_or(ApiError::PageTokenInvalid)?, request)?;
+                let token =
+                    PageToken::decode(&page_key.ok_or(ApiError::PageTokenInvalid)?, request, selection.as_deref())?;
                 (query.revision, query.after, query.known_count) =
                     (token.revision, Some(token.after), Some(token.count));
             }
             let store = state.store.clone();
-            let is_long = self.prepare(&store, caller.client_key, std::slice::from_ref(&query)).await;
-            let error = if is_next_page { page_error } else { read_error };
-            (move || store.range(&query).map_err(error), is_long)
+            // The limit says nothing about the number of keys that patterns skip.
+            let has_patterns = selection.as_ref().is_some_and(|selection| !selection.patterns().is_empty());
+            let is_long = has_patterns || self.prepare(&store, caller.client_key, std::slice::from_ref(&query)).await;
+            let (error, selection) = (if is_next_page { page_error } else { read_error }, selection.clone());
+            (move || store.select(&query, selection).map_err(error), is_long)
         };
         let (mut timer, began) = (self.core.metrics.range_durations.start(), Instant::now());
         // Opening the cursor of a sorted response may take long, because it sorts all pairs.
@@ -182,7 +198,8 @@ impl KvService {
         let cursor = cursor.inspect_err(|_| timer.end(began, false))?;
         timer.add(began);
         self.core.check_unchanged(caller, &permissions)?;
-        let page_tokens = page_key.map(|secret| PageTokenEncoder::new(&secret, request, cursor.revision()));
+        let page_tokens =
+            page_key.map(|secret| PageTokenEncoder::new(&secret, request, selection.as_deref(), cursor.revision()));
         Ok(RangeRead { header: self.core.header(cursor.store_revision()), cursor, page_tokens, is_long, timer })
     }
 

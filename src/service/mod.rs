@@ -36,7 +36,7 @@ pub use self::{
     watch::{WatchOutput, WatchService, WatchSession},
 };
 pub(crate) use self::{
-    kv::{Count, extended::new_lease, held_key::HeldKey, simple_txn, single_key::KeyRead},
+    kv::{Count, NameFilter, extended::new_lease, held_key::HeldKey, simple_txn, single_key::KeyRead},
     lease::{
         kept::{Holder, KeptLease},
         renewals::Renewals,

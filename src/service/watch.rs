@@ -26,7 +26,7 @@ use crate::{
     error::ApiError,
     limits::{Client, Hold, LimitKind, LoggedRange},
     member::WorkKind,
-    mvcc::{KeyRange, StampReader},
+    mvcc::{KeyRange, Selection, StampReader},
     proto::etcdserverpb::{
         self as pb, WatchCreateRequest, WatchResponse, watch_create_request::FilterType, watch_request::RequestUnion,
     },
@@ -98,12 +98,13 @@ impl WatchService {
     pub(crate) fn reserve(
         &self,
         spec: &WatchSpec,
+        selection: Option<&Selection>,
         caller: &Caller,
         peer: SocketAddr,
         route: &'static str,
     ) -> Option<Hold> {
         let client = Client::new(&self.client(caller, Some(peer)).user, Some(peer));
-        let memory = self.core.limits.watches.take(&client, spec.memory_bytes());
+        let memory = self.core.limits.watches.take(&client, spec.memory_bytes(selection));
         if memory.is_none() {
             record_refusal(&self.core, route, &client, &spec.range);
         }
@@ -192,7 +193,7 @@ impl WatchSession {
     pub fn handle(&mut self, request: pb::WatchRequest) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
-                if let Err(refusal) = self.create(watch_spec(create), None) {
+                if let Err(refusal) = self.create(watch_spec(create), None, None) {
                     self.stream.refuse(refusal.to_string());
                 }
             }
@@ -210,7 +211,7 @@ impl WatchSession {
         self.token.iter_mut().for_each(|token| token.needs_progress = true);
         match request {
             Ok(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }) => {
-                match self.create(watch_spec(create), None) {
+                match self.create(watch_spec(create), None, None) {
                     Ok(()) => {}
                     Err(Refusal::Invalid(CreateError::MemberFull)) if self.permitted.is_empty() => {
                         self.failure = Some(ApiError::TooManyRequests);
@@ -225,20 +226,25 @@ impl WatchSession {
 
     /// Creates a watch, or returns the reason why it is refused. As in etcd, only a negative revision is refused before
     /// permissions are checked. The permissions must cover the whole requested range, even if it has no end.
-    pub(crate) fn create(&mut self, spec: WatchSpec, reserved: Option<Hold>) -> Result<(), Refusal> {
+    pub(crate) fn create(
+        &mut self,
+        spec: WatchSpec,
+        selection: Option<Arc<Selection>>,
+        reserved: Option<Hold>,
+    ) -> Result<(), Refusal> {
         if spec.start_revision < 0 {
             return Err(Refusal::Invalid(CreateError::NegativeRevision));
         }
         let (core, stream, route, range) = (&self.core, &self.stream, self.route, spec.range.clone());
         let create = || {
-            stream.create_with(spec, reserved).map_err(|refusal| {
+            stream.create_with(spec, selection.clone(), reserved).map_err(|refusal| {
                 if refusal == CreateError::MemberFull {
                     record_refusal(core, route, &stream.client(), &range);
                 }
                 Refusal::Invalid(refusal)
             })
         };
-        self.permitted.create(core, &self.caller, range.clone(), create)
+        self.permitted.create(core, &self.caller, range.clone(), selection.clone(), create)
     }
 
     /// Returns the error with which the client has last lost its login or the permission for a watch.

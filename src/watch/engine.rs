@@ -192,8 +192,9 @@ impl Engine {
     fn handle(&mut self, command: Command) {
         match command {
             Command::Open(stream) => self.open(stream),
-            Command::Create { stream, serial, watch_id, from, reads_history, spec } => {
-                let Some(slot) = self.create(stream, (watch_id, serial), from, &spec) else { return };
+            Command::Create { stream, serial, watch_id, from, reads_history, spec, selection } => {
+                let interest = Interest::of(&spec, selection);
+                let Some(slot) = self.create(stream, (watch_id, serial), from, &spec, interest) else { return };
                 // If the start revision already exists, the watch reads history, even if distribution has not reached
                 // that revision yet. Only a read of history detects that the revision was compacted.
                 if reads_history || from <= self.distributed {
@@ -244,11 +245,18 @@ impl Engine {
     }
 
     /// Adds a watcher, which is synced at first. Returns its slot, or `None` if the stream does not exist.
-    fn create(&mut self, stream: u64, (watch_id, serial): (i64, u64), from: i64, spec: &WatchSpec) -> Option<usize> {
+    fn create(
+        &mut self,
+        stream: u64,
+        (watch_id, serial): (i64, u64),
+        from: i64,
+        spec: &WatchSpec,
+        interest: Interest,
+    ) -> Option<usize> {
         let state = self.streams.get_mut(&stream)?;
         let slot = self.watchers.vacant_key();
         state.watchers.insert(serial, slot);
-        let at = self.matcher.group_for(Interest::of(spec));
+        let at = self.matcher.group_for(interest);
         let group = &mut self.matcher.groups[at];
         self.watchers.insert(Watcher {
             stream: state.stream.clone(),

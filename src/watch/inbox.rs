@@ -12,7 +12,10 @@ use parking_lot::{Condvar, Mutex};
 use super::{
     event::changes_bytes, history_read::HistoryResult, report::HubReport, spec::WatchSpec, stream_queue::StreamQueue,
 };
-use crate::{memory::MemoryAccount, mvcc::ChangeSet};
+use crate::{
+    memory::MemoryAccount,
+    mvcc::{ChangeSet, Selection},
+};
 
 /// A command for the hub's thread. Commands of one stream arrive in the order in which the stream changed its state.
 /// Their number needs no limit: each one requires a request from a client, and the thread takes all commands in every
@@ -27,6 +30,7 @@ pub(super) enum Command {
         from: i64,
         reads_history: bool,
         spec: WatchSpec,
+        selection: Option<Arc<Selection>>,
     },
     Cancel {
         stream: u64,

@@ -4,7 +4,7 @@
 //! a group are listed once for all its watchers. Single keys are found by hash map, ranges by interval index. The
 //! matcher identifies watchers by their slot numbers.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::Arc};
 
 use bytes::Bytes;
 use slab::Slab;
@@ -13,24 +13,32 @@ use super::{
     intervals::{Interval, Intervals},
     spec::WatchSpec,
 };
-use crate::mvcc::{KeyChange, KeyRange};
+use crate::mvcc::{KeyChange, KeyRange, Selection, selected_ranges};
 
 /// The range and options that all watchers of a group have in common.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Interest {
     range: KeyRange,
+    /// Replaces the range. Its ranges do not overlap, so a change finds the group at most once.
+    selection: Option<Arc<Selection>>,
     no_put: bool,
     no_delete: bool,
     pub(super) prev_kv: bool,
 }
 
 impl Interest {
-    pub(super) fn of(spec: &WatchSpec) -> Interest {
-        Interest { range: spec.range.clone(), no_put: spec.no_put, no_delete: spec.no_delete, prev_kv: spec.prev_kv }
+    pub(super) fn of(spec: &WatchSpec, selection: Option<Arc<Selection>>) -> Interest {
+        let WatchSpec { no_put, no_delete, prev_kv, .. } = *spec;
+        Interest { range: spec.range.clone(), selection, no_put, no_delete, prev_kv }
+    }
+
+    fn ranges(&self) -> &[KeyRange] {
+        selected_ranges(&self.range, self.selection.as_ref())
     }
 
     fn passes(&self, record: &KeyChange) -> bool {
-        if record.tombstone { !self.no_delete } else { !self.no_put }
+        let is_omitted = if record.tombstone { self.no_delete } else { self.no_put };
+        !is_omitted && self.selection.as_ref().is_none_or(|selection| selection.admits(&record.kv.key))
     }
 }
 
@@ -59,9 +67,11 @@ impl Matcher {
             return *at;
         }
         let at = self.groups.insert(Group { interest: interest.clone(), members: Vec::new(), synced: 0 });
-        match interval(&interest.range) {
-            Ok(interval) => self.ranges.insert(interval, at),
-            Err(key) => self.single_keys.entry(key.clone()).or_default().push(at),
+        for range in interest.ranges() {
+            match interval(range) {
+                Ok(interval) => self.ranges.insert(interval, at),
+                Err(key) => self.single_keys.entry(key.clone()).or_default().push(at),
+            }
         }
         self.by_interest.insert(interest, at);
         at
@@ -74,7 +84,11 @@ impl Matcher {
         }
         let Group { interest, .. } = self.groups.remove(at);
         self.by_interest.remove(&interest);
-        match interval(&interest.range) {
+        interest.ranges().iter().for_each(|range| self.remove_range(range, at));
+    }
+
+    fn remove_range(&mut self, range: &KeyRange, at: usize) {
+        match interval(range) {
             Ok(interval) => self.ranges.remove(&interval, at),
             Err(key) => {
                 if let Some(groups) = self.single_keys.get_mut(key) {

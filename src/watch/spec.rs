@@ -4,7 +4,7 @@ use thiserror::Error;
 
 use crate::{
     memory::{ALL_WATCHES_BYTES_MAX, STREAM_WATCHES_BYTES_MAX, costs::WATCH_BYTES},
-    mvcc::KeyRange,
+    mvcc::{KeyRange, Selection},
 };
 
 /// Parameters of a watch.
@@ -30,12 +30,13 @@ pub struct WatchSpec {
 
 impl WatchSpec {
     /// Returns the approximate memory of the watch, in bytes.
-    pub(crate) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self, selection: Option<&Selection>) -> usize {
         let keys_bytes = match &self.range {
             KeyRange::Single(key) | KeyRange::From(key) => key.len(),
             KeyRange::Bounded { start, end } => start.len() + end.len(),
         };
-        WATCH_BYTES + keys_bytes
+        keys_bytes
+            + selection.map_or(WATCH_BYTES, |selection| selection.watch_count() * WATCH_BYTES + selection.name_bytes())
     }
 }
 

@@ -17,6 +17,7 @@ use super::{
 use crate::{
     limits::{Client, Hold},
     memory::STREAM_WATCHES_BYTES_MAX,
+    mvcc::Selection,
 };
 
 /// Maximum capacity that an empty queue keeps after a burst.
@@ -48,11 +49,17 @@ impl WatchStream {
     ///
     /// If `start_revision` is 0, the watch receives everything above the revision of its [`Delivery::Created`].
     pub fn create(&self, spec: WatchSpec) -> Result<WatchKey, CreateError> {
-        self.create_with(spec, None)
+        self.create_with(spec, None, None)
     }
 
-    /// Like [`WatchStream::create`]. `reserved` is the memory for the watch, if the caller has already taken it.
-    pub(crate) fn create_with(&self, spec: WatchSpec, reserved: Option<Hold>) -> Result<WatchKey, CreateError> {
+    /// Like [`WatchStream::create`]. A selection replaces the range. `reserved` is the memory for the watch, if the
+    /// caller has already taken it.
+    pub(crate) fn create_with(
+        &self,
+        spec: WatchSpec,
+        selection: Option<Arc<Selection>>,
+        reserved: Option<Hold>,
+    ) -> Result<WatchKey, CreateError> {
         if spec.range.is_empty() {
             return Err(CreateError::EmptyRange);
         }
@@ -63,7 +70,7 @@ impl WatchStream {
         if spec.watch_id != 0 && queue.watches.contains_key(&spec.watch_id) {
             return Err(CreateError::DuplicateId);
         }
-        let bytes = spec.memory_bytes();
+        let bytes = spec.memory_bytes(selection.as_deref());
         if queue.watches_bytes + bytes > STREAM_WATCHES_BYTES_MAX {
             return Err(CreateError::StreamFull);
         }
@@ -86,7 +93,15 @@ impl WatchStream {
         let from = if spec.start_revision == 0 { revision + 1 } else { spec.start_revision };
         let waker = queue.push_control(Delivery::Created { watch_id, revision });
         let (stream, reads_history) = (self.stream.number, from <= revision);
-        self.shared.inbox.push_command(Command::Create { stream, serial, watch_id, from, reads_history, spec });
+        self.shared.inbox.push_command(Command::Create {
+            stream,
+            serial,
+            watch_id,
+            from,
+            reads_history,
+            spec,
+            selection,
+        });
         drop(queue);
         waker.into_iter().for_each(Waker::wake);
         Ok(WatchKey { id: watch_id, serial })

@@ -30,6 +30,7 @@ mod pacing;
 mod quotas;
 mod random;
 mod saved_index;
+mod selections;
 mod snapshot_streams;
 mod space;
 mod startup;

@@ -24,6 +24,7 @@ use crate::{
         RangeRequest,
         range_request::{SortOrder, SortTarget},
     },
+    service::NameFilter,
 };
 
 /// Tag of the field `range_response` of a `RangeStreamResponse`.
@@ -33,7 +34,7 @@ const RANGE_RESPONSE_TAG: u8 = 1 << 3 | 2;
 pub(crate) fn range(call: &mut Call, head: Parts, body: Body) -> Step<'_, Response> {
     Box::pin(async move {
         let request = decode(message::read(call, head, body).await?, call.api().limits.items_max)?;
-        match range::read(call, &request, Bytes::new(), RangeWriter::protobuf).await? {
+        match range::read(call, &request, NameFilter::default(), RangeWriter::protobuf).await? {
             EncodedResponse::Complete(response) => {
                 let message = [&message::prefix(response.len())?[..], &response].concat();
                 Ok(message::respond(stream::iter([Ok(call.hold(message).await?)])))
@@ -54,7 +55,7 @@ pub(crate) fn range_stream(call: &mut Call, head: Parts, body: Body) -> Step<'_,
     Box::pin(async move {
         let request = decode(message::read(call, head, body).await?, call.api().limits.items_max)?;
         check_stream(&request)?;
-        let pieces = match range::read(call, &request, Bytes::new(), RangeWriter::protobuf).await? {
+        let pieces = match range::read(call, &request, NameFilter::default(), RangeWriter::protobuf).await? {
             EncodedResponse::Complete(response) => stream::iter([Ok(call.hold(response).await?)]).boxed(),
             EncodedResponse::Partial(first, rest) => range::pieces(call, (first, rest), Encoding::Identity),
         };

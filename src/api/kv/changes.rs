@@ -16,9 +16,9 @@ use crate::{
     },
     error::ApiError,
     limits::Hold,
-    mvcc::KeyRange,
+    mvcc::{KeyRange, Selection},
     proto::etcdserverpb::RangeRequest,
-    service::{Count, WatchRefusal},
+    service::{Count, NameFilter, WatchRefusal},
     watch::{CreateError, Delivery, EventBatch, WatchSpec},
 };
 
@@ -32,6 +32,8 @@ pub(super) struct WatchedKeys {
     pub(super) key: Bytes,
     /// End of the range; empty for a single key.
     pub(super) range_end: Bytes,
+    /// The watched keys within that range; `None` for all of them.
+    pub(super) selection: Option<Arc<Selection>>,
     /// True if events contain the previous state of the key.
     pub(super) with_previous: bool,
     /// True if the client accepts a member without a quorum.
@@ -61,9 +63,13 @@ impl WatchedKeys {
         let services = &self.watcher.connection.api().services;
         tokio::select! {
             biased;
-            read = services.kv.open_range(&self.watcher.caller, &read, Bytes::new(), Count::Omitted) => read.map(drop),
+            read = services.kv.open_range(&self.watcher.caller, &read, self.filter(), Count::Omitted) => read.map(drop),
             () = services.watch.leader_lost() => Err(ApiError::NoLeader),
         }
+    }
+
+    pub(super) fn filter(&self) -> NameFilter {
+        NameFilter { selection: self.selection.clone(), ..NameFilter::default() }
     }
 
     fn spec(&self, since: i64) -> WatchSpec {
@@ -81,7 +87,7 @@ impl WatchedKeys {
 
     /// Takes the memory for a watch that starts after the response has begun, and so could not report a refusal.
     pub(super) fn reserve(&mut self) -> Result<(), ApiError> {
-        self.reserved = Some(Box::new(self.watcher.reserve(&self.spec(0))?));
+        self.reserved = Some(Box::new(self.watcher.reserve(&self.spec(0), self.selection.as_deref())?));
         Ok(())
     }
 
@@ -89,7 +95,7 @@ impl WatchedKeys {
     pub(super) async fn changes_after(&mut self, since: i64) -> Result<Changes, ApiError> {
         let mut watch = self.watcher.clone().or_requiring_leader(!self.is_stale).open(self.writer);
         let reserved = self.reserved.take().map(|memory| *memory);
-        watch.session.create(self.spec(since), reserved).map_err(|refusal| match refusal {
+        watch.session.create(self.spec(since), self.selection.clone(), reserved).map_err(|refusal| match refusal {
             WatchRefusal::Denied(error) => error,
             WatchRefusal::Invalid(CreateError::MemberFull) => {
                 self.watcher.connection.note_refused_watch();

@@ -23,14 +23,15 @@ use crate::{
         pipeline::range,
     },
     proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, ResponseHeader},
+    service::NameFilter,
 };
 
 /// Number of keys on a page, unless the client sets a limit.
 const LIMIT_DEFAULT: i64 = 1_000;
 const LIMIT_MAX: i64 = 10_000;
 
-/// Returns the keys of a folder: a page of entries, or the whole folder in another format.
-pub(super) async fn list(mut context: Context<'_>, prefix: Bytes) -> Result<Response, Failure> {
+/// Returns the keys of a folder or a selection: a page of entries, or all of them in another format.
+pub(super) async fn list(mut context: Context<'_>, target: Target) -> Result<Response, Failure> {
     let revision = time::revision(&mut context, "revision", 1).await?.unwrap_or_default();
     let parameters = &mut context.parameters;
     let limit = parameters.number("limit", 1)?;
@@ -38,13 +39,17 @@ pub(super) async fn list(mut context: Context<'_>, prefix: Bytes) -> Result<Resp
     let values = decode::requested(parameters, with_values)?;
     let format = parameters.text("as")?.map(|text| Format::parse(&text)).transpose()?;
     let delimiter = parameters.take("delimiter");
-    let name_contains = parameters.take("contains").unwrap_or_default();
+    let filter =
+        NameFilter { contains: parameters.take("contains").unwrap_or_default(), selection: target.selection() };
+    let (key, range_end) = target.range();
     let request = RangeRequest {
         revision,
         serializable: parameters.switch("stale", false)?,
         r#continue: parameters.text("continue")?.unwrap_or_default(),
         keys_only: !with_values || format == Some(Format::Keys),
-        ..all_keys(&prefix)
+        key,
+        range_end,
+        ..Default::default()
     };
     parameters.finish()?;
     if limit.is_some_and(|limit| limit > LIMIT_MAX) {
@@ -56,14 +61,18 @@ pub(super) async fn list(mut context: Context<'_>, prefix: Bytes) -> Result<Resp
     if values.are_decoded() && format.is_some() {
         return Err(bad_request("Use either 'decode' or 'as'."));
     }
-    let is_search = !name_contains.is_empty();
-    let format = format.map(|format| FolderWriter::new(format, prefix.len(), with_values, is_search));
+    if delimiter.is_some() && filter.selection.is_some() {
+        return Err(bad_request("The parameter 'delimiter' needs one folder, and no 'match'."));
+    }
+    let has_patterns = filter.selection.as_ref().is_some_and(|selection| !selection.patterns().is_empty());
+    let is_search = has_patterns || !filter.contains.is_empty();
+    let format = format.map(|format| FolderWriter::new(format, target.prefix_bytes(), with_values, is_search));
     let content = match (delimiter, format) {
         (None, None) => Content::Entries { values, with_count: !is_search },
-        (None, Some(format)) if limit.is_none() => return whole(context, request, name_contains, format).await,
+        (None, Some(format)) if limit.is_none() => return whole(context, request, filter, format).await,
         (None, Some(format)) => Content::Formatted(format),
         (Some(delimiter), None) if !delimiter.is_empty() => {
-            Content::Level { prefix_bytes: prefix.len(), delimiter, values }
+            Content::Level { prefix_bytes: target.prefix_bytes(), delimiter, values }
         }
         (Some(_), None) => return Err(bad_request("The parameter 'delimiter' is empty.")),
         (Some(_), Some(_)) => return Err(bad_request("Use either 'delimiter' or 'as'.")),
@@ -72,20 +81,14 @@ pub(super) async fn list(mut context: Context<'_>, prefix: Bytes) -> Result<Resp
         return Err(bad_request("Use either 'delimiter' or 'contains'."));
     }
     let request = RangeRequest { limit: limit.unwrap_or(LIMIT_DEFAULT), ..request };
-    page(context, request, name_contains, content).await
-}
-
-/// Returns the range of all keys with a prefix.
-fn all_keys(prefix: &Bytes) -> RangeRequest {
-    let (key, range_end) = Target::Folder(prefix.clone()).range();
-    RangeRequest { key, range_end, ..Default::default() }
+    page(context, request, filter, content).await
 }
 
 /// Returns the whole folder. The response of a large folder is sent while the folder is read.
 async fn whole(
     context: Context<'_>,
     request: RangeRequest,
-    name_contains: Bytes,
+    filter: NameFilter,
     format: FolderWriter,
 ) -> Result<Response, Failure> {
     let (content_type, revision) = (format.content_type(), request.revision);
@@ -95,7 +98,7 @@ async fn whole(
         listed_revision.store(revision, Ordering::Relaxed);
         RangeWriter::list(header, Box::new(format.at(revision)))
     };
-    let text = range::read(context.call, &request, name_contains, writer).await?;
+    let text = range::read(context.call, &request, filter, writer).await?;
     let mut response = range::respond(context.call, text, Encoding::accepted(context.headers()));
     response.headers_mut().insert(CONTENT_TYPE, content_type);
     response.headers_mut().insert(REVISION_HEADER, listed_revision.into_inner().into());
@@ -115,7 +118,7 @@ pub(super) async fn delete(mut context: Context<'_>, prefix: Bytes, body: Body) 
     }
     conditions::refuse(context.headers(), "A folder has no revision. For conditions on keys, use POST /kv.")?;
     context.refuse_body(body).await?;
-    let RangeRequest { key, range_end, .. } = all_keys(&prefix);
+    let (key, range_end) = Target::Folder(prefix).range();
     let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
     let response = context.call.execute(delete).await?;
     let revision = revision_of(response.header);

@@ -104,7 +104,7 @@ pub(super) async fn open(mut context: Context<'_>) -> Result<Box<Hold>, Failure>
             let refusal = if may_wait { None } else { context.call.advice(&ApiError::TooManyRequests) };
             Subject::Lock(Box::new(HeldLock { contender, lock_wait, refusal, has_entered: false }))
         }
-        Target::Folder(_) | Target::Transaction => return Err(no_key()),
+        Target::Folder(_) | Target::Selection { .. } | Target::Transaction => return Err(no_key()),
     };
     Ok(Box::new(Hold { caller, has_claim: claim.is_some(), subject }))
 }

@@ -147,11 +147,11 @@ async fn dispatch(call: &mut Call, head: &Parts, body: Body) -> Result<Response,
         return Box::pin(quota::dispatch(context, body)).await;
     }
     let Some(target) = target else { return Box::pin(time::show(context)).await };
-    if matches!(target, Target::Key(_) | Target::Folder(_))
+    if matches!(target, Target::Key(_) | Target::Folder(_) | Target::Selection { .. })
         && *context.method() == Method::GET
         && let Some(format) = watch::requested(&mut context)?
     {
-        return Box::pin(watch::watch(context, target.range(), format)).await;
+        return Box::pin(watch::watch(context, target, format)).await;
     }
     let allowed = allowed_methods(&context, &target);
     let mut response = match (target, context.method()) {
@@ -165,10 +165,11 @@ async fn dispatch(call: &mut Call, head: &Parts, body: Body) -> Result<Response,
         (Target::Key(_), _) => Err(problem::method_not_allowed("GET, HEAD, PUT, DELETE, POST")),
         (Target::Folder(prefix), &Method::GET) => match context.parameters.switch("usage", false)? {
             true => Box::pin(usage::show(context, prefix)).await,
-            false => Box::pin(folder::list(context, prefix)).await,
+            false => Box::pin(folder::list(context, Target::Folder(prefix))).await,
         },
         (Target::Folder(prefix), &Method::DELETE) => Box::pin(folder::delete(context, prefix, body)).await,
         (Target::Folder(_), _) => Err(problem::method_not_allowed("GET, HEAD, DELETE")),
+        (target @ Target::Selection { .. }, _) => Box::pin(folder::list(context, target)).await,
         (Target::Transaction, _) => Box::pin(txn::execute(context, body)).await,
         (Target::Lock(name), &Method::GET) => Box::pin(lock::show(context, name)).await,
         (Target::Lock(name), &Method::PUT) => Box::pin(lock::acquire(context, name, body)).await,

@@ -22,7 +22,7 @@ use crate::{
     member::spawn_blocking,
     mvcc::{KeyValueRef, LevelEntry, MvccError},
     proto::etcdserverpb::RangeRequest,
-    service::{RangeRead, read_error},
+    service::{Count, NameFilter, RangeRead, read_error},
 };
 
 /// A page ends when its keys and values reach this size, in bytes. The last pair may exceed the limit.
@@ -82,11 +82,11 @@ impl EntryWriter {
     }
 }
 
-/// Returns a page of the keys whose names contain `name_contains`.
+/// Returns a page of the keys that pass a filter.
 pub(super) async fn page(
     context: Context<'_>,
     request: RangeRequest,
-    name_contains: Bytes,
+    filter: NameFilter,
     content: Content,
 ) -> Result<Response, Failure> {
     context.call.record.request_parsed();
@@ -102,7 +102,7 @@ pub(super) async fn page(
         let decode_bytes = if values.are_decoded() { decode::memory_bytes(value_bytes_max) } else { 0 };
         context.call.memory.reserve(PAGE_MEMORY_BYTES.saturating_add(decode_bytes)).await?;
         let read =
-            context.api.services.kv.range_with_names(&context.call.caller, &request, name_contains.clone()).await?;
+            context.api.services.kv.open_range(&context.call.caller, &request, filter.clone(), Count::Exact).await?;
         context.call.record.request_executed(Some(&read.header));
         let (is_long, query, content) = (read.is_long || values.are_decoded(), context.query(), content.clone());
         let write = move || {

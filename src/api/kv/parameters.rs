@@ -16,8 +16,12 @@ use crate::{
     input::{parse_bool, parse_duration, parse_ttl},
 };
 
-/// Maximum number of parameters in a query.
+/// Maximum number of different parameters in a query.
 const PARAMETERS_MAX: usize = 32;
+/// Parameters that may occur more than once.
+const REPEATABLE: [&str; 3] = ["prefix", "key", "match"];
+/// Maximum number of values of such a parameter.
+pub(super) const VALUES_MAX: usize = 64;
 /// Maximum length of a claim, in bytes.
 const CLAIM_BYTES_MAX: usize = 256;
 /// Parameter that Terraform adds to every request. It has no effect.
@@ -37,17 +41,24 @@ impl Parameters {
     /// Decodes a query.
     ///
     /// # Errors
-    /// Fails if the percent-encoding is malformed, if a parameter occurs twice, or if there are too many parameters.
+    /// Fails if the percent-encoding is malformed, if a parameter occurs too often, or if there are too many
+    /// parameters.
     pub(super) fn parse(query: &str) -> Result<Parameters, Failure> {
         let mut pairs: Vec<(String, Bytes)> = Vec::new();
+        let mut names = 0;
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let value = percent_decoded(&value.replace('+', " "))
                 .ok_or_else(|| bad_request(format!("The parameter '{name}' has a malformed percent-encoding.")))?;
-            if pairs.iter().any(|(other, _)| other == name) {
-                return Err(bad_request(format!("The parameter '{name}' occurs twice.")));
+            match pairs.iter().filter(|(other, _)| other == name).count() {
+                0 => names += 1,
+                _ if !REPEATABLE.contains(&name) => return Err(repeated(name)),
+                VALUES_MAX => {
+                    return Err(bad_request(format!("The parameter '{name}' occurs more than {VALUES_MAX} times.")));
+                }
+                _ => {}
             }
-            if pairs.len() == PARAMETERS_MAX {
+            if names > PARAMETERS_MAX {
                 return Err(bad_request(format!("The query has more than {PARAMETERS_MAX} parameters.")));
             }
             pairs.push((name.to_owned(), value.into()));
@@ -65,6 +76,13 @@ impl Parameters {
         self.supported.push(name);
         let position = self.pairs.iter().position(|(other, _)| other == name)?;
         Some(self.pairs.swap_remove(position).1)
+    }
+
+    /// Takes all values of a parameter, in any order.
+    pub(super) fn take_all(&mut self, name: &'static str) -> Vec<Bytes> {
+        let first = self.take(name);
+        let others = self.pairs.extract_if(.., |(other, _)| other == name).map(|(_, value)| value);
+        first.into_iter().chain(others).collect()
     }
 
     /// Takes a parameter that contains text.
@@ -140,9 +158,13 @@ impl Parameters {
     /// Fails if the query contains a parameter that the handler does not support.
     pub(super) fn finish(&self) -> Result<(), Failure> {
         let Some((name, _)) = self.pairs.first() else { return Ok(()) };
+        if self.supported.contains(&name.as_str()) {
+            return Err(repeated(name));
+        }
         let closest = most_similar(self.supported.iter().copied(), name);
         let advice = match closest {
             _ if means_renewal(name) => "to renew a key, or the 'key' of a lock, send POST /kv/KEY?renew.".to_owned(),
+            _ if name == "match" => "a pattern belongs to the list or the watch of a folder or a prefix.".to_owned(),
             _ if name == "hold" => "to hold a key or a lock, open this URL as a WebSocket.".to_owned(),
             _ if name == "transaction" => {
                 "send POST /kv without it, or open /kv?transaction as a WebSocket.".to_owned()
@@ -153,4 +175,8 @@ impl Parameters {
         };
         Err(bad_request(format!("There is no parameter '{name}' here: {advice}")))
     }
+}
+
+fn repeated(name: &str) -> Failure {
+    bad_request(format!("The parameter '{name}' occurs twice."))
 }

@@ -147,9 +147,9 @@ async fn open(call: &mut Call, api: &Api, head: &mut Parts, is_known_page: bool)
             "Open a WebSocket on /kv/KEY?watch, /kv/FOLDER/?watch, /kv/KEY?hold, /lock/NAME?hold or /kv?transaction.",
         ));
     }
-    let range = Target::parse(&Method::GET, head.uri.path(), &mut parameters)?.range();
+    let target = Target::parse(&Method::GET, head.uri.path(), &mut parameters)?;
     let mut context = Context { call, api, head, parameters, resolved_revision: None };
-    match watch::open(&mut context, range, EventFormat::Frames).await? {
+    match watch::open(&mut context, target, EventFormat::Frames).await? {
         Opened::Stream(watch) => Ok(Some(Purpose::Watch(watch))),
         Opened::LongPoll { .. } => Err(bad_request("A WebSocket stays open for all changes: omit 'wait'.")),
     }

@@ -165,6 +165,7 @@ async fn wait_for_change(
         writer,
         key: read.key.clone(),
         range_end: Bytes::new(),
+        selection: None,
         with_previous: false,
         is_stale: read.serializable,
         reserved: None,

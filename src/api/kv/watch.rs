@@ -1,4 +1,4 @@
-//! Watches: streams the changes of a key or a folder, or returns the next change.
+//! Watches: streams the changes of a key, a folder or a selection, or returns the next change.
 
 use std::{convert::Infallible, future::ready, iter, ops::ControlFlow, time::Duration};
 
@@ -21,6 +21,7 @@ use super::{
     parameters::WAIT_MAX,
     problem::{Failure, bad_request},
     resume::{Gap, RESET_ID, ResumePoint},
+    target::Target,
 };
 use crate::{
     api::{
@@ -68,12 +69,8 @@ pub(super) enum Opened {
     LongPoll { keys: Box<WatchedKeys>, since: Option<i64>, wait: Duration },
 }
 
-/// Opens a watch of the keys from `key` to `range_end`; an empty `range_end` stands for a single key.
-pub(super) async fn open(
-    context: &mut Context<'_>,
-    (key, range_end): (Bytes, Bytes),
-    format: EventFormat,
-) -> Result<Opened, Failure> {
+/// Opens a watch of a target.
+pub(super) async fn open(context: &mut Context<'_>, target: Target, format: EventFormat) -> Result<Opened, Failure> {
     let with_time = context.parameters.contains("since_time");
     let resume_point = ResumePoint::take(context).await?;
     let is_stale = context.parameters.switch("stale", false)?;
@@ -92,9 +89,10 @@ pub(super) async fn open(
         )));
     }
 
+    let ((key, range_end), selection) = (target.range(), target.selection());
     context.call.record.key(&key, &range_end);
     let watcher = Watcher::of(context.call)?;
-    let mut keys = WatchedKeys { watcher, writer, key, range_end, with_previous, is_stale, reserved: None };
+    let mut keys = WatchedKeys { watcher, writer, key, range_end, selection, with_previous, is_stale, reserved: None };
     context.call.wait(keys.check()).await?;
     let kv = &context.api.services.kv;
     let (since, gap) =
@@ -128,12 +126,8 @@ pub(super) async fn open(
 }
 
 /// Responds to a watch over HTTP.
-pub(super) async fn watch(
-    mut context: Context<'_>,
-    range: (Bytes, Bytes),
-    format: EventFormat,
-) -> Result<Response, Failure> {
-    let stream = match open(&mut context, range, format).await? {
+pub(super) async fn watch(mut context: Context<'_>, target: Target, format: EventFormat) -> Result<Response, Failure> {
+    let stream = match open(&mut context, target, format).await? {
         Opened::Stream(stream) => stream,
         Opened::LongPoll { keys, since, wait } => return next_change(context, *keys, since, wait).await,
     };
@@ -261,7 +255,8 @@ impl WatchStream {
             ..Default::default()
         };
         let Watcher { connection, caller, .. } = &self.keys.watcher;
-        let mut read = connection.api().services.kv.open_range(caller, &request, Bytes::new(), Count::Omitted).await?;
+        let mut read =
+            connection.api().services.kv.open_range(caller, &request, self.keys.filter(), Count::Omitted).await?;
         let revision = read.cursor.revision();
         let (mut last_key, mut bytes) = (None, 0);
         let (writer, mut undecoded) = (self.keys.writer, Vec::new());
@@ -277,6 +272,8 @@ impl WatchStream {
                 if bytes < INITIAL_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             })
             .map_err(read_error)?;
+        // A page can end without a key, if its patterns have skipped too many.
+        last_key = read.cursor.page_end().map(Bytes::copy_from_slice).or(last_key);
         drop(read);
         if let Some(largest) = undecoded.iter().map(|kv| kv.value.len()).max() {
             let mut keys = Vec::from_iter(undecoded.iter().map(|kv| kv.key.clone()));

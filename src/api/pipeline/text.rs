@@ -26,7 +26,7 @@ use crate::{
     },
     error::ApiError,
     member::spawn_blocking,
-    service::ResponseStream,
+    service::{NameFilter, ResponseStream},
 };
 
 /// Responses above this size, in bytes, are encoded on a thread for blocking work.
@@ -125,7 +125,7 @@ impl TextMethod {
         let call: UnaryMethod = |call, reader, text| {
             Box::pin(async move {
                 let request = reader.read(call.api(), text)?;
-                range::read(call, &request, Bytes::new(), RangeWriter::json).await
+                range::read(call, &request, NameFilter::default(), RangeWriter::json).await
             })
         };
         TextMethod::Unary { call, waits_for_clients: false }

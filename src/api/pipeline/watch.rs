@@ -27,6 +27,7 @@ use crate::{
     },
     error::ApiError,
     limits::Hold,
+    mvcc::Selection,
     proto::etcdserverpb::WatchRequest,
     service::{Caller, ResponseStream, WatchSession},
     watch::{Delivery, WatchSpec},
@@ -61,9 +62,9 @@ impl Watcher {
     }
 
     /// Takes the memory for a watch that is created later. Fails at the limit on watches.
-    pub(crate) fn reserve(&self, spec: &WatchSpec) -> Result<Hold, ApiError> {
+    pub(crate) fn reserve(&self, spec: &WatchSpec, selection: Option<&Selection>) -> Result<Hold, ApiError> {
         let service = &self.connection.api().services.watch;
-        service.reserve(spec, &self.caller, self.connection.peer(), self.route).ok_or_else(|| {
+        service.reserve(spec, selection, &self.caller, self.connection.peer(), self.route).ok_or_else(|| {
             self.connection.note_refused_watch();
             ApiError::TooManyRequests
         })

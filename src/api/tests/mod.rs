@@ -28,6 +28,7 @@ mod plain_responses;
 mod plain_sockets;
 mod ranges;
 mod routing;
+mod selections;
 mod shared_limits;
 mod slow_clients;
 mod sockets;

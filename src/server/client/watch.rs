@@ -76,7 +76,7 @@ impl Watch {
             watch_id: 0,
         };
         let mut session = services.watch.open(caller, true, None);
-        session.create(spec, None).map_err(|refusal| match refusal {
+        session.create(spec, None, None).map_err(|refusal| match refusal {
             WatchRefusal::Denied(error) => error,
             WatchRefusal::Invalid(CreateError::MemberFull) => ApiError::TooManyRequests,
             WatchRefusal::Invalid(error) => ApiError::Malformed(error.to_string()),

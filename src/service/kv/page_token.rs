@@ -9,7 +9,7 @@ use base64_simd::URL_SAFE_NO_PAD;
 use bytes::{Buf, Bytes};
 use prost::Message as _;
 
-use crate::{error::ApiError, members::PAGE_KEY_BYTES, proto::etcdserverpb::RangeRequest};
+use crate::{error::ApiError, members::PAGE_KEY_BYTES, mvcc::Selection, proto::etcdserverpb::RangeRequest};
 
 const TOKEN_VERSION: u8 = 1;
 /// Length of the truncated HMAC-SHA256 in a token, in bytes.
@@ -39,9 +39,14 @@ impl PageTokenEncoder {
     pub(in crate::service) fn new(
         secret: &[u8; PAGE_KEY_BYTES],
         request: &RangeRequest,
+        selection: Option<&Selection>,
         revision: i64,
     ) -> PageTokenEncoder {
-        PageTokenEncoder { key: hmac::Key::new(hmac::HMAC_SHA256, secret), request: signed_fields(request), revision }
+        PageTokenEncoder {
+            key: hmac::Key::new(hmac::HMAC_SHA256, secret),
+            request: signed_fields(request, selection),
+            revision,
+        }
     }
 
     /// Returns the token for the page that starts after the key `after`. `count` is the number of keys in the whole
@@ -60,12 +65,16 @@ impl PageTokenEncoder {
 
 impl PageToken {
     /// Verifies and decodes the token of a request.
-    pub(super) fn decode(secret: &[u8; PAGE_KEY_BYTES], request: &RangeRequest) -> Result<PageToken, ApiError> {
+    pub(super) fn decode(
+        secret: &[u8; PAGE_KEY_BYTES],
+        request: &RangeRequest,
+        selection: Option<&Selection>,
+    ) -> Result<PageToken, ApiError> {
         let token = URL_SAFE_NO_PAD.decode_to_vec(&request.r#continue).map_err(|_| ApiError::PageTokenInvalid)?;
         let payload_bytes = token.len().checked_sub(TAG_BYTES).filter(|bytes| *bytes >= FIXED_BYTES);
         let (payload, tag) = token.split_at(payload_bytes.ok_or(ApiError::PageTokenInvalid)?);
         let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
-        let expected = hmac::sign(&key, &[signed_fields(request).as_slice(), payload].concat());
+        let expected = hmac::sign(&key, &[signed_fields(request, selection).as_slice(), payload].concat());
         // Compares in constant time, so that an attacker cannot guess the tag byte by byte.
         let is_signed = constant_time::verify_slices_are_equal(&expected.as_ref()[..TAG_BYTES], tag).is_ok();
         let mut fields = payload;
@@ -82,10 +91,22 @@ impl PageToken {
 
 /// Encodes the fields that must be the same in the requests for all pages: all except `limit`, `revision`,
 /// `serializable` and the token.
-fn signed_fields(request: &RangeRequest) -> Vec<u8> {
+fn signed_fields(request: &RangeRequest, selection: Option<&Selection>) -> Vec<u8> {
     let request =
         RangeRequest { limit: 0, revision: 0, serializable: false, r#continue: String::new(), ..request.clone() };
-    request.encode_to_vec()
+    let mut fields = request.encode_to_vec();
+    let lists =
+        selection.into_iter().flat_map(|selection| [selection.prefixes(), selection.keys(), selection.patterns()]);
+    for names in lists {
+        // Neither a field of the request nor a token begins with a zero byte.
+        fields.push(0);
+        fields.extend((names.len() as u64).to_be_bytes());
+        for name in names {
+            fields.extend((name.len() as u64).to_be_bytes());
+            fields.extend_from_slice(name);
+        }
+    }
+    fields
 }
 
 #[cfg(test)]
@@ -106,20 +127,20 @@ mod tests {
 
     #[test]
     fn accepts_the_token_of_the_same_request_with_any_limit() {
-        let token = PageTokenEncoder::new(&SECRET, &request(), 9).encode(b"key\0\xff", 1 << 40);
+        let token = PageTokenEncoder::new(&SECRET, &request(), None, 9).encode(b"key\0\xff", 1 << 40);
         let decoded = PageToken { revision: 9, after: Bytes::from_static(b"key\0\xff"), count: 1 << 40 };
         for request in [
             next_page(&token),
             RangeRequest { limit: 1, serializable: true, ..next_page(&token) },
             RangeRequest { revision: 9, ..next_page(&token) },
         ] {
-            assert_eq!(PageToken::decode(&SECRET, &request), Ok(decoded.clone()));
+            assert_eq!(PageToken::decode(&SECRET, &request, None), Ok(decoded.clone()));
         }
     }
 
     #[test]
     fn rejects_the_token_of_another_request_or_cluster() {
-        let token = PageTokenEncoder::new(&SECRET, &request(), 9).encode(b"key", 3);
+        let token = PageTokenEncoder::new(&SECRET, &request(), None, 9).encode(b"key", 3);
         for other in [
             RangeRequest { key: "b".into(), ..next_page(&token) },
             RangeRequest { range_end: "y".into(), ..next_page(&token) },
@@ -128,17 +149,18 @@ mod tests {
             RangeRequest { keys_only: true, ..next_page(&token) },
             RangeRequest { revision: 8, ..next_page(&token) },
         ] {
-            assert_eq!(PageToken::decode(&SECRET, &other), Err(ApiError::PageTokenInvalid), "{other:?}");
+            assert_eq!(PageToken::decode(&SECRET, &other, None), Err(ApiError::PageTokenInvalid), "{other:?}");
         }
         let other_secret = [8; PAGE_KEY_BYTES];
-        assert_eq!(PageToken::decode(&other_secret, &next_page(&token)), Err(ApiError::PageTokenInvalid));
+        assert_eq!(PageToken::decode(&other_secret, &next_page(&token), None), Err(ApiError::PageTokenInvalid));
     }
 
     #[test]
     fn rejects_a_token_with_any_changed_bit_or_missing_byte() {
-        let token = PageTokenEncoder::new(&SECRET, &request(), 9).encode(b"k", 3);
+        let token = PageTokenEncoder::new(&SECRET, &request(), None, 9).encode(b"k", 3);
         let token = URL_SAFE_NO_PAD.decode_to_vec(token).unwrap();
-        let decode = |token: &[u8]| PageToken::decode(&SECRET, &next_page(&URL_SAFE_NO_PAD.encode_to_string(token)));
+        let decode =
+            |token: &[u8]| PageToken::decode(&SECRET, &next_page(&URL_SAFE_NO_PAD.encode_to_string(token)), None);
         for bit in 0..token.len() * 8 {
             let mut forged = token.clone();
             forged[bit / 8] ^= 1 << (bit % 8);
@@ -147,6 +169,6 @@ mod tests {
         for bytes in 0..token.len() {
             assert_eq!(decode(&token[..bytes]), Err(ApiError::PageTokenInvalid), "{bytes} bytes");
         }
-        assert_eq!(PageToken::decode(&SECRET, &next_page("no base64!")), Err(ApiError::PageTokenInvalid));
+        assert_eq!(PageToken::decode(&SECRET, &next_page("no base64!"), None), Err(ApiError::PageTokenInvalid));
     }
 }

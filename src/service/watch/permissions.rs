@@ -5,14 +5,17 @@
 //! range, when the password of the user is changed, or when the user is deleted. It does not end when the token
 //! expires, unless an OIDC issuer has signed that token.
 
-use std::collections::{BTreeSet, HashMap};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
 
 use super::Refusal;
 use crate::{
     auth::Identity,
     error::ApiError,
     member::{Caller, Core, WorkKind},
-    mvcc::KeyRange,
+    mvcc::{KeyRange, Selection, selected_ranges},
     watch::WatchKey,
 };
 
@@ -33,28 +36,30 @@ pub(super) struct PermittedWatches {
 struct PermittedWatch {
     id: i64,
     range: KeyRange,
+    selection: Option<Arc<Selection>>,
     /// The user that created the watch, and the auth revision at which it was identified.
     identity: Identity,
 }
 
 impl PermittedWatches {
-    /// Creates a watch with `create` if the caller may read its range.
+    /// Creates a watch with `create` if the caller may read its range, or all ranges of its selection.
     pub(super) fn create(
         &mut self,
         core: &Core,
         caller: &Caller,
         range: KeyRange,
+        selection: Option<Arc<Selection>>,
         create: impl FnOnce() -> Result<WatchKey, Refusal>,
     ) -> Result<(), Refusal> {
         let permit = || {
             let (identity, permissions) = core.authorize(WorkKind::Watch, caller)?;
-            permissions.check_read(&range)?;
+            selected_ranges(&range, selection.as_ref()).iter().try_for_each(|range| permissions.check_read(range))?;
             Ok((identity, permissions.generation()))
         };
         let (identity, generation) = permit().map_err(Refusal::Denied)?;
         let WatchKey { id, serial } = create()?;
         self.generation = if self.watches.is_empty() { generation } else { self.generation.min(generation) };
-        self.watches.insert(serial, PermittedWatch { id, range, identity });
+        self.watches.insert(serial, PermittedWatch { id, range, selection, identity });
         Ok(())
     }
 
@@ -103,7 +108,8 @@ impl PermittedWatch {
             // The watch was created while authentication was off.
             self.identity = core.identify(caller)?;
         }
-        core.admit(WorkKind::Identify)?.auth.watch_permissions(&self.identity)?.check_read(&self.range)
+        let permissions = core.admit(WorkKind::Identify)?.auth.watch_permissions(&self.identity)?;
+        selected_ranges(&self.range, self.selection.as_ref()).iter().try_for_each(|range| permissions.check_read(range))
     }
 }
 

@@ -106,8 +106,17 @@ impl Client {
         self.try_open_lines(path, body).unwrap_or_else(|error| panic!("{path} {body}: {error}"))
     }
 
-    pub(crate) fn try_open_lines(mut self, path: &str, body: &str) -> io::Result<Lines> {
-        match self.send("POST", path, body.as_bytes())? {
+    pub(crate) fn try_open_lines(self, path: &str, body: &str) -> io::Result<Lines> {
+        self.stream("POST", path, body)
+    }
+
+    /// Like [`Client::open_lines`], for a GET request.
+    pub(crate) fn get_lines(self, path: &str) -> Lines {
+        self.stream("GET", path, "").unwrap()
+    }
+
+    fn stream(mut self, method: &str, path: &str, body: &str) -> io::Result<Lines> {
+        match self.send(method, path, body.as_bytes())? {
             answer if answer.status == 200 => Ok(Lines(BufReader::new(answer))),
             answer => Err(invalid(format!("status {}", answer.status))),
         }

@@ -6,8 +6,6 @@
 
 use std::{ops::ControlFlow, time::Instant};
 
-use bytes::Bytes;
-
 use crate::{
     api::{
         codec::range_writer::{RangeWriter, ResponseSize},
@@ -21,7 +19,7 @@ use crate::{
     metrics::RangeTimer,
     mvcc::RangeCursor,
     proto::etcdserverpb::{RangeRequest, ResponseHeader},
-    service::{PageTokenEncoder, RangeRead, read_error},
+    service::{NameFilter, PageTokenEncoder, RangeRead, read_error},
 };
 
 /// Target size of a piece, in bytes. The last pair of a piece can exceed it.
@@ -58,12 +56,11 @@ pub(crate) enum EncodedResponse {
     Partial(Vec<u8>, Box<RangeBody>),
 }
 
-/// Reads a range, and writes its response or the first part of it. The response contains only keys whose names contain
-/// `name_contains`.
+/// Reads a range, and writes its response or the first part of it.
 pub(crate) async fn read(
     call: &mut Call,
     request: &RangeRequest,
-    name_contains: Bytes,
+    filter: NameFilter,
     writer: impl Fn(ResponseHeader) -> RangeWriter,
 ) -> Result<EncodedResponse, ApiError> {
     let Call { connection, caller, record, memory, count, .. } = call;
@@ -79,7 +76,7 @@ pub(crate) async fn read(
             memory.release();
             memory.reserve(response_bytes.saturating_add(sorting_bytes)).await?;
         }
-        let read = kv.open_range(caller, request, name_contains.clone(), *count).await?;
+        let read = kv.open_range(caller, request, filter.clone(), *count).await?;
         record.request_executed(Some(&read.header));
         let mut body = RangeBody::new(read, &writer, sorting_bytes);
         body.requested_bytes = response_bytes;
