@@ -10,12 +10,13 @@ use tokio::time::{self, Instant};
 
 use super::{
     connection::Client,
-    error::ClientError,
+    error::{ClientError, WatchError},
     messages::{Change, encode},
+    plain_watch::PlainWatch,
     retry::{self, despite_outage, despite_overload},
     socket::Socket,
     warnings::Warnings,
-    watch::{WatchError, WatchStream, watch_request},
+    watch::{WatchStream, watch_request},
 };
 use crate::proto::etcdserverpb::{
     RangeRequest, WatchProgressRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
@@ -50,6 +51,8 @@ pub(in crate::cli) enum Update {
 pub(in crate::cli) struct Changes<'a> {
     client: &'a Client,
     range: (Bytes, Bytes),
+    /// Path and query of a selection on `/kv`, which is watched instead. It includes the range.
+    selection: Option<String>,
     /// Revision at which the watch continues; 0 means the current revision.
     next_revision: i64,
     /// False if each connection begins at the current revision.
@@ -81,6 +84,11 @@ impl<'a> Changes<'a> {
         Changes { next_revision: start_revision, resumes: true, ..Changes::without_history(client, range) }
     }
 
+    /// Watches the selection that a path of `/kv` names.
+    pub(in crate::cli) fn selecting(self, path: String) -> Changes<'a> {
+        Changes { selection: Some(path), ..self }
+    }
+
     /// Connects at once, for the first request of a command. Fails if no member can be reached, but waits while the
     /// members are overloaded.
     pub(in crate::cli) async fn connected(self) -> Result<Changes<'a>, ClientError> {
@@ -94,6 +102,7 @@ impl<'a> Changes<'a> {
         Changes {
             client,
             range,
+            selection: None,
             next_revision: 0,
             resumes,
             connection: None,
@@ -255,6 +264,10 @@ impl<'a> Changes<'a> {
             idle_bookmarks: 0,
         };
         let mut silence_max = client.timeout();
+        if let Some(path) = &self.selection {
+            let watch = Box::pin(PlainWatch::open(client, path, self.range.0.clone(), self.next_revision)).await?;
+            return Ok(connection(WatchStream::of_plain(watch), silence_max));
+        }
         if self.login_retries < LOGIN_RETRIES_MAX {
             let request = encode(&WatchRequest { request_union: Some(create.clone()) });
             match Socket::open(client, LIVE_PATH, request).await? {

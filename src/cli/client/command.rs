@@ -8,7 +8,11 @@ use std::{
 use futures_util::future::LocalBoxFuture;
 use thiserror::Error;
 
-use super::{connection::Client, error::ClientError, flags::ClientFlags, watch::WatchError};
+use super::{
+    connection::Client,
+    error::{ClientError, WatchError},
+    flags::ClientFlags,
+};
 use crate::{
     cli::{
         output::{EXIT_FAILED, failed},

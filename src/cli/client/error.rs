@@ -7,6 +7,14 @@ use thiserror::Error;
 
 use crate::{api::ClientTls, cli::output::terminal};
 
+#[derive(Debug, Error)]
+pub(in crate::cli) enum WatchError {
+    #[error("changes are only available from revision {0} on, because the history was compacted")]
+    Compacted(i64),
+    #[error(transparent)]
+    Client(#[from] ClientError),
+}
+
 /// An error of a request to a member. Texts of the member are escaped, because errors also appear in warnings.
 #[derive(Debug, Error)]
 pub(in crate::cli) enum ClientError {

@@ -13,6 +13,7 @@ pub(super) mod leases;
 mod lines;
 mod messages;
 mod password;
+mod plain_watch;
 mod retry;
 mod socket;
 mod warnings;
@@ -22,12 +23,12 @@ pub(super) use self::{
     changes::{Changes, Update},
     command::{CommandError, block_on, only_one, run, run_handling_signals},
     connection::{Client, query_value, refusal},
-    error::ClientError,
+    error::{ClientError, WatchError},
     flags::ClientFlags,
     lines::Lines,
     messages::{Change, decode_line, encode, put_if},
     password::{read_password, read_piped_password},
     retry::{despite_outage, despite_overload},
     warnings::Warnings,
-    watch::{WatchError, WatchStream, watch_request},
+    watch::{WatchStream, watch_request},
 };

@@ -1,25 +1,17 @@
 //! The responses of a watch on one connection.
 
 use bytes::Bytes;
-use thiserror::Error;
 
 use super::{
     connection::Client,
-    error::ClientError,
+    error::{ClientError, WatchError},
     failure,
     lines::Lines,
     messages::{decode_line, encode},
+    plain_watch::PlainWatch,
     socket::Socket,
 };
 use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion};
-
-#[derive(Debug, Error)]
-pub(in crate::cli) enum WatchError {
-    #[error("changes are only available from revision {0} on, because the history was compacted")]
-    Compacted(i64),
-    #[error(transparent)]
-    Client(#[from] ClientError),
-}
 
 /// A stream of messages from one connection.
 #[derive(Debug)]
@@ -29,6 +21,7 @@ pub(in crate::cli) struct WatchStream(Transport);
 enum Transport {
     Lines(Lines),
     Socket(Box<Socket>),
+    Plain(PlainWatch),
 }
 
 impl WatchStream {
@@ -51,6 +44,10 @@ impl WatchStream {
         WatchStream(Transport::Socket(Box::new(socket)))
     }
 
+    pub(super) fn of_plain(watch: PlainWatch) -> WatchStream {
+        WatchStream(Transport::Plain(watch))
+    }
+
     /// Waits for the next message. Returns `None` at the end of the stream. Can be canceled without losing data.
     ///
     /// # Errors
@@ -59,6 +56,7 @@ impl WatchStream {
         let line = match &mut self.0 {
             Transport::Lines(lines) => lines.next().await?.map(Bytes::from),
             Transport::Socket(socket) => socket.next().await?,
+            Transport::Plain(watch) => return watch.next().await,
         };
         let Some(line) = line else { return Ok(None) };
         let response = match decode_line::<WatchResponse>(&line)? {

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::target::Target;
+use super::targets::Targets;
 use crate::{
     cli::client::{Change, Client, ClientError, despite_outage},
     error::ApiError,
@@ -15,15 +15,15 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Continuity<'a> {
     client: &'a Client,
-    target: &'a Target,
+    targets: &'a Targets,
     /// Number of keys after the recorded changes, if it is known.
     count: Option<i64>,
     last: Option<Change>,
 }
 
 impl<'a> Continuity<'a> {
-    pub(super) fn new(client: &'a Client, target: &'a Target, count: Option<i64>) -> Continuity<'a> {
-        Continuity { client, target, count, last: None }
+    pub(super) fn new(client: &'a Client, targets: &'a Targets, count: Option<i64>) -> Continuity<'a> {
+        Continuity { client, targets, count, last: None }
     }
 
     pub(super) fn record(&mut self, change: &Change) {
@@ -34,7 +34,7 @@ impl<'a> Continuity<'a> {
 
     /// Returns false if the store has another history up to `seen`, the revision of the recorded changes.
     pub(super) async fn has_same_past(&mut self, seen: i64) -> Result<bool, ClientError> {
-        let count = RangeRequest { revision: seen, count_only: true, ..self.target.request() };
+        let count = RangeRequest { revision: seen, count_only: true, ..Default::default() };
         match self.matches(count).await {
             // The watch reports the compaction if it matters.
             Err(error) if error.is_compacted() => Ok(true),
@@ -51,15 +51,24 @@ impl<'a> Continuity<'a> {
             min_mod_revision: seen + 1,
             limit: 1,
             keys_only: true,
-            ..self.target.request()
+            ..Default::default()
         };
-        Ok(self.count.is_some() && self.matches(later).await?)
+        Ok(self.count.is_some() && !self.targets.has_patterns() && self.matches(later).await?)
     }
 
     /// Returns true if a request finds no key, but the known count, and if the last change is in effect at its revision.
     async fn matches(&mut self, request: RangeRequest) -> Result<bool, ClientError> {
-        let found = self.read(&request).await?;
-        if !found.kvs.is_empty() || *self.count.get_or_insert(found.count) != found.count {
+        let mut count = 0;
+        for target in self.targets.outermost() {
+            let (key, range_end) = target.range();
+            let found = self.read(&RangeRequest { key, range_end, ..request.clone() }).await?;
+            if !found.kvs.is_empty() {
+                return Ok(false);
+            }
+            count += found.count;
+        }
+        // The count of a range includes the keys that patterns skip.
+        if !self.targets.has_patterns() && *self.count.get_or_insert(count) != count {
             return Ok(false);
         }
         let Some(last) = &self.last else { return Ok(true) };

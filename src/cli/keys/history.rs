@@ -15,7 +15,7 @@ use super::{
     changes::{write_change, write_change_json, write_change_without_value, write_decoded_change},
     decode::{DecodeFlags, hint},
     missing::missing,
-    stamps::{Stamp, Stamps},
+    stamps::{Stamp, Stamps, kv_path},
     target::{Target, single_key},
     text::changed_lines,
 };
@@ -65,7 +65,7 @@ pub(super) async fn run(client: Client, flags: &HistoryFlags) -> Result<(), Comm
     let mut stamps = vec![Stamp::default(); history.len()];
     if flags.json || flags.long || flags.decoding.decode || io::stdout().is_terminal() {
         let target = Target::of(&key);
-        let mut source = Stamps::new(&client, &target, client.timeout());
+        let mut source = Stamps::new(&client, kv_path(&target), client.timeout());
         for (stamp, change) in stamps.iter_mut().zip(&history) {
             *stamp = source.of(change.entry.mod_revision).await;
         }

@@ -86,7 +86,7 @@ pub(super) async fn run(client: Client, flags: &LogFlags) -> Result<(), CommandE
     let mut log = Log {
         client: &client,
         target: &target,
-        stamps: Stamps::new(&client, &target, client.timeout()),
+        stamps: Stamps::new(&client, kv_path(&target), client.timeout()),
         table: (!flags.json).then(|| Table::new(end)),
         decoding: flags.decoding,
         listed: since.unwrap_or(0),

@@ -17,6 +17,7 @@ mod put;
 mod reported;
 mod stamps;
 mod target;
+mod targets;
 mod text;
 mod txn;
 mod undo;

@@ -47,7 +47,8 @@ impl Stamp {
 #[derive(Debug)]
 pub(super) struct Stamps<'a> {
     client: &'a Client,
-    target: &'a Target,
+    /// Path and query that name the keys on `/kv`.
+    path: String,
     /// Maximum time to wait for one stamp.
     timeout: Duration,
     events: Option<Lines>,
@@ -59,9 +60,9 @@ pub(super) struct Stamps<'a> {
 }
 
 impl<'a> Stamps<'a> {
-    pub(super) fn new(client: &'a Client, target: &'a Target, timeout: Duration) -> Stamps<'a> {
+    pub(super) fn new(client: &'a Client, path: String, timeout: Duration) -> Stamps<'a> {
         let (last, paused_until) = (Stamp::default(), Instant::now());
-        Stamps { client, target, timeout, events: None, last, paused_until, is_supported: true }
+        Stamps { client, path, timeout, events: None, last, paused_until, is_supported: true }
     }
 
     /// Returns the stamp of a revision that has changed the target.
@@ -89,7 +90,7 @@ impl<'a> Stamps<'a> {
         {
             return Ok(());
         }
-        let path = format!("{}&watch&values=false&since={}", kv_path(self.target), revision - 1);
+        let path = format!("{}&watch&values=false&since={}", self.path, revision - 1);
         let events = Lines::of(self.client.open_get(&path).await?);
         self.read_from(events, revision).await
     }

@@ -23,12 +23,13 @@ use super::{
     pages::Pages,
     reported::Reported,
     stamps::{Stamp, Stamps},
-    target::Target,
+    targets::Targets,
     text::shown,
 };
 use crate::cli::{
     client::{
-        Change, Changes, Client, ClientFlags, CommandError, Update, WatchError, despite_outage, despite_overload,
+        Change, Changes, Client, ClientError, ClientFlags, CommandError, Update, WatchError, despite_outage,
+        despite_overload,
     },
     process::{child, runner::Runner, signals},
 };
@@ -39,9 +40,14 @@ const STAMP_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Flags of `revgate watch`.
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct WatchFlags<const LAZY: bool = true> {
-    /// Key to watch. A name that ends in a slash is a folder: every key below it. An empty name stands for all keys.
-    #[arg(value_name = "KEY")]
-    name: OsString,
+    /// Keys to watch. A name that ends in a slash is a folder: every key below it. An empty name stands for all keys.
+    #[arg(value_name = "KEY", required = true)]
+    names: Vec<OsString>,
+
+    /// In each folder, watch only the names that match a pattern, such as '*/status'. A star stands for any text without
+    /// a slash. May be repeated.
+    #[arg(long = "match", value_name = "PATTERN")]
+    patterns: Vec<OsString>,
 
     /// Start with the changes after this revision, after this time (2026-12-25T09:30:00Z), or of this duration (1h).
     #[arg(long, visible_alias = "at", value_name = "WHEN", allow_hyphen_values = true, value_parser = Since::parse)]
@@ -68,9 +74,9 @@ pub(in crate::cli) struct WatchFlags<const LAZY: bool = true> {
 }
 
 pub(super) async fn run(client: Client, flags: &WatchFlags) -> Result<ExitCode, CommandError> {
-    let (target, runner) = (Target::new(&flags.name), Runner::default());
+    let (targets, runner) = (Targets::new(&flags.names, &flags.patterns)?, Runner::default());
     let reported = flags.initial.then(Reported::default);
-    let mut watch = Watch { client: &client, flags, target: &target, runner: &runner, reported };
+    let mut watch = Watch { client: &client, flags, targets: &targets, runner: &runner, reported };
     // Without a program, signals keep their usual effect, which also ends a blocked write.
     if flags.command.is_empty() {
         signals::end_as_first_process().map_err(CommandError::Signals)?;
@@ -85,7 +91,7 @@ pub(super) async fn run(client: Client, flags: &WatchFlags) -> Result<ExitCode, 
 struct Watch<'a> {
     client: &'a Client,
     flags: &'a WatchFlags,
-    target: &'a Target,
+    targets: &'a Targets,
     runner: &'a Runner,
     /// `None` without `--initial`.
     reported: Option<Reported>,
@@ -101,8 +107,12 @@ impl<'a> Watch<'a> {
             None => None,
         };
         let start_revision = since.map_or(0, |since| since.saturating_add(1));
-        let changes = Changes::new(client, self.target.range(), start_revision);
-        let mut changes = if self.flags.initial { changes } else { changes.connected().await? };
+        let changes = Changes::new(client, self.targets.outermost()[0].range(), start_revision);
+        let mut changes = match self.targets.single() {
+            Some(_) if self.flags.initial => changes,
+            Some(_) => changes.connected().await?,
+            None => changes.selecting(self.targets.kv_path()).connected().await.map_err(explained)?,
+        };
         let mut is_first = true;
         while let Some(gap) = self.report_changes(&mut changes, std::mem::take(&mut is_first)).await? {
             if !self.flags.initial {
@@ -120,9 +130,9 @@ impl<'a> Watch<'a> {
         changes: &mut Changes<'a>,
         mut may_hint: bool,
     ) -> Result<Option<CommandError>, CommandError> {
-        let (client, target) = (self.client, self.target);
-        let mut continuity = Continuity::new(client, target, self.reported.as_ref().map(Reported::count));
-        let new_stamps = || Stamps::new(client, target, client.timeout().min(STAMP_WAIT_MAX));
+        let (client, targets) = (self.client, self.targets);
+        let mut continuity = Continuity::new(client, targets, self.reported.as_ref().map(Reported::count));
+        let new_stamps = || Stamps::new(client, targets.kv_path(), client.timeout().min(STAMP_WAIT_MAX));
         let mut stamps = new_stamps();
         loop {
             let update = tokio::select! {
@@ -142,7 +152,9 @@ impl<'a> Watch<'a> {
                     }
                     // The hint comes after the confirmation, so that it does not delay the start.
                     if std::mem::take(&mut may_hint) {
-                        hint_at_folder(client, target).await;
+                        for target in targets.outermost() {
+                            hint_at_folder(client, target).await;
+                        }
                     }
                 }
                 Update::Changed(changes) => {
@@ -178,27 +190,31 @@ impl<'a> Watch<'a> {
         let client = self.client;
         'listing: loop {
             self.reported.iter_mut().for_each(Reported::begin_listing);
-            let mut pages = Pages::new(client, self.target, 0, false);
-            loop {
-                let next = async || pages.next().await;
-                let page = match std::mem::take(&mut is_first) {
-                    true => despite_overload(client, next).await,
-                    false => despite_outage(client, next).await,
-                };
-                let entries = match page {
-                    Ok(Some(entries)) => entries,
-                    Ok(None) => break,
-                    Err(error) if error.has_lost_revision() => continue 'listing,
-                    Err(error) => return Err(error.into()),
-                };
-                for entry in entries {
-                    self.report(&Change { is_deletion: false, entry }, &Stamp::default()).await?;
+            let (targets, mut revision) = (self.targets, 0);
+            for target in targets.outermost() {
+                let mut pages = Pages::new(client, target, revision, false);
+                loop {
+                    let next = async || pages.next().await;
+                    let page = match std::mem::take(&mut is_first) {
+                        true => despite_overload(client, next).await,
+                        false => despite_outage(client, next).await,
+                    };
+                    let entries = match page {
+                        Ok(Some(entries)) => entries,
+                        Ok(None) => break,
+                        Err(error) if error.has_lost_revision() => continue 'listing,
+                        Err(error) => return Err(error.into()),
+                    };
+                    for entry in entries.into_iter().filter(|entry| targets.admits(&entry.key)) {
+                        self.report(&Change { is_deletion: false, entry }, &Stamp::default()).await?;
+                    }
                 }
+                revision = pages.revision();
             }
-            for deletion in self.reported.as_ref().map_or_else(Vec::new, |keys| keys.missing(pages.revision())) {
+            for deletion in self.reported.as_ref().map_or_else(Vec::new, |keys| keys.missing(revision)) {
                 self.report(&deletion, &Stamp::default()).await?;
             }
-            return Ok(pages.revision());
+            return Ok(revision);
         }
     }
 
@@ -227,6 +243,16 @@ impl<'a> Watch<'a> {
             tracing::warn!(%program, exit_code, "program failed");
         }
         Ok(())
+    }
+}
+
+/// Explains the refusal of a store that cannot watch a selection.
+fn explained(error: ClientError) -> CommandError {
+    match error {
+        ClientError::Refused { status: 400 | 404, .. } if !error.is_final() => CommandError::Failed(format!(
+            "{error}\nSeveral names and --match need /kv of revgate 1.2, which takes up to 64 of each."
+        )),
+        error => error.into(),
     }
 }
 

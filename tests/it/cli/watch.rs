@@ -55,6 +55,41 @@ fn watching(server: &Server, start_option: &str) -> Running {
 }
 
 #[test]
+fn a_watch_takes_several_names_and_patterns() {
+    if is_omitted() {
+        return;
+    }
+    let (dir, server) = server();
+    for key in ["b/1/status", "a/1/status", "a/1/port", "motd", "other"] {
+        text(&server, &format!("put {key} x"));
+    }
+    let mut watch = start(&server, "watch b/ motd a/ --match */status --initial --json");
+    assert_eq!([(); 3].map(|()| change(&mut watch)), ["put a/1/status x", "put b/1/status x", "put motd x"]);
+    for line in ["put a/2/port y", "put b/2/status y --ttl 600", "del motd"] {
+        text(&server, line);
+    }
+    let mut single = start(&server, "watch b/ --since 7 --json");
+    assert_eq!(watch.line(), single.line());
+    assert_eq!(change(&mut watch), "delete motd");
+    drop(single);
+    let server = while_away(&watch, server, &dir.path().join("data"), |server| {
+        text(server, "del a/1/status");
+        compact(server);
+    });
+    assert_eq!(change(&mut watch), "delete a/1/status");
+    text(&server, "put a/3/status z");
+    assert_eq!(change(&mut watch), "put a/3/status z");
+    for (arguments, message) in
+        [("a/ b/ --since 1", "from revision 12 on"), ("motd --match x", "needs a pattern, and a folder")]
+    {
+        let output =
+            revgate(&server, &Vec::from_iter(["watch"].into_iter().chain(arguments.split(' ')))).output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(2) && error.contains(message), "{error}");
+    }
+}
+
+#[test]
 #[ignore = "takes several seconds: .ci/run long_tests"]
 fn a_watch_leaves_a_silent_member() {
     let (_dir, server) = server();
