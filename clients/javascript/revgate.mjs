@@ -7,6 +7,7 @@
 
 /**
  * @typedef {string | Uint8Array} Value Text, or bytes if the value is not UTF-8.
+ * @typedef {string | string[]} Names
  * @typedef {{key: string, value: Value, revision: number, created: number, version: number, lease?: string}} Entry
  * @typedef {{ifRevision?: number, ttl?: number}} PutOptions With `ifRevision: 0`, the key must not exist.
  * @typedef {{key: string} & ({revision: number} | {value: Value} | {exists: boolean})} Condition
@@ -147,12 +148,14 @@ export class Client {
 
   /**
    * Yields a state after each change, and whenever the state becomes stale or current. Throws if access is refused.
-   * @param {string} prefix @param {{signal?: AbortSignal}} options @returns {AsyncGenerator<State>}
+   * The state has the `keys`, and those keys of each prefix whose further name fits a pattern in `match`, if given.
+   * @param {Names} prefix @param {{keys?: Names, match?: Names, signal?: AbortSignal}} options
+   * @returns {AsyncGenerator<State>}
    */
   mirror(prefix, options = {}) {
-    const { signal } = checkOptions(options, "signal");
+    const { keys, match, signal } = checkOptions(options, "keys", "match", "signal");
     const rules = { signal, socket: IS_BROWSER, isStrict: true };
-    return follow(this.#cluster.endpoints(), prefix, this.#cluster, rules);
+    return follow(this.#cluster.endpoints(), { prefix, key: keys, match }, this.#cluster, rules);
   }
 
   /** Writes a key, and keeps it alive. @param {string} key @param {Value} value @param {{ttl?: number}} options */
@@ -189,17 +192,17 @@ export class Client {
 /**
  * Like `Client.mirror`, but retries after every error, and calls `login` whenever the server asks for a login.
  * @param {string | string[]} endpoints A ws:// or wss:// endpoint selects a WebSocket, as the option `socket` does.
- * @param {string} folder
- * @param {{login?: () => Login | Promise<Login>, signal?: AbortSignal, socket?: boolean}} options
+ * @param {Names} folder
+ * @param {{keys?: Names, match?: Names, login?: () => Login | Promise<Login>, signal?: AbortSignal, socket?: boolean}} options
  * @returns {AsyncGenerator<State>}
  */
-export async function* mirror(endpoints, folder, { login, signal, socket } = {}) {
+export async function* mirror(endpoints, folder, { keys, match, login, signal, socket } = {}) {
   const urls = [endpoints].flat().map((url) => url.replace(/\/$/, ""));
   if ((socket || urls.some((url) => /^wss?:/.test(url))) && !globalThis.WebSocket) {
     throw new Error("WebSocket is missing: use Node.js 22, or start Node.js 20 with --experimental-websocket");
   }
   const tokens = new Tokens(login && (async (url) => logIn(url, await login(), SILENCE_MS, signal)), "");
-  yield* follow(urls, folder, { tokens, sockets: new Sockets() }, { signal, socket });
+  yield* follow(urls, { prefix: folder, key: keys, match }, { tokens, sockets: new Sockets() }, { signal, socket });
 }
 
 /** The current token. Concurrent calls share one login. */
@@ -576,20 +579,24 @@ function classify(error, url) {
 }
 
 /**
- * Follows a folder by the contract of docs/watches.md.
- * @param {string[]} urls @param {string} prefix @param {{tokens: Tokens, sockets: Sockets}} access
+ * Follows a selection by the contract of docs/watches.md.
+ * @param {string[]} urls @param {{prefix: Names, key?: Names, match?: Names}} selection
+ * @param {{tokens: Tokens, sockets: Sockets}} access
  * @param {{signal?: AbortSignal, socket?: boolean, isStrict?: boolean}} options `isStrict` throws if access is denied.
  * @returns {AsyncGenerator<State>}
  */
-async function* follow(urls, prefix, { tokens, sockets }, { signal, socket, isStrict }) {
+async function* follow(urls, { prefix, key = [], match = [] }, { tokens, sockets }, { signal, socket, isStrict }) {
+  const selection = Object.entries({ prefix, key, match }).flatMap(([field, names]) =>
+    [names].flat().map((name) => `${field}=${encodeURIComponent(checkName(field, name))}`),
+  );
   const [keys, revisions] = [new Map(), new Map()];
   const state = (/** @type {string | null} */ stale) => ({ keys, revisions, revision, stale });
   let [revision, time, member, failures, isNewToken] = [0, "", 0, 0, false];
   while (!signal?.aborted) {
     // Only the time tells a revision from the same number in a restored store. Without one, the folder is read again.
-    const since = { since: time ? revision : undefined, since_time: time };
+    const since = time ? `since=${revision}&since_time=${encodeURIComponent(time)}` : "since_time=";
     const url = urls[member % urls.length];
-    const path = pathOf("/kv", { prefix, watch: true, initial: true, progress: "1s", ...since });
+    const path = `/kv?${selection.join("&")}&watch=true&initial=true&progress=1s&${since}`;
     const login = tokens.get(url);
     let [pending, isCurrent, stale] = [/** @type {any[]} */ ([]), false, "the server has ended the watch"];
     let token;

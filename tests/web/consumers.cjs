@@ -5,7 +5,9 @@ const { chromium } = require("playwright-core");
 async function consume([module, url, name, socket]) {
   const { mirror } = await import(module);
   const login = () => ({ name: "alice", password: "secret" });
-  for await (const { keys, revision, stale } of mirror(url, "/app/", { login, socket })) {
+  // Together, the prefixes and the key are the whole folder.
+  const prefixes = name.includes("WebSocket") ? [..."0123456789"].map((digit) => `/app/${digit}`) : "/app/";
+  for await (const { keys, revision, stale } of mirror(url, prefixes, { keys: "/app/large", login, socket })) {
     globalThis.report(JSON.stringify([`${name} ${url}`, Object.fromEntries(keys), revision, stale]));
   }
 }

@@ -48,8 +48,8 @@ class Follower(Process):
 
 
 class Watch(Follower):
-    def __init__(self, store, proxy):
-        super().__init__(store, proxy, "watch", "/app/", "--initial", "--json")
+    def __init__(self, store, proxy, *selection):
+        super().__init__(store, proxy, "watch", "/app/", *selection, "--initial", "--json")
 
     def read(self, child):
         for line in map(json.loads, child.stdout):

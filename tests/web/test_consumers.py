@@ -38,7 +38,8 @@ def javascript_consumers(urls, report):
 
 
 def consume(url, login, report, is_over):
-    for state in Mirror(url, "/app/", login):
+    # Together, these names are the whole folder. Each transaction changes keys of several prefixes.
+    for state in Mirror(url, [f"/app/{digit}" for digit in range(10)], login, keys="/app/large", match="*"):
         if is_over.is_set():
             return
         keys = {key: value.decode() for key, value in state.keys.items()}
@@ -60,7 +61,8 @@ class Campaign:
         self.gateway.url += "/store"
         store.stack.callback(self.gateway.close)
         self.syncs = [Sync(store, proxy, self.unchecked.append) for proxy in (*self.proxies, self.gateway)]
-        self.commands = [*self.syncs, *(Watch(store, proxy) for proxy in (*self.proxies, self.gateway))]
+        self.commands = [*self.syncs, *(Watch(store, proxy) for proxy in (self.proxies[0], self.gateway))]
+        self.commands.append(Watch(store, self.proxies[1], "/app/large", "--match=*"))
 
     def report(self, name, keys, revision, stale):
         if stale:

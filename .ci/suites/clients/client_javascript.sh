@@ -4,7 +4,7 @@
 # UPDATE_TYPES=1 writes revgate.d.mts anew.
 source "$(dirname "$0")/../../lib.sh"
 
-readonly TESTS=63 PACKAGE="$PWD/clients/javascript" MODULES="$TOOL_DIR/client_javascript/node_modules"
+readonly TESTS=64 PACKAGE="$PWD/clients/javascript" MODULES="$TOOL_DIR/client_javascript/node_modules"
 
 version=$(short_or_long 20 26)
 conda_tool node "nodejs=$version" || skip "Node.js $version is not available here"

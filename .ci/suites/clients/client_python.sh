@@ -3,7 +3,7 @@
 # The long form uses the newest Python.
 source "$(dirname "$0")/../../lib.sh"
 
-readonly TESTS=79
+readonly TESTS=80
 version=$(short_or_long 3.10 3.15)
 
 conda_tool "python$version" "python=$version" && python_environment "client-$version" --requirement tests/clients/python/requirements.txt ||

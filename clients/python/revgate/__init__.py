@@ -65,6 +65,7 @@ _AsyncHandle = TypeVar("_AsyncHandle", bound="_AsyncKeyHandle")
 _Stop = Callable[[], bool]
 Value = str | bytes
 Steps = Sequence[Mapping[str, object]]
+Names = str | Sequence[str]
 
 
 class RevgateError(Exception):
@@ -213,9 +214,11 @@ class Client:
             reply = self._call(request, tries=2 if is_guarded else 1)
         return Committed(reply["revision"], [_result(item) for item in reply["results"]])
 
-    def mirror(self, prefix: str, *, stop: threading.Event | None = None) -> Generator[State, None, None]:
+    def mirror(
+        self, prefix: Names, *, keys: Names = (), match: Names = (), stop: threading.Event | None = None
+    ) -> Generator[State, None, None]:
         """Yields the states of `Mirror` until `stop` or `close`. Raises `Refused` if a retry cannot succeed."""
-        yield from _ClientMirror(self._until(_stop_of(stop)), prefix)
+        yield from _ClientMirror(self._until(_stop_of(stop)), prefix, keys, match)
 
     def hold(self, key: str, value: Value, *, ttl: float = 10) -> Held:
         """Writes a key, and keeps it alive until `release`."""
@@ -460,10 +463,12 @@ class AsyncClient:
     async def transaction(self, steps: Steps, conditions: Steps = ()) -> Committed:
         return await self._request(lambda client: client.transaction(steps, conditions))
 
-    async def mirror(self, prefix: str, *, stop: asyncio.Event | None = None) -> AsyncGenerator[State, None]:
+    async def mirror(
+        self, prefix: Names, *, keys: Names = (), match: Names = (), stop: asyncio.Event | None = None
+    ) -> AsyncGenerator[State, None]:
         """Like `Client.mirror`. The keys change only on the event loop, so other tasks always see one revision."""
         call = _Call(self._calls)
-        mirror = _ClientMirror(self._client._until(_stop_of(stop))._until(call.cancelled.is_set), prefix)
+        mirror = _ClientMirror(self._client._until(_stop_of(stop))._until(call.cancelled.is_set), prefix, keys, match)
         news = mirror._news()
         try:
             while found := await call.run(lambda: [*itertools.islice(news, 1)]):
@@ -916,13 +921,21 @@ class Mirror:
     """Yields a state after each change, and whenever the state becomes stale or current. Retries after every error.
 
     `endpoints` is the URL of a proxy, or those of the members. `login` returns a name and a password when needed.
+    The state has the `keys`, and those keys of each folder whose further name fits a pattern in `match`, if given.
     """
 
     def __init__(
-        self, endpoints: str | Sequence[str], folder: str, login: Callable[[], tuple[str, str]] | None = None
+        self,
+        endpoints: str | Sequence[str],
+        folder: Names,
+        login: Callable[[], tuple[str, str]] | None = None,
+        *,
+        keys: Names = (),
+        match: Names = (),
     ) -> None:
         self._urls = [endpoints] if isinstance(endpoints, str) else endpoints
-        self._folder, self._login, self._token = folder, login, ""
+        self._selection = {"prefix": folder, "key": keys, "match": match}
+        self._login, self._token = login, ""
         self._is_stopped: _Stop = _never
         # The last change of each key that the next state must have. After a reset, they replace all keys.
         self._changes: dict[str, Any] = {}
@@ -941,7 +954,7 @@ class Mirror:
             # Only the time tells a revision from the same number in a restored store. Without one, all keys are read.
             resume = {"since": self._revision if self._time else None, "since_time": self._time}
             try:
-                watch = _url("/kv", prefix=self._folder, watch="", initial="", progress=PROGRESS, **resume)
+                watch = _url("/kv", **self._selection, watch="", initial="", progress=PROGRESS, **resume)
                 with self._connect(url.rstrip("/"), watch) as response:
                     yield from self._follow(response)
                 reason = "the server has ended the watch"
@@ -1016,8 +1029,9 @@ class Mirror:
 class _ClientMirror(Mirror):
     """A mirror with the connections and credentials of a client."""
 
-    def __init__(self, client: Client, prefix: str) -> None:
-        super().__init__([endpoint.geturl() for endpoint in client._transport.endpoints], prefix)
+    def __init__(self, client: Client, prefix: Names, keys: Names, match: Names) -> None:
+        urls = [endpoint.geturl() for endpoint in client._transport.endpoints]
+        super().__init__(urls, prefix, keys=keys, match=match)
         self._client, self._is_stopped = client, client._is_stopped
 
     def _connect(self, url: str, watch: str) -> contextlib.AbstractContextManager[HTTPResponse]:
@@ -1468,7 +1482,7 @@ def _delete(client: Client, key: str, revision: int) -> bool:
 def _url(path: str, **query: object) -> str:
     """Names go into the query, because proxies rewrite paths that contain `..` or `//`."""
     given = {name: value for name, value in query.items() if value is not None}
-    return f"{path}?{urlencode(given, quote_via=quote, errors='surrogateescape')}"
+    return f"{path}?{urlencode(given, doseq=True, quote_via=quote, errors='surrogateescape')}"
 
 
 def _single_step(verb: str, key: str, revision: int | None, fields: Mapping[str, object]) -> tuple[Steps, Steps]:

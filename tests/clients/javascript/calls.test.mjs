@@ -154,6 +154,17 @@ test("one member", async (suite) => {
     assert.equal((await pending).done, true);
   });
 
+  await scenario("mirrors several folders and patterns", async (client) => {
+    for (const key of ["m/x/up", "m/x/port", "m&/y/up", "motd"]) await direct.put(key, "1");
+    const states = client.mirror(["m/", "m&/"], { keys: ["motd"], match: "*/up" });
+    const names = async () => [...(await states.next()).value.keys.keys()].sort();
+    assert.deepEqual(await names(), ["m&/y/up", "m/x/up", "motd"]);
+    await direct.transaction([{ delete: "m/x/up" }, { put: "m&/z/up", value: "2" }, { put: "m/z", value: "2" }]);
+    assert.deepEqual(await names(), ["m&/y/up", "m&/z/up", "motd"]);
+    await states.return();
+    await assert.rejects(client.mirror([]).next(), Refused);
+  });
+
   await scenario("repeats a read after any fault", async (client, proxy) => {
     await direct.put("a/k", "v");
     const all = [faults.loseResponse, faults.respond(502), faults.respond(200, "<html>"), faults.unavailable];
