@@ -1,7 +1,8 @@
-"""Measures the server's CPU time for watches that resume, and for folders that are read in pages under writes.
+"""Measures the server's CPU time for watches that resume or cover several folders, and for pages under writes.
 
     benches/run watchers resume target/release/revgate "$(.ci/fetch-etcd)"
     benches/run watchers pages target/release/revgate
+    benches/run watchers folders target/release/revgate --older PREVIOUS_RELEASE
 
 The servers take turns in each round. Ratios compare values of the same round.
 """
@@ -12,16 +13,19 @@ import functools
 import itertools
 import multiprocessing
 import random
+import resource
+import socket
 import subprocess
 import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from pathlib import Path
 
 from grpc.servers import Service
 from kit.client import Client, send, until
-from kit.launcher import WAIT_SECONDS_MAX, Member
+from kit.launcher import HOST, WAIT_SECONDS_MAX, Member
 from kit.relay import Relay
 
 from features.follow import QUOTA, VALUE, Grpc, field
@@ -31,6 +35,7 @@ CONNECTIONS, BUSY_KEYS, LIVE_WATCHERS, LIVE_PAUSE_SECONDS = 20, 1000, 10, 0.001
 PUTS_PER_TXN, REQUESTS_AT_A_TIME, CHANGED_ONE_IN = 100, 128, 50
 # A reader that has received this much has begun to read the folder.
 BEGUN_BYTES = 10_000
+FOLDERS, FOLDER_TXNS = 8, 100
 IDLE_SECONDS, IDLE_CORES = 0.1, 0.02
 FORK = multiprocessing.get_context("fork")
 LIVE_STARTED, LIVE_STOPPED = FORK.Event(), FORK.Event()
@@ -202,13 +207,56 @@ def pages(options: argparse.Namespace) -> None:
         print(f"{reader}, CPU us for a key: {times}; ratio {ratio(micros[reader, large], micros[reader, small])}")
 
 
+def anonymous_kib(member: Member) -> int:
+    assert member.child
+    return int(Path(f"/proc/{member.child.pid}/status").read_text().split("RssAnon:")[1].split()[0])
+
+
+def fan_out(program: str, clients: int, queries: list[str]) -> tuple[float, float]:
+    """Returns the KiB for a client with these watches, and the CPU time of changes in all folders."""
+
+    def read_until(watch: socket.socket, text: bytes) -> None:
+        received = b""
+        while text not in received:
+            received = received[-len(text) :] + watch.recv(1 << 16)
+
+    def change() -> None:
+        for number in range(FOLDER_TXNS):
+            write(member, [b"%d/key-%d." % (folder, number) for folder in range(FOLDERS)])
+            for watch in watches:
+                read_until(watch, b"key-%d." % number)
+
+    with new_member(program, "serve") as member, contextlib.ExitStack() as stack:
+        before, watches = anonymous_kib(member), []
+        for query in queries * clients:
+            watches.append(stack.enter_context(socket.create_connection((HOST, member.port), WAIT_SECONDS_MAX)))
+            watches[-1].sendall(f"GET /kv?{query}&watch&progress=10m HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode())
+            read_until(watches[-1], b"progress")
+        return (anonymous_kib(member) - before) / clients, cpu_seconds(member, change)
+
+
+def folders(options: argparse.Namespace) -> None:
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    queries = [f"prefix={folder}/" for folder in range(FOLDERS)]
+    rows = {
+        "one watch of eight folders": (options.revgate, ["&".join(queries)]),
+        "eight watches": (options.revgate, queries),
+        "one folder": (options.revgate, queries[:1]),
+        "one folder, older release": (options.older, queries[:1]),
+    }
+    rounds = [[fan_out(row[0], options.clients, row[1]) for row in rows.values()] for _ in range(options.rounds)]
+    print("| each client has | KiB for a client | CPU time, s |\n| --- | --- | --- |")
+    for name, figures in zip(rows, zip(*rounds, strict=True), strict=True):
+        print(f"| {name} | {spread([kib for kib, _ in figures])} | {spread([seconds for _, seconds in figures])} |")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(
         "benches/run watchers", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     commands = parser.add_subparsers(required=True)
-    resuming, paging = commands.add_parser("resume"), commands.add_parser("pages")
-    for command, step in ((resuming, resume), (paging, pages)):
+    resuming, paging, selecting = map(commands.add_parser, ("resume", "pages", "folders"))
+    for command, step in ((resuming, resume), (paging, pages), (selecting, folders)):
         command.set_defaults(step=step)
         command.add_argument("revgate")
         command.add_argument("--rounds", type=int, default=5)
@@ -216,6 +264,8 @@ def main() -> None:
     resuming.add_argument("--watches", type=int, nargs=2, default=[1000, 10_000], metavar=("FEW", "MANY"))
     resuming.add_argument("--revisions", type=int, default=100_000)
     paging.add_argument("--keys", type=int, nargs=2, default=[100_000, 1_000_000], metavar=("SMALL", "LARGE"))
+    selecting.add_argument("--older", required=True)
+    selecting.add_argument("--clients", type=int, default=500)
     options = parser.parse_args()
     options.step(options)
 
