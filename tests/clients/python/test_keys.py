@@ -138,7 +138,7 @@ def test_a_mirror_takes_several_folders_and_patterns(client):
     assert set(next(states).keys) == {"a/x/up", "b&/y/up", "motd"}
     client.transaction([{"delete": "a/x/up"}, {"put": "b&/z/up", "value": "2"}, {"put": "b&/z/port", "value": "2"}])
     assert set(next(states).keys) == {"b&/y/up", "b&/z/up", "motd"}
-    with pytest.raises(Refused, match="Name a key"):
+    with pytest.raises(revgate.Refused, match="Name a key"):
         next(client.mirror([]))
 
 
