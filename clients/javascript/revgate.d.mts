@@ -1,11 +1,13 @@
 /**
  * Like `Client.mirror`, but retries after every error, and calls `login` whenever the server asks for a login.
  * @param {string | string[]} endpoints A ws:// or wss:// endpoint selects a WebSocket, as the option `socket` does.
- * @param {string} folder
- * @param {{login?: () => Login | Promise<Login>, signal?: AbortSignal, socket?: boolean}} options
+ * @param {Names} folder
+ * @param {{keys?: Names, match?: Names, login?: () => Login | Promise<Login>, signal?: AbortSignal, socket?: boolean}} options
  * @returns {AsyncGenerator<State>}
  */
-export function mirror(endpoints: string | string[], folder: string, { login, signal, socket }?: {
+export function mirror(endpoints: string | string[], folder: Names, { keys, match, login, signal, socket }?: {
+    keys?: Names;
+    match?: Names;
     login?: () => Login | Promise<Login>;
     signal?: AbortSignal;
     socket?: boolean;
@@ -38,6 +40,11 @@ export class Client {
         tokenFile?: string;
         timeout?: number;
     });
+    /**
+     * Returns a token that the store accepts, for the option `token` of a later client. It is empty without a login.
+     * @returns {Promise<string>}
+     */
+    token(): Promise<string>;
     /** @param {string} key @returns {Promise<Entry | undefined>} */
     get(key: string): Promise<Entry | undefined>;
     /** Returns the revision. @param {string} key @param {Value} value @param {PutOptions} options */
@@ -70,9 +77,13 @@ export class Client {
     }): Promise<number | bigint>;
     /**
      * Yields a state after each change, and whenever the state becomes stale or current. Throws if access is refused.
-     * @param {string} prefix @param {{signal?: AbortSignal}} options @returns {AsyncGenerator<State>}
+     * The state has the `keys`, and those keys of each prefix whose further name fits a pattern in `match`, if given.
+     * @param {Names} prefix @param {{keys?: Names, match?: Names, signal?: AbortSignal}} options
+     * @returns {AsyncGenerator<State>}
      */
-    mirror(prefix: string, options?: {
+    mirror(prefix: Names, options?: {
+        keys?: Names;
+        match?: Names;
         signal?: AbortSignal;
     }): AsyncGenerator<State>;
     /** Writes a key, and keeps it alive. @param {string} key @param {Value} value @param {{ttl?: number}} options */
@@ -126,6 +137,7 @@ export type Lock = {
  * Text, or bytes if the value is not UTF-8.
  */
 export type Value = string | Uint8Array;
+export type Names = string | string[];
 export type Entry = {
     key: string;
     value: Value;
@@ -212,6 +224,10 @@ export type Rules = {
      * True for a write that takes effect at most once, however often it is sent.
      */
     isRepeatable?: boolean | undefined;
+    /**
+     * True for a renewal or a release, which passes the queue of other calls.
+     */
+    isUrgent?: boolean | undefined;
     /**
      * Runs before each attempt, and writes nothing.
      */
