@@ -100,7 +100,7 @@ def test_the_elected_registry_survives_a_member_and_its_own_leader(start):
     assert call(f"{survivor.url}/kv/instances/")["count"] == 0
 
 
-def test_the_lock_survives_failed_requests_but_not_the_end_of_its_lease(proxy):
+def test_the_lock_survives_failed_requests_but_not_the_end_of_its_lease(proxy, start):
     proxy.faults.update(lock=[TRUNCATED, *[LOCKED] * 5, REFUSED], renew=[REFUSED, b""])
     with running(proxy, ROOT / "examples/lock.sh", "job", "sh", "-c", "echo working; sleep 600") as example:
         example.wait_ready(lambda: "working" in example.log_text() and "renew" in proxy.passed)
@@ -109,3 +109,21 @@ def test_the_lock_survives_failed_requests_but_not_the_end_of_its_lease(proxy):
             call(f"{proxy.store.url}/v3/lease/revoke", "POST", lease)
         assert until(example.exit_code, "the script ends") == 1
         assert "the lock has expired" in example.log_text()
+
+    # With a list of members, the script survives the loss of the first one.
+    store, script = start(size=3), ROOT / "examples/lock.sh"
+    first, survivor, _ = store.members
+    env = {**os.environ, "REVGATE_ENDPOINT": ",".join(member.url for member in store.members)}
+    # Without a renewal, the script would stop its command after 11 s.
+    example = Process([script, "job", "sh", "-c", "echo working; sleep 13"], store.directory / "example.log", env)
+    store.stack.callback(example.close)
+    example.start().wait_ready(lambda: "working" in example.log_text())
+    first.kill()
+    until(lambda: example.exit_code() is not None, "the script ends")
+    assert example.exit_code() == 0, example.log_text()
+    # Another member grants the lock.
+    assert run(script, "job", "echo", "done", env=env).stdout == "done\n"
+    # Another member releases the lock.
+    store.start()
+    run(script, "job", "sh", "-c", f"kill -9 {first.child.pid}", env=env)
+    assert call(f"{survivor.url}/kv/job/")["count"] == 0
