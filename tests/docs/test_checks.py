@@ -134,12 +134,16 @@ class Checks(unittest.TestCase):
         readme, pages = (ROOT / "README.md").read_text(), figures.read_pages()
         correct = figures.with_table(readme, pages, figures.SOURCES)
         for row in figures.TABLE.search(correct)[0].splitlines()[2:]:
-            for wrong in row.replace("×", "1×"), row.removesuffix(" |") + "2 |":
+            for wrong in row.replace("×", "1×"), row.replace(": ", ": 1"), row.removesuffix(" |") + "2 |":
                 with self.subTest(wrong):
                     self.assertEqual(figures.with_table(correct.replace(row, wrong), pages, figures.SOURCES), correct)
         for page, words in ("PEERS.md", "two cores of an? "), ("BENCHMARKS.md", "servers: revgate "):
             changed = pages | {page: re.sub(words, r"\g<0>9", pages[page])}
             self.assertNotEqual(figures.with_table(correct, changed, figures.SOURCES), correct)
+        with self.assertRaisesRegex(ValueError, "must link to benches/BENCHMARKS.md#cloud-volumes"):
+            figures.with_table(correct.replace("#cloud-volumes", ""), pages, figures.SOURCES)
+        verdicts = [figures.verdict(figures.etcd(name), "0.5") for name in ("requests/s", "p99 ms", "file MB")]
+        self.assertEqual(verdicts, ["2.0× slower", "2.0× faster", "2.0× smaller"])
         weaker = "| load | relative to etcd |\n| --- | --- |\n| time of a start | 99 (98 to 100) |\n"
         with self.assertRaisesRegex(ValueError, "time of a start"):
             figures.with_table(correct, pages | {"OTHER.md": weaker}, figures.SOURCES)

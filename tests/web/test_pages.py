@@ -74,7 +74,9 @@ def test_the_readme_prints_what_it_shows(page, tmp_path):
         commands = examples(readme.read_text().replace(*address))
         assert commands
         for command, expected in commands:
-            assert matches(output := run("bash", "-c", command).stdout, expected), (command, output)
+            # A watch runs until `--max-time` ends curl, which then exits with 28.
+            script = f"{command}; test $? = 28" if "--max-time" in command else command
+            assert matches(output := run("bash", "-c", script).stdout, expected), (command, output)
         page("goto", f"http://{address[1]}/")
         script = block(readme, "Watch", "js").replace(*address)
         page("evaluate", f"logged = []; console.log = (text) => logged.push(text); {script}; 0")
