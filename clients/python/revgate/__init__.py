@@ -934,7 +934,11 @@ class Mirror:
         match: Names = (),
     ) -> None:
         self._urls = [endpoints] if isinstance(endpoints, str) else endpoints
-        self._selection = {"prefix": folder, "key": keys, "match": match}
+        given = {"prefix": folder, "key": keys, "match": match}
+        # A query would contain the description of a generator instead of its names.
+        self._selection = {
+            kind: [names] if isinstance(names, str | bytes) else [*names] for kind, names in given.items()
+        }
         self._login, self._token = login, ""
         self._is_stopped: _Stop = _never
         # The last change of each key that the next state must have. After a reset, they replace all keys.

@@ -189,6 +189,7 @@ fn allowed_methods(context: &Context<'_>, target: &Target) -> Option<HeaderValue
     let (scope, methods) = match (target, context.method()) {
         (Target::Key(key), &Method::GET) => (Scope::Key(key), "GET, HEAD, PUT, DELETE, POST"),
         (Target::Folder(prefix), &Method::GET) => (Scope::Prefix(prefix), "GET, HEAD, DELETE"),
+        (Target::Selection { .. }, _) => return Some(HeaderValue::from_static("GET, HEAD")),
         _ => return None,
     };
     let may_write = context.api.services.features.usage.may_write(&context.call.caller, scope);

@@ -2,7 +2,12 @@
 
 use serde_json::{Value, json};
 
-use super::{auth::with_authentication, harness::Member, plain_sockets::log_in, sockets::Socket};
+use super::{
+    auth::with_authentication,
+    harness::{Member, header},
+    plain_sockets::log_in,
+    sockets::Socket,
+};
 use crate::memory::Use;
 
 async fn put_all(member: &Member, keys: impl IntoIterator<Item = impl ToString>) {
@@ -35,6 +40,7 @@ async fn each_format_has_the_selected_keys_once() {
     ] {
         assert_eq!(member.get(path).await.body, expected, "{path}");
     }
+    assert_eq!(header(&member.get("/kv/a/?match=*").await.head, "allow"), Some("GET, HEAD"));
     let changes = page(&member, "/kv?prefix=a/&prefix=b/&match=*/status&watch&since=1&wait=1").await;
     let events = changes["events"].as_array().unwrap().iter().map(|event| json!([event["key"], event["more"]]));
     assert_eq!(Vec::from_iter(events), [json!(["a/1/status", true]), json!(["b/2/status", null])]);

@@ -250,7 +250,7 @@ impl<'a> Watch<'a> {
 fn explained(error: ClientError) -> CommandError {
     match error {
         ClientError::Refused { status: 400 | 404, .. } if !error.is_final() => CommandError::Failed(format!(
-            "{error}\nSeveral names and --match need /kv of revgate 1.2, which takes up to 64 of each."
+            "{error}\nSeveral names and --match need /kv of revgate 1.2, which takes up to 64 names and 64 patterns."
         )),
         error => error.into(),
     }

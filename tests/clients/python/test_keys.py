@@ -134,7 +134,7 @@ def test_a_mirror_has_revisions_and_ends_on_request(client, relay):
 
 def test_a_mirror_takes_several_folders_and_patterns(client):
     client.transaction([{"put": key, "value": "1"} for key in ("a/x/up", "a/x/port", "b&/y/up", "c/z/up", "motd")])
-    states = client.mirror(["a/", "b&/"], keys=["motd"], match="*/up")
+    states = client.mirror(["a/", "b&/"], keys=iter(["motd"]), match="*/up")
     assert set(next(states).keys) == {"a/x/up", "b&/y/up", "motd"}
     client.transaction([{"delete": "a/x/up"}, {"put": "b&/z/up", "value": "2"}, {"put": "b&/z/port", "value": "2"}])
     assert set(next(states).keys) == {"b&/y/up", "b&/z/up", "motd"}
