@@ -24,7 +24,7 @@ process.env.TZ = "Europe/Berlin";
 const copy = mkdtempSync(`${tmpdir()}/web-`);
 cpSync(WEB, copy, { recursive: true });
 writeFileSync(`${copy}/package.json`, '{"type":"module"}');
-const [{ collapse, diff, summary }, format, { points }, { formatUrl, parseUrl }, time, tree, objects, { layout }] =
+const [{ collapse, diff, mark, summary }, format, { points }, { formatUrl, parseUrl }, time, tree, objects, { layout }] =
   await Promise.all(["diff", "format", "spark", "state", "time", "tree", "objects", "treemap"]
     .map(name => import(`${copy}/${name}.js`)));
 
@@ -212,6 +212,36 @@ test("a difference omits the long ends that two versions of a line share", () =>
   const [before, after] = ["old", "new"].map(word => "x".repeat(5000) + word + "y".repeat(5000));
   const near = word => `…${"x".repeat(120)}${word}${"y".repeat(120)}…`;
   assert.deepEqual(collapse(diff(before, after)), [`- ${near("old")}`, `+ ${near("new")}`]);
+});
+
+test("a difference marks the changed words of a line", () => {
+  const marked = (before, after) =>
+    mark(diff(...[before, after].map(format.toBytes))).map(parts => parts.map((part, i) => i % 2 ? `‹${part}›` : part).join(""));
+  const [word, gap] = ["x".repeat(40), "y".repeat(119)];
+  for (const lines of [
+    ['- {"a":‹20›,"b":‹1›,"c":0,"d":‹true›}', '+ {"a":‹50›,"b":‹2›,"c":0,"d":‹false›}'],
+    ['- {"a":1,"c":3,"d":‹4›}', '+ {"a":1,‹"b":2,›"c":3,"d":‹5›}'],
+    ['- {"a":1,"‹c":3›,"d":4}', '+ {"a":1,"‹b":2,"c":5›,"d":4}'],
+    ['- {"a":1‹,"b":2›}', '+ {"a":1}'],
+    ["- a: ‹1›", "- b: ‹😀›", "+ a: ‹2›", "+ b: ‹😁›"],
+    [`- ${word}‹a›${word}`, `+ ${word}‹bc›${word}`],
+    ["- one", "+ two"],
+    ["- a: 1", "+ a: 2", "+ b: 3"],
+  ]) {
+    const side = sign => lines.filter(line => line[0] === sign).map(line => line.slice(2).replace(/[‹›]/g, "")).join("\n");
+    assert.deepEqual(marked(side("-"), side("+")), lines);
+  }
+  assert.equal(marked(`1,${gap.repeat(9)},1`, `2,${gap.repeat(9)},2`)[1], `+ ‹2›,${gap}…${gap},‹2›`);
+});
+
+test("marks change no text", () => {
+  const texts = combinations(["a", ",", "b,", " ", "\n"], 3);
+  for (const before of texts) {
+    for (const after of texts) {
+      const lines = diff(before, after);
+      assert.deepEqual(mark(lines).map(parts => parts.join("")), lines);
+    }
+  }
 });
 
 test("formatting keeps 64-bit numbers and strings", () => {

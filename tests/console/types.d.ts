@@ -31,7 +31,10 @@ interface Route {
 interface App {
   /** Current revision of the store. */
   revision: number;
+  /** True if the latest probe has succeeded. */
   isOnline: boolean;
+  /** True if the member has refused the latest probe because it has no leader. */
+  lacksLeader: boolean;
   /** True if the first load of the view has ended. */
   isLoaded: boolean;
   /** True if the latest load of Cluster or Health has found no quorum. */
@@ -203,6 +206,8 @@ interface Feed {
   shown: Change[];
   /** Time in milliseconds until which the rows stay in place. */
   heldUntil: number;
+  /** Number of changes that have arrived since the rows were last updated. */
+  heldBack: number;
   /** Deletions of the latest revision that has any. */
   deletes?: Change & { first: Bytes; count: number };
   /** True if older changes may have been dropped. */

@@ -1,6 +1,7 @@
 // Logins, permissions, and the modes without writes.
 import assert from "node:assert/strict";
 import { centralScenario, scenario } from "../harness.js";
+import { inspectIfLong } from "../picture.js";
 
 const WRITES = /^(New key|Create|Edit|Review|Delete|Upload|Restore|Undo|Revoke|Compact|Turn on|Set a quota)/;
 
@@ -118,6 +119,35 @@ scenario("a user is offered only the writes that the roles allow", refusals, asy
   await tab.goto("keys/app/flags/a");
   await tab.row("a").waitFor();
   assert.deepEqual(await offers(), ["Upload…", "Restore…", "Delete folder…", "New key", "Edit", "Delete"]);
+});
+
+centralScenario("Cluster and Health name the role that they need", refusals, async ({ member, open }) => {
+  await member.addUser("anna", "developer", ["READ", "app/"]);
+  await member.enableAuthentication();
+  const tab = await open("cluster");
+  await tab.logIn("anna");
+  for (const screen of ["Cluster", "Health"]) {
+    await tab.click(screen);
+    await tab.sees(`${screen} needs the role root`, "anna does not have this role.", /^live$/);
+    assert.equal(await tab.page.locator(".problem, .bad").count(), 0);
+  }
+  await inspectIfLong(tab, "health-needs-root");
+  await member.call("auth/user/grant", { user: "anna", role: "root" });
+  await tab.sees("Path of a write");
+});
+
+const fullHeader = { ...refusals, flags: ["--console=readonly", "--console-title=production"] };
+scenario("the header has one row in a window of 1,024 px or more", fullHeader, async ({ member, open }) => {
+  await member.enableAuthentication();
+  const tab = await open("keys/");
+  await tab.logIn("root");
+  await tab.sees(/^live$/);
+  const height = async () => (await tab.page.locator("header").boundingBox()).height;
+  const oneRow = await height();
+  for (const width of [1024, 1100, 1200, 1280]) {
+    await tab.page.setViewportSize({ width, height: 800 });
+    assert.equal(await height(), oneRow, `${width} px`);
+  }
 });
 
 scenario("a tenant sees its own leases and locks beside those of others", refusals, async ({ member, open }) => {

@@ -31,11 +31,11 @@ scenario("right-to-left names keep their order in Keys and Changes", {}, async (
   await tab.click("History");
   await seesInOrder(tab, ".versions .summary", "ישן → חדש");
   await tab.click("Undo this change…");
-  await seesInOrder(tab, "dialog h2", `Restore ${KEY} to revision 2`);
+  await seesInOrder(tab, "dialog h2", `Undo the change of ${KEY} in revision 3`);
   await seesInOrder(tab, "dialog pre", `${KEY} חדש → ישן`);
   await inspect(tab, "direction-restore");
   await member.put(bytes(KEY), "other");
-  await tab.click("Restore");
+  await tab.click("Undo the change");
   await seesInOrder(tab, "dialog .problem", KEY);
 
   await tab.goto(`keys/${FOLDER}json`);
@@ -54,6 +54,13 @@ scenario("right-to-left names keep their order in Keys and Changes", {}, async (
   await inspect(tab, "direction-changes");
   await tab.click(/ישן → חדש/);
   await seesInOrder(tab, "dialog a", KEY);
+});
+
+scenario("a mark in a diff keeps the order of right-to-left words", {}, async ({ member, open }) => {
+  for (const word of ["ישן", "חדש"]) await member.put("key", bytes(`{"שם":"ערך ${word}","גיל":7}`));
+  const tab = await open("keys/key?history");
+  assert.equal(await tab.page.locator('[data-sign="+"] mark').textContent(), "חדש");
+  await seesInOrder(tab, '[data-sign="+"]', '+ {"שם":"חדש ערך","גיל":7}');
 });
 
 scenario("right-to-left names keep their order in Leases, Usage and Users", {}, async ({ member, open }) => {

@@ -1,6 +1,6 @@
 // Browsing and live updates.
 import assert from "node:assert/strict";
-import { execSync } from "node:child_process";
+import { execSync, spawn } from "node:child_process";
 import { centralScenario, scenario } from "../harness.js";
 import { until } from "../member.js";
 
@@ -27,6 +27,30 @@ centralScenario("a key of another client appears and disappears", {}, async ({ m
   await tab.click("Close");
   await member.delete("app/name");
   await tab.sees("No keys here");
+});
+
+centralScenario("As curl reads the keys and changes of a view from /kv", {}, async ({ member, open }) => {
+  for (const value of ["off", "on"]) await member.put("flags/a", value);
+  const tab = await open();
+  for (const [view, text, expected] of [
+    ["keys/flags/", "1 key", { "flags/": /"value":"on"/ }],
+    ["keys/flags/?search=a", "1 found", { "flags/?contains=a": /"value":"on"/ }],
+    ["keys/flags/a?revision=2", "1 key", { "flags/a?revision=2": /^off$/, "flags/?revision=2": /"value":"off"/ }],
+    ["keys/flags/a?history", "off → on", { "flags/a?history": /"on".*"off"/, "flags/": /"value":"on"/ }],
+    ["changes/flags/?since=2", "off → on", { "flags/?watch&since=2": /"value":"on"/ }],
+  ]) {
+    await tab.goto(view);
+    await tab.sees(text);
+    await tab.click("As curl");
+    const commands = await tab.page.locator("dialog pre").allTextContents();
+    assert.deepEqual(commands, Object.keys(expected).map(path => `curl '${member.url}/kv/${path}'`));
+    for (const [i, pattern] of Object.values(expected).entries()) {
+      const curl = spawn("sh", ["-c", `exec ${commands[i]} -fsSN`]);
+      let output = "";
+      curl.stdout.on("data", data => output += data);
+      await until(() => pattern.test(output)).finally(() => curl.kill());
+    }
+  }
 });
 
 centralScenario("a write between the list and the watch appears", {}, async ({ member, open }) => {

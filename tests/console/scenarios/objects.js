@@ -29,7 +29,7 @@ scenario("edits and restores of an object write the stored form", {}, async ({ m
   const tab = await open(`keys/${WEB}?history`);
   await tab.click("Undo this change…");
   await tab.sees(/^\+ +replicas: 3/);
-  await tab.click("Restore");
+  await tab.click("Undo the change");
   await tab.sees("Changed 1 key");
   assert.equal((await member.content())[WEB], three);
   await tab.click("Edit");

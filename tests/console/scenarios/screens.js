@@ -15,11 +15,11 @@ scenario("Changes pauses, undoes a change, and lists earlier changes", {}, async
   await tab.sees("one → two");
   await tab.press("Space");
   await member.put("during", "");
-  await tab.sees("1 received");
+  await tab.sees("1 more received");
   assert.equal(await tab.row("during").count(), 0);
   await tab.press("Space");
   await tab.row("during").waitFor();
-  await tab.click(/one → two/, "Undo this change…", "Restore");
+  await tab.click(/one → two/, "Undo this change…", "Undo the change");
   await tab.sees("two → one");
   await tab.click("Earlier changes");
   await tab.row("oldest").waitFor();
@@ -33,7 +33,7 @@ scenario("Changes keeps the row under a click", {}, async ({ member, open }) => 
   await tab.control(/one → two/).hover();
   await tab.page.mouse.down();
   await member.put("other", "");
-  await tab.sees("1 received");
+  await tab.sees("1 more received");
   await tab.page.mouse.up();
   await tab.sees("- one");
 });
@@ -74,6 +74,16 @@ scenario("Leases shows the holders of locks, and revokes a lease", {}, async ({ 
   await tab.sees("This deletes 1 key", "job/7fffffffffffffff");
   await tab.click("Revoke");
   await tab.sees("held by second");
+});
+
+scenario("the ID of a lease is decimal, as in /kv", {}, async ({ member, open }) => {
+  const { lease } = await (await fetch(`${member.url}/kv/key?ttl=3600`, { method: "PUT", body: "value" })).json();
+  const tab = await open("keys/key");
+  await tab.sees(`lease ${lease}`);
+  await tab.click("Leases");
+  await tab.sees(`hex ${BigInt(lease).toString(16)}`, lease);
+  await tab.click("Revoke");
+  await tab.sees(`Revoke lease ${lease}`);
 });
 
 scenario("Leases shows a holder that has waited for its lock", {}, async ({ member, open }) => {

@@ -60,6 +60,57 @@ scenario("a page that gets no answer becomes stale", {}, async ({ open }) => {
   }
 });
 
+// A busy machine must not cause an election, which would fail the write of the scenario.
+const cluster = { size: 3, flags: ["--election-timeout=3000"], failures: /50[34]|net::|WebSocket/ };
+
+centralScenario("a member without a quorum is not called offline", cluster, async ({ member, peers, open }) => {
+  await member.put("key", "value");
+  const tab = await openRecorded(open);
+  await tab.goto("keys/");
+  await hasState(tab, "live");
+  for (const peer of peers) await peer.kill();
+  await hasState(tab, "no quorum");
+  await tab.sees("This member responds, but has no quorum");
+  await inspectIfLong(tab, "keys-no-quorum");
+  assert.doesNotMatch(await claims(tab), /offline/);
+  await tab.goto("leases");
+  await hasState(tab, "no quorum");
+  await tab.sees("rev ?");
+  await tab.click("Keys");
+  await peers[0].start();
+  await hasState(tab, "live");
+  await tab.row("key").waitFor();
+  assert.doesNotMatch(await claims(tab), /offline/);
+  await member.kill();
+  await hasState(tab, "offline");
+  await tab.sees("The member is unavailable");
+});
+
+scenario("a probe that hangs at the loss of the quorum does not mean offline", { failures: /503/ }, async ({ open }) => {
+  const tab = await openRecorded(open);
+  let probes = 0;
+  await tab.page.route(/auth\/status/, route =>
+    probes++ && route.fulfill({ status: 503, json: { message: "etcdserver: no leader" } }));
+  await tab.goto("keys/");
+  await hasState(tab, "no quorum");
+  assert.doesNotMatch(await claims(tab), /offline/);
+});
+
+centralScenario("Changes counts the changes that it shows", {}, async ({ member, open }) => {
+  await member.put("app/a", "");
+  await member.put("other", "");
+  const tab = await open("changes/app/");
+  await tab.sees(/^1 change shown$/);
+  await member.put("app/b", "");
+  await tab.sees(/^2 changes shown$/);
+  await tab.click("Pause");
+  await member.fill(250, i => [`app/${i}`, ""]);
+  await tab.sees(/^2 changes shown · 250 more received$/);
+  await tab.click("Resume");
+  await tab.sees(/^200 changes shown$/);
+  assert.equal(await tab.page.locator(".feed li").count(), 200);
+});
+
 centralScenario("Changes tells compacted changes from no changes", {}, async ({ member, open }) => {
   for (const value of ["one", "two", "three"]) await member.put("app/key", value);
   const revision = await member.put("other", "");

@@ -18,6 +18,7 @@ centralScenario("the undo of an upload lists later changes, and can skip them", 
   for (const key of ["changed", "created"]) await member.put(key, "theirs");
   await member.delete("deleted");
   await tab.click("Undo");
+  await tab.sees("Undo your changes in the store after revision 4");
   await tab.sees("also undoes later changes of 3 keys", "3 overwritten (changed since)", "theirs → old", "1 changed");
   await tab.click("Skip these keys");
   await tab.sees("Changed 1 key");
@@ -36,12 +37,12 @@ scenario("the undo of a restore overwrites only the later changes that it has li
   await tab.click("Undo");
   await tab.sees("later changes of 1 key", "theirs → new");
   await member.put("a", "after the preview");
-  await tab.click("Restore");
+  await tab.click("Undo your changes");
   await tab.sees("Another client has changed a since the preview");
   assert.deepEqual(await member.content(), { a: "after the preview", b: "theirs" });
   await tab.click("Cancel", "Undo");
   await tab.sees("later changes of 2 keys");
-  await tab.click("Restore");
+  await tab.click("Undo your changes");
   await tab.row("b").getByText("new").waitFor();
   assert.deepEqual(await member.content(), { a: "new", b: "new" });
 });
@@ -54,12 +55,12 @@ scenario("an interrupted undo can be repeated", { failures: /net::/ }, async ({ 
   let writes = 0;
   await tab.page.route("**/v3/kv/txn", route =>
     route.request().postDataJSON().compare && ++writes === 2 ? route.abort() : route.fallback());
-  await tab.click("Undo", "Restore");
+  await tab.click("Undo", "Undo your changes");
   await tab.sees("Stopped after 128 of 200 keys");
   await tab.click("Cancel", "Undo");
   await tab.sees("128 unchanged", "72 changed");
   assert.equal(await tab.page.getByText("later changes").count(), 0);
-  await tab.click("Restore");
+  await tab.click("Undo your changes");
   await tab.sees("Changed 72 keys");
   assert.deepEqual(await member.content(), content);
 });

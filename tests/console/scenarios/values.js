@@ -83,3 +83,27 @@ scenario("without the clipboard API, Copy selects the stored JSON", {}, async ({
   const selected = area => area.value.slice(area.selectionStart, area.selectionEnd);
   assert.equal(await tab.page.locator("textarea").evaluate(selected), STORED);
 });
+
+centralScenario("each diff of one-line JSON marks what has changed", {}, async ({ member, open }) => {
+  const json = (pool, tls) => `{"host": "db-1.internal", "pool": ${pool}, "timeout": "20s", "retries": 3, "tls": ${tls}}`;
+  for (const value of [json(20, false), json(50, true)]) await member.put("db.json", value);
+  const tab = await open("changes/");
+  async function assertMarks(sign, expected) {
+    const line = tab.top.locator(`[data-sign="${sign}"]`);
+    await line.waitFor();
+    assert.deepEqual(await line.locator("mark").allTextContents(), expected);
+  }
+  await tab.row("db.json").first().click();
+  await assertMarks("-", ["20", "false"]);
+  await assertMarks("+", ["50", "true"]);
+  await inspectIfLong(tab, "diff-json");
+  await tab.click("db.json", "History");
+  await assertMarks("+", ["50", "true"]);
+  await tab.click("Undo this change…");
+  await tab.sees("1 changed");
+  await assertMarks("+", ["20", "false"]);
+  await tab.click("Cancel", "Edit");
+  await tab.fill("Value", json(500, true));
+  await tab.click("Review and save");
+  await assertMarks("+", ["500"]);
+});

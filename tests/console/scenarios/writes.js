@@ -122,7 +122,7 @@ centralScenario("edits keep line endings, byte order marks, binary data and leas
     await tab.sees("Saved as revision");
     assert.equal((await member.content())[key], after);
   }
-  await tab.click("Undo", "Restore");
+  await tab.click("Undo", "Undo the change");
   await tab.seesValue("00 ff\n");
   assert.equal((await member.call("lease/timetolive", { ID: LEASE, keys: true })).keys.length, cases.length);
 });
@@ -167,7 +167,7 @@ scenario("a folder of 300 keys is deleted and restored", {}, async ({ member, op
   assert.deepEqual(await member.content(), { app0: "outside" });
   await tab.click("Undo");
   await tab.sees("300 new");
-  await tab.click("Restore");
+  await tab.click("Undo your changes");
   await tab.sees("Changed 300 keys");
   assert.deepEqual(await member.content(), content);
 });
@@ -208,7 +208,7 @@ scenario("a downloaded folder is uploaded to another one", {}, async ({ member, 
   await tab.sees("Changed 2 keys");
   assert.deepEqual(await member.content(), { ...content, "b/\xff": "\0\xfe", "b/x": "" });
   await member.put("b/own", "3");
-  await tab.click("Undo", "Restore");
+  await tab.click("Undo", "Undo your changes");
   await tab.row("x").getByText("old").waitFor();
   assert.deepEqual(await member.content(), { ...content, "b/own": "3" });
 });
@@ -278,7 +278,7 @@ scenario("the undo of a folder delete keeps later writes", {}, async ({ member, 
   for (const key of ["app/b", "app/c"]) await member.put(key, "new");
   await tab.click("Undo");
   await tab.sees("1 new", "1 skipped (changed since)");
-  await tab.click("Restore");
+  await tab.click("Undo your changes");
   await tab.sees("Changed 1 key");
   assert.deepEqual(await member.content(), { "app/a": "old", "app/b": "new", "app/c": "new" });
 });
@@ -292,12 +292,12 @@ scenario("a write that fails after its dialog was closed is reported", {}, async
     if (route.request().postDataJSON().compare) await released;
     await route.continue();
   });
-  await tab.click("History", "Undo this change…", "Restore");
+  await tab.click("History", "Undo this change…", "Undo the change");
   await tab.page.goBack();
   await tab.page.locator("dialog").waitFor({ state: "detached" });
   await member.put("key", "three");
   release();
-  await tab.sees("Restore key to revision 2 failed. Stopped after 0 of 1 key");
+  await tab.sees("Undo the change of key in revision 3 failed. Stopped after 0 of 1 key");
 });
 
 scenario("a revoke fails if a key was attached after the preview", {}, async ({ member, open }) => {
@@ -315,7 +315,7 @@ scenario("an undo warns about later changes", {}, async ({ member, open }) => {
   for (const value of ["one", "two", "three"]) await member.put("key", value);
   const tab = await open("changes/");
   await tab.click(/two → three/, "Undo this change…");
-  await tab.sees("Restore key to revision 3");
+  await tab.sees("Undo the change of key in revision 4");
   assert.equal(await tab.page.getByText("later changes").count(), 0);
   await tab.click("Cancel", /one → two/, "Undo this change…");
   await tab.sees("also undoes later changes");

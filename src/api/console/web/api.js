@@ -7,6 +7,7 @@ const WATCH_BYTES_PER_SECOND = 1e7;
 const FLOOD_BACKLOG_REVISIONS = 20;
 /** A connection that takes longer counts as failed. */
 const CONNECT_MS_MAX = 8000;
+const SECOND_PROBE_MS_MAX = 2000;
 
 /** @type {Session} */
 export const session = { user: sessionStorage.user ?? "", token: sessionStorage.token ?? "" };
@@ -130,12 +131,18 @@ export async function logIn(user, password) {
 	for (const target of [session, sessionStorage]) Object.assign(target, { user, token });
 }
 
-/** Reads the current revision. Sends no token, so that an idle login still expires. */
+/** Sends no token, so that an idle login still expires. Returns the response or the error. @param {number} ms */
+const probe = ms =>
+	send("/v3/auth/status?require_leader", { ...post({}), signal: AbortSignal.timeout(ms) }).catch(error => error);
+
+/** Reads the current revision, and the state of the member. */
 export async function ping() {
-	const status = await send("/v3/auth/status", { ...post({}), signal: AbortSignal.timeout(CONNECT_MS_MAX) })
-		.catch(() => null);
-	app.isOnline = status !== null;
-	if (status) app.revision = Number(status.header.revision);
+	let result = await probe(CONNECT_MS_MAX);
+	// A request hangs if the quorum is lost after its arrival. The member refuses the next one at once.
+	if (result?.name === "TimeoutError") result = await probe(SECOND_PROBE_MS_MAX);
+	app.isOnline = Boolean(result?.header);
+	app.lacksLeader = result?.message === "no leader";
+	if (app.isOnline) app.revision = Number(result.header.revision);
 	redraw();
 }
 

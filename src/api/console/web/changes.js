@@ -1,11 +1,11 @@
 // The Changes screen. It keeps summaries of the latest changes, and reads values on demand.
-import { commands, curl, session, tolerate } from "./api.js";
+import { curl, session, tolerate } from "./api.js";
 import { nameView } from "./bidi.js";
 import { summary } from "./diff.js";
 import { number, plural } from "./format.js";
 import { managerOf, shownValue } from "./objects.js";
 import { here, link, route } from "./state.js";
-import { mayWrite, readDecoded, readPage, readRanges, readStamps, readUser } from "./store.js";
+import { keyUrl, mayWrite, readDecoded, readPage, readRanges, readStamps, readUser } from "./store.js";
 import { ZONE } from "./time.js";
 import { folderOf, range } from "./tree.js";
 import * as ui from "./ui.js";
@@ -26,7 +26,9 @@ let feed;
 
 export function enter() {
 	watch = null;
-	feed = { changes: new Map(), counts: new Map(), since: 0, compacted: 0, openedAt: 0, shown: [], heldUntil: 0 };
+	feed = {
+		changes: new Map(), counts: new Map(), since: 0, compacted: 0, openedAt: 0, shown: [], heldUntil: 0, heldBack: 0,
+	};
 }
 
 export async function load() {
@@ -41,8 +43,9 @@ export async function load() {
 	feed.openedAt = page.revision;
 	feed.since = route.since || Math.max(1, (until || page.revision) - BACKLOG_REVISIONS);
 	watch = { request: { ...range(route.folder), prev_kv: true }, after: feed.since, until, onEvents };
-	commands.set("watch", curl("/v3/watch", { create_request: { ...watch.request, start_revision: feed.since + 1 } }));
 }
+
+const commands = () => [curl(keyUrl(route.folder, { watch: true, since: Math.max(feed.since, feed.compacted) }, true))];
 
 /** Adds the times and authors, which the events of /v3/watch lack. */
 async function loadStamps() {
@@ -115,6 +118,7 @@ function onEvents(events) {
 	const live = wanted.filter(({ kv }) => Number(kv.mod_revision) > feed.openedAt);
 	const bucket = Math.floor(Date.now() / BUCKET_MS);
 	feed.counts.set(bucket, (feed.counts.get(bucket) ?? 0) + live.length);
+	feed.heldBack += wanted.length;
 	feed.hasGaps ||= watch?.isFlooded && wanted.length === events.length;
 	if (live.length && !feed.paused) ui.announce(live);
 }
@@ -188,14 +192,20 @@ function emptyText({ openedAt, since, compacted, changes } = feed) {
 	return `No changes since revision ${number(since)}${when(until, `, up to revision ${number(until)}`)}.`;
 }
 
+const countText = ({ shown, heldBack } = feed) =>
+	`${plural(shown.length, "change")} shown${when(heldBack, ` · ${number(heldBack)} more received`)}`;
+
 export function view() {
-	if (!feed.paused && Date.now() > feed.heldUntil) feed.shown = [...feed.changes.values()].reverse();
+	if (!feed.paused && Date.now() > feed.heldUntil) {
+		feed.shown = [...feed.changes.values()].reverse();
+		feed.heldBack = 0;
+	}
 	const { shown: changes, compacted } = feed;
-	const counts = recentCounts();
 	return html`<div class="page">
 		<div class="bar">
-			${ui.breadcrumbs()}<p>${number(counts.reduce((a, b) => a + b))} received in 5 minutes</p>
-			${ui.spark(counts)}${ui.curlButton()}${ui.button(feed.paused ? "Resume" : "Pause", togglePause)}
+			${ui.breadcrumbs()}<p>${when(!feed.limitedUser, countText())}</p>
+			<div title="Changes received since you opened this view, up to 5 minutes ago">${ui.spark(recentCounts())}</div>
+			${ui.curlButton(commands)}${ui.button(feed.paused ? "Resume" : "Pause", togglePause)}
 		</div>
 		${when(feed.hasGaps, ui.problem("Changes arrived too fast, so some are omitted. Select a smaller folder."))}
 		${when(changes.some(change => change.revision <= compacted),

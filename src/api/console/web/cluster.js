@@ -1,20 +1,20 @@
 // The Cluster screen: all members, as `revgate status` shows them.
-import { read } from "./api.js";
+import { read, tolerate } from "./api.js";
 import { duration, number, plural, size } from "./format.js";
 import { app } from "./state.js";
-import { curlButton, findingView, html, isUnhealthy, when } from "./ui.js";
+import { curlButton, findingView, html, isUnhealthy, needsRootView, when } from "./ui.js";
 
 const BAD_STATES = ["unreachable", "quarantined", "damaged", "no_leader", "impaired"];
 
 export const isPolled = true;
-/** @type {Cluster | undefined} */
+/** Null if the user may not read the report. @type {Cluster | null | undefined} */
 let cluster;
 
 export const enter = () => cluster = undefined;
 
 export async function load() {
-	cluster = await read("/debug/cluster");
-	app.lacksQuorum = !cluster?.has_quorum;
+	cluster = await read("/debug/cluster").catch(tolerate(403));
+	app.lacksQuorum = cluster?.has_quorum === false;
 }
 
 /** @param {number | null} seconds */
@@ -63,7 +63,8 @@ function headline({ has_quorum, failures_tolerated: failures }) {
 
 export function view() {
 	// An outdated state would be misleading.
-	if (!cluster || app.error) return "";
+	if (cluster === undefined || app.error) return "";
+	if (!cluster) return needsRootView("Cluster");
 	const { findings, leader, voters, healthy_voters, cluster_id, seen_from, following } = cluster;
 	return html`<div class="page">
 		<div class="bar">

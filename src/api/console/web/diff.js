@@ -6,6 +6,10 @@ const LOOKAHEAD_LINES = 50;
 const [SUMMARY_CONTEXT, DIFF_CONTEXT] = [16, 120];
 const SUMMARY_CHARACTERS_MAX = 72;
 const SUMMARY_BYTES = 6;
+/** Longer lines get no marks, which would slow down each redraw. */
+const MARKED_CHARACTERS_MAX = 100_000;
+/** Matches a short word, or else one character. */
+const WORDS = /(?<![\p{L}\p{N}\p{M}])[\p{L}\p{N}\p{M}]{1,32}(?![\p{L}\p{N}\p{M}])|./gsu;
 
 /** Returns the lines to skip on each side until both match again. @type {NextMatch} */
 function nextMatch(a, b, i, j) {
@@ -66,6 +70,61 @@ export function collapse(all) {
 	const isNear = lines.map((_, i) => lines.slice(Math.max(0, i - 5), i + 6).some(line => line[0] !== " "));
 	return lines.flatMap((line, i) => isNear[i] ? line : isNear[i - 1] === false ? [] : "  …")
 		.map(line => line.replace(/^( .{120}).+/u, "$1…"));
+}
+
+/** Splits two texts into their common start, their difference and their common end. @param {string[]} texts */
+function splitAtDifference(texts) {
+	const sides = texts.map(text => text.match(WORDS) ?? []);
+	const [start, end] = commonEnds(sides[0], sides[1]);
+	return sides.map(words => {
+		const last = words.length - end;
+		return [words.slice(0, start), words.slice(start, last), words.slice(last)].map(part => part.join(""));
+	});
+}
+
+/** Compares two lines from comma to comma, so that each changed field gets its own mark. @param {string[]} lines */
+function markPair(lines) {
+	const [a, b] = lines.map(line => line.slice(2).split(/(?<=,)/));
+	const sides = lines.map(line => [line.slice(0, 2)]);
+	/** @param {string[]} texts */
+	const add = (...texts) => splitAtDifference(texts).forEach(([start, changed, end], side) => {
+		const parts = sides[side];
+		parts[parts.length - 1] += changed ? start : start + end;
+		if (changed) parts.push(changed, end);
+	});
+	for (let i = 0, j = 0; i < a.length || j < b.length;) {
+		const [removed, added] = a[i] === b[j] ? [1, 1] : nextMatch(a, b, i, j);
+		if (removed === added) for (let k = 0; k < added; k++) add(a[i + k] ?? "", b[j + k] ?? "");
+		else add(a.slice(i, i + removed).join(""), b.slice(j, j + added).join(""));
+		i += removed;
+		j += added;
+	}
+	return sides;
+}
+
+/** Shortens the unchanged text between two marks. @param {string[]} parts */
+const shortenGaps = parts => parts.map((part, i) =>
+	i % 2 || !i || i === parts.length - 1 || part.length < 3 * DIFF_CONTEXT
+		? part
+		: clip(part, 0, DIFF_CONTEXT) + clip(part, part.length - DIFF_CONTEXT, part.length).slice(1));
+
+/**
+ * Splits each line of a difference into parts. The parts with odd indexes have changed. Removed lines are compared
+ * only with an equal number of added lines.
+ * @param {string[]} lines
+ */
+export function mark(lines) {
+	const marked = lines.map(line => [line]);
+	for (const { index, 1: removed, 2: added } of lines.map(line => line[0]).join("").matchAll(/(-+)(\+*)/g)) {
+		for (let i = index; removed.length === added.length && i < index + removed.length; i++) {
+			const pair = [lines[i], lines[i + added.length]];
+			if (pair.some(line => line.length > MARKED_CHARACTERS_MAX)) continue;
+			const sides = markPair(pair);
+			const hasCommonText = sides[0].some((part, k) => k % 2 === 0 && part.slice(k ? 0 : 2).trim());
+			if (hasCommonText) [marked[i], marked[i + added.length]] = sides.map(shortenGaps);
+		}
+	}
+	return marked;
 }
 
 /** @param {Bytes} value */

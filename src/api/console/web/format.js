@@ -118,4 +118,4 @@ function scaled(value, units) {
 export const size = (bytes = 0) => scaled(bytes, { B: 1, KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30 });
 export const duration = (seconds = 0) => scaled(seconds, { ms: 0.001, s: 1, min: 60, h: 3600, d: 86400 });
 export const leaseHex = (id = "0") => BigInt(id).toString(16);
-export const leaseText = (id = "") => id ? `lease ${leaseHex(id)}` : "no lease";
+export const leaseText = (id = "") => id ? `lease ${id}` : "no lease";

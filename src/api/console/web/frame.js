@@ -41,17 +41,28 @@ function tab(name) {
 	return html`<a href=${link({ screen, folder })} aria-current=${screen === route.screen}>${name}</a>`;
 }
 
-/** Returns true if the member responds, but cannot tell the current revision. */
-const isWithoutQuorum = () => app.lacksQuorum && !app.error;
+/** Returns true if the screen itself reports a lost quorum. */
+const showsLostQuorum = () => app.lacksQuorum && !app.error;
+
+function problemText() {
+	if (app.isOnline || showsLostQuorum()) return app.error;
+	if (!app.lacksLeader) return "The member is unavailable. Reconnecting…";
+	return "This member responds, but has no quorum. The view may be out of date, and writes fail.";
+}
 
 const DOT_CLASSES = { live: "", connecting: "pending", stale: "bad" };
 
 /** @param {Watch | null} [watch] */
 function connectionView(watch) {
-	if (isWithoutQuorum()) return html`<p class="dot bad">no quorum</p>`;
+	if (app.lacksLeader || showsLostQuorum()) return html`<p class="dot bad">no quorum</p>`;
 	if (!app.isOnline) return html`<p class="dot bad">offline</p>`;
 	const state = liveness(watch);
 	return when(!isPast(), html`<p class="dot ${DOT_CLASSES[state]}">${state}</p>`);
+}
+
+function revisionText() {
+	const revision = !isUnresolved() && (route.revision || app.revision);
+	return `rev ${revision ? number(revision) : "?"}`;
 }
 
 /** @param {Watch | null} [watch] */
@@ -60,7 +71,7 @@ const headerView = watch => html`<header .style=${`--hue: ${hue}`}>
 	<b class=${title && "environment"}>${title || "revgate"}</b>
 	${when(app.isReadOnly, html`<i class="tag">read-only</i>`)}
 	<nav aria-label="Screens">${["Keys", "Changes", "Usage", "Leases", "Cluster", "Health", "Users"].map(tab)}</nav>
-	${button(`rev ${isUnresolved() ? "?" : number(route.revision || app.revision)}`, promptMoment, "quiet end")}
+	${button(revisionText(), promptMoment, "quiet end")}
 	${connectionView(watch)}
 	<input type="search" aria-label="Search" placeholder="Search keys  /"
 		.value=${label(route.search)} @input=${onSearch}>
@@ -78,7 +89,7 @@ const noticeView = ({ text, undo }) => html`<div class="notice card bar">
 export const frameView = (screen, watch) => html`${headerView(watch)}
 	<main class=${when(isPast(), "past")}>
 		${when(isPast(), bannerView())}
-		${problem(app.isOnline || isWithoutQuorum() ? app.error : "The member is unavailable. Reconnecting…")}
+		${problem(problemText())}
 		${screen}
 		<div role="status">${app.notice && noticeView(app.notice)}</div>
 		<div class="unseen" aria-live="polite">${app.announcement}</div>

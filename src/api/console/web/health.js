@@ -1,9 +1,11 @@
 // The Health screen: the diagnosis of `revgate doctor`, with its evidence.
-import { read, write } from "./api.js";
+import { read, tolerate, write } from "./api.js";
 import { withNames } from "./bidi.js";
 import { duration, number, plural, size } from "./format.js";
 import { app, canWrite } from "./state.js";
-import { button, curlButton, dialog, field, findingView, html, isUnhealthy, notify, spark, when } from "./ui.js";
+import {
+	button, curlButton, dialog, field, findingView, html, isUnhealthy, needsRootView, notify, spark, when,
+} from "./ui.js";
 
 /** The stages of a write, each with the codes of the findings that concern it. */
 const STAGES = [
@@ -21,6 +23,7 @@ const READY_WAIT_MS = 1400;
 export const isPolled = true;
 /** @type {Pipeline[]} */
 let reports = [];
+let isDenied = false;
 /** Loads share a request that hangs, because browsers open few connections. @type {Promise<string> | null} */
 let pendingChecks = null;
 
@@ -38,8 +41,11 @@ export async function load() {
 	const late = new Promise(resolve => setTimeout(resolve, READY_WAIT_MS, "[-]/readyz did not respond in time"));
 	pendingChecks ??= read("/readyz?verbose").then(() => "", error => error.message).finally(() => pendingChecks = null);
 	const checks = pendingChecks;
+	const response = await read("/debug/pipeline").catch(tolerate(403));
+	isDenied = !response;
+	if (isDenied) return;
 	/** @type {Pipeline} */
-	const report = { ...await read("/debug/pipeline"), time: Date.now() / 1000 };
+	const report = { ...response, time: Date.now() / 1000 };
 	const isCritical = report.findings.some(finding => finding.severity === "critical");
 	addReadiness(report, await (isCritical ? Promise.race([checks, late]) : checks));
 	app.lacksQuorum = !report.cluster.has_quorum;
@@ -93,6 +99,7 @@ function tilesView({ room, watches, compact_revision, member: { disk_free_bytes:
 }
 
 export function view() {
+	if (isDenied && !app.error) return needsRootView("Health");
 	const report = reports.at(-1);
 	// An outdated "All is well" would be misleading.
 	if (!report || app.error) return "";

@@ -1,5 +1,5 @@
 // The open key: its value, history or editor.
-import { read, tolerate } from "./api.js";
+import { curl, read, tolerate } from "./api.js";
 import { nameView, valueText } from "./bidi.js";
 import { dropUnchangedDrafts, editorView } from "./edit.js";
 import { indent, isJson, label, leaseText, number, size, toArray, toHex, toText } from "./format.js";
@@ -36,6 +36,13 @@ export async function load({ key, mode, revision } = route) {
 	const versions = past?.history.map(toEntry).filter(version => !revision || version.revision <= revision);
 	const text = toText(entry?.value ?? "");
 	open = { key, entry, text, versions: versions ?? [], more: past?.more, oldest: past?.compact_revision, secrets };
+}
+
+/** Returns the curl command that reads the open key or its history, if a key is open. */
+export function commands({ key, mode, revision } = route) {
+	const decode = Boolean(open?.entry?.object) && !shows.stored;
+	const query = mode === "history" ? { history: true } : { revision };
+	return key ? [curl(keyUrl(key, { ...query, decode, secrets: decode && shows.secrets }))] : [];
 }
 
 /** `trim` removes a byte order mark. @param {string} text */

@@ -1,11 +1,11 @@
 // The Keys screen. Each change causes a new read, so the screen cannot drift from the store.
-import { session } from "./api.js";
+import { curl, session } from "./api.js";
 import { draftCommands } from "./edit.js";
 import { number, plural } from "./format.js";
 import * as detail from "./key.js";
 import * as names from "./list.js";
 import { here, link, route } from "./state.js";
-import { mayWrite, readUser } from "./store.js";
+import { keyUrl, mayWrite, readUser } from "./store.js";
 import { range } from "./tree.js";
 import { accessView, announce, breadcrumbs, button, curlButton, empty, html, when } from "./ui.js";
 import { deleteFolder, downloadFolder, promptRestore, promptUpload } from "./writes.js";
@@ -39,6 +39,13 @@ export async function load({ folder, key, revision } = route) {
 	});
 	const request = limitedUser ? key && { key: btoa(key) } : range(folder);
 	if (request && !revision) watch ??= { request, after: 0, onEvents };
+}
+
+/** The view reads names, counts and values separately. These commands get the same keys with fewer requests. */
+function commands({ folder, search, revision } = route) {
+	const list = curl(keyUrl(folder, { contains: search, revision }, true));
+	// A user who may not list the folder can still read the open key.
+	return [...draftCommands(), ...detail.commands(), ...limitedUser && route.key ? [] : [list]];
 }
 
 const mayChange = () => mayWrite(route.folder, true);
@@ -75,7 +82,7 @@ function contentView({ count, rows, from, more } = names.list) {
 export const view = () => html`<div class="split">
 	<section>
 		<div class="bar">
-			${breadcrumbs()}<p>${countText()}</p>${curlButton(draftCommands)}
+			${breadcrumbs()}<p>${countText()}</p>${curlButton(commands)}
 			${when(!limitedUser, [menuView(), newLink("New key")])}
 		</div>
 		${contentView()}

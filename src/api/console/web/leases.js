@@ -1,7 +1,7 @@
 // The Leases screen. Lease IDs have 64 bits, so they are never converted to numbers.
 import { read, session, tolerate, write } from "./api.js";
 import { nameView, valueText } from "./bidi.js";
-import { duration, excerpt, leaseHex, number, plural } from "./format.js";
+import { duration, excerpt, leaseHex, leaseText, number, plural } from "./format.js";
 import { canWrite, reload } from "./state.js";
 import { readPage, readUser } from "./store.js";
 import { folderOf, range } from "./tree.js";
@@ -67,7 +67,7 @@ export async function load() {
 async function revoke(lease) {
 	const { ID, keys } = await readLease(lease);
 	dialog({
-		title: `Revoke lease ${leaseHex(ID)}`,
+		title: `Revoke lease ${ID}`,
 		body: html`<p>This deletes ${plural(keys.length)}, and cannot be undone.</p>
 			${when(keys.length, code(limited(keys, key => [nameView(key), "\n"])))}`,
 		confirm: "Revoke",
@@ -81,7 +81,7 @@ async function revoke(lease) {
 }
 
 /** @param {KeyValue} kv */
-const clientName = ({ value = "", lease }) => valueText(excerpt(atob(value))) || `lease ${leaseHex(lease)}`;
+const clientName = ({ value = "", lease }) => valueText(excerpt(atob(value))) || leaseText(lease);
 
 /** @param {KeyValue[]} queue */
 const lockView = ([holder, ...waiting]) => html`<li>
@@ -90,9 +90,9 @@ const lockView = ([holder, ...waiting]) => html`<li>
 	<div>${waiting.length} waiting<p>${listView(waiting.map(clientName))}</p></div>
 </li>`;
 
-/** @param {Lease} lease */
+/** The keys of locks and etcdctl have the ID in hexadecimal. @param {Lease} lease */
 const leaseView = lease => html`<li>
-	<div><b>${leaseHex(lease.ID)}</b><p>${plural(lease.keys.length)}</p></div>
+	<div><b>${lease.ID}</b><p>hex ${leaseHex(lease.ID)} · ${plural(lease.keys.length)}</p></div>
 	<div>${lease.keys.slice(0, 5).map(key => html`<div>${keyLink(key)}</div>`)}${when(lease.keys[5], "…")}</div>
 	<label>${duration(lease.ttl)} of ${duration(lease.granted)}
 		<meter max=${lease.granted} value=${lease.ttl}></meter></label>

@@ -36,7 +36,7 @@ export const route = parseUrl({ pathname: "", search: "" });
 
 /** @type {App} */
 export const app = {
-	revision: 0, isOnline: true, isLoaded: false, lacksQuorum: false, isReadOnly: false,
+	revision: 0, isOnline: true, isLoaded: false, lacksLeader: false, lacksQuorum: false, isReadOnly: false,
 	error: "", announcement: "", notice: null,
 };
 

@@ -1,8 +1,8 @@
 // Dialogs, notices and other elements that several screens use.
 import { html, render } from "./vendor/lit-html.js";
-import { commands } from "./api.js";
-import { nameView, titleText, valueText, withNames } from "./bidi.js";
-import { collapse, diff } from "./diff.js";
+import { commands, session } from "./api.js";
+import { markedText, nameView, titleText, valueText, withNames } from "./bidi.js";
+import { collapse, diff, mark } from "./diff.js";
 import { label, number, toBytes } from "./format.js";
 import { points } from "./spark.js";
 import { app, link, redraw, reload, route } from "./state.js";
@@ -99,9 +99,12 @@ export const findingView = ({ severity, sentence, evidence, advice }) => html`<s
 export const limited = (items, view) =>
 	[items.slice(0, 1000).map(view), when(items.length > 1000, `and ${number(items.length - 1000)} more`)];
 
+/** @param {string[]} parts */
+const diffLineView = parts => html`<div data-sign=${parts[0][0]}>${markedText(parts)}</div>`;
+
 export const diffView = (before = "", after = "") => before === after
 	? html`<p>The value is ${after ? "the same" : "empty"}.</p>`
-	: code(limited(collapse(diff(before, after)), line => html`<div data-sign=${line[0]}>${valueText(line)}</div>`));
+	: code(limited(mark(collapse(diff(before, after))), diffLineView));
 
 /** Shows the result of `summary`. Only the old side is cut off if space is short. @param {string[]} sides */
 export const summaryView = ([first, second]) => second === undefined
@@ -141,6 +144,11 @@ export function grantView({ type, start, end }, screen = "keys") {
 export const accessView = ({ name, grants }) => empty("Your parts of the store",
 	`${name || "This user"} cannot list this folder.`, grants.map(grant => grantView(grant, route.screen)));
 
+/** @param {string} screen */
+export const needsRootView = screen => html`<div class="empty">
+	<h1>${screen} needs the role root</h1><p>${withNames(session.user) || "This user"} does not have this role.</p>
+</div>`;
+
 export function breadcrumbs() {
 	const names = ["", ...route.folder.match(/[^/]*\/|.+/gs) ?? []];
 	const url = (i = 0) => link({ screen: route.screen, folder: names.slice(0, i + 1).join("") });
@@ -148,9 +156,9 @@ export function breadcrumbs() {
 	return html`<h1 class="path">${links}</h1>`;
 }
 
-/** `writes` returns the commands for the writes that the view has prepared. @param {() => string[]} writes */
-export const curlButton = (writes = () => []) => button("As curl",
-	() => dialog({ title: "Requests of this view", body: [...writes(), ...commands.values()].map(code) }), "quiet");
+/** `list` returns the commands. By default, they repeat the reads of the view. @param {() => string[]} list */
+export const curlButton = (list = () => [...commands.values()]) =>
+	button("As curl", () => dialog({ title: "This view as curl commands", body: list().map(code) }), "quiet");
 
 /** @type {Download} */
 export function download(name, data) {

@@ -120,7 +120,10 @@ export async function restoreKey(key, revision, isUndo) {
 	const latest = isUndo ? await readLatest(key) : null;
 	const warning = latest && latest.revision > revision + 1 && html`This also undoes later changes of the key,
 		up to revision ${number(latest.revision)}. ${stampView(latest)}`;
-	await preview("Restore", `${label(key)} to revision ${number(revision)}`, [step], undoKey(key), warning || "");
+	const [verb, subject] = isUndo
+		? ["Undo the change", `of ${label(key)} in revision ${number(revision + 1)}`]
+		: ["Restore", `${label(key)} to revision ${number(revision)}`];
+	await preview(verb, subject, [step], undoKey(key), warning || "");
 }
 
 /** @type {(key: Bytes) => Undo} */
@@ -137,12 +140,15 @@ async function stepsTo(folder, wanted) {
 	return [...steps.values()];
 }
 
-/** @type {RestoreFolder} */
+/** An undo passes `select`, which picks the steps for the keys that the user has written. @type {RestoreFolder} */
 async function restoreFolder(folder, { revision, at }, select) {
 	const steps = await stepsTo(folder, await readFolder(folder, revision));
 	const time = localTime(at);
-	const subject = `${label(folder) || "the store"} to revision ${number(revision)}${time && ` (${time})`}`;
-	await preview("Restore", subject, select?.(steps) ?? steps, undoFolder(folder));
+	const name = label(folder) || "the store";
+	const [verb, subject] = select
+		? ["Undo your changes", `in ${name} after revision ${number(revision)}`]
+		: ["Restore", `${name} to revision ${number(revision)}${time && ` (${time})`}`];
+	await preview(verb, subject, select?.(steps) ?? steps, undoFolder(folder));
 }
 
 /** @type {(folder: Bytes) => Undo} */
