@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests the files in grafana/ with promtool, and with a Prometheus that scrapes a server under load. Another Prometheus
 # compares panels with known values, on one and on three members. The long form keeps up the load for two minutes, and
-# draws the first screen of the dashboard: target/ci/pictures/dashboard.png.
+# draws the first screen of the dashboard: target/ci/pictures/dashboard.png. It then repeats the checks with Prometheus 3.
 source "$(dirname "$0")/../../lib.sh"
 
 # Warnings of promtool about names that etcd has chosen.
@@ -9,16 +9,30 @@ readonly ETCD_NAMES='^(etcd_[a-z_]+_total non-counter metrics should not have "_
 readonly LOAD_SECONDS=120
 # Rates need this long to become steady.
 readonly RATE_SECONDS=20
+# The Go module of Prometheus 3.16.0.
+readonly PROMETHEUS_3_MODULE=v0.316.0
+readonly PROMETHEUS_3="$TOOL_DIR/prometheus-$PROMETHEUS_3_MODULE"
+
+# Debian 12 and conda-forge have only Prometheus 2. The tag omits service discovery, which shortens the build.
+build_prometheus_3() {
+    local packages=(github.com/prometheus/prometheus/cmd/{prometheus,promtool})
+    [ ! -x "$PROMETHEUS_3/bin/prometheus" ] || [ ! -x "$PROMETHEUS_3/bin/promtool" ] || return 0
+    mkdir -p "$PROMETHEUS_3" && echo "module newer" >"$PROMETHEUS_3/go.mod" && have go golang-go &&
+        go -C "$PROMETHEUS_3" get "${packages[@]/%/@$PROMETHEUS_3_MODULE}" &&
+        go -C "$PROMETHEUS_3" build -tags remove_all_sd -o bin/ "${packages[@]}"
+}
 
 have curl curl && have cc gcc && python_environment dashboards --requirement tests/dashboards/requirements.txt ||
     skip "curl, a C compiler, Python or PyYAML is not available here"
 have promtool prometheus || skipped "dashboards: promtool is not available here, so the rules were not tested"
 if [ -n "${REVGATE_CI_LONG:-}" ]; then
     have chromium chromium && debian_packages fonts-inter || skipped "the picture of the dashboard: chromium or its font is not available here"
+    build_prometheus_3 || skipped "dashboards: Prometheus 3 is not available here"
 fi
 end_of_setup
 
 readonly CHECK="python3 tests/dashboards/check.py"
+readonly MANUAL_CONFIG=("$PYTHON" tests/dashboards/manual_config.py)
 
 # Creates load while a command runs. Then waits until the server has noticed that the watches are closed, and has measured the quota.
 # load COMMAND...
@@ -59,7 +73,7 @@ follows_conventions() {
 COMPARISON_PID=
 # The comparison mostly waits for scrapes, so it runs beside the other checks.
 start_comparison() {
-    mkdir "$WORK/known"
+    rm -rf "$WORK/known" && mkdir "$WORK/known"
     python3 tests/dashboards/known_values.py "$REVGATE" "$WORK/known" >"$WORK/known.log" 2>&1 &
     COMPARISON_PID=$!
 }
@@ -87,16 +101,12 @@ stop_prometheus() {
 }
 trap 'stop_comparison; stop_prometheus; clean_up' EXIT
 
-# Starts Prometheus with the rules. Sets PROMETHEUS.
+# Starts Prometheus with the configuration of the manual. Sets PROMETHEUS.
 start_prometheus() {
     local port
     port=$(tests/free-port)
     PROMETHEUS="http://127.0.0.1:$port"
-    cat >"$WORK/prometheus.yml" <<YAML
-global: {scrape_interval: 1s, evaluation_interval: 1s}
-rule_files: ["$PWD/grafana/recording.rules.yaml", "$PWD/grafana/alerts.rules.yaml"]
-scrape_configs: [{job_name: revgate, static_configs: [{targets: ["127.0.0.1:$PORT"], labels: {instance: revgate-0}}]}]
-YAML
+    "${MANUAL_CONFIG[@]}" print "127.0.0.1:$PORT" >"$WORK/prometheus.yml"
     prometheus --config.file="$WORK/prometheus.yml" --storage.tsdb.path="$WORK/prometheus" --log.level=warn \
         --web.listen-address="127.0.0.1:$port" >"$WORK/prometheus.log" 2>&1 &
     PROMETHEUS_PID=$!
@@ -126,20 +136,14 @@ draw() {
     [ -s "$pictures/dashboard.png" ] || { cat "$WORK/chromium.log" && return 1; }
 }
 
-if command -v promtool >/dev/null; then start_comparison; fi
-check "dashboard, rules and runbook match" $CHECK style
-# Some metrics exist only with --compact-before-full.
-start_revgate "$WORK/data" --compact-before-full
-check "the server handles a short load" load true
-check "the server has all metrics in use" $CHECK metrics "$WORK/metrics"
-echo "metrics of etcd's mixin that revgate does not have:"
-$CHECK mixin "$WORK/metrics"
-if command -v promtool >/dev/null; then
+# Runs the checks that need the prometheus and the promtool in PATH. The comparison must be running.
+test_with_prometheus() {
     check "promtool accepts the rules" promtool check rules grafana/recording.rules.yaml grafana/alerts.rules.yaml
     check "the metrics follow the conventions of Prometheus" follows_conventions "$WORK/metrics" revgate_prefix_quota_used_ratio
     $CHECK rules >"$WORK/dashboard.rules.yaml"
     check "promtool accepts the queries of the dashboard" promtool check rules "$WORK/dashboard.rules.yaml"
     stop_revgate
+    rm -rf "$WORK"/{scraped,backup,prometheus}
     start_revgate "$WORK/scraped" --compact-before-full --backup-url "file://$WORK/backup"
     start_prometheus
     # Prometheus needs several seconds to discover its target, so these tests run in the meantime.
@@ -154,6 +158,7 @@ if command -v promtool >/dev/null; then
         check "the server reports its growth under load" load $CHECK growth "$PROMETHEUS"
         check "all queries return data, and no alert fires" $CHECK data "$PROMETHEUS" 30m
     fi
+    check "the configuration of the manual fills the panels with rates" "${MANUAL_CONFIG[@]}" rates "$PROMETHEUS"
     check "the metrics match the load and the status of the server" \
         python3 tests/dashboards/figures.py "$PROMETHEUS" "http://127.0.0.1:$PORT" "$WORK/load"
     stop_prometheus
@@ -163,6 +168,25 @@ if command -v promtool >/dev/null; then
         check "the extensive metrics of cluster member $member follow the conventions" \
             follows_conventions "$WORK/known/three-kv-$member.metrics" grpc_server_handling_seconds
     done
+}
+
+if command -v promtool >/dev/null; then start_comparison; fi
+check "dashboard, rules and runbook match" $CHECK style
+# Some metrics exist only with --compact-before-full.
+start_revgate "$WORK/data" --compact-before-full
+check "the server handles a short load" load true
+check "the server has all metrics in use" $CHECK metrics "$WORK/metrics"
+echo "metrics of etcd's mixin that revgate does not have:"
+$CHECK mixin "$WORK/metrics"
+if command -v promtool >/dev/null; then
+    test_with_prometheus
+fi
+if [ -n "${REVGATE_CI_LONG:-}" ] && [ -x "$PROMETHEUS_3/bin/promtool" ]; then
+    # The short form is enough for the second version.
+    PATH="$PROMETHEUS_3/bin:$PATH" REVGATE_CI_LONG=
+    echo "the following checks use Prometheus 3"
+    start_comparison
+    test_with_prometheus
 fi
 check "revgate stops without an error" stop_revgate
 finish
