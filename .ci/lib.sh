@@ -15,6 +15,8 @@ SERVER_PID=
 PASSED=0
 FAILED=0
 SKIPPED=0
+# The arguments after `--` of `.ci/run`, which select tests.
+mapfile -t ARGUMENTS < <(printf %s "${REVGATE_CI_ARGUMENTS:-}")
 
 # The Python tests import the package `kit`, and the modules that read the manual.
 export PYTHONPATH="$PWD/tests:$PWD/tests/docs" PYTHONDONTWRITEBYTECODE=1
@@ -113,7 +115,14 @@ skipped() {
 
 # Prints the command that repeats a failure. `.ci/run` lists these commands at its end.
 # print_repeat VARIABLE=VALUE...
-print_repeat() { echo "repeat: $* .ci/run $(basename "$0" .sh)${REVGATE_CI_LONG:+:long}"; }
+print_repeat() { echo "repeat: ${*:+$* }.ci/run $(basename "$0" .sh)${REVGATE_CI_LONG:+:long}"; }
+
+# Like print_repeat, for one test of the suite.
+# print_repeat_of ARGUMENTS VARIABLE=VALUE...
+print_repeat_of() { echo "$(print_repeat "${@:2}") -- $1"; }
+
+# Returns true if the caller of `.ci/run` has selected tests.
+has_arguments() { [ "${#ARGUMENTS[@]}" -gt 0 ]; }
 
 # Prints the value for the form of the suite that runs.
 # short_or_long SHORT LONG
@@ -167,21 +176,17 @@ isolated() {
 
 # Runs a command that prints the results of `cargo test`, and counts the tests. Fewer than TESTS_MIN results are a failure,
 # because a filter that matches no test succeeds. Tests that do not apply to the server write their names to the file
-# REVGATE_TEST_OMITTED, and are not counted. COMMAND ends with arguments for the test harness, so that REVGATE_CI_TEST can
-# select one test.
+# REVGATE_TEST_OMITTED, and are not counted. COMMAND ends with arguments for the test harness, which also gets ARGUMENTS.
 # run_cargo_tests TESTS_MIN COMMAND...
 run_cargo_tests() {
     local tests_min=$1 status=0 ok bad omitted name
     shift
-    if [ -n "${REVGATE_CI_TEST:-}" ]; then
-        tests_min=0
-        set -- "$@" --exact "$REVGATE_CI_TEST"
-    fi
+    if has_arguments; then tests_min=0; fi
     : >"$WORK/omitted"
-    REVGATE_TEST_OMITTED="$WORK/omitted" "$@" 2>&1 | tee "$WORK/cargo.log" || status=$?
+    REVGATE_TEST_OMITTED="$WORK/omitted" "$@" "${ARGUMENTS[@]}" 2>&1 | tee "$WORK/cargo.log" || status=$?
     read -r ok bad < <(awk '/^test result:/ { ok += $4; bad += $6 } END { print ok + 0, bad + 0 }' "$WORK/cargo.log")
     while read -r name; do
-        print_repeat "REVGATE_CI_TEST=$name"
+        print_repeat_of "--exact $name"
     done < <(sed -nE 's/^test ([^ ]+) .*\.\.\. FAILED$/\1/p; /^failures:$/,/^$/s/^    ([^ ]+)$/\1/p' "$WORK/cargo.log" | grep :: | sort -u)
     omitted=$(sort -u "$WORK/omitted" | wc -l)
     if [ "$omitted" -gt 0 ]; then echo "not counted: $omitted tests that do not apply to this server"; fi
@@ -196,18 +201,17 @@ run_cargo_tests() {
 }
 
 # Runs pytest with the server at PORT, and counts its tests. TESTS is the expected number of tests: any other number
-# counts as one failure. Skipped tests count as failed, except against etcd. REVGATE_CI_TEST selects tests by name.
+# counts as one failure. Skipped tests count as failed, except against etcd. pytest also gets ARGUMENTS.
 # run_pytest TESTS PYTEST_ARGUMENTS...
 run_pytest() {
     local tests=$1 status=0 report="$WORK/report.xml" ok bad name
     shift
-    if [ -n "${REVGATE_CI_TEST:-}" ]; then set -- "$@" -k "$REVGATE_CI_TEST"; fi
     rm -f "$report"
     REVGATE_ENDPOINT="http://127.0.0.1:$PORT" ORIGINAL="$ORIGINAL" PYTHONWARNINGS=ignore \
-        timeout "$PYTEST_SECONDS_MAX" "$PYTHON" -m pytest -q -p no:cacheprovider --junit-xml "$report" "$@" |
+        timeout "$PYTEST_SECONDS_MAX" "$PYTHON" -m pytest -q -p no:cacheprovider --junit-xml "$report" "$@" "${ARGUMENTS[@]}" |
         tee "$WORK/pytest.log" || status=$?
     while read -r name; do
-        print_repeat "REVGATE_CI_TEST=$name"
+        print_repeat_of "-k $name"
     done < <(sed -nE 's/^(FAILED|ERROR) [^ []*::(\w+).*/\2/p' "$WORK/pytest.log" | sort -u)
     if [ ! -e "$report" ]; then
         echo "pytest ended without a report; its time limit is $PYTEST_SECONDS_MAX s"
@@ -222,7 +226,7 @@ total, *bad = (sum(int(suite.get(name)) for suite in suites) for name in names)
 print(total - sum(bad), sum(bad))
 PY
     )
-    if [ -z "${REVGATE_CI_TEST:-}" ] && [ "$((ok + bad))" -ne "$tests" ]; then
+    if ! has_arguments && [ "$((ok + bad))" -ne "$tests" ]; then
         echo "expected $tests tests, found $((ok + bad))"
         bad=$((bad + 1))
     fi
@@ -231,10 +235,10 @@ PY
     if [ "$bad" -eq 0 ] && [ "$status" -ne 0 ]; then fail "pytest ended with exit code $status"; fi
 }
 
-# Runs scenarios that start their own servers. The variable with the name SELECTOR selects those whose name contains one
-# of its words. ASSIGNMENTS are the other variables that the command to repeat a failure needs.
-# run_scenarios SELECTOR ASSIGNMENTS PYTEST_ARGUMENTS...
+# Runs scenarios that start their own servers. pytest also gets ARGUMENTS. ASSIGNMENTS are the variables that the command to repeat
+# a failure needs.
+# run_scenarios ASSIGNMENTS PYTEST_ARGUMENTS...
 run_scenarios() {
-    "$PYTHON" -m pytest -q -p kit.scenarios -p no:cacheprovider -p no:warnings --assert plain --max-worker-restart 0 \
-        --tb short --show-capture no -rN --durations 3 --scenarios="${!1:-}" --repeat="$(print_repeat "$1={}${2:+ $2}")" "${@:3}"
+    "$PYTHON" -m pytest -q -p no:warnings --assert plain --max-worker-restart 0 --tb short --show-capture no -rN --durations 3 \
+        --repeat="$(print_repeat_of "-k {}" "$1")" "${@:2}" "${ARGUMENTS[@]}"
 }

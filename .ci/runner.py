@@ -1,6 +1,7 @@
 """Runs suites of checks, and adds up their results. `tests/README.md` describes the suites.
 
-A suite runs in its short form, and as SUITE:long in its long form.
+A suite runs in its short form, and as SUITE:long in its long form. The arguments after `--` select tests of one
+suite, as in `.ci/run space -- -k quota`.
 
 variables:
   REVGATE=PATH             tests this program instead of the release build
@@ -43,6 +44,8 @@ SHOWN_LINES_MAX = 150
 SUMMARY = re.compile(r"(\d+) passed, (\d+) failed, (\d+) skipped")
 # Variables that select what a suite does. The command that repeats a failure needs them too.
 SELECTING = re.compile(r"\w+_(SEEDS?|SECONDS|STATES|ROUNDS|WITHOUT|BINARY)|BITFLIPS|REVGATE")
+# A suite passes arguments on if its script contains one of these names.
+TAKES_ARGUMENTS = re.compile("ARGUMENTS|run_cargo_tests|run_pytest|run_scenarios")
 
 Groups = dict[str, list[str]]
 
@@ -98,6 +101,15 @@ def select(names: list[str], groups: Groups) -> list[str]:
             sys.exit(f"the suite {name} has only one form; run `.ci/run {name}`")
         suites.append(suite)
     return list(dict.fromkeys(suites))
+
+
+def pass_on(arguments: list[str], suites: list[str]) -> None:
+    """Gives arguments to the only selected suite, which reads them as ARGUMENTS."""
+    if len(suites) != 1:
+        sys.exit(f"the arguments after -- need one suite, but {len(suites)} are selected")
+    if not TAKES_ARGUMENTS.search(script(suites[0]).read_text()):
+        sys.exit(f"the suite {suites[0]} takes no arguments")
+    os.environ["REVGATE_CI_ARGUMENTS"] = "\n".join(arguments)
 
 
 def judge(suite: str, status: int, lines: list[str]) -> Result:
@@ -270,12 +282,17 @@ def main() -> int:
     parser = argparse.ArgumentParser(".ci/run", description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("names", nargs="*", metavar="NAME", help="groups or suites; without any, the group `default`")
     parser.add_argument("--list", action="store_true", help="print the groups and their suites")
-    arguments = parser.parse_args()
+    end = sys.argv.index("--") if "--" in sys.argv else len(sys.argv)
+    arguments = parser.parse_args(sys.argv[1:end])
     groups = read_groups()
     if arguments.list:
         for name, suites in groups.items():
             print(f"{name}:", *suites)
         return 0
+    if further := sys.argv[end + 1 :]:
+        pass_on(further, select(arguments.names or ["default"], groups))
+    if arguments.names == ["quick"]:
+        os.environ["REVGATE_CI_OWN_BUILD"] = "1"
     LOGS.mkdir(parents=True, exist_ok=True)
     os.environ["CARGO_TERM_COLOR"] = "never"
     if os.environ.get("CI"):

@@ -87,11 +87,17 @@ python_environment() {
     shift
     have python3 python3 || return 1
     PYTHON="$TOOL_DIR/$name/bin/python"
-    if [ ! -x "$TOOL_DIR/$name/bin/pip" ] && ! python3 -m venv "$TOOL_DIR/$name" >/dev/null 2>&1; then
-        debian_packages python3-venv && python3 -m venv --clear "$TOOL_DIR/$name" || return 1
-    fi
-    exclusively "$name" "$PYTHON" -m pip install --quiet --disable-pip-version-check "$@"
+    {
+        flock 9
+        if [ ! -x "$TOOL_DIR/$name/bin/pip" ] && ! python3 -m venv "$TOOL_DIR/$name" >/dev/null 2>&1; then
+            debian_packages python3-venv && python3 -m venv --clear "$TOOL_DIR/$name" || return 1
+        fi
+        "$PYTHON" -m pip install --quiet --disable-pip-version-check "$@"
+    } 9>"$TOOL_DIR/locks/$name"
 }
+
+# Installs the environment that the Python tests share. Sets PYTHON.
+test_environment() { python_environment tests --requirement tests/requirements.txt; }
 
 # Installs the packages that a package.json names into TOOL_DIR/NAME.
 # node_packages NAME PACKAGE_JSON

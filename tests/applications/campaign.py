@@ -20,7 +20,8 @@ from kit.launcher import WAIT_SECONDS_MAX
 from model import TTL, Entry
 from user import BROKEN, User
 
-SEED, IS_LONG = int(os.environ["APPLICATIONS_SEED"]), bool(os.environ.get("REVGATE_CI_LONG"))
+SEED, IS_LONG = int(os.environ.get("APPLICATIONS_SEED", "0")), bool(os.environ.get("REVGATE_CI_LONG"))
+OPERATIONS = int(os.environ.get("APPLICATIONS_OPERATIONS") or (250_000 if IS_LONG else 500))
 AUDIT_SECONDS = 0.25
 FAULTS = list(itertools.product(["kill", "pause"], ["leader", "follower"]))
 

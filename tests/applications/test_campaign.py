@@ -6,7 +6,7 @@ import os
 
 import model
 from applications import JOBS, LOCKS
-from campaign import IS_LONG, LONG, SHORT, Campaign, run_round
+from campaign import IS_LONG, LONG, OPERATIONS, SHORT, Campaign, run_round
 from cluster import REVGATE, Cluster, wait_for_level
 from kit.client import Client, put_op
 
@@ -21,7 +21,7 @@ def age(store: Client, folder: str, keys: int) -> None:
 
 
 def test_faults(tmp_path):
-    goal, has_new_calls = int(os.environ["APPLICATIONS_OPERATIONS"]), not os.environ.get("APPLICATIONS_LEVEL_8")
+    goal, has_new_calls = OPERATIONS, not os.environ.get("APPLICATIONS_LEVEL_8")
 
     def campaign_in(name: str) -> Campaign:
         (tmp_path / name).mkdir()

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import model
 from caller import Caller
-from campaign import IS_LONG, SHORT, Campaign, run_round
+from campaign import IS_LONG, OPERATIONS, SHORT, Campaign, run_round
 from client_applications import APPLICATIONS, EVENTS
 from cluster import REVGATE, Cluster, wait_for_level
 from kit.client import ALL_KEYS, Client, b64, until
@@ -130,7 +130,7 @@ def enable_authentication(store: Client) -> None:
 
 
 def test_installed_clients(tmp_path):
-    goal = int(int(os.environ["APPLICATIONS_OPERATIONS"]) * SHARE)
+    goal = int(OPERATIONS * SHARE)
 
     async def script(campaign: ClientCampaign) -> None:
         for first in range(0, goal, OPERATIONS_PER_ROUND):

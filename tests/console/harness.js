@@ -126,7 +126,7 @@ export function centralScenario(name, options, run) {
   });
 }
 
-export const isLong = Boolean(process.env.REVGATE_CI_LONG || process.env.CONSOLE_TESTS);
+export const isLong = Boolean(process.env.REVGATE_CI_LONG || process.env.REVGATE_CI_ARGUMENTS);
 
 /** Like `centralScenario`, for a test that runs only in the long form or by name. */
 export function scenario(name, options, run) {

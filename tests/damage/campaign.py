@@ -120,7 +120,7 @@ def run_all(options: Options, series: list[list[Plan]], jobs: int, is_verbose: b
                     results.append(result)
                 if any(result.has_failed() for result in done.result()):
                     seeds = "+".join(str(result.plan.seed) for result in done.result())
-                    print(f"repeat: DAMAGE_SEEDS={seeds} .ci/run damage", flush=True)
+                    print(f"repeat: .ci/run damage -- --seeds {seeds}", flush=True)
         except BaseException:
             for worker in multiprocessing.active_children():
                 worker.terminate()

@@ -20,7 +20,7 @@ NO_LEADER = "etcdserver: no leader"
 FAILED_PRECONDITION = 9
 
 T = TypeVar("T")
-central, long_only = pytest.mark.central, pytest.mark.long_only
+central, long_only = pytest.mark.central, pytest.mark.long
 
 
 def write_history(client: Client, folder: str) -> int:

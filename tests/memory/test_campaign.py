@@ -12,8 +12,8 @@ from crowd import Crowd, Full
 from kit.client import RequestFailed, b64, refusal, span, until
 from limited import MIB, Scenario
 
-SEED = int(os.environ["MEMORY_SEED"])
-ROUNDS = int(os.environ["MEMORY_ROUNDS"])
+SEED = int(os.environ.get("MEMORY_SEED", "1"))
+ROUNDS = int(os.environ.get("MEMORY_ROUNDS", "1"))
 WRITERS = 200
 # The kinds of clients that a member refuses.
 REFUSED_KINDS = ("watches", "websocket", "event_stream", "json_stream", "held_key", "grpc_stream", "grpc_client")

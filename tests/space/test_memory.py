@@ -7,9 +7,12 @@ import re
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pytest
 from kit.cgroup import MemoryGroup
 from kit.client import put_op, until
 from support import MIB, TXN_OPERATIONS_MAX, Member, Scenario, files_in
+
+pytestmark = pytest.mark.root
 
 TOO_SMALL = re.compile(r"the memory limit of (\d+) MiB is too small.* at least (\d+) MiB")
 CLIENTS = 4

@@ -1,4 +1,4 @@
-"""Tests clusters on small, crowded and late volumes. Must run in a mount namespace of its own."""
+"""Tests clusters on small, crowded and late volumes. `tests/conftest.py` enters a mount namespace for them."""
 
 import contextlib
 import itertools

@@ -5,12 +5,6 @@ import pytest
 from members import new_member
 
 
-@pytest.fixture
-def stack():
-    with contextlib.ExitStack() as stack:
-        yield stack
-
-
 @pytest.fixture(scope="module")
 def module_stack():
     with contextlib.ExitStack() as stack:

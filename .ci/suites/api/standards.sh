@@ -6,7 +6,7 @@ source "$(dirname "$0")/../../lib.sh"
 readonly TESTS=418 LISTENER_TESTS=14
 
 have chromium chromium && node_packages web tests/web/package.json &&
-    python_environment standards --requirement tests/standards/requirements.txt ||
+    test_environment ||
     skip "Chromium or the Python packages are not available here"
 have curl curl && have openssl openssl && have ip iproute2 && ETCD=$(.ci/fetch-etcd) ||
     skip "curl, openssl, ip or etcd is not available here"

@@ -9,7 +9,7 @@ export PYTEST_SECONDS_MAX=3600
 
 have chromium chromium && have curl curl && node_packages web tests/web/package.json &&
     unpacked_packages proxies nginx haproxy liblua5.3-0 libopentracing-c-wrapper0 libopentracing1 &&
-    python_environment web --requirement tests/web/requirements.txt ||
+    test_environment ||
     skip "Chromium, the proxies or the generators are not available here"
 have openssl openssl && ETCD=$(.ci/fetch-etcd) && etcd_tool etcdctl && etcd_tool etcdutl || skip "etcd is not available here"
 selection=(39 tests/web)
@@ -20,8 +20,6 @@ fi
 end_of_setup
 
 PATH="$PROXIES/usr/sbin:$(dirname "$PYTHON"):$TOOL_DIR/web/node_modules/.bin:$TOOL_DIR/bin:$PATH"
-LD_LIBRARY_PATH="$PROXIES/usr/lib/$(uname -m)-linux-gnu"
-export REVGATE ETCD LD_LIBRARY_PATH NODE_PATH="$TOOL_DIR/web/node_modules" PORT=0
-PYTHONPATH+=":$PWD/examples"
+export REVGATE ETCD PORT=0
 run_pytest "${selection[@]}" --basetemp "$WORK/tests" --tb short
 finish

@@ -16,7 +16,7 @@ check "the tests run on Python $version" grep -qF "Python $version." <("$PYTHON"
 check "pip installs the client" "$PYTHON" -m pip install --quiet --disable-pip-version-check --no-index --no-build-isolation \
     --target "$WORK/packages" clients/python/
 export REVGATE PORT=0 PATH="$TOOL_DIR/proxies/usr/sbin:$PATH"
-PYTHONPATH+=":$PWD/tests/web:$WORK/packages"
+PYTHONPATH+=":$WORK/packages"
 # Most tests wait for a TTL, so they run side by side.
 run_pytest "$TESTS" tests/clients/python --numprocesses 4 --basetemp "$WORK/tests" --tb short
 finish

@@ -5,7 +5,7 @@ source "$(dirname "$0")/../../lib.sh"
 
 readonly TESTS=40
 
-have curl curl && python_environment shapes --requirement tests/clients/shapes/requirements.txt || skip "curl or the Python packages are not available here"
+have curl curl && test_environment || skip "curl or the Python packages are not available here"
 end_of_setup
 
 # Vitastor requires these limits.

@@ -2,7 +2,7 @@
 # Tests `.ci/run` and lib.sh with sample suites: a run must not pass without checking what it claims to check.
 source "$(dirname "$0")/../../lib.sh"
 
-unset REVGATE REVGATE_CI_TEST REVGATE_CI_JOBS REVGATE_ALLOW_SKIPS REVGATE_CI_SECONDS
+unset REVGATE REVGATE_CI_ARGUMENTS REVGATE_CI_OWN_BUILD REVGATE_CI_JOBS REVGATE_ALLOW_SKIPS REVGATE_CI_SECONDS
 export REVGATE_CI_CACHE="$WORK/cache"
 readonly COPY="$WORK/repository"
 mkdir -p "$COPY/tests/etcd" "$WORK/bin"
@@ -101,9 +101,20 @@ check "too few tests fail" counts 1 "4 passed, 1 failed, 0 skipped" "run_cargo_t
 check "omitted tests are not counted" counts 0 "3 passed, 0 failed, 0 skipped" \
     "tests() { echo one >>\"\$REVGATE_TEST_OMITTED\"; $RESULTS; }; run_cargo_tests 2 tests; finish"
 check "a failure prints its command" repeats '.ci/run sample' 'check a false; finish'
-check "a failed test prints its own command" repeats 'REVGATE_CI_TEST=a::b .ci/run sample' \
+check "a failed test prints its own command" repeats '.ci/run sample -- --exact a::b' \
     'run_cargo_tests 1 echo test a::b ... FAILED; finish'
 SAMPLE_SEED=7 check "the command has the seed" repeats 'SAMPLE_SEED=7 .ci/run sample' 'check a false; finish'
+suite sample "check a test \"\${ARGUMENTS[1]} \${#ARGUMENTS[@]}\" = 'a or b 2'; finish"
+check "a suite gets the further arguments" ends_with 0 "2 passed, 0 failed, 0 skipped" sample -- -k 'a or b'
+check "arguments for several suites fail" ends_with 1 "the arguments after -- need one suite, but 2 are selected" sample format -- a
+check "arguments without an effect fail" ends_with 1 "the suite format takes no arguments" format -- a
+for name in format lint clippy; do suite "$name" 'check a true; finish'; done
+printf '#!/bin/sh\necho "flags=\x24RUSTFLAGS directory=\x24CARGO_BUILD_BUILD_DIR"\n' >"$WORK/bin/cargo"
+chmod +x "$WORK/bin/cargo"
+suite tests "check a test \"\$(PATH=$WORK/bin:\$PATH .ci/cargo test)\" = 'flags=${RUSTFLAGS:-} directory='; finish"
+check "quick uses the contributor's own build" ends_with 0 "5 passed, 0 failed, 0 skipped" quick
+check "other runs use the build of CI" ends_with 1 "1 passed, 1 failed, 0 skipped" tests
+rm "$WORK/bin/cargo"
 suite sample 'short_or_long true false | contains true; check a true; finish'
 check "a suite has two forms" ends_with 1 "2 passed, 1 failed, 0 skipped" sample sample:long
 check "a missing form fails" ends_with 1 "the suite format has only one form; run \`.ci/run format\`" format:long

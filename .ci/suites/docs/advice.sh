@@ -3,7 +3,7 @@
 # tests/advice/README.md lists them.
 source "$(dirname "$0")/../../lib.sh"
 
-have openssl openssl && python_environment advice --requirement tests/kit/requirements.txt ||
+have openssl openssl && test_environment ||
     skip "openssl or pytest is not available here"
 ETCD=$(.ci/fetch-etcd) && etcd_tool etcdctl && etcd_tool etcdutl || skip "etcd is not available here"
 end_of_setup

@@ -2,7 +2,7 @@
 # Runs the recipes in docs/recipes.md. curl imitates the OpenTelemetry Collector and External Secrets.
 source "$(dirname "$0")/../../lib.sh"
 
-have curl curl && python_environment recipes PyYAML==6.0.3 || skip "curl or python3 with PyYAML is not available here"
+have curl curl && test_environment || skip "curl or python3 with PyYAML is not available here"
 PATH="$(dirname "$PYTHON"):$PATH"
 
 PROGRAM_PID=

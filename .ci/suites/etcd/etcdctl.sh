@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Runs etcd's own end-to-end tests, the packages `common` and `e2e`, through a plain link named etcd. tests/etcd/excluded.txt
 # lists the exceptions with reasons. The short form runs a test of each area, with one configuration of the cluster.
-#   .ci/suites/etcd/etcdctl.sh PACKAGE/TEST...                runs only these tests
-#   REVGATE="$(.ci/fetch-etcd)" .ci/suites/etcd/etcdctl.sh    runs them against a real etcd
+#   .ci/run etcdctl -- PACKAGE/TEST...             runs only these tests
+#   REVGATE="$(.ci/fetch-etcd)" .ci/run etcdctl    runs them against a real etcd
 source "$(dirname "$0")/../../lib.sh"
 
 readonly BUILD="$TOOL_DIR/etcd-tests" EXCLUDED=tests/etcd/excluded.txt
@@ -51,9 +51,8 @@ export -f run_test
 export BUILD WORK UNSHARE MINIMAL
 
 for package in e2e common; do "$BUILD/$package.test" -test.list . | sed -n "s|^Test|$package/&|p"; done >"$WORK/all"
-if [ -n "${REVGATE_CI_TEST:-}" ]; then set -- "$REVGATE_CI_TEST"; fi
-if [ $# -gt 0 ]; then
-    printf '%s\n' "$@" >"$WORK/selected"
+if has_arguments; then
+    printf '%s\n' "${ARGUMENTS[@]}" >"$WORK/selected"
 else
     grep -vxEf <(grep -v '/.*/' "$WORK/excluded") "$WORK/all" | grep -E "$(short_or_long "$SHORT" .)" >"$WORK/selected"
 fi
@@ -63,7 +62,7 @@ run_tests() { xargs -r -P "$1" -I{} bash -c 'run_test {}'; }
     sed '/WatchDelay/d' "$WORK/selected" | run_tests "$(short_or_long 2 4)"
     sed '/WatchDelay/!d' "$WORK/selected" | run_tests 1
 } | tee "$WORK/results"
-while read -r test; do print_repeat "REVGATE_CI_TEST=$test"; done < <(sed -nE 's/^FAILED: ([^,]*),.*/\1/p' "$WORK/results")
+while read -r test; do print_repeat_of "$test"; done < <(sed -nE 's/^FAILED: ([^,]*),.*/\1/p' "$WORK/results")
 for class in intended internals; do
     echo "left out as $class: $(grep -cxEf <(awk -v class="$class:" '$2 == class { print $1 }' "$EXCLUDED") "$WORK/all") whole tests"
 done

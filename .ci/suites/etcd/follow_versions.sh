@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Runs the scenarios that are too slow for the suite `follow`, and its central ones against older versions of etcd.
-# FOLLOW_VERSIONS selects the versions, with `current` for the slow scenarios. FOLLOW_SCENARIOS is as in `follow`.
+# FOLLOW_VERSIONS selects the versions, with `current` for the slow scenarios.
 source "$(dirname "$0")/../../lib.sh"
 
-python_environment follow --requirement tests/kit/requirements.txt || skip "pytest is not available here"
+test_environment || skip "pytest is not available here"
 have openssl openssl && etcd_tool etcdctl ||
     skip "openssl or etcdctl is not available here"
 export REVGATE PATH="$TOOL_DIR/bin:$PATH"
@@ -21,6 +21,6 @@ for version in "${versions[@]}"; do
     kind=central selection=(tests/follow -m central)
     if [ "$version" = current ]; then kind=extended selection=(tests/follow/extended_*.py); fi
     ETCD="${programs[$version]}" check "the $kind scenarios pass with etcd ($version)" \
-        run_scenarios FOLLOW_SCENARIOS "FOLLOW_VERSIONS=$version" "${selection[@]}" --numprocesses 2 --dist worksteal
+        run_scenarios "FOLLOW_VERSIONS=$version" "${selection[@]}" --numprocesses 2 --dist worksteal
 done
 finish

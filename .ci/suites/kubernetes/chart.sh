@@ -6,7 +6,7 @@ source "$(dirname "$0")/../../lib.sh"
 readonly TESTS=266
 readonly WORKERS=(--numprocesses 2 --dist loadfile --max-worker-restart 0)
 
-have curl curl && have openssl openssl && python_environment chart --requirement tests/chart/requirements.txt || skip "curl, openssl or the Python packages are not available here"
+have curl curl && have openssl openssl && test_environment || skip "curl, openssl or the Python packages are not available here"
 conda_tool helm kubernetes-helm=4.2.0 || skip "Helm is not available here"
 conda_tool minio minio-server=2025.01.20 || skip "MinIO is not available here"
 have promtool prometheus || skipped "chart: promtool is not available here, so the rendered rules were not tested"
@@ -18,6 +18,6 @@ PORT=0
 if command -v promtool >/dev/null; then
     run_pytest "$TESTS" "${WORKERS[@]}" tests/chart
 else
-    run_pytest "$((TESTS - 1))" "${WORKERS[@]}" tests/chart --deselect tests/chart/test_rendered.py::test_rules_select_only_this_release
+    run_pytest "$((TESTS - 1))" "${WORKERS[@]}" tests/chart --deselect chart/test_rendered.py::test_rules_select_only_this_release
 fi
 finish

@@ -10,7 +10,7 @@ export PYTEST_SECONDS_MAX=3600
 have ip iproute2 && have iptables iptables && have curl curl && have openssl openssl && have jq jq &&
     unpacked_packages container-runtime containerd runc containernetworking-plugins busybox-static &&
     unpacked_packages proxies nginx haproxy liblua5.3-0 libopentracing-c-wrapper0 libopentracing1 &&
-    python_environment kubernetes --requirement tests/kubernetes/requirements.txt ||
+    test_environment ||
     skip "the Debian or Python packages are not available here"
 conda_tool kubelet kubernetes-server=1.34.3 && conda_tool kubectl kubernetes-client=1.34.3 &&
     conda_tool helm kubernetes-helm=4.2.0 && conda_tool coredns coredns=1.8.4 &&

@@ -9,7 +9,7 @@ readonly UNSHARE=(unshare --net --mount --pid --kill-child --mount-proc)
 if [ -z "${SUITE_IS_ISOLATED:-}" ]; then
     "${UNSHARE[@]}" true || skip "namespaces are not available here"
     have ip iproute2 && have curl curl && have openssl openssl &&
-        have jq jq && python_environment kubernetes --requirement tests/kubernetes/requirements.txt ||
+        have jq jq && test_environment ||
         skip "the Debian or Python packages are not available here"
     conda_tool kube-apiserver kubernetes-server=1.34.3 && conda_tool kubectl kubernetes-client=1.34.3 ||
         skip "Kubernetes cannot be installed with micromamba here"

@@ -12,7 +12,7 @@ export PYTEST_SECONDS_MAX=7200
 have ip iproute2 && have iptables iptables && have curl curl && have openssl openssl &&
     unpacked_packages container-runtime containerd runc containernetworking-plugins busybox-static &&
     unpacked_packages nginx nginx &&
-    python_environment kubernetes --requirement tests/kubernetes/requirements.txt ||
+    test_environment ||
     skip "the Debian or Python packages are not available here"
 conda_tool kubelet kubernetes-server=1.34.3 && conda_tool kubectl kubernetes-client=1.34.3 &&
     conda_tool helm kubernetes-helm=4.2.0 && conda_tool coredns coredns=1.8.4 || skip "Kubernetes is not available here"

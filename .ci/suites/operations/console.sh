@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Tests the web console: its types, its pure modules, and scenarios in a headless Chromium.
 # Without REVGATE_CI_LONG, the short form runs only the scenarios that are defined with `centralScenario`.
+# `.ci/run console -- PATTERN` runs only the scenarios whose names match, central or not.
 #
-#   CONSOLE_TESTS=PATTERN   runs only the scenarios whose names match, central or not
 #   CONSOLE_PICTURES=DIR    writes the pictures to this directory, such as docs/console, instead of target/ci/console/pictures
 #   CONSOLE_ALL_PICTURES=1  takes each picture in both widths and both colour schemes
 #   CONSOLE_TIMEOUT_MS=N    limits each wait to this time instead of 120 s
@@ -26,7 +26,7 @@ run_tests() {
 print_repeat_commands() {
     local name
     while read -r name; do
-        print_repeat "CONSOLE_TESTS='${name//[^[:alnum:] ,-]/.}'"
+        print_repeat_of "'${name//[^[:alnum:] ,-]/.}'"
     done < <(sed -nE 's|^not ok [0-9]+ - ([^/])|\1|p' "$WORK/report")
 }
 
@@ -50,7 +50,7 @@ export REVGATE NODE_PATH="$modules/node_modules" TMPDIR="$WORK" CONSOLE_PICTURES
 check "the types are correct" check_types
 run_tests modules.test.js
 if command -v chromium >/dev/null; then
-    CHROMIUM=$(command -v chromium) run_tests browser.test.js --test-name-pattern="${CONSOLE_TESTS:-.}"
+    CHROMIUM=$(command -v chromium) run_tests browser.test.js --test-name-pattern="${ARGUMENTS[*]:-.}"
     print_repeat_commands
 fi
 finish

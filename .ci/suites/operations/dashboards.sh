@@ -22,7 +22,7 @@ build_prometheus_3() {
         go -C "$PROMETHEUS_3" build -tags remove_all_sd -o bin/ "${packages[@]}"
 }
 
-have curl curl && have cc gcc && python_environment dashboards --requirement tests/dashboards/requirements.txt ||
+have curl curl && have cc gcc && test_environment ||
     skip "curl, a C compiler, Python or PyYAML is not available here"
 have promtool prometheus || skipped "dashboards: promtool is not available here, so the rules were not tested"
 if [ -n "${REVGATE_CI_LONG:-}" ]; then

@@ -5,27 +5,25 @@
 # TMPDIR if they fail. The scenario test_clients installs the clients, and runs the applications through them in Python, Node.js and
 # Chromium, and in asyncio with random cancellations, partly through nginx.
 # APPLICATIONS_CLIENTS names another directory than clients/, such as a copy with a planted defect.
-# APPLICATIONS_SCENARIOS runs only the scenarios whose name contains one of its words.
 # APPLICATIONS_SEED selects the faults, and APPLICATIONS_OPERATIONS sets the operations of each application.
 # APPLICATIONS_AGED=N begins with N deleted keys in the queue and in one lock.
 # APPLICATIONS_LEVEL_8=1 uses only the calls of feature level 8, so that REVGATE can be an older release.
 source "$(dirname "$0")/../../lib.sh"
 
-python_environment applications --requirement tests/applications/requirements.txt || skip "pytest is not available here"
+test_environment || skip "pytest is not available here"
 have chromium chromium && have node nodejs && have npm npm || skip "Chromium or Node.js is not available here"
 ETCD=$(.ci/fetch-etcd) && etcd_tool etcdutl || skip "etcd is not available here"
 unpacked_packages proxies nginx haproxy liblua5.3-0 libopentracing-c-wrapper0 libopentracing1 || skip "nginx is not available here"
 build_release "$LEVEL_8_RELEASE"
 end_of_setup
 
-APPLICATIONS_OPERATIONS=${APPLICATIONS_OPERATIONS:-$(short_or_long 500 250000)}
 export REVGATE ETCD ETCDUTL="$TOOL_DIR/bin/etcdutl" RELEASE="$TOOL_DIR/bin/revgate-$LEVEL_8_RELEASE"
-export PATH="$TOOL_DIR/proxies/usr/sbin:$PATH" PYTHONPATH="$PYTHONPATH:$PWD/tests/web"
-export APPLICATIONS_OPERATIONS APPLICATIONS_SEED=${APPLICATIONS_SEED:-0}
+export PATH="$TOOL_DIR/proxies/usr/sbin:$PATH"
+export APPLICATIONS_SEED=${APPLICATIONS_SEED:-0}
 
 # The short scenarios mostly wait, so each file has its own process. The long form measures CPU time, and runs them in turn.
 options=(--numprocesses 4 --dist loadfile)
 if [ -n "${REVGATE_CI_LONG:-}" ]; then options=(--capture no); fi
-check "the scenarios pass" run_scenarios APPLICATIONS_SCENARIOS "APPLICATIONS_SEED=$APPLICATIONS_SEED" tests/applications \
+check "the scenarios pass" run_scenarios "APPLICATIONS_SEED=$APPLICATIONS_SEED" tests/applications \
     -o tmp_path_retention_policy=failed "${options[@]}"
 finish

@@ -22,7 +22,7 @@ fi
 run_cargo_tests 30 "${namespace[@]}" .ci/cargo test --locked --test it cluster:: -- --ignored --show-output \
     --test-threads 2 --skip upgrade:: "${excluded[@]}"
 
-if [ "${#excluded[@]}" -eq 0 ] && [ -z "${REVGATE_CI_TEST:-}" ]; then
+if [ "${#excluded[@]}" -eq 0 ] && ! has_arguments; then
     for size in 3 5; do
         check "porcupine accepts the history of $size members" "$TOOL_DIR/bin/porcupine" "$REVGATE_CLUSTER_HISTORIES/$size.json"
     done

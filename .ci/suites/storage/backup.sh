@@ -2,10 +2,10 @@
 # Tests the continuous backup against MinIO and a directory. A campaign kills leaders and makes the bucket fail during
 # random writes, and compares restores with a model. The files of a failed campaign stay in TMPDIR.
 # BACKUP_SEED runs only the campaign: BACKUP_ROUNDS sets its length, and BACKUP_RESTORES the number of restores.
-# BACKUP_SCENARIOS runs only the scenarios whose name contains one of its words.
+# With arguments for pytest, the suite runs only scenarios.
 source "$(dirname "$0")/../../lib.sh"
 
-python_environment backup --requirement tests/kit/requirements.txt || skip "pytest is not available here"
+test_environment || skip "pytest is not available here"
 have age age && have zstd zstd && have faketime faketime && have openssl openssl &&
     etcd_tool etcdutl || skip "age, zstd, faketime, openssl or etcdutl is not available here"
 conda_tool minio minio-server=2025.01.20 || skip "MinIO is not available here"
@@ -18,11 +18,11 @@ if [ -n "${REVGATE_CI_LONG:-}" ]; then rounds=2 restores=40; fi
 # Both parts mostly wait for uploads, so they run at the same time, and each class of scenarios has its own process.
 classes=$(cat tests/backup/test_*.py | grep -c '^class ')
 scenarios=
-if [ -n "${BACKUP_SCENARIOS:-}" ] || [ -z "${BACKUP_SEED:-}" ]; then
-    run_scenarios BACKUP_SCENARIOS "" tests/backup --numprocesses "$classes" --dist loadscope >"$WORK/scenarios" 2>&1 &
+if has_arguments || [ -z "${BACKUP_SEED:-}" ]; then
+    run_scenarios "" tests/backup --numprocesses "$classes" --dist loadscope >"$WORK/scenarios" 2>&1 &
     scenarios=$!
 fi
-if [ -n "${BACKUP_SEED:-}" ] || [ -z "${BACKUP_SCENARIOS:-}" ]; then
+if [ -n "${BACKUP_SEED:-}" ] || ! has_arguments; then
     check "restores equal the model" python3 tests/backup/campaign.py \
         --seed "${BACKUP_SEED:-0}" --rounds "${BACKUP_ROUNDS:-$rounds}" --restores "${BACKUP_RESTORES:-$restores}"
 fi

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Damages the data file or the log of members while clients read and write. No response may be wrong, no damage may stay
 # unnoticed, and each cluster with an intact majority must heal by itself. The files of failed seeds stay in TMPDIR.
-# DAMAGE_SEEDS selects the seeds, such as 0-999 or 3,17, or 0+1+4 for one cluster that gets three damages in turn.
+# `.ci/run damage -- --seeds SEEDS` selects the seeds, such as 0-999 or 3,17, or 0+1+4 for one cluster that gets three damages in turn.
 # DAMAGE_JOBS sets the number of parallel clusters.
 source "$(dirname "$0")/../../lib.sh"
 
@@ -15,5 +15,5 @@ if [ -n "${REVGATE_CI_LONG:-}" ]; then seeds=0-71,0+1+4+5,24+25+28+29,64+65+68+6
 check "the checks flag wrong responses, remaining damage and other exits" \
     python3 -m unittest discover --start-directory tests/damage
 check "no response is wrong, no damage stays unnoticed, and the clusters heal" \
-    python3 tests/damage/campaign.py "$REVGATE" --seeds "${DAMAGE_SEEDS:-$seeds}" --jobs "${DAMAGE_JOBS:-2}"
+    python3 tests/damage/campaign.py "$REVGATE" --seeds "$seeds" --jobs "${DAMAGE_JOBS:-2}" "${ARGUMENTS[@]}"
 finish

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Tests the account of memory against the kernel's figures, and members at their memory limit. MEMORY_SCENARIOS runs only the
-# scenarios whose name contains one of its words. MEMORY_SEED and MEMORY_ROUNDS select the campaign, which the long form extends.
+# Tests the account of memory against the kernel's figures, and members at their memory limit.
+# MEMORY_SEED and MEMORY_ROUNDS select the campaign, which the long form extends.
 source "$(dirname "$0")/../../lib.sh"
 
-python_environment memory --requirement tests/kit/requirements.txt || skip "pytest is not available here"
+test_environment || skip "pytest is not available here"
 end_of_setup
 "$PYTHON" tests/kit/cgroup.py || skip "no memory cgroup can be created here"
 ulimit -n 16384 || skip "16,384 open files are not allowed here"
@@ -12,6 +12,6 @@ export REVGATE PYTHON MEMORY_SEED=${MEMORY_SEED:-1} MEMORY_ROUNDS=${MEMORY_ROUND
 # Files in a tmpfs would count as memory of the member that writes them.
 if [ "$(stat --file-system --format %T "$WORK")" = tmpfs ]; then export TMPDIR=/var/tmp; fi
 
-check "the scenarios pass" run_scenarios MEMORY_SCENARIOS "MEMORY_SEED=$MEMORY_SEED MEMORY_ROUNDS=$MEMORY_ROUNDS" \
+check "the scenarios pass" run_scenarios "MEMORY_SEED=$MEMORY_SEED MEMORY_ROUNDS=$MEMORY_ROUNDS" \
     tests/memory --numprocesses 2
 finish

@@ -11,18 +11,6 @@ typing.Self = typing.Any
 
 from faults import Proxy  # noqa: E402
 from kit.relay import Relay  # noqa: E402
-from servers import Cluster  # noqa: E402
-
-
-@pytest.fixture
-def stack():
-    with contextlib.ExitStack() as stack:
-        yield stack
-
-
-@pytest.fixture
-def start(stack, tmp_path_factory):
-    return lambda *flags, size=1: Cluster(stack, tmp_path_factory.mktemp("cluster"), size, flags)
 
 
 @pytest.fixture
