@@ -75,8 +75,9 @@ fn no_response_of_a_proxy_ends_a_command_or_goes_unreported() {
         (401, "", "status 401"),
         (302, "", "status 302"),
         (502, "Bad Gateway", "status 502"),
-        (200, "<html></html>", "expected value"),
-        (200, "{}", "no result"),
+        // A watch decodes only complete lines.
+        (200, "<html></html>\n", "expected value"),
+        (200, "{}\n", "no result"),
         (200, "", "before it began"),
     ]) {
         proxy.respond(Some((status, body)));

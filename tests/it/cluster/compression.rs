@@ -17,9 +17,12 @@ fn pod(number: usize) -> String {
         .collect()
 }
 
+fn id(cluster: &Cluster, member: usize) -> u64 {
+    cluster.status(member)["header"]["member_id"].as_str().unwrap().parse().unwrap()
+}
+
 fn sent_bytes(cluster: &Cluster, from: usize, to: usize) -> f64 {
-    let id: u64 = cluster.status(to)["header"]["member_id"].as_str().unwrap().parse().unwrap();
-    cluster.client(from).metric(&format!(r#"etcd_network_peer_sent_bytes_total{{To="{id:x}"}}"#))
+    cluster.client(from).metric(&format!(r#"etcd_network_peer_sent_bytes_total{{To="{:x}"}}"#, id(cluster, to)))
 }
 
 #[test]
@@ -39,8 +42,11 @@ fn writes_and_snapshots_travel_compressed_and_a_new_member_reads_its_file_once()
     fs::remove_dir_all(cluster.data_dir(other)).unwrap();
     cluster.start_all();
     cluster.wait_for_output(other, "installed a snapshot");
-    let (output, share) = (cluster.members[&other].output(), sent_bytes(&cluster, leader, other) / value_bytes);
-    assert!(output.contains("receiving a snapshot") && output.contains("is_read_again=false"), "{output}");
+    let output = cluster.members[&other].output();
+    assert!(output.contains("receiving a snapshot") && output.contains(r#""is_read_again":false"#), "{output}");
+    // The leader's counter also has the entries that it has offered to the member during its start.
+    let received = format!(r#"etcd_network_peer_received_bytes_total{{From="{:x}"}}"#, id(&cluster, leader));
+    let share = cluster.client(other).metric(&received) / value_bytes;
     assert!((0.1..0.35).contains(&share), "{share}");
 
     let secret = base64(noise(20_000));
