@@ -18,7 +18,7 @@ from pages import ROOT, SHELLS, blocks, files, inline_code, simple_commands
 PROGRAMS = set(
     """age-keygen base64 bash bbolt cargo cat cd cp curl date docker echo etcd etcdctl etcdutl export git go grep head
     helm java journalctl jq k3s kill kubeadm kubectl mkdir mv node opa openssl otelcol pip pngquant printf pytest
-    python3 revgate rm sleep sort systemctl terraform uvicorn wait xargs""".split()
+    python3 revgate rm sleep sort source systemctl terraform uvicorn wait xargs""".split()
 )
 # Flags of other programs that the manual names without their program.
 FOREIGN_FLAGS = set(
@@ -79,7 +79,8 @@ class Checker:
         return {"--list", "--help", *listing.replace(": ", " ").split()}
 
     def ci_errors(self, words):
-        unknown = [word for word in words if word not in self.ci_names and not PLACEHOLDER.fullmatch(word)]
+        names = words[: words.index("--")] if "--" in words else words
+        unknown = [word for word in names if word not in self.ci_names and not PLACEHOLDER.fullmatch(word)]
         return [f"unknown suite or group: {word}" for word in unknown]
 
     def chart_has(self, key):

@@ -167,6 +167,7 @@ class Checks(unittest.TestCase):
             ("Set `%s`.", "--plain-http=false", "--plain=false", "unknown flag"),
             ("Use `get %s 60s`.", "--wait", "--ttl", "unknown flag"),
             ("`.ci/run quick %s`", "manual", "handbook", "unknown suite"),
+            ("`.ci/run %s -- -k quota`", "space", "room", "unknown suite"),
             (shell("helm upgrade kv charts/revgate --set %s=1"), "backup.keep", "backup.kept", "unknown value"),
             ("`--set config.settings.%s=1`", "max-wals", "max-logs", "unknown value"),
             (shell("cargo bench --bench %s"), "gateway", "door", "unknown target"),
