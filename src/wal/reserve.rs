@@ -1,6 +1,6 @@
 //! A view of the disk space that is reserved for the log.
 
-use std::sync::Arc;
+use std::{panic::UnwindSafe, sync::Arc};
 
 use crate::space::SpaceAccount;
 
@@ -10,6 +10,9 @@ use crate::space::SpaceAccount;
 /// reserved, callers must keep the rest of the current one for commands that free space.
 #[derive(Debug)]
 pub struct Reserve(pub(super) Arc<SpaceAccount>);
+
+// Released versions of this type have the trait.
+impl UnwindSafe for Reserve {}
 
 impl Reserve {
     /// Returns the error from reserving the next segment if the disk is full, else `None`.

@@ -10,6 +10,7 @@
 use std::{
     io,
     num::NonZero,
+    panic::{RefUnwindSafe, UnwindSafe},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -32,6 +33,10 @@ pub struct Workers {
     runtimes: Vec<Runtime>,
     pool: WorkerPool,
 }
+
+// Released versions of this type have both traits.
+impl UnwindSafe for Workers {}
+impl RefUnwindSafe for Workers {}
 
 /// The worker threads that connections are assigned to. Cheap to clone.
 #[derive(Clone, Debug)]
