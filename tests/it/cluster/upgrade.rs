@@ -89,13 +89,23 @@ fn a_hold_outlasts_a_restart_and_ends_with_a_command_that_says_so() {
 #[ignore = "needs a released program: .ci/run upgrade"]
 fn an_upgraded_store_is_refused_by_its_feature_level_even_after_a_kill() {
     let mut cluster = Cluster::start(1, &["--backend-batch-interval=60s"]);
-    cluster.put(0, "key", &"compressible".repeat(1_000));
+    let value = "compressible".repeat(1_000);
+    cluster.put(0, "key", &value);
     cluster.kill(0);
     cluster.program = Some(released());
     cluster.spawn(0);
     cluster.wait_for_output(0, "failed to start");
     let output = cluster.members[&0].output();
-    assert!(output.contains("install the newer version again"), "{output}");
+    // The release with feature level 1 decodes the log before it checks the level.
+    let is_first_release = released().to_string_lossy().ends_with("bb319e8");
+    let reason = if is_first_release { "failed to decode" } else { "install the newer version again" };
+    assert!(output.contains(reason), "{output}");
+
+    wait_until("the end", WAIT_MAX, || cluster.members.get_mut(&0).unwrap().exit_status());
+    cluster.members.remove(&0);
+    cluster.program = None;
+    cluster.start_all();
+    assert_eq!(cluster.get(0, "key"), value);
 }
 
 #[test]
