@@ -18,6 +18,7 @@ async function setUp([source, endpoints, options]) {
   Object.assign(globalThis, { Client, client: new Client(endpoints, options), outcome, increment });
 }
 
+// Playwright 1.65 and later send a command that Firefox 157 does not know, so package.json has an older version.
 function launch() {
   if (!process.env.FIREFOX) return chromium.launch({ executablePath: "/usr/bin/chromium" });
   return firefox.launch({ channel: "moz-firefox", executablePath: process.env.FIREFOX });
@@ -134,7 +135,9 @@ test("in a browser", async (suite) => {
     await run(`void (held = await client.hold("app/k", "one", { ttl: 2 }))`);
     // After these failures, Chromium delays each handshake of the page by 1 to 5 s, for minutes.
     const fail = `new Promise((resolve) => (new WebSocket("ws://" + location.host + "/none").onclose = resolve))`;
-    await run(`void (await Promise.all(Array.from({ length: 150 }, () => ${fail})))`);
+    // Firefox opens one socket at a time, and waits longer after each failure. 150 failures would take two hours.
+    const failures = process.env.FIREFOX ? 4 : 150;
+    await run(`void (await Promise.all(Array.from({ length: ${failures} }, () => ${fail})))`);
     await direct.delete("app/k");
     await until(async () => (await valueIn("app/k")) === "one");
     await run(`held.set("two")`);
