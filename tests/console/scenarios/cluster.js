@@ -1,6 +1,7 @@
 // The Cluster screen, and Health in a cluster.
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
+import { randomBytes } from "node:crypto";
 import { readFileSync, writeFileSync } from "node:fs";
 import { centralScenario, scenario } from "../harness.js";
 import { until } from "../member.js";
@@ -46,7 +47,8 @@ scenario("pictures of Cluster with a dead member and without a quorum", options,
 
 scenario("pictures of Cluster during a repair", options, async ({ member, peers, open }) => {
   const damaged = peers[1];
-  await member.fill(8000, i => [`app/${i}`, "x".repeat(1000)]);
+  // Random values keep the compressed snapshot larger than what the proxy passes.
+  await member.fill(8000, i => [`app/${i}`, randomBytes(1000).toString("latin1")]);
   await member.put("balance", "balance=1000");
   await changeBalance(damaged);
   damaged.proxy.holdAfter(5 << 20);
