@@ -117,7 +117,7 @@ groups:
           severity: warning
         annotations:
           summary: Writes to revgate are not committed.
-          description: "{{ $value | humanize }} proposals per second fail on {{ $labels.instance }}."
+          description: "{{ $value | printf \"%.2f\" }} proposals per second fail on {{ $labels.instance }}."
           runbook_url: grafana/runbook.md#revgateproposalsfail
       - alert: RevgateFsyncSlow
         expr: |
@@ -385,7 +385,7 @@ groups:
           severity: warning
         annotations:
           summary: revgate closes watch streams of unresponsive clients.
-          description: "{{ $labels.instance }} closes {{ $value | humanize }} watch streams per second because clients do not read or respond, or because of errors."
+          description: "{{ $labels.instance }} closes {{ $value | printf \"%.2f\" }} watch streams per second because clients do not read or respond, or because of errors."
           runbook_url: grafana/runbook.md#revgatewatchstreamsclosed
       - alert: RevgateFileDescriptorsLow
         expr: |

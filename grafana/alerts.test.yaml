@@ -305,7 +305,7 @@ tests:
               instance: revgate-0
             exp_annotations:
               summary: Writes to revgate are not committed.
-              description: "1 proposals per second fail on revgate-0."
+              description: "1.00 proposals per second fail on revgate-0."
               runbook_url: grafana/runbook.md#revgateproposalsfail
   - name: 'RevgateProposalsFail ignores a few failures'
     interval: 1m
@@ -1206,7 +1206,7 @@ tests:
               instance: revgate-0
             exp_annotations:
               summary: revgate closes watch streams of unresponsive clients.
-              description: "revgate-0 closes 1 watch streams per second because clients do not read or respond, or because of errors."
+              description: "revgate-0 closes 1.00 watch streams per second because clients do not read or respond, or because of errors."
               runbook_url: grafana/runbook.md#revgatewatchstreamsclosed
   - name: 'RevgateWatchStreamsClosed ignores streams that clients close'
     interval: 1m
