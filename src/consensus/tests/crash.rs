@@ -164,20 +164,27 @@ async fn propose_all(member: &Member, disk: &SimDisk) -> Result<(), String> {
     for group in 0..GROUPS {
         let first = disk.expected_steps().next_step();
         let steps: Vec<u64> = (first..first + 1 + group % 3).collect();
-        steps.iter().for_each(|step| disk.begin(*step));
-        // `join_all` polls in order, so each request is in the queue before the next one is created.
-        let outcomes = join_all(steps.iter().map(|step| member.propose(request(*step)))).await;
-        let mut failure = Ok(());
-        for (step, outcome) in steps.iter().zip(outcomes) {
-            match outcome {
-                Ok(()) => disk.done(*step),
-                Err(error) => failure = failure.and(Err(error)),
-            }
+        // A full disk refuses puts but accepts deletions, so a deletion waits for the steps before it.
+        for steps in steps.chunk_by(|_, next| !matches!(request(*next), Request::DeleteRange(_))) {
+            propose_together(member, disk, steps).await?;
         }
-        failure?;
         member.maintain(group).await?;
     }
     Ok(())
+}
+
+async fn propose_together(member: &Member, disk: &SimDisk, steps: &[u64]) -> Result<(), String> {
+    steps.iter().for_each(|step| disk.begin(*step));
+    // `join_all` polls in order, so each request is in the queue before the next one is created.
+    let outcomes = join_all(steps.iter().map(|step| member.propose(request(*step)))).await;
+    let mut failure = Ok(());
+    for (step, outcome) in steps.iter().zip(outcomes) {
+        match outcome {
+            Ok(()) => disk.done(*step),
+            Err(error) => failure = failure.and(Err(error)),
+        }
+    }
+    failure
 }
 
 fn check(state: &CrashState<'_>) -> Result<(), String> {
