@@ -12,6 +12,7 @@ from kit.launcher import HOST, WAIT_SECONDS_MAX
 DATA, HEADERS, RST_STREAM, SETTINGS, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 7, 8
 END_STREAM, END_HEADERS = 1, 4
 SOCKET_KEY = b64(16 * "a")
+EMPTY_PONG = b"\x8a\x80\0\0\0\0"
 UPGRADE = f"Connection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: {SOCKET_KEY}"
 
 
@@ -202,6 +203,11 @@ class Crowd:
 
     def socket_waiter(self):
         self._ask(request("GET", "/lock/busy?hold&ttl=600", header=UPGRADE), b" 101 ").sendall(socket_frame(b"me"))
+
+    def send_pongs(self):
+        """Keeps a crowd of WebSockets alive, because a member closes a waiting socket that stays silent."""
+        for client in self.sockets:
+            client.sendall(EMPTY_PONG)
 
     def grpc_waiter(self):
         connection = self._share("waiters", 500, lambda: Http2(self._connect()))

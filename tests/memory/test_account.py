@@ -85,6 +85,8 @@ class Account(Scenario):
         crowd, waiters = self.crowd(member.port), 0
 
         def all_wait():
+            if kind == "socket_waiter":
+                crowd.send_pongs()
             return member.metric("etcd_debugging_mvcc_watch_stream_total") == waiters
 
         def grow(count):
