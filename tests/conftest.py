@@ -82,9 +82,11 @@ def prepare(folder):
     if folder == TESTS / "space":
         from kit.namespace import enter_mount_namespace
 
-        # Without user namespaces, only the tests that mount a volume fail.
-        with contextlib.suppress(OSError):
+        try:
             enter_mount_namespace()
+        except OSError as error:
+            # The other tests of this folder can still run.
+            print(f"cannot enter a mount namespace ({error}), so test_volumes.py needs root", file=sys.stderr)
 
 
 def pytest_report_header():
