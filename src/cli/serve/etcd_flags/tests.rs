@@ -25,6 +25,11 @@ fn listed(prefix: &str, names: &str) -> String {
     names.split_whitespace().map(|name| format!("`{prefix}{name}`")).collect::<Vec<_>>().join(", ")
 }
 
+/// Formats the list item of flags or feature gates without an effect.
+fn ignored(names: &str, reason: &str) -> String {
+    wrapped(&format!("- {names}: ignored, because {reason}."))
+}
+
 fn generated() -> String {
     let [mut works, mut refused, mut harmless] = [const { String::new() }; 3];
     for (class, names) in FLAGS {
@@ -36,11 +41,11 @@ fn generated() -> String {
             Class::RefusedAtFirstStart(advice) => {
                 refused += &wrapped(&format!("- {names} (at the first start): {advice}."));
             }
-            Class::Harmless(reason) => harmless += &wrapped(&format!("- {names}: {reason}.")),
+            Class::Harmless(reason) => harmless += &ignored(&names, reason),
             Class::FeatureGates => harmless += &format!("- {names}: see [below](#feature-gates).\n"),
         }
     }
-    let gates = FEATURE_GATES.map(|(names, reason)| wrapped(&format!("- {}: {reason}.", listed("", names)))).concat();
+    let gates = FEATURE_GATES.map(|(names, reason)| ignored(&listed("", names), reason)).concat();
     [("Works", works), ("Refused", refused), ("Harmless", harmless), ("Feature gates", gates)]
         .map(|(heading, text)| format!("\n### {heading}\n\n{text}"))
         .concat()
