@@ -277,7 +277,7 @@ metrics! {
     );
     watch_delayed_writes: IntCounter = counter(
         "revgate_watch_delayed_writes_total",
-        "Writes that had to take turns, because the member delivered events too late."
+        "Writes that had to wait, because the member was behind in delivering events."
     );
     watch_disconnects: IntCounterVec =
         counter_vec("revgate_watch_disconnects_total", "Ended watch streams, by reason.", &["reason"]);
@@ -288,7 +288,7 @@ metrics! {
     );
     certificate_expiry: IntGaugeVec = gauge_vec(
         "revgate_certificate_expiry_timestamp_seconds",
-        "Unix time at which a certificate in use, or a CA that has signed it, expires.", &["certificate"]
+        "Unix time of the expiry of a certificate in use, or of the CA that has signed it.", &["certificate"]
     );
     scrub_interval: IntGauge =
         gauge("revgate_scrub_interval_seconds", "Configured time between two scrubs; 0 if the member does not scrub.");
@@ -335,16 +335,16 @@ metrics! {
     );
     repairing: IntGauge = gauge("revgate_repairing", "1 from the start of a repair until the member votes again.");
     recent_repairs: IntGauge =
-        gauge("revgate_recent_repairs", "Repairs of this member in a row, each within a week of the one before.");
+        gauge("revgate_recent_repairs", "Repairs of this member since its last week without a repair.");
     clock_lead: GaugeVec = float_gauge_vec(
         "revgate_clock_lead_seconds",
-        "Time by which the clock of this member is certainly ahead of another member's or the bucket's.", &["clock"]
+        "Least time by which this member's clock is ahead of the clock of another member or the bucket.", &["clock"]
     );
     backup_enabled: IntGauge = gauge("revgate_backup_enabled", "1 if this member has a URL for the continuous backup.");
     backup_uploading: IntGauge = gauge("revgate_backup_uploading", "1 while this member is responsible for the backup.");
     backup_lag: Gauge = float_gauge(
         "revgate_backup_lag_seconds",
-        "Time for which some change has not been restorable from the backup; 0 unless this member uploads."
+        "Age of the oldest change that the backup cannot restore yet; 0 unless this member uploads."
     );
     backup_revision: IntGauge =
         gauge("revgate_backup_revision", "Newest revision in the backup; 0 unless this member uploads.");
@@ -357,8 +357,10 @@ metrics! {
     backup_gaps: IntCounter =
         counter("revgate_backup_gaps_total", "Times that the backup has missed changes, or lost objects.");
     key_memory: IntGauge = gauge("revgate_key_memory_bytes", "Memory that the keys, their history, the leases and the users need at a start.");
-    key_memory_limit: IntGauge =
-        gauge("revgate_key_memory_limit_bytes", "Memory for keys from which on writes that add data are refused.");
+    key_memory_limit: IntGauge = gauge(
+        "revgate_key_memory_limit_bytes",
+        "Limit of the memory for keys. At this limit, the member refuses writes that add data."
+    );
     memory_limit: IntGauge = gauge("revgate_memory_limit_bytes", "Memory limit that the member divides among its uses.");
     memory_used: IntGaugeVec = gauge_vec("revgate_memory_used_bytes", "Memory that the member counts for a use.", &["use"]);
     history_age: IntGauge =
@@ -369,15 +371,17 @@ metrics! {
     );
     expendable_history: IntGaugeVec = gauge_vec(
         "revgate_expendable_history_bytes",
-        "Part of a limit's use that --compact-before-full frees when writes need it.", &["limit"]
+        "Bytes of history that --compact-before-full deletes when writes need the space, by limit.", &["limit"]
     );
     follow_active: IntGauge = gauge("revgate_follow_active", "1 while this member follows an etcd.");
     follow_reachable: IntGauge =
         gauge("revgate_follow_source_reachable", "1 while this member reaches the etcd that it follows.");
     follow_lag: IntGauge = gauge("revgate_follow_lag_revisions", "Revisions of the followed etcd that this member lacks.");
     follow_stopped: IntGauge = gauge("revgate_follow_stopped", "1 if the followed etcd was restored or replaced.");
-    follow_stalled: IntGauge =
-        gauge("revgate_follow_stalled_seconds", "Time for which this member is behind etcd without importing a revision.");
+    follow_stalled: IntGauge = gauge(
+        "revgate_follow_stalled_seconds",
+        "Time for which this member has been behind etcd and has imported no revision."
+    );
     follow_unfrozen: IntGauge =
         gauge("revgate_follow_unfrozen", "1 if etcd accepts writes although this cluster has taken over.");
     follow_copies: IntCounter =

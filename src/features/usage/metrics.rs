@@ -27,7 +27,7 @@ pub(super) fn render(report: &UsageReport, has_names: bool) -> Result<Vec<u8>, p
     let sizes = [
         gauges("revgate_prefix_keys", "Number of keys with the prefix.")?,
         gauges("revgate_prefix_bytes", "Size of the names and values of the keys with the prefix.")?,
-        gauges("revgate_prefix_history_bytes", "Size of the replaced and deleted versions with the prefix.")?,
+        gauges("revgate_prefix_history_bytes", "Size of the replaced and deleted versions of keys with the prefix.")?,
         gauges("revgate_prefix_growth_bytes_per_second", "Growth of the prefix over the last minute.")?,
     ];
     let groups = sample.groups.iter().zip(&forecast.rates).map(|((name, usage), rate)| (label(name), *usage, *rate));
@@ -48,7 +48,7 @@ pub(super) fn render(report: &UsageReport, has_names: bool) -> Result<Vec<u8>, p
         written.with_label_values(&[&name]).add(counts.bytes as f64 / report.window.as_secs_f64());
     }
 
-    let help = "Time until the store is full at the present growth, with the prefix that grows fastest.";
+    let help = "Time until the store is full at the present growth. The label names the fastest growing prefix.";
     let full_in = gauges("revgate_prefix_store_full_seconds", help)?;
     if let Some(((name, _), secs)) = forecast.growing.as_ref().zip(forecast.full_in_secs) {
         full_in.with_label_values(&[label(name)]).set(secs as f64);
