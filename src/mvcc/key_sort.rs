@@ -4,7 +4,7 @@
 //! therefore compares words that were copied out of the keys. The next word of a key is copied only if the key equals
 //! another key so far.
 
-use super::index::{COPIED_KEY_BYTES_MAX, KeyState, LARGE_PAIR_BYTES_MIN, RECORD_OVERHEAD_BYTES};
+use super::index::{COPIED_KEY_BYTES_MAX, KeyState, LARGE_PAIR_BYTES_MIN};
 
 /// Number of key bytes in a word. The last byte of the word contains the length of the key from this word on, at most
 /// 8.
@@ -26,24 +26,43 @@ pub(super) struct StoredRevision<'tx> {
 }
 
 impl StoredRevision<'_> {
-    /// Returns the part of the file that must stay in the page cache for the sort, in bytes. Pages may be half empty.
-    pub(super) fn cached_bytes(&self) -> u64 {
-        if is_copied(self) { 0 } else { 2 * (self.state.bytes() + RECORD_OVERHEAD_BYTES) }
+    /// Returns true if the key is short, and its value is so large that the next key lies on another page of the file.
+    pub(super) fn is_large_pair(&self) -> bool {
+        self.key.len() as u64 <= COPIED_KEY_BYTES_MAX && self.state.bytes() >= LARGE_PAIR_BYTES_MIN
     }
 }
 
-/// Revisions in the order of a scan, with copies of the keys of large values.
-///
-/// Such keys lie on separate pages of the file. If it exceeds the page cache, a sort would read all of it for each word.
-#[derive(Debug, Default)]
+/// The keys that a scan copies out of the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CopiedKeys {
+    /// Only the keys of large pairs. The file must stay in the page cache until the sort has ended.
+    OfLargePairs,
+    /// All keys, so that the sort does not read the file. Each key outside the page cache would otherwise cause a read
+    /// of hundreds of kilobytes, which evicts other keys.
+    All,
+}
+
+impl CopiedKeys {
+    fn includes(self, stored: &StoredRevision<'_>) -> bool {
+        self == CopiedKeys::All || stored.is_large_pair()
+    }
+}
+
+/// Revisions in the order of a scan, with copies of keys.
+#[derive(Debug)]
 pub(super) struct ScannedRevisions<'tx> {
     revisions: Vec<StoredRevision<'tx>>,
+    copied: CopiedKeys,
     keys: Vec<u8>,
 }
 
 impl<'tx> ScannedRevisions<'tx> {
+    pub(super) fn new(copied: CopiedKeys) -> Self {
+        ScannedRevisions { revisions: Vec::new(), copied, keys: Vec::new() }
+    }
+
     pub(super) fn push(&mut self, stored: StoredRevision<'tx>) {
-        if is_copied(&stored) {
+        if self.copied.includes(&stored) {
             self.keys.extend_from_slice(stored.key);
         }
         self.revisions.push(stored);
@@ -52,16 +71,12 @@ impl<'tx> ScannedRevisions<'tx> {
     /// Takes the revisions, which then refer to the copies.
     pub(super) fn take(&mut self) -> Vec<StoredRevision<'_>> {
         let mut revisions: Vec<StoredRevision<'_>> = std::mem::take(&mut self.revisions);
-        let mut keys = &self.keys[..];
-        for stored in revisions.iter_mut().filter(|stored| is_copied(stored)) {
+        let (copied, mut keys) = (self.copied, &self.keys[..]);
+        for stored in revisions.iter_mut().filter(|stored| copied.includes(stored)) {
             (stored.key, keys) = keys.split_at(stored.key.len());
         }
         revisions
     }
-}
-
-fn is_copied(stored: &StoredRevision<'_>) -> bool {
-    stored.key.len() as u64 <= COPIED_KEY_BYTES_MAX && stored.state.bytes() >= LARGE_PAIR_BYTES_MIN
 }
 
 struct Item<'r, 'tx> {

@@ -3,8 +3,8 @@
 //! Several threads scan parts of the bucket, and divide the revisions by key into ranges. Then each thread builds the
 //! index for a range of keys. The scan verifies every record, so damaged records are found here and not on a later read.
 //!
-//! That method reads the keys in the file several times. If the memory cannot hold them, `restore_in_order` builds the
-//! index instead.
+//! That method reads each key several times: from the page cache if the file is small, and otherwise from a copy. If
+//! the memory cannot hold the keys, `restore_in_order` builds the index instead.
 
 use std::{
     iter,
@@ -28,7 +28,7 @@ use super::{
         IndexMemory, Keys, PARTS_PER_THREAD_MIN, PROGRESS_LOG_INTERVAL, RESTORE_THREADS_MAX, Verified, marked,
         part_starts, scan_part,
     },
-    key_sort::{ScannedRevisions, StoredRevision, sort_by_key},
+    key_sort::{CopiedKeys, ScannedRevisions, StoredRevision, sort_by_key},
     key_value::stored_key,
     restore_in_order,
     revision::REVISION_MAX,
@@ -44,6 +44,13 @@ use crate::{
         costs::{LEASE_PEAK_BYTES, found_attachment_bytes},
     },
 };
+
+/// The sort relies on the page cache if the file is at most its memory divided by this number.
+const CACHED_FILE_DIVISOR: u64 = 2;
+/// Maximum number of keys from which the ranges of the threads are chosen. Each can cost a read from the disk.
+const SAMPLES_MAX: usize = 256;
+/// Maximum length of the start of a key that such a sample holds, in bytes.
+const SAMPLE_BYTES_MAX: usize = 1_024;
 
 /// State found in the file when it was opened.
 #[derive(Debug)]
@@ -279,11 +286,10 @@ struct Parts<'tx> {
     /// First name of each part. Empty for the first part, which begins at the start of the bucket.
     starts: Vec<&'tx [u8]>,
     taken: AtomicUsize,
-    /// Memory that the scanned parts need for the sort, and for their pages of the file, in bytes.
+    copied: CopiedKeys,
+    /// Memory that the scanned parts need for the sort, in bytes.
     sorted_bytes: AtomicU64,
-    cached_bytes: AtomicU64,
-    file_bytes: u64,
-    memory_bytes: u64,
+    sorted_bytes_max: u64,
     reported: Mutex<Instant>,
 }
 
@@ -322,14 +328,19 @@ fn scan(tx: &bolt::ReadTx, memory_bytes: u64) -> Result<Option<Scanned<'_>>, Mvc
     let starts = part_starts(&bucket)?;
     let processors = thread::available_parallelism().map_or(1, NonZero::get);
     let threads = processors.min(RESTORE_THREADS_MAX).min(starts.len() / PARTS_PER_THREAD_MIN).max(1);
+    let file_bytes = tx.snapshot_bytes();
+    let (copied, sorted_bytes_max) = if file_bytes <= memory_bytes / CACHED_FILE_DIVISOR {
+        (CopiedKeys::OfLargePairs, memory_bytes - file_bytes)
+    } else {
+        (CopiedKeys::All, memory_bytes)
+    };
     let parts = Parts {
         bucket,
         starts,
         taken: AtomicUsize::new(0),
+        copied,
         sorted_bytes: AtomicU64::new(0),
-        cached_bytes: AtomicU64::new(0),
-        file_bytes: tx.snapshot_bytes(),
-        memory_bytes,
+        sorted_bytes_max,
         reported: Mutex::new(Instant::now()),
     };
     let bounds = parts.range_bounds(threads);
@@ -391,30 +402,32 @@ fn run_on_threads<T: Send>(threads: usize, work: impl Fn() -> T + Sync) -> Vec<T
 }
 
 impl<'tx> Parts<'tx> {
-    /// Returns keys that divide all keys into ranges of about the same size. Samples the first key of each part.
-    fn range_bounds(&self, ranges: usize) -> Vec<&'tx [u8]> {
-        let mut keys = Vec::new();
-        for start in self.starts.iter().filter(|_| ranges > 1) {
+    /// Returns keys that divide all keys into ranges of about the same size. Samples the first keys of parts.
+    fn range_bounds(&self, ranges: usize) -> Vec<Vec<u8>> {
+        // The keys are copied, because their pages may leave the page cache before they are sorted.
+        let mut keys: Vec<Vec<u8>> = Vec::new();
+        let step = self.starts.len().div_ceil(SAMPLES_MAX);
+        for start in self.starts.iter().step_by(step).filter(|_| ranges > 1) {
             // Ignore damaged records here. The scan reports them.
             if let Ok(Some((name, encoded))) = self.bucket.cursor().seek(start)
                 && let Some((revision, _)) = Revision::decode(name)
+                && let Ok(key) = stored_key(revision, encoded)
             {
-                keys.extend(stored_key(revision, encoded));
+                keys.push(key[..key.len().min(SAMPLE_BYTES_MAX)].to_vec());
             }
         }
         keys.sort_unstable();
-        (1..ranges).filter_map(|range| keys.get(keys.len() * range / ranges).copied()).collect()
+        (1..ranges).filter_map(|range| keys.get(keys.len() * range / ranges).cloned()).collect()
     }
 
     fn exceeds_memory(&self) -> bool {
-        let cached_bytes = self.cached_bytes.load(Ordering::Relaxed).min(self.file_bytes);
-        self.sorted_bytes.load(Ordering::Relaxed) + cached_bytes > self.memory_bytes
+        self.sorted_bytes.load(Ordering::Relaxed) > self.sorted_bytes_max
     }
 
     /// Scans parts until none are left, or the memory is used up. An error contains the number of the part.
-    fn scan(&self, bounds: &[&[u8]]) -> Result<(Vec<ScannedRevisions<'tx>>, ScannedBlocks), (usize, MvccError)> {
+    fn scan(&self, bounds: &[Vec<u8>]) -> Result<(Vec<ScannedRevisions<'tx>>, ScannedBlocks), (usize, MvccError)> {
         let mut blocks = ScannedBlocks::default();
-        let mut ranges = Vec::from_iter((0..=bounds.len()).map(|_| ScannedRevisions::default()));
+        let mut ranges = Vec::from_iter((0..=bounds.len()).map(|_| ScannedRevisions::new(self.copied)));
         loop {
             let part = self.taken.fetch_add(1, Ordering::Relaxed);
             let Some(start) = self.starts.get(part).filter(|_| !self.exceeds_memory()) else {
@@ -422,18 +435,19 @@ impl<'tx> Parts<'tx> {
             };
             let end = self.starts.get(part + 1).copied();
             let mut sorted_bytes = 0;
-            let mut cached_bytes = 0;
             let mut add = |stored: StoredRevision<'tx>| {
                 sorted_bytes += REVISION_START_BYTES + stored.key.len() as u64;
                 if stored.lease != 0 {
                     sorted_bytes += found_attachment_bytes(stored.key.len());
                 }
-                cached_bytes += stored.cached_bytes();
-                ranges[bounds.partition_point(|bound| *bound <= stored.key)].push(stored);
+                // These copies can be as large as the index, which is built while they still exist.
+                if self.copied == CopiedKeys::All && !stored.is_large_pair() {
+                    sorted_bytes += stored.key.len() as u64;
+                }
+                ranges[bounds.partition_point(|bound| bound.as_slice() <= stored.key)].push(stored);
             };
             scan_part(&self.bucket, start, end, &mut blocks, &mut add).map_err(|error| (part, error))?;
             self.sorted_bytes.fetch_add(sorted_bytes, Ordering::Relaxed);
-            self.cached_bytes.fetch_add(cached_bytes, Ordering::Relaxed);
             if let Some(mut reported) = self.reported.try_lock()
                 && reported.elapsed() >= PROGRESS_LOG_INTERVAL
             {

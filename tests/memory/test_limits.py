@@ -6,6 +6,7 @@ import json
 import random
 import re
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from crowd import Crowd, Full, request
 from kit.client import Watch, b64, refusal, span, until
@@ -43,6 +44,27 @@ class Stores(Scenario):
         member.run()
         self.assertEqual(member.count("long/"), count)
         self.assertGreater(count, 7000)
+
+    def test_a_start_does_not_reread_small_keys_between_large_values(self):
+        self.check_reads_of_a_start(300, [20_000, 1, 1, 1] * 32)
+
+    def test_a_start_does_not_reread_the_keys_that_it_samples(self):
+        self.check_reads_of_a_start(400, [500_000] + [1] * 20)
+
+    def check_reads_of_a_start(self, batches, sizes):
+        """Writes batches of values with these sizes, and checks how much the next start reads from the disk."""
+        member, choice = self.member(64 * MIB).run(), random.Random(1)
+        for _ in range(batches):
+            names = [f"mixed/{choice.randrange(100):02}/of/some/folder/{choice.random()}" for _ in sizes]
+            puts = [{"put": name, "value": "v" * size} for name, size in zip(names, sizes, strict=True)]
+            member.request("POST", "/kv", json.dumps({"do": puts}).encode())
+        member.kill()
+        member.run()
+        counters = Path(f"/proc/{member.child.pid}/io").read_text()
+        read_bytes = int(re.findall(r"^read_bytes: (\d+)", counters, re.MULTILINE)[0])
+        # The start finds the free pages, samples the keys, and builds the index. Each step may read the file.
+        self.assertLess(read_bytes, 4 * Path(member.data_dir, "member/snap/db").stat().st_size)
+        self.assertEqual(member.count("mixed/"), batches * len(sizes))
 
     def test_a_key_with_a_ttl_takes_at_most_twice_the_share_of_a_plain_key(self):
         plain = self.member(64 * MIB).run().fill("session")

@@ -53,6 +53,8 @@ fn both_methods_restore_the_same_keys_leases_sums_and_damage() {
         let intact = restored(&path, IndexMemory::Within(u64::MAX));
         assert!(intact.contains(&format!(", {last_put}) KeySums")) && intact.ends_with("None"));
         assert!(restored(&path, IndexMemory::InOrder) == intact, "seed {seed}");
+        // This memory holds copies of all keys, but not the file.
+        assert!(restored(&path, IndexMemory::Within(1 << 20)) == intact, "seed {seed}");
         damage(&path, "the last value");
         let damaged = restored(&path, IndexMemory::Within(u64::MAX));
         assert!(!damaged.ends_with("None") && restored(&path, IndexMemory::InOrder) == damaged, "seed {seed}");
