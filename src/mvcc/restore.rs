@@ -45,7 +45,7 @@ use crate::{
     },
 };
 
-/// The sort relies on the page cache if the file is at most its memory divided by this number.
+/// The sort reads keys through the page cache only if its memory is at least this many times the size of the file.
 const CACHED_FILE_DIVISOR: u64 = 2;
 /// Maximum number of keys from which the ranges of the threads are chosen. Each can cost a read from the disk.
 const SAMPLES_MAX: usize = 256;
