@@ -20,6 +20,8 @@ OTHER_USES = ("sockets", "reserved", "writes")
 LIMIT = 1024 * MIB
 # Commits of this size keep the buffers for writes small beside the growth that a test measures.
 FLAGS = ("--backend-batch-limit=1000", "--snapshot-count=64", "--snapshot-catchup-entries=0", "--unsafe-no-fsync")
+# A scrub starts after a minute. Each of its reads holds up to 2 MiB for a moment, which would count as growth.
+FLAGS += ("--scrub-interval=0",)
 
 
 def counted_bytes(member):
