@@ -93,8 +93,11 @@ def test_each_line_of_a_watch_contains_the_revision(prefix, chunks):
     _, stream = chunks("/v3/watch", {"create_request": {**fields, "start_revision": 0, "filters": []}})
     lines = (line for chunk in stream for line in chunk.decode().splitlines())
     assert json.loads(next(lines))["result"]["created"] is True
-    revisions = [post("/v3/kv/put", {"key": b64(prefix), "value": b64(str(n))})["header"]["revision"] for n in range(3)]
-    seen = [json.loads(next(lines))["result"] for _ in range(3)]
+    revisions, seen = [], []
+    # One line can contain several revisions, so each put waits for its line.
+    for number in range(3):
+        revisions.append(post("/v3/kv/put", {"key": b64(prefix), "value": b64(str(number))})["header"]["revision"])
+        seen.append(json.loads(next(lines))["result"])
     assert [one["header"]["revision"] for one in seen] == revisions
     assert [one["events"][0].get("prev_kv", {}).get("value") for one in seen] == [None, b64("0"), b64("1")]
 
