@@ -18,6 +18,8 @@ pub(crate) const TLS_BYTES: u64 = 9 << 10;
 pub(crate) const CALL_BYTES: u64 = 10 << 10;
 /// A call that stays open, without its connection and its watches.
 pub(crate) const STREAM_BYTES: u64 = 5 << 10;
+/// Further memory of a WebSocket that holds a key or a lock, for the renewals of its lease.
+pub(crate) const HOLDING_SOCKET_BYTES: u64 = 1 << 10;
 /// Further memory of a call that waits for a lock or an election.
 pub(crate) const WAITER_BYTES: u64 = 21 << 10;
 /// Further memory of a request for a lock on `/lock`, which also keeps its leases.

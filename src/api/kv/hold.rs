@@ -30,7 +30,10 @@ use crate::{
     error::ApiError,
     lease::TTL_MAX_SECS,
     limits,
-    memory::{Use, costs::WAITING_SOCKET_BYTES},
+    memory::{
+        Use,
+        costs::{HOLDING_SOCKET_BYTES, WAITING_SOCKET_BYTES},
+    },
     service::{Caller, Contender, HeldKey, Holder, KeptLease, Place},
 };
 
@@ -117,6 +120,7 @@ impl Hold {
         connection: &Connection,
         stream: &mut StreamCall,
     ) -> Failure {
+        let _memory = connection.api().services.core.memory().charge(Use::Streams, HOLDING_SOCKET_BYTES);
         let mut socket = Socket { client, connection, key: Bytes::new(), has_claim: self.has_claim };
         let mut problem = None;
         let work = async {
