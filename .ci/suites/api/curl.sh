@@ -120,7 +120,8 @@ watch_lines() {
     watcher=$!
     {
         lines "$out" 1 && is "$(head -n 1 "$out" | jq -r .result.created)" true &&
-            put watched/a one >/dev/null && put watched/b two >/dev/null &&
+            put watched/a one >/dev/null && lines "$out" 2 &&
+            put watched/b two >/dev/null && lines "$out" 3 &&
             call /v3/kv/deleterange "{\"key\":\"$(b64 watched/a)\"}" >/dev/null &&
             lines "$out" 4 &&
             is "$(tail -n +2 "$out" | jq -r '.result.events[] | "\(.type // "PUT") \(.kv.key | @base64d)"')" \

@@ -29,11 +29,13 @@ test('sends each event with the id of its watch', async () => {
     await put('route4/a', 'nobody watches');
     await post('/v3/kv/deleterange', { key: b64('route1/a') });
     await put('route2/a', 'z');
-    assert.deepEqual(await socket.events(4), [
-        ['3', 'PUT', 'route3/a', 'x'],
+    // Only the events of one watch have an order. The sort is stable, so it keeps that order.
+    const events = (await socket.events(4)).sort(([one], [other]) => one - other);
+    assert.deepEqual(events, [
         ['1', 'PUT', 'route1/a', 'y'],
         ['1', 'DELETE', 'route1/a', ''],
         ['2', 'PUT', 'route2/a', 'z'],
+        ['3', 'PUT', 'route3/a', 'x'],
     ]);
 });
 

@@ -51,8 +51,8 @@ fn expiry_deletes_the_keys_in_one_revision() {
     // Both puts must finish within the TTL, even on a loaded machine.
     member.call("/v3/lease/grant", r#"{"TTL":5,"ID":5}"#);
     member.call("/v3/kv/put", r#"{"key":'b',"lease":5}"#);
-    member.call("/v3/kv/put", r#"{"key":'a',"lease":5}"#);
     assert_eq!(watch.next_json()["result"]["events"][0]["kv"]["key"], Value::from("Yg=="));
+    member.call("/v3/kv/put", r#"{"key":'a',"lease":5}"#);
     assert_eq!(watch.next_json()["result"]["events"][0]["kv"]["key"], Value::from("YQ=="));
     let expired = &watch.next_json()["result"]["events"];
     let deleted = |key: &str| serde_json::json!({"type": "DELETE", "kv": {"key": key, "mod_revision": "4"}});
