@@ -219,6 +219,17 @@ fn a_stream_borrows_for_a_burst_up_to_its_limit() {
 }
 
 #[test]
+fn a_long_queue_borrows_nothing_so_that_the_history_merges_its_deliveries() {
+    let mut rig = Rig::borrowing(HubOptions { stream_bytes_max: 100_000, ..options() }, 10_000_000);
+    let stream = rig.open();
+    stream.create(spec(everything(), 0)).unwrap();
+    assert!(read_on(&mut rig, &stream).is_empty());
+    assert_eq!((burst(&mut rig, 1_024, Instant::now()), stream.has_fallen_behind()), (1_024, false));
+    assert_eq!((burst(&mut rig, 1_000, Instant::now()), stream.has_fallen_behind()), (1_024, true));
+    assert_eq!(read_on(&mut rig, &stream), Vec::from_iter(2..2_026));
+}
+
+#[test]
 fn a_stream_borrows_only_while_its_client_reads() {
     let ((mut rig, stream), start) = (borrowing(), Instant::now());
     let after = |millis| start + Duration::from_millis(millis);
