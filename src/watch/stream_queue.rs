@@ -27,9 +27,11 @@ const CONTROL_DELIVERY_BYTES: usize = 128;
 const SHORT_MEMORY_SHARE: usize = 64;
 /// A client that has not taken an event for this time does not read, and its queue borrows no more memory.
 const UNREAD_TIME_MAX: Duration = Duration::from_secs(1);
-/// A queue with this many deliveries borrows no more memory. Each one is a message for the client, whereas the history
-/// combines many revisions into one.
-const BORROWING_DELIVERIES_MAX: usize = 1_024;
+/// A queue with this many deliveries borrows no memory for small events. Each delivery is a message for the client,
+/// whereas the history combines many revisions into one.
+const LONG_QUEUE_DELIVERIES: usize = 1_024;
+/// Events below this mean size are small, in bytes. Larger ones cost too much to read again from the history.
+const SMALL_EVENT_BYTES: usize = 512;
 
 /// The part of a stream that the hub's thread and the client's task share.
 #[derive(Debug)]
@@ -129,7 +131,7 @@ impl Queue {
         if self.canceled.contains(&key.serial) {
             return true;
         }
-        let bytes_max = self.bytes_max_for(events.supply, applied_at);
+        let bytes_max = self.bytes_max_for(events, applied_at);
         let fits = self.fits(events.bytes, bytes_max);
         if applied_at.is_some() {
             self.has_fallen_behind = !fits;
@@ -157,13 +159,14 @@ impl Queue {
     }
 
     /// Returns the size up to which the queue takes events. History can wait in the store, so only live events borrow.
-    fn bytes_max_for(&mut self, supply: Supply, applied_at: Option<Instant>) -> usize {
+    fn bytes_max_for(&mut self, events: &EventBatch, applied_at: Option<Instant>) -> usize {
         let is_read = applied_at.is_some_and(|at| at - *self.unread_since.get_or_insert(at) < UNREAD_TIME_MAX);
-        let may_borrow = is_read && self.deliveries.len() < BORROWING_DELIVERIES_MAX;
-        match supply {
+        let are_small = events.bytes < events.len() * SMALL_EVENT_BYTES;
+        let is_history_cheaper = are_small && self.deliveries.len() >= LONG_QUEUE_DELIVERIES;
+        match events.supply {
             // A stream that is behind reads from the history instead.
             Supply::Short => self.bytes_max / SHORT_MEMORY_SHARE,
-            Supply::Ample if may_borrow => self.bytes_max.max(self.borrowed_bytes_max),
+            Supply::Ample if is_read && !is_history_cheaper => self.bytes_max.max(self.borrowed_bytes_max),
             Supply::Ample | Supply::Enough => self.bytes_max,
         }
     }

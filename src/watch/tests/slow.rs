@@ -202,8 +202,13 @@ fn borrowing() -> (Rig, WatchStream) {
 
 /// Distributes events of about 1 KB that were applied at this time. Returns the number of queued events.
 fn burst(rig: &mut Rig, count: usize, applied_at: Instant) -> i64 {
+    burst_of(rig, count, 871, applied_at)
+}
+
+/// Like [`burst`], with values of this size. Each event counts 129 bytes more.
+fn burst_of(rig: &mut Rig, count: usize, value_bytes: usize, applied_at: Instant) -> i64 {
     for _ in 0..count {
-        let changes = rig.world.commit(&[("a", Some(&"v".repeat(871)))]).unwrap();
+        let changes = rig.world.commit(&[("a", Some(&"v".repeat(value_bytes)))]).unwrap();
         rig.engine.distribute(vec![changes], Some(applied_at));
     }
     rig.metrics.pending_events_total.get()
@@ -219,14 +224,16 @@ fn a_stream_borrows_for_a_burst_up_to_its_limit() {
 }
 
 #[test]
-fn a_long_queue_borrows_nothing_so_that_the_history_merges_its_deliveries() {
-    let mut rig = Rig::borrowing(HubOptions { stream_bytes_max: 100_000, ..options() }, 10_000_000);
-    let stream = rig.open();
-    stream.create(spec(everything(), 0)).unwrap();
-    assert!(read_on(&mut rig, &stream).is_empty());
-    assert_eq!((burst(&mut rig, 1_024, Instant::now()), stream.has_fallen_behind()), (1_024, false));
-    assert_eq!((burst(&mut rig, 1_000, Instant::now()), stream.has_fallen_behind()), (1_024, true));
-    assert_eq!(read_on(&mut rig, &stream), Vec::from_iter(2..2_026));
+fn a_long_queue_borrows_only_for_large_events() {
+    for (value_bytes, queued, has_fallen_behind) in [(382, 1_024, true), (383, 2_000, false)] {
+        let mut rig = Rig::borrowing(HubOptions { stream_bytes_max: 100_000, ..options() }, 10_000_000);
+        let stream = rig.open();
+        stream.create(spec(everything(), 0)).unwrap();
+        assert!(read_on(&mut rig, &stream).is_empty());
+        assert_eq!(burst_of(&mut rig, 2_000, value_bytes, Instant::now()), queued);
+        assert_eq!(stream.has_fallen_behind(), has_fallen_behind);
+        assert_eq!(read_on(&mut rig, &stream), Vec::from_iter(2..2_002));
+    }
 }
 
 #[test]
