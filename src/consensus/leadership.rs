@@ -103,7 +103,11 @@ impl Leadership {
             let now = role.borrow_and_update().clone();
             let (term, is_elected) = (now.vote.leader_id.term, now.state == ServerState::Leader);
             let is_sole = is_sole_voter(now.membership_config.membership(), local_id);
-            self.peers.retain(|id| now.membership_config.membership().get_node(&id).is_some());
+            // A member that joins has no membership at first, and then perhaps one from before its leader was added.
+            let membership = now.membership_config.membership();
+            if membership.nodes().next().is_some() {
+                self.peers.retain(|id| membership.get_node(&id).is_some() || now.current_leader == Some(id));
+            }
             let leads = is_elected && (is_sole || self.has_quorum());
             let has_contact = {
                 let mut doubted_term = self.doubted_term.lock();

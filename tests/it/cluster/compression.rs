@@ -46,12 +46,14 @@ fn writes_and_snapshots_travel_compressed_and_a_new_member_reads_its_file_once()
     assert!(output.contains("receiving a snapshot") && output.contains(r#""is_read_again":false"#), "{output}");
     // The leader's counter also has the entries that it has offered to the member during its start.
     let received = format!(r#"etcd_network_peer_received_bytes_total{{From="{:x}"}}"#, id(&cluster, leader));
-    let share = cluster.client(other).metric(&received) / value_bytes;
+    let received_bytes = cluster.client(other).metric(&received);
+    let share = received_bytes / value_bytes;
     assert!((0.1..0.35).contains(&share), "{share}");
 
     let secret = base64(noise(20_000));
     cluster.call(writer, "/v3/kv/put", &json!({"key": base64("secret"), "value": secret}));
     assert_eq!(cluster.call(other, "/v3/kv/range", &json!({"key": base64("secret")}))["kvs"][0]["value"], secret);
+    assert!(cluster.client(other).metric(&received) >= received_bytes + 20_000.0, "the new member goes on counting");
     assert_eq!(cluster.get(other, "pods/7"), pod(7));
     cluster.assert_equal();
 }
