@@ -70,36 +70,38 @@ pub(in crate::consensus) async fn send(
     tracing::info!(member, bytes, "sending a snapshot");
     let result = send_chunks(peer, disk_thread, (file, offer), response.outcome).await;
     match &result {
-        Ok(_) => {
+        Ok((_, sent_bytes)) => {
             peer.snapshots_sent.inc();
-            tracing::info!(member, bytes, took = ?started.elapsed(), "sent a snapshot");
+            tracing::info!(member, bytes, sent_bytes, took = ?started.elapsed(), "sent a snapshot");
         }
         Err(error) => {
             peer.snapshots_failed.inc();
             tracing::warn!(member, %error, "failed to send a snapshot, will retry");
         }
     }
-    result
+    result.map(|(vote, _)| vote)
 }
 
+/// Sends the file. Returns the vote of the follower, and the size of the chunks after their compression.
 async fn send_chunks(
     peer: &Peer,
     disk_thread: &DiskThread,
     (file, offer): (FileSnapshot, SnapshotChunk),
     mut outcome: Option<Outcome>,
-) -> io::Result<Vote> {
-    let (mut bytes, mut is_complete) = (SMALL_CHUNK_BYTES, false);
+) -> io::Result<(Vote, usize)> {
+    let (mut bytes, mut sent_bytes, mut is_complete) = (SMALL_CHUNK_BYTES, 0, false);
     let is_packed = reads_packed_chunks(peer).await?;
     let mut reader = disk_thread.run(move || ChunkReader::new(file, offer, is_packed)?.advance(bytes)).await?;
     loop {
         match outcome {
             Some(Outcome::Stored(_)) if !is_complete => {}
-            Some(Outcome::Finished(vote)) => return Ok(wire::read_vote(Some(vote))),
+            Some(Outcome::Finished(vote)) => return Ok((wire::read_vote(Some(vote)), sent_bytes)),
             Some(Outcome::Failed(reason)) => return Err(io::Error::other(reason)),
             _ => return Err(io::Error::other(unexpected())),
         }
         let (chunk, started) = (reader.chunk.clone(), Instant::now());
         is_complete = !chunk.sha256.is_empty();
+        sent_bytes += chunk.data.len();
         let next = disk_thread.run(move || if is_complete { Ok(reader) } else { reader.advance(bytes) });
         (reader, outcome) = try_join(next, deliver(peer, chunk)).await?;
         // A burst can make the first chunks fast on a slow network.

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::harness::Cluster;
 use crate::support::{base64, noise};
@@ -25,6 +25,11 @@ fn sent_bytes(cluster: &Cluster, from: usize, to: usize) -> f64 {
     cluster.client(from).metric(&format!(r#"etcd_network_peer_sent_bytes_total{{To="{:x}"}}"#, id(cluster, to)))
 }
 
+fn log_line(cluster: &Cluster, member: usize, message: &str) -> Value {
+    let output = cluster.members[&member].output();
+    serde_json::from_str(output.lines().find(|line| line.contains(message)).unwrap()).unwrap()
+}
+
 #[test]
 #[ignore = "takes several seconds: .ci/run cluster"]
 fn writes_and_snapshots_travel_compressed_and_a_new_member_reads_its_file_once() {
@@ -44,11 +49,14 @@ fn writes_and_snapshots_travel_compressed_and_a_new_member_reads_its_file_once()
     cluster.wait_for_output(other, "installed a snapshot");
     let output = cluster.members[&other].output();
     assert!(output.contains("receiving a snapshot") && output.contains(r#""is_read_again":false"#), "{output}");
-    // The leader's counter also has the entries that it has offered to the member during its start.
+    // The counters of both members also have the entries that the leader offers until it turns to a snapshot.
+    cluster.wait_for_output(leader, "sent a snapshot");
+    let snapshot_bytes = log_line(&cluster, leader, "sent a snapshot")["sent_bytes"].as_f64().unwrap();
+    let share = snapshot_bytes / value_bytes;
+    assert!((0.1..0.35).contains(&share), "{share}");
     let received = format!(r#"etcd_network_peer_received_bytes_total{{From="{:x}"}}"#, id(&cluster, leader));
     let received_bytes = cluster.client(other).metric(&received);
-    let share = received_bytes / value_bytes;
-    assert!((0.1..0.35).contains(&share), "{share}");
+    assert!(received_bytes >= snapshot_bytes, "{received_bytes} of {snapshot_bytes}");
 
     let secret = base64(noise(20_000));
     cluster.call(writer, "/v3/kv/put", &json!({"key": base64("secret"), "value": secret}));
