@@ -42,7 +42,7 @@ const ZEROS_PER_LOG_BYTE: u64 = 2;
 /// After a start late in a segment, the zeros come at most this many times as fast.
 const CATCH_UP_FACTOR_MAX: u64 = 4;
 /// For a write of this size, the zeros would take the volume longer than the metadata that they save.
-const LARGE_WRITE_BYTES_MIN: u64 = if cfg!(test) { 6 << 20 } else { 128 << 10 };
+pub(super) const LARGE_WRITE_BYTES_MIN: u64 = if cfg!(test) { 6 << 20 } else { 128 << 10 };
 /// Granularity in which zeros are requested, in bytes.
 const ZEROS_STEP_BYTES: u64 = 1 << 20;
 

@@ -22,6 +22,7 @@ use super::{
     segment::{self, SegmentHeader},
     torn::used_bytes,
     writer::{self, ActiveSegment, Options, Writer},
+    zeros_ahead::ZerosAhead,
 };
 use crate::{
     disk::{Disk, File, OpenMode, create_dir_durably},
@@ -321,7 +322,9 @@ fn resume(
     };
     file.sync_all().map_err(io_error(&path, "syncing"))?;
     disk.sync_dir(dir).map_err(io_error(dir, "syncing the directory"))?;
-    Ok((ActiveSegment { name: last.name, path, file, bytes, header_end: 0, offset, reserved_end }, repaired))
+    // Reserved space also reads as zeros, so a start assumes the usual case: that they were written.
+    let zeros = ZerosAhead::new(reserved_end);
+    Ok((ActiveSegment { name: last.name, path, file, bytes, header_end: 0, offset, reserved_end, zeros }, repaired))
 }
 
 /// Copies the first `length` bytes of a segment to `path`.

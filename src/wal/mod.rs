@@ -28,6 +28,7 @@ mod tests;
 mod torn;
 mod window;
 mod writer;
+mod zeros_ahead;
 
 #[cfg(feature = "instructions")]
 #[doc(hidden)]

@@ -20,9 +20,10 @@ use super::{
     extents::{Extents, RecordPosition},
     queue::{AppendQueue, AppendRequest, WriteTimes},
     segment::{SegmentHeader, SegmentName, activate, reserve},
+    zeros_ahead::ZerosAhead,
 };
 use crate::{
-    disk::{Disk, File},
+    disk::{self, Disk, File},
     metrics::{Metrics, Stage},
     space::SpaceAccount,
 };
@@ -87,6 +88,7 @@ pub(super) struct ActiveSegment {
     pub(super) offset: u64,
     /// End of the reserved space.
     pub(super) reserved_end: u64,
+    pub(super) zeros: ZerosAhead,
 }
 
 /// Guard that abandons the queue when the thread ends, even by a panic.
@@ -161,7 +163,7 @@ impl Writer {
             let now = self.metrics.time.now();
             return Ok(WriteTimes { started: now, written: now, synced: now });
         }
-        let ActiveSegment { path, file, offset, reserved_end, header_end, .. } = &mut self.segment;
+        let ActiveSegment { path, file, offset, reserved_end, header_end, zeros, .. } = &mut self.segment;
         debug_assert!(*header_end <= *offset, "records follow the header of their segment");
         debug_assert!(*offset + buffer.len() as u64 <= *reserved_end, "the log writes only to reserved space");
         let write = self.metrics.stages.of(Stage::WalWrite).begin();
@@ -171,6 +173,12 @@ impl Writer {
                 file.sync_data().map_err(io_error(path, "syncing"))?;
             }
             file.write_all_at(part, at).map_err(io_error(path, "writing"))?;
+        }
+        let ahead = zeros.after_write(*offset..*offset + buffer.len() as u64, *reserved_end);
+        match disk::write_zeros(file.as_ref(), ahead.start, ahead.end) {
+            // The zeros only save time.
+            Err(error) if disk::is_full(&error) => {}
+            outcome => outcome.map_err(io_error(path, "writing"))?,
         }
         let written = write.end();
         let sync = self.metrics.stages.of(Stage::Fsync).begin_at(written);
@@ -289,9 +297,10 @@ impl Writer {
         let name = SegmentName { sequence: name.sequence + 1, first_index: last_index.saturating_add(1) };
         let temporary: (&Path, &dyn File) = (&prepared.path, prepared.file.as_ref());
         let offset = activate(self.disk.as_ref(), &self.dir, temporary, name, &mut self.encoder, &self.header)?;
-        let PreparedSegment { file, bytes, .. } = prepared;
-        let path = name.path(&self.dir);
-        self.segment = ActiveSegment { name, path, file, bytes, header_end: offset, offset, reserved_end: bytes };
+        let PreparedSegment { file, bytes, zeros_end, .. } = prepared;
+        let (path, zeros) = (name.path(&self.dir), ZerosAhead::new(zeros_end));
+        self.segment =
+            ActiveSegment { name, path, file, bytes, header_end: offset, offset, reserved_end: bytes, zeros };
         self.space.log(|log| log.free_bytes = bytes.saturating_sub(offset));
         self.segments.push_back(name);
         Ok(())

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    ops::Range,
     time::{Duration, Instant},
 };
 
@@ -111,6 +112,57 @@ fn large_writes_cause_no_zeros() {
     append(&wal, vec![entry(3, vec![3; 7 << 20])]).unwrap();
     wal.close().unwrap();
     assert_eq!(written_before_named(disk.recorded().ops()), [8 << 20, 2 << 20]);
+}
+
+/// Opens a log whose current segment has no zeros, because it follows a large write.
+fn open_without_zeros(disk: &SimDisk, dir: &Path) -> Wal {
+    let (wal, _) = open_on(Arc::new(disk.clone()), dir, 1, Options { segment_bytes: 64 << 20, ..LARGE }).unwrap();
+    append(&wal, vec![entry(1, vec![1; 8 << 20])]).unwrap();
+    append(&wal, vec![entry(2, "in the next segment")]).unwrap();
+    wal
+}
+
+/// Appends entries of 1,000 bytes one at a time. Returns the number of writes that end in space without durable zeros.
+fn append_small(wal: &Wal, disk: &SimDisk, indexes: Range<u64>) -> usize {
+    let from = disk.recorded().ops().len();
+    indexes.for_each(|index| _ = append(wal, vec![entry(index, vec![7; 1_000])]).unwrap());
+    let recording = disk.recorded();
+    let is_uncovered = |(at, op): &(usize, &Op)| match op {
+        Op::Write { file, offset, bytes } if bytes.contains(&7) => {
+            offset + bytes.len() as u64 > written_durably(&recording.ops()[..*at], *file)
+        }
+        _ => false,
+    };
+    recording.ops().iter().enumerate().skip(from).filter(is_uncovered).count()
+}
+
+#[test]
+fn a_run_of_small_writes_fills_its_own_segment_with_zeros() {
+    let dir = scratch();
+    let disk = SimDisk::recording(dir.path());
+    let wal = open_without_zeros(&disk, dir.path());
+    assert_eq!(append_small(&wal, &disk, 3..50), 47, "a few small writes between large ones cause no zeros");
+    append(&wal, vec![entry(50, vec![1; 6 << 20])]).unwrap();
+    assert_eq!(append_small(&wal, &disk, 51..115), 64, "a large write ends the run");
+    assert_eq!(append_small(&wal, &disk, 115..715), 2, "one write in 256 KiB reaches new space");
+    wal.close().unwrap();
+    let (_, recovered) = open_on(Arc::new(RealDisk), dir.path(), 1, LARGE).unwrap();
+    assert_eq!(indexes(&recovered), Vec::from_iter(1..715));
+    assert!(recovered.entries[50..].iter().all(|entry| entry.data == vec![7; 1_000]));
+}
+
+#[test]
+fn a_full_disk_that_refuses_zeros_does_not_stop_the_log() {
+    let dir = scratch();
+    let disk = SimDisk::recording(dir.path());
+    let wal = open_without_zeros(&disk, dir.path());
+    append_small(&wal, &disk, 3..65);
+    // The first write is the entry, and the second one has the zeros.
+    disk.fail(Fault::after(1, &[Call::Write], Failure::Short(ENOSPC)));
+    append_small(&wal, &disk, 65..70);
+    assert_eq!(disk.faults_triggered(), 1);
+    wal.close().unwrap();
+    assert_eq!(indexes(&open_on(Arc::new(RealDisk), dir.path(), 1, LARGE).unwrap().1), Vec::from_iter(1..70));
 }
 
 #[test]
