@@ -38,14 +38,14 @@ SOURCES = {
     "events per second to 1,000 WebSockets on `/v3/watch`": etcd("fan-out: deliveries/s"),
     "MiB of memory after a restart with 1,000,000 keys": etcd("restart: resident MiB after start"),
     "puts per second on `/kv`, 64 clients": peer("nats", "put, 64 clients: rate"),
-    "p99 of puts in ms on a slow volume, after a compaction (**the weakest result for speed**)": etcd(
-        "p99 after it, while revgate shrinks its file, ms: 500 IOPS"
+    "µs of CPU time for a transaction of 100 puts (**the weakest result for speed**)": peer(
+        "valkey", "transaction of 100 puts, 8 clients: CPU"
     ),
 }
 # The other weakest results. The README links to their sections.
 LINKED = {
     "(the weakest cluster load)": etcd("grpc-k8s: cluster-put-1 requests/s"),
-    "(the weakest rate against etcd)": etcd("puts a second, 64 clients, 4 KB: 3,000 IOPS"),
+    "(the weakest rate against etcd)": etcd("puts a second, 64 clients, 4 KB: 500 IOPS"),
     "(the weakest rate)": peer("valkey", "put, 64 clients: rate"),
     "(the weakest result for size)": etcd("MB written by a restart: 500 IOPS"),
 }
@@ -110,10 +110,6 @@ def comparisons(page, text):
 
 def values(figure, text):
     """Returns the value of revgate and that of the other store, as the page prints them."""
-    if figure.name.endswith(" IOPS"):
-        name, _, volume = figure.name.rpartition(": ")
-        [cell] = (row[volume] for row in table_rows(text) if name_of(row) == name)
-        return cell.split(" / ")[:2]
     if figure.page != "PEERS.md":
         [row] = (row for row in table_rows(text) if "etcd" in row and name_of(row) == figure.name)
         return row["revgate"], row["etcd"]
