@@ -25,6 +25,7 @@ use crate::{
     disk::Disk,
     metrics::Metrics,
     mvcc::Store,
+    space::Work,
     wal::{LogRecord, OnDurable, WriteTimes},
 };
 
@@ -102,6 +103,11 @@ impl Consensus {
     /// Reports a full disk with this many bytes left in the log. `None` ends the fault.
     pub(crate) fn set_disk_full(&self, free_bytes: Option<u64>) {
         self.space().simulate_full_log(free_bytes);
+    }
+
+    /// Returns true if this member refuses new data neither for its own disk nor for those of other voters.
+    pub(crate) fn knows_no_full_disk(&self) -> bool {
+        self.disk_full_reason().is_none() && self.inner.member.leadership.admission.check_peers(Work::Adds).is_ok()
     }
 
     /// Returns a function that tells if the tasks that wait for another role would have been woken since this call.

@@ -52,7 +52,8 @@ async fn run(defect: Option<Defect>) -> u64 {
     }
     let promises = leases.await.unwrap_or_else(|error| resume_unwind(error.into_panic()));
     // A disk counts as full until the leader has sent the refused entry again. That must precede the expiry of this state.
-    let have_space = || cluster.current_members().iter().all(|member| member.consensus.disk_full_reason().is_none());
+    // The leader learns of the space with its next survey.
+    let have_space = || cluster.current_members().iter().all(|member| member.consensus.knows_no_full_disk());
     cluster.run_within(Duration::from_secs(3), "all disks have space", || have_space().then_some(())).await;
     for member in cluster.current_members() {
         // A delayed message can still cause one election.
