@@ -530,6 +530,11 @@ impl Cluster {
 
     /// Waits until all running members follow the same leader and have applied its log. Returns the leader.
     pub(super) async fn settle(&self) -> Arc<Member> {
+        self.run_until("all members have caught up", || self.followed_leader()).await
+    }
+
+    /// Returns the leader if all running members follow it and have applied its log.
+    pub(super) fn followed_leader(&self) -> Option<Arc<Member>> {
         let is_followed = |leader: &Arc<Member>| {
             let wanted = (leader.id, leader.consensus.status().last_log_index);
             self.current_members()
@@ -537,7 +542,7 @@ impl Cluster {
                 .map(|member| member.consensus.status())
                 .all(|status| (status.leader, status.applied) == wanted)
         };
-        self.run_until("all members have caught up", || self.leader().filter(is_followed)).await
+        self.leader().filter(is_followed)
     }
 
     /// Ends all faults, checks that the members have the same data, and stops them.

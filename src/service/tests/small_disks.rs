@@ -257,6 +257,30 @@ impl Run {
         self.until("the member has the snapshot", |_| member.metrics.snapshots_installed.get() > 0).await;
     }
 
+    /// Waits until all members have caught up. A full disk keeps only one segment for a member that is behind. One that
+    /// has missed more gets the space that it names for a snapshot, and no other member gets any.
+    async fn catch_up(&mut self) {
+        let has_caught_up = |run: &Run| {
+            for member in run.cluster.members() {
+                if missing_bytes(&member) > 0 && run.missed_bytes(&member) > SEGMENT_BYTES {
+                    run.resize(member.id, run.volume(member.id).bytes + missing_bytes(&member));
+                }
+            }
+            run.cluster.followed_leader().is_some()
+        };
+        self.until("all members have caught up", has_caught_up).await;
+    }
+
+    /// Returns the size of the acknowledged values that a member lacks, if it waits for a snapshot.
+    fn missed_bytes(&self, member: &Member) -> u64 {
+        if !member.consensus.disk_full_reason().is_some_and(|reason| reason.contains("a snapshot of the leader")) {
+            return 0;
+        }
+        let puts = self.puts.lock();
+        let missed = puts.accepted.iter().filter(|(key, _)| member.state.store.mod_revision(key.as_bytes()).is_none());
+        missed.map(|(_, bytes)| *bytes as u64).sum()
+    }
+
     /// Deletes a tenth of the data, and compacts.
     async fn delete_and_compact(&mut self) {
         (self.with_reserve, self.has_deleted) = (BTreeSet::new(), true);
@@ -298,7 +322,7 @@ async fn run(scenario: Scenario) {
     let mut run = Run::start(scenario).await;
     run.fill().await;
     match scenario {
-        Scenario::Store => {}
+        Scenario::Store => run.catch_up().await,
         Scenario::Following => run.check_followed_puts(),
         Scenario::Snapshot => run.return_to_a_purged_log().await,
         // The way out is certain only for space that the store has taken. The members must say what else they need.
