@@ -125,7 +125,7 @@ fn open_without_zeros(disk: &SimDisk, dir: &Path) -> Wal {
 /// Appends entries of 1,000 bytes one at a time. Returns the number of writes that end in space without durable zeros.
 fn append_small(wal: &Wal, disk: &SimDisk, indexes: Range<u64>) -> usize {
     let from = disk.recorded().ops().len();
-    indexes.for_each(|index| _ = append(wal, vec![entry(index, vec![7; 1_000])]).unwrap());
+    indexes.for_each(|index| append(wal, vec![entry(index, vec![7; 1_000])]).unwrap());
     let recording = disk.recorded();
     let is_uncovered = |(at, op): &(usize, &Op)| match op {
         Op::Write { file, offset, bytes } if bytes.contains(&7) => {
