@@ -105,7 +105,7 @@ impl Consensus {
         self.space().simulate_full_log(free_bytes);
     }
 
-    /// Returns true if this member refuses new data neither for its own disk nor for those of other voters.
+    /// Returns true if, as far as this member knows, its own disk and those of the other voters allow new data.
     pub(crate) fn knows_no_full_disk(&self) -> bool {
         self.disk_full_reason().is_none() && self.inner.member.leadership.admission.check_peers(Work::Adds).is_ok()
     }

@@ -8,7 +8,7 @@ use std::ops::Range;
 use super::allocator::LARGE_WRITE_BYTES_MIN;
 use crate::disk::ZEROS_BYTES_MAX;
 
-/// Length of a run of small writes from which on they add zeros. A large write would overwrite these without a gain.
+/// Number of small writes in a row before zeros are added. Between large writes, the zeros would only cost bandwidth.
 const SMALL_WRITES_MIN: u32 = 64;
 
 /// The zeros after the records of the current segment.
