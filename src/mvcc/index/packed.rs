@@ -34,22 +34,23 @@ impl PackedKeys {
     pub(super) fn get(&self, at: usize) -> &[u8] {
         match self.long.get(at) {
             Some(Some(key)) => key,
-            _ => &self.bytes[self.start(at)..self.ends[at] as usize],
+            _ => self.get_packed(at),
         }
+    }
+
+    #[inline]
+    fn get_packed(&self, at: usize) -> &[u8] {
+        &self.bytes[self.start(at)..self.ends[at] as usize]
     }
 
     /// Returns the number of keys at the start of the list that satisfy `is_before`.
     pub(super) fn partition_point(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
-        let (mut low, mut high) = (0, self.len());
-        while low < high {
-            let middle = low + (high - low) / 2;
-            if is_before(self.get(middle)) {
-                low = middle + 1;
-            } else {
-                high = middle;
-            }
+        // Most lists have no long key, so their search need not look for one in each step.
+        if self.long.is_empty() {
+            bisect(self.len(), |at| is_before(self.get_packed(at)))
+        } else {
+            bisect(self.len(), |at| is_before(self.get(at)))
         }
-        low
     }
 
     /// Returns the position of a key, or as an error the position at which to insert it. The keys must be sorted.
@@ -140,6 +141,20 @@ pub(super) fn reserve<T>(items: &mut Vec<T>, more: usize, spare: usize) {
     if items.capacity() - items.len() < more {
         items.reserve_exact(more + spare);
     }
+}
+
+/// Returns the first position below `len` that does not satisfy `is_before`, or else `len`.
+fn bisect(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
+    let (mut low, mut high) = (0, len);
+    while low < high {
+        let middle = low + (high - low) / 2;
+        if is_before(middle) {
+            low = middle + 1;
+        } else {
+            high = middle;
+        }
+    }
+    low
 }
 
 fn offset(bytes: usize) -> u32 {
