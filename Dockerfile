@@ -2,8 +2,8 @@
 # docker build --build-arg REVGATE_BUILD="$(git rev-parse --short HEAD)" -t revgate .
 # docker run -p 2379:2379 -v revgate-data:/data revgate
 
-# .ci/release reads the version of Rust from this line. conda-forge must have it, with the standard library for aarch64.
-FROM rust:1.94.0-bookworm AS build
+# .ci/release reads the version of Rust from this line.
+FROM rust:1.100.1-bookworm AS build
 WORKDIR /src
 COPY . .
 # The id that `revgate --version` prints. The context has no git history, so the default is `unknown`.

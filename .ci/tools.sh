@@ -47,6 +47,13 @@ conda_tool() {
     export PATH="$prefix/bin:$PATH"
 }
 
+# Installs a version of Rust if it is missing, and selects it for the following commands.
+# rust_toolchain VERSION RUSTUP_ARGUMENTS...
+rust_toolchain() {
+    command -v rustup >/dev/null || { echo "rustup is needed to install Rust $1" >&2 && return 1; }
+    exclusively rustup rustup toolchain install --profile minimal --no-self-update "$@" >&2 && export RUSTUP_TOOLCHAIN=$1
+}
+
 # Downloads the dependencies of a Go module. After that, a failed build is a fault of the code.
 # go_modules DIRECTORY
 go_modules() { have go golang-go && go -C "$1" mod download; }

@@ -280,7 +280,7 @@ pub(super) fn read_freelist<'a>(
     if count > body.len() as u64 / 8 {
         return Err(pages.damaged(first, format!("has a count of {count} free pages, more than fit in it")));
     }
-    let ids = body.chunks_exact(8).take(count as usize).map(|id| page::u64_at(id, 0));
+    let ids = body.as_chunks::<8>().0.iter().take(count as usize).map(|id| page::u64_at(id, 0));
     let run = Run { first, count: 1 + u64::from(page::overflow_of(bytes)) };
     Ok((ids, run))
 }

@@ -227,7 +227,8 @@ impl Loader {
                 ..KeyValueRef::default()
             };
             // The empty key stands for a revision bump, whose record is empty.
-            self.subtract(state, Some(kv).filter(|_| state.is_leased() == (lease != 0) && !key.is_empty()))?;
+            let record_matches = state.is_leased() == (lease != 0) && !key.is_empty();
+            self.subtract(state, record_matches.then_some(kv))?;
             if main >= self.summed_from {
                 self.keys.sums.add_changes(checksum::block_of(main).0, [(main, state.term())]);
             }

@@ -15,9 +15,8 @@ install_base_tree() {
     [ ! -d "$BASE_TREE" ] || return 0
     local new=$BASE_TREE.new rust
     rm -rf --one-file-system "$new"
-    have debootstrap debootstrap && conda_tool rustc "rust=$RUST_VERSION" && rust=$(rustc --print sysroot) &&
+    have debootstrap debootstrap && rust_toolchain "$RUST_VERSION" && rust=$(rustc --print sysroot) &&
         debootstrap --variant=minbase --include="$BASE_PACKAGES" "$DEBIAN_RELEASE" "$new" >/dev/null || return 1
-    # The gcc and the C library of conda-forge stay out, so that Rust links with Debian's.
     mkdir -p "$new"/usr/local/{rust/bin,rust/lib,cargo/bin} && cp -a "$rust"/bin/{cargo,rustc} "$new/usr/local/rust/bin" &&
         cp -a "$rust"/lib/{*.so*,rustlib} "$new/usr/local/rust/lib" && rm "$new"/var/cache/apt/archives/*.deb &&
         ln -s /usr/local/rust/bin/{cargo,rustc} "$new/usr/local/cargo/bin" && mv "$new" "$BASE_TREE"

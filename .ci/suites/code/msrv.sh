@@ -4,12 +4,11 @@ source "$(dirname "$0")/../../lib.sh"
 
 version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
 check "the README names Rust $version" grep -qF "Rust $version " README.md
-have curl curl && conda_tool rustc "rust=$version" || skip "Rust $version is not available here"
+have curl curl && rust_toolchain "$version.0" || skip "Rust $version is not available here"
 check "the compiler has this version" grep -qF "rustc $version." <(rustc --version)
 
 export CARGO_TARGET_DIR="$OUTPUT_DIR/msrv" CARGO_PROFILE_DEV_DEBUG=0
-# The toolchain of conda-forge would otherwise look for the C compiler of conda-forge.
-check "revgate builds" cargo build --locked --config "target.'cfg(unix)'.linker='cc'"
+check "revgate builds" cargo build --locked
 export REVGATE="$CARGO_TARGET_DIR/debug/revgate"
 check "revgate starts" start_revgate "$WORK/data"
 check "revgate stops without an error" stop_revgate

@@ -76,7 +76,7 @@ impl Model {
             self.compacted = revision;
             *if is_recent { &mut self.recent_compactions } else { &mut self.old_compactions } += 1;
         }
-        self.full_since = Some(self.marks().full_since).filter(|_| self.space(0).is_full());
+        self.full_since = self.space(0).is_full().then_some(self.marks().full_since);
         Ok(())
     }
 

@@ -123,7 +123,7 @@ fn every_layout_of_etcd_is_refused_and_unchanged() {
     for log_dir in [Some("data/member/wal"), Some("wal"), None] {
         for (applied, is_running) in [(Some(2), false), (Some(2), true), (None, false)] {
             let root = temp_dir();
-            let _locked = Some(write_data_file(&root.path().join("data"), applied)).filter(|_| is_running);
+            let _locked = is_running.then_some(write_data_file(&root.path().join("data"), applied));
             log_dir.into_iter().for_each(|dir| write_log(&root.path().join(dir), &puts(3)));
             assert_refused_and_unchanged(root.path());
         }

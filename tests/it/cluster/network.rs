@@ -64,8 +64,7 @@ impl Network {
         let mut total = 0;
         while let read @ 1.. = source.read(&mut buffer).await? {
             total += read;
-            if total > STALL_BYTES && self.stalls.fetch_update(Relaxed, Relaxed, |stalls| stalls.checked_sub(1)).is_ok()
-            {
+            if total > STALL_BYTES && self.stalls.try_update(Relaxed, Relaxed, |stalls| stalls.checked_sub(1)).is_ok() {
                 std::future::pending::<()>().await;
             }
             if let rate @ 1.. = self.rate.load(Relaxed) {

@@ -284,7 +284,7 @@ fn a_member_that_is_removed_by_name_during_its_repair_stays_removed() {
             cluster.wait("the member exits", || damaged.exits.lock().len() > usize::from(!rejoins)).await;
             assert!(damaged.exits.lock().iter().all(|reason| reason.contains("was removed")));
             assert_eq!(cluster.listed_id(&damaged), None);
-            cluster.expect_service("--rejoin", Some(damaged).filter(|_| rejoins).as_slice()).await;
+            cluster.expect_service("--rejoin", rejoins.then_some(damaged).as_slice()).await;
         });
     }
 }
