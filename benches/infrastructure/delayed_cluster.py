@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from kit import launcher
 from kit.launcher import Unavailable as Unavailable
@@ -24,10 +24,8 @@ REQUEST_TIMEOUT_SECONDS = 10
 KEY = base64.b64encode(b"key").decode()
 VALUE = base64.b64encode(bytes(256)).decode()
 
-T = TypeVar("T")
 
-
-def wait_for(probe: Callable[[], T | None], seconds: float, failure: str) -> T:
+def wait_for[T](probe: Callable[[], T | None], seconds: float, failure: str) -> T:
     """Returns the first result of `probe` that is not None."""
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:

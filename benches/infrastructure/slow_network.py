@@ -61,7 +61,7 @@ class Trial:
     seconds: defaultdict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
     problems: list[str] = field(default_factory=list)
 
-    def run(self, phase: str, measure: Callable[["Trial"], None]) -> None:
+    def run(self, phase: str, measure: Callable[[Trial], None]) -> None:
         try:
             measure(self)
         except Unavailable as error:

@@ -1,5 +1,5 @@
 // @ts-check
-// A client of revgate for browsers and Node.js 20, in one file. clients/javascript/README.md describes each call.
+// A client of revgate for browsers and Node.js 26, in one file. clients/javascript/README.md describes each call.
 //
 //     const client = new Client("http://localhost:2379");
 //     await client.put("settings/color", "blue");
@@ -198,9 +198,6 @@ export class Client {
  */
 export async function* mirror(endpoints, folder, { keys, match, login, signal, socket } = {}) {
   const urls = [endpoints].flat().map((url) => url.replace(/\/$/, ""));
-  if ((socket || urls.some((url) => /^wss?:/.test(url))) && !globalThis.WebSocket) {
-    throw new Error("WebSocket is missing: use Node.js 22, or start Node.js 20 with --experimental-websocket");
-  }
   const tokens = new Tokens(login && (async (url) => logIn(url, await login(), SILENCE_MS, signal)), "");
   yield* follow(urls, { prefix: folder, key: keys, match }, { tokens, sockets: new Sockets() }, { signal, socket });
 }
@@ -439,7 +436,7 @@ class Cluster {
     };
     /** @type {Attempt} */
     const attempt = async (_url, _token, signal) => {
-      socket.send(message);
+      socket.send(/** @type {string | Uint8Array<ArrayBuffer>} */ (message));
       return receive(socket, signal);
     };
     return this.queued(attempt, { ...rules, prepare });

@@ -33,7 +33,7 @@ CHROMIUM_FLAGS = (
 )
 
 
-def install(directory: Path, page_socket: socket.socket) -> dict[str, "Bridge"]:
+def install(directory: Path, page_socket: socket.socket) -> dict[str, Bridge]:
     """Returns the bridge of each runtime."""
     # The builds leave files beside their sources.
     sources = shutil.copytree(CLIENTS, directory / "sources")

@@ -94,7 +94,8 @@ class Life:
     def acknowledged(self, moment):
         """Returns the number of the last put of each key that was acknowledged before a moment."""
         puts = ((load, put) for load in self.loads for put in load.done)
-        return {load.key(put.number): put.number for load, put in puts if all(map(int.__le__, put.mark, moment))}
+        earlier = [(load, put) for load, put in puts if all(map(int.__le__, put.mark, moment, strict=True))]
+        return {load.key(put.number): put.number for load, put in earlier}
 
 
 class Trial:
@@ -141,7 +142,7 @@ class Trial:
             with contextlib.ExitStack() as stack:
                 cuts = [stack.enter_context(contextlib.closing(cut)) for cut in cuts]
                 for (moment, phase), *disks in zip(chosen, *cuts, strict=True):
-                    survivors = list(map(Server.use, members, disks))
+                    survivors = list(map(Server.use, members, disks, strict=True))
                     self.judge(f"{kind}, {size} members, {phase}", self.verify, survivors, life.acknowledged(moment))
 
     def cut_index(self, kind):

@@ -110,7 +110,7 @@ class Volume:
                 offset, size = struct.unpack("qq", header)
                 yield offset, journal.read(size)
 
-    def cuts(self, positions: list[int], chance: random.Random) -> Iterator["Volume"]:
+    def cuts(self, positions: list[int], chance: random.Random) -> Iterator[Volume]:
         """Ends the volume. Yields one for each position, with all flushed blocks, and none, some or all others."""
         self.unmount()
         cached: list[tuple[int, bytes]] = []

@@ -22,7 +22,7 @@ PROGRAMS = set(
 )
 # Flags of other programs that the manual names without their program.
 FOREIGN_FLAGS = set(
-    """--etcd-cafile --etcd-certfile --etcd-keyfile --etcd-servers --experimental-websocket --kube-version --no-hooks
+    """--etcd-cafile --etcd-certfile --etcd-keyfile --etcd-servers --kube-version --no-hooks
     --proxy --reuse-values --set-json""".split()
 )
 # In these files, a flag without a program is a flag of revgate.

@@ -9,7 +9,7 @@ import subprocess
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Self, TypeVar
+from typing import Self
 
 from kit import launcher
 from kit.client import Client, Json, Refused, refusal, span, until
@@ -33,8 +33,6 @@ ROOT_PASSWORD = "root-secret"
 # The member id of the alarm with which revgate freezes etcd begins with these hexadecimal digits.
 FREEZE_PREFIX = "72657667"
 
-T = TypeVar("T")
-
 
 def execute(*command: object, status: int | None = 0) -> subprocess.CompletedProcess[str]:
     """Runs a command, and checks its exit code unless `status` is None."""
@@ -54,7 +52,7 @@ class Server(launcher.Member, Client):
         send = functools.partial(super().call, method, **request)
         return self.across_elections(send) if method in READS or request.get("action") == "GET" else send()
 
-    def across_elections(self, call: Callable[[], T]) -> T:
+    def across_elections[T](self, call: Callable[[], T]) -> T:
         """Sends a request again if an election interrupts it, which can happen at any time in a cluster."""
         deadline = time.monotonic() + WAIT_SECONDS_MAX
         while True:
@@ -182,8 +180,5 @@ class Revgate(Server):
         return execute(REVGATE, *arguments, f"--endpoint={self.url}", status=status)
 
 
-S = TypeVar("S", bound=Server)
-
-
-def leader_of(members: Sequence[S]) -> S:
+def leader_of[S: Server](members: Sequence[S]) -> S:
     return until(lambda: next((m for m in members if m.child and m.is_leader()), None), "a member is the leader")

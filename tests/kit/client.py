@@ -10,7 +10,7 @@ import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from kit.launcher import HOST, POLL_SECONDS, WAIT_SECONDS_MAX, Unavailable
@@ -19,7 +19,6 @@ ALL_KEYS = {"key": "AA==", "range_end": "AA=="}
 LONG_TTL = 3600
 
 Json = dict[str, Any]
-T = TypeVar("T")
 
 
 class RequestFailed(Unavailable, OSError):
@@ -50,7 +49,7 @@ class Record(NamedTuple):
     lease: int
 
     @staticmethod
-    def of(kv: Json) -> "Record":
+    def of(kv: Json) -> Record:
         key, value = (unb64(kv.get(name, "")) for name in ("key", "value"))
         return Record(key.decode(), value, *(int(kv.get(name, 0)) for name in Record._fields[2:]))
 
@@ -80,7 +79,7 @@ def revision_of(reply: Json) -> int:
     return int(reply["header"]["revision"])
 
 
-def until(
+def until[T](
     condition: Callable[[], T],
     what: str,
     interval: float = POLL_SECONDS,
@@ -160,7 +159,7 @@ class Client:
     def call(self, method: str, **request: object) -> Json:
         return json.loads(self.request("POST", f"/v3/{method}", json.dumps(request).encode()))
 
-    def as_user(self, name: str, password: str) -> "Client":
+    def as_user(self, name: str, password: str) -> Client:
         token = Client(self.port).call("auth/authenticate", name=name, password=password)["token"]
         return Client(self.port, {"Authorization": token})
 

@@ -17,7 +17,7 @@ def encoded(data: bytes) -> str:
 
 
 class Handler(BaseHTTPRequestHandler):
-    server: "Issuer"
+    server: Issuer
 
     def do_GET(self) -> None:
         self.server.credential = self.headers["Authorization"]

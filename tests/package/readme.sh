@@ -2,7 +2,7 @@
 # Runs the examples of the README against an installed program. Suites source this file after .ci/lib.sh.
 
 have_readme_tools() {
-    have curl curl && have jq jq && have python3 python3 && have node nodejs && node --experimental-websocket -e WebSocket 2>/dev/null
+    have curl curl && have jq jq && have python3 python3 && have node nodejs
 }
 
 # Starts a server with the README's arguments, in an empty directory outside the checkout.
@@ -23,7 +23,7 @@ watch_prints_as_shown() {
     expected=$(python3 -B tests/docs/block.py README.md Watch text) &&
         python3 -B tests/docs/block.py README.md Watch js | sed "s/localhost:2379/127.0.0.1:$PORT/g" >"$WORK/watch.js" || return 1
     echo "let left = $(wc -l <<<"$expected"); socket.addEventListener('message', () => --left || process.exit());" >>"$WORK/watch.js"
-    printf '%s\n' "${fence}console" '$ timeout 50 node --no-warnings --experimental-websocket watch.js' "$expected" "$fence" >"$WORK/watch.md"
+    printf '%s\n' "${fence}console" '$ timeout 50 node watch.js' "$expected" "$fence" >"$WORK/watch.md"
     prints_as_shown "$WORK/watch.md"
 }
 

@@ -16,7 +16,6 @@ from kit.relay import Relay
 
 ROOT = Path(__file__).resolve().parents[2]
 REVGATE = os.environ["REVGATE"]
-NODE = ["node", "--experimental-websocket"]
 EVENTS = {"Accept": "text/event-stream"}
 
 call = fetch_json

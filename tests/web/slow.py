@@ -18,7 +18,7 @@ def test_idle_streams_outlive_the_timeouts_of_proxies(start):
         send(f"{url}/v3/watch", "POST", {"create_request": {"key": "YQ==", "progress_notify": True}}) for url in urls
     ]
     script = "new WebSocket(process.argv[1]).onclose = () => process.exit(1)"
-    command = ["node", "--experimental-websocket", "-e", script]
+    command = ["node", "-e", script]
     sockets = [Process([*command, f"ws{url[4:]}/v3/watch"], store.directory / "socket.log").start() for url in urls]
     for watch in watches:
         assert [next(watch)["type"] for _ in range(5)] == ["progress"] * 5

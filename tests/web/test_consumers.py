@@ -19,7 +19,7 @@ from gateway import Gateway
 from kit.client import send
 from kit.launcher import HOST
 from mirror import Mirror
-from servers import NODE, REVGATE, ROOT, Cluster, basic, call, cli, lines, run, until
+from servers import REVGATE, ROOT, Cluster, basic, call, cli, lines, run, until
 
 CONSUMERS = 10
 WEBSOCKET_GUID = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
@@ -27,7 +27,7 @@ WEBSOCKET_GUID = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 
 @contextlib.contextmanager
 def javascript_consumers(urls, report):
-    command = [*NODE, ROOT / "tests/web/consumers.cjs", ROOT / "examples/mirror.mjs", *urls]
+    command = ["node", ROOT / "tests/web/consumers.cjs", ROOT / "examples/mirror.mjs", *urls]
     node = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     try:
         threading.Thread(target=lambda: [report(*json.loads(line)) for line in node.stdout], daemon=True).start()

@@ -1,13 +1,11 @@
 #!/usr/bin/env bash
 # Tests the JavaScript client in Node.js and in Chromium, its types, and its installation with npm.
-# It uses the oldest supported Node.js. The long form uses the newest one, and Firefox.
+# The long form uses Firefox.
 # UPDATE_TYPES=1 writes revgate.d.mts anew.
 source "$(dirname "$0")/../../lib.sh"
 
 readonly TESTS=64 PACKAGE="$PWD/clients/javascript" MODULES="$TOOL_DIR/client_javascript/node_modules"
 
-version=$(short_or_long 20 26)
-conda_tool node "nodejs=$version" || skip "Node.js $version is not available here"
 if [ -n "${REVGATE_CI_LONG:-}" ]; then
     conda_tool firefox firefox=157 || skip "Firefox is not available here"
     FIREFOX=$(command -v firefox) && export FIREFOX
@@ -16,13 +14,11 @@ have chromium chromium && node_packages client_javascript tests/clients/javascri
     skip "Chromium, Node.js or TypeScript is not available here"
 end_of_setup
 
-check "the tests run on Node.js $version" grep -q "^v$version\." <(node --version)
-
 tsc() { "$MODULES/.bin/tsc" --strict --target es2022 --module nodenext "$@"; }
 
 # tsc checks a module that its command line names, even if a declaration file lies beside it.
 types_are_current() {
-    tsc --allowJs --checkJs --skipLibCheck --typeRoots "$MODULES/@types" --declaration --emitDeclarationOnly \
+    tsc --allowJs --checkJs --skipLibCheck --types node --typeRoots "$MODULES/@types" --declaration --emitDeclarationOnly \
         --outDir "$WORK/types" "$PACKAGE/revgate.mjs" || return 1
     if [ -n "${UPDATE_TYPES:-}" ]; then cp "$WORK/types/revgate.d.mts" "$PACKAGE"; fi
     diff -u "$PACKAGE/revgate.d.mts" "$WORK/types/revgate.d.mts"

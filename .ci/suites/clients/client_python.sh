@@ -1,18 +1,14 @@
 #!/usr/bin/env bash
-# Installs the Python client outside the checkout, and tests it on the oldest supported Python, with real members and faults.
-# The long form uses the newest Python.
+# Installs the Python client outside the checkout, and tests it with real members and faults.
 source "$(dirname "$0")/../../lib.sh"
 
 readonly TESTS=80
-version=$(short_or_long 3.10 3.15)
 
-conda_tool "python$version" "python=$version" && python_environment "client-$version" --requirement tests/clients/python/requirements.txt ||
-    skip "Python $version is not available here"
+python_environment client --requirement tests/clients/python/requirements.txt || skip "the Python packages are not available here"
 have openssl openssl && unpacked_packages proxies nginx haproxy liblua5.3-0 libopentracing-c-wrapper0 libopentracing1 ||
     skip "openssl or nginx is not available here"
 end_of_setup
 
-check "the tests run on Python $version" grep -qF "Python $version." <("$PYTHON" --version)
 check "pip installs the client" "$PYTHON" -m pip install --quiet --disable-pip-version-check --no-index --no-build-isolation \
     --target "$WORK/packages" clients/python/
 export REVGATE PORT=0 PATH="$TOOL_DIR/proxies/usr/sbin:$PATH"

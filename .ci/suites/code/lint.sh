@@ -26,8 +26,8 @@ mypy_accepts() { PYTHONPATH='' MYPYPATH=tests "$PYTHON" -m mypy --strict --scrip
 shellcheck_accepts() { shellcheck --external-sources --source-path=. --exclude="$SHELLCHECK_EXCLUDED" "$@"; }
 biome_accepts() { "$NODE_TOOLS/biome" lint --error-on-warnings --config-path .ci/lint/biome.json "$@"; }
 tsc_accepts() {
-    "$NODE_TOOLS/tsc" --noEmit --strict --allowJs --checkJs --skipLibCheck --target es2024 --module nodenext \
-        --typeRoots "$TOOL_DIR/lint/node_modules/@types" "$@"
+    "$NODE_TOOLS/tsc" --noEmit --strict --allowJs --checkJs --skipLibCheck --target esnext --module nodenext \
+        --types node --typeRoots "$TOOL_DIR/lint/node_modules/@types" "$@"
 }
 # go vet reads whole packages, so this function ignores its findings in other files.
 vet_accepts() {
@@ -63,7 +63,7 @@ done <"$WORK/new"
 sed '/^tests\//d' "$WORK/python" >"$WORK/python-source"
 # The suite `console` checks the types of the console, with the declarations of its libraries.
 sed '/^tests\//d; /^src\/api\/console\//d' "$WORK/javascript" >"$WORK/javascript-source"
-mkdir -p "$TOOL_DIR/lint/vet" && printf 'module sample\n\ngo 1.21\n' >"$TOOL_DIR/lint/vet/go.mod"
+mkdir -p "$TOOL_DIR/lint/vet" && printf 'module sample\n\ngo 1.27\n' >"$TOOL_DIR/lint/vet/go.mod"
 
 lint ruff python sample.py 'import os' F401
 lint mypy python-source sample.py 'def double(number):\n    return 2 * number' no-untyped-def

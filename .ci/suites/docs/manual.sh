@@ -11,7 +11,7 @@ export REVGATE PYTHONDONTWRITEBYTECODE=1
 opens_watch() {
     python3 tests/docs/block.py docs/watches.md "Watches on /v3" js | sed "s/localhost:2379/127.0.0.1:$PORT/g" >"$WORK/example.js"
     # The example runs until the server stops.
-    grep -q 'created: true' < <(timeout 30 node --experimental-websocket "$WORK/example.js" 2>"$WORK/example.log")
+    grep -q 'created: true' < <(timeout 30 node "$WORK/example.js" 2>"$WORK/example.log")
 }
 # True if the election of the manual gets its lock, and then a fenced write succeeds.
 elects_a_leader() {
@@ -23,7 +23,7 @@ setInterval(async () => {
   process.exit((await fetch("http://127.0.0.1:$PORT/kv", { method: "POST", body })).ok ? 0 : 1);
 }, 100);
 JS
-    timeout 60 node --experimental-websocket "$WORK/election.js"
+    timeout 60 node "$WORK/election.js"
 }
 parses_as_javascript() { python3 tests/docs/block.py "$@" js | node --check -; }
 
@@ -37,12 +37,12 @@ check "the commands that need only a server succeed" python3 tests/docs/execute.
 start_revgate "$WORK/data"
 check "the commands of docs/keys.md print what the page shows" python3 tests/docs/console.py docs/keys.md "$PORT"
 check "the commands of docs/locks.md print what the page shows" python3 tests/docs/console.py docs/locks.md "$PORT"
-if have node nodejs && node --experimental-websocket -e WebSocket 2>/dev/null; then
+if have node nodejs; then
     check "the JavaScript example for /v3 opens a watch" opens_watch
     check "the election of docs/locks.md elects a leader" elects_a_leader
     check "the JavaScript example of docs/watches.md is valid" parses_as_javascript docs/watches.md Browsers
 else
-    skipped "the JavaScript examples: no Node.js with WebSocket is available here"
+    skipped "the JavaScript examples: Node.js is not available here"
 fi
 check "revgate stops without an error" stop_revgate
 finish

@@ -40,8 +40,7 @@ check_types() {
 }
 
 modules="$TOOL_DIR/console"
-node_packages console tests/console/package.json && node -e 'process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)' ||
-    skip "Node.js 20 or the packages in tests/console/package.json are not available here"
+node_packages console tests/console/package.json || skip "Node.js or the packages in tests/console/package.json are not available here"
 have ip iproute2 || true
 have chromium chromium || skipped "console: the scenarios need Chromium"
 end_of_setup

@@ -3,7 +3,7 @@
 source "$(dirname "$0")/../../lib.sh"
 source tests/package/readme.sh
 
-have_readme_tools && have git git || skip "curl, jq, python3, git or Node.js with WebSocket is not available here"
+have_readme_tools && have git git || skip "curl, jq, python3, git or Node.js is not available here"
 git clone --quiet . "$WORK/clone"
 # Both installations share the compiled dependencies. Optimization would only take longer.
 export CARGO_TARGET_DIR="$OUTPUT_DIR/install" CARGO_PROFILE_DEV_DEBUG=0

@@ -7,7 +7,7 @@ source tests/package/cluster.sh
 
 [ "$(id -u)" -eq 0 ] || skip "the user is not root"
 .ci/release --tools && have_readme_tools && have qemu-aarch64 qemu-user && have skopeo skopeo && have umoci umoci &&
-    conda_tool helm kubernetes-helm=4.2.0 || skip "the tools for a release, QEMU or Node.js with WebSocket are not available here"
+    conda_tool helm kubernetes-helm=4.2.0 || skip "the tools for a release, QEMU or Node.js are not available here"
 build_release "$LAST_RELEASE"
 end_of_setup
 

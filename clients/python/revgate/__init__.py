@@ -1,9 +1,7 @@
-"""A client of revgate in one file, for Python 3.10 and its standard library. clients/python/README.md is the manual.
+"""A client of revgate in one file, for Python 3.15 and its standard library. clients/python/README.md is the manual.
 
 As a program, it prints the states of a folder: python3 mirror.py settings/
 """
-
-from __future__ import annotations
 
 import asyncio
 import base64
@@ -33,7 +31,7 @@ from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from pathlib import Path
-from typing import Any, Generic, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple, Self
 from urllib.error import HTTPError
 from urllib.parse import SplitResult, quote, urlencode, urlsplit
 from urllib.request import Request, urlopen
@@ -58,9 +56,6 @@ _QUEUE_SECONDS_MAX = 10
 _NETWORK_ERRORS = (OSError, HTTPException, ValueError)
 
 _log = logging.getLogger("revgate")
-_T = TypeVar("_T")
-_Handle = TypeVar("_Handle", bound="_KeyHandle")
-_AsyncHandle = TypeVar("_AsyncHandle", bound="_AsyncKeyHandle")
 # Returns True once a call must give up.
 _Stop = Callable[[], bool]
 Value = str | bytes
@@ -216,7 +211,7 @@ class Client:
 
     def mirror(
         self, prefix: Names, *, keys: Names = (), match: Names = (), stop: threading.Event | None = None
-    ) -> Generator[State, None, None]:
+    ) -> Generator[State]:
         """Yields the states of `Mirror` until `stop` or `close`. Raises `Refused` if a retry cannot succeed."""
         yield from _ClientMirror(self._until(_stop_of(stop)), prefix, keys, match)
 
@@ -343,7 +338,7 @@ class _KeyHandle:
     def __init__(self, kept: _KeptKey) -> None:
         self.key, self._kept = kept.key, kept
 
-    def __enter__(self: _Handle) -> _Handle:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
@@ -465,7 +460,7 @@ class AsyncClient:
 
     async def mirror(
         self, prefix: Names, *, keys: Names = (), match: Names = (), stop: asyncio.Event | None = None
-    ) -> AsyncGenerator[State, None]:
+    ) -> AsyncGenerator[State]:
         """Like `Client.mirror`. The keys change only on the event loop, so other tasks always see one revision."""
         call = _Call(self._calls)
         mirror = _ClientMirror(self._client._until(_stop_of(stop))._until(call.cancelled.is_set), prefix, keys, match)
@@ -504,7 +499,7 @@ class AsyncClient:
 
         return _Opening(acquire())
 
-    async def _request(self, action: Callable[[Client], _T], view: Client | None = None) -> _T:
+    async def _request[T](self, action: Callable[[Client], T], view: Client | None = None) -> T:
         call, since = _Call(self._calls), time.monotonic()
         client = (view or self._client)._until(call.cancelled.is_set)
         async with self._slots:
@@ -516,7 +511,7 @@ class _AsyncKeyHandle:
     def __init__(self, client: AsyncClient, handle: _KeyHandle) -> None:
         self.key, self._client, self._handle = handle.key, client, handle
 
-    async def __aenter__(self: _AsyncHandle) -> _AsyncHandle:
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
@@ -563,10 +558,10 @@ class AsyncLock(_AsyncKeyHandle):
         return await self._client._request(lambda client: self._handle._transaction(client, steps, conditions))
 
 
-class _Opening(Coroutine[Any, Any, _AsyncHandle]):
+class _Opening[Handle: _AsyncKeyHandle](Coroutine[Any, Any, Handle]):
     """A coroutine that returns a held key or a lock, and that also works in `async with`."""
 
-    def __init__(self, coroutine: Coroutine[Any, Any, _AsyncHandle]) -> None:
+    def __init__(self, coroutine: Coroutine[Any, Any, Handle]) -> None:
         self._coroutine = coroutine
 
     def send(self, value: Any) -> Any:
@@ -578,10 +573,10 @@ class _Opening(Coroutine[Any, Any, _AsyncHandle]):
     def close(self) -> None:
         self._coroutine.close()
 
-    def __await__(self) -> Generator[Any, Any, _AsyncHandle]:
+    def __await__(self) -> Generator[Any, Any, Handle]:
         return self._coroutine.__await__()
 
-    async def __aenter__(self) -> _AsyncHandle:
+    async def __aenter__(self) -> Handle:
         self._handle = await self._coroutine
         return self._handle
 
@@ -595,9 +590,9 @@ class _Call:
     def __init__(self, running: set[asyncio.Future[None]]) -> None:
         self.cancelled, self._running = threading.Event(), running
 
-    async def run(self, work: Callable[[], _T]) -> _T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         loop, is_decided = asyncio.get_running_loop(), threading.Event()
-        outcome: concurrent.futures.Future[_T] = concurrent.futures.Future()
+        outcome: concurrent.futures.Future[T] = concurrent.futures.Future()
         has_outcome, has_ended = loop.create_future(), loop.create_future()
 
         def perform() -> None:
@@ -952,7 +947,7 @@ class Mirror:
         with contextlib.closing(self._news()) as news:
             yield from map(self._state, news)
 
-    def _news(self) -> Generator[str | None, None, None]:
+    def _news(self) -> Generator[str | None]:
         """Yields `stale` for each state."""
         for url in itertools.cycle(self._urls):
             # Only the time tells a revision from the same number in a restored store. Without one, all keys are read.
@@ -1084,14 +1079,14 @@ class _Retries:
         return spare > 0 and _sleep(min(seconds, spare), is_stopped)
 
 
-class _PerProcess(Generic[_T]):
+class _PerProcess[T]:
     """An object that a forked child creates anew, because a thread that it lacks may have been using it."""
 
-    def __init__(self, create: Callable[[], _T]) -> None:
+    def __init__(self, create: Callable[[], T]) -> None:
         self._create = create
-        self._objects: dict[int, _T] = {}
+        self._objects: dict[int, T] = {}
 
-    def get(self) -> _T:
+    def get(self) -> T:
         return self._objects.get(os.getpid()) or self._objects.setdefault(os.getpid(), self._create())
 
 
@@ -1183,7 +1178,7 @@ class _Transport:
             raise ValueError("tls needs endpoints that start with https://")
         if "https" in schemes and not isinstance(tls, ssl.SSLContext):
             tls = ssl.create_default_context(cafile=None if tls is None else os.fspath(tls))
-            # Python 3.13 would refuse a CA without `keyUsage`, which revgate, etcd and curl accept.
+            # Python would refuse a CA without `keyUsage`, which revgate, etcd and curl accept.
             tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
         self._tls = tls if isinstance(tls, ssl.SSLContext) else None
         self.current, self.closings = self.endpoints[0], 0
@@ -1327,14 +1322,14 @@ class _Socket:
     def close(self) -> None:
         """Does nothing, because `HTTPConnection` calls this before the last response is read."""
 
-    def _block(self, operation: Callable[[], _T]) -> _T:
-        def attempt(seconds: float) -> _T:
+    def _block[T](self, operation: Callable[[], T]) -> T:
+        def attempt(seconds: float) -> T:
             self.raw.settimeout(seconds)
             return operation()
 
         return self._wait(attempt)
 
-    def _wait(self, attempt: Callable[[float], _T]) -> _T:
+    def _wait[T](self, attempt: Callable[[float], T]) -> T:
         """Repeats an attempt with a short timeout until the silence is too long."""
         end = time.monotonic() + self._silence
         while True:

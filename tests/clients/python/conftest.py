@@ -1,16 +1,11 @@
-"""Servers for the tests of the Python client. The suite runs them on the oldest supported Python."""
+"""Servers for the tests of the Python client."""
 
 import contextlib
-import typing
 
 import pytest
+from faults import Proxy
+from kit.relay import Relay
 from revgate import Client
-
-# The launcher of the kit is written for Python 3.11.
-typing.Self = typing.Any
-
-from faults import Proxy  # noqa: E402
-from kit.relay import Relay  # noqa: E402
 
 
 @pytest.fixture
